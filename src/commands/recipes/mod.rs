@@ -15,6 +15,36 @@ pub(super) enum Recipe {
   quorate recipe haproxy --address 10.0.0.50 > front.yaml
   quorate recipe haproxy --port 8080 | quorate deploy -f - --wait")]
     Haproxy(HaproxyArgs),
+    /// Run PostgreSQL with a primary, synchronous replicas and automatic failover
+    #[command(after_help = "Examples:
+  quorate config put db-password --secret -f password.txt
+  quorate recipe postgres --address 10.0.0.50 | quorate deploy -f - --wait")]
+    #[command(mut_arg("name", |arg| arg.required(false).default_value("db")))]
+    #[command(mut_arg("port", |arg| arg.required(false).default_value("5432")))]
+    Postgres(DatabaseArgs),
+    /// Run Redis with a primary, replicas and automatic failover
+    #[command(after_help = "Examples:
+  quorate config put redis-password --secret -f password.txt
+  quorate recipe redis --address 10.0.0.51 | quorate deploy -f - --wait")]
+    #[command(mut_arg("name", |arg| arg.required(false).default_value("redis")))]
+    #[command(mut_arg("port", |arg| arg.required(false).default_value("6379")))]
+    Redis(DatabaseArgs),
+}
+
+#[derive(Debug, Args)]
+pub(super) struct DatabaseArgs {
+    /// The name of the service; its password is the configuration NAME-password
+    #[arg(long)]
+    name: ServiceName,
+    /// A floating address that follows the primary; may be repeated
+    #[arg(long, value_name = "IP", value_delimiter = ',')]
+    address: Vec<IpAddr>,
+    /// The port that clients connect to
+    #[arg(long, value_parser = clap::value_parser!(u16).range(1024..))]
+    port: u16,
+    /// The number of members, including the primary; two take no writes while one is down
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(2..=9))]
+    replicas: u8,
 }
 
 #[derive(Debug, Args)]
@@ -33,6 +63,10 @@ pub(super) struct HaproxyArgs {
 pub(super) fn print_recipe(recipe: &Recipe, output: OutputFormat) -> Result<(), ApiError> {
     let text = match recipe {
         Recipe::Haproxy(args) => fill_haproxy(args),
+        Recipe::Postgres(args) => {
+            fill_database(include_str!("postgres.yaml"), include_str!("postgres.sh"), args)
+        }
+        Recipe::Redis(args) => fill_database(include_str!("redis.yaml"), include_str!("redis.sh"), args),
     };
     match output {
         OutputFormat::Json => print_json(&serde_json::json!({ "text": text })),
@@ -40,13 +74,27 @@ pub(super) fn print_recipe(recipe: &Recipe, output: OutputFormat) -> Result<(), 
     }
 }
 
-fn fill_haproxy(HaproxyArgs { name, address, port }: &HaproxyArgs) -> String {
-    let quoted: Vec<String> = address.iter().map(|address| format!("\"{address}\"")).collect();
-    let address_line = match &quoted[..] {
-        [] => "# For one address that follows a healthy instance, add address: 10.0.0.50".to_owned(),
+fn format_address_line(addresses: &[IpAddr], holder: &str) -> String {
+    let quoted: Vec<String> = addresses.iter().map(|address| format!("\"{address}\"")).collect();
+    match &quoted[..] {
+        [] => format!("# For one address that follows {holder}, add address: 10.0.0.50"),
         [one] => format!("address: {one}"),
         several => format!("address: [{}]", several.join(", ")),
-    };
+    }
+}
+
+/// The script becomes the text of the file's last configuration, so that one file is all there is to deploy.
+fn fill_database(file: &str, script: &str, args: &DatabaseArgs) -> String {
+    let indented: Vec<String> =
+        script.lines().map(|line| format!("      {line}").trim_end().to_owned()).collect();
+    file.replace("@NAME@", args.name.as_str())
+        .replace("@ADDRESS@", &format_address_line(&args.address, "the primary"))
+        .replace("@PORT@", &args.port.to_string())
+        .replace("@REPLICAS@", &args.replicas.to_string())
+        .replace("@SCRIPT@", &indented.join("\n"))
+}
+
+fn fill_haproxy(HaproxyArgs { name, address, port }: &HaproxyArgs) -> String {
     // Binding to IPv6 fails on a host that has it switched off.
     let bind = if address.iter().any(IpAddr::is_ipv6) {
         ":::{{ instance.ports.http }} v4v6"
@@ -55,7 +103,7 @@ fn fill_haproxy(HaproxyArgs { name, address, port }: &HaproxyArgs) -> String {
     };
     include_str!("haproxy.yaml")
         .replace("@NAME@", name.as_str())
-        .replace("@ADDRESS@", &address_line)
+        .replace("@ADDRESS@", &format_address_line(address, "a healthy instance"))
         .replace("@PORT@", &port.to_string())
         .replace("@BIND@", bind)
 }
