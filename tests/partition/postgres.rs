@@ -16,7 +16,7 @@ use serde_json::json;
 use crate::partition::rig::Cluster;
 
 /// Where Debian's package has the programs.
-const PROGRAMS: &str = "/usr/lib/postgresql/15/bin";
+pub const PROGRAMS: &str = "/usr/lib/postgresql/15/bin";
 
 /// Like a container's entry point, it makes a new database in an empty folder without a word. `$0` holds the programs and
 /// `$1` the sockets. Lock files of a killed server may name a process id that is in use again.

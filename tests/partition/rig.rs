@@ -39,6 +39,15 @@ pub fn setting(name: &str) -> Option<u64> {
     std::env::var(name).ok().map(|text| text.parse().unwrap_or_else(|_| panic!("{name}={text} is no number")))
 }
 
+/// Prints the times of QUORATE_ROUNDS rounds, and returns their median in seconds.
+pub fn measure(what: &str, round: impl FnMut() -> Duration) -> f64 {
+    let rounds = setting("QUORATE_ROUNDS").unwrap_or(1) as usize;
+    let mut times: Vec<Duration> = std::iter::repeat_with(round).take(rounds).collect();
+    times.sort();
+    println!("{what}: median {:.2?} of {times:.2?}", times[rounds / 2]);
+    times[rounds / 2].as_secs_f64()
+}
+
 impl Served for Cluster {
     fn count(&self) -> usize {
         self.members.len()

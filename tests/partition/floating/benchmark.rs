@@ -10,7 +10,7 @@ use serde_json::json;
 
 use super::site::{ADDRESS, NGINX, Site};
 use super::witnesses::Witnesses;
-use crate::partition::rig::setting;
+use crate::partition::rig::measure;
 
 const KEEPALIVED: &str = "/usr/sbin/keepalived";
 
@@ -46,15 +46,6 @@ fn measure_death(site: &Site, witnesses: &Witnesses) -> (usize, Duration) {
     (holder, witnesses.await_answer(began, |host| host != holder).1)
 }
 
-/// Prints the times of all rounds, and returns their median in seconds.
-fn measure(what: &str, round: impl FnMut() -> Duration) -> f64 {
-    let rounds = setting("QUORATE_ROUNDS").unwrap_or(1) as usize;
-    let mut times: Vec<Duration> = std::iter::repeat_with(round).take(rounds).collect();
-    times.sort();
-    println!("{what}: median {:.2?} of {times:.2?}", times[rounds / 2]);
-    times[rounds / 2].as_secs_f64()
-}
-
 #[test]
 fn timed_an_address_fails_over_about_as_quickly_as_with_keepalived() {
     require("keepalived", std::path::Path::new(KEEPALIVED).exists());
@@ -75,14 +66,7 @@ fn timed_an_address_fails_over_about_as_quickly_as_with_keepalived() {
 
     let [lan, default] = ["lan", "default"].map(|profile| {
         let mut site = Site::prepared();
-        for at in 0..3 {
-            site.0.edit_file(at, |file| {
-                let kept = file.lines().filter(|line| {
-                    !["heartbeat:", "timing:", "log:"].iter().any(|key| line.starts_with(key))
-                });
-                format!("{}\ntiming: {{profile: {profile}}}\n", Vec::from_iter(kept).join("\n"))
-            });
-        }
+        site.use_profile(profile);
         site.0.form_of(&[0, 1, 2]);
         site.deploy(json!({}));
         let witnesses = Witnesses::start(&site.0.lab, ADDRESS);

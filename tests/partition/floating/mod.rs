@@ -3,5 +3,5 @@
 mod benchmark;
 mod faults;
 mod holder;
-mod site;
+pub mod site;
 mod witnesses;

@@ -25,6 +25,11 @@ impl Site {
     /// The hosts, without running nodes.
     pub fn prepared() -> Self {
         require_nginx();
+        Self::without_nginx()
+    }
+
+    /// The same hosts, for another server.
+    pub fn without_nginx() -> Self {
         let site = Self(Cluster::prepared(5));
         for at in 0..=HTTP_HOST {
             // An old holder that forwards packets would hide a missing announcement.
@@ -38,6 +43,18 @@ impl Site {
         let mut site = Self::prepared();
         site.0.form_of(&[0, 1, 2]);
         site
+    }
+
+    /// Replaces the timings of the tests by those of a profile, before the nodes start.
+    pub fn use_profile(&self, profile: &str) {
+        for at in 0..3 {
+            self.0.edit_file(at, |file| {
+                let kept = file.lines().filter(|line| {
+                    !["heartbeat:", "timing:", "log:"].iter().any(|key| line.starts_with(key))
+                });
+                format!("{}\ntiming: {{profile: {profile}}}\n", Vec::from_iter(kept).join("\n"))
+            });
+        }
     }
 
     /// Runs `ip` on a host, and returns its output.
