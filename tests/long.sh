@@ -5,6 +5,9 @@
 #   tests/long.sh rounds [ROUNDS]             a cluster split three to two, with random timings; 50 rounds
 #   tests/long.sh soak [SECONDS] [SERVICES]   random faults on five nodes; 1800 seconds, 50 services
 #   tests/long.sh postgres [FAULTS]           PostgreSQL on three hosts through reboots, cuts, kills and moves; 100 faults
+#   tests/long.sh primary [FAULTS]            the PostgreSQL recipe through kills, freezes, cuts and wiped data; 200 faults
+#   tests/long.sh redis [FAILOVERS]           the Redis recipe through the same faults; 100 failovers
+#   tests/long.sh patroni [ROUNDS]            the failover time of PostgreSQL, beside Patroni with etcd; 9 rounds
 #   tests/long.sh address [FAULTS]            nginx with a floating address through cuts, freezes, kills and moves; 300 faults
 #   tests/long.sh keepalived [ROUNDS]         the failover time of an address, beside keepalived; 15 rounds
 #   tests/long.sh upgrades [ROUNDS]           a cluster at work, changed from the released program to this one and back;
@@ -125,6 +128,21 @@ case "${1:-}" in
   postgres)
     export QUORATE_FAULTS="${2:-100}"
     test=data_faults::every_start_of_postgresql_has_every_acknowledged_row
+    ;;
+  primary)
+    export QUORATE_FAULTS="${2:-200}"
+    test=primaries::faults::postgres_keeps_every_acknowledged_commit
+    ;;
+  redis)
+    export QUORATE_FAULTS="${2:-100}"
+    test=primaries::faults::redis_keeps_every_write_that_wait_confirmed
+    ;;
+  patroni)
+    export QUORATE_ROUNDS="${2:-9}" QUORATE_PATRONI=1
+    # shellcheck source=tests/parts/list.sh
+    source tests/parts/list.sh
+    has_patroni || install_patroni
+    test=primaries::benchmark::timed_postgres_commits_again_soon_after_a_switchover_or_a_dead_host
     ;;
   address)
     export QUORATE_FAULTS="${2:-300}"

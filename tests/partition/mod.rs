@@ -12,6 +12,7 @@ mod hosts;
 mod lab;
 mod leaders;
 mod postgres;
+mod primaries;
 mod rig;
 mod soak;
 mod split;

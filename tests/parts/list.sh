@@ -15,8 +15,9 @@ declare -A TESTS_OF=(
   [keepalived]='^partition::floating::benchmark::'
   [faketime]='^(partition::clock::|cluster::elections::timed_never_two)'
   [fencing]='^cluster::fencing::(a_bmc_that|a_node_is_powered_off_through|when_no_level)'
-  [postgres]='^cluster::imports::a_compose|^partition::(data_faults|front)::'
   [docker]='^(contract::(docker|faults|refusals)::|partition::engines::container::|updates::an_updated_node|cluster::(stacks::|imports::a_compose|configs::a_container|fencing::a_node_in_a_container|state_folders::what_a_container))'
+  [postgres]='^cluster::imports::a_compose|^partition::(data_faults::|front::|primaries::.*postgres)'
+  [redis]='^partition::primaries::.*redis'
   [podman]='^(contract::(podman::|faults::a_podman)|updates::an_updated_node)'
   [podman-rootless]='^(contract::rootless::|cgroup2::limits_of_a_rootless)'
   [systemd]='^(units::|cluster::(install|packages)::|partition::engines::unit::|updates::an_updated_node)'
@@ -34,6 +35,8 @@ declare -A TESTS_OF=(
   [nginx]='^(cluster|partition)::.*nginx|^partition::floating::'
   # Only `quorate bench` and tests/long.sh compare with etcd.
   [etcd]=''
+  # Only tests/long.sh compares with Patroni.
+  [patroni]=''
   # cargo-deny, for the step `lints`.
   [deny]=''
 )
@@ -86,6 +89,12 @@ install_fencing() { apt_install fence-agents openipmi ipmitool; }
 
 has_postgres() { [ -x /usr/lib/postgresql/15/bin/postgres ] && id postgres >/dev/null 2>&1; }
 install_postgres() { apt_install postgresql-15; }
+
+has_redis() { [ -x /usr/bin/redis-server ] && id redis >/dev/null 2>&1; }
+install_redis() { apt_install redis-server; }
+
+has_patroni() { has_postgres && [ -x /usr/bin/patroni ] && [ -x /usr/bin/etcd ]; }
+install_patroni() { apt_install postgresql-15 patroni python3-etcd etcd-server; }
 
 has_docker() { has_root && has dockerd && [ -x /bin/busybox ] && docker version >/dev/null 2>&1; }
 install_docker() { apt_install busybox-static; }
