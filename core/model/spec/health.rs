@@ -58,8 +58,16 @@ pub(super) fn parse_health(
         })
     };
     let min_uptime = length("min_uptime", Millis(0));
-    if KEYS.iter().all(|key| (*key == "min_uptime") == map.get(key).is_some()) {
-        return Some(HealthSection { check: None, min_uptime: min_uptime?, withdraws: false });
+    let withdraws = map
+        .get("on_failure")
+        .map_or(Some(false), |field| field.parse_choice(&[("restart", false), ("withdraw", true)]));
+    // A container may have the check of its image.
+    let is_container = matches!(executor, Some(ExecutorKind::Docker | ExecutorKind::Podman));
+    let given = Vec::from_iter(KEYS.into_iter().filter(|key| map.get(key).is_some()));
+    if !given.is_empty()
+        && given.iter().all(|key| *key == "min_uptime" || (is_container && *key == "on_failure"))
+    {
+        return Some(HealthSection { check: None, min_uptime: min_uptime?, withdraws: withdraws? });
     }
     let is_misnamed = has_foreign_probe.get() && PROBES.iter().all(|probe| map.get(probe).is_none());
     // The error for the misnamed probe already suggests the right name; also reporting a missing probe would confuse.
@@ -70,9 +78,6 @@ pub(super) fn parse_health(
     let failures = count("failures", 3);
     let successes = count("successes", 1);
     let start_period = length("start_period", Millis(0));
-    let withdraws = map
-        .get("on_failure")
-        .map_or(Some(false), |field| field.parse_choice(&[("restart", false), ("withdraw", true)]));
     let (probe, http) = probe?;
     let check = HealthCheck {
         probe,

@@ -152,8 +152,8 @@ impl ServiceSpec {
             out.insert("failures", yaml_unquoted(check.failures));
             out.insert("successes", yaml_unquoted(check.successes));
             out.insert_if_some("start_period", check.start_period.map(yaml_duration));
-            out.insert_if_some("on_failure", self.extras.withdraws.then(|| yaml_text("withdraw")));
         }
+        out.insert_if_some("on_failure", self.extras.withdraws.then(|| yaml_text("withdraw")));
         out.insert_if_some("min_uptime", self.extras.min_uptime.map(yaml_duration));
         (!out.0.is_empty()).then(|| out.into_value())
     }
