@@ -39,6 +39,7 @@ pub struct HealthTracker {
 
 /// Longer probe output is truncated.
 const MAX_DETAIL_CHARACTERS: usize = 300;
+const START_INTERVAL: Millis = Millis(2_000);
 
 impl HealthTracker {
     /// Creates a tracker before the first probe. `was_healthy` is true if an earlier process of this node may have
@@ -84,6 +85,12 @@ impl HealthTracker {
         }
     }
 
+    /// The time until the next probe. While failures do not count yet, a long interval would only delay the start.
+    pub fn next_interval(&self, check: &HealthCheck, age: Millis) -> Millis {
+        let is_starting = !self.was_healthy && self.successes == 0 && age < check.start_period();
+        if is_starting { check.interval.min(START_INTERVAL) } else { check.interval }
+    }
+
     /// The health as of the last probe.
     pub fn health(&self) -> Health {
         self.health
@@ -125,6 +132,15 @@ mod tests {
 
     fn after(outcomes: &[(bool, u64)]) -> Health {
         tracker_after(&check(), outcomes).health()
+    }
+
+    #[test]
+    fn a_long_interval_applies_only_after_the_start() {
+        let slow = HealthCheck { interval: Millis(30_000), ..check() };
+        let starting = tracker_after(&slow, &[(false, 0)]);
+        assert_eq!(starting.next_interval(&slow, Millis(0)), START_INTERVAL);
+        assert_eq!(starting.next_interval(&slow, slow.start_period()), slow.interval);
+        assert_eq!(tracker_after(&slow, &[(true, 0)]).next_interval(&slow, Millis(0)), slow.interval);
     }
 
     #[test]

@@ -408,21 +408,22 @@ impl InstancesShared {
         loop {
             let at = Instant::now();
             let outcome = probe_health(&target, &check).await;
-            let changed = {
+            let age = boot_now().duration_since(begun);
+            let (changed, interval) = {
                 let mut inventory = self.lock_inventory();
                 let Some(task) = inventory.runs.get_mut(&run).and_then(|run| run.check.as_mut()) else {
                     return;
                 };
                 let before = task.tracker.health();
                 if let Some(outcome) = outcome {
-                    task.tracker.record_probe(&check, outcome, boot_now().duration_since(begun));
+                    task.tracker.record_probe(&check, outcome, age);
                 }
-                before != task.tracker.health()
+                (before != task.tracker.health(), task.tracker.next_interval(&check, age))
             };
             if changed {
                 self.notify_change();
             }
-            let pause = Duration::from_millis(check.interval.0).saturating_sub(at.elapsed());
+            let pause = Duration::from_millis(interval.0).saturating_sub(at.elapsed());
             sleep(pause.max(Duration::from_millis(10))).await;
         }
     }
