@@ -36,7 +36,8 @@ fn split_assignment(line: &str) -> Option<(&str, &str)> {
     let value = value.trim();
     let unquoted = ['"', '\''].into_iter().find_map(|quote| value.strip_prefix(quote)?.strip_suffix(quote));
     let is_name = !name.is_empty() && name.chars().all(|c| c.is_alphanumeric() || "_-.".contains(c));
-    is_name.then_some((name, unquoted.unwrap_or(value)))
+    // Despite its manual, Debian's cron removes final blanks inside quotes too.
+    is_name.then_some((name, unquoted.unwrap_or(value).trim_end()))
 }
 
 /// Splits a line into the fields of its schedule, and the rest.
@@ -116,9 +117,19 @@ impl<'a> CronTable<'a> {
     fn new(context: &'a ImportContext<'a>, path: &'a str, has_accounts: bool) -> Self {
         let owner = find_owner(path).or(context.options.user.as_deref());
         let stem = make_name(file_name(path).split('.').next().unwrap_or_default());
-        let unnamed = format!("cron-{}", owner.filter(|_| !has_accounts).unwrap_or_default());
-        let group =
-            context.options.name.clone().unwrap_or(if stem.is_empty() { make_name(&unnamed) } else { stem });
+        // Every host has a crontab of root.
+        let unnamed = format!(
+            "cron-{}-{}",
+            context.options.local_node,
+            owner.filter(|_| !has_accounts).unwrap_or_default()
+        );
+        let group = context.options.name.clone().unwrap_or(
+            if stem.is_empty() || stem == "crontab" || find_owner(path).is_some() {
+                make_name(&unnamed)
+            } else {
+                stem
+            },
+        );
         Self {
             context,
             group,
@@ -172,7 +183,11 @@ impl<'a> CronTable<'a> {
         let mut draft = ServiceDraft::new(at);
         let shell = self.variables.get("SHELL").map_or("/bin/sh", String::as_str);
         let script = self.read_command(at, command)?;
-        draft.set_text("job", &take_free_name(&format!("{}-{}", self.group, find_program(command)), names));
+        let name = match find_program(&blank_quoted(command)) {
+            program if program.starts_with(&self.group) => program.to_owned(),
+            program => format!("{}-{program}", self.group),
+        };
+        draft.set_text("job", &take_free_name(&name, names));
         draft.set_text("group", &self.group);
         draft.set_text("schedule", &write_schedule(&fields));
         draft.set_text("executor", "process");
@@ -222,9 +237,10 @@ impl<'a> CronTable<'a> {
                 _ => script.push(c),
             }
         }
-        if script.ends_with('&') && !script.ends_with("\\&") {
-            self.context.note(at, "wait is added after the final &, because a run ends when its shell exits");
-            script.push_str(" wait");
+        if has_background_command(&script) {
+            self.context
+                .note(at, "wait is added for the command before &, because a run ends when its shell exits");
+            script.push_str("\ncode=$?; wait; exit $code");
         }
         Some(script)
     }
@@ -262,6 +278,27 @@ impl<'a> CronTable<'a> {
             format!("the times are in {zone}; for another zone, set CRON_TZ in the crontab"),
         );
     }
+}
+
+/// Replaces what is quoted or escaped with blanks.
+fn blank_quoted(command: &str) -> String {
+    let mut blanked = String::new();
+    let mut quote = None;
+    let mut chars = command.chars();
+    while let Some(c) = chars.next() {
+        blanked.push(if quote.is_some() || matches!(c, '"' | '\'' | '\\') { ' ' } else { c });
+        match (c, quote) {
+            ('\\', None | Some('"')) => _ = chars.next(),
+            ('"' | '\'', None) => quote = Some(c),
+            _ => quote = quote.filter(|open| *open != c),
+        }
+    }
+    blanked
+}
+
+fn has_background_command(script: &str) -> bool {
+    let others = ["&&", ">&", "<&", "|&"];
+    others.iter().fold(blank_quoted(script), |text, operator| text.replace(operator, " ")).contains('&')
 }
 
 fn write_schedule(fields: &[&str]) -> String {

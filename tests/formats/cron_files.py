@@ -22,6 +22,7 @@ QUORATE, CRON, FOLDER = sys.argv[1:]
 ZONE = "Europe/Berlin"
 JOB = re.compile(r"\s*(@\w+|[\d*]\S*(?:\s+\S+){4})\s+(\S+)\s+(.*)")
 NICKNAMES = {"@hourly": "0 * * * *", "@daily": "0 0 * * *", "@weekly": "0 0 * * 0", "@monthly": "0 0 1 * *"}
+WAIT = "\ncode=$?; wait; exit $code"
 RECORDER = """#!/bin/sh
 { printf '%s\\0' "$2"; /usr/bin/env -0; } >"$RECORD.new" && /bin/mv "$RECORD.new" "$RECORD"
 """
@@ -80,7 +81,7 @@ def compare_file(path: Path) -> int:
         records = record_commands(lines, Path(folder))
     for own, job, (script, *variables) in zip(yaml.safe_load_all(imported["text"]), written, records, strict=True):
         spec = own["spec"]
-        assert spec["command"][1:] == ["-c", script + " wait" * script.endswith("&")], (spec, script)
+        assert spec["command"][1:] == ["-c", script + WAIT * script.endswith("&")], (spec, script)
         assert spec["user"] == job[2], spec
         for name, value in spec.get("environment", {}).items():
             assert name == "SHELL" or f"{name}={value}" in variables, (name, value, variables)

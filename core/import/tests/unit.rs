@@ -17,6 +17,7 @@ ExecStart=
 ExecStart=/bin/web $OPTS ${OPTS} x$OPTS $$1 ${MODE} %i 5%%
 Restart=on-failure
 RestartSec=5
+TimeoutStartSec=600
 TimeoutStopSec=1min 30s
 MemoryMax=1073741824
 CPUQuota=150%"#;
@@ -30,6 +31,7 @@ CPUQuota=150%"#;
             "working_dir: /home/ann",
             "COLOUR: \"a #b\"",
             "|| true",
+            r#"timeout: "10m""#,
             "5s..1m",
             "90s",
         ],

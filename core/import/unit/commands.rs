@@ -1,12 +1,14 @@
 //! Translates the commands of a unit, and the variables that they use.
 
-use quorate_model::document::yaml_text_list;
+use quorate_model::document::{yaml_text, yaml_text_list};
 use quorate_model::env_file::Variables;
+use quorate_model::units::Millis;
 
-use super::UnitTranslation;
 use super::syntax::{expand_variables, parse_environment_file, split_words};
+use super::{DEFAULT_TIMEOUT, UnitTranslation};
 use crate::configs::{MAX_VARIABLES, VariableFiles};
 use crate::context::SourceKey;
+use crate::draft::yaml_map;
 
 /// Runs its arguments as a command, and succeeds even if that fails.
 const IGNORE_FAILURE: [&str; 4] = ["/bin/sh", "-c", "\"$@\" || true", "sh"];
@@ -15,7 +17,7 @@ const RUNTIME_VARIABLES: [&str; 9] =
     ["HOME", "USER", "LOGNAME", "PATH", "SHELL", "MAINPID", "SERVICE_RESULT", "EXIT_CODE", "EXIT_STATUS"];
 
 impl UnitTranslation<'_> {
-    pub(super) fn translate_commands(&mut self) {
+    pub(super) fn translate_commands(&mut self, start_timeout: Millis) {
         let variables = self.translate_variables();
         let mut starts = self.take_all("ExecStart");
         if let Some((_, at)) = starts.get(1) {
@@ -36,11 +38,14 @@ impl UnitTranslation<'_> {
                 "import a .service file that has one",
             ),
         }
-        for (key, path) in [("ExecStartPre", "before_start"), ("ExecStopPost", "after_stop")] {
+        for (key, path, timeout) in
+            [("ExecStartPre", "before_start", start_timeout), ("ExecStopPost", "after_stop", DEFAULT_TIMEOUT)]
+        {
             for (line, at) in self.take_all(key) {
                 let Some((words, may_fail)) = self.read_command(&line, &at, &variables) else { continue };
                 let wrapper = if may_fail { IGNORE_FAILURE.map(str::to_owned).into() } else { Vec::new() };
-                self.draft.push(path, yaml_text_list(&[wrapper, words].concat()), at);
+                let command = yaml_text_list(&[wrapper, words].concat());
+                self.draft.push(path, yaml_map([("command", command), ("timeout", yaml_text(timeout))]), at);
             }
         }
     }

@@ -14,6 +14,8 @@ use crate::draft::{ServiceDraft, yaml_plain};
 use crate::input::InputFile;
 use crate::names::{file_name, make_name};
 
+const DEFAULT_TIMEOUT: Millis = Millis(90_000);
+const MAX_HOOK_TIMEOUT: Millis = Millis(3_600_000);
 const MAX_SETTINGS: usize = 1_000;
 const DEFAULT_BACKOFF_MAX: Millis = Millis(60_000);
 
@@ -41,10 +43,12 @@ fn translate_unit(context: &ImportContext<'_>, files: &[InputFile]) -> Option<Se
     let name = choose_name(context, &files[0].path, &left);
     let mut unit = UnitTranslation { context, name, left, draft: ServiceDraft::new(&at) };
     unit.translate_type();
-    unit.translate_commands();
+    let timeout = unit.take_time("TimeoutSec");
+    let start_timeout = unit.translate_start_timeout(timeout.clone());
+    unit.translate_commands(start_timeout);
     unit.translate_account();
     unit.translate_restart();
-    unit.translate_stop();
+    unit.translate_stop(timeout);
     unit.translate_limits();
     let about = Vec::from_iter(
         unit.left.extract_if(.., |it| ["Description", "Documentation"].contains(&it.origin.key.as_str())),
@@ -90,14 +94,13 @@ impl UnitTranslation<'_> {
         self.take_all(key).pop()
     }
 
-    /// In a unit, a number alone counts seconds.
+    /// In a unit, a number alone counts seconds, and 0 means no limit.
     fn take_time(&mut self, key: &str) -> Option<(Millis, SourceKey)> {
         let (text, at) = self.take(key)?;
         match text.parse().or_else(|_| format!("{text}s").parse()) {
             Ok(time) => Some((time, at)),
-            Err(_) => {
-                self.context.fail(at, format!("{text:?} is not a limited time"), "write one such as 30s")
-            }
+            Err(_) if text == "infinity" => Some((Millis(0), at)),
+            Err(_) => self.context.fail(at, format!("{text:?} is not a time"), "write one such as 30s"),
         }
     }
 
@@ -182,11 +185,26 @@ impl UnitTranslation<'_> {
         }
     }
 
-    fn translate_stop(&mut self) {
+    /// Returns the time limit of each `ExecStartPre`.
+    fn translate_start_timeout(&mut self, general: Option<(Millis, SourceKey)>) -> Millis {
+        let Some((time, at)) = self.take_time("TimeoutStartSec").or(general) else { return DEFAULT_TIMEOUT };
+        let limit = Some(time).filter(|time| time.0 > 0);
+        if let Some(limit) = limit.filter(|_| self.draft.has("job")) {
+            self.draft.set("timeout", yaml_text(limit), at);
+        } else {
+            self.context.note(
+                at,
+                format!("at the start, only each ExecStartPre is limited, to at most {MAX_HOOK_TIMEOUT}"),
+            );
+        }
+        limit.map_or(MAX_HOOK_TIMEOUT, |limit| limit.min(MAX_HOOK_TIMEOUT))
+    }
+
+    fn translate_stop(&mut self, general: Option<(Millis, SourceKey)>) {
         if let Some((signal, at)) = self.take("KillSignal") {
             self.draft.set("stop.signal", yaml_text(signal), at);
         }
-        match self.take_time("TimeoutStopSec").or(self.take_time("TimeoutSec")) {
+        match self.take_time("TimeoutStopSec").or(general) {
             Some((Millis(0), at)) => {
                 self.context.refuse(at, "a stop cannot wait without a limit", "write a time such as 30s")
             }

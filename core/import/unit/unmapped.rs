@@ -2,7 +2,7 @@
 //! sandbox setting is never lost, even one that a later systemd adds.
 
 use super::syntax::UnitSetting;
-use crate::context::ImportContext;
+use crate::context::{ImportContext, SourceKey};
 
 pub(super) const RUN_AS_UNIT: &str =
     "to run the installed unit instead, write executor: systemd and spec: {unit: NAME.service}";
@@ -26,7 +26,7 @@ const DROPPED: [(&str, &str); 9] = [
         "KillMode SendSIGKILL SendSIGHUP PIDFile GuessMainPID RemainAfterExit",
         "an instance ends with its first process, and all others are then killed",
     ),
-    ("NotifyAccess WatchdogSec TimeoutStartSec", "add a health check in its place"),
+    ("NotifyAccess WatchdogSec", "add a health check in its place"),
     ("OnFailure SuccessExitStatus", "every exit code but 0 is a failure, and failures raise alerts"),
     (
         "Nice OOMScoreAdjust IOSchedulingClass IOSchedulingPriority CPUSchedulingPolicy IgnoreSIGPIPE LimitNOFILE LimitNPROC LimitCORE",
@@ -38,7 +38,8 @@ pub(super) fn report_unmapped(context: &ImportContext<'_>, setting: &UnitSetting
     let UnitSetting { section, origin, .. } = setting;
     let key = origin.key.as_str();
     if let Some((_, reason)) = DROPPED.iter().find(|(keys, _)| keys.split(' ').any(|it| it == key)) {
-        return context.note(origin, format!("{key} is dropped: {reason}"));
+        return context
+            .note(SourceKey::at_line(origin.place.line, ""), format!("{key} is dropped: {reason}"));
     }
     let remedy = match (section.as_str(), key) {
         _ if section.starts_with("X-") || key.starts_with("X-") => {
