@@ -26,8 +26,8 @@ pub struct ImportOptions {
     pub node: Option<String>,
     /// The node that has the host paths which the files name.
     pub local_node: String,
-    /// True if every node has the same data at those paths.
-    pub has_shared_paths: bool,
+    /// True if every node has the same files, so that nothing has to stay on one.
+    pub allows_any_node: bool,
     /// The owner of a crontab that has no account column.
     pub user: Option<String>,
     /// The time zone of a crontab that sets none.

@@ -1,6 +1,6 @@
 //! Translates `command`, `entrypoint` and `healthcheck`.
 
-use quorate_model::document::{Field, yaml_text, yaml_text_list};
+use quorate_model::document::{Field, yaml_text_list};
 
 use super::keys::{ComposeKeys, read_items, read_text};
 use crate::context::ImportContext;
@@ -92,13 +92,14 @@ pub(super) fn translate_health<'a>(
     keys: &mut ComposeKeys<'a>,
     draft: &mut ServiceDraft,
 ) {
+    // Compose does not restart an unhealthy container, whether the check is the file's or the image's.
+    draft.set_text("health.on_failure", "withdraw");
     let Some(section) = keys.take("healthcheck") else { return };
     let mut keys = ComposeKeys::new(context, Some(section.clone()));
     let timings = HEALTH_KEYS.map(|(key, path, default)| (keys.take_word(key), path, default));
     let is_disabled = keys.take_bool("disable") == Some(true);
     let Some(command) = keys.take("test").and_then(|test| read_test(&test)).filter(|_| !is_disabled) else {
-        let effect =
-            "the image's own HEALTHCHECK applies unchanged, if it has one; to replace that, write a test";
+        let effect = "the image's own HEALTHCHECK applies unchanged, if it has one; to replace that, write a test such as [CMD, \"true\"]";
         return context.note(&section, format!("dropped: {effect}"));
     };
     draft.set("health.exec.command", yaml_text_list(&command), &section);
@@ -109,8 +110,6 @@ pub(super) fn translate_health<'a>(
             (None, None) => {}
         }
     }
-    // Compose does not restart an unhealthy container.
-    draft.set("health.on_failure", yaml_text("withdraw"), &section);
 }
 
 fn read_test(test: &Field<'_>) -> Option<Vec<String>> {

@@ -23,7 +23,7 @@ const DROPPED: [(&str, &str); 17] = [
     ),
     ("update_config rollback_config", "a service file sets its rollout under update"),
     ("delay max_attempts window", "restarts continue without a limit, with a growing delay"),
-    ("start_interval", "the check uses its interval from the start"),
+    ("start_interval", "a starting container is probed at least every 2s"),
     ("endpoint_mode preferences max_replicas_per_node", "it applies only to Swarm"),
     ("uid gid mode", "the node chooses the owner and mode"),
     ("consistency create_host_path", "the default applies"),

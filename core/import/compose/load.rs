@@ -31,10 +31,22 @@ pub(super) fn load_project(context: &ImportContext<'_>, files: &[InputFile]) -> 
     let documents = Vec::from_iter(files.iter().flat_map(|file| loader.parse_file(file, folder)));
     context.errors.is_empty().then_some(())?;
     let mut variables = loader.read_variables(folder, &context.options.env_files, &context.options.variables);
+    check_file_list(context, files, &variables);
     let name = loader.choose_name(&documents, folder, &variables)?;
     variables.insert("COMPOSE_PROJECT_NAME".to_owned(), name.clone());
     let root = loader.merge_documents(documents, &variables, 0)?;
     context.errors.is_empty().then_some(LoadedProject { name, variables, root })
+}
+
+/// Compose reads the files that `COMPOSE_FILE` lists. Without one of them, a different project would be deployed.
+fn check_file_list(context: &ImportContext<'_>, files: &[InputFile], variables: &Variables) {
+    let mut listed = variables.get("COMPOSE_FILE").into_iter().flat_map(|list| list.split_terminator(':'));
+    if let Some(unread) =
+        listed.find(|path| files.iter().all(|file| file_name(&file.path) != file_name(path)))
+    {
+        let remedy = "name all of its files, or run the command with an empty COMPOSE_FILE";
+        context.refuse(SourceKey::at_line(1, ""), format!("COMPOSE_FILE also lists {unread}"), remedy);
+    }
 }
 
 /// Calls `visit` for every value, with the key that it is under.

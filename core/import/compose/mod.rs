@@ -106,6 +106,7 @@ pub(crate) fn translate_project(context: &ImportContext<'_>, files: &[InputFile]
         context.note(field, "dropped, because no service uses it");
     }
     let Some(mut services) = start_order::order_services(&project, services) else { return Vec::new() };
+    mounts::write_host_mounts(&project, &mut services);
     networks::connect_services(&project, &mut services);
     volumes::assign_volumes(&project, &mut services);
     placement::place_services(&project, &mut services);

@@ -1,5 +1,8 @@
 //! Sorts the entries of a service's `volumes` into volumes, paths of the host, and files that become configurations.
 
+use std::collections::BTreeSet;
+use std::iter::successors;
+
 use quorate_model::asset::MAX_CONFIG_BYTES;
 use quorate_model::document::{Field, yaml_text};
 
@@ -8,7 +11,7 @@ use super::keys::{ComposeKeys, read_items, read_text};
 use super::merge::keep_last;
 use super::service::ComposeService;
 use super::volumes::VolumeUse;
-use crate::context::ImportContext;
+use crate::context::{ImportContext, SourceKey};
 use crate::draft::{yaml_map, yaml_plain};
 use crate::names::{join_path, make_name};
 
@@ -38,6 +41,29 @@ struct ComposeMount<'a> {
     target: String,
     read_only: bool,
     no_copy: bool,
+}
+
+pub(super) struct HostMount {
+    /// An absolute path, or the name of a volume of the engine.
+    source: String,
+    target: String,
+    read_only: bool,
+    /// True if the path was written relative to the project.
+    is_relative: bool,
+    origin: SourceKey,
+}
+
+impl ComposeMount<'_> {
+    fn to_host_mount(&self, source: String) -> HostMount {
+        let is_relative = self.kind == MountKind::Bind && !self.source.starts_with(['/', '~']);
+        HostMount {
+            source,
+            target: self.target.clone(),
+            read_only: self.read_only,
+            is_relative,
+            origin: (&self.item).into(),
+        }
+    }
 }
 
 pub(super) fn translate_mounts<'a>(
@@ -130,50 +156,76 @@ fn translate_bind(project: &ComposeProject<'_>, mount: &ComposeMount<'_>, servic
     let Some(path) = context.resolve_path(&(&mount.item).into(), &mount.source) else { return };
     // Compose creates a folder only for the short form. A shared path that is missing is probably not mounted.
     let may_create =
-        mount.item.is_scalar() && !context.options.has_shared_paths && !SYSTEM_PATHS.contains(&path.as_str());
+        mount.item.is_scalar() && !context.options.allows_any_node && !SYSTEM_PATHS.contains(&path.as_str());
     if may_create && context.host.is_some_and(|host| host.is_missing(&path)) {
         context.missing_folders.borrow_mut().insert(path.clone());
     }
-    match store_file(project, mount, &path) {
-        Some(name) => {
-            let config = yaml_map([("name", yaml_text(name)), ("path", yaml_text(&mount.target))]);
-            service.draft.push("configs", config, &mount.item);
+    service.host_mounts.push(mount.to_host_mount(path));
+}
+
+pub(super) fn write_host_mounts(project: &ComposeProject<'_>, services: &mut [ComposeService]) {
+    let writable = services.iter().flat_map(|service| &service.host_mounts).filter(|mount| !mount.read_only);
+    let writable = BTreeSet::from_iter(writable.map(|mount| mount.source.clone()));
+    let has_data = !writable.is_empty() || services.iter().any(|service| !service.volumes.is_empty());
+    for service in services {
+        if service.volumes.is_empty() && service.host_mounts.iter().all(|mount| mount.read_only) {
+            let effect = "so what it writes is lost at every restart, also in a VOLUME of its image; list folders with data under volumes";
+            project.context.note(service.draft.origin(), format!("the container has no volume, {effect}"));
         }
-        None => mount_from_host(mount, &path, service),
+        if has_data {
+            // A rollback takes the whole group back, also a database that has converted its files. Compose never does that.
+            service.draft.set_text("update.on_failure", "hold");
+            service.draft.set_text("update.healthy_for", "1s");
+        }
+        for mount in std::mem::take(&mut service.host_mounts) {
+            match store_file(project, &mount, &writable) {
+                Some(name) => {
+                    let config = yaml_map([("name", yaml_text(name)), ("path", yaml_text(&mount.target))]);
+                    service.draft.push("configs", config, mount.origin);
+                }
+                None => mount_from_host(mount, service),
+            }
+        }
     }
 }
 
-/// Stores a file of the project as a configuration. That keeps neither writes nor the right to execute, so a file that
-/// may need either stays on the host.
-fn store_file(project: &ComposeProject<'_>, mount: &ComposeMount<'_>, path: &str) -> Option<String> {
+/// Stores a file of the project as a configuration. That keeps neither the writes of any container nor the right to
+/// execute, so a file that may need either stays on the host.
+fn store_file(
+    project: &ComposeProject<'_>,
+    mount: &HostMount,
+    writable: &BTreeSet<String>,
+) -> Option<String> {
     let context = project.context;
-    let host = context.host.filter(|_| !mount.source.starts_with(['/', '~']))?;
+    let path = mount.source.as_str();
+    let host = context.host.filter(|_| mount.is_relative)?;
     let file = host.read_file(path, MAX_CONFIG_BYTES).ok()?.filter(|file| file.mode & 0o111 == 0)?;
-    context.count_bytes(&(&mount.item).into(), file.bytes.len())?;
+    context.count_bytes(&mount.origin, file.bytes.len())?;
     if !mount.read_only {
         context.note(
-            &mount.item,
+            &mount.origin,
             "if the container only reads this file, add :ro; the cluster then copies it to any node",
         );
-        return None;
     }
+    let is_written =
+        successors(Some(path), |path| Some(path.rsplit_once('/')?.0)).any(|path| writable.contains(path));
     let is_private = file.mode & 0o004 == 0;
-    Some(context.add_config(&project.name, path, &file.bytes, is_private))
+    (!is_written).then(|| context.add_config(&project.name, path, &file.bytes, is_private))
 }
 
-fn mount_from_host(mount: &ComposeMount<'_>, source: &str, service: &mut ComposeService) {
-    let ComposeMount { item, target, read_only, .. } = mount;
+fn mount_from_host(mount: HostMount, service: &mut ComposeService) {
+    let HostMount { source, target, read_only, origin, .. } = mount;
     let value = match source.contains(':') || target.contains(':') {
         true => yaml_map([
-            ("source", yaml_text(source)),
+            ("source", yaml_text(&source)),
             ("target", yaml_text(target)),
             ("read_only", yaml_plain(read_only)),
         ]),
-        false => yaml_text(format!("{source}:{target}{}", if *read_only { ":ro" } else { "" })),
+        false => yaml_text(format!("{source}:{target}{}", if read_only { ":ro" } else { "" })),
     };
-    service.draft.push("spec.mounts", value, item);
-    if !SYSTEM_PATHS.contains(&source) {
-        service.host_data.get_or_insert((source.to_owned(), item.into()));
+    service.draft.push("spec.mounts", value, &origin);
+    if !SYSTEM_PATHS.contains(&source.as_str()) {
+        service.host_data.get_or_insert((source, origin));
     }
 }
 
@@ -184,7 +236,7 @@ fn translate_volume(project: &ComposeProject<'_>, mount: ComposeMount<'_>, servi
         let Some(mut keys) = project.open_declaration("volumes", &mount.source, &mount.item) else { return };
         keys.take_default("driver", "local");
         if let Some(name) = keys.take_external_name(&mount.source) {
-            return mount_from_host(&mount, &name, service);
+            return service.host_mounts.push(mount.to_host_mount(name));
         }
         keeper = keys.take_text("x-keeper");
         project.context.note(

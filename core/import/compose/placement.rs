@@ -7,19 +7,20 @@ pub(super) fn place_services(project: &ComposeProject<'_>, services: &mut [Compo
     let context = project.context;
     let options = context.options;
     let local = &options.local_node;
+    if let Some(node) = &options.node {
+        return services.iter_mut().for_each(|service| service.draft.pin_to_node(node));
+    }
     let mut placed = Vec::from_iter(services.iter_mut().filter(|service| service.replicas.is_some()));
     let host_data =
-        placed.iter().find_map(|service| service.host_data.clone()).filter(|_| !options.has_shared_paths);
-    let node = match (&options.node, host_data, find_root(&placed)) {
-        (Some(node), ..) => node,
+        placed.iter().find_map(|service| service.host_data.clone()).filter(|_| !options.allows_any_node);
+    match (host_data, find_root(&placed)) {
         // On any other node, the service would start with an empty folder in place of its data.
-        (None, Some((source, at)), _) => {
-            let remedy = "to change that, use a named volume, --node or --shared-paths";
-            context.note(at, format!("the project runs only on {local} and does not fail over, because {source} is there; {remedy}"));
-            local
+        (Some((source, at)), _) => {
+            let remedy = "to change that, use --node, or --any-node if every node has the same";
+            context.note(at, format!("the project runs only on {local} and does not fail over, because it uses {source} of that host; {remedy}"));
         }
-        (None, None, _) if placed.len() < 2 => return,
-        (None, None, Some(root)) => {
+        (None, _) if placed.len() < 2 => return,
+        (None, Some(root)) => {
             let root = placed.remove(root);
             for service in placed
                 .iter_mut()
@@ -29,17 +30,16 @@ pub(super) fn place_services(project: &ComposeProject<'_>, services: &mut [Compo
             }
             return;
         }
-        (None, None, None) => {
+        (None, None) => {
             let reason =
                 "its services can follow only one that starts first, has one replica and restart: always";
             context.note(
                 placed[0].draft.origin(),
                 format!("the project runs only on {local} and does not fail over: {reason}"),
             );
-            local
         }
-    };
-    placed.iter_mut().for_each(|service| service.draft.pin_to_node(node));
+    }
+    placed.iter_mut().for_each(|service| service.draft.pin_to_node(local));
 }
 
 /// Finds the service that the others follow, preferring one with data. It cannot wait for a service that follows it.

@@ -6,6 +6,7 @@ use quorate_model::document::{Field, yaml_text};
 use quorate_model::spec::{MAX_REPLICAS, RestartWhen};
 
 use super::keys::{ComposeKeys, read_items, read_pairs, read_text};
+use super::mounts::HostMount;
 use super::networks::ServiceNetworks;
 use super::start_order::Dependency;
 use super::volumes::VolumeUse;
@@ -44,6 +45,8 @@ pub(super) struct ComposeService {
     pub earlier: BTreeSet<String>,
     pub networks: ServiceNetworks,
     pub volumes: Vec<VolumeUse>,
+    /// The paths of the host and the external volumes that it mounts.
+    pub host_mounts: Vec<HostMount>,
     /// The first thing that it uses of one particular host.
     pub host_data: Option<(String, SourceKey)>,
 }
@@ -51,7 +54,7 @@ pub(super) struct ComposeService {
 impl ComposeService {
     /// True if the cluster expects the service to run to completion.
     pub fn is_step(&self) -> bool {
-        self.restart != Some(RestartWhen::Always) && !self.draft.has("health")
+        self.restart != Some(RestartWhen::Always) && !self.draft.has("health.exec")
     }
 
     /// True if other services can be tied to its node.
@@ -97,6 +100,7 @@ pub(super) fn translate_service<'a>(
         earlier: BTreeSet::new(),
         networks,
         volumes: Vec::new(),
+        host_mounts: Vec::new(),
         host_data: None,
         draft,
     };

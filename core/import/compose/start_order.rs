@@ -141,7 +141,8 @@ fn remove_missing_dependencies(context: &ImportContext<'_>, services: &mut [Comp
 /// By default Compose restarts nothing, and does not tell servers from tasks. A cluster has to know which is which.
 fn choose_restart(context: &ImportContext<'_>, service: &mut ComposeService, awaited: &[StartCondition]) {
     let at = service.draft.origin();
-    let is_server = !awaited.is_empty() || service.draft.has("spec.ports") || service.draft.has("health");
+    let is_server =
+        !awaited.is_empty() || service.draft.has("spec.ports") || service.draft.has("health.exec");
     let restart = match service.restart {
         given if awaited.contains(&StartCondition::Completed) => given.unwrap_or(RestartWhen::Never),
         Some(_) if awaited.contains(&StartCondition::Healthy) && service.is_step() => {
@@ -194,6 +195,9 @@ fn write_after(project: &ComposeProject<'_>, service: &mut ComposeService, earli
                 context.note(origin, format!("dropped, because {name} may be a server or a task; {remedy}"));
             }
             (true, true) | (false, false) => {
+                if *condition == StartCondition::Started && other.draft.has("health.exec") {
+                    context.note(origin, format!("unlike in Compose, this waits until {name} is healthy"));
+                }
                 service.draft.push_once("after", yaml_text(project.qualify(name)), origin);
                 service.earlier.extend(other.earlier.iter().chain([name]).cloned());
             }

@@ -65,6 +65,13 @@ pub(super) fn assign_volumes(project: &ComposeProject<'_>, services: &mut [Compo
         }
     }
     for service in services {
+        if keepers.values().any(|keeper| *keeper == service.name)
+            || service.volumes.iter().any(|it| !keepers.contains_key(&it.name))
+        {
+            // The cluster's own default may allow a start without the data.
+            service.draft.set_text("state.dir", "volumes");
+            service.draft.set_text("state.max_loss", "0s");
+        }
         for volume in &service.volumes {
             let from = keepers.get(&volume.name).filter(|keeper| **keeper != service.name);
             let value = volume.to_yaml_value(from.map(|keeper| project.qualify(keeper)));
