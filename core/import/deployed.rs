@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_model::spec::ServiceSpec;
+use quorate_model::spec::{ServiceSpec, Workload};
 
 use crate::Imported;
 
@@ -27,9 +27,13 @@ impl Imported {
             let is_in_group = old.extras.group.as_ref().is_some_and(|group| groups.contains(group));
             if is_in_group {
                 self.check_keeper(old)?;
+                self.check_leftover_job(old)?;
             }
             match by_name.get(name) {
-                Some(new) => self.check_node(old, new)?,
+                Some(new) if new.extras.group != old.extras.group => {
+return Err(format!("{name} already exists in another group or in none; choose another name with --name"));
+}
+Some(new) => self.check_node(old, new)?,
                 None if is_in_group => notes.push(format!(
                     "{name} is in the same group but not in the file, and stays deployed; to remove it, run `quorate delete {name}`"
                 )),
@@ -41,13 +45,41 @@ impl Imported {
 
     fn check_node(&self, old: &ServiceSpec, new: &ServiceSpec) -> Result<(), String> {
         match (find_pinned_node(old), find_pinned_node(new)) {
-            (Some(before), Some(now)) if before != now && !self.has_given_node => Err(format!(
+            (Some(before), Some(now)) if before != now && !self.has_chosen_nodes => Err(format!(
                 "{} would move from {before} to {now}, and the host's files would stay behind; deploy with --node {before}, or \
                  copy the files and use --node {now}",
                 old.name
             )),
+            (Some(before), None) if !self.has_chosen_nodes => Err(format!(
+                "{} would no longer stay on {before}, and the host's files would not move with it; deploy with --node {before} \
+                 or --any-node",
+                old.name
+            )),
             _ => Ok(()),
         }
+    }
+
+    /// Jobs of the same program are numbered, so removing a line can give a later line another name.
+    fn check_leftover_job(&self, old: &ServiceSpec) -> Result<(), String> {
+        let name = &old.name;
+        if old.extras.job.is_none() || self.services.iter().any(|new| new.name == *name) {
+            return Ok(());
+        }
+        match self.services.iter().find(|new| new.workload == old.workload) {
+            Some(new) => Err(format!(
+                "{name} and {} would both run the same command; first run `quorate delete {name}`",
+                new.name
+            )),
+            None => Ok(()),
+        }
+    }
+
+    /// True if the translation itself chose the node whose paths are mounted.
+    pub fn assumes_local_node(&self) -> bool {
+        let has_mounts =
+            |spec: &ServiceSpec| matches!(&spec.workload, Workload::Container(it) if !it.mounts.is_empty());
+        !self.has_chosen_nodes
+            && self.services.iter().any(|spec| has_mounts(spec) && find_pinned_node(spec).is_some())
     }
 
     fn check_keeper(&self, old: &ServiceSpec) -> Result<(), String> {

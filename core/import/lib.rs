@@ -38,7 +38,7 @@ pub struct Imported {
     pub notes: Vec<Remark>,
     /// The mounted paths that this host lacks, and that Compose would create.
     pub missing_folders: BTreeSet<String>,
-    has_given_node: bool,
+    has_chosen_nodes: bool,
     drafts: Vec<ServiceDraft>,
 }
 
@@ -83,7 +83,7 @@ pub fn import_files(
         services,
         configs: context.configs.take(),
         missing_folders: context.missing_folders.take(),
-        has_given_node: options.node.is_some(),
+        has_chosen_nodes: options.node.is_some() || options.allows_any_node,
         notes: context.finish()?,
         drafts,
     })

@@ -30,9 +30,30 @@ volumes: {data: }",
     assert_has(find_document(&imported, "schema"), &["restart: never", "with: shop-db"]);
     assert_has(
         find_document(&imported, "db"),
-        &["- db\n    - pg\n    - sql\n", "{name: data, target: /data}", "withdraw"],
+        &[
+            "- db\n    - pg\n    - sql\n",
+            "{name: data, target: /data}",
+            "withdraw",
+            "on_failure: hold",
+            "max_loss: \"0s\"",
+        ],
     );
     assert_has(find_document(&imported, "agent"), &["replicas: every_node\nspec:"]);
+}
+
+#[test]
+fn a_project_does_not_replace_a_service_of_another() {
+    let first = import_text("services: {api-db: {image: a}}");
+    let second = import_text("name: shop-api\nservices: {db: {image: a}}");
+    assert_has(&second.compare_with(first.services.iter()).unwrap_err(), &["shop-api-db already exists"]);
+    assert_has(&first.services[0].to_yaml(), &["on_failure: withdraw"]);
+    assert_has(&describe(&first.notes), &["lost at every restart"]);
+}
+
+#[test]
+fn a_file_that_another_container_writes_is_not_copied() {
+    let text = "services:\n  a: {image: a, volumes: ['./tls/key:/key:ro']}\n  b: {image: b, volumes: ['./tls:/tls']}";
+    assert_has(&import(&[("compose.yaml", text), ("tls/key", "old")]).text, &["/srv/shop/tls/key:/key:ro"]);
 }
 
 #[test]
@@ -58,7 +79,9 @@ fn a_path_of_the_host_keeps_the_project_on_that_host() {
         &["--node n1"],
     );
     assert_eq!(compare(ImportOptions { node: Some("n2".into()), ..default_options() }), Ok(Vec::new()));
-    let shared = try_import(&files, &ImportOptions { has_shared_paths: true, ..default_options() }).unwrap();
+    let without_path = import_text("services: {db: {image: db}}");
+    assert_has(&without_path.compare_with(first.services.iter()).unwrap_err(), &["--any-node"]);
+    let shared = try_import(&files, &ImportOptions { allows_any_node: true, ..default_options() }).unwrap();
     assert!(!shared.text.contains("node ==") && shared.missing_folders.is_empty());
 }
 

@@ -3,6 +3,13 @@
 use super::{assert_has, describe, import, refuse};
 
 #[test]
+fn removing_a_line_does_not_leave_its_neighbour_running_twice() {
+    let before = import(&[("night", "@daily backup a\n@daily backup b")]);
+    let refusal = import(&[("night", "@daily backup b")]).compare_with(before.services.iter()).unwrap_err();
+    assert_has(&refusal, &["quorate delete night-backup-2"]);
+}
+
+#[test]
 fn a_setting_applies_to_the_lines_after_it() {
     let text = "@daily cd /srv && nice -n 5 ./backup.sh\nMAILTO=ops\nCRON_TZ=Asia/Tokyo\nSHELL=/bin/bash\n0 3 */2 * 1 backup &";
     let imported = import(&[("night.cron", text)]);
@@ -20,7 +27,13 @@ fn a_setting_applies_to_the_lines_after_it() {
     );
     assert_has(
         second,
-        &["job: night-backup-2", "time_zone: Asia/Tokyo", "[/bin/bash,", "0 3 */2 * +1", "backup & wait"],
+        &[
+            "job: night-backup-2",
+            "time_zone: Asia/Tokyo",
+            "[/bin/bash,",
+            "0 3 */2 * +1",
+            r"backup &\ncode=$?; wait",
+        ],
     );
     assert_has(&describe(&imported.notes), &["once in the whole cluster", "line 2: MAILTO: no mail"]);
 }

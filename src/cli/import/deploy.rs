@@ -1,10 +1,17 @@
 //! Prepares the deploy of translated files: compares them with the cluster, and stores the files that they refer to.
 
+use std::collections::BTreeSet;
+
 use quorate_import::{Imported, ImportedConfig};
+use quorate_model::ids::GroupName;
+use quorate_model::spec::ServiceSpec;
 use quorate_proto::config_service_client::ConfigServiceClient;
 use quorate_proto::error::ApiError;
 use quorate_proto::service_service_client::ServiceServiceClient;
-use quorate_proto::{ConfigName, DeployServiceRequest, PlanResponse, PutConfigRequest, WriteOptions};
+use quorate_proto::{
+    ConfigName, ConfigVersion, DeployServiceRequest, PlanResponse, PutConfigRequest, WriteOptions,
+};
+use quorate_view::ClusterView;
 
 use super::host::find_local_node;
 use super::{ForeignFiles, print_notes};
@@ -31,6 +38,51 @@ fn build_put(config: &ImportedConfig, options: Option<WriteOptions>) -> PutConfi
     }
 }
 
+fn list_groups(imported: &Imported) -> BTreeSet<&GroupName> {
+    imported.services.iter().filter_map(|spec| spec.extras.group.as_ref()).collect()
+}
+
+/// Names the deleted services of the project whose data no service of the file will get back.
+fn list_unused_data(imported: &Imported, view: &ClusterView) -> BTreeSet<String> {
+    let groups = list_groups(imported);
+    let deleted =
+        view.nodes.values().flat_map(|node| node.deleted_data.iter()).map(|folder| &folder.slot.service);
+    deleted
+        .filter(|name| groups.iter().any(|group| name.as_str().starts_with(&format!("{group}-"))))
+        .filter(|name| {
+            imported.services.iter().all(|spec| spec.name != **name || spec.own_volumes().next().is_none())
+        })
+        .map(|name| {
+            format!(
+                "the deleted service {name} left data that no volume of this file uses; see `quorate deleted`"
+            )
+        })
+        .collect()
+}
+
+/// Refuses to overwrite a configuration of an unrelated service.
+fn check_config_users(
+    imported: &Imported,
+    stored: &[ConfigVersion],
+    view: &ClusterView,
+) -> Result<(), ApiError> {
+    let groups = list_groups(imported);
+    let is_related = |spec: &ServiceSpec| {
+        spec.extras.group.as_ref().is_some_and(|group| groups.contains(group))
+            || imported.services.iter().any(|own| own.name == spec.name)
+    };
+    for config in stored.iter().filter(|it| imported.configs.iter().any(|own| own.name == it.name)) {
+        let mut users =
+            view.list_specs().filter(|spec| config.used_by.iter().any(|it| it == spec.name.as_str()));
+        if let Some(other) = users.find(|spec| !is_related(spec)) {
+            let message =
+                format!("the configuration {} would be overwritten, but {} uses it", config.name, other.name);
+            return Err(ApiError::rejected(message, "choose another name with --name, or rename the file"));
+        }
+    }
+    Ok(())
+}
+
 impl ImportedDeploy {
     /// Translates the files, prints the notes, and asks for a plan. Changes nothing.
     pub(crate) async fn check(
@@ -41,13 +93,23 @@ impl ImportedDeploy {
         let fetched = fetch_view(client, false).await?;
         let node = files.options.node.clone().unwrap_or_else(|| fetched.asked_node().to_string());
         let is_here = find_local_node(client.data_dir.as_deref()).as_ref() == Some(&node);
-        let (mut imported, mut notes) = files.translate(node)?;
+        let (mut imported, mut notes) = files.translate(node.clone())?;
+        if !is_here && imported.assumes_local_node() {
+            return Err(ApiError::usage(
+                format!(
+                    "the containers mount paths or volumes of a host, and {node} is not known to run on this one"
+                ),
+                "use --node to name the node that has them, or --any-node if all do; `quorate import` shows the mounts",
+            ));
+        }
+        notes.extend(list_unused_data(&imported, &fetched.view));
         imported.missing_folders.retain(|_| is_here);
         notes.extend(
             imported.compare_with(fetched.view.list_specs()).map_err(|why| ApiError::rejected(why, ""))?,
         );
         print_notes(&notes);
         let stored = write_call!(client, ConfigServiceClient::list_configs, ConfigName::default())?.items;
+        check_config_users(&imported, &stored, &fetched.view)?;
         let names = imported.configs.iter().map(|config| config.name.clone());
         let new_configs = Vec::from_iter(names.filter(|name| stored.iter().all(|it| it.name != *name)));
         let request =

@@ -68,9 +68,9 @@ pub struct TranslationArgs {
     /// Run everything only on this node
     #[arg(long, help_heading = HEADING)]
     node: Option<String>,
-    /// Let containers with host paths run on any node, because all nodes have the same data there
+    /// Let everything run on any node, because all nodes have the same files
     #[arg(long, conflicts_with = "node", help_heading = HEADING)]
-    shared_paths: bool,
+    any_node: bool,
     /// Run the jobs of a crontab as this account instead of yours
     #[arg(long, value_name = "ACCOUNT", help_heading = HEADING)]
     user: Option<String>,
@@ -110,7 +110,7 @@ impl TranslationArgs {
                 Ok(GivenFiles::Foreign(ForeignFiles { format, files, options: Box::new(self.to_options()?) }))
             }
             None if *self != Self::default() => Err(ApiError::usage(
-                "options such as --name and --node apply only to Compose files, crontabs and units",
+                "this is not a Compose file, a crontab or a unit, so options such as --name do not apply",
                 "remove them, or name the file's format with --from",
             )),
             None if files.len() > 1 => Err(ApiError::usage(
@@ -149,7 +149,7 @@ impl TranslationArgs {
             variables: variables.collect(),
             node: self.node.clone(),
             local_node: String::new(),
-            has_shared_paths: self.shared_paths,
+            allows_any_node: self.any_node,
             user: self.user.clone().or_else(|| Some(system::Account::current().ok()?.name)),
             time_zone: host::find_time_zone(),
         })
