@@ -7,9 +7,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
 use clap::Args;
+use quorate_copies::manifest::CALM_SECONDS;
 use quorate_host::progress::print_progress;
 use quorate_model::ids::OperationId;
-use quorate_node::CALM_SECONDS;
 use quorate_proto::{DeployServiceRequest, ListRequest, MigrateServiceRequest};
 use quorate_state::PASS_STOPPED;
 use quorate_state::command::OperationStep;

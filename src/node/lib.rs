@@ -35,7 +35,6 @@ mod reporting;
 mod secret_keeper;
 mod servers;
 mod start;
-mod state_copy;
 mod token_gate;
 mod token_source;
 
@@ -49,5 +48,3 @@ pub use options::{NodeOptions, PLAIN_DEMO_VARIABLE};
 pub use played_node::{HeartbeatTraffic, PlayedNode, play_instance};
 pub use start::Node;
 pub use token_source::{TokenSource, VARIABLE as TOKEN_VARIABLE};
-
-pub use crate::state_copy::manifest::CALM_SECONDS;

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use futures::{Stream, StreamExt};
 use quorate_api::ports::SubmitError;
+use quorate_copies::protocol::StateFolderRequest;
 use quorate_host::ports::{Caller, InstanceLogStart};
 use quorate_host::system;
 use quorate_model::ids::{ClusterId, NodeId, RaftId};
@@ -27,7 +28,7 @@ use crate::leader::{lease_server, proposal_stream, proposals, sessions};
 use crate::peers::client::{decode_packet, encode_packet};
 use crate::peers::protocol::{
     AdmissionReply, AdmissionRequest, EnrollmentReply, FromLeader, InstanceLogPiece, InstanceLogRequest,
-    LogChunkReply, LogChunkRequest, PeerRefusal, StateFolderRequest, ToLeader, decode_message,
+    LogChunkReply, LogChunkRequest, PeerRefusal, ToLeader, decode_message,
 };
 use crate::{peer_level, reach};
 

@@ -13,6 +13,7 @@ mod dial;
 mod epoch;
 mod hmac;
 pub mod join_token;
+pub mod message;
 mod peer_service;
 mod peer_stream;
 mod plain_callers;

@@ -5,7 +5,7 @@ use crate::files::{none_of, root, sources};
 use crate::paths::{code_of, names_after};
 
 /// Crates, and the crates of this workspace that they may depend on. Only `node` and what is above it are free.
-const ALLOWED: [(&str, &str); 9] = [
+const ALLOWED: [(&str, &str); 10] = [
     ("core/model", ""),
     ("core/state core/import", "model"),
     ("core/detect core/plan core/reconcile core/view", "model state"),
@@ -13,6 +13,7 @@ const ALLOWED: [(&str, &str); 9] = [
     ("proto src/host", "model"),
     ("src/assets src/executors src/fencing src/guard src/raft", "model host"),
     ("src/transport", "model host proto"),
+    ("src/copies", "model host transport"),
     ("src/api src/history", "model state view host proto history gossip"),
     ("src/cli src/cockpit", "model state view host proto history transport assets import tui cockpit"),
 ];

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
+use quorate_copies::protocol::StateFolderRequest;
 use quorate_guard::take_up;
 use quorate_host::beneath::OpenFolder;
 use quorate_host::data_folder::{SlotFolders, list_slot_folders};
@@ -20,7 +21,6 @@ use super::{deleted_data, state_transfer};
 use crate::context::NodeContext;
 use crate::context::local_work::LocalWork;
 use crate::context::replica::Replica;
-use crate::peers::protocol::StateFolderRequest;
 
 /// `reconcile` requests a preparation until State has confirmed it. The preparation is repeated at most this often.
 const REPEAT_INTERVAL: Duration = Duration::from_secs(1);

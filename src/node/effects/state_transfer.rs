@@ -10,6 +10,11 @@ use std::time::Duration;
 use anyhow::{Context, bail, ensure};
 use bytes::Bytes;
 use futures::StreamExt;
+use quorate_copies::manifest::{append_manifest_part, split_manifest};
+use quorate_copies::progress::CopyProgress;
+use quorate_copies::protocol::{StateChangesRequest, StateFolderRequest, StatePiece};
+use quorate_copies::reader::{PassOptions, StateReader};
+use quorate_copies::writer;
 use quorate_host::beneath::OpenFolder;
 use quorate_host::file_modes::{OWNER_ONLY, make_folder};
 use quorate_host::file_owners::FileOwners;
@@ -31,10 +36,7 @@ use crate::context::NodeContext;
 use crate::effects::{live_migration, prepare_data};
 use crate::lock::lock;
 use crate::peers::client::{BulkCalls, decode_packet, encode_packet};
-use crate::peers::protocol::{StateChangesRequest, StateFolderRequest, StatePiece, decode_message};
-use crate::state_copy::manifest::{append_manifest_part, split_manifest};
-use crate::state_copy::reader::{PassOptions, StateReader};
-use crate::state_copy::writer;
+use crate::peers::protocol::decode_message;
 
 /// A stream that is silent for this long has failed.
 const STALL_TIMEOUT: Duration = Duration::from_secs(15);
@@ -289,44 +291,6 @@ async fn request_state(
         answer => answer,
     };
     Ok(answer?.into_inner())
-}
-
-/// The progress of one pass.
-#[derive(Default)]
-pub(crate) struct CopyProgress {
-    /// The bytes of files that came over the network.
-    pub(crate) sent: u64,
-    /// The bytes that the other node has yet to send or to skip.
-    left: u64,
-}
-
-impl CopyProgress {
-    pub(crate) fn add_piece(&mut self, piece: &StatePiece) {
-        match piece {
-            StatePiece::Total { bytes, .. } => self.left = *bytes,
-            StatePiece::Bytes(bytes) => {
-                self.sent += bytes.len() as u64;
-                self.left = self.left.saturating_sub(bytes.len() as u64);
-            }
-            StatePiece::Hole(count) | StatePiece::Kept(count) | StatePiece::Unchanged(count) => {
-                self.left = self.left.saturating_sub(*count);
-            }
-            StatePiece::End { .. } => self.left = 0,
-            StatePiece::Entry(_)
-            | StatePiece::Folder { .. }
-            | StatePiece::File { .. }
-            | StatePiece::Link { .. }
-            | StatePiece::Changes
-            | StatePiece::ChangedFile(_)
-            | StatePiece::Removed(_)
-            | StatePiece::Manifest(_) => {}
-        }
-    }
-
-    /// The most that this pass will send. It shrinks with each hole and each unchanged block.
-    pub(crate) fn most(&self) -> u64 {
-        self.sent.saturating_add(self.left)
-    }
 }
 
 /// Reports as failed the copies that an earlier process of this node made or began. Each is then removed with its

@@ -1,12 +1,10 @@
-//! The messages between nodes besides Raft, and their encoding: one version byte, then postcard. A message of an
-//! unknown version or form is an error, never a panic.
+//! The messages between nodes besides Raft.
 
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_host::file_owners::FileOwner;
 use quorate_host::ports::{InstanceLogChunk, InstanceLogStart, MigrationSocket, MigrationTarget};
 use quorate_model::data::DataReport;
 use quorate_model::ids::{
@@ -21,41 +19,12 @@ use quorate_model::units::{Millis, WallMs};
 use quorate_state::command::NodeAdmission;
 use quorate_state::plan_report::{Subject, Waiting};
 use quorate_state::{ClusterSettings, PartUpdate, Rejection};
-use serde::de::{DeserializeOwned, Error, SeqAccess, Visitor};
+pub use quorate_transport::message::{decode_message, encode_message};
+use serde::de::{Error, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
 
-/// The version of everything in this file.
-const PROTOCOL_VERSION: u8 = 1;
 /// The largest message; one that claims more is refused.
 pub const MAX_MESSAGE_BYTES: usize = 16 * 1024 * 1024;
-
-/// Why bytes are not a message.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum DecodeError {
-    /// Another release wrote it.
-    #[error("message of version {0} is not known to this release; upgrade this node")]
-    UnknownVersion(u8),
-    /// It is empty, cut off or damaged.
-    #[error("message cannot be read: {0}")]
-    Damaged(String),
-}
-
-/// Encodes a message.
-pub fn encode_message<T: Serialize>(message: &T) -> Vec<u8> {
-    // Plain data into memory: postcard cannot fail on it. An empty message would be refused as damaged.
-    // `to_extend` would copy byte by byte in a build without optimization.
-    postcard::to_io(message, vec![PROTOCOL_VERSION]).unwrap_or_default()
-}
-
-pub fn decode_message<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
-    match bytes.split_first() {
-        None => Err(DecodeError::Damaged("it is empty".to_owned())),
-        Some((&PROTOCOL_VERSION, body)) => {
-            postcard::from_bytes(body).map_err(|error| DecodeError::Damaged(error.to_string()))
-        }
-        Some((&version, _)) => Err(DecodeError::UnknownVersion(version)),
-    }
-}
 
 /// Identifies the node that opens a heartbeat stream: its first message.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -283,131 +252,6 @@ pub enum PeerRefusal {
     Rejected(Rejection),
 }
 
-/// Asks for a slot's state folder.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct StateFolderRequest {
-    /// The operation that the copy is for.
-    pub operation: OperationId,
-    /// The slot whose state is wanted.
-    pub slot: SlotId,
-    /// The folder inside the instance's own.
-    pub state_dir: String,
-    /// True if the requesting node knows [`StatePiece::Entry`]. This has to be the last field: messages of earlier
-    /// releases end before it, and those releases ignore trailing bytes.
-    #[serde(deserialize_with = "deserialize_optional_bool")]
-    pub knows_entries: bool,
-}
-
-/// Returns false if the message, from an earlier release, ends before this field.
-fn deserialize_optional_bool<'de, D: Deserializer<'de>>(from: D) -> Result<bool, D::Error> {
-    Ok(bool::deserialize(from).unwrap_or_default())
-}
-
-/// Asks for what changed in a slot's state folder. The answer may hold every kind of [`StatePiece`].
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum StateChangesRequest {
-    /// The next part of the manifest of the copy that the asking node has. Without one, everything is sent.
-    Manifest(Bytes),
-    /// The last message.
-    Send {
-        /// Which folder.
-        folder: StateFolderRequest,
-        /// True if another pass will follow, which needs a manifest of this one.
-        wants_manifest: bool,
-    },
-}
-
-/// A piece of a state folder.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum StatePiece {
-    /// First: how much is to come.
-    Total {
-        /// Files and folders.
-        entries: u64,
-        /// Bytes of all files.
-        bytes: u64,
-    },
-    /// A folder, by its path within the state folder.
-    Folder {
-        path: String,
-        /// Its permissions.
-        mode: u32,
-    },
-    /// A file begins.
-    File {
-        path: String,
-        /// Its permissions.
-        mode: u32,
-    },
-    /// A symbolic link that stays inside the folder.
-    Link {
-        path: String,
-        /// What it points to.
-        to: String,
-    },
-    /// More of the current file.
-    Bytes(Bytes),
-    /// Last: the digest over names and contents.
-    End {
-        /// Hexadecimal SHA-256.
-        digest: String,
-    },
-    /// Any entry of the folder; a file's entry precedes its contents. Replaces `Folder`, `File` and `Link` for nodes
-    /// that know it.
-    Entry(StateEntry),
-    /// The next this many bytes of the current file are a hole. Sent only to nodes that know [`StatePiece::Entry`].
-    Hole(u64),
-    /// Sent first: the pieces that follow patch the copy whose manifest was sent. Entries that they do not name are
-    /// kept. This and the following kinds are sent only in answer to a [`StateChangesRequest`].
-    Changes,
-    /// A file of the earlier pass begins, and is changed in place.
-    ChangedFile(StateEntry),
-    /// The next this many bytes of the current file are unchanged.
-    Kept(u64),
-    /// Whole files with this many bytes in total are unchanged. This only reports progress.
-    Unchanged(u64),
-    /// The entry of the earlier pass at this path is gone.
-    Removed(Bytes),
-    /// The next part of this pass's manifest.
-    Manifest(Bytes),
-}
-
-/// A file or other entry of a state folder, with its metadata.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct StateEntry {
-    /// Its path within the state folder; empty for that folder itself.
-    pub path: Bytes,
-    /// What it is.
-    pub kind: EntryKind,
-    /// Its permissions.
-    pub mode: u32,
-    /// The user it belongs to.
-    pub user: FileOwner,
-    /// The group it belongs to.
-    pub group: FileOwner,
-    /// The modification time in seconds and nanoseconds. `None` if the sender did not include it.
-    pub modified: Option<(i64, u32)>,
-}
-
-/// The type of an entry in a state folder.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum EntryKind {
-    Folder,
-    File,
-    /// A symbolic link.
-    Link {
-        /// The link's target, verbatim.
-        to: Bytes,
-    },
-    /// A hard link to a file that was sent before.
-    SameFile {
-        /// The path of the first one.
-        path: Bytes,
-    },
-    /// A named pipe.
-    Pipe,
-}
-
 /// Requests a running virtual machine, or asks whether it has left.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LiveMigrationRequest {
@@ -477,6 +321,8 @@ pub type LogChunkReply = Result<InstanceLogChunk, String>;
 
 #[cfg(test)]
 mod tests {
+    use quorate_transport::message::DecodeError;
+
     use super::*;
 
     #[test]

@@ -16,11 +16,11 @@ use rand::{RngExt, SeedableRng};
 use rustix::fs::{FallocateFlags, fallocate};
 use tokio::sync::mpsc;
 
-use crate::effects::state_transfer::CopyProgress;
-use crate::peers::protocol::StatePiece;
-use crate::state_copy::manifest::{CALM_SECONDS, StateManifest, has_reliable_times};
-use crate::state_copy::reader::{PassOptions, StateReader};
-use crate::state_copy::writer::write_state;
+use crate::manifest::{CALM_SECONDS, StateManifest, has_reliable_times};
+use crate::progress::CopyProgress;
+use crate::protocol::StatePiece;
+use crate::reader::{PassOptions, StateReader};
+use crate::writer::write_state;
 
 const MIB: u64 = 1 << 20;
 

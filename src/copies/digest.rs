@@ -1,8 +1,9 @@
 //! The digest that both ends of a state copy compute.
 
+use quorate_transport::message::encode_message;
 use sha2::{Digest as _, Sha256};
 
-use crate::peers::protocol::{StatePiece, encode_message};
+use crate::protocol::StatePiece;
 
 /// The digest of a state copy, which shows whether the copy was damaged in transit.
 #[derive(Default)]

@@ -1,11 +1,13 @@
 //! Copies a state folder to another node: the first pass sends everything, and the second pass sends what changed.
 
-pub(crate) mod blocks;
-pub(crate) mod digest;
-pub(crate) mod manifest;
-pub(crate) mod reader;
+mod blocks;
+mod digest;
+pub mod manifest;
+pub mod progress;
+pub mod protocol;
+pub mod reader;
 #[cfg(test)]
 mod second_pass_tests;
 #[cfg(test)]
 mod transfer_tests;
-pub(crate) mod writer;
+pub mod writer;

@@ -11,13 +11,14 @@ use quorate_host::beneath::OpenFolder;
 use quorate_host::file_owners::FileOwners;
 use quorate_host::system::Account;
 use quorate_model::ids::{OperationId, SlotId};
+use quorate_transport::message::{decode_message, encode_message};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 use tokio::sync::mpsc;
 
-use crate::peers::protocol::{StateFolderRequest, StatePiece, decode_message, encode_message};
-use crate::state_copy::reader::{PassOptions, StateReader};
-use crate::state_copy::writer;
+use crate::protocol::{StateFolderRequest, StatePiece};
+use crate::reader::{PassOptions, StateReader};
+use crate::writer;
 
 /// The request of the first release.
 #[derive(Debug, PartialEq, Serialize, Deserialize)]

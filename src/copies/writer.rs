@@ -26,10 +26,10 @@ use rustix::fs::{
 };
 use tokio::sync::mpsc;
 
-use crate::peers::protocol::{EntryKind, StateEntry, StatePiece};
-use crate::state_copy::digest::StateDigest;
-use crate::state_copy::manifest::append_manifest_part;
-use crate::state_copy::reader::MAX_ENTRIES;
+use crate::digest::StateDigest;
+use crate::manifest::append_manifest_part;
+use crate::protocol::{EntryKind, StateEntry, StatePiece};
+use crate::reader::MAX_ENTRIES;
 
 /// A large file is synced after this many bytes. Raft's log is on the same disk, and would wait behind one large sync.
 const SYNC_BYTES: usize = 8 << 20;
@@ -135,14 +135,15 @@ struct StateDraft<'a> {
 
 /// The result of a finished pass.
 #[derive(Debug)]
-pub(crate) struct WrittenState {
-    pub(crate) digest: String,
+pub struct WrittenState {
+    /// The digest that both nodes computed.
+    pub digest: String,
     /// Empty if the other node sent none.
-    pub(crate) manifest: Bytes,
+    pub manifest: Bytes,
 }
 
 /// Writes a copy, and gives it this name in `folder` once it is complete.
-pub(crate) fn write_state(
+pub fn write_state(
     folder: &OpenFolder,
     name: &str,
     owners: &FileOwners,

@@ -15,10 +15,10 @@ use quorate_host::system::{Account, boot_id};
 use rustix::fs::{FileType, Stat, fstat, readlinkat};
 use rustix::time::{ClockId, clock_gettime};
 
-use crate::peers::protocol::{EntryKind, StateEntry, StatePiece};
-use crate::state_copy::blocks::BlockReader;
-use crate::state_copy::digest::StateDigest;
-use crate::state_copy::manifest::{BlockHashes, FileStamp, ManifestEntry, StateManifest, split_manifest};
+use crate::blocks::BlockReader;
+use crate::digest::StateDigest;
+use crate::manifest::{BlockHashes, FileStamp, ManifestEntry, StateManifest, split_manifest};
+use crate::protocol::{EntryKind, StateEntry, StatePiece};
 
 /// Progress is reported after this many unchanged entries, so that the stream does not seem to stall.
 const UNCHANGED_PER_PIECE: u32 = 1_000;
@@ -28,13 +28,13 @@ pub(crate) const MAX_ENTRIES: u64 = 1_000_000;
 const MAX_NAME_BYTES: usize = 256 << 20;
 
 /// Reads one state folder, for a node that asked.
-pub(crate) struct StateReader<'a> {
+pub struct StateReader<'a> {
     /// The account that the state belongs to.
-    pub(crate) account: &'a Account,
+    pub account: &'a Account,
     /// Who may own files there.
-    pub(crate) owners: &'a FileOwners,
+    pub owners: &'a FileOwners,
     /// True if the other node knows [`StatePiece::Entry`].
-    pub(crate) knows_entries: bool,
+    pub knows_entries: bool,
 }
 
 /// An entry that is to be sent.
@@ -46,7 +46,7 @@ struct ListedEntry {
 
 /// How a pass relates to the one before it and the one after it. By default it stands alone.
 #[derive(Default)]
-pub(crate) struct PassOptions {
+pub struct PassOptions {
     /// The manifest of the copy that the other node has.
     pub(crate) earlier: Option<StateManifest>,
     /// Set if a manifest is wanted: the second in which this pass began, by the clock that gives files their times.
@@ -55,7 +55,7 @@ pub(crate) struct PassOptions {
 
 impl PassOptions {
     /// The options of a pass that begins now. A manifest that cannot be read counts as none.
-    pub(crate) fn new(manifest: &[u8], wants_manifest: bool) -> Self {
+    pub fn new(manifest: &[u8], wants_manifest: bool) -> Self {
         let began = wants_manifest.then(|| clock_gettime(ClockId::Realtime).tv_sec);
         Self { earlier: StateManifest::decode(manifest), began }
     }
@@ -160,7 +160,7 @@ impl Comparison {
 
 impl StateReader<'_> {
     /// Sends a folder. A folder that does not exist is sent as an empty one.
-    pub(crate) fn send_folder(
+    pub fn send_folder(
         &self,
         root: Option<&OpenFolder>,
         options: PassOptions,

@@ -10,8 +10,8 @@ use bytes::Bytes;
 use rustix::fs::{SeekFrom, seek};
 use sha2::{Digest as _, Sha256};
 
-use crate::peers::protocol::StatePiece;
-use crate::state_copy::manifest::{BLOCK_BYTES, BlockHashes};
+use crate::manifest::{BLOCK_BYTES, BlockHashes};
+use crate::protocol::StatePiece;
 
 const PIECE_BYTES: usize = 256 * 1024;
 

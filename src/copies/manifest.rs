@@ -9,10 +9,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_model::ids::BootId;
+use quorate_transport::message::{decode_message, encode_message};
 use rustix::fs::{Stat, fstat, fstatfs};
 use serde::{Deserialize, Serialize};
 
-use crate::peers::protocol::{StateEntry, decode_message, encode_message};
+use crate::protocol::StateEntry;
 
 /// Files are compared in blocks of this size.
 pub(crate) const BLOCK_BYTES: u64 = 1 << 20;
@@ -67,12 +68,12 @@ impl StateManifest {
 }
 
 /// Splits an encoded manifest into the parts that are sent.
-pub(crate) fn split_manifest(manifest: &Bytes) -> impl Iterator<Item = Bytes> {
+pub fn split_manifest(manifest: &Bytes) -> impl Iterator<Item = Bytes> {
     manifest.chunks(PART_BYTES).map(|part| manifest.slice_ref(part))
 }
 
 /// Appends a part to the manifest that is being received.
-pub(crate) fn append_manifest_part(manifest: &mut Vec<u8>, part: &[u8]) -> anyhow::Result<()> {
+pub fn append_manifest_part(manifest: &mut Vec<u8>, part: &[u8]) -> anyhow::Result<()> {
     anyhow::ensure!(
         manifest.len() + part.len() <= MAX_MANIFEST_BYTES,
         "the manifest is larger than {} MiB",

@@ -1,0 +1,136 @@
+//! The messages in which a state folder travels between nodes.
+
+use bytes::Bytes;
+use quorate_host::file_owners::FileOwner;
+use quorate_model::ids::{OperationId, SlotId};
+use serde::{Deserialize, Deserializer, Serialize};
+
+/// Asks for a slot's state folder.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StateFolderRequest {
+    /// The operation that the copy is for.
+    pub operation: OperationId,
+    /// The slot whose state is wanted.
+    pub slot: SlotId,
+    /// The folder inside the instance's own.
+    pub state_dir: String,
+    /// True if the requesting node knows [`StatePiece::Entry`]. This has to be the last field: messages of earlier
+    /// releases end before it, and those releases ignore trailing bytes.
+    #[serde(deserialize_with = "deserialize_optional_bool")]
+    pub knows_entries: bool,
+}
+
+/// Returns false if the message, from an earlier release, ends before this field.
+fn deserialize_optional_bool<'de, D: Deserializer<'de>>(from: D) -> Result<bool, D::Error> {
+    Ok(bool::deserialize(from).unwrap_or_default())
+}
+
+/// Asks for what changed in a slot's state folder. The answer may hold every kind of [`StatePiece`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum StateChangesRequest {
+    /// The next part of the manifest of the copy that the asking node has. Without one, everything is sent.
+    Manifest(Bytes),
+    /// The last message.
+    Send {
+        /// Which folder.
+        folder: StateFolderRequest,
+        /// True if another pass will follow, which needs a manifest of this one.
+        wants_manifest: bool,
+    },
+}
+
+/// A piece of a state folder.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum StatePiece {
+    /// First: how much is to come.
+    Total {
+        /// Files and folders.
+        entries: u64,
+        /// Bytes of all files.
+        bytes: u64,
+    },
+    /// A folder, by its path within the state folder.
+    Folder {
+        /// Its path within the state folder.
+        path: String,
+        /// Its permissions.
+        mode: u32,
+    },
+    /// A file begins.
+    File {
+        /// Its path within the state folder.
+        path: String,
+        /// Its permissions.
+        mode: u32,
+    },
+    /// A symbolic link that stays inside the folder.
+    Link {
+        /// Its path within the state folder.
+        path: String,
+        /// What it points to.
+        to: String,
+    },
+    /// More of the current file.
+    Bytes(Bytes),
+    /// Last: the digest over names and contents.
+    End {
+        /// Hexadecimal SHA-256.
+        digest: String,
+    },
+    /// Any entry of the folder; a file's entry precedes its contents. Replaces `Folder`, `File` and `Link` for nodes
+    /// that know it.
+    Entry(StateEntry),
+    /// The next this many bytes of the current file are a hole. Sent only to nodes that know [`StatePiece::Entry`].
+    Hole(u64),
+    /// Sent first: the pieces that follow patch the copy whose manifest was sent. Entries that they do not name are
+    /// kept. This and the following kinds are sent only in answer to a [`StateChangesRequest`].
+    Changes,
+    /// A file of the earlier pass begins, and is changed in place.
+    ChangedFile(StateEntry),
+    /// The next this many bytes of the current file are unchanged.
+    Kept(u64),
+    /// Whole files with this many bytes in total are unchanged. This only reports progress.
+    Unchanged(u64),
+    /// The entry of the earlier pass at this path is gone.
+    Removed(Bytes),
+    /// The next part of this pass's manifest.
+    Manifest(Bytes),
+}
+
+/// A file or other entry of a state folder, with its metadata.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StateEntry {
+    /// Its path within the state folder; empty for that folder itself.
+    pub path: Bytes,
+    /// What it is.
+    pub kind: EntryKind,
+    /// Its permissions.
+    pub mode: u32,
+    /// The user it belongs to.
+    pub user: FileOwner,
+    /// The group it belongs to.
+    pub group: FileOwner,
+    /// The modification time in seconds and nanoseconds. `None` if the sender did not include it.
+    pub modified: Option<(i64, u32)>,
+}
+
+/// The type of an entry in a state folder.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum EntryKind {
+    /// A folder.
+    Folder,
+    /// A regular file.
+    File,
+    /// A symbolic link.
+    Link {
+        /// The link's target, verbatim.
+        to: Bytes,
+    },
+    /// A hard link to a file that was sent before.
+    SameFile {
+        /// The path of the first one.
+        path: Bytes,
+    },
+    /// A named pipe.
+    Pipe,
+}

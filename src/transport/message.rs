@@ -1,0 +1,37 @@
+//! The encoding of messages between nodes: one version byte, then postcard. A message of an unknown version or form is
+//! an error, never a panic.
+
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+/// The version of all messages.
+const PROTOCOL_VERSION: u8 = 1;
+
+/// Why bytes are not a message.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum DecodeError {
+    /// Another release wrote it.
+    #[error("message of version {0} is not known to this release; upgrade this node")]
+    UnknownVersion(u8),
+    /// It is empty, cut off or damaged.
+    #[error("message cannot be read: {0}")]
+    Damaged(String),
+}
+
+/// Encodes a message.
+pub fn encode_message<T: Serialize>(message: &T) -> Vec<u8> {
+    // Plain data into memory: postcard cannot fail on it. An empty message would be refused as damaged.
+    // `to_extend` would copy byte by byte in a build without optimization.
+    postcard::to_io(message, vec![PROTOCOL_VERSION]).unwrap_or_default()
+}
+
+/// Decodes a message.
+pub fn decode_message<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
+    match bytes.split_first() {
+        None => Err(DecodeError::Damaged("it is empty".to_owned())),
+        Some((&PROTOCOL_VERSION, body)) => {
+            postcard::from_bytes(body).map_err(|error| DecodeError::Damaged(error.to_string()))
+        }
+        Some((&version, _)) => Err(DecodeError::UnknownVersion(version)),
+    }
+}
