@@ -98,6 +98,9 @@ pub struct SpecExtras {
     /// Set if one instance is the primary, and the others are its replicas.
     #[serde(skip_serializing_if = "is_default")]
     pub primary: Option<Box<super::PrimaryPolicy>>,
+    /// How standby copies of the state folder are made, if any are.
+    #[serde(skip_serializing_if = "is_default")]
+    pub standby: Option<super::StandbyPolicy>,
 }
 
 impl SpecExtras {
@@ -123,6 +126,7 @@ impl SpecExtras {
             assets,
             linger,
             max_loss,
+            standby,
             restricted,
             health_host: _,
             health_http: _,
@@ -149,6 +153,7 @@ impl SpecExtras {
             (job.is_some(), FeatureLevel::JOBS),
             (!assets.is_empty(), FeatureLevel::JOBS),
             (linger.is_some(), FeatureLevel::JOBS),
+            (standby.is_some(), FeatureLevel::PRIMARIES),
             (max_loss.is_some(), FeatureLevel::DATA),
             (*restricted, FeatureLevel::DATA),
         ]

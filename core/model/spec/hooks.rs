@@ -45,6 +45,15 @@ pub struct HookStep {
     pub outcome: Option<Result<ExitReason, String>>,
 }
 
+impl Hook {
+    pub(super) fn to_yaml(&self) -> YamlValue {
+        YamlValue::Map(vec![
+            ("command".to_owned(), yaml_text_list(&self.command)),
+            ("timeout".to_owned(), YamlValue::Unquoted(self.timeout.to_string())),
+        ])
+    }
+}
+
 impl Hooks {
     /// The hook of a step, with its key in the service file.
     pub fn find_hook(&self, step: &HookStep) -> Option<(String, &Hook)> {
@@ -67,14 +76,10 @@ impl Hooks {
     }
 
     pub(super) fn to_yaml_pairs(&self) -> impl Iterator<Item = (String, YamlValue)> {
-        let to_yaml = |hook: &Hook| {
-            YamlValue::Map(vec![
-                ("command".to_owned(), yaml_text_list(&hook.command)),
-                ("timeout".to_owned(), YamlValue::Unquoted(hook.timeout.to_string())),
-            ])
-        };
         let used = self.by_key().into_iter().filter(|(_, hooks)| !hooks.is_empty());
-        used.map(move |(key, hooks)| (key.to_owned(), YamlValue::List(hooks.iter().map(to_yaml).collect())))
+        used.map(move |(key, hooks)| {
+            (key.to_owned(), YamlValue::List(hooks.iter().map(Hook::to_yaml).collect()))
+        })
     }
 }
 
@@ -99,7 +104,7 @@ pub(super) fn parse_hooks(service: &Fields<'_>, workload: &Workload) -> Option<H
     Some(hooks)
 }
 
-fn parse_hook(item: &Field<'_>) -> Option<Hook> {
+pub(super) fn parse_hook(item: &Field<'_>) -> Option<Hook> {
     // `[a, b]` could be one command or two.
     if item.is_scalar() {
         return item.report_error(

@@ -32,6 +32,7 @@ mod relation_rules;
 mod relations;
 mod runtime;
 mod secrets;
+mod standby;
 mod stored;
 #[cfg(test)]
 mod tests;
@@ -65,6 +66,7 @@ pub use relation_rules::{RelationError, check_relations};
 pub use relations::Relations;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+pub use standby::{MAX_PAUSE, StandbyPolicy};
 pub use update::{OnFailure, UpdatePolicy};
 pub use volumes::Volume;
 pub use workload::{

@@ -37,6 +37,7 @@ pub fn notes_on(spec: &ServiceSpec) -> Vec<String> {
             );
         }
     }
+    notes.extend(super::standby::note_on_copies(spec));
     let file = spec.extras.assets.configs.iter().find_map(|config| config.path.as_ref());
     if let Some(path) =
         file.filter(|_| spec.workload.working_dir().is_some() && spec.extras.assets.artifact.is_none())
@@ -121,6 +122,8 @@ fn commands_of(spec: &ServiceSpec) -> Vec<(&'static str, &[String])> {
     if let Some(HealthProbe::Exec { command }) = spec.health.as_ref().map(|health| &health.probe) {
         commands.push(("health.exec.command", command));
     }
+    let snapshot = spec.extras.standby.as_ref().and_then(|policy| policy.snapshot.as_ref());
+    commands.extend(snapshot.map(|hook| ("state.snapshot", &hook.command[..])));
     for (key, hooks) in spec.extras.hooks.by_key() {
         commands.extend(hooks.iter().map(|hook| (key, &hook.command[..])));
     }

@@ -13,6 +13,7 @@ use super::misplaced::{check_executor_fits, check_spec_is_there, find_foreign_sy
 use super::named_ports::{find_entry, parse_named_ports};
 use super::process::{parse_memory, parse_process};
 use super::relations::{parse_relations, parse_replicas};
+use super::standby::{LossRules, check_may_have_copies, parse_loss_rules};
 use super::unit::parse_unit;
 use super::update::{parse_order, parse_update};
 use super::{
@@ -209,8 +210,10 @@ pub(super) fn parse_service_document(
     let executor = parse_executor(&map, defaults);
     let (workload, container) = executor.and_then(|kind| parse_workload(&map, kind)).unzip();
     let has_volumes = container.iter().flat_map(|it| &it.volumes).any(|volume| volume.from.is_none());
-    let state = map.get("state").and_then(|field| parse_state(&field, workload.as_ref()));
-    let (state_dir, max_loss) = state.unzip();
+    let state = map.get("state").and_then(|field| parse_state(&field, workload.as_ref(), has_volumes));
+    let (state_dir, loss_rules) = state.unzip();
+    let (max_loss, standby) = loss_rules.unwrap_or_default();
+    let standby = standby.filter(|_| check_may_have_copies(&map, relations.every_node).is_some());
     let resources = parse_resources(&map, workload.as_ref());
     if let Some((cluster, service)) = defaults.cluster.as_ref().zip(name.as_ref()) {
         cluster.check_memory(&map, service);
@@ -238,7 +241,8 @@ pub(super) fn parse_service_document(
         linger,
         isolated_grace,
         addresses: super::address::parse_addresses(&map, &workload)?,
-        max_loss: max_loss.flatten(),
+        max_loss,
+        standby,
         names_sigterm: names_signal && stop.signal == SIGTERM && matches!(workload, Workload::Container(_)),
         ports: parse_named_ports(&map, &workload)?,
         withdraws,
@@ -368,20 +372,28 @@ fn parse_workload(map: &Fields<'_>, executor: ExecutorKind) -> Option<(Workload,
     Some((workload?, ContainerOptions::default()))
 }
 
-fn parse_state(field: &Field<'_>, workload: Option<&Workload>) -> Option<(String, Option<super::MaxLoss>)> {
+fn parse_state(
+    field: &Field<'_>,
+    workload: Option<&Workload>,
+    has_volumes: bool,
+) -> Option<(String, LossRules)> {
     // A scalar is shorthand for `dir`.
     if field.is_scalar() {
-        return Some((parse_state_dir(field, workload)?, None));
+        return Some((parse_state_dir(field, workload)?, LossRules::default()));
     }
-    let map = field.parse_fields(&["dir", "max_loss"])?;
-    let max_loss = map.get("max_loss").and_then(|field| {
-        field.parse_text(64)?.parse().map_or_else(
-            |why: String| field.report_error(why, "write 0s to wait for the newest data, or all for a cache"),
-            Some,
-        )
-    });
+    let map = field.parse_fields(&["dir", "max_loss", "copies", "every", "pause", "snapshot"])?;
+    let loss_rules = parse_loss_rules(&map).unwrap_or_default();
+    if has_volumes && let Some(snapshot) = map.get("snapshot") {
+        return snapshot.report_error(
+            "a container with volumes does not see its state folder, so it has nowhere to write a snapshot",
+            "remove this key, and raise state.pause if the volumes are large",
+        );
+    }
+    if has_volumes && map.get("dir").is_none() {
+        return Some((super::volumes::DEFAULT_STATE_DIR.to_owned(), loss_rules));
+    }
     let Some(dir) = map.get("dir") else { return map.report_missing("dir", "write dir: data") };
-    Some((parse_state_dir(&dir, workload)?, max_loss))
+    Some((parse_state_dir(&dir, workload)?, loss_rules))
 }
 
 fn parse_state_dir(dir: &Field<'_>, workload: Option<&Workload>) -> Option<String> {

@@ -111,6 +111,9 @@ impl ServiceSpec {
             let mut state = YamlMapBuilder::default();
             state.insert("dir", yaml_text(dir));
             state.insert_if_some("max_loss", self.extras.max_loss.map(|loss| yaml_text(loss.name())));
+            for (key, value) in self.extras.standby.iter().flat_map(|policy| policy.to_yaml_pairs()) {
+                state.insert(key, value);
+            }
             out.insert("state", state.into_value());
         }
         let resources =
