@@ -19,6 +19,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{Epoch, OperationId, Revision, SlotId, Token};
+use crate::standby::StandbyReport;
 use crate::units::WallMs;
 
 /// The generation of an unmarked folder, which was written by a release before 0.6 or put there by hand.
@@ -123,9 +124,18 @@ pub struct DataReport {
     pub folders: Vec<DataFolder>,
     /// The preparations that are failing now.
     pub failures: Vec<DataFailure>,
+    /// The node's standby copies, sorted by slot. Release 0.7 does not know this field, so it is sent separately.
+    #[serde(skip)]
+    pub standbys: Vec<StandbyReport>,
 }
 
 impl DataReport {
+    /// The node's report as a standby of this slot.
+    pub fn find_standby(&self, slot: &SlotId) -> Option<&StandbyReport> {
+        let index = self.standbys.binary_search_by(|report| report.slot.cmp(slot)).ok()?;
+        self.standbys.get(index)
+    }
+
     /// The folders of one slot.
     pub fn folders_of(&self, slot: &SlotId) -> &[DataFolder] {
         let first = self.folders.partition_point(|folder| folder.slot < *slot);

@@ -35,6 +35,7 @@ pub mod settings;
 mod shared_name;
 pub mod sorted;
 pub mod spec;
+pub mod standby;
 pub mod text;
 pub mod units;
 pub mod watchdog;

@@ -80,6 +80,13 @@ impl Lease {
 }
 
 impl LeaseTerms {
+    /// The longest true time that can have passed while a node's clock measured this span.
+    pub fn longest_true_span(&self, measured: Millis) -> Millis {
+        let drift = u128::from(self.clock_drift_pcm).min(FULL_RATE_PCM / 2);
+        let longest = (u128::from(measured.0) * FULL_RATE_PCM).div_ceil(FULL_RATE_PCM - drift);
+        Millis(u64::try_from(longest).unwrap_or(u64::MAX))
+    }
+
     /// The silence after which a node is suspect: two missed heartbeats, plus half an interval for transit.
     pub fn suspect_after(&self) -> Millis {
         Millis(self.heartbeat.0 * 2 + self.heartbeat.0 / 2)
