@@ -69,6 +69,11 @@ impl State {
         for data in self.data.changed_keys(&earlier.data).filter_map(|slot| self.data.get(slot)) {
             nodes.extend(data.nodes().cloned());
         }
+        // A standby node measures the loss of its copy up to the moment at which it sees the claim ended.
+        let changed = self.slots.changed_keys(&earlier.slots).chain(self.data.changed_keys(&earlier.data));
+        for slot in changed.chain(self.standbys.changed_keys(&earlier.standbys)) {
+            nodes.extend(self.standby_nodes(slot).iter().cloned());
+        }
         nodes
     }
 }
@@ -88,6 +93,7 @@ pub struct PartSource {
     /// The rows that every part contains.
     common: State,
     migrations: BTreeMap<NodeId, Vec<OperationId>>,
+    standby_slots: BTreeMap<NodeId, Vec<SlotId>>,
 }
 
 impl PartSource {
@@ -111,7 +117,13 @@ impl PartSource {
                 migrations.entry(node.clone()).or_default().push(*id);
             }
         }
-        Self { whole, common, migrations }
+        let mut standby_slots: BTreeMap<NodeId, Vec<SlotId>> = BTreeMap::new();
+        for (slot, standbys) in whole.standbys.iter() {
+            for node in &standbys.nodes {
+                standby_slots.entry(node.clone()).or_default().push(slot.clone());
+            }
+        }
+        Self { whole, common, migrations, standby_slots }
     }
 
     /// The State that is cut.
@@ -129,8 +141,9 @@ impl PartSource {
             OperationKind::Migration(migration) => Some(&migration.slot),
             OperationKind::Drain(_) | OperationKind::Rollout(_) | OperationKind::Fence(_) => None,
         });
+        let copied = self.standby_slots.get(node).into_iter().flatten();
         let slots: BTreeSet<&SlotId> =
-            whole.slots.claimed_by(node).chain(&scope.slots).chain(migrated).collect();
+            whole.slots.claimed_by(node).chain(&scope.slots).chain(migrated).chain(copied).collect();
         let services = whole.services.select(slots.iter().map(|slot| &slot.service));
         let mut nodes = self.common.nodes.clone();
         let peers = operations.values().flat_map(|operation| list_migrating_nodes(&operation.kind));
@@ -141,6 +154,7 @@ impl PartSource {
         let runs = jobs.keys().flat_map(|job| whole.open_runs_of(job)).map(|(key, _)| key);
         let mut part = State {
             nodes,
+            standbys: whole.standbys.select(slots.iter().copied()),
             ports: whole.ports.select(slots.iter().copied()),
             slots: whole.slots.select(slots).into(),
             open_runs: whole.open_runs.select(runs),

@@ -43,6 +43,8 @@ pub struct PartUpdate {
     ports: RowChanges<SlotId, super::SlotPorts>,
     #[serde(deserialize_with = "deserialize_trailing")]
     primaries: RowChanges<ServiceName, crate::primaries::PrimaryRecord>,
+    #[serde(deserialize_with = "deserialize_trailing")]
+    standbys: RowChanges<SlotId, super::SlotStandbys>,
 }
 
 fn deserialize_trailing<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>(
@@ -92,6 +94,7 @@ impl PartUpdate {
             artifacts: part.artifacts.changes_since(&sent.artifacts),
             ports: part.ports.changes_since(&sent.ports),
             data: part.data.changes_since(&sent.data),
+            standbys: part.standbys.changes_since(&sent.standbys),
             max_loss: Some(part.max_loss).filter(|max_loss| *max_loss != sent.max_loss),
         }
     }
@@ -123,6 +126,7 @@ impl PartUpdate {
         part.artifacts.apply_changes(self.artifacts);
         part.ports.apply_changes(self.ports);
         part.data.apply_changes(self.data);
+        part.standbys.apply_changes(self.standbys);
         part.max_loss = self.max_loss.unwrap_or(part.max_loss);
     }
 }

@@ -1,7 +1,7 @@
 //! What the death of one node would lead to.
 
 use quorate_model::ids::NodeId;
-use quorate_model::units::WallMs;
+use quorate_model::units::{Millis, WallMs};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -61,6 +61,11 @@ pub enum DataFate {
     },
     /// It starts with an empty folder.
     Empty,
+    /// It starts on a standby copy.
+    Standby {
+        /// The span of writes that it would lose at most, including the wait for evidence; absent if that is unknown.
+        loss_ms: Option<Millis>,
+    },
 }
 
 /// What the loss of a member means for a service with a primary.
@@ -106,6 +111,14 @@ pub enum FailoverTrigger {
 }
 
 impl LostInstance {
+    /// The span of writes that the instance would lose, if it would start on a standby copy of known age.
+    pub fn bounded_loss(&self) -> Option<Millis> {
+        match self.data? {
+            DataFate::Standby { loss_ms } => loss_ms,
+            DataFate::Waits | DataFate::OlderCopy { .. } | DataFate::Empty => None,
+        }
+    }
+
     /// True if the instance, or another member in its place, would serve again without an operator's help.
     pub fn is_replaced(&self) -> bool {
         match self.member {
