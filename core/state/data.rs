@@ -133,9 +133,10 @@ impl State {
         self.level >= FeatureLevel::DATA
     }
 
-    /// What an instance of this service may lose: by its own file, or else by the cluster's setting.
+    /// What an instance of this service may lose unless it has a recent standby copy: by its own file, or else by the
+    /// cluster's setting.
     pub fn max_loss_of(&self, service: &ServiceName) -> MaxLoss {
-        self.services.get(service).and_then(|record| record.spec.extras.max_loss).unwrap_or(self.max_loss)
+        self.services.get(service).and_then(|record| record.spec.own_max_loss()).unwrap_or(self.max_loss)
     }
 
     /// The recorded place of the slot's newest data.
@@ -192,6 +193,9 @@ impl State {
         let newest = home.marked_generation();
         if let Some(operation) = operation.filter(|id| self.find_copy_origin(*id) == Some(&home.node)) {
             return Ok(DataSource::Copied { operation, generation: Some(newest) });
+        }
+        if let Some(takeover) = self.open_takeover(slot).filter(|takeover| takeover.node == *node) {
+            return Ok(DataSource::Generation(takeover.copied));
         }
         match (self.max_loss_of(&slot.service), home.node == *node) {
             (MaxLoss::Nothing, true) => Ok(DataSource::Generation(newest)),

@@ -42,6 +42,7 @@ mod sections;
 mod service_files;
 mod slot_table;
 mod spare;
+mod standbys;
 mod table;
 mod tokens;
 
@@ -91,6 +92,7 @@ pub use runs::SlotRuns;
 pub use secret_change::SecretChange;
 use serde::{Deserialize, Serialize};
 pub use slot_table::{SlotTable, slot_range};
+pub use standbys::{SlotStandbys, StandbyTakeover, describe_lost_writes};
 pub use table::RecordTable;
 pub use tokens::TokenRecord;
 
@@ -203,6 +205,9 @@ pub struct State {
     /// Where the data of each slot with a state folder are.
     #[serde(skip)]
     pub data: RecordTable<SlotId, SlotData>,
+    /// The nodes that keep standby copies of each slot's data.
+    #[serde(skip)]
+    pub standbys: RecordTable<SlotId, SlotStandbys>,
     /// The automatic ports of the claims that have any.
     #[serde(skip)]
     pub ports: RecordTable<SlotId, SlotPorts>,

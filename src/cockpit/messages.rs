@@ -37,7 +37,11 @@ pub fn data_request(slot: String, change: &DataChange) -> Option<ChooseDataReque
         }
         DataChange::StartEmpty => ChooseDataRequest::START_EMPTY,
         DataChange::KeepCurrent => ChooseDataRequest::KEEP_CURRENT,
-        DataChange::Confirm { .. } | DataChange::Discover { .. } | DataChange::Displace { .. } => {
+        DataChange::Confirm { .. }
+        | DataChange::Discover { .. }
+        | DataChange::Displace { .. }
+        | DataChange::AssignStandbys(_)
+        | DataChange::TakeStandby(_) => {
             return None;
         }
     };

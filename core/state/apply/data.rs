@@ -9,7 +9,7 @@ use crate::command::DataChange;
 use crate::event::{Event, Severity};
 use crate::{
     DataChoice, DataHome, DisplacedData, OperationKind, OperationResult, PendingData, Rejection, Reply,
-    SlotData, slot_range,
+    SlotData, describe_lost_writes, slot_range,
 };
 
 impl EntryApplier<'_> {
@@ -89,6 +89,8 @@ impl EntryApplier<'_> {
             DataChange::Confirm { generation, base } => self.confirm_data(slot, *generation, *base),
             DataChange::Discover { node, generation } => self.discover_data(slot, node, *generation),
             DataChange::Displace { node, generation } => self.displace_data(slot, node, *generation),
+            DataChange::AssignStandbys(nodes) => self.assign_standbys(slot, nodes),
+            DataChange::TakeStandby(takeover) => self.record_takeover(slot, takeover),
         }
     }
 
@@ -173,6 +175,7 @@ impl EntryApplier<'_> {
         if self.require_claim(slot, generation).is_ok_and(|claim| claim.stop.is_some()) {
             return Err(refused(format!("{slot}@{generation} was told to stop"), "look again"));
         }
+        let takeover = self.settle_takeover(slot, &pending);
         let holds = |home: &DataHome| {
             let is_reachable =
                 home.node == pending.node || matches!(pending.source, DataSource::Copied { .. });
@@ -190,7 +193,13 @@ impl EntryApplier<'_> {
             note = Some(if returned.is_some() && pending.chosen_by.is_some() {
                 (Severity::Notice, format!("{slot} returns to the data that it had left on {node}"))
             } else {
-                let what = if base.is_none() { "an empty folder" } else { "an older copy of its data" };
+                let what = match (takeover, base) {
+                    (Some(takeover), _) => {
+                        format!("its standby copy, and loses {}", describe_lost_writes(takeover.loss))
+                    }
+                    (None, Some(_)) => "an older copy of its data".to_owned(),
+                    (None, None) => "an empty folder".to_owned(),
+                };
                 let text =
                     format!("{slot} starts on {node} with {what}; its newest data were on {}", left.node);
                 let started_empty = base.is_none();
@@ -254,6 +263,7 @@ impl EntryApplier<'_> {
         let slots: Vec<SlotId> = self.state.data.keys().cloned().collect();
         for slot in &slots {
             self.update_data(slot, |data| (data.pending, data.choice) = (None, None));
+            self.update_standbys(slot, |standbys| standbys.takeover = None);
         }
         let copies_data = |kind: &OperationKind| matches!(kind, OperationKind::Migration(migration) if slots.binary_search(&migration.slot).is_ok());
         for operation in self.running_operations(copies_data) {
@@ -268,6 +278,7 @@ impl EntryApplier<'_> {
             self.state.data.range(slot_range(service)).map(|(slot, _)| slot.clone()).collect();
         for slot in slots {
             self.state.data.remove(&slot);
+            self.state.standbys.remove(&slot);
         }
     }
 

@@ -50,6 +50,7 @@ mod secret_change;
 mod service_file_tests;
 mod services;
 mod sessions;
+mod standbys;
 #[cfg(test)]
 mod testkit;
 #[cfg(test)]

@@ -1,6 +1,7 @@
 //! Changes to what the cluster knows and has decided about the data of one slot.
 
 use quorate_model::ids::{NodeId, SlotId, Token};
+use quorate_model::level::FeatureLevel;
 use serde::{Deserialize, Serialize};
 
 /// One such change. The first three are decisions of an operator, the others are observations of the planner.
@@ -41,9 +42,25 @@ pub enum DataChange {
         /// Their generation.
         generation: Token,
     },
+    /// These nodes keep standby copies from now on.
+    AssignStandbys(Vec<NodeId>),
+    /// The node with the newest data is lost, and the slot may start on this standby copy.
+    TakeStandby(crate::StandbyTakeover),
 }
 
 impl DataChange {
+    pub(super) fn required_level(&self) -> FeatureLevel {
+        match self {
+            Self::AssignStandbys(_) | Self::TakeStandby(_) => FeatureLevel::PRIMARIES,
+            Self::UseCopy { .. }
+            | Self::StartEmpty
+            | Self::KeepCurrent
+            | Self::Confirm { .. }
+            | Self::Discover { .. }
+            | Self::Displace { .. } => FeatureLevel::DATA,
+        }
+    }
+
     /// What an operator asks for, in the words of the command line.
     pub fn to_command_line(&self, slot: &SlotId) -> Option<String> {
         match self {
@@ -52,7 +69,11 @@ impl DataChange {
             }
             Self::StartEmpty => Some(format!("state {slot} --empty")),
             Self::KeepCurrent => Some(format!("state {slot} --keep")),
-            Self::Confirm { .. } | Self::Discover { .. } | Self::Displace { .. } => None,
+            Self::Confirm { .. }
+            | Self::Discover { .. }
+            | Self::Displace { .. }
+            | Self::AssignStandbys(_)
+            | Self::TakeStandby(_) => None,
         }
     }
 }

@@ -446,7 +446,8 @@ impl Command {
                 action: DelegationAction::Start { spec, .. },
                 ..
             }) if spec.required_level() >= FeatureLevel::ADDRESSES => spec.required_level(),
-            Command::ChangeData(..) | Command::SetMaxLoss(_) => FeatureLevel::DATA,
+            Command::ChangeData(_, change) => change.required_level(),
+            Command::SetMaxLoss(_) => FeatureLevel::DATA,
             Command::SteerJob(..)
             | Command::AdvanceRun(_)
             | Command::SetGroupLimits(..)

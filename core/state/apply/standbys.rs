@@ -1,0 +1,58 @@
+//! Records which nodes keep standby copies, and the decision to fail over to one.
+
+use quorate_model::data::DataSource;
+use quorate_model::ids::{NodeId, SlotId};
+
+use super::{CommandResult, EntryApplier, not_found, refused};
+use crate::{PendingData, Reply, SlotStandbys, StandbyTakeover};
+
+impl EntryApplier<'_> {
+    pub(super) fn assign_standbys(&mut self, slot: &SlotId, nodes: &[NodeId]) -> CommandResult {
+        let data = self.state.data.get(slot).ok_or_else(|| not_found("data of instance", slot))?;
+        // A node erases its copy once it is no standby, and the proposal may be older than the loss or the choice.
+        if self.state.is_data_home_lost(slot) || data.choice.is_some() || data.pending.is_some() {
+            return Err(refused(format!("{slot} may need its standby copies now"), "look again"));
+        }
+        self.update_standbys(slot, |standbys| standbys.nodes = nodes.to_vec());
+        Ok(Reply::Accepted)
+    }
+
+    pub(super) fn record_takeover(&mut self, slot: &SlotId, takeover: &StandbyTakeover) -> CommandResult {
+        if !self.state.allows_takeover(slot, takeover) {
+            let because =
+                format!("state.max_loss does not let {slot} start on the copy on {}", takeover.node);
+            return Err(refused(because, "look again"));
+        }
+        self.update_standbys(slot, |standbys| standbys.takeover = Some(takeover.clone()));
+        Ok(Reply::Accepted)
+    }
+
+    /// Comes right before a generation becomes the newest. Returns the failover that this carries out, and forgets one
+    /// that it overtakes.
+    pub(super) fn settle_takeover(
+        &mut self,
+        slot: &SlotId,
+        pending: &PendingData,
+    ) -> Option<StandbyTakeover> {
+        self.update_standbys(slot, |standbys| standbys.nodes.retain(|node| *node != pending.node));
+        let newest = self.state.data_home(slot)?.generation;
+        let takeover = self.state.standbys.get(slot)?.takeover.clone().filter(|it| it.replaces == newest)?;
+        if takeover.node == pending.node
+            && pending.source == DataSource::Generation(takeover.copied)
+            && pending.chosen_by.is_none()
+        {
+            return Some(takeover);
+        }
+        self.update_standbys(slot, |standbys| standbys.takeover = None);
+        None
+    }
+
+    /// Changes the slot's row. An empty row is not stored, so a cluster without standby copies stores nothing new.
+    pub(super) fn update_standbys(&mut self, slot: &SlotId, change: impl FnOnce(&mut SlotStandbys)) {
+        let mut standbys = self.state.standbys.remove(slot).unwrap_or_default();
+        change(&mut standbys);
+        if standbys != SlotStandbys::default() {
+            self.state.standbys.insert(slot.clone(), standbys);
+        }
+    }
+}
