@@ -7,6 +7,7 @@ mod data;
 mod members;
 mod operations;
 mod slots;
+mod standby;
 #[cfg(test)]
 mod tests;
 
@@ -16,6 +17,7 @@ use quorate_model::observation::NodeReport;
 use quorate_model::units::BootMs;
 use quorate_state::State;
 pub use slots::list_idle_slots;
+pub use standby::{StandbyRules, StandbyStep};
 
 /// The effects that bring this node in line with the committed State: stops first, starts last. Idempotent: an effect
 /// is repeated until the report shows that it is done.

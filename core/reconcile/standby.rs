@@ -1,0 +1,140 @@
+//! Decides what a node does with its standby copies: when it asks for a new one, whether that may replace the old one,
+//! what it reports, and when it gives a copy up. [`quorate_model::standby`] has the argument for a copy's loss.
+
+use quorate_model::ids::{BootId, NodeId, SlotId, Token};
+use quorate_model::lease::Lease;
+use quorate_model::standby::{CopyLag, StandbyCopy, StandbyRecord};
+use quorate_model::units::{BootMs, Millis, WallMs};
+use quorate_state::{DataHome, State};
+
+/// What one node knows at one moment.
+#[derive(Debug, Clone, Copy)]
+pub struct StandbyRules<'a> {
+    /// The node's State.
+    pub state: &'a State,
+    /// The node.
+    pub me: &'a NodeId,
+    /// The boot of its host.
+    pub boot: &'a BootId,
+    /// Its clock, read after `state`.
+    pub now: BootMs,
+}
+
+/// What a node does next with its copy of one slot.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum StandbyStep<'a> {
+    /// Ask for a copy of these data.
+    Refresh(&'a DataHome),
+    /// Keep the copy as an older one, because it may be all that is left of its data.
+    PutAside,
+    /// Erase what this node has as a standby.
+    Erase,
+}
+
+impl<'a> StandbyRules<'a> {
+    /// The slots for which this node is a standby.
+    pub fn list_assigned(self) -> impl Iterator<Item = &'a SlotId> {
+        self.state.standbys.iter().filter(move |(_, it)| it.nodes.contains(self.me)).map(|(slot, _)| slot)
+    }
+
+    /// The step that is due. Only a State that is as new as a live lease can tell that a copy is no longer needed.
+    pub fn choose_step(
+        self,
+        slot: &SlotId,
+        held: Option<&StandbyRecord>,
+        lease: Option<&Lease>,
+    ) -> Option<StandbyStep<'a>> {
+        lease.filter(|lease| lease.is_live(self.now) && self.state.revision >= lease.revision)?;
+        let is_assigned = self.state.standby_nodes(slot).contains(self.me);
+        if is_assigned && self.may_be_needed(slot) {
+            return None;
+        }
+        if held.is_some_and(|held| self.is_worth_keeping(slot, held, is_assigned)) {
+            return Some(StandbyStep::PutAside);
+        }
+        if !is_assigned {
+            return Some(StandbyStep::Erase);
+        }
+        let home = self.find_source(slot)?;
+        let every = self.state.standby_policy(slot)?.every;
+        let age =
+            held.filter(|held| held.generation == home.generation).and_then(|held| self.measure_age(held));
+        age.is_none_or(|age| age >= every).then_some(StandbyStep::Refresh(home))
+    }
+
+    /// The record that a copy gets if the node asks for it now.
+    pub fn begin_copy(self, slot: &SlotId, generation: Token, wall: WallMs) -> StandbyRecord {
+        StandbyRecord {
+            generation,
+            epoch: self.state.cluster.epoch,
+            boot: self.boot.clone(),
+            asked_at: self.now,
+            taken_at: wall,
+            bytes: 0,
+            loss: self.state.has_generation_ended(slot, generation).then_some(Millis(0)),
+        }
+    }
+
+    /// True if a copy that is arriving may still replace the one here. A late answer of a former home may not.
+    pub fn may_store(self, slot: &SlotId, arriving: &StandbyRecord) -> bool {
+        arriving.epoch == self.state.cluster.epoch
+            && self.find_source(slot).is_some_and(|home| home.generation == arriving.generation)
+    }
+
+    /// The loss to add to the record, if it has just become known.
+    pub fn find_new_loss(self, slot: &SlotId, held: &StandbyRecord) -> Option<Millis> {
+        let is_due = held.loss.is_none() && self.state.has_generation_ended(slot, held.generation);
+        let age = self.measure_age(held).filter(|_| is_due)?;
+        Some(self.state.cluster.settings.terms.longest_true_span(age))
+    }
+
+    /// The copy as it is reported.
+    pub fn describe_copy(self, slot: &SlotId, held: &StandbyRecord, path: String) -> StandbyCopy {
+        let is_final =
+            held.epoch == self.state.cluster.epoch && self.state.has_generation_ended(slot, held.generation);
+        let every = self.state.standby_policy(slot).map(|policy| policy.every).unwrap_or_default();
+        let lag = match (held.loss.filter(|_| is_final), self.measure_age(held)) {
+            (Some(loss), _) => CopyLag::Final(loss),
+            (None, Some(age)) => CopyLag::Growing(round_age_up(age, every)),
+            (None, None) => CopyLag::Unknown,
+        };
+        StandbyCopy { generation: held.generation, taken_at: held.taken_at, bytes: held.bytes, path, lag }
+    }
+
+    fn measure_age(self, held: &StandbyRecord) -> Option<Millis> {
+        (held.boot == *self.boot && held.epoch == self.state.cluster.epoch)
+            .then(|| self.now.duration_since(held.asked_at))
+    }
+
+    fn find_source(self, slot: &SlotId) -> Option<&'a DataHome> {
+        let is_wanted = self.state.standby_nodes(slot).contains(self.me) && !self.may_be_needed(slot);
+        self.state.data_home(slot).filter(|home| is_wanted && home.node != *self.me)
+    }
+
+    /// True if the slot may be about to start on a copy, which therefore has to stay as it is.
+    fn may_be_needed(self, slot: &SlotId) -> bool {
+        self.state.is_data_home_lost(slot)
+            || self.state.data.get(slot).is_some_and(|data| data.pending.is_some() || data.choice.is_some())
+    }
+
+    /// True unless newer data on a live node are known to continue the copy.
+    fn is_worth_keeping(self, slot: &SlotId, held: &StandbyRecord, is_assigned: bool) -> bool {
+        let is_forgotten = !is_assigned && held.epoch != self.state.cluster.epoch;
+        // The service was deleted, or this is an agent whose part says nothing about the slot any more.
+        let Some(data) = self.state.data.get(slot) else { return true };
+        let newest = data.home.as_ref().map(|home| home.generation);
+        let was_left = data.displaced.iter().any(|displaced| displaced.home.generation >= held.generation);
+        is_forgotten
+            || self.may_be_needed(slot)
+            || newest < Some(held.generation)
+            || (was_left && newest != Some(held.generation))
+    }
+}
+
+/// Reports go to every node with a log whenever they change. So an age counts as `every` until it is greater, and then
+/// grows in steps of at most a sixteenth of the delay, but at least a second.
+fn round_age_up(age: Millis, every: Millis) -> Millis {
+    let delay = (age - every).0;
+    let step = 1_000 << (delay / 16_000).checked_ilog2().unwrap_or(0);
+    every + Millis(delay.next_multiple_of(step))
+}
