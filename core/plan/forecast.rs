@@ -11,6 +11,7 @@ use quorate_model::observation::{
     InstanceUsage, NodeReport, NodeVerdict, Observed, ReceivedReport, SlotReport, TransferOutcome,
     TransferReport, Verdicts,
 };
+use quorate_model::standby::CopyLag;
 use quorate_model::units::{Millis, WallMs};
 use quorate_state::{Claim, DataReadiness, FencePhase, OperationKind, State, slot_range};
 
@@ -59,8 +60,37 @@ pub(super) fn list_slots_with_work<'a>(
         .chain(members.map(|(slot, _)| slot))
 }
 
+/// Changes the lag of each standby copy of the slot whose instance may still write.
+pub(super) fn change_growing_lags(
+    state: &State,
+    observed: &mut Observed,
+    slot: &SlotId,
+    change: impl Fn(Millis) -> CopyLag,
+) {
+    for node in state.standby_nodes(slot) {
+        let report =
+            observed.deleted_data.get_mut(node).and_then(|it| Arc::make_mut(it).state_folders.as_mut());
+        let standby = report.and_then(|report| report.standbys.iter_mut().find(|it| it.slot == *slot));
+        if let Some(copy) = standby.and_then(|standby| standby.copy.as_mut())
+            && let CopyLag::Growing(lag) = copy.lag
+        {
+            copy.lag = change(lag);
+        }
+    }
+}
+
+/// Simulates the standbys seeing that a claim on a lost node has ended.
+fn settle_standby_losses(state: &State, observed: &mut Observed) {
+    for slot in state.standbys.keys().filter(|slot| state.is_data_home_lost(slot)) {
+        if state.data_home(slot).is_some_and(|home| state.has_generation_ended(slot, home.generation)) {
+            change_growing_lags(state, observed, slot, CopyLag::Final);
+        }
+    }
+}
+
 /// Simulates the preparation of pending state folders. A preparation that fails now keeps failing.
 pub(super) fn complete_preparations(state: &State, applied: Option<&State>, observed: &mut Observed) {
+    settle_standby_losses(state, observed);
     let slots: Vec<&SlotId> = match applied {
         Some(earlier) => state.data.changed_keys(&earlier.data).collect(),
         None => state.data.keys().collect(),

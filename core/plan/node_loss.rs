@@ -7,17 +7,20 @@ use std::collections::{BTreeMap, BTreeSet};
 use quorate_model::data::MaxLoss;
 use quorate_model::ids::{NodeId, SlotId};
 use quorate_model::observation::{NodeVerdict, Observed, Verdicts};
-use quorate_model::units::WallMs;
+use quorate_model::standby::CopyLag;
+use quorate_model::units::{Millis, WallMs};
 use quorate_state::command::{Actor, Command};
 use quorate_state::plan_report::{
     DataFate, FailoverTrigger, LostInstance, MemberFate, NOT_FORESEEN, NodeLoss, Plan, Subject, WaitCause,
 };
-use quorate_state::{Claim, NodeRecord, Rejection, State, slot_range};
+use quorate_state::{Claim, NodeRecord, Rejection, ServiceRecord, State, slot_range};
 
 use super::Planner;
 use super::evidence::{explain_useless_silence, silence_wait};
 use super::fencing::has_tools_for;
-use super::forecast::{as_leader, complete_node_work, complete_preparations, list_slots_with_work};
+use super::forecast::{
+    as_leader, change_growing_lags, complete_node_work, complete_preparations, list_slots_with_work,
+};
 use super::preview::apply_commands;
 use super::preview_data::ReportedFolders;
 use super::primaries::forecast::find_member_fate;
@@ -65,6 +68,10 @@ impl Planner {
                     .claims_on_node(node)
                     .map(|(slot, claim)| (slot.clone(), find_trigger(state, slot, claim, record, is_fenced))),
             );
+            for (slot, claim) in state.claims_on_node(node) {
+                let wait = estimate_evidence_wait(state, claim, record, stopped[slot]);
+                change_growing_lags(state, &mut forecast, slot, |lag| CopyLag::Growing(lag + wait));
+            }
             // A slot without a claim (a moving instance, or a job between runs) may still need data on the node.
             for slot in state.list_needed_data(node) {
                 stopped.entry(slot.clone()).or_insert(FailoverTrigger::Loss);
@@ -245,7 +252,10 @@ fn find_trigger(
     record: &NodeRecord,
     is_fenced: bool,
 ) -> FailoverTrigger {
-    if !state.services.get(&slot.service).is_some_and(|service| service.exclusive) {
+    // The loss of a standby copy is known only once the old instance is proven stopped.
+    let needs_evidence =
+        |service: &ServiceRecord| service.exclusive || service.spec.standby_loss_limit().is_some();
+    if !state.services.get(&slot.service).is_some_and(needs_evidence) {
         let mut required =
             state.services.get(&slot.service).into_iter().flat_map(|it| it.spec.relations().required());
         let is_lost_too =
@@ -258,6 +268,22 @@ fn find_trigger(
     } else {
         FailoverTrigger::Operator
     }
+}
+
+/// How long after its node's death a claim would end. A standby copy falls further behind by that time. The time that a
+/// fence device or an operator takes is not known, and comes on top.
+fn estimate_evidence_wait(
+    state: &State,
+    claim: &Claim,
+    record: &NodeRecord,
+    trigger: FailoverTrigger,
+) -> Millis {
+    let settings = &state.cluster.settings;
+    let by_silence =
+        explain_useless_silence(state, claim, record).is_none().then(|| silence_wait(state, claim, record));
+    let by_fence =
+        (trigger == FailoverTrigger::Fencing).then(|| settings.terms.lease + settings.fencing_delay);
+    by_silence.into_iter().chain(by_fence).min().unwrap_or(settings.terms.lease)
 }
 
 /// Applies the commands, and simulates the affected nodes carrying them out.
@@ -290,6 +316,10 @@ fn find_data_fate(
     if nodes.contains(&home.node) {
         let needs_them = end.services.get(&slot.service)?.spec.state_dir.is_some() && data.choice.is_none();
         return (needs_them && end.max_loss_of(&slot.service) == MaxLoss::Nothing).then_some(DataFate::Waits);
+    }
+    let takeover = end.standbys.get(slot).and_then(|standbys| standbys.takeover.as_ref());
+    if let Some(takeover) = takeover.filter(|takeover| takeover.replaces == newest.generation) {
+        return Some(DataFate::Standby { loss_ms: takeover.loss });
     }
     if data.displaced.last().filter(|displaced| displaced.home == *newest)?.started_empty {
         return Some(DataFate::Empty);
@@ -360,7 +390,12 @@ fn list_instances(
         })
         .collect();
     lost.sort_by_key(|(priority, instance)| {
-        (instance.is_replaced(), !instance.leaves_data, Reverse(*priority))
+        (
+            instance.is_replaced(),
+            !instance.leaves_data,
+            instance.bounded_loss().map(Reverse),
+            Reverse(*priority),
+        )
     });
     lost.into_iter().map(|(_, instance)| instance).collect()
 }

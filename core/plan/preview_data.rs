@@ -6,7 +6,7 @@ use quorate_model::observation::Observed;
 use quorate_model::units::WallMs;
 use quorate_state::command::{Command, DataChange};
 use quorate_state::plan_report::{WITHOUT_NEWEST_DATA, describe_contents};
-use quorate_state::{DataHome, State};
+use quorate_state::{DataHome, State, describe_lost_writes};
 
 /// The folders as the nodes report them now. A forecast changes its own copy of the reports, and measures nothing.
 #[derive(Clone, Copy)]
@@ -60,9 +60,14 @@ impl<'a> ReportedFolders<'a> {
         let has_files = |folder: &DataFolder| folder.bytes != Some(0);
         let mut lines = Vec::new();
         if !is_copied {
-            let start = match base {
-                Some(_) => format!("the copy on {to}{}", self.describe(used)),
-                None => format!("an empty folder on {to}"),
+            let takeover =
+                state.open_takeover(slot).filter(|it| it.node == *to && pending.chosen_by.is_none());
+            let start = match (takeover, base) {
+                (Some(takeover), _) => {
+                    format!("the standby copy on {to}, which lacks {}", describe_lost_writes(takeover.loss))
+                }
+                (None, Some(_)) => format!("the copy on {to}{}", self.describe(used)),
+                (None, None) => format!("an empty folder on {to}"),
             };
             let contents = self.describe(newest);
             let fate = if from == to { "are put aside" } else { "stay" };
