@@ -11,6 +11,7 @@ use crate::context::PlanContext;
 use crate::data::explain_unchecked_data;
 use crate::data_move::{MAX_DATA_MOVE_FAILURES, list_data_move_failures};
 use crate::placement::{PlacementRequest, choose_node};
+use crate::standby_failover::{explain_unused_standbys, fail_over_to_standby, find_expected_standby};
 use crate::{grants, preemption};
 
 /// Grants the slot, begins to move its data, or reports why it waits. False if its data do not tie it to a node.
@@ -42,6 +43,9 @@ pub(super) fn place_by_data(ctx: &mut PlanContext<'_>, slot: &SlotId, service: &
     if is_briefly_away(ctx, node) {
         let detail = format!("its data are on {node}, which is not ready for it yet: {refusal}");
         return wait(ctx, slot, WaitCause::Other { detail });
+    }
+    if choice.is_none() && ctx.is_lost(node) && fail_over_to_standby(ctx, slot, service) {
+        return true;
     }
     let may_lose = choice.is_none() && state.max_loss_of(&slot.service) == MaxLoss::All;
     if !state.records_data() || (may_lose && ctx.is_lost(node)) {
@@ -130,7 +134,7 @@ fn move_data_away(
     wait(ctx, slot, WaitCause::Other { detail })
 }
 
-fn check_fits(
+pub(super) fn check_fits(
     ctx: &PlanContext<'_>,
     slot: &SlotId,
     service: &ServiceRecord,
@@ -144,11 +148,11 @@ fn check_fits(
 }
 
 /// Is the node in doubt, or on its way back? It will soon be either usable or lost, which is worth waiting for.
-fn is_briefly_away(ctx: &PlanContext<'_>, node: &NodeId) -> bool {
+pub(super) fn is_briefly_away(ctx: &PlanContext<'_>, node: &NodeId) -> bool {
     (!ctx.is_lost(node) || ctx.rejoining.contains(node)) && ctx.check_usable(node).is_err()
 }
 
-fn wait(ctx: &mut PlanContext<'_>, slot: &SlotId, cause: WaitCause) -> bool {
+pub(super) fn wait(ctx: &mut PlanContext<'_>, slot: &SlotId, cause: WaitCause) -> bool {
     ctx.report_waiting(Subject::Slot(slot.clone()), cause, None);
     true
 }
@@ -157,8 +161,9 @@ fn wait(ctx: &mut PlanContext<'_>, slot: &SlotId, cause: WaitCause) -> bool {
 pub(super) fn explain_tie_to(ctx: &PlanContext<'_>, slot: &SlotId, node: &NodeId) -> Option<WaitCause> {
     let data = ctx.state.data.get(slot).filter(|data| data.choice.is_none())?;
     ctx.service_record(&slot.service)?.spec.state_dir.as_ref()?;
-    let is_tied =
-        data.home.as_ref()?.node == *node && ctx.state.max_loss_of(&slot.service) == MaxLoss::Nothing;
+    let is_tied = data.home.as_ref()?.node == *node
+        && ctx.state.max_loss_of(&slot.service) == MaxLoss::Nothing
+        && find_expected_standby(ctx, slot).is_none();
     is_tied.then(|| explain_unreachable_data(ctx, slot, node))
 }
 
@@ -169,7 +174,8 @@ fn explain_unreachable_data(ctx: &PlanContext<'_>, slot: &SlotId, node: &NodeId)
         }
         None => format!("its newest data were on {node}, which has left the cluster"),
     };
-    WaitCause::Data { node: node.clone(), detail: format!("{detail}. {}", describe_ways_out(slot)) }
+    let standbys = explain_unused_standbys(ctx, slot);
+    WaitCause::Data { node: node.clone(), detail: format!("{detail}. {standbys}{}", describe_ways_out(slot)) }
 }
 
 /// Why the node of a claim cannot prepare its folder, if it has tried and failed.

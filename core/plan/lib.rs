@@ -43,6 +43,8 @@ mod rollout_failure;
 mod scheduler;
 mod session_expiry;
 mod siblings;
+mod standby_failover;
+mod standby_nodes;
 mod surplus_claims;
 mod waiting;
 
@@ -134,6 +136,7 @@ fn run_pass(mut ctx: PlanContext<'_>) -> Plan {
     addresses::move_stranded_addresses(&mut ctx);
     grants::grant_free_slots(&mut ctx);
     rebalance::drive_rebalancing(&mut ctx);
+    standby_nodes::assign_standbys(&mut ctx);
     rollout_failure::roll_back_unplaceable(&mut ctx);
     membership::plan_membership(&mut ctx);
     waiting::explain_waiting_slots(&mut ctx);

@@ -21,6 +21,7 @@ use crate::context::PlanContext;
 use crate::holds::explain_held_move;
 use crate::relations::start_order::explain_unmet;
 use crate::relations::stop_order::stop_dependants;
+use crate::standby_nodes::choose_standby_target;
 use crate::{data_move, grants, live_migration};
 
 /// Added to the time a start may take before the new instance counts as failed.
@@ -255,7 +256,8 @@ fn choose_target(ctx: &mut PlanContext<'_>, migration: &RunningMigration<'_>, wa
         excluded_node: Some(source),
         ..PlacementRequest::anywhere(migration.slot(), &migration.service.spec)
     };
-    match (choose_node(ctx, &request), wanted) {
+    let choice = choose_standby_target(ctx, &request).map_or_else(|| choose_node(ctx, &request), Ok);
+    match (choice, wanted) {
         (Ok(choice), _) => {
             if let Some(detail) = live_migration::explain_unavailable_source(ctx, migration) {
                 return migration.report_waiting(ctx, WaitCause::Other { detail });

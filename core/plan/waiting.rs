@@ -12,6 +12,7 @@ use super::placement::{PlacementRequest, choose_node};
 use super::{data_placement, evidence};
 use crate::context::PlanContext;
 use crate::holds::explain_hold;
+use crate::standby_failover::find_expected_standby;
 
 /// Explains every slot that is not as it should be.
 pub(super) fn explain_waiting_slots(ctx: &mut PlanContext<'_>) {
@@ -246,6 +247,11 @@ fn explain_missing_evidence(
 /// Where the slot would start if its claim ended now.
 fn expected_node(ctx: &PlanContext<'_>, slot: &SlotId, service: &ServiceRecord) -> Option<NodeId> {
     let choice = ctx.state.data.get(slot).and_then(|data| data.choice.as_ref());
+    let is_failover =
+        choice.is_none() && !ctx.state.data_home(slot).is_some_and(|home| ctx.is_alive(&home.node));
+    if is_failover && let Some(standby) = find_expected_standby(ctx, slot) {
+        return Some(standby);
+    }
     let required_node = choice.and_then(|choice| Some(&choice.copy.as_ref()?.0));
     let request = PlacementRequest { required_node, ..PlacementRequest::anywhere(slot, &service.spec) };
     choose_node(ctx, &request).ok().map(|choice| choice.node)

@@ -1,0 +1,133 @@
+//! Starts a slot on a standby copy when the node with its newest data is lost, or explains why no copy will do. A copy is
+//! no evidence: the old claim ends as it always does, and only then is the copy's loss known.
+
+use std::cmp::Reverse;
+
+use quorate_model::data::{MaxLoss, find_generation};
+use quorate_model::ids::{NodeId, SlotId};
+use quorate_model::standby::{CopyLag, StandbyCopy};
+use quorate_state::command::{Command, DataChange};
+use quorate_state::plan_report::WaitCause;
+use quorate_state::{ServiceRecord, StandbyTakeover, describe_lost_writes};
+
+use crate::context::PlanContext;
+use crate::data_placement::{check_fits, wait};
+use crate::standby_nodes::is_awaited;
+use crate::{grants, preemption};
+
+/// Grants the slot to a standby, or reports what that waits for. False if no standby can take it.
+pub(super) fn fail_over_to_standby(
+    ctx: &mut PlanContext<'_>,
+    slot: &SlotId,
+    service: &ServiceRecord,
+) -> bool {
+    let mut refusals = Vec::new();
+    for (takeover, is_ready) in list_takeovers(ctx, slot) {
+        match check_fits(ctx, slot, service, &takeover.node) {
+            Ok(()) if is_ready => {
+                grant_takeover(ctx, slot, service, takeover);
+                return true;
+            }
+            Ok(()) => {
+                let detail = format!(
+                    "it will start on the standby copy on {} if that is still within state.max_loss once the old \
+                     instance is known there to have stopped",
+                    takeover.node
+                );
+                return wait(ctx, slot, WaitCause::Other { detail });
+            }
+            Err(refusal) => refusals.extend(is_ready.then_some((takeover.node, refusal))),
+        }
+    }
+    let awaited = ctx.state.standby_nodes(slot).iter().find(|node| is_awaited(ctx, node));
+    let detail = match awaited {
+        Some(node) => Some(format!("{node} may have a standby copy of its data, and has yet to report")),
+        None if refusals.is_empty() => None,
+        None => preemption::make_room(ctx, slot, service, &refusals),
+    };
+    detail.is_some_and(|detail| wait(ctx, slot, WaitCause::Other { detail }))
+}
+
+fn grant_takeover(
+    ctx: &mut PlanContext<'_>,
+    slot: &SlotId,
+    service: &ServiceRecord,
+    takeover: StandbyTakeover,
+) {
+    let node = takeover.node.clone();
+    let because = format!("{node} has its standby copy, which lacks {}", describe_lost_writes(takeover.loss));
+    // The grant follows in the next pass. If it came with a refused takeover, `max_loss: all` would start the slot empty.
+    if ctx.state.open_takeover(slot) == Some(&takeover) {
+        grants::try_grant_slot(ctx, slot, service, &node, None, because);
+    } else {
+        ctx.reserved.reserve_instance(slot, &node, &service.spec);
+        ctx.push_command(Command::ChangeData(slot.clone(), DataChange::TakeStandby(takeover)));
+        wait(ctx, slot, WaitCause::Other { detail: format!("it is about to start, because {because}") });
+    }
+}
+
+/// The standby on which the slot will probably start once its claim has ended.
+pub(super) fn find_expected_standby(ctx: &PlanContext<'_>, slot: &SlotId) -> Option<NodeId> {
+    let service = ctx.service_record(&slot.service)?;
+    let mut nodes = list_takeovers(ctx, slot).into_iter().map(|(takeover, _)| takeover.node);
+    nodes.find(|node| check_fits(ctx, slot, service, node).is_ok())
+}
+
+/// The failovers that `state.max_loss` allows so far, the newest copy first, each with whether it can be decided now.
+fn list_takeovers(ctx: &PlanContext<'_>, slot: &SlotId) -> Vec<(StandbyTakeover, bool)> {
+    let state = ctx.state;
+    let Some(home) = state.data_home(slot) else { return Vec::new() };
+    let usable =
+        state.standby_nodes(slot).iter().filter_map(|node| Some((node, check_copy(ctx, slot, node).ok()?)));
+    let mut usable: Vec<_> = usable.collect();
+    usable.sort_by_key(|(_, copy)| Reverse((copy.generation, copy.taken_at)));
+    let reported = usable.into_iter().map(|(node, copy)| {
+        let has_ended = state.has_generation_ended(slot, copy.generation);
+        let is_growing = matches!(copy.lag, CopyLag::Growing(_));
+        let loss = copy.lag.span().filter(|_| has_ended && !is_growing);
+        let takeover =
+            StandbyTakeover { node: node.clone(), copied: copy.generation, replaces: home.generation, loss };
+        let is_ready = state.allows_takeover(slot, &takeover) && !(has_ended && is_growing);
+        (takeover, is_ready)
+    });
+    // A node that put its copy in place for a grant that never started reports it as an ordinary folder.
+    let interrupted = state.open_takeover(slot).filter(|takeover| {
+        let folders = ctx.data_report(&takeover.node).map(|report| report.folders_of(slot));
+        folders.and_then(|folders| find_generation(folders, takeover.copied)).is_some()
+    });
+    interrupted.map(|takeover| (takeover.clone(), true)).into_iter().chain(reported).collect()
+}
+
+/// The node's copy, or why the slot will not start on it without an operator.
+fn check_copy<'a>(ctx: &PlanContext<'a>, slot: &SlotId, node: &NodeId) -> Result<&'a StandbyCopy, String> {
+    let state = ctx.state;
+    if ctx.is_lost(node) {
+        return Err(format!("Its standby {node} is lost too"));
+    }
+    let copy =
+        ctx.standby_copy(node, slot).ok_or_else(|| format!("Its standby {node} reports no complete copy"))?;
+    if state.max_loss_of(&slot.service) == MaxLoss::All {
+        return Ok(copy);
+    }
+    let limit = state.standby_policy(slot).and_then(|policy| policy.max_loss);
+    let is_current = state.data_home(slot).is_some_and(|home| home.generation == copy.generation);
+    let why = match (copy.lag.span(), limit) {
+        (_, None) => "is not used, because state.max_loss is 0s".to_owned(),
+        _ if !is_current => "is from before the instance was last placed".to_owned(),
+        (None, _) => "is of unknown age, because that host rebooted or the cluster was recovered".to_owned(),
+        (Some(lag), Some(limit)) if lag <= limit => return Ok(copy),
+        (lag, Some(limit)) => format!("lacks {}, and state.max_loss is {limit}", describe_lost_writes(lag)),
+    };
+    Err(format!("The standby copy on {node} {why}"))
+}
+
+/// One sentence for each standby that cannot take the slot, each followed by a space.
+pub(super) fn explain_unused_standbys(ctx: &PlanContext<'_>, slot: &SlotId) -> String {
+    let explain = |node: &NodeId| {
+        check_copy(ctx, slot, node).err().or_else(|| {
+            let refusal = check_fits(ctx, slot, ctx.service_record(&slot.service)?, node).err()?;
+            Some(format!("Its standby {node} cannot take it: {refusal}"))
+        })
+    };
+    ctx.state.standby_nodes(slot).iter().filter_map(explain).map(|sentence| sentence + ". ").collect()
+}
