@@ -12,7 +12,7 @@ use super::world::{World, node, slot};
 const DB: &str = "name: db\nstate: {dir: data}\nplacement: {affinity: [node == n2]}\n";
 
 /// A new cluster of three, each with a fence method, where `db/0` runs on n2.
-fn world_with(service: &str) -> World {
+pub fn world_with(service: &str) -> World {
     let mut world = World::of_this_release(&["n1", "n2", "n3"]);
     ["n1", "n2", "n3"].into_iter().for_each(|name| world.fence_method(name));
     world.ask(Command::SetMaxLoss(MaxLoss::Nothing));

@@ -32,6 +32,7 @@ mod recovery;
 mod relations;
 mod rollouts;
 mod sessions;
+mod standbys;
 mod what_if;
 mod workloads;
 mod world;

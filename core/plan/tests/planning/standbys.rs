@@ -1,0 +1,79 @@
+//! Standby copies: which nodes keep them, and when a failover or a move uses one.
+
+use std::sync::Arc;
+
+use quorate_model::standby::{CopyLag, StandbyCopy, StandbyReport};
+use quorate_model::units::{Millis, WallMs};
+use quorate_state::StandbyTakeover;
+use quorate_state::command::{Command, DataChange};
+
+use super::data::world_with;
+use super::world::{World, node, slot};
+
+const DB: &str =
+    "name: db\nstate: {dir: data, copies: 1, max_loss: 1m}\nplacement: {affinity: [node == n2]}\n";
+const FRESH: CopyLag = CopyLag::Growing(Millis(15_000));
+
+fn report_copy(world: &mut World, on: &str, lag: CopyLag) {
+    let generation = world.state.data_home(&slot("db/0")).unwrap().generation;
+    let copy = Some(StandbyCopy { generation, taken_at: WallMs(0), bytes: 1, path: String::new(), lag });
+    let stored = Arc::make_mut(world.observed.deleted_data.get_mut(&node(on)).unwrap());
+    stored.state_folders.as_mut().unwrap().standbys =
+        vec![StandbyReport { slot: slot("db/0"), copy, failure: None }];
+    world.settle();
+}
+
+fn standbys(world: &World) -> Vec<&str> {
+    world.state.standby_nodes(&slot("db/0")).iter().map(|node| node.as_str()).collect()
+}
+
+#[test]
+fn a_standby_in_another_zone_replaces_the_old_one_once_it_has_a_copy_and_is_the_target_of_a_drain() {
+    let mut world = world_with(DB);
+    assert_eq!(standbys(&world), ["n1"]);
+    report_copy(&mut world, "n1", FRESH);
+    for (name, zone) in [("n1", "a"), ("n2", "a"), ("n3", "b")] {
+        world.facts(name, |facts| drop(facts.labels.insert("zone".to_owned(), zone.to_owned())));
+    }
+    world.settle();
+    assert_eq!(standbys(&world), ["n1", "n3"]);
+    report_copy(&mut world, "n3", FRESH);
+    assert_eq!(standbys(&world), ["n3"]);
+    world.ask(Command::Drain { node: node("n2"), max_in_flight: 1 });
+    world.settle();
+    assert_eq!((world.at("db/0").as_str(), standbys(&world)), ("n3", vec!["n1"]));
+}
+
+#[test]
+fn a_failover_waits_until_the_final_loss_is_known_to_be_within_the_limit() {
+    let mut world = world_with(DB);
+    world.lose("n2");
+    for (lag, words) in [
+        (FRESH, "if that is still within state.max_loss"),
+        (CopyLag::Unknown, "is of unknown age"),
+        (CopyLag::Final(Millis(60_001)), "lacks up to 1 min 1 s of writes, and state.max_loss is 1m"),
+    ] {
+        report_copy(&mut world, "n1", lag);
+        let waits = format!("{:?}", world.waits("db/0"));
+        assert!(world.at("db/0").is_empty() && waits.contains(words), "{waits}");
+    }
+    report_copy(&mut world, "n1", CopyLag::Final(Millis(60_000)));
+    assert_eq!(world.at("db/0"), "n1");
+}
+
+#[test]
+fn the_log_refuses_a_takeover_beyond_the_limit_or_beside_live_data() {
+    let mut world = world_with(DB);
+    let newest = world.state.data_home(&slot("db/0")).unwrap().generation;
+    let is_accepted = |world: &mut World, copied, loss: Option<u64>| {
+        let takeover = StandbyTakeover { node: node("n1"), copied, replaces: newest, loss: loss.map(Millis) };
+        world.try_ask(Command::ChangeData(slot("db/0"), DataChange::TakeStandby(takeover))).result.is_ok()
+    };
+    assert!(!is_accepted(&mut world, newest, Some(1)));
+    world.lose("n2");
+    world.settle();
+    assert!(!is_accepted(&mut world, newest, Some(60_001)));
+    assert!(!is_accepted(&mut world, newest, None));
+    assert!(!is_accepted(&mut world, Default::default(), Some(1)));
+    assert!(is_accepted(&mut world, newest, Some(60_000)));
+}
