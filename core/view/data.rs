@@ -10,10 +10,11 @@ use quorate_model::observation::DeletedData;
 use quorate_model::sorted::join_sorted;
 use quorate_state::changes::Changes;
 use quorate_state::plan_report::WaitCause;
-use quorate_state::{SlotData, slot_range};
+use quorate_state::{RecordTable, SlotData, SlotStandbys, slot_range};
 
 use super::context::ViewContext;
 use super::data_model::{DataChoiceView, DataCopyKind, DataCopyView, DataView, DisplacedView};
+use super::standbys::{explain_missing_standbys, list_standby_copies, list_standbys};
 
 /// Caches the data rows, and finds those that a change invalidates.
 #[derive(Debug, Clone, Default)]
@@ -24,6 +25,7 @@ pub(super) struct DataRowTracker {
     seen_reports: BTreeMap<NodeId, Arc<DeletedData>>,
     /// The cluster's `state.max_loss`, and whether State records data locations, as of the previous view.
     seen_rules: Option<(MaxLoss, bool)>,
+    seen_standbys: RecordTable<SlotId, SlotStandbys>,
 }
 
 fn list_folders(report: Option<&Arc<DeletedData>>) -> Option<&[DataFolder]> {
@@ -41,12 +43,19 @@ impl DataRowTracker {
             if old.zip(new).is_some_and(|(old, new)| Arc::ptr_eq(old, new)) {
                 continue;
             }
+            let reported =
+                [old, new].into_iter().flatten().filter_map(|report| report.state_folders.as_ref());
+            changes
+                .slots
+                .extend(reported.flat_map(|report| &report.standbys).map(|standby| standby.slot.clone()));
             let old = list_folders(old);
             let new = list_folders(new);
             // A node's first report also reveals which recorded folders are missing on that node.
             nodes.extend((old.is_some() != new.is_some()).then_some(node));
             self.compare_folders(node, old.unwrap_or_default(), new.unwrap_or_default(), &mut changes.slots);
         }
+        changes.slots.extend(state.standbys.changed_keys(&self.seen_standbys).cloned());
+        self.seen_standbys = state.standbys.clone();
         let rules = Some((state.max_loss, state.records_data()));
         if std::mem::replace(&mut self.seen_rules, rules) != rules {
             changes
@@ -55,7 +64,10 @@ impl DataRowTracker {
         }
         if !nodes.is_empty() {
             let rows = self.rows.iter();
-            let touched = rows.filter(|(_, row)| row.copies.iter().any(|copy| nodes.contains(&copy.node)));
+            let touched = rows.filter(|(_, row)| {
+                row.copies.iter().any(|copy| nodes.contains(&copy.node))
+                    || row.standbys.iter().any(|standby| nodes.contains(&standby.node))
+            });
             changes.slots.extend(touched.map(|(slot, _)| slot.clone()));
         }
         for name in &changes.services {
@@ -120,23 +132,32 @@ impl DataRowTracker {
             generation: choice.copy.as_ref().map(|(_, generation)| generation.to_string()),
             by: choice.by.clone(),
         });
+        let takeover = state.standbys.get(slot).and_then(|standbys| standbys.takeover.as_ref());
+        let limit = state.standby_policy(slot).and_then(|policy| policy.max_loss);
+        let standbys = list_standbys(ctx, slot);
         let displaced = data.into_iter().flat_map(|data| &data.displaced).map(|it| DisplacedView {
             node: it.home.node.clone(),
             generation: it.home.marked_generation().to_string(),
             at: it.at,
             started_empty: it.started_empty,
             chosen_by: it.chosen_by.clone(),
+            lost_ms: takeover
+                .filter(|takeover| takeover.replaces == it.home.generation)
+                .and_then(|takeover| takeover.loss),
         });
         Some(DataView {
             instance: slot.to_string(),
             service: slot.service.clone(),
             node: node.cloned(),
-            max_loss: state.max_loss_of(&slot.service),
+            max_loss: limit
+                .map_or_else(|| state.max_loss_of(&slot.service).to_string(), |limit| limit.to_string()),
             waits: wait_reason.is_some(),
             wait_reason,
             choice,
             displaced: displaced.collect(),
             copies: self.list_copies(ctx, slot, data, node),
+            standby_trouble: explain_missing_standbys(ctx, slot, &standbys),
+            standbys,
         })
     }
 
@@ -161,6 +182,7 @@ impl DataRowTracker {
             let missing = folders.is_some() && folder.is_none();
             copies.push(DataCopyView { missing, ..copy_view(ctx, node, generation, kind, folder) });
         }
+        copies.extend(list_standby_copies(ctx, slot));
         // A pending folder is about to become the newest generation, so it is not offered as a copy to choose.
         let pending = data.and_then(|data| data.pending.as_ref()).map(|pending| pending.generation);
         let mut older: Vec<(&NodeId, &DataFolder)> = Vec::new();

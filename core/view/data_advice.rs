@@ -13,6 +13,8 @@ use crate::wording::{MAX_NAMED, operator_name};
 
 /// The verdict of a service or job that runs, or will run, on data other than its newest.
 pub(super) const DISPLACED: &str = "displaced";
+/// The verdict of a service that has fewer recent standby copies than it asks for.
+pub(super) const EXPOSED: &str = "exposed";
 /// One thing that an operator can do about the data of an instance.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct WayOut {
@@ -78,6 +80,8 @@ pub fn describe_data(data: &DataView, now: WallMs) -> Vec<String> {
         true => format!("{instance} needs {}", copy.describe(now)),
         false => format!("the data of {instance} are on {}", copy.node),
     }));
+    lines.extend(data.standbys.iter().map(|standby| standby.describe(instance)));
+    lines.extend(data.standby_trouble.clone().filter(|trouble| !lines.contains(trouble)));
     lines
 }
 
@@ -133,7 +137,7 @@ pub(super) fn add_to_service(ctx: &ViewContext<'_>, why: &mut Explanation, rows:
 }
 
 /// Raises the verdict of a service or job: to critical while an instance waits for its data, and to a warning while an
-/// instance has displaced data. `is_planned` selects the waits that are part of planned work.
+/// instance has displaced data or lacks a standby copy. `is_planned` selects the waits that are part of planned work.
 pub(super) fn judge_data(
     verdict: &mut Headline,
     rows: &[Arc<DataView>],
@@ -151,6 +155,12 @@ pub(super) fn judge_data(
     } else if let Some(sentence) = and_others(rows.iter().filter_map(|row| describe_mark(row)).collect()) {
         if verdict.level < Severity::Warning {
             (verdict.level, verdict.word) = (Severity::Warning, DISPLACED.to_owned());
+        }
+        verdict.sentence = format!("{}; {sentence}", verdict.sentence);
+    }
+    if let Some(sentence) = and_others(rows.iter().filter_map(|row| row.standby_trouble.clone()).collect()) {
+        if verdict.level < Severity::Warning {
+            (verdict.level, verdict.word) = (Severity::Warning, EXPOSED.to_owned());
         }
         verdict.sentence = format!("{}; {sentence}", verdict.sentence);
     }

@@ -1,8 +1,8 @@
 //! The data of instances as people and scripts see them. Scripts rely on the field names.
 
-use quorate_model::data::MaxLoss;
 use quorate_model::ids::{NodeId, ServiceName};
-use quorate_model::units::WallMs;
+use quorate_model::units::{Millis, WallMs};
+use quorate_state::describe_lost_writes;
 use quorate_state::plan_report::describe_contents;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -18,8 +18,8 @@ pub struct DataView {
     pub service: ServiceName,
     /// The node with the newest data; absent before the first start.
     pub node: Option<NodeId>,
-    /// What the instance may lose without an operator's decision.
-    pub max_loss: MaxLoss,
+    /// What the instance may lose without an operator's decision: `0s`, a length of time, or `all`.
+    pub max_loss: String,
     /// True if the instance cannot start because its data are out of reach.
     pub waits: bool,
     /// Why the data are out of reach.
@@ -28,8 +28,14 @@ pub struct DataView {
     pub choice: Option<DataChoiceView>,
     /// Data that the instance has continued without, oldest first. Listed until an operator decides about them.
     pub displaced: Vec<DisplacedView>,
-    /// Every known copy: the newest data first, then those left behind, then older ones.
+    /// Every known copy: the newest data first, then those left behind, then standby copies, then older ones.
     pub copies: Vec<DataCopyView>,
+    /// The nodes that keep standby copies.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub standbys: Vec<crate::StandbyView>,
+    /// Why the instance has fewer recent standby copies than its service asks for. This is an alert.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub standby_trouble: Option<String>,
 }
 
 /// An operator's decision to start an instance on data other than its newest.
@@ -56,6 +62,9 @@ pub struct DisplacedView {
     pub started_empty: bool,
     /// The operator who chose to continue; absent if `state.max_loss` allowed the loss.
     pub chosen_by: Option<String>,
+    /// After the latest failover to a standby copy: the longest span of writes that the copy lacked, if it is known.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lost_ms: Option<Millis>,
 }
 
 /// One state folder on one node.
@@ -93,6 +102,8 @@ pub enum DataCopyKind {
     LeftBehind,
     /// Any other copy, such as the one that a move leaves.
     Older,
+    /// A copy that another node refreshes at intervals.
+    Standby,
 }
 
 impl DataCopyKind {
@@ -102,6 +113,7 @@ impl DataCopyKind {
             Self::Newest => "newest",
             Self::LeftBehind => "left behind",
             Self::Older => "older",
+            Self::Standby => "standby",
         }
     }
 }
@@ -118,6 +130,7 @@ impl DataCopyView {
             DataCopyKind::Newest => "the newest data",
             DataCopyKind::LeftBehind => "the data left behind",
             DataCopyKind::Older => "the older copy",
+            DataCopyKind::Standby => "the standby copy",
         };
         let lost = if self.reachable { "" } else { ", now unreachable" };
         format!("{what} on {}{}{lost}", self.node, describe_contents(self.bytes, self.written_at, now))
@@ -145,6 +158,13 @@ impl DisplacedView {
     pub fn describe(&self) -> String {
         if self.is_from_recovery() {
             return format!("may have continued without its data on {}", self.node);
+        }
+        if self.lost_ms.is_some() {
+            return format!(
+                "started on a standby copy, and left {} on {}",
+                describe_lost_writes(self.lost_ms),
+                self.node
+            );
         }
         let how = if self.started_empty { "empty" } else { "on an older copy" };
         format!("started {how}, without its data on {}", self.node)

@@ -271,7 +271,9 @@ fn services_part(view: &ClusterView, totals: &ServiceTotals) -> HeadlinePart {
     let stuck = bad.iter().all(|service| service.verdict.word == "stuck");
     let description = match word.as_str() {
         "stuck" => sentence.clone(),
-        data_advice::DISPLACED => format!("{} ({}): {sentence}", worst.name, worst.priority),
+        data_advice::DISPLACED | data_advice::EXPOSED => {
+            format!("{} ({}): {sentence}", worst.name, worst.priority)
+        }
         _ => format!("{} ({}) is {word}: {sentence}", worst.name, worst.priority),
     };
     let word = match level {

@@ -52,6 +52,7 @@ pub mod search;
 mod services;
 mod sessions;
 mod shown_events;
+mod standbys;
 mod stored_wording;
 pub mod table_cells;
 #[cfg(test)]
@@ -106,6 +107,7 @@ pub use quorate_model::reach::LinkFault;
 use quorate_model::reach::Reachability;
 use quorate_model::units::{BootMs, Millis, WallMs};
 use quorate_state::State;
+pub use quorate_state::describe_lost_writes;
 pub use quorate_state::event::Severity;
 pub use quorate_state::plan_report::{
     DataFate, FailoverTrigger, LostInstance, MemberFate, NOT_FORESEEN, NodeLoss, WITHOUT_NEWEST_DATA,
@@ -115,6 +117,7 @@ pub use relations::RelationsView;
 pub use releases::{UpgradeStatus, upgrade_status};
 pub use rollouts::{RollbackView, RolloutView, VersionView};
 pub use sessions::{MemberView, SessionGroupView};
+pub use standbys::StandbyView;
 pub use stored_wording::reword_rejection;
 pub use traces::{TraceSpan, effect_span, operation_spans, request_span};
 pub use why::{explain_subject, explain_subjects};

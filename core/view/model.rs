@@ -555,7 +555,7 @@ impl ClusterView {
         }
         let specs = self.services.values().map(|it| &it.spec).chain(self.jobs.values().map(|it| &it.spec));
         specs
-            .filter(|spec| spec.state_dir.is_some() && spec.extras.max_loss.is_none())
+            .filter(|spec| spec.state_dir.is_some() && spec.own_max_loss().is_none())
             .map(|spec| &spec.name)
             .collect()
     }

@@ -372,6 +372,8 @@ fn explain_service(
             "exclusive: a new instance starts only when the old one is proven stopped"
         } else if record.spec.is_on_every_node() {
             "tied to its nodes: a lost instance is not replaced elsewhere"
+        } else if record.spec.standby_loss_limit().is_some() {
+            "not exclusive, but a lost instance starts on its standby copy only when the old one is proven stopped"
         } else if record.spec.state_dir.is_some() && ctx.state.max_loss_of(name) == MaxLoss::Nothing {
             "not exclusive: a lost instance needs no proof that it has stopped, but waits for its data"
         } else {

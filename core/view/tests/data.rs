@@ -176,7 +176,7 @@ fn the_data_of_a_stopped_service_are_shown_and_follow_their_node() {
     assert!(!s.look(builder).data["db/0"].copies[0].reachable);
     s.ok(Command::SetMaxLoss(MaxLoss::All));
     let view = s.look(builder);
-    assert_eq!(view.data["db/0"].max_loss, MaxLoss::All);
+    assert_eq!(view.data["db/0"].max_loss, "all");
 
     let mut assembler = ViewAssembler::default();
     diff_views(None, &view, false).iter().for_each(|(key, json)| assembler.apply_item(key, json).unwrap());

@@ -268,7 +268,15 @@ impl ListedRow for DataView {
     fn watched_fields(&self) -> impl Serialize {
         let copies: Vec<_> =
             self.copies.iter().map(|it| (it.name(), it.kind, it.aside, it.reachable)).collect();
-        (&self.instance, self.max_loss, self.waits, &self.choice, &self.displaced, copies)
+        (
+            &self.instance,
+            &self.max_loss,
+            self.waits,
+            &self.standby_trouble,
+            &self.choice,
+            &self.displaced,
+            copies,
+        )
     }
 }
 

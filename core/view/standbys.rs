@@ -1,0 +1,140 @@
+//! The standby copies of an instance as people and scripts see them, and what is wrong with them.
+
+use quorate_model::data::MaxLoss;
+use quorate_model::ids::{NodeId, SlotId};
+use quorate_model::spec::StandbyPolicy;
+use quorate_model::standby::StandbyReport;
+use quorate_model::units::{Millis, WallMs};
+use quorate_state::OperationKind;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::context::ViewContext;
+use crate::data_model::{DataCopyKind, DataCopyView, DataView};
+
+/// A node that keeps a standby copy of an instance's data.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct StandbyView {
+    /// The node.
+    pub node: NodeId,
+    /// When its copy was taken; absent until the first one is complete.
+    pub taken_at: Option<WallMs>,
+    /// The span of writes that the copy may lack, rounded up to at least `state.every`; absent if it is unknown.
+    pub lag_ms: Option<Millis>,
+    /// True if `state.max_loss` would accept the copy at its present age.
+    pub within_max_loss: bool,
+    /// Why the latest attempts to make a copy failed.
+    pub failure: Option<String>,
+    /// Why this standby does not protect the instance as its service asks.
+    pub trouble: Option<String>,
+}
+
+impl DataView {
+    /// The standby with the newest copy that a failover would accept now.
+    pub fn best_standby(&self) -> Option<&StandbyView> {
+        self.standbys.iter().filter(|standby| standby.within_max_loss).max_by_key(|standby| standby.taken_at)
+    }
+}
+
+impl StandbyView {
+    /// A reason for `why`. It leaves out the age, which would fill the recorded history.
+    pub(super) fn describe(&self, instance: &str) -> String {
+        let node = &self.node;
+        let status = match (&self.trouble, self.taken_at) {
+            (Some(trouble), _) => format!("the standby copy of {instance} on {node} {trouble}"),
+            (None, Some(_)) => format!("{node} keeps a standby copy of {instance}"),
+            (None, None) => format!("{node} has no complete standby copy of {instance} yet"),
+        };
+        let failure = self.failure.as_ref().map(|why| format!("; copying fails: {why}"));
+        status + &failure.unwrap_or_default()
+    }
+}
+
+fn find_report<'a>(ctx: &ViewContext<'a>, node: &NodeId, slot: &SlotId) -> Option<&'a StandbyReport> {
+    ctx.input.observed.deleted_data.get(node)?.state_folders.as_ref()?.find_standby(slot)
+}
+
+fn is_reachable(ctx: &ViewContext<'_>, node: &NodeId) -> bool {
+    ctx.state.nodes.get(node).is_some_and(|record| !record.is_lost())
+}
+
+pub(super) fn list_standbys(ctx: &ViewContext<'_>, slot: &SlotId) -> Vec<StandbyView> {
+    let Some(policy) = ctx.state.standby_policy(slot) else { return Vec::new() };
+    ctx.state.standby_nodes(slot).iter().map(|node| standby_view(ctx, slot, node, policy)).collect()
+}
+
+fn standby_view(ctx: &ViewContext<'_>, slot: &SlotId, node: &NodeId, policy: &StandbyPolicy) -> StandbyView {
+    let report = find_report(ctx, node, slot);
+    let copy = report.and_then(|report| report.copy.as_ref());
+    let is_reachable = is_reachable(ctx, node);
+    let failure = report.and_then(|report| report.failure.clone()).filter(|_| is_reachable);
+    let lag = copy.and_then(|copy| copy.lag.span()).filter(|_| is_reachable);
+    let is_current =
+        copy.zip(ctx.state.data_home(slot)).is_some_and(|(copy, home)| copy.generation == home.generation);
+    let is_recent = is_current && lag.is_some_and(|lag| lag <= policy.overdue_after());
+    let trouble = match (lag.filter(|lag| *lag > policy.overdue_after()), policy.max_loss) {
+        _ if !is_reachable => Some("is out of reach".to_owned()),
+        (Some(_), Some(limit)) => Some(format!("is older than state.max_loss ({limit})")),
+        (Some(_), None) => Some(format!("is older than {}", policy.overdue_after())),
+        (None, _) if is_recent || failure.is_none() => None,
+        (None, _) => Some(if copy.is_some() { "is outdated" } else { "is missing" }.to_owned()),
+    };
+    let takes_any = is_reachable && copy.is_some() && ctx.state.max_loss_of(&slot.service) == MaxLoss::All;
+    StandbyView {
+        node: node.clone(),
+        taken_at: copy.map(|copy| copy.taken_at),
+        lag_ms: lag,
+        within_max_loss: takes_any || (is_recent && policy.max_loss.is_some()),
+        failure,
+        trouble,
+    }
+}
+
+/// The text of the alert, if the instance has fewer sound standbys than its service asks for. A lost home has an alert
+/// of its own, and a drained standby is planned work.
+pub(super) fn explain_missing_standbys(
+    ctx: &ViewContext<'_>,
+    slot: &SlotId,
+    standbys: &[StandbyView],
+) -> Option<String> {
+    let state = ctx.state;
+    let wanted = state.standby_policy(slot)?.copies as usize;
+    state.data_home(slot).filter(|_| !state.is_data_home_lost(slot))?;
+    let is_planned = |node: &NodeId| state.nodes.get(node).is_some_and(|it| it.cordoned && it.is_lost());
+    let (sound, troubled): (Vec<_>, Vec<_>) =
+        standbys.iter().partition(|it| it.trouble.is_none() || is_planned(&it.node));
+    if sound.len() >= wanted {
+        return None;
+    }
+    let is_moving = state.operations.values().any(|operation| {
+        operation.ended.is_none()
+            && matches!(&operation.kind, OperationKind::Migration(it) if it.slot == *slot)
+    });
+    let shortage = format!(
+        "{slot} has {} of the {wanted} standby nodes that state.copies asks for; each has to be another node that could run it",
+        sound.len()
+    );
+    troubled.first().map(|standby| standby.describe(&slot.to_string())).or((!is_moving).then_some(shortage))
+}
+
+/// The complete standby copies, among which an operator can choose. The newest comes first.
+pub(super) fn list_standby_copies(ctx: &ViewContext<'_>, slot: &SlotId) -> Vec<DataCopyView> {
+    let describe = |node: &NodeId| {
+        let copy = find_report(ctx, node, slot)?.copy.as_ref()?;
+        Some(DataCopyView {
+            node: node.clone(),
+            generation: copy.generation.to_string(),
+            kind: DataCopyKind::Standby,
+            bytes: Some(copy.bytes),
+            written_at: Some(copy.taken_at),
+            path: Some(copy.path.clone()),
+            missing: false,
+            aside: false,
+            protected: true,
+            reachable: is_reachable(ctx, node),
+        })
+    };
+    let mut copies: Vec<_> = ctx.state.standby_nodes(slot).iter().filter_map(describe).collect();
+    copies.sort_by_key(|copy| std::cmp::Reverse(copy.written_at));
+    copies
+}
