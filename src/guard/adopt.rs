@@ -100,6 +100,7 @@ impl Supervisor {
                     )
                 })
                 .collect(),
+            freezes: Default::default(),
             orphan_groups: Vec::new(),
             replies: Vec::new(),
             changed: false,
@@ -114,6 +115,7 @@ impl Supervisor {
             next_upkeep: BootMs(0),
         };
         supervisor.adopt_runs()?;
+        supervisor.thaw_adopted_runs();
         supervisor.tick();
         Ok(supervisor)
     }

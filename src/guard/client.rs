@@ -218,6 +218,24 @@ impl GuardClient {
         self.expect_done(GuardRequest::Hide(slots)).await
     }
 
+    /// Holds a slot still for at most `limit`. Returns when the guard will thaw it, or `None` if it has no process.
+    pub async fn freeze_slot(
+        &self,
+        slot: SlotId,
+        ticket: u64,
+        limit: Millis,
+    ) -> Result<Option<BootMs>, ExecutorError> {
+        match self.send_request(GuardRequest::Freeze { slot, ticket, limit }).await? {
+            GuardReply::Frozen { thaw_at } => Ok(thaw_at),
+            other => Err(unexpected_reply(&other)),
+        }
+    }
+
+    /// Ends a freeze. Fails unless the slot has stayed still since [`Self::freeze_slot`] returned.
+    pub async fn thaw_slot(&self, slot: SlotId, ticket: u64) -> Result<(), ExecutorError> {
+        self.expect_done(GuardRequest::Thaw(slot, ticket)).await
+    }
+
     /// Includes all hidden slots in reports again.
     pub async fn reveal_slots(&self) -> Result<(), ExecutorError> {
         self.expect_done(GuardRequest::Reveal).await

@@ -209,6 +209,16 @@ impl InstanceCgroup {
         };
     }
 
+    /// True once the freeze has reached every process in the group.
+    pub fn is_frozen(&self) -> bool {
+        match &self.tracking {
+            CgroupTree::V2(folder) => read_counter(folder, "cgroup.events", "frozen") == 1,
+            CgroupTree::V1(folder) => {
+                read_text(folder.join("freezer.state")).is_ok_and(|it| it.trim() == "FROZEN")
+            }
+        }
+    }
+
     /// Checks that the whole instance can be killed through this group, without help from an engine. `main` is the
     /// instance's main process, if it is running.
     pub fn check_killable(&self, main: Option<u32>) -> Result<(), String> {

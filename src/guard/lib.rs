@@ -38,6 +38,7 @@ mod cgroup_trees;
 mod client;
 mod connection;
 pub mod data_modes;
+mod freezes;
 mod guard_log;
 mod handshake;
 mod hooks;

@@ -49,6 +49,7 @@ impl Supervisor {
         let now = boot_now();
         self.enforce_lease(now);
         self.reset_host_if_overdue(now);
+        self.advance_freezes(now);
         let slots = &self.slots;
         self.twin.expire_disarms(
             |id| slots.get(id).is_some_and(|slot| slot.run.is_some() || slot.pending_action.is_some()),
@@ -84,7 +85,7 @@ impl Supervisor {
     /// When the next tick is due at the latest.
     pub fn next_tick(&self) -> Option<BootMs> {
         let now = boot_now();
-        let mut due: Option<BootMs> = None;
+        let mut due = self.next_freeze_check(now);
         let mut wake_by = |at: BootMs| due = Some(due.map_or(at, |due| due.min(at)));
         if let Some(at) = self.twin.next_check(now) {
             wake_by(at);
@@ -231,6 +232,8 @@ impl Supervisor {
             && !self.is_awaiting_output(id, now)
             && self.release_addresses(id)
         {
+            // The next step of the run enters the same group.
+            self.end_freeze(id);
             self.finish_step(id, ended, now);
         }
     }

@@ -99,6 +99,17 @@ pub enum GuardRequest {
     Reveal,
     /// Give a member of a service with a primary its next duty.
     OrderMember(quorate_model::primary::MemberOrder),
+    /// Hold a slot's processes still.
+    Freeze {
+        /// The slot.
+        slot: SlotId,
+        /// Identifies the freeze.
+        ticket: u64,
+        /// The guard thaws the slot after this long.
+        limit: Millis,
+    },
+    /// End the freeze with this ticket. Refused if the slot did not stay still throughout.
+    Thaw(SlotId, u64),
 }
 
 /// What a guard sends to its node.
@@ -187,6 +198,11 @@ pub enum GuardReply {
     Runs(Vec<StartInstance>),
     /// What the host can do.
     Facts(ExecutorFact),
+    /// No process of the slot runs.
+    Frozen {
+        /// When the guard thaws the slot by itself; `None` if the slot has no process.
+        thaw_at: Option<BootMs>,
+    },
 }
 
 /// Encodes the first frame of a node's session. The format never changes, so that both ends can detect a version

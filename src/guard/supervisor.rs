@@ -114,6 +114,8 @@ pub struct Supervisor {
     pub(super) hidden_slots: BTreeMap<SlotId, SlotHistory>,
     /// Slots started since the last upkeep. Their logs are rotated too, because a short run may already have ended.
     pub(super) started_slots: std::collections::BTreeSet<SlotId>,
+    /// The slots that are held still for a standby copy.
+    pub(super) freezes: BTreeMap<SlotId, crate::freezes::SlotFreeze>,
     /// Groups without a record; killed until empty.
     pub(super) orphan_groups: Vec<InstanceCgroup>,
     /// Answers that are ready.
@@ -185,6 +187,10 @@ impl Supervisor {
                     .for_each(|id| self.reveal_slot(id));
                 GuardReply::Done
             }
+            GuardRequest::Freeze { slot, ticket, limit } => {
+                return self.begin_freeze(to, slot, ticket, limit);
+            }
+            GuardRequest::Thaw(slot, ticket) => self.finish_freeze(&slot, ticket),
             GuardRequest::Inventory => GuardReply::Inventory(self.list_slots(boot_now())),
             GuardRequest::Runs => {
                 GuardReply::Runs(self.list_runs().map(|run| run.record.start.clone()).collect())
