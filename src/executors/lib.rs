@@ -25,6 +25,7 @@ mod port_listeners;
 mod probe_address;
 mod probe_http;
 mod probe_tls;
+mod snapshot_command;
 mod state_watch;
 mod systemd;
 // Always compiled for tests, even if every driver is enabled, so that the module keeps building.

@@ -22,7 +22,7 @@ use crate::container::volumes::VolumeFolder;
 /// The instance folder's path inside the container.
 const INSTANCE_DIR: &str = "/quorate";
 /// The state folder's path inside the container.
-pub(super) const STATE_DIR: &str = "/quorate/state";
+pub(crate) const STATE_DIR: &str = "/quorate/state";
 
 pub(super) fn build_create_body(
     engine: &ReachableEngine,
