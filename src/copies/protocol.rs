@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use quorate_host::file_owners::FileOwner;
-use quorate_model::ids::{OperationId, SlotId};
+use quorate_model::ids::{OperationId, SlotId, Token};
 use serde::{Deserialize, Deserializer, Serialize};
 
 /// Asks for a slot's state folder.
@@ -37,6 +37,26 @@ pub enum StateChangesRequest {
         /// True if another pass will follow, which needs a manifest of this one.
         wants_manifest: bool,
     },
+}
+
+/// Asks for a standby copy.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum StandbyRequest {
+    /// The next part of the manifest of the folder that the asking node will change.
+    Manifest(Bytes),
+    /// The last message: the slot, and the generation that the asking node takes for the newest.
+    Send(SlotId, Token),
+}
+
+/// A part of the answer to a [`StandbyRequest`], which consists of one or more passes.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum StandbyAnswer {
+    /// A piece of a pass.
+    Piece(StatePiece),
+    /// The source is still at work.
+    Working,
+    /// Last: the passes together show the folder at one moment.
+    Complete,
 }
 
 /// A piece of a state folder.

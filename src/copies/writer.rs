@@ -149,9 +149,19 @@ pub fn write_state(
     owners: &FileOwners,
     mut pieces: mpsc::Receiver<StatePiece>,
 ) -> anyhow::Result<WrittenState> {
+    write_pass(folder, name, owners, std::iter::from_fn(|| pieces.blocking_recv()))
+}
+
+/// Like [`write_state`]. Takes no piece beyond the end of the pass.
+pub(crate) fn write_pass(
+    folder: &OpenFolder,
+    name: &str,
+    owners: &FileOwners,
+    pieces: impl Iterator<Item = StatePiece>,
+) -> anyhow::Result<WrittenState> {
     let part = format!("{name}.part");
     folder.remove_all(&part).context("cannot clear an earlier copy")?;
-    let mut pieces = std::iter::from_fn(|| pieces.blocking_recv()).peekable();
+    let mut pieces = pieces.peekable();
     let is_patched = pieces.next_if_eq(&StatePiece::Changes).is_some();
     let mut digest = StateDigest::default();
     let root = if is_patched {

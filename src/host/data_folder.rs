@@ -151,6 +151,16 @@ pub fn check_generation(layout: &DataLayout, slot: &SlotId, generation: Token) -
     }
 }
 
+/// Moves a standby copy to the folders that were put aside, where it is an older copy like any other.
+pub fn put_standby_aside(layout: &DataLayout, standby: &FoundFolder) -> anyhow::Result<()> {
+    let DataFolder { slot, mark, .. } = &standby.report;
+    let own = InstanceFolder::open_or_create(&standby.holder, InstanceOwner::Node)?;
+    let folders = SlotFolders { layout, slot, dir: &standby.dir, own, owner: InstanceOwner::Node };
+    // Like an unmarked folder, it gets the token just below. So it never passes for the folder that it was copied from,
+    // nor for a later copy of the same generation.
+    folders.move_aside(standby, DataMark::NONE, mark.generation, None).map(drop)
+}
+
 /// The folders of one slot, while one of them is made ready for a start.
 #[derive(Debug)]
 pub struct SlotFolders<'a> {
@@ -181,7 +191,19 @@ impl<'a> SlotFolders<'a> {
     /// place is empty, and the new data are moved in last. After a crash at any point, the same order can be repeated.
     /// If the expected data are missing, the preparation fails instead of starting empty.
     pub fn prepare(&self, order: &PrepareData) -> anyhow::Result<()> {
-        let found = list_slot_folders(self.layout, self.slot, self.dir);
+        self.prepare_with_standby(order, None)
+    }
+
+    /// Like [`Self::prepare`], on a node that may have a standby copy. That counts as the first of the folders aside.
+    pub fn prepare_with_standby(
+        &self,
+        order: &PrepareData,
+        standby: Option<FoundFolder>,
+    ) -> anyhow::Result<()> {
+        let mut found = list_slot_folders(self.layout, self.slot, self.dir);
+        if let Some(standby) = standby {
+            found.insert(found.partition_point(|folder| !folder.report.is_aside), standby);
+        }
         let reports: Vec<DataFolder> = found.iter().map(|folder| folder.report.clone()).collect();
         let Some((step, mark)) = choose_preparation(&reports, order.generation, order.source) else {
             check_mark(self.layout, self.slot)?;

@@ -86,6 +86,11 @@ impl DataLayout {
     pub fn staging_root(&self) -> PathBuf {
         self.root.join("staging")
     }
+
+    /// The folder of this node's standby copies.
+    pub fn standby_root(&self) -> PathBuf {
+        self.root.join("standby")
+    }
 }
 
 /// Returns a name that identifies a data directory's guard on this host. Its control groups are below `quorate/NAME`,

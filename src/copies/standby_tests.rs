@@ -1,0 +1,160 @@
+//! Standby copies from sender to store: only a complete copy counts, and only differences travel.
+
+use std::fs;
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, ensure};
+use quorate_host::beneath::OpenFolder;
+use quorate_host::file_owners::FileOwners;
+use quorate_host::layout::DataLayout;
+use quorate_host::system::{Account, boot_id};
+use quorate_model::standby::StandbyRecord;
+use quorate_model::units::BootMs;
+
+use crate::progress::CopyProgress;
+use crate::protocol::StandbyAnswer;
+use crate::reader::StateReader;
+use crate::standby_sender::{Freezer, send_frozen_folder};
+use crate::standby_store::StandbyStore;
+
+/// An instance that keeps one value in two files, and has changed only the first when the first pass reads them.
+struct TwoFileWriter {
+    folder: PathBuf,
+    value: &'static str,
+    thaw_at: Option<BootMs>,
+    stays_still: bool,
+    is_frozen: bool,
+}
+
+impl Freezer for TwoFileWriter {
+    fn freeze(&mut self) -> anyhow::Result<Option<BootMs>> {
+        fs::write(self.folder.join("second"), self.value)?;
+        self.is_frozen = true;
+        Ok(self.thaw_at)
+    }
+
+    fn thaw(&mut self) -> anyhow::Result<()> {
+        self.is_frozen = false;
+        ensure!(self.stays_still, "it ran");
+        Ok(())
+    }
+}
+
+struct StandbyPair {
+    dir: tempfile::TempDir,
+    writer: TwoFileWriter,
+    store: StandbyStore,
+}
+
+impl StandbyPair {
+    fn new() -> Self {
+        let dir = tempfile::tempdir().unwrap();
+        let folder = dir.path().join("state");
+        fs::create_dir(&folder).unwrap();
+        let store = StandbyStore::new(&DataLayout::new(dir.path()), "db/0".parse().unwrap());
+        let writer = TwoFileWriter { folder, value: "", thaw_at: None, stays_still: true, is_frozen: false };
+        Self { dir, writer, store }
+    }
+
+    /// Writes a value and copies the folder over a link that breaks after so many messages. Returns the bytes sent.
+    fn copy(&mut self, value: &'static str, messages: usize) -> anyhow::Result<u64> {
+        let folder = self.writer.folder.clone();
+        self.writer.value = value;
+        fs::write(folder.join("first"), value)?;
+        fs::write(folder.join("second"), "not yet")?;
+        let account = Account::current()?;
+        let reader =
+            StateReader { account: &account, owners: &FileOwners::load(&account), knows_entries: true };
+        let mut spare = self.store.open_spare()?;
+        spare.fill_from_copy(&reader)?;
+        let mut answers = Vec::new();
+        let mut progress = CopyProgress::default();
+        let open = || Ok(OpenFolder::open(&folder)?);
+        let sent = send_frozen_folder(
+            &reader,
+            open,
+            &spare.manifest(),
+            self.dir.path(),
+            &mut self.writer,
+            |piece| {
+                progress.add_piece(&piece);
+                answers.push(Ok(StandbyAnswer::Piece(piece)));
+                Ok(())
+            },
+        );
+        assert!(!self.writer.is_frozen);
+        answers.push(sent.map(|()| StandbyAnswer::Complete));
+        let mut answers = answers.into_iter().take(messages);
+        let bytes = spare.receive(reader.owners, || answers.next().context("the link broke")?)?;
+        let record = StandbyRecord {
+            generation: "1.5".parse()?,
+            epoch: Default::default(),
+            boot: boot_id()?,
+            asked_at: BootMs(0),
+            taken_at: Default::default(),
+            bytes,
+            loss: None,
+        };
+        spare.commit(record, || Ok(()))?;
+        Ok(progress.sent)
+    }
+
+    fn copy_path(&self) -> Option<String> {
+        Some(self.store.find_copy()?.to_found_folder().report.path)
+    }
+
+    fn read_copy(&self) -> [String; 2] {
+        let path = self.copy_path().unwrap();
+        ["first", "second"].map(|name| fs::read_to_string(Path::new(&path).join(name)).unwrap())
+    }
+}
+
+#[test]
+fn a_transfer_that_breaks_at_any_message_leaves_the_previous_copy() {
+    let mut pair = StandbyPair::new();
+    pair.copy("old", usize::MAX).unwrap();
+    let mut messages = 0;
+    while pair.copy("new", messages).is_err() {
+        assert_eq!(pair.read_copy(), ["old", "old"], "after {messages} messages");
+        messages += 1;
+        assert!(messages < 100);
+    }
+    assert!(messages > 10);
+    assert_eq!(pair.read_copy(), ["new", "new"]);
+}
+
+#[test]
+fn a_copy_is_dropped_if_its_freeze_was_too_short_or_did_not_last() {
+    let mut pair = StandbyPair::new();
+    pair.copy("old", usize::MAX).unwrap();
+    pair.writer.thaw_at = Some(BootMs(0));
+    assert!(pair.copy("late", usize::MAX).unwrap_err().to_string().contains("use state.snapshot"));
+    pair.writer.thaw_at = None;
+    pair.writer.stays_still = false;
+    assert_eq!(pair.copy("torn", usize::MAX).unwrap_err().to_string(), "it ran");
+    assert_eq!(pair.read_copy(), ["old", "old"]);
+}
+
+#[test]
+fn the_whole_folder_is_sent_once_and_a_changed_block_once_for_each_side() {
+    let mut pair = StandbyPair::new();
+    let large = fs::File::create(pair.writer.folder.join("large")).unwrap();
+    large.write_all_at(&vec![1; 6 << 20], 0).unwrap();
+    let mut copy_mib = || pair.copy("value", usize::MAX).unwrap() >> 20;
+    assert_eq!([copy_mib(), copy_mib()], [6, 0]);
+    large.write_all_at(b"changed", 3 << 20).unwrap();
+    assert_eq!([copy_mib(), copy_mib(), copy_mib()], [1, 1, 0]);
+    let copied = fs::read(Path::new(&pair.copy_path().unwrap()).join("large")).unwrap();
+    assert!(copied == fs::read(pair.writer.folder.join("large")).unwrap());
+}
+
+#[test]
+fn the_record_of_a_copy_that_was_taken_does_not_vouch_for_the_next_folder() {
+    let mut pair = StandbyPair::new();
+    pair.copy("old", usize::MAX).unwrap();
+    fs::rename(pair.copy_path().unwrap(), pair.dir.path().join("taken")).unwrap();
+    pair.writer.stays_still = false;
+    pair.copy("torn", usize::MAX).unwrap_err();
+    assert_eq!(pair.copy_path(), None);
+}
