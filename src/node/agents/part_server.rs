@@ -131,13 +131,8 @@ pub(crate) async fn serve_agent(
                     let is_due = !std::mem::take(&mut is_answered) || is_other_scope;
                     [is_due.then(|| feed.next_update(true)).flatten(), None]
                 }
-                Some(ToLeader::DeletedData(data)) => {
-                    lock(&context.node_reports).set_deleted_data(&hello.node, data.clone());
-                    deleted = Some(data);
-                    continue;
-                }
-                Some(ToLeader::StoredData(stored)) => {
-                    let data: Arc<DeletedData> = stored.into();
+                Some(stored @ (ToLeader::DeletedData(_) | ToLeader::StoredData(_) | ToLeader::StoredCopies(_))) => {
+                    let Some(data) = stored.into_stored_data() else { continue };
                     lock(&context.node_reports).set_deleted_data(&hello.node, data.clone());
                     context.wakeups.control.notify_one();
                     deleted = Some(data);

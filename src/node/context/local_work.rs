@@ -21,6 +21,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::context::deleted_store::DeletedDataStore;
+use crate::context::standby_work::{StandbySlot, StandbyWork};
 use crate::lock::lock;
 
 /// This node's own observations.
@@ -53,6 +54,7 @@ pub(crate) struct LocalWork {
     pub(crate) deadlines_lifted: AtomicBool,
     /// The data of deleted services that this node still keeps.
     pub(crate) deleted: DeletedDataStore,
+    pub(crate) standbys: StandbyWork,
     pub(crate) usage: Mutex<NodeUsage>,
     pub(crate) transfers: Mutex<BTreeMap<OperationId, TransferReport>>,
     pub(crate) staged_manifests: StagedManifests,
@@ -81,6 +83,7 @@ impl LocalWork {
             lease_renewals: watch::channel(None).0,
             deadlines_lifted,
             deleted,
+            standbys: StandbyWork::default(),
             usage: Mutex::default(),
             transfers: Mutex::new(leftover_transfers),
             staged_manifests: Mutex::default(),
@@ -89,6 +92,10 @@ impl LocalWork {
             running_effects: Mutex::default(),
             runtime,
         }
+    }
+
+    pub(crate) fn standby_slot(&self, slot: &SlotId) -> Arc<StandbySlot> {
+        self.standbys.of_slot(&self.layout, slot)
     }
 
     /// Returns this node's current observations of itself.

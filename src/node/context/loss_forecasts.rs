@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use quorate_model::ids::{NodeId, RaftId};
+use quorate_model::ids::{NodeId, RaftId, Token};
 use quorate_model::observation::{NodeVerdict, Observed, Verdicts};
 use quorate_model::settings::ClusterSettings;
 use quorate_model::spec::MaxLoss;
@@ -33,6 +33,8 @@ pub(crate) struct LossForecasts {
 struct ForecastSource {
     tables: [u64; 4],
     max_loss: MaxLoss,
+    /// The generation of each standby copy.
+    copies: Vec<Token>,
     settings: ClusterSettings,
     voters: Vec<RaftId>,
     doubted: Vec<NodeId>,
@@ -53,9 +55,12 @@ impl LossForecasts {
     ) {
         let began = Instant::now();
         let doubted = verdicts.nodes.iter().filter(|(_, verdict)| **verdict != NodeVerdict::Alive);
+        let reports = observed.deleted_data.values().filter_map(|stored| stored.state_folders.as_ref());
+        let copies = reports.flat_map(|report| &report.standbys).filter_map(|standby| standby.copy.as_ref());
         let source = ForecastSource {
             tables: [state.nodes.hash(), state.services.hash(), state.slots.hash(), state.data.hash()],
             max_loss: state.max_loss,
+            copies: copies.map(|copy| copy.generation).collect(),
             settings: state.cluster.settings.clone(),
             links: verdicts.links.iter().map(|verdict| verdict.sides.clone()).collect(),
             last_fence_test: observed

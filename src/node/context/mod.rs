@@ -26,6 +26,7 @@ pub(super) mod raft_access;
 pub(super) mod reach_state;
 pub(super) mod replica;
 pub(super) mod replicated_state;
+pub(crate) mod standby_work;
 pub(super) mod state_folders;
 pub(super) mod this_node;
 pub(super) mod views;

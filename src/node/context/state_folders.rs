@@ -11,6 +11,7 @@ use quorate_host::data_folder::{FoundFolder, inspect, list_aside};
 use quorate_host::layout::{DataLayout, parse_slot_dir_name};
 use quorate_model::data::{DataFailure, DataMark, DataReport};
 use quorate_model::ids::{SlotId, Token};
+use quorate_model::standby::StandbyReport;
 use quorate_model::units::WallMs;
 use quorate_state::State;
 use rustix::fs::FileType;
@@ -57,7 +58,12 @@ impl FolderInventory {
     }
 
     /// Reads the marks of all folders, and adds what was last measured.
-    pub(crate) fn build_report(&self, layout: &DataLayout, state: &State) -> DataReport {
+    pub(crate) fn build_report(
+        &self,
+        layout: &DataLayout,
+        state: &State,
+        standbys: Vec<StandbyReport>,
+    ) -> DataReport {
         let found = list_folders(layout, state);
         let measurements = lock(&self.measurements);
         let folders = found.iter().map(|folder| {
@@ -74,7 +80,7 @@ impl FolderInventory {
             let pending = state.data.get(slot).and_then(|data| data.pending.as_ref());
             pending.is_some_and(|pending| pending.generation == failure.generation)
         });
-        DataReport { folders, failures: failures.values().cloned().collect() }
+        DataReport { folders, failures: failures.values().cloned().collect(), standbys }
     }
 
     /// True if there is a folder to measure.

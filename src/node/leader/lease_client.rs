@@ -264,6 +264,10 @@ impl LeaseClient {
                 let stored = stored.into_iter().map(|(node, data)| (node, data.into()));
                 self.receive_message(FromLeader::DeletedData(stored.collect()));
             }
+            FromLeader::StoredCopies(stored) => {
+                let stored = stored.into_iter().map(|(node, data)| (node, data.into()));
+                self.receive_message(FromLeader::DeletedData(stored.collect()));
+            }
             FromLeader::Refused(_) | FromLeader::Removed | FromLeader::Part(_) => {}
         }
     }

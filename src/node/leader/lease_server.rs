@@ -239,12 +239,9 @@ pub(crate) async fn serve_heartbeat_stream(
                 lock(&context.node_reports).set_state_hashes(&hello.node, hashes);
                 continue;
             }
-            ToLeader::DeletedData(data) => {
+            stored @ (ToLeader::DeletedData(_) | ToLeader::StoredData(_) | ToLeader::StoredCopies(_)) => {
+                let Some(data) = stored.into_stored_data() else { continue };
                 lock(&context.node_reports).set_deleted_data(&hello.node, data);
-                continue;
-            }
-            ToLeader::StoredData(stored) => {
-                lock(&context.node_reports).set_deleted_data(&hello.node, stored.into());
                 // An instance may be waiting for its folder to be confirmed.
                 context.wakeups.control.notify_one();
                 continue;

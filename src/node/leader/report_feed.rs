@@ -61,9 +61,11 @@ impl ReportFeed {
                 if self.level < FeatureLevel::DATA {
                     return FromLeader::DeletedData(deleted_data);
                 }
-                FromLeader::StoredData(
-                    deleted_data.into_iter().map(|(node, data)| (node, data.into())).collect(),
-                )
+                let all = deleted_data.into_iter();
+                if self.level < FeatureLevel::PRIMARIES {
+                    return FromLeader::StoredData(all.map(|(node, data)| (node, data.into())).collect());
+                }
+                FromLeader::StoredCopies(all.map(|(node, data)| (node, data.into())).collect())
             });
         let report = LeaderReport { rows, ..self.build_report(context, detail) };
         deleted_data.into_iter().chain([FromLeader::Report(Box::new(report))]).collect()

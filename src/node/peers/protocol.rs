@@ -15,6 +15,7 @@ use quorate_model::lease::LeaseAnswer;
 use quorate_model::level::FeatureLevel;
 use quorate_model::observation::{DeletedData, NodeReport, StateHash};
 use quorate_model::reach::ReachRow;
+use quorate_model::standby::StandbyReport;
 use quorate_model::units::{Millis, WallMs};
 use quorate_state::command::NodeAdmission;
 use quorate_state::plan_report::{Subject, Waiting};
@@ -65,6 +66,8 @@ pub enum ToLeader {
     StoredData(StoredData),
     /// The problem of an agent's disk. Sent before each heartbeat while it lasts, to a leader that knows level 8.
     DiskTrouble(quorate_model::disk::DiskTrouble),
+    /// In place of `StoredData`, for a leader that knows level 10.
+    StoredCopies(StoredCopies),
 }
 
 /// All that a node has on its disk, including the part that the encoding of [`DeletedData`] leaves out.
@@ -84,10 +87,43 @@ impl From<StoredData> for Arc<DeletedData> {
     }
 }
 
+/// The same with the node's standby copies, which the encoding of [`DataReport`] leaves out.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StoredCopies(StoredData, Vec<StandbyReport>);
+
+impl From<Arc<DeletedData>> for StoredCopies {
+    fn from(data: Arc<DeletedData>) -> Self {
+        let standbys = data.state_folders.as_ref().map(|report| report.standbys.clone());
+        Self(data.into(), standbys.unwrap_or_default())
+    }
+}
+
+impl From<StoredCopies> for Arc<DeletedData> {
+    fn from(StoredCopies(StoredData(data, report), standbys): StoredCopies) -> Self {
+        StoredData(data, report.map(|report| DataReport { standbys, ..report })).into()
+    }
+}
+
 impl ToLeader {
+    /// Reverses [`Self::of_stored_data`]. Returns `None` for any other message.
+    pub fn into_stored_data(self) -> Option<Arc<DeletedData>> {
+        match self {
+            Self::DeletedData(data) => Some(data),
+            Self::StoredData(stored) => Some(stored.into()),
+            Self::StoredCopies(stored) => Some(stored.into()),
+            _ => None,
+        }
+    }
+
     /// What a node has on its disk, as far as a leader of this level can read it.
     pub fn of_stored_data(data: Arc<DeletedData>, level: FeatureLevel) -> Self {
-        if level >= FeatureLevel::DATA { Self::StoredData(data.into()) } else { Self::DeletedData(data) }
+        if level >= FeatureLevel::PRIMARIES {
+            Self::StoredCopies(data.into())
+        } else if level >= FeatureLevel::DATA {
+            Self::StoredData(data.into())
+        } else {
+            Self::DeletedData(data)
+        }
     }
 }
 
@@ -110,6 +146,8 @@ pub enum FromLeader {
     Part(Box<PartUpdate>),
     /// In place of `DeletedData`, for nodes that know level 8.
     StoredData(BTreeMap<NodeId, StoredData>),
+    /// In place of `StoredData`, for nodes that know level 10.
+    StoredCopies(BTreeMap<NodeId, StoredCopies>),
 }
 
 /// The reports that the leader forwards: only those that changed since the previous message on this stream.

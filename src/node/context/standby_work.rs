@@ -1,0 +1,40 @@
+//! What this node keeps in memory about the standby copies that it makes and serves.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+
+use quorate_copies::standby_store::StandbyStore;
+use quorate_host::layout::DataLayout;
+use quorate_model::ids::SlotId;
+use quorate_model::units::BootMs;
+
+use crate::lock::lock;
+
+#[derive(Default)]
+pub(crate) struct StandbyWork(Mutex<BTreeMap<SlotId, Arc<StandbySlot>>>);
+
+pub(crate) struct StandbySlot {
+    pub(crate) store: StandbyStore,
+    pub(crate) attempts: Mutex<CopyAttempts>,
+    /// On the node with the newest data: held during a freeze or a snapshot, since several standbys may ask at once.
+    pub(crate) source_turn: Mutex<()>,
+}
+
+/// The attempts since the last one that succeeded.
+#[derive(Default)]
+pub(crate) struct CopyAttempts {
+    pub(crate) running_since: Option<BootMs>,
+    pub(crate) failures: u32,
+    pub(crate) last_error: Option<String>,
+    pub(crate) retry_at: BootMs,
+}
+
+impl StandbyWork {
+    pub(crate) fn of_slot(&self, layout: &DataLayout, slot: &SlotId) -> Arc<StandbySlot> {
+        let create = || {
+            let store = StandbyStore::new(layout, slot.clone());
+            Arc::new(StandbySlot { store, attempts: Mutex::default(), source_turn: Mutex::default() })
+        };
+        lock(&self.0).entry(slot.clone()).or_insert_with(create).clone()
+    }
+}
