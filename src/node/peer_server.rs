@@ -23,7 +23,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use crate::agents::leader_search;
 use crate::context::NodeContext;
-use crate::effects::{instance_logs, live_migration, migration_tunnel, state_transfer};
+use crate::effects::{instance_logs, live_migration, migration_tunnel, standby_source, state_transfer};
 use crate::leader::{lease_server, proposal_stream, proposals, sessions};
 use crate::peers::client::{decode_packet, encode_packet};
 use crate::peers::protocol::{
@@ -206,6 +206,7 @@ async fn admit_node(
 #[tonic::async_trait]
 impl Bulk for BulkCallServer {
     type StateFolderStream = PacketStream;
+    type StandbyCopyStream = PacketStream;
     type StateChangesStream = PacketStream;
     type OutputStream = PacketStream;
     type LogsStream = PacketStream;
@@ -223,6 +224,11 @@ impl Bulk for BulkCallServer {
         self.0.peers.epoch.check_caller(request.metadata())?;
         let pieces = state_transfer::serve_state_changes(&self.0, request.into_inner()).await?;
         Ok(Response::new(Box::pin(ReceiverStream::new(pieces).map(|piece| Ok(encode_packet(&piece?))))))
+    }
+
+    async fn standby_copy(&self, request: Request<Streaming<Packet>>) -> CallResult<PacketStream> {
+        self.0.peers.epoch.check_caller(request.metadata())?;
+        Ok(Response::new(Box::pin(standby_source::serve_copy(self.0.clone(), request.into_inner()).await?)))
     }
 
     async fn chunks(&self, request: Request<Packet>) -> CallResult<Packet> {

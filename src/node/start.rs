@@ -458,6 +458,7 @@ fn start_host_loops(context: &Arc<NodeContext>, sampler: HostUsageSampler) {
     work.spawn(assets::tend_instances(context.clone()));
     work.spawn(host_upkeep::release_freed_memory(context.clone()));
     work.spawn(deleted_data::tend_deleted_data(context.clone()));
+    work.spawn(effects::standby_copies::tend_copies(context.clone()));
 }
 
 /// Returns the arguments for a new guard. A guard that is already running keeps its own.

@@ -90,7 +90,7 @@ pub(super) async fn put_aside(
     Ok(())
 }
 
-async fn look_once(context: &Arc<NodeContext>) {
+pub(super) async fn look_once(context: &Arc<NodeContext>) {
     change_folders(context, || {}).await;
 }
 
@@ -124,8 +124,9 @@ pub(super) async fn change_folders(context: &Arc<NodeContext>, change: impl FnOn
         };
         let (mut deleted_data, erased) =
             record.tend((&state, me), &usage, is_needed, system::boot_now(), system::wall_now());
+        let standbys = super::standby_copies::report_copies(&shared, &state);
         deleted_data.state_folders =
-            Some(local_work.deleted.inventory.build_report(&local_work.layout, &state));
+            Some(local_work.deleted.inventory.build_report(&local_work.layout, &state, standbys));
         let deleted_data = Arc::new(deleted_data);
         (
             std::mem::replace(&mut *lock(&local_work.deleted.latest), deleted_data.clone()) != deleted_data,

@@ -9,6 +9,8 @@ pub(super) mod live_migration;
 pub(super) mod migration_tunnel;
 pub(super) mod prepare_data;
 mod restricted_start;
+pub(super) mod standby_copies;
+pub(super) mod standby_source;
 pub(super) mod state_transfer;
 
 use std::sync::Arc;

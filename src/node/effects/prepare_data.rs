@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use quorate_copies::protocol::StateFolderRequest;
+use quorate_copies::standby_store::HeldCopy;
 use quorate_guard::take_up;
 use quorate_host::beneath::OpenFolder;
 use quorate_host::data_folder::{SlotFolders, list_slot_folders};
@@ -13,9 +14,9 @@ use quorate_host::instance_folder::{InstanceFolder, InstanceOwner};
 use quorate_host::ports::ExecutorError;
 use quorate_model::data::{DataFolder, DataSource, find_generation};
 use quorate_model::effect::{PrepareData, StopInstance};
-use quorate_model::ids::OperationId;
+use quorate_model::ids::{OperationId, SlotId};
 use quorate_model::units::Millis;
-use quorate_state::{OperationKind, State};
+use quorate_state::{DataHome, OperationKind, State};
 
 use super::{deleted_data, state_transfer};
 use crate::context::NodeContext;
@@ -87,7 +88,13 @@ fn prepare_folder(context: &NodeContext, order: &PrepareData) -> anyhow::Result<
     {
         tracing::info!(slot = %order.slot, "continues with the data in {}", left.display());
     }
-    SlotFolders::open(layout, &order.slot, &order.dir, owner)?.prepare(order)
+    let standby = context.local_work.standby_slot(&order.slot);
+    let copy = standby
+        .store
+        .read_copy()?
+        .filter(|copy| order.source == DataSource::Generation(copy.record.generation));
+    let folders = SlotFolders::open(layout, &order.slot, &order.dir, owner)?;
+    folders.prepare_with_standby(order, copy.as_ref().map(HeldCopy::to_found_folder))
 }
 
 /// Opens the state folder that another node requests. Fails if State says that this node has the newest data but they
@@ -102,13 +109,24 @@ pub(super) fn open_state_to_copy(
         let own = InstanceFolder::open_if_exists(&context.local_work.layout.instance_dir(slot), owner)?;
         return Ok(own.map(|own| own.open_state(dir)).transpose()?.flatten());
     };
+    open_newest_data(context, slot, home, dir, owner).map(Some)
+}
+
+/// Opens the folder whose mark shows that it holds the slot's newest data.
+pub(super) fn open_newest_data(
+    context: &NodeContext,
+    slot: &SlotId,
+    home: &DataHome,
+    dir: &str,
+    owner: InstanceOwner,
+) -> anyhow::Result<OpenFolder> {
     ensure!(home.node == *context.node_id(), "the newest data of {slot} are on {}", home.node);
     let found = list_slot_folders(&context.local_work.layout, slot, dir);
     let reports: Vec<DataFolder> = found.iter().map(|folder| folder.report.clone()).collect();
     let gone = || format!("the newest data of {slot} are not on this node any more");
     let folder = &found[find_generation(&reports, home.marked_generation()).with_context(gone)?];
     let holder = InstanceFolder::open_if_exists(&folder.holder, owner)?.with_context(gone)?;
-    holder.open_state(&folder.dir)?.with_context(gone).map(Some)
+    holder.open_state(&folder.dir)?.with_context(gone)
 }
 
 /// Blocks until State knows the target of this migration. An older State may not know yet which data are the newest,

@@ -27,19 +27,20 @@ use quorate_model::observation::{TransferOutcome, TransferReport};
 use quorate_model::spec::Workload;
 use quorate_proto::cluster::Packet;
 use quorate_state::PASS_RUNNING;
+use serde::de::DeserializeOwned;
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, SemaphorePermit, mpsc};
 use tokio::time::timeout;
 use tonic::{Code, Status, Streaming};
 
 use crate::context::NodeContext;
-use crate::effects::{live_migration, prepare_data};
+use crate::effects::{live_migration, prepare_data, standby_copies};
 use crate::lock::lock;
 use crate::peers::client::{BulkCalls, decode_packet, encode_packet};
 use crate::peers::protocol::decode_message;
 
 /// A stream that is silent for this long has failed.
-const STALL_TIMEOUT: Duration = Duration::from_secs(15);
+pub(super) const STALL_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The most state folders that this node streams concurrently, each on its own thread.
 const MAX_STREAMS: usize = 16;
@@ -63,10 +64,7 @@ pub(crate) async fn serve_state_changes(
     let permit = reserve_stream()?;
     let mut manifest = Vec::new();
     loop {
-        let next = timeout(STALL_TIMEOUT, requests.message()).await;
-        let packet = next.map_err(|_| Status::deadline_exceeded("the request stalled"))??;
-        match decode_packet(&packet.ok_or_else(|| Status::invalid_argument("the request names no folder"))?)?
-        {
+        match next_request(&mut requests).await? {
             StateChangesRequest::Manifest(part) => append_manifest_part(&mut manifest, &part)
                 .map_err(|error| Status::invalid_argument(error.to_string()))?,
             StateChangesRequest::Send { folder, wants_manifest } => {
@@ -75,6 +73,25 @@ pub(crate) async fn serve_state_changes(
             }
         }
     }
+}
+
+pub(super) async fn next_request<T: DeserializeOwned>(requests: &mut Streaming<Packet>) -> Result<T, Status> {
+    let next = timeout(STALL_TIMEOUT, requests.message()).await;
+    let packet = next.map_err(|_| Status::deadline_exceeded("the request stalled"))??;
+    decode_packet(&packet.ok_or_else(|| Status::invalid_argument("the request names no folder"))?)
+}
+
+/// Sends from a blocking thread, which a receiver that reads nothing must not block forever.
+pub(super) fn send_in_time<T>(runtime: &Handle, to: &mpsc::Sender<T>, item: T) -> anyhow::Result<()> {
+    match runtime.block_on(async { timeout(STALL_TIMEOUT, to.send(item)).await }) {
+        Ok(sent) => sent.ok().context("the other node left"),
+        Err(_) => bail!("the other node takes in nothing"),
+    }
+}
+
+/// A large manifest is slow to send on a slow link, so each 4 MiB get one more timeout.
+pub(super) fn request_timeout(manifest: &[u8]) -> Duration {
+    STALL_TIMEOUT * (1 + (manifest.len() >> 22) as u32)
 }
 
 fn reserve_stream() -> Result<SemaphorePermit<'static>, Status> {
@@ -96,11 +113,7 @@ fn spawn_reader(
         let _held = permit;
         let options = PassOptions::new(&manifest, wants_manifest);
         drop(manifest);
-        // A receiver that reads nothing must not block this thread forever.
-        let send = |piece| match runtime.block_on(async { timeout(STALL_TIMEOUT, to.send(piece)).await }) {
-            Ok(sent) => sent.context("the other node left"),
-            Err(_) => bail!("the other node takes in nothing"),
-        };
+        let send = |piece| send_in_time(&runtime, &to, piece);
         if let Err(error) = read_state_folder(&context, &request, options, |piece| send(Ok(piece))) {
             tracing::warn!(operation = request.operation.0, slot = %request.slot, "state copy broken off: {error:#}");
             let _ = send(Err(Status::failed_precondition(format!("{error:#}"))));
@@ -239,12 +252,16 @@ async fn receive_state_folder(
     let mut staged = staged.lock().await;
     // Only the first pass leaves a manifest, and it is used once. So only a copy from which no instance can start is
     // ever patched, and a pass that is repeated writes a new copy beside the whole one.
-    let earlier = std::mem::take(&mut *staged);
+    let mut earlier = std::mem::take(&mut *staged);
     let wants_manifest = fetch.pass == PASS_RUNNING;
+    if wants_manifest && earlier.is_empty() {
+        earlier = standby_copies::stage_spare(context.clone(), fetch.slot.clone(), operation)
+            .await
+            .unwrap_or_default();
+    }
     let refused = |status: Status| anyhow::anyhow!("{}: {}", fetch.from, status.message());
-    // A large manifest is slow to send on a slow link, so allow one more timeout for each 4 MiB.
-    let request_timeout = STALL_TIMEOUT * (1 + (earlier.len() >> 22) as u32);
-    let stream = timeout(request_timeout, request_state(client, request, &earlier, wants_manifest)).await;
+    let stream =
+        timeout(request_timeout(&earlier), request_state(client, request, &earlier, wants_manifest)).await;
     let mut stream = stream.context("no answer in time")?.map_err(refused)?;
 
     let (pieces, written) = mpsc::channel(8);

@@ -1,0 +1,225 @@
+//! Keeps this node's standby copies: fetches them, reports them, and gives them up. [`StandbyRules`] decides.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context, anyhow, ensure};
+use bytes::Bytes;
+use quorate_copies::manifest::split_manifest;
+use quorate_copies::protocol::StandbyRequest;
+use quorate_copies::reader::StateReader;
+use quorate_copies::standby_store::{StandbyStore, list_stored_slots};
+use quorate_host::data_folder::put_standby_aside;
+use quorate_host::file_owners::FileOwners;
+use quorate_host::system::{boot_now, wall_now};
+use quorate_host::ticks::next_tick;
+use quorate_model::ids::{OperationId, SlotId};
+use quorate_model::standby::{StandbyRecord, StandbyReport};
+use quorate_model::text::clean_line;
+use quorate_model::units::Millis;
+use quorate_proto::cluster::Packet;
+use quorate_reconcile::{StandbyRules, StandbyStep};
+use quorate_state::{DataHome, State};
+use tokio::sync::Semaphore;
+use tokio::task::spawn_blocking;
+use tokio::time::{sleep, sleep_until, timeout};
+use tonic::Streaming;
+
+use super::deleted_data::look_once;
+use super::state_transfer::{STALL_TIMEOUT, open_staging, request_timeout, state_account};
+use crate::context::NodeContext;
+use crate::context::standby_work::CopyAttempts;
+use crate::lock::lock;
+use crate::peers::client::encode_packet;
+use crate::peers::protocol::decode_message;
+
+/// The time between two looks at the copies, while the node has some and while it has none.
+const BUSY_INTERVAL: Duration = Duration::from_millis(250);
+const IDLE_INTERVAL: Duration = Duration::from_secs(1);
+/// The delay after a failure. It doubles with each further one, since each attempt may freeze the instance.
+const FIRST_RETRY: Millis = Millis(500);
+const LAST_RETRY: Millis = Millis(60_000);
+/// An attempt may fail just because the instance is starting, so only so many failures in a row are reported.
+const REPORTED_FAILURES: u32 = 3;
+const MAX_FAILURE_CHARS: usize = 400;
+
+/// Limits the copies that this node fetches at once.
+static FETCH_PERMITS: Semaphore = Semaphore::const_new(8);
+
+fn rules_now<'a>(context: &'a NodeContext, state: &'a State) -> StandbyRules<'a> {
+    StandbyRules { state, me: context.node_id(), boot: &context.this.boot, now: boot_now() }
+}
+
+/// Takes the steps that are due, until the node ends.
+pub(crate) async fn tend_copies(context: Arc<NodeContext>) {
+    while !*context.wakeups.stopping.borrow() {
+        let shared = context.clone();
+        let has_copies = spawn_blocking(move || start_due_steps(&shared)).await.unwrap_or_default();
+        sleep_until(next_tick(if has_copies { BUSY_INTERVAL } else { IDLE_INTERVAL })).await;
+    }
+}
+
+fn start_due_steps(context: &Arc<NodeContext>) -> bool {
+    let state = context.applied_state();
+    let rules = rules_now(context, &state);
+    let stored = list_stored_slots(&context.local_work.layout);
+    let slots: BTreeSet<&SlotId> = rules.list_assigned().chain(&stored).collect();
+    for &slot in &slots {
+        let standby = context.local_work.standby_slot(slot);
+        let held = standby.store.find_copy().map(|copy| copy.record);
+        if held.as_ref().is_some_and(|held| rules.find_new_loss(slot, held).is_some()) {
+            // A failover may be waiting for this report.
+            context.local_work.runtime.block_on(look_once(context));
+        }
+        let is_due = rules.choose_step(slot, held.as_ref(), context.leases.current().as_ref()).is_some();
+        let mut attempts = lock(&standby.attempts);
+        if is_due && attempts.running_since.is_none() && attempts.retry_at <= rules.now {
+            attempts.running_since = Some(rules.now);
+            context.local_work.runtime.spawn(run_step(context.clone(), slot.clone()));
+        }
+    }
+    !slots.is_empty()
+}
+
+async fn run_step(context: Arc<NodeContext>, slot: SlotId) {
+    let _permit = FETCH_PERMITS.acquire().await;
+    let shared = context.clone();
+    let own_slot = slot.clone();
+    let outcome = spawn_blocking(move || take_step(&shared, &own_slot)).await;
+    record_outcome(&context, &slot, outcome.unwrap_or_else(|panic| Err(panic.into())));
+    look_once(&context).await;
+}
+
+fn record_outcome(context: &NodeContext, slot: &SlotId, outcome: anyhow::Result<()>) {
+    let standby = context.local_work.standby_slot(slot);
+    let mut attempts = lock(&standby.attempts);
+    let earlier = std::mem::take(&mut *attempts);
+    let Err(error) = outcome else { return };
+    let why: String = clean_line(&format!("{error:#}")).chars().take(MAX_FAILURE_CHARS).collect();
+    if earlier.last_error.as_ref() != Some(&why) {
+        tracing::warn!(%slot, "cannot update the standby copy: {why}");
+    }
+    let every = context.applied_state().standby_policy(slot).map_or(LAST_RETRY, |policy| policy.every);
+    let delay = Millis(FIRST_RETRY.0 << earlier.failures.min(16)).min(every.clamp(FIRST_RETRY, LAST_RETRY));
+    let failures = earlier.failures.saturating_add(1);
+    *attempts =
+        CopyAttempts { running_since: None, failures, last_error: Some(why), retry_at: boot_now() + delay };
+}
+
+/// Chooses the step again, because State may have changed while this task waited for its turn.
+fn take_step(context: &NodeContext, slot: &SlotId) -> anyhow::Result<()> {
+    let standby = context.local_work.standby_slot(slot);
+    let state = context.applied_state();
+    let held = standby.store.read_copy()?.map(|copy| copy.record);
+    match rules_now(context, &state).choose_step(slot, held.as_ref(), context.leases.current().as_ref()) {
+        None => Ok(()),
+        Some(StandbyStep::Refresh(home)) => refresh_copy(context, slot, home, &standby.store),
+        Some(StandbyStep::Erase) => standby.store.erase(),
+        Some(StandbyStep::PutAside) => {
+            let _no_scan = lock(&context.local_work.deleted.record);
+            let copy = standby.store.find_copy();
+            copy.map_or(Ok(()), |copy| put_standby_aside(&context.local_work.layout, &copy.to_found_folder()))
+        }
+    }
+}
+
+fn refresh_copy(
+    context: &NodeContext,
+    slot: &SlotId,
+    home: &DataHome,
+    store: &StandbyStore,
+) -> anyhow::Result<()> {
+    let runtime = &context.local_work.runtime;
+    let (account, _) = state_account(context, slot)?;
+    let owners = FileOwners::load(&account);
+    let reader = StateReader { account: &account, owners: &owners, knows_entries: true };
+    let mut spare = store.open_spare()?;
+    let _else_everything_is_sent = spare.fill_from_copy(&reader);
+    let asked = rules_now(context, &context.applied_state()).begin_copy(slot, home.generation, wall_now());
+    let check_wanted = || {
+        ensure!(
+            rules_now(context, &context.applied_state()).may_store(slot, &asked),
+            "the copy is no longer wanted"
+        );
+        Ok(())
+    };
+    let mut answers = runtime.block_on(request_copy(context, slot, home, &spare.manifest()))?;
+    let bytes = spare.receive(&owners, || {
+        check_wanted()?;
+        let next = runtime.block_on(async { timeout(STALL_TIMEOUT, answers.message()).await });
+        let packet = next.context("the copy stalled")?.map_err(|status| anyhow!("{}", status.message()))?;
+        Ok(decode_message(&packet.context("the copy ended early")?.body)?)
+    })?;
+    spare.commit(StandbyRecord { bytes, ..asked.clone() }, check_wanted)?;
+    // After the first copy there is no spare yet, and a move to this node would begin with it.
+    let _repeated_before_the_next_copy = spare.fill_from_copy(&reader);
+    Ok(())
+}
+
+async fn request_copy(
+    context: &NodeContext,
+    slot: &SlotId,
+    home: &DataHome,
+    manifest: &Bytes,
+) -> anyhow::Result<Streaming<Packet>> {
+    let state = context.applied_state();
+    let source = state.nodes.get(&home.node).with_context(|| format!("{} is not known", home.node))?;
+    let mut client = context.peers.clients.bulk_calls(&source.facts.api_address)?;
+    let last = StandbyRequest::Send(slot.clone(), home.generation);
+    let requests = split_manifest(manifest).map(StandbyRequest::Manifest).chain([last]);
+    let packets: Vec<_> = requests.map(|request| encode_packet(&request)).collect();
+    let answer =
+        timeout(request_timeout(manifest), client.standby_copy(futures::stream::iter(packets))).await;
+    let answer = answer.with_context(|| format!("{} does not answer", home.node))?;
+    Ok(answer.map_err(|status| anyhow!("{}: {}", home.node, status.message()))?.into_inner())
+}
+
+/// Describes this node's copies for the leader, and stores each loss that has become known.
+pub(super) fn report_copies(context: &NodeContext, state: &State) -> Vec<StandbyReport> {
+    let report = |slot: &SlotId| {
+        let standby = context.local_work.standby_slot(slot);
+        let copy = standby.store.find_copy().map(|mut copy| {
+            let rules = rules_now(context, state);
+            if let Some(loss) = rules.find_new_loss(slot, &copy.record) {
+                copy.record.loss = Some(loss);
+                let _else_the_next_report_measures_a_longer_one = copy.save_record();
+            }
+            rules.describe_copy(slot, &copy.record, copy.to_found_folder().report.path)
+        });
+        let attempts = lock(&standby.attempts);
+        let failure = attempts.last_error.clone().filter(|_| attempts.failures >= REPORTED_FAILURES);
+        let limit = state.standby_policy(slot).map(|policy| policy.overdue_after());
+        let overrun =
+            limit.filter(|limit| attempts.running_since.is_some_and(|since| since + *limit < boot_now()));
+        let failure =
+            failure.or(overrun.map(|limit| format!("the current attempt has taken more than {limit}")));
+        StandbyReport { slot: slot.clone(), copy, failure }
+    };
+    rules_now(context, state).list_assigned().map(report).collect()
+}
+
+/// Stages this node's spare folder of the slot as the start of a migration's first pass, and returns its manifest. The
+/// complete copy stays, in case the source dies during the move.
+pub(super) async fn stage_spare(
+    context: Arc<NodeContext>,
+    slot: SlotId,
+    operation: OperationId,
+) -> Option<Bytes> {
+    let standby = context.local_work.standby_slot(&slot);
+    // A copy that hangs, or a long snapshot, must not hold up a drain.
+    let is_busy = || lock(&standby.attempts).running_since.is_some();
+    let idle = async {
+        while is_busy() {
+            sleep(Duration::from_millis(10)).await;
+        }
+    };
+    timeout(STALL_TIMEOUT, idle).await.ok()?;
+    let stage = move || {
+        drop(standby.store.find_copy()?);
+        let staging = open_staging(&context.local_work.layout).ok()?;
+        let spare = standby.store.open_spare().ok()?;
+        spare.move_to(&staging, &operation.to_string()).ok()
+    };
+    spawn_blocking(stage).await.ok()?
+}

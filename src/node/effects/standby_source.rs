@@ -1,0 +1,137 @@
+//! Serves a standby copy from the node with the newest data, by a freeze or by the service's snapshot command.
+
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+
+use anyhow::{Context, anyhow};
+use futures::Stream;
+use quorate_copies::manifest::append_manifest_part;
+use quorate_copies::protocol::{StandbyAnswer, StandbyRequest, StatePiece};
+use quorate_copies::reader::StateReader;
+use quorate_copies::standby_sender::{Freezer, SnapshotFolder, send_frozen_folder};
+use quorate_host::beneath::OpenFolder;
+use quorate_host::file_owners::FileOwners;
+use quorate_model::ids::{InstanceId, SlotId};
+use quorate_model::spec::Workload;
+use quorate_model::units::{BootMs, Millis};
+use quorate_proto::cluster::Packet;
+use tokio::sync::{Semaphore, mpsc};
+use tokio::time::timeout;
+use tonic::{Status, Streaming};
+
+use super::live_migration::local_instances;
+use super::prepare_data::open_newest_data;
+use super::state_transfer::{next_request, open_staging, send_in_time, state_account};
+use crate::context::NodeContext;
+use crate::context::local_work::LocalWork;
+use crate::lock::lock;
+use crate::peers::client::encode_packet;
+
+/// A snapshot may take long, so the standby hears this often that the source is still at work.
+const WORKING_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Limits the copies that are read at once. Migrations have their own limit, so that copies never make one fail.
+static READER_PERMITS: Semaphore = Semaphore::const_new(16);
+
+pub(crate) async fn serve_copy(
+    context: Arc<NodeContext>,
+    mut requests: Streaming<Packet>,
+) -> Result<impl Stream<Item = Result<Packet, Status>>, Status> {
+    let permit = READER_PERMITS.acquire().await;
+    let mut manifest = Vec::new();
+    let id = loop {
+        match next_request(&mut requests).await? {
+            StandbyRequest::Manifest(part) => append_manifest_part(&mut manifest, &part)
+                .map_err(|error| Status::invalid_argument(error.to_string()))?,
+            StandbyRequest::Send(slot, token) => break InstanceId { slot, token },
+        }
+    };
+    let (to, answers) = mpsc::channel(8);
+    tokio::task::spawn_blocking(move || {
+        let _held = permit;
+        let send = |answer| send_in_time(&context.local_work.runtime, &to, answer);
+        let sent = send_copy(&context, &id, &manifest, |piece| send(Ok(StandbyAnswer::Piece(piece))));
+        let last = sent.map_err(|error| Status::failed_precondition(format!("{error:#}")));
+        let _the_standby_may_have_left = send(last.map(|()| StandbyAnswer::Complete));
+    });
+    Ok(futures::stream::unfold(answers, |mut answers| async {
+        let answer =
+            timeout(WORKING_INTERVAL, answers.recv()).await.unwrap_or(Some(Ok(StandbyAnswer::Working)))?;
+        Some((answer.map(|answer| encode_packet(&answer)), answers))
+    }))
+}
+
+fn send_copy(
+    context: &NodeContext,
+    id: &InstanceId,
+    manifest: &[u8],
+    send: impl FnMut(StatePiece) -> anyhow::Result<()>,
+) -> anyhow::Result<()> {
+    let work = &context.local_work;
+    let slot = &id.slot;
+    let state = context.applied_state();
+    let outdated = || format!("generation {} is not the newest, or is being replaced", id.token);
+    let home = state.find_copy_source(slot, id.token).with_context(outdated)?;
+    let service = state.services.get(&slot.service).context("the service is gone")?;
+    // The snapshot command runs with the rights of the instance, so it has to come from that instance's version.
+    let claim = state.claims_of(&slot.service).find(|(of, claim)| *of == slot && claim.token == id.token);
+    let spec = claim.map_or(&service.spec, |(_, claim)| service.spec_of(claim.version));
+    let (policy, dir) = spec
+        .extras
+        .standby
+        .as_ref()
+        .zip(spec.state_dir.as_ref())
+        .context("the version that runs has no state.copies")?;
+    let (account, owner) = state_account(context, slot)?;
+    let reader = StateReader { account: &account, owners: &FileOwners::load(&account), knows_entries: true };
+    let open = || open_newest_data(context, slot, home, dir, owner.clone());
+    let instances = local_instances(work)?;
+    let standby = work.standby_slot(slot);
+    if let Some((hook, (run, _))) = policy.snapshot.as_ref().zip(instances.current_run(id)) {
+        let _turn = lock(&standby.source_turn);
+        let is_container = matches!(spec.workload, Workload::Container(_));
+        let parent = if is_container { open()? } else { OpenFolder::open(&work.layout.instance_dir(slot))? };
+        let snapshot = SnapshotFolder::create(&parent, &open()?, rand::random())
+            .context("cannot make a folder for the snapshot")?;
+        let written = work.runtime.block_on(instances.run_snapshot_command(&run, hook, snapshot.path()));
+        written.map_err(|why| anyhow!("state.snapshot: {why}"))?;
+        snapshot.send(&reader, manifest, send)?;
+    } else {
+        open_staging(&work.layout)?;
+        let mut freezer = GuardFreezer {
+            work,
+            slot,
+            ticket: rand::random(),
+            pause: policy.pause,
+            turn: &standby.source_turn,
+            held_turn: None,
+        };
+        send_frozen_folder(&reader, open, manifest, &work.layout.staging_root(), &mut freezer, send)?;
+    }
+    // The folder gets other data only for a later generation, which this node would know of by now.
+    context.applied_state().find_copy_source(slot, id.token).map(drop).with_context(outdated)
+}
+
+/// Freezes a slot through the guard.
+struct GuardFreezer<'a> {
+    work: &'a LocalWork,
+    slot: &'a SlotId,
+    ticket: u64,
+    pause: Millis,
+    turn: &'a Mutex<()>,
+    held_turn: Option<MutexGuard<'a, ()>>,
+}
+
+impl Freezer for GuardFreezer<'_> {
+    fn freeze(&mut self) -> anyhow::Result<Option<BootMs>> {
+        self.held_turn = Some(lock(self.turn));
+        let frozen = self.work.guard.freeze_slot(self.slot.clone(), self.ticket, self.pause);
+        self.work.runtime.block_on(frozen).context("cannot freeze the instance")
+    }
+
+    fn thaw(&mut self) -> anyhow::Result<()> {
+        let thawed = self.work.runtime.block_on(self.work.guard.thaw_slot(self.slot.clone(), self.ticket));
+        self.held_turn = None;
+        thawed.context("the instance did not stay frozen")
+    }
+}
