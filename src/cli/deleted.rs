@@ -169,7 +169,7 @@ fn describe_origin(view: &ClusterView, kept: &KeptFolder, copy: Option<&DataCopy
     match copy.map(|copy| copy.kind) {
         Some(DataCopyKind::Newest) => "newest data, put aside",
         Some(DataCopyKind::LeftBehind) => "left behind, put aside",
-        Some(DataCopyKind::Older) => "older copy, put aside",
+        Some(DataCopyKind::Older | DataCopyKind::Standby) => "older copy, put aside",
         None if view.find_deployments(&kept.slot.service).is_some() => "put aside",
         None => "service deleted",
     }

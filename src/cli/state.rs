@@ -9,7 +9,7 @@ use quorate_proto::error::ApiError;
 use quorate_proto::planned_change::Change;
 use quorate_state::command::DataChange;
 use quorate_state::plan_report::{format_bytes, format_data_age};
-use quorate_view::{ClusterView, DataCopyView, DataView, describe_data, list_ways_out};
+use quorate_view::{ClusterView, DataCopyKind, DataCopyView, DataView, describe_data, list_ways_out};
 
 use crate::client::ApiClient;
 use crate::fetch::{fetch_any_view, fetch_view};
@@ -121,7 +121,10 @@ fn select_rows<'a>(view: &'a ClusterView, subject: Option<&str>) -> Result<Vec<&
 
 fn size_and_age(view: &ClusterView, copy: Option<&DataCopyView>) -> (String, String) {
     let size = copy.and_then(|copy| copy.bytes).map(format_bytes);
-    let age = copy.and_then(|copy| copy.written_at).map(|at| format_data_age(at, view.at));
+    let age = copy.and_then(|copy| Some((copy.kind, copy.written_at?))).map(|(kind, at)| match kind {
+        DataCopyKind::Standby => format!("{} ago", view.at.duration_since(at).format_rounded()),
+        DataCopyKind::Newest | DataCopyKind::LeftBehind | DataCopyKind::Older => format_data_age(at, view.at),
+    });
     (size.unwrap_or_default(), age.unwrap_or_default())
 }
 
@@ -138,13 +141,14 @@ fn overview_table(view: &ClusterView, rows: &[&DataView]) -> String {
             data.newest_copy().filter(|_| !data.waits).and_then(describe_trouble).map(str::to_owned),
             data.displaced.last().map(|displaced| displaced.describe()),
             data.choice.as_ref().map(|choice| choice.describe()),
+            data.standby_trouble.clone().or_else(|| describe_newest_standby(view, data)),
         ];
         table.add_row([
             data.instance.clone(),
             data.node.iter().map(ToString::to_string).collect(),
             size,
             age,
-            data.max_loss.to_string(),
+            data.max_loss.clone(),
             others.join(" "),
             notes.into_iter().flatten().collect::<Vec<_>>().join("; "),
         ]);
@@ -152,6 +156,11 @@ fn overview_table(view: &ClusterView, rows: &[&DataView]) -> String {
     let hint = rows.iter().find(|data| data.is_unsettled());
     let hint = hint.map(|data| format!("\nto see what you can do: quorate state {}\n", data.instance));
     table.render("no data: no instance with state.dir has started yet") + &hint.unwrap_or_default()
+}
+
+fn describe_newest_standby(view: &ClusterView, data: &DataView) -> Option<String> {
+    let copy = data.other_copies().find(|copy| copy.kind == DataCopyKind::Standby)?;
+    Some(format!("standby copy on {} from {}", copy.node, size_and_age(view, Some(copy)).1))
 }
 
 fn describe_trouble(copy: &DataCopyView) -> Option<&'static str> {

@@ -2,7 +2,10 @@
 //! in full.
 
 use quorate_model::ids::NodeId;
-use quorate_view::{ClusterView, DataFate, FailoverTrigger, LostInstance, MemberFate, NodeLoss, Outlook};
+use quorate_model::units::Millis;
+use quorate_view::{
+    ClusterView, DataFate, FailoverTrigger, LostInstance, MemberFate, NodeLoss, Outlook, describe_lost_writes,
+};
 
 use crate::format;
 use crate::theme::{Glyphs, TextRole};
@@ -46,6 +49,12 @@ pub(crate) fn summarize_loss(loss: &NodeLoss, glyphs: Glyphs) -> (Vec<String>, T
             let one =
                 describe(loss.instances.iter().find(|it| it.leaves_data).or(exclusive).unwrap_or(first));
             let all = if loss.unlisted > 0 { one.clone() } else { all };
+            if let Some(span) = find_bounded_loss(loss) {
+                let lost = format!("loses {}", format_span(span));
+                let marked =
+                    [format!("{one}, {lost}"), lost.clone()].map(|text| format!("{} {text}", glyphs.notice));
+                return (marked.into_iter().chain([lost]).collect(), TextRole::Notice);
+            }
             if leaves_data(loss) {
                 let marked = [format!("{one}, loses data"), "loses data".to_owned()]
                     .map(|text| format!("{} {text}", glyphs.notice));
@@ -59,6 +68,21 @@ pub(crate) fn summarize_loss(loss: &NodeLoss, glyphs: Glyphs) -> (Vec<String>, T
                 TextRole::Ok,
             )
         }
+    }
+}
+
+/// The longest span of writes that would be lost, if every instance that leaves data behind has a standby copy.
+fn find_bounded_loss(loss: &NodeLoss) -> Option<Millis> {
+    let spans = loss.instances.iter().filter(|instance| instance.leaves_data).map(LostInstance::bounded_loss);
+    spans.collect::<Option<Vec<_>>>()?.into_iter().max()
+}
+
+/// A span in one unit, rounded up, for a cell of the board.
+pub(crate) fn format_span(span: Millis) -> String {
+    match span.0.div_ceil(1_000) {
+        seconds @ 0..100 => format!("{seconds}s"),
+        seconds @ 100..5_940 => format!("{}m", seconds.div_ceil(60)),
+        seconds => format!("{}h", seconds.div_ceil(3_600)),
     }
 }
 
@@ -87,6 +111,16 @@ pub(crate) fn describe_fate(instance: &LostInstance, dead: impl std::fmt::Displa
         Some(DataFate::OlderCopy { written_at }) => {
             let from = written_at.map(|at| format!(" from {}", format::date_time(at)));
             format!(", with an older copy of its data{}", from.unwrap_or_default())
+        }
+        Some(DataFate::Standby { loss_ms }) => {
+            let more = match instance.after {
+                FailoverTrigger::Operator => {
+                    " plus the time that you take, if state.max_loss still allows that"
+                }
+                FailoverTrigger::Fencing => " plus the time that fencing takes",
+                _ => "",
+            };
+            format!(", on its standby copy, and loses {}{more}", describe_lost_writes(loss_ms))
         }
         None if instance.leaves_data => ", without its newest data".to_owned(),
         Some(DataFate::Waits) | None => String::new(),
@@ -160,6 +194,8 @@ pub(crate) fn judge_all_losses(outlook: &Outlook, view: &ClusterView) -> Option<
         .filter(|(_, loss)| loss.instances.iter().any(|it| it.leaves_data))
         .map(|(node, _)| node)
         .collect();
+    let spans = outlook.losses.values().filter(|loss| leaves_data(loss)).map(|loss| find_bounded_loss(loss));
+    let bounded = spans.collect::<Option<Vec<_>>>().and_then(|spans| spans.into_iter().max());
     let open = outlook.outdated_losses.len();
     let all = view.nodes.len();
     Some(match fatal.first() {
@@ -181,6 +217,13 @@ pub(crate) fn judge_all_losses(outlook: &Outlook, view: &ClusterView) -> Option<
                 all.saturating_sub(open)
             ),
             TextRole::Inferred,
+        ),
+        None if bounded.is_some() => (
+            format!(
+                "Any one node may die: standby copies would take over, and lose about {} of writes.",
+                format_span(bounded?)
+            ),
+            TextRole::Dim,
         ),
         None if !with_data.is_empty() => (
             format!("Any one node may die, but data would stay behind on {}.", format::name_some(&with_data)),

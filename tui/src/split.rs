@@ -3,7 +3,7 @@
 
 use quorate_model::ids::{NodeId, SlotId};
 use quorate_model::spec::MaxLoss;
-use quorate_view::{ClusterKind, ClusterView, NodeState, NodeView, Severity, SideView};
+use quorate_view::{ClusterKind, ClusterView, DataFate, NodeState, NodeView, Severity, SideView};
 
 use crate::app::App;
 use crate::commands::UiCommand;
@@ -219,14 +219,19 @@ fn advise_majority(app: &App, far: &Side<'_>, repair: &str) -> Vec<String> {
         format!("{repair}, or fence {name} now ({})", app.keymap.name_key(UiCommand::Fence))
     };
     // Fencing does not bring data along, so it must not be offered as if it cost nothing.
-    match app.view.as_ref().and_then(|view| waits_for_data(view, held)) {
-        Some(true) => vec![
+    match app.view.as_ref().and_then(|view| find_data_fate(view, held)) {
+        Some(DataFate::Waits) => vec![
             format!(
                 "{repair}: {held} needs its data on {name}, so fencing alone will not start it elsewhere."
             ),
             format!("{repair}: {held} needs its data on {name}."),
         ],
-        Some(false) => vec![
+        Some(DataFate::Standby { .. }) => vec![
+            format!("{short} to start {held} on its standby copy, without its latest writes."),
+            format!("{short}: {held} restarts on its standby copy."),
+            format!("{repair}: the newest data of {held} are on {name}."),
+        ],
+        Some(DataFate::Empty | DataFate::OlderCopy { .. }) => vec![
             format!("{short} to start {held} elsewhere, WITHOUT its data on {name}."),
             format!("{short}: {held} restarts without its data."),
             format!("{repair}: the data of {held} are on {name}."),
@@ -239,11 +244,15 @@ fn advise_majority(app: &App, far: &Side<'_>, repair: &str) -> Vec<String> {
     }
 }
 
-/// True if an instance waits for its data when their node is lost, and false if it starts without them. `None` if it has
-/// no data.
-fn waits_for_data(view: &ClusterView, slot: &str) -> Option<bool> {
+/// What becomes of an instance when the node with its data is lost. `None` if it has no data.
+fn find_data_fate(view: &ClusterView, slot: &str) -> Option<DataFate> {
     let spec = &view.services.get(&slot.parse::<SlotId>().ok()?.service)?.spec;
-    spec.state_dir.is_some().then(|| spec.extras.max_loss.or(view.cluster.max_loss) == Some(MaxLoss::Nothing))
+    spec.state_dir.as_ref()?;
+    Some(match view.data.get(slot).filter(|data| !data.waits).and_then(|data| data.best_standby()) {
+        Some(standby) => DataFate::Standby { loss_ms: standby.lag_ms },
+        None if spec.own_max_loss().or(view.cluster.max_loss) == Some(MaxLoss::Nothing) => DataFate::Waits,
+        None => DataFate::Empty,
+    })
 }
 
 /// Returns the most consequential thing that will happen automatically: a fencing, or else the soonest countdown.
@@ -271,11 +280,15 @@ pub(crate) fn describe_next_event(view: &ClusterView, age_ms: u64, width: u16) -
             true => format!("{node} will be powered off {}, unless it answers", left(ms)),
             false => format!("The other side will probably power {node} off {}", left(ms)),
         };
-        let mut held = view.nodes.get(node).into_iter().flat_map(|node| &node.fencing.exclusive);
-        let loses_data = |slot: &&String| waits_for_data(view, slot) == Some(false);
-        let Some(slot) = held.find(loses_data) else { return (text, TextRole::Warning) };
+        let held = view.nodes.get(node).into_iter().flat_map(|node| &node.fencing.exclusive);
+        let fates = held.filter_map(|slot| Some((slot, find_data_fate(view, slot)?)));
+        let worst = fates
+            .filter(|(_, fate)| *fate != DataFate::Waits)
+            .min_by_key(|(_, fate)| *fate != DataFate::Empty);
+        let Some((slot, fate)) = worst else { return (text, TextRole::Warning) };
+        let how = if fate == DataFate::Empty { "without its data" } else { "on its standby copy" };
         let short = text.trim_end_matches(", unless it answers");
-        let warning = format!("{short}; {slot} then restarts without its data");
+        let warning = format!("{short}; {slot} then restarts {how}");
         let prevention = view
             .standing
             .quorum

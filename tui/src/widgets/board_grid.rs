@@ -451,6 +451,23 @@ impl BoardGrid<'_> {
         })
     }
 
+    /// Returns the age of the oldest standby copy that a node keeps of the service.
+    fn standby_label(&self, service: &ServiceView, node: &NodeId, width: u16) -> Option<(String, TextRole)> {
+        let view = self.ctx.view;
+        let standbys = view.data_of(&service.name).flat_map(|data| &data.standbys);
+        let oldest =
+            standbys.filter(|it| it.node == *node).min_by_key(|it| (it.trouble.is_none(), it.taken_at))?;
+        let texts = match oldest.taken_at.map(|at| loss_text::format_span(view.at.duration_since(at))) {
+            Some(age) => [format!("copy {age} old"), format!("copy {age}"), "copy".to_owned()],
+            None => ["no copy yet", "no copy", self.ctx.glyphs.dot].map(str::to_owned),
+        };
+        let (mark, role) = match oldest.trouble {
+            Some(_) => (self.ctx.glyphs.warning, TextRole::Warning),
+            None => ("", TextRole::Dim),
+        };
+        Some((first_fitting(&texts.map(|text| format!("{mark}{text}")), width).to_owned(), role))
+    }
+
     /// Returns a cell's labels: instance names if they fit, otherwise ordinals, otherwise a count. Never empty.
     fn cell_labels(&self, service: &ServiceView, column: usize, width: u16) -> Vec<(String, TextRole)> {
         let board = &self.app.board;
@@ -458,7 +475,10 @@ impl BoardGrid<'_> {
         let arriving =
             board.columns[column].single_node().and_then(|node| self.arriving_label(service, node, width));
         let Some(cell) = board.cell_at(&service.name, column).filter(|cell| cell.count > 0) else {
-            return vec![arriving.unwrap_or_else(|| (glyphs.dot.to_owned(), TextRole::Rule))];
+            let standby = || self.standby_label(service, board.columns[column].single_node()?, width);
+            return vec![
+                arriving.or_else(standby).unwrap_or_else(|| (glyphs.dot.to_owned(), TextRole::Rule)),
+            ];
         };
         for skipped in [0, service.name.as_str().len()].into_iter().filter(|_| cell.keys.len() == cell.count)
         {

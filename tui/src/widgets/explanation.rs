@@ -42,11 +42,16 @@ pub(crate) fn answer_lines(app: &App, subject: &RowSubject, width: usize) -> Vec
 /// Says where a blocked subject's data are, and whether it would start without them once there is evidence.
 fn describe_blocked_data(app: &App, subject: &RowSubject) -> Option<String> {
     let spec = &app.service_under(subject).filter(|service| service.spec.state_dir.is_some())?.spec;
-    let max_loss = spec.extras.max_loss.or(app.view.as_ref()?.cluster.max_loss);
+    let max_loss = spec.own_max_loss().or(app.view.as_ref()?.cluster.max_loss);
     let is_chosen = list_data(app, subject).iter().any(|data| data.choice.is_some());
     let waits = max_loss == Some(MaxLoss::Nothing) && !is_chosen;
-    let fate =
-        if waits { "even with evidence, it waits for them" } else { "elsewhere it starts without them" };
+    let has_standby =
+        !is_chosen && list_data(app, subject).iter().any(|data| data.best_standby().is_some() && !data.waits);
+    let fate = match (has_standby, waits) {
+        (true, _) => "elsewhere it starts on a standby copy, while that is within state.max_loss",
+        (false, true) => "even with evidence, it waits for them",
+        (false, false) => "elsewhere it starts without them",
+    };
     let blocking = app.blocking_nodes(subject);
     (!blocking.is_empty()).then(|| format!("Its data are on {}: {fate}.", format::name_some(&blocking)))
 }

@@ -7,6 +7,7 @@ use quorate_model::units::WallMs;
 use quorate_tui::Msg;
 use quorate_view::{
     ClusterView, DataChoiceView, DataCopyKind, DataCopyView, DataFate, DataView, DisplacedView, OutlookQuery,
+    StandbyView,
 };
 
 use crate::fixtures::{self, healthy, node_id, service_name};
@@ -34,12 +35,15 @@ fn displaced() -> ClusterView {
         at: view.at,
         started_empty: true,
         chosen_by: None,
+        lost_ms: None,
     };
     let data = DataView {
         instance: "orders-db/0".to_owned(),
         service: service_name("orders-db"),
         node: Some(node_id("n2")),
-        max_loss: MaxLoss::All,
+        max_loss: "all".to_owned(),
+        standbys: Vec::new(),
+        standby_trouble: None,
         waits: false,
         wait_reason: None,
         choice: None,
@@ -65,6 +69,25 @@ fn a_displaced_instance_is_marked_and_another_copy_takes_its_typed_name() {
     assert!(submitted_lines(cockpit.all(&["ctrl-x", "enter", "y", "ctrl-x", "backspace"])).is_empty());
     cockpit.all(&["type:orders-db/0", "ctrl-x"]);
     assert_eq!(submitted_lines(&cockpit), ["quorate state orders-db/0 --use-copy n1@1.90"]);
+}
+
+#[test]
+fn the_board_shows_the_age_of_a_standby_copy_and_marks_one_that_is_too_old() {
+    for (age_ms, trouble, label) in
+        [(12_000, None, " copy 12s old"), (420_000, Some("is too old"), "!copy 7m old")]
+    {
+        let mut view = displaced();
+        let standby = StandbyView {
+            node: node_id("n3"),
+            taken_at: Some(WallMs(view.at.0 - age_ms)),
+            lag_ms: None,
+            within_max_loss: trouble.is_none(),
+            failure: None,
+            trouble: trouble.map(str::to_owned),
+        };
+        Arc::make_mut(view.data.get_mut("orders-db/0").unwrap()).standbys = vec![standby];
+        assert_shows(&Keys::over(view, 160, 40), &[label]);
+    }
 }
 
 #[test]
