@@ -27,7 +27,7 @@ const KEEP_ASIDE_US: u64 = 1_500_000;
 
 impl SimNode {
     /// What goes to the leader beside a heartbeat. Releases before 0.6 report no folders.
-    pub(crate) fn report_folders(&self, host: &SimHost) -> Option<Arc<DeletedData>> {
+    pub(crate) fn report_folders(&self, host: &SimHost, now: BootMs) -> Option<Arc<DeletedData>> {
         if self.level < FeatureLevel::DATA {
             return None;
         }
@@ -35,7 +35,11 @@ impl SimNode {
         let slots: BTreeSet<&SlotId> =
             all.in_place.keys().chain(all.aside.iter().map(|it| &it.slot)).collect();
         let folders = slots.into_iter().flat_map(|slot| all.describe_slot(slot)).collect();
-        let report = DataReport { folders, failures: self.data_failures.clone() };
+        let report = DataReport {
+            folders,
+            failures: self.data_failures.clone(),
+            standbys: self.report_standbys(host, now),
+        };
         Some(Arc::new(DeletedData { state_folders: Some(report), ..DeletedData::default() }))
     }
 
@@ -162,6 +166,11 @@ fn prepare_folder(host: &mut SimHost, ctx: &mut SimContext, order: &PrepareData)
         }
         source => source,
     };
+    if folders.standbys.get(slot).is_some_and(|held| source == DataSource::Generation(held.record.generation))
+    {
+        ctx.count_event(CoverageEvent::StandbysTaken);
+        folders.put_standby_aside(slot, true, ctx.now_us);
+    }
     let (step, mark) = choose_preparation(&folders.describe_slot(slot), *generation, source)
         .ok_or("no folder here holds them")?;
     let writes = match step {

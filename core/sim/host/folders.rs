@@ -7,6 +7,7 @@ use quorate_model::data::{DataFolder, DataMark, find_generation};
 use quorate_model::ids::{SlotId, Token};
 
 use crate::host::process::SimProcess;
+use crate::host::standbys::SimStandby;
 
 /// What a folder holds. Every instance makes one numbered write each ten milliseconds, and counts on from the last write
 /// that it found, so the last write stands for all before it.
@@ -63,6 +64,7 @@ pub(crate) struct SimFolders {
     pub(crate) in_place: BTreeMap<SlotId, SimFolder>,
     /// The oldest first.
     pub(crate) aside: Vec<AsideFolder>,
+    pub(crate) standbys: BTreeMap<SlotId, SimStandby>,
 }
 
 impl SimFolders {

@@ -96,6 +96,8 @@ pub(crate) enum SimMessage {
     StateRequest { operation: OperationId, pass: u32, slot: SlotId },
     /// The copy, or `None` if the source does not have the data.
     StateReply { operation: OperationId, pass: u32, content: Option<Writes> },
+    /// A part of making a standby copy.
+    Standby { slot: SlotId, message: crate::host::standbys::StandbyMessage },
     /// An agent asks who leads.
     FindLeader,
     /// The answer to `FindLeader`.

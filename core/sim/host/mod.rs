@@ -20,6 +20,7 @@ pub(super) mod node;
 pub(super) mod node_memory;
 pub(super) mod node_view;
 pub(super) mod process;
+pub(crate) mod standbys;
 pub(super) mod story;
 pub(super) mod view_bugs;
 
@@ -164,6 +165,11 @@ impl SimHost {
     /// This host's wall clock at a true time.
     pub(super) fn wall_clock_at(&self, now_us: u64) -> WallMs {
         WallMs((3_600_000 + now_us / 1_000).saturating_add_signed(self.wall_offset_ms))
+    }
+
+    /// True if the host's clock has missed time in a pause.
+    pub(super) fn has_clock_stood_still(&self) -> bool {
+        self.uncounted_us > 0
     }
 
     /// True if the host may hold a lease that a clock pause has prolonged.

@@ -221,7 +221,7 @@ impl SimNode {
                 report,
                 level: self.level,
                 hashes,
-                folders: self.report_folders(host),
+                folders: self.report_folders(host, now),
                 wall_clock: host.wall_clock_at(ctx.now_us),
             }),
         );
@@ -251,6 +251,7 @@ impl SimNode {
             self.run_effect(host, ctx, effect, now);
         }
         self.erase_expired_folders(host, ctx, now);
+        self.tend_standbys(host, ctx, now);
     }
 
     fn run_effect(&mut self, host: &mut SimHost, ctx: &mut SimContext, effect: Effect, now: BootMs) {
@@ -462,6 +463,9 @@ impl SimNode {
             }
             SimMessage::StateRequest { operation, pass, slot } => {
                 self.serve_copy(host, ctx, sender, (operation, pass), &slot);
+            }
+            SimMessage::Standby { slot, message } => {
+                self.receive_standby_message(host, ctx, sender, &slot, &message)
             }
             SimMessage::StateReply { operation, pass, content } => {
                 self.receive_copy(host, ctx, (operation, pass), content);
