@@ -27,6 +27,8 @@ pub(super) enum TrueEvent {
     StateFetched { from: usize, to: usize, operation: OperationId },
     /// A node erased a folder that it had put aside.
     FolderErased { host: usize, slot: SlotId, folder: SimFolder },
+    /// A node began to count these two halves as its standby copy.
+    StandbyStored { host: usize, slot: SlotId, halves: Vec<SimFolder>, replaced: Option<SimFolder> },
     /// An entry was committed in the current history and produced this State.
     Committed { state: Box<State>, entry: SimLogEntry, events: Vec<Arc<EventRecord>> },
     /// A process ended. `end` is `None` if its host lost power.

@@ -5,9 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_model::data::MaxLoss;
 use quorate_model::ids::{SlotId, Token};
-use quorate_state::State;
+use quorate_model::units::Millis;
 use quorate_state::command::{Command, DataChange};
 use quorate_state::event::Event;
+use quorate_state::{PendingData, State};
 
 use crate::ground_truth::TrueEvent;
 use crate::host::SimHost;
@@ -20,6 +21,8 @@ pub(super) struct NewestWrites {
     pub(super) token: Token,
     /// Its last write; while it runs, its first.
     pub(super) writes: Writes,
+    /// True if it ended after its claim, which other invariants allow only on a host that stood still.
+    pub(super) has_outlived_claim: bool,
 }
 
 /// What is known of one slot.
@@ -32,6 +35,8 @@ pub(super) struct SlotDataHistory {
     pub(super) losses_allowed: BTreeSet<Token>,
     /// From each of these on, what was written under lower tokens may be erased once the slot has gone on without it.
     pub(super) given_up: BTreeSet<Token>,
+    /// For each failover to a standby copy: the generation that it replaces, and the span of writes that it may lose.
+    pub(super) bounded_losses: BTreeMap<Token, (Token, Millis)>,
     /// For each generation that was to begin: did `state.max_loss` or an operator let it begin on other data?
     may_lose: BTreeMap<Token, bool>,
 }
@@ -59,6 +64,12 @@ impl DataHistory {
             TrueEvent::Ended { host, process, .. } => {
                 let newest = self.slots.get_mut(&process.slot).and_then(|history| history.newest.as_mut());
                 if let Some(newest) = newest.filter(|newest| newest.writes.writer == process.serial) {
+                    let mut claims = self
+                        .state
+                        .iter()
+                        .filter_map(|state| state.slots.get(&process.slot))
+                        .flat_map(|it| &it.claims);
+                    newest.has_outlived_claim = claims.all(|claim| claim.token != process.token);
                     // Without its folder, which was wiped, the end is at most one event ago.
                     let saved = hosts[*host].disk.folders.writes_in_place(&process.slot);
                     let is_saved = saved.writer == process.serial;
@@ -102,7 +113,8 @@ impl DataHistory {
         let history = self.slots.entry(process.slot.clone()).or_default();
         if history.newest.as_ref().is_none_or(|newest| newest.token <= process.token) {
             let writes = Writes::of_process(process, process.started_us);
-            history.newest = Some(NewestWrites { host, token: process.token, writes });
+            history.newest =
+                Some(NewestWrites { host, token: process.token, writes, has_outlived_claim: false });
         }
     }
 
@@ -112,7 +124,9 @@ impl DataHistory {
             let history = self.slots.entry(slot.clone()).or_default();
             if let Some(pending) = data.pending.as_ref().filter(|it| it.generation == state.current_token()) {
                 let may_lose = data.choice.is_some() || state.max_loss_of(&slot.service) == MaxLoss::All;
-                *history.may_lose.entry(pending.generation).or_default() |= may_lose;
+                let bounded = find_bounded_loss(state, slot, pending).filter(|_| !may_lose);
+                history.bounded_losses.extend(bounded.map(|bounded| (pending.generation, bounded)));
+                *history.may_lose.entry(pending.generation).or_default() |= may_lose || bounded.is_some();
                 // Choosing data that the slot had left behind settles the matter: what it wrote since is given up.
                 let chosen = data.choice.as_ref().and_then(|choice| choice.copy.clone());
                 let mut left = data.displaced.iter().map(|displaced| &displaced.home);
@@ -153,4 +167,13 @@ impl DataHistory {
             }
         }
     }
+}
+
+/// If this grant is a failover to a standby copy: the generation that it replaces, and the lesser of what the service
+/// allows it to lose and what the log says that it loses.
+fn find_bounded_loss(state: &State, slot: &SlotId, pending: &PendingData) -> Option<(Token, Millis)> {
+    let limit = state.standby_policy(slot)?.max_loss?;
+    let takeover = state.standbys.get(slot)?.takeover.as_ref().filter(|it| it.node == pending.node)?;
+    let home = state.data_home(slot).filter(|home| home.generation == takeover.replaces)?;
+    Some((home.generation, limit.min(takeover.loss?)))
 }

@@ -31,6 +31,7 @@ mod preemption;
 mod primaries;
 mod recent_past;
 mod relations;
+mod standby_copies;
 mod start_first;
 mod view_catalogue;
 mod view_countdowns;
@@ -122,6 +123,12 @@ impl InvariantCheckers {
             TrueEvent::FolderErased { host, slot, folder } => {
                 let kept = kept_data::check_erasure(&self.data, &hosts[*host], slot, *folder, hosts);
                 self.name_breach("no_newest_data_are_erased", kept)?;
+            }
+            TrueEvent::StandbyStored { host, slot, halves, replaced } => {
+                let whole = standby_copies::check_whole(&hosts[*host], slot, halves);
+                self.name_breach("a_standby_copy_is_of_one_moment", whole)?;
+                let newer = standby_copies::check_not_older(&hosts[*host], slot, halves, *replaced);
+                self.name_breach("a_standby_copy_never_gets_older", newer)?;
             }
             TrueEvent::Forked { kept, at, .. } => {
                 self.last_fork = (*kept, *at);
@@ -272,6 +279,8 @@ impl InvariantCheckers {
         self.name_breach("each_automatic_port_has_one_process", ports::check_ports(&hosts[host], process))?;
         let whole = self.migration.check_start(host, process, hosts, ctx.now_us);
         self.name_breach("a_migration_loses_no_state", whole)?;
+        let bounded = standby_copies::check_loss(&self.data, &hosts[host], process);
+        self.name_breach("a_failover_stays_within_max_loss", bounded)?;
         let newest = newest_data::check_start(&self.data, host, process, hosts, ctx);
         self.name_breach("nothing_starts_without_its_newest_data", newest)
     }
