@@ -101,6 +101,8 @@ pub enum CoverageEvent {
     PreparationsFailed,
     FoldersTakenBack,
     FoldersErased,
+    StandbyCopies,
+    StandbysTaken,
     DataMoved,
     ViewsJudged,
     ViewsJudgedWithoutQuorum,

@@ -46,6 +46,7 @@ pub(super) fn draw_command(
         8 | 9 => {
             let mut spec = ServiceSpec::clone(services.iter().find(|spec| spec.name == slot.service)?);
             spec.extras.max_loss = Some(max_loss);
+            spec.extras.standby.iter_mut().for_each(|policy| policy.max_loss = None);
             Command::Deploy { spec: Arc::new(spec) }
         }
         10 => change(DataChange::StartEmpty),
@@ -66,7 +67,10 @@ fn list_copies(slot: &SlotId, data: &SlotData, hosts: &[SimHost]) -> Vec<(Token,
     let of_host = |host: &SimHost| {
         let node = host.name.clone();
         let folders = host.disk.folders.list_of_slot(slot).into_iter();
-        folders.map(move |(folder, _)| (data.name_generation(&node, folder.mark), node.clone()))
+        let standby = host.disk.folders.standbys.get(slot).map(|held| (held.record.generation, node.clone()));
+        folders
+            .map(move |(folder, _)| (data.name_generation(&node, folder.mark), node.clone()))
+            .chain(standby)
     };
     hosts.iter().flat_map(of_host).collect()
 }
@@ -92,7 +96,15 @@ fn decide_on_slot(
     let change = |change| Some(Command::ChangeData(slot.clone(), change));
     let exists = |node: &NodeId, generation: Token| {
         let mut named = hosts.iter().filter(|host| host.name == *node);
-        named.any(|host| host.disk.folders.find_generation(slot, generation).is_some())
+        named.any(|host| {
+            host.disk.folders.find_generation(slot, generation).is_some()
+                || host
+                    .disk
+                    .folders
+                    .standbys
+                    .get(slot)
+                    .is_some_and(|held| held.record.generation == generation)
+        })
     };
     let mut lines = plan.waiting.get(&Subject::Slot(slot.clone())).into_iter().flatten();
     let wait = lines.find_map(|line| match &line.cause {

@@ -50,6 +50,7 @@ pub mod script;
 #[cfg(test)]
 mod seed_tests;
 mod shrink;
+mod standbys;
 #[cfg(test)]
 mod tests;
 #[cfg(test)]

@@ -204,6 +204,12 @@ pub(super) enum BugKind {
     PrepareAnyFolder,
     /// A node erases folders that it has put aside without checking State.
     EraseKeptData,
+    /// A standby changes its copy in place, so that half a copy counts.
+    HalfCopyCounts,
+    /// A former home sends whatever it has, and a standby takes that.
+    OldSourceOverwrites,
+    /// A standby reports that its copy lacks next to nothing, however old it is.
+    CopyNeverAges,
     /// The leader does not wait for the kernel to remove an address.
     AddressWithoutGrace,
     /// The guard reports a stop, and leaves the address to the kernel.

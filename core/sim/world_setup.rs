@@ -98,6 +98,7 @@ pub(super) fn draw_world(seed: u64, options: &SimOptions, random: &mut SimRandom
     if is_drawn && is_new && options.planted_bugs == Default::default() {
         crate::addresses::draw_addresses(seed, &mut services);
         crate::proxied::draw_keys(seed, &mut services);
+        crate::standbys::draw_copies(seed, &mut services);
     }
     let device = |random: &mut SimRandom| SimFenceDevice {
         fault: match random.draw_below(100) {
