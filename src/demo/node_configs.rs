@@ -165,7 +165,7 @@ pub(super) const SERVICE_PORT_COUNT: usize = 2;
 
 /// The demo's services as YAML documents, one service per priority. In a busy demo they generate load, a fifth
 /// service has enough state to make its migration worth watching, and a job runs every minute.
-pub(super) fn services_yaml(ports: &[u16], is_busy: bool) -> anyhow::Result<String> {
+pub(super) fn services_yaml(ports: &[u16], nodes: u8, is_busy: bool) -> anyhow::Result<String> {
     let [db, worker, ..] = ports else {
         anyhow::bail!("the demo's services need {SERVICE_PORT_COUNT} ports")
     };
@@ -191,13 +191,16 @@ spec: {{command: [/bin/sh, -c, 'echo writing report $QUORATE_RUN; sleep 2; echo 
 "
     );
     let files = if is_busy { files.as_str() } else { "" };
+    // With this many copies, every majority of the nodes has the data.
+    let copies =
+        if nodes > 1 { format!(", copies: {}, every: 5s", (nodes / 2).min(4)) } else { String::new() };
     Ok(format!(
         r#"name: db
 priority: critical
 replicas: 1
 exclusive: true
 spec: {{command: [{program}, workload, --http, "127.0.0.1:{db}"{db_wave}]}}
-state: {{dir: data, max_loss: all}}
+state: {{dir: data, max_loss: all{copies}}}
 resources: {{cpu: 0.2, memory_mib: 64}}
 health: {{http: {{port: {db}, path: /healthz}}, {MIN_UPTIME}}}
 stop: {{grace: 3s}}
@@ -268,12 +271,12 @@ mod tests {
 
     #[test]
     fn the_services_are_one_of_each_priority() {
-        let text = services_yaml(&[1, 2], false).unwrap();
+        let text = services_yaml(&[1, 2], 3, false).unwrap();
         let specs =
             parse_services(&text, &SpecDefaults::default()).unwrap_or_else(|errors| panic!("{errors}"));
         let mut priorities: Vec<_> = specs.iter().map(|spec| spec.priority).collect();
         priorities.dedup();
         assert_eq!(priorities.len(), 4);
-        assert!(services_yaml(&[1], false).is_err());
+        assert!(services_yaml(&[1], 3, false).is_err());
     }
 }

@@ -190,7 +190,8 @@ impl RunningDemo {
     }
 
     async fn deploy_services(&mut self, deadline: Instant) -> anyhow::Result<()> {
-        let text = node_configs::services_yaml(&self.service_ports, self.options.is_busy)?;
+        let text =
+            node_configs::services_yaml(&self.service_ports, self.options.nodes, self.options.is_busy)?;
         let defaults = quorate_model::spec::SpecDefaults::default();
         let specs = quorate_model::spec::parse_services(&text, &defaults)
             .map_err(|errors| anyhow::anyhow!("{errors}"))?;

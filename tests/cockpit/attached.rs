@@ -66,6 +66,7 @@ fn home_foretells_a_death_and_the_log_follows_the_instance_through_it() {
     screen.press(":drain n2\r");
     screen.shows("moves from n2 to");
     screen.press(ESC);
+    screen.shows("on its standby copy");
     screen.shows("if n1 dies: starts on");
     let foretold = screen.text().split_once("if n1 dies: starts on ").unwrap().1[..2].to_owned();
     let forecast = format!("If n1 died now: db/0 starts on {foretold} once n1 is fenced");
@@ -82,8 +83,9 @@ fn home_foretells_a_death_and_the_log_follows_the_instance_through_it() {
     screen.until("the next run is in the same log", SOON, |text| {
         text.matches("started with the counter").count() == 2
     });
+    assert_eq!(screen.text().matches("started with the counter at 0").count(), 1, "db lost its data");
     screen.press("1");
-    for text in ["db/0 started empty, without its data on n1", "n1 dead", "n1 was lost, fenced"] {
+    for text in ["db/0 started on a standby copy", "n1 dead", "n1 was lost, fenced"] {
         screen.shows(text);
     }
     screen.press("V");

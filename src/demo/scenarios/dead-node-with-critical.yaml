@@ -13,7 +13,7 @@ steps:
       RUNNING-UNCONFIRMED, and `w` or `quorate why db` lists what would prove that it ended
   - after: 25s
     say: nothing more; fencing has waited for 25 s and comes now
-    see: the fence device is asked, read back as off, and db starts on another node under a higher token
+    see: the fence device is asked, read back as off, and db starts on its standby copy under a higher token
   - after: 10s
     say: $dead is started again
     do: [restart $dead]
