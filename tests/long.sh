@@ -17,6 +17,7 @@
 #   tests/long.sh previews [COUNT]            every kind of act, previewed and done in simulated clusters; 1,000 clusters
 #   tests/long.sh cells [COUNT]               simulated cells with their parents, from a seed that is drawn now; 3,000
 #   tests/long.sh migrations [ROUNDS]         migrations whose source, target or leader is killed; 200 rounds
+#   tests/long.sh copies [COUNT]              standby copies of SQLite and a mapped file, while nodes are killed; 500
 #   tests/long.sh drain [INSTANCES]           a drain under load, held to its dry run; 200 instances
 #   tests/long.sh incidents [ROUNDS]          kills, freezes, cuts and crashes, with one notification each; 20 rounds
 #   tests/long.sh metrics [DEPLOYS]           the size of /metrics over many deployments; 1,000
@@ -67,6 +68,11 @@ case "${1:-}" in
     export QUORATE_ROUNDS="${2:-200}"
     folder=cluster
     test=moves::a_migration_whose_nodes_are_killed_ends_with_one_owner_and_all_of_its_state
+    ;;
+  copies)
+    export QUORATE_COPIES="${2:-500}"
+    folder=cluster
+    test=standbys::every_copy_of_sqlite_and_of_a_mapped_file_is_whole_and_a_drain_starts_from_it
     ;;
   drain)
     export QUORATE_INSTANCES="${2:-200}"

@@ -24,7 +24,7 @@ fn state_dir(cluster: &Cluster, at: usize, service: &str) -> PathBuf {
 
 /// Waits until the folder on a node has been through these nodes. A restart in place is no further visit.
 #[track_caller]
-fn await_visits(cluster: &Cluster, at: usize, wanted: &[&str]) {
+pub(super) fn await_visits(cluster: &Cluster, at: usize, wanted: &[&str]) {
     await_some(&format!("the data have been on {wanted:?}"), || {
         let text = fs::read_to_string(state_dir(cluster, at, "db").join("visits")).unwrap_or_default();
         let mut visits: Vec<&str> = text.lines().collect();
@@ -33,7 +33,7 @@ fn await_visits(cluster: &Cluster, at: usize, wanted: &[&str]) {
     });
 }
 
-fn describe_data(cluster: &Cluster, instance: &str) -> Value {
+pub(super) fn describe_data(cluster: &Cluster, instance: &str) -> Value {
     let listed = await_some("data are listed", || cluster.json(0, &["state", instance]));
     listed["items"][0].clone()
 }

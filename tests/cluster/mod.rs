@@ -73,6 +73,7 @@ mod services;
 mod shared_host;
 mod stacks;
 mod standard_streams;
+mod standbys;
 mod state_folders;
 mod templates;
 mod terminal;
