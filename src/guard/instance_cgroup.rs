@@ -239,7 +239,7 @@ impl InstanceCgroup {
         if !names.iter().any(can_write) {
             return fail(format!("{} cannot be written", names[0]));
         }
-        match main.filter(|main| !self.list_processes().contains(main)) {
+        match main.filter(|main| !has_process(folder, *main)) {
             Some(main) => fail(format!("process {main} has left it")),
             None => Ok(()),
         }
@@ -286,12 +286,17 @@ impl InstanceCgroup {
         }
     }
 
+    /// Reads the processor time that the group has used.
+    pub fn read_cpu_time_us(&self) -> Option<u64> {
+        match self.controllers.get(&CgroupController::CpuAccount)? {
+            CgroupTree::V2(folder) => Some(read_counter(folder, "cpu.stat", "usage_usec")),
+            CgroupTree::V1(folder) => Some(read_number(folder, "cpuacct.usage")? / 1_000),
+        }
+    }
+
     /// Reads the usage counters. Network traffic is measured in the namespace of `main`.
     pub fn take_reading(&self, main: Option<u32>, now: BootMs) -> Option<UsageReading> {
-        let used_us = match self.controllers.get(&CgroupController::CpuAccount)? {
-            CgroupTree::V2(folder) => read_counter(folder, "cpu.stat", "usage_usec"),
-            CgroupTree::V1(folder) => read_number(folder, "cpuacct.usage")? / 1_000,
-        };
+        let used_us = self.read_cpu_time_us()?;
         let network = main.map(read_network_traffic).unwrap_or_default();
         Some(UsageReading { at: now, used_us, io: self.read_io_traffic(), network })
     }
@@ -360,6 +365,12 @@ impl InstanceCgroup {
             visit_groups(folder, &mut |folder| drop(fs::remove_dir(folder)));
         }
     }
+}
+
+/// True if the process is in the group or in one below. Usually the group itself lists it, which saves the walk.
+fn has_process(folder: &Path, pid: u32) -> bool {
+    let own = fs::read_to_string(folder.join("cgroup.procs")).unwrap_or_default();
+    own.lines().any(|line| line.parse::<u32>() == Ok(pid)) || list_group_processes(folder).contains(&pid)
 }
 
 /// Processes in a group and in those below.

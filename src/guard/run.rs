@@ -22,6 +22,8 @@ use crate::supervisor::ReplyTo;
 const JOB_LEFTOVER_TIME: Millis = Millis(2_000);
 /// The same for a service, whose restart waits meanwhile.
 const SERVICE_LEFTOVER_TIME: Millis = Millis(200);
+/// How often all counters of a sleeping run are read. The kernel may reclaim its memory or write its files meanwhile.
+const SLEEPING_USAGE_INTERVAL: Millis = Millis(10_000);
 
 /// How a main process ended, as the kernel reported it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -99,6 +101,8 @@ pub struct InstanceRun {
     /// The last reading. `usage` is computed from this reading and the one before it.
     last_reading: Option<UsageReading>,
     usage: InstanceUsage,
+    /// When all counters were last read.
+    measured_at: BootMs,
 }
 
 impl InstanceRun {
@@ -130,6 +134,7 @@ impl InstanceRun {
             awaiting_output_since: None,
             addresses: Default::default(),
             last_reading: None,
+            measured_at: BootMs(0),
             usage: InstanceUsage::default(),
         }
     }
@@ -294,6 +299,11 @@ impl InstanceRun {
         if self.last_reading.is_some_and(|reading| now.duration_since(reading.at) < MIN_CPU_INTERVAL) {
             return self.usage;
         }
+        if now.duration_since(self.measured_at) < SLEEPING_USAGE_INTERVAL && self.is_still_asleep() {
+            self.last_reading = self.last_reading.map(|reading| UsageReading { at: now, ..reading });
+            return self.usage;
+        }
+        self.measured_at = now;
         self.usage = match &self.group {
             Some(group) => {
                 let reading = group.take_reading(self.record.pid, now);
@@ -304,6 +314,14 @@ impl InstanceRun {
             None => self.measure_main_usage(now),
         };
         self.usage
+    }
+
+    /// True if all rates were zero at the last reading, and no process of the run has used the processor since.
+    fn is_still_asleep(&self) -> bool {
+        let InstanceUsage { memory, tasks, .. } = self.usage;
+        let (Some(group), Some(last)) = (&self.group, self.last_reading) else { return false };
+        let at_rest = InstanceUsage { memory, tasks, ..InstanceUsage::default() };
+        self.usage == at_rest && last.used_us > 0 && group.read_cpu_time_us() == Some(last.used_us)
     }
 
     fn measure_main_usage(&mut self, now: BootMs) -> InstanceUsage {

@@ -298,8 +298,9 @@ impl Twin {
     fn next_wakeup(&self, now: BootMs) -> Option<BootMs> {
         let deadlines = self.deadlines.values().filter_map(|held| {
             let due = self.kill_deadline(held)?;
-            let interval = if held.is_empty() { FROZEN_INTERVAL } else { KILL_INTERVAL };
-            Some(if due <= now { now + interval } else { due })
+            // Listing a group's processes is costly, and matters only once the deadline has passed.
+            let interval = || if held.is_empty() { FROZEN_INTERVAL } else { KILL_INTERVAL };
+            Some(if due <= now { now + interval() } else { due })
         });
         let reconnect = self.guard_connection.is_none().then_some(self.next_connect);
         let idle = self.alone_since.map(|since| since + self.idle_exit);
@@ -459,7 +460,11 @@ impl Twin {
 
 impl HeldDeadline {
     fn recheck_killable(&mut self) {
-        self.unkillable_reason = self.group.check_killable(self.live_main_process()).err();
+        // A check that passes with the main process also passes without it. So only a failure needs the costly look at
+        // whether that process is still alive.
+        let checked = self.group.check_killable(self.main_process.map(|(pid, _)| pid));
+        self.unkillable_reason =
+            checked.or_else(|_| self.group.check_killable(self.live_main_process())).err();
     }
 
     /// Returns the main process's id if it is alive.
