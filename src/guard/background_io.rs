@@ -22,6 +22,7 @@ use crate::instance_cgroup::InstanceCgroup;
 use crate::launch::{PreparedLaunch, launch_process, prepare_launch};
 use crate::left_data::{put_aside, take_up};
 use crate::member_call::{CallFailure, HookCall};
+use crate::quiet_logs::QuietLogs;
 use crate::records::{SlotHistory, SlotStore};
 use crate::removal::FolderRemover;
 
@@ -110,9 +111,10 @@ impl BackgroundIo {
             .name("guard-disk".to_owned())
             .stack_size(256 * 1024)
             .spawn(move || {
+                let mut quiet_logs = QuietLogs::default();
                 for job in job_receiver {
                     let rotates = matches!(job, DiskJob::Rotate(..));
-                    let outcome = run_job(&slots, &layout, &log, &mut remover, job);
+                    let outcome = run_job(&slots, &layout, &log, &mut remover, &mut quiet_logs, job);
                     if rotates {
                         rotating_flag.store(false, Ordering::Relaxed);
                     }
@@ -204,6 +206,7 @@ fn run_job(
     layout: &DataLayout,
     log: &GuardLog,
     remover: &mut FolderRemover,
+    quiet_logs: &mut QuietLogs,
     job: DiskJob,
 ) -> Option<(u64, JobResult)> {
     match job {
@@ -227,7 +230,7 @@ fn run_job(
             }
         }
         DiskJob::Rotate(folders, policy) => {
-            for folder in folders {
+            for folder in quiet_logs.select_due(folders, policy.max_bytes) {
                 if let Err(error) = rotate_output(&folder, policy) {
                     log.write_line(&format!("cannot rotate the output in {}: {error:#}", folder.display()));
                 }

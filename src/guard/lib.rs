@@ -52,6 +52,7 @@ mod member_call;
 mod members;
 mod output_pipe;
 mod protocol;
+mod quiet_logs;
 mod records;
 #[cfg(test)]
 mod released_tests;
