@@ -112,15 +112,15 @@ fn time_command(command: &mut Command) -> anyhow::Result<f64> {
 }
 
 /// Polls the command until it ends, because the peak that `wait4` reports includes the memory of the parent. A poll may
-/// miss the end of a run, so this takes the highest of several runs.
+/// miss the end of a run, so this takes the median of several runs.
 fn measure_peak_memory(command: &mut Command) -> anyhow::Result<f64> {
-    let mut peak = 0.0_f64;
-    for _ in 0..3 {
+    let mut peaks = Vec::new();
+    for _ in 0..5 {
         let mut child = command.stdout(Stdio::null()).spawn()?;
         let pid = child.id();
         let readings = std::iter::from_fn(|| read_memory_mib(pid, "status", "VmHWM:"));
-        peak = peak.max(readings.last().unwrap_or_default());
+        peaks.extend(readings.last());
         ensure!(child.wait()?.success(), "{command:?} failed");
     }
-    Ok(peak)
+    Ok(median(&peaks))
 }
