@@ -21,6 +21,11 @@ pub fn contains_text<T: Serialize>(row: &T, filter: &str) -> bool {
         || list_texts(row).iter().any(|text| text.contains(filter))
 }
 
+/// True if a [`SearchIndex`] can answer this filter without serializing every row.
+pub fn fits_index(filter: &str) -> bool {
+    !filter.contains('"') && !filter.contains(SEPARATOR)
+}
+
 fn list_texts<T: Serialize>(row: &T) -> Vec<String> {
     let mut texts = Vec::new();
     collect_texts(serde_json::to_value(row).unwrap_or_default(), false, &mut texts);
@@ -162,7 +167,7 @@ impl<K: Ord, T> Default for SearchIndex<K, T> {
 impl<K: Ord + Clone, T: SearchedRow> SearchIndex<K, T> {
     /// Returns the same rows as [`RowSearch::scan_rows`].
     pub fn find_rows(&mut self, rows: &OrdMap<K, Arc<T>>, search: &RowSearch<'_>) -> OrdMap<K, Arc<T>> {
-        if search.text.contains('"') || search.text.contains(SEPARATOR) {
+        if !fits_index(search.text) {
             return search.scan_rows(rows);
         }
         let indexed = if search.hides_secrets { &mut self.masked } else { &mut self.plain };

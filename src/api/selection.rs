@@ -5,23 +5,31 @@ use std::fmt::Display;
 use std::ops::Bound;
 use std::str::FromStr;
 use std::sync::{Arc, LazyLock};
+use std::time::Duration;
 
 use imbl::OrdMap;
 use quorate_host::ports::Caller;
 use quorate_model::ids::ServiceName;
 use quorate_proto::error::ApiError;
 use quorate_proto::{ViewSelection, ViewTable};
-use quorate_view::search::{RowSearch, SearchIndex, SearchedRow};
+use quorate_view::search::{RowSearch, SearchIndex, SearchedRow, fits_index};
 use quorate_view::{ClusterView, InstanceView, JobView, OperationView, ServiceView};
 use tokio::sync::Mutex;
+use tokio::task::{JoinHandle, spawn_blocking};
 
 use crate::ports::SubmitError;
 
 /// The tables that the node filters and pages.
 pub(super) const LONG_TABLES: [ViewTable; 3] = [ViewTable::Services, ViewTable::Instances, ViewTable::Jobs];
 
-/// gRPC and REST share these indexes. Each is empty until its table is first searched.
-type SharedIndex<K, T> = LazyLock<Mutex<SearchIndex<K, T>>>;
+/// An index is freed after this long without a search.
+const INDEX_LIFETIME: Duration = Duration::from_secs(600);
+
+/// Searches that read every row take turns, so they use at most one core and delay no indexed search.
+static SCAN_TURN: Mutex<()> = Mutex::const_new(());
+
+/// An index that gRPC and REST share, and the task that will free it.
+type SharedIndex<K, T> = LazyLock<Mutex<(SearchIndex<K, T>, Option<JoinHandle<()>>)>>;
 static SERVICE_INDEX: SharedIndex<ServiceName, ServiceView> = LazyLock::new(Mutex::default);
 static INSTANCE_INDEX: SharedIndex<String, InstanceView> = LazyLock::new(Mutex::default);
 static JOB_INDEX: SharedIndex<ServiceName, JobView> = LazyLock::new(Mutex::default);
@@ -131,13 +139,27 @@ where
     }
     let ViewSelection { filter, matches_cells, services, .. } = selection.clone();
     let hides_secrets = Caller::is_viewer();
-    let mut index = index.lock().await;
-    // The first search of a large table takes too long for a thread of the runtime.
-    let found = tokio::task::spawn_blocking(move || {
-        let search = RowSearch { text: &filter, matches_cells, hides_secrets };
-        // A part of the table would push all other rows out of the index.
-        if services.is_empty() { index.find_rows(&rows, &search) } else { search.scan_rows(&rows) }
-    });
+    // A part of the table would push all other rows out of the index.
+    let found = if services.is_empty() && fits_index(&filter) {
+        let mut locked = index.lock().await;
+        let expiry = tokio::spawn(async move {
+            tokio::time::sleep(INDEX_LIFETIME).await;
+            index.lock().await.0 = SearchIndex::default();
+        });
+        if let Some(earlier) = locked.1.replace(expiry) {
+            earlier.abort();
+        }
+        // The first search of a large table takes too long for a thread of the runtime.
+        spawn_blocking(move || {
+            locked.0.find_rows(&rows, &RowSearch { text: &filter, matches_cells, hides_secrets })
+        })
+    } else {
+        let turn = SCAN_TURN.lock().await;
+        spawn_blocking(move || {
+            let _held = turn;
+            RowSearch { text: &filter, matches_cells, hides_secrets }.scan_rows(&rows)
+        })
+    };
     found.await.map_err(|_| SubmitError::Stopping.into())
 }
 

@@ -77,6 +77,9 @@ fn pages_list_each_row_once_and_a_selection_ignores_other_rows() {
     cluster.done(0, &["delete", "web-2", "--wait"]);
     assert_eq!(list_names(&get("services?limit=2&after=web-2")), ["zoo"]);
     assert_eq!(curl.send(&format!("GET /services?filter=zoo&index={index}&wait_ms=200")).index, index);
+    let full = curl.send("GET /services?limit=2").index;
+    cluster.deploy(0, "{name: zz, replicas: 0, spec: {command: [sleep, '600']}}");
+    assert_ne!(curl.send("GET /services?limit=2").index, full, "the page has gained `next`");
     for wrong in ["services?limit=-1", "services?after=%20", "services/web?limit=1", "nodes?limit=1"] {
         curl.expect_json(&format!("GET /{wrong}"), 400);
     }

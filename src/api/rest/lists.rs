@@ -2,7 +2,7 @@
 //! change.
 
 use std::borrow::Cow;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use axum::response::{IntoResponse, Response};
 use futures::StreamExt;
@@ -167,17 +167,25 @@ pub(super) async fn answer_list(
     let selection = list.take_selection(&mut url)?;
     url.refuse_others()?;
     let id = url.id.as_deref();
-    let index_of = |view: &ClusterView| format!("{}.{:016x}", view.cluster.epoch, (list.digest)(view, id));
+    // A full page also changes when the first row after it appears.
+    let index_of = |ViewPage { view, next }: &ViewPage| {
+        format!("{}.{:016x}", view.cluster.epoch, (list.digest)(view, id) ^ u64::from(next.is_some()))
+    };
     let (mut page, mut origin) = read::load_selection(&*api.node_api, is_local, &selection).await?;
-    if let Some(known) = known.filter(|known| *known == index_of(&page.view)) {
+    if let Some(known) = known.filter(|known| *known == index_of(&page)) {
         let views = api.blocked_reads.admit_stream(WatchStream::new(api.node_api.watch_views()))?;
         // Add jitter, so that readers which started together do not all return together.
         let wait = Duration::from_millis(wait_ms + rand::random_range(0..=wait_ms / 16));
         let change = async {
             let mut views = std::pin::pin!(views);
             while let Some(view) = views.next().await {
-                if !select_rows(&view, &selection).await.is_ok_and(|page| index_of(&page.view) == known) {
+                let began = Instant::now();
+                if !select_rows(&view, &selection).await.is_ok_and(|page| index_of(&page) == known) {
                     break;
+                }
+                // A filter can be costly, so its reader works at most a tenth of the time.
+                if !selection.filter.is_empty() {
+                    tokio::time::sleep(began.elapsed() * 9).await;
                 }
             }
         };
@@ -191,7 +199,7 @@ pub(super) async fn answer_list(
     };
     let body =
         (list.render)(&page, id, origin).ok_or_else(|| not_found_error(list.noun, id.unwrap_or_default()))?;
-    Ok(([(header::CONTENT_TYPE, "application/json")], [(INDEX_HEADER, index_of(&page.view))], body)
+    Ok(([(header::CONTENT_TYPE, "application/json")], [(INDEX_HEADER, index_of(&page))], body)
         .into_response())
 }
 
