@@ -199,7 +199,9 @@ impl NodeReports {
     }
 
     /// Stores this node's own report, which is never stale.
-    pub fn record_own_report(&mut self, report: NodeReport, now: BootMs) {
+    pub fn record_own_report(&mut self, mut report: NodeReport, now: BootMs) {
+        // Followers tell by this number that the leader's resource usage is current.
+        report.heartbeat = self.heard.get(&report.node).map_or(0, |heard| heard.report.heartbeat);
         let (answered_at, received_at, answer_advanced_at) =
             self.heard.get(&report.node).map_or((None, now, now), |heard| {
                 (heard.answered_at, heard.received_at, heard.answer_advanced_at)
@@ -426,6 +428,20 @@ mod tests {
         assert!(passed(&sightings, &mut cursor).is_empty());
         assert!(sightings.receive_report(report(3, 8), NOW));
         assert_eq!(passed(&sightings, &mut cursor), [8]);
+    }
+
+    #[test]
+    fn the_leader_passes_on_the_number_of_its_last_heartbeat() {
+        let mut reports = NodeReports::default();
+        reports.receive_report(report(5, 7), NOW);
+        reports.record_own_report(report(0, 7), NOW);
+        let sent = reports.build_leader_report(
+            &mut StreamCursor::default(),
+            &node("n2"),
+            ReportDetail::Everything,
+            NOW,
+        );
+        assert_eq!(sent.reports[0].heartbeat, 5);
     }
 
     #[test]
