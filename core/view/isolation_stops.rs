@@ -243,6 +243,12 @@ fn describe_past_end(
         Some(report) => match &report.phase {
             InstancePhase::Exited(end) => {
                 let word = match end.kind {
+                    // The instance ended within its grace period.
+                    ExitKind::LeaseExpired
+                        if end.signal.map_or(end.code == Some(0), |it| it == spec.stop.signal) =>
+                    {
+                        "STOPPED"
+                    }
                     ExitKind::LeaseExpired | ExitKind::Killed => "KILLED",
                     ExitKind::Stopped => "STOPPED",
                     _ => "ENDED",
