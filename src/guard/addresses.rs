@@ -9,7 +9,7 @@ use std::net::IpAddr;
 use std::sync::mpsc::{SyncSender, sync_channel};
 
 use quorate_host::network::{
-    Announcer, HostInterfaces, Link, remove_floating_addresses, set_floating_address,
+    Announcer, HostInterfaces, NetworkInterface, remove_floating_addresses, set_floating_address,
 };
 use quorate_host::system::boot_now;
 use quorate_model::address::{AddressRenewal, FloatingAddress, renew_address, renewal_limit};
@@ -140,7 +140,7 @@ fn hold_address(
     address: &FloatingAddress,
     limit: Option<BootMs>,
     interfaces: &HostInterfaces,
-) -> Result<Option<(Link, bool)>, String> {
+) -> Result<Option<(NetworkInterface, bool)>, String> {
     let ip = address.ip;
     let describe = |error| format!("{ip} cannot be added: {error}");
     let link = interfaces.choose_link(address)?;

@@ -9,7 +9,7 @@ use rustix::net::{
     AddressFamily, SendFlags, SocketFlags, SocketType, bind, ipproto, sendto, socket_with, sockopt,
 };
 
-use super::Link;
+use super::NetworkInterface;
 
 const SOCKET_FLAGS: SocketFlags = SocketFlags::CLOEXEC.union(SocketFlags::NONBLOCK);
 
@@ -22,7 +22,7 @@ pub struct Announcer {
 
 impl Announcer {
     /// Announces an address that this host has on the link.
-    pub fn announce(&mut self, ip: IpAddr, link: Link) -> io::Result<()> {
+    pub fn announce(&mut self, ip: IpAddr, link: NetworkInterface) -> io::Result<()> {
         match (ip, link.mac) {
             (_, None) => Ok(()),
             (IpAddr::V4(ip), Some(mac)) => self.send_arp_announcement(ip, link.index, mac),

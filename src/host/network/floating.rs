@@ -10,7 +10,9 @@ use netlink_packet_route::address::{AddressAttribute, AddressFlags, AddressMessa
 use quorate_model::address::{AddressLifetime, FloatingAddress, HostNetworks};
 use rustix::thread::{CapabilitySet, capabilities};
 
-use super::interfaces::{InterfaceAddress, Link, full_prefix, list_interface_addresses, read_link};
+use super::interfaces::{
+    InterfaceAddress, NetworkInterface, full_prefix, list_interface_addresses, read_link,
+};
 use super::netlink::call_kernel;
 
 /// True if this process may add addresses and announce them.
@@ -23,7 +25,7 @@ pub fn may_add_addresses() -> bool {
 pub struct HostInterfaces {
     /// The host's own addresses. Those that provide a subnet come first.
     pub networks: HostNetworks,
-    links: BTreeMap<String, Link>,
+    links: BTreeMap<String, NetworkInterface>,
     floating: Vec<InterfaceAddress>,
 }
 
@@ -48,7 +50,7 @@ impl HostInterfaces {
     }
 
     /// Chooses the interface for a floating address, or explains why there is none.
-    pub fn choose_link(&self, address: &FloatingAddress) -> Result<Link, String> {
+    pub fn choose_link(&self, address: &FloatingAddress) -> Result<NetworkInterface, String> {
         Ok(self.links[&self.networks.choose_network(address)?.interface])
     }
 
@@ -67,7 +69,7 @@ pub fn has_floating_address(ip: IpAddr) -> io::Result<bool> {
 ///
 /// The address has no subnet and is deprecated from the start, so the host never sends its own traffic from it. Duplicate
 /// detection is skipped, because it would keep an IPv6 address unusable for almost two seconds.
-pub fn set_floating_address(ip: IpAddr, link: Link, lifetime: AddressLifetime) -> io::Result<()> {
+pub fn set_floating_address(ip: IpAddr, link: NetworkInterface, lifetime: AddressLifetime) -> io::Result<()> {
     let mut times = CacheInfo::default();
     times.ifa_valid = match lifetime {
         AddressLifetime::Forever => u32::MAX,

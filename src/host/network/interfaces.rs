@@ -99,7 +99,7 @@ fn read_address(
 
 /// A network interface.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Link {
+pub struct NetworkInterface {
     /// The kernel's number for the interface.
     pub index: u32,
     /// True if the interface is up and has a carrier.
@@ -108,13 +108,13 @@ pub struct Link {
     pub(super) mac: Option<[u8; 6]>,
 }
 
-pub(super) fn read_link(index: u32) -> io::Result<Link> {
+pub(super) fn read_link(index: u32) -> io::Result<NetworkInterface> {
     let body = call_kernel(libc::RTM_GETLINK, 0, &LinkHeader { index, ..LinkHeader::default() })?.concat();
     let header = LinkHeader::parse(&body).map_err(io::Error::other)?;
     // Only one attribute is parsed, so that those of a newer kernel cannot cause an error.
     let mut attributes = NlasIterator::new(&body[header.buffer_len()..]).flatten();
     let mac = attributes.find(|it| it.kind() == libc::IFLA_ADDRESS).and_then(|it| it.value().try_into().ok());
-    Ok(Link {
+    Ok(NetworkInterface {
         index,
         is_up: header.flags.contains(LinkFlags::Up | LinkFlags::LowerUp),
         mac: mac.filter(|_| header.link_layer_type == LinkLayerType::Ether),

@@ -9,5 +9,5 @@ pub use announce::Announcer;
 pub use floating::{
     HostInterfaces, has_floating_address, may_add_addresses, remove_floating_addresses, set_floating_address,
 };
-pub use interfaces::Link;
+pub use interfaces::NetworkInterface;
 pub(crate) use interfaces::{InterfaceAddress, list_interface_addresses};
