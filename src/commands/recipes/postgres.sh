@@ -4,6 +4,7 @@
 # The state folder holds the database in pg/, and these marks:
 #   repair    `rewind` or `clone`: what the next start has to do before the member can follow the primary
 #   rewound   the term in which the data were rewound; removed once they are consistent again
+#   replayed  the WAL file, and the bytes of it, that the member had replayed when it began to follow a newer timeline
 set -euo pipefail
 shopt -s inherit_errexit nullglob
 umask 077
@@ -49,11 +50,16 @@ await_sql() {
 
 # Unless the arguments say otherwise, the server receives from nobody and acknowledges no commit.
 write_role() {
+  [ ! -e detached ] || rm detached
   printf '%s\n' "primary_conninfo = ''" "synchronous_standby_names = 'nobody'" "$@" >role.new
   mv role.new role.conf
 }
 
-reload() { pg_ctl --silent reload; }
+reload() {
+  local pid
+  read -r pid 2>/dev/null <"$PGDATA/postmaster.pid" || fail "PostgreSQL has not started yet"
+  kill -HUP "$pid"
+}
 
 # Each promotion begins a timeline, and a comment in its history file names the term. Replicas and later timelines inherit
 # the comment, and no restore of a dump can remove it. The random part tells two members' timelines with one number apart.
@@ -68,10 +74,11 @@ stamp_timeline() {
 # Prints the last term in the history on standard input.
 find_term() { awk '$1 == "#" && $2 == "term" { term = $3 } END { print term == "" ? 0 : term }'; }
 
-# A member is in a term once replay has reached its timeline. The arguments are checks for psql to run first.
+# A member is in a term once replay has reached its timeline. The argument is a query for a reason to fail instead.
 print_position() {
   local answer timeline lsn history=/dev/null
-  answer=$(sql "$@" -c IDENTIFY_SYSTEM) || return
+  answer=$(sql -c IDENTIFY_SYSTEM ${1:+-c "$1"}) || return
+  [[ $answer != *$'\n'* ]] || fail "${answer#*$'\n'}"
   read -r _ timeline lsn _ <<<"$answer"
   ((timeline == 1)) || printf -v history '%s/pg_wal/%08X.history' "$PGDATA" "$timeline"
   answer=$(find_term <"$history")
@@ -96,6 +103,7 @@ SQL
 # The old data stay until the new ones are complete.
 install_new_data() {
   touch "$state/new/standby.signal"
+  rm -f "$state/replayed"
   [ ! -e "$PGDATA" ] || mv "$PGDATA" "$state/old"
   mv "$state/new" "$PGDATA"
   sync "$state"
@@ -126,6 +134,7 @@ rewind() {
   if ! sql_on_primary -c "$(await_sql "$copies >= $QUORATE_SYNC" 'too few replicas for a rewind')"; then clone; return; fi
   # Half-rewound data are useless, so they are out of the server's sight meanwhile.
   mv "$PGDATA" "$state/new"
+  rm -f "$state/replayed"
   mark rewound "$QUORATE_TERM"
   if pg_rewind --no-ensure-shutdown -D "$state/new" --source-server="$primary" && [ -e "$state/new/backup_label" ]; then
     mv "$state/new" "$PGDATA"
@@ -134,6 +143,17 @@ rewind() {
     rm -rf "$state/new"
     clone
   fi
+}
+
+# A replica receives the first file of a new timeline from its beginning again. If it stops in the middle of that, the
+# incomplete file hides commits that it has confirmed. The files of both timelines begin alike, so a copy mends this.
+complete_first_segments() {
+  local name bytes file
+  read -r name bytes 2>/dev/null <"$state/replayed" && [ -e "$PGDATA/pg_wal/$name" ] || return 0
+  for file in "$PGDATA"/pg_wal/????????"${name:8}"; do
+    [[ ${file##*/} > $name ]] || continue
+    dd if="$PGDATA/pg_wal/$name" of="$file" bs=1M count="$bytes" iflag=count_bytes conv=notrunc,fsync status=none
+  done
 }
 
 action_prepare() {
@@ -148,6 +168,7 @@ action_prepare() {
   rm -rf "$state/old"
   # The lock files of a killed server may name a process id that is in use again.
   rm -rf "$state/new" "$PGDATA/postmaster.pid" "$PGDATA/promote" ".s.PGSQL.$PORT.lock"
+  complete_first_segments
   if ! has_data || [ -e "$state/rewound" ] || grep -qs clone "$state/repair"; then
     if inspect_primary; then clone; fi
   elif [ -e "$state/repair" ] && inspect_primary; then
@@ -185,6 +206,7 @@ SQL
 
 # Stops receiving, and waits until replay has run out of WAL. Queries that hold up replay are cancelled.
 detach() {
+  [ ! -e detached ] || return 0
   write_role 'max_standby_streaming_delay = 0' 'max_standby_archive_delay = 0'
   reload
   local idle
@@ -193,6 +215,7 @@ detach() {
   # The receiver may store more WAL as it exits. The second reload wakes replay to look for that.
   sql -c 'select pg_wal_replay_resume()' -c "$idle" \
     -c 'select pg_reload_conf(), pg_sleep(0.2) where pg_last_wal_receive_lsn() > pg_last_wal_replay_lsn()' -c "$idle" >/dev/null
+  : >detached
 }
 
 action_position() {
@@ -260,6 +283,8 @@ compare_with_primary() {
   if ((timeline != their_timeline)); then
     fork=$(awk -v timeline="$timeline" '$1 == timeline { print $2 }' <<<"$their_history")
     ((replayed <= $(lsn_to_number "${fork:-0/0}"))) || restart_to rewind "this member has WAL that the primary lacks"
+    printf -v answer '%08X%08X%08X' "$timeline" $((replayed >> 32)) $((replayed % (1 << 32) / their_segment_size))
+    mark replayed "$answer $((replayed % their_segment_size))"
   fi
 }
 
@@ -268,7 +293,7 @@ action_follow() {
     require_primary
     restart_to clone "this member has no data"
   fi
-  if grep -q "_term$QUORATE_TERM'" role.conf && action_status >/dev/null 2>&1; then
+  if grep -q "_term$QUORATE_TERM'" role.conf && (action_status) >/dev/null 2>&1; then
     rm -f "$state/rewound"
     return
   elif [ -e "$state/rewound" ] && ! pg_isready -q; then
@@ -287,11 +312,8 @@ action_follow() {
 }
 
 action_status() {
-  print_position -c "do \$\$ begin
-    if pg_is_in_recovery() and not exists (select from pg_stat_wal_receiver where status <> 'starting') then
-      raise 'this member is not connected to the primary';
-    end if;
-  end \$\$"
+  print_position "select 'this member is not connected to the primary' from pg_stat_get_wal_receiver()
+    where pg_is_in_recovery() and coalesce(status, 'starting') = 'starting'"
 }
 
 "action_$1"
