@@ -11,6 +11,9 @@ use crate::ids::{BootId, LeaseEpoch, Revision};
 pub use crate::lease::issuer::{LeaseIssuer, PendingHeartbeat};
 use crate::units::{BootMs, Millis};
 
+/// A clock's whole rate, in the unit of `clock_drift_pcm`.
+const FULL_RATE_PCM: u128 = 100_000;
+
 /// The cluster-wide timings that both leases and evidence from silence depend on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeaseTerms {
@@ -107,7 +110,6 @@ impl LeaseTerms {
     /// worst case of a slow clock on the node and a fast clock on the leader.
     pub fn silence_wait(&self, grace: Millis) -> Millis {
         const TIMER_SLACK_MS: u64 = 50;
-        const FULL_RATE_PCM: u128 = 100_000;
         let drift = u128::from(self.clock_drift_pcm).min(FULL_RATE_PCM / 2);
         let span = u128::from(self.lease.0 + grace.0 + self.kill_margin.0);
         let scaled = (span * (FULL_RATE_PCM + drift)).div_ceil(FULL_RATE_PCM - drift);
