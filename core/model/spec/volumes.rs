@@ -152,10 +152,20 @@ fn find_conflict_in_keeper(
     volume: &str,
 ) -> Option<(&'static str, String)> {
     let name = &keeper.name;
+    let writes = spec
+        .container_options()
+        .volumes
+        .iter()
+        .any(|it| it.from.is_some() && it.name == volume && !it.read_only);
     if keeper.workload.executor_kind() != spec.workload.executor_kind() {
         Some(("which has another executor", "give both the same executor".to_owned()))
     } else if !keeper.own_volumes().any(|own| own.name == volume) {
         Some(("which keeps no such volume", format!("list {volume} in spec.volumes of {name}")))
+    } else if writes && keeper.extras.standby.is_some() {
+        Some((
+            "and would go on writing while that service is frozen for a copy",
+            format!("mount it with read_only: true, or remove state.copies from {name}"),
+        ))
     } else if keeper.replicas > 1
         || keeper.is_on_every_node()
         || keeper.exclusive == Some(false)
