@@ -18,8 +18,10 @@ use bollard::query_parameters::{
 };
 use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt};
+use quorate_host::beneath::{OpenFolder, file_type};
 use quorate_host::ports::RunEnvironment;
 use quorate_model::spec::{ContainerEngine, ContainerWorkload};
+use rustix::fs::FileType;
 use serde_json::{Value, json};
 use tokio::task::spawn_blocking;
 use tokio_util::io::{ReaderStream, StreamReader, SyncIoBridge};
@@ -175,5 +177,25 @@ async fn upload_archive(
         .map_err(|error| anyhow!(describe_error(&error)))?;
     // The files have to survive a power cut before the mark is removed.
     let state = folder.state.open_below(Path::new(""))?;
-    Ok(spawn_blocking(move || rustix::fs::syncfs(&state)).await??)
+    let name = folder.volume.name.clone();
+    Ok(spawn_blocking(move || sync_small_volume(&state, &name).or_else(|_| rustix::fs::syncfs(&state)))
+        .await??)
+}
+
+/// Spares a busy host the sync of its whole file system. Fails if the volume is large or closed to the node.
+fn sync_small_volume(state: &OpenFolder, name: &str) -> anyhow::Result<()> {
+    const MAX_ENTRIES: usize = 500;
+    let volume = state.open_folder(name)?;
+    let mut count = 0;
+    volume.visit_tree(|folder, path, stat| {
+        count += 1;
+        anyhow::ensure!(count <= MAX_ENTRIES, "too many files");
+        match (path.file_name(), file_type(stat)) {
+            (Some(name), FileType::RegularFile) => folder.open_file(name)?.sync_all()?,
+            (Some(name), FileType::Directory) => rustix::fs::fsync(folder.open_folder(name)?)?,
+            _ => {}
+        }
+        Ok(())
+    })?;
+    Ok(rustix::fs::fsync(&volume)?)
 }
