@@ -148,9 +148,11 @@ fn the_cockpit_lends_its_terminal_to_a_shell() {
         screen.shows("web.0");
     };
     open_shell(&mut screen);
-    screen.resize(100, 31);
+    let (rows, columns) = screen.inspect(vt100::Screen::size);
+    screen.resize(70, 21);
     screen.press("while sleep 0.1; do echo $QUORATE_SLOT has $(stty size); done\r");
-    screen.shows("web/0 has 31 100");
+    screen.shows("web/0 has 21 70");
+    screen.resize(columns, rows);
     screen.press("\x03");
     screen.shows("^C");
     screen.press("exit\r");

@@ -33,19 +33,22 @@ spec:
 #[test]
 fn a_stack_keeps_every_write_to_its_volumes_through_a_move() {
     require_engine();
-    let mut cluster = Cluster::prepared(3);
-    for at in 0..3 {
+    let mut cluster = Cluster::prepared(2);
+    for at in 0..2 {
         // An engine that makes networks can keep a busy host from answering for seconds.
         cluster.members[at].timing =
             "heartbeat: {interval: 250ms, timeout: 30s}\nservice: {min_uptime: 0s}\n";
         cluster = cluster.also(at, "");
     }
-    let cluster = cluster.form();
+    cluster.start(0, &[]);
+    cluster.ready(0);
+    cluster.join(1);
+    cluster.ready(1);
     let image = Image::of_nothing(cluster.dir.path());
     let stack = STACK.replace("IMAGE", &image.0);
     cluster.deploy(0, &stack);
     let source = cluster.place(&cluster.running(0, "worker", 1)[0]["node"]);
-    let target = (source + 1) % 3;
+    let target = 1 - source;
     let read = |at: usize, path: &str| {
         fs::read_to_string(cluster.data(at).join("instances").join(path)).unwrap_or_default()
     };

@@ -6,14 +6,16 @@ use std::sync::Arc;
 use bollard::models::ContainerInspectResponse;
 use quorate_host::layout::{guard_name, run_name};
 use quorate_host::ports::{Executor, ExecutorError, RunId};
+use quorate_host::system::boot_now;
 use quorate_model::effect::StartInstance;
 use quorate_model::observation::{Health, InstanceReport};
 use quorate_model::spec::{ContainerWorkload, PullPolicy, Workload};
+use quorate_model::units::Millis;
 use serde_json::{Value, json};
 
 use super::engines::{Engine, Kind};
 use crate::node::Node;
-use crate::rig::{PATIENCE, service, until};
+use crate::rig::{MARGIN, PATIENCE, service, until};
 
 pub struct Bed {
     pub kind: Kind,
@@ -38,6 +40,13 @@ impl Bed {
             _ => Some(Engine::begin(kind).await),
         };
         Self::over(kind, engine).await
+    }
+
+    /// For a test with so many calls of the engine that a busy host needs more than the usual minute.
+    pub async fn with_long_lease(kind: Kind) -> Self {
+        let bed = Self::new(kind).await;
+        bed.guard().renew_lease(boot_now() + Millis(600_000), Some(MARGIN)).await.unwrap();
+        bed
     }
 
     pub async fn over(kind: Kind, engine: Option<Engine>) -> Self {

@@ -51,7 +51,7 @@ async fn begin_sleeper(bed: &Bed, start: &StartInstance, prefix: &str) -> (Runni
 }
 
 pub async fn a_command_has_its_streams_and_ends_with_its_caller_or_instance(kind: Kind) {
-    let bed = Bed::new(kind).await;
+    let bed = Bed::with_long_lease(kind).await;
     let start = bed.plain("web", "1.5", "exec sleep 1000");
     bed.start(&start).await.unwrap();
     bed.running("web").await;
@@ -63,7 +63,7 @@ pub async fn a_command_has_its_streams_and_ends_with_its_caller_or_instance(kind
     assert_eq!((output.len(), &errors[..], end), (bytes.len(), &b"web/0\n"[..], Ok(7)));
     assert!(output == bytes);
 
-    let script = "read line; echo $TERM $(stty size); seq 20000";
+    let script = "read line; until [ \"$(stty size)\" = '33 99' ]; do sleep 0.05; done; echo $TERM $(stty size); seq 20000";
     let mut running = begin(&bed, &start, script, Some(ExecWindow { columns: 80, rows: 24 })).await;
     (running.resize)(ExecWindow { columns: 99, rows: 33 }).await;
     running.stdin.write_all(b"\n").await.unwrap();

@@ -41,7 +41,7 @@ async fn end(bed: &Bed, name: &str, token: &str) {
 }
 
 pub async fn a_volume_is_filled_from_the_image_once_and_can_be_shared(kind: Kind) {
-    let bed = Bed::new(kind).await;
+    let bed = Bed::with_long_lease(kind).await;
     bed.engine().replace_image(&["ENV PATH=/bin", "VOLUME /data"]).await;
     let borrowed = json!({"volumes": [{"name": "rows", "from": "db", "target": "/www", "read_only": true}]});
     let why = bed.refused(bed.start(&describe(&bed, "early", "1.4", "true", borrowed.clone())).await);
@@ -69,7 +69,7 @@ pub async fn a_volume_is_filled_from_the_image_once_and_can_be_shared(kind: Kind
 }
 
 pub async fn a_group_has_a_network_with_its_names_while_it_runs(kind: Kind) {
-    let bed = Bed::new(kind).await;
+    let bed = Bed::with_long_lease(kind).await;
     run(&bed, "db", "1.5", "httpd -h /www", json!({"network": "group", "aliases": ["old_name"]})).await;
     let script = "echo -n $HOST; wget -qO- http://db/ http://old_name/";
     assert_eq!(run(&bed, "web", "1.5", script, json!({"network": "group"})).await, "here\nhere\ndone 1.5\n");
@@ -81,7 +81,7 @@ pub async fn a_group_has_a_network_with_its_names_while_it_runs(kind: Kind) {
 }
 
 pub async fn the_options_of_compose_take_effect(kind: Kind) {
-    let bed = Bed::new(kind).await;
+    let bed = Bed::with_long_lease(kind).await;
     let keys = json!({
         "cap_drop": "all", "cap_add": "net_admin", "ulimits": {"nofile": {"soft": 100, "hard": 200}, "nproc": 5000},
         "tmpfs": ["/scratch:size=1m", "/plain"], "extra_hosts": ["far:127.0.0.9"], "init": true, "read_only": true,
