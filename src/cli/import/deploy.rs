@@ -92,6 +92,9 @@ impl ImportedDeploy {
     ) -> Result<Self, ApiError> {
         let fetched = fetch_view(client, false).await?;
         let node = files.options.node.clone().unwrap_or_else(|| fetched.asked_node().to_string());
+        if fetched.view.nodes.keys().all(|name| name.as_str() != node) {
+            return Err(ApiError::not_found(format!("no node {node}"), "see `quorate nodes`"));
+        }
         let is_here = find_local_node(client.data_dir.as_deref()).as_ref() == Some(&node);
         let (mut imported, mut notes) = files.translate(node.clone())?;
         if !is_here && imported.assumes_local_node() {
@@ -124,11 +127,8 @@ impl ImportedDeploy {
         Ok(Self { imported, plan, new_configs })
     }
 
-    /// Returns the plan with what [`Self::store_files`] would do, and whether anything would change.
-    pub(crate) async fn complete_plan(
-        mut self,
-        client: &mut ApiClient,
-    ) -> Result<(PlanResponse, bool), ApiError> {
+    /// Describes what [`Self::store_files`] would change.
+    async fn list_file_changes(&self, client: &mut ApiClient) -> Result<Vec<String>, ApiError> {
         let mut steps = Vec::from_iter(
             self.imported.missing_folders.iter().map(|path| format!("create the folder {path}")),
         );
@@ -145,6 +145,19 @@ impl ImportedDeploy {
                 ));
             }
         }
+        Ok(steps)
+    }
+
+    /// Returns the whole plan, and whether anything would change.
+    pub(crate) async fn complete_plan(
+        mut self,
+        client: &mut ApiClient,
+    ) -> Result<(PlanResponse, bool), ApiError> {
+        let steps = self.list_file_changes(client).await?;
+        if !steps.is_empty() {
+            // The digest covers only what is stored already.
+            self.plan.digest.clear();
+        }
         let has_changes = !steps.is_empty() || !self.plan.changes.is_empty();
         self.plan.actions.splice(..0, steps);
         Ok((self.plan, has_changes))
@@ -152,6 +165,15 @@ impl ImportedDeploy {
 
     /// Stores the configurations, and creates missing folders as Compose does. Returns the service file.
     pub(crate) async fn store_files(self, client: &mut ApiClient) -> Result<String, ApiError> {
+        if !client.write_options().expected_plan.is_empty() {
+            return match self.list_file_changes(client).await?.first() {
+                Some(step) => Err(ApiError::rejected(
+                    format!("the deploy would also {step}, which --expect cannot cover; nothing was changed"),
+                    "deploy without --expect",
+                )),
+                None => Ok(self.imported.text),
+            };
+        }
         for path in &self.imported.missing_folders {
             std::fs::create_dir_all(path).map_err(|error| {
                 ApiError::failed(
@@ -162,7 +184,7 @@ impl ImportedDeploy {
             print_notes(&[format!("created the empty folder {path}")]);
         }
         for config in &self.imported.configs {
-            let options = WriteOptions { expected_plan: String::new(), ..client.write_options() };
+            let options = client.write_options();
             write_call!(client, ConfigServiceClient::put_config, build_put(config, Some(options)))?;
             let kind = if config.is_secret { "secret" } else { "configuration" };
             print_notes(&[format!("{} is stored as the {kind} {}", config.path, config.name)]);
