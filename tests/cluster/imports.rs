@@ -74,11 +74,23 @@ fn a_compose_file_answers_and_keeps_its_data_through_a_move() {
     require("postgres", Path::new("/usr/lib/postgresql/15/bin/postgres").exists());
     let scratch = tempfile::tempdir().unwrap();
     let book = Guestbook::create(scratch.path());
-    let cluster = Cluster::formed(3);
+    let mut cluster = Cluster::prepared(3);
+    for at in 0..3 {
+        // PostgreSQL's first start keeps the disk and the processors busy.
+        cluster.members[at].timing = "heartbeat: {interval: 1s, timeout: 10s}\n\
+            timing: {raft_heartbeat: 250ms, election_min: 2s, election_max: 3s}\nservice: {min_uptime: 0s}\n";
+        cluster = cluster.also(at, "");
+    }
+    let cluster = cluster.form();
     let file = book.folder.join("docker-compose.yml").display().to_string();
     book.set_title("Guests");
     let plan = run_command(&cluster, &["plan", "-f", &file]);
     assert!(plan.contains("as the configuration book-app.env"), "{plan}");
+    for (option, value, cause) in
+        [("--expect", "0123456789ab", "cannot cover"), ("--node", "n9", "no node n9")]
+    {
+        assert!(cluster.json(0, &["deploy", "-f", &file, option, value]).unwrap_err().contains(cause));
+    }
     assert!(run_command(&cluster, &["configs"]).contains("no configurations"));
 
     let deployed = run_command(&cluster, &["deploy", "-f", &file, "--wait"]);

@@ -123,7 +123,7 @@ secrets: {key: {file: key.pem}}";
         ("run.sh", ""),
     ]);
     let configs = Vec::from_iter(imported.configs.iter().map(|it| (it.name.as_str(), it.is_secret)));
-    assert_eq!(configs, [("shop-app.env", true), ("shop-a.conf", false), ("shop-key.pem", true)]);
+    assert_eq!(configs, [("shop-app.env", true), ("shop-key.pem", true), ("shop-a.conf", false)]);
     assert_has(
         &imported.text,
         &["URL: db", "path: /run/secrets/key", "/srv/shop/b.conf:/b", "/srv/shop/run.sh:/r:ro"],

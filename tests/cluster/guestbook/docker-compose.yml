@@ -44,7 +44,8 @@ services:
       - data:/data
     healthcheck:
       test: pg_isready -h 127.0.0.1
-      interval: 1s
+      interval: 10s
+      start_period: 5m
 
 volumes:
   data:
