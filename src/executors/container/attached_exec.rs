@@ -8,14 +8,19 @@ use bollard::errors::Error;
 use bollard::exec::{StartExecOptions, StartExecResults};
 use bollard::models::{ExecConfig, ExecInspectResponse};
 use bollard::query_parameters::ResizeExecOptions;
+use futures::stream::BoxStream;
 use futures::{FutureExt, StreamExt, stream};
 use quorate_host::ports::{ExecCommand, ExecEvent, ExecWindow, RunningExec};
+use tokio::sync::mpsc;
+use tokio_util::task::AbortOnDropHandle;
 
 use crate::container::engine_access::ReachableEngine;
 use crate::container::errors::describe_error;
 use crate::exec::{KillSessionOnDrop, KnownProcess};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(30);
+/// More than an engine holds back of the output of a command that has exited.
+const MAX_READ_AHEAD_BYTES: usize = 4 << 20;
 /// Engines hold back Ctrl-P, the first of their default keys for detaching. Nobody types these.
 const DETACH_KEYS: &str = "ctrl-^,ctrl-@,q,u,o,r,a,t,e,ctrl-@,ctrl-^";
 
@@ -52,7 +57,8 @@ pub(super) async fn start_command(
     let pid = started.pid.filter(|_| !has_ended(&started)).and_then(|pid| u32::try_from(pid).ok());
     // The engine of another account could name any process.
     let pid = pid.filter(|pid| engine.rootless.is_none_or(|account| account.may_own_process(*pid)));
-    let session = KillSessionOnDrop(pid.and_then(KnownProcess::find));
+    let process = pid.and_then(KnownProcess::find);
+    let session = KillSessionOnDrop(process);
     if let Some(window) = window {
         // Older engines ignore the size at the creation.
         exec.clone().resize(window).await;
@@ -67,10 +73,50 @@ pub(super) async fn start_command(
         Err(error) => ExecEvent::Ended(Err(failed(error))),
     });
     Ok(RunningExec {
-        events: events.chain(stream::once(exec.clone().wait_for_exit(session).map(ExecEvent::Ended))).boxed(),
+        events: read_ahead_after_exit(events.boxed(), process)
+            .chain(stream::once(exec.clone().wait_for_exit(session).map(ExecEvent::Ended)))
+            .boxed(),
         stdin: input,
         resize: Box::new(move |window| exec.clone().resize(window).boxed()),
     })
+}
+
+/// Docker silently discards the output that is still unread two seconds after a command's exit. So a slow caller holds
+/// the command back only while it runs, and the rest is read at once.
+fn read_ahead_after_exit(
+    mut events: BoxStream<'static, ExecEvent>,
+    process: Option<KnownProcess>,
+) -> BoxStream<'static, ExecEvent> {
+    let (send, mut receive) = mpsc::unbounded_channel();
+    let (note_taken, mut taken) = mpsc::unbounded_channel::<usize>();
+    let reader = AbortOnDropHandle::new(tokio::spawn(async move {
+        let mut waiting_bytes = 0;
+        while let Some(event) = events.next().await {
+            waiting_bytes += count_bytes(&event);
+            drop(send.send(event));
+            while waiting_bytes > MAX_READ_AHEAD_BYTES
+                || (waiting_bytes > 0 && process.is_some_and(KnownProcess::is_running))
+            {
+                match tokio::time::timeout(POLL_INTERVAL, taken.recv()).await {
+                    Ok(Some(bytes)) => waiting_bytes -= bytes,
+                    Ok(None) => return,
+                    Err(_) => {}
+                }
+            }
+        }
+    }));
+    let received = stream::poll_fn(move |context| {
+        let _held = &reader;
+        receive.poll_recv(context)
+    });
+    received.inspect(move |event| _ = note_taken.send(count_bytes(event))).boxed()
+}
+
+fn count_bytes(event: &ExecEvent) -> usize {
+    match event {
+        ExecEvent::Stdout(bytes) | ExecEvent::Stderr(bytes) => bytes.len(),
+        ExecEvent::Ended(_) => 0,
+    }
 }
 
 /// Podman has an exit code of 0 from the creation on, and says by `can_remove` that it is final.

@@ -44,7 +44,7 @@ impl KnownProcess {
         Some(Self { pid, start_time: ProcessStat::read(pid)?.start_time })
     }
 
-    fn is_running(self) -> bool {
+    pub(crate) fn is_running(self) -> bool {
         ProcessStat::read(self.pid)
             .is_some_and(|stat| stat.start_time == self.start_time && !stat.is_exiting())
     }

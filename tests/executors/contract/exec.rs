@@ -94,3 +94,28 @@ pub async fn a_command_has_its_streams_and_ends_with_its_caller_or_instance(kind
     assert!(!alive(sleeper));
     assert_eq!(finish(running, b"").await.2, Err("web/0 has ended, and the command with it".to_owned()));
 }
+
+pub async fn a_slow_caller_gets_the_end_of_the_output(kind: Kind) {
+    let bed = Bed::with_long_lease(kind).await;
+    let start = bed.plain("web", "1.5", "exec sleep 1000");
+    bed.start(&start).await.unwrap();
+    bed.running("web").await;
+    let size: usize = rand::random_range(3_000_000..3_100_000);
+    let mut running = begin(&bed, &start, &format!("exec /bin/head -c {size} /dev/zero"), None).await;
+    let is_it = |pid: &u32| {
+        read_text(format!("/proc/{pid}/cmdline")).is_ok_and(|line| line.contains(&format!("\0{size}\0")))
+    };
+    let writer = until("the command writes", async || process_ids().into_iter().find(is_it)).await;
+    // The pauses are the slow caller: it keeps the engine's buffers full, and then outlasts the engine's patience.
+    let mut count = 0;
+    while alive(writer) && count < size {
+        let Some(ExecEvent::Stdout(bytes)) = running.events.next().await else {
+            panic!("only {count} bytes")
+        };
+        count += bytes.len();
+        tokio::time::sleep(std::time::Duration::from_millis(10)).await;
+    }
+    tokio::time::sleep(std::time::Duration::from_secs(3)).await;
+    let (rest, _, end) = finish(running, b"").await;
+    assert_eq!((count + rest.len(), end), (size, Ok(0)));
+}

@@ -39,6 +39,7 @@ contract! {
         limits::timed_a_quarter_of_a_core_is_a_quarter
         limits::its_use_is_seen;
     Docker docker:
+        exec::a_slow_caller_gets_the_end_of_the_output
         exec::a_command_has_its_streams_and_ends_with_its_caller_or_instance
         stacks::a_volume_is_filled_from_the_image_once_and_can_be_shared
         stacks::a_group_has_a_network_with_its_names_while_it_runs
@@ -61,6 +62,7 @@ contract! {
         refusals::each_names_its_field_and_leaves_nothing
         pulls::it_is_pulled_with_the_login_of_its_repository;
     Podman podman:
+        exec::a_slow_caller_gets_the_end_of_the_output
         exec::a_command_has_its_streams_and_ends_with_its_caller_or_instance
         stacks::a_volume_is_filled_from_the_image_once_and_can_be_shared
         stacks::a_group_has_a_network_with_its_names_while_it_runs
