@@ -241,8 +241,6 @@ pub(super) enum BugKind {
 }
 
 impl BugKind {
-    pub(super) const OF_PRIMARIES: [Self; 4] =
-        [Self::OneAnswerFewer, Self::AnswerWhileAttached, Self::ElectByOffset, Self::EmptyMemberCounts];
     pub(super) const OF_RELATIONS: [Self; 5] =
         [Self::IgnoreAfter, Self::NeedsIsOnlyAfter, Self::IgnoreWith, Self::IgnoreApart, Self::SkipOneNode];
     pub(super) const OF_DATA: [Self; 2] = [Self::PrepareAnyFolder, Self::EraseKeptData];

@@ -24,16 +24,17 @@ const SERVICE_FILE: &str = "name: store\nreplicas: 3\naddress: 10.0.0.60\nstate:
 /// `is_alone_allowed` is false if the world's other services have to stay.
 pub(super) fn draw_service(seed: u64, options: &SimOptions, setup: &mut WorldSetup, is_alone_allowed: bool) {
     let mut random = SimRandom::new(seed.rotate_left(28) ^ STREAM);
-    let is_planted = BugKind::OF_PRIMARIES.iter().any(|bug| options.planted_bugs.has_bug(*bug));
+    let is_written =
+        options.script.as_ref().is_some_and(|script| script.services.iter().any(|name| name == "store"));
     let is_drawn =
         seed >= FIRST_SEED && options.script.is_none() && options.upgrades && random.has_chance(50);
-    if !(is_planted || is_drawn) || !crate::world_setup::is_new_cluster(&setup.upgrade, options) {
+    if !(is_written || is_drawn) || !crate::world_setup::is_new_cluster(&setup.upgrade, options) {
         return;
     }
     let Ok(mut spec) = parse_service(SERVICE_FILE, &SpecDefaults::default()) else { return };
     spec.replicas = setup.hosts.iter().filter(|host| !host.witness).count().clamp(2, 3) as u32;
     // Alone, the service gets all of the operators' attention.
-    if is_alone_allowed && (is_planted || random.has_chance(30)) {
+    if is_alone_allowed && is_drawn && random.has_chance(30) {
         setup.services.clear();
     }
     let crash_ms = if random.has_chance(50) { random.draw_between(1_500, 6_000) } else { 0 };
@@ -77,33 +78,60 @@ pub(super) fn corrupt_rules(ctx: &SimContext, state: &mut State) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::tests::{finds_in, without_disasters};
+    use crate::faults::SimFault;
+    use crate::script::{ClusterShape, Script};
+    use crate::tests::finds_in;
     use crate::{CoverageEvent, PlantedBugs, run};
 
+    /// `store/0` on the first host is the primary, and `store/2` receives nothing from the third second on.
+    fn with_lagging_replica(ms: u64) -> Script {
+        Script::new(ClusterShape::default(), &["store"])
+            .with_fault(3_000, SimFault::EngineFails { host: 2, ms })
+    }
+
+    /// The only replica that is up to date loses its data just before the primary dies.
+    fn with_both_copies_away() -> Script {
+        let wipe = Command::ChangeData("store/1".parse().unwrap(), DataChange::StartEmpty);
+        with_lagging_replica(5_000)
+            .with_request(4_000, wipe)
+            .with_fault(4_080, SimFault::Reboot { host: 0, ms: 6_000 })
+    }
+
     #[track_caller]
-    fn assert_loses_writes(bug: BugKind) {
+    fn assert_only_the_bug_loses_writes(script: Script, bug: BugKind) {
+        let whole = SimOptions { script: Some(Arc::new(script)), faults_ms: 16_000, ..SimOptions::default() };
+        let outcome = run(0, &whole);
+        assert_eq!(outcome.violations, []);
+        assert!(outcome.counts[&CoverageEvent::Promotions] >= 2);
         let invariant = "every_primary_has_all_acknowledged_writes";
-        finds_in(&without_disasters(PlantedBugs::with_bug(bug).judged_only_by(invariant)), 60, &[invariant]);
+        let planted_bugs = PlantedBugs::with_bug(bug).judged_only_by(invariant);
+        finds_in(&SimOptions { planted_bugs, ..whole }, 5, &[invariant]);
     }
 
     #[test]
     fn an_election_with_one_answer_fewer_is_found() {
-        assert_loses_writes(BugKind::OneAnswerFewer);
-    }
-
-    #[test]
-    fn a_member_that_answers_without_detaching_is_found() {
-        assert_loses_writes(BugKind::AnswerWhileAttached);
-    }
-
-    #[test]
-    fn an_election_by_offset_alone_is_found() {
-        assert_loses_writes(BugKind::ElectByOffset);
+        assert_only_the_bug_loses_writes(with_both_copies_away(), BugKind::OneAnswerFewer);
     }
 
     #[test]
     fn an_empty_member_that_counts_is_found() {
-        assert_loses_writes(BugKind::EmptyMemberCounts);
+        assert_only_the_bug_loses_writes(with_both_copies_away(), BugKind::EmptyMemberCounts);
+    }
+
+    #[test]
+    fn a_member_that_answers_without_detaching_is_found() {
+        let script = with_lagging_replica(500).with_fault(4_000, SimFault::FreezeAll { host: 0, ms: 6_000 });
+        assert_only_the_bug_loses_writes(script, BugKind::AnswerWhileAttached);
+    }
+
+    /// The first primary writes alone for longer than its successor serves, and returns when that one dies.
+    #[test]
+    fn an_election_by_offset_alone_is_found() {
+        let script = with_lagging_replica(5_000)
+            .with_fault(3_000, SimFault::EngineFails { host: 1, ms: 5_000 })
+            .with_fault(7_900, SimFault::Reboot { host: 0, ms: 4_100 })
+            .with_fault(11_900, SimFault::Reboot { host: 1, ms: 4_000 });
+        assert_only_the_bug_loses_writes(script, BugKind::ElectByOffset);
     }
 
     #[test]

@@ -89,6 +89,8 @@ pub(crate) fn tick_members(hosts: &[SimHost], host: &SimHost, ctx: &mut SimConte
         }
         match member.leads {
             Some(term) => take_writes(process, &mut member, term, ctx),
+            // A written world makes a replica lag with this fault.
+            None if ctx.now_us < host.engine_fails_until => {}
             None => receive_writes(hosts, process, &mut member, ctx),
         }
         ctx.members.insert(process.serial, member);
