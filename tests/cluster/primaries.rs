@@ -24,7 +24,8 @@ esac
 fn deploy_database(keys: &str) -> Cluster {
     let mut cluster = Cluster::prepared(3);
     for member in &mut cluster.members {
-        member.timing = "heartbeat: {interval: 500ms, timeout: 5s}\nservice: {min_uptime: 0s}\n";
+        member.timing = "heartbeat: {interval: 500ms, timeout: 8s}\n\
+            timing: {raft_heartbeat: 200ms, election_min: 1500ms, election_max: 2500ms}\nservice: {min_uptime: 0s}\n";
     }
     let cluster = cluster.form();
     (0..3).for_each(|at| cluster.await_armed(at));
