@@ -75,6 +75,7 @@ impl ServiceSpec {
             ((1..=sync).contains(&self.replicas), &enough, "raise replicas, or lower primary.sync"),
             (self.replicas > MAX_MEMBERS, &at_most, "lower replicas"),
             (may_lose, "never starts on older data", "remove state.max_loss"),
+            (self.extras.standby.is_some(), "has replicas instead of standby copies", "remove state.copies"),
             (may_overlap, "is always exclusive", "remove exclusive and on_isolation"),
             (self.extras.starts_first, "has no spare instance", "remove update.order"),
             (
