@@ -314,6 +314,9 @@ impl SimOperator {
         ctx: &mut SimContext,
     ) -> Option<(Command, Option<Revision>)> {
         let random = &mut ctx.random;
+        if super::primaries::is_alone(&self.services) && random.has_chance(70) {
+            return None;
+        }
         let spec = self.services.get(random.draw_index(self.services.len()))?.clone();
         let service = spec.name.clone();
         let host = hosts.get(random.draw_index(hosts.len()))?;

@@ -33,14 +33,20 @@ pub(super) fn draw_service(seed: u64, options: &SimOptions, setup: &mut WorldSet
     }
     let Ok(mut spec) = parse_service(SERVICE_FILE, &SpecDefaults::default()) else { return };
     spec.replicas = setup.hosts.iter().filter(|host| !host.witness).count().clamp(2, 3) as u32;
-    // Alone, the service gets all of the operators' attention.
-    if is_alone_allowed && is_drawn && random.has_chance(30) {
+
+    if is_alone_allowed && is_drawn && random.has_chance(60) {
         setup.services.clear();
     }
     let crash_ms = if random.has_chance(50) { random.draw_between(1_500, 6_000) } else { 0 };
     let behaviour = ServiceBehaviour { stop_ms: 100, start_ms: 400, crash_ms, ..ServiceBehaviour::default() };
     setup.behaviours.insert(spec.name.clone(), behaviour);
     setup.services.push(Arc::new(spec));
+}
+
+/// True in a world that has no other service. Such a world has fewer faults and general requests, so that the service
+/// lives through many terms.
+pub(super) fn is_alone(services: &[Arc<ServiceSpec>]) -> bool {
+    matches!(services, [only] if only.has_primary())
 }
 
 pub(super) fn draw_command(state: &State, hosts: &[SimHost], ctx: &mut SimContext) -> Option<Command> {

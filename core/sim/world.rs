@@ -136,6 +136,9 @@ impl SimWorld {
                 let until_us = self.heal_us;
                 let mut drawn =
                     faults::draw_faults(&mut self.ctx.random, hosts, until_us, self.options.faults);
+                if super::primaries::is_alone(self.operator.services()) {
+                    drawn = drawn.into_iter().step_by(3).collect();
+                }
                 if self.options.recoveries {
                     drawn.extend(faults::draw_recoveries(self.seed, hosts, until_us));
                 }

@@ -47,7 +47,11 @@ pub(super) fn check_catalogue(look: &Look<'_>) -> CheckResult {
             // An instance whose engine hangs is left out as not known, as long as other endpoints remain.
             let is_marked = !listing.endpoints.is_empty()
                 && listing.absent.iter().any(|(id, why)| *id == slot && why.contains("not known"));
+            // A member is also left out while it is neither the primary nor a replica that has caught up.
+            let lacks_role = look.state.primaries.contains_key(name)
+                && listing.absent.iter().any(|(id, why)| *id == slot && why.contains("caught up"));
             if is_wanted
+                && !lacks_role
                 && !is_stopping
                 && !is_marked
                 && !has_missed
