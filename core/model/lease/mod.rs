@@ -82,8 +82,6 @@ impl Lease {
     }
 }
 
-const FULL_RATE_PCM: u128 = 100_000;
-
 impl LeaseTerms {
     /// The longest true time that can have passed while a node's clock measured this span.
     pub fn longest_true_span(&self, measured: Millis) -> Millis {
