@@ -3,7 +3,7 @@
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use anyhow::{Context, anyhow};
+use anyhow::{Context, anyhow, ensure};
 use futures::Stream;
 use quorate_copies::manifest::append_manifest_part;
 use quorate_copies::protocol::{StandbyAnswer, StandbyRequest, StatePiece};
@@ -97,6 +97,8 @@ fn send_copy(
         written.map_err(|why| anyhow!("state.snapshot: {why}"))?;
         snapshot.send(&reader, manifest, send)?;
     } else {
+        let may_run = instances.instance_phase(id)?.is_some_and(|phase| phase.may_run());
+        ensure!(policy.snapshot.is_none() || !may_run, "the instance is starting or stopping");
         open_staging(&work.layout)?;
         let mut freezer = GuardFreezer {
             work,
