@@ -26,16 +26,19 @@ fn deploy_ledger(cluster: &Cluster, mut state: Value) {
     state["dir"] = json!("data");
     state["copies"] = json!(1);
     let spec = json!({"command": ["python3", LEDGER, "run"]});
-    let placement = json!({"affinity": ["node == n2"], "constraints": ["node != n1"]});
+    let placement = json!({"constraints": ["node != n1"]});
     let db = json!({"name": "db", "state": state, "spec": spec, "placement": placement, "stop": {"grace": "200ms"}});
+    // On a busy machine, n2 may be in doubt at the moment of the placement.
+    cluster.done(0, &["cordon", "n3"]);
     cluster.deploy(0, &db.to_string());
     await_visits(cluster, HOME, &["n2"]);
+    cluster.done(0, &["uncordon", "n3"]);
 }
 
-/// A cluster in which neither a busy machine nor a killed node causes a failover.
-fn patient_cluster() -> Cluster {
+/// The lease has to outlast the stalls of a busy machine, and the absence of a node that is to cause no failover.
+fn form_with_lease(lease: &str) -> Cluster {
     let cluster = Cluster::formed(3);
-    cluster.done(0, &["settings", "set", "heartbeat.timeout=60s"]);
+    cluster.done(0, &["settings", "set", &format!("heartbeat.timeout={lease}")]);
     cluster
 }
 
@@ -82,7 +85,7 @@ fn check_next_copy(cluster: &Cluster, after: BootMs) -> (BootMs, u64) {
 #[test]
 fn every_copy_of_sqlite_and_of_a_mapped_file_is_whole_and_a_drain_starts_from_it() {
     let count = std::env::var("QUORATE_COPIES").map_or(15, |text| text.parse().unwrap());
-    let mut cluster = patient_cluster();
+    let mut cluster = form_with_lease("60s");
     deploy_ledger(&cluster, json!({"every": "100ms", "pause": "5s", "max_loss": "5m"}));
     let first = check_next_copy(&cluster, boot_now());
     let mut last = first;
@@ -153,7 +156,7 @@ fn kill_during_freeze(cluster: &mut Cluster) {
 
 #[test]
 fn a_node_that_is_killed_during_a_freeze_leaves_nothing_frozen_even_if_its_guard_dies_too() {
-    let mut cluster = patient_cluster();
+    let mut cluster = form_with_lease("60s");
     deploy_ledger(&cluster, json!({"every": "100ms", "pause": "3s", "max_loss": "5m"}));
     let pid = cluster.running(0, "db", 1)[0]["pid"].as_u64().unwrap();
     let guard = quorate_host::system::ProcessStat::read(u32::try_from(pid).unwrap()).unwrap().parent;
@@ -173,7 +176,7 @@ fn a_node_that_is_killed_during_a_freeze_leaves_nothing_frozen_even_if_its_guard
 
 #[test]
 fn an_instance_fails_over_to_its_standby_and_the_loss_is_named() {
-    let mut cluster = Cluster::formed(3);
+    let mut cluster = form_with_lease("6s");
     deploy_ledger(&cluster, json!({"every": "1s", "pause": "5s", "max_loss": "5m"}));
     let (_, round) = check_next_copy(&cluster, boot_now());
     cluster.await_armed(HOME);
@@ -195,7 +198,7 @@ fn an_instance_fails_over_to_its_standby_and_the_loss_is_named() {
 
 #[test]
 fn a_snapshot_that_is_too_old_raises_an_alert_and_is_used_only_by_an_operator() {
-    let mut cluster = Cluster::formed(3);
+    let mut cluster = form_with_lease("6s");
     let with_snapshot = |command: &[&str]| json!({"every": "500ms", "max_loss": "2s", "snapshot": command});
     deploy_ledger(&cluster, with_snapshot(&["python3", LEDGER, "snapshot"]));
     assert_eq!(check_next_copy(&cluster, boot_now()).1, 0, "the snapshot resets the round");
