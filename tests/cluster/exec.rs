@@ -157,6 +157,9 @@ fn the_cockpit_lends_its_terminal_to_a_shell() {
     screen.shows("^C");
     screen.press("exit\r");
     open_shell(&mut screen);
+    // The prompt on the screen may still be that of the first shell.
+    screen.press("echo again in $QUORATE_SLOT\r");
+    screen.shows("again in web/0");
     cluster.done(0, &["stop", "web"]);
     screen.shows("web/0 has ended");
     assert!(screen.taken());
