@@ -32,11 +32,12 @@ pub(super) fn rebuild_members(ctx: &mut PlanContext<'_>, set: &MemberSet<'_>) {
 }
 
 fn explain_wiped(ctx: &PlanContext<'_>, member: &MemberStanding<'_>, home: &DataHome) -> Option<String> {
-    let cannot_start = ctx.find_data_failure(&member.slot).is_some()
+    let is_failing = member.report.as_ref().is_some_and(|report| report.error.is_some())
+        || ctx.find_data_failure(&member.slot).is_some()
         || member.instance.is_some_and(|instance| matches!(instance.phase, InstancePhase::StartFailed(_)));
     let folders = ctx.data_report(&home.node)?.folders_of(&member.slot);
     let is_gone = !folders.iter().any(|folder| folder.mark.holds(home.marked_generation()));
-    (member.is_heard && cannot_start && is_gone).then(|| format!("its data are no longer on {}", home.node))
+    (member.is_heard && is_failing && is_gone).then(|| format!("its data are no longer on {}", home.node))
 }
 
 fn explain_lost(
