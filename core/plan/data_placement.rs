@@ -175,7 +175,10 @@ fn explain_unreachable_data(ctx: &PlanContext<'_>, slot: &SlotId, node: &NodeId)
         None => format!("its newest data were on {node}, which has left the cluster"),
     };
     let standbys = explain_unused_standbys(ctx, slot);
-    WaitCause::Data { node: node.clone(), detail: format!("{detail}. {standbys}{}", describe_ways_out(slot)) }
+    WaitCause::Data {
+        node: node.clone(),
+        detail: format!("{detail}. {standbys}{}", describe_ways_out(ctx, slot)),
+    }
 }
 
 /// Why the node of a claim cannot prepare its folder, if it has tried and failed.
@@ -184,10 +187,18 @@ pub(super) fn explain_failed_preparation(ctx: &PlanContext<'_>, slot: &SlotId) -
     let home = ctx.state.data_home(slot).filter(|home| home.node == *node);
     let is_replaced = home.zip(ctx.node_record(node)).is_some_and(|(home, record)| home.disk != record.disk);
     let disk = if is_replaced { ", and it has joined with a new data directory" } else { "" };
-    let detail = format!("{node} cannot provide its data: {why}{disk}. {}", describe_ways_out(slot));
+    let detail = format!("{node} cannot provide its data: {why}{disk}. {}", describe_ways_out(ctx, slot));
     Some(WaitCause::Data { node: node.clone(), detail })
 }
 
-fn describe_ways_out(slot: &SlotId) -> String {
+fn describe_ways_out(ctx: &PlanContext<'_>, slot: &SlotId) -> String {
+    if ctx
+        .state
+        .primaries
+        .get(&slot.service)
+        .is_some_and(|role| role.serving().is_some_and(|it| it.slot != *slot))
+    {
+        return format!("To rebuild it from the primary now: quorate state {slot} --empty");
+    }
     format!("To start it on an older copy or empty instead: quorate state {slot}")
 }

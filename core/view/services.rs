@@ -128,7 +128,9 @@ fn service_headline(
             && row.instance.parse().is_ok_and(|slot| drains::find_pausing_node(ctx, &slot).is_some())
     };
     if !record.deleting {
-        data_advice::judge_data(&mut verdict, data, is_paused);
+        // A replica that waits for its data only degrades a service whose primary serves.
+        let is_served = ctx.state.primaries.get(name).is_some_and(|role| role.serving().is_some());
+        data_advice::judge_data(&mut verdict, data, |row| is_served || is_paused(row));
     }
     if !quorum_status.quorum {
         return without_quorum::service_verdict(ctx, verdict, instances, replicas);
