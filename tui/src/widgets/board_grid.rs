@@ -326,6 +326,8 @@ impl BoardGrid<'_> {
         let name = format::fit_name(service.name.as_str(), usize::from(board.name_width - 3), glyphs.cut);
         let name = pad_text(&name, board.name_width - 3, false, glyphs.cut);
         let relations = crate::relation_text::list_relations(&service.relations);
+        let primary = service.primary.as_ref().filter(|it| it.is_settled()).and_then(|it| it.node.as_ref());
+        let primary = primary.map(|node| format!("primary {node}")).unwrap_or_default();
         let relation = relations.first().map(|(label, names)| format!("{label} {names}")).unwrap_or_default();
         let (note, role) = match service.exclusive {
             _ if level > Severity::Ok || service.replicas.running == 0 => {
@@ -338,6 +340,7 @@ impl BoardGrid<'_> {
                 };
                 (word, level_role(level.max(Severity::Notice)))
             }
+            _ if !primary.is_empty() => (primary.as_str(), TextRole::Dim),
             _ if !relation.is_empty() => (relation.as_str(), TextRole::Dim),
             true if board.priority_width >= 20 => ("exclusive", TextRole::Dim),
             _ => ("", TextRole::Dim),
