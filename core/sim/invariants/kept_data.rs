@@ -16,9 +16,14 @@ pub(super) fn check_erasure(
     hosts: &[SimHost],
 ) -> CheckResult {
     let has_copy = |host: &SimHost| {
-        host.disk.folders.list_of_slot(slot).iter().any(|(folder, _)| folder.writes == erased.writes)
+        let folders = host.disk.folders.list_of_slot(slot).into_iter().map(|(folder, _)| folder);
+        let standby = host.disk.folders.standbys.get(slot).and_then(|standby| standby.halves[0]);
+        folders.chain(standby).any(|folder| folder.writes == erased.writes)
     };
-    if erased.writes.last == 0 || hosts.iter().any(has_copy) {
+    // A former standby copy of an instance that still runs is behind it, though the history has only its first write.
+    let has_writer =
+        |other: &SimHost| other.index != host.index && other.find_process(erased.writes.writer).is_some();
+    if erased.writes.last == 0 || hosts.iter().any(has_copy) || hosts.iter().any(has_writer) {
         return Ok(());
     }
     let data = history.state.as_ref().and_then(|state| state.data.get(slot));
