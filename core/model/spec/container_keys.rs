@@ -1,7 +1,7 @@
 //! Parses [`ContainerOptions`]. The keys have the names and forms that Compose gives them.
 
+use core::net::IpAddr;
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
 
 use super::container_options::{GROUP_NETWORK, NO_NEW_PRIVILEGES};
 use super::field_values::{MAX_PATH_BYTES, is_account_name, is_engine_name, normalize_absolute_path};
