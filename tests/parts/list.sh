@@ -93,8 +93,8 @@ install_postgres() { apt_install postgresql-15; }
 has_redis() { [ -x /usr/bin/redis-server ] && id redis >/dev/null 2>&1; }
 install_redis() { apt_install redis-server; }
 
-has_patroni() { has_postgres && [ -x /usr/bin/patroni ] && [ -x /usr/bin/etcd ]; }
-install_patroni() { apt_install postgresql-15 patroni python3-etcd etcd-server; }
+has_patroni() { has_postgres && [ -x /usr/bin/patroni ] && has_etcd; }
+install_patroni() { apt_install postgresql-15 patroni python3-etcd etcd-server etcd-client; }
 
 has_docker() { has_root && has dockerd && [ -x /bin/busybox ] && docker version >/dev/null 2>&1; }
 install_docker() { apt_install busybox-static; }

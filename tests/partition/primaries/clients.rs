@@ -77,7 +77,7 @@ impl DatabaseClients {
     pub fn start(lab: &Lab, dbms: Dbms, addresses: &[Ipv4Addr]) -> Self {
         let mut clients = Self { dbms, notes: Arc::default(), threads: Vec::new() };
         for ip in addresses {
-            clients.keep_connected(lab, *ip, PACE, ClientNotes::insert_numbers);
+            clients.keep_connected(lab, *ip, PACE * 4, ClientNotes::insert_numbers);
         }
         for host in 0..CLIENT_HOST {
             clients.keep_connected(lab, address(host, 0), PACE * 8, move |notes, connection| {

@@ -15,7 +15,10 @@ use crate::partition::postgres::PROGRAMS;
 
 /// Starts etcd and Patroni on a host, with the data of their last run there.
 pub fn start_patroni(site: &Site, host: usize) -> Child {
-    require("patroni", ["/usr/bin/patroni", "/usr/bin/etcd"].iter().all(|it| fs::exists(it).unwrap()));
+    require(
+        "patroni",
+        ["/usr/bin/patroni", "/usr/bin/etcd", "/usr/bin/etcdctl"].iter().all(|it| fs::exists(it).unwrap()),
+    );
     let folder = site.0.dir.path().join(format!("patroni{host}"));
     let ip = address(host, 0);
     let config = json!({
@@ -50,6 +53,7 @@ pub fn start_patroni(site: &Site, host: usize) -> Child {
         etcd --name e{host} --initial-cluster {peers} --listen-peer-urls http://{ip}:2380 \
           --initial-advertise-peer-urls http://{ip}:2380 --listen-client-urls http://{ip}:2379 \
           --advertise-client-urls http://{ip}:2379 >>etcd.log 2>&1 &
+        until etcdctl --endpoints {ip}:2379 endpoint health >/dev/null 2>&1; do sleep 0.2; done
         exec setpriv --reuid postgres --regid postgres --clear-groups patroni patroni.yml >>patroni.log 2>&1"
     );
     let mut command = Command::new("setsid");
