@@ -39,6 +39,8 @@ configs:
       shared_buffers = 128MB
       # A replica that falls further behind than this is cloned again.
       wal_keep_size = 1GB
+      # A shutdown may wait this long for a client that connected and then fell silent, as when the address moves.
+      authentication_timeout = 5s
       max_wal_senders = 32
       wal_sender_timeout = 15s
       wal_receiver_timeout = 15s
