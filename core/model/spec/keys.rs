@@ -157,7 +157,7 @@ pub static SERVICE_KEYS: KeyTable = KeyTable { keys: &[
     key("primary.hooks", "list", "required", "hooks: [./hooks]", "Program that is called beside the instance with position, init, promote, follow or status"),
     key("primary.sync", "0 to 8", "1", "sync: 2", "Number of replicas that have a write before it is acknowledged"),
     key("primary.max_lag", "number", "none", "max_lag: 1048576", "With sync: 0, how far a replica may be behind the last reported offset of a lost primary, and still be promoted"),
-    key("primary.failover", "auto or by_hand", "`auto`", "failover: by_hand", "Whether a replica succeeds a failed primary by itself, or only after quorate switchover"),
+    key("primary.failover", "auto or by_hand", "`auto`", "failover: by_hand", "Whether a replica succeeds a failed primary by itself, or only after `quorate switchover`"),
     key("primary.timeout", "duration", "30s", "timeout: 2m", "How long one call of a hook may take"),
     key("primary.rebuild_after", "duration", "10m", "rebuild_after: 1h", "How long a replica's node has to be silent before the replica is rebuilt on a free node"),
     key("stop", "mapping", "none", "stop: {signal: SIGTERM, grace: 10s}", "How an instance is stopped"),

@@ -99,7 +99,7 @@ impl EntryApplier<'_> {
         self.require_service(name)?;
         let Some(mut record) = self.state.primaries.get(name).cloned() else {
             let because = format!("{name} is not a service with a primary");
-            return Err(refused(because, "to move an instance, use quorate migrate"));
+            return Err(refused(because, "to move an instance, use `quorate migrate INSTANCE`"));
         };
         let rules = record.rules.clone();
         match change {
@@ -114,7 +114,7 @@ impl EntryApplier<'_> {
                 record.request = Some(request.clone());
             }
             PrimaryChange::Step(round, step) if *round == record.round => {
-                self.take_primary_step(name, &mut record, step)?
+                self.take_primary_step(name, &mut record, step)?;
             }
             PrimaryChange::Step(..) => return Err(describe_outdated(name)),
         }
