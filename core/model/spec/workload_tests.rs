@@ -231,7 +231,7 @@ fn wrong_ports_are_refused_where_they_stand() {
         ("{host: 0, container: 80}", "spec.ports[0].host", "1 to 65535", "whole number"),
         ("{host: 80, container: 80, address: here}", "spec.ports[0].address", "not an address", "127.0.0.1"),
         ("{host: 80, container: 80, transport: sctp}", "spec.ports[0].transport", "not a value", "tcp, udp"),
-        ("{host: 80, container: 80, hostname: a}", "spec.ports[0].hostname", "unknown", "address, host"),
+        ("{host: 80, container: 80, colour: a}", "spec.ports[0].colour", "unknown", "address, host"),
         ("[80]", "spec.ports[0]", "a list", "a mapping"),
         (&many, "spec.ports", "257 entries", "shorten"),
     ];

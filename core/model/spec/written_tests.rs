@@ -174,6 +174,9 @@ fn taken_keys() -> BTreeSet<String> {
         format!("{RUN}before_start: {{command: [a]}}\nafter_stop: {{command: [a]}}"),
         "job: a\nspec: {command: [a]}\nconfigs: [{name: a}]".to_owned(),
         format!("{RUN}address: {{ip: 10.0.0.50}}"),
+        format!("{RUN}replicas: 3\nstate: {{dir: a}}\nprimary: {{hooks: [./hooks]}}"),
+        "name: a\nexecutor: docker\nstate: {dir: a}\nspec: {image: a, volumes: [{name: a, target: /b}]}"
+            .to_owned(),
     ];
     let probes = ["http: {port: 1}", "tcp: {port: 1}", "grpc: {port: 1}", "exec: {command: [a]}"];
     texts.extend(probes.map(|probe| format!("{RUN}health: {{{probe}}}")));
@@ -199,6 +202,7 @@ fn every_key_that_is_taken_is_explained_and_documented() {
     let page = concat!(
         include_str!("../../../docs/services.md"),
         include_str!("../../../docs/jobs.md"),
+        include_str!("../../../docs/primaries.md"),
         include_str!("../../../docs/artifacts.md")
     );
     assert_eq!(SERVICE_KEYS.undocumented_keys(page), Vec::<&str>::new(), "the manual says it otherwise");
@@ -235,7 +239,8 @@ fn the_examples_of_the_keys_are_taken() {
             [if job::JOB_KEYS.contains(&doc.name()) { "job: a" } else { "name: a" }, "spec: {command: [/a]}"]
                 .into_iter()
                 .filter(|line| !line.starts_with(&format!("{}:", doc.name())));
-        one(&needed.chain([doc.example]).collect::<Vec<_>>().join("\n"));
+        let members = (doc.name() == "primary").then_some("replicas: 3\nstate: {dir: data}");
+        one(&needed.chain(members).chain([doc.example]).collect::<Vec<_>>().join("\n"));
     }
 }
 
