@@ -205,7 +205,7 @@ impl<'a> CronTable<'a> {
         match &context.options.node {
             Some(node) => draft.pin_to_node(node),
             None => {
-                context.note(at, "the jobs may run on any node; if they need the files of one, use --node")
+                context.note(at, "the jobs may run on any node; if they need the files of one, use --node");
             }
         }
         Some(draft)
@@ -250,7 +250,7 @@ impl<'a> CronTable<'a> {
         match account {
             Some(account) => draft.set_text("spec.user", account),
             None => {
-                context.note(draft.origin(), "the crontab names no account, so the jobs run as the node's")
+                context.note(draft.origin(), "the crontab names no account, so the jobs run as the node's");
             }
         }
         if let Some(owner) = account.filter(|_| !self.has_accounts) {

@@ -240,7 +240,7 @@ fn describe_promise(set: &MemberSet<'_>) -> String {
 fn list_next_steps(set: &MemberSet<'_>) -> Vec<NextStepView> {
     let mut steps = Vec::new();
     let mut add = |what: String, condition: String| {
-        steps.push(NextStepView { what, when_ms: None, condition: Some(condition) })
+        steps.push(NextStepView { what, when_ms: None, condition: Some(condition) });
     };
     if set.record.holder.is_none() && set.risks_loss() {
         let condition = format!(

@@ -67,7 +67,7 @@ pub(super) async fn measure_idle(args: &IdleArgs) -> anyhow::Result<IdleReport> 
     let peer = args.peer.start_cluster(&args.profile).await?;
     match &peer {
         Some((name, PeerCluster::Quorate(cluster))) => {
-            systems.push((name, prepare_cluster(cluster, args.instances).await?))
+            systems.push((name, prepare_cluster(cluster, args.instances).await?));
         }
         Some((name, PeerCluster::Etcd(cluster))) => systems.push((name, cluster.list_processes())),
         None => {}

@@ -26,7 +26,7 @@ pub(super) fn translate_limits<'a>(
             // Both numbers mean that there is no limit.
             Some((text, _)) if text == "0" || text == "-1" => {}
             Some((_, field)) if path.contains("memory") => {
-                draft.set(path, yaml_plain(read_mib(&field)), &field)
+                draft.set(path, yaml_plain(read_mib(&field)), &field);
             }
             Some((_, field)) => draft.set(path, field.to_yaml_value(), &field),
             None => {}

@@ -55,7 +55,7 @@ fn visit_values(node: &mut DocumentNode, key: &str, visit: &mut impl FnMut(&mut 
     match &mut node.value {
         DocumentValue::List(items) => items.iter_mut().for_each(|item| visit_values(item, key, visit)),
         DocumentValue::Map(entries) => {
-            entries.iter_mut().for_each(|it| visit_values(&mut it.node, &it.key, visit))
+            entries.iter_mut().for_each(|it| visit_values(&mut it.node, &it.key, visit));
         }
         DocumentValue::Null | DocumentValue::Scalar { .. } => {}
     }

@@ -90,10 +90,10 @@ impl MergeTags {
     pub fn merge(&self, key: &str, base: &mut DocumentNode, over: DocumentNode) {
         match (&mut base.value, over.value) {
             (DocumentValue::Map(entries), DocumentValue::Map(later)) => {
-                self.merge_entries(key, entries, later)
+                self.merge_entries(key, entries, later);
             }
             (DocumentValue::List(items), DocumentValue::List(later)) if !COMMANDS.contains(&key) => {
-                items.extend(later)
+                items.extend(later);
             }
             (_, DocumentValue::Null) if key != "command" && key != "entrypoint" => {}
             (_, value) => *base = DocumentNode { place: over.place, value },

@@ -111,10 +111,10 @@ fn read_short_form<'a>(context: &ImportContext<'_>, item: Field<'a>) -> Option<C
         match *option {
             "ro" | "rw" | "nocopy" | "rprivate" => {}
             "z" | "Z" => {
-                context.note(&item, "the option z is dropped: with SELinux, label the files yourself")
+                context.note(&item, "the option z is dropped: with SELinux, label the files yourself");
             }
             "cached" | "delegated" | "consistent" => {
-                context.note(&item, format!("{option} is dropped: it applies only to macOS"))
+                context.note(&item, format!("{option} is dropped: it applies only to macOS"));
             }
             _ => context.refuse(&item, format!("the option {option:?} is not supported"), "remove it"),
         }

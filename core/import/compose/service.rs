@@ -86,10 +86,10 @@ pub(super) fn translate_service<'a>(
     let networks = networks::read_networks(project, field, &mut keys);
     match (keys.take("ports"), networks.mode.as_deref()) {
         (Some(ports), Some("host" | "none")) => {
-            context.note(&ports, "dropped: this network_mode publishes no ports")
+            context.note(&ports, "dropped: this network_mode publishes no ports");
         }
         (ports, _) => {
-            read_items(ports).iter().for_each(|port| ports::translate_port(context, port, &mut draft))
+            read_items(ports).iter().for_each(|port| ports::translate_port(context, port, &mut draft));
         }
     }
     let mut service = ComposeService {
@@ -180,7 +180,7 @@ fn translate_constraints(deploy: &mut ComposeKeys<'_>, draft: &mut ServiceDraft)
                 _ = item.report_error::<()>(
                     "nodes do not have this attribute",
                     "use node.hostname or node.labels.NAME",
-                )
+                );
             }
         }
     }

@@ -180,7 +180,7 @@ fn write_after(project: &ComposeProject<'_>, service: &mut ComposeService, earli
         let Some(other) = earlier.iter().find(|other| other.name == *name) else { continue };
         match (*condition == StartCondition::Completed, other.is_step()) {
             _ if other.replicas == Some(0) => {
-                context.note(origin, format!("dropped, because {name} has no replicas"))
+                context.note(origin, format!("dropped, because {name} has no replicas"));
             }
             (true, false) => {
                 let remedy = format!("give {name} restart: \"no\" and no healthcheck");

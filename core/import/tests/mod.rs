@@ -89,7 +89,7 @@ fn a_damaged_file_gives_services_or_a_line() {
             match try_import(&[("file", &damaged), (".env", &damaged[at..])], &default_options()) {
                 Ok(imported) => assert!(!imported.services.is_empty(), "{damaged:?}"),
                 Err(why) => {
-                    assert!(why == "no format" || why.starts_with("/srv/shop/"), "{damaged:?}: {why}")
+                    assert!(why == "no format" || why.starts_with("/srv/shop/"), "{damaged:?}: {why}");
                 }
             }
         }

@@ -76,7 +76,7 @@ impl UnitTranslation<'_> {
             for word in self.accept(&at, split_words(&line)).unwrap_or_default() {
                 match word.split_once('=') {
                     _ if variables.len() > MAX_VARIABLES => {
-                        context.refuse(&at, "too many variables are set", "remove some")
+                        context.refuse(&at, "too many variables are set", "remove some");
                     }
                     Some((name, _)) if files.wanted.contains_key(name) => {
                         context.note(&at, format!("{name} is dropped, because EnvironmentFile overrides it"));
@@ -129,7 +129,7 @@ impl UnitTranslation<'_> {
             }
             Some(_) => {}
             None if RUNTIME_VARIABLES.contains(&name) => {
-                self.context.refuse(at, format!("only systemd knows ${name}"), "write its value")
+                self.context.refuse(at, format!("only systemd knows ${name}"), "write its value");
             }
             None => self.context.note(at, format!("${name} is not set, so it is empty")),
         }

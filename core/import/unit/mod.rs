@@ -111,7 +111,7 @@ impl UnitTranslation<'_> {
         match kind.as_str() {
             "simple" | "exec" | "idle" => {}
             "notify" | "notify-reload" => {
-                context.note(at, "the program cannot report that it is ready; add a health check")
+                context.note(at, "the program cannot report that it is ready; add a health check");
             }
             "oneshot" => context.note(
                 at,
@@ -206,7 +206,7 @@ impl UnitTranslation<'_> {
         }
         match self.take_time("TimeoutStopSec").or(general) {
             Some((Millis(0), at)) => {
-                self.context.refuse(at, "a stop cannot wait without a limit", "write a time such as 30s")
+                self.context.refuse(at, "a stop cannot wait without a limit", "write a time such as 30s");
             }
             Some((grace, at)) => self.draft.set("stop.grace", yaml_text(grace), at),
             None => self.context.note(
@@ -233,7 +233,11 @@ impl UnitTranslation<'_> {
             match quota.strip_suffix('%').and_then(|percent| percent.parse::<f64>().ok()) {
                 Some(percent) => self.draft.set("spec.cpu_limit", yaml_plain(percent / 100.0), at),
                 None => {
-                    self.context.refuse(at, format!("{quota:?} is not a percentage"), "write one such as 50%")
+                    self.context.refuse(
+                        at,
+                        format!("{quota:?} is not a percentage"),
+                        "write one such as 50%",
+                    );
                 }
             }
         }

@@ -465,7 +465,7 @@ impl SimNode {
                 self.serve_copy(host, ctx, sender, (operation, pass), &slot);
             }
             SimMessage::Standby { slot, message } => {
-                self.receive_standby_message(host, ctx, sender, &slot, &message)
+                self.receive_standby_message(host, ctx, sender, &slot, &message);
             }
             SimMessage::StateReply { operation, pass, content } => {
                 self.receive_copy(host, ctx, (operation, pass), content);

@@ -96,11 +96,11 @@ impl ExecRelay {
                 match (input.kind, &mut open) {
                     (Some(exec_input::Kind::Resize(terminal)), _) => resize(read_window(&terminal)).await,
                     (Some(exec_input::Kind::Stdin(bytes)), Some(stdin)) => {
-                        drop(stdin.write_all(&bytes).await)
+                        drop(stdin.write_all(&bytes).await);
                     }
                     // A terminal has no end of input but Ctrl-D.
                     (Some(exec_input::Kind::EndOfInput(true)), Some(stdin)) if has_terminal => {
-                        drop(stdin.write_all(b"\x04").await)
+                        drop(stdin.write_all(b"\x04").await);
                     }
                     (Some(exec_input::Kind::EndOfInput(true)), Some(stdin)) => {
                         drop(stdin.shutdown().await);
