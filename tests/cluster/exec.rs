@@ -155,9 +155,9 @@ fn the_cockpit_lends_its_terminal_to_a_shell() {
     screen.resize(columns, rows);
     screen.press("\x03");
     screen.shows("^C");
-    screen.press("exit\r");
+    // Without clearing the screen, this shell's prompt would be taken for that of the next one.
+    screen.press("printf '\\033[2J'; exit\r");
     open_shell(&mut screen);
-    // The prompt on the screen may still be that of the first shell.
     screen.press("echo again in $QUORATE_SLOT\r");
     screen.shows("again in web/0");
     cluster.done(0, &["stop", "web"]);
