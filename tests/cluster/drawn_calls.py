@@ -30,6 +30,9 @@ class ReflectionChannel:
 def draw_value(field):
     if field.message_type:
         return draw_message(field.message_type)
+    if field.enum_type:
+        # 99 is no value of any enum.
+        return random.choice([*field.enum_type.values_by_number, 99])
     return random.choice(
         {
             field.TYPE_STRING: TEXTS,
