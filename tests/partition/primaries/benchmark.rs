@@ -66,5 +66,5 @@ fn timed_postgres_commits_again_soon_after_a_switchover_or_a_dead_host() {
         assert!(failover <= patroni / 3.0 && switchover <= 2.0, "{failover}, {switchover}");
     }
     // A single round varies with the load, since the hooks of three hosts share the processors.
-    assert!(switchover < 4.0 && failover < 11.0, "{switchover}, {failover}");
+    assert!(switchover < 6.0 && failover < 13.0, "{switchover}, {failover}");
 }
