@@ -37,7 +37,7 @@ pub fn write(writer: &mut Writer) {
 
 fn store_assets(writer: &mut Writer) {
     let put = |name: &str, text: &str, sealed_by| {
-        let body = Arc::new(ConfigBody { bytes: text.into(), sealed_by, env_error: None });
+        let body = Arc::new(ConfigBody { bytes: text.into(), sealed_by, env_syntax: quorate_model::env_file::EnvSyntax::Literal });
         Command::ChangeAsset(parse(name), AssetChange::PutConfig { body, replaces: None, is_held: false })
     };
     writer.accept(put("colours", "red", None));

@@ -43,7 +43,7 @@ macro_rules! recording_in {
     };
 }
 
-static RELEASES: [Release; 6] = [
+static RELEASES: [Release; 7] = [
     Release { name: "0.1", level: FeatureLevel(3), commands: 29, steps: 12, files: recording_in!(".") },
     Release {
         name: "0.2",
@@ -68,6 +68,13 @@ static RELEASES: [Release; 6] = [
     },
     Release { name: "0.5", level: FeatureLevel::JOBS, commands: 53, steps: 16, files: recording_in!("0.5") },
     Release { name: "0.6", level: FeatureLevel::DATA, commands: 55, steps: 16, files: recording_in!("0.6") },
+    Release {
+        name: "0.7",
+        level: FeatureLevel::ADDRESSES,
+        commands: 57,
+        steps: 16,
+        files: recording_in!("0.7"),
+    },
 ];
 
 impl Release {
