@@ -17,7 +17,7 @@ pub const PRIMARY_VARIABLES: &str = "QUORATE_PRIMARY_";
 /// How far a member's data reach. The term decides first: a longer log of an older term ends in writes that were never
 /// acknowledged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct LogPosition {
+pub struct ReplicationPosition {
     /// The newest term in the data.
     pub term: u64,
     /// The length of the log, in a unit that the program chooses.
@@ -32,12 +32,12 @@ pub enum MemberData {
     /// The member may lack writes that it has acknowledged.
     Unknown,
     /// The member has every write that it has acknowledged.
-    At(LogPosition),
+    At(ReplicationPosition),
 }
 
 impl MemberData {
     /// The position, if it is known.
-    pub fn position(self) -> Option<LogPosition> {
+    pub fn position(self) -> Option<ReplicationPosition> {
         match self {
             Self::At(position) => Some(position),
             Self::Empty | Self::Unknown => None,
@@ -54,7 +54,7 @@ impl FromStr for MemberData {
             ["unknown"] => Some(Self::Unknown),
             [term, offset] => {
                 let numbers = term.parse().ok().zip(offset.parse().ok());
-                numbers.map(|(term, offset)| Self::At(LogPosition { term, offset }))
+                numbers.map(|(term, offset)| Self::At(ReplicationPosition { term, offset }))
             }
             _ => None,
         };

@@ -2,7 +2,9 @@
 
 use quorate_model::ids::{NodeId, ServiceName, SlotId};
 use quorate_model::observation::{InstancePhase, NodeReport, Observed};
-use quorate_model::primary::{DutyProgress, LogPosition, MEMBER_NOTE, MemberData, MemberDuty, MemberReport};
+use quorate_model::primary::{
+    DutyProgress, MEMBER_NOTE, MemberData, MemberDuty, MemberReport, ReplicationPosition,
+};
 use quorate_state::State;
 use quorate_state::command::PrimaryStep;
 use quorate_state::plan_report::MemberFate;
@@ -34,7 +36,7 @@ pub(crate) fn complete_duties(state: &State, node: &NodeId, report: &mut NodeRep
 }
 
 fn forecast_data(record: &PrimaryRecord, duty: MemberDuty, earlier: Option<&MemberReport>) -> MemberData {
-    let caught_up = MemberData::At(LogPosition { term: record.term, offset: 0 });
+    let caught_up = MemberData::At(ReplicationPosition { term: record.term, offset: 0 });
     match earlier.map(|report| report.data) {
         _ if duty != MemberDuty::Position => caught_up,
         _ if !record.has_served => MemberData::Empty,

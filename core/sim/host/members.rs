@@ -6,7 +6,9 @@
 use std::collections::BTreeMap;
 
 use quorate_model::observation::InstancePhase;
-use quorate_model::primary::{DutyProgress, LogPosition, MemberData, MemberDuty, MemberOrder, MemberReport};
+use quorate_model::primary::{
+    DutyProgress, MemberData, MemberDuty, MemberOrder, MemberReport, ReplicationPosition,
+};
 
 use crate::ground_truth::TrueEvent;
 use crate::host::SimHost;
@@ -47,7 +49,7 @@ impl SimMember {
             false => self.log.last().map_or(0, |(term, _)| *term),
         };
         if self.is_complete || ctx.has_bug(BugKind::EmptyMemberCounts) {
-            MemberData::At(LogPosition { term, offset: self.log.len() as u64 })
+            MemberData::At(ReplicationPosition { term, offset: self.log.len() as u64 })
         } else if self.log.is_empty() {
             MemberData::Empty
         } else {

@@ -2,7 +2,7 @@
 
 use quorate_model::ids::{NodeId, ServiceName, SlotId};
 use quorate_model::observation::{InstancePhase, InstanceReport, Observed};
-use quorate_model::primary::{DutyProgress, LogPosition, MemberData, MemberDuty, MemberReport};
+use quorate_model::primary::{DutyProgress, MemberData, MemberDuty, MemberReport, ReplicationPosition};
 use quorate_model::spec::PrimaryPolicy;
 
 use super::{PrimaryRecord, SyncRule};
@@ -143,7 +143,7 @@ impl MemberStanding<'_> {
     }
 
     /// The member's position, if it is known.
-    pub fn position(&self) -> Option<LogPosition> {
+    pub fn position(&self) -> Option<ReplicationPosition> {
         self.data()?.position()
     }
 
@@ -179,7 +179,7 @@ impl MemberStanding<'_> {
             (MemberDuty::Position, Some(MemberData::Unknown)) => {
                 "does not know whether its data are complete"
             }
-            (MemberDuty::Position, Some(MemberData::At(LogPosition { term, offset }))) => {
+            (MemberDuty::Position, Some(MemberData::At(ReplicationPosition { term, offset }))) => {
                 return format!("is at offset {offset} of term {term}");
             }
             _ if self.is_ready => "follows the primary",
