@@ -1,7 +1,7 @@
 //! All instances on this node. Native processes run under the guard; other instances run under their engine while the
 //! guard holds the deadline. This module lists what runs, probes its health, and delegates starts and stops.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -272,7 +272,7 @@ impl InstancesShared {
             Err(error) => self.lock_inventory().guard_error = Some(error.to_string()),
         }
         let mut inventory = self.lock_inventory();
-        let reports = strip_volatile_fields(&inventory.slot_reports(boot_now()));
+        let reports = strip_volatile_fields(inventory.slot_reports(boot_now()));
         let is_new = had_report != inventory.updated_at.is_some() || reports != inventory.announced;
         inventory.announced = reports;
         drop(inventory);
@@ -294,8 +294,8 @@ impl InstancesShared {
     /// Fetches missing start requests from the guard, which is the only source for them after the node restarts.
     /// Returns false if the guard had to be asked and did not respond.
     async fn load_starts(&self, slots: &BTreeMap<SlotId, SlotReport>) -> bool {
-        let ids: Vec<InstanceId> =
-            slots.values().filter_map(|slot| Some(slot.instance.as_ref()?.id.clone())).collect();
+        let ids: BTreeSet<&InstanceId> =
+            slots.values().filter_map(|slot| Some(&slot.instance.as_ref()?.id)).collect();
         let unknown = {
             let mut inventory = self.lock_inventory();
             let InstanceInventory { starts, starts_in_progress: starting, .. } = &mut *inventory;
@@ -314,17 +314,14 @@ impl InstancesShared {
 
     /// Starts tracking the health of new runs, and forgets runs that have ended.
     fn update_runs(self: &Arc<Self>, inventory: &mut InstanceInventory, at: BootMs) {
-        let running: Vec<&InstanceReport> = inventory
-            .slots
-            .values()
-            .filter_map(|slot| slot.instance.as_ref())
-            .filter(|instance| instance.phase == InstancePhase::Running)
-            .collect();
+        let is_running = |instance: &&InstanceReport| instance.phase == InstancePhase::Running;
         let mut runs = std::mem::take(&mut inventory.runs);
         runs.retain(|run, _| {
-            running.iter().any(|report| report.id == run.instance && report.restarts == run.restart)
+            let report = inventory.slots.get(&run.instance.slot).and_then(|slot| slot.instance.as_ref());
+            report.filter(is_running).is_some_and(|it| it.id == run.instance && it.restarts == run.restart)
         });
-        for instance in running {
+        for instance in inventory.slots.values().filter_map(|slot| slot.instance.as_ref()).filter(is_running)
+        {
             let run = RunId { instance: instance.id.clone(), restart: instance.restarts };
             if let Some(start) = inventory.starts.get(&instance.id).filter(|_| !runs.contains_key(&run)) {
                 runs.insert(run.clone(), self.observe_run(run, instance, start, at));

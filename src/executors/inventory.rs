@@ -138,10 +138,10 @@ impl InstanceInventory {
 
     fn apply_probe_health(&self, instance: &mut InstanceReport, now: BootMs) {
         let run = RunId { instance: instance.id.clone(), restart: instance.restarts };
-        let start = self.starts.get(&instance.id);
         let Some(observed) = self.runs.get(&run) else {
-            // The run has only just started. If its start request is unknown, nothing can be said about its health.
-            if matches!(instance.phase, InstancePhase::Starting | InstancePhase::Running) && start.is_some() {
+            // The run has only just started, or it ended before the guard could be asked for its start request. It has
+            // passed neither a check nor its minimum uptime, so a rollout must not go on because of it.
+            if matches!(instance.phase, InstancePhase::Starting | InstancePhase::Running) {
                 instance.health = Health::Starting;
             }
             return;
@@ -174,8 +174,7 @@ impl InstanceInventory {
 }
 
 /// Returns the reports without usage and other volatile fields, whose changes do not justify a notification.
-pub(super) fn strip_volatile_fields(slots: &BTreeMap<SlotId, SlotReport>) -> BTreeMap<SlotId, SlotReport> {
-    let mut slots = slots.clone();
+pub(super) fn strip_volatile_fields(mut slots: BTreeMap<SlotId, SlotReport>) -> BTreeMap<SlotId, SlotReport> {
     for instance in slots.values_mut().filter_map(|slot| slot.instance.as_mut()) {
         instance.usage = InstanceUsage::default();
         instance.phase_age = Millis(0);
@@ -185,4 +184,32 @@ pub(super) fn strip_volatile_fields(slots: &BTreeMap<SlotId, SlotReport>) -> BTr
         }
     }
     slots
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_run_whose_start_request_is_unknown_is_not_healthy() {
+        let mut instance = InstanceReport {
+            id: InstanceId { slot: "web/0".parse().unwrap(), token: "1.5".parse().unwrap() },
+            spec: 1,
+            phase: InstancePhase::Running,
+            pid: Some(7),
+            started_at: WallMs(0),
+            phase_age: Millis(3),
+            last_run_length: Millis(0),
+            restarts: 0,
+            health: Health::Unchecked,
+            health_detail: String::new(),
+            usage: InstanceUsage::default(),
+            last_exit: None,
+            unenforced: Vec::new(),
+            armed: true,
+        };
+        assert!(instance.is_healthy(), "the guard knows nothing of checks");
+        InstanceInventory::default().apply_probe_health(&mut instance, BootMs(10));
+        assert!(!instance.is_healthy());
+    }
 }
