@@ -78,6 +78,16 @@ fn home_foretells_a_death_and_the_log_follows_the_instance_through_it() {
     // The cockpit is attached to n1 too.
     screen.press("l");
     screen.shows("with the counter");
+    // The first copy may be from before db wrote anything.
+    let has_written_by = quorate_host::system::wall_now().0 + 1_000;
+    await_some("a standby copy has the counter", || {
+        let data: serde_json::Value =
+            serde_json::from_str(&demo.run(&["state", "db/0", "-o", "json"])).unwrap();
+        let mut copies = data["items"][0]["copies"].as_array().unwrap().iter();
+        let is_new = copies
+            .any(|copy| copy["kind"] == "standby" && copy["written_at"].as_u64() > Some(has_written_by));
+        if is_new { Ok(()) } else { Err(data.to_string()) }
+    });
     demo.run(&["demo", "ctl", "kill", "n1"]);
     screen.shows("n1 does not answer; this is");
     screen.until("the next run is in the same log", SOON, |text| {
