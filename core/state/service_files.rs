@@ -51,9 +51,7 @@ impl State {
 
     fn note_on_first_volume(&self, spec: &ServiceSpec) -> Option<String> {
         let old = &self.services.get(&spec.name)?.spec;
-        let is_first = old.state_dir.is_some()
-            && old.own_volumes().next().is_none()
-            && spec.own_volumes().next().is_some();
+        let is_first = old.mounts_whole_state() && spec.state_dir.is_some() && !spec.mounts_whole_state();
         is_first.then(|| format!("{}: with volumes it will no longer have /quorate/state; mount each folder that it uses there as a volume", spec.name))
     }
 

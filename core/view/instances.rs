@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 use quorate_model::ids::{InstanceId, NodeId, SlotId};
 use quorate_model::observation::{
-    CONFIG_NOTE, HOOK_NOTE, Health, InstancePhase, InstanceReport, InstanceUsage, STATE_FOLDER_NOTE,
+    CONFIG_NOTE, HOOK_NOTE, Health, IMAGE_VOLUME_NOTE, InstancePhase, InstanceReport, InstanceUsage,
+    STATE_FOLDER_NOTE,
 };
 use quorate_model::spec::Priority;
 use quorate_state::event::describe_placement;
@@ -268,7 +269,11 @@ fn explain_instance(
     let unenforced = report.into_iter().flat_map(InstanceReport::readable_notes);
     because.extend(unenforced.map(|what| match what.strip_prefix(STATE_FOLDER_NOTE) {
         Some(trouble) => format!("ITS STATE FOLDER ON {node} {trouble}"),
-        None if what.starts_with(quorate_model::address::ATTACH_NOTE) => what.clone(),
+        None if what.starts_with(quorate_model::address::ATTACH_NOTE)
+            || what.starts_with(IMAGE_VOLUME_NOTE) =>
+        {
+            what.clone()
+        }
         None if what.starts_with(CONFIG_NOTE) => format!("{slot} {what}"),
         None => format!("not enforced on {node}: {what}"),
     }));

@@ -13,6 +13,8 @@ use crate::units::{Millis, WallMs};
 /// The prefix of a note about an instance's state folder. The note is listed under `unenforced`, because release 0.1
 /// has no other field for it.
 pub const STATE_FOLDER_NOTE: &str = "its state folder ";
+/// Begins a note about data of a container that would not follow it to another node.
+pub const IMAGE_VOLUME_NOTE: &str = "its image's VOLUME ";
 /// The prefix of a note, also under `unenforced`, that a configuration file could not be updated.
 pub const CONFIG_NOTE: &str = "keeps its previous ";
 /// The prefix of [`InstanceReport::health_detail`] while a hook runs in place of the program.

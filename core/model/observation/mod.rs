@@ -9,8 +9,8 @@ use std::sync::Arc;
 
 use imbl::OrdMap;
 pub use instance::{
-    CONFIG_NOTE, ExitKind, ExitReason, HOOK_NOTE, Health, InstancePhase, InstanceReport, RunEnd,
-    STATE_FOLDER_NOTE,
+    CONFIG_NOTE, ExitKind, ExitReason, HOOK_NOTE, Health, IMAGE_VOLUME_NOTE, InstancePhase, InstanceReport,
+    RunEnd, STATE_FOLDER_NOTE,
 };
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

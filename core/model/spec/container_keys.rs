@@ -11,7 +11,7 @@ use super::{ContainerOptions, Mount};
 use crate::document::{Field, Fields, quote_shortened};
 use crate::units::SizeUnit;
 
-pub(super) const OPTION_KEYS: [&str; 17] = [
+pub(super) const OPTION_KEYS: [&str; 19] = [
     "aliases",
     "volumes",
     "cap_add",
@@ -29,6 +29,8 @@ pub(super) const OPTION_KEYS: [&str; 17] = [
     "group_add",
     "security_opt",
     "privileged",
+    "keep_image_volumes",
+    "no_healthcheck",
 ];
 const MAX_ITEMS: usize = 64;
 const CAPABILITIES: &str = "ALL AUDIT_CONTROL AUDIT_READ AUDIT_WRITE BLOCK_SUSPEND BPF CHECKPOINT_RESTORE CHOWN \
@@ -73,6 +75,8 @@ pub(super) fn parse_options(map: &Fields<'_>, network: Option<&str>, mounts: &[M
         group_add: list("group_add", "video, \"109\"", check_group),
         security_opt: list("security_opt", "no-new-privileges, seccomp=unconfined", check_security_option),
         privileged: flag("privileged"),
+        keep_image_volumes: flag("keep_image_volumes"),
+        no_healthcheck: flag("no_healthcheck"),
     };
     let has_names = network.is_some_and(|name| !["bridge", "default", "host", "none"].contains(&name));
     if let Some(field) = map.get("aliases").filter(|_| !has_names && !options.aliases.is_empty()) {

@@ -73,6 +73,12 @@ pub struct ContainerOptions {
     /// True if the container has all capabilities and all devices of the host.
     #[serde(skip_serializing_if = "is_default")]
     pub privileged: bool,
+    /// True if each `VOLUME` of the image becomes a volume, unless something else is mounted there.
+    #[serde(skip_serializing_if = "is_default")]
+    pub keep_image_volumes: bool,
+    /// True if the image's `HEALTHCHECK` is turned off.
+    #[serde(skip_serializing_if = "is_default")]
+    pub no_healthcheck: bool,
 }
 
 impl ContainerOptions {
@@ -99,6 +105,8 @@ impl ContainerOptions {
             hostname: _,
             shm_size: _,
             dns: _,
+            keep_image_volumes: _,
+            no_healthcheck: _,
         } = self;
         let privileges = [
             (

@@ -68,6 +68,8 @@ pub static SERVICE_KEYS: KeyTable = KeyTable { keys: &[
     of(CONTAINER, key("spec.volumes.no_copy", "true or false", "false", "no_copy: true", "Leaves an empty volume empty, instead of filling it from the image")),
     of(CONTAINER, key("spec.tmpfs", "list", "none", "tmpfs: [/run, \"/tmp:size=64m\"]", "File systems in memory, each as PATH[:OPTIONS]")),
     of(CONTAINER, key("spec.read_only", "true or false", "false", "read_only: true", "Makes the root file system read-only")),
+    of(CONTAINER, key("spec.keep_image_volumes", "true or false", "false", "keep_image_volumes: true", "Keeps the data in each VOLUME of the image across restarts and new versions")),
+    of(CONTAINER, key("spec.no_healthcheck", "true or false", "false", "no_healthcheck: true", "Turns off the HEALTHCHECK of the image")),
     of(CONTAINER, key("spec.init", "true or false", "false", "init: true", "Runs the engine's init as the first process, which forwards signals and reaps processes")),
     of(CONTAINER, key("spec.cap_add", "list", "none", "cap_add: [NET_ADMIN]", "Linux capabilities to add")),
     of(CONTAINER, key("spec.cap_drop", "list", "none", "cap_drop: [ALL]", "Linux capabilities to drop")),

@@ -87,6 +87,18 @@ fn check_volume_name(text: &str) -> Result<String, String> {
 }
 
 impl ServiceSpec {
+    /// The folder that holds the service's own volumes. It is a state folder unless all of them come from the image.
+    pub fn volumes_dir(&self) -> &str {
+        self.state_dir.as_deref().unwrap_or(DEFAULT_STATE_DIR)
+    }
+
+    /// True if the container gets its whole state folder. One with volumes must not reach the folder above them.
+    pub fn mounts_whole_state(&self) -> bool {
+        self.state_dir.is_some()
+            && self.own_volumes().next().is_none()
+            && !self.container_options().keep_image_volumes
+    }
+
     /// The volumes in the service's own state folder.
     pub fn own_volumes(&self) -> impl Iterator<Item = &Volume> {
         self.container_options().volumes.iter().filter(|volume| volume.from.is_none())

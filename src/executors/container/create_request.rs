@@ -4,16 +4,17 @@ use std::collections::{BTreeMap, HashMap};
 use std::path::{Path, PathBuf};
 
 use bollard::models::{
-    ContainerCreateBody, HostConfig, HostConfigLogConfig, Mount, MountType, PortBinding, RestartPolicy,
-    RestartPolicyNameEnum, ThrottleDevice,
+    ContainerCreateBody, HealthConfig, HostConfig, HostConfigLogConfig, Mount, MountType, PortBinding,
+    RestartPolicy, RestartPolicyNameEnum, ThrottleDevice,
 };
 use quorate_host::layout::CgroupNames;
 use quorate_host::ports::RunEnvironment;
 use quorate_host::system::disk_of;
 use quorate_model::effect::StartInstance;
-use quorate_model::spec::{ContainerEngine, ContainerWorkload, ResourceLimits};
+use quorate_model::spec::{ContainerEngine, ContainerWorkload, ResourceLimits, Volume};
 
 use crate::container::engine_access::{EnforcedLimits, ReachableEngine};
+use crate::container::image_volumes::describe_local_volume;
 use crate::container::labels::{MEMORY_KILLS_LABEL, UNENFORCED_LABEL, run_labels};
 use crate::container::networks::{build_aliases, name_group_network};
 use crate::container::options::translate_options;
@@ -39,7 +40,11 @@ pub(super) fn build_create_body(
     };
     let enforced = EnforcedLimits { io: !disks.is_empty(), ..engine.enforced_limits };
     let mut all_labels = run_labels(&environment.owner, start);
-    let unenforced = unenforced_limits(&limits, enforced);
+    let stays_here = |volume: &&Volume| volume.from.is_none() && start.spec.state_dir.is_none();
+    let local_volumes =
+        volumes.iter().map(|folder| folder.volume).filter(stays_here).map(describe_local_volume);
+    let unenforced: Vec<String> =
+        unenforced_limits(&limits, enforced).into_iter().map(str::to_owned).chain(local_volumes).collect();
     if !unenforced.is_empty() {
         all_labels.insert(UNENFORCED_LABEL.to_owned(), unenforced.join(","));
     }
@@ -51,7 +56,7 @@ pub(super) fn build_create_body(
     let grace = i64::try_from(start.spec.stop.grace.0.div_ceil(1_000)).unwrap_or(i64::MAX);
     let network = name_group_network(&environment.owner, &start.spec).or_else(|| spec.network.clone());
     // See `volumes.rs` for why a container with volumes must not reach the folder above them.
-    let state = environment.state_folder.as_deref().filter(|_| start.spec.own_volumes().next().is_none());
+    let state = environment.state_folder.as_deref().filter(|_| start.spec.mounts_whole_state());
     ContainerCreateBody {
         hostname: start.spec.container_options().hostname.clone(),
         networking_config: network.as_ref().and_then(|network| build_aliases(network, &start.spec)),
@@ -63,6 +68,11 @@ pub(super) fn build_create_body(
         user: spec.user.clone(),
         labels: Some(all_labels),
         exposed_ports: non_empty_list(&spec.ports.iter().map(container_port).collect::<Vec<_>>()),
+        healthcheck: start
+            .spec
+            .container_options()
+            .no_healthcheck
+            .then(|| HealthConfig { test: Some(vec!["NONE".to_owned()]), ..HealthConfig::default() }),
         stop_timeout: Some(grace),
         host_config: Some(HostConfig {
             cgroup_parent: cgroup_parent(engine, start, environment),

@@ -12,6 +12,7 @@ mod events;
 mod exec;
 mod fill_archive;
 mod image_owners;
+mod image_volumes;
 mod inspect;
 mod labels;
 mod leftovers;
@@ -171,11 +172,16 @@ impl ContainerShared {
     ) -> Result<(), String> {
         let reached = self.reachable_engine().await?;
         let spec = self.container_workload(start)?;
-        if let Some(dir) = &start.spec.state_dir {
-            state::prepare_state_folder(&environment.instance_folder, dir, reached.rootless)
-                .map_err(|error| format!("{error:#}"))?;
+        let of_image = image_volumes::list_image_volumes(&reached, &start.spec, spec).await?;
+        if start.spec.state_dir.is_some() || !of_image.is_empty() {
+            state::prepare_state_folder(
+                &environment.instance_folder,
+                start.spec.volumes_dir(),
+                reached.rootless,
+            )
+            .map_err(|error| format!("{error:#}"))?;
         }
-        let mut folders = volumes::open_volumes(&reached, &start.spec, environment).await?;
+        let mut folders = volumes::open_volumes(&reached, &start.spec, &of_image, environment).await?;
         folders.retain(|folder| folder.find_fill_source().is_some());
         for folder in folders {
             let name = &folder.volume.name;
@@ -207,7 +213,8 @@ impl ContainerShared {
         let spec = self.container_workload(start)?;
         let run = RunId::of_start(start);
         let name = run_name(&environment.owner, &run);
-        let volumes = volumes::open_volumes(&reached, &start.spec, environment).await?;
+        let of_image = image_volumes::list_image_volumes(&reached, &start.spec, spec).await?;
+        let volumes = volumes::open_volumes(&reached, &start.spec, &of_image, environment).await?;
         let _no_sweep = self.sweeper.postpone().await;
         if let Some(network) = networks::name_group_network(&environment.owner, &start.spec) {
             networks::ensure_network(&reached, &environment.owner, network).await?;

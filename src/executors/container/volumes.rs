@@ -37,16 +37,21 @@ impl VolumeFolder<'_> {
     }
 }
 
-/// Returns the service's volumes, after creating the folders that are missing.
+/// Returns the service's volumes and those of its image, after creating the folders that are missing.
 pub(super) async fn open_volumes<'a>(
     engine: &ReachableEngine,
     spec: &'a ServiceSpec,
+    of_image: &'a [Volume],
     environment: &RunEnvironment,
 ) -> Result<Vec<VolumeFolder<'a>>, String> {
     let mut folders = Vec::new();
     for (at, volume) in spec.container_options().volumes.iter().enumerate() {
         let folder = open_volume(engine, spec, environment, volume).await;
         folders.push(folder.map_err(|error| format!("spec.volumes[{at}]: {error:#}"))?);
+    }
+    for volume in of_image {
+        let folder = open_volume(engine, spec, environment, volume).await;
+        folders.push(folder.map_err(|error| format!("spec.keep_image_volumes: {error:#}"))?);
     }
     Ok(folders)
 }
@@ -59,9 +64,7 @@ async fn open_volume<'a>(
 ) -> anyhow::Result<VolumeFolder<'a>> {
     let (holder, dir) = match &volume.from {
         Some(keeper) => find_keeper(engine, environment, keeper).await?,
-        None => {
-            (environment.instance_folder.clone(), spec.state_dir.clone().context("state.dir is missing")?)
-        }
+        None => (environment.instance_folder.clone(), spec.volumes_dir().to_owned()),
     };
     let state_path = holder.join(&dir);
     let is_gone = || format!("{} is gone", state_path.display());

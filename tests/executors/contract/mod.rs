@@ -42,6 +42,7 @@ contract! {
         exec::a_slow_caller_gets_the_end_of_the_output
         exec::a_command_has_its_streams_and_ends_with_its_caller_or_instance
         stacks::a_volume_is_filled_from_the_image_once_and_can_be_shared
+        stacks::a_volume_of_the_image_outlives_its_container_if_asked_to
         stacks::a_group_has_a_network_with_its_names_while_it_runs
         stacks::the_options_of_compose_take_effect
         life::one_starts_knows_who_it_is_and_stops
@@ -65,6 +66,7 @@ contract! {
         exec::a_slow_caller_gets_the_end_of_the_output
         exec::a_command_has_its_streams_and_ends_with_its_caller_or_instance
         stacks::a_volume_is_filled_from_the_image_once_and_can_be_shared
+        stacks::a_volume_of_the_image_outlives_its_container_if_asked_to
         stacks::a_group_has_a_network_with_its_names_while_it_runs
         stacks::the_options_of_compose_take_effect
         life::one_starts_knows_who_it_is_and_stops
@@ -85,6 +87,7 @@ contract! {
     Rootless rootless:
         exec::a_command_has_its_streams_and_ends_with_its_caller_or_instance
         stacks::a_volume_is_filled_from_the_image_once_and_can_be_shared
+        stacks::a_volume_of_the_image_outlives_its_container_if_asked_to
         life::one_starts_knows_who_it_is_and_stops
         life::its_state_stays_with_the_owners_that_it_gave_it
         life::ends_are_told_apart

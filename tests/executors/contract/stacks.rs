@@ -68,6 +68,24 @@ pub async fn a_volume_is_filled_from_the_image_once_and_can_be_shared(kind: Kind
     assert_eq!(std::fs::read_to_string(state.join("rows/seed")).unwrap(), "changed\n");
 }
 
+pub async fn a_volume_of_the_image_outlives_its_container_if_asked_to(kind: Kind) {
+    let bed = Bed::with_long_lease(kind).await;
+    bed.engine().replace_image(&["ENV PATH=/bin", "VOLUME /data/", "VOLUME /scratch"]).await;
+    let mut keys = json!({"keep_image_volumes": true, "no_healthcheck": true, "tmpfs": ["/scratch"]});
+    let script = "cat /data/seed; ls /scratch; echo changed > /data/seed; touch /scratch/left";
+    assert_eq!(run(&bed, "db", "1.5", script, keys.clone()).await, "first\ndone 1.5\n");
+    until("the report says that the data would stay behind", async || {
+        let notes = bed.all().list_slots().into_values().next()?.instance?.unenforced;
+        notes.into_iter().find(|note| note.ends_with("add the volume image-data:/data"))
+    })
+    .await;
+    end(&bed, "db", "1.6").await;
+    assert!(run(&bed, "db", "1.7", script, keys.clone()).await.ends_with("changed\ndone 1.7\n"));
+    end(&bed, "db", "1.8").await;
+    keys["volumes"] = json!(["image-data:/data"]);
+    assert!(run(&bed, "db", "1.9", script, keys).await.ends_with("changed\ndone 1.9\n"));
+}
+
 pub async fn a_group_has_a_network_with_its_names_while_it_runs(kind: Kind) {
     let bed = Bed::with_long_lease(kind).await;
     run(&bed, "db", "1.5", "httpd -h /www", json!({"network": "group", "aliases": ["old_name"]})).await;

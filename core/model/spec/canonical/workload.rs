@@ -121,6 +121,8 @@ fn insert_container_options(out: &mut YamlMapBuilder, options: &ContainerOptions
     out.insert_if_some("group_add", yaml_list_if_any(&options.group_add));
     out.insert_if_some("security_opt", yaml_list_if_any(&options.security_opt));
     out.insert_if_some("privileged", yaml_if_true(options.privileged));
+    out.insert_if_some("keep_image_volumes", yaml_if_true(options.keep_image_volumes));
+    out.insert_if_some("no_healthcheck", yaml_if_true(options.no_healthcheck));
     out.insert_if_some("init", yaml_if_true(options.init));
     out.insert_if_some("read_only", yaml_if_true(options.read_only));
     out.insert_if_some("shm_size", options.shm_size.map(yaml_unquoted));

@@ -1,0 +1,70 @@
+//! Turns the paths that an image declares as `VOLUME` into volumes, for a service with `spec.keep_image_volumes`.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+
+use quorate_model::observation::IMAGE_VOLUME_NOTE;
+use quorate_model::spec::{ContainerWorkload, ServiceSpec, Volume};
+
+use crate::container::engine_access::ReachableEngine;
+use crate::container::errors::describe_error;
+
+/// Returns a volume for each `VOLUME` of the image at which the service mounts nothing else.
+pub(super) async fn list_image_volumes(
+    engine: &ReachableEngine,
+    spec: &ServiceSpec,
+    container: &ContainerWorkload,
+) -> Result<Vec<Volume>, String> {
+    let options = spec.container_options();
+    if !options.keep_image_volumes {
+        return Ok(Vec::new());
+    }
+    let image =
+        engine.docker.inspect_image(&container.image).await.map_err(|error| describe_error(&error))?;
+    let declared = image.config.and_then(|config| config.volumes).unwrap_or_default();
+    let mut paths: BTreeSet<PathBuf> =
+        declared.iter().map(|path| Path::new("/").join(path).components().collect()).collect();
+    let mounts = container.mounts.iter().map(|mount| mount.target.as_str());
+    let volumes = options.volumes.iter().filter_map(|volume| volume.target.as_deref());
+    let in_memory = options.tmpfs.iter().filter_map(|text| text.split(':').next());
+    for target in mounts.chain(volumes).chain(in_memory) {
+        paths.remove(Path::new(target));
+    }
+    let to_volume = |path: PathBuf| {
+        let target = path.display().to_string();
+        Volume { name: name_folder(&target), target: Some(target), ..Volume::default() }
+    };
+    Ok(paths.into_iter().map(to_volume).collect())
+}
+
+/// The image chooses the path, so the name contains no separator, and no two paths have the same name.
+fn name_folder(target: &str) -> String {
+    let escape = |byte: u8| match byte {
+        b'/' => "-".to_owned(),
+        _ if byte.is_ascii_alphanumeric() => char::from(byte).to_string(),
+        _ => format!("_{byte:02x}"),
+    };
+    format!("image{}", target.bytes().map(escape).collect::<String>())
+}
+
+/// The note for an instance without a state folder, whose data do not follow it. It has no comma, since commas separate
+/// the notes in a container's label.
+pub(super) fn describe_local_volume(volume: &Volume) -> String {
+    let target =
+        volume.target.as_deref().unwrap_or_default().replace(|c: char| c == ',' || c.is_control(), "?");
+    format!(
+        "{IMAGE_VOLUME_NOTE}{target} stays on this node if the instance moves; to take it along add the volume {}:{target}",
+        volume.name
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn similar_paths_get_different_plain_names() {
+        assert_eq!(
+            ["/a/b", "/a-b", "/a_2db", "/../é"].map(super::name_folder),
+            ["image-a-b", "image-a_2db", "image-a_5f2db", "image-_2e_2e-_c3_a9"]
+        );
+    }
+}
