@@ -4,7 +4,7 @@ use quorate_model::document::{Field, yaml_text_list};
 
 use super::keys::{ComposeKeys, read_items, read_text};
 use crate::context::ImportContext;
-use crate::draft::ServiceDraft;
+use crate::draft::{ServiceDraft, yaml_plain};
 
 const SHELL_REMEDY: &str = "to use a shell, write [sh, -c, \"...\"]";
 /// Each key of `healthcheck`, its place in a service file, and Docker's default where ours differs.
@@ -98,7 +98,11 @@ pub(super) fn translate_health<'a>(
     let mut keys = ComposeKeys::new(context, Some(section.clone()));
     let timings = HEALTH_KEYS.map(|(key, path, default)| (keys.take_word(key), path, default));
     let is_disabled = keys.take_bool("disable") == Some(true);
-    let Some(command) = keys.take("test").and_then(|test| read_test(&test)).filter(|_| !is_disabled) else {
+    let command = keys.take("test").and_then(|test| read_test(&test));
+    if is_disabled || command.as_ref().is_some_and(Vec::is_empty) {
+        return draft.set("spec.no_healthcheck", yaml_plain(true), &section);
+    }
+    let Some(command) = command else {
         let effect = "the image's own HEALTHCHECK applies unchanged, if it has one; to replace that, write a test such as [CMD, \"true\"]";
         return context.note(&section, format!("dropped: {effect}"));
     };
@@ -112,6 +116,7 @@ pub(super) fn translate_health<'a>(
     }
 }
 
+/// The command is empty if the test turns the check off.
 fn read_test(test: &Field<'_>) -> Option<Vec<String>> {
     let words: Vec<String> = read_items(Some(test.clone())).iter().map(read_text).collect::<Option<_>>()?;
     let shell = ["/bin/sh", "-c"].map(str::to_owned);
@@ -120,7 +125,7 @@ fn read_test(test: &Field<'_>) -> Option<Vec<String>> {
         _ if test.is_scalar() => Some([&shell[..], &words].concat()),
         "CMD-SHELL" => Some([&shell[..], rest].concat()),
         "CMD" => Some(rest.to_vec()),
-        "NONE" => None,
+        "NONE" => Some(Vec::new()),
         _ => test.report_error("the list does not say how to run the test", "begin it with CMD or CMD-SHELL"),
     }
 }

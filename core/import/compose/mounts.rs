@@ -168,8 +168,9 @@ pub(super) fn write_host_mounts(project: &ComposeProject<'_>, services: &mut [Co
     let writable = BTreeSet::from_iter(writable.map(|mount| mount.source.clone()));
     let has_data = !writable.is_empty() || services.iter().any(|service| !service.volumes.is_empty());
     for service in services {
+        service.draft.set("spec.keep_image_volumes", yaml_plain(true), service.draft.origin());
         if service.volumes.is_empty() && service.host_mounts.iter().all(|mount| mount.read_only) {
-            let effect = "so what it writes is lost at every restart, also in a VOLUME of its image; list folders with data under volumes";
+            let effect = "so only a VOLUME of its image survives a restart, and nothing moves with it to another node; list folders with data under volumes";
             project.context.note(service.draft.origin(), format!("the container has no volume, {effect}"));
         }
         if has_data {
