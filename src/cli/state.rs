@@ -4,15 +4,15 @@ use std::io::{IsTerminal, Write};
 
 use clap::{ArgGroup, Args};
 use quorate_model::ids::{NodeId, ServiceName, SlotId, Token};
-use quorate_proto::ChooseDataRequest;
 use quorate_proto::error::ApiError;
 use quorate_proto::planned_change::Change;
+use quorate_proto::{ChooseDataRequest, ViewSelection, ViewTable};
 use quorate_state::command::DataChange;
 use quorate_state::plan_report::{format_bytes, format_data_age};
 use quorate_view::{ClusterView, DataCopyKind, DataCopyView, DataView, describe_data, list_ways_out};
 
 use crate::client::ApiClient;
-use crate::fetch::{fetch_any_view, fetch_view};
+use crate::fetch::{fetch_any_selection, fetch_selection};
 use crate::output_format::{OutputFormat, print, print_json};
 use crate::report::report_write;
 use crate::table::TextTable;
@@ -79,7 +79,7 @@ pub(super) async fn run_state_command(client: &mut ApiClient, args: &StateArgs) 
     if args.is_decision() {
         return decide(client, args).await;
     }
-    let fetched = fetch_any_view(client, false).await?;
+    let fetched = fetch_any_selection(client, false, select_subject(args)).await?;
     let view = &fetched.view;
     let rows = select_rows(view, args.subject.as_deref())?;
     match (output, &rows[..]) {
@@ -91,6 +91,13 @@ pub(super) async fn run_state_command(client: &mut ApiClient, args: &StateArgs) 
         })),
         (OutputFormat::Table, [one]) if args.subject.is_some() => print(&instance_text(view, one)),
         (OutputFormat::Table, _) => print(&(overview_table(view, &rows) + &status_lines(view))),
+    }
+}
+
+fn select_subject(args: &StateArgs) -> ViewSelection {
+    ViewSelection {
+        services: args.subject.iter().filter_map(|it| it.split('/').next()).map(str::to_owned).collect(),
+        ..ViewSelection::of_tables(&[ViewTable::Nodes, ViewTable::Services, ViewTable::Jobs, ViewTable::Data])
     }
 }
 
@@ -298,11 +305,11 @@ pub(super) async fn build_request(
     client: &mut ApiClient,
     args: &StateArgs,
 ) -> Result<ChooseDataRequest, ApiError> {
-    Ok(Decision::read(&fetch_view(client, false).await?.view, args)?.to_request())
+    Ok(Decision::read(&fetch_selection(client, false, select_subject(args)).await?.view, args)?.to_request())
 }
 
 async fn decide(client: &mut ApiClient, args: &StateArgs) -> Result<(), ApiError> {
-    let view = fetch_view(client, false).await?.view;
+    let view = fetch_selection(client, false, select_subject(args)).await?.view;
     let decision = Decision::read(&view, args)?;
     let data = decision.data;
     let instance = &decision.data.instance;
