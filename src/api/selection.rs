@@ -69,7 +69,7 @@ pub(super) async fn select_rows(
     Ok(ViewPage { view, next })
 }
 
-fn keep_tables(whole: &ClusterView, selection: &ViewSelection) -> ClusterView {
+pub(super) fn keep_tables(whole: &ClusterView, selection: &ViewSelection) -> ClusterView {
     let mut view = whole.clone();
     for table in ViewTable::ALL.iter().filter(|table| !selection.has_table(**table)) {
         match table {

@@ -19,6 +19,7 @@ use tonic::{Request, Response, Status};
 
 use super::{history, read, what_if};
 use crate::ports::NodeApi;
+use crate::selection::keep_tables;
 use crate::stream_limit::StreamLimit;
 
 /// The approximate size of one message, so that a large view never exceeds a client's limit.
@@ -65,26 +66,35 @@ impl ViewService for ViewsApi {
 
     type WatchStream = Pin<Box<dyn Stream<Item = Result<ViewChange, Status>> + Send>>;
 
-    async fn watch(&self, _: Request<WatchViewRequest>) -> CallResult<Self::WatchStream> {
+    async fn watch(&self, request: Request<WatchViewRequest>) -> CallResult<Self::WatchStream> {
+        let selection = ViewSelection { tables: request.into_inner().tables, ..ViewSelection::default() };
         self.0.refresh_reports().await;
         let mut views = self.0.watch_views();
         views.mark_changed();
         let hides_secrets = Caller::is_viewer();
         // The stream reads the newest view only after the previous one was consumed. A slow reader therefore skips
         // views, and nothing is queued for it.
-        let stream =
-            futures::stream::unfold((views, None::<Arc<ClusterView>>), move |(mut views, sent)| async move {
+        let stream = futures::stream::unfold(
+            (views, selection, None::<Arc<ClusterView>>),
+            move |(mut views, selection, sent)| async move {
                 loop {
                     views.changed().await.ok()?;
-                    let view = views.borrow_and_update().clone();
+                    let mut view = views.borrow_and_update().clone();
+                    if !selection.tables.is_empty() {
+                        view = Arc::new(keep_tables(&view, &selection));
+                    }
                     let changed = diff_views(sent.as_deref(), &view, hides_secrets);
                     if sent.is_some() && changed.is_empty() {
                         continue;
                     }
                     let messages = split_changes(view.revision.0, sent.is_none(), changed);
-                    return Some((futures::stream::iter(messages.into_iter().map(Ok)), (views, Some(view))));
+                    return Some((
+                        futures::stream::iter(messages.into_iter().map(Ok)),
+                        (views, selection, Some(view)),
+                    ));
                 }
-            });
+            },
+        );
         let stream = self.1.admit_stream(futures::StreamExt::flatten(stream))?;
         Ok(Response::new(Box::pin(stream)))
     }

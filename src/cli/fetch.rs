@@ -121,11 +121,13 @@ pub(super) fn parse_answer<T: serde::de::DeserializeOwned>(json: &[u8]) -> Resul
 /// Calls `show` for every new view until the process is interrupted. Switches to the next node when a stream ends.
 pub(super) async fn watch_view(
     client: &mut ApiClient,
+    tables: &[ViewTable],
     show: impl Fn(&FetchedView) -> Result<(), ApiError>,
 ) -> Result<(), ApiError> {
+    let request = proto::WatchViewRequest { tables: ViewSelection::of_tables(tables).tables };
     let mut assembler = ViewAssembler::default();
     loop {
-        let mut stream = write_call!(client, ViewServiceClient::watch, proto::WatchViewRequest {})?;
+        let mut stream = write_call!(client, ViewServiceClient::watch, request.clone())?;
         while let Ok(Some(change)) = stream.message().await {
             let view = quorate_cockpit::messages::apply_view_change(change, &mut assembler);
             if let Some(view) = view.map_err(|error| ApiError::failed(error.to_string(), ""))? {

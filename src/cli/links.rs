@@ -25,7 +25,7 @@ pub(super) async fn show_links(client: &mut ApiClient, args: &ListArgs) -> Resul
         OutputFormat::Table => print(&format_links(&fetched.view, &filter)),
     };
     if args.watch {
-        watch_view(client, show).await
+        watch_view(client, &[ViewTable::Links], show).await
     } else {
         show(&fetch_local_table(client, ViewTable::Links).await?)
     }

@@ -59,7 +59,7 @@ pub(super) async fn print_list(
         OutputFormat::Table => print(&(list.table)(&fetched.view, &filter)),
     };
     if args.watch {
-        watch_view(client, show).await
+        watch_view(client, list.reads, show).await
     } else {
         show(&fetch_selection(client, args.local, selection).await?)
     }

@@ -218,7 +218,7 @@ pub(super) async fn show_status(client: &mut ApiClient, args: &ListArgs) -> Resu
         }
     };
     if args.watch {
-        return watch_view(client, |fetched| show(fetched, None)).await;
+        return watch_view(client, ViewTable::ALL, |fetched| show(fetched, None)).await;
     }
     let found = fetch_any_view(client, args.local).await?;
     let outlook =

@@ -76,7 +76,8 @@ impl AttachedNode {
         let probe = async {
             let mut client = ViewServiceClient::new(connect_node(endpoint, &self.secret).await?)
                 .max_decoding_message_size(MAX_VIEW_BYTES);
-            let first = async { client.watch(WatchViewRequest {}).await?.into_inner().message().await };
+            let first =
+                async { client.watch(WatchViewRequest::default()).await?.into_inner().message().await };
             anyhow::Ok(first.await.map_err(|status| ApiError::from_status(&status))?)
         };
         timeout(FIRST_VIEW_TIMEOUT, probe).await.with_context(|| format!("{endpoint} does not answer"))??;
@@ -188,7 +189,7 @@ async fn follow_node(
     let channel = connect_node(endpoint, &attached.secret).await?;
     let mut client = ViewServiceClient::new(channel.clone()).max_decoding_message_size(MAX_VIEW_BYTES);
     let mut stream =
-        client.watch(WatchViewRequest {}).await.map_err(|s| ApiError::from_status(&s))?.into_inner();
+        client.watch(WatchViewRequest::default()).await.map_err(|s| ApiError::from_status(&s))?.into_inner();
     let mut assembler = ViewAssembler::default();
     // Dropping this cancels the question, so that a late answer is not taken for the role in another cluster.
     let mut role_tasks = JoinSet::new();

@@ -310,7 +310,7 @@ fn strangers_without_number_and_watchers_that_never_read_keep_no_member_out() {
         let mut caller = Caller::to(target.grpc(), Some(&target.secret)).await;
         let mut open = Vec::new();
         let refused = loop {
-            let ask = futures::stream::iter([proto::WatchViewRequest {}]);
+            let ask = futures::stream::iter([proto::WatchViewRequest::default()]);
             match caller.call::<_, proto::ViewChange>(WATCH, ask).await {
                 Ok(stream) => open.push(stream),
                 Err(status) => break status,
@@ -342,7 +342,7 @@ fn strangers_without_number_and_watchers_that_never_read_keep_no_member_out() {
     await_some("a watcher finds room again", || {
         run(async {
             let mut caller = Caller::to(target.grpc(), Some(&target.secret)).await;
-            let first = caller.ask::<_, proto::ViewChange>(WATCH, proto::WatchViewRequest {}).await;
+            let first = caller.ask::<_, proto::ViewChange>(WATCH, proto::WatchViewRequest::default()).await;
             first.map(|first| assert!(first.reset)).map_err(|status| status.message().to_owned())
         })
     });

@@ -172,7 +172,7 @@ fn timed_input_past_each_limit_is_refused_within_a_second() {
     tokio::runtime::Runtime::new().unwrap().block_on(async {
         let port = cluster.members[0].grpc;
         let watch = async |caller: &mut Caller| {
-            let request = futures::stream::iter([WatchViewRequest {}]);
+            let request = futures::stream::iter([WatchViewRequest::default()]);
             caller.call::<_, ViewChange>("/quorate.v1.ViewService/Watch", request).await
         };
         let mut viewer = Caller::to(port, token.as_str()).await;
