@@ -1,4 +1,4 @@
-//! Decides when a batch is ready to send. Each batch costs a sync on every node, however small the batch is, and a
+//! Decides when a batch is ready to send. Each batch costs a sync or a quorum round, however small it is, and a
 //! caller that just got its response often sends another request. So after a batch with many callers, the next batch
 //! waits briefly for the same number of callers. The items are opaque to this module.
 
@@ -91,6 +91,16 @@ impl<T> BatchReceiver<T> {
         self.queue.recv().await
     }
 
+    /// Waits until the next batch is ready and returns all that is queued by then, or `None` once every sender was
+    /// dropped. This is for work without a sync, where waiting pays only after a large batch. Dropping the future loses
+    /// no item.
+    pub async fn receive_all(&mut self) -> Option<Vec<T>> {
+        let mut batch = vec![self.receive_first().await?];
+        batch.extend((0..self.queue.len()).map_while(|_| self.try_receive()));
+        self.note_batch(if batch.len() > SMALL_BATCH { batch.len() } else { 0 });
+        Some(batch)
+    }
+
     /// Returns another item if one is already queued.
     pub fn try_receive(&mut self) -> Option<T> {
         self.queue.try_recv().ok()
@@ -106,6 +116,21 @@ impl<T> BatchReceiver<T> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_read_waits_for_others_only_after_a_large_batch() {
+        let (sender, mut receiver) = batch_channel(8);
+        for (count, waits) in
+            [(SMALL_BATCH, false), (1, false), (8, false), (8, false), (1, true), (1, false)]
+        {
+            for item in 0..count {
+                sender.send(item).await.unwrap();
+            }
+            let began = Instant::now();
+            assert_eq!(receiver.receive_all().await, Some(Vec::from_iter(0..count)));
+            assert_eq!(began.elapsed() >= BATCH_WAIT, waits);
+        }
+    }
 
     #[tokio::test(start_paused = true)]
     async fn a_batch_after_many_waits_for_as_many_and_one_after_a_single_one_for_nobody() {

@@ -4,13 +4,14 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use tokio::sync::{Notify, mpsc, oneshot, watch};
+use tokio::sync::{Notify, oneshot, watch};
 
 use super::inbox::boot_now_ms;
 use super::network::RaftPeers;
 use super::node::RaftIntervals;
 use super::status::{ContactTimes, RaftRole, RaftStanding, RaftStatus};
 use super::types::Raft;
+use crate::batch_queue::BatchSender;
 use crate::proposal_queue::ProposalSender;
 use crate::read_index;
 use crate::read_index::ReadWaiter;
@@ -110,7 +111,7 @@ impl RaftShared {
 pub struct RaftHandle {
     pub(super) shared: Arc<RaftShared>,
     pub(super) proposer: ProposalSender,
-    pub(super) reads: mpsc::Sender<ReadWaiter>,
+    pub(super) reads: BatchSender<ReadWaiter>,
     pub(super) runtime: tokio::runtime::Handle,
 }
 

@@ -12,7 +12,7 @@ use openraft::{Config, SnapshotPolicy};
 use quorate_host::ports::{PeerInbox, PeerNetwork, StateMachine};
 use quorate_host::ticks::next_tick;
 use quorate_model::ids::ClusterId;
-use tokio::sync::{Notify, mpsc, oneshot, watch};
+use tokio::sync::{Notify, oneshot, watch};
 
 use super::codec::IdentityV1;
 use super::handle::{RaftHandle, RaftShared};
@@ -21,6 +21,7 @@ use super::network::{PeerTimeouts, RaftPeers, StaleLeaderBackoff};
 use super::snapshots::SnapshotFiles;
 use super::status::{self, ContactTimes, RaftStanding};
 use super::types::Raft;
+use crate::batch_queue::batch_channel;
 use crate::log_retention::{MeteredMachine, purge_surplus};
 use crate::state_machine::StateMachineAdapter;
 use crate::storage::log_store;
@@ -245,7 +246,7 @@ async fn start_raft(
         RaftShared { id, raft, timing, peers, contact_times, status, standing, quorum_rounds, started_at };
     let shared = Arc::new(shared);
     let (proposer, queue) = proposal_queue::proposal_channel(limits.propose_timeout);
-    let (reads, waiting) = mpsc::channel(MAX_WAITING_READS);
+    let (reads, waiting) = batch_channel(MAX_WAITING_READS);
     let raft = shared.raft.clone();
     let contact_times = shared.contact_times.clone();
     let quorum_rounds = shared.quorum_rounds.clone();

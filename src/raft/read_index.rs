@@ -23,8 +23,10 @@ use openraft::errors::{LinearizableReadError, RaftError};
 use openraft::raft::linearizable_read::Linearizer;
 use quorate_host::ports::PeerCall;
 use quorate_host::ticks::next_tick;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::oneshot;
+use tokio::time::Instant;
 
+use crate::batch_queue::BatchReceiver;
 use crate::codec::{VoteV1, WireFormat};
 use crate::handle::{NotLeading, RaftShared};
 use crate::heartbeats::idle_interval_ms;
@@ -39,25 +41,29 @@ pub type ReadWaiter = oneshot::Sender<ReadResult>;
 /// Bounds the age of a leader's last quorum acknowledgement, so that the age is meaningful. Appends normally refresh
 /// the acknowledgement; without appends, a round is run at this interval.
 const IDLE_ROUND_INTERVAL: Duration = Duration::from_millis(250);
+/// How long a round waits for the quickest voters before it asks the others too.
+const OTHER_VOTERS_DELAY: Duration = Duration::from_millis(5);
 /// How long applying may take after the round has completed.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Serves waiting callers in rounds until every sender is dropped.
-pub async fn serve_reads(shared: Arc<RaftShared>, mut waiting: mpsc::Receiver<ReadWaiter>) {
-    let mut waiters = Vec::new();
+pub async fn serve_reads(shared: Arc<RaftShared>, mut waiting: BatchReceiver<ReadWaiter>) {
+    let mut quickest = BTreeSet::new();
+    let mut ask_all_at = next_tick(IDLE_ROUND_INTERVAL);
     loop {
-        let received = tokio::time::timeout_at(
-            next_tick(IDLE_ROUND_INTERVAL),
-            waiting.recv_many(&mut waiters, usize::MAX >> 1),
-        )
-        .await;
-        match received {
-            Ok(0) => return,
-            Ok(_) => {}
-            Err(_) if needs_idle_round(&shared) => {}
+        let tick = next_tick(IDLE_ROUND_INTERVAL);
+        let waiters = match tokio::time::timeout_at(tick, waiting.receive_all()).await {
+            Ok(Some(waiters)) => waiters,
+            Ok(None) => return,
+            Err(_) if needs_idle_round(&shared) => Vec::new(),
             Err(_) => continue,
+        };
+        // One round in each interval asks all voters at once, to find out which are the quickest now.
+        if Instant::now() >= ask_all_at {
+            quickest.clear();
+            ask_all_at = next_tick(IDLE_ROUND_INTERVAL);
         }
-        match run_quorum_round(&shared, ConfirmBy::Question).await {
+        match run_quorum_round(&shared, ConfirmBy::Question, &mut quickest).await {
             Ok(read) => {
                 shared.quorum_rounds.notify_one();
                 if !waiters.is_empty() {
@@ -65,10 +71,9 @@ pub async fn serve_reads(shared: Arc<RaftShared>, mut waiting: mpsc::Receiver<Re
                     shared.peers.flush_held_appends();
                 }
                 let shared = shared.clone();
-                let waiters = std::mem::take(&mut waiters);
                 tokio::spawn(async move { answer_waiters(waiters, &wait_for_applied(&shared, read).await) });
             }
-            Err(error) => answer_waiters(std::mem::take(&mut waiters), &Err(error)),
+            Err(error) => answer_waiters(waiters, &Err(error)),
         }
     }
 }
@@ -92,7 +97,7 @@ fn needs_idle_round(shared: &RaftShared) -> bool {
 /// Runs a round that counts responses to the appends that the leader sends anyway. Asks the voters directly only if
 /// those responses do not arrive in time.
 pub async fn read_index_lazily(shared: &RaftShared) -> ReadResult {
-    let read = run_quorum_round(shared, ConfirmBy::Appends).await?;
+    let read = run_quorum_round(shared, ConfirmBy::Appends, &mut BTreeSet::new()).await?;
     wait_for_applied(shared, read).await
 }
 
@@ -126,7 +131,11 @@ enum ConfirmBy {
 
 /// Runs one round. The order matters: read this node's vote, get the read index, confirm with the voters, then read the
 /// vote again. One of the last two steps detects a leader that was elected in between.
-async fn run_quorum_round(shared: &RaftShared, by: ConfirmBy) -> Result<Linearizer<TypeConfig>, NotLeading> {
+async fn run_quorum_round(
+    shared: &RaftShared,
+    by: ConfirmBy,
+    quickest: &mut BTreeSet<u64>,
+) -> Result<Linearizer<TypeConfig>, NotLeading> {
     let began = boot_now_ms();
     let (vote, membership) = read_vote_and_members(shared).await?;
     if vote.node != shared.id {
@@ -141,7 +150,7 @@ async fn run_quorum_round(shared: &RaftShared, by: ConfirmBy) -> Result<Lineariz
         RaftError::APIError(_) => NotLeading::NoQuorum,
     })?;
     if by == ConfirmBy::Question || !has_quorum_accepted(shared, vote.term, &membership, began).await {
-        confirm_with_voters(shared, vote, &membership).await?;
+        *quickest = confirm_with_voters(shared, vote, &membership, quickest).await?;
     }
     let (after, _) = read_vote_and_members(shared).await?;
     if after.term != vote.term || after.node != vote.node {
@@ -186,28 +195,33 @@ async fn has_quorum_accepted(
         && tokio::time::timeout(timeout, waiting).await.is_ok()
 }
 
-/// Asks the voters, and waits until a majority of each voter set confirms that it knows no newer term.
+/// Asks the voters, and waits until a majority of each voter set confirms that it knows no newer term. Returns that
+/// majority. If the `quickest` voters of the last round are a majority, the others are asked only after a delay.
 async fn confirm_with_voters(
     shared: &RaftShared,
     vote: VoteV1,
     membership: &StoredMembership,
-) -> Result<(), NotLeading> {
+    quickest: &BTreeSet<u64>,
+) -> Result<BTreeSet<u64>, NotLeading> {
+    let are_enough = is_quorum(membership, quickest);
     let mut agreed = BTreeSet::from([shared.id]);
-    let message = vote.encode();
+    let message = &vote.encode();
     let mut responses: FuturesUnordered<_> = membership
         .voter_ids()
         .filter(|id| *id != shared.id)
         .filter_map(|id| {
             membership.get_node(&id).map(|member| (id, shared.peers.find_or_make_link(id, member)))
         })
-        .map(|(id, link)| {
-            let answer = link.send_call(PeerCall::ConfirmTerm, message.clone(), shared.timing.call_timeout());
-            async move { (id, answer.await) }
+        .map(|(id, link)| async move {
+            if are_enough && !quickest.contains(&id) {
+                tokio::time::sleep(OTHER_VOTERS_DELAY).await;
+            }
+            (id, link.send_call(PeerCall::ConfirmTerm, message.clone(), shared.timing.call_timeout()).await)
         })
         .collect();
     loop {
         if is_quorum(membership, &agreed) {
-            return Ok(());
+            return Ok(agreed);
         }
         match responses.next().await {
             None => return Err(NotLeading::NoQuorum),

@@ -2,12 +2,12 @@
 
 use bytes::Bytes;
 use quorate_raft::{BatchReceiver, BatchSender, batch_channel};
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::oneshot;
 
 use crate::peers::protocol::{PeerRefusal, ProposalResults};
 
 /// The most callers that can wait in the queue.
-pub(crate) const QUEUE_LENGTH: usize = 16 * 1024;
+const QUEUE_LENGTH: usize = 16 * 1024;
 
 pub(crate) type ReplySender<T> = oneshot::Sender<Result<T, PeerRefusal>>;
 
@@ -20,19 +20,19 @@ pub(crate) struct QueuedProposals {
 /// The sending end of the queue, used by callers on this node.
 pub(crate) struct LeaderQueue {
     pub(crate) writes: BatchSender<QueuedProposals>,
-    pub(crate) reads: mpsc::Sender<ReplySender<u64>>,
+    pub(crate) reads: BatchSender<ReplySender<u64>>,
 }
 
 /// The receiving end of a [`LeaderQueue`].
 pub(crate) struct LeaderQueueReceiver {
     pub(crate) writes: BatchReceiver<QueuedProposals>,
-    pub(crate) reads: mpsc::Receiver<ReplySender<u64>>,
+    pub(crate) reads: BatchReceiver<ReplySender<u64>>,
 }
 
 /// Returns both ends of a new queue.
 pub(crate) fn new_leader_queue() -> (LeaderQueue, LeaderQueueReceiver) {
     let ((writes, from_writers), (reads, from_readers)) =
-        (batch_channel(QUEUE_LENGTH), mpsc::channel(QUEUE_LENGTH));
+        (batch_channel(QUEUE_LENGTH), batch_channel(QUEUE_LENGTH));
     (LeaderQueue { writes, reads }, LeaderQueueReceiver { writes: from_writers, reads: from_readers })
 }
 

@@ -17,7 +17,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
 
 use crate::context::NodeContext;
-use crate::context::leader_queue::{LeaderQueueReceiver, QUEUE_LENGTH, QueuedProposals, ReplySender};
+use crate::context::leader_queue::{LeaderQueueReceiver, QueuedProposals, ReplySender};
 use crate::leader::proposals;
 use crate::peers::client::{CallError, classify_failure, encode_packet, leader_calls};
 use crate::peers::protocol::{
@@ -75,7 +75,7 @@ impl LeaderQueueReceiver {
                     Some(write) => drop(write.reply.send(Err(PeerRefusal::NotLeader(None)))),
                     None => return false,
                 },
-                read = self.reads.recv() => match read {
+                read = self.reads.receive_first() => match read {
                     Some(reply) => drop(reply.send(Err(PeerRefusal::NotLeader(None)))),
                     None => return false,
                 },
@@ -143,7 +143,6 @@ impl ProposalSession {
         let mut standing = context.replica.raft.subscribe_standing();
         let leader_changed = standing.wait_for(|standing| standing.leader != Some(leader));
         tokio::pin!(leader_changed);
-        let mut readers = Vec::new();
         loop {
             let sent = tokio::select! {
                 packet = answers.message() => match packet {
@@ -155,9 +154,9 @@ impl ProposalSession {
                     Some(first) => self.send_proposals(requests.take_batch(first)),
                     None => Err("the node ends".to_owned()),
                 },
-                count = requests.reads.recv_many(&mut readers, QUEUE_LENGTH), if self.pending_reads.is_none() => match count {
-                    0 => Err("the node ends".to_owned()),
-                    _ => self.send_read(std::mem::take(&mut readers)),
+                readers = requests.reads.receive_all(), if self.pending_reads.is_none() => match readers {
+                    Some(readers) => self.send_read(readers),
+                    None => Err("the node ends".to_owned()),
                 },
                 _ = &mut leader_changed => Err("the leader changed".to_owned()),
             };
