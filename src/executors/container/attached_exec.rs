@@ -11,7 +11,7 @@ use bollard::query_parameters::ResizeExecOptions;
 use futures::stream::BoxStream;
 use futures::{FutureExt, StreamExt, stream};
 use quorate_host::ports::{ExecCommand, ExecEvent, ExecWindow, RunningExec};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::container::engine_access::ReachableEngine;
@@ -19,6 +19,8 @@ use crate::container::errors::describe_error;
 use crate::exec::{KillSessionOnDrop, KnownProcess};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(30);
+/// The pauses, in milliseconds, after which a terminal's size is sent again.
+const RESIZE_REPEATS_MS: [u64; 4] = [100, 400, 1_500, 6_000];
 /// More than an engine holds back of the output of a command that has exited.
 const MAX_READ_AHEAD_BYTES: usize = 4 << 20;
 /// Engines hold back Ctrl-P, the first of their default keys for detaching. Nobody types these.
@@ -72,12 +74,17 @@ pub(super) async fn start_command(
         }
         Err(error) => ExecEvent::Ended(Err(failed(error))),
     });
+    let (latest_window, windows) = watch::channel(None);
+    tokio::spawn(exec.clone().repeat_resizes(windows));
     Ok(RunningExec {
         events: read_ahead_after_exit(events.boxed(), process)
             .chain(stream::once(exec.clone().wait_for_exit(session).map(ExecEvent::Ended)))
             .boxed(),
         stdin: input,
-        resize: Box::new(move |window| exec.clone().resize(window).boxed()),
+        resize: Box::new(move |window| {
+            latest_window.send_replace(Some(window));
+            exec.clone().resize(window).boxed()
+        }),
     })
 }
 
@@ -149,6 +156,23 @@ impl EngineExec {
         let code = self.wait_until(has_ended).await?.exit_code;
         session.release();
         code.and_then(|code| i32::try_from(code).ok()).ok_or_else(|| "the engine has no exit code".to_owned())
+    }
+
+    /// When older versions of Podman's conmon read two sizes at once, they apply only the first. So the latest size is
+    /// sent again. A size that changes nothing does not signal the command.
+    async fn repeat_resizes(self, mut windows: watch::Receiver<Option<ExecWindow>>) {
+        while windows.changed().await.is_ok() {
+            let Some(window) = *windows.borrow_and_update() else { continue };
+            for pause in RESIZE_REPEATS_MS.map(Duration::from_millis) {
+                tokio::select! {
+                    Ok(()) = windows.changed() => {
+                        windows.mark_changed();
+                        break;
+                    }
+                    () = tokio::time::sleep(pause) => self.clone().resize(window).await,
+                }
+            }
+        }
     }
 
     /// Fails harmlessly if the command has ended or has no terminal.

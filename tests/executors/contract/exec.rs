@@ -27,16 +27,23 @@ async fn finish(running: RunningExec, input: &[u8]) -> (Vec<u8>, Vec<u8>, Result
         stdin.shutdown().await.unwrap();
         None
     };
-    let (_open, events) =
-        timeout(PATIENCE, async { tokio::join!(send, events.collect::<Vec<_>>()) }).await.unwrap();
     let mut all = (Vec::new(), Vec::new(), Err("no end".to_owned()));
-    for event in events {
+    let receive = events.for_each(|event| {
         match event {
             ExecEvent::Stdout(bytes) => all.0.extend(bytes),
             ExecEvent::Stderr(bytes) => all.1.extend(bytes),
             ExecEvent::Ended(end) => all.2 = end,
         }
-    }
+        std::future::ready(())
+    });
+    let ended = timeout(PATIENCE, async { tokio::join!(send, receive) }).await;
+    assert!(
+        ended.is_ok(),
+        "no end after {} bytes of input and {} of output: {}",
+        input.len(),
+        all.0.len(),
+        String::from_utf8_lossy(&all.1)
+    );
     all
 }
 
