@@ -18,7 +18,7 @@ use futures::task::AtomicWaker;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::oneshot;
-use tokio::time::{Sleep, sleep};
+use tokio::time::{Instant, Sleep, sleep, timeout_at};
 use tokio_rustls::rustls::ServerConfig;
 use tonic::transport::server::Connected;
 
@@ -36,6 +36,10 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_DISCARDED_BYTES: usize = 128 << 20;
 /// How long to wait after a failed accept, typically because the process is out of file descriptors.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
+/// An evicted connection keeps its descriptor until its own task runs. Accepting pauses while more than this many are
+/// still open, but no longer than `EVICTION_TIMEOUT` after their eviction, so that stuck tasks cannot block the port.
+const MAX_EVICTED: usize = 8;
+const EVICTION_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// How many connections may be open at once.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -183,11 +187,21 @@ pub struct LimitedListener {
     listener: TcpListener,
     limits: ConnectionLimits,
     authenticated_count: Arc<AtomicUsize>,
-    unauthenticated: VecDeque<(Weak<ConnectionAuthState>, oneshot::Sender<()>)>,
+    unauthenticated: VecDeque<EvictableConnection>,
+    /// The latest evictions: until when to wait for each connection to close, and its `closed` signal.
+    evicted: VecDeque<(Instant, oneshot::Receiver<()>)>,
     timeouts: ConnectionTimeouts,
     new_allowance: fn() -> ReadAllowance,
     tls: Option<Arc<ServerConfig>>,
     requires_tls: Arc<AtomicBool>,
+}
+
+/// The listener's record of an unauthenticated connection.
+struct EvictableConnection {
+    auth: Weak<ConnectionAuthState>,
+    /// Dropping this tells the connection to close.
+    _evict: oneshot::Sender<()>,
+    closed: oneshot::Receiver<()>,
 }
 
 /// The time limits of a connection.
@@ -207,6 +221,7 @@ impl LimitedListener {
             limits,
             authenticated_count: Arc::default(),
             unauthenticated: VecDeque::new(),
+            evicted: VecDeque::new(),
             timeouts,
             new_allowance: allowance,
             tls: None,
@@ -240,6 +255,11 @@ impl LimitedListener {
     /// Accepts the next connection, retrying while the process is out of file descriptors. Dropping the future loses no
     /// connection.
     pub async fn accept(&mut self) -> LimitedConnection {
+        while self.evicted.len() > MAX_EVICTED {
+            let (deadline, closed) = &mut self.evicted[0];
+            let _ = timeout_at(*deadline, closed).await;
+            self.evicted.pop_front();
+        }
         loop {
             match self.listener.accept().await {
                 Ok((stream, from)) => return self.limit_connection(stream, from.ip()),
@@ -259,18 +279,24 @@ impl LimitedListener {
         let _ = stream.set_nodelay(true);
         let auth = ConnectionAuth::new(&self.authenticated_count, self.limits.authenticated);
         let (evict, evicted) = oneshot::channel();
-        self.unauthenticated.retain(|(state, _)| {
-            state.upgrade().is_some_and(|state| !state.authenticated.load(Ordering::Acquire))
+        let (open, closed) = oneshot::channel();
+        self.unauthenticated.retain(|connection| {
+            connection.auth.upgrade().is_some_and(|state| !state.authenticated.load(Ordering::Acquire))
         });
-        while self.unauthenticated.len() >= self.limits.unauthenticated {
-            // Dropping the sender closes the oldest connection.
-            self.unauthenticated.pop_front();
+        while self.unauthenticated.len() >= self.limits.unauthenticated
+            && let Some(oldest) = self.unauthenticated.pop_front()
+        {
+            self.evicted.push_back((Instant::now() + EVICTION_TIMEOUT, oldest.closed));
             tracing::debug!("a connection without the secret makes room for another");
         }
-        self.unauthenticated.push_back((Arc::downgrade(&auth.0), evict));
+        self.unauthenticated.push_back(EvictableConnection {
+            auth: Arc::downgrade(&auth.0),
+            _evict: evict,
+            closed,
+        });
         let until = Box::pin(sleep(self.timeouts.auth));
         let unauthenticated =
-            Some(UnauthenticatedState { until, sent_away: evicted, allowance: (self.new_allowance)() });
+            Some(UnauthenticatedState { until, evicted, _open: open, allowance: (self.new_allowance)() });
         LimitedConnection {
             stream: AcceptedStream::new(stream, self.tls.clone()),
             from,
@@ -295,7 +321,9 @@ fn warn_of_plain_caller(from: IpAddr) {
 
 struct UnauthenticatedState {
     until: Pin<Box<Sleep>>,
-    sent_away: oneshot::Receiver<()>,
+    evicted: oneshot::Receiver<()>,
+    /// Dropping this tells the listener that the connection has closed.
+    _open: oneshot::Sender<()>,
     allowance: ReadAllowance,
 }
 
@@ -356,7 +384,9 @@ impl LimitedConnection {
             return Ok(());
         }
         // The sender is also dropped for authenticated connections, but those returned above.
-        if Pin::new(&mut unauthenticated.sent_away).poll(context).is_ready() {
+        if unauthenticated.evicted.is_terminated()
+            || Pin::new(&mut unauthenticated.evicted).poll(context).is_ready()
+        {
             return Err(io::Error::new(io::ErrorKind::ConnectionAborted, "others wait"));
         }
         if unauthenticated.until.as_mut().poll(context).is_ready() {
@@ -484,6 +514,19 @@ mod tests {
         for at in [0, 2, 3] {
             far[at].write_all(b"x").await.unwrap();
             assert_eq!(near[at].read(&mut byte).await.unwrap(), 1, "{at}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_flood_is_accepted_no_faster_than_evicted_connections_close() {
+        let (mut listener, address) = guests(2, 8).await;
+        let flood: Vec<_> = (0..60).map(|_| std::net::TcpStream::connect(address).unwrap()).collect();
+        let mut tasks = Vec::new();
+        for _ in &flood {
+            let mut connection = listener.accept().await;
+            tasks.push(tokio::spawn(async move { connection.read(&mut [0]).await }));
+            let open = tasks.iter().filter(|task| !task.is_finished()).count();
+            assert!(open <= 3 * MAX_EVICTED, "{open} connections are open");
         }
     }
 
