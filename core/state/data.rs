@@ -288,9 +288,17 @@ impl State {
             .iter()
             .flat_map(|choice| &choice.copy)
             .any(|(on, generation)| on == node && mark.holds(*generation));
-        let is_out_of_reach =
-            |home: &DataHome| self.nodes.get(&home.node).is_none_or(|record| record.is_lost());
+        // A node that has come back with another disk is alive, but probably without the data.
+        let is_out_of_reach = |home: &DataHome| {
+            self.nodes.get(&home.node).is_none_or(|record| record.is_lost() || record.disk != home.disk)
+        };
+        // A standby copy is put aside under the token just below its generation.
+        let may_be_last_copy = |home: &DataHome| {
+            mark.generation.revision.0.saturating_add(1) == home.generation.revision.0
+                && is_out_of_reach(home)
+        };
         is_chosen
+            || data.displaced.iter().any(|displaced| may_be_last_copy(&displaced.home))
             || is_unrecorded
             || data.pending.is_some()
             || data.home.as_ref().is_some_and(|home| holds(home) || is_out_of_reach(home))

@@ -92,6 +92,16 @@ fn an_instance_waits_for_its_lost_node_and_no_grant_elsewhere_is_accepted() {
 }
 
 #[test]
+fn an_older_copy_is_kept_once_the_disk_with_the_newest_data_was_replaced() {
+    let mut world = world_with(DB);
+    let mark = DataMark { generation: generation(&world), base: None };
+    migrate(&mut world, "n3");
+    assert!(!world.state.must_keep_data(&node("n2"), &slot("db/0"), mark));
+    world.state.nodes.update(&node("n3"), |record| record.disk.0 = "replacement".to_owned());
+    assert!(world.state.must_keep_data(&node("n2"), &slot("db/0"), mark));
+}
+
+#[test]
 fn an_operator_takes_an_older_copy_and_later_returns_to_the_displaced_data() {
     let mut world = world_with(DB);
     let older = generation(&world);
@@ -104,8 +114,12 @@ fn an_operator_takes_an_older_copy_and_later_returns_to_the_displaced_data() {
     assert_eq!(data(&world).displaced[0].home.generation, newest);
     let mark = DataMark { generation: newest, base: Some(older) };
     assert!(world.state.must_keep_data(&node("n3"), &slot("db/0"), mark));
+    let mut standby = DataMark { generation: newest, base: None };
+    standby.generation.revision.0 -= 1;
+    assert!(world.state.must_keep_data(&node("n1"), &slot("db/0"), standby), "n3 may never return");
     world.reboot("n3");
     world.settle();
+    assert!(!world.state.must_keep_data(&node("n1"), &slot("db/0"), standby));
     assert_eq!(world.at("db/0"), "n2", "the return of the node decides nothing");
     decide(&mut world, DataChange::UseCopy { node: node("n3"), generation: newest });
     assert_eq!((world.at("db/0"), data(&world).displaced.len()), ("n3".to_owned(), 0));
