@@ -170,7 +170,7 @@ pub(super) fn write_host_mounts(project: &ComposeProject<'_>, services: &mut [Co
     for service in services {
         service.draft.set("spec.keep_image_volumes", yaml_plain(true), service.draft.origin());
         if service.volumes.is_empty() && service.host_mounts.iter().all(|mount| mount.read_only) {
-            let effect = "so only a VOLUME of its image survives a restart, and nothing moves with it to another node; list folders with data under volumes";
+            let effect = "so only a VOLUME of its image survives a restart, and nothing moves with it to another node; list folders with data under volumes, by the name that `quorate why` gives if the container already has data";
             project.context.note(service.draft.origin(), format!("the container has no volume, {effect}"));
         }
         if has_data {

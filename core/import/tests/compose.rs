@@ -51,6 +51,15 @@ fn a_project_does_not_replace_a_service_of_another() {
 }
 
 #[test]
+fn an_image_keeps_its_volumes_and_its_check_unless_that_is_disabled() {
+    for (check, is_off) in [("disable: true", true), ("test: [NONE]", true), ("interval: 5s", false)] {
+        let imported = import_text(&format!("services: {{db: {{image: a, healthcheck: {{{check}}}}}}}"));
+        let options = imported.services[0].container_options();
+        assert_eq!((options.keep_image_volumes, options.no_healthcheck), (true, is_off), "{check}");
+    }
+}
+
+#[test]
 fn a_file_that_another_container_writes_is_not_copied() {
     let text = "services:\n  a: {image: a, volumes: ['./tls/key:/key:ro']}\n  b: {image: b, volumes: ['./tls:/tls']}";
     assert_has(&import(&[("compose.yaml", text), ("tls/key", "old")]).text, &["/srv/shop/tls/key:/key:ro"]);

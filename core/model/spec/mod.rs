@@ -68,7 +68,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 pub use standby::{MAX_PAUSE, StandbyPolicy};
 pub use update::{OnFailure, UpdatePolicy};
-pub use volumes::Volume;
+pub use volumes::{DEFAULT_STATE_DIR, Volume};
 pub use workload::{
     ContainerEngine, ContainerWorkload, ExecutorKind, MachineBoot, MachineGraphics, MachineNetwork,
     MachineWorkload, Mount, PortMapping, ProcessWorkload, PullPolicy, ResourceLimits, Transport, UnitSource,

@@ -210,7 +210,8 @@ pub(super) fn parse_service_document(
     let executor = parse_executor(&map, defaults);
     let (workload, container) = executor.and_then(|kind| parse_workload(&map, kind)).unzip();
     let has_volumes = container.iter().flat_map(|it| &it.volumes).any(|volume| volume.from.is_none());
-    let state = map.get("state").and_then(|field| parse_state(&field, workload.as_ref(), has_volumes));
+    let may_have_volumes = has_volumes || container.iter().any(|it| it.keep_image_volumes);
+    let state = map.get("state").and_then(|field| parse_state(&field, workload.as_ref(), may_have_volumes));
     let (state_dir, loss_rules) = state.unzip();
     let (max_loss, standby) = loss_rules.unwrap_or_default();
     let standby = standby.filter(|_| check_may_have_copies(&map, relations.every_node).is_some());

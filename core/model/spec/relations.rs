@@ -109,7 +109,10 @@ impl ServiceSpec {
             Workload::Container(container) => container.mounts.iter().any(|mount| !mount.read_only),
             Workload::Process(_) | Workload::Unit(_) | Workload::Machine(_) => false,
         };
-        mounts || self.state_dir.is_some() || self.borrowed_volumes().next().is_some()
+        mounts
+            || self.container_options().keep_image_volumes
+            || self.state_dir.is_some()
+            || self.borrowed_volumes().next().is_some()
     }
 }
 

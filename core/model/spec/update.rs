@@ -82,6 +82,11 @@ impl ServiceSpec {
                 "the spare instance would share a volume, or write to an empty one on another node",
                 "remove update.order, or mount the volume read-only",
             ),
+            (
+                self.container_options().keep_image_volumes,
+                "the spare instance would serve without the data in the image's volumes",
+                "remove update.order, or spec.keep_image_volumes",
+            ),
             (self.is_on_every_node(), "every node already has its one instance", "remove update.order"),
             (
                 self.state_dir.is_some(),

@@ -12,7 +12,7 @@ use crate::document::{Field, quote_shortened};
 use crate::ids::ServiceName;
 
 /// The state folder of a service that has volumes and names none.
-pub(super) const DEFAULT_STATE_DIR: &str = "volumes";
+pub const DEFAULT_STATE_DIR: &str = "volumes";
 const MAX_VOLUMES: usize = 64;
 const MAX_NAME_BYTES: usize = 128;
 const REMEDY: &str =

@@ -13,7 +13,7 @@ use quorate_host::instance_folder::{InstanceFolder, InstanceOwner};
 use quorate_host::layout::slot_dir_name;
 use quorate_host::ports::RunEnvironment;
 use quorate_model::ids::{ServiceName, SlotId};
-use quorate_model::spec::{Mount, ServiceSpec, Volume};
+use quorate_model::spec::{DEFAULT_STATE_DIR, Mount, ServiceSpec, Volume};
 use rustix::fs::FileType;
 
 use crate::container::engine_access::ReachableEngine;
@@ -50,6 +50,13 @@ pub(super) async fn open_volumes<'a>(
         folders.push(folder.map_err(|error| format!("spec.volumes[{at}]: {error:#}"))?);
     }
     for volume in of_image {
+        let earlier = environment.instance_folder.join(DEFAULT_STATE_DIR).join(&volume.name);
+        if spec.volumes_dir() != DEFAULT_STATE_DIR && earlier.exists() {
+            return Err(format!(
+                "state.dir: the container would start without its data in {}; write dir: {DEFAULT_STATE_DIR}",
+                earlier.display()
+            ));
+        }
         let folder = open_volume(engine, spec, environment, volume).await;
         folders.push(folder.map_err(|error| format!("spec.keep_image_volumes: {error:#}"))?);
     }
