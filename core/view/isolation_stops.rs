@@ -253,8 +253,9 @@ fn describe_past_end(
                     ExitKind::Stopped => "STOPPED",
                     _ => "ENDED",
                 };
-                // An instance that may run without a lease is restarted in place, so its exit is not final.
-                let stays = spec.may_run_without_lease() && word == "ENDED";
+                // While an instance is allowed to run, it may be restarted in place, so its exit is not final.
+                let has_lease = ctx.lease_end(&claim.node).is_some_and(|end| ctx.input.observed.now < end);
+                let stays = (has_lease || spec.may_run_without_lease()) && word == "ENDED";
                 let how = match end.kind {
                     ExitKind::LeaseExpired => "lease ran out".to_owned(),
                     _ => end.to_string(),
