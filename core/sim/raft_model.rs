@@ -37,6 +37,8 @@ pub(super) struct SimReplica {
     pub(super) commit_index: u64,
     /// When the replica became leader, or restarted its silence timers after a pause.
     pub(super) leader_since: BootMs,
+    /// When the replica first heard from the leader that it follows.
+    pub(super) followed_since: BootMs,
     pub(super) outbox: Vec<(RaftId, SimRaftMessage)>,
     /// True if the replica asks for pre-votes before it campaigns, as the real engine does. False in worlds with random
     /// faults.
@@ -68,6 +70,7 @@ impl SimReplica {
             leader: None,
             commit_index: 0,
             leader_since: now,
+            followed_since: now,
             outbox: Vec::new(),
             uses_pre_vote: false,
             timing,
@@ -362,6 +365,9 @@ impl SimReplica {
                         SimRaftMessage::AppendReply { term: disk.term, fits: false, matched: 0, round: 0 };
                     self.outbox.push((from, refusal));
                     return;
+                }
+                if term != disk.term || self.leader != Some(from) {
+                    self.followed_since = now;
                 }
                 self.step_down(disk, term);
                 self.leader = Some(from);

@@ -98,18 +98,24 @@ impl<'a> Catalogue<'a> {
         // All nodes appear silent when the leader dies. So a node's silence counts only while this node's own
         // heartbeats got through, or if probes to the node fail too.
         let own_heartbeat = observed.nodes.get(&observed.me).map(|own| own.received_at).unwrap_or_default();
-        let leader_since = raft.leading_since.or(raft.followed_since).unwrap_or(observed.now);
+        let leader_since = raft.leading_since.or(raft.followed_since);
         let suspects = observed.nodes.iter().filter_map(|(node, received)| {
             let silence = match reached.contains(node) {
-                true => own_heartbeat
-                    .duration_since(received.received_at.min(received.answer_advanced_at).max(leader_since)),
+                true => own_heartbeat.duration_since(
+                    received
+                        .received_at
+                        .min(received.answer_advanced_at)
+                        .max(leader_since.unwrap_or(observed.now)),
+                ),
                 false => observed.now.duration_since(received.received_at),
             };
             // When the quorum is lost, news of all nodes stops at once. So the silence says something about the node
-            // only if the node had already missed a heartbeat when a quorum last acknowledged the leader.
+            // only if the node had already missed a heartbeat when a quorum last acknowledged the leader. A new
+            // leader cannot know of the heartbeats that its predecessor received.
+            let silent_since =
+                received.received_at.min(received.answer_advanced_at).max(leader_since.unwrap_or_default());
             let is_confirmed = ack_age.is_some_and(|age| {
-                observed.now.duration_since(received.received_at.min(received.answer_advanced_at)) - age
-                    >= terms.suspect_after() - terms.heartbeat
+                observed.now.duration_since(silent_since) - age >= terms.suspect_after() - terms.heartbeat
             });
             (*node != observed.me && silence >= max_silence).then_some((node, is_confirmed))
         });

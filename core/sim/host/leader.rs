@@ -223,8 +223,9 @@ impl SimNode {
         let raft = RaftObserved {
             leading: self.replica.is_leader(),
             leading_since: self.replica.is_leader().then_some(self.replica.leader_since),
+            followed_since: (leader.is_some() && !self.replica.is_leader())
+                .then_some(self.replica.followed_since),
             leader,
-            followed_since: None,
             term: host.disk.log.term,
             applied: self.state.revision,
             quorum_ack_age: self.replica.quorum_ack_age(now),
