@@ -29,13 +29,15 @@ pub(crate) struct SimStandby {
     pub(crate) halves: [Option<SimFolder>; 2],
     /// Identifies the request, as a connection does.
     serial: u64,
+    /// Identifies the answer. The simulated network may deliver a request twice, but a connection carries one answer.
+    read_at_us: Option<u64>,
 }
 
 /// What a standby and the node with the newest data say to each other.
 #[derive(Debug, Clone)]
 pub(crate) enum StandbyMessage {
     Request { serial: u64, generation: Token },
-    Half { serial: u64, index: usize, folder: SimFolder },
+    Half { serial: u64, read_at_us: u64, index: usize, folder: SimFolder },
 }
 
 impl SimFolders {
@@ -88,8 +90,10 @@ impl SimNode {
                 Some(StandbyStep::Refresh(home)) if !self.arriving_copies.contains_key(&slot) => {
                     let serial = ctx.next_serial();
                     let record = rules.begin_copy(&slot, home.generation, wall);
-                    self.arriving_copies
-                        .insert(slot.clone(), SimStandby { record, halves: [None; 2], serial });
+                    self.arriving_copies.insert(
+                        slot.clone(),
+                        SimStandby { record, halves: [None; 2], serial, read_at_us: None },
+                    );
                     let former = self.state.data.get(&slot).and_then(|data| data.displaced.last());
                     let is_misled = ctx.has_bug(BugKind::OldSourceOverwrites) && held.is_some();
                     let source = former.filter(|_| is_misled).map_or(home, |former| &former.home);
@@ -113,15 +117,18 @@ impl SimNode {
             StandbyMessage::Request { serial, generation } => {
                 let Some(folder) = self.read_for_standby(host, ctx, slot, generation) else { return };
                 for index in 0..2 {
-                    let message = StandbyMessage::Half { serial, index, folder };
+                    let message = StandbyMessage::Half { serial, read_at_us: ctx.now_us, index, folder };
                     ctx.send_message(host.index, sender, SimMessage::Standby { slot: slot.clone(), message });
                 }
             }
-            StandbyMessage::Half { serial, index, folder } => {
+            StandbyMessage::Half { serial, read_at_us, index, folder } => {
                 let Some(arriving) = self.arriving_copies.get_mut(slot).filter(|it| it.serial == serial)
                 else {
                     return;
                 };
+                if *arriving.read_at_us.get_or_insert(read_at_us) != read_at_us {
+                    return;
+                }
                 if let Some(held) =
                     host.disk.folders.standbys.get(slot).filter(|_| ctx.has_bug(BugKind::HalfCopyCounts))
                 {
