@@ -52,6 +52,10 @@ pub(super) fn check_preemptions(
         if is_old && is_idle && state.nodes.get(&claim.node).is_some_and(|node| node.proof().is_some()) {
             continue;
         }
+        // Not a preemption: after a recovery, every member restarts as a replica.
+        if service.spec.has_primary() && state.predates_recovery(claim) {
+            continue;
+        }
         // Not a preemption: an operator chose other data, or withdrew the choice that the claim was granted for.
         let choice = state.data.get(slot).and_then(|data| data.choice.as_ref());
         if choice.is_some_and(|choice| *token <= choice.token)

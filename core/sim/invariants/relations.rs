@@ -115,7 +115,7 @@ impl RelationHistory {
                 let is_ready = if other.spec.is_step() {
                     self.completed.contains(name)
                 } else {
-                    state.replica_slots(other).any(|it| has_run_lately(&it))
+                    state.replica_slots(other).chain(state.wanted_spare(name)).any(|it| has_run_lately(&it))
                 };
                 if !is_ready {
                     return Err(format!("{slot} is granted although {name} is not ready"));

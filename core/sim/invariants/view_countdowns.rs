@@ -83,7 +83,8 @@ impl CountdownChecker {
         };
         if countdown.in_ms.is_none() && !countdown.done {
             let has_deadline = process.isolation != Isolation::Keep && !viewer.guard_state.deadlines_lifted;
-            return if has_deadline {
+            // A guard that has only just been thawed has not acted on an overdue deadline yet.
+            return if has_deadline && were_deadlines_held(viewer, look.ctx.now_us) {
                 Err(format!("it says {words}, but the guard will stop it"))
             } else {
                 Ok(())
