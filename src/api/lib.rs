@@ -40,8 +40,7 @@ mod write;
 
 use std::sync::Arc;
 
-use tonic::service::interceptor::InterceptedService;
-use tonic::service::{Interceptor, Routes};
+use tonic::service::Routes;
 
 pub use self::gossip::{build_gossip_routes, event_to_notice, gossip_error};
 use crate::ports::NodeApi;
@@ -50,11 +49,9 @@ use crate::stream_limit::StreamLimit;
 /// The largest message that a caller may send. A spec or a key-value pair is at most 1 MiB.
 const MAX_REQUEST_BYTES: usize = 2 * 1024 * 1024;
 
-/// Builds all gRPC services and reflection, each behind the check for callers. The health service is not included.
-pub fn build_routes(
-    node_api: Arc<dyn NodeApi>,
-    check: impl Interceptor + Clone + Send + Sync + 'static,
-) -> anyhow::Result<Routes> {
+/// Builds all gRPC services and reflection, except the health service. They do not authenticate callers, so they must be
+/// served behind a layer that does.
+pub fn build_routes(node_api: Arc<dyn NodeApi>) -> anyhow::Result<Routes> {
     use quorate_proto::access_service_server::AccessServiceServer;
     use quorate_proto::artifact_service_server::ArtifactServiceServer;
     use quorate_proto::catalogue_service_server::CatalogueServiceServer;
@@ -69,44 +66,44 @@ pub fn build_routes(
     use quorate_proto::session_service_server::SessionServiceServer;
     use quorate_proto::view_service_server::ViewServiceServer;
 
-    macro_rules! guarded {
+    macro_rules! limited {
         ($server:expr) => {
-            InterceptedService::new($server.max_decoding_message_size(MAX_REQUEST_BYTES), check.clone())
+            $server.max_decoding_message_size(MAX_REQUEST_BYTES)
         };
     }
     let streams = StreamLimit::default();
     let reflection = tonic_reflection::server::Builder::configure()
         .register_encoded_file_descriptor_set(quorate_proto::DESCRIPTORS)
         .build_v1()?;
-    Ok(Routes::new(guarded!(NodeServiceServer::new(nodes::NodesApi(node_api.clone()))))
-        .add_service(guarded!(ServiceServiceServer::new(services::ServicesApi(
+    Ok(Routes::new(limited!(NodeServiceServer::new(nodes::NodesApi(node_api.clone()))))
+        .add_service(limited!(ServiceServiceServer::new(services::ServicesApi(
             node_api.clone(),
             streams.clone()
         ))))
-        .add_service(guarded!(ClusterServiceServer::new(cluster::ClusterApi::new(node_api.clone()))))
-        .add_service(guarded!(AccessServiceServer::new(access::AccessApi(node_api.clone()))))
-        .add_service(guarded!(ExecServiceServer::new(exec::ExecApi(node_api.clone(), streams.clone()))))
-        .add_service(guarded!(ViewServiceServer::new(views::ViewsApi(node_api.clone(), streams.clone()))))
-        .add_service(guarded!(JobServiceServer::new(jobs::JobsApi(node_api.clone(), streams.clone()))))
-        .add_service(guarded!(SessionServiceServer::new(sessions::SessionsApi(
+        .add_service(limited!(ClusterServiceServer::new(cluster::ClusterApi::new(node_api.clone()))))
+        .add_service(limited!(AccessServiceServer::new(access::AccessApi(node_api.clone()))))
+        .add_service(limited!(ExecServiceServer::new(exec::ExecApi(node_api.clone(), streams.clone()))))
+        .add_service(limited!(ViewServiceServer::new(views::ViewsApi(node_api.clone(), streams.clone()))))
+        .add_service(limited!(JobServiceServer::new(jobs::JobsApi(node_api.clone(), streams.clone()))))
+        .add_service(limited!(SessionServiceServer::new(sessions::SessionsApi(
             node_api.clone(),
             StreamLimit::for_programs()
         ))))
-        .add_service(guarded!(CatalogueServiceServer::new(catalogue::CatalogueApi(
+        .add_service(limited!(CatalogueServiceServer::new(catalogue::CatalogueApi(
             node_api.clone(),
             StreamLimit::for_programs()
         ))))
-        .add_service(guarded!(ConfigServiceServer::new(configs::ConfigsApi(node_api.clone()))))
-        .add_service(guarded!(ArtifactServiceServer::new(artifacts::ArtifactsApi(
+        .add_service(limited!(ConfigServiceServer::new(configs::ConfigsApi(node_api.clone()))))
+        .add_service(limited!(ArtifactServiceServer::new(artifacts::ArtifactsApi(
             node_api.clone(),
             Arc::default()
         ))))
-        .add_service(guarded!(GossipServiceServer::new(gossip::GossipApi::of_node(
+        .add_service(limited!(GossipServiceServer::new(gossip::GossipApi::of_node(
             node_api.clone(),
             streams.clone()
         ))))
-        .add_service(guarded!(KvServer::new(kv::KvApi(node_api, streams))))
-        .add_service(InterceptedService::new(reflection, check)))
+        .add_service(limited!(KvServer::new(kv::KvApi(node_api, streams))))
+        .add_service(reflection))
 }
 
 /// Returns the names of the gRPC services, for per-service health checks.

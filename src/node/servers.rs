@@ -91,7 +91,7 @@ pub(super) fn start_servers(
     } else {
         let node: Arc<dyn NodeApi> = Arc::new(NodeHandle(context.clone()));
         // The layer before the routes has refused callers without the secret.
-        let public = quorate_api::build_routes(node.clone(), Ok)?;
+        let public = quorate_api::build_routes(node.clone())?;
         let check = http_server::check_callers_by(layer.clone(), context.peers.requires_tls.clone());
         (public.clone(), quorate_api::rest::build_router(node, public, check))
     };
