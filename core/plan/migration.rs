@@ -268,6 +268,9 @@ fn choose_target(ctx: &mut PlanContext<'_>, migration: &RunningMigration<'_>, wa
         }
         (Err(refusals), Some(wanted)) => {
             let why = refusals.into_iter().find(|(node, _)| node == wanted).map(|(_, refusal)| refusal);
+            if let Some(cause) = why.as_ref().and_then(|refusal| explain_doubt(ctx, wanted, refusal)) {
+                return migration.report_waiting(ctx, cause);
+            }
             let why = why.map_or_else(|| "it is not a node here".to_owned(), |refusal| refusal.to_string());
             migration.fail(ctx, format!("{wanted} cannot take {}: {why}", migration.slot()));
         }
@@ -285,6 +288,13 @@ fn choose_target(ctx: &mut PlanContext<'_>, migration: &RunningMigration<'_>, wa
             migration.fail(ctx, format!("no node can take {}: {}", migration.slot(), why.join("; ")));
         }
     }
+}
+
+/// Returns the cause to wait for a named target that is in doubt but not lost. The instance still runs at its source, so
+/// a late heartbeat or a new leader is no reason to give up the migration.
+fn explain_doubt(ctx: &PlanContext<'_>, target: &NodeId, refusal: &Refusal) -> Option<WaitCause> {
+    let is_in_doubt = matches!(refusal, Refusal::NotAlive(_)) && !ctx.is_lost(target);
+    is_in_doubt.then(|| WaitCause::Other { detail: format!("the target {target} is not ready: {refusal}") })
 }
 
 /// Why the chosen target can no longer take the slot, given that capacity is already reserved there.
@@ -312,9 +322,11 @@ fn drive_copying(ctx: &mut PlanContext<'_>, migration: &RunningMigration<'_>) {
     };
     if let Some(refusal) = target_refusal(ctx, migration, target) {
         return match &migration.record.wanted_target {
-            Some(_) => {
-                migration.fail(ctx, format!("{target} cannot take {} any more: {refusal}", migration.slot()));
-            }
+            Some(_) => match explain_doubt(ctx, target, &refusal) {
+                Some(cause) => migration.report_waiting(ctx, cause),
+                None => migration
+                    .fail(ctx, format!("{target} cannot take {} any more: {refusal}", migration.slot())),
+            },
             None => choose_target(ctx, migration, None),
         };
     }

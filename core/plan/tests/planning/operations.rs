@@ -158,6 +158,30 @@ fn a_wanted_target_that_refuses_fails_the_migration_with_its_reason() {
 }
 
 #[test]
+fn a_migration_waits_for_a_suspect_target_until_it_answers_or_is_lost() {
+    for (is_copying, returns) in [(false, true), (true, true), (false, false), (true, false)] {
+        let mut world = World::new(&["n1", "n2", "n3"]);
+        world.deploy(&format!("name: db\nstate: data\n{ON_N1}"));
+        world.settle();
+        migrate(&mut world, "db/0", Some("n2"));
+        if is_copying {
+            until(&mut world, is_step(|step| matches!(step, OperationStep::Prepare { .. })));
+        }
+        world.kill("n2");
+        world.pass(world.state.cluster.settings.terms.suspect_after().0 + 100);
+        world.step();
+        assert_eq!((world.result(1), world.at("db/0").as_str()), (None, "n1"));
+        if returns {
+            world.thaw("n2");
+        }
+        world.pass(5_000);
+        world.settle();
+        assert_eq!(world.result(1).map(|result| *result == OperationResult::Done), Some(returns));
+        assert_eq!(world.at("db/0"), if returns { "n2" } else { "n1" });
+    }
+}
+
+#[test]
 fn a_migration_cancelled_after_its_stop_starts_at_the_source_again() {
     let mut world = World::new(&["n1", "n2"]);
     world.deploy(&format!("name: db\n{ON_N1}"));
