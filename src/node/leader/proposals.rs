@@ -23,8 +23,10 @@ use crate::context::this_node::ThisNode;
 use crate::lock::lock;
 use crate::peers::protocol::{PeerRefusal, ProposalResults};
 
-/// If no leader has a quorum, a caller gets an error within this time.
-const SEARCH_TIMEOUT: Duration = Duration::from_millis(750);
+/// If no leader has a quorum, a caller gets an error after three election timeouts, within these limits. An election
+/// usually ends sooner, so it fails no call.
+const MIN_SEARCH_TIMEOUT: Duration = Duration::from_millis(750);
+const MAX_SEARCH_TIMEOUT: Duration = Duration::from_secs(3);
 /// The shorter timeout when no leader was heard for longer than a lease, since none is expected soon.
 const SHORT_SEARCH_TIMEOUT: Duration = Duration::from_millis(200);
 /// The interval between checks for a leader. A change of leader ends the wait early.
@@ -136,10 +138,12 @@ pub(crate) fn describe_quorum(context: &NodeContext) -> String {
 
 /// How long a caller may wait for a leader.
 fn leader_search_time(replica: &Replica) -> Duration {
-    let lease = replica.applied_state().cluster.settings.terms.lease;
+    let state = replica.applied_state();
+    let lease = state.cluster.settings.terms.lease;
+    let elections = Duration::from_millis(state.cluster.settings.raft.election_max.0) * 3;
     let heard = replica.status.borrow().leader_heard;
     let gone = heard.is_some_and(|at| boot_now().duration_since(at) > lease);
-    if gone { SHORT_SEARCH_TIMEOUT } else { SEARCH_TIMEOUT }
+    if gone { SHORT_SEARCH_TIMEOUT } else { elections.clamp(MIN_SEARCH_TIMEOUT, MAX_SEARCH_TIMEOUT) }
 }
 
 /// A proposal that has no final outcome yet.
