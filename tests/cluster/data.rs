@@ -66,7 +66,11 @@ fn an_instance_waits_for_its_data_until_an_operator_takes_a_copy_and_nothing_is_
     cluster.await_text("deleted", "db/0");
     cluster.done(0, &["state", "db/0", "--use-copy", "n3", "--confirm", "db/0"]);
     await_visits(&cluster, 2, &["n2", "n3"]);
-    assert_eq!(describe_data(&cluster, "db/0")["displaced"], json!([]));
+    // The folder is in place before the leader confirms it.
+    await_some("no data are displaced", || {
+        let data = describe_data(&cluster, "db/0");
+        if data["displaced"] == json!([]) { Ok(()) } else { Err(data.to_string()) }
+    });
 }
 
 #[test]

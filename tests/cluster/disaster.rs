@@ -122,6 +122,7 @@ fn a_lost_majority_is_gone_on_without_and_its_nodes_are_refused_until_they_join_
     if code == 6 && text.contains("longer") {
         cluster.start(0, &[]);
         cluster.kill(1);
+        await_some("n1 answers again", || cluster.json(0, &["raft", "status"]));
         first = 1;
     }
     let second = 1 - first;

@@ -61,12 +61,8 @@ fn timed_a_node_whose_state_is_another_is_an_alarm_within_a_heartbeat_and_what_i
     cluster.deploy(0, &spec);
     let pid = cluster.running(0, "web", 1)[0]["pid"].clone();
     cluster.put(0, "colour", "green");
-    await_some("n3 has it", || {
-        match cluster.json(2, &["status", "--local"])?["standing"]["leader"].is_null() {
-            false => Ok(()),
-            true => Err("no leader".to_owned()),
-        }
-    });
+    // A node answers a read only after it has applied the write.
+    assert_eq!(cluster.get(2, "colour"), "green");
     cluster.kill(2);
     damage(&cluster, 2, b"colour");
     cluster.start(2, &[]);

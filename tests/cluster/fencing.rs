@@ -159,8 +159,11 @@ fn tell_parts(fence: &Value, lost_wall: u64, lost_boot: u64, path: &Path) {
         line["at"].as_u64().unwrap()
     };
     let (asked, begun, proven) = (fence["begun_at"].as_u64().unwrap(), at("attempt 1"), at("read back"));
-    let began = record(path).into_iter().filter(|line| line.event == "start").map(|line| line.boottime_ns);
-    let runs = (began.max().unwrap() - lost_boot) / 1_000_000;
+    let began = await_some("the next instance has recorded its start", || {
+        let last = record(path).into_iter().rfind(|line| line.event == "start");
+        last.map(|line| line.boottime_ns).filter(|began| *began > lost_boot).ok_or_else(String::new)
+    });
+    let runs = (began - lost_boot) / 1_000_000;
     println!(
         "loss to running elsewhere {runs} ms: detected {} ms, ordered {} ms, off and read back {} ms, started \
          {} ms; {}",

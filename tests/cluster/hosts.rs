@@ -121,7 +121,10 @@ fn three_hosts_become_a_cluster_by_init_and_join_and_outlive_the_loss_of_one() {
         let votes = nodes["items"].as_array().unwrap().iter().filter(|node| node["voter"] == true).count();
         if votes == 3 { Ok(()) } else { Err(nodes.to_string()) }
     });
-    let after: Vec<Value> = instances(2).unwrap().iter().map(|one| one["pid"].clone()).collect();
+    let after = await_some("n2 has the report of n1", || {
+        let pids: Vec<Value> = instances(2)?.iter().map(|one| one["pid"].clone()).collect();
+        if pids.iter().all(Value::is_u64) { Ok(pids) } else { Err(format!("{pids:?}")) }
+    });
     assert_eq!(after, before, "what ran runs on");
 
     hosts.power_off(1);
