@@ -278,6 +278,11 @@ fn a_copied_data_directory_is_refused_on_the_same_host() {
     cluster.start(0, &[]);
     cluster.ready(0);
     let (from, to) = (cluster.data(0), cluster.data(1));
+    // Until then the node renames drafts, and `cp` fails on a file that vanishes.
+    await_some("the first lease is stored", || {
+        let log = std::fs::read_to_string(from.join("quorate.log")).unwrap_or_default();
+        if log.contains("lease given") { Ok(()) } else { Err(log) }
+    });
     let copied = std::process::Command::new("cp").arg("-a").arg(&from).arg(&to).status().unwrap();
     assert!(copied.success());
     let text = std::fs::read_to_string(cluster.file(1)).unwrap();
