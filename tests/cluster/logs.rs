@@ -66,6 +66,7 @@ fn every_line_arrives_by_whatever_name_and_whoever_dies_meanwhile() {
 
     // What a run writes last arrives before its end is told, and the next one follows it.
     deploy(&cluster, "brief", "restart: {backoff: 1s..1s}", "echo begun; printf last; exit 3");
+    cluster.await_text("logs brief/0", "begun");
     let twice = await_some("it ran twice", || {
         let text = logs(&cluster, &["brief/0"]);
         if text.matches("begun").count() >= 2 { Ok(text) } else { Err(text) }

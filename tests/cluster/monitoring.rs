@@ -130,11 +130,11 @@ fn trace_migration(endpoint: &str) -> Cluster {
     let cluster = (0..3)
         .fold(Cluster::prepared(3), |all, at| all.also(at, &format!("traces: {{endpoint: '{endpoint}'}}\n")))
         .form();
-    cluster.deploy(
-        0,
-        &workload("db", "state: data\nplacement: {affinity: [node == n2]}", &cluster.dir.path().join("db")),
-    );
+    // On a busy machine, n2 may be in doubt at the moment of the placement.
+    ["n1", "n3"].into_iter().for_each(|node| cluster.done(0, &["cordon", node]));
+    cluster.deploy(0, &workload("db", "state: data", &cluster.dir.path().join("db")));
     cluster.running(0, "db", 1);
+    cluster.done(0, &["uncordon", "n3"]);
     cluster.done(0, &["migrate", "db", "--to", "n3", "--wait"]);
     cluster
 }

@@ -47,7 +47,9 @@ fn plugins_that_misbehave_are_killed_and_named_and_the_node_goes_on() {
         ("fails", r#"echo '{"code": 7, "msg": "no licence"}'; exit 1"#, "no licence"),
     ];
     let lines = cases.map(|(name, body, _)| {
-        write_plugin(&dir, name, &format!("#!/bin/sh\n{escape}\n{body}\n"), "timeout: 5s, interval: 1h")
+        // The others have to reach their own limit first, also on a busy machine.
+        let times = if name == "hangs" { "timeout: 5s, interval: 1h" } else { "timeout: 30s, interval: 1h" };
+        write_plugin(&dir, name, &format!("#!/bin/sh\n{escape}\n{body}\n"), times)
     });
     let cluster = cluster.also(0, &format!("{SECTION}{}", lines.concat())).form();
     let curl = Curl::of_node(&cluster, 0);

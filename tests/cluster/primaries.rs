@@ -23,9 +23,10 @@ esac
 
 fn deploy_database(keys: &str) -> Cluster {
     let mut cluster = Cluster::prepared(3);
-    for member in &mut cluster.members {
-        member.timing = "heartbeat: {interval: 500ms, timeout: 8s}\n\
+    for at in 0..3 {
+        cluster.members[at].timing = "heartbeat: {interval: 500ms, timeout: 8s}\n\
             timing: {raft_heartbeat: 200ms, election_min: 1500ms, election_max: 2500ms}\nservice: {min_uptime: 0s}\n";
+        cluster.append(at, "");
     }
     let cluster = cluster.form();
     (0..3).for_each(|at| cluster.await_armed(at));

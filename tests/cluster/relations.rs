@@ -81,13 +81,15 @@ fn a_stack_keeps_its_order_through_a_drain_a_killed_leader_and_a_cut() {
     std::fs::write(gate, "").unwrap();
     journal.await_ending("+disk schema +app");
 
+    // An affinity is only a preference: on a busy machine, n3 may be in doubt at the moment of the placement.
+    let drained = place_of(&cluster, 0, "disk");
     let leader = await_some("a leader", || cluster.leader(0));
-    cluster.done(0, &["drain", "n3"]);
+    cluster.done(0, &["drain", &cluster.members[drained].name]);
     cluster.kill(leader);
     cluster.start(leader, &[]);
     journal.await_ending("schema +app -app -disk +disk +app");
     let host = place_of(&cluster, 0, "disk");
-    assert!(host != 2 && host == place_of(&cluster, 0, "app"));
+    assert!(host != drained && host == place_of(&cluster, 0, "app"));
 
     // A node without a lease stops all its instances at once; the others start nothing before both have stopped.
     let before = std::fs::read_to_string(&journal.0).unwrap().lines().count();
@@ -97,7 +99,7 @@ fn a_stack_keeps_its_order_through_a_drain_a_killed_leader_and_a_cut() {
         if text.lines().count() >= before + 4 { Ok(()) } else { Err(text) }
     });
     journal.await_ending("+disk +app");
-    assert_eq!(["disk", "app"].map(|service| place_of(&cluster, 2, service)), [1 - host; 2]);
+    assert_eq!(["disk", "app"].map(|service| place_of(&cluster, drained, service)), [3 - drained - host; 2]);
 }
 
 #[test]

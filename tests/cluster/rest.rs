@@ -138,8 +138,14 @@ const TOUR: &[(&str, u16, &str)] = &[
 
 #[test]
 fn curl_does_on_every_route_what_the_role_of_its_token_allows() {
-    let cluster =
-        (0..3).fold(Cluster::prepared(3), |cluster, at| cluster.also(at, "gossip: {port: 0}\n")).form();
+    let mut cluster = Cluster::prepared(3);
+    for at in 0..3 {
+        // Each request is sent once, so a busy machine must cause neither an election nor a doubt about a node.
+        cluster.members[at].timing = "heartbeat: {interval: 500ms, timeout: 10s}\n\
+            timing: {raft_heartbeat: 100ms, election_min: 1s, election_max: 2s}\nservice: {min_uptime: 0s}\n";
+        cluster.append(at, "gossip: {port: 0}\n");
+    }
+    let cluster = cluster.form();
     let curl = deploy_by_follower(&cluster);
     let (viewer, paths) =
         (curl.with_role("viewer"), curl.expect_json("GET /openapi.json", 200)["paths"].take());

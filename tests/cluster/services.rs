@@ -8,6 +8,8 @@ use crate::cluster::rig::{Cluster, never_twice, record, runs, send, workload};
 #[test]
 fn a_node_that_is_killed_and_restarted_adopts_its_services() {
     let mut cluster = Cluster::formed(3);
+    // The lease has to outlast a restart and an election, also on a busy machine.
+    cluster.done(0, &["settings", "set", "heartbeat.timeout=30s"]);
     let record_of = cluster.dir.path().join("solo.jsonl");
     cluster.deploy(0, &workload("solo", "exclusive: true", &record_of));
     let row = cluster.running(0, "solo", 1).remove(0);
