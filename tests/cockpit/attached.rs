@@ -258,8 +258,13 @@ fn drawn_keys_pastes_and_sizes_change_nothing_on_any_terminal() {
             std::thread::sleep(Duration::from_millis(if seconds > 60 { 80 } else { 5 }));
         }
         screen.resize(80, 24);
-        screen.press(&format!("{}%", ESC.repeat(6)));
-        screen.shows("% does nothing here");
+        screen.press(&ESC.repeat(6));
+        // A late answer to a step through the past clears the notice, perhaps before it is drawn.
+        await_some("the cockpit answers a key", || {
+            screen.press("%");
+            let text = screen.text();
+            if text.contains("% does nothing here") { Ok(()) } else { Err(text) }
+        });
         assert_eq!(count_acts(), 0, "seed {seed}, {terminal}");
     }
     println!("{sent} keys, clicks, pastes and sizes");

@@ -49,6 +49,7 @@ fn a_split_its_fencing_and_the_heal_replay_from_both_sides_without_the_cluster_a
         });
     };
     ["n1", "n3"].into_iter().for_each(|node| await_recorded(node, "/services/0/replicas/healthy", 1.into()));
+    await_recorded("n1", "/verdict/word", "healthy".into());
     demo.ctl("cut", "n3");
     await_recorded("n1", "/nodes/2/state", "lost".into());
     await_recorded("n3", "/standing/quorum", false.into());

@@ -95,8 +95,11 @@ fn a_cell_that_is_cut_off_keeps_its_services_by_their_priorities_and_nothing_has
                 ms(cut_at, next.first)
             );
         }
-        let said = String::from_utf8(cluster.run(CELL[0], &["status"]).stdout).unwrap();
-        assert!(said.contains("cannot reach its parent"), "{said}");
+        // Each new leader of the cell has to find that out for itself.
+        await_some("the cell says that it is cut off", || {
+            let said = String::from_utf8(cluster.run(CELL[0], &["status"]).stdout).unwrap();
+            if said.contains("cannot reach its parent") { Ok(()) } else { Err(said) }
+        });
         for slot in &staying {
             assert!(cluster.await_life(&mut reader, slot, &CELL).first < changed, "{slot} was started again");
         }
