@@ -62,7 +62,7 @@ async fn timed_the_guard_ends_what_may_not_stay_with_no_node_there() {
 }
 
 #[tokio::test]
-async fn renewals_keep_instances_running_and_older_ones_change_nothing() {
+async fn timed_renewals_keep_instances_running_and_older_ones_change_nothing() {
     let rig = Rig::new().await;
     let mut start = script("web", "1.5", "exec sleep 100");
     start.isolation = Isolation::Kill;
@@ -78,7 +78,7 @@ async fn renewals_keep_instances_running_and_older_ones_change_nothing() {
 }
 
 #[tokio::test]
-async fn a_frozen_guard_enforces_what_passed_meanwhile_as_soon_as_it_thaws() {
+async fn timed_a_frozen_guard_enforces_what_passed_meanwhile_as_soon_as_it_thaws() {
     let rig = Rig::with(&["--alone"]).await;
     let mut start = script("web", "1.5", DEAF);
     start.isolation = Isolation::Stop { grace: Millis(100) };

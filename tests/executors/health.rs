@@ -123,7 +123,7 @@ async fn an_instance_that_turns_unhealthy_is_told_and_started_again_in_place() {
 }
 
 #[tokio::test]
-async fn an_exit_wakes_the_node_at_once_and_a_stop_is_seen_when_it_is_answered() {
+async fn timed_an_exit_wakes_the_node_at_once_and_a_stop_is_seen_when_it_is_answered() {
     let mut rig = Rig::new().await;
     let (executor, _guard) = executor(&mut rig).await;
     executor.start_instance(script("web", "1.5", "exec sleep 100")).await.unwrap();
@@ -249,7 +249,8 @@ async fn a_program_that_fails_is_told_with_what_it_said() {
         ("missing", json!(["pg_is_raedy"]), "pg_is_raedy was not found on this node"),
         ("slow", json!(["sleep", "10"]), "sleep did not end within 200ms; raise health.timeout"),
     ] {
-        let check = json!({"exec": {"command": command}, "start_period": "0s", "timeout": "200ms"});
+        let timeout = if name == "slow" { "200ms" } else { "10s" };
+        let check = json!({"exec": {"command": command}, "start_period": "0s", "timeout": timeout});
         executor.start_instance(checked(name, &["/bin/sleep", "100"], check)).await.unwrap();
         let report = comes_to(&executor, name, Health::Unhealthy).await;
         assert!(report.health_detail.contains(said), "{}", report.health_detail);

@@ -39,8 +39,11 @@ async fn an_instance_runs_stops_within_its_grace_and_leaves_its_token() {
 #[tokio::test]
 async fn timed_one_that_ignores_the_signal_is_killed_after_its_grace() {
     let rig = Rig::new().await;
-    rig.start(&script("deaf", "1.5", "trap '' TERM; while :; do sleep 0.01; done")).await.unwrap();
+    let text = "trap '' TERM; : > ready; while :; do sleep 0.01; done";
+    rig.start(&script("deaf", "1.5", text)).await.unwrap();
     let pid = rig.running("deaf").await;
+    let ready = rig.layout.instance_dir(&slot("deaf")).join("ready");
+    until_so("it ignores the signal", || ready.exists()).await;
     rig.stop(stop("deaf", "1.6", 300)).await;
     rig.emptied("deaf").await;
     assert!(!alive(pid));

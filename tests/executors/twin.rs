@@ -192,7 +192,7 @@ async fn timed_renewals_by_a_new_guard_reach_the_twin_of_the_old_one() {
 }
 
 #[tokio::test]
-async fn with_no_holder_left_the_next_one_enforces_first() {
+async fn timed_with_no_holder_left_the_next_one_enforces_first() {
     let mut rig = armed(&[]).await;
     let [low, ..] = one_of_each(&rig).await;
     let (guard, twin) = (rig.guard_pid(), rig.guard().subscribe_status().borrow().twin_pid);

@@ -23,7 +23,7 @@ async fn a_docker_killed_under_load_loses_and_doubles_nothing() {
 
 #[tokio::test]
 async fn a_podman_killed_under_load_loses_and_doubles_nothing() {
-    let bed = Bed::new(Kind::Podman).await;
+    let bed = Bed::with_long_lease(Kind::Podman).await;
     killed_under_load(bed).await;
 }
 
@@ -170,7 +170,7 @@ async fn a_start_that_comes_after_its_deadline_does_not_run() {
 /// What a start through all of this takes on top of what the engine takes by itself.
 #[tokio::test]
 async fn starting_adds_little_to_the_engines_own_time() {
-    let bed = Bed::new(Kind::Docker).await;
+    let bed = Bed::with_long_lease(Kind::Docker).await;
     let docker = &bed.engine().docker;
     let (mut alone, mut through) = (Vec::new(), Vec::new());
     for round in 0..10 {
