@@ -8,6 +8,7 @@ use quorate_state::primaries::{BY_REBUILD, MemberSet, MemberStanding};
 
 use super::take_step;
 use crate::context::PlanContext;
+use crate::data_move::list_data_move_failures;
 use crate::placement::{PlacementRequest, choose_node};
 
 pub(super) fn rebuild_members(ctx: &mut PlanContext<'_>, set: &MemberSet<'_>) {
@@ -37,7 +38,14 @@ fn explain_wiped(ctx: &PlanContext<'_>, member: &MemberStanding<'_>, home: &Data
         || member.instance.is_some_and(|instance| matches!(instance.phase, InstancePhase::StartFailed(_)));
     let folders = ctx.data_report(&home.node)?.folders_of(&member.slot);
     let is_gone = !folders.iter().any(|folder| folder.mark.holds(home.marked_generation()));
-    (member.is_heard && is_failing && is_gone).then(|| format!("its data are no longer on {}", home.node))
+    // If the node cannot take the member, no start fails there. The move of the data fails instead.
+    let has_failed_to_move = || {
+        member.claim.is_none()
+            && ctx.check_usable(&home.node).is_ok()
+            && !list_data_move_failures(ctx, &member.slot, None).is_empty()
+    };
+    (is_gone && ((member.is_heard && is_failing) || has_failed_to_move()))
+        .then(|| format!("its data are no longer on {}", home.node))
 }
 
 fn explain_lost(
