@@ -271,8 +271,9 @@ impl State {
     }
 
     /// Must this node keep a folder that it has put aside, even if its time is over or the disk is full? That holds for
-    /// the newest data, displaced data and a chosen copy, and for every copy while the newest data are out of reach or
-    /// a start has yet to find them. After a recovery it also holds for what may turn out to be one of these.
+    /// the newest data, displaced data with their standby copies, and a chosen copy, and for every copy while the newest
+    /// data are out of reach or a start has yet to find them. After a recovery it also holds for what may turn out to
+    /// be one of these.
     pub fn must_keep_data(&self, node: &NodeId, slot: &SlotId, mark: DataMark) -> bool {
         let is_unrecorded = self.is_unrecorded_generation(slot, mark.generation);
         let Some(data) = self.data.get(slot) else { return is_unrecorded && self.open_recovery().is_some() };
@@ -292,11 +293,10 @@ impl State {
         let is_out_of_reach = |home: &DataHome| {
             self.nodes.get(&home.node).is_none_or(|record| record.is_lost() || record.disk != home.disk)
         };
-        // A standby copy is put aside under the token just below its generation.
-        let may_be_last_copy = |home: &DataHome| {
-            mark.generation.revision.0.saturating_add(1) == home.generation.revision.0
-                && is_out_of_reach(home)
-        };
+        // A standby copy is put aside under the token just below its generation. The disk with the displaced data may have
+        // failed without anybody knowing yet.
+        let may_be_last_copy =
+            |home: &DataHome| mark.generation.revision.0.saturating_add(1) == home.generation.revision.0;
         is_chosen
             || data.displaced.iter().any(|displaced| may_be_last_copy(&displaced.home))
             || is_unrecorded

@@ -119,10 +119,10 @@ fn an_operator_takes_an_older_copy_and_later_returns_to_the_displaced_data() {
     assert!(world.state.must_keep_data(&node("n1"), &slot("db/0"), standby), "n3 may never return");
     world.reboot("n3");
     world.settle();
-    assert!(!world.state.must_keep_data(&node("n1"), &slot("db/0"), standby));
     assert_eq!(world.at("db/0"), "n2", "the return of the node decides nothing");
     decide(&mut world, DataChange::UseCopy { node: node("n3"), generation: newest });
     assert_eq!((world.at("db/0"), data(&world).displaced.len()), ("n3".to_owned(), 0));
+    assert!(!world.state.must_keep_data(&node("n1"), &slot("db/0"), standby));
 }
 
 #[test]
