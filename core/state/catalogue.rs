@@ -117,7 +117,10 @@ impl<'a> Catalogue<'a> {
             let is_confirmed = ack_age.is_some_and(|age| {
                 observed.now.duration_since(silent_since) - age >= terms.suspect_after() - terms.heartbeat
             });
-            (*node != observed.me && silence >= max_silence).then_some((node, is_confirmed))
+            // After the heartbeat interval is shortened, a node keeps the old one until it learns of the change.
+            let is_overdue = silence >= max_silence
+                && state.nodes.get(node).is_none_or(|record| silence >= record.held.suspect_after());
+            (*node != observed.me && is_overdue).then_some((node, is_confirmed))
         });
         Self { state, observed, is_stale: !is_acknowledged, suspects: suspects.collect() }
     }
