@@ -255,7 +255,8 @@ fn describe_past_end(
                 };
                 // While an instance is allowed to run, it may be restarted in place, so its exit is not final.
                 let has_lease = ctx.lease_end(&claim.node).is_some_and(|end| ctx.input.observed.now < end);
-                let stays = (has_lease || spec.may_run_without_lease()) && word == "ENDED";
+                let stays = ((has_lease || spec.may_run_without_lease()) && word == "ENDED")
+                    || (has_lease && end.kind == ExitKind::LeaseExpired);
                 let how = match end.kind {
                     ExitKind::LeaseExpired => "lease ran out".to_owned(),
                     _ => end.to_string(),
