@@ -119,6 +119,11 @@ impl SimReplica {
         self.is_leader().then(|| now.duration_since(newest.1))
     }
 
+    /// The same age, once the leader's State has all that earlier leaders committed.
+    pub(super) fn established_quorum_age(&self, now: BootMs) -> Option<Millis> {
+        self.quorum_ack_age(now).filter(|_| self.has_committed_in_term())
+    }
+
     /// Entries each member still lacks.
     pub(super) fn replication_lag(&self, disk: &SimLog) -> BTreeMap<RaftId, u64> {
         self.peers

@@ -120,6 +120,12 @@ impl RaftStatus {
         self.quorum_acked.map(|at| now.duration_since(at))
     }
 
+    /// Like [`Self::quorum_ack_age`], but `None` while a new leader's State may lack committed entries. Views present
+    /// State as current only if this age is small.
+    pub fn established_quorum_age(&self, now: BootMs) -> Option<Millis> {
+        self.quorum_ack_age(now).filter(|_| self.may_propose_plans())
+    }
+
     /// True if this node is the leader, a quorum has acknowledged it, and it has applied an entry of its own term.
     /// Until then its State may lack entries that were committed under earlier leaders.
     pub fn may_propose_plans(&self) -> bool {

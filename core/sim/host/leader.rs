@@ -189,7 +189,7 @@ impl SimNode {
                     leader_clock: now,
                     heard,
                     waiting,
-                    quorum_ack_age: self.replica.quorum_ack_age(now),
+                    quorum_ack_age: self.replica.established_quorum_age(now),
                 })
             });
             for (node, answer) in answers {
@@ -228,7 +228,7 @@ impl SimNode {
             leader,
             term: host.disk.log.term,
             applied: self.state.revision,
-            quorum_ack_age: self.replica.quorum_ack_age(now),
+            quorum_ack_age: self.replica.established_quorum_age(now),
             voters: members.voters.iter().copied().collect(),
             learners: members.learners.iter().copied().collect(),
             lag: self.replica.replication_lag(&host.disk.log),

@@ -95,8 +95,11 @@ impl NodeContext {
         let named_leader = self.find_leader_without_raft();
         let status = self.replica.status.borrow();
         let leading = status.role == RaftRole::Leader;
-        let quorum_ack_age =
-            if leading { status.quorum_ack_age(now) } else { lock(&self.node_reports).quorum_ack_age(now) };
+        let quorum_ack_age = if leading {
+            status.established_quorum_age(now)
+        } else {
+            lock(&self.node_reports).quorum_ack_age(now)
+        };
         let since = lock(&self.leadership.since).filter(|(term, _)| leading && *term == status.term);
         let followed = status.leader.filter(|_| !leading).map(|leader| (status.term, leader));
         let followed_since = {

@@ -80,7 +80,7 @@ impl ReportFeed {
     fn build_report(&mut self, context: &NodeContext, detail: ReportDetail) -> LeaderReport {
         let now = boot_now();
         let revision = context.applied_state().revision;
-        let quorum_ack_age = context.replica.status.borrow().quorum_ack_age(now);
+        let quorum_ack_age = context.replica.status.borrow().established_quorum_age(now);
         let report =
             lock(&context.node_reports).build_leader_report(&mut self.cursor, &self.node, detail, now);
         LeaderReport { revision, quorum_ack_age, ..report }
