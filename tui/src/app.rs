@@ -7,6 +7,7 @@ use std::sync::Arc;
 use quorate_model::access::Role;
 use quorate_model::ids::{NodeId, ServiceName, Version};
 use quorate_model::spec::SpecDefaults;
+use quorate_view::delta::changed_rows;
 use quorate_view::{
     ClusterKind, ClusterView, InstanceView, NodeState, NodeView, OperationView, Outlook, PastView,
     ServiceView, Severity,
@@ -132,6 +133,8 @@ pub struct App {
     /// The services whose newest deploy failed, except those that the operator has dismissed.
     pub(crate) failed_deploys: Vec<Arc<ServiceView>>,
     pub(crate) dismissed_deploys: BTreeSet<(ServiceName, Version)>,
+    /// The services that are unhealthy or were rolled back. Only these can have an alert.
+    troubled_services: BTreeSet<ServiceName>,
 }
 
 /// A request that waits for its answer.
@@ -212,6 +215,7 @@ impl App {
             wanted_node: None,
             has_switched: false,
             failed_deploys: Vec::new(),
+            troubled_services: BTreeSet::new(),
             dismissed_deploys: BTreeSet::new(),
         };
         app.apply_theme()?;
@@ -242,7 +246,19 @@ impl App {
         }
         let nodes = view.nodes.values().filter(|node| rows::nodes::alert_level(node) >= Severity::Warning);
         let mut failed_deploys = Vec::new();
-        let services = view.services.values().filter(|service| {
+        let is_troubled = |service: &ServiceView| {
+            service.verdict.level >= Severity::Warning
+                || service.rollout.as_ref().is_some_and(|rollout| rollout.rollback.is_some())
+        };
+        for (name, service) in changed_rows(before.as_ref().map(|old| &old.services), &view.services) {
+            if service.is_some_and(is_troubled) {
+                self.troubled_services.insert(name.clone());
+            } else {
+                self.troubled_services.remove(name);
+            }
+        }
+        let troubled = self.troubled_services.iter().filter_map(|name| view.services.get(name));
+        let services = troubled.filter(|service| {
             let has_failed = explain_failed_deploy(&view, service).is_some()
                 && !self.dismissed_deploys.contains(&(service.name.clone(), service.version));
             failed_deploys.extend(has_failed.then(|| Arc::clone(service)));

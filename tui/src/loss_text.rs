@@ -188,13 +188,9 @@ pub(crate) fn judge_all_losses(outlook: &Outlook, view: &ClusterView) -> Option<
     let fatal: Vec<_> = outlook.losses.iter().filter(|(_, loss)| !loss.is_survived()).collect();
     let names =
         format::name_some(&fatal.iter().map(|(node, _)| node).collect::<Vec<_>>()).replace(" and ", " or ");
-    let with_data: Vec<&NodeId> = outlook
-        .losses
-        .iter()
-        .filter(|(_, loss)| loss.instances.iter().any(|it| it.leaves_data))
-        .map(|(node, _)| node)
-        .collect();
-    let spans = outlook.losses.values().filter(|loss| leaves_data(loss)).map(|loss| find_bounded_loss(loss));
+    let with_data: Vec<&NodeId> =
+        outlook.losses.iter().filter(|(_, loss)| leaves_data(loss)).map(|(node, _)| node).collect();
+    let spans = with_data.iter().map(|node| find_bounded_loss(&outlook.losses[*node]));
     let bounded = spans.collect::<Option<Vec<_>>>().and_then(|spans| spans.into_iter().max());
     let open = outlook.outdated_losses.len();
     let all = view.nodes.len();
