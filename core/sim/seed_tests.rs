@@ -69,7 +69,6 @@ fn clean(seeds: Range<u64>) -> SeedsReport {
         CoverageEvent::EndedByFence,
         CoverageEvent::EndedByReboot,
         CoverageEvent::EndedBySilence,
-        CoverageEvent::EndedByAttestation,
         CoverageEvent::MigrationsDone,
         CoverageEvent::MigrationsRolledBack,
         CoverageEvent::Retried,
@@ -102,6 +101,7 @@ fn seeds_50_to_99_break_no_invariant() {
     // Too rare to be asked of every range.
     assert!(counts.contains_key(&CoverageEvent::MachinesMoved));
     assert!(counts.contains_key(&CoverageEvent::OlderNodesRefused));
+    assert!(counts.contains_key(&CoverageEvent::EndedByAttestation));
 }
 
 #[test]
