@@ -197,7 +197,16 @@ impl SystemdShared {
             }
         };
         let is_transient = matches!(unit.source, UnitSource::Transient { .. });
-        match self.run_stage(&bus, &name, is_transient).await? {
+        let mut stage = self.run_stage(&bus, &name, is_transient).await?;
+        // A unit whose process has just ended also lacks a main process, until systemd has taken it down.
+        for pause in [10, 40, 200, 750].map(std::time::Duration::from_millis) {
+            if !matches!(stage, EngineRunStage::Created) {
+                break;
+            }
+            tokio::time::sleep(pause).await;
+            stage = self.run_stage(&bus, &name, is_transient).await?;
+        }
+        match stage {
             EngineRunStage::Running(pid) | EngineRunStage::AwaitingRelease(pid) => Ok(Some(pid)),
             EngineRunStage::Exited(_) => Ok(None),
             EngineRunStage::Created => Err(format!(
