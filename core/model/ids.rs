@@ -90,7 +90,7 @@ macro_rules! name_type {
             pub fn new(name: impl Into<String>) -> Result<Self, NameError> {
                 let name = name.into();
                 check_name($what, &name)?;
-                Ok(Self(SharedName::new(&name)))
+                Ok(Self(SharedName::new(name)))
             }
 
             /// The name as text.
@@ -283,6 +283,15 @@ pub struct Token {
     pub epoch: Epoch,
     /// The revision that issued the token.
     pub revision: Revision,
+}
+
+impl Token {
+    /// The token one revision earlier. A folder without a generation of its own is put aside under the token that
+    /// precedes a real generation, so that it never passes for that generation.
+    #[must_use]
+    pub fn preceding(self) -> Self {
+        Self { revision: Revision(self.revision.0.saturating_sub(1)), ..self }
+    }
 }
 
 impl fmt::Display for Token {

@@ -8,21 +8,29 @@ use std::sync::Arc;
 
 use serde::{Serialize, Serializer};
 
-const HEAD_BYTES: usize = 8;
+const HEAD_BYTES: usize = 16;
 
 /// Sorts, prints and serializes like its text.
 #[derive(Clone)]
 pub struct SharedName {
-    /// The first bytes, padded with zeros, as a number that sorts like the text.
-    head: u64,
-    text: Arc<str>,
+    /// The first bytes, padded with zeros, as numbers that sort like the text.
+    head: (u64, u64),
+    /// Boxed, so that the pointer takes one word and the whole name three.
+    text: Arc<Box<str>>,
 }
 
 impl SharedName {
-    pub fn new(text: &str) -> Self {
+    pub fn new(text: String) -> Self {
         let mut head = [0; HEAD_BYTES];
         head.iter_mut().zip(text.bytes()).for_each(|(to, byte)| *to = byte);
-        Self { head: u64::from_be_bytes(head), text: text.into() }
+        let head = u128::from_be_bytes(head);
+        Self { head: ((head >> 64) as u64, head as u64), text: Arc::new(text.into()) }
+    }
+
+    /// True if the head ends in padding, and so holds the whole text. No name contains a zero byte.
+    #[inline]
+    fn is_short(&self) -> bool {
+        self.head.1 as u8 == 0
     }
 
     pub fn as_str(&self) -> &str {
@@ -35,8 +43,8 @@ impl Ord for SharedName {
     fn cmp(&self, other: &Self) -> Ordering {
         if self.head != other.head {
             self.head.cmp(&other.head)
-        } else if self.text.len() <= HEAD_BYTES || Arc::ptr_eq(&self.text, &other.text) {
-            self.text.len().cmp(&other.text.len())
+        } else if self.is_short() || Arc::ptr_eq(&self.text, &other.text) {
+            Ordering::Equal
         } else {
             self.text.cmp(&other.text)
         }
@@ -95,9 +103,17 @@ mod tests {
             "service-10",
             "service-2",
             "servicez",
+            "service-1234567",
+            "service-12345678",
+            "service-12345678a",
+            "service-12345678b",
         ];
         for (one, other) in texts.iter().flat_map(|one| texts.map(|other| (*one, other))) {
-            assert_eq!(SharedName::new(one).cmp(&SharedName::new(other)), one.cmp(other), "{one}, {other}");
+            assert_eq!(
+                SharedName::new(one.into()).cmp(&SharedName::new(other.into())),
+                one.cmp(other),
+                "{one}, {other}"
+            );
         }
     }
 }
