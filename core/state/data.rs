@@ -295,8 +295,7 @@ impl State {
         };
         // A standby copy is put aside under the token just below its generation. The disk with the displaced data may have
         // failed without anybody knowing yet.
-        let may_be_last_copy =
-            |home: &DataHome| mark.generation.revision.0.saturating_add(1) == home.generation.revision.0;
+        let may_be_last_copy = |home: &DataHome| mark.generation == home.generation.preceding();
         is_chosen
             || data.displaced.iter().any(|displaced| may_be_last_copy(&displaced.home))
             || is_unrecorded

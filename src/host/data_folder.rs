@@ -11,7 +11,7 @@ use std::path::{Component, Path, PathBuf};
 use anyhow::{Context, bail, ensure};
 use quorate_model::data::{DataFolder, DataMark, Preparation, UNMARKED, choose_preparation};
 use quorate_model::effect::PrepareData;
-use quorate_model::ids::{OperationId, Revision, SlotId, Token};
+use quorate_model::ids::{OperationId, SlotId, Token};
 use serde::{Deserialize, Serialize};
 
 use crate::beneath::OpenFolder;
@@ -259,9 +259,8 @@ impl<'a> SlotFolders<'a> {
     fn put_aside(&self, next: Token, unmarked_base: Option<Token>) -> anyhow::Result<()> {
         let holder = self.layout.instance_dir(self.slot);
         // There may be two folders: the one that the mark names, and an unmarked one at the new path.
-        for offset in 0..2 {
+        for next in [next, next.preceding()] {
             let Some(found) = inspect(&holder, self.slot, None, Some(self.dir)) else { break };
-            let next = Token { revision: Revision(next.revision.0.saturating_sub(offset)), ..next };
             self.move_aside(&found, found.report.mark, next, unmarked_base)?;
         }
         Ok(self.own.as_folder().remove_all(MARK_FILE)?)
@@ -274,9 +273,8 @@ impl<'a> SlotFolders<'a> {
         next: Token,
         unmarked_base: Option<Token>,
     ) -> anyhow::Result<FoundFolder> {
-        let just_before = Token { revision: Revision(next.revision.0.saturating_sub(1)), ..next };
         let mark = if mark == DataMark::NONE {
-            DataMark { generation: just_before, base: unmarked_base }
+            DataMark { generation: next.preceding(), base: unmarked_base }
         } else {
             mark
         };
@@ -284,8 +282,11 @@ impl<'a> SlotFolders<'a> {
         make_folder(&root, OWNER_ONLY).with_context(|| format!("cannot make {}", root.display()))?;
         // A purge selects folders by the token in the name, so a forged mark must not raise that token. A name that is
         // already taken belongs to other data, for example after this folder was restored from a backup.
-        let mut left =
-            LeftData { slot: self.slot.clone(), token: mark.generation.min(just_before), superseded: true };
+        let mut left = LeftData {
+            slot: self.slot.clone(),
+            token: mark.generation.min(next.preceding()),
+            superseded: true,
+        };
         while root.join(left.folder_name()).exists() {
             left.token.revision.0 += 1;
         }
