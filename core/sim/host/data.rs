@@ -8,7 +8,7 @@ use quorate_model::data::{
     DataFailure, DataMark, DataReport, DataSource, Preparation, UNMARKED, choose_preparation,
 };
 use quorate_model::effect::{PrepareData, StopInstance};
-use quorate_model::ids::{InstanceId, OperationId, Revision, SlotId, Token};
+use quorate_model::ids::{InstanceId, OperationId, SlotId};
 use quorate_model::level::FeatureLevel;
 use quorate_model::observation::{DeletedData, TransferOutcome};
 use quorate_model::units::{BootMs, Millis};
@@ -40,7 +40,11 @@ impl SimNode {
             failures: self.data_failures.clone(),
             standbys: self.report_standbys(host, now),
         };
-        Some(Arc::new(DeletedData { state_folders: Some(report), ..DeletedData::default() }))
+        Some(Arc::new(DeletedData {
+            folders: all.describe_deleted(),
+            state_folders: Some(report),
+            ..DeletedData::default()
+        }))
     }
 
     pub(crate) fn prepare_data(&mut self, host: &mut SimHost, ctx: &mut SimContext, order: &PrepareData) {
@@ -191,8 +195,7 @@ fn prepare_folder(host: &mut SimHost, ctx: &mut SimContext, order: &PrepareData)
     if step != Preparation::KeepInPlace {
         // Without a mark it could not be told from other unmarked folders.
         if let Some(folder) = folders.in_place.get_mut(slot).filter(|folder| folder.mark == DataMark::NONE) {
-            let below = Token { revision: Revision(generation.revision.0.saturating_sub(1)), ..*generation };
-            folder.mark = DataMark { generation: below, base: Some(UNMARKED) };
+            folder.mark = DataMark { generation: generation.preceding(), base: Some(UNMARKED) };
         }
         folders.put_aside(slot, ctx.now_us);
     }

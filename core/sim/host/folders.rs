@@ -5,6 +5,8 @@ use std::fmt;
 
 use quorate_model::data::{DataFolder, DataMark, find_generation};
 use quorate_model::ids::{SlotId, Token};
+use quorate_model::observation::KeptFolder;
+use quorate_model::units::WallMs;
 
 use crate::host::process::SimProcess;
 use crate::host::standbys::SimStandby;
@@ -56,6 +58,8 @@ pub(crate) struct AsideFolder {
     pub(crate) folder: SimFolder,
     /// Since which true time, in microseconds.
     pub(crate) since_us: u64,
+    /// If the slot was deleted: its highest token on this node at that time.
+    pub(crate) deleted_under: Option<Token>,
 }
 
 /// All folders of a disk.
@@ -102,8 +106,35 @@ impl SimFolders {
     /// Puts aside the slot's folder that is in place, if there is one.
     pub(crate) fn put_aside(&mut self, slot: &SlotId, now_us: u64) {
         if let Some(folder) = self.in_place.remove(slot) {
-            self.aside.push(AsideFolder { slot: slot.clone(), folder, since_us: now_us });
+            self.aside.push(AsideFolder {
+                slot: slot.clone(),
+                folder,
+                since_us: now_us,
+                deleted_under: None,
+            });
         }
+    }
+
+    /// Keeps the folder of a deleted slot, under the slot's highest token.
+    pub(crate) fn keep_deleted(&mut self, slot: &SlotId, token: Token, now_us: u64) {
+        if let Some(folder) = self.in_place.remove(slot) {
+            self.aside.push(AsideFolder {
+                slot: slot.clone(),
+                folder,
+                since_us: now_us,
+                deleted_under: Some(token),
+            });
+        }
+    }
+
+    /// The folders of deleted slots, as a node reports them.
+    pub(crate) fn describe_deleted(&self) -> Vec<KeptFolder> {
+        let describe = |aside: &AsideFolder| {
+            let token = aside.deleted_under?;
+            let path = format!("deleted/{}@{token}", aside.slot);
+            Some(KeptFolder { slot: aside.slot.clone(), token, path, erased_at: WallMs(0) })
+        };
+        self.aside.iter().filter_map(describe).collect()
     }
 
     /// A process makes its first write, to a new folder if there is none.

@@ -265,7 +265,8 @@ impl SimNode {
                 // Done immediately: a real guard handles calls in order, so the deletion never follows a later
                 // preparation.
                 if host.can_guard_act() {
-                    host.disk.folders.put_aside(&slot, ctx.now_us);
+                    let token = host.disk.highest_tokens.get(&slot).copied().unwrap_or_default();
+                    host.disk.folders.keep_deleted(&slot, token, ctx.now_us);
                 }
                 ctx.call_guard(host, GuardCall::Forget(slot));
             }

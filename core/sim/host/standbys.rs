@@ -48,7 +48,12 @@ impl SimFolders {
             let mut generation = record.generation;
             generation.revision.0 -= u64::from(!is_taken);
             let folder = SimFolder { mark: DataMark { generation, base: None }, ..half };
-            self.aside.push(AsideFolder { slot: slot.clone(), folder, since_us: now_us });
+            self.aside.push(AsideFolder {
+                slot: slot.clone(),
+                folder,
+                since_us: now_us,
+                deleted_under: None,
+            });
         }
     }
 }
