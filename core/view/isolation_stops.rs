@@ -111,15 +111,15 @@ fn isolation_outcome(
         && ctx.state.are_deadlines_lifted(&claim.node)
         && now < lease_end + spec.isolation_grace() + ctx.state.cluster.settings.terms.kill_margin;
     // Likewise, deadlines that were lifted before the last change of the settings return only with a renewal.
+    let is_own = claim.node == *ctx.me();
+    let is_lease_outdated =
+        is_own && ctx.input.lease.is_some_and(|lease| lease.revision < ctx.state.cluster.settings_changed);
     let is_return_unproven = !spec.may_run_without_lease()
         && !ctx.state.are_deadlines_lifted(&claim.node)
         && (!ctx.state.cluster.settings.autonomous_shutdown
-            || ctx
-                .state
-                .nodes
-                .get(&claim.node)
-                .is_some_and(|node| ctx.state.may_not_know_its_deadlines(node)));
-    let is_own = claim.node == *ctx.me();
+            || ctx.state.nodes.get(&claim.node).is_some_and(|node| {
+                ctx.state.may_not_know_its_deadlines(node) || (is_lease_outdated && !node.facts.armed)
+            }));
     let observed = is_own && !is_lift_unproven && !is_return_unproven;
     let of = |in_ms: Option<Millis>, done: bool, action: String, why: String| {
         let service = service.spec.name.to_string();
