@@ -296,7 +296,7 @@ impl<'a> ViewContext<'a> {
         let alone = raft.voters.len() == 1;
         let acknowledged = alone || raft.quorum_ack_age.is_some_and(|age| age <= max_ack_age);
         let heard = raft.leading || (raft.leader.is_some() && self.input.waiting_age <= self.lease_span());
-        acknowledged && heard
+        acknowledged && heard && !raft.is_catching_up
     }
 
     pub(super) fn current_slot_waits(&self, slot: &SlotId) -> Vec<Waiting> {

@@ -119,18 +119,23 @@ fn headline_without_quorum(ctx: &ViewContext<'_>, view: &ClusterView) -> Headlin
         ),
     };
     let own = without_quorum::describe_what_is_left(ctx, &view.countdowns).unwrap_or(own);
-    let leading = ctx.input.observed.raft.leading;
+    let raft = &ctx.input.observed.raft;
+    let leading = raft.leading;
     let silent = round_to_seconds(Millis(quorum_status.data_age_ms)).format_rounded();
     let split = describe_partition(view).map(|split| format!("{split}. ")).unwrap_or_default();
     if quorum_status.voters_heard >= quorum_status.voters_needed {
+        let is_new_leader = leading && (raft.is_catching_up || raft.quorum_ack_age.is_none());
         let cause = match leading {
+            true if is_new_leader => {
+                format!("{me} was elected leader, and is still catching up with the log")
+            }
             true => format!("{me} is the leader, but no quorum has acknowledged it for {silent}"),
             false => {
                 format!("{me} has not heard from a leader for {silent}; an election is probably in progress")
             }
         };
         let level = if left > 0 { Severity::Warning } else { Severity::Critical };
-        let word = if leading { "unanswered" } else { "electing" };
+        let word = if leading && !is_new_leader { "unanswered" } else { "electing" };
         return Headline {
             level,
             word: word.to_owned(),

@@ -37,6 +37,8 @@ pub(super) fn quorum_status(ctx: &ViewContext<'_>) -> QuorumStatus {
     };
     quorum_status.sentence = if ctx.input.removed {
         format!("{} has left this cluster", ctx.me())
+    } else if raft.is_catching_up && heard >= needed {
+        format!("{} was elected leader, and accepts changes once it has caught up", ctx.me())
     } else {
         describe_quorum(ctx.me(), &quorum_status, raft.leading)
     };

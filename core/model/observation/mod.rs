@@ -379,6 +379,8 @@ pub struct RaftObserved {
     pub applied: Revision,
     /// How long ago a quorum last acknowledged the leader. On a follower, this is the value that the leader reported.
     pub quorum_ack_age: Option<Millis>,
+    /// True on a new leader until it has applied an entry of its own term. Its State may lack committed entries.
+    pub is_catching_up: bool,
     /// The voters.
     pub voters: Vec<RaftId>,
     /// The learners.

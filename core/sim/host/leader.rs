@@ -229,6 +229,7 @@ impl SimNode {
             term: host.disk.log.term,
             applied: self.state.revision,
             quorum_ack_age: self.replica.established_quorum_age(now),
+            is_catching_up: self.replica.is_leader() && !self.replica.has_committed_in_term(),
             voters: members.voters.iter().copied().collect(),
             learners: members.learners.iter().copied().collect(),
             lag: self.replica.replication_lag(&host.disk.log),

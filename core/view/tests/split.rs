@@ -333,3 +333,30 @@ fn a_node_that_an_operator_declared_dead_is_not_called_proven() {
     assert!(view.verdict.sentence.starts_with("n2 was declared dead by alice"), "{:?}", view.verdict);
     assert!(why_text(&view, "n2").contains("because when n2 was declared lost: no heartbeat for 5 s"));
 }
+
+#[test]
+fn a_new_leader_does_not_present_its_state_as_current_even_as_the_only_voter() {
+    for nodes in [&["n1"][..], &["n1", "n2", "n3"]] {
+        let mut s = Scene::new(nodes);
+        s.observed.raft.quorum_ack_age = None;
+        s.observed.raft.is_catching_up = true;
+        let view = s.view(None);
+        assert_eq!((view.verdict.word.as_str(), view.standing.quorum), ("electing", false));
+        assert!(view.verdict.sentence.contains("still catching up"), "{}", view.verdict.sentence);
+    }
+}
+
+#[test]
+fn an_unarmed_node_is_unsure_of_its_stops_if_the_settings_changed_after_its_last_renewal() {
+    let mut s = Scene::new(&["n1", "n2", "n3"]);
+    s.deploy("web", "exclusive: false");
+    s.runs("web/0", "n1", InstancePhase::Running, Health::Healthy);
+    s.state.nodes.update(&id("n1"), |node| node.facts.armed = false);
+    s.observed.raft.quorum_ack_age = Some(Millis(900));
+    unreached(&mut s, &["n2", "n3"], 900);
+    let is_sure =
+        |s: &Scene| s.view(None).countdowns.iter().find(|it| it.subject == "web/0").unwrap().observed;
+    assert!(is_sure(&s));
+    s.state.cluster.settings_changed.0 = s.lease.revision.0 + 1;
+    assert!(!is_sure(&s));
+}

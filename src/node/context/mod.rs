@@ -123,6 +123,7 @@ impl NodeContext {
             term: status.term,
             applied: state.revision,
             quorum_ack_age,
+            is_catching_up: leading && status.applied_term != status.term,
             voters: voters.iter().copied().map(RaftId).collect(),
             learners: members
                 .endpoints
