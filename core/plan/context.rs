@@ -1,7 +1,7 @@
 //! The context of one planner pass: its inputs, cached totals, and the plan so far. The context answers queries, such
 //! as whether a node is alive or an instance may be stopped, and makes no decisions.
 
-use std::cell::RefCell;
+use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -41,6 +41,10 @@ pub(super) struct PlanContext<'a> {
     scope: PlanScope<'a>,
     /// Node rankings, computed on demand by placement.
     pub rankings: RefCell<NodeRankings<'a>>,
+    /// Several steps visit the records of the open slots, which are looked up once.
+    open_records: OnceCell<Vec<(&'a SlotId, &'a SlotRecord)>>,
+    /// The service that was looked up last. Slots are visited in order, so it is usually needed again.
+    last_service: Cell<Option<&'a ServiceRecord>>,
     /// The capacity reserved on each node, including the grants of this pass.
     pub reserved: ReservedCapacity<'a>,
     /// Slots that a running migration is moving.
@@ -101,6 +105,8 @@ impl<'a> PlanContext<'a> {
             verdicts,
             scope,
             rankings: RefCell::default(),
+            open_records: OnceCell::new(),
+            last_service: Cell::default(),
             reserved: ReservedCapacity::new(state, claimed),
             migrations,
             planned_moves: BTreeSet::new(),
@@ -135,7 +141,9 @@ impl<'a> PlanContext<'a> {
     /// The open slots that have a record, with that record.
     pub fn open_records(&self) -> impl Iterator<Item = (&'a SlotId, &'a SlotRecord)> + use<'a> {
         let state = self.state;
-        self.open_slots().iter().filter_map(|slot| Some((slot, state.slots.get(slot)?)))
+        let find_records =
+            || self.open_slots().iter().filter_map(|slot| Some((slot, state.slots.get(slot)?))).collect();
+        self.open_records.get_or_init(find_records).clone().into_iter()
     }
 
     /// True if the node is known to be alive, to report from its recorded boot, and to hold its lease.
@@ -335,7 +343,10 @@ impl<'a> PlanContext<'a> {
     }
 
     pub fn service_record(&self, name: &ServiceName) -> Option<&'a ServiceRecord> {
-        self.state.services.get(name)
+        let last = self.last_service.get().filter(|service| service.spec.name == *name);
+        let service = last.or_else(|| self.state.services.get(name));
+        self.last_service.set(service);
+        service
     }
 
     /// All slots of a service that have a record.
@@ -352,7 +363,8 @@ impl<'a> PlanContext<'a> {
 
     /// True if the slot should have a running instance. False once its work has finished.
     pub fn is_wanted(&self, slot: &SlotId) -> bool {
-        self.state.is_slot_wanted(slot) && !self.finished.contains(slot)
+        self.service_record(&slot.service).is_some_and(|service| self.state.is_wanted_by(service, slot))
+            && !self.finished.contains(slot)
     }
 
     /// True if the slot's work has finished in the newest version of its service.

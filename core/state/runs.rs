@@ -6,7 +6,7 @@ use quorate_model::observation::RunEnd;
 use quorate_model::units::{Millis, WallMs};
 use serde::{Deserialize, Serialize};
 
-use super::State;
+use super::{ServiceRecord, State};
 use crate::command::RunVerdict;
 
 /// How long a node is chosen last for a slot that failed there repeatedly.
@@ -58,22 +58,26 @@ impl SlotRuns {
 impl State {
     /// The run that finished this slot's work in the newest version of its service; nothing runs it again.
     pub fn finished_run(&self, slot: &SlotId) -> Option<&SlotRuns> {
-        let version = self.services.get(&slot.service)?.version;
-        self.runs.get(slot).filter(|run| run.verdict == RunVerdict::Finished && run.version == version)
+        self.current_runs(slot).filter(|runs| runs.verdict == RunVerdict::Finished)
     }
 
     /// True if the slot should have a running instance.
     pub fn is_slot_wanted(&self, slot: &SlotId) -> bool {
-        self.services.get(&slot.service).is_some_and(|service| match &service.spec.extras.job {
+        self.services.get(&slot.service).is_some_and(|service| self.is_wanted_by(service, slot))
+    }
+
+    /// Like [`Self::is_slot_wanted`], for a caller that has the slot's service at hand.
+    pub fn is_wanted_by(&self, service: &ServiceRecord, slot: &SlotId) -> bool {
+        match &service.spec.extras.job {
             Some(policy) => self.is_wanted_by_run(slot, policy),
             None if service.spec.extras.starts_first && self.is_wanted_spare(slot) => true,
             None => self.is_replica(service, slot) && self.finished_run(slot).is_none(),
-        })
+        }
     }
 
     /// What is known of the runs of this slot in the newest version of its service.
     pub fn current_runs(&self, slot: &SlotId) -> Option<&SlotRuns> {
-        let version = self.services.get(&slot.service)?.version;
-        self.runs.get(slot).filter(|run| run.version == version)
+        let runs = self.runs.get(slot)?;
+        (runs.version == self.services.get(&slot.service)?.version).then_some(runs)
     }
 }

@@ -145,6 +145,9 @@ pub(crate) fn enforce_relations(ctx: &mut PlanContext<'_>) {
         return;
     }
     for (slot, record) in ctx.open_records() {
+        if ctx.service_record(&slot.service).is_none_or(|service| service.spec.relations().is_empty()) {
+            continue;
+        }
         for claim in &record.claims {
             let Some(broken) = ctx.state.find_broken_relation(slot, claim) else { continue };
             if !ctx.is_wanted(slot)
