@@ -29,7 +29,7 @@ impl State {
         let Command::KvPut { key, value, .. } = command else { return Ok(()) };
         let growth = match self.kv.get(key) {
             Some(old) => value.len().saturating_sub(old.value.len()) as u64,
-            None => (key.len() + value.len()) as u64 + KEY_OVERHEAD_BYTES,
+            None => new_key_bytes(key, value),
         };
         let quota = self.cluster.settings.kv_quota_bytes;
         if growth > 0 && self.kv_memory_bytes() + *pending + growth > quota {
@@ -42,6 +42,19 @@ impl State {
         *pending += growth;
         Ok(())
     }
+
+    /// True if these puts fit even if every key is new. Unlike [`Self::check_kv_quota`], this looks up no key.
+    pub fn has_room_for_new_keys<'a>(&self, commands: impl Iterator<Item = &'a Command>) -> bool {
+        let sizes = commands.filter_map(|command| {
+            let Command::KvPut { key, value, .. } = command else { return None };
+            Some(new_key_bytes(key, value))
+        });
+        self.kv_memory_bytes() + sizes.sum::<u64>() <= self.cluster.settings.kv_quota_bytes
+    }
+}
+
+fn new_key_bytes(key: &[u8], value: &[u8]) -> u64 {
+    (key.len() + value.len()) as u64 + KEY_OVERHEAD_BYTES
 }
 
 /// Sums up the memory of all specs. It measures only the services that changed since it was last asked.

@@ -39,6 +39,9 @@ pub(crate) async fn submit_within_quotas(
 fn check_each(context: &NodeContext, proposals: &[Proposal]) -> Vec<Result<(), Rejection>> {
     let mut pending = 0;
     let of_keys: Vec<_> = context.replica.applied.inspect(|state| {
+        if state.has_room_for_new_keys(proposals.iter().map(|it| &it.command)) {
+            return vec![Ok(()); proposals.len()];
+        }
         proposals.iter().map(|it| state.check_kv_quota(&it.command, &mut pending)).collect()
     });
     let both = proposals.iter().zip(of_keys);
