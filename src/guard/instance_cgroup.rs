@@ -14,6 +14,7 @@ use quorate_model::spec::ResourceLimits;
 use quorate_model::units::{BootMs, CpuMillis, MemoryMib};
 
 use crate::cgroup_trees::{CgroupController, CgroupTree};
+use crate::cpu_counter::CpuCounter;
 
 /// The files that limit swap (version 2) and memory plus swap (version 1). Kernels without swap, or without swap
 /// accounting per group, lack them.
@@ -286,17 +287,17 @@ impl InstanceCgroup {
         }
     }
 
-    /// Reads the processor time that the group has used.
-    pub fn read_cpu_time_us(&self) -> Option<u64> {
+    /// Opens the counter of the processor time that the group has used.
+    pub fn open_cpu_counter(&self) -> Option<CpuCounter> {
         match self.controllers.get(&CgroupController::CpuAccount)? {
-            CgroupTree::V2(folder) => Some(read_counter(folder, "cpu.stat", "usage_usec")),
-            CgroupTree::V1(folder) => Some(read_number(folder, "cpuacct.usage")? / 1_000),
+            CgroupTree::V2(folder) => File::open(folder.join("cpu.stat")).ok().map(CpuCounter::V2),
+            CgroupTree::V1(folder) => File::open(folder.join("cpuacct.usage")).ok().map(CpuCounter::V1),
         }
     }
 
     /// Reads the usage counters. Network traffic is measured in the namespace of `main`.
     pub fn take_reading(&self, main: Option<u32>, now: BootMs) -> Option<UsageReading> {
-        let used_us = self.read_cpu_time_us()?;
+        let used_us = self.open_cpu_counter()?.read_us()?;
         let network = main.map(read_network_traffic).unwrap_or_default();
         Some(UsageReading { at: now, used_us, io: self.read_io_traffic(), network })
     }

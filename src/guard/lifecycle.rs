@@ -55,8 +55,9 @@ impl Supervisor {
             |id| slots.get(id).is_some_and(|slot| slot.run.is_some() || slot.pending_action.is_some()),
             now,
         );
-        let ids: Vec<SlotId> =
-            self.slots.iter().filter(|(_, slot)| slot.run.is_some()).map(|(id, _)| id.clone()).collect();
+        let unsteady =
+            self.slots.iter().filter(|(_, slot)| slot.run.as_ref().is_some_and(|run| !run.is_uneventful()));
+        let ids: Vec<SlotId> = unsteady.map(|(id, _)| id.clone()).collect();
         for id in ids {
             self.try_launch(&id, now);
             self.advance_member(&id, now);

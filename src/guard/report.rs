@@ -27,7 +27,7 @@ impl Supervisor {
                     let limits = record.start.spec.workload.limits();
                     Some(InstanceReport {
                         id: record.start.id.clone(),
-                        spec: record.start.spec.run_digest(),
+                        spec: run.spec_digest,
                         phase: match &record.ending {
                             None if run.settled_outcome().is_some() => InstancePhase::Stopping,
                             None if !run.has_started() || run.hook_step().is_some() => {

@@ -15,6 +15,7 @@ use rustix::process::{Pid, PidfdFlags, pidfd_open};
 
 use super::launch::PreparedLaunch;
 use super::records::{RunEnding, RunRecord};
+use crate::cpu_counter::CpuCounter;
 use crate::instance_cgroup::{InstanceCgroup, UsageReading, cpu_between};
 use crate::supervisor::ReplyTo;
 
@@ -103,12 +104,17 @@ pub struct InstanceRun {
     usage: InstanceUsage,
     /// When all counters were last read.
     measured_at: BootMs,
+    /// The group's counter of processor time, kept open while the run sleeps.
+    cpu_counter: Option<CpuCounter>,
+    /// The digest of the spec, for the reports.
+    pub spec_digest: u64,
 }
 
 impl InstanceRun {
     /// Creates a run from its record. `own` is true if this guard starts the run, and false if it adopts the run.
     pub fn new(record: RunRecord, folder: PathBuf, group: Option<InstanceCgroup>, own: bool) -> Self {
         let pidfd = record.pid.and_then(open_pidfd);
+        let spec_digest = record.start.spec.run_digest();
         let has_engine = record.start.spec.workload.executor_kind() != ExecutorKind::Process;
         Self {
             stage: if has_engine && record.pid.is_none() {
@@ -122,6 +128,8 @@ impl InstanceRun {
             group,
             exit: None,
             pidfd,
+            spec_digest,
+            cpu_counter: None,
             lease_end_handled: false,
             killed_while_alive: false,
             went_on: false,
@@ -304,6 +312,7 @@ impl InstanceRun {
             return self.usage;
         }
         self.measured_at = now;
+        self.cpu_counter = None;
         self.usage = match &self.group {
             Some(group) => {
                 let reading = group.take_reading(self.record.pid, now);
@@ -316,12 +325,28 @@ impl InstanceRun {
         self.usage
     }
 
+    /// True if only a request, the lease or the exit of the guard's own child can change this run.
+    pub fn is_uneventful(&self) -> bool {
+        self.is_child
+            && self.has_started()
+            && self.exit.is_none()
+            && self.record.ending.is_none()
+            && self.member.is_none()
+            && self.hook_step().is_none()
+    }
+
     /// True if all rates were zero at the last reading, and no process of the run has used the processor since.
-    fn is_still_asleep(&self) -> bool {
+    fn is_still_asleep(&mut self) -> bool {
         let InstanceUsage { memory, tasks, .. } = self.usage;
         let (Some(group), Some(last)) = (&self.group, self.last_reading) else { return false };
         let at_rest = InstanceUsage { memory, tasks, ..InstanceUsage::default() };
-        self.usage == at_rest && last.used_us > 0 && group.read_cpu_time_us() == Some(last.used_us)
+        if self.usage != at_rest || last.used_us == 0 {
+            return false;
+        }
+        let counter = self.cpu_counter.take().or_else(|| group.open_cpu_counter());
+        let used_us = counter.as_ref().and_then(CpuCounter::read_us);
+        self.cpu_counter = counter.filter(CpuCounter::may_stay_open);
+        used_us == Some(last.used_us)
     }
 
     fn measure_main_usage(&mut self, now: BootMs) -> InstanceUsage {

@@ -28,6 +28,7 @@ use super::protocol::{
 };
 use super::records::make_private_folder;
 use super::{GuardArgs, GuardRole, HELLO_TIMEOUT, output_pipe, reset};
+use crate::exit_watch::ExitWatch;
 use crate::guard_log::GuardLog;
 use crate::socket_path::SocketPath;
 use crate::supervisor::{ReplyTo, Supervisor};
@@ -50,6 +51,7 @@ struct GuardServer {
     /// Held as long as this guard runs.
     lock: File,
     supervisor: Supervisor,
+    exit_watch: ExitWatch,
     /// A pidfd of the newest twin, which stays valid even if the process id is reused.
     twin_process: Option<OwnedFd>,
     /// The deadline holders as last reported to the node.
@@ -103,6 +105,7 @@ pub fn serve(args: &GuardArgs) -> anyhow::Result<()> {
         layout,
         lock,
         supervisor,
+        exit_watch: ExitWatch::default(),
         twin_process: None,
         announced_holders: None,
         listener,
@@ -253,9 +256,10 @@ impl GuardServer {
         let hold_at = fds.len();
         fds.extend(self.hold_pipe.iter().map(|hold| PollFd::from_borrowed_fd(*hold, PollFlags::empty())));
         let watched = self.supervisor.list_runs().filter(|run| run.exit.is_none());
-        fds.extend(
-            watched.filter_map(|run| run.pidfd.as_ref()).map(|pidfd| PollFd::new(pidfd, PollFlags::IN)),
-        );
+        let processes: Vec<_> =
+            watched.filter_map(|run| Some((run.record.pid?, run.pidfd.as_ref()?.as_fd()))).collect();
+        let exits = self.exit_watch.combine(&processes);
+        fds.extend(exits.into_iter().map(|fd| PollFd::from_borrowed_fd(fd, PollFlags::IN)));
         match poll(&mut fds, None) {
             Ok(_) | Err(Errno::INTR) => {}
             Err(error) => return Err(error).context("cannot wait for anything"),
