@@ -30,6 +30,8 @@ pub(crate) struct PastPosition {
     pub oldest: Option<WallMs>,
     /// The queued steps. The first one is awaiting its answer.
     steps: VecDeque<UiCommand>,
+    /// When the first step was asked for.
+    asked_ms: u64,
 }
 
 impl App {
@@ -46,7 +48,13 @@ impl App {
             self.tables.values_mut().for_each(|table| table.fetched = None);
             self.queries.outlook_error = Some("it is not recorded".to_owned());
         }
-        self.past.get_or_insert(PastPosition { at, asked_node, oldest: None, steps: VecDeque::new() })
+        self.past.get_or_insert(PastPosition {
+            at,
+            asked_node,
+            oldest: None,
+            steps: VecDeque::new(),
+            asked_ms: 0,
+        })
     }
 
     pub(crate) fn show_past(&mut self, found: PastView) {
@@ -128,6 +136,7 @@ impl App {
             }
         }
         past.asked_node = node.clone();
+        past.asked_ms = self.now_ms;
         Some(CockpitRequest::Past { node, at: past.at, step })
     }
 
@@ -162,7 +171,8 @@ impl App {
             }
             _ => (recorded == found.oldest).then(|| format!("this is the first that {node} has recorded")),
         };
-        self.notice = None;
+        // A notice that appeared while the answer was on its way has not been read yet.
+        self.notice.take_if(|shown| shown.since_ms <= past.asked_ms);
         notice.into_iter().for_each(|text| self.show_notice(Severity::Notice, text));
         self.show_past(found);
         self.ask_for_step().into_iter().collect()

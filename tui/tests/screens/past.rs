@@ -73,3 +73,13 @@ fn a_rollout_is_steered_by_the_keys_that_would_change_it() {
         ["promote", "pause", "undo", "promote"].map(|action| format!("quorate rollout {action} orders-db"))
     );
 }
+
+#[test]
+fn a_late_answer_about_the_past_leaves_a_newer_notice_on_the_screen() {
+    let mut cockpit = Keys::over(healthy(), 120, 35);
+    cockpit.all(&["2", "["]).wait(100);
+    cockpit.press("c");
+    let past = PastView { view: Arc::new(fixtures::drain()), oldest: WallMs(0), is_newest: false };
+    cockpit.take(Msg::Past(Ok(past)));
+    assert_shows(&cockpit, &["this is the past"]);
+}
