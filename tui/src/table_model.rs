@@ -4,8 +4,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use imbl::OrdMap;
 use quorate_model::ids::{NodeId, ServiceName};
-use quorate_view::{ClusterView, EventView};
+use quorate_view::delta::changed_rows;
+use quorate_view::{ClusterView, EventView, ServiceView};
 use serde::{Deserialize, Serialize};
 
 use crate::filter::Filter;
@@ -101,6 +103,8 @@ pub(crate) struct TableModel {
     pub is_cut: bool,
     /// True if the operator wants a row for each service, however many there are.
     pub is_unfolded: bool,
+    /// The services of the last view, if `rows` lists exactly these in the default order.
+    listed_services: Option<OrdMap<ServiceName, Arc<ServiceView>>>,
 }
 
 impl TableModel {
@@ -121,6 +125,7 @@ impl TableModel {
             fetched: None,
             is_cut: false,
             is_unfolded: false,
+            listed_services: None,
         }
     }
 
@@ -135,6 +140,45 @@ impl TableModel {
 
     /// Rebuilds the rows from a view. The selection stays on its object while that object exists.
     pub fn refresh_rows(&mut self, about: &TableScope, ctx: &CellContext<'_>, keeps_order: bool) {
+        if self.replace_changed_services(ctx.view).is_none() {
+            self.rebuild_rows(about, ctx, keeps_order);
+        }
+        let newest = self.cursor == 0 && self.id.is_newest_first();
+        let id = self.selected_id.as_ref().filter(|_| !newest);
+        let found = id.and_then(|id| self.rows.iter().position(|row| row.has_id(id)));
+        self.select_row(found.unwrap_or(self.cursor));
+        if !self.marked.is_empty() {
+            let there: BTreeSet<String> = self.rows.iter().map(TableRow::id).collect();
+            self.marked.retain(|id| there.contains(id));
+        }
+    }
+
+    /// Most views change a few of many services, and none of their positions. Replaces those rows in place, or returns
+    /// `None` if the table must be rebuilt.
+    fn replace_changed_services(&mut self, view: &ClusterView) -> Option<()> {
+        let listed = self.listed_services.take().filter(|_| self.filter.is_empty() && self.sort.is_none())?;
+        for (name, _) in changed_rows(Some(&listed), &view.services) {
+            let service = view.services.get(name).filter(|service| !self.may_fold(service))?;
+            let position = Some((rows::services::default_order(service), name));
+            let found = self.rows.binary_search_by_key(&position, |row| match row {
+                TableRow::Service(it) => Some((rows::services::default_order(it), &it.name)),
+                _ => None,
+            });
+            self.rows[found.ok()?] = TableRow::Service(service.clone());
+        }
+        self.listed_services = Some(view.services.clone());
+        Some(())
+    }
+
+    fn may_fold(&self, service: &ServiceView) -> bool {
+        self.id == TableId::Board && service.group.is_some()
+    }
+
+    fn rebuild_rows(&mut self, about: &TableScope, ctx: &CellContext<'_>, keeps_order: bool) {
+        let mut is_plain_list = matches!(self.id.row_kind(), RowKind::Services)
+            && self.filter.is_empty()
+            && self.sort.is_none()
+            && !ctx.view.services.values().any(|service| self.may_fold(service));
         let mut rows = build_rows(self.id, about, ctx.view);
         rows.extend(self.fetched.iter().flatten().flatten().cloned().map(TableRow::Place));
         self.total_rows = rows.len();
@@ -160,18 +204,12 @@ impl TableModel {
             && !self.id.is_newest_first()
             && !rows.iter().zip(&self.rows).all(|(new, old)| new.is_same_object(old))
         {
+            is_plain_list = false;
             let places: BTreeMap<String, usize> = self.rows.iter().map(TableRow::id).zip(0..).collect();
             rows.sort_by_cached_key(|row| places.get(&row.id()).copied().unwrap_or(usize::MAX));
         }
         self.rows = rows;
-        let newest = self.cursor == 0 && self.id.is_newest_first();
-        let id = self.selected_id.as_ref().filter(|_| !newest);
-        let found = id.and_then(|id| self.rows.iter().position(|row| row.has_id(id)));
-        self.select_row(found.unwrap_or(self.cursor));
-        if !self.marked.is_empty() {
-            let there: BTreeSet<String> = self.rows.iter().map(TableRow::id).collect();
-            self.marked.retain(|id| there.contains(id));
-        }
+        self.listed_services = is_plain_list.then(|| ctx.view.services.clone());
     }
 
     pub fn select_row(&mut self, at: usize) {

@@ -3,8 +3,9 @@
 use std::sync::Arc;
 
 use quorate_model::ids::Revision;
+use quorate_model::spec::Priority;
 use quorate_tui::{CockpitRequest, CockpitSettings, LogLine, LogRequest, Msg, PlanPreview, PreviewLine};
-use quorate_view::{FailoverTrigger, OutlookQuery, Severity};
+use quorate_view::{ClusterView, FailoverTrigger, OutlookQuery, Severity};
 
 use crate::fixtures::{self, healthy, node_id};
 use crate::hands::{assert_shows, submitted_lines};
@@ -120,4 +121,30 @@ fn an_untouched_board_selects_the_service_that_gets_into_trouble() {
     fixtures::edit_service(&mut view, "billing", |service| service.verdict.level = Severity::Warning);
     cockpit.take(Msg::View(view.into()));
     assert!(cockpit.screen().contains("── billing: "), "{}", cockpit.screen());
+}
+
+#[test]
+fn the_list_of_services_follows_each_kind_of_change_as_a_new_cockpit_shows_it() {
+    let changes: [fn(&mut ClusterView); 4] = [
+        |view| fixtures::edit_service(view, "orders-db", |it| it.replicas.wanted = 77),
+        |view| fixtures::edit_service(view, "orders-db", |it| it.priority = Priority::Low),
+        |view| drop(view.services.remove(&fixtures::service_name("orders-db"))),
+        |view| view.services = healthy().services,
+    ];
+    let show = |cockpit: &mut Keys, view: &ClusterView| {
+        // The order is held for a moment after each key.
+        cockpit.wait(60_000);
+        cockpit.take(Msg::View(Arc::new(view.clone())));
+        cockpit.press("g").screen()
+    };
+    let mut view = healthy();
+    let mut cockpit = Keys::over(view.clone(), 120, 35);
+    let mut before = show(cockpit.press("3"), &view);
+    for change in changes {
+        change(&mut view);
+        let shown = show(&mut cockpit, &view);
+        assert_ne!(shown, before);
+        assert_eq!(shown, show(Keys::over(view.clone(), 120, 35).press("3"), &view));
+        before = shown;
+    }
 }
