@@ -235,7 +235,9 @@ pub(crate) fn draw_verdict(canvas: &mut Canvas<'_>, area: Rect, app: &App, view:
     let lines = headline_lines(canvas, app, view, top);
     canvas.draw_lines(top, &lines, 0);
     let is_shown = app.is_home() && app.is_certain(view);
-    if let Some((text, role)) = is_shown.then(|| loss_text::judge_all_losses(&app.outlook, view)).flatten() {
+    if let Some((text, role)) =
+        is_shown.then(|| loss_text::judge_all_losses(&app.outlook, &app.queries.risky_nodes, view)).flatten()
+    {
         canvas.draw_text(top, lines.len() as u16, &format!("   {}", format::clean(&text)), role);
     }
     rest

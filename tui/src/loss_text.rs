@@ -1,6 +1,8 @@
 //! Describes what would happen if a node died now: briefly for a board cell, as a sentence about the whole cluster, and
 //! in full.
 
+use std::collections::BTreeSet;
+
 use quorate_model::ids::NodeId;
 use quorate_model::units::Millis;
 use quorate_view::{
@@ -183,13 +185,24 @@ pub(crate) fn is_outdated(outlook: &Outlook, node: &NodeId) -> bool {
 
 pub(crate) const QUORUM_LOSS: &str = "quorum is lost: nothing starts elsewhere";
 
+/// The nodes whose loss would need an operator or leave data behind. Finding them reads every forecast, which is too
+/// slow for each frame.
+pub(crate) fn find_risky_nodes(outlook: &Outlook) -> BTreeSet<NodeId> {
+    let risky = outlook.losses.iter().filter(|(_, loss)| !loss.is_survived() || leaves_data(loss));
+    risky.map(|(node, _)| node.clone()).collect()
+}
+
 /// Says whether the cluster would survive the loss of any single node.
-pub(crate) fn judge_all_losses(outlook: &Outlook, view: &ClusterView) -> Option<(String, TextRole)> {
-    let fatal: Vec<_> = outlook.losses.iter().filter(|(_, loss)| !loss.is_survived()).collect();
+pub(crate) fn judge_all_losses(
+    outlook: &Outlook,
+    risky_nodes: &BTreeSet<NodeId>,
+    view: &ClusterView,
+) -> Option<(String, TextRole)> {
+    let risky = risky_nodes.iter().filter_map(|node| outlook.losses.get_key_value(node));
+    let fatal: Vec<_> = risky.clone().filter(|(_, loss)| !loss.is_survived()).collect();
     let names =
         format::name_some(&fatal.iter().map(|(node, _)| node).collect::<Vec<_>>()).replace(" and ", " or ");
-    let with_data: Vec<&NodeId> =
-        outlook.losses.iter().filter(|(_, loss)| leaves_data(loss)).map(|(node, _)| node).collect();
+    let with_data: Vec<&NodeId> = risky.filter(|(_, loss)| leaves_data(loss)).map(|(node, _)| node).collect();
     let spans = with_data.iter().map(|node| find_bounded_loss(&outlook.losses[*node]));
     let bounded = spans.collect::<Option<Vec<_>>>().and_then(|spans| spans.into_iter().max());
     let open = outlook.outdated_losses.len();
@@ -234,7 +247,7 @@ pub(crate) fn judge_all_losses(outlook: &Outlook, view: &ClusterView) -> Option<
 /// Says whether the cluster would survive the loss of any single node. Returns `None` for a single-node cluster, or if
 /// there is no forecast.
 pub fn describe_tolerance(outlook: &Outlook, view: &ClusterView) -> Option<String> {
-    judge_all_losses(outlook, view).map(|(sentence, _)| sentence)
+    judge_all_losses(outlook, &find_risky_nodes(outlook), view).map(|(sentence, _)| sentence)
 }
 
 /// What becomes of an instance whose node dies, as a sentence.

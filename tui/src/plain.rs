@@ -38,9 +38,7 @@ pub fn plain_text(screen: &str, view: &ClusterView, outlook: &Outlook) -> String
             ("Changes", TableId::Changes),
         ],
     };
-    lines.extend(
-        loss_text::judge_all_losses(outlook, view).filter(|_| view.standing.quorum).map(|(text, _)| text),
-    );
+    lines.extend(loss_text::describe_tolerance(outlook, view).filter(|_| view.standing.quorum));
     for (title, id) in tables {
         let rows = describe_rows(*id, view);
         if !rows.is_empty() || tables.len() == 1 {

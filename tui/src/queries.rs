@@ -1,14 +1,16 @@
 //! The queries that the cockpit makes automatically for what is on screen: history and forecasts, the plan for an open
 //! dialog, and the last output of the selected instance. None of them changes the cluster.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use quorate_model::ids::Revision;
+use quorate_model::ids::{NodeId, Revision};
 use quorate_view::{InstanceView, Outlook, OutlookQuery};
 
 use crate::app::App;
 use crate::location::ScreenId;
 use crate::log_pane::LogPane;
+use crate::loss_text::find_risky_nodes;
 use crate::memory::CockpitMemory;
 use crate::msg::{CockpitRequest, LogLine, LogRequest};
 use crate::places::from_view::find_builder;
@@ -40,6 +42,8 @@ pub(crate) struct QueryState {
     pub outlook_error: Option<String>,
     asked_outlook: Option<(OutlookQuery, Revision, u64)>,
     awaits_outlook: bool,
+    /// The result of [`find_risky_nodes`] for the last outlook.
+    pub risky_nodes: BTreeSet<NodeId>,
     pub last_lines: LogPane,
     /// The lines being received, which replace `last_lines` once complete.
     coming_lines: LogPane,
@@ -86,6 +90,7 @@ impl App {
         if !self.frozen {
             self.queries.outlook_error = outcome.as_ref().err().cloned();
             self.outlook = outcome.unwrap_or_default();
+            self.queries.risky_nodes = find_risky_nodes(&self.outlook);
         }
     }
 

@@ -233,11 +233,15 @@ impl BoardGrid<'_> {
         let losses = members
             .iter()
             .filter(|node| node.state < NodeState::Lost)
-            .map(|node| outlook.losses.get(&node.name));
+            .map(|node| (&node.name, outlook.losses.get(&node.name)));
         // For a group, show a loss that is not survived first, then an unknown one, then one that leaves data.
-        let (texts, role) = match losses.min_by_key(|loss| {
-            loss.map_or(1, |loss| u8::from(loss.is_survived()) * (3 - u8::from(loss_text::leaves_data(loss))))
-        }) {
+        let worst = losses.min_by_key(|(node, loss)| match loss {
+            None => 1,
+            Some(_) if !self.app.queries.risky_nodes.contains(*node) => 3,
+            Some(loss) if loss.is_survived() => 2,
+            Some(_) => 0,
+        });
+        let (texts, role) = match worst.map(|(_, loss)| loss) {
             None => return,
             Some(None) => (vec!["?".to_owned()], TextRole::Inferred),
             Some(Some(loss)) if members.len() > 1 && loss.is_survived() && !loss_text::leaves_data(loss) => {
