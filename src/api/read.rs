@@ -50,12 +50,13 @@ pub(super) async fn load_unmasked_view(
     local: bool,
 ) -> Result<(Arc<ClusterView>, proto::Origin), ApiError> {
     node_api.refresh_reports().await;
-    let mut views = node_api.watch_views();
     let revision = if local {
         node_api.applied_revision()
     } else {
         node_api.read_linearizable(READ_TIMEOUT).await?.revision
     };
+    // Only now, because the read may have waited for an election, and a view from before it shows no quorum.
+    let mut views = node_api.watch_views();
     let caught_up = tokio::time::timeout(READ_TIMEOUT, views.wait_for(|view| view.revision >= revision));
     let view = match caught_up.await {
         Ok(Ok(view)) => view.clone(),

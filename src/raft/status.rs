@@ -126,6 +126,11 @@ impl RaftStatus {
         self.quorum_ack_age(now).filter(|_| self.may_propose_plans())
     }
 
+    /// True on a new leader until it has applied an entry of its own term.
+    pub fn is_catching_up(&self) -> bool {
+        self.role == RaftRole::Leader && self.applied_term != self.term
+    }
+
     /// True if this node is the leader, a quorum has acknowledged it, and it has applied an entry of its own term.
     /// Until then its State may lack entries that were committed under earlier leaders.
     pub fn may_propose_plans(&self) -> bool {
@@ -144,12 +149,20 @@ pub struct RaftStanding {
     pub leader: Option<u64>,
     /// The members of raft.
     pub members: Arc<RaftMembers>,
+    /// See [`RaftStatus::is_catching_up`].
+    pub is_catching_up: bool,
 }
 
 impl RaftStanding {
     fn from_status(status: &RaftStatus) -> Self {
         let RaftStatus { role, term, leader, members, .. } = status;
-        Self { role: *role, term: *term, leader: *leader, members: members.clone() }
+        Self {
+            role: *role,
+            term: *term,
+            leader: *leader,
+            members: members.clone(),
+            is_catching_up: status.is_catching_up(),
+        }
     }
 }
 

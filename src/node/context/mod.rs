@@ -123,7 +123,7 @@ impl NodeContext {
             term: status.term,
             applied: state.revision,
             quorum_ack_age,
-            is_catching_up: leading && status.applied_term != status.term,
+            is_catching_up: status.is_catching_up(),
             voters: voters.iter().copied().map(RaftId).collect(),
             learners: members
                 .endpoints
