@@ -11,7 +11,7 @@ use quorate_state::command::Command;
 use quorate_state::plan_report::{Subject, WaitCause};
 use quorate_state::{Claim, EndedClaim, OperationKind, ServiceRecord, slot_range};
 
-use crate::addresses::explain_taken_address;
+use crate::address_handover::explain_taken_address;
 use crate::context::PlanContext;
 use crate::placement::{PlacementChoice, PlacementRequest, choose_node};
 use crate::relations::node_filter::{list_companions, rejoin_companions};

@@ -2,6 +2,7 @@
 //! over State and the observations. The commands are proposed in order, and the next pass sees their results. The
 //! caches that [`Planner`] keeps between passes save work and never change a decision.
 
+mod address_handover;
 mod addresses;
 mod capacity;
 mod consequences;
@@ -133,7 +134,7 @@ fn run_pass(mut ctx: PlanContext<'_>) -> Plan {
     relations::stop_order::enforce_relations(&mut ctx);
     rollout::drive_rollouts(&mut ctx);
     // After all stops, so that an address leaves in the log entry that stops the instance beside it.
-    addresses::move_stranded_addresses(&mut ctx);
+    address_handover::move_stranded_addresses(&mut ctx);
     grants::grant_free_slots(&mut ctx);
     rebalance::drive_rebalancing(&mut ctx);
     standby_nodes::assign_standbys(&mut ctx);

@@ -1,0 +1,68 @@
+//! Decides when a floating address has to leave its node, and when it is free for the next one.
+
+use quorate_model::ids::{NodeId, SlotId, Version};
+use quorate_model::observation::InstancePhase;
+use quorate_model::spec::ServiceSpec;
+use quorate_state::plan_report::WaitCause;
+
+use crate::addresses::{explain_configured_address, explain_unfit_node};
+use crate::context::PlanContext;
+use crate::holds::explain_held_move;
+use crate::placement::{PlacementRequest, choose_node};
+use crate::recovery::recovery_wait_cause;
+use crate::relations::stop_order::stop_in_order;
+
+/// Explains why this version of a slot may start nowhere yet, because a host may still have one of its addresses.
+pub(super) fn explain_taken_address(
+    ctx: &PlanContext<'_>,
+    slot: &SlotId,
+    version: Version,
+) -> Option<WaitCause> {
+    let spec = ctx.service_record(&slot.service)?.spec_of(version);
+    if !spec.holds_addresses() {
+        return None;
+    }
+    let claimed = ctx.state.find_address_claim(spec).map(|(ip, other, claim)| {
+        format!("{other} may still hold {ip} on {}; see quorate why {other}", claim.node)
+    });
+    let detail = claimed.or_else(|| explain_configured_address(ctx, spec));
+    detail.map(|detail| WaitCause::Other { detail }).or_else(|| recovery_wait_cause(ctx))
+}
+
+/// Stops each instance whose address is of no use on its node, if another node can take it. Otherwise the instance stays,
+/// so that it serves again as soon as its node recovers.
+pub(super) fn move_stranded_addresses(ctx: &mut PlanContext<'_>) {
+    for (slot, record) in ctx.open_records() {
+        let Some(service) = ctx.service_record(&slot.service).filter(|it| it.spec.holds_addresses()) else {
+            continue;
+        };
+        let [claim] = record.claims.as_slice() else { continue };
+        let node = &claim.node;
+        let is_settled = ctx.is_wanted(slot) && !ctx.is_stopping(slot, claim) && !ctx.is_moving(slot);
+        if !is_settled || !ctx.has_current_report(node) || ctx.state.open_recovery().is_some() {
+            continue;
+        }
+        if explain_held_move(ctx.state, &slot.service).is_some() {
+            continue;
+        }
+        let Some(why) = explain_unfit_node(ctx, service.spec_of(claim.version), node) else { continue };
+        let elsewhere =
+            PlacementRequest { excluded_node: Some(node), ..PlacementRequest::anywhere(slot, &service.spec) };
+        let can_move =
+            choose_node(ctx, &elsewhere).is_ok() && explain_configured_address(ctx, &service.spec).is_none();
+        if can_move || leads_to_replica(ctx, &service.spec, node) {
+            stop_in_order(ctx, slot, claim, format!("the address has to leave {node}: {why}"));
+        }
+    }
+}
+
+/// True if clients of the address would reach a replica. Until then the address stays during an election, because a client
+/// tries again sooner after a refused connection than after an unanswered one.
+fn leads_to_replica(ctx: &PlanContext<'_>, holder: &ServiceSpec, node: &NodeId) -> bool {
+    let owner = holder.extras.address_of.iter().filter(|owner| ctx.state.primaries.contains_key(*owner));
+    owner.flat_map(|owner| ctx.state.claims_of(owner)).any(|(slot, claim)| {
+        claim.node == *node
+            && ctx.state.role_of(slot, claim).is_none()
+            && ctx.reported_instance(slot, claim).is_some_and(|it| it.phase == InstancePhase::Running)
+    })
+}
