@@ -124,7 +124,7 @@ fn run_pass(mut ctx: PlanContext<'_>) -> Plan {
     nodes::plan_node_changes(&mut ctx);
     fencing::drive_fencing(&mut ctx);
     // Before the operations, so that none takes a replica down in the pass that begins a switchover.
-    primaries::drive_primaries(&mut ctx);
+    primaries::steps::drive_primaries(&mut ctx);
     data::discover_data(&mut ctx);
     migration::drive_migrations(&mut ctx);
     // After the migrations, so that a folder is not confirmed in the pass that rolls its move back.

@@ -6,7 +6,7 @@ use quorate_state::DataHome;
 use quorate_state::command::{Command, DataChange, PrimaryStep};
 use quorate_state::primaries::{BY_REBUILD, MemberSet, MemberStanding};
 
-use super::take_step;
+use super::steps::take_step;
 use crate::context::PlanContext;
 use crate::data_move::list_data_move_failures;
 use crate::placement::{PlacementRequest, choose_node};

@@ -1,0 +1,180 @@
+//! Drives the role of each service with a primary: elections, promotions, switchovers and the end of a failed primary.
+//!
+//! Any stop of the primary leads to an election. So rollouts and drains need no steps of their own: they stop the primary
+//! like any instance, once all replicas are ready.
+
+use quorate_model::ids::{NodeId, SlotId};
+use quorate_model::observation::{Health, InstancePhase};
+use quorate_model::primary::{DutyProgress, MemberDuty};
+use quorate_state::command::{Command, PrimaryChange, PrimaryStep};
+use quorate_state::plan_report::{Subject, WaitCause};
+use quorate_state::primaries::{Handover, MemberSet, MemberStanding, RoleHolder, SyncRule};
+
+use super::{is_behind, rebuild};
+use crate::context::PlanContext;
+use crate::surplus_claims::stop_claim;
+
+pub(crate) fn drive_primaries(ctx: &mut PlanContext<'_>) {
+    let state = ctx.state;
+    for name in state.primaries.keys() {
+        let is_heard = |node: &NodeId| ctx.has_current_report(node) && ctx.check_usable(node).is_ok();
+        let Some(set) = MemberSet::read(state, ctx.observed, name, is_heard) else { continue };
+        report_members_behind(ctx, &set);
+        if state.is_held(name) || state.open_recovery().is_some() {
+            continue;
+        }
+        match set.record.holder.as_ref().zip(set.holder()) {
+            Some((holder, member)) => drive_holder(ctx, &set, holder, member),
+            None => drive_election(ctx, &set),
+        }
+    }
+}
+
+pub(super) fn take_step(ctx: &mut PlanContext<'_>, set: &MemberSet<'_>, step: PrimaryStep) {
+    ctx.push_command(Command::ChangePrimary(set.name.clone(), PrimaryChange::Step(set.record.round, step)));
+}
+
+fn report_members_behind(ctx: &mut PlanContext<'_>, set: &MemberSet<'_>) {
+    for member in &set.members {
+        let Some((claim, instance)) = member.claim.zip(member.instance) else { continue };
+        if claim.stop.is_none() && instance.is_healthy() && is_behind(ctx.state, claim, instance) {
+            let cause = WaitCause::Other { detail: member.describe() };
+            ctx.report_waiting(Subject::Slot(member.slot.clone()), cause, None);
+        }
+    }
+}
+
+fn drive_election(ctx: &mut PlanContext<'_>, set: &MemberSet<'_>) {
+    let state = ctx.state;
+    for (slot, claim) in state.claims_of(set.name) {
+        if claim.stop.is_none() && state.predates_recovery(claim) {
+            stop_claim(ctx, slot, claim, "after a recovery every member restarts as a replica".to_owned());
+        }
+    }
+    let is_requested =
+        set.record.request.is_some() && !set.members.iter().any(MemberStanding::is_about_to_answer);
+    match set.elect() {
+        Ok(candidate) if ctx.interrupted.contains(&candidate.slot) => {}
+        Ok(candidate) => take_step(ctx, set, PrimaryStep::Choose(candidate)),
+        // A request must not take effect much later, in a situation that the operator has not seen.
+        Err(why) if is_requested => take_step(ctx, set, PrimaryStep::Decline(why)),
+        Err(_) => {}
+    }
+}
+
+fn drive_holder(
+    ctx: &mut PlanContext<'_>,
+    set: &MemberSet<'_>,
+    holder: &RoleHolder,
+    member: &MemberStanding<'_>,
+) {
+    if !member.claim.is_some_and(|claim| ctx.is_staying(&member.slot, claim)) {
+        return;
+    }
+    if let Some(why) = explain_failure(ctx, holder, member) {
+        retire(ctx, set, holder, PrimaryStep::Retire(None, why));
+    } else if member.is_ready {
+        rebuild::rebuild_members(ctx, set);
+        drive_serving(ctx, set, holder);
+    } else if holder.duty != MemberDuty::Lead
+        && member.report.as_ref().is_some_and(|it| it.progress == DutyProgress::Done)
+    {
+        take_step(ctx, set, PrimaryStep::Complete(holder.duty));
+    }
+}
+
+fn explain_failure(
+    ctx: &PlanContext<'_>,
+    holder: &RoleHolder,
+    member: &MemberStanding<'_>,
+) -> Option<String> {
+    let instance = member.instance?;
+    if !instance.phase.may_run() || instance.restarts > holder.restart {
+        return Some("it has exited, and a primary restarts only as a replica".to_owned());
+    }
+    let withdraws = ctx.service_record(&holder.slot.service)?.spec.extras.withdraws;
+    if instance.phase == InstancePhase::Running && instance.health == Health::Unhealthy && !withdraws {
+        return Some("it is the primary, and fails its health check".to_owned());
+    }
+    let report = member.report.as_ref().filter(|report| report.progress == DutyProgress::Failed)?;
+    Some(format!("it could not be promoted: {}", report.error.as_deref().unwrap_or_default()))
+}
+
+fn retire(ctx: &mut PlanContext<'_>, set: &MemberSet<'_>, holder: &RoleHolder, step: PrimaryStep) {
+    if ctx.reserve_token(&holder.slot) {
+        ctx.interrupted.insert(holder.slot.clone());
+        take_step(ctx, set, step);
+    }
+}
+
+fn drive_serving(ctx: &mut PlanContext<'_>, set: &MemberSet<'_>, holder: &RoleHolder) {
+    // A ready member has the current term, and therefore every write that was acknowledged under an earlier rule.
+    if set.record.rules.len() > 1 && set.can_acknowledge(set.record.rule()) {
+        return take_step(ctx, set, PrimaryStep::Settle);
+    }
+    if set.members.iter().filter_map(|member| member.node).any(|node| ctx.is_yet_to_be_heard(node)) {
+        return;
+    }
+    let rule = choose_next_rule(set);
+    let asked = set.record.request.as_ref().map(|request| request.to.as_ref());
+    let because = match asked {
+        Some(_) => "an operator asked for a switchover".to_owned(),
+        None if rule != set.record.rule() => {
+            format!(
+                "a switchover puts replicas: {} and primary.sync: {} into effect",
+                rule.members, rule.sync
+            )
+        }
+        None => match explain_useless_node(ctx, set, &holder.node) {
+            Some(why) => format!("the primary has to leave {}: {why}", holder.node),
+            None => return,
+        },
+    };
+    let to = match choose_successor(ctx, set, rule, asked.flatten()) {
+        Ok(successor) => successor,
+        Err(why) if asked.is_some() => return take_step(ctx, set, PrimaryStep::Decline(why)),
+        Err(_) if rule != set.record.rule() && holder.slot.ordinal < rule.members => holder.slot.clone(),
+        Err(_) => return,
+    };
+    retire(ctx, set, holder, PrimaryStep::Retire(Some(Handover { to, rule }), because));
+}
+
+/// The wanted rule as soon as its new members are ready and it allows writes; until then the current one.
+fn choose_next_rule(set: &MemberSet<'_>) -> SyncRule {
+    let current = set.record.rule();
+    let has_caught_up =
+        set.within(set.wanted_rule).skip(current.members as usize).all(|member| member.is_ready);
+    if has_caught_up && set.can_acknowledge(set.wanted_rule) { set.wanted_rule } else { current }
+}
+
+/// Explains why clients could not reach a primary on this node through the service's address.
+fn explain_useless_node(ctx: &PlanContext<'_>, set: &MemberSet<'_>, node: &NodeId) -> Option<String> {
+    let holder = ctx.service_record(&set.name.address_holder().ok()?)?;
+    holder.spec.extras.address_of.as_ref()?;
+    crate::addresses::explain_unfit_network(ctx, &holder.spec, node)
+}
+
+fn choose_successor(
+    ctx: &PlanContext<'_>,
+    set: &MemberSet<'_>,
+    rule: SyncRule,
+    to: Option<&NodeId>,
+) -> Result<SlotId, String> {
+    let primary = set.holder().map(|member| &member.slot);
+    // A new member need not have any data before it counts.
+    let named: Vec<_> = set
+        .within(rule)
+        .take(set.record.rule().members as usize)
+        .filter(|it| Some(&it.slot) != primary && (to.is_none() || it.node == to))
+        .collect();
+    let explain_unfit = |member: &MemberStanding<'_>| match member.is_ready {
+        true => Some(format!("{}: {}", member.name(), explain_useless_node(ctx, set, member.node?)?)),
+        false => Some(member.describe()),
+    };
+    let fit = named.iter().rev().filter(|member| explain_unfit(member).is_none());
+    match fit.max_by_key(|member| (set.rank(member), member.position())) {
+        Some(best) => Ok(best.slot.clone()),
+        None if named.is_empty() => Err("there is no such replica to promote".to_owned()),
+        None => Err(named.into_iter().filter_map(explain_unfit).collect::<Vec<_>>().join(", ")),
+    }
+}
