@@ -7,29 +7,27 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::{Context, bail};
-use quorate_host::bounded_read::{SMALL_FILE_BYTES, read_at_most};
 use quorate_host::closed_folders::make_data_dir;
 use quorate_host::file_modes::open_private;
 use quorate_host::local_discovery::is_node_dir;
 use quorate_host::progress::print_progress;
-use quorate_host::standard_streams::{describe_input, open_input};
 use quorate_host::telemetry::LogFormat;
 use quorate_host::{system, telemetry};
-use quorate_model::config;
-use quorate_model::config::{Address, Config};
+use quorate_model::config::Address;
 use quorate_transport::AddressOverrides;
 use quorate_view::ClusterKind;
 use rustix::event::{PollFd, PollFlags, poll};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::oneshot;
 
+use crate::config_file::{decode_config, read_config_bytes};
 use crate::config_path::record_config_path;
 use crate::disk::check::{DiskCheck, names_unwritable_disk};
 use crate::disk::restart::Restart;
 use crate::disk::standby;
 use crate::disk::watch::describe_stop;
 use crate::recovery::offline_recovery::accept_moved_data;
-use crate::{Node, NodeOptions, PLAIN_DEMO_VARIABLE, TokenSource, home_path, pause};
+use crate::{Node, NodeOptions, PLAIN_DEMO_VARIABLE, TokenSource, pause};
 
 /// Arguments of `quorate node`.
 #[derive(Debug, Clone, clap::Args)]
@@ -216,30 +214,6 @@ enum Ending {
 /// True if the node has stored a membership, or has begun to. The secret is stored first.
 fn has_joined(data_dir: &Path) -> bool {
     data_dir.join("secret").exists()
-}
-
-/// Reads a node's config file, or standard input for `-`. An error lists every mistake in it.
-pub fn read_config(path: &Path) -> anyhow::Result<Config> {
-    decode_config(&read_config_bytes(path)?, path)
-}
-
-fn read_config_bytes(path: &Path) -> anyhow::Result<Vec<u8>> {
-    open_input(path)
-        .and_then(|file| read_at_most(file, SMALL_FILE_BYTES))
-        .with_context(|| format!("cannot read {}", describe_input(path)))
-}
-
-fn decode_config(bytes: &[u8], path: &Path) -> anyhow::Result<Config> {
-    parse_config(&config::decode_text(bytes).with_context(|| describe_input(path))?, path)
-}
-
-/// Parses the text of a node's config file. `path` names the file in errors.
-pub fn parse_config(text: &str, path: &Path) -> anyhow::Result<Config> {
-    let mut config = config::parse(text).with_context(|| describe_input(path))?;
-    for path in [&mut config.data_dir, &mut config.log.file].into_iter().flatten() {
-        *path = home_path::fill_in_home(path)?;
-    }
-    Ok(config)
 }
 
 /// Duplicates an inherited pipe descriptor with close-on-exec set.

@@ -11,6 +11,7 @@ mod agents;
 mod assets;
 pub mod background;
 mod command;
+mod config_file;
 mod config_path;
 mod context;
 mod control_loop;
@@ -39,7 +40,8 @@ mod token_gate;
 mod token_source;
 
 pub use agents::played::{AgentTally, PlayedAgent};
-pub use command::{RunNodeArgs, parse_config, read_config, run};
+pub use command::{RunNodeArgs, run};
+pub use config_file::{parse_config, read_config};
 pub use config_path::{find_config_path, shell_word};
 pub use disk::check::find_disk_trouble;
 pub use identity::data_dir::{DataDir, Identity, check_node_name, read_identity, set_membership_aside};
