@@ -9,20 +9,16 @@ use std::sync::Arc;
 use quorate_model::effect::StartInstance;
 use quorate_model::ids::SlotId;
 use quorate_model::observation::{ExitKind, ExitReason, HOOK_NOTE, RunEnd};
-use quorate_model::spec::{Hook, HookStep, Hooks};
+use quorate_model::spec::{HookStep, Hooks};
 use quorate_model::units::BootMs;
 
+use crate::launch::find_current_hook;
 use crate::records::RunRecord;
 use crate::run::{InstanceRun, RawExit, StartStage};
 use crate::supervisor::{NO_REPLY, Supervisor};
 
 /// How a run's program ended, or why it did not start.
 pub type RunOutcome = Result<ExitReason, String>;
-
-/// The hook that this start runs in place of the program, with its key in the service file.
-pub fn find_current_hook(start: &StartInstance) -> Option<(String, &Hook)> {
-    start.spec.extras.hooks.find_hook(start.spec.extras.hook_step.as_ref()?)
-}
 
 /// The start as it is first recorded: at its first `before_start` command, if it has one.
 pub fn at_first_step(start: &StartInstance, now: BootMs) -> StartInstance {

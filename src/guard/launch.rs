@@ -21,7 +21,7 @@ use quorate_host::system::{Account, wall_now};
 use quorate_model::effect::StartInstance;
 use quorate_model::ids::OperationId;
 use quorate_model::plugin::plugin_name;
-use quorate_model::spec::Workload;
+use quorate_model::spec::{Hook, Workload};
 use rustix::fs::{Mode, OFlags, open};
 use rustix::pipe::{PipeFlags, pipe_with};
 use rustix::process::{Gid, Uid};
@@ -31,6 +31,11 @@ use crate::guard_log::GuardLog;
 use crate::instance_cgroup::InstanceCgroup;
 use crate::launch_errors::{ProgramStart, explain_program_error};
 use crate::output_pipe::{OutputPipe, open_output_pipe};
+
+/// The hook that this start runs in place of the program, with its key in the service file.
+pub fn find_current_hook(start: &StartInstance) -> Option<(String, &Hook)> {
+    start.spec.extras.hooks.find_hook(start.spec.extras.hook_step.as_ref()?)
+}
 
 /// The setup step that a child has reached before `exec`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -143,7 +148,7 @@ pub fn launch_process(
         RunOutput::Pipe(output) => (output.pipe.try_clone()?, Some(output)),
         RunOutput::Log(file) => (file, None),
     };
-    let hook = crate::hooks::find_current_hook(start);
+    let hook = find_current_hook(start);
     let (command_key, words) =
         hook.as_ref().map_or(("spec.command", &workload.command), |(key, hook)| (key, &hook.command));
     let program = words.first().context("spec.command: is empty; name a program")?;
