@@ -6,10 +6,10 @@ use std::fmt;
 use quorate_model::data::{DataFolder, DataMark, find_generation};
 use quorate_model::ids::{SlotId, Token};
 use quorate_model::observation::KeptFolder;
+use quorate_model::standby::StandbyRecord;
 use quorate_model::units::WallMs;
 
 use crate::host::process::SimProcess;
-use crate::host::standbys::SimStandby;
 
 /// What a folder holds. Every instance makes one numbered write each ten milliseconds, and counts on from the last write
 /// that it found, so the last write stands for all before it.
@@ -60,6 +60,18 @@ pub(crate) struct AsideFolder {
     pub(crate) since_us: u64,
     /// If the slot was deleted: its highest token on this node at that time.
     pub(crate) deleted_under: Option<Token>,
+}
+
+/// A standby copy, complete or arriving.
+#[derive(Debug, Clone)]
+pub(crate) struct SimStandby {
+    pub(crate) record: StandbyRecord,
+    /// Each half as the folder was when it was read.
+    pub(crate) halves: [Option<SimFolder>; 2],
+    /// Identifies the request, as a connection does.
+    pub(super) serial: u64,
+    /// Identifies the answer. The simulated network may deliver a request twice, but a connection carries one answer.
+    pub(super) read_at_us: Option<u64>,
 }
 
 /// All folders of a disk.

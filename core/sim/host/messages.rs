@@ -14,7 +14,7 @@ use quorate_state::command::Proposal;
 use quorate_state::plan_report::{Subject, Waiting};
 use quorate_state::{Answer, State};
 
-use crate::host::folders::Writes;
+use crate::host::folders::{SimFolder, Writes};
 use crate::raft_log::SimRaftMessage;
 use crate::script::StepAction;
 
@@ -77,6 +77,13 @@ pub(crate) enum MigrationMessage {
     Released { content: Writes },
 }
 
+/// What a standby and the node with the newest data say to each other.
+#[derive(Debug, Clone)]
+pub(crate) enum StandbyMessage {
+    Request { serial: u64, generation: Token },
+    Half { serial: u64, read_at_us: u64, index: usize, folder: SimFolder },
+}
+
 /// What hosts send one another.
 #[derive(Debug, Clone)]
 pub(crate) enum SimMessage {
@@ -97,7 +104,7 @@ pub(crate) enum SimMessage {
     /// The copy, or `None` if the source does not have the data.
     StateReply { operation: OperationId, pass: u32, content: Option<Writes> },
     /// A part of making a standby copy.
-    Standby { slot: SlotId, message: crate::host::standbys::StandbyMessage },
+    Standby { slot: SlotId, message: StandbyMessage },
     /// An agent asks who leads.
     FindLeader,
     /// The answer to `FindLeader`.

@@ -43,7 +43,7 @@ pub(crate) struct SimNode {
     pub(crate) has_heard_guard: bool,
     pub(crate) transfers: Vec<TransferReport>,
     pub(crate) data_failures: Vec<DataFailure>,
-    pub(crate) arriving_copies: BTreeMap<SlotId, crate::host::standbys::SimStandby>,
+    pub(crate) arriving_copies: BTreeMap<SlotId, crate::host::folders::SimStandby>,
     pub(crate) fencing: Vec<FenceAttemptReport>,
     pub(crate) leader_memory: Option<LeaderMemory>,
     pub(crate) leader_search: SimLeaderSearch,

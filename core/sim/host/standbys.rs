@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use quorate_model::data::DataMark;
 use quorate_model::ids::{BootId, SlotId, Token};
-use quorate_model::standby::{StandbyRecord, StandbyReport};
+use quorate_model::standby::StandbyReport;
 use quorate_model::units::{BootMs, Millis};
 use quorate_reconcile::{StandbyRules, StandbyStep};
 
@@ -13,32 +13,13 @@ use crate::CoverageEvent;
 use crate::ground_truth::TrueEvent;
 use crate::host::SimHost;
 use crate::host::context::SimContext;
-use crate::host::folders::{AsideFolder, SimFolder, SimFolders, Writes};
-use crate::host::messages::SimMessage;
+use crate::host::folders::{AsideFolder, SimFolder, SimFolders, SimStandby, Writes};
+use crate::host::messages::{SimMessage, StandbyMessage};
 use crate::host::node_memory::SimNode;
 use crate::planted_bugs::BugKind;
 
 /// A copy that is not complete by then is asked for again.
 const COPY_TIMEOUT: Millis = Millis(600);
-
-/// A standby copy, complete or arriving.
-#[derive(Debug, Clone)]
-pub(crate) struct SimStandby {
-    pub(crate) record: StandbyRecord,
-    /// Each half as the folder was when it was read.
-    pub(crate) halves: [Option<SimFolder>; 2],
-    /// Identifies the request, as a connection does.
-    serial: u64,
-    /// Identifies the answer. The simulated network may deliver a request twice, but a connection carries one answer.
-    read_at_us: Option<u64>,
-}
-
-/// What a standby and the node with the newest data say to each other.
-#[derive(Debug, Clone)]
-pub(crate) enum StandbyMessage {
-    Request { serial: u64, generation: Token },
-    Half { serial: u64, read_at_us: u64, index: usize, folder: SimFolder },
-}
 
 impl SimFolders {
     /// Makes the slot's standby copy the newest of the folders aside. Unless a start is about to take it, it gets the token
