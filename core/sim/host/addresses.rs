@@ -2,7 +2,6 @@
 //! the kernel lets them expire up to a second late.
 
 use core::net::{IpAddr, Ipv4Addr};
-use std::collections::BTreeMap;
 use std::convert::Infallible;
 
 use quorate_model::address::{
@@ -11,22 +10,11 @@ use quorate_model::address::{
 use quorate_model::guard::kill_deadline;
 use quorate_model::ids::SlotId;
 use quorate_model::observation::{ExecutorFact, InstancePhase};
-use quorate_model::units::{BootMs, Millis};
+use quorate_model::units::Millis;
 
 use crate::host::SimHost;
 use crate::host::context::SimContext;
 use crate::planted_bugs::BugKind;
-
-/// The addresses that a host's kernel has.
-#[derive(Debug, Default)]
-pub(crate) struct KernelAddresses {
-    /// For each address: the slot that it was added for, and when it will really be gone.
-    pub(crate) held: BTreeMap<IpAddr, (SlotId, Option<BootMs>)>,
-    /// When the guard last read the clock.
-    last_reading: BootMs,
-    /// True if the guard was frozen after that reading. It then continues with the old time.
-    was_frozen: bool,
-}
 
 /// An address in the subnet of all simulated hosts.
 pub(crate) fn subnet_address(last: u8) -> IpAddr {

@@ -1,5 +1,6 @@
 //! The processes on a simulated host, how they behave, and what the guard keeps about them.
 
+use core::net::IpAddr;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -78,10 +79,21 @@ pub(crate) struct RegisteredRun {
     pub(crate) last_exit: Option<ExitReason>,
 }
 
+/// The addresses that a host's kernel has.
+#[derive(Debug, Default)]
+pub(crate) struct KernelAddresses {
+    /// For each address: the slot that it was added for, and when it will really be gone.
+    pub(crate) held: BTreeMap<IpAddr, (SlotId, Option<BootMs>)>,
+    /// When the guard last read the clock.
+    pub(super) last_reading: BootMs,
+    /// True if the guard was frozen after that reading. It then continues with the old time.
+    pub(super) was_frozen: bool,
+}
+
 /// The state that guard and twin share. It is lost on reboot.
 #[derive(Debug, Default)]
 pub(crate) struct GuardBootState {
-    pub(crate) addresses: super::addresses::KernelAddresses,
+    pub(crate) addresses: KernelAddresses,
     pub(crate) registry: BTreeMap<SlotId, RegisteredRun>,
     pub(crate) valid_until: Option<BootMs>,
     /// The number of the terms under which the lease was issued.
