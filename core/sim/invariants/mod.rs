@@ -19,6 +19,7 @@ mod jobs;
 mod kept_data;
 mod lease;
 mod liveness;
+mod look;
 mod migration;
 mod newest_data;
 mod no_livelock;

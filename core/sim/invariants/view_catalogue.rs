@@ -6,7 +6,7 @@
 
 use quorate_state::catalogue::{Catalogue, list_names};
 
-use super::views::Look;
+use super::look::Look;
 use crate::ground_truth::CheckResult;
 use crate::host::view_bugs;
 

@@ -10,7 +10,7 @@ use quorate_view::Countdown;
 
 use super::excused_hosts::were_deadlines_held;
 use super::lease::KILL_MARGIN;
-use super::views::Look;
+use super::look::Look;
 use crate::ground_truth::CheckResult;
 use crate::host::process::SimProcess;
 

@@ -6,7 +6,7 @@
 use quorate_model::data::UNMARKED;
 use quorate_model::ids::Token;
 
-use super::views::Look;
+use super::look::Look;
 use crate::ground_truth::CheckResult;
 
 pub(super) fn check_data(look: &Look<'_>) -> CheckResult {

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use quorate_view::InstanceState;
 
-use super::views::Look;
+use super::look::Look;
 use crate::ground_truth::CheckResult;
 
 pub(super) fn check_health(look: &Look<'_>) -> CheckResult {

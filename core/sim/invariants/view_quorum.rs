@@ -6,7 +6,7 @@
 
 use quorate_model::units::Millis;
 
-use super::views::Look;
+use super::look::Look;
 use crate::ground_truth::CheckResult;
 
 pub(super) fn check_quorum(look: &Look<'_>) -> CheckResult {

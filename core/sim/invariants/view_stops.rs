@@ -5,7 +5,7 @@
 
 use quorate_view::InstanceState;
 
-use super::views::Look;
+use super::look::Look;
 use crate::ground_truth::CheckResult;
 
 pub(super) fn check_stops(look: &Look<'_>) -> CheckResult {
