@@ -43,6 +43,7 @@ mod operations;
 mod outlook;
 mod past;
 mod primaries;
+mod primary_model;
 mod program_output;
 mod quorum_status;
 mod relations;
@@ -94,7 +95,7 @@ pub use model::{
 };
 pub use outlook::{LoadSample, LogProgressView, Outlook, OutlookQuery};
 pub use past::{HistoryStep, PastView, ViewDifference, compare_views, has_news};
-pub use primaries::{PrimaryPhase, PrimaryView, ServiceMemberView};
+pub use primary_model::{PrimaryPhase, PrimaryView, ServiceMemberView};
 pub use program_output::{EscapeFilter, OutputItem, OutputLine};
 pub use quorate_model::disk::{DiskCondition, DiskTrouble};
 use quorate_model::ids::NodeId;
