@@ -32,7 +32,7 @@ pub struct DataView {
     pub copies: Vec<DataCopyView>,
     /// The nodes that keep standby copies.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub standbys: Vec<crate::StandbyView>,
+    pub standbys: Vec<StandbyView>,
     /// Why the instance has fewer recent standby copies than its service asks for. This is an alert.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub standby_trouble: Option<String>,
@@ -185,5 +185,41 @@ impl DataView {
     /// True if an operator has something to decide, or a decision is not carried out yet.
     pub fn is_unsettled(&self) -> bool {
         self.waits || self.choice.is_some() || !self.displaced.is_empty()
+    }
+
+    /// The standby with the newest copy that a failover would accept now.
+    pub fn best_standby(&self) -> Option<&StandbyView> {
+        self.standbys.iter().filter(|standby| standby.within_max_loss).max_by_key(|standby| standby.taken_at)
+    }
+}
+
+/// A node that keeps a standby copy of an instance's data.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct StandbyView {
+    /// The node.
+    pub node: NodeId,
+    /// When its copy was taken; absent until the first one is complete.
+    pub taken_at: Option<WallMs>,
+    /// The span of writes that the copy may lack, rounded up to at least `state.every`; absent if it is unknown.
+    pub lag_ms: Option<Millis>,
+    /// True if `state.max_loss` would accept the copy at its present age.
+    pub within_max_loss: bool,
+    /// Why the latest attempts to make a copy failed.
+    pub failure: Option<String>,
+    /// Why this standby does not protect the instance as its service asks.
+    pub trouble: Option<String>,
+}
+
+impl StandbyView {
+    /// A reason for `why`. It leaves out the age, which would fill the recorded history.
+    pub(super) fn describe(&self, instance: &str) -> String {
+        let node = &self.node;
+        let status = match (&self.trouble, self.taken_at) {
+            (Some(trouble), _) => format!("the standby copy of {instance} on {node} {trouble}"),
+            (None, Some(_)) => format!("{node} keeps a standby copy of {instance}"),
+            (None, None) => format!("{node} has no complete standby copy of {instance} yet"),
+        };
+        let failure = self.failure.as_ref().map(|why| format!("; copying fails: {why}"));
+        status + &failure.unwrap_or_default()
     }
 }

@@ -1,54 +1,13 @@
-//! The standby copies of an instance as people and scripts see them, and what is wrong with them.
+//! Lists the standby copies of an instance, and says what is wrong with them.
 
 use quorate_model::data::MaxLoss;
 use quorate_model::ids::{NodeId, SlotId};
 use quorate_model::spec::StandbyPolicy;
 use quorate_model::standby::StandbyReport;
-use quorate_model::units::{Millis, WallMs};
 use quorate_state::OperationKind;
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
 
 use crate::context::ViewContext;
-use crate::data_model::{DataCopyKind, DataCopyView, DataView};
-
-/// A node that keeps a standby copy of an instance's data.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct StandbyView {
-    /// The node.
-    pub node: NodeId,
-    /// When its copy was taken; absent until the first one is complete.
-    pub taken_at: Option<WallMs>,
-    /// The span of writes that the copy may lack, rounded up to at least `state.every`; absent if it is unknown.
-    pub lag_ms: Option<Millis>,
-    /// True if `state.max_loss` would accept the copy at its present age.
-    pub within_max_loss: bool,
-    /// Why the latest attempts to make a copy failed.
-    pub failure: Option<String>,
-    /// Why this standby does not protect the instance as its service asks.
-    pub trouble: Option<String>,
-}
-
-impl DataView {
-    /// The standby with the newest copy that a failover would accept now.
-    pub fn best_standby(&self) -> Option<&StandbyView> {
-        self.standbys.iter().filter(|standby| standby.within_max_loss).max_by_key(|standby| standby.taken_at)
-    }
-}
-
-impl StandbyView {
-    /// A reason for `why`. It leaves out the age, which would fill the recorded history.
-    pub(super) fn describe(&self, instance: &str) -> String {
-        let node = &self.node;
-        let status = match (&self.trouble, self.taken_at) {
-            (Some(trouble), _) => format!("the standby copy of {instance} on {node} {trouble}"),
-            (None, Some(_)) => format!("{node} keeps a standby copy of {instance}"),
-            (None, None) => format!("{node} has no complete standby copy of {instance} yet"),
-        };
-        let failure = self.failure.as_ref().map(|why| format!("; copying fails: {why}"));
-        status + &failure.unwrap_or_default()
-    }
-}
+use crate::data_model::{DataCopyKind, DataCopyView, StandbyView};
 
 fn find_report<'a>(ctx: &ViewContext<'a>, node: &NodeId, slot: &SlotId) -> Option<&'a StandbyReport> {
     ctx.input.observed.deleted_data.get(node)?.state_folders.as_ref()?.find_standby(slot)
