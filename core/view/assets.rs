@@ -1,16 +1,10 @@
 //! The artifact and configurations of a service, compared with their newest versions. Scripts rely on the field names.
 
-use std::sync::Arc;
-
 use quorate_model::ids::AssetName;
-use quorate_model::observation::CONFIG_NOTE;
 use quorate_model::spec::ServiceAssets;
 use quorate_state::State;
-use quorate_state::event::Severity;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-
-use crate::{Headline, InstanceView};
 
 /// An artifact or a configuration that a service uses.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -45,15 +39,4 @@ pub(super) fn asset_views(state: &State, assets: &ServiceAssets) -> Vec<AssetVie
         })
     });
     artifact.chain(configs).collect()
-}
-
-/// A service whose file cannot be updated is degraded, because a proxy with an old file sends traffic to old instances.
-pub(super) fn add_config_trouble(instances: &[Arc<InstanceView>], verdict: &mut Headline) {
-    let mut notes =
-        instances.iter().flat_map(|instance| instance.unenforced.iter().map(|note| (&instance.slot, note)));
-    let Some((slot, note)) = notes.find(|(_, note)| note.starts_with(CONFIG_NOTE)) else { return };
-    verdict.sentence = format!("{}; {slot} {note}", verdict.sentence);
-    if verdict.level < Severity::Warning {
-        (verdict.level, verdict.word) = (Severity::Warning, "degraded".to_owned());
-    }
 }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use quorate_model::data::MaxLoss;
 use quorate_model::ids::{NodeId, ServiceName, SlotId};
+use quorate_model::observation::CONFIG_NOTE;
 use quorate_model::spec::Priority;
 use quorate_state::event::Severity;
 use quorate_state::{ServiceRecord, find_address, format_address};
@@ -137,8 +138,19 @@ fn service_headline(
     }
     add_rollout_trouble(ctx.state, record, instances, &mut verdict);
     relations::add_to_verdict(ctx.state, record, &mut verdict);
-    super::assets::add_config_trouble(instances, &mut verdict);
+    add_config_trouble(instances, &mut verdict);
     verdict
+}
+
+/// A service whose file cannot be updated is degraded, because a proxy with an old file sends traffic to old instances.
+fn add_config_trouble(instances: &[Arc<InstanceView>], verdict: &mut Headline) {
+    let mut notes =
+        instances.iter().flat_map(|instance| instance.unenforced.iter().map(|note| (&instance.slot, note)));
+    let Some((slot, note)) = notes.find(|(_, note)| note.starts_with(CONFIG_NOTE)) else { return };
+    verdict.sentence = format!("{}; {slot} {note}", verdict.sentence);
+    if verdict.level < Severity::Warning {
+        (verdict.level, verdict.word) = (Severity::Warning, "degraded".to_owned());
+    }
 }
 
 fn headline_with_quorum(
