@@ -39,6 +39,7 @@ mod stored;
 mod tests;
 mod unit;
 mod update;
+mod update_policy;
 mod volumes;
 mod workload;
 #[cfg(test)]
@@ -68,7 +69,7 @@ pub use relations::Relations;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 pub use standby::{MAX_PAUSE, StandbyPolicy};
-pub use update::{OnFailure, UpdatePolicy};
+pub use update_policy::{OnFailure, UpdatePolicy};
 pub use volumes::{DEFAULT_STATE_DIR, Volume};
 pub use workload::{
     ContainerEngine, ContainerWorkload, ExecutorKind, MachineBoot, MachineGraphics, MachineNetwork,
