@@ -35,6 +35,7 @@ mod relations;
 mod runtime;
 mod secrets;
 mod standby;
+mod standby_policy;
 mod stored;
 #[cfg(test)]
 mod tests;
@@ -69,7 +70,8 @@ pub use relation_rules::{RelationError, check_relations};
 pub use relations::Relations;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-pub use standby::{MAX_PAUSE, StandbyPolicy};
+pub use standby::MAX_PAUSE;
+pub use standby_policy::StandbyPolicy;
 pub use update_policy::{OnFailure, UpdatePolicy};
 pub use volumes::{DEFAULT_STATE_DIR, Volume};
 pub use workload::{

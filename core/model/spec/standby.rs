@@ -1,56 +1,19 @@
 //! The keys under `state` that say how much an instance may lose, and which standby copies are kept of its data.
 
-use serde::{Deserialize, Serialize};
-
 use super::ServiceSpec;
-use super::hooks::{Hook, parse_hook};
+use super::hooks::parse_hook;
+use super::standby_policy::{DEFAULT_INTERVAL, StandbyPolicy};
 use crate::data::MaxLoss;
-use crate::document::{Field, Fields, YamlValue};
+use crate::document::{Field, Fields};
 use crate::units::{DAY, Millis};
 
 const MAX_COPIES: u32 = 4;
 const MIN_INTERVAL: Millis = Millis(100);
-const DEFAULT_INTERVAL: Millis = Millis(60_000);
 const DEFAULT_PAUSE: Millis = Millis(200);
 /// The longest time for which an instance is ever frozen.
 pub const MAX_PAUSE: Millis = Millis(10_000);
 /// With the default timings, silence proves an instance stopped this long after its grace period.
 const USUAL_EVIDENCE_WAIT: Millis = Millis(6_000);
-
-/// How the standby copies of a service's state folders are made.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct StandbyPolicy {
-    /// How many other nodes keep a copy of each instance's folder.
-    pub copies: u32,
-    /// The time from one copy to the next.
-    pub every: Millis,
-    /// The longest time for which the instance is frozen for a copy.
-    pub pause: Millis,
-    /// A command that writes a consistent copy, so that the instance need not be frozen.
-    pub snapshot: Option<Hook>,
-    /// `state.max_loss`, if it is a length of time.
-    pub max_loss: Option<Millis>,
-}
-
-impl StandbyPolicy {
-    /// A copy that is further behind than this raises an alert.
-    pub fn overdue_after(&self) -> Millis {
-        self.max_loss.unwrap_or(Millis(self.every.0.saturating_mul(3)).max(DEFAULT_INTERVAL))
-    }
-
-    pub(super) fn to_yaml_pairs(&self) -> Vec<(&'static str, YamlValue)> {
-        let time = |time: Millis| YamlValue::Unquoted(time.to_string());
-        let mut pairs = Vec::from_iter(self.max_loss.map(|limit| ("max_loss", time(limit))));
-        pairs.push(("copies", YamlValue::Unquoted(self.copies.to_string())));
-        pairs.push(("every", time(self.every)));
-        pairs.push(match &self.snapshot {
-            Some(hook) => ("snapshot", hook.to_yaml()),
-            None => ("pause", time(self.pause)),
-        });
-        pairs
-    }
-}
 
 impl ServiceSpec {
     /// The span of writes that a failover to a standby copy may lose, if `state.max_loss` is a length of time.
