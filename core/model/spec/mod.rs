@@ -15,6 +15,7 @@ mod extras;
 mod field_values;
 mod health;
 mod health_check;
+mod hook_keys;
 mod hooks;
 mod image;
 mod job;

@@ -248,7 +248,7 @@ pub(super) fn parse_service_document(
         ports: parse_named_ports(&map, &workload)?,
         withdraws,
         starts_first: map.get("update").and_then(|field| parse_order(&field)).unwrap_or(false),
-        hooks: super::hooks::parse_hooks(&map, &workload)?,
+        hooks: super::hook_keys::parse_hooks(&map, &workload)?,
         container: container.filter(|options| *options != ContainerOptions::default()).map(Into::into),
         min_uptime,
         update,

@@ -1,7 +1,7 @@
 //! The keys under `state` that say how much an instance may lose, and which standby copies are kept of its data.
 
 use super::ServiceSpec;
-use super::hooks::parse_hook;
+use super::hook_keys::parse_hook;
 use super::standby_policy::{DEFAULT_INTERVAL, StandbyPolicy};
 use crate::data::MaxLoss;
 use crate::document::{Field, Fields};
