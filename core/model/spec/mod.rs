@@ -2,6 +2,7 @@
 //! JSON.
 
 mod address;
+mod asset_keys;
 mod assets;
 mod canonical;
 mod change_text;

@@ -238,7 +238,7 @@ pub(super) fn parse_service_document(
     let (HealthSection { check, min_uptime, withdraws }, stop, workload) = (health?, stop?, workload?);
     let StopSection { policy: stop, names_signal, linger, isolated_grace } = stop;
     let extras = SpecExtras {
-        assets: super::assets::parse_assets(&map, &workload)?,
+        assets: super::asset_keys::parse_assets(&map, &workload)?,
         linger,
         isolated_grace,
         addresses: super::address::parse_addresses(&map, &workload)?,
