@@ -32,6 +32,7 @@ mod ports;
 mod primary;
 mod primary_policy;
 mod process;
+mod relation_keys;
 mod relation_rules;
 mod relations;
 mod runtime;

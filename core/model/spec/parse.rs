@@ -12,7 +12,7 @@ use super::machine::parse_machine;
 use super::misplaced::{check_executor_fits, check_spec_is_there, find_foreign_syntax};
 use super::named_ports::{find_entry, parse_named_ports};
 use super::process::{parse_memory, parse_process};
-use super::relations::{parse_relations, parse_replicas};
+use super::relation_keys::{parse_relations, parse_replicas};
 use super::standby::{LossRules, check_may_have_copies, parse_loss_rules};
 use super::unit::parse_unit;
 use super::update::{parse_order, parse_update};
