@@ -5,9 +5,9 @@ use std::sync::LazyLock;
 
 use serde::{Deserialize, Serialize};
 
+use super::ServiceSpec;
 use super::health_check::is_default;
-use super::{ServiceSpec, Volume};
-use crate::ids::GroupName;
+use crate::ids::{GroupName, ServiceName};
 use crate::operator_rules::HostNeed;
 
 /// The value of `spec.network` that stands for the network of the service's group.
@@ -145,6 +145,26 @@ fn find_equivalent_capability(limit: &str) -> Option<&'static str> {
         "msgqueue" | "sigpending" => Some("SYS_RESOURCE"),
         _ => None,
     }
+}
+
+/// A folder directly in a state folder.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct Volume {
+    /// The name of the folder.
+    pub name: String,
+    /// The path inside the container; `None` if the service only keeps the volume for others.
+    #[serde(skip_serializing_if = "is_default")]
+    pub target: Option<String>,
+    /// True if the mount is read-only.
+    #[serde(skip_serializing_if = "is_default")]
+    pub read_only: bool,
+    /// The keeper: the service whose state folder holds the volume, if that is another one.
+    #[serde(skip_serializing_if = "is_default")]
+    pub from: Option<ServiceName>,
+    /// True if an empty volume is not filled from the image.
+    #[serde(skip_serializing_if = "is_default")]
+    pub no_copy: bool,
 }
 
 impl ServiceSpec {

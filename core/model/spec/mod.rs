@@ -58,7 +58,7 @@ use std::fmt;
 pub use assets::{ConfigUse, OnChange, ServiceAssets};
 pub use cluster_facts::ClusterFacts;
 pub(crate) use container_keys::check_capability;
-pub use container_options::{ContainerOptions, NO_NEW_PRIVILEGES};
+pub use container_options::{ContainerOptions, NO_NEW_PRIVILEGES, Volume};
 pub use extras::SpecExtras;
 pub(crate) use health::parse_header;
 pub use health_check::{DEFAULT_MIN_UPTIME, HealthCheck, HealthProbe, HttpOptions};
@@ -76,7 +76,7 @@ use serde::{Deserialize, Serialize};
 pub use standby::MAX_PAUSE;
 pub use standby_policy::StandbyPolicy;
 pub use update_policy::{OnFailure, UpdatePolicy};
-pub use volumes::{DEFAULT_STATE_DIR, Volume};
+pub use volumes::DEFAULT_STATE_DIR;
 pub use workload::{
     ContainerEngine, ContainerWorkload, ExecutorKind, MachineBoot, MachineGraphics, MachineNetwork,
     MachineWorkload, Mount, PortMapping, ProcessWorkload, PullPolicy, ResourceLimits, Transport, UnitSource,

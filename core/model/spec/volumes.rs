@@ -1,13 +1,10 @@
 //! Volumes: folders in a state folder that containers mount at a path of their choice, and the rules for sharing one.
 
-use serde::{Deserialize, Serialize};
-
 use super::field_values::{MAX_PATH_BYTES, is_engine_name};
-use super::health_check::is_default;
 use super::mounts::{check_target, split_mount_text};
 use super::process::parse_optional;
 use super::relation_rules::refuse;
-use super::{RelationError, ServiceSpec};
+use super::{RelationError, ServiceSpec, Volume};
 use crate::document::{Field, quote_shortened};
 use crate::ids::ServiceName;
 
@@ -17,26 +14,6 @@ const MAX_VOLUMES: usize = 64;
 const MAX_NAME_BYTES: usize = 128;
 const REMEDY: &str =
     "write NAME:TARGET[:ro or :rw], such as data:/var/lib/db; a path of the host belongs under mounts";
-
-/// A folder directly in a state folder.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub struct Volume {
-    /// The name of the folder.
-    pub name: String,
-    /// The path inside the container; `None` if the service only keeps the volume for others.
-    #[serde(skip_serializing_if = "is_default")]
-    pub target: Option<String>,
-    /// True if the mount is read-only.
-    #[serde(skip_serializing_if = "is_default")]
-    pub read_only: bool,
-    /// The keeper: the service whose state folder holds the volume, if that is another one.
-    #[serde(skip_serializing_if = "is_default")]
-    pub from: Option<ServiceName>,
-    /// True if an empty volume is not filled from the image.
-    #[serde(skip_serializing_if = "is_default")]
-    pub no_copy: bool,
-}
 
 pub(super) fn parse_volumes(field: &Field<'_>) -> Vec<Volume> {
     field.parse_list(MAX_VOLUMES).unwrap_or_default().iter().filter_map(parse_volume).collect()
