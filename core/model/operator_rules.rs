@@ -7,7 +7,8 @@ use std::fmt::Display;
 use serde::{Deserialize, Serialize};
 
 use crate::spec::{
-    ExecutorKind, HealthProbe, MachineNetwork, ServiceSpec, UnitSource, UnitWorkload, Workload,
+    ContainerOptions, ExecutorKind, HealthProbe, MachineNetwork, NO_NEW_PRIVILEGES, ServiceSpec, UnitSource,
+    UnitWorkload, Workload,
 };
 
 /// The `operators:` section of a node's file. Whatever is not listed is refused.
@@ -135,6 +136,72 @@ impl ServiceSpec {
         let is_in_artifact =
             self.extras.assets.artifact.is_some() && !dir.starts_with('/') && !leads_upwards(dir);
         (!is_in_artifact).then_some(HostNeed::WorkingDir(dir))
+    }
+}
+
+impl ContainerOptions {
+    /// What these keys need of the host.
+    pub(crate) fn host_needs(&self) -> Vec<HostNeed<'_>> {
+        // Without `..`, so that a new key does not compile until it is considered here.
+        let Self {
+            aliases,
+            joins_group,
+            cap_add,
+            ulimits,
+            sysctls,
+            devices,
+            group_add,
+            security_opt,
+            privileged,
+            // Volumes and a group's network reach other services, so State's check of a deploy judges them.
+            volumes: _,
+            cap_drop: _,
+            tmpfs: _,
+            extra_hosts: _,
+            init: _,
+            read_only: _,
+            hostname: _,
+            shm_size: _,
+            dns: _,
+            keep_image_volumes: _,
+            no_healthcheck: _,
+        } = self;
+        let privileges = [
+            (
+                !aliases.is_empty() && !joins_group,
+                "by spec.aliases it could answer for any container of that network",
+            ),
+            (*privileged, "with spec.privileged it would be root on the host"),
+            (!devices.is_empty(), "spec.devices would give it devices of the host"),
+            (
+                security_opt.iter().any(|it| it != NO_NEW_PRIVILEGES),
+                "spec.security_opt would change its confinement",
+            ),
+            (
+                group_add.iter().any(|it| it.parse::<u32>().is_err()),
+                "the image decides what a name in spec.group_add stands for",
+            ),
+        ];
+        let asked = privileges.into_iter().filter(|(is_asked, _)| *is_asked);
+        let mut needs: Vec<_> = asked.map(|(_, why)| HostNeed::Privilege(why)).collect();
+        needs.extend(group_add.iter().map(|group| HostNeed::Group(group)));
+        needs.extend(cap_add.iter().map(|name| HostNeed::Capability("spec.cap_add", name)));
+        let of_limits = ulimits.keys().filter_map(|name| find_equivalent_capability(name));
+        needs.extend(of_limits.map(|name| HostNeed::Capability("spec.ulimits", name)));
+        let of_parameters =
+            sysctls.keys().map(|name| if name.starts_with("net.") { "NET_ADMIN" } else { "SYS_RESOURCE" });
+        needs.extend(of_parameters.map(|name| HostNeed::Capability("spec.sysctls", name)));
+        needs
+    }
+}
+
+/// Raising some limits grants what a capability would, such as real-time scheduling ahead of the guard.
+fn find_equivalent_capability(limit: &str) -> Option<&'static str> {
+    match limit {
+        "memlock" => Some("IPC_LOCK"),
+        "nice" | "rtprio" => Some("SYS_NICE"),
+        "msgqueue" | "sigpending" => Some("SYS_RESOURCE"),
+        _ => None,
     }
 }
 
