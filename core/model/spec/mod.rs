@@ -35,6 +35,7 @@ mod process;
 mod relation_keys;
 mod relation_rules;
 mod relations;
+mod restart;
 mod runtime;
 mod secrets;
 mod standby;
@@ -71,6 +72,7 @@ pub use parse::{EXECUTORS, SpecDefaults, parse_service, parse_services};
 pub use primary_policy::PrimaryPolicy;
 pub use relation_rules::{RelationError, check_relations};
 pub use relations::Relations;
+pub use restart::{RestartPolicy, RestartWhen};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 pub use standby::MAX_PAUSE;
@@ -347,38 +349,6 @@ pub struct StopPolicy {
     pub signal: i32,
     /// The instance is killed if it still runs this long after the signal.
     pub grace: Millis,
-}
-
-/// When an exit is followed by a start.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum RestartWhen {
-    /// Whatever the exit.
-    Always,
-    /// Only after a failure.
-    OnFailure,
-    /// Not at all.
-    Never,
-}
-
-/// Whether and when an instance restarts after an exit.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RestartPolicy {
-    /// Which exits cause a restart.
-    pub when: RestartWhen,
-    /// The delay before the first restart. It doubles with each further restart.
-    pub backoff_min: Millis,
-    /// The longest delay. After a run of at least this length, the delay is `backoff_min` again.
-    pub backoff_max: Millis,
-}
-
-impl RestartPolicy {
-    /// The delay before the next restart, after `restarts` earlier ones and a last run of length `ran`. It doubles each
-    /// time, and is `backoff_min` again after a run of at least `backoff_max`.
-    pub fn restart_delay(&self, restarts: u32, ran: Millis) -> Millis {
-        let doublings = if ran >= self.backoff_max { 0 } else { restarts.min(32) };
-        Millis(self.backoff_min.0.saturating_mul(1 << doublings).min(self.backoff_max.0))
-    }
 }
 
 impl ServiceSpec {
