@@ -35,6 +35,7 @@ mod process;
 mod relation_keys;
 mod relation_rules;
 mod relations;
+mod resources;
 mod restart;
 mod runtime;
 mod secrets;
@@ -72,6 +73,7 @@ pub use parse::{EXECUTORS, SpecDefaults, parse_service, parse_services};
 pub use primary_policy::PrimaryPolicy;
 pub use relation_rules::{RelationError, check_relations};
 pub use relations::Relations;
+pub use resources::Resources;
 pub use restart::{RestartPolicy, RestartWhen};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -93,7 +95,7 @@ pub use crate::spec::canonical::{FieldChange, diff_services};
 pub(crate) use crate::spec::field_values::PRIORITY_NAMES;
 pub use crate::spec::field_values::{MAX_REPLICAS, parse_signal, signal_name};
 use crate::spec::health_check::STORED_START_PERIOD;
-use crate::units::{CpuMillis, MemoryMib, Millis};
+use crate::units::Millis;
 
 /// A service's priority decides what an isolated node does with its instances, and which instances are preempted.
 /// Ordered from least to most important.
@@ -249,35 +251,6 @@ impl ServiceSpec {
         }
         // Encoding plain data into memory cannot fail; 0 would match nothing else.
         postcard::to_stdvec(&self.instance_spec()).map_or(0, |bytes| xxhash_rust::xxh3::xxh3_64(&bytes))
-    }
-}
-
-/// What placement reserves.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
-pub struct Resources {
-    /// Processor time.
-    pub cpu: CpuMillis,
-    /// Memory.
-    pub memory: MemoryMib,
-}
-
-impl Resources {
-    /// The sum of both.
-    #[must_use]
-    pub fn saturating_add(self, other: Self) -> Self {
-        Self {
-            cpu: CpuMillis(self.cpu.0.saturating_add(other.cpu.0)),
-            memory: MemoryMib(self.memory.0.saturating_add(other.memory.0)),
-        }
-    }
-
-    /// The difference, with each resource limited to zero.
-    #[must_use]
-    pub fn saturating_sub(self, other: Self) -> Self {
-        Self {
-            cpu: CpuMillis(self.cpu.0.saturating_sub(other.cpu.0)),
-            memory: MemoryMib(self.memory.0.saturating_sub(other.memory.0)),
-        }
     }
 }
 

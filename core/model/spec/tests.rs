@@ -1,6 +1,7 @@
 //! What a description must give and what it must refuse, with the words an operator sees.
 
 use super::*;
+use crate::units::{CpuMillis, MemoryMib};
 
 const FULL: &str = r#"
 name: web

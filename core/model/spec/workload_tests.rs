@@ -3,6 +3,7 @@
 
 use super::tests::{error, errors, one};
 use super::*;
+use crate::units::{CpuMillis, MemoryMib};
 
 const CONTAINER: &str = r#"
 name: web

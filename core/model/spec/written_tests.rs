@@ -7,6 +7,7 @@ use super::parse::parse_service_document;
 use super::tests::{error, errors, one};
 use super::*;
 use crate::document::{ErrorCollector, parse_documents};
+use crate::units::{CpuMillis, MemoryMib};
 
 const RUN: &str = "name: app\nspec: {command: [/bin/sleep, \"60\"]}\n";
 
