@@ -9,8 +9,8 @@ use std::collections::BTreeMap;
 
 use super::process::parse_command;
 use super::{
-    OnFailure, Placement, ProcessWorkload, ResourceLimits, Resources, RestartPolicy, RestartWhen, SIGTERM,
-    ServiceSpec, SpecExtras, StopPolicy, UpdatePolicy, Workload,
+    OnFailure, Placement, Priority, ProcessWorkload, ResourceLimits, Resources, RestartPolicy, RestartWhen,
+    SIGTERM, ServiceSpec, SpecExtras, StopPolicy, UpdatePolicy, Workload,
 };
 use crate::address::{FloatingAddress, MIN_ADDRESS_GRACE};
 use crate::document::{Field, Fields, YamlValue, yaml_text, yaml_text_list};
@@ -47,6 +47,16 @@ impl ServiceSpec {
     /// True if the service's addresses belong to an address holder.
     pub fn needs_address_holder(&self) -> bool {
         !self.extras.addresses.is_empty() && !self.holds_addresses()
+    }
+
+    /// The grace period after the lease has expired. By default it is zero for low priority. With an address it is
+    /// the longest one that does not delay the failover.
+    pub fn isolation_grace(&self) -> Millis {
+        self.extras.isolated_grace.unwrap_or(match self.priority {
+            Priority::Low => Millis(0),
+            _ if self.holds_addresses() || self.has_primary() => self.stop.grace.min(MIN_ADDRESS_GRACE),
+            _ => self.stop.grace,
+        })
     }
 
     /// The grace period that the leader waits for before the silence of a node ends a claim.

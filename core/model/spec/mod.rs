@@ -329,16 +329,4 @@ impl ServiceSpec {
     pub fn may_run_without_lease(&self) -> bool {
         self.priority == Priority::Critical || self.keep_on_isolation
     }
-
-    /// The grace period after the lease has expired. By default it is zero for low priority. With an address it is
-    /// the longest one that does not delay the failover.
-    pub fn isolation_grace(&self) -> Millis {
-        self.extras.isolated_grace.unwrap_or(match self.priority {
-            Priority::Low => Millis(0),
-            _ if self.holds_addresses() || self.has_primary() => {
-                self.stop.grace.min(crate::address::MIN_ADDRESS_GRACE)
-            }
-            _ => self.stop.grace,
-        })
-    }
 }
