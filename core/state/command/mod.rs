@@ -4,12 +4,15 @@
 mod assets;
 mod data;
 mod delegation;
+mod describe;
 mod exec;
 mod jobs;
+mod level;
 mod nodes;
 mod placement;
 mod primaries;
 mod proposal;
+mod runs;
 mod shell_line;
 mod steps;
 
@@ -18,13 +21,14 @@ use std::sync::Arc;
 pub use assets::AssetChange;
 pub use data::DataChange;
 pub use delegation::{DelegationAction, DelegationStep};
+pub(crate) use describe::describe_command;
 pub use exec::ExecRecord;
 pub use jobs::{AttemptId, JobAction, RunStep, SessionChange, Tick};
 pub use nodes::{FoundSlot, NodeAdmission, NodeFacts, Recovery, RecoveryCause};
 pub use placement::{HoldChange, RebalanceStep};
 pub use primaries::{PrimaryChange, PrimaryStep};
 pub use proposal::{Actor, Proposal};
-use quorate_model::access::{NewToken, Role, SecretPhase, TokenDigest, TokenPurpose};
+use quorate_model::access::{NewToken, SecretPhase, TokenDigest};
 use quorate_model::backup::BackupStatus;
 use quorate_model::evidence::Evidence;
 use quorate_model::group::GroupRules;
@@ -37,6 +41,7 @@ use quorate_model::observation::RunEnd;
 use quorate_model::settings::{ClusterSettings, SettingChange};
 use quorate_model::spec::{MaxLoss, OnFailure, ServiceSpec};
 use quorate_model::units::{Millis, WallMs};
+pub use runs::RunVerdict;
 use serde::{Deserialize, Serialize};
 pub use shell_line::shell_line;
 pub use steps::{OperationStep, RolloutAction, WatchedInstance};
@@ -411,189 +416,5 @@ pub enum Command {
     RecordExec(ExecRecord),
 }
 
-/// What happens to a slot after one of its runs has ended.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum RunVerdict {
-    /// The instance restarts according to its restart policy.
-    Restarts,
-    /// The restart policy does not restart the instance: its work is done, or has failed permanently.
-    Finished,
-    /// The instance has failed too often on this node, and moves to another.
-    LeavesNode,
-}
-
-impl Command {
-    /// The feature level that a cluster needs to read this command. A command's stored form never changes: a new
-    /// variant comes last, with the level of the release that adds it.
-    pub fn required_level(&self) -> FeatureLevel {
-        match self {
-            Command::Deploy { spec } => spec.required_level(),
-            Command::RaiseLevel { to } => (*to).max(FeatureLevel::RUN_ENDS),
-            Command::DeployServices { specs } => {
-                specs.iter().map(|spec| spec.required_level()).fold(FeatureLevel::RUN_ENDS, FeatureLevel::max)
-            }
-            Command::ChangeAsset(_, change) => change.required_level(),
-            Command::RecordExec(_) => FeatureLevel::PRIMARIES,
-            Command::AdmitNode(admission) => admission.facts.required_level(),
-            Command::AdmitByToken { admission, .. } => {
-                admission.facts.required_level().max(FeatureLevel::TOKENS)
-            }
-            Command::ChangePrimary(..) => FeatureLevel::PRIMARIES,
-            Command::ChangeHold(..) | Command::Rebalance(_) => FeatureLevel::ADDRESSES,
-            Command::RecordRunEnd { .. } | Command::PurgeService { .. } => FeatureLevel::RUN_ENDS,
-            // Earlier releases logged every delegation at the level of cells, and their logs have to replay.
-            Command::ChangeDelegation(DelegationStep {
-                action: DelegationAction::Start { spec, .. },
-                ..
-            }) if spec.required_level() >= FeatureLevel::ADDRESSES => spec.required_level(),
-            Command::ChangeData(_, change) => change.required_level(),
-            Command::SetMaxLoss(_) => FeatureLevel::DATA,
-            Command::SteerJob(..)
-            | Command::AdvanceRun(_)
-            | Command::SetGroupLimits(..)
-            | Command::ChangeSession(_)
-            | Command::ChangeDelegation(_)
-            | Command::CreateToken {
-                token: NewToken { purpose: TokenPurpose::Calls(Role::Program), .. },
-                ..
-            } => FeatureLevel::JOBS,
-            Command::CreateToken { .. }
-            | Command::RevokeToken { .. }
-            | Command::ChangeSecret { .. }
-            | Command::ConfirmSecret { .. }
-            | Command::EndOldSecret
-            | Command::RequireEncryption { .. } => FeatureLevel::TOKENS,
-            Command::RollBack { .. }
-            | Command::SteerRollout { .. }
-            | Command::SetOnFailure(_)
-            | Command::SetGroupRules { .. }
-            | Command::RecordIncident(_)
-            | Command::Silence { .. }
-            | Command::RecordBackup { .. }
-            | Command::Advance {
-                step:
-                    OperationStep::Watch(_)
-                    | OperationStep::Promote
-                    | OperationStep::Pause
-                    | OperationStep::Resume,
-                ..
-            } => FeatureLevel::ROLLOUTS,
-            Command::Bootstrap { .. }
-            | Command::Recover(_)
-            | Command::ChangeSettings(_)
-            | Command::UpdateNode(_)
-            | Command::TakeInventory { .. }
-            | Command::MarkLost { .. }
-            | Command::Rejoin { .. }
-            | Command::Cordon { .. }
-            | Command::AttestDead { .. }
-            | Command::Leave { .. }
-            | Command::RemoveNode { .. }
-            | Command::Scale { .. }
-            | Command::Restart { .. }
-            | Command::StopService { .. }
-            | Command::DeleteService { .. }
-            | Command::Grant { .. }
-            | Command::StopClaim { .. }
-            | Command::EndClaim { .. }
-            | Command::Drain { .. }
-            | Command::Uncordon { .. }
-            | Command::Migrate { .. }
-            | Command::Fence { .. }
-            | Command::CancelOperation { .. }
-            | Command::Advance { .. }
-            | Command::KvPut { .. }
-            | Command::KvDelete { .. }
-            | Command::KvExpire { .. } => FeatureLevel::FIRST,
-        }
-    }
-}
-
 /// How many instances a drain moves at a time, unless the operator chooses another number.
 pub const DEFAULT_IN_FLIGHT: u32 = 2;
-
-/// What an operator asks for, in the words of the command line. `None` for what operators do not ask for, and for keys.
-pub(crate) fn describe_command(command: &Command) -> Option<String> {
-    let because = |text: String, reason: &str| match reason {
-        "" => text,
-        _ => format!("{text}: {reason}"),
-    };
-    Some(match command {
-        Command::ChangeSettings(changes) => {
-            let changes: Vec<String> =
-                changes.iter().map(|change| format!("{}={}", change.name, change.value)).collect();
-            format!("settings set {}", changes.join(" "))
-        }
-        Command::AdmitNode(admission) | Command::AdmitByToken { admission, .. } => {
-            format!("admit node {}", admission.facts.node)
-        }
-        Command::Cordon { node, on: true } => format!("cordon {node}"),
-        Command::Cordon { node, on: false } | Command::Uncordon { node } => format!("uncordon {node}"),
-        Command::AttestDead { node, reason } => because(format!("attest that {node} is dead"), reason),
-        Command::Leave { node } => format!("leave {node}"),
-        Command::RecordExec(record) => record.describe(),
-        Command::RemoveNode { node } => format!("remove node {node}"),
-        Command::Deploy { spec } => format!("deploy {}", spec.name),
-        Command::DeployServices { specs } => {
-            let names: Vec<&str> = specs.iter().map(|spec| spec.name.as_str()).collect();
-            format!("deploy {}", names.join(", "))
-        }
-        Command::Scale { service, replicas } => format!("scale {service} {replicas}"),
-        Command::Restart { service } => format!("restart {service}"),
-        Command::StopService { service } => format!("stop {service}"),
-        Command::DeleteService { service } => format!("delete {service}"),
-        Command::PurgeService { service } => format!("delete {service} --purge"),
-        Command::Drain { node, .. } => format!("drain {node}"),
-        Command::Migrate { slot, to: Some(to), .. } => format!("migrate {slot} --to {to}"),
-        Command::Migrate { slot, to: None, .. } => format!("migrate {slot}"),
-        Command::Fence { node, reason } => because(format!("fence {node}"), reason),
-        Command::CancelOperation { operation } => format!("cancel {operation}"),
-        Command::RaiseLevel { to } => format!("finish the upgrade to release {}", to.first_release()),
-        Command::CreateToken { name, token } => format!("create token {name} ({})", token.purpose),
-        Command::RevokeToken { name } => format!("revoke token {name}"),
-        Command::ChangeSecret { .. } => "change the cluster's secret".to_owned(),
-        Command::EndOldSecret => "end the old secret".to_owned(),
-        Command::RequireEncryption { on } => {
-            format!("settings set encryption.required={}", if *on { "on" } else { "off" })
-        }
-        Command::RollBack { service, to: Some(to) } => format!("rollback {service} --to {to}"),
-        Command::RollBack { service, to: None } => format!("rollback {service}"),
-        Command::SteerRollout { service, action } => format!("rollout {} {service}", action.name()),
-        Command::SetOnFailure(choice) => format!("settings set update.on_failure={}", choice.name()),
-        Command::SetMaxLoss(max_loss) => format!("settings set state.max_loss={max_loss}"),
-        Command::ChangeData(slot, change) => change.to_command_line(slot)?,
-        Command::ChangeAsset(name, change) => change.to_command_line(name),
-        Command::ChangePrimary(name, change) => change.to_command_line(name)?,
-        Command::ChangeHold(name, change) => change.to_command_line(name)?,
-        Command::Rebalance(step) => step.to_command_line()?,
-        Command::SteerJob(job, action) => action.to_command_line(job),
-        Command::ChangeSession(SessionChange::Evict(group, identifier)) => {
-            format!("evict {group} {identifier}")
-        }
-        Command::SetGroupRules { group, .. } | Command::SetGroupLimits(group, ..) => {
-            format!("group set {group}")
-        }
-        Command::Silence { key, span, .. } if span.0 == 0 => format!("unsilence {key}"),
-        Command::Silence { key, span, reason } => because(format!("silence {key} --for {span}"), reason),
-        Command::Bootstrap { .. }
-        | Command::AdvanceRun(_)
-        | Command::ChangeSession(_)
-        | Command::ChangeDelegation(_)
-        | Command::RecordIncident(_)
-        | Command::RecordBackup { .. }
-        | Command::Recover(_)
-        | Command::UpdateNode(_)
-        | Command::TakeInventory { .. }
-        | Command::MarkLost { .. }
-        | Command::Rejoin { .. }
-        | Command::Grant { .. }
-        | Command::StopClaim { .. }
-        | Command::EndClaim { .. }
-        | Command::Advance { .. }
-        | Command::KvPut { .. }
-        | Command::KvDelete { .. }
-        | Command::KvExpire { .. }
-        | Command::RecordRunEnd { .. }
-        | Command::ConfirmSecret { .. } => return None,
-    })
-}
