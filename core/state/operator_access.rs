@@ -90,7 +90,50 @@ impl OperatorCheck<'_> {
                     spec.extras.assets.artifact.as_ref().is_some_and(|(used, _)| used == name)
                 }),
             // Moving, draining and fencing change where a service runs, but not what it runs.
-            _ => Ok(()),
+            Command::Migrate { .. }
+            | Command::Rebalance(_)
+            | Command::Cordon { .. }
+            | Command::Uncordon { .. }
+            | Command::Drain { .. }
+            | Command::Fence { .. } => Ok(()),
+            // The rules for operators do not cover these. Either the caller's role decides, or only nodes propose them.
+            Command::Bootstrap { .. }
+            | Command::Recover(_)
+            | Command::ChangeSettings(_)
+            | Command::AdmitNode(_)
+            | Command::UpdateNode(_)
+            | Command::TakeInventory { .. }
+            | Command::MarkLost { .. }
+            | Command::Rejoin { .. }
+            | Command::AttestDead { .. }
+            | Command::Leave { .. }
+            | Command::RemoveNode { .. }
+            | Command::Grant { .. }
+            | Command::StopClaim { .. }
+            | Command::EndClaim { .. }
+            | Command::Advance { .. }
+            | Command::KvPut { .. }
+            | Command::KvDelete { .. }
+            | Command::KvExpire { .. }
+            | Command::RaiseLevel { .. }
+            | Command::RecordRunEnd { .. }
+            | Command::CreateToken { .. }
+            | Command::RevokeToken { .. }
+            | Command::AdmitByToken { .. }
+            | Command::ChangeSecret { .. }
+            | Command::ConfirmSecret { .. }
+            | Command::EndOldSecret
+            | Command::RequireEncryption { .. }
+            | Command::SetOnFailure(_)
+            | Command::SetGroupRules { .. }
+            | Command::RecordBackup { .. }
+            | Command::RecordIncident(_)
+            | Command::Silence { .. }
+            | Command::AdvanceRun(_)
+            | Command::SetGroupLimits(..)
+            | Command::ChangeSession(_)
+            | Command::ChangeDelegation(_)
+            | Command::SetMaxLoss(_) => Ok(()),
         }
     }
 
