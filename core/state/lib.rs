@@ -11,6 +11,7 @@ pub mod plan_report;
 pub mod primaries;
 
 mod addresses;
+mod answer;
 mod apply;
 mod assets;
 mod audit;
@@ -50,6 +51,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 pub use addresses::{find_address, format_address};
+pub use answer::{Answer, Rejection, Reply};
 pub use apply::{AppliedEntry, KvChange, limits};
 pub use audit::AuditRecord;
 pub use data::{DataChoice, DataHome, DataReadiness, DisplacedData, PendingData, SlotData};
@@ -243,90 +245,6 @@ pub struct ClusterRecord {
     pub next_operation: u64,
     /// Bytes of all keys and values.
     pub kv_bytes: u64,
-}
-
-/// What a command is answered with; remembered for its client.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Answer {
-    /// The revision it was decided at.
-    pub revision: Revision,
-    /// Accepted, or why not.
-    pub result: Result<Reply, Rejection>,
-}
-
-/// The result of an accepted command.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Reply {
-    /// Nothing more.
-    Accepted,
-    /// Nothing changed: it was so already.
-    Unchanged,
-    /// The node's number in Raft.
-    Admitted(RaftId),
-    /// The operation that does it.
-    Began(OperationId),
-    /// The token of the grant or stop order.
-    Token(Token),
-    /// How many keys were removed.
-    Removed(u64),
-    /// The result of each part, in order. Known since level 4.
-    Each(Vec<Reply>),
-    /// The number of a new run or version. Known since level 7.
-    Numbered(u64),
-}
-
-/// Why a command was refused. State did not change.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
-pub enum Rejection {
-    /// The thing it is about does not exist.
-    #[error("no {what} {name:?}")]
-    NotFound {
-        /// `node`, `service`, ...
-        what: String,
-        /// Its name.
-        name: String,
-    },
-    /// What it is about changed since the caller looked.
-    #[error(
-        "{what} changed at revision {changed}, after the revision {expected} this was decided on; look again"
-    )]
-    Stale {
-        /// What changed.
-        what: String,
-        /// When.
-        changed: Revision,
-        /// What the caller saw.
-        expected: Revision,
-    },
-    /// A rule forbids it.
-    #[error("{because}; {remedy}")]
-    Refused {
-        /// The rule in words.
-        because: String,
-        /// What to do.
-        remedy: String,
-    },
-    /// A limit is reached.
-    #[error("{what} would exceed the limit of {limit}; {remedy}")]
-    Limit {
-        /// What grows.
-        what: String,
-        /// How far it may.
-        limit: u64,
-        /// What to do.
-        remedy: String,
-    },
-    /// Settings that do not fit.
-    #[error(transparent)]
-    Settings(#[from] SettingsError),
-    /// An entry that this release cannot read; it changed nothing anywhere.
-    #[error(
-        "entry of format {format} is not known to this release; use the one that wrote it, or a later one"
-    )]
-    Unreadable {
-        /// Its format.
-        format: u32,
-    },
 }
 
 impl State {
