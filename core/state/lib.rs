@@ -82,12 +82,14 @@ use quorate_model::session::{SessionId, SessionRecord};
 pub use quorate_model::settings::{ClusterSettings, RaftTiming, SettingChange, SettingsError, TimingProfile};
 use quorate_model::spec::{MaxLoss, OnFailure};
 pub use quotas::SpecMeter;
-pub use records::{
-    Claim, ClientRecord, DrainRecord, EndedClaim, FencePhase, FenceRecord, InventoryStatus, KvRecord,
-    MigrationPhase, MigrationRecord, NodeRecord, NodeStanding, Operation, OperationEnd, OperationKind,
-    OperationNote, OperationResult, PASS_BACK, PASS_RUNNING, PASS_STOPPED, RecoveryRecord, RememberedAnswers,
-    RolloutRecord, ServiceRecord, SlotRecord, StopOrder, VersionRecord,
+pub use records::clients::{ClientRecord, KvRecord, RememberedAnswers};
+pub use records::nodes::{InventoryStatus, NodeRecord, NodeStanding};
+pub use records::operations::{
+    DrainRecord, FencePhase, FenceRecord, MigrationPhase, MigrationRecord, Operation, OperationEnd,
+    OperationKind, OperationNote, OperationResult, PASS_BACK, PASS_RUNNING, PASS_STOPPED, RolloutRecord,
 };
+pub use records::recovery::RecoveryRecord;
+pub use records::services::{Claim, EndedClaim, ServiceRecord, SlotRecord, StopOrder, VersionRecord};
 pub use relations::BrokenRelation;
 pub use rollouts::{RolloutProgress, RolloutStage};
 pub use runs::SlotRuns;

@@ -1,0 +1,9 @@
+//! The records of State, one struct for each thing the cluster agrees on. Plain data; only `apply` changes them.
+//!
+//! Nothing here uses State itself. The queries that do are outside this folder.
+
+pub(crate) mod clients;
+pub(crate) mod nodes;
+pub(crate) mod operations;
+pub(crate) mod recovery;
+pub(crate) mod services;
