@@ -54,7 +54,7 @@ pub use addresses::{find_address, format_address};
 pub use answer::{Answer, Rejection, Reply};
 pub use apply::{AppliedEntry, KvChange, limits};
 pub use audit::AuditRecord;
-pub use data::{DataChoice, DataHome, DataReadiness, DisplacedData, PendingData, SlotData};
+pub use data::DataReadiness;
 pub use delegated::{DelegatedEnd, DelegatedRun, DelegatedSlot, delegated_name};
 pub use former_services::{FormerService, ReportedData};
 pub use holds::Hold;
@@ -83,6 +83,9 @@ pub use quorate_model::settings::{ClusterSettings, RaftTiming, SettingChange, Se
 use quorate_model::spec::{MaxLoss, OnFailure};
 pub use quotas::SpecMeter;
 pub use records::clients::{ClientRecord, KvRecord, RememberedAnswers};
+pub use records::data::{
+    DataChoice, DataHome, DisplacedData, PendingData, SlotData, SlotStandbys, StandbyTakeover,
+};
 pub use records::nodes::{InventoryStatus, NodeRecord, NodeStanding};
 pub use records::operations::{
     DrainRecord, FencePhase, FenceRecord, MigrationPhase, MigrationRecord, Operation, OperationEnd,
@@ -96,7 +99,7 @@ pub use runs::SlotRuns;
 pub use secret_change::SecretChange;
 use serde::{Deserialize, Serialize};
 pub use slot_table::{SlotTable, slot_range};
-pub use standbys::{SlotStandbys, StandbyTakeover, describe_lost_writes};
+pub use standbys::describe_lost_writes;
 pub use table::RecordTable;
 pub use tokens::TokenRecord;
 

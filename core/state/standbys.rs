@@ -5,31 +5,8 @@ use quorate_model::data::MaxLoss;
 use quorate_model::ids::{NodeId, SlotId, Token};
 use quorate_model::spec::StandbyPolicy;
 use quorate_model::units::Millis;
-use serde::{Deserialize, Serialize};
 
-use crate::{DataHome, State};
-
-/// The standbys of one slot.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub struct SlotStandbys {
-    /// The nodes that keep a copy. A node that is being replaced stays until its successor has one.
-    pub nodes: Vec<NodeId>,
-    /// The latest failover to a copy, which may not have been carried out yet.
-    pub takeover: Option<StandbyTakeover>,
-}
-
-/// The planner's decision to start a slot on a standby copy.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct StandbyTakeover {
-    /// The node with the copy.
-    pub node: NodeId,
-    /// The generation that was copied.
-    pub copied: Token,
-    /// The newest generation, whose node is lost.
-    pub replaces: Token,
-    /// The longest span of writes that the copy can lack, if that is known.
-    pub loss: Option<Millis>,
-}
+use crate::{DataHome, StandbyTakeover, State};
 
 /// Says what a failover to a standby copy loses, such as `up to 12 s of writes`.
 pub fn describe_lost_writes(loss: Option<Millis>) -> String {

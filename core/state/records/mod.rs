@@ -3,6 +3,7 @@
 //! Nothing here uses State itself. The queries that do are outside this folder.
 
 pub(crate) mod clients;
+pub(crate) mod data;
 pub(crate) mod nodes;
 pub(crate) mod operations;
 pub(crate) mod recovery;
