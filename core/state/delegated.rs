@@ -1,55 +1,9 @@
-//! A cell's records of the slots that its parent placed there. The cell runs each slot as a service with one instance.
+//! Queries on the slots that a cell's parent placed there. The cell runs each slot as a service with one instance.
 //! The cell is to its parent what a guard is to a node: it keeps each slot's highest token, and refuses lower ones.
 
-use quorate_model::ids::{ClusterId, ServiceName, SlotId, Token};
-use quorate_model::units::{Millis, WallMs};
-use serde::{Deserialize, Serialize};
+use quorate_model::ids::{ServiceName, SlotId};
 
-use super::{Claim, State, slot_range};
-
-/// One slot of the parent. Tokens are the parent's.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct DelegatedSlot {
-    /// The parent cluster.
-    pub parent: ClusterId,
-    /// The highest token of any start or stop.
-    pub highest_token: Token,
-    /// The cell's service that runs the slot, once there is one.
-    pub service: Option<ServiceName>,
-    /// The last start, if there was one.
-    pub run: Option<DelegatedRun>,
-}
-
-/// One start that the parent asked for.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct DelegatedRun {
-    /// The token of the parent's claim.
-    pub token: Token,
-    /// The restart count under this token; 0 for the first start.
-    pub restart: u32,
-    /// The digest by which the parent recognises the spec.
-    pub spec_digest: u64,
-    /// When the run started, by the clock of the cell's leader.
-    pub started_at: WallMs,
-    /// When the run ended or, until then, began. The restart back-off counts from here.
-    pub changed_at: WallMs,
-    /// How long the stop may take after the parent's lease expires; `None` if the instance keeps running without a
-    /// lease.
-    pub grace: Option<Millis>,
-    /// Why the run is no longer wanted, once it is not.
-    pub end: Option<DelegatedEnd>,
-}
-
-/// What ended a [`DelegatedRun`].
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum DelegatedEnd {
-    /// The parent ordered it.
-    Stopped,
-    /// The cell could not be sure of its lease.
-    LeaseLost,
-    /// The run never started, for this reason.
-    Refused(String),
-}
+use super::{Claim, DelegatedSlot, State, slot_range};
 
 /// `web/0` of the parent is the service `web.0` of the cell.
 pub fn delegated_name(slot: &SlotId) -> String {

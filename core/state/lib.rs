@@ -55,7 +55,7 @@ pub use answer::{Answer, Rejection, Reply};
 pub use apply::{AppliedEntry, KvChange, limits};
 pub use audit::AuditRecord;
 pub use data::DataReadiness;
-pub use delegated::{DelegatedEnd, DelegatedRun, DelegatedSlot, delegated_name};
+pub use delegated::delegated_name;
 pub use former_services::{FormerService, ReportedData};
 pub use holds::Hold;
 pub use jobs::{JobRecord, TIMELINE_STEP};
@@ -86,6 +86,7 @@ pub use records::clients::{ClientRecord, KvRecord, RememberedAnswers};
 pub use records::data::{
     DataChoice, DataHome, DisplacedData, PendingData, SlotData, SlotStandbys, StandbyTakeover,
 };
+pub use records::delegated::{DelegatedEnd, DelegatedRun, DelegatedSlot};
 pub use records::nodes::{InventoryStatus, NodeRecord, NodeStanding};
 pub use records::operations::{
     DrainRecord, FencePhase, FenceRecord, MigrationPhase, MigrationRecord, Operation, OperationEnd,
