@@ -7,22 +7,12 @@ use quorate_model::ids::ServiceName;
 use quorate_model::level::FeatureLevel;
 use quorate_model::observation::Observed;
 use quorate_model::units::WallMs;
-use serde::{Deserialize, Serialize};
 
 use crate::command::Command;
-use crate::{OperatorDenial, State, limits};
+use crate::{FormerService, OperatorDenial, State, limits};
 
 /// For this long after a deletion, the reports that a node has may not show the data yet.
 const REPORT_DELAY_MS: u64 = 60_000;
-
-/// A service that was deleted while a node had rules for operators.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct FormerService {
-    /// True if a non-admin deployed its last version.
-    pub was_restricted: bool,
-    /// When its deletion was complete.
-    pub at: WallMs,
-}
 
 /// What the nodes' reports say about the data on their disks.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]

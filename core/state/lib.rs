@@ -56,7 +56,7 @@ pub use apply::{AppliedEntry, KvChange, limits};
 pub use audit::AuditRecord;
 pub use data::DataReadiness;
 pub use delegated::delegated_name;
-pub use former_services::{FormerService, ReportedData};
+pub use former_services::ReportedData;
 pub use holds::Hold;
 pub use jobs::{JobRecord, TIMELINE_STEP};
 pub use node_extras::CellPromise;
@@ -65,7 +65,6 @@ pub use operator_access::OperatorDenial;
 pub use part::{PartScope, PartSource};
 pub use part_update::PartUpdate;
 pub use ports::SlotPorts;
-pub use purges::PurgeRecord;
 pub use quorate_model::access::SecretPhase;
 use quorate_model::asset::{AssetVersion, ConfigBody, Package};
 use quorate_model::backup::BackupStatus;
@@ -87,6 +86,7 @@ pub use records::data::{
     DataChoice, DataHome, DisplacedData, PendingData, SlotData, SlotStandbys, StandbyTakeover,
 };
 pub use records::delegated::{DelegatedEnd, DelegatedRun, DelegatedSlot};
+pub use records::deleted_services::{FormerService, PurgeRecord};
 pub use records::nodes::{InventoryStatus, NodeRecord, NodeStanding};
 pub use records::operations::{
     DrainRecord, FencePhase, FenceRecord, MigrationPhase, MigrationRecord, Operation, OperationEnd,

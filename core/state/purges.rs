@@ -1,19 +1,9 @@
 //! Decides which data of deleted services are erased early, and which data a slot may still reuse. Nodes keep all other
 //! data for the retention time in their configuration.
 
-use quorate_model::ids::{NodeId, Revision, SlotId, Token};
-use serde::{Deserialize, Serialize};
+use quorate_model::ids::{NodeId, SlotId, Token};
 
 use super::State;
-
-/// An order to erase all data that a deleted service left.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PurgeRecord {
-    /// The revision of the order.
-    pub ordered: Revision,
-    /// The highest token whose data are erased. `None` (no limit) until the name is reused or the cluster is recovered.
-    pub until: Option<Token>,
-}
 
 impl State {
     /// True if the data that a slot left under this token must be erased at once.

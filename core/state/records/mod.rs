@@ -5,6 +5,7 @@
 pub(crate) mod clients;
 pub(crate) mod data;
 pub(crate) mod delegated;
+pub(crate) mod deleted_services;
 pub(crate) mod nodes;
 pub(crate) mod operations;
 pub(crate) mod recovery;
