@@ -1,32 +1,8 @@
 //! Holds: for a limited time the cluster neither starts, restarts nor moves a service, so that somebody can work on it.
 
 use quorate_model::ids::ServiceName;
-use quorate_model::job::format_in_zone;
-use quorate_model::units::WallMs;
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
 
 use crate::State;
-
-/// The hold of a service. It is in force until a log entry removes it, so no node compares `until` with its own clock.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct Hold {
-    /// When the leader releases the service.
-    pub until: WallMs,
-    /// Who asked for the hold.
-    pub by: String,
-    /// The reason, for other operators; may be empty.
-    pub reason: String,
-}
-
-impl Hold {
-    /// Such as `held by ann until 2030-01-01 12:00:00 UTC (reindexing)`.
-    pub fn describe(&self) -> String {
-        let reason = if self.reason.is_empty() { String::new() } else { format!(" ({})", self.reason) };
-        let name = self.by.split_once(" (").map_or(self.by.as_str(), |(name, _)| name);
-        format!("held by {name} until {}{reason}", format_in_zone(self.until, "UTC"))
-    }
-}
 
 impl State {
     /// True if the service is held.

@@ -57,14 +57,11 @@ pub use audit::AuditRecord;
 pub use data::DataReadiness;
 pub use delegated::delegated_name;
 pub use former_services::ReportedData;
-pub use holds::Hold;
 pub use jobs::{JobRecord, TIMELINE_STEP};
 pub use node_extras::CellPromise;
-pub use node_slots::NodeSlots;
 pub use operator_access::OperatorDenial;
 pub use part::{PartScope, PartSource};
 pub use part_update::PartUpdate;
-pub use ports::SlotPorts;
 pub use quorate_model::access::SecretPhase;
 use quorate_model::asset::{AssetVersion, ConfigBody, Package};
 use quorate_model::backup::BackupStatus;
@@ -92,6 +89,7 @@ pub use records::operations::{
     DrainRecord, FencePhase, FenceRecord, MigrationPhase, MigrationRecord, Operation, OperationEnd,
     OperationKind, OperationNote, OperationResult, PASS_BACK, PASS_RUNNING, PASS_STOPPED, RolloutRecord,
 };
+pub use records::placement::{Hold, NodeSlots, SlotPorts};
 pub use records::recovery::RecoveryRecord;
 pub use records::services::{Claim, EndedClaim, ServiceRecord, SlotRecord, StopOrder, VersionRecord};
 pub use relations::BrokenRelation;

@@ -1,15 +1,10 @@
 //! Which slots a service has. Most services have the ordinals below their replica count. A service with
 //! `replicas: every_node` has one slot bound to each suitable node, and wants it while that node is in service.
 
-use std::collections::BTreeMap;
-
 use quorate_model::ids::{NodeId, SlotId};
 use quorate_model::spec::ServiceSpec;
 
 use crate::{NodeRecord, ServiceRecord, State};
-
-/// The node of each slot of a service that runs on every node, by ordinal.
-pub type NodeSlots = BTreeMap<u32, NodeId>;
 
 impl NodeRecord {
     /// True if a service that runs on every node has a slot for this node.

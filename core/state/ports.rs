@@ -1,16 +1,13 @@
 //! The automatic ports of each claim. They are chosen when the grant is applied, because only then are all other
 //! claims on the node known.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use quorate_model::ids::{NodeId, SlotId, Token};
 use quorate_model::spec::{AUTO_PORTS, ServiceSpec};
 
 use crate::table::hash_of;
 use crate::{Rejection, State};
-
-/// The automatic ports of a slot's claims, by token.
-pub type SlotPorts = BTreeMap<Token, Vec<u16>>;
 
 impl State {
     /// The automatic ports of a claim, in the order of its spec.

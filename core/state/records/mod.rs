@@ -8,5 +8,6 @@ pub(crate) mod delegated;
 pub(crate) mod deleted_services;
 pub(crate) mod nodes;
 pub(crate) mod operations;
+pub(crate) mod placement;
 pub(crate) mod recovery;
 pub(crate) mod services;
