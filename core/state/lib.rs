@@ -57,7 +57,6 @@ pub use audit::AuditRecord;
 pub use data::DataReadiness;
 pub use delegated::delegated_name;
 pub use former_services::ReportedData;
-pub use jobs::{JobRecord, TIMELINE_STEP};
 pub use node_extras::CellPromise;
 pub use operator_access::OperatorDenial;
 pub use part::{PartScope, PartSource};
@@ -84,6 +83,7 @@ pub use records::data::{
 };
 pub use records::delegated::{DelegatedEnd, DelegatedRun, DelegatedSlot};
 pub use records::deleted_services::{FormerService, PurgeRecord};
+pub use records::jobs::{JobRecord, TIMELINE_STEP};
 pub use records::nodes::{InventoryStatus, NodeRecord, NodeStanding};
 pub use records::operations::{
     DrainRecord, FencePhase, FenceRecord, MigrationPhase, MigrationRecord, Operation, OperationEnd,

@@ -6,6 +6,7 @@ pub(crate) mod clients;
 pub(crate) mod data;
 pub(crate) mod delegated;
 pub(crate) mod deleted_services;
+pub(crate) mod jobs;
 pub(crate) mod nodes;
 pub(crate) mod operations;
 pub(crate) mod placement;
