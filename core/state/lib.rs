@@ -91,9 +91,9 @@ pub use records::operations::{
 };
 pub use records::placement::{Hold, NodeSlots, SlotPorts};
 pub use records::recovery::RecoveryRecord;
+pub use records::rollouts::{RolloutProgress, RolloutStage};
 pub use records::services::{Claim, EndedClaim, ServiceRecord, SlotRecord, StopOrder, VersionRecord};
 pub use relations::BrokenRelation;
-pub use rollouts::{RolloutProgress, RolloutStage};
 pub use runs::SlotRuns;
 pub use secret_change::SecretChange;
 use serde::{Deserialize, Serialize};

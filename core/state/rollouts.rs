@@ -1,69 +1,17 @@
 //! How far the newest version of each service has come, and which version is the last good one. Known since level 6.
 
 use std::borrow::Cow;
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use quorate_model::group::GroupRules;
-use quorate_model::ids::{OperationId, Revision, ServiceName, SlotId, Version};
+use quorate_model::ids::{OperationId, ServiceName, SlotId, Version};
 use quorate_model::spec::ServiceSpec;
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
 
-use super::{OperationKind, Rejection, ServiceRecord, State, slot_range};
-use crate::command::{RunVerdict, WatchedInstance};
+use super::{OperationKind, Rejection, RolloutStage, ServiceRecord, State, slot_range};
+use crate::command::RunVerdict;
 
 /// The cause recorded for a version that restores an earlier one.
 pub(super) const ROLLBACK_CAUSE: &str = "rollback";
-
-/// The progress of the rollout to a service's newest version. It is kept after the operation ends.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub struct RolloutProgress {
-    /// The current stage.
-    pub stage: RolloutStage,
-    /// True if the rollout is paused, and replaces no further instances.
-    pub is_paused: bool,
-    /// The last good version, which a rollback returns to.
-    pub previous: Option<Version>,
-    /// The ordinals that were stopped to try the new version, or had finished in the old one.
-    pub canaries: BTreeSet<u32>,
-    /// The new instances that were found healthy, by ordinal.
-    pub watched: BTreeMap<u32, WatchedInstance>,
-    /// The first of the rollouts that the same file began in this group.
-    pub first_of_group: Option<OperationId>,
-    /// If this rollout is itself a rollback: its revision and reason.
-    pub rollback: Option<(Revision, String)>,
-}
-
-/// The stages of a rollout, in order. Those that nothing asks for are skipped.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "snake_case")]
-pub enum RolloutStage {
-    /// It waits for a maintenance window.
-    Scheduled,
-    /// It waits for the rollouts before it in its group.
-    Queued,
-    /// Some instances try the version.
-    Canary,
-    /// All others follow.
-    #[default]
-    Replacing,
-    /// The version was healthy everywhere, or had nothing to replace.
-    Done,
-}
-
-impl RolloutStage {
-    /// Its name for people.
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::Scheduled => "scheduled",
-            Self::Queued => "queued",
-            Self::Canary => "canary",
-            Self::Replacing => "running",
-            Self::Done => "done",
-        }
-    }
-}
 
 impl State {
     /// The operation that rolls a service out.

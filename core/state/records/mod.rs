@@ -11,4 +11,5 @@ pub(crate) mod nodes;
 pub(crate) mod operations;
 pub(crate) mod placement;
 pub(crate) mod recovery;
+pub(crate) mod rollouts;
 pub(crate) mod services;
