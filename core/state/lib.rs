@@ -92,9 +92,9 @@ pub use records::operations::{
 pub use records::placement::{Hold, NodeSlots, SlotPorts};
 pub use records::recovery::RecoveryRecord;
 pub use records::rollouts::{RolloutProgress, RolloutStage};
+pub use records::runs::SlotRuns;
 pub use records::services::{Claim, EndedClaim, ServiceRecord, SlotRecord, StopOrder, VersionRecord};
 pub use relations::BrokenRelation;
-pub use runs::SlotRuns;
 pub use secret_change::SecretChange;
 use serde::{Deserialize, Serialize};
 pub use slot_table::{SlotTable, slot_range};

@@ -7,8 +7,7 @@ use quorate_model::units::{Millis, WallMs};
 use super::{CommandResult, EntryApplier, limits, refused, truncate_text};
 use crate::command::{Command, RunVerdict};
 use crate::event::Event;
-use crate::runs::SlotRuns;
-use crate::{Reply, ServiceRecord};
+use crate::{Reply, ServiceRecord, SlotRuns};
 
 /// Identical ends are counted together if they are less than this far apart.
 const ALIKE_WITHIN: Millis = Millis(10 * 60_000);

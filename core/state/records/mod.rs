@@ -12,4 +12,5 @@ pub(crate) mod operations;
 pub(crate) mod placement;
 pub(crate) mod recovery;
 pub(crate) mod rollouts;
+pub(crate) mod runs;
 pub(crate) mod services;
