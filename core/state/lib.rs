@@ -77,6 +77,7 @@ use quorate_model::session::{SessionId, SessionRecord};
 pub use quorate_model::settings::{ClusterSettings, RaftTiming, SettingChange, SettingsError, TimingProfile};
 use quorate_model::spec::{MaxLoss, OnFailure};
 pub use quotas::SpecMeter;
+pub use records::access::{SecretChange, TokenRecord};
 pub use records::clients::{ClientRecord, KvRecord, RememberedAnswers};
 pub use records::data::{
     DataChoice, DataHome, DisplacedData, PendingData, SlotData, SlotStandbys, StandbyTakeover,
@@ -95,12 +96,10 @@ pub use records::rollouts::{RolloutProgress, RolloutStage};
 pub use records::runs::SlotRuns;
 pub use records::services::{Claim, EndedClaim, ServiceRecord, SlotRecord, StopOrder, VersionRecord};
 pub use relations::BrokenRelation;
-pub use secret_change::SecretChange;
 use serde::{Deserialize, Serialize};
 pub use slot_table::{SlotTable, slot_range};
 pub use standbys::describe_lost_writes;
 pub use table::RecordTable;
-pub use tokens::TokenRecord;
 
 pub use crate::command::RecoveryCause;
 use crate::event::EventRecord;

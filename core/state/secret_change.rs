@@ -2,28 +2,10 @@
 //! it. The old secret is accepted until an operator ends it. No phase begins before every node has completed the
 //! previous one.
 
-use std::collections::BTreeSet;
-
 use quorate_model::access::SecretPhase;
-use quorate_model::ids::{NodeId, Revision};
-use serde::{Deserialize, Serialize};
+use quorate_model::ids::NodeId;
 
 use super::State;
-
-/// The secret change in progress.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SecretChange {
-    /// The revision that began it.
-    pub begun: Revision,
-    /// The SHA-256 of the new secret.
-    pub digest: [u8; 32],
-    /// The new secret, encrypted with the old one.
-    pub sealed: Vec<u8>,
-    /// How far it is.
-    pub phase: SecretPhase,
-    /// The nodes that have completed this phase.
-    pub ready: BTreeSet<NodeId>,
-}
 
 impl State {
     /// The nodes that the change of the secret waits for.

@@ -2,6 +2,7 @@
 //!
 //! Nothing here uses State itself. The queries that do are outside this folder.
 
+pub(crate) mod access;
 pub(crate) mod clients;
 pub(crate) mod data;
 pub(crate) mod delegated;
