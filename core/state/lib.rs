@@ -59,7 +59,7 @@ pub use delegated::delegated_name;
 pub use former_services::ReportedData;
 pub use node_extras::CellPromise;
 pub use operator_access::OperatorDenial;
-pub use part::{PartScope, PartSource};
+pub use part::PartSource;
 pub use part_update::PartUpdate;
 pub use quorate_model::access::SecretPhase;
 use quorate_model::asset::{AssetVersion, ConfigBody, Package};
@@ -90,6 +90,7 @@ pub use records::operations::{
     DrainRecord, FencePhase, FenceRecord, MigrationPhase, MigrationRecord, Operation, OperationEnd,
     OperationKind, OperationNote, OperationResult, PASS_BACK, PASS_RUNNING, PASS_STOPPED, RolloutRecord,
 };
+pub use records::part_scope::PartScope;
 pub use records::placement::{Hold, NodeSlots, SlotPorts};
 pub use records::recovery::RecoveryRecord;
 pub use records::rollouts::{RolloutProgress, RolloutStage};

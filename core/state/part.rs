@@ -5,30 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use quorate_model::ids::{NodeId, OperationId, SlotId};
-use quorate_model::observation::NodeReport;
-use serde::{Deserialize, Serialize};
 
-use super::{ClusterRecord, OperationKind, SecretChange, State};
-
-/// The slots and operations that an agent has folders for, and so must know about even without a claim. Outside this
-/// scope, a row that is missing from a part does not mean that it was deleted.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub struct PartScope {
-    /// The slots with a folder on the agent.
-    pub slots: BTreeSet<SlotId>,
-    /// The operations with a staging folder on the agent.
-    pub operations: BTreeSet<OperationId>,
-}
-
-impl PartScope {
-    /// The scope of all slots and transfers in a report.
-    pub fn of_report(report: &NodeReport) -> Self {
-        Self {
-            slots: report.slots.keys().cloned().collect(),
-            operations: report.transfers.iter().map(|transfer| transfer.operation).collect(),
-        }
-    }
-}
+use super::{ClusterRecord, OperationKind, PartScope, SecretChange, State};
 
 impl State {
     /// True if this State is authoritative for the slot. Always true for a whole State.

@@ -10,6 +10,7 @@ pub(crate) mod deleted_services;
 pub(crate) mod jobs;
 pub(crate) mod nodes;
 pub(crate) mod operations;
+pub(crate) mod part_scope;
 pub(crate) mod placement;
 pub(crate) mod recovery;
 pub(crate) mod rollouts;
