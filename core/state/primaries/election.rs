@@ -11,32 +11,10 @@
 
 use std::cmp::Reverse;
 
-use quorate_model::ids::{SlotId, Token};
+use quorate_model::ids::SlotId;
 use quorate_model::primary::{MemberData, MemberDuty};
-use serde::{Deserialize, Serialize};
 
-use super::{MemberSet, MemberStanding, SwitchRequest, SyncRule};
-
-/// The winner of an election.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Candidate {
-    /// The member.
-    pub slot: SlotId,
-    /// The token of its claim.
-    pub token: Token,
-    /// The run that answered.
-    pub restart: u32,
-    /// True if the member has no data yet.
-    pub needs_init: bool,
-    /// The highest term in any answer. Data that were kept from a deleted service may have a higher one than State.
-    pub highest_term: u64,
-    /// The rule of the new term.
-    pub rule: SyncRule,
-    /// True if the member may lack acknowledged writes.
-    pub may_lose: bool,
-    /// The reason, for people.
-    pub because: String,
-}
+use super::{Candidate, MemberSet, MemberStanding, SwitchRequest, SyncRule};
 
 impl<'a> MemberSet<'a> {
     /// Returns the member to promote, or what the election waits for.

@@ -12,6 +12,7 @@ pub(crate) mod nodes;
 pub(crate) mod operations;
 pub(crate) mod part_scope;
 pub(crate) mod placement;
+pub(crate) mod primaries;
 pub(crate) mod recovery;
 pub(crate) mod rollouts;
 pub(crate) mod runs;
