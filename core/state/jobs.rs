@@ -6,15 +6,8 @@ use quorate_model::session::{SessionId, SessionRecord};
 use quorate_model::spec::JobPolicy;
 use quorate_model::units::WallMs;
 
-use super::{ServiceRecord, State};
+use super::State;
 use crate::command::{Actor, AttemptId, Command, Proposal};
-
-impl ServiceRecord {
-    /// True if the service is a job, whose slots are wanted only while a run needs them.
-    pub fn is_job(&self) -> bool {
-        self.spec.extras.job.is_some()
-    }
-}
 
 impl State {
     /// The job's policy; `None` if no job has that name.

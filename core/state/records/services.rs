@@ -47,6 +47,11 @@ pub struct VersionRecord {
 }
 
 impl ServiceRecord {
+    /// True if the service is a job, whose slots are wanted only while a run needs them.
+    pub fn is_job(&self) -> bool {
+        self.spec.extras.job.is_some()
+    }
+
     /// How many slots are wanted all the time; with `every_node`, on each node. `State::count_replicas` has the total.
     pub fn wanted_count(&self) -> u32 {
         if self.stopped || self.deleting || self.is_job() { 0 } else { self.spec.replicas }
