@@ -49,6 +49,9 @@ impl TerminalPen {
     pub fn encode_changes(&mut self, bytes: &mut Vec<u8>, shown: &Buffer, next: &Buffer) -> io::Result<()> {
         let width = usize::from(next.area.width);
         for (y, (old, new)) in (0..).zip(shown.content.chunks(width).zip(next.content.chunks(width))) {
+            if old == new {
+                continue;
+            }
             // A wide character covers the following cell, which is undefined once that character is replaced.
             let mut cursor = None;
             let mut covered_to = 0;
