@@ -446,6 +446,8 @@ fn complete_view(ctx: &ViewContext<'_>, quorum_status: QuorumStatus, rows: &View
         standing: quorum_status,
     };
     view.verdict = headline::build_headline(ctx, &view, &rows.totals, &rows.job_tracker.troubled);
-    crate::disks::add_to_headline(&mut view);
+    if !input.observed.disks.is_empty() {
+        crate::disks::add_to_headline(&mut view);
+    }
     view
 }

@@ -69,6 +69,11 @@ pub fn upgrade_status(view: &ClusterView) -> UpgradeStatus {
 
 /// Describes mixed releases for the headline. Returns `None` if all nodes run the same release.
 pub(super) fn describe_mixed_releases(view: &ClusterView) -> Option<String> {
+    let mut releases = view.nodes.values().map(|node| &node.release);
+    let first = releases.next()?;
+    if releases.all(|release| release == first) {
+        return None;
+    }
     let mut nodes: BTreeMap<&str, Vec<&NodeId>> = BTreeMap::new();
     for node in view.nodes.values() {
         nodes.entry(&node.release).or_default().push(&node.name);
@@ -76,5 +81,5 @@ pub(super) fn describe_mixed_releases(view: &ClusterView) -> Option<String> {
     let run = |nodes: &[&NodeId]| if nodes.len() == 1 { "runs" } else { "run" };
     let each =
         nodes.iter().map(|(release, nodes)| format!("{} {} {release}", join_with_and(nodes), run(nodes)));
-    (nodes.len() > 1).then(|| format!("Mixed releases: {}", join_with_and(each)))
+    Some(format!("Mixed releases: {}", join_with_and(each)))
 }

@@ -20,6 +20,9 @@ pub(super) fn event_views(input: &ViewInput<'_>) -> Vec<Arc<EventView>> {
     else {
         return all().map(|record| event_view(record)).collect();
     };
+    if old.revision == input.state.revision {
+        return old.events.clone();
+    }
     let new: Vec<_> = all().rev().take_while(|record| record.revision > old.revision).collect();
     let oldest = all().next().map_or(old.revision, |record| record.revision);
     // State drops its oldest events one by one, so it may keep only some of those of its oldest revision.
