@@ -141,6 +141,10 @@ fn isolation_outcome(
     let kept_because = match spec.priority {
         Priority::Critical => Some("critical"),
         _ if spec.may_run_without_lease() => Some("on_isolation: keep"),
+        // Any setting may have changed, so the view cannot name the cause.
+        _ if is_lease_outdated && is_return_unproven && killed == Millis(0) => {
+            Some("its deadline has passed, but no stop was reported")
+        }
         _ if is_own && is_return_unproven && killed == Millis(0) => {
             Some("split_brain.autonomous_shutdown was off when its lease was last renewed")
         }
