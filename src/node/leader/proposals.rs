@@ -342,7 +342,7 @@ pub(crate) async fn read_linearizable(
 ) -> Result<Arc<State>, SubmitError> {
     let began = Instant::now();
     let deadline = began + within;
-    let is_searching = || began.elapsed() < within.min(leader_search_time(&context.replica));
+    let search_deadline = began + within.min(leader_search_time(&context.replica));
     if context.options.config.agent {
         let because = format!("{} is an agent, which has only its part of State", context.node_id());
         return Err(SubmitError::Refused { because, remedy: "ask a node with a log".to_owned() });
@@ -358,7 +358,7 @@ pub(crate) async fn read_linearizable(
             Ok(Err(PeerRefusal::Refused { because, remedy })) => {
                 return Err(SubmitError::Refused { because, remedy });
             }
-            Ok(Err(_)) if is_searching() => tokio::time::sleep(POLL_INTERVAL).await,
+            Ok(Err(_)) if Instant::now() < search_deadline => tokio::time::sleep(POLL_INTERVAL).await,
             // A read changes nothing, so an unanswered read has simply failed.
             Ok(Err(_)) | Err(_) => return Err(SubmitError::NoQuorum { why: describe_quorum(context) }),
         }
