@@ -268,9 +268,10 @@ fn find_flapping_links(matrix: &Matrix<'_>) -> Vec<LinkVerdict> {
             flaps.reporters.insert(from);
         }
     }
-    let verdict = |((a, b, segment), flaps): (_, FlappingLink)| {
-        let (one, other): (&NodeId, &NodeId) = (matrix.nodes[a], matrix.nodes[b]);
-        let (FlappingLink { changes, within, reporters: by }, segment): (_, &Segment) = (flaps, segment);
+    let verdict = |((a, b, segment), flaps): ((NodeIndex, NodeIndex, &Segment), FlappingLink)| {
+        let one: &NodeId = matrix.nodes[a];
+        let other: &NodeId = matrix.nodes[b];
+        let FlappingLink { changes, within, reporters: by } = flaps;
         LinkVerdict {
             kind: LinkVerdictKind::Flapping,
             segment: Some(segment.clone()),

@@ -73,7 +73,8 @@ fn read(text: &str) -> Picture {
     let mut picture = Picture { nodes: Vec::new(), segments: Vec::new(), rows: BTreeMap::new() };
     for line in text.lines().map(str::trim).filter(|line| !line.is_empty()) {
         let (head, cells) = line.split_once('|').unwrap();
-        let (head, cells): (&str, Vec<&str>) = (head.trim(), cells.split_whitespace().collect());
+        let head: &str = head.trim();
+        let cells: Vec<&str> = cells.split_whitespace().collect();
         if cells.iter().all(|cell| cell.len() > 1) {
             picture.segments.push(head.to_owned());
             picture.nodes = cells.iter().map(|name| (*name).to_owned()).collect();

@@ -273,7 +273,8 @@ mod tests {
 
     #[test]
     fn an_agents_own_time_is_told_from_an_operators() {
-        let (parameters, password_file) = (BTreeMap::new(), None);
+        let parameters = BTreeMap::new();
+        let password_file = None;
         let agent = FenceDevice::Agent { agent: "fence_x".to_owned(), parameters, password_file };
         let mut method = FenceMethod::for_device(agent);
         assert!(method.has_agent_timeout());

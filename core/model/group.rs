@@ -150,7 +150,8 @@ fn parse_window(text: &str) -> Option<MaintenanceWindow> {
     }
     let parse_minute = |clock: &str| {
         let (hour, minute) = clock.trim().split_once(':').unwrap_or((clock.trim(), "0"));
-        let (hour, minute): (u8, u8) = (hour.parse().ok()?, minute.parse().ok()?);
+        let hour: u8 = hour.parse().ok()?;
+        let minute: u8 = minute.parse().ok()?;
         (minute < 60 && (hour, minute) <= (24, 0)).then_some(u16::from(hour) * 60 + u16::from(minute))
     };
     let (opens, closes) = hours.split_once('-')?;

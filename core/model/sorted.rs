@@ -55,8 +55,8 @@ mod tests {
 
     #[test]
     fn keys_that_only_one_side_has_are_kept_by_a_join_and_skipped_by_a_lookup() {
-        let (left, right) =
-            (BTreeMap::from([(1, 'a'), (3, 'b')]), BTreeMap::from([(2, 'x'), (3, 'y'), (4, 'z')]));
+        let left = BTreeMap::from([(1, 'a'), (3, 'b')]);
+        let right = BTreeMap::from([(2, 'x'), (3, 'y'), (4, 'z')]);
         let joined: Vec<_> =
             join_sorted(&left, &right).map(|(key, a, b)| (*key, a.copied(), b.copied())).collect();
         assert_eq!(

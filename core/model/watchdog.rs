@@ -110,8 +110,12 @@ mod tests {
             low + (seed >> 33) % (high - low + 1)
         };
         for _ in 0..2_000 {
-            let (lease, shortest_s, last_renewal) = (draw(600, 30_000), draw(1, 4), draw(0, 8_000));
-            let (mut now, mut limit, mut last) = (NOW, NOW + Millis(lease), None);
+            let lease = draw(600, 30_000);
+            let shortest_s = draw(1, 4);
+            let last_renewal = draw(0, 8_000);
+            let mut now = NOW;
+            let mut limit = NOW + Millis(lease);
+            let mut last = None;
             let mut device = Device { timeout: Millis(0), resets_at: NOW };
             let mut renewal = NOW + Millis(draw(1, 500));
             while now <= limit {

@@ -43,7 +43,8 @@ impl Planner {
         observed: &Observed,
         verdicts: &Verdicts,
     ) -> Option<Command> {
-        let (clock, now) = (&mut self.rebalance_clock, observed.now);
+        let clock = &mut self.rebalance_clock;
+        let now = observed.now;
         clock.healthy_since.extend(self.tracker.unsteady_nodes().iter().map(|node| (node.clone(), now)));
         if now < clock.next_search {
             return None;

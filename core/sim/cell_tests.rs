@@ -38,7 +38,9 @@ fn a_part_that_leads_to_other_decisions_than_the_whole_is_found() {
 #[test]
 fn the_updates_of_a_stream_make_each_part_and_a_cell_s_state_is_stored_whole() {
     let mut pair = CellPair::new(2, &SimOptions { faults: 0, ..SimOptions::default() });
-    let (mut sent, mut received, mut delegations) = (State::empty(), State::empty(), 0);
+    let mut sent = State::empty();
+    let mut received = State::empty();
+    let mut delegations = 0;
     for step in 10..200 {
         pair.run_until(step * SECOND_US / 10);
         let Some(node) = &pair.cell.hosts[0].node else { continue };

@@ -64,7 +64,9 @@ fn play(seed: u64, hosts: usize, leads: bool) -> Found {
     let options =
         SimOptions { script: Some(Arc::new(script)), planted_bugs: broken, ..SimOptions::default() };
     let mut world = SimWorld::new(seed, &options);
-    let (mut since, mut before, mut found) = (None, 0, Found::default());
+    let mut since = None;
+    let mut before = 0;
+    let mut found = Found::default();
     while world.ctx.now_us < 20_000_000 && world.run_next_event() {
         let now = world.ctx.now_us / 1_000;
         let Some(node) = world.hosts[HOST].node.as_ref() else { continue };

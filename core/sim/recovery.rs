@@ -46,7 +46,8 @@ pub(super) fn should_accept_message(
     sender: (usize, LogHistory),
     message: &SimMessage,
 ) -> bool {
-    let ((from, theirs), mine) = (sender, ctx.disk_histories[host.index]);
+    let (from, theirs) = sender;
+    let mine = ctx.disk_histories[host.index];
     let Some(node) = host.node.as_mut() else { return false };
     if theirs == mine {
         return !node.stands_aside;

@@ -61,7 +61,8 @@ pub(super) fn draw_relations(seed: u64, options: &SimOptions, setup: &mut WorldS
     setup.services.retain(|spec| ["db", "web", "batch"].contains(&spec.name.as_str()));
     for (name, choices) in STACK {
         let keys = choices[random.draw_index(choices.len())];
-        let (cpu, grace) = (random.draw_between(100, 600), random.draw_between(200, 1_200));
+        let cpu = random.draw_between(100, 600);
+        let grace = random.draw_between(200, 1_200);
         let text = format!(
             "{{name: {name}, {keys}, spec: {{command: [run]}}, resources: {{cpu: {cpu}m}}, stop: {{grace: {grace}ms}}}}"
         );

@@ -49,7 +49,8 @@ fn new_key_while_releases_are_mixed() -> Script {
 
 #[test]
 fn a_new_key_that_does_not_wait_for_every_node_is_found() {
-    let (waits, log) = (SafetyRule::NewCommandsWait, SafetyRule::UnreadableIsNotLogged);
+    let waits = SafetyRule::NewCommandsWait;
+    let log = SafetyRule::UnreadableIsNotLogged;
     assert_breaks(&[waits, log], Some(new_key_while_releases_are_mixed()), 5, &TWO_STATES);
     assert_whole_without(&[log], new_key_while_releases_are_mixed(), 5);
     assert_whole(new_key_while_releases_are_mixed(), 5);
@@ -65,7 +66,8 @@ fn older_node_joins_after_the_upgrade() -> Script {
 
 #[test]
 fn an_older_release_that_is_let_in_after_the_upgrade_is_found() {
-    let (stay_out, log) = (SafetyRule::OlderReleasesStayOut, SafetyRule::UnreadableIsNotLogged);
+    let stay_out = SafetyRule::OlderReleasesStayOut;
+    let log = SafetyRule::UnreadableIsNotLogged;
     assert_breaks(&[stay_out, log], Some(older_node_joins_after_the_upgrade()), 5, &TWO_STATES);
     assert_whole_without(&[log], older_node_joins_after_the_upgrade(), 5);
     assert_whole(older_node_joins_after_the_upgrade(), 5);
@@ -80,7 +82,8 @@ fn going_back_after_the_upgrade() -> Script {
 
 #[test]
 fn an_older_release_that_starts_on_later_data_is_found() {
-    let (data, log) = (SafetyRule::DataRefuseOlderReleases, SafetyRule::UnreadableIsNotLogged);
+    let data = SafetyRule::DataRefuseOlderReleases;
+    let log = SafetyRule::UnreadableIsNotLogged;
     assert_breaks(&[data, log], Some(going_back_after_the_upgrade()), 5, &TWO_STATES);
     assert_whole_without(&[log], going_back_after_the_upgrade(), 5);
     assert_whole(going_back_after_the_upgrade(), 5);

@@ -266,7 +266,8 @@ mod tests {
                 bytes
             })
             .collect();
-        let (mut by_codec, mut simulated) = (State::empty(), State::empty());
+        let mut by_codec = State::empty();
+        let mut simulated = State::empty();
         let (_, real) = by_codec.apply_encoded(Revision(1), &stored);
         let applied = apply_as_release(FeatureLevel::FIRST, &mut simulated, Revision(1), &proposals);
         assert_eq!((&simulated, simulated.level), (&by_codec, FeatureLevel::FIRST));

@@ -115,7 +115,8 @@ fn evidence_by_the_newer_and_laxer_terms_is_found() {
 /// still has the lease by the old terms.
 fn leases_changed_behind_a_slow_link(from: &str, to: &str) -> Script {
     let timeout = |value: &str| {
-        let (name, value) = ("heartbeat.timeout".to_owned(), value.to_owned());
+        let name = "heartbeat.timeout".to_owned();
+        let value = value.to_owned();
         Command::ChangeSettings(vec![SettingChange { name, value }])
     };
     let mut script = Script::new(ClusterShape::default(), &["db", "batch", "cache", "ledger"]);

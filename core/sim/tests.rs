@@ -11,7 +11,8 @@ fn quick() -> SimOptions {
 fn a_seed_run_twice_gives_identical_bytes() {
     let options = SimOptions { keep_transcript: true, ..quick() };
     for seed in [3, 4] {
-        let (first, second) = (run(seed, &options), run(seed, &options));
+        let first = run(seed, &options);
+        let second = run(seed, &options);
         assert!(first.transcript.len() > 100, "only {} lines", first.transcript.len());
         assert_eq!(first.transcript, second.transcript);
         assert_eq!(first, second);

@@ -485,7 +485,8 @@ mod tests {
 
     #[test]
     fn events_read_as_sentences_and_name_their_evidence() {
-        let (node, slot): (NodeId, SlotId) = ("n2".parse().unwrap(), "db/0".parse().unwrap());
+        let node: NodeId = "n2".parse().unwrap();
+        let slot: SlotId = "db/0".parse().unwrap();
         let evidence =
             Evidence::Silence { lease_epoch: quorate_model::ids::LeaseEpoch(3), waited: Millis(15_600) };
         let token = "1.6".parse().unwrap();

@@ -31,7 +31,8 @@ impl State {
         }
         for (other, claim) in self.claims_on_node(node) {
             let Some(service) = self.services.get(&other.service) else { continue };
-            let (theirs, drawn) = (service.spec_of(claim.version), self.ports_of(other, claim.token));
+            let theirs = service.spec_of(claim.version);
+            let drawn = self.ports_of(other, claim.token);
             if !drawn.is_empty()
                 && let Some(what) = spec.describe_collision(theirs, drawn)
             {

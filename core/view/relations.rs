@@ -122,7 +122,8 @@ pub(super) fn add_to_verdict(state: &State, record: &ServiceRecord, verdict: &mu
 /// The other services that the rollout or the stop of this one waits for. Its instances are healthy meanwhile, so their
 /// rows do not say.
 fn list_obstacles(ctx: &ViewContext<'_>, record: &ServiceRecord) -> BTreeSet<String> {
-    let (state, name) = (ctx.state, &record.spec.name);
+    let state = ctx.state;
+    let name = &record.spec.name;
     let stopping = state.claims_of(name).take_while(|_| record.wanted_count() == 0).take(MAX_EXPLAINED);
     let subjects = stopping
         .map(|(slot, _)| Subject::Slot(slot.clone()))
@@ -138,7 +139,8 @@ fn list_obstacles(ctx: &ViewContext<'_>, record: &ServiceRecord) -> BTreeSet<Str
 
 pub(super) fn add_to_explanation(ctx: &ViewContext<'_>, record: &ServiceRecord, why: &mut Explanation) {
     let state = ctx.state;
-    let (name, own) = (&record.spec.name, record.spec.relations());
+    let name = &record.spec.name;
+    let own = record.spec.relations();
     if !own.is_empty() || state.referrers.contains_key(name) {
         why.because.splice(0..0, list_obstacles(ctx, record));
     }

@@ -126,7 +126,8 @@ impl Scene {
     fn grant(&mut self, at: &str, to: &str, operation: Option<OperationId>) -> Token {
         let record = self.state.nodes.get(&id(to)).unwrap().clone();
         let version = self.state.services.get(&slot(at).service).unwrap().version;
-        let (boot, lease_epoch) = (record.boot, record.lease_epoch);
+        let boot = record.boot;
+        let lease_epoch = record.lease_epoch;
         let because = "most room".to_owned();
         let grant =
             Command::Grant { slot: slot(at), node: id(to), boot, lease_epoch, version, operation, because };
@@ -287,7 +288,8 @@ fn text(view: &ClusterView) -> String {
     writeln!(out, "{:?} {}: {}", view.verdict.level, view.verdict.word, view.verdict.sentence).unwrap();
     writeln!(out, "{}", view.standing.sentence).unwrap();
     for c in &view.countdowns {
-        let (left, mark) = (time(c.in_ms), mark(c.observed));
+        let left = time(c.in_ms);
+        let mark = mark(c.observed);
         writeln!(out, "  in {left}{mark} {} {} | {} | {}", c.subject, c.action, c.why, c.then).unwrap();
     }
     for n in view.nodes.values() {

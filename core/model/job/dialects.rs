@@ -86,7 +86,8 @@ fn note_on_weekday_numbers(weekday: &str) -> Option<String> {
         }
         Some(named)
     };
-    let (here, in_quartz) = (name_days(0)?, name_days(1)?);
+    let here = name_days(0)?;
+    let in_quartz = name_days(1)?;
     (here != in_quartz && weekday != "1-7").then(|| {
         format!(
             "the weekday {weekday} means {here}, because Monday is 1 as in cron; Quartz and AWS count Sunday as 1, \
@@ -139,7 +140,8 @@ pub(super) fn advise_on_field(field: &str, (name, lowest, highest, names): Field
         }
         let (range, step) = part.split_once('/').unwrap_or((part, "1"));
         let (from, to) = range.split_once('-').unwrap_or((range, range));
-        let (first, last): (usize, usize) = (parse(from)?, parse(to)?);
+        let first: usize = parse(from)?;
+        let last: usize = parse(to)?;
         // Sunday has two numbers.
         let end = highest - usize::from(name == "weekday");
         let span = |from: &str, to: &str| if from == to { from.to_owned() } else { format!("{from}-{to}") };

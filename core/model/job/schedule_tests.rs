@@ -53,7 +53,8 @@ fn looking_back_finds_the_times_that_looking_ahead_did() {
     ];
     for (zone, day) in changes {
         for schedule in ["15 2 * * *", "0 0 * * *", "*/40 * * * *", "30 1-3,23 * * *", "@every 7h;@daily"] {
-            let (table, from) = (timetable(schedule, zone), midnight(day) - Millis(3 * 86_400_000));
+            let table = timetable(schedule, zone);
+            let from = midnight(day) - Millis(3 * 86_400_000);
             let all: Vec<WallMs> = table.times_after(from).take(400).collect();
             for until in (0..200).map(|step| midnight(day) + Millis(step * 1_800_000)) {
                 let due = table.times_between(from, until, 2);

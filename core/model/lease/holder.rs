@@ -189,7 +189,8 @@ mod tests {
     }
 
     fn answer(heartbeat: u64, epoch: u64) -> LeaseAnswer {
-        let (lease_epoch, revision) = (LeaseEpoch(epoch), Revision(10));
+        let lease_epoch = LeaseEpoch(epoch);
+        let revision = Revision(10);
         LeaseAnswer { heartbeat, lease_epoch, revision, terms: TERMS }
     }
 

@@ -135,7 +135,8 @@ mod tests {
         for name in ["n1", "n2", "n3"] {
             rows.accept_row(row(name, "a", 1), Millis(0), true, BootMs(10), PATIENCE);
         }
-        let (mut told, to) = (SentRows::default(), NodeId::new("n2").unwrap());
+        let mut told = SentRows::default();
+        let to = NodeId::new("n2").unwrap();
         let names = |news: Vec<(Arc<ReachRow>, Millis)>| -> Vec<String> {
             news.iter().map(|(row, _)| row.from.to_string()).collect()
         };

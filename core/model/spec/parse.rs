@@ -235,7 +235,9 @@ pub(super) fn parse_service_document(
     let runbook = map.get("runbook").map(|field| field.parse_text(MAX_RUNBOOK_BYTES));
     let update = map.get("update").and_then(|field| parse_update(&field));
     let group = map.get("group").and_then(|field| parse_group(&field));
-    let (HealthSection { check, min_uptime, withdraws }, stop, workload) = (health?, stop?, workload?);
+    let HealthSection { check, min_uptime, withdraws } = health?;
+    let stop = stop?;
+    let workload = workload?;
     let StopSection { policy: stop, names_signal, linger, isolated_grace } = stop;
     let extras = SpecExtras {
         assets: super::asset_keys::parse_assets(&map, &workload)?,

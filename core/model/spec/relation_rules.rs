@@ -84,7 +84,8 @@ fn measure_chain<'a>(
 }
 
 fn check_kinds(spec: &ServiceSpec, find: FindSpec<'_, '_>) -> Result<(), RelationError> {
-    let (name, relations) = (&spec.name, spec.relations());
+    let name = &spec.name;
+    let relations = spec.relations();
     if relations.every_node && relations.with.is_some() {
         let because = format!("{name} cannot run both on every node and only with another service");
         return refuse(spec, because, "remove placement.with, or give replicas a number");

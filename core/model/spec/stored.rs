@@ -154,7 +154,8 @@ mod tests {
             postcard::from_bytes::<StoredSpec<'_>>(&bytes).unwrap().health.into_owned().unwrap().start_period
         };
         // `None` is written as the 2 s that release 0.1 wrote, and those are read as `None`.
-        let (default, set) = (check(""), check(", start_period: 3s"));
+        let default = check("");
+        let set = check(", start_period: 3s");
         assert_eq!([&default, &set].map(stored), [None, Some(Millis(3_000))]);
         assert_eq!(default.health.as_ref().unwrap().start_period(), Millis(60_000));
         assert_eq!(stored_labels(&set), 0);

@@ -23,7 +23,8 @@ pub(crate) fn drain_without_move(
     claim: &Claim,
     progress: &mut DrainProgress,
 ) -> bool {
-    let (state, node) = (ctx.state, &claim.node);
+    let state = ctx.state;
+    let node = &claim.node;
     let cause = if let Some(hold) = explain_hold(state, &slot.service) {
         progress.busy = true;
         ctx.report_waiting(Subject::Slot(slot.clone()), hold.clone(), None);

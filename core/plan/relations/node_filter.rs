@@ -68,7 +68,8 @@ fn check_apart(
 
 impl<'a> NodeFilter<'a> {
     pub fn new(ctx: &PlanContext<'a>, request: &PlacementRequest<'_>) -> Self {
-        let (name, relations) = (&request.slot.service, request.spec.relations());
+        let name = &request.slot.service;
+        let relations = request.spec.relations();
         if relations.is_empty() && !ctx.state.referrers.contains_key(name) {
             return Self::default();
         }
@@ -111,7 +112,8 @@ impl<'a> NodeFilter<'a> {
         node: &NodeId,
         record: &NodeRecord,
     ) -> Result<(), Refusal> {
-        let (ctx, own) = (rater.ctx, rater.request);
+        let ctx = rater.ctx;
+        let own = rater.request;
         let reserved = ctx.reserved.reserved_on(node);
         let mut taken = reserved.resources;
         check_capacity(own, taken, record.facts.capacity)?;

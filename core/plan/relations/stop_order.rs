@@ -32,7 +32,8 @@ impl PlanContext<'_> {
 /// Prepares the planned stop of an instance: stops the instances that cannot run without it. Returns what the stop has to
 /// wait for, or `None` once it may be ordered.
 pub(crate) fn stop_dependants(ctx: &mut PlanContext<'_>, slot: &SlotId, claim: &Claim) -> Option<WaitCause> {
-    let (state, name) = (ctx.state, &slot.service);
+    let state = ctx.state;
+    let name = &slot.service;
     if !state.referrers.contains_key(name) || !state.is_claim_active(claim) {
         return None;
     }
@@ -57,7 +58,8 @@ pub(crate) fn stop_dependants(ctx: &mut PlanContext<'_>, slot: &SlotId, claim: &
     let is_stopped = ctx.service_record(name).is_some_and(|service| service.wanted_count() == 0);
     let mut cause = None;
     for dependant in state.referrers_of(name) {
-        let (other, relations) = (&dependant.spec.name, dependant.spec.relations());
+        let other = &dependant.spec.name;
+        let relations = dependant.spec.relations();
         let is_local = relations.is_with(name);
         // `after` stops nothing, but of two services that are both stopped, the later one stops first.
         let is_stopped_too = is_stopped

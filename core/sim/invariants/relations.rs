@@ -235,7 +235,8 @@ fn check_together(state: &State, service: &ServiceRecord, hosts: &[SimHost]) -> 
     else {
         return Ok(());
     };
-    let (name, target) = (&service.spec.name, &other.spec.name);
+    let name = &service.spec.name;
+    let target = &other.spec.name;
     let is_placed = state.claims_of(target).count() == state.count_replicas(other) as usize;
     let alone = hosts
         .iter()

@@ -60,7 +60,8 @@ fn the_name_of_an_admins_deleted_service_is_reserved_while_its_data_may_exist() 
     allow(&mut cluster, "n1", "app");
     let web = service("web");
     let kept = ReportedData { services: [web.clone()].into(), is_complete: true };
-    let (unknown, gone) = (ReportedData::default(), ReportedData { is_complete: true, ..Default::default() });
+    let unknown = ReportedData::default();
+    let gone = ReportedData { is_complete: true, ..Default::default() };
     let may = |cluster: &Cluster, reported: &ReportedData, now: u64| {
         cluster.state.check_name_reuse(&web, reported, WallMs(now)).is_ok()
     };

@@ -396,7 +396,8 @@ impl EventCounts {
 fn damaged_proposals_never_panic_and_are_answered_alike_everywhere() {
     let mut dice = SeededRandom(7);
     let cluster = Cluster::of(&NODES[..3]);
-    let (mut one, mut two) = (cluster.state.clone(), cluster.state.clone());
+    let mut one = cluster.state.clone();
+    let mut two = cluster.state.clone();
     let mut refused = 0;
     for _ in 0..5_000 {
         let mut bytes = codec::encode_proposal(&any_proposal(&mut dice, &cluster));

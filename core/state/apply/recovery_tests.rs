@@ -325,7 +325,8 @@ fn an_inventory_counts_once_and_only_for_the_recovery_it_was_taken_for() {
 fn a_node_that_the_cluster_went_on_without_is_refused_until_it_joins_on_a_new_disk() {
     let mut c = Cluster::of(&["n1", "n2", "n3"]);
     c.ok(forced(&["n1", "n2"]));
-    let (recovery, epoch) = (c.state.cluster.recovery.as_ref().unwrap().begun, Epoch(2));
+    let recovery = c.state.cluster.recovery.as_ref().unwrap().begun;
+    let epoch = Epoch(2);
     let eras = |c: &Cluster| c.state.nodes.values().map(|record| record.recovery_epoch).collect::<Vec<_>>();
     assert_eq!(eras(&c), [epoch, epoch, Epoch(1)]);
     let record = c.state.nodes.get(&node("n3")).unwrap().clone();

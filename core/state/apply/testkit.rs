@@ -143,7 +143,8 @@ impl Cluster {
     }
 
     pub(super) fn grant_of(&self, at: &str, to: &str, operation: Option<OperationId>) -> Command {
-        let (slot, node) = (slot(at), node(to));
+        let slot = slot(at);
+        let node = node(to);
         let version = self.state.services.get(&slot.service).map_or_else(Default::default, |s| s.version);
         let record = self.state.nodes.get(&node);
         Command::Grant {

@@ -310,7 +310,8 @@ fn a_rollout_begins_when_what_runs_changes_and_ends_when_no_older_copy_is_left()
 fn cancelling_a_rollout_goes_back_and_leaves_copies_not_yet_replaced_alone() {
     let mut c = Cluster::of(&["n1", "n2"]);
     c.deploy("web", "replicas: 2");
-    let (old, kept) = (c.grant("web/0", "n1"), c.grant("web/1", "n2"));
+    let old = c.grant("web/0", "n1");
+    let kept = c.grant("web/1", "n2");
     let rollout = c.began(Command::Deploy { spec: spec("web", "replicas: 2\npriority: high") });
     c.stop("web/0", old);
     c.acknowledge("web/0", old);

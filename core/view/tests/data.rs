@@ -25,7 +25,8 @@ pub(super) fn recording_cluster() -> Scene {
     }];
     for name in ["n1", "n2", "n3"] {
         let capacity = Resources { cpu: CpuMillis(4_000), memory: MemoryMib(4_096) };
-        let (release, executors) = (env!("CARGO_PKG_VERSION").to_owned(), executors.clone());
+        let release = env!("CARGO_PKG_VERSION").to_owned();
+        let executors = executors.clone();
         s.observed.nodes.get_mut(&id(name)).unwrap().report.executors.clone_from(&executors);
         s.ok(Command::UpdateNode(NodeFacts { capacity, release, executors, ..admission(name).facts }));
     }
@@ -70,7 +71,8 @@ impl Scene {
                 operation: None,
             });
         }
-        let (node, stop) = (claim(self).node, claim(self).stop.unwrap().token);
+        let node = claim(self).node;
+        let stop = claim(self).stop.unwrap().token;
         let stopped = SlotReport { highest_token: stop, instance: None };
         self.observed.nodes.get_mut(&node).unwrap().report.slots.insert(slot(at), stopped);
         self.ok(Command::EndClaim { slot: slot(at), token, evidence: Evidence::StopAcknowledged { stop } });
@@ -101,7 +103,8 @@ fn assert_has(text: &str, parts: &[&str]) {
 
 #[test]
 fn an_instance_that_waits_for_its_data_is_critical_and_why_gives_the_ways_out() {
-    let (mut s, builder) = (recording_cluster(), &mut ViewBuilder::default());
+    let mut s = recording_cluster();
+    let builder = &mut ViewBuilder::default();
     s.deploy("db", &format!("replicas: 2\n{STATEFUL}"));
     s.runs_with_data("db/0", "n2");
     s.runs_with_data("db/1", "n1");
@@ -132,7 +135,8 @@ fn an_instance_that_waits_for_its_data_is_critical_and_why_gives_the_ways_out() 
 
 #[test]
 fn displaced_data_keep_the_status_from_being_ok_until_an_operator_settles_them() {
-    let (mut s, builder) = (recording_cluster(), &mut ViewBuilder::default());
+    let mut s = recording_cluster();
+    let builder = &mut ViewBuilder::default();
     s.deploy("db", "state: {dir: data, max_loss: all}");
     let first = s.runs_with_data("db/0", "n2");
     s.look(builder);
@@ -158,7 +162,8 @@ fn displaced_data_keep_the_status_from_being_ok_until_an_operator_settles_them()
 
 #[test]
 fn the_data_of_a_stopped_service_are_shown_and_follow_their_node() {
-    let (mut s, builder) = (recording_cluster(), &mut ViewBuilder::default());
+    let mut s = recording_cluster();
+    let builder = &mut ViewBuilder::default();
     s.deploy("db", STATEFUL);
     let token = s.runs_with_data("db/0", "n2");
     s.ok(Command::StopService { service: "db".parse().unwrap() });
@@ -199,7 +204,8 @@ fn the_setting_of_an_upgraded_cluster_endangers_only_services_without_a_key_of_t
 
 #[test]
 fn a_drain_counts_no_instance_whose_data_are_still_on_the_node_and_no_failed_move() {
-    let (mut s, builder) = (recording_cluster(), &mut ViewBuilder::default());
+    let mut s = recording_cluster();
+    let builder = &mut ViewBuilder::default();
     s.deploy("db", STATEFUL);
     let token = s.runs_with_data("db/0", "n2");
     let Reply::Began(drain) = s.ok(Command::Drain { node: id("n2"), max_in_flight: 2 }) else { panic!() };
@@ -227,7 +233,8 @@ fn a_drain_counts_no_instance_whose_data_are_still_on_the_node_and_no_failed_mov
 
 #[test]
 fn a_replica_that_is_stopped_until_uncordon_is_said_to_be_and_wakes_nobody() {
-    let (mut s, builder) = (recording_cluster(), &mut ViewBuilder::default());
+    let mut s = recording_cluster();
+    let builder = &mut ViewBuilder::default();
     s.deploy("web", &format!("replicas: 3\nplacement: {{spread: require}}\n{STATEFUL}"));
     let tokens = [("web/0", "n1"), ("web/1", "n2"), ("web/2", "n3")].map(|(at, on)| s.runs_with_data(at, on));
     let Reply::Began(operation) = s.ok(Command::Drain { node: id("n3"), max_in_flight: 2 }) else { panic!() };

@@ -15,7 +15,8 @@ fn list_notifications(levels: &[Severity]) -> Vec<(IncidentStatus, Severity)> {
     (node.has_receivers, node.release) = (true, env!("CARGO_PKG_VERSION").to_owned());
     let web = slot("web/0").service;
     let config = NotifyConfig { after: Millis(10_000), ..NotifyConfig::default() };
-    let (mut tracker, mut sent) = (IncidentTracker::new(&config, None), Vec::new());
+    let mut tracker = IncidentTracker::new(&config, None);
+    let mut sent = Vec::new();
     for (second, level) in (0..).zip(levels) {
         Arc::make_mut(&mut view.services[&web]).verdict.level = *level;
         while let Some(step) = tracker.next_step(&view, BootMs(second * 1_000)) {

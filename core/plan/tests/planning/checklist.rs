@@ -49,7 +49,8 @@ fn prove(world: &mut World, by: NodeProof) {
 
 #[test]
 fn a_stop_is_ordered_then_heard_then_acknowledged_once_nothing_runs() {
-    let (mut world, kind) = (db_on_n2(), "stop_acknowledged");
+    let mut world = db_on_n2();
+    let kind = "stop_acknowledged";
     expect_item(&world, kind, false, "n2 was not told to stop");
     order_stop(&mut world);
     let stop = world.state.current_token();
@@ -81,7 +82,8 @@ fn a_node_that_is_not_fenced_says_what_stands_in_the_way() {
 fn a_proof_holds_if_it_is_later_than_the_claim_and_that_boot_is_not_heard() {
     let mut world = db_on_n2();
     let since = world.claim("db/0").since;
-    let (revision, operation) = (Revision(since.0 + 1), OperationId(1));
+    let revision = Revision(since.0 + 1);
+    let operation = OperationId(1);
     world.lose("n2");
     prove(&mut world, NodeProof::Attested { by: "ann".to_owned(), reason: "burnt".to_owned(), revision });
     expect_item(&world, "attested", true, "ann attests that n2 is dead: burnt");
@@ -99,8 +101,10 @@ fn a_proof_holds_if_it_is_later_than_the_claim_and_that_boot_is_not_heard() {
 
 #[test]
 fn a_new_boot_counts_on_the_same_host_once_nothing_of_the_claim_runs() {
-    let (mut world, boot) = (db_on_n2(), BootId("second".to_owned()));
-    let (own, other) = (world.claim("db/0").token, "1.900".parse().unwrap());
+    let mut world = db_on_n2();
+    let boot = BootId("second".to_owned());
+    let own = world.claim("db/0").token;
+    let other = "1.900".parse().unwrap();
     let failed = InstancePhase::StartFailed(String::new());
     change_n2(&mut world, |record| record.boot = boot.clone());
     world.reports("n2", |report| report.boot = boot);

@@ -202,7 +202,8 @@ fn a_node_leaves_only_after_its_data() {
 #[test]
 fn a_replica_that_fits_nowhere_else_stops_for_a_drain_and_returns_to_its_data() {
     let mut world = world_with("name: db\nreplicas: 3\nstate: data\nplacement: {spread: require}\n");
-    let (first, second) = (world.at("db/0"), world.at("db/1"));
+    let first = world.at("db/0");
+    let second = world.at("db/1");
     let id = drain(&mut world, &first);
     world.settle();
     assert_eq!((world.result(id), world.at("db/0")), (Some(&OperationResult::Done), String::new()));

@@ -202,7 +202,9 @@ fn nobody_may_attest_a_node_that_another_node_hears() {
         link.record_answer(BootMs(now.0 - ago), 300);
         link.link_report(&node(to), &Segment::new("a").unwrap(), now)
     };
-    let (recent, old, other) = (heard("n2", 100), heard("n2", 6_000), heard("n1", 100));
+    let recent = heard("n2", 100);
+    let old = heard("n2", 6_000);
+    let other = heard("n1", 100);
     world.tell("n3", vec![other.clone(), old]);
     assert_eq!(check_attestation(&world.observed, &world.state, &node("n2")), Ok(()));
     world.tell("n3", vec![other, recent]);
@@ -363,7 +365,8 @@ fn a_node_that_was_only_away_keeps_what_runs_there_and_surplus_copies_stop() {
         "name: web\nreplicas: 2\nplacement: {affinity: [{constraint: \"node == n3\", weight: 50}]}\n",
     );
     world.settle();
-    let (db, web) = (world.claim("db/0").token, world.at("web/0"));
+    let db = world.claim("db/0").token;
+    let web = world.at("web/0");
     assert_eq!(web, "n3");
     world.lose("n3");
     world.settle();

@@ -66,7 +66,8 @@ fn the_slot_of_a_job_is_not_granted_between_its_runs() {
 fn a_slot_is_idle_if_it_is_a_jobs_and_has_no_process_no_claim_here_and_not_the_highest_token() {
     let (mut world, mut own) = start_run();
     world.deploy("name: db");
-    let (sum, token) = (slot("sum/0"), world.claim("sum/0").token);
+    let sum = slot("sum/0");
+    let token = world.claim("sum/0").token;
     let running = own.slots[&sum].clone();
     let mut ended = running.clone();
     ended.instance.as_mut().unwrap().phase = COMPLETED;

@@ -25,7 +25,8 @@ pub fn start_world(more: &str) -> World {
 
 /// Each time by a new leader, which knows State alone.
 pub fn set_clocks(world: &mut World, hours: [u64; 3]) {
-    let (mut clocks, mut plan) = (WallClocks::default(), Plan::default());
+    let mut clocks = WallClocks::default();
+    let mut plan = Plan::default();
     for (name, hour) in NODES.into_iter().zip(hours) {
         clocks.record_reading(&node(name), WallMs(hour * HOUR), world.observed.now);
     }

@@ -46,7 +46,8 @@ pub fn draw_service(random: &mut Random, number: u64) -> String {
 
 #[test]
 fn rankings_choose_what_a_look_at_every_node_would_until_the_cluster_is_full_and_beyond() {
-    let (mut refused, mut preempted) = (0, 0);
+    let mut refused = 0;
+    let mut preempted = 0;
     for seed in 0..4 {
         let mut random = Random(seed);
         let mut world = draw_cluster(&mut random);
@@ -72,7 +73,9 @@ fn rankings_choose_what_a_look_at_every_node_would_until_the_cluster_is_full_and
 fn a_watcher_that_is_sent_only_what_changed_has_the_whole_view() {
     let mut random = Random(7);
     let mut world = draw_cluster(&mut random);
-    let (mut builder, mut watcher, mut sent) = (ViewBuilder::default(), ViewAssembler::default(), None);
+    let mut builder = ViewBuilder::default();
+    let mut watcher = ViewAssembler::default();
+    let mut sent = None;
     let mut count_sent = |world: &mut World| {
         world.settle();
         let input = ViewInput {

@@ -57,7 +57,8 @@ fn only_the_newest_64_heartbeats_can_be_answered_and_renewals_are_counted() {
 
 #[test]
 fn an_answer_renews_only_a_living_node_in_its_boot_and_lease_epoch() {
-    let (boot, other) = (BootId::default(), BootId("other".to_owned()));
+    let boot = BootId::default();
+    let other = BootId("other".to_owned());
     let own = standing(&boot).unwrap();
     for (own, wants_rejoin, is_renewed) in [
         (Some(own), false, true),
@@ -74,7 +75,8 @@ fn an_answer_renews_only_a_living_node_in_its_boot_and_lease_epoch() {
 
 #[test]
 fn a_node_is_answered_again_once_its_loss_was_refused() {
-    let (boot, mut issuer) = (BootId::default(), LeaseIssuer::default());
+    let boot = BootId::default();
+    let mut issuer = LeaseIssuer::default();
     issuer.close_epoch(&node("n1"), EPOCH);
     issuer.reopen_epoch(&node("n1"));
     let asked = PendingHeartbeat {

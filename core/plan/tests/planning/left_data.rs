@@ -9,7 +9,8 @@ use quorate_model::units::{Millis, WallMs};
 use super::world::{World, node, slot};
 
 fn keep(world: &mut World, name: &str, token: &str) {
-    let (token, path): (Token, _) = (token.parse().unwrap(), format!("/data/{name}/deleted/db.0@{token}"));
+    let path = format!("/data/{name}/deleted/db.0@{token}");
+    let token: Token = token.parse().unwrap();
     let folders = vec![KeptFolder { slot: slot("db/0"), token, path, erased_at: WallMs(0) }];
     world
         .observed

@@ -112,7 +112,8 @@ fn a_machine_that_was_on_its_way_when_all_hosts_went_down_starts_anew() {
     let mut world = moving(["a", "b"]);
     until(&mut world, arrived());
     // Its source's claim ended before anybody could hand it on.
-    let (token, boot) = (world.claim("vm/0").token, BootId("n1:2".to_owned()));
+    let token = world.claim("vm/0").token;
+    let boot = BootId("n1:2".to_owned());
     let lease_epoch = world.state.nodes.get(&node("n1")).unwrap().lease_epoch;
     world.ask(Command::Rejoin { node: node("n1"), boot: boot.clone(), lease_epoch, holds: Vec::new() });
     world.ask(Command::EndClaim {

@@ -44,9 +44,11 @@ fn with_db_on_n2(more: &str) -> World {
 
 #[test]
 fn what_is_foretold_of_a_loss_is_what_happens() {
-    let (mut placed, mut homeless) = (0, 0);
+    let mut placed = 0;
+    let mut homeless = 0;
     for seed in 0..6 {
-        let (mut random, mut planner) = (Random(seed), Planner::default());
+        let mut random = Random(seed);
+        let mut planner = Planner::default();
         let mut world = draw_cluster(&mut random);
         (0..6 + 3 * seed).for_each(|at| {
             world.deploy(&format!("{}exclusive: {}\n", draw_service(&mut random, at), at % 2 == 0));
@@ -132,7 +134,8 @@ fn a_failover_into_a_version_that_is_healthy_nowhere_is_not_called_safe() {
 
 #[test]
 fn history_keeps_ten_minutes_of_load_and_an_hour_of_health() {
-    let (mut world, mut history) = (with_db_on_n2(""), ClusterHistory::default());
+    let mut world = with_db_on_n2("");
+    let mut history = ClusterHistory::default();
     let query = OutlookQuery {
         nodes: vec![node("n2")],
         services: vec![slot("db/0").service],

@@ -95,7 +95,8 @@ fn a_fence_is_previewed_with_what_starts_elsewhere() {
     );
     assert_eq!(shown.quorum.unwrap(), "1 of 2 voters are left: NO QUORUM, 2 are needed");
     assert_eq!(shown.otherwise, [], "nothing happens by itself");
-    let (to, because) = (shown.loses[0].to.clone(), shown.loses[0].because.as_str());
+    let to = shown.loses[0].to.clone();
+    let because = shown.loses[0].because.as_str();
     assert_eq!((to, because), (Some(node("n1")), "only n1 fits"));
 }
 

@@ -146,7 +146,8 @@ fn trouble(world: &mut World, random: &mut Random, who: &str) {
     let Some((slot, _)) = heard.report.slots.iter().find(|(_, known)| known.instance.is_some()) else {
         return;
     };
-    let (slot, kind) = (slot.to_string(), random.next(5));
+    let slot = slot.to_string();
+    let kind = random.next(5);
     world.instance_on(who, &slot, |instance| {
         let exit = ExitReason { kind: ExitKind::Failed, code: Some(1), signal: None };
         match kind {

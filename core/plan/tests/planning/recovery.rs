@@ -35,7 +35,8 @@ fn what_moved_since_the_snapshot_is_adopted_where_it_runs() {
     world.ask(Command::Migrate { slot: "db/0".parse().unwrap(), to: Some(node("n3")), parent: None });
     world.settle();
     assert_eq!(world.at("db/0"), "n3");
-    let (moved, web) = (world.claim("db/0").token, world.claim("web/1").token);
+    let moved = world.claim("db/0").token;
+    let web = world.claim("web/1").token;
     world.recover(&snapshot);
     world.log.clear();
     world.settle();
@@ -101,7 +102,8 @@ fn a_start_that_was_under_way_is_not_adopted() {
     let mut world = World::new(&["n1", "n2"]);
     world.deploy(SPEC);
     world.settle();
-    let (snapshot, found) = (world.state.clone(), world.claim("db/0").token);
+    let snapshot = world.state.clone();
+    let found = world.claim("db/0").token;
     world.recover(&snapshot);
     world.reports("n2", |report| {
         let known = report.slots.get_mut(&"db/0".parse().unwrap()).unwrap();
@@ -194,7 +196,8 @@ fn a_node_whose_deadlines_were_lifted_since_the_snapshot_says_so_before_it_is_le
 #[test]
 fn a_node_of_before_a_forced_quorum_gets_no_log_and_is_not_let_back_in_before_it_joins_anew() {
     let mut world = World::new(&["n1", "n2", "n3", "n4", "n5"]);
-    let (old, snapshot) = (world.raft_id("n3"), world.state.clone());
+    let old = world.raft_id("n3");
+    let snapshot = world.state.clone();
     ["n3", "n4", "n5"].iter().for_each(|name| world.kill(name));
     world.recover_with(&snapshot, vec![node("n1"), node("n2")]);
     let voters = vec![world.raft_id("n1"), world.raft_id("n2")];
@@ -267,7 +270,8 @@ fn a_node_that_joins_anew_on_a_new_disk_keeps_what_it_runs() {
     let mut world = World::new(&["n1", "n2"]);
     world.deploy(SPEC);
     world.settle();
-    let (snapshot, token) = (world.state.clone(), world.claim("db/0").token);
+    let snapshot = world.state.clone();
+    let token = world.claim("db/0").token;
     world.recover_with(&snapshot, vec![node("n1")]);
     world.log.clear();
     world.admit("n2", |admission| admission.disk = DiskId("another".to_owned()));

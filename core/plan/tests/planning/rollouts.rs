@@ -118,7 +118,8 @@ fn it_holds_where_the_cluster_or_the_file_says_so_or_the_old_version_fails_too()
 
 #[test]
 fn finished_work_is_not_done_again_in_the_old_version_while_the_new_one_waits() {
-    let (mut world, more) = (upgraded_world(), format!("{BY_HAND}\nrestart: never"));
+    let mut world = upgraded_world();
+    let more = format!("{BY_HAND}\nrestart: never");
     carry_out(&mut world, deployment(&file("web", 1, &more)));
     world.instance_on(&world.at("web/0"), "web/0", crate::ended_runs::ends(0, 0, 0));
     world.settle();
@@ -198,7 +199,8 @@ fn set_rule(world: &mut World, name: &str, value: &str) {
 
 #[test]
 fn a_group_is_rolled_out_in_the_order_of_its_file_and_goes_back_or_holds_as_one() {
-    let (begun, whole) = ([[2, 2, 2], [1, 1, 2], [1, 1, 1]], [[1; 3]; 3]);
+    let begun = [[2, 2, 2], [1, 1, 2], [1, 1, 1]];
+    let whole = [[1; 3]; 3];
     for (choice, outcome) in [("roll_back", whole), ("hold", begun)] {
         let mut world = upgraded_world();
         (1..=2).for_each(|release| {

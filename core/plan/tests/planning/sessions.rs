@@ -8,17 +8,17 @@ use quorate_state::command::{Command, SessionChange};
 use crate::world::World;
 
 fn open_session(world: &mut World, key: u128, ttl: u64) -> SessionId {
-    let (id, spec) = (
-        SessionId { group: "db".parse().unwrap(), key },
-        SessionSpec { identifier: key.to_string(), ttl: Millis(ttl), campaigns: true, ..Default::default() },
-    );
+    let id = SessionId { group: "db".parse().unwrap(), key };
+    let spec =
+        SessionSpec { identifier: key.to_string(), ttl: Millis(ttl), campaigns: true, ..Default::default() };
     world.ask(Command::ChangeSession(SessionChange::Open(id.clone(), spec)));
     id
 }
 
 #[test]
 fn the_next_in_line_leads_once_the_holder_must_have_given_up() {
-    let (mut world, mut clock) = (World::of_this_release(&["n1"]), SessionClock::default());
+    let mut world = World::of_this_release(&["n1"]);
+    let mut clock = SessionClock::default();
     let [holder, next, last] =
         [(9, 1_000), (5, 60_000), (1, 60_000)].map(|(key, ttl)| open_session(&mut world, key, ttl));
     let record = world.state.sessions.get(&holder).unwrap().clone();

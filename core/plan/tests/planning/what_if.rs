@@ -9,8 +9,8 @@ use quorate_state::plan_report::Preview;
 use crate::world::{World, node};
 
 fn preview(world: &World, command: &Command) -> Preview {
-    let (verdicts, options) =
-        (detect(&world.observed, &world.state), PreviewOptions { checks_losses: true, ..Default::default() });
+    let verdicts = detect(&world.observed, &world.state);
+    let options = PreviewOptions { checks_losses: true, ..Default::default() };
     preview_commands(&world.state, &world.observed, &verdicts, std::slice::from_ref(command), options)
 }
 
@@ -20,7 +20,8 @@ fn a_long_drain_is_foretold_to_its_end() {
     world.deploy("name: web\nreplicas: 180");
     world.settle();
     let drain = Command::Drain { node: node("n2"), max_in_flight: 8 };
-    let (shown, before) = (preview(&world, &drain), world.state.clone());
+    let shown = preview(&world, &drain);
+    let before = world.state.clone();
     assert_eq!((shown.slots.len(), shown.waiting.len()), (60, 0));
     // One after the other, each with its grace and its time to start.
     assert!((60 * 25_000..60 * 35_000).contains(&shown.worst_case.unwrap().0), "{:?}", shown.worst_case);
@@ -71,7 +72,8 @@ fn a_zone_or_a_segment_takes_its_nodes_along() {
     }
     world.deploy("name: web\nreplicas: 5");
     world.settle();
-    let (state, observed) = (&world.state, &world.observed);
+    let state = &world.state;
+    let observed = &world.observed;
     let lose = |subjects: &str| {
         let nodes =
             select_lost_nodes(state, observed, &subjects.split(' ').map(str::to_owned).collect::<Vec<_>>())

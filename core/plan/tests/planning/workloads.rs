@@ -55,10 +55,8 @@ fn a_service_goes_only_where_its_executor_can_be_used() {
         world.executor("n2", kind, Some(Unavailable { why: "it does not answer".to_owned(), remedy }));
         deploy(&mut world, &whole("web", kind, spec, ""));
         world.settle();
-        let (none, away) = (
-            format!("no executor {kind} there"),
-            format!("{kind} is unavailable: it does not answer; start it"),
-        );
+        let none = format!("no executor {kind} there");
+        let away = format!("{kind} is unavailable: it does not answer; start it");
         assert_eq!(
             refusals(&world, "web/0"),
             [format!("n1: {none}"), format!("n2: {away}"), format!("n3: {none}")]

@@ -396,7 +396,8 @@ impl World {
                         FencePhase::Proven => self.switch_on.clone(),
                         _ => self.fence.clone(),
                     };
-                    let (operation, attempt) = (*operation, fence.attempt);
+                    let operation = *operation;
+                    let attempt = fence.attempt;
                     report.fencing.attempts = vec![FenceAttemptReport { operation, attempt, outcome }];
                 }
                 OperationKind::Migration(migration) if self.copies => {
@@ -472,7 +473,8 @@ impl World {
 
     /// Changes what a node reports of one instance.
     pub fn instance_on(&mut self, name: &str, of: &str, change: impl FnOnce(&mut InstanceReport)) {
-        let (id, of) = (node(name), slot(of));
+        let id = node(name);
+        let of = slot(of);
         self.hear(&id, |report| change(report.slots.get_mut(&of).unwrap().instance.as_mut().unwrap()));
     }
 

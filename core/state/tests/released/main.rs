@@ -137,7 +137,8 @@ fn every_release_before_this_one_is_recorded() {
 #[test]
 fn released_proposals_of_every_kind_are_written_as_they_were_read() {
     // Each release adds all of its new kinds to those that the recordings before it have.
-    let (mut commands, mut steps) = (BTreeSet::new(), BTreeSet::new());
+    let mut commands = BTreeSet::new();
+    let mut steps = BTreeSet::new();
     for release in &RELEASES {
         for bytes in release.read_logs().proposals {
             let proposal = codec::decode_proposal(&bytes).unwrap();
