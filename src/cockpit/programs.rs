@@ -74,12 +74,14 @@ pub(super) async fn collect_output(attached: &AttachedNode, program: Program) ->
         // A program that has already failed explains why in its output.
         drop(pipe.write_all(input.as_bytes()).await);
     }
-    let (output, errors) = (read_text(child.stdout.take()), read_text(child.stderr.take()));
+    let output = read_text(child.stdout.take());
+    let errors = read_text(child.stderr.take());
     let ended = tokio::time::timeout(TIMEOUT, async { tokio::join!(output, errors, child.wait()) }).await;
     let (output, errors, status) =
         ended.ok().with_context(|| format!("the command was stopped after {} s", TIMEOUT.as_secs()))?;
     group.0 = None;
-    let (status, text) = (status?, output + &errors);
+    let status = status?;
+    let text = output + &errors;
     match text.trim() {
         _ if status.success() => Ok(text),
         "" => bail!("the command failed: {status}"),

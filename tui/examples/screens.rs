@@ -24,7 +24,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         _ => return Err(usage.into()),
     };
     let (width, height) = size.split_once('x').ok_or(usage)?;
-    let (width, height) = (width.parse()?, height.parse()?);
+    let width = width.parse()?;
+    let height = height.parse()?;
     let (mut cockpit, rest) = match rest {
         [first, rest @ ..] if first == "ascii" => (keys::Keys::ascii(view.clone(), width, height), rest),
         rest => (keys::Keys::over(view.clone(), width, height), rest),

@@ -285,7 +285,8 @@ mod tests {
 
     #[test]
     fn leaving_ends_the_loop_and_says_so() -> Result<(), crate::ThemeError> {
-        let (feed, (outs, wanted)) = (Feed::default(), mpsc::channel());
+        let feed = Feed::default();
+        let (outs, wanted) = mpsc::channel();
         press(&feed, 'q');
         let ended = run_loop(app()?, Painter::new(Vec::new(), 80, 24), &mut None, &feed, &outs);
         assert_eq!(ended.ok(), Some(CockpitExit::Left));

@@ -204,7 +204,8 @@ fn dispatch_command(app: &mut App, cmd: UiCommand, by: Chord) -> Vec<CockpitRequ
             }));
         }
         UiCommand::FilterLog => {
-            let (before, input) = (app.logs.filter.clone(), TextInput::with_text(&app.logs.filter));
+            let before = app.logs.filter.clone();
+            let input = TextInput::with_text(&app.logs.filter);
             app.popups.push(Popup::Prompt(Prompt { kind: PromptKind::Filter { before }, input }));
         }
         UiCommand::SaveLog => return save_log(app),

@@ -116,13 +116,15 @@ mod tests {
     #[test]
     fn a_terminal_shows_after_each_change_what_ratatui_paints_on_an_empty_one() -> io::Result<()> {
         crossterm::style::force_color_output(true);
-        let (empty, mut seed) = (Buffer::empty(Rect::new(0, 0, 24, 3)), 1_u32);
+        let empty = Buffer::empty(Rect::new(0, 0, 24, 3));
+        let mut seed = 1_u32;
         let mut draw = |limit: usize| {
             seed = seed.wrapping_mul(1_664_525).wrapping_add(1_013_904_223);
             (seed >> 16) as usize % limit
         };
-        let (mut pen, mut shown, mut terminal) =
-            (TerminalPen::default(), empty.clone(), vt100::Parser::new(3, 24, 0));
+        let mut pen = TerminalPen::default();
+        let mut shown = empty.clone();
+        let mut terminal = vt100::Parser::new(3, 24, 0);
         let colours = [Color::Reset, Color::Red, Color::LightBlue, Color::Indexed(99), Color::Rgb(1, 2, 3)];
         for round in 0..3_000 {
             let mut next = if draw(9) == 0 { empty.clone() } else { shown.clone() };
@@ -131,7 +133,9 @@ mod tests {
                 .bg(colours[draw(5)])
                 .add_modifier(ATTRIBUTES.get(draw(9)).map_or(Modifier::empty(), |it| it.0));
             next.set_string(draw(20) as u16, draw(3) as u16, ["a b", "日本", "▁█é", "   "][draw(4)], style);
-            let (mut ours, mut theirs, mut fresh) = (Vec::new(), Vec::new(), vt100::Parser::new(3, 24, 0));
+            let mut ours = Vec::new();
+            let mut theirs = Vec::new();
+            let mut fresh = vt100::Parser::new(3, 24, 0);
             pen.encode_changes(&mut ours, &shown, &next)?;
             CrosstermBackend::new(&mut theirs).draw(empty.diff(&next).into_iter())?;
             terminal.process(&ours);

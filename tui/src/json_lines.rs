@@ -11,7 +11,8 @@ pub(crate) fn to_readable(line: &str) -> Option<String> {
         serde_json::from_str(Some(line.trim()).filter(|line| line.starts_with('{'))?).ok()?;
     let mut take =
         |keys: &[&str]| keys.iter().find_map(|key| fields.remove(*key)).map(|value| to_text(&value));
-    let (level, message) = (take(&LEVEL_KEYS), take(&MESSAGE_KEYS));
+    let level = take(&LEVEL_KEYS);
+    let message = take(&MESSAGE_KEYS);
     let level = level.map(|level| {
         let level = level.to_uppercase();
         let colour = match level.get(..3) {

@@ -95,7 +95,8 @@ pub(crate) fn summarize_split(app: &App, view: &ClusterView) -> Option<[Vec<Stri
     if partition.is_none() && !is_minority {
         return summarize_lost_nodes(app, view, far);
     }
-    let (here, there) = (format::name_some(&mine.names()), format::name_some(&far.names()));
+    let here = format::name_some(&mine.names());
+    let there = format::name_some(&far.names());
     let since = partition.map(|verdict| verdict.since_ms).or(far.heard_ms);
     let since =
         since.map(|ms| format!(" for {}", format::time_span(ms + app.view_age_ms()))).unwrap_or_default();

@@ -31,7 +31,8 @@ pub(crate) fn selected_services(app: &App) -> Vec<ServiceName> {
 
 /// Lists all subjects on which a command would have an effect.
 pub(crate) fn list_subjects(app: &App, cmd: UiCommand) -> Vec<RowSubject> {
-    let (entry, Some(view)) = (commands::entry_of(cmd), &app.view) else { return Vec::new() };
+    let Some(view) = &app.view else { return Vec::new() };
+    let entry = commands::entry_of(cmd);
     let takes = |kind: u16| entry.any_of & kind != 0 && entry.is_available_in(app.command_context() | kind);
     let mut subjects = Vec::new();
     if takes(commands::SERVICE) {

@@ -79,8 +79,8 @@ pub(crate) fn draw(canvas: &mut Canvas<'_>, area: Rect, app: &App, view: &Cluste
     let (track, right) = split_left(rest, rest.width.saturating_sub(finish.len() as u16), 0);
     canvas.draw_text(left, 0, &start, TextRole::Dim);
     canvas.draw_text(right, 0, &finish, TextRole::Dim);
-    let (span, last) =
-        (end.0.saturating_sub(oldest.0).max(1), u64::from(track.width.saturating_sub(1)).max(1));
+    let span = end.0.saturating_sub(oldest.0).max(1);
+    let last = u64::from(track.width.saturating_sub(1)).max(1);
     let column_of =
         |at: WallMs| (at.0.saturating_sub(oldest.0).min(span).saturating_mul(last) / span) as usize;
     let glyphs = canvas.glyphs();

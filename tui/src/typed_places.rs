@@ -170,7 +170,9 @@ pub(crate) fn offer_shell(verb: &str, typed: &str) -> Option<Offer> {
 
 /// Splits a line at spaces, except within quotes.
 fn split_words(line: &str) -> Vec<String> {
-    let (mut words, mut word, mut quote) = (Vec::new(), None::<String>, None);
+    let mut words = Vec::new();
+    let mut word = None::<String>;
+    let mut quote = None;
     for c in line.chars() {
         match (quote, c) {
             (None, ' ') => words.extend(word.take()),

@@ -23,7 +23,8 @@ pub(crate) fn instances_on<'a>(view: &'a ClusterView, node: &NodeId) -> Vec<&'a 
 }
 
 pub(crate) fn ask_drain(app: &mut App, by: Chord) {
-    let (nodes, Some(view)) = (selected_nodes(app), app.view.clone()) else { return };
+    let Some(view) = app.view.clone() else { return };
+    let nodes = selected_nodes(app);
     if nodes.is_empty() {
         return;
     }
@@ -196,7 +197,9 @@ fn ask_fence(app: &mut App, node: &NodeView, named: &str, by: Chord) -> Vec<Cock
         by,
         vec![ConfirmedAction::Fence(node.name.clone())],
     );
-    let (id, name, asked_ms) = (app.next_request_id(), node.name.clone(), app.now_ms);
+    let id = app.next_request_id();
+    let name = node.name.clone();
+    let asked_ms = app.now_ms;
     dialog.fence =
         Some(FenceQuestion { node: name, open_request: Some(id), asked_ms, answer: None, answered_ms: 0 });
     dialog.name_to_type = node.name.to_string();
@@ -240,7 +243,8 @@ pub(crate) fn test_fence(app: &mut App) -> Vec<CockpitRequest> {
 }
 
 pub(crate) fn control_demo_nodes(app: &mut App, action: DemoAction, by: Chord) -> Vec<CockpitRequest> {
-    let (nodes, Some(view)) = (selected_nodes(app), app.view.clone()) else { return Vec::new() };
+    let Some(view) = app.view.clone() else { return Vec::new() };
+    let nodes = selected_nodes(app);
     let actions: Vec<ConfirmedAction> =
         nodes.iter().map(|node| ConfirmedAction::Demo(action, node.clone())).collect();
     let confirmation = match action {

@@ -50,7 +50,8 @@ pub(crate) fn open_row(app: &mut App, place: Place, row: &PlaceRow) {
         });
     let mut choices: Vec<_> = choices.collect();
     if place == Place::Groups {
-        let (name, text) = ("list its services".to_owned(), String::new());
+        let name = "list its services".to_owned();
+        let text = String::new();
         choices.insert(
             0,
             PickerChoice {

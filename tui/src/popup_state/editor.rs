@@ -157,7 +157,8 @@ impl Editor {
     fn undo_word(&mut self) -> bool {
         let mut has_changed = false;
         loop {
-            let (before, length) = (self.area.cursor(), self.text().len());
+            let before = self.area.cursor();
+            let length = self.text().len();
             let letter =
                 self.area.lines()[before.0].chars().take(before.1).last().filter(|c| c.is_alphanumeric());
             if !self.area.undo() {

@@ -44,7 +44,8 @@ fn list_rows(output: &Output, screen_width: u16) -> Vec<(String, TextRole)> {
             Some('-') if is_diff => TextRole::Critical,
             _ => base,
         };
-        let (mut row, mut used) = (String::new(), 0);
+        let mut row = String::new();
+        let mut used = 0;
         for c in format::clean(&line.replace('\t', "    ")).chars() {
             used += c.width().unwrap_or(0);
             if used > width {

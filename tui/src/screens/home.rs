@@ -21,7 +21,8 @@ use crate::widgets::details;
 const DEMO_HINT_MS: u64 = 60_000;
 
 pub(crate) fn draw(canvas: &mut Canvas<'_>, area: Rect, app: &App, view: &ClusterView) {
-    let (ctx, Some(table)) = (&app.cell_context(view), app.tables.get(&TableId::Board)) else { return };
+    let Some(table) = app.tables.get(&TableId::Board) else { return };
+    let ctx = &app.cell_context(view);
     let moving = app
         .popups
         .last()

@@ -21,7 +21,8 @@ const MIN_CARD_WIDTH: u16 = 60;
 const TROUBLE_HEIGHT: u16 = 2;
 
 pub(crate) fn draw(canvas: &mut Canvas<'_>, area: Rect, app: &App, view: &ClusterView) {
-    let (ctx, Some(model)) = (&app.cell_context(view), app.tables.get(&TableId::Nodes)) else { return };
+    let Some(model) = app.tables.get(&TableId::Nodes) else { return };
+    let ctx = &app.cell_context(view);
     let count = model.rows.len() as u16;
     if app.is_wide || count == 0 || count * MIN_CARD_HEIGHT >= area.height || area.width < MIN_CARD_WIDTH {
         return draw_table_with_details(

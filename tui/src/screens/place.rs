@@ -18,7 +18,8 @@ use crate::theme::TextRole;
 const LABEL_WIDTH: usize = 14;
 
 pub(crate) fn draw(canvas: &mut Canvas<'_>, area: Rect, app: &App, view: &ClusterView, place: Place) {
-    let (entry, id) = (place.entry(), TableId::Place(place));
+    let entry = place.entry();
+    let id = TableId::Place(place);
     let Some(table) = app.tables.get(&id) else { return };
     let empty = match &table.fetched {
         _ if find_builder(place).is_some() => entry.empty.to_owned(),

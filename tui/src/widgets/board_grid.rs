@@ -135,7 +135,8 @@ impl BoardGrid<'_> {
     }
 
     fn draw_head(&self, canvas: &mut Canvas<'_>, area: Rect, top: usize) {
-        let (board, [cpu, memory, _]) = (&self.app.board, self.part_heights());
+        let board = &self.app.board;
+        let [cpu, memory, _] = self.part_heights();
         let (names, rest) = split_top(area, 1);
         let (cpu, rest) = split_top(rest, cpu);
         let (memory, rest) = split_top(rest, memory);
@@ -349,7 +350,8 @@ impl BoardGrid<'_> {
             true if board.priority_width >= 20 => ("exclusive", TextRole::Dim),
             _ => ("", TextRole::Dim),
         };
-        let (long, short) = (service.priority.to_string(), services::short_priority(service.priority));
+        let long = service.priority.to_string();
+        let short = services::short_priority(service.priority);
         let room = usize::from(board.priority_width - 1);
         let (priority, note) = match note.width() {
             width if 9 + width <= room => (format!("{long:<9}"), note),

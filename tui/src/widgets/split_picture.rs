@@ -169,7 +169,8 @@ impl<'a> SplitPicture<'a> {
         let state = format!("{} {state}", level_glyph(level, canvas.glyphs()));
         let heard = side.heard_ms.filter(|_| !side.is_mine).map(|ms| ms + self.app.view_age_ms());
         let heard = heard.map(|ms| format!(", heard {} ago", format::time_span(ms))).unwrap_or_default();
-        let (has, of) = (side.voters, side.voters_total);
+        let has = side.voters;
+        let of = side.voters_total;
         let texts = [
             format!("  {has} of {of} voters{heard}"),
             format!("  {has} of {of} voters"),

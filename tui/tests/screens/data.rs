@@ -101,8 +101,8 @@ fn keeping_the_current_data_is_confirmed_by_a_key_and_a_service_without_data_off
 
 #[test]
 fn a_death_is_foretold_with_what_becomes_of_the_data() {
-    let (mut cockpit, mut outlook) =
-        (Keys::over(healthy(), 160, 35), fixtures::outlook(&healthy(), &OutlookQuery::default()));
+    let mut cockpit = Keys::over(healthy(), 160, 35);
+    let mut outlook = fixtures::outlook(&healthy(), &OutlookQuery::default());
     let fates = [
         (DataFate::Empty, "is fenced, without its data"),
         (DataFate::OlderCopy { written_at: Some(WallMs(0)) }, "an older copy of its data"),
@@ -118,9 +118,10 @@ fn a_death_is_foretold_with_what_becomes_of_the_data() {
 
 #[test]
 fn why_says_whether_a_blocked_service_waits_for_its_data() {
-    let (waits, starts) =
-        ("on n2: even with evidence, it waits for them", "elsewhere it starts without them");
-    let (nothing, all) = (Some(MaxLoss::Nothing), Some(MaxLoss::All));
+    let waits = "on n2: even with evidence, it waits for them";
+    let starts = "elsewhere it starts without them";
+    let nothing = Some(MaxLoss::Nothing);
+    let all = Some(MaxLoss::All);
     let blocked = |of_service, of_cluster| {
         let mut view = fixtures::lost();
         view.cluster.max_loss = of_cluster;

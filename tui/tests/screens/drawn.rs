@@ -60,16 +60,17 @@ fn drawn_input_never_panics_and_never_acts_unconfirmed() {
         fixtures::big(40, 100),
     ]
     .map(Arc::new);
-    let (keys, mut acts): (Vec<&str>, _) = (KEYS.split_whitespace().collect(), 0);
+    let keys: Vec<&str> = KEYS.split_whitespace().collect();
+    let mut acts = 0;
     for seed in (number("QUORATE_SEED", 0)..).take(number("QUORATE_ROUNDS", 24) as usize) {
         println!("seed {seed}");
-        let (mut dice, is_read_only) = (Dice(seed), seed % 6 == 0);
+        let mut dice = Dice(seed);
+        let is_read_only = seed % 6 == 0;
         let term = dice.pick(&["linux", "xterm", "tmux-256color", "xterm-direct"]).to_owned();
         let terminal_env = TerminalEnv { term, no_color: seed % 5 == 0, ..TerminalEnv::default() };
-        let (mut cockpit, mut view) = (
-            Keys::new(80, 24, CockpitSettings { terminal_env, is_read_only, ..CockpitSettings::default() }),
-            views[0].clone(),
-        );
+        let mut cockpit =
+            Keys::new(80, 24, CockpitSettings { terminal_env, is_read_only, ..CockpitSettings::default() });
+        let mut view = views[0].clone();
         for _ in 0..400 {
             let mut key = "";
             match dice.below(24) {

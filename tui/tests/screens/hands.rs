@@ -114,7 +114,8 @@ fn a_role_is_offered_only_what_it_may_do() {
 
 #[test]
 fn rows_keep_their_order_under_the_hand() {
-    let (mut cockpit, mut view) = (Keys::over(healthy(), 120, 35), healthy());
+    let mut cockpit = Keys::over(healthy(), 120, 35);
+    let mut view = healthy();
     fixtures::edit_service(&mut view, "billing", |billing| billing.verdict.level = Severity::Warning);
     cockpit.all(&["3", "j"]).take(Msg::View(Arc::new(view.clone())));
     assert_shows(cockpit.press("j"), &["› ! running   billing", "3/4"]);
@@ -154,7 +155,8 @@ fn the_theme_follows_the_background_unless_one_is_named() {
     };
     let named =
         |theme: &str| Msg::Preferences(Ok(Preferences { theme: theme.into(), ..Preferences::default() }));
-    let (dark, light) = (ground_after(Msg::Tick), ground_after(Msg::Background { is_light: true }));
+    let dark = ground_after(Msg::Tick);
+    let light = ground_after(Msg::Background { is_light: true });
     assert_ne!(dark, light);
     assert_eq!([named("Dark"), named("mistyped"), named("auto")].map(ground_after), [dark, dark, light]);
 }
@@ -181,10 +183,11 @@ fn the_editor_translates_a_compose_file_and_shows_the_notes() {
 
 #[test]
 fn plain_lines_have_the_words_of_the_screen_and_no_drawing() {
-    let (view, mut cockpit) = (fixtures::drain(), Keys::over(fixtures::drain(), 300, 35));
+    let view = fixtures::drain();
+    let mut cockpit = Keys::over(fixtures::drain(), 300, 35);
     for (key, name) in [("2", "nodes"), ("3", "services"), ("4", "operations")] {
-        let (screen, plain) =
-            (cockpit.all(&[key, "W"]).screen(), plain_text(name, &view, &Outlook::default()));
+        let screen = cockpit.all(&[key, "W"]).screen();
+        let plain = plain_text(name, &view, &Outlook::default());
         let words: Vec<&str> = screen
             .lines()
             .skip(6)

@@ -37,7 +37,8 @@ fn an_instance_is_moved_by_an_arrow_after_the_plan_of_that_very_move() {
             outcome: Ok(PlanPreview { digest: "5eed".to_owned(), revision: Revision(812), lines }),
         }
     };
-    let (earlier, wanted) = (plan_after("m"), plan_after("right"));
+    let earlier = plan_after("m");
+    let wanted = plan_after("right");
     cockpit.take(wanted);
     cockpit.take(earlier);
     assert_shows(&cockpit, &["→ here", "plan of quorate migrate orders-db/0 --to n3."]);
@@ -47,8 +48,8 @@ fn an_instance_is_moved_by_an_arrow_after_the_plan_of_that_very_move() {
 
 #[test]
 fn a_death_that_is_not_survived_or_not_checked_is_never_called_safe() {
-    let (mut cockpit, mut outlook) =
-        (Keys::over(healthy(), 120, 35), fixtures::outlook(&healthy(), &OutlookQuery::default()));
+    let mut cockpit = Keys::over(healthy(), 120, 35);
+    let mut outlook = fixtures::outlook(&healthy(), &OutlookQuery::default());
     assert!(!cockpit.screen().contains("Any one node"));
     Arc::make_mut(outlook.losses.get_mut(&node_id("n2")).unwrap()).instances[0].leaves_data = true;
     cockpit.take(Msg::Outlook(Ok(Arc::new(outlook.clone()))));
@@ -73,7 +74,8 @@ fn many_nodes_are_groups_that_open_down_to_single_ones() {
 
 #[test]
 fn the_board_follows_an_instance_and_shows_its_last_output() {
-    let (mut cockpit, mut view) = (Keys::over(healthy(), 120, 35), healthy());
+    let mut cockpit = Keys::over(healthy(), 120, 35);
+    let mut view = healthy();
     let mut moved = (*view.instances.remove("orders-db/0@1.110").unwrap()).clone();
     (moved.id, moved.node) = (Some("orders-db/0@1.900".into()), Some(node_id("n1")));
     view.instances.insert("orders-db/0@1.900".into(), Arc::new(moved));
