@@ -30,7 +30,8 @@ fn await_copies(cluster: &Cluster, at: usize, count: usize) -> Vec<Value> {
 
 #[test]
 fn a_package_reaches_five_nodes_whole_and_goes_back_with_its_configuration() {
-    let (mut cluster, size) = (Cluster::formed(5), size_from("QUORATE_MEGABYTES", 20) as u64 * 1_000_000);
+    let mut cluster = Cluster::formed(5);
+    let size = size_from("QUORATE_MEGABYTES", 20) as u64 * 1_000_000;
     let publish = |cluster: &Cluster, version: &str| {
         let file = cluster.write_text("build/load", "");
         std::io::copy(
@@ -59,7 +60,8 @@ fn a_package_reaches_five_nodes_whole_and_goes_back_with_its_configuration() {
             });
         }
     };
-    let (first, began) = (publish(&cluster, "red"), Instant::now());
+    let first = publish(&cluster, "red");
+    let began = Instant::now();
     let sent = await_copies(&cluster, 0, 5)[0]["sent_bytes"].as_u64().unwrap();
     println!(
         "on all five {:.1?} after it was published; the first holder sent {:.2} copies",
@@ -153,7 +155,8 @@ fn a_start_that_outlasts_its_claim_while_it_unpacks_is_dropped() {
 
 #[test]
 fn java_node_and_a_binary_run_by_artifact_and_find_one_another() {
-    let (cluster, ports) = (Cluster::prepared(3).on_own_hosts().form(), free_ports(3));
+    let cluster = Cluster::prepared(3).on_own_hosts().form();
+    let ports = free_ports(3);
     let access = ProgramAccess::to_cluster(&cluster);
     let build = "javac -d classes $0/Stock.java && jar -cfe stock.jar Stock -C classes . && tar czf front.tgz -C $0 front.js && cc -Wall -Werror -o prices $0/prices.c";
     run_to_success(
@@ -169,7 +172,8 @@ fn java_node_and_a_binary_run_by_artifact_and_find_one_another() {
     );
     cluster.expect_text("config put greeting -f greeting", "put");
     cluster.expect_text("config put access -f access --secret", "put");
-    let (mut file, path) = (Vec::new(), std::env::var("PATH").unwrap());
+    let mut file = Vec::new();
+    let path = std::env::var("PATH").unwrap();
     let services = [
         ("stock", "stock.jar", "java", "stock.jar"),
         ("prices", "prices", "binary", "prices"),

@@ -33,7 +33,8 @@ impl WebCluster {
     }
 
     fn deploy_version(&self, version: usize) {
-        let (server, port) = (project_file("tests/cluster/page_server.py"), self.port);
+        let server = project_file("tests/cluster/page_server.py");
+        let port = self.port;
         let spec = format!(
             "spec: {{command: [python3, {server:?}], port: {port}, environment: {{VERSION: {version}}}}}"
         );
@@ -42,8 +43,9 @@ impl WebCluster {
     }
 
     fn resolve_hosts(&self, at: usize) -> Vec<String> {
-        let (socket, mut question, mut answer) =
-            (UdpSocket::bind("127.0.0.1:0").unwrap(), Message::query(), [0; 512]);
+        let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
+        let mut question = Message::query();
+        let mut answer = [0; 512];
         question.add_query(Query::query("web.service.quorate.".parse().unwrap(), RecordType::A));
         socket.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
         socket.send_to(&question.to_vec().unwrap(), ("127.0.0.1", self.dns_ports[at])).unwrap();
@@ -67,10 +69,12 @@ impl WebCluster {
 
 #[test]
 fn no_request_fails_during_rollouts() {
-    let (web, wanted, sent) =
-        (&WebCluster::start(), size_from("QUORATE_REQUESTS", 1_000), &AtomicUsize::new(0));
+    let web = &WebCluster::start();
+    let wanted = size_from("QUORATE_REQUESTS", 1_000);
+    let sent = &AtomicUsize::new(0);
     let resolver = &ProgramAccess::to_cluster(&web.cluster).client().resolve_service("web").unwrap();
-    let (mut answers, mut rollouts) = (BTreeSet::new(), 0);
+    let mut answers = BTreeSet::new();
+    let mut rollouts = 0;
     std::thread::scope(|scope| {
         let deployer = scope.spawn(|| {
             while sent.load(Ordering::Relaxed) < wanted {
@@ -80,7 +84,7 @@ fn no_request_fails_during_rollouts() {
         });
         while !deployer.is_finished() {
             let number = sent.fetch_add(1, Ordering::Relaxed);
-            let host = if number % 2 == 0 {
+            let host = if number.is_multiple_of(2) {
                 resolver.pick_endpoint().map(|it| it.host)
             } else {
                 web.resolve_hosts(number % 3).pop()
@@ -100,7 +104,8 @@ fn no_request_fails_during_rollouts() {
 #[test]
 fn a_dead_node_leaves_the_answers_and_one_without_quorum_answers_on() {
     let mut web = WebCluster::start();
-    let (access, curl) = (ProgramAccess::to_cluster(&web.cluster), Curl::of_node(&web.cluster, 0));
+    let access = ProgramAccess::to_cluster(&web.cluster);
+    let curl = Curl::of_node(&web.cluster, 0);
     let resolver = access.client().resolve_service("web").unwrap();
     let nearest = Vec::from_iter(
         "abcdefgh".chars().map(|key| resolver.pick_endpoint_near(&key.to_string()).unwrap().id),
@@ -115,7 +120,8 @@ fn a_dead_node_leaves_the_answers_and_one_without_quorum_answers_on() {
     }
 
     let leader = web.cluster.leader(0).unwrap();
-    let (others, killed) = ([1, 2].map(|step| (leader + step) % 3), Instant::now());
+    let others = [1, 2].map(|step| (leader + step) % 3);
+    let killed = Instant::now();
     web.cluster.kill(leader);
     others.iter().for_each(|at| web.await_hosts(*at, 2));
     println!("the dead leader is out of the answers after {:.2?}", killed.elapsed());

@@ -78,7 +78,8 @@ fn a_damaged_identity_secret_or_log_is_refused_with_a_remedy_that_works_for_the_
     fs::rename(data.join("raft"), data.join("elsewhere")).unwrap();
     refusal(&mut cluster, "raft/log/db: the file is missing");
     fs::rename(data.join("elsewhere"), data.join("raft")).unwrap();
-    let (backup, file) = (backup.to_str().unwrap(), cluster.file(0));
+    let backup = backup.to_str().unwrap();
+    let file = cluster.file(0);
     let restore = ["snapshot", "restore", backup, "--config", file.to_str().unwrap()];
     let output = cluster.run(0, &[&restore[..], &["--confirm", "demo", "--reason", "damaged log"]].concat());
     assert!(output.status.success(), "{output:?}");

@@ -141,14 +141,16 @@ fn what_deploy_wait_says_is_what_an_observer_of_the_processes_sees() {
     let mut wrong = Vec::new();
     for round in 0..count {
         let kind = KINDS[random.random_range(0..KINDS.len())];
-        let (name, replicas) = (format!("s{}", random.random_range(0..3)), random.random_range(1..3));
+        let name = format!("s{}", random.random_range(0..3));
+        let replicas = random.random_range(1..3);
         let mark = cluster.dir.path().join(format!("mark-{round}"));
         let mark = mark.to_str().unwrap();
         std::fs::write(&file, spec(kind, &name, replicas, mark, taken, &mut random)).unwrap();
         let at = random.random_range(0..3);
         let began = Instant::now();
         let output = cluster.run(at, &["deploy", "-f", file.to_str().unwrap(), "--wait", "--timeout", "40s"]);
-        let (code, took) = (output.status.code(), began.elapsed());
+        let code = output.status.code();
+        let took = began.elapsed();
         let seen = observe(mark, replicas);
         println!("{round}: {kind:?} {name} x{replicas}: exit {code:?} after {took:.1?}; seen: {seen:?}");
         // Where no node has Docker, nothing can fail: the service waits for one.

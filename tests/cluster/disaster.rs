@@ -277,7 +277,8 @@ fn a_copied_data_directory_is_refused_on_the_same_host() {
     let mut cluster = Cluster::prepared(2);
     cluster.start(0, &[]);
     cluster.ready(0);
-    let (from, to) = (cluster.data(0), cluster.data(1));
+    let from = cluster.data(0);
+    let to = cluster.data(1);
     // Until then the node renames drafts, and `cp` fails on a file that vanishes.
     await_some("the first lease is stored", || {
         let log = std::fs::read_to_string(from.join("quorate.log")).unwrap_or_default();

@@ -47,8 +47,8 @@ fn read_clock() -> u64 {
 
 impl<'a> Election<'a> {
     fn begin(cluster: &Cluster, access: &'a ProgramAccess, group: String) -> Self {
-        let (record, links) =
-            (cluster.write_text(&group, ""), (0..4).map(|_| ProgramLinks::to_ports(&access.ports)).collect());
+        let record = cluster.write_text(&group, "");
+        let links = (0..4).map(|_| ProgramLinks::to_ports(&access.ports)).collect();
         let mut election = Self {
             access,
             group,
@@ -63,7 +63,8 @@ impl<'a> Election<'a> {
     }
 
     fn set_wall_clock(&self, at: usize, offset: &str) -> PathBuf {
-        let (new, file) = (self.record.with_extension("new"), self.record.with_extension(at.to_string()));
+        let new = self.record.with_extension("new");
+        let file = self.record.with_extension(at.to_string());
         std::fs::write(&new, offset).and_then(|()| std::fs::rename(new, &file)).unwrap();
         file
     }
@@ -136,7 +137,8 @@ impl<'a> Election<'a> {
     /// Returns the milliseconds until the next one leads.
     fn unseat_leader(&mut self, round: usize) -> u64 {
         // Candidates lead in turn, so each meets every fault.
-        let (leader, fault) = (self.await_leader(), (round + round / 4) % 4);
+        let leader = self.await_leader();
+        let fault = (round + round / 4) % 4;
         let pid = self.candidates[leader].0.id();
         match fault {
             0 => self.kill_candidate(leader),
@@ -196,7 +198,8 @@ fn time_etcd_election(folder: &Path) -> Duration {
     };
     let mut first = campaign("a");
     await_lead(&mut first);
-    let (mut second, killed) = (campaign("b"), Instant::now());
+    let mut second = campaign("b");
+    let killed = Instant::now();
     drop(first);
     await_lead(&mut second);
     killed.elapsed()
@@ -204,8 +207,10 @@ fn time_etcd_election(folder: &Path) -> Duration {
 
 #[test]
 fn timed_never_two_programs_believe_that_they_lead() {
-    let (cluster, changes) = (Cluster::prepared(3).apart(&["main"]).form(), size_from("QUORATE_ROUNDS", 8));
-    let (access, groups) = (ProgramAccess::to_cluster(&cluster), changes.div_ceil(125));
+    let cluster = Cluster::prepared(3).apart(&["main"]).form();
+    let changes = size_from("QUORATE_ROUNDS", 8);
+    let access = ProgramAccess::to_cluster(&cluster);
+    let groups = changes.div_ceil(125);
     let mut elections =
         Vec::from_iter((0..groups).map(|at| Election::begin(&cluster, &access, format!("group{at}"))));
     let mut waits: Vec<u64> = std::thread::scope(|scope| {
@@ -263,7 +268,8 @@ fn timed_never_two_programs_believe_that_they_lead() {
 #[test]
 fn a_follower_redirects_to_its_leader_until_that_is_evicted() {
     let cluster = Cluster::formed(1);
-    let (access, ports) = (ProgramAccess::to_cluster(&cluster), free_ports(2));
+    let access = ProgramAccess::to_cluster(&cluster);
+    let ports = free_ports(2);
     let await_page = |at: usize, words: &str| {
         await_some(words, || {
             fetch_page("127.0.0.1", ports[at]).and_then(|page| page.contains(words).then_some(()).ok_or(page))
@@ -286,14 +292,16 @@ fn a_follower_redirects_to_its_leader_until_that_is_evicted() {
 #[test]
 fn a_leader_keeps_its_token_while_the_leader_of_the_cluster_is_replaced() {
     let mut cluster = Cluster::formed(3);
-    let (mut access, node) = (ProgramAccess::to_cluster(&cluster), cluster.leader(0).unwrap());
+    let mut access = ProgramAccess::to_cluster(&cluster);
+    let node = cluster.leader(0).unwrap();
     access.ports.rotate_left(node);
     let session = access
         .client()
         .join_group(Membership { ttl: Duration::from_secs(5), ..Membership::candidate("db", "a") })
         .unwrap();
     let read_token = || session.fencing_token().ok_or(format!("{:?}", session.last_error()));
-    let (token, killed) = (await_some("it leads", read_token), Instant::now());
+    let token = await_some("it leads", read_token);
+    let killed = Instant::now();
     cluster.kill(node);
     assert_eq!(
         await_some("it is renewed", || if killed.elapsed().as_secs() > 5 {

@@ -57,7 +57,8 @@ fn neither_the_secret_nor_anything_else_can_be_read_on_the_way() {
     cluster.start(0, &[]);
     cluster.ready(0);
     let secret = std::fs::read_to_string(cluster.data(0).join("secret")).unwrap().trim().to_owned();
-    let (nodes, api) = (Listener::before(cluster.members[0].bind), Listener::before(cluster.members[0].grpc));
+    let nodes = Listener::before(cluster.members[0].bind);
+    let api = Listener::before(cluster.members[0].grpc);
     // The second node joins by way of the listener, and goes on that way.
     let detours = cluster.dir.path().join("detours");
     std::fs::write(&detours, format!(r#"{{"{}": "{}"}}"#, cluster.members[0].bind(), nodes.address)).unwrap();

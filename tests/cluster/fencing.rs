@@ -125,7 +125,8 @@ fn a_node_is_powered_off_through_its_bmc_and_what_it_ran_starts_elsewhere() {
         await_some("the leases of the profile are in force", || scene.leases_are_short());
     }
     // The node's process dies; its guard and what it runs go on.
-    let (lost_wall, lost_boot) = (wall_ms(), boot_ns());
+    let lost_wall = wall_ms();
+    let lost_boot = boot_ns();
     scene.cluster.kill(2);
     assert!(runs(scene.pid), "it is critical: nothing but its power ends it");
     let row = scene.moved();
@@ -158,7 +159,9 @@ fn tell_parts(fence: &Value, lost_wall: u64, lost_boot: u64, path: &Path) {
         let line = history.iter().find(|line| line["text"].as_str().unwrap().contains(word)).unwrap();
         line["at"].as_u64().unwrap()
     };
-    let (asked, begun, proven) = (fence["begun_at"].as_u64().unwrap(), at("attempt 1"), at("read back"));
+    let asked = fence["begun_at"].as_u64().unwrap();
+    let begun = at("attempt 1");
+    let proven = at("read back");
     let began = await_some("the next instance has recorded its start", || {
         let last = record(path).into_iter().rfind(|line| line.event == "start");
         last.map(|line| line.boottime_ns).filter(|began| *began > lost_boot).ok_or_else(String::new)
@@ -237,7 +240,8 @@ fn when_no_level_proves_it_the_node_stays_blocked_and_says_what_to_do() {
 
 /// A device that only writes down what it is asked, and takes its time.
 fn scribe(dir: &Path) -> (PathBuf, String) {
-    let (calls, script) = (dir.join("device-calls"), dir.join("device"));
+    let calls = dir.join("device-calls");
+    let script = dir.join("device");
     let text = format!("#!/bin/sh\necho $1 >>{}\n[ $1 = status ] && echo off\nexit 0\n", calls.display());
     std::fs::write(&script, text).unwrap();
     use std::os::unix::fs::PermissionsExt;

@@ -69,7 +69,8 @@ fn plan_and_deploy_judge_a_file_by_what_the_nodes_have_and_note_what_is_not_mean
 #[test]
 fn files_are_checked_and_keys_explained_without_a_node() {
     let dir = tempfile::tempdir().unwrap();
-    let (file, data) = (dir.path().join("file.yaml"), dir.path().join("data"));
+    let file = dir.path().join("file.yaml");
+    let data = dir.path().join("data");
     let port = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let taken = port.local_addr().unwrap().port();
     let node =

@@ -81,7 +81,8 @@ impl Curl {
     /// `METHOD PATH [BODY]`
     pub fn send(&self, request: &str) -> HttpAnswer {
         let mut words = request.splitn(3, ' ');
-        let (method, path) = (words.next().unwrap(), words.next().unwrap());
+        let method = words.next().unwrap();
+        let path = words.next().unwrap();
         let mut curl = Command::new("curl");
         curl.args([
             "-s",

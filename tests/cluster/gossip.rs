@@ -148,7 +148,8 @@ fn a_member_that_was_away_while_the_key_changed_comes_back_and_strangers_stay_ou
     rig.processes[2] = None;
     rig.await_statuses(0, &["alive", "alive", "failed"]);
     assert_ne!(rig.json(0, &["members", "m2"]).unwrap()["items"][0]["accusers"], json!([]));
-    let (old, new) = (rig.first_key.clone(), rig.make_key("next.key"));
+    let old = rig.first_key.clone();
+    let new = rig.make_key("next.key");
     for step in [["install", "next.key"], ["use", &new]] {
         await_json(|| rig.json(0, &[&["gossip", "key"], &step[..]].concat()), |_| true);
     }
@@ -181,7 +182,8 @@ fn a_member_that_was_away_while_the_key_changed_comes_back_and_strangers_stay_ou
 fn a_member_that_is_stopped_for_five_seconds_accuses_nobody() {
     let rig = GossipRig::with_members(4, &[]);
     let count = |counter: &str| rig.json(3, &["gossip", "info"]).unwrap()[counter].as_u64().unwrap();
-    let (accusations, stalls) = (count("accusations"), count("stalls"));
+    let accusations = count("accusations");
+    let stalls = count("stalls");
     rig.signal(3, Signal::STOP);
     // The length of the stop is the subject here.
     std::thread::sleep(Duration::from_secs(5));

@@ -36,7 +36,8 @@ fn timed_an_idle_pass_and_the_view_of_one_change_take_a_fraction_of_a_look_at_ev
 fn timed_a_follower_on_which_somebody_looks_hears_of_a_change_long_before_its_next_heartbeat() {
     let cluster = Cluster::formed(3);
     let leader = cluster.leader(0).unwrap();
-    let (watched, host) = ((leader + 1) % 3, &cluster.members[(leader + 2) % 3].name);
+    let watched = (leader + 1) % 3;
+    let host = &cluster.members[(leader + 2) % 3].name;
     let flag = cluster.dir.path().join("broken");
     cluster.deploy(
         leader,

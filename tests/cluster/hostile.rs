@@ -101,7 +101,8 @@ fn descriptors(pid: u64) -> usize {
 
 /// As many as stay open: those of callers that have gone are closed in a while.
 fn settled_descriptors(pid: u64) -> usize {
-    let (mut count, mut times) = (descriptors(pid), 0);
+    let mut count = descriptors(pid);
+    let mut times = 0;
     await_some("its descriptors settle", || {
         let now = descriptors(pid);
         times = if now == count { times + 1 } else { 0 };
@@ -259,7 +260,9 @@ fn garbage_and_silence_on_every_port_are_hung_up_on() {
                 });
             }
         }
-        let (http, grpc, bind) = (target.http(), target.grpc(), target.bind());
+        let http = target.http();
+        let grpc = target.grpc();
+        let bind = target.bind();
         scope.spawn(move || hung_up(connect(http), "drops of a header", b"x", LONG));
         scope.spawn(move || {
             hung_up(connect(http), "headers without end", b"GET / HTTP/1.1\r\nA: b\r\n", LONG)
@@ -284,7 +287,8 @@ fn garbage_and_silence_on_every_port_are_hung_up_on() {
         let mut node = Caller::to(target.bind(), Some(&target.secret)).await;
         let endless = Bytes::from_static(b"\x01\xff\xff\xff\xff\x0f");
         for body in [Bytes::new(), Bytes::from(garbage.clone()), endless] {
-            let (path, packet) = ("/quorate.cluster.v1.Cluster/Register", Packet { body: body.clone() });
+            let path = "/quorate.cluster.v1.Cluster/Register";
+            let packet = Packet { body: body.clone() };
             let error = node.ask::<_, Packet>(path, packet).await.unwrap_err();
             assert_eq!(error.code(), Code::InvalidArgument, "{path}: {error}");
             for path in ["/quorate.cluster.v1.Cluster/Heartbeat", "/quorate.cluster.v1.Cluster/Relay"] {
@@ -411,7 +415,8 @@ fn a_call_whose_connection_breaks_in_the_middle_is_made_again_at_another_node() 
         let (mut stream, _) = dying.accept().unwrap();
         stream.set_read_timeout(Some(LONG)).unwrap();
         stream.write_all(&HELLO[HELLO.len() - 9..]).unwrap();
-        let (mut came, mut piece) = (Vec::new(), [0; 4096]);
+        let mut came = Vec::new();
+        let mut piece = [0; 4096];
         while !came.windows(8).any(|bytes| bytes == b"held-key") {
             let count = stream.read(&mut piece).unwrap();
             assert!(count > 0, "the call never came");

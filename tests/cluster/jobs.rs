@@ -10,8 +10,10 @@ use crate::cluster::rig::Cluster;
 
 #[test]
 fn each_tick_runs_once_over_leader_kills_and_a_cut() {
-    let (mut cluster, ticks) = (Cluster::prepared(3).apart(&["main"]).form(), size_from("QUORATE_TICKS", 40));
-    let (record, jobs) = (cluster.write_text("ticks", ""), (ticks / 100).max(2));
+    let mut cluster = Cluster::prepared(3).apart(&["main"]).form();
+    let ticks = size_from("QUORATE_TICKS", 40);
+    let record = cluster.write_text("ticks", "");
+    let jobs = (ticks / 100).max(2);
     let script = format!("echo $QUORATE_JOB $(date -d $QUORATE_SCHEDULED_AT +%s) >> {}", record.display());
     // Critical, so that a run on the side that is cut off is waited for, and not tried again.
     let rest = format!(

@@ -245,7 +245,8 @@ fn the_only_node_goes_on_under_another_host_and_from_a_copy_once_its_operator_sa
         cluster.kill(0);
     }
 
-    let (data, old) = (cluster.data(0), cluster.dir.path().join("old"));
+    let data = cluster.data(0);
+    let old = cluster.dir.path().join("old");
     std::fs::rename(&data, &old).unwrap();
     assert!(std::process::Command::new("cp").arg("-a").arg(&old).arg(&data).status().unwrap().success());
     cluster.start(0, &["--accept-moved-data"]);

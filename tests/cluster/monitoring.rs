@@ -102,7 +102,8 @@ fn the_rules_rest_in_a_drain_and_fire_in_a_split() {
 #[test]
 fn the_series_do_not_grow_with_deployments() {
     let cluster = Cluster::formed(1);
-    let (curl, mut first) = (Curl::of_node(&cluster, 0), None);
+    let curl = Curl::of_node(&cluster, 0);
+    let mut first = None;
     for round in 0..size_from("QUORATE_DEPLOYS", 30) {
         let spec = format!("spec: {{command: [sleep, '{}']}}", 600 + round);
         assert!(
@@ -144,7 +145,8 @@ fn a_migration_is_one_trace_from_the_request_to_the_start_on_the_other_node() {
     let collector = PostReceiver::start();
     let _cluster = trace_migration(&collector.url);
     let spans = await_some("the spans of three nodes have come", || {
-        let (mut spans, mut names) = (Vec::new(), String::new());
+        let mut spans = Vec::new();
+        let mut names = String::new();
         for batch in collector.bodies().iter().map(|body| &body["resourceSpans"][0]) {
             for span in batch["scopeSpans"][0]["spans"].as_array().unwrap() {
                 names += &format!(
@@ -171,7 +173,8 @@ fn a_migration_is_one_trace_from_the_request_to_the_start_on_the_other_node() {
 #[test]
 fn a_collector_of_others_shows_that_trace() {
     let programs = find_part("collector");
-    let (dir, ports) = (tempfile::tempdir().unwrap(), free_ports(2));
+    let dir = tempfile::tempdir().unwrap();
+    let ports = free_ports(2);
     let tmux = || {
         let mut command = Command::new("tmux");
         command.args(["-f", "/dev/null", "-S"]).arg(dir.path().join("socket"));

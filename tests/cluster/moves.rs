@@ -43,8 +43,10 @@ fn find_operation(cluster: &Cluster, id: &Value) -> Result<Value, String> {
 
 #[test]
 fn a_migration_whose_nodes_are_killed_ends_with_one_owner_and_all_of_its_state() {
-    let (rounds, seed) = (read_number("QUORATE_ROUNDS", 9), read_number("QUORATE_SEED", 1));
-    let (mut cluster, mut random) = (form_patient_cluster(), StdRng::seed_from_u64(seed));
+    let rounds = read_number("QUORATE_ROUNDS", 9);
+    let seed = read_number("QUORATE_SEED", 1);
+    let mut cluster = form_patient_cluster();
+    let mut random = StdRng::seed_from_u64(seed);
     let record = cluster.dir.path().join("record");
     let spec = json!({"command": ["sh", "-c", COUNTER, record]});
     cluster.deploy(
@@ -52,20 +54,23 @@ fn a_migration_whose_nodes_are_killed_ends_with_one_owner_and_all_of_its_state()
         &json!({"name": "db", "spec": spec, "state": "data", "health": {"min_uptime": "200ms"}}).to_string(),
     );
     let read_record = || fs::read_to_string(&record).unwrap_or_default();
-    let (mut results, mut undisturbed) = (BTreeMap::<String, u32>::new(), Duration::ZERO);
+    let mut results = BTreeMap::<String, u32>::new();
+    let mut undisturbed = Duration::ZERO;
     // The first round measures how long a move takes.
     for round in 0..=rounds {
-        let (source, counted) = (cluster.place(&cluster.running(0, "db", 1)[0]["node"]), read_record().len());
+        let source = cluster.place(&cluster.running(0, "db", 1)[0]["node"]);
+        let counted = read_record().len();
         await_some("it counts on", || {
             if read_record().len() > counted { Ok(()) } else { Err(format!("round {round}")) }
         });
-        let (target, leader) =
-            ((source + random.random_range(1..3)) % 3, await_some("a leader", || cluster.leader(0)));
+        let target = (source + random.random_range(1..3)) % 3;
+        let leader = await_some("a leader", || cluster.leader(0));
         let id = await_some("the move begins", || {
             cluster.json(0, &["migrate", "db", "--to", &cluster.members[target].name])
         })["operation"]
             .clone();
-        let (began, victim) = (Instant::now(), [source, target, leader][round as usize % 3]);
+        let began = Instant::now();
+        let victim = [source, target, leader][round as usize % 3];
         if round > 0 {
             std::thread::sleep(undisturbed.mul_f64(random.random()));
             cluster.kill(victim);
@@ -98,7 +103,8 @@ fn a_migration_whose_nodes_are_killed_ends_with_one_owner_and_all_of_its_state()
 #[test]
 fn timed_a_long_drain_keeps_every_minimum_and_ends_where_and_when_it_was_foretold() {
     const REPLICAS: u64 = 5;
-    let (cluster, services) = (form_patient_cluster(), read_number("QUORATE_INSTANCES", 20) / REPLICAS);
+    let cluster = form_patient_cluster();
+    let services = read_number("QUORATE_INSTANCES", 20) / REPLICAS;
     let record_of = |number| cluster.dir.path().join(format!("record-{number}"));
     let service = |number| {
         json!({
@@ -116,8 +122,9 @@ fn timed_a_long_drain_keeps_every_minimum_and_ends_where_and_when_it_was_foretol
     ["n1", "n3"].into_iter().for_each(|node| cluster.done(0, &["uncordon", node]));
 
     let plan = cluster.json(2, &["drain", "n2", "--max-in-flight", "8", "--dry-run"]).unwrap();
-    let (worst_case, began, mut writes) =
-        (Duration::from_millis(plan["worst_case_ms"].as_u64().unwrap()), Instant::now(), 0);
+    let worst_case = Duration::from_millis(plan["worst_case_ms"].as_u64().unwrap());
+    let began = Instant::now();
+    let mut writes = 0;
     let drain =
         ["drain", "n2", "--max-in-flight", "8", "--wait", "--expect", plan["digest"].as_str().unwrap()];
     std::thread::scope(|scope| {

@@ -137,7 +137,8 @@ fn relay(to: u16, there: Gate, back: Gate, over: Arc<AtomicBool>) -> u16 {
     .find_map(|(listener, datagrams)| Some((listener, datagrams.ok()?)))
     .unwrap();
     let port = listener.local_addr().unwrap().port();
-    let (gate, end) = (there.clone(), over.clone());
+    let gate = there.clone();
+    let end = over.clone();
     std::thread::spawn(move || pass_datagrams(&datagrams, to, &gate, &end));
     std::thread::spawn(move || {
         while let Ok((near, _)) = listener.accept() {
@@ -150,10 +151,13 @@ fn relay(to: u16, there: Gate, back: Gate, over: Arc<AtomicBool>) -> u16 {
                 stream.set_nodelay(true).unwrap();
                 stream.set_read_timeout(Some(LOOK)).unwrap();
             }
-            let (near_again, far_again) = (near.try_clone().unwrap(), far.try_clone().unwrap());
-            let (gate, end) = (there.clone(), over.clone());
+            let near_again = near.try_clone().unwrap();
+            let far_again = far.try_clone().unwrap();
+            let gate = there.clone();
+            let end = over.clone();
             std::thread::spawn(move || pump(near, far, &gate, &end));
-            let (gate, end) = (back.clone(), over.clone());
+            let gate = back.clone();
+            let end = over.clone();
             std::thread::spawn(move || pump(far_again, near_again, &gate, &end));
         }
     });

@@ -57,7 +57,8 @@ fn each_incident_is_told_once_and_so_is_its_end() {
     for round in 0..size_from("QUORATE_ROUNDS", 4) {
         let leader = await_some("a leader", || cluster.leader(0));
         // First the leader, which is the one that would tell.
-        let (victim, other) = ((leader + round / 5) % 3, (leader + round / 5 + 1) % 3);
+        let victim = (leader + round / 5) % 3;
+        let other = (leader + round / 5 + 1) % 3;
         let await_firing = |words: &str| await_message(&receiver, round * 2 + 1, "firing", words);
         let node = format!("node/n{}", victim + 1);
         let firing;

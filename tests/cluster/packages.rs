@@ -14,7 +14,8 @@ use crate::cluster::rig::quorate;
 #[test]
 fn an_upgrade_of_the_package_leaves_what_runs_alone() {
     let root = unit_host::root();
-    let (program, out) = (quorate().get_program().to_owned(), tempfile::tempdir().unwrap());
+    let program = quorate().get_program().to_owned();
+    let out = tempfile::tempdir().unwrap();
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("packaging/package.sh");
     let made = Command::new(script).arg(out.path()).arg(&program).output().unwrap();
     assert!(made.status.success(), "{}", String::from_utf8_lossy(&made.stderr));
@@ -54,7 +55,8 @@ fn an_upgrade_of_the_package_leaves_what_runs_alone() {
         let all: Value = serde_json::from_str(&run(&["quorate", "-o", "json", list])?).unwrap();
         Ok(all["items"][0].clone())
     };
-    let (before, node_before) = (first("instances").unwrap(), first("nodes").unwrap());
+    let before = first("instances").unwrap();
+    let node_before = first("nodes").unwrap();
 
     done(&["sh", "-c", "printf '#!/bin/sh\\nexit 101\\n' | install /dev/stdin /usr/sbin/policy-rc.d"]);
     let said = done(&["/var/lib/dpkg/info/quorate.postinst", "configure", "0.1.0"]);
@@ -64,7 +66,8 @@ fn an_upgrade_of_the_package_leaves_what_runs_alone() {
 
     done(&["dpkg", "--install", package]);
     await_some("the new node runs what the old one ran", || {
-        let (now, node) = (first("instances")?, first("nodes")?);
+        let now = first("instances")?;
+        let node = first("nodes")?;
         let runs_on = now["state"] == "running" && now["pid"] == before["pid"];
         if runs_on && node["pid"] != node_before["pid"] { Ok(()) } else { Err(format!("{now} {node}")) }
     });

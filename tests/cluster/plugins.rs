@@ -34,7 +34,8 @@ const SECTION: &str = "plugin:\n  enable: true\n  plugins:\n";
 #[test]
 fn plugins_that_misbehave_are_killed_and_named_and_the_node_goes_on() {
     let cluster = Cluster::prepared(1);
-    let (dir, pids) = (cluster.dir.path().to_owned(), cluster.dir.path().join("pids"));
+    let dir = cluster.dir.path().to_owned();
+    let pids = cluster.dir.path().join("pids");
     let escape = format!("(setsid sleep 600 & echo $! >> {})", pids.display());
     let cases = [
         ("hangs", "trap '' TERM; sleep 600", "did not answer within 5s and was killed"),
@@ -81,8 +82,10 @@ fn plugins_that_misbehave_are_killed_and_named_and_the_node_goes_on() {
 
 #[test]
 fn the_examples_start_and_check_a_service_where_they_are_installed() {
-    let (cluster, target) = (Cluster::prepared(3), std::net::TcpListener::bind("127.0.0.1:0").unwrap());
-    let (dir, address) = (cluster.dir.path().to_owned(), target.local_addr().unwrap());
+    let cluster = Cluster::prepared(3);
+    let target = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let dir = cluster.dir.path().to_owned();
+    let address = target.local_addr().unwrap();
     let lines = copy_example(&dir, "archive", "type: python")
         + &copy_example(
             &dir,

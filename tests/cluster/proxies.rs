@@ -122,7 +122,8 @@ fn haproxy_keeps_100_endpoints_through_restarts_and_a_lost_quorum() {
 fn streams_and_waits_pass_through_nginx_with_its_defaults() {
     let program = require_nginx();
     let cluster = Cluster::formed(1);
-    let (curl, port) = (Curl::of_node(&cluster, 0), free_ports(1)[0]);
+    let curl = Curl::of_node(&cluster, 0);
+    let port = free_ports(1)[0];
     let folders = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"]
         .map(|it| format!("{it}_temp_path tmp;"))
         .concat();
@@ -158,7 +159,8 @@ fn streams_and_waits_pass_through_nginx_with_its_defaults() {
 #[test]
 fn a_client_that_is_still_sending_reads_its_refusal() {
     let cluster = Cluster::formed(1);
-    let (curl, body) = (Curl::of_node(&cluster, 0), "x".repeat(24 << 20));
+    let curl = Curl::of_node(&cluster, 0);
+    let body = "x".repeat(24 << 20);
     expect_line(&mut send_request(curl.port, &curl.token, "POST /sessions/a", &body), " 413 ");
     expect_line(&mut send_request(curl.port, "a-token-that-is-wrong", "POST /sessions/a", &body), " 401 ");
 }

@@ -30,7 +30,8 @@ async fn puts_of_one_stream_are_decided_each_on_its_own_whichever_node_takes_the
         let putter = putter(&cluster, at).await;
         let key = |n: usize| format!("{at}/{n}");
         let done = join_all((0..300).map(|n| {
-            let (putter, key) = (putter.clone(), key(n));
+            let putter = putter.clone();
+            let key = key(n);
             async move { putter.put(put(&key, &format!("value {n}"))).await }
         }));
         assert!(done.await.iter().all(Result::is_ok));

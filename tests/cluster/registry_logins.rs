@@ -27,7 +27,8 @@ const CASES: [(&str, &str); 4] = [
 #[test]
 fn a_pull_uses_the_login_of_a_helper_or_says_why_it_has_none() {
     let cluster = Cluster::prepared(1);
-    let (dir, socket) = (cluster.dir.path(), cluster.dir.path().join("engine"));
+    let dir = cluster.dir.path();
+    let socket = cluster.dir.path().join("engine");
     let script = project_file("tests/cluster/refusing_engine.py");
     let _engine = KilledAtEnd(Command::new("python3").arg(script).arg(&socket).spawn().unwrap());
     await_some("the engine listens", || socket.metadata().map_err(|error| error.to_string()));

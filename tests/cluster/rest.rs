@@ -147,24 +147,27 @@ fn curl_does_on_every_route_what_the_role_of_its_token_allows() {
     }
     let cluster = cluster.form();
     let curl = deploy_by_follower(&cluster);
-    let (viewer, paths) =
-        (curl.with_role("viewer"), curl.expect_json("GET /openapi.json", 200)["paths"].take());
+    let viewer = curl.with_role("viewer");
+    let paths = curl.expect_json("GET /openapi.json", 200)["paths"].take();
     let methods_of = |(path, methods): (&String, &Value)| {
         Vec::from_iter(methods.as_object().unwrap().keys().map(|method| (path.clone(), method.clone())))
     };
     let all: BTreeSet<_> = paths.as_object().unwrap().iter().flat_map(methods_of).collect();
-    let (mut tried, mut wrong) = (BTreeSet::new(), Vec::new());
+    let mut tried = BTreeSet::new();
+    let mut wrong = Vec::new();
     for (request, status, words) in TOUR {
         let [method, path] = [0, 1].map(|at| request.split([' ', '?']).nth(at).unwrap());
         let matches_path = |form: &str| {
-            let (form, path) = (form.trim_start_matches("/api/v1").split('/'), path.split('/'));
+            let form = form.trim_start_matches("/api/v1").split('/');
+            let path = path.split('/');
             form.clone().count() == path.clone().count()
                 && form.zip(path).all(|(a, b)| a == b || a.starts_with('{'))
         };
         let route = all.iter().find(|it| matches_path(&it.0) && it.1.eq_ignore_ascii_case(method)).unwrap();
         tried.insert(route.clone());
         curl.with_token("wrong").expect_json(request, 401);
-        let (seen, may_look) = (viewer.send(request), paths[&route.0][&route.1]["x-role"] == "viewer");
+        let seen = viewer.send(request);
+        let may_look = paths[&route.0][&route.1]["x-role"] == "viewer";
         assert!((seen.status == 403) != may_look && !seen.text.contains("hush"), "{request}: {seen:?}");
         let answer = curl.send(request);
         if answer.status != *status || !answer.text.contains(words) {
@@ -212,7 +215,8 @@ fn mistakes_change_nothing_and_a_write_is_repeated_safely() {
 
     // The leader has a write in its own log when it finds that nobody answers.
     let leader = cluster.leader(0).unwrap();
-    let (curl, others) = (Curl::of_node(&cluster, leader), [1, 2].map(|step| (leader + step) % 3));
+    let curl = Curl::of_node(&cluster, leader);
+    let others = [1, 2].map(|step| (leader + step) % 3);
     let id = quorate_rig::wait::await_some("an outcome is unknown", || {
         cluster.put(leader, "quorum", "is there");
         others.into_iter().for_each(|at| cluster.signal(at, Signal::STOP));
@@ -234,10 +238,13 @@ fn mistakes_change_nothing_and_a_write_is_repeated_safely() {
 fn a_blocking_read_waits_for_its_own_rows_and_a_stream_ends_with_its_token() {
     let cluster = Cluster::formed(3);
     let curl = deploy_by_follower(&cluster);
-    let (viewer, first, began) = (curl.with_role("viewer"), curl.send("GET /services/web"), Instant::now());
+    let viewer = curl.with_role("viewer");
+    let first = curl.send("GET /services/web");
+    let began = Instant::now();
     std::thread::scope(|threads| {
         let read = |wait: u32| curl.send(&format!("GET /services/web?index={}&wait_ms={wait}", first.index));
-        let (short, long) = (threads.spawn(move || read(3_000)), threads.spawn(move || read(600_000)));
+        let short = threads.spawn(move || read(3_000));
+        let long = threads.spawn(move || read(600_000));
         let stream = threads.spawn(|| viewer.send("GET /watch"));
         curl.expect_json(&DEPLOY.replace("web", "other"), 200);
         assert!(short.join().unwrap().index == first.index && began.elapsed() >= Duration::from_secs(3));

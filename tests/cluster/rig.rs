@@ -98,7 +98,8 @@ impl Cluster {
 
     /// Starts all nodes and has them form a cluster.
     pub fn form(self) -> Self {
-        let (count, mut cluster) = (self.members.len(), self);
+        let count = self.members.len();
+        let mut cluster = self;
         cluster.start(0, &[]);
         cluster.ready(0);
         for at in 1..count {
@@ -186,7 +187,8 @@ impl Cluster {
 
     fn write_file(&self, at: usize) {
         let Member { name, timing, extra, bind, grpc, http, .. } = &self.members[at];
-        let (data, bootstrap) = (self.data(at), at == 0);
+        let data = self.data(at);
+        let bootstrap = at == 0;
         let text = format!(
             "node_id: {name}\nbind_addr: 127.0.0.1:{bind}\ngrpc_port: {grpc}\nhttp_port: {http}\n\
              data_dir: {}\nbootstrap: {bootstrap}\nlabels: {{zone: z{at}}}\nlog: {{level: debug}}\n\

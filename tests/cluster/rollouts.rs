@@ -43,7 +43,8 @@ fn timed_a_crashing_canary_is_gone_and_the_old_version_whole_within_ten_seconds(
             &path,
         );
         assert_prints(&cluster, &format!("{} --wait", deploy_line(&cluster, &good)), 0, "healthy");
-        let (before, began) = (list_runs(&path), Instant::now());
+        let before = list_runs(&path);
+        let began = Instant::now();
         let bad = good.replace("workload,", "workload, --crash-after, '0.1',");
         assert_prints(
             &cluster,
@@ -145,10 +146,8 @@ fn a_dry_run_changes_nothing_and_binds_the_write_to_what_it_showed() {
     assert_eq!(read_audit(), before);
 
     let plan = cluster.json(1, &["drain", &node, "--dry-run"]).unwrap();
-    let (target, bound) = (
-        plan["slots"][0]["to"].as_str().unwrap(),
-        format!("drain {node} --wait --expect {}", plan["digest"].as_str().unwrap()),
-    );
+    let target = plan["slots"][0]["to"].as_str().unwrap();
+    let bound = format!("drain {node} --wait --expect {}", plan["digest"].as_str().unwrap());
     cluster.done(0, &["cordon", target]);
     assert!(cluster.json(1, &bound.split(' ').collect::<Vec<_>>()).unwrap_err().contains("stale_revision"));
     cluster.done(0, &["uncordon", target]);

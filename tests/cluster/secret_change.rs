@@ -20,10 +20,13 @@ fn the_secret_changes_under_load_without_a_refused_call_or_a_lost_lease() {
     };
     let before = pids(&cluster);
     let old = std::fs::read_to_string(cluster.data(0).join("secret")).unwrap();
-    let (stop, done) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
+    let stop = Arc::new(AtomicBool::new(false));
+    let done = Arc::new(AtomicU64::new(0));
     // One client keeps its connections, the other makes a new one for each call; both know the old secret alone.
     let clients = [false, true].map(|connects_anew| {
-        let (stop, done, old) = (stop.clone(), done.clone(), old.clone());
+        let stop = stop.clone();
+        let done = done.clone();
+        let old = old.clone();
         let address = format!("127.0.0.1:{}", cluster.members[usize::from(connects_anew)].grpc);
         std::thread::spawn(move || {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();

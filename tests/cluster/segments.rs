@@ -129,7 +129,8 @@ fn timed_an_isolated_leader_says_so_refuses_writes_and_is_no_leader_to_the_other
 fn one_way(cut: impl Fn(&Cluster, usize), hearer: impl Fn(usize) -> usize) {
     let cluster = Cluster::prepared(3).apart(&["a", "b"]).form();
     let old = await_some("a leader", || cluster.leader(0));
-    let (one, two) = ((old + 1) % 3, (old + 2) % 3);
+    let one = (old + 1) % 3;
+    let two = (old + 2) % 3;
     cluster.put(one, "before", "kept");
     tells(&cluster, one, &[]);
     cut(&cluster, old);

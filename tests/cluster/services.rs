@@ -13,7 +13,8 @@ fn a_node_that_is_killed_and_restarted_adopts_its_services() {
     let record_of = cluster.dir.path().join("solo.jsonl");
     cluster.deploy(0, &workload("solo", "exclusive: true", &record_of));
     let row = cluster.running(0, "solo", 1).remove(0);
-    let (node, pid) = (row["node"].as_str().unwrap().to_owned(), row["pid"].as_u64().unwrap());
+    let node = row["node"].as_str().unwrap().to_owned();
+    let pid = row["pid"].as_u64().unwrap();
     let at = cluster.members.iter().position(|member| member.name == node).unwrap();
     cluster.kill(at);
     cluster.start(at, &[]);
@@ -85,7 +86,8 @@ fn a_frozen_node_loses_its_lease_and_its_guard_stops_what_runs_there() {
     let record_of = cluster.dir.path().join("solo.jsonl");
     cluster.deploy(0, &workload("solo", "exclusive: true\npriority: low", &record_of));
     let row = cluster.running(0, "solo", 1).remove(0);
-    let (at, pid) = (cluster.place(&row["node"]), row["pid"].as_u64().unwrap());
+    let at = cluster.place(&row["node"]);
+    let pid = row["pid"].as_u64().unwrap();
     let other = (at + 1) % 3;
     cluster.signal(at, Signal::STOP);
     await_some("the guard ends it at the deadline", || {

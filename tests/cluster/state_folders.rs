@@ -133,7 +133,8 @@ fn a_migration_with_something_that_is_not_the_services_own_names_it_and_leaves_a
     fs::hard_link(secret.join("key"), data.join("linked")).unwrap();
     refused("linked");
     fs::remove_file(data.join("linked")).unwrap();
-    let (kind, mode) = (rustix::fs::FileType::CharacterDevice, rustix::fs::Mode::RUSR);
+    let kind = rustix::fs::FileType::CharacterDevice;
+    let mode = rustix::fs::Mode::RUSR;
     rustix::fs::mknodat(rustix::fs::CWD, data.join("null"), kind, mode, rustix::fs::makedev(1, 3)).unwrap();
     refused("null");
     fs::remove_file(data.join("null")).unwrap();

@@ -29,7 +29,8 @@ fn on_terminal(cluster: &Cluster, arguments: &[&str]) -> String {
     let mut child = pair.slave.spawn_command(command).unwrap();
     drop(pair.slave);
     let mut output = pair.master.try_clone_reader().unwrap();
-    let (mut all, mut piece) = (Vec::new(), [0_u8; 4_096]);
+    let mut all = Vec::new();
+    let mut piece = [0_u8; 4_096];
     // The end of a terminal reads as an error.
     while let Ok(count @ 1..) = output.read(&mut piece) {
         all.extend_from_slice(&piece[..count]);
@@ -50,7 +51,8 @@ fn nothing_that_others_wrote_steers_a_terminal_or_breaks_a_table() {
     cluster.ready(0);
     cluster.deploy(0, "name: idle\nspec: {command: [sleep, 600]}\n");
     cluster.running(0, "idle", 1);
-    let (key, value) = (format!("key {HOSTILE}"), format!("value {HOSTILE}\nsecond line"));
+    let key = format!("key {HOSTILE}");
+    let value = format!("value {HOSTILE}\nsecond line");
     cluster.put(0, &key, &value);
     let by =
         quorate().arg("--data-dir").arg(cluster.data(0)).args(["cordon", "n1"]).env("USER", HOSTILE).output();
@@ -58,8 +60,8 @@ fn nothing_that_others_wrote_steers_a_terminal_or_breaks_a_table() {
 
     let text = |arguments: &[&str]| {
         let output = cluster.run(0, arguments);
-        let (out, err) =
-            (String::from_utf8(output.stdout).unwrap(), String::from_utf8(output.stderr).unwrap());
+        let out = String::from_utf8(output.stdout).unwrap();
+        let err = String::from_utf8(output.stderr).unwrap();
         assert_eq!(steering(&out), Vec::<char>::new(), "{arguments:?}: {out:?}");
         assert_eq!(steering(&err), Vec::<char>::new(), "{arguments:?}: {err:?}");
         out

@@ -75,7 +75,9 @@ fn peak_kib(pid: u64) -> u64 {
 
 /// The same, once what it was sent has been worked through.
 fn settled_peak_kib(pid: u64) -> u64 {
-    let (mut peak, mut grown, begun) = (peak_kib(pid), Instant::now(), Instant::now());
+    let mut peak = peak_kib(pid);
+    let mut grown = Instant::now();
+    let begun = Instant::now();
     while grown.elapsed() < STUCK && begun.elapsed() < STUCK * 4 {
         std::thread::sleep(Duration::from_millis(50));
         if peak_kib(pid) > peak {
@@ -128,7 +130,8 @@ fn cost_of(what: &str, port: impl Fn(&Member) -> u16, bytes: &[u8]) -> u64 {
     cluster.start(0, &[]);
     cluster.ready(0);
     let pid = cluster.node(0, 0).unwrap()["pid"].as_u64().unwrap();
-    let (member, port) = (&cluster.members[0], port(&cluster.members[0]));
+    let member = &cluster.members[0];
+    let port = port(&cluster.members[0]);
     forget_peak(pid);
     let before = peak_kib(pid);
     let (open, sent) = flood(|| if port == member.http { connect(port) } else { greeted(port) }, bytes);

@@ -31,7 +31,8 @@ pub fn connect(port: u16) -> TcpStream {
 pub fn hung_up(mut stream: TcpStream, what: &str, drip: &[u8], within: Duration) -> Vec<u8> {
     let deadline = Instant::now() + within;
     stream.set_read_timeout(Some(Duration::from_millis(300))).unwrap();
-    let (mut came, mut piece) = (Vec::new(), [0; 4096]);
+    let mut came = Vec::new();
+    let mut piece = [0; 4096];
     while Instant::now() < deadline {
         match stream.read(&mut piece) {
             Ok(0) => return came,

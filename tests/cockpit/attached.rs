@@ -111,7 +111,8 @@ fn home_foretells_a_death_and_the_log_follows_the_instance_through_it() {
 #[test]
 fn places_list_and_change_the_cluster_and_other_nodes_and_logins_can_be_attached() {
     let demo = HeadlessDemo::start();
-    let (home, config) = (demo.home.path(), demo.home.path().join("config"));
+    let home = demo.home.path();
+    let config = demo.home.path().join("config");
     let token = demo.run(&["token", "create", "visitor", "--role", "viewer"]);
     let file = home.join("text");
     let path = file.to_str().unwrap();
@@ -220,9 +221,11 @@ fn a_copy_arrives_in_a_tmux_with_default_settings() {
 #[test]
 fn drawn_keys_pastes_and_sizes_change_nothing_on_any_terminal() {
     let number = |name, default| std::env::var(name).map_or(default, |text| text.parse::<u64>().unwrap());
-    let (seed, seconds) = (number("QUORATE_SEED", 1), number("QUORATE_SECONDS", 12));
+    let seed = number("QUORATE_SEED", 1);
+    let seconds = number("QUORATE_SECONDS", 12);
     println!("seed {seed}");
-    let (demo, mut random) = (HeadlessDemo::start(), StdRng::seed_from_u64(seed));
+    let demo = HeadlessDemo::start();
+    let mut random = StdRng::seed_from_u64(seed);
     let config = demo.home.path().join("config/quorate");
     std::fs::create_dir_all(&config).unwrap();
     std::fs::write(config.join("cockpit.toml"), "[keys]\nleave = []\npalette = []\nhelp = []\n").unwrap();
@@ -244,10 +247,12 @@ fn drawn_keys_pastes_and_sizes_change_nothing_on_any_terminal() {
         ["TERM=xterm-256color", "TERM=linux", "TERM=vt100", "TERM=xterm-direct", "NO_COLOR=1", "LANG=C"];
     let mut sent = 0;
     for terminal in terminals {
-        let (mut screen, begun) = (demo.attach(&[terminal], &[]), Instant::now());
+        let mut screen = demo.attach(&[terminal], &[]);
+        let begun = Instant::now();
         while begun.elapsed() < Duration::from_secs(seconds) / terminals.len() as u32 {
             let most = *[(6, 6), (40, 20), (140, 50), (140, 50), (500, 200)].choose(&mut random).unwrap();
-            let (x, y) = (random.random_range(1..=most.0), random.random_range(1..=most.1));
+            let x = random.random_range(1..=most.0);
+            let y = random.random_range(1..=most.1);
             match random.random_range(0..40) {
                 0 => screen.resize(x, y),
                 1..4 => screen.press(&format!("\x1b[<{};{x};{y}M", [0, 64, 65].choose(&mut random).unwrap())),

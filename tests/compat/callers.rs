@@ -89,7 +89,8 @@ fn services(program: &Path) -> String {
 /// What a command printed as JSON, as its shape; an error with its code.
 fn told(output: &Output) -> Value {
     let read = |bytes: &[u8]| serde_json::from_slice::<Value>(bytes).unwrap_or_default();
-    let (said, error) = (read(&output.stdout), read(&output.stderr));
+    let said = read(&output.stdout);
+    let error = read(&output.stderr);
     json!({ "said": shape(&said), "error": shape(&error), "code": error["error"]["code"] })
 }
 

@@ -105,7 +105,8 @@ fn a_mixed_cluster_loses_no_write_runs_nothing_twice_and_comes_to_one_state_on_t
     let records = cluster.dir.path().join("records");
     std::fs::create_dir(&records).unwrap();
     let service = |name: &str, extra: &str| {
-        let (program, record) = (released.display(), records.join(name));
+        let program = released.display();
+        let record = records.join(name);
         let command = format!("{program}, workload, --record, {}", record.display());
         format!("name: {name}\n{extra}\nspec: {{command: [{command}]}}\nstop: {{grace: 2s}}\n")
     };

@@ -63,7 +63,8 @@ fn read_files(root: &Path, below: &Path) -> Files {
     let mut files = Files::new();
     for entry in fs::read_dir(&folder).unwrap_or_else(|error| panic!("{}: {error}", folder.display())) {
         let entry = entry.unwrap();
-        let (name, metadata) = (below.join(entry.file_name()), entry.metadata().unwrap());
+        let name = below.join(entry.file_name());
+        let metadata = entry.metadata().unwrap();
         let content = if metadata.is_dir() {
             files.extend(read_files(root, &name));
             Vec::new()

@@ -70,7 +70,8 @@ const LASTING: [&str; 13] = [
 /// Of every priority, some exclusive, one with state and a health check, and the one that moves.
 fn services(released: &Path, records: &Path) -> String {
     let service = |name: &str, extra: &str, arguments: &str| {
-        let (program, record) = (released.display(), records.join(name));
+        let program = released.display();
+        let record = records.join(name);
         let record = record.display();
         format!(
             "name: {name}\n{extra}\nspec: {{command: [{program}, workload, --record, {record}{arguments}]}}\n"

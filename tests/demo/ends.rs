@@ -22,7 +22,8 @@ fn agent(dir: &std::path::Path, node: &str, action: &str) -> String {
 fn the_fence_device_ends_its_node_only_and_reads_back_what_is_left() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path().canonicalize().unwrap();
-    let (own, other) = (instance(&dir, "n2"), instance(&dir, "n21"));
+    let own = instance(&dir, "n2");
+    let other = instance(&dir, "n21");
     send(own.pid(), Signal::STOP);
     let status = agent(&dir, "n2", "status");
     assert_eq!(status.trim().lines().next_back(), Some("on"), "{status}");
@@ -43,7 +44,8 @@ fn the_keeper_ends_what_outlives_the_demo_frozen_or_not() {
     for node in ["n1", "n2"] {
         std::fs::create_dir_all(dir.join("nodes").join(node)).unwrap();
     }
-    let (frozen, going) = (instance(&dir, "n1"), instance(&dir, "n2"));
+    let frozen = instance(&dir, "n1");
+    let going = instance(&dir, "n2");
     send(frozen.pid(), Signal::STOP);
     let mut command = quorate();
     command.args(["demo", "keeper", "--dir"]).arg(&dir).stdin(Stdio::piped());

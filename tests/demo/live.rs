@@ -81,7 +81,8 @@ fn a_node_that_is_killed_is_fenced_and_comes_back_when_restarted() {
     };
     let mut node = String::new();
     until("db runs somewhere", SOON, || holder().inspect(|name| node.clone_from(name)).is_some());
-    let (before, guard) = (demo.pid(&node, "pid"), demo.pid(&node, "guard_pid"));
+    let before = demo.pid(&node, "pid");
+    let guard = demo.pid(&node, "guard_pid");
     demo.ctl("kill", &node);
     assert!(!runs(before), "its process is gone when the answer comes");
     // It held an exclusive service, so it is fenced: its guard and instances are ended as well.

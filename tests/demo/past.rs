@@ -27,8 +27,8 @@ fn step_until(bundle: &Bundle, node: &str, mut at: WallMs, holds: impl Fn(&Clust
 
 #[test]
 fn a_split_its_fencing_and_the_heal_replay_from_both_sides_without_the_cluster_and_its_secrets() {
-    let (demo, home) =
-        (Demo::with(&["--without-services", "--profile", "default"]), tempfile::tempdir().unwrap());
+    let demo = Demo::with(&["--without-services", "--profile", "default"]);
+    let home = tempfile::tempdir().unwrap();
     let [file, early, whole] =
         ["db.yaml", "early", "whole"].map(|name| home.path().join(name).to_str().unwrap().to_owned());
     let spec = "spec: {command: [sleep, '1000'], environment: {PASSWORD: hunter2}}";

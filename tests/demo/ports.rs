@@ -30,7 +30,8 @@ fn a_demo_whose_port_is_taken_draws_again() {
     let home_dir = home.path().canonicalize().unwrap();
     let started = (0..5).find_map(|number| start_with_a_port_taken(&home_dir.join(number.to_string())));
     let (mut demo, taken) = started.expect("a port is taken before its node starts");
-    let (mut ready, mut said) = (String::new(), String::new());
+    let mut ready = String::new();
+    let mut said = String::new();
     BufReader::new(demo.0.stdout.take().unwrap()).read_line(&mut ready).unwrap();
     send(demo.pid(), Signal::TERM);
     demo.0.stderr.take().unwrap().read_to_string(&mut said).unwrap();

@@ -91,7 +91,8 @@ async fn a_new_guard_enforces_a_stored_deadline_first() {
 async fn a_node_that_is_gone_harms_nothing_and_finds_all_again() {
     let mut rig = Rig::new().await;
     rig.start(&script("web", "1.5", "exec sleep 100")).await.unwrap();
-    let (pid, guard) = (rig.running("web").await, rig.guard_pid());
+    let pid = rig.running("web").await;
+    let guard = rig.guard_pid();
     rig.node_goes().await;
     rig.node_comes().await;
     assert_eq!((rig.running("web").await, rig.guard_pid()), (pid, guard));
@@ -101,8 +102,8 @@ async fn a_node_that_is_gone_harms_nothing_and_finds_all_again() {
 
 #[tokio::test]
 async fn without_control_groups_the_instance_of_another_guard_with_the_same_name_runs_on() {
-    let (one, other) =
-        (Rig::with(&["--track", "processes"]).await, Rig::with(&["--track", "processes"]).await);
+    let one = Rig::with(&["--track", "processes"]).await;
+    let other = Rig::with(&["--track", "processes"]).await;
     let mut pids = Vec::new();
     for rig in [&one, &other] {
         rig.start(&script("web", "1.5", "exec sleep 100")).await.unwrap();
@@ -118,7 +119,8 @@ async fn timed_once_let_go_nothing_is_left() {
     let mut rig = Rig::new().await;
     let text = "trap '' TERM; setsid sleep 300 & while :; do sleep 0.01; done";
     rig.start(&script("web", "1.5", text)).await.unwrap();
-    let (pid, guard) = (rig.running("web").await, rig.guard_pid());
+    let pid = rig.running("web").await;
+    let guard = rig.guard_pid();
     // The node is frozen or gone: the guard has to see to it alone.
     rig.node_goes().await;
     rig.let_go();

@@ -210,7 +210,8 @@ async fn a_check_reaches_the_instance_itself_wherever_it_listens_and_nobody_else
     let mut rig = Rig::new().await;
     let (executor, _guard) = executor(&mut rig).await;
     for (at, host) in ["127.0.0.9", "[::1]", "0.0.0.0"].into_iter().enumerate() {
-        let (name, port) = (format!("web{at}"), free_port());
+        let name = format!("web{at}");
+        let port = free_port();
         let address = format!("{host}:{port}");
         let command = [QUORATE, "workload", "--http", &address];
         let http = json!({"http": {"port": port, "path": "/healthz"}});

@@ -75,9 +75,11 @@ async fn answer(mut stream: impl AsyncRead + AsyncWrite + Unpin) {
 async fn what_a_server_answers_is_told_with_the_key_that_helps() {
     let mut rig = Rig::new().await;
     let (executor, _guard) = executor(&mut rig).await;
-    let (plain, tls) = (serve(None).await, serve(Some(self_signed_tls())).await);
+    let plain = serve(None).await;
+    let tls = serve(Some(self_signed_tls())).await;
     let named = json!({"Host": "shop.example"});
-    let (good, bad) = (Health::Healthy, Health::Unhealthy);
+    let good = Health::Healthy;
+    let bad = Health::Unhealthy;
     let cases = [
         (
             "strict",

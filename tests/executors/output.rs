@@ -16,7 +16,8 @@ async fn output_is_followed_across_rotations_line_by_line() {
     let text =
         "i=0; while [ $i -lt 60000 ]; do echo line $i; i=$((i+1)); done; echo the end >&2; exec sleep 100";
     rig.start(&script("talk", "1.5", text)).await.unwrap();
-    let (mut seen, mut next) = (String::new(), 0);
+    let mut seen = String::new();
+    let mut next = 0;
     until("the end comes", async || {
         let chunk = rig.guard().read_logs(slot("talk"), query(InstanceLogStart::Offset(next))).await.unwrap();
         assert_eq!(chunk.start, next, "output was lost");

@@ -97,7 +97,8 @@ async fn timed_the_twin_ends_what_is_past_its_deadline_with_the_guard_frozen_or_
     {
         let mut rig = armed(&["--track", track]).await;
         let [low, normal, critical] = one_of_each(&rig).await;
-        let (guard, twin) = (rig.guard_pid(), rig.guard().subscribe_status().borrow().twin_pid);
+        let guard = rig.guard_pid();
+        let twin = rig.guard().subscribe_status().borrow().twin_pid;
         let expiry = rig.renew_for(700).await;
         rig.node_goes().await;
         signal_process(guard, signal);
@@ -136,7 +137,8 @@ async fn timed_the_guard_alone_meets_deadlines_while_its_twin_is_frozen_or_dead(
 #[tokio::test]
 async fn a_guard_that_is_let_go_ends_a_frozen_twin_too() {
     let mut rig = armed(&[]).await;
-    let (guard, twin) = (rig.guard_pid(), rig.guard().subscribe_status().borrow().twin_pid);
+    let guard = rig.guard_pid();
+    let twin = rig.guard().subscribe_status().borrow().twin_pid;
     signal_process(twin, Signal::STOP);
     rig.node_goes().await;
     rig.let_go();
@@ -182,7 +184,8 @@ async fn timed_renewals_by_a_new_guard_reach_the_twin_of_the_old_one() {
     start.isolation = Isolation::Kill;
     rig.start(&start).await.unwrap();
     let pid = rig.running("web").await;
-    let (guard, first) = (rig.guard_pid(), rig.renew_for(1_500).await);
+    let guard = rig.guard_pid();
+    let first = rig.renew_for(1_500).await;
     signal_process(guard, Signal::KILL);
     comes_to(&rig, "another guard is armed", |status| status.pid != guard && status.unarmed.is_none()).await;
     let second = rig.renew_for(2_500).await;
@@ -195,7 +198,8 @@ async fn timed_renewals_by_a_new_guard_reach_the_twin_of_the_old_one() {
 async fn timed_with_no_holder_left_the_next_one_enforces_first() {
     let mut rig = armed(&[]).await;
     let [low, ..] = one_of_each(&rig).await;
-    let (guard, twin) = (rig.guard_pid(), rig.guard().subscribe_status().borrow().twin_pid);
+    let guard = rig.guard_pid();
+    let twin = rig.guard().subscribe_status().borrow().twin_pid;
     let expiry = rig.renew_for(400).await;
     rig.node_goes().await;
     // The residual risk that is stated: nobody is left who could act. A guard that runs on would start another twin.
@@ -217,7 +221,8 @@ async fn timed_with_no_holder_left_the_next_one_enforces_first() {
 async fn timed_holders_that_die_one_after_the_other_start_one_another() {
     let mut rig = armed(&[]).await;
     let [low, normal, _] = one_of_each(&rig).await;
-    let (guard, twin) = (rig.guard_pid(), rig.guard().subscribe_status().borrow().twin_pid);
+    let guard = rig.guard_pid();
+    let twin = rig.guard().subscribe_status().borrow().twin_pid;
     let expiry = rig.renew_for(12_000).await;
     rig.node_goes().await;
     signal_process(guard, Signal::KILL);
@@ -354,7 +359,8 @@ async fn nothing_starts_while_the_twin_that_should_hold_it_does_not_answer() {
 async fn a_twin_leaves_nothing_behind_when_it_is_let_go_with_its_guard_frozen() {
     let mut rig = armed(&[]).await;
     let [.., critical] = one_of_each(&rig).await;
-    let (guard, twin) = (rig.guard_pid(), rig.guard().subscribe_status().borrow().twin_pid);
+    let guard = rig.guard_pid();
+    let twin = rig.guard().subscribe_status().borrow().twin_pid;
     signal_process(guard, Signal::STOP);
     rig.node_goes().await;
     rig.let_go();
@@ -367,7 +373,8 @@ async fn a_twin_leaves_nothing_behind_when_it_is_let_go_with_its_guard_frozen() 
 #[tokio::test]
 async fn a_twin_that_is_slower_to_leave_than_its_guard_leaves_nothing_behind_either() {
     let mut rig = armed(&[]).await;
-    let (guard, twin) = (rig.guard_pid(), rig.guard().subscribe_status().borrow().twin_pid);
+    let guard = rig.guard_pid();
+    let twin = rig.guard().subscribe_status().borrow().twin_pid;
     signal_process(twin, Signal::STOP);
     rig.node_goes().await;
     signal_process(guard, Signal::KILL);

@@ -176,7 +176,8 @@ async fn timed_the_manager_shows_the_values_of_the_description_and_the_limit_hol
     assert!(fs::read_to_string(format!("/proc/{pid}/status")).unwrap().contains("Uid:\t65534"));
     // Measured by the processor time it gets, over a time long enough for many periods.
     let used = || quorate_host::system::ProcessStat::read(pid).unwrap().cpu_ticks * 10;
-    let (before, at) = (used(), Instant::now());
+    let before = used();
+    let at = Instant::now();
     until("three seconds passed", async || (at.elapsed() > Duration::from_secs(3)).then_some(())).await;
     let share = (used() - before) as f64 / at.elapsed().as_millis() as f64;
     assert!((0.225..=0.275).contains(&share), "{share} of a processor");

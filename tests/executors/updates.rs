@@ -61,7 +61,8 @@ async fn an_updated_node_finds_one_instance_of_each_executor_as_it_was() {
     // In memory: the root of such a host is one on which engines could keep no layers.
     let scratch = tempfile::tempdir_in("/dev/shm").unwrap();
     let target = Path::new(QUORATE).parent().unwrap();
-    let (parts, scripts) = (unit_host::parts(), Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/parts"));
+    let parts = unit_host::parts();
+    let scripts = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/parts");
     let host = UnitHost::begin(
         &root,
         &[target, scratch.path(), &parts, &scripts, Path::new("/etc/containers")],
@@ -144,7 +145,8 @@ impl Node {
 }
 
 async fn update() {
-    let (docker, podman) = (Engine::begin_docker().await, Engine::begin(Kind::Podman).await);
+    let docker = Engine::begin_docker().await;
+    let podman = Engine::begin(Kind::Podman).await;
     let mut services = vec![
         ("process", "{command: [/bin/sleep, '1000']}".to_owned()),
         ("systemd", "{command: [/bin/sleep, '1000']}".to_owned()),

@@ -102,7 +102,8 @@ async fn holders_are_killed_at_once() {
     // The leader waits this long after the last heartbeat, if its clock runs as fast as this one.
     let may_start = deadline + (terms.silence_wait(rig.guard().watchdog_delay()) - terms.lease);
     println!("DEADLINE {}\nMAY_START {}", deadline.0, may_start.0);
-    let (guard, twin) = (rig.guard_pid(), rig.guard().subscribe_status().borrow().twin_pid);
+    let guard = rig.guard_pid();
+    let twin = rig.guard().subscribe_status().borrow().twin_pid;
     tokio::time::sleep(Duration::from_millis((boot_now().duration_until(deadline) - KILL_LEAD).0)).await;
     // A guard that runs on would start another twin, and a node another guard. The node's task runs on this thread,
     // which never yields to it again.

@@ -172,7 +172,8 @@ fn every_start_of_postgresql_has_every_acknowledged_row() {
     let database = Database::deploy(&cluster);
     let count = setting("QUORATE_FAULTS").map_or(FAULTS.len(), |count| usize::try_from(count).unwrap());
     let seed = setting("QUORATE_SEED").unwrap_or(1);
-    let (mut random, mut done) = (SmallRng::seed_from_u64(seed), BTreeMap::<String, u32>::new());
+    let mut random = SmallRng::seed_from_u64(seed);
+    let mut done = BTreeMap::<String, u32>::new();
     with_client(&database, || {
         let mut previous = database.await_write();
         for round in 0..count {

@@ -10,7 +10,8 @@ use crate::partition::rig::{Cluster, quorate};
 #[test]
 fn a_host_that_calls_without_tls_is_turned_away_on_demand_and_named_otherwise() {
     let cluster = Cluster::formed(3);
-    let (host, secret_file) = (address(0, 0), cluster.data(0).join("secret"));
+    let host = address(0, 0);
+    let secret_file = cluster.data(0).join("secret");
     let secret = std::fs::read_to_string(&secret_file).unwrap();
     let is_grpc_served = |scheme: &str| {
         let mut command = quorate();

@@ -99,7 +99,8 @@ fn measure_move(cluster: &Cluster, holder: usize) -> Duration {
     std::thread::scope(|threads| {
         let drain = threads.spawn(|| carry_out(cluster, &["drain", cluster.name(holder)]));
         cluster.lab.within(CLIENT_HOST, || {
-            let (mut last, mut longest) = (Instant::now(), Duration::ZERO);
+            let mut last = Instant::now();
+            let mut longest = Duration::ZERO;
             loop {
                 let is_over = drain.is_finished();
                 if fetch(&mut None, SITES[0], Duration::from_millis(100)).is_ok() {
@@ -141,7 +142,8 @@ fn no_request_fails_behind_haproxy_through_rollouts_and_drains() {
 
     let tally = Arc::new(Mutex::new(Tally::default()));
     let clients = [(0, true), (0, false), (1, true), (1, false)].map(|(site, keeps_connection)| {
-        let (enter_host, tally) = (cluster.lab.mover(CLIENT_HOST), Arc::downgrade(&tally));
+        let enter_host = cluster.lab.mover(CLIENT_HOST);
+        let tally = Arc::downgrade(&tally);
         std::thread::spawn(move || {
             enter_host();
             send_requests(&tally, SITES[site], keeps_connection);

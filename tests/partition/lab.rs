@@ -64,7 +64,8 @@ impl Lab {
             writeln!(lines, "link add br{segment} type bridge forward_delay 0").unwrap();
             writeln!(lines, "link set br{segment} up").unwrap();
             for at in 0..self.count {
-                let (port, host) = (port(at, segment), self.host(at));
+                let port = port(at, segment);
+                let host = self.host(at);
                 writeln!(lines, "link add {port} type veth peer name {name} netns {host}").unwrap();
                 writeln!(lines, "link set {port} master br{segment} up").unwrap();
             }
@@ -72,7 +73,8 @@ impl Lab {
         fed(Command::new("ip").args(["-n", &switch, "-batch", "-"]), &lines);
         for at in 0..self.count {
             let lines: String = (0..SEGMENTS.len()).fold(String::new(), |mut lines, segment| {
-                let (name, address) = (SEGMENTS[segment], address(at, segment));
+                let name = SEGMENTS[segment];
+                let address = address(at, segment);
                 writeln!(lines, "addr add {address}/24 dev {name}\nlink set {name} up").unwrap();
                 lines
             });
@@ -132,7 +134,8 @@ impl Lab {
             String::from("table bridge lab\ndelete table bridge lab\ntable bridge lab {\nchain c {\n");
         rules.push_str("type filter hook forward priority 0; policy accept;\n");
         for (way, permille) in drops {
-            let (from, to) = (port(way.from, way.segment), port(way.to, way.segment));
+            let from = port(way.from, way.segment);
+            let to = port(way.to, way.segment);
             let chance = match permille {
                 1_000.. => String::new(),
                 some => format!("numgen random mod 1000 < {some} "),

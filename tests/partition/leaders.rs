@@ -132,10 +132,12 @@ fn timed_an_isolated_leader_refuses_writes_within_a_second_and_never_looks_well(
             assert!(matches!(output.status.code(), Some(3 | 8)), "{output:?}");
         });
         std::thread::sleep(Duration::from_secs(1));
-        let (mut slowest, mut refused) = (Duration::ZERO, 0);
+        let mut slowest = Duration::ZERO;
+        let mut refused = 0;
         // Until long after its lease: it must not change its mind.
         while cut.elapsed() < 2 * LEASE {
-            let (begun, since) = (Instant::now(), cut.elapsed().as_millis());
+            let begun = Instant::now();
+            let since = cut.elapsed().as_millis();
             let output = cluster.run(old, &["kv", "put", "alone", "no"]);
             slowest = slowest.max(begun.elapsed());
             refused += 1;

@@ -86,7 +86,8 @@ impl Database {
                 else {
                     continue;
                 };
-                let (row, before): (u64, u64) = (row.parse().unwrap(), before.parse().unwrap());
+                let row: u64 = row.parse().unwrap();
+                let before: u64 = before.parse().unwrap();
                 if row <= ledger.rows || before + 1 != row {
                     let loss =
                         format!("host {host} has {before} rows, and {} were acknowledged", ledger.rows);

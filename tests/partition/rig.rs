@@ -413,7 +413,8 @@ pub struct Service {
 impl Service {
     /// An exclusive one.
     pub fn new(name: impl Into<String>, priority: &'static str) -> Self {
-        let (grace, home) = (Duration::from_secs(1), None);
+        let grace = Duration::from_secs(1);
+        let home = None;
         Self { name: name.into(), priority, replicas: 1, exclusive: true, grace, stubborn: false, home }
     }
 

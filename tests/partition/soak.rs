@@ -211,11 +211,15 @@ fn timed_random_faults_run_nothing_twice_lose_no_write_and_leave_all_work_runnin
     for some in services.chunks(10) {
         cluster.deploy(0, some);
     }
-    let (reader, frozen, down) = (Reader::default(), Vec::new(), Vec::new());
+    let reader = Reader::default();
+    let frozen = Vec::new();
+    let down = Vec::new();
     let mut soak = Soak { cluster, services, reader, frozen, down };
     soak.await_all_work();
 
-    let (begun, mut faults, mut slowest) = (Instant::now(), BTreeMap::<String, u32>::new(), Duration::ZERO);
+    let begun = Instant::now();
+    let mut faults = BTreeMap::<String, u32>::new();
+    let mut slowest = Duration::ZERO;
     let mut memory = vec![soak.memory()];
     while begun.elapsed() < length {
         let leader = soak.cluster.leader(0).unwrap_or(0);
@@ -242,7 +246,8 @@ fn timed_random_faults_run_nothing_twice_lose_no_write_and_leave_all_work_runnin
     soak.reader.catch_up(&soak.cluster.records());
     let runs = &soak.reader.runs;
     let peak = |samples: &[Vec<u64>]| samples.iter().flatten().max().copied().unwrap_or_default() / 1024;
-    let (early, late) = (peak(&memory[..memory.len().div_ceil(3)]), peak(&memory[memory.len() * 2 / 3..]));
+    let early = peak(&memory[..memory.len().div_ceil(3)]);
+    let late = peak(&memory[memory.len() * 2 / 3..]);
     println!("{} s of faults: {faults:?}", begun.elapsed().as_secs());
     println!(
         "{} slots, {} overlaps; {} writes acknowledged, {} refused, {} unknown, {} reads, {} breaches; all work \

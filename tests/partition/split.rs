@@ -42,7 +42,10 @@ impl Draw {
             nodes.swap(at, random.random_range(0..=at));
         }
         let mut span = |to| Duration::from_millis(random.random_range(0..to));
-        let (before, lull, normal, high) = (span(1_500), span(1_000), span(1_500), span(3_000));
+        let before = span(1_500);
+        let lull = span(1_000);
+        let normal = span(1_500);
+        let high = span(3_000);
         Self {
             minority: [nodes[0], nodes[1]],
             majority: [nodes[2], nodes[3], nodes[4]],
@@ -145,7 +148,8 @@ fn one_round(cluster: &mut Cluster, reader: &mut Reader, round: u64, draw: &Draw
         let lives = reader.runs.of(&service.slot());
         let earlier = &lives[lives.len() - 2];
         assert_eq!(earlier.node, cluster.name(*home), "{lives:#?}");
-        let (ended, started) = (ms(cut, earlier.last), ms(begun, later.first));
+        let ended = ms(cut, earlier.last);
+        let started = ms(begun, later.first);
         let deadline = LEASE + *grace + MARGIN;
         assert!(
             ended <= millis(deadline),

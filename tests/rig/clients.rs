@@ -89,8 +89,9 @@ impl Clients {
                 .filter(|call| matches!(call.asked, Asked::Put(_, outcome) if outcome == which))
                 .count()
         };
-        let (acknowledged, refused, unknown) =
-            (puts(Outcome::Done), puts(Outcome::Refused), puts(Outcome::Unknown));
+        let acknowledged = puts(Outcome::Done);
+        let refused = puts(Outcome::Refused);
+        let unknown = puts(Outcome::Unknown);
         let reads = calls.len() - acknowledged - refused - unknown;
         let breaches = breaches(&calls);
         History { acknowledged, refused, unknown, reads, breaches }
@@ -148,7 +149,8 @@ async fn live(at: usize, mut client: Client, stop: &AtomicBool) -> Vec<Call> {
 }
 
 async fn put(client: &mut Client, key: &str, value: &str) -> Outcome {
-    let (key, value) = (key.to_owned().into(), value.to_owned().into());
+    let key = key.to_owned().into();
+    let value = value.to_owned().into();
     let request = PutRequest { key, value, ..PutRequest::default() };
     match tokio::time::timeout(PATIENCE, client.put(request)).await {
         Ok(Ok(_)) => Outcome::Done,
@@ -192,7 +194,8 @@ async fn read_all(keys: Vec<String>, mut client: Client) -> Vec<Call> {
 
 /// Retries a write through a node until it is acknowledged, and returns the time of the acknowledgement in nanoseconds.
 pub fn await_write(cluster: &impl Served, at: usize, key: &str, value: &str) -> u64 {
-    let (key, value) = (key.to_owned(), value.to_owned());
+    let key = key.to_owned();
+    let value = value.to_owned();
     let written = beside(cluster, at, async move |mut client| {
         let deadline = tokio::time::Instant::now() + SOON;
         loop {

@@ -34,7 +34,8 @@ pub fn sources(folder: &str, endings: &[&str]) -> Vec<Source> {
 fn walk(folder: &Path, endings: &[&str], found: &mut Vec<Source>) {
     let Ok(entries) = fs::read_dir(folder) else { return };
     for entry in entries.flatten() {
-        let (path, name) = (entry.path(), entry.file_name().to_string_lossy().into_owned());
+        let path = entry.path();
+        let name = entry.file_name().to_string_lossy().into_owned();
         if path.is_dir() {
             if name != "target" && name != ".git" {
                 walk(&path, endings, found);

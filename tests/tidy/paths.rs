@@ -83,7 +83,9 @@ fn name_at(text: &str) -> String {
 }
 
 fn group_members(group: &str) -> Vec<String> {
-    let (mut depth, mut start, mut members) = (0, 0, Vec::new());
+    let mut depth = 0;
+    let mut start = 0;
+    let mut members = Vec::new();
     for (at, c) in group.char_indices() {
         match c {
             '{' => depth += 1,

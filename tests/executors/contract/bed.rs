@@ -133,7 +133,8 @@ impl Bed {
     }
 
     pub fn container(&self, start: &StartInstance) -> String {
-        let (id, restart) = (&start.id, start.restart);
+        let id = &start.id;
+        let restart = start.restart;
         run_name(&self.owner, &RunId { instance: id.clone(), restart })
     }
 
@@ -162,7 +163,8 @@ fn engines(engine: Option<&Engine>) -> Vec<Arc<dyn Executor>> {
 impl Drop for Bed {
     fn drop(&mut self) {
         self.node.ends();
-        let (engine, owner) = (self.engine.take(), self.owner.clone());
+        let engine = self.engine.take();
+        let owner = self.owner.clone();
         // A runtime cannot be waited for on a thread that drives one.
         let cleaning = std::thread::spawn(move || {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();

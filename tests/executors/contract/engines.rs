@@ -330,7 +330,8 @@ fn podman(account: Option<&Account>) -> Service {
 
 /// An account may have those who watch over its containers find programs of its own first: these say as whom they ran.
 fn write_own_programs(at: &Path) {
-    let (folder, said) = (at.join("bin"), at.join("ran-as"));
+    let folder = at.join("bin");
+    let said = at.join("ran-as");
     std::fs::create_dir(&folder).unwrap();
     std::fs::write(&said, "").unwrap();
     std::fs::set_permissions(&said, std::fs::Permissions::from_mode(0o666)).unwrap();

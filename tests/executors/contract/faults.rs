@@ -172,7 +172,8 @@ async fn a_start_that_comes_after_its_deadline_does_not_run() {
 async fn starting_adds_little_to_the_engines_own_time() {
     let bed = Bed::with_long_lease(Kind::Docker).await;
     let docker = &bed.engine().docker;
-    let (mut alone, mut through) = (Vec::new(), Vec::new());
+    let mut alone = Vec::new();
+    let mut through = Vec::new();
     for round in 0..10 {
         let name = format!("quorate-alone-{}-{round}", bed.owner);
         let body = bollard::models::ContainerCreateBody {

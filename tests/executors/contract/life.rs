@@ -196,7 +196,8 @@ pub async fn programs_run_inside_leave_nothing(kind: Kind) {
     let start = bed.script("web", "1.5", "exec sleep 100", json!({}), json!({"environment": {"A": "b"}}));
     bed.start(&start).await.unwrap();
     let main = bed.running("web").await;
-    let (executor, run) = (bed.engine().executor(), RunId::of_start(&start));
+    let executor = bed.engine().executor();
+    let run = RunId::of_start(&start);
     let exec = async |text: &str| {
         let command = ["/bin/sh", "-c", text].map(str::to_owned);
         executor.exec_command(&bed.owner, &run, &command).await

@@ -67,14 +67,16 @@ pub async fn timed_a_quarter_of_a_core_is_a_quarter(kind: Kind) {
     let bed = able(kind, "cpu").await;
     bed.start(&bed.script("spin", "1.5", SPIN, json!({}), json!({"cpu_limit": 0.25}))).await.unwrap();
     let pid = bed.running("spin").await;
-    let (begun, before) = (quorate_host::system::boot_now(), Given::read(pid));
+    let begun = quorate_host::system::boot_now();
+    let before = Given::read(pid);
     let now = until("enough periods pass", async || {
         let now = Given::read(pid);
         (now.periods >= before.periods + PERIODS).then_some(now)
     })
     .await;
     let passed = quorate_host::system::boot_now().duration_since(begun).0;
-    let (used, periods) = (now.used_us - before.used_us, now.periods - before.periods);
+    let used = now.used_us - before.used_us;
+    let periods = now.periods - before.periods;
     let held_back = now.held_back - before.held_back;
     println!(
         "{kind:?}: {} thousandths of a core, held back in {held_back} of {periods} periods",

@@ -14,7 +14,8 @@ pub async fn it_is_read_by_its_end_and_followed(kind: Kind) {
     let tail = bed.logs("web", InstanceLogStart::LastLines(2)).await;
     assert_eq!(String::from_utf8(tail.bytes).unwrap().lines().count(), 2);
     // From where the last piece ended, until all is there.
-    let (mut at, mut all) = (0, Vec::new());
+    let mut at = 0;
+    let mut all = Vec::new();
     until("all of it is read", async || {
         let chunk = bed.logs("web", InstanceLogStart::Offset(at)).await;
         assert_eq!(chunk.start, at);

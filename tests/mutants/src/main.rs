@@ -77,7 +77,8 @@ fn copy_sources(root: &Path, tree: &Path) -> anyhow::Result<()> {
         fs::remove_dir_all(tree)?;
     }
     for name in String::from_utf8(listed.stdout)?.split_terminator('\0') {
-        let (from, to) = (root.join(name), tree.join(name));
+        let from = root.join(name);
+        let to = tree.join(name);
         // One that was removed is listed until that is committed.
         if from.is_file() {
             fs::create_dir_all(to.parent().context("a file without a folder")?)?;

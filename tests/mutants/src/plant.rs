@@ -93,7 +93,8 @@ impl<'a> Source<'a> {
     }
 
     fn range(&self, span: Span) -> Range<usize> {
-        let (start, end) = (span.start(), span.end());
+        let start = span.start();
+        let end = span.end();
         self.offset(start.line, start.column)..self.offset(end.line, end.column)
     }
 }
@@ -197,8 +198,8 @@ impl<'ast> Visit<'ast> for PlaceFinder<'_> {
         if let Some(guard) = &guard {
             self.add_edit("MatchArmGuard", guard.start, guard.clone(), Place::Guard);
         }
-        let (begin, pattern_end) =
-            (self.source.range(arm.span()).start, self.source.range(arm.pat.span()).end);
+        let begin = self.source.range(arm.span()).start;
+        let pattern_end = self.source.range(arm.pat.span()).end;
         let end = guard.as_ref().map_or(pattern_end, |guard| guard.end);
         self.add_edit("MatchArm", begin, begin..end, Place::Arm { pattern_end, guard });
         visit::visit_arm(self, arm);
@@ -207,7 +208,8 @@ impl<'ast> Visit<'ast> for PlaceFinder<'_> {
 
 /// The text of a range with the edits in it. They are sorted, those around others first.
 fn render(text: &str, range: Range<usize>, edits: &[Edit]) -> String {
-    let (mut out, mut at) = (String::new(), range.start);
+    let mut out = String::new();
+    let mut at = range.start;
     for (index, edit) in edits.iter().enumerate() {
         // The others are in one that was rendered, or outside.
         if edit.range.start >= at && edit.range.end <= range.end {
@@ -234,7 +236,8 @@ fn render_edit(text: &str, edit: &Edit, inner: &[Edit]) -> String {
             format!("{{{} {}", returns.collect::<String>(), render(text, range.start + 1..range.end, inner))
         }
         Place::Binary { operator } => {
-            let (left, right) = (range.start..operator.start, operator.end..range.end);
+            let left = range.start..operator.start;
+            let right = operator.end..range.end;
             let as_written = render(text, left.clone(), inner)
                 + &text[operator.clone()]
                 + &render(text, right.clone(), inner);

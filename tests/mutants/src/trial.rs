@@ -48,7 +48,8 @@ pub fn try_faults<'a>(programs: &[TestProgram], faults: &[&'a Fault]) -> anyhow:
         timed.push(Round { longest: (took * PATIENCE).max(LEAST_PATIENCE), ..round });
     }
 
-    let (next, unnoticed) = (AtomicUsize::new(0), Mutex::new(Vec::new()));
+    let next = AtomicUsize::new(0);
+    let unnoticed = Mutex::new(Vec::new());
     thread::scope(|scope| {
         let workers = thread::available_parallelism().map_or(1, usize::from);
         let work = || -> anyhow::Result<()> {

@@ -76,7 +76,8 @@ fn cut_off(cluster: &Cluster, reader: &mut Reader, home: usize, frozen: Frozen) 
         let lives = reader.runs.of(&slot);
         let earlier = &lives[lives.len() - 2];
         assert_eq!(earlier.node, cluster.name(home), "{lives:#?}");
-        let (ended, started) = (ms(cut, earlier.last), ms(begun, later.first));
+        let ended = ms(cut, earlier.last);
+        let started = ms(begun, later.first);
         println!(
             "{slot}, {frozen:?} frozen: ended {ended} ms after the cut, started elsewhere after {started} ms"
         );

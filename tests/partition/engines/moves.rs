@@ -34,7 +34,9 @@ fn longest_silence(cluster: &Cluster, done: impl FnOnce()) -> Duration {
     let ends = AtomicBool::new(false);
     std::thread::scope(|scope| {
         let watching = scope.spawn(|| {
-            let (mut longest, mut last, mut said) = (Duration::ZERO, Instant::now(), 0);
+            let mut longest = Duration::ZERO;
+            let mut last = Instant::now();
+            let mut said = 0;
             while !ends.load(Ordering::Relaxed) {
                 let now =
                     consoles.iter().map(|path| path.metadata().map_or(0, |about| about.len())).sum::<u64>();
@@ -78,7 +80,8 @@ fn result(cluster: &Cluster, id: u64) -> String {
 fn half_way(cluster: &Cluster, id: u64) {
     await_some("the copy is under way", || {
         let row = operation(cluster, id)?;
-        let (done, total) = (row["bytes"].as_u64().unwrap_or(0), row["bytes_total"].as_u64().unwrap_or(0));
+        let done = row["bytes"].as_u64().unwrap_or(0);
+        let total = row["bytes_total"].as_u64().unwrap_or(0);
         if row["phase"] == "copying" && done > 0 && done < total { Ok(()) } else { Err(row.to_string()) }
     });
 }
@@ -115,7 +118,8 @@ fn a_machine_moves_while_it_runs_and_stays_where_it_is_when_its_move_is_cancelle
         assert_eq!(result(&cluster, moved), "done");
         goes_on(&cluster, to);
     });
-    let (there, here) = (beats(&cluster, home), beats(&cluster, to));
+    let there = beats(&cluster, home);
+    let here = beats(&cluster, to);
     let all: Vec<u64> = there.iter().chain(&here).copied().collect();
     let on = all.windows(2).all(|pair| pair[1] == pair[0] + 1);
     assert!(

@@ -16,7 +16,8 @@ pub struct Candidate {
 
 impl Candidate {
     pub fn new(name: String, log: Vec<Vec<Proposal>>) -> Self {
-        let (mut state, mut shown) = (State::empty(), BTreeSet::new());
+        let mut state = State::empty();
+        let mut shown = BTreeSet::new();
         for proposals in &log {
             let applied = state.apply(Revision(state.revision.0 + 1), proposals);
             for (proposal, answer) in proposals.iter().zip(&applied.answers) {

@@ -9,7 +9,8 @@ use quorate_model::level::FeatureLevel;
 
 /// A log of so many entries, most of them in no sensible order.
 pub fn drawn(seed: u64, length: usize) -> Vec<Vec<Proposal>> {
-    let (mut dice, mut cluster) = (SeededRandom(seed), Cluster { state: State::empty(), events: Vec::new() });
+    let mut dice = SeededRandom(seed);
+    let mut cluster = Cluster { state: State::empty(), events: Vec::new() };
     let cluster_id = ClusterId("drawn".to_owned());
     let settings = ClusterSettings::default();
     let mut log =

@@ -90,7 +90,8 @@ fn record(
 fn services(yaml: &str) -> String {
     let specs = parse_services(yaml, &SpecDefaults::default()).unwrap_or_else(|why| panic!("{why}"));
     let lines = specs.iter().map(|spec| {
-        let (runs, whole) = (spec.run_digest(), xxh3_64(&codec::encode(spec)));
+        let runs = spec.run_digest();
+        let whole = xxh3_64(&codec::encode(spec));
         format!("{} {runs:016x} {whole:016x}\n", spec.name)
     });
     lines.collect()

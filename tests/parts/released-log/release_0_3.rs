@@ -22,7 +22,8 @@ pub fn write(writer: &mut Writer) {
     writer.accept(Command::EndOldSecret);
     // A second change stays in progress, so that the snapshot holds one.
     writer.accept(Command::ChangeSecret { digest: [3; 32], sealed: vec![4; 48] });
-    let (begun, phase) = (writer.state.revision, SecretPhase::Accepting);
+    let begun = writer.state.revision;
+    let phase = SecretPhase::Accepting;
     writer.accept(Command::ConfirmSecret { node: parse("n2"), begun, phase });
 
     let tokens = [

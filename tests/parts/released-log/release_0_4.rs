@@ -25,7 +25,8 @@ pub fn write(writer: &mut Writer) {
     writer.accept(Command::SetGroupRules { group: parse("shop"), rules });
     writer.refuse(Command::Scale { service: parse("web"), replicas: 4 });
 
-    let (at, revision) = (WallMs(5_000), writer.state.revision);
+    let at = WallMs(5_000);
+    let revision = writer.state.revision;
     let newest = Some(SavedBackup { at, revision, file: "backups/first".to_owned() });
     let error = Some("the disk is full".to_owned());
     let status = Some(BackupStatus { every: Millis(3_600_000), tried_at: WallMs(9_000), error, newest });
@@ -56,7 +57,8 @@ fn roll_out(writer: &mut Writer) {
 }
 
 fn incident() -> Incident {
-    let (key, at) = ("backup/n1".to_owned(), WallMs(9_000));
+    let key = "backup/n1".to_owned();
+    let at = WallMs(9_000);
     Incident {
         number: 1,
         step: 1,

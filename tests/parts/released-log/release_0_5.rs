@@ -26,7 +26,8 @@ pub fn write(writer: &mut Writer) {
     store_assets(writer);
     open_sessions(writer);
     run_jobs(writer);
-    let (mut agent, mut cell) = (admission("agent"), admission("cell"));
+    let mut agent = admission("agent");
+    let mut cell = admission("cell");
     agent.facts.mark_agent();
     let made_at = (Epoch(1), 2, Revision(3));
     cell.facts.set_cell_promise(CellPromise { stop_time: Millis(9_000), made_at });
@@ -37,14 +38,20 @@ pub fn write(writer: &mut Writer) {
 
 fn store_assets(writer: &mut Writer) {
     let put = |name: &str, text: &str, sealed_by| {
-        let body = Arc::new(ConfigBody { bytes: text.into(), sealed_by, env_syntax: quorate_model::env_file::EnvSyntax::Literal });
+        let body = Arc::new(ConfigBody {
+            bytes: text.into(),
+            sealed_by,
+            env_syntax: quorate_model::env_file::EnvSyntax::Literal,
+        });
         Command::ChangeAsset(parse(name), AssetChange::PutConfig { body, replaces: None, is_held: false })
     };
     writer.accept(put("colours", "red", None));
     writer.accept(put("passwords", "sealed", Some(Digest([1; 32]))));
     writer.accept(put("unused", "", None));
     for (version, number) in [("1.0", 2), ("1.1", 3)] {
-        let (version, digest, origin) = (version.to_owned(), Digest([number; 32]), parse("n1"));
+        let version = version.to_owned();
+        let digest = Digest([number; 32]);
+        let origin = parse("n1");
         let package = Package { version, digest, bytes: 9, unpacked_bytes: 20, chunks: vec![digest], origin };
         writer.accept(Command::ChangeAsset(parse("app"), AssetChange::Publish(Arc::new(package))));
     }

@@ -20,7 +20,8 @@ impl Writer {
     /// A cluster of three nodes that uses the newest level of the release.
     pub fn new() -> Self {
         let mut writer = Self { state: State::empty(), log: Vec::new() };
-        let (cluster, settings) = (ClusterId("written".to_owned()), ClusterSettings::default());
+        let cluster = ClusterId("written".to_owned());
+        let settings = ClusterSettings::default();
         writer.accept(Command::Bootstrap { cluster, name: "written".to_owned(), settings });
         for name in NODES {
             writer.accept(Command::AdmitNode(admission(name)));
@@ -53,10 +54,13 @@ impl Writer {
     /// Gives a slot to a node, in the newest version of its service.
     #[track_caller]
     pub fn grant(&mut self, slot: &str, node: &str) {
-        let (slot, node): (SlotId, _) = (parse(slot), parse(node));
+        let slot: SlotId = parse(slot);
+        let node = parse(node);
         let version = self.state.services.get(&slot.service).expect("the service is deployed").version;
         let record = self.state.nodes.get(&node).expect("the node is a member");
-        let (boot, lease_epoch, because) = (record.boot.clone(), record.lease_epoch, "it fits".to_owned());
+        let boot = record.boot.clone();
+        let lease_epoch = record.lease_epoch;
+        let because = "it fits".to_owned();
         self.accept(Command::Grant { slot, node, boot, lease_epoch, version, operation: None, because });
     }
 }
@@ -89,6 +93,7 @@ pub fn admission(name: &str) -> NodeAdmission {
         terms_number: 1,
         release: env!("CARGO_PKG_VERSION").to_owned(),
     };
-    let (machine, disk) = (MachineId(format!("machine-{name}")), DiskId(format!("disk-{name}")));
+    let machine = MachineId(format!("machine-{name}"));
+    let disk = DiskId(format!("disk-{name}"));
     NodeAdmission { machine, disk, boot: BootId("boot".to_owned()), witness: false, weight: 1, facts }
 }

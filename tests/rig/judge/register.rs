@@ -269,7 +269,8 @@ mod tests {
     #[test]
     fn the_judgement_is_that_of_trying_every_order() {
         let mut random = SmallRng::seed_from_u64(7);
-        let (mut good, mut bad) = (0, 0);
+        let mut good = 0;
+        let mut bad = 0;
         for _ in 0..4_000 {
             let count = random.random_range(2..7);
             // No two moments are the same, as in real histories of nanoseconds.
@@ -279,7 +280,8 @@ mod tests {
             let mut written = Vec::new();
             let mut history: Vec<Call> = Vec::new();
             for (at, times) in times.into_iter().enumerate() {
-                let (began, ended) = (times[0].min(times[1]), times[0].max(times[1]));
+                let began = times[0].min(times[1]);
+                let ended = times[0].max(times[1]);
                 if random.random_bool(0.5) {
                     let value = format!("v{at}");
                     let outcome = if random.random_bool(0.8) { Outcome::Done } else { Outcome::Unknown };

@@ -75,7 +75,8 @@ impl Runs {
                 span.stopped = span.stopped.or(stopped);
             }
             _ => {
-                let (slot, node) = (slot.to_owned(), line.node.clone());
+                let slot = slot.to_owned();
+                let node = line.node.clone();
                 spans.push(Span { slot, node, token, pid: line.pid, first: at, last: at, stopped });
                 spans.sort_by_key(|span| span.first);
             }
@@ -169,8 +170,11 @@ mod tests {
         for line in lines {
             let mut words = line.split(' ').map(str::to_owned);
             let mut word = || words.next().unwrap();
-            let (event, node, token) = (word(), word(), word());
-            let (pid, boottime_ns) = (word().parse().unwrap(), word().parse().unwrap());
+            let event = word();
+            let node = word();
+            let token = word();
+            let pid = word().parse().unwrap();
+            let boottime_ns = word().parse().unwrap();
             let instance = format!("db/0@{token}");
             runs.add(&Line { event, instance, node, token, pid, boottime_ns });
         }
