@@ -51,7 +51,8 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let [name, address, others @ ..] = &arguments[..] else { return Err("NAME ADDRESS [OTHER..]".into()) };
     let others = others.iter().map(|other| other.parse()).collect::<Result<Vec<_>, _>>()?;
 
-    let (transport, clock) = (SocketTransport::bind(address.parse()?).await?, TokioClock::default());
+    let transport = SocketTransport::bind(address.parse()?).await?;
+    let clock = TokioClock::default();
     let config = MemberConfig::new(name, transport.local_address()?, std::env::var("CACHE_KEY")?.parse()?);
     let mut engine = GossipEngine::new(config, StartValues::from_system()?, clock.now())?;
     engine.join(clock.now(), &others);

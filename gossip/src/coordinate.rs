@@ -107,7 +107,8 @@ impl Default for OwnCoordinate {
 
 impl OwnCoordinate {
     pub(crate) fn add_sample(&mut self, other: &Coordinate, rtt: Duration, random: &mut StdRng) {
-        let (own, rtt) = (&mut self.current, rtt.as_secs_f64().max(NEGLIGIBLE));
+        let own = &mut self.current;
+        let rtt = rtt.as_secs_f64().max(NEGLIGIBLE);
         let miss = rtt - own.estimate_seconds(other);
         // The one that is less sure of its place moves more.
         let gain = GAIN * own.error / (own.error + other.error).max(NEGLIGIBLE);

@@ -113,7 +113,8 @@ pub fn drive_engine(
 ) -> (GossipHandle, impl Future<Output = ()>) {
     let shared = Arc::new(Mutex::new(DrivenEngine { engine, waker: None, askers: BTreeMap::new() }));
     let handle = GossipHandle { shared, clock: Arc::new(clock) };
-    let (gossip, mut timer) = (handle.clone(), None);
+    let gossip = handle.clone();
+    let mut timer = None;
     let running = poll_fn(move |context| {
         let (deadline, has_left) = take_turn(&gossip, &mut transport, &mut delegate, context);
         if has_left {
@@ -154,7 +155,8 @@ fn take_turn(
     if engine.next_timeout() <= now {
         engine.handle_timeout(now);
     }
-    let (keys, snapshot) = (engine.take_changed_keys(), engine.take_snapshot());
+    let keys = engine.take_changed_keys();
+    let snapshot = engine.take_snapshot();
     let packets: Vec<_> = std::iter::from_fn(|| engine.next_packet()).collect();
     let events: Vec<_> =
         std::iter::from_fn(|| engine.next_event()).filter_map(|it| divert_progress(it, askers)).collect();

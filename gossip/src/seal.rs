@@ -48,7 +48,8 @@ pub(crate) struct PacketSealer {
 
 impl PacketSealer {
     pub(crate) fn new(ring: &Keyring, cluster: &str, random: &mut StdRng) -> Self {
-        let (cluster, salt) = (cluster.to_owned(), random.random());
+        let cluster = cluster.to_owned();
+        let salt = random.random();
         let mut sealer =
             Self { keys: Vec::new(), cluster, salt, counter: 0, senders: BTreeMap::new(), opened: 0 };
         sealer.set_keys(ring);
@@ -73,7 +74,8 @@ impl PacketSealer {
         self.counter += 1;
         let (_, key) = self.keys.iter().find(|(id, _)| receiver_keys.contains(id)).or(self.keys.first())?;
         let mut packet = [&[FORMAT], &self.salt[..], &self.counter.to_be_bytes(), message].concat();
-        let (nonce, body) = (make_nonce(self.counter), &mut packet[HEADER_BYTES..]);
+        let nonce = make_nonce(self.counter);
+        let body = &mut packet[HEADER_BYTES..];
         let tag =
             derive_subkey(key, self.salt)?.seal_in_place_separate_tag(nonce, Aad::empty(), body).ok()?;
         packet.extend_from_slice(tag.as_ref());
@@ -138,7 +140,8 @@ mod tests {
     #[test]
     fn a_packet_hides_its_message_and_opens_once_and_only_unchanged() {
         let random = &mut StdRng::seed_from_u64(1);
-        let (mut sender, mut receiver) = (make_sealer(random), make_sealer(random));
+        let mut sender = make_sealer(random);
+        let mut receiver = make_sealer(random);
         let packet = sender.seal(b"a secret", &[], random).unwrap();
         assert!(!packet.windows(6).any(|part| part == b"secret"));
         for at in 0..packet.len() {
@@ -156,7 +159,8 @@ mod tests {
     #[test]
     fn a_counter_that_runs_out_goes_on_under_a_new_subkey() {
         let random = &mut StdRng::seed_from_u64(2);
-        let (mut sender, mut receiver) = (make_sealer(random), make_sealer(random));
+        let mut sender = make_sealer(random);
+        let mut receiver = make_sealer(random);
         let first = sender.seal(b"same", &[], random).unwrap();
         sender.counter = u32::MAX;
         let later = sender.seal(b"same", &[], random).unwrap();

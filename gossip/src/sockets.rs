@@ -122,7 +122,8 @@ impl GossipTransport for SocketTransport {
 }
 
 async fn accept_streams(listener: TcpListener, packets: mpsc::Sender<Vec<u8>>) {
-    let (mut readers, mut by_age) = (JoinSet::new(), VecDeque::<AbortHandle>::new());
+    let mut readers = JoinSet::new();
+    let mut by_age = VecDeque::<AbortHandle>::new();
     let chunks = Arc::new(Semaphore::new(SHARED_CHUNKS));
     loop {
         let Ok((stream, _)) = listener.accept().await else {
@@ -146,7 +147,9 @@ async fn accept_streams(listener: TcpListener, packets: mpsc::Sender<Vec<u8>>) {
 }
 
 async fn read_stream(stream: TcpStream, chunks: Arc<Semaphore>, packets: mpsc::Sender<Vec<u8>>) {
-    let (mut stream, mut packet, mut taken) = (stream.take(MAX_STREAM_BYTES as u64), Vec::new(), Vec::new());
+    let mut stream = stream.take(MAX_STREAM_BYTES as u64);
+    let mut packet = Vec::new();
+    let mut taken = Vec::new();
     loop {
         match (&mut stream).take(CHUNK_BYTES as u64).read_to_end(&mut packet).await {
             Ok(CHUNK_BYTES) => match chunks.try_acquire() {

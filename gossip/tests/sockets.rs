@@ -32,8 +32,8 @@ impl GossipDelegate for LongAnswers {
 async fn start_member(name: &str) -> (GossipHandle, UnboundedReceiver<(MemberChange, String)>) {
     let transport = SocketTransport::bind(([127, 0, 0, 1], 0).into()).await.unwrap();
     let keys = Keyring::new(GossipKey::from_bytes([1; 32]));
-    let (config, clock) =
-        (MemberConfig::new(name, transport.local_address().unwrap(), keys), TokioClock::default());
+    let config = MemberConfig::new(name, transport.local_address().unwrap(), keys);
+    let clock = TokioClock::default();
     let engine = GossipEngine::new(config, StartValues::from_system().unwrap(), clock.now()).unwrap();
     let (sender, changes) = unbounded_channel();
     let (gossip, running) = drive_engine(engine, transport, clock, LongAnswers(sender));
@@ -44,7 +44,8 @@ async fn start_member(name: &str) -> (GossipHandle, UnboundedReceiver<(MemberCha
 #[tokio::test]
 async fn members_join_past_idle_connections_give_long_answers_and_leave() {
     let steps = async {
-        let ((a, mut changes), (b, mut changes_of_b)) = (start_member("a").await, start_member("b").await);
+        let (a, mut changes) = start_member("a").await;
+        let (b, mut changes_of_b) = start_member("b").await;
         let address = a.read_engine(|engine, _| engine.address());
         let _idle: Vec<_> = (0..35).map(|_| std::net::TcpStream::connect(address).unwrap()).collect();
         b.call_engine(|engine, now| engine.join(now, &[address]));

@@ -150,8 +150,8 @@ impl ArtifactService for ArtifactsApi {
     }
 
     async fn list_copies(&self, request: Request<ListCopiesRequest>) -> CallResult<ArtifactCopies> {
-        let (ListCopiesRequest { artifact, version }, state) =
-            (request.into_inner(), read::load_state(&*self.0, false).await?);
+        let ListCopiesRequest { artifact, version } = request.into_inner();
+        let state = read::load_state(&*self.0, false).await?;
         let package = state.find_package(
             &artifact.parse().map_err(ApiError::from)?,
             if version == "latest" { "" } else { &version },

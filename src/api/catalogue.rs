@@ -91,7 +91,8 @@ impl CatalogueService for CatalogueApi {
         &self,
         request: Request<WatchListingRequest>,
     ) -> CallResult<Self::WatchListingStream> {
-        let (node_api, WatchListingRequest { service, tag }) = (self.0.clone(), request.into_inner());
+        let node_api = self.0.clone();
+        let WatchListingRequest { service, tag } = request.into_inner();
         let changes =
             WatchStream::new(node_api.watch_listing(service.parse().map_err(ApiError::from)?).await);
         Ok(Response::new(Box::pin(

@@ -242,7 +242,8 @@ impl ConfigsApi {
     }
 
     async fn prepare_put(&self, request: &PutConfigRequest) -> Result<ConfigWrite, ApiError> {
-        let (name, text): (AssetName, _) = (request.config.parse()?, request.value.clone());
+        let name: AssetName = request.config.parse()?;
+        let text = request.value.clone();
         if text.len() > MAX_CONFIG_BYTES {
             return Err(rejected_error(format!(
                 "{name} has more than {} KiB; put it into an artifact",

@@ -53,7 +53,8 @@ fn from_thousandths(value: impl Into<u64>) -> f64 {
 
 /// Renders the metrics from the local view, so no quorum is needed.
 pub(super) async fn render_metrics(node_api: &dyn NodeApi) -> Result<String, ApiError> {
-    let ((view, _), all) = (load_view(node_api, true).await?, &mut MetricFamilies::default());
+    let (view, _) = load_view(node_api, true).await?;
+    let all = &mut MetricFamilies::default();
     add_own_node(all, &view, &node_api.raft_view());
     add_own_instances(all, &view);
     add_quotas(all, &view, &node_api.measure_quotas());

@@ -45,6 +45,7 @@ fn check_reused_names(
     if names.is_empty() {
         return Ok(());
     }
-    let (reported, now) = (node_api.list_reported_data(state), quorate_host::system::wall_now());
+    let reported = node_api.list_reported_data(state);
+    let now = quorate_host::system::wall_now();
     names.into_iter().try_for_each(|name| state.check_name_reuse(name, &reported, now))
 }

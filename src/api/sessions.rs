@@ -64,8 +64,8 @@ fn attempt_to_proto(state: &State, id: &AttemptId, run: &JobRun) -> WorkerAttemp
 fn read_status(state: &State, id: &SessionId) -> Result<SessionStatus, ApiError> {
     let caller = state.sessions.get(id).filter(|session| !session.is_evicted).ok_or_else(ended_error)?;
     let leader = state.sessions_of(&id.group).find_map(|(_, it)| {
-        let (token, SessionSpec { identifier, host, port, metadata, .. }) =
-            (it.leader_token?.to_string(), it.spec.clone());
+        let token = it.leader_token?.to_string();
+        let SessionSpec { identifier, host, port, metadata, .. } = it.spec.clone();
         Some(GroupLeader { identifier, host, port: port.into(), metadata, token })
     });
     let assigned =
@@ -138,8 +138,8 @@ impl SessionService for SessionsApi {
     }
 
     async fn keep_session(&self, request: Request<KeepSessionRequest>) -> CallResult<SessionStatus> {
-        let (received_at, KeepSessionRequest { session, index }) =
-            (tokio::time::Instant::now(), request.into_inner());
+        let received_at = tokio::time::Instant::now();
+        let KeepSessionRequest { session, index } = request.into_inner();
         let (id, ttl) = self.require_session(&session).await?;
         if !self.0.renew_session(id.clone()).await.map_err(ApiError::from)? {
             return Err(ended_error().into());

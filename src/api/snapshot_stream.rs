@@ -31,7 +31,8 @@ pub(super) async fn stream_snapshot(
     let chunks =
         if request.with_artifacts { Vec::from_iter(list_artifact_chunks(&state)) } else { Vec::new() };
     let extras = SnapshotExtras { keys, artifacts: (!chunks.is_empty()).then_some(ArtifactPlace::Attached) };
-    let (node, encoded) = (node_api.node_id().clone(), state.clone());
+    let node = node_api.node_id().clone();
+    let encoded = state.clone();
     let encode = move || SnapshotHeader::of_state(&encoded, &node, quorate_host::system::wall_now());
     let (header, body) = tokio::task::spawn_blocking(encode).await?;
     let first = SnapshotPart {

@@ -257,10 +257,9 @@ impl<'a> InstanceFiles<'a> {
             InstanceOwner::of_workload(&self.spec.workload, &self.account),
         )?;
         let (base, path) = self.locate_config(path);
-        let ((folder, name), new) = (
-            self.open_parent(base, &path).context("a part of its path is a link, or no folder")?,
-            ".new-config",
-        );
+        let (folder, name) =
+            self.open_parent(base, &path).context("a part of its path is a link, or no folder")?;
+        let new = ".new-config";
         Ok(with_write_access(&folder, || {
             folder.remove_all(new)?;
             let mut file = folder.create_file(new)?;

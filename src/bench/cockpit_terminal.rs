@@ -50,8 +50,9 @@ impl MeasuredTerminal {
             &keys,
             Winsize { ws_col: SCREEN_SIZE.0, ws_row: SCREEN_SIZE.1, ws_xpixel: 0, ws_ypixel: 0 },
         )?;
-        let (far_end, mut reader, (send, output)) =
-            (ioctl_tiocgptpeer(&keys, flags)?, keys.try_clone()?, channel());
+        let far_end = ioctl_tiocgptpeer(&keys, flags)?;
+        let mut reader = keys.try_clone()?;
+        let (send, output) = channel();
         std::thread::spawn(move || {
             let mut chunk = [0; 65_536];
             while let Ok(count @ 1..) = reader.read(&mut chunk) {

@@ -126,7 +126,8 @@ impl Drop for MemberProcesses {
 impl MemberProcesses {
     fn prepare(system: GossipSystem, count: usize) -> anyhow::Result<Self> {
         let dir = std::env::temp_dir().join(format!("quorate-bench-gossip-{}", std::process::id()));
-        let (ports, (line_sender, lines)) = (system::free_ports(2 * count)?, channel());
+        let ports = system::free_ports(2 * count)?;
+        let (line_sender, lines) = channel();
         create_private_folder(&dir)?;
         Ok(Self { system, dir, ports, children: BTreeMap::new(), line_sender, lines })
     }
@@ -180,7 +181,8 @@ impl MemberProcesses {
     /// elapsed.
     fn await_all(&self, since: Instant, [ours, serfs]: [&str; 2], name: &str) -> anyhow::Result<f64> {
         let wanted = format!(" {} {name} ", if self.system == GossipSystem::Serf { serfs } else { ours });
-        let (mut waiting, mut last): (BTreeSet<_>, _) = (self.children.keys().copied().collect(), since);
+        let mut waiting: BTreeSet<_> = self.children.keys().copied().collect();
+        let mut last = since;
         while !waiting.is_empty() {
             let line = self.lines.recv_timeout(NEWS_TIMEOUT.saturating_sub(since.elapsed()));
             let (member, at, line) =

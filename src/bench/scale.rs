@@ -143,7 +143,8 @@ fn measure_size(nodes: usize, per_node: usize, has_relations: bool) -> anyhow::R
 fn relate_services(cluster: &mut ModelCluster) -> anyhow::Result<()> {
     let specs: Vec<&ServiceSpec> = cluster.state.services.values().map(|service| &*service.spec).collect();
     let commands = specs.windows(2).step_by(10).enumerate().map(|(at, pair)| {
-        let (other, mut spec) = (pair[0].name.clone(), pair[1].clone());
+        let other = pair[0].name.clone();
+        let mut spec = pair[1].clone();
         let relations = &mut spec.extras.relations;
         match at % 4 {
             0 => relations.after.push(other),

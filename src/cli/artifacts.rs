@@ -49,8 +49,8 @@ pub struct PublishArgs {
 /// Uploads only the chunks that the node lacks, so that a retry continues where the first attempt stopped.
 async fn upload_chunks(client: &mut ApiClient, path: &Path) -> Result<Vec<String>, ApiError> {
     let usage = |error: anyhow::Error| ApiError::usage(format!("{error:#}"), "");
-    let ((mut archive, writer), path) =
-        (std::io::pipe().map_err(|error| usage(error.into()))?, path.to_owned());
+    let (mut archive, writer) = std::io::pipe().map_err(|error| usage(error.into()))?;
+    let path = path.to_owned();
     let packer = tokio::task::spawn_blocking(move || pack_path(&path, writer));
     let mut chunks = Vec::new();
     let mut last_progress = Instant::now();
@@ -139,7 +139,8 @@ fn split_version(text: &str) -> Result<(String, String), ApiError> {
 }
 
 pub(super) async fn unpublish_artifact(client: &mut ApiClient, name: &str) -> Result<(), ApiError> {
-    let ((artifact, version), options) = (split_version(name)?, Some(client.write_options()));
+    let (artifact, version) = split_version(name)?;
+    let options = Some(client.write_options());
     let answer = write_call!(
         client,
         ArtifactServiceClient::delete_artifact,

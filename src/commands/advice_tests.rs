@@ -138,7 +138,8 @@ fn every_advised_command_line_parses() {
     let mut cli = Cli::command();
     let mut files = Vec::new();
     list_files(Path::new(env!("CARGO_MANIFEST_DIR")), &mut files);
-    let (mut checked, mut wrong) = (0, Vec::new());
+    let mut checked = 0;
+    let mut wrong = Vec::new();
     for file in files {
         let text = fs::read_to_string(&file).unwrap();
         let is_source = file.extension().is_some_and(|extension| extension == "rs");

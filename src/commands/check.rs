@@ -269,7 +269,8 @@ mod tests {
         let tries = if cfg!(debug_assertions) { 1 } else { 5 };
         let measure = |text: &str| (0..tries).map(|_| measure(text)).fold(f64::INFINITY, f64::min);
         for (kind, make) in kinds {
-            let (quarter, whole) = (measure(&make(250_000)), measure(&make(1_000_000)));
+            let quarter = measure(&make(250_000));
+            let whole = measure(&make(1_000_000));
             assert!(whole < most, "{kind}: 1 MB takes {whole:.0} ms");
             assert!(
                 whole < quarter * factor + 10.0,

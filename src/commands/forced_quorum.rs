@@ -144,7 +144,8 @@ pub(super) async fn recover_quorum(global: &GlobalArgs, args: &RecoverArgs) -> R
     };
     let secret = std::fs::read_to_string(dir.join("secret")).ok().map(|text| text.trim().to_owned());
     let request = Request { args, dir: &dir, me: identity.node, epoch: identity.epoch, secret };
-    let (mut pause, mut committed) = (None, 0);
+    let mut pause = None;
+    let mut committed = 0;
     if running.is_some() {
         let client = &mut own_client(global, &dir)?;
         if fetch_view(client, false).await.is_ok() {
@@ -200,7 +201,8 @@ fn build_report(
     recovered: Option<Recovered>,
     is_running: bool,
 ) -> Result<RecoveryReport, ApiError> {
-    let (Request { args, me, .. }, log) = (request, &checked.log);
+    let Request { args, me, .. } = request;
+    let log = &checked.log;
     let name = &log.cluster_name;
     let committed = checked.committed_index(args);
     let survivors: Vec<&str> = args.survivors.iter().map(NodeId::as_str).collect();
@@ -268,7 +270,8 @@ async fn request_agreement(
     epoch: Epoch,
     reason: &str,
 ) -> Result<(), ApiError> {
-    let (Request { args, me, secret, .. }, last) = (request, log.last);
+    let Request { args, me, secret, .. } = request;
+    let last = log.last;
     let mut agreed: Vec<&NodeId> = Vec::new();
     for node in args.survivors.iter().filter(|node| *node != me) {
         let api = log.find_node(node).map(|known| known.api_address.clone()).unwrap_or_default();
@@ -346,7 +349,8 @@ async fn check_recovery(request: &Request<'_>, log: SurvivorLog) -> Result<Check
 }
 
 fn check_member(request: &Request<'_>, log: &SurvivorLog, member: &MemberStatus) -> Result<(), ApiError> {
-    let (me, node) = (&request.me, &member.node);
+    let me = &request.me;
+    let node = &member.node;
     let is_voter = log.find_node(node).is_some_and(|known| known.is_voter);
     match (&member.answer, request.args.survivors.contains(node)) {
         (Ok(_), _) if member.has_leader() && member.recovery_epoch() > request.epoch => Err(rejection_error(

@@ -80,7 +80,8 @@ pub(super) fn settle_options(cli: &mut Cli, matches: &ArgMatches) -> Result<Vec<
 /// not obvious which one wins.
 fn choose_cluster(cli: &mut Cli, given: &GivenCommand<'_>) -> Option<&'static str> {
     let global = &mut cli.global;
-    let (has_context, has_data_dir) = (given.is_typed("context"), given.is_typed("data_dir"));
+    let has_context = given.is_typed("context");
+    let has_data_dir = given.is_typed("data_dir");
     let inherits_endpoint = !global.endpoint.is_empty() && !given.is_typed("endpoint");
     // A secret that is exported without an endpoint names no cluster, only who is asking.
     let inherits_both = inherits_endpoint && global.secret_file.is_some() && !given.is_typed("secret_file");

@@ -97,7 +97,8 @@ pub(super) fn restore_snapshot(global: &GlobalArgs, args: &RestoreArgs) -> Resul
         return Err(ApiError::not_found(format!("no file {}", file.display()), ""));
     }
     let mut snapshot = Snapshot::open(file).map_err(|error| unchanged_error(&error))?;
-    let (header, state) = (snapshot.header.clone(), snapshot.state.clone());
+    let header = snapshot.header.clone();
+    let state = snapshot.state.clone();
     let config = quorate_node::read_config(&args.config)
         .map_err(|error| ApiError::usage(format!("{error:#}"), "name the file the node is started with"))?;
     let configured_dir = config.data_dir.clone().map_or_else(default_data_dir, PathBuf::from);
@@ -113,7 +114,8 @@ pub(super) fn restore_snapshot(global: &GlobalArgs, args: &RestoreArgs) -> Resul
         None => check_assets(&mut snapshot, sources).map(|found| assets = found).map(|()| None),
         Some(reason) => {
             let copy = |root: &Path| copy_assets(&mut snapshot, sources, root).map(|found| assets = found);
-            let (saved, by) = ((&header, &state), current_operator());
+            let saved = (&header, &state);
+            let by = current_operator();
             offline_recovery::restore_snapshot(saved, (&access, copy), &config, &dir, by, reason).map(Some)
         }
     };

@@ -45,7 +45,8 @@ pub(super) struct KnownInstance {
 
 impl SurvivorLog {
     pub(super) fn of_stopped_node(stopped: &StoppedNode) -> Self {
-        let (state, log) = (stopped.cluster_state(), stopped.log_contents());
+        let state = stopped.cluster_state();
+        let log = stopped.log_contents();
         let nodes = state.nodes.iter().map(|(name, record)| KnownNode {
             name: name.clone(),
             api_address: record.facts.api_address.clone(),

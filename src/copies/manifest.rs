@@ -125,7 +125,8 @@ pub(crate) fn has_reliable_times(file: &File) -> bool {
 }
 
 fn sync_in_time(file: &File) -> Option<()> {
-    let (file, (done, result)) = (file.try_clone().ok()?, mpsc::channel());
+    let file = file.try_clone().ok()?;
+    let (done, result) = mpsc::channel();
     thread::Builder::new().spawn(move || done.send(file.sync_data())).ok()?;
     result.recv_timeout(SYNC_TIMEOUT).ok()?.ok()
 }

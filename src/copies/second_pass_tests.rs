@@ -39,7 +39,8 @@ impl TwoFolders {
 
     fn within(folder: &Path) -> Self {
         let dir = tempfile::tempdir_in(folder).unwrap();
-        let (state, staged) = (dir.path().join("state"), dir.path().join("7"));
+        let state = dir.path().join("state");
+        let staged = dir.path().join("7");
         fs::create_dir(&state).unwrap();
         Self { dir, state, staged, manifest: Bytes::new() }
     }
@@ -107,7 +108,8 @@ impl TwoFolders {
 
 /// Everything that a copy keeps of each entry, by path.
 fn describe_tree(root: &Path) -> BTreeMap<PathBuf, String> {
-    let (mut all, mut due) = (BTreeMap::new(), vec![root.to_owned()]);
+    let mut all = BTreeMap::new();
+    let mut due = vec![root.to_owned()];
     while let Some(path) = due.pop() {
         let about = fs::symlink_metadata(&path).unwrap();
         let contents = if about.is_dir() {
@@ -127,7 +129,8 @@ fn describe_tree(root: &Path) -> BTreeMap<PathBuf, String> {
 
 /// Counts the bytes sent, and checks that the pass's progress never falls back.
 fn count_sent(pieces: &[StatePiece]) -> u64 {
-    let (mut progress, mut share) = (CopyProgress::default(), 0.0);
+    let mut progress = CopyProgress::default();
+    let mut share = 0.0;
     for piece in pieces {
         progress.add_piece(piece);
         let next = progress.sent as f64 / progress.most().max(1) as f64;
@@ -255,7 +258,8 @@ fn read_only_files_and_folders_are_changed_too() {
 fn any_changes_of_the_tree_arrive() {
     const PATHS: [&str; 9] = ["a", "b", "c", "a/a", "a/b", "b/a", "b/b", "a/a/a", "a/a/b"];
     for seed in 0..8 {
-        let (mut folders, mut random) = (TwoFolders::new(), StdRng::seed_from_u64(seed));
+        let mut folders = TwoFolders::new();
+        let mut random = StdRng::seed_from_u64(seed);
         for pass in 0..10_u8 {
             for _ in 0..12 {
                 let [path, other] = [(); 2].map(|()| folders.state.join(PATHS[random.random_range(0..9)]));
@@ -306,7 +310,8 @@ fn no_change_follows_a_link_out_of_the_copy() {
     fs::create_dir(&outside).unwrap();
     fs::write(outside.join("file"), "untouched").unwrap();
     let before = describe_tree(&outside);
-    let (folder, file) = (folders.state.join("folder"), folders.state.join("file"));
+    let folder = folders.state.join("folder");
+    let file = folders.state.join("file");
     let make_links =
         || symlink(&outside, &folder).and_then(|()| symlink(outside.join("file"), &file)).unwrap();
     make_links();

@@ -102,7 +102,8 @@ fn set_mode(path: &Path, mode: u32) {
 #[test]
 fn a_folder_arrives_whole_and_a_later_pass_replaces_it() {
     let dir = tempfile::tempdir().unwrap();
-    let (root, staging) = (dir.path().join("state"), dir.path().join("staging/7"));
+    let root = dir.path().join("state");
+    let staging = dir.path().join("staging/7");
     fs::create_dir_all(root.join("deep/er")).unwrap();
     fs::write(root.join("deep/er/file"), vec![7; 300_000]).unwrap();
     fs::write(root.join("empty"), "").unwrap();
@@ -127,8 +128,8 @@ fn a_folder_arrives_whole_and_a_later_pass_replaces_it() {
     copy(&root, dir.path()).unwrap();
     assert_eq!(fs::read(staging.join("deep/er/file")).unwrap(), vec![7; 300_000]);
     assert_eq!(fs::read_link(staging.join("link")).unwrap(), Path::new("deep"));
-    let (one, other) =
-        (fs::metadata(staging.join("same")).unwrap(), fs::metadata(staging.join("deep/er/file")).unwrap());
+    let one = fs::metadata(staging.join("same")).unwrap();
+    let other = fs::metadata(staging.join("deep/er/file")).unwrap();
     assert_eq!((one.ino(), one.nlink()), (other.ino(), 2));
     assert!(fs::symlink_metadata(staging.join("pipe")).unwrap().file_type().is_fifo());
     assert!(!staging.join("socket").exists());
@@ -195,7 +196,8 @@ fn only_what_an_account_may_have_made_is_read_for_it_and_the_rest_is_named() {
         assert!(error.contains("linked") && error.contains("account 0"), "{error}");
         fs::remove_file(root.join("linked")).unwrap();
         let null = rustix::fs::makedev(1, 3);
-        let (kind, mode) = (rustix::fs::FileType::CharacterDevice, rustix::fs::Mode::RUSR);
+        let kind = rustix::fs::FileType::CharacterDevice;
+        let mode = rustix::fs::Mode::RUSR;
         rustix::fs::mknodat(rustix::fs::CWD, root.join("null"), kind, mode, null).unwrap();
         let error = read(&root, &account, entries).unwrap_err().to_string();
         assert!(error.contains("null") && error.contains("device"), "{error}");

@@ -172,7 +172,8 @@ mod tests {
             run: RunId { instance: run.parse().unwrap(), restart: 0 },
             noted_at: Arc::default(),
         };
-        let (first, second) = (of("web/0@1.5"), of("web/0@1.6"));
+        let first = of("web/0@1.5");
+        let second = of("web/0@1.6");
         first.append_logs(None, b"one ", "longer cursor").unwrap();
         first.append_logs(Some("longer cursor"), b"two ", "2").unwrap();
         // A write that was under way when the next node process began.

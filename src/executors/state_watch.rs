@@ -102,7 +102,8 @@ mod tests {
     #[test]
     fn a_folder_that_was_gone_is_told_until_its_service_leaves() {
         let dir = tempfile::tempdir().unwrap();
-        let (path, id): (_, InstanceId) = (dir.path().join("data"), "db/0@1.7".parse().unwrap());
+        let path = dir.path().join("data");
+        let id: InstanceId = "db/0@1.7".parse().unwrap();
         let look = |before: &BTreeMap<InstanceId, String>, known| {
             let found = find_trouble(&path).map(|what| (id.clone(), what));
             update_troubles(before, found.into_iter().collect(), |_| known)

@@ -425,7 +425,8 @@ mod tests {
             unused: Vec::new(),
             disk: Some("8:0".to_owned()),
         };
-        let (v2, v1) = (trees(CgroupTree::V2), trees(CgroupTree::V1));
+        let v2 = trees(CgroupTree::V2);
+        let v1 = trees(CgroupTree::V1);
         let keys = |trees: &CgroupTrees| {
             let mut keys = trees.unenforced_limits(&limits);
             keys.retain(|key| key != SWAP_NOT_LIMITED);

@@ -123,7 +123,8 @@ fn explain_missing_need(program: &str, head: &[u8]) -> Option<String> {
 }
 
 fn explain_denied_program(start: &ProgramStart<'_>, file: &Path) -> Option<String> {
-    let (program, account) = (start.program, &start.account.name);
+    let program = start.program;
+    let account = &start.account.name;
     if let Some(closed) = file.parent().and_then(|folder| find_closed_folder(folder, Some(start.account))) {
         let why = match start.searches_own_path() {
             true => "a folder of its own PATH is closed to it; open that folder with `chmod a+x`".to_owned(),

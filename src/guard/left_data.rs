@@ -75,7 +75,8 @@ mod tests {
     #[test]
     fn the_newest_folder_with_anything_in_it_comes_back() {
         let dir = tempfile::tempdir().unwrap();
-        let (layout, slot) = (DataLayout::new(dir.path()), "db/0".parse().unwrap());
+        let layout = DataLayout::new(dir.path());
+        let slot = "db/0".parse().unwrap();
         let file = layout.instance_dir(&slot).join("data/rows");
         let aside = |token: &str| put_aside(&layout, &slot, token.parse().unwrap()).unwrap();
         assert!(!aside("1.2"), "there is none");

@@ -274,7 +274,8 @@ mod tests {
     #[test]
     fn every_driver_keeps_a_healthy_host_alive_and_resets_it_within_the_delay_after_a_kill() {
         for (driver, delay_s) in [(SOFTDOG, 2), (HPE, 2), (BMC, 2), (INTEL, 6), (COARSE, 4), (SHORT, 2)] {
-            let (name, limit) = (driver.name, START + Millis(25_100));
+            let name = driver.name;
+            let limit = START + Millis(25_100);
             let mut watchdog = Watchdog::new(driver);
             let mut next = Some(START);
             while let Some(now) = next {

@@ -35,7 +35,8 @@ pub fn parse_news(bytes: &[u8]) -> Option<News> {
         return Some(News { times: parse_times(text)?, last: None });
     }
     let number = |digits| u64::from_str_radix(text.get(digits)?, 16).ok();
-    let (last, length) = (number(1..17)?, usize::try_from(number(17..25)?).ok()?);
+    let last = number(1..17)?;
+    let length = usize::try_from(number(17..25)?).ok()?;
     // Lines beyond the length are being written, or their write failed.
     let lines = text.get(NEWS_HEADER_BYTES..)?.get(..length)?;
     let times = parse_times(lines).filter(|_| text.starts_with(&news_header(last, lines.as_bytes())))?;

@@ -111,8 +111,11 @@ impl HistorySegment {
             decoder.header().and_then(|header| header.comment()) == Some(CHECKED_COMMENT.as_bytes());
         let mut reader = BufReader::new(decoder.take(MAX_UNPACKED_BYTES));
         let mut read = ReadViews { items: ViewItems::new(), times: Vec::new(), stop: ReadStop::End };
-        let (mut changed, mut lines, mut line) = (Vec::new(), String::new(), String::new());
-        let (mut checksum, mut stated) = (0, None);
+        let mut changed = Vec::new();
+        let mut lines = String::new();
+        let mut line = String::new();
+        let mut checksum = 0;
+        let mut stated = None;
         for _ in 0..MAX_LINES {
             line.clear();
             let text = match reader.read_line(&mut line) {

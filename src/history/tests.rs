@@ -127,8 +127,8 @@ fn a_segment_of_an_older_release_is_read_without_checksums() {
 fn a_bundle_reads_back_and_a_damaged_one_says_what_is_wrong() {
     let dir = tempfile::tempdir().unwrap();
     record(dir.path(), 1 << 20, 1..30);
-    let (file, nodes) =
-        (dir.path().join("bundle"), [(view_at(0).me, NodeHistory::open(dir.path()).unwrap())].into());
+    let file = dir.path().join("bundle");
+    let nodes = [(view_at(0).me, NodeHistory::open(dir.path()).unwrap())].into();
     Bundle { nodes, ..Bundle::default() }.write_file(&file).unwrap();
     assert_eq!(
         Bundle::read_file(&file).unwrap().find_view(None, WallMs(25_000), HistoryStep::Back).unwrap().view.at,

@@ -310,7 +310,8 @@ mod tests {
     #[test]
     fn no_link_is_followed_and_no_name_leads_out() {
         let dir = tempfile::tempdir().unwrap();
-        let (victim, own) = (dir.path().join("victim"), dir.path().join("own"));
+        let victim = dir.path().join("victim");
+        let own = dir.path().join("own");
         fs::create_dir_all(victim.join("inner")).unwrap();
         fs::write(victim.join("file"), "").unwrap();
         fs::create_dir(&own).unwrap();

@@ -123,7 +123,8 @@ mod tests {
     #[test]
     fn no_data_go_into_a_folder_that_others_can_change_or_that_a_node_uses() {
         let dir = tempfile::tempdir().unwrap();
-        let (system, link) = (dir.path().join("lib"), dir.path().join("state/node"));
+        let system = dir.path().join("lib");
+        let link = dir.path().join("state/node");
         make_folder(&system, 0o777).unwrap();
         assert!(link_to_new_folder(&link, &system).is_err());
         fs::set_permissions(&system, PermissionsExt::from_mode(PASS_THROUGH)).unwrap();
@@ -135,7 +136,8 @@ mod tests {
     #[test]
     fn a_new_link_never_points_to_the_data_of_another() {
         let dir = tempfile::tempdir().unwrap();
-        let (system, at) = (dir.path().join("lib"), |home: &str| dir.path().join(home).join("state/node"));
+        let system = dir.path().join("lib");
+        let at = |home: &str| dir.path().join(home).join("state/node");
         assert_eq!(link_to_new_folder(&at("one"), &system).unwrap(), system.join("node"));
         assert_eq!(link_to_new_folder(&at("two"), &system).unwrap(), system.join("node-2"));
         fs::remove_dir(system.join("node")).unwrap();

@@ -122,7 +122,8 @@ mod tests {
     #[test]
     fn folders_have_the_mode_they_were_made_with_and_keep_it() {
         let dir = tempfile::tempdir().unwrap();
-        let (above, folder) = (dir.path().join("a"), dir.path().join("a/b"));
+        let above = dir.path().join("a");
+        let folder = dir.path().join("a/b");
         make_folder(&folder, OWNER_ONLY).unwrap();
         assert_eq!((mode(&above), mode(&folder)), (PASS_THROUGH, OWNER_ONLY));
         make_folder(&folder, PASS_THROUGH).unwrap();
@@ -154,7 +155,8 @@ mod tests {
     #[test]
     fn a_file_that_others_could_read_is_closed_and_a_link_is_refused() {
         let dir = tempfile::tempdir().unwrap();
-        let (file, link) = (dir.path().join("file"), dir.path().join("link"));
+        let file = dir.path().join("file");
+        let link = dir.path().join("link");
         fs::write(&file, "kept").unwrap();
         fs::set_permissions(&file, PermissionsExt::from_mode(0o664)).unwrap();
         std::os::unix::fs::symlink(&file, &link).unwrap();

@@ -345,7 +345,8 @@ mod tests {
     fn a_follower_sees_every_byte_across_rotations() {
         let folder = tempfile::tempdir().unwrap();
         let mut output = open_instance_output(folder.path()).unwrap();
-        let (mut seen, mut next) = (Vec::new(), 0);
+        let mut seen = Vec::new();
+        let mut next = 0;
         for number in 0..40_000 {
             output.write_all(line(number).as_bytes()).unwrap();
             if number % 1_000 == 0 {
@@ -391,7 +392,8 @@ mod tests {
                 write_and_roll(&at, &line(number), 20_000);
             }
         });
-        let (mut seen, mut next) = (Vec::new(), 0);
+        let mut seen = Vec::new();
+        let mut next = 0;
         loop {
             let over = writing.is_finished();
             let query = InstanceLogQuery { from: InstanceLogStart::Offset(next), max_bytes: 1 << 20 };

@@ -302,7 +302,8 @@ mod tests {
         );
         assert_eq!(parse_slot_dir_name("../etc.0"), None);
         for superseded in [false, true] {
-            let (slot, token) = ("a-b.1/12".parse().unwrap(), "2.345".parse().unwrap());
+            let slot = "a-b.1/12".parse().unwrap();
+            let token = "2.345".parse().unwrap();
             let left = LeftData { slot, token, superseded };
             assert_eq!(LeftData::parse_folder_name(&left.folder_name()), Some(left));
         }

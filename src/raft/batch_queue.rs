@@ -53,7 +53,8 @@ pub struct BatchReceiver<T> {
 
 /// Creates a batch queue that holds at most `capacity` items.
 pub fn batch_channel<T>(capacity: usize) -> (BatchSender<T>, BatchReceiver<T>) {
-    let ((queue, items), demand) = (mpsc::channel(capacity), Arc::new(BatchDemand::default()));
+    let (queue, items) = mpsc::channel(capacity);
+    let demand = Arc::new(BatchDemand::default());
     (
         BatchSender { queue, demand: demand.clone() },
         BatchReceiver { queue: items, demand, expected: 0, wait_until: None },

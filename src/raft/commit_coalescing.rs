@@ -105,7 +105,8 @@ mod tests {
     #[tokio::test]
     async fn a_notice_that_somebody_waits_for_and_the_last_one_go_at_once() {
         let (send, receive) = mpsc::unbounded_channel();
-        let (hurry, forever) = (Arc::new(Notify::new()), Duration::from_secs(3_600));
+        let hurry = Arc::new(Notify::new());
+        let forever = Duration::from_secs(3_600);
         let out = delay_empty_appends(UnboundedReceiverStream::new(receive), hurry.clone(), forever);
         tokio::pin!(out);
         send.send(request(8, 0)).unwrap();

@@ -192,7 +192,8 @@ fn a_journal_that_lost_a_synced_record_is_refused_and_one_half_written_is_cut_of
 fn reads_are_whole_while_the_journal_is_moved_again_and_again() {
     let dir = tempfile::tempdir().unwrap();
     let disk = SledBackend::open(dir.path()).unwrap();
-    let (size, count) = (30_000, 400);
+    let size = 30_000;
+    let count = 400;
     for index in 0..count {
         disk.write_changes(&[LogChange::Put(index, record(index, size))], index % 3 == 0).unwrap();
         if index % 50 == 49 {

@@ -178,7 +178,8 @@ mod tests {
         let restore = |saved: &ClusterSecret| {
             ClusterSecret::new(&inherit_ca_keys(NEW, &export_ca_keys(saved).unwrap())).unwrap()
         };
-        let (second, third) = (restore(&first), restore(&restore(&first)));
+        let second = restore(&first);
+        let third = restore(&restore(&first));
         assert_eq!(update_ca_file(&third, &make_file(&first)).unwrap(), None);
         assert_eq!(second.text().len(), third.text().len());
     }

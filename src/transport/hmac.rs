@@ -57,7 +57,8 @@ mod tests {
 
     #[test]
     fn a_changed_message_key_or_seal_does_not_fit() {
-        let (key, other) = ([1; 32], [2; 32]);
+        let key = [1; 32];
+        let other = [2; 32];
         let mut made = make_seal(&key, b"message");
         assert!(is_valid_seal(&key, b"message", &made));
         assert!(!is_valid_seal(&key, b"massage", &made) && !is_valid_seal(&other, b"message", &made));

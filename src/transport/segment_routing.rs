@@ -224,10 +224,8 @@ mod tests {
     #[test]
     fn a_broken_segment_ends_what_travels_on_it_once_another_works() {
         let mut roads = SegmentRoutes::default();
-        let (a, b) = (
-            roads.register_connection(7, TrafficClass::Raft, segment("a")),
-            roads.register_connection(7, TrafficClass::Heartbeat, segment("b")),
-        );
+        let a = roads.register_connection(7, TrafficClass::Raft, segment("a"));
+        let b = roads.register_connection(7, TrafficClass::Heartbeat, segment("b"));
         let other = roads.register_connection(8, TrafficClass::Raft, segment("a"));
         roads.mark_broken(7, &segment("a"), true);
         assert!(a.is_cancelled() && !b.is_cancelled() && !other.is_cancelled());

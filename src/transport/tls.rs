@@ -347,7 +347,8 @@ mod tests {
 
     #[tokio::test]
     async fn while_the_secret_changes_those_with_either_and_with_tokens_of_either_get_in() {
-        let (old, new) = ("the-old-secret-of-all", "the-new-secret-of-all");
+        let old = "the-old-secret-of-all";
+        let new = "the-new-secret-of-all";
         let served = secret(old);
         let tokens = [old, new].map(|text| derive_token(&secret(text), "me/1").unwrap());
         let address = echo(served.clone()).await;

@@ -150,7 +150,8 @@ impl GossipEngine {
     }
 
     pub(super) fn handle_exchange(&mut self, state: ExchangedState, key: KeyId) {
-        let (reply_to, wants_reply) = (state.sender.peer.address, state.wants_reply);
+        let reply_to = state.sender.peer.address;
+        let wants_reply = state.wants_reply;
         if self.is_leaving || reply_to == self.address() {
             return;
         }
@@ -202,7 +203,9 @@ impl GossipEngine {
 
     fn merge_member(&mut self, member: ExchangedMember, is_spread: bool) {
         let ExchangedMember { record, mut presence, age_ms, coordinate } = member;
-        let (name, peer, age) = (record.name.clone(), record.peer, Duration::from_millis(age_ms));
+        let name = record.name.clone();
+        let peer = record.peer;
+        let age = Duration::from_millis(age_ms);
         let known = self.table.entries.get(&name);
         if let Presence::Failed { accusers } = &mut presence {
             accusers.retain(|name| check_name(name).is_ok());

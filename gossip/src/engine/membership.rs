@@ -68,7 +68,8 @@ impl MemberTable {
     }
 
     pub(super) fn insert(&mut self, mut entry: MemberEntry) {
-        let (name, peer) = (entry.record.name.clone(), entry.record.peer);
+        let name = entry.record.name.clone();
+        let peer = entry.record.peer;
         entry.known_since = self.entries.get(&name).unwrap_or(&entry).known_since;
         self.remove(&name);
         if entry.is_active() || !self.names.contains_key(&peer.address) {
@@ -235,7 +236,8 @@ impl GossipEngine {
         let is_newcomer = other.name == self.own.name && self.is_alone();
         let Some(entry) = self.table.entries.get_mut(&other.name) else { return };
         if entry.claimant.replace(other.peer.address) != Some(other.peer.address) {
-            let (known, new) = (entry.record.peer.address, other.peer.address);
+            let known = entry.record.peer.address;
+            let new = other.peer.address;
             let (holder, claimant) = if is_newcomer { (new, known) } else { (known, new) };
             self.events.push_back(GossipEvent::NameConflict { name: other.name.clone(), holder, claimant });
         }
@@ -261,7 +263,8 @@ impl GossipEngine {
         if self.table.entries.get(&record.name).is_some_and(|known| !record.is_newer_than(&known.record)) {
             return;
         }
-        let (name, peer) = (record.name.clone(), record.peer);
+        let name = record.name.clone();
+        let peer = record.peer;
         let change = match self.table.entries.get_mut(&name).filter(|entry| entry.is_active()) {
             Some(entry) => {
                 let before = std::mem::replace(&mut entry.record, record.clone());

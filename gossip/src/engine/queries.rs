@@ -77,10 +77,12 @@ impl GossipEngine {
         let silent =
             active.filter(|it| filter.is_match(&it.name, &it.tags)).map(|it| it.name.clone()).collect();
         let id = QueryId { time: self.recent_queries.time().saturating_add(1), nonce: self.random.random() };
-        let (from, reply_to) = (self.own.name.clone(), self.address());
+        let from = self.own.name.clone();
+        let reply_to = self.address();
         let query = QueryRumour { id, from, reply_to, name, payload, filter, timeout_ms: millis as u32 };
         check_size("the bytes of the query with its filter", measure(&query) + 1, MAX_RUMOUR_BYTES)?;
-        let (deadline, (unfinished, finished, failed)) = (now + timeout, Default::default());
+        let deadline = now + timeout;
+        let (unfinished, finished, failed) = Default::default();
         self.queries.asked.insert(id, AskedQuery { deadline, silent, unfinished, finished, failed });
         self.deliver_query(query);
         self.end_query_if_complete(id);
@@ -123,7 +125,8 @@ impl GossipEngine {
         let QueryRumour { id, from, reply_to, name, payload, filter, timeout_ms } = query;
         if filter.is_match(&self.own.name, &self.own.tags) {
             let timeout = Duration::from_millis(timeout_ms.into()).min(LONGEST_QUERY);
-            let (deadline, reply) = (self.now + timeout, QueryReply::Acknowledged);
+            let deadline = self.now + timeout;
+            let reply = QueryReply::Acknowledged;
             self.queries
                 .received
                 .insert(id, ReceivedQuery { deadline, reply_to, reply, attempts: 0, resend_at: NEVER });
@@ -137,7 +140,9 @@ impl GossipEngine {
         query.attempts += 1;
         let again_at = self.now + self.timing.probe_timeout * 2 * query.attempts;
         query.resend_at = if query.attempts < MAX_REPLY_ATTEMPTS { again_at } else { NEVER };
-        let (to, reply, from) = (query.reply_to, query.reply.clone(), self.own.name.clone());
+        let to = query.reply_to;
+        let reply = query.reply.clone();
+        let from = self.own.name.clone();
         if to == self.address() {
             self.queries.stop_resending(id, reply != QueryReply::Acknowledged);
             self.record_reply(id, from, reply);

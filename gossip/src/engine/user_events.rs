@@ -32,7 +32,8 @@ impl GossipEngine {
         self.begin_request(now)?;
         check_message(name, payload)?;
         self.check_backlog()?;
-        let (time, nonce) = (self.recent_events.time().saturating_add(1), self.random.random());
+        let time = self.recent_events.time().saturating_add(1);
+        let nonce = self.random.random();
         let from = self.own.name.clone();
         self.deliver_event(
             nonce,

@@ -169,8 +169,8 @@ fn two_hundred_members_find_a_tenth_of_them_failed_and_nobody_else() {
 fn members_agree_again_after_any_mix_of_faults() {
     use rand::{RngExt, SeedableRng};
     for seed in 0..20 {
-        let (mut network, mut random) =
-            (SimulatedNetwork::with_members(7, seed), rand::rngs::StdRng::seed_from_u64(seed));
+        let mut network = SimulatedNetwork::with_members(7, seed);
+        let mut random = rand::rngs::StdRng::seed_from_u64(seed);
         for _ in 0..15 {
             let host = random.random_range(0..7);
             match random.random_range(0..6) {

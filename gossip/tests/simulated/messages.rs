@@ -131,7 +131,8 @@ fn what_is_too_large_or_too_much_is_refused_and_all_that_was_taken_arrives() {
     network.start(4, long(4));
     network.join(4, 0);
     network.run_for(seconds(2));
-    let (name, payload) = ("n".repeat(64), vec![0; MAX_PAYLOAD_BYTES + 1]);
+    let name = "n".repeat(64);
+    let payload = vec![0; MAX_PAYLOAD_BYTES + 1];
     network.call(4, |engine, now| {
         assert!(matches!(engine.send_event(now, &name, &payload), Err(GossipError::TooLarge { .. })));
         assert!(matches!(engine.send_event(now, "a;b", b""), Err(GossipError::BadName(_))));

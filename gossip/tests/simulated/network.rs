@@ -100,10 +100,13 @@ impl SimulatedNetwork {
     }
 
     pub fn start_as_generation(&mut self, host: usize, config: MemberConfig, generation: u32) {
-        let (keys, snapshot) = (config.keys.to_text(), config.snapshot.to_string());
+        let keys = config.keys.to_text();
+        let snapshot = config.snapshot.to_string();
         let engine =
             GossipEngine::new(config, StartValues { seed: self.random.random(), generation }, self.now);
-        let (engine, frozen_until, wake_at) = (Some(engine.unwrap()), self.now, Duration::MAX);
+        let engine = Some(engine.unwrap());
+        let frozen_until = self.now;
+        let wake_at = Duration::MAX;
         self.hosts.insert(
             host,
             SimulatedHost { engine, events: Vec::new(), snapshot, keys, frozen_until, wake_at },
@@ -114,7 +117,8 @@ impl SimulatedNetwork {
     /// With what its disk has, and nothing else.
     pub fn restart(&mut self, host: usize) {
         let SimulatedHost { snapshot, keys, .. } = &self.hosts[&host];
-        let (snapshot, keys) = (RejoinSnapshot::from_text(snapshot), keys.parse().unwrap());
+        let snapshot = RejoinSnapshot::from_text(snapshot);
+        let keys = keys.parse().unwrap();
         self.start(host, MemberConfig { snapshot, keys, ..make_config(host) });
     }
 

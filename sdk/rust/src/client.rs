@@ -116,7 +116,8 @@ impl Client {
     /// The same, with a choice of node that is its own. In a forked child it also has its own connections, because
     /// parent and child would read each other's answers.
     pub(crate) fn detach(&self) -> Self {
-        let (pid, pem) = (std::process::id(), &self.first_ca_pem);
+        let pid = std::process::id();
+        let pem = &self.first_ca_pem;
         let agent = if pid == self.pid {
             self.agent.clone()
         } else {
@@ -169,7 +170,8 @@ impl Client {
             .map_err(|error| fail(&error))?;
         let bytes = answer.body_mut().read_to_vec().map_err(|error| fail(&error))?;
         let json: Value = serde_json::from_slice(&bytes).unwrap_or_default();
-        let (status, message) = (answer.status().as_u16(), json["error"]["message"].as_str());
+        let status = answer.status().as_u16();
+        let message = json["error"]["message"].as_str();
         // A proxy's own 404 does not say that a session or a service is gone.
         if !json.is_object() || (status != 200 && message.is_none()) {
             return Err(fail(&format!("status {status}, and the answer is not from a Quorate node")));
@@ -236,7 +238,8 @@ mod tests {
     #[test]
     fn a_changed_ca_file_is_taken_up_and_an_empty_or_missing_one_is_not() {
         let pem = |body: &str| format!("-----BEGIN CERTIFICATE-----\n{body}\n-----END CERTIFICATE-----\n");
-        let (old, new) = (pem("b2xk"), pem("bmV3"));
+        let old = pem("b2xk");
+        let new = pem("bmV3");
         let file = std::env::temp_dir().join(format!("quorate-sdk-ca-{}.pem", std::process::id()));
         let client = Client::new("127.0.0.1:1", "token", Some(old.as_bytes())).unwrap();
         let client = Client { ca_file: Some(file.clone()), ..client };

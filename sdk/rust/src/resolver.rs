@@ -57,8 +57,8 @@ impl Client {
     /// [`Error::Unavailable`] if no node can tell whether the service has endpoints.
     pub fn resolve_service(&self, service: &str) -> Result<Resolver, Error> {
         check_name(service)?;
-        let (follower, began) =
-            (Follower::new(self, format!("catalogue/{service}"), Vec::new()), Instant::now());
+        let follower = Follower::new(self, format!("catalogue/{service}"), Vec::new());
+        let began = Instant::now();
         // A node that has just started knows within a heartbeat or two.
         while began.elapsed() < CALL_TIMEOUT {
             follower.ask_each_node()?;

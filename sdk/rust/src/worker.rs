@@ -52,16 +52,16 @@ impl Session {
             return;
         }
         // The last few thousand, and not only those that are listed: a node that is behind may list one again.
-        let (mut begun, mut earlier, work) = (BTreeSet::new(), BTreeSet::new(), &work);
+        let mut begun = BTreeSet::new();
+        let mut earlier = BTreeSet::new();
+        let work = &work;
         std::thread::scope(|threads| {
             let mut standing = lock(&self.0.standing);
             while !standing.is_closed {
                 for attempt in standing.valid_status().iter().flat_map(|status| &status.attempts) {
                     if begun.insert(attempt.id.clone()) && !earlier.contains(&attempt.id) {
-                        let (attempt, session) = (
-                            Attempt { session: Arc::downgrade(&self.0), ..attempt.clone() },
-                            standing.id.clone(),
-                        );
+                        let attempt = Attempt { session: Arc::downgrade(&self.0), ..attempt.clone() };
+                        let session = standing.id.clone();
                         threads.spawn(move || self.make_attempt(session.as_deref(), &attempt, work));
                     }
                 }
@@ -90,8 +90,8 @@ impl Session {
             Err(_) => ("error", "the worker panicked".to_owned()),
         };
         let text = &text[text.ceil_char_boundary(text.len().saturating_sub(MAX_REPORT_BYTES))..];
-        let (stopped, took_ms) =
-            (attempt.was_stopped.load(Ordering::Relaxed), began.elapsed().as_millis() as u64);
+        let stopped = attempt.was_stopped.load(Ordering::Relaxed);
+        let took_ms = began.elapsed().as_millis() as u64;
         if stopped && lock(&self.0.standing).is_closed {
             return;
         }

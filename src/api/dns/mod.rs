@@ -69,7 +69,9 @@ async fn serve_datagrams(socket: Arc<DnsSocket>, zone: Arc<Zone>) {
             sleep(ERROR_DELAY).await;
             continue;
         };
-        let (query, socket, zone) = (buffer[..length].to_vec(), socket.clone(), zone.clone());
+        let query = buffer[..length].to_vec();
+        let socket = socket.clone();
+        let zone = zone.clone();
         tokio::spawn(async move {
             if let Some(response) = respond(&zone, &query, path.asked_address(), DnsTransport::Udp).await
                 && let Err(error) = socket.send(&response, &path).await

@@ -142,14 +142,16 @@ mod tests {
     #[test]
     fn the_same_files_give_the_same_archive() {
         let pack = |names: [&str; 2]| {
-            let (dir, mut archive) = (tempfile::tempdir().unwrap(), Vec::new());
+            let dir = tempfile::tempdir().unwrap();
+            let mut archive = Vec::new();
             names.iter().for_each(|name| fs::write(dir.path().join(name), name).unwrap());
             File::open(dir.path().join(names[0])).unwrap().set_modified(std::time::UNIX_EPOCH).unwrap();
             std::os::unix::fs::symlink("a", dir.path().join("link")).unwrap();
             pack_path(dir.path(), &mut archive).unwrap();
             archive
         };
-        let (archive, dir) = (pack(["a", "b"]), tempfile::tempdir().unwrap());
+        let archive = pack(["a", "b"]);
+        let dir = tempfile::tempdir().unwrap();
         assert_eq!(archive, pack(["b", "a"]));
         unpack_archive(&archive[..], dir.path()).unwrap();
         assert_eq!(fs::read(dir.path().join("link")).unwrap(), b"a");

@@ -182,7 +182,8 @@ fn read_sparse_map(
     let is_line_end = |byte: &u8| *byte == b'\n';
     let mut map = Vec::new();
     let numbers: Vec<u64> = if pax.get("GNU.sparse.major") == Some(b"1") {
-        let (mut lines, mut wanted) = (0, 0);
+        let mut lines = 0;
+        let mut wanted = 0;
         while lines <= wanted {
             let mut block = [0; BLOCK_BYTES];
             entry.read_exact(&mut block).ok().filter(|()| map.len() < MAX_HEADER_BYTES)?;
@@ -199,7 +200,8 @@ fn read_sparse_map(
         lists.flat_map(|it| it.1.split(|byte| *byte == b',')).map(parse_number).collect::<Option<_>>()?
     };
     let mut extents = VecDeque::new();
-    let (mut end, mut stored) = (0, map.len() as u64);
+    let mut end = 0;
+    let mut stored = map.len() as u64;
     for [offset, length] in numbers.as_chunks::<2>().0 {
         end = offset.checked_add(*length).filter(|next| *offset >= end && *next <= size)?;
         stored = stored.checked_add(*length)?;

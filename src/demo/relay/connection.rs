@@ -45,7 +45,8 @@ pub(super) async fn forward_connection(
     };
     near.set_nodelay(true)?;
     far.set_nodelay(true)?;
-    let ((near_read, near_write), (far_read, far_write)) = (near.into_split(), far.into_split());
+    let (near_read, near_write) = near.into_split();
+    let (far_read, far_write) = far.into_split();
     let outbound = forward_direction(near_read, far_write, out, dialer_ended);
     let inbound = forward_direction(far_read, near_write, back, target_ended);
     tokio::join!(outbound, inbound);
@@ -184,11 +185,14 @@ mod tests {
     }
 
     async fn line() -> Line {
-        let (front, end) = (listener().await, listener().await);
+        let front = listener().await;
+        let end = listener().await;
         let near = TcpStream::connect(front.local_addr().unwrap());
         let (near, came) = tokio::join!(near, front.accept());
-        let (out, back) = (watch::Sender::default(), watch::Sender::default());
-        let (far_at, ways) = (end.local_addr().unwrap(), [out.subscribe(), back.subscribe()]);
+        let out = watch::Sender::default();
+        let back = watch::Sender::default();
+        let far_at = end.local_addr().unwrap();
+        let ways = [out.subscribe(), back.subscribe()];
         tokio::spawn(async move { forward_connection(came.unwrap().0, far_at, ways, || {}, || {}).await });
         let far = end.accept().await.unwrap().0;
         Line { near: near.unwrap(), far, out, back }

@@ -81,7 +81,8 @@ impl Relay {
         // The relay needs many descriptors. Child processes get the original limit back.
         system::raise_descriptor_limit();
         let (no_fault_sender, no_fault) = watch::channel(InjectedFault::default());
-        let (mut node_routes, mut plans) = (BTreeMap::<String, NodeRoutes>::new(), Vec::new());
+        let mut node_routes = BTreeMap::<String, NodeRoutes>::new();
+        let mut plans = Vec::new();
         for (node, at) in nodes.iter().zip(0..) {
             let routes = node_routes.entry(node.name.clone()).or_default();
             routes.addresses.push(node.node_address);
@@ -251,10 +252,12 @@ mod tests {
 
     #[tokio::test]
     async fn each_way_between_two_nodes_has_a_road_of_its_own_that_can_be_cut() {
-        let (one, two) = (echo().await, echo().await);
+        let one = echo().await;
+        let two = echo().await;
         let ports = system::free_ports(Relay::port_count(2, 2)).unwrap();
         let relay = Relay::open(&[stop("n1", &one), stop("n2", &two)], &["a", "b"], &ports).unwrap();
-        let (post, there) = (relay.node_routes("n1"), relay.node_routes("n2").addresses);
+        let post = relay.node_routes("n1");
+        let there = relay.node_routes("n2").addresses;
         assert_eq!((there.len(), there[0]), (2, two.address));
         let on = |segment: usize| post.address_overrides[&there[segment].to_string()].clone();
 

@@ -169,8 +169,8 @@ mod tests {
 
     #[test]
     fn who_dials_is_met_as_by_a_real_network() {
-        let (clear, cut) =
-            (InjectedFault::default(), InjectedFault { cut: true, ..InjectedFault::default() });
+        let clear = InjectedFault::default();
+        let cut = InjectedFault { cut: true, ..InjectedFault::default() };
         assert_eq!(listener_mode(clear, clear, true), ListenerMode::Open);
         assert_eq!(listener_mode(clear, clear, false), ListenerMode::Refusing, "a dead node's host refuses");
         assert_eq!(listener_mode(cut, clear, true), ListenerMode::Silent);

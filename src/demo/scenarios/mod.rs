@@ -198,7 +198,8 @@ mod tests {
         names.dedup();
         assert_eq!(names.len(), BUILT_IN.len());
         for scenario in &all {
-            let (mut cut, mut down) = (false, Vec::new());
+            let mut cut = false;
+            let mut down = Vec::new();
             let mut cast: BTreeMap<String, String> =
                 scenario.cast.keys().map(|part| (part.clone(), part.clone())).collect();
             cast.extend(STANDARD_ROLES.map(|part| (part.to_owned(), part.to_owned())));

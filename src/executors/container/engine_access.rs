@@ -213,7 +213,8 @@ pub(super) async fn find_engine(
             remedy: "run the node on the engine's host, or name a unix:// socket".to_owned(),
         });
     }
-    let (mut seen, mut first_error): (Vec<PathBuf>, Option<Unavailable>) = (Vec::new(), None);
+    let mut seen: Vec<PathBuf> = Vec::new();
+    let mut first_error: Option<Unavailable> = None;
     for socket in &access.sockets {
         let Ok(real) = socket.canonicalize() else { continue };
         if seen.contains(&real) {
@@ -317,7 +318,8 @@ mod tests {
 
     #[test]
     fn sockets_are_those_of_this_host_alone() {
-        let (name, home) = ("app".to_owned(), "/home/app".to_owned());
+        let name = "app".to_owned();
+        let home = "/home/app".to_owned();
         let account = Account { name, uid: 7, gid: 7, groups: vec![7], home };
         let of = |engine, set: &[(&str, &str)]| {
             let set: Vec<(String, String)> =

@@ -76,7 +76,8 @@ fn watch_command(
     let pid = start_command(program, arguments, &settings, group.id())?.id();
     close_standard_streams()?;
     let (sender, inputs) = mpsc::channel();
-    let (orders, order_sender) = (caller.try_clone()?, sender.clone());
+    let orders = caller.try_clone()?;
+    let order_sender = sender.clone();
     std::thread::Builder::new().spawn(move || read_orders(orders, &order_sender))?;
     std::thread::Builder::new().spawn(move || reap_children(pid, &sender))?;
     loop {

@@ -204,7 +204,8 @@ impl LoadedAssets {
         context: &Arc<NodeContext>,
         start: &StartInstance,
     ) -> anyhow::Result<ServiceSpec> {
-        let (node, StartInstance { id, spec, host, .. }) = (context.clone(), start.clone());
+        let node = context.clone();
+        let StartInstance { id, spec, host, .. } = start.clone();
         with_store(context, move |store| {
             let files = open_files(&node, &id.slot, &spec)?;
             files

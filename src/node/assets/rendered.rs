@@ -291,7 +291,9 @@ impl FileWriter<'_> {
         &self,
         work: impl FnOnce(&InstanceFiles<'_>) -> anyhow::Result<T> + Send + 'static,
     ) -> anyhow::Result<T> {
-        let (context, slot, spec) = (self.context.clone(), self.start.id.slot.clone(), self.spec.clone());
+        let context = self.context.clone();
+        let slot = self.start.id.slot.clone();
+        let spec = self.spec.clone();
         with_store(self.context, move |_| work(&open_files(&context, &slot, &spec)?)).await
     }
 }

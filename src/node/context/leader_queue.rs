@@ -31,8 +31,8 @@ pub(crate) struct LeaderQueueReceiver {
 
 /// Returns both ends of a new queue.
 pub(crate) fn new_leader_queue() -> (LeaderQueue, LeaderQueueReceiver) {
-    let ((writes, from_writers), (reads, from_readers)) =
-        (batch_channel(QUEUE_LENGTH), batch_channel(QUEUE_LENGTH));
+    let (writes, from_writers) = batch_channel(QUEUE_LENGTH);
+    let (reads, from_readers) = batch_channel(QUEUE_LENGTH);
     (LeaderQueue { writes, reads }, LeaderQueueReceiver { writes: from_writers, reads: from_readers })
 }
 

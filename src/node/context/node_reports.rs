@@ -421,7 +421,8 @@ mod tests {
 
     #[test]
     fn a_follower_is_passed_what_changed_and_only_that() {
-        let (mut sightings, mut cursor) = (NodeReports::default(), StreamCursor::default());
+        let mut sightings = NodeReports::default();
+        let mut cursor = StreamCursor::default();
         assert!(sightings.receive_report(report(1, 7), NOW));
         assert_eq!(passed(&sightings, &mut cursor), [7]);
         assert!(!sightings.receive_report(report(2, 7), NOW));
@@ -446,7 +447,8 @@ mod tests {
 
     #[test]
     fn loads_go_to_watched_nodes_and_to_others_one_at_a_time() {
-        let (mut reports, mut cursor) = (NodeReports::default(), StreamCursor::default());
+        let mut reports = NodeReports::default();
+        let mut cursor = StreamCursor::default();
         let mut count_sent = |beat: u32, detail| {
             for number in 0..10 {
                 let usage = NodeUsage { load_centi: beat, ..NodeUsage::default() };
@@ -471,7 +473,8 @@ mod tests {
 
     #[test]
     fn the_rest_of_a_long_waiting_report_comes_when_somebody_looks() {
-        let (mut reports, mut cursor) = (NodeReports::default(), StreamCursor::default());
+        let mut reports = NodeReports::default();
+        let mut cursor = StreamCursor::default();
         reports.set_waiting((0..300).map(|id| (Subject::Operation(OperationId(id)), Vec::new())).collect());
         let details = [
             ReportDetail::Unwatched,
@@ -486,7 +489,8 @@ mod tests {
 
     #[test]
     fn what_a_leader_sees_of_itself_before_its_own_heartbeat_is_passed_on_too() {
-        let (mut sightings, mut cursor) = (NodeReports::default(), StreamCursor::default());
+        let mut sightings = NodeReports::default();
+        let mut cursor = StreamCursor::default();
         sightings.receive_report(report(1, 7), NOW);
         passed(&sightings, &mut cursor);
         sightings.record_own_report(report(0, 8), NOW);

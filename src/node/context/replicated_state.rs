@@ -381,7 +381,8 @@ mod tests {
     async fn large_values_are_kept_for_a_shorter_while_and_a_restored_state_ends_a_watch() {
         let log = Arc::new(KvLog::new());
         let large = |revision: u64| {
-            let (key, value) = (b"k".to_vec(), Some(vec![0; MAX_BATCH_BYTES / 4]));
+            let key = b"k".to_vec();
+            let value = Some(vec![0; MAX_BATCH_BYTES / 4]);
             let change = KvChange { revision: Revision(revision), key, value, expired: false };
             (Revision(revision), Arc::from([change]))
         };

@@ -50,7 +50,8 @@ pub(crate) async fn wait_for_disk(options: &NodeOptions, trouble: DiskTrouble) -
     let connections = ConnectionLimits::from_descriptors(system::raise_descriptor_limit());
     let (latest, troubles) = watch::channel(trouble);
 
-    let (name, current) = (node.clone(), troubles.clone());
+    let name = node.clone();
+    let current = troubles.clone();
     let grpc = Router::new().fallback(move || {
         let trouble = current.borrow();
         let remedy = format!("{}; {name} will then start by itself", trouble.remedy);

@@ -336,7 +336,9 @@ mod tests {
     fn data_go_when_their_time_is_over_and_the_oldest_before_the_disk_is_full() {
         let dir = tempfile::tempdir().unwrap();
         let layout = DataLayout::new(dir.path());
-        let (root, state, me) = (layout.deleted_root(), State::empty(), NodeId::new("n1").unwrap());
+        let root = layout.deleted_root();
+        let state = State::empty();
+        let me = NodeId::new("n1").unwrap();
         let open = || DeletedDataStore::new(&layout, Millis(10_000));
         let roomy = NodeUsage::default();
         let tend = |store: &DeletedDataStore, usage: &NodeUsage, now| {

@@ -16,7 +16,8 @@ use crate::context::NodeContext;
 /// If this node refuses the start, returns one that its guard records as failed, with the reason.
 pub(super) async fn find_refusal(context: &NodeContext, start: &StartInstance) -> Option<StartInstance> {
     let rules = context.options.config.operators.as_ref().filter(|_| start.spec.extras.restricted)?.clone();
-    let (spec, data_dir) = (start.spec.clone(), context.options.data_dir.clone());
+    let spec = start.spec.clone();
+    let data_dir = context.options.data_dir.clone();
     let backup_dir = context.options.config.backup.as_ref().and_then(|backup| backup.dir.clone());
     let check = move || {
         check_on_host(&rules, &spec, &data_dir)?;
@@ -72,7 +73,8 @@ fn check_account(name: &str) -> Result<(), String> {
 /// of the path with a link, neither as it is written nor as it is resolved.
 fn check_engine_path(path: &Path, data_dir: &Path) -> Result<(), String> {
     let resolve = |path: &Path| path.canonicalize().map_err(|error| format!("{}: {error}", path.display()));
-    let (real, data_dir) = (resolve(path)?, resolve(data_dir)?);
+    let real = resolve(path)?;
+    let data_dir = resolve(data_dir)?;
     if real.starts_with(&data_dir) || data_dir.starts_with(&real) {
         return Err(format!("{} overlaps the node's data directory", path.display()));
     }

@@ -458,7 +458,8 @@ mod tests {
     fn identity_of_another_node_or_host_is_refused() {
         let dir = tempfile::tempdir().unwrap();
         let data = DataDir::open(dir.path()).unwrap();
-        let (n1, here) = ("n1".parse().unwrap(), MachineId("m".to_owned()));
+        let n1 = "n1".parse().unwrap();
+        let here = MachineId("m".to_owned());
         assert_eq!(data.load_own_identity(&n1, &here).unwrap(), None);
         let kept = sample("n1");
         data.save_identity(&kept).unwrap();
@@ -472,9 +473,11 @@ mod tests {
     #[test]
     fn a_copied_directory_is_refused_and_a_moved_one_is_not() {
         let dir = tempfile::tempdir().unwrap();
-        let (here, n1) = (MachineId("m".to_owned()), "n1".parse().unwrap());
-        let (first, moved, copy) =
-            (dir.path().join("first"), dir.path().join("moved"), dir.path().join("copy"));
+        let here = MachineId("m".to_owned());
+        let n1 = "n1".parse().unwrap();
+        let first = dir.path().join("first");
+        let moved = dir.path().join("moved");
+        let copy = dir.path().join("copy");
         let data = DataDir::open(&first).unwrap();
         data.save_identity(&Identity { folder: data.folder_id(), ..sample("n1") }).unwrap();
         drop(data);

@@ -61,7 +61,8 @@ pub(super) async fn write_backup(
 ) -> anyhow::Result<BackupFiles> {
     let scratch = context.options.data_dir.join(".backup-scratch");
     let folder = config.dir.as_ref().map(PathBuf::from);
-    let (emptied, required) = (scratch.clone(), folder.clone());
+    let emptied = scratch.clone();
+    let required = folder.clone();
     spawn_blocking(move || prepare_folders(&emptied, required.as_deref())).await??;
     let keys = if config.has_keys { Some(export_keys(context, &state).await?) } else { None };
     let chunks = match config.artifacts {
@@ -94,7 +95,8 @@ impl BackupSource<'_> {
         let path = folder.join(self.name_file(shortfall.is_some())?);
         let place = (!self.chunks.is_empty()).then_some(ArtifactPlace::Folder(store_name));
         if place.is_some() {
-            let (path, chunks) = (path.clone(), self.chunks.clone());
+            let path = path.clone();
+            let chunks = self.chunks.clone();
             spawn_blocking(move || save_chunk_list(&path, &chunks)).await??;
         }
         let writer = self.begin_file(&path, place).await?;
@@ -203,8 +205,8 @@ impl BackupSource<'_> {
         path: &Path,
         store: Option<&Arc<ChunkStore>>,
     ) -> anyhow::Result<BTreeSet<Digest>> {
-        let (assets, bytes) =
-            (self.context.assets.clone(), self.state.artifacts.values().map(|it| it.content.bytes).sum());
+        let assets = self.context.assets.clone();
+        let bytes = self.state.artifacts.values().map(|it| it.content.bytes).sum();
         spawn_blocking(move || assets.store.check_room(bytes))
             .await?
             .context("the node has no room for the file")?;
@@ -233,8 +235,11 @@ impl BackupSource<'_> {
         path: &Path,
         artifacts: Option<ArtifactPlace>,
     ) -> anyhow::Result<SnapshotWriter> {
-        let (state, node, at) = (self.state.clone(), self.context.node_id().clone(), self.at);
-        let (path, extras) = (path.to_owned(), SnapshotExtras { keys: self.keys.clone(), artifacts });
+        let state = self.state.clone();
+        let node = self.context.node_id().clone();
+        let at = self.at;
+        let path = path.to_owned();
+        let extras = SnapshotExtras { keys: self.keys.clone(), artifacts };
         let begin = move || {
             let (header, body) = SnapshotHeader::of_state(&state, &node, at);
             let mut writer = SnapshotWriter::create(&path, header, extras)?;
@@ -245,7 +250,8 @@ impl BackupSource<'_> {
 
     /// Puts the file in place and tries to restore it. A file that fails is removed.
     async fn finish_file(&self, writer: SnapshotWriter, path: &Path) -> anyhow::Result<()> {
-        let (path, scratch) = (path.to_owned(), self.scratch.clone());
+        let path = path.to_owned();
+        let scratch = self.scratch.clone();
         let finish = move || {
             writer
                 .finish()

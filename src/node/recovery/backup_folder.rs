@@ -78,7 +78,8 @@ fn read_unlisted_chunks(folder: &Path, lists: &Path, prefix: &str) -> anyhow::Re
     let mut needed = BTreeSet::new();
     for entry in fs::read_dir(folder)? {
         let entry = entry?;
-        let (path, name) = (entry.path(), entry.file_name().to_string_lossy().into_owned());
+        let path = entry.path();
+        let name = entry.file_name().to_string_lossy().into_owned();
         if !path.is_file() || lists.join(format!("{name}.txt")).exists() {
             continue;
         }

@@ -21,7 +21,8 @@ pub(crate) async fn record_history(context: Arc<NodeContext>) {
     let mut ticker = aligned_interval(Duration::from_millis(SAMPLE_INTERVAL.0));
     while !*context.wakeups.stopping.borrow() {
         let late = ticker.tick().await.elapsed();
-        let (context, state) = (context.clone(), context.applied_state());
+        let state = context.applied_state();
+        let context = context.clone();
         let is_small = state.slots.len() <= MAX_INLINE_SLOTS;
         let record = move || {
             let observed = context.observe_cluster(&state, boot_now());

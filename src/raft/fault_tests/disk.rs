@@ -78,8 +78,8 @@ impl FileData {
                                 changes.len()
                             }
                         });
-                        let (from, to) =
-                            ((block * block_bytes).max(*at), ((block + 1) * block_bytes).min(end));
+                        let from = (block * block_bytes).max(*at);
+                        let to = ((block + 1) * block_bytes).min(end);
                         if number < *moment {
                             self.durable[from..to].copy_from_slice(&written[from - at..to - at]);
                         }

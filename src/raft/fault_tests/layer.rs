@@ -74,7 +74,8 @@ fn lock_layer() -> MutexGuard<'static, Option<Layer>> {
 
 /// Puts the layer under `root`, which holds the files of `disk`. The fault hits after so many calls that it could hit.
 pub fn start(root: &Path, disk: Disk, (fault, calls_left): (Fault, usize), seed: u64) {
-    let (root, draws) = (root.to_owned(), Draws::new(seed));
+    let root = root.to_owned();
+    let draws = Draws::new(seed);
     *lock_layer() = Some(Layer {
         root,
         disk,

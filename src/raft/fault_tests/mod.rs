@@ -192,7 +192,8 @@ fn try_store(scratch: &Path, seed: u64, tally: &mut Tally) -> Result<(), String>
 #[test]
 fn after_each_drawn_fault_the_store_is_whole_or_refused_with_path_and_remedy() {
     let number = |name, default| std::env::var(name).map_or(default, |text| text.parse::<u64>().unwrap());
-    let (first_seed, wanted) = (number("QUORATE_SEED", 1), number("QUORATE_FAULTS", 200) as usize);
+    let first_seed = number("QUORATE_SEED", 1);
+    let wanted = number("QUORATE_FAULTS", 200) as usize;
     // The model decides what is durable, so the real files can be in memory.
     let scratch = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).unwrap();
     let scratch_path = scratch.path().canonicalize().unwrap();

@@ -117,7 +117,8 @@ impl Promises {
 
     /// Makes one drawn write.
     pub fn write(&mut self, store: &mut Store, draws: &mut Draws) -> Result<(), RaftStorageError> {
-        let (start, end) = (store.log.start(), store.log.end());
+        let start = store.log.start();
+        let end = store.log.end();
         let covered = store.snapshot.map_or(0, |index| index + 1);
         let number = |number: u64| Bytes::copy_from_slice(&number.to_le_bytes());
         let purge = |upto| vec![LogChange::Purge(upto), LogChange::Set(StoredValue::Purged, number(upto))];

@@ -241,8 +241,8 @@ mod tests {
         let (mut journal, _) = WriteAheadLog::open(dir.path(), SEGMENT_BYTES).unwrap();
         let written = [b"one".to_vec(), b"two".to_vec(), b"three".to_vec()];
         written.iter().for_each(|record| journal.append(record).unwrap());
-        let (path, end) =
-            (dir.path().join(format!("journal.{}", journal.active_file)), journal.write_offset as usize);
+        let path = dir.path().join(format!("journal.{}", journal.active_file));
+        let end = journal.write_offset as usize;
         let whole = std::fs::read(&path).unwrap();
         for at in 0..end {
             let mut bytes = whole.clone();

@@ -98,7 +98,8 @@ fn a_wiped_disk_comes_back_as_a_new_node_and_gets_everything_by_snapshot() {
     cluster.nodes.remove(&wiped);
     cluster.add(4);
     let leader = cluster.leader();
-    let (handle, endpoints) = (cluster.nodes[&leader].handle(), cluster.nodes[&4].endpoints());
+    let handle = cluster.nodes[&leader].handle();
+    let endpoints = cluster.nodes[&4].endpoints();
     cluster.runtime.block_on(handle.add_learner(4, endpoints)).unwrap();
     cluster.has_applied(4, &all);
     let voters = cluster.nodes.keys().copied().collect();

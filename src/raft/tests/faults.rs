@@ -96,8 +96,11 @@ impl FaultyLink {
         if self.faults.lost(self.me, self.peer) {
             return self.lose(within);
         }
-        let (answer, lost) = (send(), self.lose(within));
-        let (me, peer, faults) = (self.me, self.peer, self.faults.clone());
+        let answer = send();
+        let lost = self.lose(within);
+        let me = self.me;
+        let peer = self.peer;
+        let faults = self.faults.clone();
         Box::pin(async move {
             let answer = answer.await;
             if faults.lost(peer, me) { lost.await } else { answer }

@@ -75,7 +75,8 @@ fn an_exchange_of_voters_that_its_leader_left_half_done_is_ended_by_the_next_one
         cluster.faults.pass_one_membership(id);
     }
     let all = BTreeSet::from([1, 2, 3]);
-    let (wanted, handle) = (all.clone(), first.clone());
+    let wanted = all.clone();
+    let handle = first.clone();
     cluster.runtime.spawn(async move { handle.change_voters(wanted).await });
     cluster.wait("the exchange has begun", |cluster| {
         cluster.nodes[&1].status().members.is_changing().then_some(())

@@ -51,7 +51,8 @@ fn timed_who_waits_behind_writes_of_a_leader_that_is_cut_off_is_refused_as_soon_
     }
     // As many entries as may be on their way at once; nobody acknowledges them.
     for _ in 0..2 {
-        let (last, handle) = (cluster.nodes[&old].status().last_log, handle.clone());
+        let last = cluster.nodes[&old].status().last_log;
+        let handle = handle.clone();
         cluster.runtime.spawn(async move { handle.propose(Bytes::from_static(b"stuck")).await });
         cluster
             .wait("it is in the log", |cluster| (cluster.nodes[&old].status().last_log > last).then_some(()));

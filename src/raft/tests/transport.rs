@@ -80,7 +80,8 @@ async fn relay(to: SocketAddr, frozen: Arc<AtomicBool>) -> SocketAddr {
     tokio::spawn(async move {
         while let Ok((near, _)) = listener.accept().await {
             let far = TcpStream::connect(to).await.unwrap();
-            let ((near_in, near_out), (far_in, far_out)) = (near.into_split(), far.into_split());
+            let (near_in, near_out) = near.into_split();
+            let (far_in, far_out) = far.into_split();
             tokio::spawn(pump(near_in, far_out, frozen.clone()));
             tokio::spawn(pump(far_in, near_out, frozen.clone()));
         }
@@ -102,7 +103,8 @@ fn a_connection_that_goes_silent_is_left_for_one_that_answers() {
     let cluster = Cluster::of(1);
     let frozen = Arc::new(AtomicBool::new(false));
     let front = cluster.runtime.block_on(relay(cluster.nodes[&1].address, frozen.clone()));
-    let (front, back) = (endpoint("front", front), endpoint("back", cluster.nodes[&1].address));
+    let front = endpoint("front", front);
+    let back = endpoint("back", cluster.nodes[&1].address);
     let silence = Duration::from_millis(300);
     let dialer = Dialer::new(ClusterId("test".to_owned()), 7, ClusterSecret::new(SECRET).unwrap(), silence);
     cluster.runtime.block_on(async {
