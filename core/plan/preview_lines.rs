@@ -45,55 +45,10 @@ pub(super) fn describe_command(state: &State, command: &Command) -> Option<(Stri
             plain(format!("{slot} runs to completion"))
         }
         // A migration is described by its first step instead. The others only record facts, or are not the planner's.
-        Command::Migrate { .. }
-        | Command::Bootstrap { .. }
-        | Command::Recover(_)
-        | Command::ChangeSettings(_)
-        | Command::AdmitNode(_)
-        | Command::UpdateNode(_)
-        | Command::Cordon { .. }
-        | Command::AttestDead { .. }
-        | Command::Leave { .. }
-        | Command::Deploy { .. }
-        | Command::Scale { .. }
-        | Command::Restart { .. }
-        | Command::StopService { .. }
-        | Command::DeleteService { .. }
-        | Command::Uncordon { .. }
-        | Command::CancelOperation { .. }
-        | Command::KvPut { .. }
-        | Command::KvDelete { .. }
-        | Command::KvExpire { .. }
-        | Command::RaiseLevel { .. }
-        | Command::RecordRunEnd { .. }
-        | Command::DeployServices { .. }
-        | Command::PurgeService { .. }
-        | Command::CreateToken { .. }
-        | Command::RevokeToken { .. }
-        | Command::AdmitByToken { .. }
-        | Command::ChangeSecret { .. }
-        | Command::ConfirmSecret { .. }
-        | Command::EndOldSecret
-        | Command::RecordExec(_)
-        | Command::RequireEncryption { .. }
-        | Command::RollBack { .. }
-        | Command::SteerRollout { .. }
-        | Command::SetOnFailure(_)
-        | Command::SetGroupRules { .. }
-        | Command::SteerJob(..)
-        | Command::ChangeHold(..)
-        | Command::ChangePrimary(..)
-        | Command::Rebalance(_)
-        | Command::AdvanceRun(_)
-        | Command::SetGroupLimits(..)
-        | Command::ChangeSession(_)
-        | Command::ChangeAsset(..)
-        | Command::ChangeDelegation(_)
-        | Command::ChangeData(..)
-        | Command::SetMaxLoss(_)
-        | Command::RecordIncident(_)
-        | Command::Silence { .. }
-        | Command::RecordBackup { .. } => None,
+        other => {
+            debug_assert!(!other.needs_preview_line(), "no line of a preview describes {other:?}");
+            None
+        }
     }
 }
 

@@ -6,7 +6,7 @@ use quorate_model::units::WallMs;
 use serde::{Deserialize, Serialize};
 
 use crate::Answer;
-use crate::command::{Actor, Proposal, describe_command};
+use crate::command::{Actor, Proposal};
 
 /// One line of the audit trail.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -35,7 +35,7 @@ impl AuditRecord {
             at: proposal.proposed_at,
             by: name.clone(),
             from: from.clone(),
-            what: describe_command(&proposal.command)?,
+            what: proposal.command.row().words?,
             refused: answer.result.as_ref().err().map(ToString::to_string),
         })
     }

@@ -10,7 +10,7 @@ use quorate_model::ids::{AssetName, NodeId, ServiceName, Version};
 use quorate_model::operator_rules::OperatorRules;
 use quorate_model::spec::ServiceSpec;
 
-use crate::command::{AssetChange, Command, RolloutAction};
+use crate::command::{Command, Influence};
 use crate::{NodeRecord, OperationKind, State, slot_range};
 
 /// Why a non-admin may not do something.
@@ -58,82 +58,26 @@ struct OperatorCheck<'a> {
 
 impl OperatorCheck<'_> {
     fn check_command(&self, command: &Command) -> Result<(), OperatorDenial> {
-        match command {
-            Command::Deploy { spec } => self.check_deploy(spec),
-            Command::RecordExec(record) => self.check_exec(&record.slot.service),
-            Command::DeployServices { specs } => specs.iter().try_for_each(|spec| self.check_deploy(spec)),
-            Command::RollBack { service, to } => self.check_rollback(service, *to),
-            Command::SteerRollout { service, action: RolloutAction::Undo } => {
+        match command.row().influence {
+            Influence::Nothing => Ok(()),
+            Influence::Service(service) => self.check_service(service),
+            Influence::NewSpecs(specs) => specs.iter().try_for_each(|spec| self.check_deploy(spec)),
+            Influence::Rollback(service, to) => self.check_rollback(service, to),
+            Influence::UndoneRollout(service) => {
                 self.check_rollback(service, self.state.rollouts.get(service).and_then(|it| it.previous))
             }
-            Command::Scale { service, .. }
-            | Command::Restart { service }
-            | Command::ChangeHold(service, _)
-            | Command::ChangePrimary(service, _)
-            | Command::StopService { service }
-            | Command::DeleteService { service }
-            | Command::PurgeService { service }
-            | Command::SteerRollout { service, .. }
-            | Command::SteerJob(service, _) => self.check_service(service),
-            Command::ChangeData(slot, _) => self.check_service(&slot.service),
-            Command::CancelOperation { operation } => {
-                match self.state.operations.get(operation).map(|it| &it.kind) {
-                    Some(OperationKind::Rollout(rollout)) => self.check_service(&rollout.service),
-                    _ => Ok(()),
-                }
-            }
-            Command::ChangeAsset(name, AssetChange::PutConfig { .. } | AssetChange::DeleteConfig) => {
+            Influence::Inside(service) => self.check_exec(service),
+            Influence::Operation(operation) => match self.state.operations.get(&operation).map(|it| &it.kind)
+            {
+                Some(OperationKind::Rollout(rollout)) => self.check_service(&rollout.service),
+                _ => Ok(()),
+            },
+            Influence::Config(name) => {
                 self.check_asset(&format!("the configuration {name}"), |spec| uses_config(spec, name))
             }
-            Command::ChangeAsset(name, AssetChange::Publish(_) | AssetChange::DeleteArtifact(_)) => self
-                .check_asset(&format!("the artifact {name}"), |spec| {
-                    spec.extras.assets.artifact.as_ref().is_some_and(|(used, _)| used == name)
-                }),
-            // Moving, draining and fencing change where a service runs, but not what it runs.
-            Command::Migrate { .. }
-            | Command::Rebalance(_)
-            | Command::Cordon { .. }
-            | Command::Uncordon { .. }
-            | Command::Drain { .. }
-            | Command::Fence { .. } => Ok(()),
-            // The rules for operators do not cover these. Either the caller's role decides, or only nodes propose them.
-            Command::Bootstrap { .. }
-            | Command::Recover(_)
-            | Command::ChangeSettings(_)
-            | Command::AdmitNode(_)
-            | Command::UpdateNode(_)
-            | Command::TakeInventory { .. }
-            | Command::MarkLost { .. }
-            | Command::Rejoin { .. }
-            | Command::AttestDead { .. }
-            | Command::Leave { .. }
-            | Command::RemoveNode { .. }
-            | Command::Grant { .. }
-            | Command::StopClaim { .. }
-            | Command::EndClaim { .. }
-            | Command::Advance { .. }
-            | Command::KvPut { .. }
-            | Command::KvDelete { .. }
-            | Command::KvExpire { .. }
-            | Command::RaiseLevel { .. }
-            | Command::RecordRunEnd { .. }
-            | Command::CreateToken { .. }
-            | Command::RevokeToken { .. }
-            | Command::AdmitByToken { .. }
-            | Command::ChangeSecret { .. }
-            | Command::ConfirmSecret { .. }
-            | Command::EndOldSecret
-            | Command::RequireEncryption { .. }
-            | Command::SetOnFailure(_)
-            | Command::SetGroupRules { .. }
-            | Command::RecordBackup { .. }
-            | Command::RecordIncident(_)
-            | Command::Silence { .. }
-            | Command::AdvanceRun(_)
-            | Command::SetGroupLimits(..)
-            | Command::ChangeSession(_)
-            | Command::ChangeDelegation(_)
-            | Command::SetMaxLoss(_) => Ok(()),
+            Influence::Artifact(name) => self.check_asset(&format!("the artifact {name}"), |spec| {
+                spec.extras.assets.artifact.as_ref().is_some_and(|(used, _)| used == name)
+            }),
         }
     }
 

@@ -4,10 +4,8 @@
 mod assets;
 mod data;
 mod delegation;
-mod describe;
 mod exec;
 mod jobs;
-mod level;
 mod nodes;
 mod placement;
 mod primaries;
@@ -15,13 +13,13 @@ mod proposal;
 mod runs;
 mod shell_line;
 mod steps;
+mod table;
 
 use std::sync::Arc;
 
 pub use assets::AssetChange;
 pub use data::DataChange;
 pub use delegation::{DelegationAction, DelegationStep};
-pub(crate) use describe::describe_command;
 pub use exec::ExecRecord;
 pub use jobs::{AttemptId, JobAction, RunStep, SessionChange, Tick};
 pub use nodes::{FoundSlot, NodeAdmission, NodeFacts, Recovery, RecoveryCause};
@@ -45,6 +43,7 @@ pub use runs::RunVerdict;
 use serde::{Deserialize, Serialize};
 pub use shell_line::shell_line;
 pub use steps::{OperationStep, RolloutAction, WatchedInstance};
+pub(crate) use table::Influence;
 
 use crate::incident::Incident;
 

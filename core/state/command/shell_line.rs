@@ -1,6 +1,6 @@
 //! The command line for a command.
 
-use super::{Command, describe_command};
+use super::Command;
 
 /// Returns the command line that does the same, such as `quorate drain n3`. The cockpit shows it with each action, so
 /// that operators learn it.
@@ -12,7 +12,7 @@ pub fn shell_line(command: &Command) -> Option<String> {
         Command::AttestDead { node, reason } => format!("attest {node} --dead --reason={}", quote(reason)),
         Command::Deploy { .. } | Command::DeployServices { .. } => "deploy -f FILE_WITH_THIS_SPEC".to_owned(),
         Command::Silence { key, span, .. } if span.0 > 0 => format!("silence {key} --for {span}"),
-        other => describe_command(other)?,
+        other => other.row().words?,
     };
     Some(format!("quorate {arguments}"))
 }

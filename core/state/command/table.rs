@@ -1,0 +1,238 @@
+//! One row for each command: the feature level that it needs, its words in the audit trail, and what the rules for
+//! operators check before a non-admin may ask for it.
+
+use std::sync::Arc;
+
+use quorate_model::access::{Role, TokenPurpose};
+use quorate_model::ids::{AssetName, OperationId, ServiceName, Version};
+use quorate_model::level::FeatureLevel;
+use quorate_model::spec::ServiceSpec;
+
+use super::{
+    AssetChange, Command, DelegationAction, DelegationStep, OperationStep, RolloutAction, SessionChange,
+};
+
+/// What a command influences, as far as the rules for operators care. `operator_access.rs` checks each kind.
+pub(crate) enum Influence<'a> {
+    /// Nothing that runs. Moving, draining and fencing change where a service runs, but not what it runs. For the other
+    /// commands, either the caller's role decides, or only nodes propose them.
+    Nothing,
+    Service(&'a ServiceName),
+    NewSpecs(&'a [Arc<ServiceSpec>]),
+    /// A service, and the version that it returns to.
+    Rollback(&'a ServiceName, Option<Version>),
+    /// A service, and the version that it had before its rollout.
+    UndoneRollout(&'a ServiceName),
+    /// A service, and everything that it shares with other services.
+    Inside(&'a ServiceName),
+    Operation(OperationId),
+    Config(&'a AssetName),
+    Artifact(&'a AssetName),
+}
+
+pub(crate) struct CommandRow<'a> {
+    level: FeatureLevel,
+    /// The request in the words of the command line. `None` if operators do not ask for it, and for keys.
+    pub(crate) words: Option<String>,
+    pub(crate) influence: Influence<'a>,
+    needs_preview_line: bool,
+}
+
+/// The row of a command that operators ask for.
+fn asked(level: FeatureLevel, influence: Influence<'_>, words: impl Into<Option<String>>) -> CommandRow<'_> {
+    CommandRow { level, words: words.into(), influence, needs_preview_line: false }
+}
+
+/// The row of a command that records a fact. Neither the audit trail nor a preview shows it.
+fn recorded(level: FeatureLevel) -> CommandRow<'static> {
+    asked(level, Influence::Nothing, None)
+}
+
+/// The row of a decision of the planner, which previews show.
+fn planned(level: FeatureLevel) -> CommandRow<'static> {
+    CommandRow { needs_preview_line: true, ..recorded(level) }
+}
+
+fn with_reason(words: String, reason: &str) -> String {
+    if reason.is_empty() { words } else { format!("{words}: {reason}") }
+}
+
+impl Command {
+    /// The feature level that a cluster needs to read this command. A command's stored form never changes: a new
+    /// variant comes last, with the level of the release that adds it.
+    pub fn required_level(&self) -> FeatureLevel {
+        self.row().level
+    }
+
+    /// True for the planner's decisions, which a preview has to describe.
+    pub fn needs_preview_line(&self) -> bool {
+        self.row().needs_preview_line
+    }
+
+    pub(crate) fn row(&self) -> CommandRow<'_> {
+        use FeatureLevel as Level;
+        use Influence::{Nothing, Service};
+        match self {
+            // The cluster and its settings
+            Self::Bootstrap { .. } | Self::Recover(_) => recorded(Level::FIRST),
+            Self::ChangeSettings(changes) => {
+                let changes: Vec<String> =
+                    changes.iter().map(|change| format!("{}={}", change.name, change.value)).collect();
+                asked(Level::FIRST, Nothing, format!("settings set {}", changes.join(" ")))
+            }
+            Self::SetOnFailure(choice) => {
+                asked(Level::ROLLOUTS, Nothing, format!("settings set update.on_failure={}", choice.name()))
+            }
+            Self::SetMaxLoss(max_loss) => {
+                asked(Level::DATA, Nothing, format!("settings set state.max_loss={max_loss}"))
+            }
+            Self::RequireEncryption { on } => {
+                let value = if *on { "on" } else { "off" };
+                asked(Level::TOKENS, Nothing, format!("settings set encryption.required={value}"))
+            }
+            Self::SetGroupRules { group, .. } => {
+                asked(Level::ROLLOUTS, Nothing, format!("group set {group}"))
+            }
+            Self::SetGroupLimits(group, ..) => asked(Level::JOBS, Nothing, format!("group set {group}")),
+            Self::RaiseLevel { to } => {
+                let words = format!("finish the upgrade to release {}", to.first_release());
+                asked((*to).max(Level::RUN_ENDS), Nothing, words)
+            }
+
+            // Nodes
+            Self::AdmitNode(admission) => asked(
+                admission.facts.required_level(),
+                Nothing,
+                format!("admit node {}", admission.facts.node),
+            ),
+            Self::AdmitByToken { admission, .. } => {
+                let level = admission.facts.required_level().max(Level::TOKENS);
+                asked(level, Nothing, format!("admit node {}", admission.facts.node))
+            }
+            Self::UpdateNode(_) => recorded(Level::FIRST),
+            Self::TakeInventory { .. } | Self::MarkLost { .. } | Self::Rejoin { .. } => planned(Level::FIRST),
+            Self::Cordon { node, on: true } => asked(Level::FIRST, Nothing, format!("cordon {node}")),
+            Self::Cordon { node, on: false } | Self::Uncordon { node } => {
+                asked(Level::FIRST, Nothing, format!("uncordon {node}"))
+            }
+            Self::Drain { node, .. } => asked(Level::FIRST, Nothing, format!("drain {node}")),
+            Self::Fence { node, reason } => {
+                asked(Level::FIRST, Nothing, with_reason(format!("fence {node}"), reason))
+            }
+            Self::AttestDead { node, reason } => {
+                asked(Level::FIRST, Nothing, with_reason(format!("attest that {node} is dead"), reason))
+            }
+            Self::Leave { node } => asked(Level::FIRST, Nothing, format!("leave {node}")),
+            Self::RemoveNode { node } => asked(Level::FIRST, Nothing, format!("remove node {node}")),
+
+            // Services
+            Self::Deploy { spec } => {
+                let specs = Influence::NewSpecs(std::slice::from_ref(spec));
+                asked(spec.required_level(), specs, format!("deploy {}", spec.name))
+            }
+            Self::DeployServices { specs } => {
+                let level = specs.iter().map(|spec| spec.required_level()).fold(Level::RUN_ENDS, Level::max);
+                let names: Vec<&str> = specs.iter().map(|spec| spec.name.as_str()).collect();
+                asked(level, Influence::NewSpecs(specs), format!("deploy {}", names.join(", ")))
+            }
+            Self::Scale { service, replicas } => {
+                asked(Level::FIRST, Service(service), format!("scale {service} {replicas}"))
+            }
+            Self::Restart { service } => asked(Level::FIRST, Service(service), format!("restart {service}")),
+            Self::StopService { service } => asked(Level::FIRST, Service(service), format!("stop {service}")),
+            Self::DeleteService { service } => {
+                asked(Level::FIRST, Service(service), format!("delete {service}"))
+            }
+            Self::PurgeService { service } => {
+                asked(Level::RUN_ENDS, Service(service), format!("delete {service} --purge"))
+            }
+            Self::RollBack { service, to } => {
+                let version = to.map(|to| format!(" --to {to}")).unwrap_or_default();
+                asked(
+                    Level::ROLLOUTS,
+                    Influence::Rollback(service, *to),
+                    format!("rollback {service}{version}"),
+                )
+            }
+            Self::SteerRollout { service, action } => {
+                let is_undo = *action == RolloutAction::Undo;
+                let influence = if is_undo { Influence::UndoneRollout(service) } else { Service(service) };
+                asked(Level::ROLLOUTS, influence, format!("rollout {} {service}", action.name()))
+            }
+            Self::ChangeHold(service, change) => {
+                asked(Level::ADDRESSES, Service(service), change.to_command_line(service))
+            }
+            Self::ChangePrimary(service, change) => {
+                asked(Level::PRIMARIES, Service(service), change.to_command_line(service))
+            }
+            Self::Rebalance(step) => asked(Level::ADDRESSES, Nothing, step.to_command_line()),
+            Self::ChangeAsset(name, change) => {
+                let influence = match change {
+                    AssetChange::PutConfig { .. } | AssetChange::DeleteConfig => Influence::Config(name),
+                    AssetChange::Publish(_) | AssetChange::DeleteArtifact(_) => Influence::Artifact(name),
+                };
+                asked(change.required_level(), influence, change.to_command_line(name))
+            }
+
+            // Instances and operations
+            Self::Grant { .. } | Self::StopClaim { .. } | Self::EndClaim { .. } => planned(Level::FIRST),
+            Self::RecordRunEnd { .. } => recorded(Level::RUN_ENDS),
+            Self::RecordExec(record) => {
+                asked(Level::PRIMARIES, Influence::Inside(&record.slot.service), record.describe())
+            }
+            Self::ChangeData(slot, change) => {
+                asked(change.required_level(), Service(&slot.service), change.to_command_line(slot))
+            }
+            Self::Migrate { slot, to, .. } => {
+                let target = to.as_ref().map(|to| format!(" --to {to}")).unwrap_or_default();
+                asked(Level::FIRST, Nothing, format!("migrate {slot}{target}"))
+            }
+            Self::CancelOperation { operation } => {
+                asked(Level::FIRST, Influence::Operation(*operation), format!("cancel {operation}"))
+            }
+            Self::Advance {
+                step:
+                    OperationStep::Watch(_)
+                    | OperationStep::Promote
+                    | OperationStep::Pause
+                    | OperationStep::Resume,
+                ..
+            } => planned(Level::ROLLOUTS),
+            Self::Advance { .. } => planned(Level::FIRST),
+
+            // Jobs, sessions, keys and cells
+            Self::SteerJob(job, action) => asked(Level::JOBS, Service(job), action.to_command_line(job)),
+            Self::ChangeSession(SessionChange::Evict(group, identifier)) => {
+                asked(Level::JOBS, Nothing, format!("evict {group} {identifier}"))
+            }
+            // Earlier releases logged every delegation at the level of cells, and their logs have to replay.
+            Self::ChangeDelegation(DelegationStep {
+                action: DelegationAction::Start { spec, .. }, ..
+            }) if spec.required_level() >= Level::ADDRESSES => recorded(spec.required_level()),
+            Self::AdvanceRun(_) | Self::ChangeSession(_) | Self::ChangeDelegation(_) => recorded(Level::JOBS),
+            Self::KvPut { .. } | Self::KvDelete { .. } | Self::KvExpire { .. } => recorded(Level::FIRST),
+
+            // Access
+            Self::CreateToken { name, token } => {
+                let is_for_programs = token.purpose == TokenPurpose::Calls(Role::Program);
+                let level = if is_for_programs { Level::JOBS } else { Level::TOKENS };
+                asked(level, Nothing, format!("create token {name} ({})", token.purpose))
+            }
+            Self::RevokeToken { name } => asked(Level::TOKENS, Nothing, format!("revoke token {name}")),
+            Self::ChangeSecret { .. } => {
+                asked(Level::TOKENS, Nothing, "change the cluster's secret".to_owned())
+            }
+            Self::ConfirmSecret { .. } => recorded(Level::TOKENS),
+            Self::EndOldSecret => asked(Level::TOKENS, Nothing, "end the old secret".to_owned()),
+
+            // Alerts and backups
+            Self::Silence { key, span, .. } if span.0 == 0 => {
+                asked(Level::ROLLOUTS, Nothing, format!("unsilence {key}"))
+            }
+            Self::Silence { key, span, reason } => {
+                asked(Level::ROLLOUTS, Nothing, with_reason(format!("silence {key} --for {span}"), reason))
+            }
+            Self::RecordIncident(_) | Self::RecordBackup { .. } => recorded(Level::ROLLOUTS),
+        }
+    }
+}
