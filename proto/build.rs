@@ -44,16 +44,28 @@ fn generate_tables(pool: &DescriptorPool) -> Result<String, String> {
     let mut calls = String::new();
     let mut changes = String::new();
     let mut fields = String::new();
+    let mut handlers = String::new();
     for service in pool.services().filter(|service| service.package_name() == "quorate.v1") {
+        let mut service_handlers = String::new();
         for method in service.methods() {
-            let (row, change) = describe_call(&method).ok_or_else(|| {
+            let (row, variant) = describe_call(&method).ok_or_else(|| {
                 format!(
                     "{} needs `option (call)` with an act, and with either rest or no_rest",
                     method.full_name()
                 )
             })?;
             calls += &row;
-            changes += &change;
+            if !variant.is_empty() {
+                changes += &format!("({variant}, \"{}/{}\"),\n", service.name(), method.name());
+                let function = to_snake_case(method.name());
+                service_handlers += &format!("({function}, {}, {variant}),\n", method.input().name());
+            }
+        }
+        if !service_handlers.is_empty() {
+            handlers += &format!(
+                "({}, $($submit:tt)*) => {{ $crate::handlers_of_changes! {{ [{service_handlers}] $($submit)* }} }};\n",
+                service.name()
+            );
         }
     }
     let option = pool.get_extension_by_name("quorate.v1.rest_field").ok_or("rest_field is not defined")?;
@@ -63,10 +75,25 @@ fn generate_tables(pool: &DescriptorPool) -> Result<String, String> {
             fields += &format!("({:?}, {number}),\n", field.full_name());
         }
     }
-    Ok(format!("tables! {{ calls: [{calls}], changes: [{changes}], fields: [{fields}] }}"))
+    Ok(format!(
+        "tables! {{ calls: [{calls}], changes: [{changes}], fields: [{fields}] }}
+        /// Defines the server's handlers for all calls of a service that are a `Change`: see [`handlers_of_changes`].
+        #[macro_export]
+        macro_rules! change_handlers {{ {handlers} }}"
+    ))
 }
 
-/// Returns the call's row, and its row among the changes if it has one.
+fn to_snake_case(name: &str) -> String {
+    let words = name.chars().enumerate().flat_map(|(at, letter)| {
+        (at > 0 && letter.is_ascii_uppercase())
+            .then_some('_')
+            .into_iter()
+            .chain([letter.to_ascii_lowercase()])
+    });
+    words.collect()
+}
+
+/// Returns the call's row, and the name of its variant of `Change`. The name is empty if the call is no change.
 fn describe_call(method: &MethodDescriptor) -> Option<(String, String)> {
     let options = method.options();
     let rules = options.get_extension(&method.parent_pool().get_extension_by_name("quorate.v1.call")?);
@@ -81,7 +108,6 @@ fn describe_call(method: &MethodDescriptor) -> Option<(String, String)> {
     }
     let variant: String =
         change.split_terminator('_').map(|word| word[..1].to_uppercase() + &word[1..]).collect();
-    let change_row = if change.is_empty() { String::new() } else { format!("({variant}, {name:?}),\n") };
     let dry_run = match text("dry_run")? {
         _ if !change.is_empty() => format!("Some(DryRun::Change({change:?}))"),
         call if !call.is_empty() => format!("Some(DryRun::Call({call:?}))"),
@@ -91,5 +117,5 @@ fn describe_call(method: &MethodDescriptor) -> Option<(String, String)> {
     let row = format!(
         "Call {{ name: {name:?}, act: Act::{act}, rest: &{rest:?}, dry_run: {dry_run}, continues: {continues} }},\n"
     );
-    Some((row, change_row))
+    Some((row, variant))
 }

@@ -1,5 +1,5 @@
-//! The rules for each public API call, generated from the options in the `.proto` files, and the sending of a
-//! [`Change`].
+//! The rules for each public API call, generated from the options in the `.proto` files, and the sending and
+//! receiving of a [`Change`].
 
 use prost::Message;
 use prost::bytes::BufMut;
@@ -68,6 +68,29 @@ macro_rules! tables {
             }
         }
     };
+}
+
+/// Defines one handler for each row, which passes its request as a [`Change`] to the given expression. `change_handlers!`
+/// supplies the rows of a service:
+///
+/// `change_handlers!(NodeService, |api, change| submit_change(&*api.0, change));`
+///
+/// `async_trait` does not look into macros, so the signature is written as that attribute would write it.
+#[macro_export]
+macro_rules! handlers_of_changes {
+    ([$(($function:ident, $request:ident, $variant:ident),)*] |$api:ident, $change:ident| $submit:expr) => {$(
+        fn $function<'this: 'future, 'future>(
+            &'this self,
+            request: ::tonic::Request<$crate::$request>,
+        ) -> ::std::pin::Pin<Box<dyn Future<Output = $crate::CallResult<$crate::WriteResponse>> + Send + 'future>>
+        where
+            Self: 'future,
+        {
+            let $api = self;
+            let $change = $crate::planned_change::Change::$variant(request.into_inner());
+            Box::pin($submit)
+        }
+    )*};
 }
 
 include!(concat!(env!("OUT_DIR"), "/calls.rs"));

@@ -1,23 +1,115 @@
-//! Turns a [`Change`] into a command. A write and its dry run both pass through [`parse_change`], so they cannot differ.
+//! Turns a [`Change`] into a command, and proposes it. A write and its dry run both pass through [`parse_change`], so
+//! they cannot differ.
 
-use quorate_model::ids::OperationId;
+use quorate_model::ids::{NodeId, OperationId};
 use quorate_model::units::Millis;
-use quorate_proto::PlanChangesRequest;
 use quorate_proto::error::ApiError;
 use quorate_proto::planned_change::Change;
-use quorate_state::State;
+use quorate_proto::{DrainNodeRequest, PlanChangesRequest, RollBackServiceRequest, WriteResponse};
 use quorate_state::command::{Command, DEFAULT_IN_FLIGHT, HoldChange, PrimaryChange, RebalanceStep};
 use quorate_state::primaries::SwitchRequest;
+use quorate_state::{State, limits};
+use quorate_view::find_finished_drain;
+use tonic::Response;
 
 use crate::lookup::find_slot;
 use crate::ports::NodeApi;
 use crate::write::WriteResult;
-use crate::{deploy, rollouts, settings, what_if, write};
+use crate::{data, deploy, read, rollouts, settings, what_if, write};
 
-/// Proposes a change and waits for its answer.
+/// The maximum length of a reason in the audit trail.
+const MAX_REASON_BYTES: usize = 1_024;
+
+/// Proposes a change and waits for its answer. Most changes need only [`parse_change`]; the others are checked first, or
+/// add to the answer.
 pub(super) async fn submit_change(node_api: &dyn NodeApi, mut change: Change) -> WriteResult {
+    match &mut change {
+        Change::Start(request) => {
+            let options = request.options.take().unwrap_or_default();
+            let service = request.service.parse().map_err(ApiError::from)?;
+            return Ok(Response::new(deploy::start_service(node_api, &service, options).await?));
+        }
+        Change::RollBack(request) => return roll_back(node_api, request).await,
+        Change::Group(request) => {
+            let state = node_api.read_linearizable(read::READ_TIMEOUT).await.map_err(ApiError::from)?;
+            let command = settings::group_command(&state, request)?;
+            let options = write::bind_to_state(request.options.take(), &state);
+            return write::submit_for_response(node_api, Some(options), command).await;
+        }
+        Change::Drain(request) => {
+            if let Some(unchanged) = answer_repeated_drain(node_api, request).await {
+                return Ok(Response::new(unchanged));
+            }
+        }
+        // A dry run needs no reason, so it is checked only here.
+        Change::Attest(request) => {
+            request.node.parse::<NodeId>().map_err(ApiError::from)?;
+            request.reason = check_reason(std::mem::take(&mut request.reason), "an attestation")?;
+        }
+        Change::SwitchOver(request) => {
+            data::check_successor(&read::load_view(node_api, true).await?.0, request)?;
+        }
+        _ => {}
+    }
     let command = parse_change(&node_api.applied_state(), &change)?;
-    write::submit_for_response(node_api, change.options_mut().take(), command).await
+    if let Change::ChooseData(_) = change {
+        data::check_copy_exists(&read::load_view(node_api, true).await?.0, &command)?;
+    }
+    let scaled = if let Command::Scale { service, .. } = &command { Some(service.clone()) } else { None };
+    let mut response = write::submit_for_response(node_api, change.options_mut().take(), command).await?;
+    if let Some(service) = scaled
+        && node_api.applied_state().services.get(&service).is_some_and(|record| record.stopped)
+    {
+        let note =
+            format!("{service} is stopped, so nothing of it runs: start it with `quorate start {service}`");
+        response.get_mut().notes.push(note);
+    }
+    Ok(response)
+}
+
+async fn roll_back(node_api: &dyn NodeApi, request: &mut RollBackServiceRequest) -> WriteResult {
+    let state = node_api.read_linearizable(read::READ_TIMEOUT).await.map_err(ApiError::from)?;
+    let command = rollouts::rollback_command(&state, request)?;
+    let mut changes = rollouts::list_spec_changes(&state, &command);
+    let options = write::bind_to_state(request.options.take(), &state);
+    let answer = write::submit_command(node_api, Some(options), command).await?;
+    // A repeated answer was not decided on this State, so the computed changes do not apply to it.
+    changes.retain(|_| answer.revision > state.revision);
+    Ok(Response::new(WriteResponse { changes, ..write::answer_to_proto(&answer) }))
+}
+
+/// Answers the drain of a node that is drained already. The answer names the earlier operation, so that a script can
+/// still wait for it. A request with a condition or a mistake is left to State, which checks those.
+async fn answer_repeated_drain(node_api: &dyn NodeApi, request: &DrainNodeRequest) -> Option<WriteResponse> {
+    let has_condition =
+        request.options.as_ref().is_some_and(|it| it.expected_revision > 0 || !it.expected_plan.is_empty());
+    if has_condition || request.max_in_flight > limits::DRAIN_IN_FLIGHT {
+        return None;
+    }
+    let node: NodeId = request.node.parse().ok()?;
+    // The local State is checked first, so that a first drain needs no extra quorum round.
+    find_finished_drain(&node_api.applied_state(), &node)?;
+    let state = node_api.read_linearizable(read::READ_TIMEOUT).await.ok()?;
+    let operation = find_finished_drain(&state, &node)?.0;
+    Some(WriteResponse { revision: state.revision.0, changed: false, operation, ..WriteResponse::default() })
+}
+
+/// Validates and trims a mandatory reason.
+pub(super) fn check_reason(text: String, what: &str) -> Result<String, ApiError> {
+    let text = text.trim().to_owned();
+    if text.is_empty() {
+        return Err(ApiError::usage(
+            format!("{what} needs a reason"),
+            "say why: it is kept in the audit trail",
+        ));
+    }
+    if text.len() > MAX_REASON_BYTES {
+        return Err(ApiError::usage(
+            format!("the reason has {} bytes", text.len()),
+            format!("use at most {MAX_REASON_BYTES}"),
+        ));
+    }
+    Ok(text)
 }
 
 pub(super) fn parse_changes(state: &State, request: &PlanChangesRequest) -> Result<Vec<Command>, ApiError> {
@@ -37,7 +129,7 @@ pub(super) fn parse_change(state: &State, change: &Change) -> Result<Command, Ap
             let to = (!it.to.is_empty()).then(|| it.to.parse()).transpose()?;
             Command::Migrate { slot, to, parent: None }
         }
-        Change::ChooseData(it) => super::data::data_command(state, it)?,
+        Change::ChooseData(it) => data::data_command(state, it)?,
         Change::Restart(it) => Command::Restart { service: it.service.parse()? },
         Change::Scale(it) => Command::Scale { service: it.service.parse()?, replicas: it.replicas },
         Change::SwitchOver(it) => {

@@ -10,12 +10,11 @@ use quorate_model::level::FeatureLevel;
 use quorate_model::units::Millis;
 use quorate_proto::cluster_service_server::ClusterService;
 use quorate_proto::error::ApiError;
-use quorate_proto::planned_change::Change;
 use quorate_proto::{
     AgreeRequest, AgreeResponse, CallResult, FinishUpgradeRequest, GetOutcomeRequest, GetSettingsRequest,
     JoinTokenRequest, JoinTokenResponse, RaftStatusRequest, RaftStatusResponse, SaveSnapshotRequest,
-    SetGroupRequest, SetSettingsRequest, Settings, SilenceRequest, SnapshotPart, TestReceiversRequest,
-    TestReceiversResponse, TransferLeaderRequest,
+    Settings, SilenceRequest, SnapshotPart, TestReceiversRequest, TestReceiversResponse,
+    TransferLeaderRequest, change_handlers,
 };
 use quorate_state::State;
 use quorate_state::command::Command;
@@ -142,25 +141,12 @@ fn member_name(state: &State, id: RaftId) -> String {
 
 #[tonic::async_trait]
 impl ClusterService for ClusterApi {
+    change_handlers!(ClusterService, |api, change| submit_change(&*api.node_api, change));
+
     async fn get_settings(&self, _: Request<GetSettingsRequest>) -> CallResult<Settings> {
         let state = self.node_api.applied_state();
         let values = settings::list_settings(&state).collect();
         Ok(Response::new(Settings { values, revision: state.revision.0 }))
-    }
-
-    async fn set_settings(&self, request: Request<SetSettingsRequest>) -> WriteResult {
-        submit_change(&*self.node_api, Change::Settings(request.into_inner())).await
-    }
-
-    async fn set_group(&self, request: Request<SetGroupRequest>) -> WriteResult {
-        let state = self.node_api.read_linearizable(read::READ_TIMEOUT).await.map_err(ApiError::from)?;
-        let command = settings::group_command(&state, request.get_ref())?;
-        write::submit_for_response(
-            &*self.node_api,
-            Some(write::bind_to_state(request.into_inner().options, &state)),
-            command,
-        )
-        .await
     }
 
     async fn silence(&self, request: Request<SilenceRequest>) -> WriteResult {

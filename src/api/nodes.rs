@@ -7,42 +7,20 @@ use futures::Stream;
 use quorate_model::ids::NodeId;
 use quorate_proto::error::ApiError;
 use quorate_proto::node_service_server::NodeService;
-use quorate_proto::planned_change::Change;
 use quorate_proto::{
-    AttestNodeRequest, CallResult, CordonNodeRequest, DrainNodeRequest, FenceNodeRequest, FenceTest,
-    GetRequest, HeartbeatRequest, HeartbeatResponse, LeaveNodeRequest, ListNodesResponse, ListRequest,
-    LoneFenceRequest, LoneFenceResponse, Node, PlanResponse, RegisterNodeRequest, RegisterNodeResponse,
-    TestFenceRequest, TestFenceResponse, UncordonNodeRequest, WriteResponse,
+    CallResult, FenceNodeRequest, FenceTest, GetRequest, HeartbeatRequest, HeartbeatResponse,
+    ListNodesResponse, ListRequest, LoneFenceRequest, LoneFenceResponse, Node, PlanResponse,
+    RegisterNodeRequest, RegisterNodeResponse, TestFenceRequest, TestFenceResponse, change_handlers,
 };
 use quorate_state::command::Command;
-use quorate_state::limits;
-use quorate_view::{fence_terms, find_finished_drain};
+use quorate_view::fence_terms;
 use tonic::{Request, Response, Status, Streaming};
 
-use crate::changes::submit_change;
+use crate::changes::{check_reason, submit_change};
 use crate::lookup::not_found_error;
 use crate::ports::{FenceWithoutQuorum, FenceWithoutQuorumResult, NodeApi};
 use crate::write::WriteResult;
 use crate::{read, write};
-
-/// The maximum length of a reason in the audit trail.
-const MAX_REASON_BYTES: usize = 1_024;
-
-/// Answers the drain of a node that is drained already. The answer names the earlier operation, so that a script can
-/// still wait for it. A request with a condition or a mistake is left to State, which checks those.
-async fn answer_repeated_drain(node_api: &dyn NodeApi, request: &DrainNodeRequest) -> Option<WriteResponse> {
-    let has_condition =
-        request.options.as_ref().is_some_and(|it| it.expected_revision > 0 || !it.expected_plan.is_empty());
-    if has_condition || request.max_in_flight > limits::DRAIN_IN_FLIGHT {
-        return None;
-    }
-    let node: NodeId = request.node.parse().ok()?;
-    // The local State is checked first, so that a first drain needs no extra quorum round.
-    find_finished_drain(&node_api.applied_state(), &node)?;
-    let state = node_api.read_linearizable(read::READ_TIMEOUT).await.ok()?;
-    let operation = find_finished_drain(&state, &node)?.0;
-    Some(WriteResponse { revision: state.revision.0, changed: false, operation, ..WriteResponse::default() })
-}
 
 /// Serves NodeService.
 pub(super) struct NodesApi(pub(super) Arc<dyn NodeApi>);
@@ -51,26 +29,10 @@ fn parse_node_name(text: &str) -> Result<NodeId, ApiError> {
     Ok(text.parse::<NodeId>()?)
 }
 
-/// Validates and trims a mandatory reason.
-fn check_reason(text: String, what: &str) -> Result<String, ApiError> {
-    let text = text.trim().to_owned();
-    if text.is_empty() {
-        return Err(ApiError::usage(
-            format!("{what} needs a reason"),
-            "say why: it is kept in the audit trail",
-        ));
-    }
-    if text.len() > MAX_REASON_BYTES {
-        return Err(ApiError::usage(
-            format!("the reason has {} bytes", text.len()),
-            format!("use at most {MAX_REASON_BYTES}"),
-        ));
-    }
-    Ok(text)
-}
-
 #[tonic::async_trait]
 impl NodeService for NodesApi {
+    change_handlers!(NodeService, |api, change| submit_change(&*api.0, change));
+
     async fn register_node(&self, request: Request<RegisterNodeRequest>) -> CallResult<RegisterNodeResponse> {
         let RegisterNodeRequest { token, admission } = request.into_inner();
         let (raft_id, cluster) = self.0.register_node(token, admission).await.map_err(ApiError::from)?;
@@ -105,26 +67,6 @@ impl NodeService for NodesApi {
         let node =
             view.nodes.get(&parse_node_name(&wanted)?).ok_or_else(|| not_found_error("node", &wanted))?;
         Ok(Response::new(read::node_to_proto(node)))
-    }
-
-    async fn cordon_node(&self, request: Request<CordonNodeRequest>) -> WriteResult {
-        submit_change(&*self.0, Change::Cordon(request.into_inner())).await
-    }
-
-    async fn drain_node(&self, request: Request<DrainNodeRequest>) -> WriteResult {
-        let request = request.into_inner();
-        match answer_repeated_drain(&*self.0, &request).await {
-            Some(unchanged) => Ok(Response::new(unchanged)),
-            None => submit_change(&*self.0, Change::Drain(request)).await,
-        }
-    }
-
-    async fn uncordon_node(&self, request: Request<UncordonNodeRequest>) -> WriteResult {
-        submit_change(&*self.0, Change::Uncordon(request.into_inner())).await
-    }
-
-    async fn leave_node(&self, request: Request<LeaveNodeRequest>) -> WriteResult {
-        submit_change(&*self.0, Change::Leave(request.into_inner())).await
     }
 
     async fn fence_node(&self, request: Request<FenceNodeRequest>) -> WriteResult {
@@ -183,13 +125,5 @@ impl NodeService for NodesApi {
         let FenceWithoutQuorumResult { proven, method_outputs: said, next_step: next } =
             self.0.fence_without_quorum(order).await.map_err(ApiError::from)?;
         Ok(Response::new(LoneFenceResponse { proven, said, next }))
-    }
-
-    async fn attest_node(&self, request: Request<AttestNodeRequest>) -> WriteResult {
-        // A dry run needs no reason, so it is checked only here.
-        let mut request = request.into_inner();
-        parse_node_name(&request.node)?;
-        request.reason = check_reason(request.reason, "an attestation")?;
-        submit_change(&*self.0, Change::Attest(request)).await
     }
 }

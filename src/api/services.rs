@@ -8,14 +8,11 @@ use quorate_host::ports::InstanceLogStart;
 use quorate_model::ids::ServiceName;
 use quorate_model::units::WallMs;
 use quorate_proto::error::ApiError;
-use quorate_proto::planned_change::Change;
 use quorate_proto::service_service_server::ServiceService;
 use quorate_proto::{
-    CallResult, CancelOperationRequest, ChooseDataRequest, DeployServiceRequest, GetRequest,
-    HoldServiceRequest, ListInstancesResponse, ListOperationsResponse, ListRequest, ListServicesResponse,
-    LogsRequest, LogsResponse, MigrateServiceRequest, PlanChangesRequest, PlanResponse, RebalanceRequest,
-    RollBackServiceRequest, ScaleServiceRequest, Service, ServiceRequest, SteerRolloutRequest,
-    SwitchOverServiceRequest, ViewSelection, WhyRequest, WhyResponse, WriteResponse,
+    CallResult, DeployServiceRequest, GetRequest, ListInstancesResponse, ListOperationsResponse, ListRequest,
+    ListServicesResponse, LogsRequest, LogsResponse, PlanChangesRequest, PlanResponse, Service,
+    ViewSelection, WhyRequest, WhyResponse, change_handlers,
 };
 use quorate_state::command::Command;
 use quorate_state::plan_report::Preview;
@@ -27,7 +24,7 @@ use crate::lookup::{find_slot, not_found_error};
 use crate::ports::{InstanceLogSelection, NodeApi};
 use crate::stream_limit::StreamLimit;
 use crate::write::WriteResult;
-use crate::{data, deploy, operator_access, read, rollouts, run_logs, write};
+use crate::{deploy, operator_access, read, rollouts, run_logs, write};
 
 /// Serves ServiceService.
 pub(super) struct ServicesApi(pub(super) Arc<dyn NodeApi>, pub(super) StreamLimit);
@@ -50,6 +47,8 @@ impl ServicesApi {
 
 #[tonic::async_trait]
 impl ServiceService for ServicesApi {
+    change_handlers!(ServiceService, |api, change| submit_change(&*api.0, change));
+
     async fn deploy_service(&self, request: Request<DeployServiceRequest>) -> WriteResult {
         let DeployServiceRequest { spec, options, keep_replicas } = request.into_inner();
         let options = options.unwrap_or_default();
@@ -77,84 +76,6 @@ impl ServiceService for ServicesApi {
             changes,
             ..read::plan_to_proto(self.preview_commands(commands).await?)
         }))
-    }
-
-    async fn roll_back_service(&self, request: Request<RollBackServiceRequest>) -> WriteResult {
-        let state = self.0.read_linearizable(read::READ_TIMEOUT).await.map_err(ApiError::from)?;
-        let command = rollouts::rollback_command(&state, request.get_ref())?;
-        let mut changes = rollouts::list_spec_changes(&state, &command);
-        let options = write::bind_to_state(request.into_inner().options, &state);
-        let answer = write::submit_command(&*self.0, Some(options), command).await?;
-        // A repeated answer was not decided on this State, so the computed changes do not apply to it.
-        changes.retain(|_| answer.revision > state.revision);
-        Ok(Response::new(WriteResponse { changes, ..write::answer_to_proto(&answer) }))
-    }
-
-    async fn steer_rollout(&self, request: Request<SteerRolloutRequest>) -> WriteResult {
-        submit_change(&*self.0, Change::Steer(request.into_inner())).await
-    }
-
-    async fn start_service(&self, request: Request<ServiceRequest>) -> WriteResult {
-        let ServiceRequest { service, options } = request.into_inner();
-        let service = parse_service_name(&service)?;
-        let options = options.unwrap_or_default();
-        Ok(Response::new(deploy::start_service(&*self.0, &service, options).await?))
-    }
-
-    async fn stop_service(&self, request: Request<ServiceRequest>) -> WriteResult {
-        submit_change(&*self.0, Change::Stop(request.into_inner())).await
-    }
-
-    async fn restart_service(&self, request: Request<ServiceRequest>) -> WriteResult {
-        submit_change(&*self.0, Change::Restart(request.into_inner())).await
-    }
-
-    async fn delete_service(&self, request: Request<ServiceRequest>) -> WriteResult {
-        submit_change(&*self.0, Change::Delete(request.into_inner())).await
-    }
-
-    async fn purge_service(&self, request: Request<ServiceRequest>) -> WriteResult {
-        submit_change(&*self.0, Change::Purge(request.into_inner())).await
-    }
-
-    async fn switch_over_service(&self, request: Request<SwitchOverServiceRequest>) -> WriteResult {
-        let request = request.into_inner();
-        data::check_successor(&read::load_view(&*self.0, true).await?.0, &request)?;
-        submit_change(&*self.0, Change::SwitchOver(request)).await
-    }
-
-    async fn hold_service(&self, request: Request<HoldServiceRequest>) -> WriteResult {
-        submit_change(&*self.0, Change::Hold(request.into_inner())).await
-    }
-
-    async fn unhold_service(&self, request: Request<ServiceRequest>) -> WriteResult {
-        submit_change(&*self.0, Change::Unhold(request.into_inner())).await
-    }
-
-    async fn rebalance(&self, request: Request<RebalanceRequest>) -> WriteResult {
-        submit_change(&*self.0, Change::Rebalance(request.into_inner())).await
-    }
-
-    async fn scale_service(&self, request: Request<ScaleServiceRequest>) -> WriteResult {
-        let service = parse_service_name(&request.get_ref().service)?;
-        let mut response = submit_change(&*self.0, Change::Scale(request.into_inner())).await?;
-        if self.0.applied_state().services.get(&service).is_some_and(|record| record.stopped) {
-            let note = format!(
-                "{service} is stopped, so nothing of it runs: start it with `quorate start {service}`"
-            );
-            response.get_mut().notes.push(note);
-        }
-        Ok(response)
-    }
-
-    async fn migrate_service(&self, request: Request<MigrateServiceRequest>) -> WriteResult {
-        submit_change(&*self.0, Change::Migrate(request.into_inner())).await
-    }
-
-    async fn choose_data(&self, request: Request<ChooseDataRequest>) -> WriteResult {
-        let command = data::data_command(&self.0.applied_state(), request.get_ref())?;
-        data::check_copy_exists(&read::load_view(&*self.0, true).await?.0, &command)?;
-        write::submit_for_response(&*self.0, request.into_inner().options, command).await
     }
 
     async fn list_services(&self, request: Request<ListRequest>) -> CallResult<ListServicesResponse> {
@@ -186,10 +107,6 @@ impl ServiceService for ServicesApi {
         let operations =
             view.operations.values().map(|operation| read::operation_to_proto(operation)).collect();
         Ok(Response::new(ListOperationsResponse { origin: Some(origin), operations }))
-    }
-
-    async fn cancel_operation(&self, request: Request<CancelOperationRequest>) -> WriteResult {
-        submit_change(&*self.0, Change::Cancel(request.into_inner())).await
     }
 
     async fn why(&self, request: Request<WhyRequest>) -> CallResult<WhyResponse> {
