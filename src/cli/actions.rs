@@ -13,9 +13,18 @@ use crate::fetch::fetch_local_table;
 use crate::report::{report_deploy, report_write};
 use crate::wait::{WaitArgs, WaitGoal};
 
-/// The commands that make one change and report it.
+/// The commands that make one change and report it. `quorate --help` lists each kind under its own heading.
 #[derive(Debug, Subcommand)]
 pub enum ActionCommand {
+    #[command(flatten)]
+    Service(ServiceAction),
+    #[command(flatten)]
+    Node(NodeAction),
+}
+
+/// The commands that make one change to a service.
+#[derive(Debug, Subcommand)]
+pub enum ServiceAction {
     /// Stop all instances of a service and keep its definition
     Stop(ServiceArgs),
     /// Replace a service's instances one by one
@@ -24,24 +33,29 @@ pub enum ActionCommand {
     Scale(ScaleArgs),
     /// Move an instance to another node; for a stopped instance, move its data
     Migrate(MigrateArgs),
+    /// Move instances to spread their services over the nodes again
+    Rebalance(RebalanceArgs),
     /// Make another instance the primary of a service
     Switchover(crate::switchover::SwitchoverArgs),
     /// Suspend restarts, moves and failover of a service while you work on it
     Hold(HoldArgs),
     /// End the hold of a service
     Unhold(ServiceArgs),
-    /// Move instances to spread their services over the nodes again
-    Rebalance(RebalanceArgs),
-    /// Move all instances off a node, one by one
-    Drain(DrainArgs),
+    /// Cancel an operation, and undo its steps where possible
+    Cancel(CancelArgs),
+}
+
+/// The commands that make one change to a node.
+#[derive(Debug, Subcommand)]
+pub enum NodeAction {
     /// Stop placing new instances on a node
     Cordon(NodeNameArgs),
     /// Allow new instances on a node again, and cancel its drain
     Uncordon(NodeNameArgs),
+    /// Move all instances off a node, one by one
+    Drain(DrainArgs),
     /// Drain a node and remove it from the cluster
     Leave(LeaveArgs),
-    /// Cancel an operation, and undo its steps where possible
-    Cancel(CancelArgs),
     /// Declare a node dead manually, when no fence device can confirm that it is off
     Attest(AttestArgs),
 }
@@ -189,17 +203,24 @@ pub(super) type Action = (Change, String, Option<(WaitArgs, WaitGoal)>);
 
 /// Returns the action of a command. Its dry run plans the same change that the command itself submits.
 pub(super) async fn build_action(client: &mut ApiClient, command: ActionCommand) -> Result<Action, ApiError> {
+    match command {
+        ActionCommand::Service(command) => Ok(build_service_action(command)),
+        ActionCommand::Node(command) => build_node_action(client, command).await,
+    }
+}
+
+fn build_service_action(command: ServiceAction) -> Action {
     let options = None;
-    Ok(match command {
-        ActionCommand::Stop(ServiceArgs { service, wait }) => {
+    match command {
+        ServiceAction::Stop(ServiceArgs { service, wait }) => {
             let change = Change::Stop(service_request(&service));
             (change, format!("stopping {service}"), Some((wait, WaitGoal::Stopped(service))))
         }
-        ActionCommand::Restart(ServiceArgs { service, wait }) => {
+        ServiceAction::Restart(ServiceArgs { service, wait }) => {
             let change = Change::Restart(service_request(&service));
             (change, format!("restarting {service}"), Some((wait, WaitGoal::Services(vec![service]))))
         }
-        ActionCommand::Scale(ScaleArgs { service, replicas, wait }) => {
+        ServiceAction::Scale(ScaleArgs { service, replicas, wait }) => {
             let change =
                 Change::Scale(proto::ScaleServiceRequest { service: service.clone(), replicas, options });
             (
@@ -208,13 +229,13 @@ pub(super) async fn build_action(client: &mut ApiClient, command: ActionCommand)
                 Some((wait, WaitGoal::Services(vec![service]))),
             )
         }
-        ActionCommand::Migrate(MigrateArgs { slot, to, wait }) => {
+        ServiceAction::Migrate(MigrateArgs { slot, to, wait }) => {
             let done = format!("migrating {slot}");
             let request = proto::MigrateServiceRequest { slot, to: to.unwrap_or_default(), options };
             (Change::Migrate(request), done, Some((wait, WaitGoal::None)))
         }
-        ActionCommand::Switchover(args) => args.into_action(),
-        ActionCommand::Hold(HoldArgs { service, span, reason }) => {
+        ServiceAction::Switchover(args) => args.into_action(),
+        ServiceAction::Hold(HoldArgs { service, span, reason }) => {
             let done = format!(
                 "holding {service} for {span}, without restarts or failover (undo: quorate unhold {service})"
             );
@@ -226,29 +247,39 @@ pub(super) async fn build_action(client: &mut ApiClient, command: ActionCommand)
             };
             (Change::Hold(request), done, None)
         }
-        ActionCommand::Unhold(ServiceArgs { service, wait }) => {
+        ServiceAction::Unhold(ServiceArgs { service, wait }) => {
             let change = Change::Unhold(service_request(&service));
             (change, format!("{service} is no longer held"), Some((wait, WaitGoal::Services(vec![service]))))
         }
-        ActionCommand::Rebalance(RebalanceArgs { services, cancel, wait }) => {
+        ServiceAction::Rebalance(RebalanceArgs { services, cancel, wait }) => {
             let done = if cancel { "rebalancing is cancelled" } else { "rebalancing" };
             let change = Change::Rebalance(proto::RebalanceRequest { services, cancel, options });
             (change, done.to_owned(), Some((wait, WaitGoal::Rebalanced)))
         }
-        ActionCommand::Drain(DrainArgs { node, max_in_flight, wait }) => {
+        ServiceAction::Cancel(CancelArgs { operation }) => {
+            let change = Change::Cancel(proto::CancelOperationRequest { operation, options });
+            (change, format!("cancelling operation {operation}"), None)
+        }
+    }
+}
+
+async fn build_node_action(client: &mut ApiClient, command: NodeAction) -> Result<Action, ApiError> {
+    let options = None;
+    Ok(match command {
+        NodeAction::Drain(DrainArgs { node, max_in_flight, wait }) => {
             let done = format!("draining {node} (undo: quorate uncordon {node})");
             let request = proto::DrainNodeRequest { node, max_in_flight, options };
             (Change::Drain(request), done, Some((wait, WaitGoal::None)))
         }
-        ActionCommand::Cordon(NodeNameArgs { node }) => {
+        NodeAction::Cordon(NodeNameArgs { node }) => {
             let done = format!("cordoned {node}");
             (Change::Cordon(proto::CordonNodeRequest { node, on: true, options }), done, None)
         }
-        ActionCommand::Uncordon(NodeNameArgs { node }) => {
+        NodeAction::Uncordon(NodeNameArgs { node }) => {
             let done = format!("uncordoned {node}");
             (Change::Uncordon(proto::UncordonNodeRequest { node, options }), done, None)
         }
-        ActionCommand::Leave(LeaveArgs { node, wait }) => {
+        NodeAction::Leave(LeaveArgs { node, wait }) => {
             let node = match node {
                 Some(node) => node,
                 None => fetch_local_table(client, ViewTable::Nodes).await?.asked_node().to_string(),
@@ -256,12 +287,8 @@ pub(super) async fn build_action(client: &mut ApiClient, command: ActionCommand)
             let change = Change::Leave(proto::LeaveNodeRequest { node: node.clone(), options });
             (change, format!("{node} is leaving"), Some((wait, WaitGoal::Left(node))))
         }
-        ActionCommand::Cancel(CancelArgs { operation }) => {
-            let change = Change::Cancel(proto::CancelOperationRequest { operation, options });
-            (change, format!("cancelling operation {operation}"), None)
-        }
         // clap requires `--dead`, so that the operator has to type it.
-        ActionCommand::Attest(AttestArgs { node, dead: _, reason }) => {
+        NodeAction::Attest(AttestArgs { node, dead: _, reason }) => {
             let done = format!("attested that {node} is dead");
             (Change::Attest(proto::AttestNodeRequest { node, reason, options }), done, None)
         }
@@ -269,7 +296,7 @@ pub(super) async fn build_action(client: &mut ApiClient, command: ActionCommand)
 }
 
 pub(super) async fn run_action(client: &mut ApiClient, command: ActionCommand) -> Result<(), ApiError> {
-    if let ActionCommand::Switchover(args) = &command {
+    if let ActionCommand::Service(ServiceAction::Switchover(args)) = &command {
         args.check_confirmed()?;
     }
     let (change, done, wait) = build_action(client, command).await?;

@@ -51,6 +51,7 @@ mod why;
 use quorate_proto::error::ApiError;
 
 pub use self::access::{RESTRICT_REMEDY, describe_unrestricted};
+pub use self::actions::{NodeAction, ServiceAction};
 pub use self::args::GlobalArgs;
 
 /// Runs a call to completion on a new single-threaded runtime.

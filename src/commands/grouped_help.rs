@@ -1,9 +1,14 @@
 //! The top-level help, which lists the commands by task. Clap itself can only print one flat list.
 
 use clap::error::ErrorKind;
-use clap::{ArgMatches, Command, CommandFactory, FromArgMatches};
+use clap::{ArgMatches, Command, CommandFactory, FromArgMatches, Subcommand};
+use quorate_cli::{NodeAction, ServiceAction};
 
 use super::Cli;
+
+/// In [`GROUPS`], these stand for all variants of [`ServiceAction`] and of [`NodeAction`].
+const SERVICE_ACTIONS: &str = "SERVICE_ACTIONS";
+const NODE_ACTIONS: &str = "NODE_ACTIONS";
 
 /// Each heading with its commands, in the order in which they are printed. Hidden commands are in no group.
 const GROUPS: &[(&str, &[&str])] = &[
@@ -14,27 +19,10 @@ const GROUPS: &[(&str, &[&str])] = &[
         "Deploy",
         &["deploy", "plan", "check", "import", "explain", "recipe", "rollout", "rollback", "versions"],
     ),
-    (
-        "Manage services",
-        &[
-            "scale",
-            "restart",
-            "stop",
-            "start",
-            "migrate",
-            "rebalance",
-            "switchover",
-            "hold",
-            "unhold",
-            "cancel",
-            "delete",
-            "groups",
-            "group",
-        ],
-    ),
+    ("Manage services", &["start", SERVICE_ACTIONS, "delete", "groups", "group"]),
     ("Run jobs", &["jobs", "job", "runs"]),
     ("Manage configurations and artifacts", &["configs", "config", "artifacts", "publish", "unpublish"]),
-    ("Manage nodes", &["cordon", "uncordon", "drain", "leave", "fence", "attest"]),
+    ("Manage nodes", &[NODE_ACTIONS, "fence"]),
     ("Handle alerts", &["alerts", "silence", "unsilence"]),
     ("Back up and recover", &["state", "deleted", "backups", "snapshot", "raft"]),
     ("Administer the cluster", &["settings", "join-token", "token", "secret", "audit", "version"]),
@@ -65,7 +53,7 @@ pub(super) fn parse_arguments() -> (Cli, ArgMatches) {
 fn build_grouped_command() -> Command {
     let cli = Cli::command();
     let groups: Vec<String> =
-        GROUPS.iter().map(|(heading, names)| render_group(&cli, heading, names)).collect();
+        GROUPS.iter().map(|(heading, entries)| render_group(&cli, heading, entries)).collect();
     let template = [
         "{about-with-newline}\n{usage-heading} {usage}",
         groups.join("\n\n").as_str(),
@@ -75,12 +63,21 @@ fn build_grouped_command() -> Command {
     cli.mut_subcommands(|command| command.hide(true)).override_usage(USAGE).help_template(template)
 }
 
+/// Returns the names of the commands that an entry of a group stands for.
+fn expand_entry(entry: &str) -> Vec<String> {
+    let actions = match entry {
+        SERVICE_ACTIONS => ServiceAction::augment_subcommands(Command::new("quorate")),
+        NODE_ACTIONS => NodeAction::augment_subcommands(Command::new("quorate")),
+        name => return vec![name.to_owned()],
+    };
+    actions.get_subcommands().map(|command| command.get_name().to_owned()).collect()
+}
+
 /// Renders a heading and its commands. Clap lays out the list, so that it is styled and wrapped like all other help.
-fn render_group(cli: &Command, heading: &str, names: &[&'static str]) -> String {
-    let commands = names.iter().filter_map(|name| {
-        let about = cli.find_subcommand(name)?.get_about()?;
-        Some(Command::new(*name).about(about.clone()))
-    });
+fn render_group(cli: &Command, heading: &str, entries: &[&str]) -> String {
+    let names = entries.iter().flat_map(|entry| expand_entry(entry));
+    let commands = names.filter_map(|name| cli.find_subcommand(name));
+    let commands = commands.enumerate().map(|(at, command)| command.clone().display_order(at));
     let list = Command::new("quorate")
         .max_term_width(100)
         .disable_help_subcommand(true)
@@ -102,8 +99,8 @@ mod tests {
         error.to_string()
     }
 
-    fn list_grouped_names() -> Vec<&'static str> {
-        GROUPS.iter().flat_map(|(_, names)| names.iter().copied()).collect()
+    fn list_grouped_names() -> Vec<String> {
+        GROUPS.iter().flat_map(|(_, entries)| entries.iter().flat_map(|entry| expand_entry(entry))).collect()
     }
 
     #[test]
@@ -123,7 +120,7 @@ mod tests {
             let help = print_help(&["quorate", request]);
             let count = |name: &str| help.matches(&format!("\n  {name} ")).count();
             for name in list_grouped_names() {
-                assert_eq!(count(name), 1, "{name} in {help}");
+                assert_eq!(count(&name), 1, "{name} in {help}");
             }
             for name in ["guard", "workload", "man-pages"] {
                 assert_eq!(count(name), 0, "{name} in {help}");
