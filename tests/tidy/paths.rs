@@ -59,49 +59,50 @@ fn quoted(rest: &str, quote: u8) -> usize {
     (at + 1).min(bytes.len())
 }
 
-/// What follows each `ROOT::` in the code: one name, or the first name of each member of a group.
+/// Returns every path of two or more names in the code, with its groups expanded.
+pub fn paths_in(code: &str) -> Vec<Vec<String>> {
+    let mut paths = Vec::new();
+    let mut rest = code;
+    while let Some(start) = rest.find(is_part_of_name) {
+        rest = read_path(&rest[start..], Vec::new(), &mut paths);
+    }
+    paths.retain(|path| path.len() > 1);
+    paths
+}
+
+fn is_part_of_name(letter: char) -> bool {
+    letter.is_alphanumeric() || letter == '_'
+}
+
+/// Reads one path or group that continues `path`, and returns the text after it.
+fn read_path<'a>(text: &'a str, mut path: Vec<String>, paths: &mut Vec<Vec<String>>) -> &'a str {
+    if let Some(mut rest) = text.strip_prefix('{') {
+        loop {
+            rest = rest.trim_start();
+            if !rest.starts_with('}') {
+                rest = read_path(rest, path.clone(), paths);
+            }
+            let Some(end) = rest.find([',', '}']) else { return "" };
+            if rest[end..].starts_with('}') {
+                return &rest[end + 1..];
+            }
+            rest = &rest[end + 1..];
+        }
+    }
+    let (name, rest) = text.split_at(text.find(|letter| !is_part_of_name(letter)).unwrap_or(text.len()));
+    path.push(name.to_owned());
+    match rest.strip_prefix("::") {
+        Some(rest) => read_path(rest, path, paths),
+        None => {
+            paths.push(path);
+            rest
+        }
+    }
+}
+
+/// Returns the second name of every path that begins with `root`.
 pub fn names_after(code: &str, root: &str) -> Vec<String> {
-    let mut names = Vec::new();
-    let needle = format!("{root}::");
-    for (at, _) in code.match_indices(&needle) {
-        let before = code[..at].chars().next_back();
-        if before.is_some_and(|c| c.is_alphanumeric() || c == '_' || c == ':') {
-            continue;
-        }
-        let rest = code[at + needle.len()..].trim_start();
-        match rest.strip_prefix('{') {
-            Some(group) => names.extend(group_members(group)),
-            None => names.push(name_at(rest)),
-        }
-    }
-    names.retain(|name| !name.is_empty());
-    names
-}
-
-fn name_at(text: &str) -> String {
-    text.chars().take_while(|c| c.is_alphanumeric() || *c == '_').collect()
-}
-
-fn group_members(group: &str) -> Vec<String> {
-    let mut depth = 0;
-    let mut start = 0;
-    let mut members = Vec::new();
-    for (at, c) in group.char_indices() {
-        match c {
-            '{' => depth += 1,
-            '}' if depth == 0 => {
-                members.push(name_at(group[start..at].trim_start()));
-                return members;
-            }
-            '}' => depth -= 1,
-            ',' if depth == 0 => {
-                members.push(name_at(group[start..at].trim_start()));
-                start = at + 1;
-            }
-            _ => {}
-        }
-    }
-    members
+    paths_in(code).into_iter().filter(|path| path[0] == root).map(|path| path[1].clone()).collect()
 }
 
 #[test]
@@ -110,6 +111,6 @@ fn paths_are_found_in_groups_and_chains_but_not_in_comments_or_strings() {
         "use crate::{plan::{self, Plan}, state}; // crate::no\nlet x = \"crate::no\"; fn f<'a>(c: char) \
          { super::super::view::draw('\"', r#\"crate::no \"# ); crate::ids::NodeId }",
     );
-    assert_eq!(names_after(&code, "crate"), ["plan", "state", "ids"]);
+    assert_eq!(names_after(&code, "crate"), ["plan", "plan", "state", "ids"]);
     assert_eq!(names_after("use std::{fs, collections::{BTreeMap}};", "std"), ["fs", "collections"]);
 }
