@@ -1,4 +1,4 @@
-//! Who may do what: every call by every kind of token, and what becomes of one that ends.
+//! Authorization: every API call with every kind of token, and what happens when a token expires or is revoked.
 
 use std::io::Read;
 use std::os::unix::fs::PermissionsExt;
@@ -16,7 +16,7 @@ use tonic::{Code, Request, Status};
 
 use crate::cluster::rig::{Cluster, quorate};
 
-/// Gives out a token and keeps it in a file, which is told.
+/// Creates a token and saves it in a file. Returns the token and the path of the file.
 fn create_token(cluster: &Cluster, name: &str, more: &[&str]) -> (String, std::path::PathBuf) {
     let made = cluster.json(0, &[&["token", "create", name], more].concat()).unwrap();
     let token = made["token"].as_str().unwrap().to_owned();
@@ -26,13 +26,13 @@ fn create_token(cluster: &Cluster, name: &str, more: &[&str]) -> (String, std::p
     (token, file)
 }
 
-/// A command by a token.
+/// Runs a command with the token in this file.
 fn run_by(cluster: &Cluster, token: &std::path::Path, arguments: &[&str]) -> Output {
     let endpoint = format!("127.0.0.1:{}", cluster.members[0].grpc);
     quorate().args(["--endpoint", &endpoint, "--secret-file"]).arg(token).args(arguments).output().unwrap()
 }
 
-/// The paths of all calls of the public API.
+/// Returns the paths of all calls of the public API.
 fn all_calls() -> Vec<String> {
     let files = FileDescriptorSet::decode(DESCRIPTORS).unwrap().file;
     let public = files.into_iter().filter(|file| file.package() == "quorate.v1");
@@ -43,7 +43,7 @@ fn all_calls() -> Vec<String> {
     paths.collect()
 }
 
-/// What a call with an empty message is answered with.
+/// Calls `path` with an empty message, and returns the outcome.
 async fn call(port: u16, path: &str, token: Option<&str>) -> Result<(), Status> {
     let channel = Endpoint::from_shared(format!("http://127.0.0.1:{port}")).unwrap().connect().await.unwrap();
     let mut client = tonic::client::Grpc::new(channel);
@@ -142,7 +142,7 @@ fn a_join_token_serves_once_and_holds_no_secret() {
         if told.contains("has reached its limit") { Ok(()) } else { Err(told) }
     });
     cluster.kill(2);
-    // It is good for nothing else.
+    // A join token authorizes nothing except the join.
     let inner = token.split('/').nth(2).unwrap();
     let file = cluster.dir.path().join("inner");
     std::fs::write(&file, inner).unwrap();

@@ -1,4 +1,5 @@
-//! What other accounts of the host get to see of a node: nothing, but for the way to what is theirs.
+//! Other accounts on the host can read none of a node's files. They can only traverse the folders that
+//! lead to their own files.
 
 use std::fs::{self, Permissions};
 use std::io::Write;
@@ -13,12 +14,12 @@ use serde_json::Value;
 
 use crate::cluster::rig::{Cluster, quorate};
 
-/// A service runs as this account, which no file of the host has to know.
+/// The account that a service runs as. It needs no entry in the host's user database.
 const OWN: u32 = 60_001;
-/// And this one looks on.
+/// An unrelated account, which tries to read the node's files.
 const OTHER: u32 = 60_002;
 
-/// Nodes in a folder that every account may enter.
+/// Forms a cluster in a folder that every account may enter.
 fn nodes(count: usize) -> Cluster {
     quorate_rig::parts::require_root();
     let cluster = Cluster::prepared(count);
@@ -34,7 +35,7 @@ fn mode(path: &Path) -> u32 {
     fs::symlink_metadata(path).unwrap().mode() & 0o777
 }
 
-/// Everything below a folder, and the folder itself.
+/// Returns the path of a folder and the paths of everything below it.
 fn all_below(folder: &Path) -> Vec<PathBuf> {
     let mut all = vec![folder.to_owned()];
     for entry in fs::read_dir(folder).unwrap().flatten() {
@@ -46,7 +47,7 @@ fn all_below(folder: &Path) -> Vec<PathBuf> {
     all
 }
 
-/// Which of these an account can read or list.
+/// Returns the paths that this account can read or list.
 fn readable_by(account: u32, paths: &[PathBuf]) -> Vec<PathBuf> {
     let mut list = tempfile::tempfile().unwrap();
     for path in paths {
@@ -81,7 +82,7 @@ fn another_account_reads_nothing_of_a_node_and_a_service_all_that_is_its_own() {
     cluster.deploy(0, &service("plain", "", keep));
     cluster.running(0, "own", 1);
     cluster.running(0, "plain", 1);
-    // Services decide for themselves who reads what they make.
+    // A service keeps the inherited umask, so it decides for itself who may read its files.
     let umask = Command::new("/bin/sh").args(["-c", "umask"]).output().unwrap().stdout;
     let said = format!("kept\n{}", String::from_utf8(umask).unwrap());
     for name in ["own/0", "plain/0"] {
@@ -106,7 +107,7 @@ fn another_account_reads_nothing_of_a_node_and_a_service_all_that_is_its_own() {
 #[test]
 fn another_account_is_told_what_it_lacks() {
     let cluster = nodes(1);
-    // A copy that it may run.
+    // The other account needs a copy of the program that it may execute.
     let program = cluster.dir.path().join("quorate");
     fs::copy(quorate().get_program(), &program).unwrap();
     let mut command = Command::new(program);
@@ -117,7 +118,8 @@ fn another_account_is_told_what_it_lacks() {
     assert!(said.contains("run as the account the node runs as"), "{said}");
 }
 
-/// As releases before this one left a data directory: all that was not made to be secret is readable.
+/// Gives a data directory the modes of an earlier release, in which everything except the secret and the guard's folder
+/// is readable by all.
 fn reopen(data: &Path) {
     for path in all_below(data) {
         let kind = fs::symlink_metadata(&path).unwrap().file_type();
@@ -128,7 +130,7 @@ fn reopen(data: &Path) {
             set_mode(&path, 0o644);
         }
     }
-    // They knew of no such thing.
+    // Earlier releases do not write this marker.
     let _ = fs::remove_file(data.join("instances/.closed"));
 }
 
@@ -147,7 +149,7 @@ fn a_folder_of_an_earlier_release_is_closed_at_the_next_start_and_what_runs_runs
     for name in names {
         await_some("it writes", || fs::metadata(slot(name).join("data/dates")).map_err(|e| e.to_string()));
     }
-    // What a service of root's has for a part of it that runs as another account.
+    // A service that runs as root may keep a folder for one of its processes that runs as another account.
     fs::create_dir(slot("shared").join("temp")).unwrap();
     chown(slot("shared").join("temp"), Some(OTHER), None).unwrap();
     cluster.signal(0, Signal::TERM);
@@ -172,11 +174,11 @@ fn a_folder_of_an_earlier_release_is_closed_at_the_next_start_and_what_runs_runs
     let links = |path: &PathBuf| !path.is_symlink();
     let closed: Vec<PathBuf> = closed.into_iter().filter(links).collect();
     assert_eq!(readable_by(OTHER, &closed), Vec::<PathBuf>::new());
-    // Passed through, and not listed.
+    // The other account can traverse the shared folder, but cannot list it.
     assert!(shared.len() > 3 && !readable_by(OTHER, &shared).contains(&slot("shared")));
     assert_eq!(names.map(|name| mode(&slot(name))), [0o700, 0o700, 0o711]);
     assert_eq!([mode(&elsewhere), mode(&elsewhere.join("file"))], [0o755; 2]);
-    // What belongs to a service is as it left it.
+    // The node does not change the modes of a service's own files.
     assert_eq!(mode(&slot("own").join("data/kept")), 0o644);
     for name in names {
         let size = || fs::metadata(slot(name).join("data/dates")).unwrap().len();
@@ -184,7 +186,7 @@ fn a_folder_of_an_earlier_release_is_closed_at_the_next_start_and_what_runs_runs
         await_some("it still writes", || if size() > before { Ok(()) } else { Err(size().to_string()) });
     }
 
-    // One that is opened from then on stays open.
+    // Instance folders are closed only once, so a folder that is opened later stays open.
     set_mode(&slot("plain"), 0o755);
     cluster.signal(0, Signal::TERM);
     cluster.ended(0);

@@ -1,4 +1,4 @@
-//! Agents beside three voters, as real processes: they run everything that a node does, without a log.
+//! Agents as real processes beside three voters. An agent runs everything that a node runs, but keeps no Raft log.
 
 use std::time::{Duration, Instant};
 
@@ -11,11 +11,11 @@ use crate::cluster::rig::{Cluster, http_get, never_twice, workload};
 const AGENTS: [usize; 2] = [3, 4];
 const AGENT_ROLE: &str = "split_brain: {role: agent}\n";
 
-/// The voters are witnesses, so that everything runs on n4 and n5.
+/// Forms a cluster whose three voters are witnesses, so that all instances run on the agents n4 and n5.
 fn form_with_agents() -> Cluster {
     let mut cluster = Cluster::prepared(5);
     for at in 0..5 {
-        // A new leader and an agent's restart have to fit into one lease.
+        // An election and an agent's restart must fit into one lease.
         cluster.members[at].timing = "heartbeat: {interval: 250ms, timeout: 5s}\n\
             timing: {raft_heartbeat: 50ms, election_min: 300ms, election_max: 600ms}\nservice: {min_uptime: 0s}\n";
         cluster.append(at, if AGENTS.contains(&at) { AGENT_ROLE } else { "split_brain: {role: witness}\n" });
@@ -53,7 +53,7 @@ fn agents_keep_their_instances_over_a_new_leader_and_a_restart_and_give_them_up_
     cluster.expect_failure("raft transfer n4", "n4 is an agent");
     assert!(http_get(cluster.members[home].http, "/v1/nodes").unwrap().contains("this is an agent"));
 
-    // The node that the agents joined by is gone when one of them starts again.
+    // The node through which the agents joined is down when one of them restarts.
     cluster.kill(0);
     cluster.put(other, "written", "through an agent");
     cluster.kill(home);
@@ -91,7 +91,7 @@ fn an_agent_keeps_its_lease_when_the_segment_in_use_goes_silent() {
     cluster.ready(1);
     for segment in ["a", "b"] {
         cluster.net().cut_segment(segment);
-        // Longer than a lease.
+        // The cut lasts longer than a lease.
         let cut = Instant::now();
         while cut.elapsed() < Duration::from_secs(4) {
             assert!(cluster.is_ready(1), "no lease {:?} after the cut of {segment}", cut.elapsed());

@@ -1,4 +1,4 @@
-//! Packages on their way between real nodes, and the services that run them.
+//! The distribution of artifacts between real nodes, and the services that run them.
 
 use std::io::Read;
 use std::os::unix::fs::FileExt;
@@ -74,7 +74,7 @@ fn a_package_reaches_five_nodes_whole_and_goes_back_with_its_configuration() {
     cluster.expect_text("deploy -f shop.yaml --wait", "shop");
     await_all(&cluster, &[&first]);
 
-    // Two nodes are away, so that they still have to copy it when the first holder dies.
+    // Two nodes are down, so that they still have to copy the new version when its first holder dies.
     let old = list_chunks(&cluster, 1);
     [3, 4].into_iter().for_each(|at| cluster.kill(at));
     cluster.put(0, "quorum", "is there");
@@ -124,7 +124,7 @@ fn a_start_that_outlasts_its_claim_while_it_unpacks_is_dropped() {
     cluster.write_text("run.sh", &format!("echo $QUORATE_NODE >> {}; exec sleep 600", record.display()));
     cluster.expect_text("publish run.sh --name shop", "shop@1");
     await_copies(&cluster, 0, 3);
-    // A disk that hangs: the chunk is read from a pipe.
+    // A named pipe in place of the chunk simulates a disk that hangs.
     let chunk = list_chunks(&cluster, 2).remove(0);
     let bytes = std::fs::read(&chunk).unwrap();
     std::fs::remove_file(&chunk).unwrap();

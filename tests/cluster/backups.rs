@@ -1,4 +1,4 @@
-//! Snapshots that nodes save by themselves.
+//! Snapshots that nodes save on a schedule.
 
 use std::fs;
 

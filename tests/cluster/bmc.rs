@@ -1,5 +1,5 @@
-//! A management controller for a node of a test: OpenIPMI's simulator, whose power switch really kills what
-//! belongs to the node (node, guard, instances) by its pids, and really starts the node again.
+//! A baseboard management controller for a test node, based on OpenIPMI's simulator. Power-off kills the node's
+//! processes (node, guard and instances) by their pids, and power-on starts the node again.
 
 use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt;
@@ -11,11 +11,11 @@ use quorate_rig::wait::await_some;
 
 use crate::cluster::rig::Cluster;
 
-/// What the simulator is told to expect.
+/// The password that the simulator is configured to accept.
 const PASSWORD: &str = "Tr0ub4dor-test";
 
-/// Called by the simulator as `chassis.sh ADDRESS get|set PARAMETER [VALUE]..`; answers `PARAMETER:VALUE`.
-/// What belongs to a node names its data directory or its file, in its arguments or its environment.
+/// The simulator calls this script as `chassis.sh ADDRESS get|set PARAMETER [VALUE]..`, and reads `PARAMETER:VALUE`. A
+/// process belongs to the node if its arguments or environment name the node's data directory or config file.
 const CHASSIS: &str = r#"#!/bin/bash
 here=$(dirname "$0")
 shift; op=$1; shift
@@ -63,7 +63,7 @@ pub struct Bmc {
 }
 
 impl Bmc {
-    /// The controller of a node that is not started yet.
+    /// Starts the controller for a node that has not been started yet.
     pub fn of(cluster: &Cluster, at: usize) -> Self {
         let name = &cluster.members[at].name;
         let dir = cluster.dir.path().join(format!("bmc-{name}"));
@@ -104,7 +104,7 @@ impl Bmc {
             .arg(dir.join("sim.emu"))
             .arg("-s")
             .arg(dir.join("state"))
-            // The node that it starts hangs on the same pipe as all others.
+            // A node that the simulator starts inherits this pipe, so it ends with the test like the other nodes.
             .stdin(cluster.held())
             .stdout(Stdio::from(log.try_clone().unwrap()))
             .stderr(Stdio::from(log))
@@ -115,12 +115,12 @@ impl Bmc {
         bmc
     }
 
-    /// The keys of its method in a node's file.
+    /// Returns the fencing method for this controller, as it is written in a node's config file.
     pub fn method(&self, name: &str, limits: &str) -> String {
         self.method_at(name, self.port, limits)
     }
 
-    /// As if its address were another, where nothing answers.
+    /// Works like `method` with another port, such as one on which nothing answers.
     pub fn method_at(&self, name: &str, port: u16, limits: &str) -> String {
         format!(
             "{{name: {name}, agent: fence_ipmilan, parameters: {{ip: 127.0.0.1, ipport: {port}, username: \
@@ -129,7 +129,7 @@ impl Bmc {
         )
     }
 
-    /// `chassis power` by the vendor's own tool.
+    /// Runs `ipmitool chassis power WORD` against the simulator.
     pub fn power(&self, word: &str) -> Result<String, String> {
         let output = Command::new("ipmitool")
             .args(["-I", "lanplus", "-H", "127.0.0.1", "-p", &self.port.to_string(), "-U", "ipmiusr"])
@@ -142,7 +142,7 @@ impl Bmc {
         if output.status.success() { Ok(text(&output.stdout)) } else { Err(text(&output.stderr)) }
     }
 
-    /// What the simulator was asked to do, in order.
+    /// Returns the chassis commands that the simulator has received, in order.
     pub fn calls(&self) -> String {
         std::fs::read_to_string(self.dir.join("calls")).unwrap_or_default()
     }
@@ -156,7 +156,7 @@ impl Drop for Bmc {
     fn drop(&mut self) {
         let _ = self.sim.kill();
         let _ = self.sim.wait();
-        // What it may have started is no child of this process.
+        // A node that the simulator started is not a child of this process, so the script has to kill it.
         let _ = Command::new(self.dir.join("chassis.sh")).args(["0x20", "set", "power", "0"]).status();
     }
 }

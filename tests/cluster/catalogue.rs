@@ -1,4 +1,4 @@
-//! Callers that find a service by DNS and by the SDKs, while it is rolled out and its nodes fail.
+//! Clients that find a service through DNS and the SDKs while the service is rolled out and its nodes fail.
 
 use std::collections::BTreeSet;
 use std::net::UdpSocket;

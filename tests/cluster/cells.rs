@@ -1,4 +1,5 @@
-//! A cell and its parent on loopback: how it joins, what it takes, what both tell, and how it leaves.
+//! A cell and its parent on loopback: how the cell joins, which work it accepts, what both clusters
+//! report, and how the cell leaves.
 
 use std::os::unix::fs::PermissionsExt;
 
@@ -52,11 +53,11 @@ fn a_cell_runs_what_its_parent_places_there_and_both_say_what_is_wrong() {
     parent.start(0, &[]);
     cell.running(0, "web.0", 1);
 
-    // The cell follows a change of its parent's secret by its token's file, without a restart.
+    // After its parent's secret changes, the cell reads the new token from its token file without a restart.
     parent.expect_text("secret change --wait", "the cell site needs a new");
     cell.write_text("parent.token", &create_token(&parent, &[]));
     parent.expect_text("secret end-old", "");
-    // A link that is open would go on without the new secret.
+    // An open connection would keep working without the new secret, so the parent is restarted.
     parent.kill(0);
     parent.start(0, &[]);
     parent.ready(0);

@@ -1,4 +1,4 @@
-//! Configurations and secrets, as real instances get them.
+//! The delivery of configurations and secrets to real instances.
 
 use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt;
@@ -8,7 +8,7 @@ use crate::cluster::container;
 use crate::cluster::container::Container;
 use crate::cluster::rig::Cluster;
 
-/// Tells what it has when it starts, and at each SIGHUP.
+/// Prints its configuration file and `$WORD` when it starts, and at each SIGHUP.
 const READER: &str = r#"command: [/bin/sh, -c, 'tell() { echo $1 $(cat conf/app) $WORD.; }; trap "tell reloaded" HUP; tell started; while :; do sleep 0.1; done']"#;
 
 fn put_config(cluster: &Cluster, arguments: &str, text: &str, said: &str) {
@@ -66,7 +66,7 @@ fn a_secret_reaches_instances_and_nothing_else() {
     cluster.start(0, &[]);
     cluster.await_text("logs app", "started hushsecond.");
     cluster.ready(0);
-    // Until then files come and go under the search below.
+    // Until the change is complete, the nodes create and remove files, which would disturb the search below.
     cluster.await_text("secret status", "every node uses the new secret");
     cluster.write_text("body", "hush without a name");
     cluster.expect_failure("config put words -f body", "line 1 is not NAME=value");

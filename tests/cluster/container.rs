@@ -1,4 +1,4 @@
-//! A node of a test inside of a container: an image of nothing, with the host's own programs mounted into it.
+//! Runs a test node in a container. The image is empty, and the host's own programs are mounted into it.
 
 use std::process::{Command, Stdio};
 
@@ -13,13 +13,13 @@ pub fn require_engine() {
     require("docker", answers.is_ok_and(|output| output.status.success()));
 }
 
-/// A container that runs a node once the cluster starts it. Removed with everything in it at the end.
+/// A container that runs a node once the cluster starts that node. Dropping it removes the container and its image.
 pub struct Container {
     name: String,
 }
 
 impl Container {
-    /// For a node that is not started yet.
+    /// Prepares the container for a node that has not been started yet.
     pub fn of(cluster: &mut Cluster, at: usize) -> Self {
         let name = format!("quorate-test-{:08x}", rand::rng().random::<u32>());
         let tar = cluster.dir.path().join("nothing.tar");
@@ -57,7 +57,7 @@ impl Container {
         &self.name
     }
 
-    /// A command of the engine that has to succeed.
+    /// Runs a `docker` command that has to succeed.
     pub fn engine(&self, words: &[&str]) {
         engine(words);
     }

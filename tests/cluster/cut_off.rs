@@ -1,5 +1,5 @@
-//! `split_brain.autonomous_shutdown: off` on real nodes: whoever is cut off stops nothing, and nothing exclusive starts
-//! elsewhere for that. Switched on, it is as before.
+//! `split_brain.autonomous_shutdown: off` on real nodes: a node that is cut off stops nothing, and its exclusive
+//! instances therefore do not start elsewhere. With the setting on again, the node stops them when its lease expires.
 
 use std::time::{Duration, Instant};
 
@@ -11,7 +11,8 @@ fn pid_of(cluster: &Cluster, at: usize, service: &str) -> u64 {
     cluster.running(at, service, 1)[0]["pid"].as_u64().unwrap()
 }
 
-/// Waits until a node has the guard hold deadlines, or has it lift them, as State has it.
+/// Waits until State shows a node as armed, or as unarmed because of the setting. Only an armed node's
+/// guard enforces deadlines.
 fn armed(cluster: &Cluster, of: usize, wanted: bool) {
     await_some("the node says what its guard does", || {
         let node = cluster.node(0, of)?;
@@ -47,7 +48,7 @@ fn a_node_that_is_cut_off_stops_nothing_where_that_is_switched_off() {
         let node = cluster.node(0, 2)?;
         if node["state"] == "lost" { Ok(()) } else { Err(node.to_string()) }
     });
-    // Twice as long as a lease, its grace and all margins.
+    // This is twice as long as a lease, the grace period and all margins together.
     let cut = Instant::now();
     while cut.elapsed() < Duration::from_secs(12) {
         assert!(runs(pid), "it was stopped {:?} after its node was lost", cut.elapsed());
@@ -67,7 +68,7 @@ fn a_node_that_is_cut_off_stops_nothing_where_that_is_switched_off() {
     });
     never_twice(&record);
 
-    // And back: from here on it stops by itself again.
+    // With the setting on again, the node stops the instance by itself.
     cluster.done(0, &["settings", "set", "split_brain.autonomous_shutdown=on"]);
     if is_armed {
         armed(&cluster, 2, true);

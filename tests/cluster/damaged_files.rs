@@ -1,4 +1,4 @@
-//! Damage in the files of a node: it is named with its path, nothing wrong is shown, and the remedy works.
+//! Damaged files of a node: the error names the path, no wrong data are shown, and the suggested remedy works.
 
 use std::fs;
 use std::path::Path;
@@ -19,7 +19,7 @@ fn end_of(bytes: &[u8], text: &str) -> usize {
     bytes.windows(text.len()).position(|window| window == text.as_bytes()).unwrap() + text.len()
 }
 
-/// Starts the node, which has to refuse with this path and without a panic. Returns its message.
+/// Starts the node, and expects it to exit with an error that names this path, without a panic. Returns the message.
 #[track_caller]
 fn refusal(cluster: &mut Cluster, path: &str) -> String {
     cluster.start(0, &[]);

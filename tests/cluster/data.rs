@@ -1,4 +1,5 @@
-//! State folders on real nodes: an instance waits for its data, nothing is overwritten, and data move without an instance.
+//! State folders on real nodes: an instance waits for its data, nothing is overwritten, and data can
+//! move without an instance.
 
 use std::fs;
 use std::path::PathBuf;
@@ -8,7 +9,7 @@ use serde_json::{Value, json};
 
 use crate::cluster::rig::Cluster;
 
-/// Adds a line to its state at each start.
+/// Appends the node's name to a file in the state folder at each start.
 const VISIT: &str = r#"echo "$QUORATE_NODE" >> "$QUORATE_STATE_DIR/visits""#;
 
 fn deploy_db(cluster: &Cluster, node: &str) {
@@ -22,7 +23,8 @@ fn state_dir(cluster: &Cluster, at: usize, service: &str) -> PathBuf {
     cluster.data(at).join(format!("instances/{service}.0/data"))
 }
 
-/// Waits until the folder on a node has been through these nodes. A restart in place is no further visit.
+/// Waits until the state folder on node `at` records visits to these nodes. A restart in place counts
+/// as the same visit.
 #[track_caller]
 pub(super) fn await_visits(cluster: &Cluster, at: usize, wanted: &[&str]) {
     await_some(&format!("the data have been on {wanted:?}"), || {
@@ -56,7 +58,7 @@ fn an_instance_waits_for_its_data_until_an_operator_takes_a_copy_and_nothing_is_
     await_visits(&cluster, 1, &["n2"]);
     cluster.await_text("audit", "state db/0 --use-copy n2");
 
-    // Moving it to the node with the displaced data puts those aside, and they can be taken back.
+    // A move to the node that has the displaced data sets those data aside, and an operator can restore them.
     cluster.start(2, &[]);
     cluster.ready(2);
     fs::write(state_dir(&cluster, 1, "db").join("visits"), "meanwhile\n").unwrap();

@@ -1,5 +1,5 @@
-//! What services store outlives their delete, on real nodes: it is told, listed, found again, and erased only on an
-//! order. And the operator hears of a state folder that is gone while its service runs.
+//! The data of a deleted service, on real nodes: they are kept, reported, listed and found again by a new deploy, and
+//! are erased only on request. The operator is also told when the state folder of a running service disappears.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -9,7 +9,8 @@ use serde_json::Value;
 
 use crate::cluster::rig::Cluster;
 
-/// Writes its first token where there is nothing yet, so that it shows when it began anew.
+/// Writes the fencing token to `born` unless that file exists, so a new value shows that the service
+/// started without its data.
 const REMEMBER: &str = "[ -e born ] || echo \"$QUORATE_FENCING_TOKEN\" > born; exec sleep 1000";
 
 fn service(name: &str, more: &str) -> String {
@@ -19,7 +20,7 @@ fn service(name: &str, more: &str) -> String {
     )
 }
 
-/// Where a service runs, and what it remembers there.
+/// Returns the index of the node that runs a service, and the content of the service's file `born`.
 fn born(cluster: &Cluster, name: &str, folder: &str) -> (usize, String) {
     let at = cluster.place(&cluster.running(0, name, 1).remove(0)["node"]);
     let file = cluster.data(at).join(format!("instances/{name}.0")).join(folder).join("born");
@@ -30,7 +31,7 @@ fn born(cluster: &Cluster, name: &str, folder: &str) -> (usize, String) {
     (at, token)
 }
 
-/// Runs a command that has to be taken; what it prints.
+/// Retries a command until it succeeds, and returns its standard output.
 #[track_caller]
 fn told(cluster: &Cluster, arguments: &[&str]) -> String {
     await_some("the command is taken", || {
@@ -40,7 +41,7 @@ fn told(cluster: &Cluster, arguments: &[&str]) -> String {
     })
 }
 
-/// Waits until so many folders of a service are kept; where.
+/// Waits until `count` folders of a deleted service are kept, and returns their paths.
 #[track_caller]
 fn kept(cluster: &Cluster, name: &str, count: usize) -> Vec<PathBuf> {
     await_some("the data are listed", || {
@@ -73,18 +74,18 @@ fn data_outlive_a_delete_and_are_found_again_until_somebody_purges_them() {
         let path = kept(&cluster, name, 1).remove(0);
         assert_eq!(fs::read_to_string(path.join(folder).join("born")).unwrap(), first);
         assert!(told(&cluster, &["deleted"]).contains(path.to_str().unwrap()));
-        // By name alone, though the others have as much room.
+        // The name alone brings the service back to its data, although the other nodes have as much room.
         cluster.deploy(0, &service(name, more));
         assert_eq!(born(&cluster, name, folder), (at, first), "{name}");
         kept(&cluster, name, 0);
     }
-    // In one breath, before the node has seen that there was nothing for a moment.
+    // The deploy follows the delete at once, before the node has noticed that the service was gone.
     let before = born(&cluster, "db", "data");
     told(&cluster, &["delete", "db", "--wait"]);
     cluster.deploy(0, &service("db", with_state));
     assert_eq!(born(&cluster, "db", "data"), before);
 
-    // Where it may not run on their node, they are copied to it.
+    // If the service may not run on the node that has its data, the data are copied to its new node.
     let (at, first) = before;
     let other = &cluster.members[(at + 1) % 3].name;
     told(&cluster, &["delete", "db", "--wait"]);
@@ -98,7 +99,7 @@ fn data_outlive_a_delete_and_are_found_again_until_somebody_purges_them() {
     });
     assert_eq!(fs::read_to_string(path.join("data/born")).unwrap(), first);
 
-    // Erased only if somebody says so twice.
+    // A purge erases data only if it is confirmed with `--yes`.
     let asked = cluster.run(0, &["delete", "db", "--purge"]);
     assert_eq!(asked.status.code(), Some(2), "{asked:?}");
     assert!(String::from_utf8_lossy(&asked.stderr).contains("--yes"), "{asked:?}");
@@ -110,7 +111,7 @@ fn data_outlive_a_delete_and_are_found_again_until_somebody_purges_them() {
     for at in 0..3 {
         is_gone(&cluster.data(at).join("instances/db.0"));
     }
-    // Something that stored nothing leaves nothing, and what never was cannot be purged.
+    // A service that stored nothing leaves no folder behind, so there is nothing to purge.
     cluster.deploy(0, "name: idle\nspec: {command: [sleep, '1000']}\n");
     cluster.running(0, "idle", 1);
     told(&cluster, &["delete", "idle", "--wait"]);
@@ -118,7 +119,7 @@ fn data_outlive_a_delete_and_are_found_again_until_somebody_purges_them() {
     kept(&cluster, "idle", 0);
     assert_eq!(cluster.run(0, &["delete", "idle", "--purge", "--yes"]).status.code(), Some(4));
 
-    // A node that was away while its service was deleted keeps the data, and erases those that were purged meanwhile.
+    // A node that was down during a delete keeps the data, but erases data that were purged in the meantime.
     for name in ["away", "purged"] {
         cluster.deploy(0, &service(name, "replicas: 3\nplacement: {spread: require}"));
         cluster.running(0, name, 3);

@@ -1,4 +1,4 @@
-//! `deploy --wait` in random deployments, judged by an observer that looks at the processes alone.
+//! Compares the result of `deploy --wait` for random deployments with an observer that looks only at the processes.
 
 use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, TcpListener};
@@ -10,10 +10,10 @@ use rand::{RngExt, SeedableRng};
 
 use crate::cluster::rig::{Cluster, QUORATE, http_get, runs};
 
-/// What runs has to go on for so long before the observer says that it runs.
+/// Processes must stay up this long before the observer counts them as running.
 const WATCHED_FOR: Duration = Duration::from_millis(2_500);
 
-/// An instance has to last longer than those that crash.
+/// `min_uptime` is longer than the lifetime of any instance that crashes.
 const TIMING: &str = "heartbeat: {interval: 250ms, timeout: 2500ms}\n\
                       timing: {raft_heartbeat: 50ms, election_min: 300ms, election_max: 600ms}\n\
                       service: {min_uptime: 1500ms}\n";
@@ -41,7 +41,7 @@ const KINDS: [Kind; 9] = [
     Kind::FailingCheck,
 ];
 
-/// A service of this kind, whose processes have the mark in their arguments.
+/// Returns the spec of a service of this kind. Its processes have `mark` among their arguments.
 fn spec(kind: Kind, name: &str, replicas: u32, mark: &str, taken: u16, random: &mut StdRng) -> String {
     let workload = |arguments: &str| {
         format!("executor: process\nspec: {{command: [{QUORATE}, workload, --record, {mark}{arguments}]}}")
@@ -79,7 +79,7 @@ fn spec(kind: Kind, name: &str, replicas: u32, mark: &str, taken: u16, random: &
     )
 }
 
-/// Processes of instances that have the mark in their arguments.
+/// Returns the pids of the running processes that have `mark` among their arguments.
 fn find_processes(mark: &str) -> BTreeSet<u64> {
     let all = std::fs::read_dir("/proc").unwrap().flatten();
     let ids = all.filter_map(|entry| entry.file_name().to_str()?.parse::<u64>().ok());
@@ -90,7 +90,7 @@ fn find_processes(mark: &str) -> BTreeSet<u64> {
     .collect()
 }
 
-/// Does a process that serves pages say that it is well? One that serves none is not asked.
+/// Returns true if a process answers `/healthz` with status 200, or serves no HTTP at all.
 fn says_it_is_well(pid: u64) -> bool {
     let read = |file: &str| std::fs::read(format!("/proc/{pid}/{file}")).unwrap_or_default();
     if !String::from_utf8_lossy(&read("cmdline")).contains("--http") {
@@ -105,7 +105,7 @@ fn says_it_is_well(pid: u64) -> bool {
     port.is_some_and(|port| http_get(port, "/healthz").is_ok_and(|answer| answer.contains(" 200 ")))
 }
 
-/// Do exactly so many processes run, the same ones all the time, and all well?
+/// Checks that exactly `replicas` processes run for `WATCHED_FOR`, that none is replaced, and that all are healthy.
 fn observe(mark: &str, replicas: u32) -> Result<(), String> {
     let first = find_processes(mark);
     let until = Instant::now() + WATCHED_FOR;
@@ -153,7 +153,7 @@ fn what_deploy_wait_says_is_what_an_observer_of_the_processes_sees() {
         let took = began.elapsed();
         let seen = observe(mark, replicas);
         println!("{round}: {kind:?} {name} x{replicas}: exit {code:?} after {took:.1?}; seen: {seen:?}");
-        // Where no node has Docker, nothing can fail: the service waits for one.
+        // If no node has Docker, the start cannot fail: the service waits for a suitable node until the timeout.
         let failed =
             if matches!(kind, Kind::WrongImage) { matches!(code, Some(1 | 8)) } else { code == Some(1) };
         if !(if seen.is_ok() { code == Some(0) } else { failed }) {
@@ -163,8 +163,8 @@ fn what_deploy_wait_says_is_what_an_observer_of_the_processes_sees() {
     }
     assert!(wrong.is_empty(), "QUORATE_SEED={seed}\n{}", wrong.join("\n"));
 
-    // What is simply under way is not called blocked. An older instance beside a version that failed would be: it stays
-    // until an operator decides.
+    // A drain that is merely in progress must not be reported as blocked. The earlier services are deleted first,
+    // because an old instance beside a failed version stays until an operator decides, and would block the drain.
     for name in ["s0", "s1", "s2"] {
         cluster.run(0, &["delete", name, "--wait"]);
     }

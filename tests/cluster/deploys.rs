@@ -1,5 +1,5 @@
-//! What an operator is told when deploying and changing services: `--wait` against what truly runs, whole files, and
-//! what a deploy changes.
+//! What an operator is told when deploying and changing services: whether `--wait` agrees with what runs, that a file
+//! is deployed as a whole, and what a deploy changes.
 
 use std::process::{Output, Stdio};
 
@@ -11,7 +11,7 @@ use tonic::transport::Endpoint;
 
 use crate::cluster::rig::{Cluster, quorate, runs};
 
-/// A service that runs a shell; restarts come soon.
+/// Returns the spec of a service that runs a shell script and has a short restart backoff.
 fn shell(name: &str, script: &str, more: &str) -> String {
     format!(
         "name: {name}\nexecutor: process\nspec: {{command: [/bin/sh, -c, '{script}']}}\n\
@@ -23,7 +23,7 @@ fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
 
-/// What a command said on both outputs, after its exit code was as expected.
+/// Checks the exit code of a command, and returns its standard output and standard error.
 #[track_caller]
 fn expect(output: &Output, code: i32) -> String {
     let said = format!("{}{}", text(&output.stdout), text(&output.stderr));
@@ -31,14 +31,14 @@ fn expect(output: &Output, code: i32) -> String {
     said
 }
 
-/// Deploys a text, with these further arguments.
+/// Deploys `spec` with these additional arguments.
 fn deploy(cluster: &Cluster, spec: &str, more: &[&str]) -> Output {
     let file = cluster.dir.path().join("deployed.yaml");
     std::fs::write(&file, spec).unwrap();
     cluster.run(0, &[&["deploy", "-f", file.to_str().unwrap()], more].concat())
 }
 
-/// The processes of a service that its instances name.
+/// Returns the pids that a service's instances report.
 fn pids(cluster: &Cluster, service: &str) -> Vec<u64> {
     let rows = cluster.instances(0, service).unwrap();
     rows.iter().filter_map(|row| row["pid"].as_u64()).collect()
@@ -46,14 +46,14 @@ fn pids(cluster: &Cluster, service: &str) -> Vec<u64> {
 
 #[test]
 fn waiting_ends_well_only_when_what_was_asked_for_runs_and_else_says_what_happened() {
-    // Services that name no executor are containers here.
+    // On this node, a service that names no executor is a container.
     let mut cluster = Cluster::prepared(1);
     cluster.members[0].timing = "service: {executor_type: docker, min_uptime: 1s}\n";
     cluster.append(0, "");
     let cluster = cluster.form();
     let run = |arguments: &[&str]| cluster.run(0, arguments);
 
-    // It ends again and again: told at the first time, given up at the third.
+    // The instance keeps exiting. The command reports the first exit, and gives up at the third.
     let said = expect(&deploy(&cluster, &shell("crash", "echo no config; exit 3", ""), &["--wait"]), 1);
     assert!(said.contains("crash/0 on n1 ended with code 3; it is tried again"), "{said}");
     assert!(said.contains("| no config") && said.contains("crash does not run"), "{said}");
@@ -62,18 +62,18 @@ fn waiting_ends_well_only_when_what_was_asked_for_runs_and_else_says_what_happen
     let error: Value = serde_json::from_slice(&output.stderr).unwrap();
     assert!(error["error"]["message"].as_str().unwrap().contains("still none"), "{error}");
 
-    // The node decides what a file without an executor means, and says what was deployed.
+    // The node chooses the executor for a file that names none, and reports what was deployed.
     let spec = "name: contained\nspec: {image: \"local/none:1\", pull: never}\n";
     let output = deploy(&cluster, spec, &["--wait", "--timeout", "5s"]);
     assert!(matches!(output.status.code(), Some(1 | 8)), "{output:?}");
     assert!(text(&output.stdout).starts_with("deployed contained"), "{output:?}");
 
-    // All services of a file are waited for, not the last alone.
+    // The command waits for every service of a file, not only the last.
     let both = format!("{}---\n{}", shell("first", "exit 5", ""), shell("second", "exec sleep 1000", ""));
     let said = expect(&deploy(&cluster, &both, &["--wait"]), 1);
     assert!(said.contains("first/0 on n1 ended with code 5"), "{said}");
 
-    // A running service that is changed, or restarted, into one that cannot run.
+    // The wait also fails if a running service cannot run after a restart or a change.
     let flag = cluster.dir.path().join("flag");
     std::fs::write(&flag, "").unwrap();
     let script = format!("test -e {} && exec sleep 1000; echo it is gone; exit 6", flag.display());
@@ -87,14 +87,14 @@ fn waiting_ends_well_only_when_what_was_asked_for_runs_and_else_says_what_happen
     let said = expect(&deploy(&cluster, missing, &["--wait"]), 1);
     assert!(said.contains("/nowhere/web"), "{said}");
 
-    // Work that ends is done when it has ended well.
+    // A service that is not restarted succeeds when it exits with code 0.
     let once =
         |code: u8| shell("job", &format!("exit {code}"), "").replace("{backoff", "{policy: never, backoff");
     let said = expect(&deploy(&cluster, &once(0), &["--wait"]), 0);
     assert!(said.contains("job finished"), "{said}");
     expect(&deploy(&cluster, &once(7), &["--wait"]), 1);
 
-    // What is stopped does not run, however many are wanted.
+    // A stopped service does not run, whatever its number of replicas.
     expect(&deploy(&cluster, &shell("web", "exec sleep 1000", ""), &["--wait"]), 0);
     expect(&run(&["stop", "web", "--wait"]), 0);
     let why = text(&run(&["why", "web"]).stdout);
@@ -106,7 +106,7 @@ fn waiting_ends_well_only_when_what_was_asked_for_runs_and_else_says_what_happen
     let said = expect(&run(&["start", "web"]), 0);
     assert!(said.contains("no change"), "{said}");
 
-    // Scaled down: done when the last one has ended.
+    // Scaling down is complete only when the last surplus process has exited.
     let lazy = "trap \"sleep 1; exit\" TERM; while :; do sleep 0.05; done";
     expect(&deploy(&cluster, &shell("lazy", lazy, "replicas: 2"), &["--wait"]), 0);
     let before = pids(&cluster, "lazy");
@@ -140,7 +140,7 @@ async fn a_file_is_deployed_whole_or_not_at_all_and_a_deploy_says_what_it_change
         expect(&run(&["version", "--finish-upgrade"]), 0);
     }
 
-    // Scaled by hand, then deployed from its file.
+    // The service is scaled by hand, and then deployed from its file again.
     let file = |more: &str, release: u8| {
         format!(
             "name: web\n{more}\nspec: {{command: [/bin/sleep, \"1000\"], environment: {{RELEASE: \"{release}\"}}}}\n"
@@ -165,7 +165,7 @@ async fn a_file_is_deployed_whole_or_not_at_all_and_a_deploy_says_what_it_change
     assert_eq!((&change["old"], &change["new"]), (&Value::from("3"), &Value::from("1")), "{told}");
     assert_eq!(told["services"][0]["name"], "web", "{told}");
 
-    // Sent again, it is done once, and gets the first answer.
+    // A repeated request is applied once, and gets the same response as the first.
     let secret = std::fs::read_to_string(cluster.data(0).join("secret")).unwrap();
     let address = format!("http://127.0.0.1:{}", cluster.members[0].grpc);
     let channel = Endpoint::from_shared(address).unwrap().connect().await.unwrap();
@@ -182,7 +182,7 @@ async fn a_file_is_deployed_whole_or_not_at_all_and_a_deploy_says_what_it_change
     assert_eq!(first, again);
     assert!(first.changed && first.services.len() == 2 && first.changes.len() == 3, "{first:?}");
 
-    // A name that means two things is explained twice; a kind before it settles which.
+    // If a name is both a service and a node, `why` explains both. A prefix with the kind selects one.
     expect(&deploy(&cluster, &shell("n1", "exec sleep 1000", ""), &[]), 0);
     let said = expect(&run(&["why", "n1"]), 0);
     assert!(said.contains("service n1:") && said.contains("node n1:"), "{said}");

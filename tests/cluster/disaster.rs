@@ -1,5 +1,6 @@
-//! More than a minority is gone: power lost everywhere, a majority lost for good, all disks lost but for a
-//! snapshot, a directory copied. What runs goes on, nothing exclusive runs twice, old members are refused.
+//! Disasters that affect more than a minority: a power loss on all nodes, the permanent loss of a majority, the loss of
+//! all disks with only a snapshot left, and a copied data directory. Running instances continue, no exclusive instance
+//! runs twice, and former members are refused.
 
 use std::path::Path;
 
@@ -13,20 +14,20 @@ fn pid(row: &Value) -> u64 {
     row["pid"].as_u64().unwrap_or_else(|| panic!("no pid: {row}"))
 }
 
-/// What a command said, and its exit code.
+/// Runs a command, and returns its exit code and all its output.
 fn said(cluster: &Cluster, at: usize, arguments: &[&str]) -> (i32, String) {
     let output = cluster.run(at, arguments);
     let text = [output.stdout, output.stderr].concat();
     (output.status.code().unwrap_or(-1), String::from_utf8_lossy(&text).into_owned())
 }
 
-/// Leaves of a data directory what a node needs that joins anew.
+/// Removes the identity and the Raft log from a data directory, so that its node can join as a new member.
 fn strip(data: &Path) {
     std::fs::remove_file(data.join("identity")).unwrap();
     std::fs::remove_dir_all(data.join("raft")).unwrap();
 }
 
-/// The epoch that a node's data are of.
+/// Returns the cluster epoch that is stored in a node's data directory.
 fn epoch_of(cluster: &Cluster, at: usize) -> u64 {
     let text = std::fs::read_to_string(cluster.data(at).join("identity")).unwrap();
     serde_json::from_str::<Value>(&text).unwrap()["epoch"].as_u64().unwrap()
@@ -39,13 +40,13 @@ fn unheard(cluster: &Cluster, at: usize) -> Result<Vec<String>, String> {
 }
 
 impl Cluster {
-    /// Attests that a node is dead, as soon as nobody hears it.
+    /// Attests that a node is dead, and retries until the cluster no longer hears that node and accepts.
     fn attest(&self, at: usize, dead: usize) {
         let name = self.members[dead].name.clone();
         self.done(at, &["attest", &name, "--dead", "--reason", "its rack burnt"]);
     }
 
-    /// Kills every node, every guard and everything that runs, with nothing in between.
+    /// Kills all nodes, their guards and the instances in `rows` at once.
     fn lose_power(&mut self, rows: &[Value]) {
         let nodes = await_some("the nodes are listed", || self.json(0, &["nodes"]));
         let guards =
@@ -55,7 +56,7 @@ impl Cluster {
             self.signal(at, Signal::KILL);
         }
         for pid in others {
-            // One that ended meanwhile, such as by a deadline on a busy machine, is as dead as the rest.
+            // The process may have ended already, for example at a deadline on a busy machine.
             let _ = kill_process(Pid::from_raw(i32::try_from(pid).unwrap()).unwrap(), Signal::KILL);
         }
         for at in 0..self.members.len() {
@@ -115,7 +116,7 @@ fn a_lost_majority_is_gone_on_without_and_its_nodes_are_refused_until_they_join_
     });
     let survivors = ["raft", "recover", "--survivors", "n1,n2"];
 
-    // Whoever has the longest log is the one to begin with; the other is told so.
+    // The recovery must start on the survivor with the longest log. The command says so on the other survivor.
     let mut first = 0;
     cluster.kill(0);
     let (code, text) = said(&cluster, 0, &survivors);
@@ -163,7 +164,7 @@ fn a_lost_majority_is_gone_on_without_and_its_nodes_are_refused_until_they_join_
     let events = cluster.json(first, &["events"]).unwrap().to_string();
     assert!(events.contains("their rack burnt"), "the reason is in the audit trail: {events}");
 
-    // The nodes of before come back with their old data: even the majority that they were is none any more.
+    // The lost nodes return with their old data. Although they are a majority of the old cluster, they get no quorum.
     for at in [2, 3, 4] {
         cluster.start(at, &[]);
     }
@@ -245,14 +246,14 @@ fn a_restored_cluster_adopts_what_runs_and_waits_for_every_node_it_knew() {
         let waits = rows.iter().any(|row| row["waiting"].to_string().contains("what runs on n2"));
         if waits { Ok(()) } else { Err(format!("{rows:?}")) }
     });
-    // A node of before is of another cluster now.
+    // A node with its old data does not belong to the restored cluster.
     cluster.start(2, &[]);
     await_some("the old node is alone", || {
         let (code, text) = said(&cluster, 2, &["kv", "put", "old", "no"]);
         if code == 3 { Ok(()) } else { Err(text) }
     });
     cluster.kill(2);
-    // One joins by the advice, and one as earlier releases had it done.
+    // One node joins with the advised command. The other is cleared by hand first, as earlier releases advise.
     assert!(done["next"].to_string().contains("`quorate join --rejoin`"), "{done}");
     let joined = cluster.follow(1, "quorate join --rejoin", &cluster.new_token(0));
     assert!(
@@ -279,7 +280,7 @@ fn a_copied_data_directory_is_refused_on_the_same_host() {
     cluster.ready(0);
     let from = cluster.data(0);
     let to = cluster.data(1);
-    // Until then the node renames drafts, and `cp` fails on a file that vanishes.
+    // Until the first lease is stored, the node renames temporary files, and `cp` fails on a file that vanishes.
     await_some("the first lease is stored", || {
         let log = std::fs::read_to_string(from.join("quorate.log")).unwrap_or_default();
         if log.contains("lease given") { Ok(()) } else { Err(log) }

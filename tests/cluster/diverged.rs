@@ -1,4 +1,5 @@
-//! A node that makes something else of the log than the others is found and said aloud, and goes on running what it runs.
+//! A node whose State differs from that of the others for the same log is detected and reported, and
+//! its instances keep running.
 
 use std::time::{Duration, Instant};
 
@@ -12,7 +13,7 @@ use serde_json::Value;
 
 use crate::cluster::rig::{Cluster, workload};
 
-/// State alone, behind a log that nobody writes to.
+/// A state machine with only State, for replaying the log of a stopped node.
 struct Replica(State);
 
 impl StateMachine for Replica {
@@ -32,7 +33,7 @@ impl StateMachine for Replica {
     }
 }
 
-/// Changes one key in the State that a stopped node has on its disk, as a fault of its memory or program would have.
+/// Changes one key in the State on a stopped node's disk, as a memory fault or a bug would.
 fn damage(cluster: &Cluster, at: usize, key: &[u8]) {
     let data = cluster.data(at);
     let identity: Value =
@@ -74,7 +75,7 @@ fn timed_a_node_whose_state_is_another_is_an_alarm_within_a_heartbeat_and_what_i
         if sentence.contains("DIVERGED STATE") { Ok(sentence) } else { Err(sentence) }
     });
     assert!(said.contains("the State of n3"), "{said}");
-    // Two heartbeats of a second, and what a busy machine needs to answer.
+    // The limit allows for two heartbeats, plus the time that a busy machine needs to answer.
     assert!(back.elapsed() < Duration::from_secs(10), "after {:?}", back.elapsed());
     println!("found {} ms after it was ready", back.elapsed().as_millis());
     assert_eq!(cluster.running(0, "web", 1)[0]["pid"], pid, "what it runs runs on");

@@ -1,4 +1,4 @@
-//! The catalogue as dig and the resolver of the C library find it.
+//! Queries the catalogue through DNS, with dig and with the resolver of the C library.
 
 use std::process::Command;
 
@@ -9,7 +9,7 @@ use crate::cluster::foreign::{Curl, run_to_success};
 use crate::cluster::proxies::register;
 use crate::cluster::rig::{Cluster, free_ports};
 
-/// What dig says, with single blanks between the words.
+/// Runs dig, and returns its output with single spaces between the words.
 pub fn run_dig(port: u16, question: &str) -> String {
     let said = run_to_success(
         Command::new("dig").args(["-r", "@127.0.0.1", "-p", &port.to_string()]).args(question.split(' ')),
@@ -51,7 +51,7 @@ fn start_registry(dns: &str) -> Cluster {
     cluster
 }
 
-/// Each question, and what its answer holds.
+/// Each query, with the texts that its answer must contain.
 #[rustfmt::skip]
 const CASES: &[(&str, &[&str])] = &[
     ("shop.eu.service.quorate", &["flags: qr aa", "ANSWER: 1", "0 IN A 127.0.0.1"]),
@@ -120,7 +120,7 @@ fn dig_is_answered_in_the_forms_of_consul() {
 
 #[test]
 fn the_c_library_resolves_services() {
-    // It asks port 53 alone, and reads its servers from a file that only root can mount over.
+    // The C library queries only port 53, and reads its servers from a file that only root can mount over.
     require("netns", rustix::process::getuid().is_root());
     let host = format!("127.53.{}.{}", rand::random::<u8>(), rand::random_range(1..255));
     let cluster = start_registry(&format!("port: 53, host: {host}"));

@@ -1,11 +1,12 @@
-//! `quorate doctor` on hosts in good and in bad order.
+//! `quorate doctor` on healthy and on faulty hosts.
 
 use quorate_rig::wait::await_some;
 use serde_json::Value;
 
 use crate::cluster::rig::Cluster;
 
-/// What the doctor of a node found about a subject. Its exit code says whether anything is wrong.
+/// Returns the findings of a node's doctor about a subject, and checks that the exit code shows whether
+/// anything is wrong.
 fn findings(cluster: &Cluster, at: usize, about: &str) -> Vec<Value> {
     let output = cluster.run(at, &["-o", "json", "doctor"]);
     let said: Value = serde_json::from_slice(&output.stdout)

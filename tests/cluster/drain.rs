@@ -1,4 +1,4 @@
-//! Nodes emptied while the cluster is at work: everything moves, nothing of it ever runs twice.
+//! Drains a node under load: every instance moves, and no exclusive instance ever runs twice.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use crate::cluster::rig::{Cluster, never_twice, workload};
 
-/// Exclusive services beside the replicated one.
+/// The number of exclusive services that run beside the replicated one.
 const EXCLUSIVE: usize = 6;
 
 fn drain(cluster: &Cluster, at: usize) -> Result<Value, String> {
@@ -26,7 +26,8 @@ fn a_drain_under_load_moves_everything_and_never_runs_an_exclusive_service_twice
     let cluster = Cluster::formed(3);
     let record_of = |n: usize| cluster.dir.path().join(format!("solo-{n}.jsonl"));
     for n in 0..EXCLUSIVE {
-        // All on one node at first, so that the drain has much to do; a preference, so that they may leave.
+        // The affinity puts all services on one node, so the drain has much to move. It is only a
+        // preference, so they may leave.
         let extra = "exclusive: true\nstate: {dir: data}\nplacement: {affinity: [\"zone == z1\"]}";
         cluster.deploy(0, &workload(&format!("solo-{n}"), extra, &record_of(n)));
     }

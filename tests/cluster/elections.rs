@@ -1,4 +1,5 @@
-//! Programs of both SDKs campaign while they are killed, frozen and cut off. They are judged by their own records.
+//! Programs that use either SDK campaign for leadership while they are killed, frozen and cut off. The tests check the
+//! records that the programs write.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -23,7 +24,7 @@ const TTL: Millis = Millis(1_000);
 const RELATIVE_SLEEP: &str =
     "import select, time\ntime.sleep = lambda seconds: select.select([], [], [], seconds)\n";
 
-/// When one candidate believed to lead under one token, for certain, by the boot clock in nanoseconds.
+/// The period in which one candidate certainly believed that it led under one token, in nanoseconds of the boot clock.
 #[derive(Debug, Clone, Copy)]
 struct Term {
     candidate: usize,
@@ -99,7 +100,7 @@ impl<'a> Election<'a> {
             .for_each(|name| drop(std::fs::remove_file(format!("/dev/shm/{name}{pid}"))));
     }
 
-    /// Reads on until the newest term is as wanted. All that was read has to show that never two led.
+    /// Reads the record until the newest term satisfies `is_wanted`. Fails if two candidates ever led at the same time.
     fn await_term(&mut self, is_wanted: impl Fn(&Term) -> bool) -> Term {
         await_some("a leader", || {
             let mut line = String::new();
@@ -129,14 +130,14 @@ impl<'a> Election<'a> {
     }
 
     fn await_leader(&mut self) -> usize {
-        // At any point between two renewals.
+        // The random delay lets the next fault strike at any point between two renewals.
         let after = read_clock() + rand::random_range(100..350) * 1_000_000;
         self.await_term(|term| term.last > after).candidate
     }
 
-    /// Returns the milliseconds until the next one leads.
+    /// Injects a fault into the leader, and returns the milliseconds until another candidate leads.
     fn unseat_leader(&mut self, round: usize) -> u64 {
-        // Candidates lead in turn, so each meets every fault.
+        // Candidates lead in turn, so each one meets every fault.
         let leader = self.await_leader();
         let fault = (round + round / 4) % 4;
         let pid = self.candidates[leader].0.id();
@@ -166,7 +167,7 @@ impl Drop for Election<'_> {
     }
 }
 
-/// From the kill of a holder of `etcdctl elect` until the next one leads.
+/// Returns the time from killing the leader of `etcdctl elect` until the next candidate leads.
 fn time_etcd_election(folder: &Path) -> Duration {
     let [client, peer] = free_ports(2)
         .iter()
@@ -240,10 +241,10 @@ fn timed_never_two_programs_believe_that_they_lead() {
         waits[waits.len() / 2],
         waits.last()
     );
-    // A busy host delays some, but not all.
+    // A busy host may delay some handovers, but not all of them.
     assert!(waits[0] <= limit, "{waits:?}");
 
-    // The cluster's own leader goes too, with all that it has counted.
+    // Now the cluster's own leader fails too, and the time that it has counted for each session is lost with it.
     for round in 0..changes.div_ceil(50) * 2 {
         let node = await_some("a leader of the cluster", || cluster.leader(0));
         elections[0].await_leader();

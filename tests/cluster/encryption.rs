@@ -1,4 +1,4 @@
-//! What somebody who listens in on the network can read.
+//! What an eavesdropper on the network can read.
 
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
@@ -7,7 +7,7 @@ use std::thread;
 
 use crate::cluster::rig::{Cluster, quorate};
 
-/// Passes connections on to a port of this host and keeps what went through, in both directions.
+/// A proxy that forwards connections to a local port and records the traffic in both directions.
 struct Listener {
     address: String,
     heard: Arc<Mutex<Vec<u8>>>,
@@ -41,7 +41,7 @@ impl Listener {
         Self { address, heard }
     }
 
-    /// Which of these texts went through in the clear. Empties what was kept.
+    /// Returns the texts that passed unencrypted, and clears the recording.
     fn reads<'a>(&self, texts: &[&'a str]) -> Vec<&'a str> {
         let heard = std::mem::take(&mut *self.heard.lock().unwrap());
         assert!(heard.len() > 400, "only {} bytes went through", heard.len());
@@ -59,7 +59,7 @@ fn neither_the_secret_nor_anything_else_can_be_read_on_the_way() {
     let secret = std::fs::read_to_string(cluster.data(0).join("secret")).unwrap().trim().to_owned();
     let nodes = Listener::before(cluster.members[0].bind);
     let api = Listener::before(cluster.members[0].grpc);
-    // The second node joins by way of the listener, and goes on that way.
+    // The second node joins through the proxy, and keeps using it afterwards.
     let detours = cluster.dir.path().join("detours");
     std::fs::write(&detours, format!(r#"{{"{}": "{}"}}"#, cluster.members[0].bind(), nodes.address)).unwrap();
     let token = cluster.json(0, &["join-token"]).unwrap()["token"].as_str().unwrap().to_owned();
@@ -72,12 +72,12 @@ fn neither_the_secret_nor_anything_else_can_be_read_on_the_way() {
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     };
     put(&api.address, "first");
-    // Through the second node, which sends it to the leader.
+    // This write goes to the second node, which forwards it to the leader.
     put(&format!("127.0.0.1:{}", cluster.members[1].grpc), "second");
     let texts = [secret.as_str(), VALUE, "quorate.v1"];
     assert_eq!(nodes.reads(&texts), Vec::<&str>::new());
     assert_eq!(api.reads(&texts), Vec::<&str>::new());
-    // Clients of release 0.1 do not encrypt. Headers are packed, so the secret does not stand there letter by letter.
+    // Clients of release 0.1 do not encrypt. HTTP/2 compresses headers, so the secret still does not appear literally.
     put(&format!("http://{}", api.address), "third");
     assert_eq!(api.reads(&texts[..2]), [VALUE]);
 }

@@ -1,11 +1,11 @@
-//! Work that ends, services that fail, and versions that do not live, on one cluster of real nodes.
+//! Work that finishes, services that fail and versions that crash, on one cluster of real nodes.
 
 use quorate_rig::wait::await_some;
 use serde_json::Value;
 
 use crate::cluster::rig::Cluster;
 
-/// A service that runs this line of a shell.
+/// Returns the spec of a service that runs this shell command.
 fn shell(name: &str, line: &str, extra: &str) -> String {
     format!("name: {name}\nspec: {{command: [sh, -c, {line:?}]}}\nstop: {{grace: 1s}}\n{extra}\n")
 }
@@ -17,7 +17,7 @@ fn only_row(cluster: &Cluster, at: usize, service: &str) -> Result<Value, String
     }
 }
 
-/// The text of everything that happened to a slot.
+/// Returns the texts of all events about a slot.
 fn events_of(cluster: &Cluster, slot: &str) -> Vec<String> {
     let events = cluster.json(0, &["events"]).unwrap();
     let all = events["items"].as_array().unwrap().iter();
@@ -37,7 +37,7 @@ fn work_that_ended_stays_ended_and_a_broken_version_is_told_of_with_its_last_wor
     let record = cluster.dir.path().join("runs");
     let line = format!("echo run >> {}; echo all 17 rows copied", record.display());
 
-    // A job that ends well stays ended over a drain of its node; only a restart runs it again.
+    // A job that succeeded does not run again when its node is drained. Only a restart runs it again.
     cluster.deploy(0, &shell("job", &line, "restart: {policy: never}"));
     let row = await_some("the job has finished", || {
         let row = only_row(&cluster, 0, "job")?;
@@ -63,11 +63,11 @@ fn work_that_ended_stays_ended_and_a_broken_version_is_told_of_with_its_last_wor
         other => Err(other.to_string()),
     });
 
-    // A version that does not live ends its rollout at the first instance, with how it ended and what it said.
+    // A version that crashes ends its rollout at the first instance. The error has the exit code and the last output.
     let three = "replicas: 3\nhealth: {min_uptime: 1s}";
     let file = cluster.dir.path().join("web.yaml");
     std::fs::write(&file, shell("web", "exec sleep 1000", three)).unwrap();
-    // A rollout spares only instances that are healthy, and these are not in their first second.
+    // A rollout spares only healthy instances, and these become healthy only after one second.
     cluster.done(0, &["deploy", "-f", file.to_str().unwrap(), "--wait"]);
     std::fs::write(&file, shell("web", "echo no such table >&2; exit 3", three)).unwrap();
     let said = cluster.run(0, &["deploy", "-f", file.to_str().unwrap(), "--wait"]);
@@ -85,7 +85,7 @@ fn work_that_ended_stays_ended_and_a_broken_version_is_told_of_with_its_last_wor
     assert_eq!(told, 1, "{events:?}");
     cluster.done(0, &["delete", "web"]);
 
-    // A service that fails on one node alone is tried on another.
+    // A service that fails on only one node is tried on another.
     let program = cluster.dir.path().join("picky.sh");
     std::fs::write(&program, "[ $QUORATE_NODE = n1 ] && exit 4\nexec sleep 1000\n").unwrap();
     let there =

@@ -37,7 +37,7 @@ fn assert_ends(output: &Output, code: i32, words: &str) {
     assert!(output.status.code() == Some(code) && said.contains(words), "{}: {said}", output.status);
 }
 
-/// Starts a command that notes the end of its input. Returns the client, and the command's process.
+/// Starts a command that creates the file `complete` when its input ends. Returns the client and the command's pid.
 fn start_reader(cluster: &Cluster, instance: &str) -> (Child, u64) {
     let mut command = exec(cluster, 0, instance, "echo $$; cat >/dev/null; touch complete");
     let mut client = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
