@@ -1,5 +1,5 @@
-//! Fencing by real devices: a simulated management controller whose power switch really kills a node, agents
-//! that fail, a node in a container, and the races with a node that comes back.
+//! Fencing with real devices: a simulated management controller that really kills a node, fence agents that fail, a
+//! node in a container, and races with a node that comes back.
 
 use std::path::{Path, PathBuf};
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
@@ -14,13 +14,13 @@ use crate::cluster::container::Container;
 use crate::cluster::rig::{Cluster, never_twice, record, runs, workload};
 use crate::cluster::{bmc, container};
 
-/// Where the service of these tests begins.
+/// Makes the service of these tests critical, and starts it on n3.
 const ON_N3: &str = "priority: critical\nplacement: {affinity: [{constraint: \"node == n3\", weight: 50}]}";
-/// A busy machine takes its time to start an agent.
+/// A busy machine may take long to start a fence agent.
 const PATIENT: &str = "timeout: 20s, attempts: 3";
 const HASTY: &str = "timeout: 1s, attempts: 1";
 
-/// Three nodes, of which the third is fenced by this; it runs `db`, which is exclusive and critical.
+/// Three nodes, of which n3 has the given fencing methods and runs `db`, an exclusive and critical service.
 struct Scene {
     cluster: Cluster,
     record: PathBuf,
@@ -43,7 +43,7 @@ impl Scene {
     }
 
     fn deploy(&mut self) {
-        // An affinity does not wait for a node that has yet to ask its executors.
+        // An affinity does not wait for a node that has not yet probed its executors.
         await_some("n3 can run a process", || {
             let node = self.cluster.node(0, 2)?;
             let mut executors = node["executors"].as_array().into_iter().flatten();
@@ -56,7 +56,7 @@ impl Scene {
         self.guard = self.cluster.node(0, 2).unwrap()["guard_pid"].as_u64().unwrap();
     }
 
-    /// Is every lease as short as the settings of now want it?
+    /// Checks that every node holds a lease that is no longer than the current `heartbeat.timeout`.
     fn leases_are_short(&self) -> Result<(), String> {
         let timeout = self.cluster.json(0, &["settings", "get", "heartbeat.timeout"])?;
         let timeout = timeout["heartbeat.timeout"].as_str().unwrap_or_default();
@@ -78,19 +78,19 @@ impl Scene {
         })
     }
 
-    /// The newest fencing.
+    /// Returns the newest fencing operation.
     fn fence(&self) -> Result<Value, String> {
         let all = self.cluster.json(0, &["operations"])?;
         let items = all["items"].as_array().cloned().unwrap_or_default();
         items.into_iter().rev().find(|item| item["kind"] == "fence").ok_or_else(|| all.to_string())
     }
 
-    /// What `why` says of something, all in one text.
+    /// Returns the output of `why` for a subject, or its error, as one string.
     fn why(&self, subject: &str) -> String {
         self.cluster.json(0, &["why", subject]).map_or_else(|error| error, |why| why.to_string())
     }
 
-    /// Everything that this cluster shows or keeps as text.
+    /// Returns the main views of the cluster and the logs of all nodes as one string.
     fn shown(&self) -> String {
         let views = ["nodes", "operations", "events", "status"]
             .map(|what| self.cluster.json(0, &[what]).map_or_else(|error| error, |value| value.to_string()));
@@ -119,12 +119,12 @@ fn a_node_is_powered_off_through_its_bmc_and_what_it_ran_starts_elsewhere() {
     assert_eq!((&tests["tests"][0]["power"], &tests["tests"][0]["method"]), (&"on".into(), &"ipmi".into()));
     assert!(!bmc.calls().contains("set power"), "a test never does the deed: {}", bmc.calls());
 
-    // Whoever measures names a profile; its leases are too short for a machine that does much else.
+    // A profile is set only for measurements, because its leases are too short for a busy machine.
     if let Ok(profile) = std::env::var("QUORATE_TEST_PROFILE") {
         scene.cluster.done(0, &["settings", "set", &format!("timing.profile={profile}")]);
         await_some("the leases of the profile are in force", || scene.leases_are_short());
     }
-    // The node's process dies; its guard and what it runs go on.
+    // The node's process dies, but its guard and its instances keep running.
     let lost_wall = wall_ms();
     let lost_boot = boot_ns();
     scene.cluster.kill(2);
@@ -141,7 +141,7 @@ fn a_node_is_powered_off_through_its_bmc_and_what_it_ran_starts_elsewhere() {
     assert_eq!(scene.cluster.node(0, 2).unwrap()["state"], "fenced");
     assert!(!scene.shown().contains(Bmc::password()), "the password is shown somewhere");
 
-    // Switched on again it comes back, runs nothing of what it had, and is let in.
+    // After power-on, the node is admitted again and runs none of its former instances.
     bmc.power("on").unwrap();
     await_some("the node is back", || {
         let node = scene.cluster.node(0, 2)?;
@@ -152,7 +152,7 @@ fn a_node_is_powered_off_through_its_bmc_and_what_it_ran_starts_elsewhere() {
     never_twice(&scene.record);
 }
 
-/// The parts of a failover, for people who measure; run with `--no-capture`.
+/// Prints how long each phase of a failover took. Run with `--no-capture` to see the times.
 fn tell_parts(fence: &Value, lost_wall: u64, lost_boot: u64, path: &Path) {
     let history = fence["history"].as_array().unwrap();
     let at = |word: &str| {
@@ -183,7 +183,7 @@ fn a_bmc_that_does_not_answer_leaves_it_to_the_next_level() {
     bmc::require_agents();
     let cluster = Cluster::prepared(3);
     let bmc = Bmc::of(&cluster, 2);
-    // Nobody listens at the discard port.
+    // Nothing listens on the discard port.
     let levels = format!("[[{}], [{}]]", bmc.method_at("dead", 9, HASTY), bmc.method("spare", PATIENT));
     let mut scene = Scene::new(cluster, &levels);
     scene.cluster.kill(2);
@@ -205,7 +205,7 @@ fn when_no_level_proves_it_the_node_stays_blocked_and_says_what_to_do() {
     let absent = "{name: absent, agent: fence_quorate_nothing, attempts: 1}";
     let levels = format!("[[{}], [{failing}], [{absent}]]", bmc.method_at("dead", 9, HASTY));
     let mut scene = Scene::new(cluster, &levels);
-    // What no node has is known before it is needed.
+    // An agent that no node has installed is reported before any fencing needs it.
     await_some("the missing agent is told", || {
         let node = scene.cluster.node(0, 2)?;
         let missing = node["fencing"]["levels"][2][0]["missing"].as_array().cloned().unwrap_or_default();
@@ -230,7 +230,7 @@ fn when_no_level_proves_it_the_node_stays_blocked_and_says_what_to_do() {
     }
     assert!(runs(scene.pid), "nothing was done to it");
     assert_eq!(scene.cluster.instances(0, "db").unwrap()[0]["state"], "running_unconfirmed");
-    // An operator goes there and pulls the plug.
+    // An operator switches the host off by hand.
     bmc.power("off").unwrap();
     assert!(!runs(scene.pid) && !runs(scene.guard));
     scene.cluster.done(0, &["attest", "n3", "--dead", "--reason", "pulled its plug"]);
@@ -238,7 +238,8 @@ fn when_no_level_proves_it_the_node_stays_blocked_and_says_what_to_do() {
     never_twice(&scene.record);
 }
 
-/// A device that only writes down what it is asked, and takes its time.
+/// Writes a fake fencing device that records each action and always reports `off`. Returns the paths of
+/// the record and the script.
 fn scribe(dir: &Path) -> (PathBuf, String) {
     let calls = dir.join("device-calls");
     let script = dir.join("device");
@@ -259,7 +260,7 @@ fn a_node_that_answers_again_before_the_deed_keeps_its_power_and_what_it_runs() 
         let fence = scene.fence()?;
         if fence["phase"] == "running" { Ok(()) } else { Err(fence.to_string()) }
     });
-    // The dry run of what is under way is refused in words.
+    // A dry run is refused with an explanation while the fencing is in progress.
     let again = scene.cluster.run(0, &["fence", "n3", "--dry-run"]);
     assert!(String::from_utf8_lossy(&again.stderr).contains("fences n3 already"), "{again:?}");
     scene.cluster.signal(2, Signal::CONT);
@@ -349,7 +350,7 @@ fn a_node_in_a_container_is_fenced_by_its_engine() {
     let method = format!("[[{{docker: {}, action: reboot, timeout: 30s}}]]", container.name());
     let mut scene = Scene::started(cluster, &method);
     scene.deploy();
-    // The node's process hangs; its guard and what it runs go on.
+    // The node's process hangs, but its guard and its instances keep running.
     container.engine(&["kill", "--signal", "STOP", container.name()]);
     let began = Instant::now();
     scene.moved();
@@ -357,7 +358,7 @@ fn a_node_in_a_container_is_fenced_by_its_engine() {
     never_twice(&scene.record);
     let history = scene.fence().unwrap()["history"].to_string();
     assert!(history.contains("read back off"), "{history}");
-    // The engine gives it back: a node that comes back with nothing running.
+    // The engine starts the container again, and the node returns without any instances.
     await_some("the node is back", || {
         let node = scene.cluster.node(0, 2)?;
         if node["state"] == "alive" { Ok(()) } else { Err(format!("{node} {:?}", scene.fence())) }

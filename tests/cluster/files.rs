@@ -1,4 +1,4 @@
-//! Files of services and nodes as people write them, on the real command line and one real node.
+//! Service files and node config files as people write them, tested with the real command line and one real node.
 
 use std::path::Path;
 use std::process::Output;
@@ -9,7 +9,7 @@ fn said(output: &Output) -> String {
     format!("{}{}", String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr))
 }
 
-/// Runs a command over a file with this content; its exit code and all it said.
+/// Writes `content` to a file and runs a command on that file. Returns the exit code and all output.
 fn run_on(file: &Path, content: &[u8], arguments: &[&str]) -> (Option<i32>, String) {
     std::fs::write(file, content).unwrap();
     let output = quorate().args(arguments).arg(file).output().unwrap();

@@ -1,4 +1,4 @@
-//! Programs of other makers that call a cluster, and a server that a cluster calls.
+//! Third-party programs that call a cluster, and a server that a cluster calls.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpListener;
@@ -17,7 +17,7 @@ pub fn project_file(path: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join(path)
 }
 
-/// The folder with the programs of a part.
+/// Returns the folder that holds the programs of a test part.
 pub fn find_part(part: &str) -> PathBuf {
     let found =
         Command::new(project_file("tests/parts/foreign.sh")).args([part, "--built"]).output().unwrap();
@@ -25,7 +25,7 @@ pub fn find_part(part: &str) -> PathBuf {
     String::from_utf8(found.stdout).unwrap().trim().into()
 }
 
-/// How much the long form of a test asks for.
+/// Returns the size of a test from this environment variable, which long runs set, or else `short`.
 pub fn size_from(variable: &str, short: usize) -> usize {
     std::env::var(variable).map_or(short, |text| text.parse().unwrap())
 }
@@ -46,7 +46,7 @@ impl Drop for KilledAtEnd {
     }
 }
 
-/// curl, asking one node by TLS.
+/// Calls one node over TLS with curl.
 #[derive(Clone)]
 pub struct Curl {
     pub port: u16,
@@ -78,7 +78,7 @@ impl Curl {
         holder
     }
 
-    /// `METHOD PATH [BODY]`
+    /// Sends a request of the form `METHOD PATH [BODY]`.
     pub fn send(&self, request: &str) -> HttpAnswer {
         let mut words = request.splitn(3, ' ');
         let method = words.next().unwrap();
@@ -124,7 +124,7 @@ impl Curl {
     }
 }
 
-/// Keeps the JSON that is posted to it.
+/// An HTTP server that stores the JSON bodies that are posted to it.
 pub struct PostReceiver {
     pub url: String,
     pub is_broken: AtomicBool,

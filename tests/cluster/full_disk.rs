@@ -148,7 +148,7 @@ fn timed_three_nodes_continue_after_a_full_disk_on_a_follower_the_leader_and_all
     cluster.deploy(leader, &workload("web", &placement, &runs));
     cluster.running(leader, "web", 1);
 
-    // A follower. The others keep writing, until its reserve is used up and its log stops.
+    // First a follower's disk fills. The others keep writing until the follower's reserve is used up and its log stops.
     let mut acknowledged = Vec::new();
     await_some("the follower's log stops", || {
         disks[follower].fill();
@@ -166,7 +166,7 @@ fn timed_three_nodes_continue_after_a_full_disk_on_a_follower_the_leader_and_all
     disks[follower].empty();
     assert_writes_continue(&cluster, "follower");
 
-    // The leader hands over.
+    // A leader whose disk is full hands over its leadership.
     let leader = await_some("a node leads", || cluster.leader(0));
     disks[leader].fill();
     await_some("another node leads", || match cluster.leader(leader)? {
@@ -178,7 +178,7 @@ fn timed_three_nodes_continue_after_a_full_disk_on_a_follower_the_leader_and_all
     disks[leader].empty();
     assert_writes_continue(&cluster, "leader");
 
-    // All three. New data are refused, and the reserves keep the cluster able to decide.
+    // With all three disks full, new data are refused, and the reserves let the cluster still make decisions.
     disks.iter().for_each(Disk::fill);
     for at in 0..3 {
         await_health(&cluster, at, 503, "its disk is full");
@@ -248,7 +248,7 @@ fn timed_a_single_node_warns_refuses_and_can_be_started_on_a_full_or_read_only_d
     cluster.running(0, "web", 1);
     never_twice(&runs);
 
-    // A file system becomes read-only only if no file is open for writing, so a copy of the mount does instead.
+    // A file system can become read-only only if no file is open for writing, so a read-only bind mount is used.
     cluster.kill(0);
     cluster.append(0, "");
     let data = disk.0.path().join("data");

@@ -1,8 +1,8 @@
-//! What an operator types takes effect, is refused or gets a note, and what is printed about it is true.
+//! Every input of an operator takes effect, is refused or gets a note, and the output about it is true.
 
 use crate::cluster::rig::{Cluster, quorate};
 
-/// One node that runs nothing, with a service and a job.
+/// Starts a single witness, which runs nothing, and deploys a service and a job.
 fn start_cluster() -> Cluster {
     let mut cluster = Cluster::prepared(1).also(0, "split_brain: {role: witness}\n");
     cluster.start(0, &[]);

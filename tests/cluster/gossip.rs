@@ -1,4 +1,4 @@
-//! Gossip between real processes: members without a cluster, and nodes that have it switched on.
+//! Gossip between real processes: standalone members, and cluster nodes that have gossip enabled.
 
 use std::fs::{self, File};
 use std::net::UdpSocket;
@@ -14,14 +14,14 @@ use serde_json::{Value, json};
 
 use crate::cluster::rig::{Cluster, free_ports, quorate, runs, send};
 
-/// A process that ends with this value, or with the test's thread.
+/// A process that is killed when this value is dropped, or when the test's thread ends.
 struct OwnedProcess(Child);
 
 impl OwnedProcess {
     #[expect(unsafe_code, reason = "only the child itself can ask to be killed with its parent")]
     fn spawn(command: &mut Command, output: &Path) -> Self {
         let file = File::options().create(true).append(true).open(output).unwrap();
-        // SAFETY: it makes one system call, and neither allocates nor locks.
+        // SAFETY: the closure makes one system call, and neither allocates nor locks.
         unsafe {
             command.pre_exec(|| Ok(rustix::process::set_parent_process_death_signal(Some(Signal::KILL))?))
         };
@@ -67,7 +67,7 @@ impl GossipRig {
         fs::read_to_string(self.path(name)).unwrap_or_default()
     }
 
-    /// Returns its id.
+    /// Creates a key in this file, and returns the key's id.
     fn make_key(&self, file: &str) -> String {
         self.json(0, &["gossip", "key", "new", file]).unwrap()["id"].as_str().unwrap().to_owned()
     }
@@ -155,7 +155,7 @@ fn a_member_that_was_away_while_the_key_changed_comes_back_and_strangers_stay_ou
     }
     assert_refused(rig.run(0, &["gossip", "key", "remove", &old]), 6, "still used by m2");
 
-    // Its directory tells it the old key, and where the others are.
+    // The member reads the old key and the addresses of the others from its data directory.
     rig.start(2, &[]);
     await_json(|| rig.json(0, &["gossip", "key", "remove", &old]), |_| true);
     await_json(|| rig.json(2, &["gossip", "key", "list"]), |keys| list_field(keys, "id") == [&new]);
@@ -185,7 +185,7 @@ fn a_member_that_is_stopped_for_five_seconds_accuses_nobody() {
     let accusations = count("accusations");
     let stalls = count("stalls");
     rig.signal(3, Signal::STOP);
-    // The length of the stop is the subject here.
+    // This sleep is fixed because the length of the stop is what the test is about.
     std::thread::sleep(Duration::from_secs(5));
     rig.await_statuses(0, &["alive", "alive", "alive", "failed"]);
     rig.signal(3, Signal::CONT);
@@ -301,7 +301,7 @@ fn nodes_find_one_another_follow_the_secret_and_gossip_without_a_quorum() {
     let old = cluster.json(0, &["gossip", "key", "list"]).unwrap()["items"][0]["id"].take();
     assert_refused(cluster.run(0, &["gossip", "key", "use", old.as_str().unwrap()]), 6, "secret change");
 
-    // n2 is away when the change begins, and comes back on another port.
+    // n2 is down when the change begins, and returns on another port.
     cluster.kill(1);
     assert_eq!(await_statuses(&cluster, 0, &["alive", "failed"])["items"][1]["accusers"], json!(["n1"]));
     await_json(

@@ -1,5 +1,5 @@
-//! What keeps a cluster cheap as it grows: long plans go through the log in parts, loads go only to nodes on which
-//! somebody looks, and those hear of a change at once.
+//! What keeps a growing cluster cheap: long plans go through the log in parts, and load reports go only to nodes that a
+//! client is watching. Those nodes learn of a change at once.
 
 use std::time::{Duration, Instant};
 
@@ -20,7 +20,7 @@ fn a_leader_places_hundreds_of_instances_and_then_sends_no_more_than_it_hears() 
         bench(&["cluster", "--nodes", "12", "--instances", "50", "--time", "3s", "--profile", "wan"]);
     let [sent, received] =
         ["sent_bytes_s", "received_bytes_s"].map(|key| report["idle"][key].as_u64().unwrap());
-    // Every report to every node would be eleven times as much.
+    // A leader that forwarded every report to every node would send eleven times as much as it receives.
     assert!(sent > 0 && sent < received * 2, "{report}");
 }
 
@@ -67,7 +67,7 @@ fn timed_a_follower_on_which_somebody_looks_hears_of_a_change_long_before_its_ne
 
 #[test]
 fn timed_a_leader_whose_process_is_gone_is_replaced_without_waiting_for_its_silence() {
-    // With these timings silence takes 2.75 s at least.
+    // With this profile, detecting a silent leader takes at least 2.75 s.
     let report = bench(&["failover", "--profile", "wan", "--rounds", "3"]);
     assert!(report["p50_ms"].as_f64().unwrap() < 2_000.0, "{report}");
 }

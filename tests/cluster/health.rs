@@ -1,4 +1,4 @@
-//! What a real node says of instances that start slowly, end again and again, or cannot have their port.
+//! What a real node reports about instances that start slowly, keep exiting, or find their port in use.
 
 use std::net::TcpListener;
 
@@ -6,7 +6,7 @@ use quorate_rig::wait::await_some;
 
 use crate::cluster::rig::{Cluster, QUORATE, free_ports};
 
-/// Waits until `why` says it.
+/// Waits until the output of `why` contains all of these texts.
 #[track_caller]
 fn why_says(cluster: &Cluster, subject: &str, wanted: &[&str]) {
     await_some(&format!("why {subject} says {wanted:?}"), || {

@@ -1,6 +1,6 @@
-//! Frozen and killed nodes, guards and twins: what may not stay is stopped by its deadline whoever is left to
-//! do it, its silence lets it run elsewhere only after that, and a critical one waits for evidence. Judged by
-//! the workloads' own records.
+//! Frozen and killed nodes, guards and twins. Whichever process survives stops the non-critical instances by their
+//! deadline, and only then may the node's silence let them start elsewhere. A critical instance waits for evidence. The
+//! tests check the records that the workloads write.
 
 use std::path::{Path, PathBuf};
 
@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use crate::cluster::rig::{Cluster, never_twice, record, runs, send, workload};
 
-/// The services of these tests: a name and its further keys. None of them ends when asked to.
+/// The name and the further keys of each service in these tests. All of them ignore SIGTERM.
 const SERVICES: [(&str, &str); 3] = [
     ("low", "priority: low\nexclusive: true"),
     ("mid", "priority: normal\nexclusive: true"),
@@ -22,7 +22,7 @@ struct Case {
 }
 
 impl Case {
-    /// Three armed nodes, and the three services on one of them.
+    /// Forms a cluster of three nodes, and waits until all are armed.
     fn new() -> Self {
         let case = Self { cluster: Cluster::formed(3) };
         case.armed();
@@ -42,7 +42,7 @@ impl Case {
         self.cluster.dir.path().join(format!("{name}.jsonl"))
     }
 
-    /// Deploys the services on the node at `home`; their processes, all of which have written by then.
+    /// Deploys the services on node `home`. Returns their pids once each has written to its record.
     fn deploy(&self, home: usize) -> [u32; 3] {
         for (name, keys) in SERVICES {
             let zone = format!("placement: {{affinity: [\"zone == z{home}\"]}}");
@@ -61,7 +61,7 @@ impl Case {
         })
     }
 
-    /// The processes of the node at a place: its guard and the guard's twin.
+    /// Returns the pids of a node's guard and of the guard's twin.
     fn holders(&self, at: usize) -> [u32; 2] {
         await_some("it names its guard and the twin", || {
             let node = self.cluster.node(at, at)?;
@@ -69,7 +69,7 @@ impl Case {
         })
     }
 
-    /// Waits until a service has started on another node than `home`.
+    /// Waits until a service runs on a node other than `home`.
     fn elsewhere(&self, name: &str, home: usize) -> Value {
         let from = (home + 1) % 3;
         await_some("it runs elsewhere", || {
@@ -82,7 +82,7 @@ impl Case {
         })
     }
 
-    /// Waits until the critical one is shown as running without confirmation; it does run.
+    /// Waits until the critical instance is shown as unconfirmed, and checks that it is still running.
     fn unconfirmed(&self, home: usize, pid: u32) {
         let from = (home + 1) % 3;
         await_some("the critical one is unconfirmed", || {
@@ -98,7 +98,8 @@ impl Case {
     }
 }
 
-/// The guard and its twin, once a node's row names both: one that was just replaced is missing for a moment.
+/// Returns the pids of the guard and its twin if a node's row has both. One that was just replaced is
+/// missing for a moment.
 fn named_holders(node: &Value) -> Option<[u32; 2]> {
     let pid = |name: &str| node[name].as_u64().map(|pid| pid as u32);
     Some([pid("guard_pid")?, pid("twin_pid")?])
@@ -109,7 +110,8 @@ fn now_ns() -> u64 {
     now.tv_sec as u64 * 1_000_000_000 + now.tv_nsec as u64
 }
 
-/// From the loss to the last sign of the old run, and to the first of the next, in milliseconds.
+/// Returns the milliseconds from the loss to the last record of the old process, and to the first
+/// record of the new one.
 fn spans(path: &Path, loss_ns: u64, old: u32) -> (u64, u64) {
     let lines = record(path);
     let last = lines.iter().filter(|line| line.pid == old).map(|line| line.boottime_ns).max().unwrap();
@@ -119,7 +121,7 @@ fn spans(path: &Path, loss_ns: u64, old: u32) -> (u64, u64) {
     (last.saturating_sub(loss_ns) / 1_000_000, (first - loss_ns) / 1_000_000)
 }
 
-/// What is done to a node's own process, its guard and its guard's twin.
+/// The name of a fault, and the signals that it sends to a node's process, its guard and the guard's twin.
 type Blow = (&'static str, Option<Signal>, Option<Signal>, Option<Signal>);
 
 const BLOWS: [Blow; 4] = [
@@ -161,7 +163,7 @@ fn exclusive_services_of_a_silent_node_run_elsewhere_after_their_deadlines_and_n
             assert!(started > earliest, "{what}: {name} ran elsewhere after {started} ms already");
         }
         case.unconfirmed(home, olds[2]);
-        // It comes back: the critical one is adopted, the others stay where they are.
+        // When the node returns, it adopts the critical instance, and the other instances stay where they are.
         if node == Some(Signal::KILL) {
             case.cluster.start(home, &[]);
         } else {
@@ -201,7 +203,7 @@ fn with_only_its_guard_frozen_a_node_stops_what_may_not_stay_and_starts_it_again
         if left.is_empty() { Ok(()) } else { Err(format!("{left:?}")) }
     });
     assert!(runs(olds[2].into()), "the critical one was ended");
-    // The node is alive and heard: nothing of it starts elsewhere, however long.
+    // The node is alive and sends heartbeats, so none of its instances starts elsewhere, however long this lasts.
     let node = case.cluster.node(0, 1).unwrap();
     assert_eq!(node["state"], "alive", "{node}");
     send(guard, Signal::CONT);

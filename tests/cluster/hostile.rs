@@ -1,5 +1,5 @@
-//! Input that is wrong, absurd or meant to harm: each gets a clear error, and the node, its leadership and
-//! its services are as they were.
+//! Wrong, absurd and malicious input. Each gets a clear error, and leaves the node, its leadership and
+//! its services unchanged.
 
 use std::net::{Ipv4Addr, TcpListener};
 use std::time::Duration;
@@ -18,9 +18,9 @@ use tonic_reflection::pb::v1::{ServerReflectionRequest, ServerReflectionResponse
 use crate::cluster::rig::{Cluster, http_get, record, runs, send, workload};
 use crate::cluster::wire::{Caller, HELLO, Packet, connect, headers, hung_up};
 
-/// Longer than any patience of a node with those it does not know.
+/// Longer than any timeout that a node applies to unauthenticated callers.
 const LONG: Duration = Duration::from_secs(60);
-/// What a node may take beyond what it had, however it is treated.
+/// The most that a node's peak memory may grow under any input, in MiB.
 const MORE_MIB: u64 = 192;
 
 const HEALTH: &str = "/grpc.health.v1.Health/Check";
@@ -29,7 +29,7 @@ const PUT: &str = "/quorate.v1.KV/Put";
 const DEPLOY: &str = "/quorate.v1.ServiceService/DeployService";
 const WATCH: &str = "/quorate.v1.ViewService/Watch";
 
-/// A cluster of one node, and room for another, with a service; and what must not change.
+/// A cluster with one running node, a second that can join, and a service, with the values that must not change.
 struct Target {
     cluster: Cluster,
     secret: String,
@@ -65,7 +65,8 @@ impl Target {
         self.cluster.members[0].http
     }
 
-    /// It leads as it did, its service is the same process, it reads and writes, and took little memory.
+    /// Checks that the node still leads in the same term, serves reads and writes, has used little memory, and has not
+    /// restarted its service.
     #[track_caller]
     fn unharmed(&self) {
         self.cluster.put(0, "after", "all");
@@ -88,7 +89,7 @@ impl Target {
     }
 }
 
-/// The most memory that a process ever had.
+/// Returns the peak resident memory of a process.
 fn peak_mib(pid: u64) -> u64 {
     let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
     let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).unwrap();
@@ -99,7 +100,7 @@ fn descriptors(pid: u64) -> usize {
     std::fs::read_dir(format!("/proc/{pid}/fd")).unwrap().count()
 }
 
-/// As many as stay open: those of callers that have gone are closed in a while.
+/// Returns the number of open descriptors once it is stable. Those of disconnected callers take a while to close.
 fn settled_descriptors(pid: u64) -> usize {
     let mut count = descriptors(pid);
     let mut times = 0;
@@ -154,7 +155,7 @@ fn wrong_and_absurd_specifications_are_refused_with_their_place_and_a_remedy() {
             assert!(said.len() < 16 * 1024, "{command} {what}: {} bytes of errors", said.len());
         }
     }
-    // A client that checks nothing itself.
+    // The node must also refuse a client that validates nothing itself.
     run(async {
         let mut caller = Caller::to(target.grpc(), Some(&target.secret)).await;
         for (bytes, code, expected) in [
@@ -225,7 +226,7 @@ fn callers_without_the_secret_are_denied_on_every_port_and_only_health_answers_t
             assert!(names.contains(&format!("quorate.v1.{service}")), "{names:?}");
         }
     });
-    // A token that is whole, of this cluster, and carries another secret.
+    // This join token is well-formed and names this cluster, but carries another secret.
     let good = target.cluster.json(0, &["join-token"]).unwrap()["token"].as_str().unwrap().to_owned();
     let (body, _) = good.rsplit_once('/').unwrap();
     let body = body.replace(&target.secret, "0123456789abcdef0123456789abcdef");
@@ -254,7 +255,7 @@ fn garbage_and_silence_on_every_port_are_hung_up_on() {
                 scope.spawn(move || {
                     use std::io::Write;
                     let mut stream = connect(port);
-                    // It may be hung up on before all is sent.
+                    // The node may close the connection before everything is sent.
                     let _ = stream.write_all(bytes);
                     hung_up(stream, &format!("{what} at {port}"), b"", LONG);
                 });
@@ -268,7 +269,7 @@ fn garbage_and_silence_on_every_port_are_hung_up_on() {
             hung_up(connect(http), "headers without end", b"GET / HTTP/1.1\r\nA: b\r\n", LONG)
         });
         for port in [grpc, bind] {
-            // Each opens HTTP/2 as it should and goes on with nothing, or with a call that never ends.
+            // Each client opens HTTP/2 correctly, and then sends either nothing or a call that never ends.
             let calls = [HELLO.to_vec(), headers(PUT, "none"), headers(PUT, &target.secret)];
             for (at, bytes) in calls.into_iter().enumerate() {
                 scope.spawn(move || {
@@ -283,7 +284,7 @@ fn garbage_and_silence_on_every_port_are_hung_up_on() {
     });
     assert!(http_get(target.http(), "/../../etc/passwd").unwrap().starts_with("HTTP/1.1 404"));
     run(async {
-        // Those who know the secret may be mad too.
+        // Callers that know the secret can send garbage too.
         let mut node = Caller::to(target.bind(), Some(&target.secret)).await;
         let endless = Bytes::from_static(b"\x01\xff\xff\xff\xff\x0f");
         for body in [Bytes::new(), Bytes::from(garbage.clone()), endless] {
@@ -308,7 +309,7 @@ fn strangers_without_number_and_watchers_that_never_read_keep_no_member_out() {
     let mut target = Target::new();
     let before = settled_descriptors(target.node);
     let ports = [target.bind(), target.grpc(), target.http()];
-    // Its connection answers pings all along.
+    // This runtime keeps running, so that the watchers' connection answers pings throughout.
     let runtime = runtime();
     let watchers: Vec<_> = runtime.block_on(async {
         let mut caller = Caller::to(target.grpc(), Some(&target.secret)).await;
@@ -328,7 +329,8 @@ fn strangers_without_number_and_watchers_that_never_read_keep_no_member_out() {
     assert!(watchers.len() > 100);
     let flood: Vec<_> = ports.iter().flat_map(|port| (0..400).map(|_| connect(*port))).collect();
     let all = descriptors(target.node);
-    // The limit of each port, and room for what is being closed and what the node itself has opened since.
+    // The bound is the connection limit of each port, plus room for connections that are closing and for descriptors
+    // that the node has opened since.
     assert!(all <= before + 3 * 256 + 96, "{before} descriptors, then {all}");
     target.cluster.put(0, "during", "it");
     assert!(http_get(target.http(), "/readyz").unwrap().starts_with("HTTP/1.1 200"));
@@ -357,7 +359,7 @@ fn strangers_without_number_and_watchers_that_never_read_keep_no_member_out() {
 fn a_member_that_hangs_with_open_streams_costs_nothing_once_it_is_left() {
     let target = Target::new();
     let before = settled_descriptors(target.node);
-    // Real clients, frozen in the middle of what they read.
+    // These are real clients, which are frozen while they read their streams.
     let clients: Vec<_> = [&["logs", "solo/0", "-f"][..], &["kv", "watch", "", "--prefix"]]
         .into_iter()
         .map(|arguments| {

@@ -1,4 +1,4 @@
-//! A cluster over three hosts by two commands: network namespaces with nothing in them but the program.
+//! Forms a cluster of three hosts with two commands. Each host is a network namespace that runs only the program.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use crate::cluster::rig::quorate;
 
-/// Hosts on one switch, and what runs on them. All of it ends with the test.
+/// Hosts that are connected to one switch. The hosts and all their processes end with the test.
 struct Hosts {
     dir: tempfile::TempDir,
     switch: String,
@@ -65,7 +65,7 @@ impl Hosts {
         if output.status.success() { Ok(serde_json::from_slice(&output.stdout).unwrap()) } else { Err(said) }
     }
 
-    /// Ends everything on a host at once, as a loss of power does.
+    /// Disconnects a host and kills all its processes at once, as a power loss would.
     fn power_off(&self, at: usize) {
         run_tool(&format!("ip -n {} link set p{at} down", self.switch));
         end_all(&self.name(at));
@@ -77,7 +77,7 @@ fn end_all(host: &str) {
         let output = Command::new("ip").args(["netns", "pids", host]).output().unwrap();
         String::from_utf8(output.stdout).unwrap().split_whitespace().map(str::to_owned).collect::<Vec<_>>()
     };
-    // One of them may start another before it is ended itself.
+    // A process may start another one before it is killed, so repeat until none is left.
     while let all @ [_, ..] = &pids()[..] {
         let _ = Command::new("kill").arg("-9").args(all).output();
     }
@@ -97,7 +97,8 @@ impl Drop for Hosts {
 #[test]
 fn three_hosts_become_a_cluster_by_init_and_join_and_outlive_the_loss_of_one() {
     let hosts = Hosts::new(3);
-    // Tried out first, by what `quorate` alone would start: for this host only, with something that runs.
+    // The first host begins as a trial: a loopback-only node, as plain `quorate` would start it, with a
+    // running service.
     let tried = hosts.json(1, &["init", "--name", "n1", "--address", "127.0.0.1"]).unwrap();
     assert!(tried["address"].as_str().unwrap().starts_with("127.0.0.1:"), "{tried}");
     let spec = hosts.dir.path().join("web.yaml");
@@ -110,7 +111,7 @@ fn three_hosts_become_a_cluster_by_init_and_join_and_outlive_the_loss_of_one() {
     let opened = hosts.json(1, &["init"]).unwrap();
     assert_eq!(opened["address"], "10.99.0.1:7000", "{opened}");
     let token = opened["token"].as_str().unwrap();
-    // Whoever takes `init` for the first command everywhere has a cluster there too.
+    // A user who runs `init` on every host has a separate cluster on this host before joining.
     hosts.json(3, &["init", "--name", "n3"]).unwrap();
     for at in [2, 3] {
         let joined = hosts.json(at, &["join", token, "--name", &format!("n{at}")]).unwrap();

@@ -1,4 +1,4 @@
-//! Compose files, crontabs and units, deployed as they stand.
+//! Compose files, crontabs and systemd units, deployed unchanged.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -1,4 +1,4 @@
-//! A node under a real systemd: installed, restarted and taken out again, while what it runs runs on.
+//! A node under a real systemd is installed, restarted and uninstalled while its instances keep running.
 
 use std::path::Path;
 use std::process::{Command, Output};
@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use crate::cluster::rig::quorate;
 
-/// Has every character that means something in a unit file.
+/// This path contains every character that is special in a unit file.
 const DATA_DIR: &str = "/opt/a\nb %n $HOME \"c\" 'd' \\ é";
 
 fn said(output: &Output) -> String {
@@ -29,7 +29,7 @@ fn an_installed_node_is_restarted_by_systemd_and_its_services_notice_nothing() {
     };
     let run = |arguments: &[&str]| done(host.command().arg(&program).args(arguments));
     let systemctl = |arguments: &[&str]| done(host.command().arg("systemctl").args(arguments));
-    // Begun as from a shell of that host.
+    // The node is first started as if from a shell on that host.
     let shell =
         ["systemd-run", "--wait", "--pipe", "--quiet", "-p", "KillMode=process", "-E", "QUORATE_DATA_DIR"];
     done(host.command().args(shell).arg(&program).args(["init", "--address", "127.0.0.1", "--name", "n1"]));

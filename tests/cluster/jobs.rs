@@ -1,4 +1,4 @@
-//! Jobs on real nodes, judged by what the jobs themselves write.
+//! Jobs on real nodes, checked against what the jobs themselves write.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,7 +15,7 @@ fn each_tick_runs_once_over_leader_kills_and_a_cut() {
     let record = cluster.write_text("ticks", "");
     let jobs = (ticks / 100).max(2);
     let script = format!("echo $QUORATE_JOB $(date -d $QUORATE_SCHEDULED_AT +%s) >> {}", record.display());
-    // Critical, so that a run on the side that is cut off is waited for, and not tried again.
+    // The jobs are critical, so that the leader waits for a run on the cut-off side instead of retrying it.
     let rest = format!(
         "schedule: every 1s\nmissed: {{all: 100}}\npriority: critical\nspec: {{command: [sh, -c, '{script}']}}\n"
     );
@@ -127,7 +127,7 @@ fn a_job_is_made_run_paused_read_and_deleted() {
         (!crate::cluster::rig::runs(pid)).then_some(()).ok_or(pid.to_string())
     });
 
-    // Between runs the guard does not report its slots. Their folders go all the same.
+    // Between runs the guard does not report a job's slots, but their folders must still be removed.
     cluster.expect_text("delete report --purge --yes --wait", "report");
     let folders = || {
         (0..3)

@@ -1,4 +1,4 @@
-//! Coming to a cluster and coming back to it: tokens, names, disks, secrets.
+//! Joining and rejoining a cluster: tokens, names, disks and secrets.
 
 use quorate_rig::wait::await_some;
 
@@ -44,7 +44,7 @@ fn a_wrong_token_a_missing_one_and_a_taken_name_are_refused() {
     let (code, said) = cluster.ended(1);
     assert!(code != 0 && said.contains("--join") && said.contains("--token"), "{code}: {said}");
 
-    // Another cluster's token, whole in itself.
+    // This token is valid, but belongs to another cluster.
     let mut other = Cluster::prepared(1);
     other.start(0, &[]);
     other.ready(0);
@@ -99,7 +99,7 @@ fn the_same_commands_start_a_node_again_on_its_own_data() {
     for at in 0..3 {
         cluster.kill(at);
     }
-    // The first one's file still says bootstrap, the others come without a token.
+    // The first node's config file still says `bootstrap`, and the others start without a token.
     for at in 0..3 {
         cluster.start(at, &[]);
     }
@@ -159,7 +159,7 @@ fn a_voter_is_found_again_at_another_address_and_one_that_left_joins_anew() {
     };
     all_vote(&cluster);
 
-    // Asked on the node that leaves: it is told when that is done, and knows it from then on.
+    // The command runs on the leaving node, which must learn that the leave is complete and report it from then on.
     cluster.done(2, &["leave", "--wait"]);
     assert_eq!(cluster_nodes(&cluster).unwrap().len(), 2);
     let status = cluster.json(2, &["status"]).unwrap();
@@ -229,7 +229,7 @@ fn the_only_node_goes_on_under_another_host_and_from_a_copy_once_its_operator_sa
     cluster.ready(0);
     cluster.put(0, "kept", "yes");
     cluster.kill(0);
-    // As the volume of a container that was made anew.
+    // The machine id differs, as it does when a container is recreated with its old volume.
     let identity = cluster.data(0).join("identity");
     let mut found: serde_json::Value =
         serde_json::from_str(&std::fs::read_to_string(&identity).unwrap()).unwrap();

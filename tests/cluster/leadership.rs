@@ -1,4 +1,5 @@
-//! Who leads real nodes: the heaviest that can, again after it was away, and never a witness for long.
+//! Leadership among real nodes: the available voter with the highest weight leads, and leads again after an absence. A
+//! witness never leads for long.
 
 use quorate_rig::wait::await_some;
 

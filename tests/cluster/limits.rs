@@ -1,4 +1,4 @@
-//! Input beyond each stated limit is refused quickly, by programs that cannot take much memory.
+//! Input beyond each stated limit is refused quickly, even when the programs may use only little memory.
 
 use std::fs;
 use std::io::{Read, Write};
@@ -49,7 +49,7 @@ fn assert_refused(cluster: &Cluster, line: &str, words: &str) {
     assert!(took < REFUSAL_TIME, "{line:.80} took {took:?}");
 }
 
-/// Returns the status line of the answer.
+/// Sends a raw HTTP request, and returns the whole response.
 fn send_http(port: u16, head: &str) -> String {
     let mut stream: TcpStream = connect(port);
     stream.set_read_timeout(Some(REFUSAL_TIME)).unwrap();
@@ -111,7 +111,7 @@ fn timed_input_past_each_limit_is_refused_within_a_second() {
     prlimit(Pid::from_raw(node.cast_signed()), Resource::As, limit).unwrap();
     let at_node = |line: &str, words: &str| assert_refused(&cluster, &format!("--data-dir n1 {line}"), words);
 
-    // Files that never end.
+    // These files never end.
     let endpoint = format!("127.0.0.1:{}", cluster.members[0].grpc);
     assert_refused(&cluster, "node --config /dev/zero", "more than 1048576 bytes");
     assert_refused(
@@ -127,7 +127,7 @@ fn timed_input_past_each_limit_is_refused_within_a_second() {
     at_node("kv put big -f -", "larger than");
     at_node("config put big -f -", "KiB");
 
-    // Single requests.
+    // Each of these requests exceeds a limit on its own.
     at_node(&format!("kv put {} a", "k".repeat(4_097)), "bytes of a key");
     at_node("settings set kv.max_value_kib=2048", "has no effect");
     let long = "a".repeat(100_000);
@@ -139,8 +139,8 @@ fn timed_input_past_each_limit_is_refused_within_a_second() {
         assert!(answer.starts_with(&format!("HTTP/1.1 {status}")), "{answer}");
     }
 
-    // Small keys count what they cost: 330 bytes each, not 10.
-    // Puts that are in progress together may pass the quota, so the store is filled before any put that must be refused.
+    // A small key counts with its real cost of 330 bytes, not 10. Concurrent puts may together exceed the quota, so the
+    // store is filled before any put that must be refused.
     let fitting = (1 << 20) / 330;
     let name_key = |at| format!("key{at:06}");
     assert_eq!(put_keys(&cluster, (0..fitting).map(name_key), b"1"), fitting);
@@ -149,7 +149,7 @@ fn timed_input_past_each_limit_is_refused_within_a_second() {
     at_node("kv put one-more 1", "kv.quota_mib");
     cluster.done(0, &["kv", "put", "key000000", "2"]);
 
-    // All specs together. A full cluster can still shrink.
+    // This quota covers all specs together. A cluster that has reached it can still shrink.
     for at in 0..8 {
         cluster.done(0, &["deploy", "-f", &write_large_service(&cluster, &format!("s{at}"), 60_000)]);
     }
@@ -167,7 +167,7 @@ fn timed_input_past_each_limit_is_refused_within_a_second() {
     (1..=8).for_each(|at| cluster.done(0, &["delete", &format!("s{at}")]));
     assert_eq!(read_quota_use(&cluster, "specs"), 0);
 
-    // A viewer that leaks watches is named, and an admin still gets one.
+    // The refusal names the viewer that leaks watches, and an admin can still open a watch.
     let token = cluster.json(0, &["token", "create", "board", "--role", "viewer"]).unwrap()["token"].clone();
     tokio::runtime::Runtime::new().unwrap().block_on(async {
         let port = cluster.members[0].grpc;

@@ -42,7 +42,7 @@ fn a_filter_finds_values_flags_and_cells_but_no_secret_for_a_viewer() {
             "{filter}"
         );
     }
-    // Only the table has the word `yes`.
+    // The word `yes` appears only in the table, not in the JSON.
     let table = String::from_utf8(cluster.run(0, &["services", "yes"]).stdout).unwrap();
     assert!(table.lines().count() == 2 && table.contains("web-2"), "{table}");
 

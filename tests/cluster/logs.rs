@@ -1,5 +1,5 @@
-//! What services write arrives whole, by whatever name and under whatever account, whoever of the node's processes dies;
-//! and `quorate logs` gives the part that was asked for.
+//! The output of a service arrives complete, whichever path and account it is written through and whichever of the
+//! node's processes dies. `quorate logs` returns the part that was asked for.
 
 use quorate_rig::wait::await_some;
 use rustix::process::Signal;
@@ -17,7 +17,7 @@ fn deploy(cluster: &Cluster, name: &str, more: &str, script: &str) {
     cluster.deploy(0, &format!("name: {name}\nexecutor: process\n{more}\nspec: {{command: {command}}}\n"));
 }
 
-/// Waits until the output of an instance ends so; all of it.
+/// Waits until the output of an instance ends with `end`, and returns all of that output.
 #[track_caller]
 fn written(cluster: &Cluster, name: &str, end: &str) -> String {
     await_some("it has written", || {
@@ -35,7 +35,7 @@ fn why(cluster: &Cluster, name: &str, words: &str) {
     });
 }
 
-/// The process that takes in the output of a node's services.
+/// Returns the pid of the process that collects the output of the node's services.
 fn log_writer(cluster: &Cluster) -> Option<u32> {
     let data = cluster.data(0).canonicalize().unwrap();
     let mut processes = std::fs::read_dir("/proc").unwrap().flatten();
@@ -57,14 +57,14 @@ fn every_line_arrives_by_whatever_name_and_whoever_dies_meanwhile() {
     assert_eq!(written(&cluster, "names/0", "more\n"), all);
 
     if rustix::process::getuid().is_root() {
-        // A worker under an account of its own opens what its master was given.
+        // A worker that runs as another account can open the streams that its master was given.
         let drops = "echo master; chroot --userspec=60001:60001 / /bin/sh -c 'echo worker > /dev/stderr'; \
                      echo end > /dev/stdout; exec sleep 600";
         deploy(&cluster, "drops", "", drops);
         assert_eq!(written(&cluster, "drops/0", "end\n"), "master\nworker\nend\n");
     }
 
-    // What a run writes last arrives before its end is told, and the next one follows it.
+    // The last output of a run arrives before its exit is reported, and the output of the next run follows it.
     deploy(&cluster, "brief", "restart: {backoff: 1s..1s}", "echo begun; printf last; exit 3");
     cluster.await_text("logs brief/0", "begun");
     let twice = await_some("it ran twice", || {
@@ -140,7 +140,7 @@ fn logs_gives_the_lines_that_were_asked_for() {
     let listed = logs(&cluster, &[]);
     assert!(listed.contains("INSTANCE") && listed.contains("web/1") && listed.contains("n1"), "{listed}");
 
-    // What has stopped is still told of.
+    // The output of stopped instances is still available.
     cluster.done(0, &["stop", "web"]);
     await_some("it has stopped", || {
         let rows = cluster.instances(0, "web")?;

@@ -1,4 +1,4 @@
-//! Nodes that die: what was acknowledged stays, and without a quorum that is said at once.
+//! Nodes that die: acknowledged writes survive, and a node without a quorum says so at once.
 
 use std::time::{Duration, Instant};
 
@@ -40,7 +40,7 @@ fn timed_without_a_quorum_writes_and_reads_are_refused_within_moments_and_nothin
     cluster.put(0, "kept", "yes");
     cluster.kill(1);
     cluster.kill(2);
-    // A write in the moment of the loss may have been appended: that one is told unknown, later ones refused.
+    // A write at the moment of the loss may have been appended, so its outcome is unknown. Later writes are refused.
     await_some("the lone node knows that it is alone", || {
         let output = cluster.run(0, &["kv", "put", "alone", "no"]);
         if output.status.code() == Some(3) { Ok(()) } else { Err(format!("{output:?}")) }

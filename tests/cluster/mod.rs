@@ -1,5 +1,5 @@
-//! Whole nodes as real processes on loopback: founded, joined, killed, restarted and wiped, steered by the
-//! real command line alone.
+//! Tests of whole nodes as real processes on loopback. Nodes are bootstrapped, joined, killed, restarted and wiped, and
+//! are controlled only through the real command line.
 
 mod access;
 mod accounts;

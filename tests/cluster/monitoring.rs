@@ -1,4 +1,4 @@
-//! Metrics as Prometheus reads them, and traces as a collector does.
+//! Metrics as Prometheus reads them, and traces as a collector receives them.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -13,7 +13,7 @@ use crate::cluster::foreign::{
 };
 use crate::cluster::rig::{Cluster, free_ports, workload};
 
-/// With the files of `configs/monitoring`, and all their times cut short.
+/// Starts Prometheus with the files in `configs/monitoring`, with all their intervals shortened.
 fn start_prometheus(programs: &Path, cluster: &Cluster, port: u16) -> KilledAtEnd {
     let dir = cluster.dir.path();
     let read = |name: &str| fs::read_to_string(project_file("configs/monitoring").join(name)).unwrap();
@@ -117,7 +117,7 @@ fn the_series_do_not_grow_with_deployments() {
                 all["items"][0]["name"] == "web" && all["items"][0]["verdict"]["word"] == "healthy"
             });
             let text = curl.send("GET /metrics").text;
-            // That one is left out while it is worked out anew.
+            // The series `node_may_die` is absent while its forecast is being recomputed.
             let lines = text.lines().filter(|line| !line.starts_with('#') && !line.contains("may_die"));
             let series: Vec<String> = lines.map(|line| line.rsplit_once(' ').unwrap().0.to_owned()).collect();
             println!("after {} deployments: {} series, {} bytes", round + 1, series.len(), text.len());
@@ -181,7 +181,7 @@ fn a_collector_of_others_shows_that_trace() {
         command
     };
     let _server = KilledAtEnd(tmux().arg("-D").stdin(Stdio::null()).spawn().unwrap());
-    // It outlives its terminal.
+    // The collector would outlive its terminal, so it needs a parent-death signal.
     let line = format!(
         "exec setpriv --pdeathsig KILL {}/otel-tui --disable-internal-metrics --host 127.0.0.1 --http {} --grpc {}",
         programs.display(),
@@ -201,7 +201,7 @@ fn a_collector_of_others_shows_that_trace() {
         if ["migrate db/0", "stop db/0", "start db/0"].iter().all(|name| screen.contains(name)) {
             return Ok(screen);
         }
-        // A timeline that is open takes in nothing more.
+        // An open timeline shows no new spans, so it is closed and opened again.
         run_to_success(
             tmux().args(["send-keys", if screen.contains("Timeline") { "Escape" } else { "Enter" }]),
         );

@@ -1,4 +1,4 @@
-//! Many moves: migrations whose nodes are killed half-way, and a long drain that is held to its dry run.
+//! Many moves: migrations whose nodes are killed halfway, and a long drain that is compared with its dry run.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -11,7 +11,8 @@ use serde_json::{Value, json};
 
 use crate::cluster::rig::Cluster;
 
-/// Counts on in its state folder and in the record `$0`. A start tells the checksum of a larger file.
+/// Increments a counter in the state folder, and appends each value to the record `$0`. Each start also records the
+/// checksum of a larger file.
 const COUNTER: &str = r#"cd "$QUORATE_STATE_DIR"; trap 'go=' TERM; go=1
 [ -e "$0" ] || { head -c 8000000 /dev/urandom > blob; echo 0 > count; }
 (trap '' TERM; cksum < blob >> "$0.sums"); read -r n < count
@@ -23,7 +24,8 @@ fn read_number(name: &str, default: u64) -> u64 {
     std::env::var(name).map_or(default, |text| text.parse().unwrap())
 }
 
-/// Its nodes are not taken for lost while they start again, or on a busy machine: a failover leaves state behind.
+/// Forms a cluster with a long lease, so that neither a restart nor a busy machine gets a node declared lost. A
+/// failover would leave the state behind.
 fn form_patient_cluster() -> Cluster {
     let cluster = Cluster::formed(3);
     cluster.done(0, &["settings", "set", "heartbeat.timeout=30s"]);

@@ -1,5 +1,5 @@
-//! Roads between nodes that can be cut: for each two nodes and each segment a relay on loopback that passes bytes
-//! on, or holds them back by direction, as a cut cable does: no error, only silence.
+//! Links between nodes that a test can cut. For each pair of nodes and each segment, a relay on loopback forwards
+//! bytes, or holds them back in either direction. As with a cut cable, there is no error, only silence.
 
 use std::collections::BTreeMap;
 use std::io::{Read, Write};
@@ -12,10 +12,10 @@ use serde_json::json;
 
 use crate::cluster::rig::free_ports;
 
-/// How often a pump looks whether its road is cut.
+/// How often a relay checks whether its link is cut.
 const LOOK: Duration = Duration::from_millis(5);
 
-/// From one node to another over one segment: bytes that the first sends, whoever dialled.
+/// One direction of a link: the sender, the receiver and the segment. It does not matter which node connected.
 type Way = (usize, usize, String);
 
 #[derive(Debug, Clone, Default)]
@@ -27,20 +27,20 @@ impl Gate {
     }
 }
 
-/// All roads.
+/// All links of a cluster.
 pub struct Net {
     segments: Vec<String>,
-    /// Ports that nodes publish; nobody listens there.
+    /// The ports that nodes advertise. Nothing listens on them.
     published: BTreeMap<(usize, String), u16>,
     relays: BTreeMap<Way, u16>,
     gates: BTreeMap<Way, Gate>,
     over: Arc<AtomicBool>,
-    /// Node n is known as 127.0.0.n, so that instances on several can have one port.
+    /// If true, node n has the address 127.0.0.n, so that instances on different nodes can use the same port.
     pub has_own_hosts: bool,
 }
 
 impl Net {
-    /// Roads between nodes that listen on these ports.
+    /// Creates the links between nodes that listen on these ports.
     pub fn new(segments: &[&str], binds: &[u16]) -> Self {
         let segments: Vec<String> = segments.iter().map(|segment| (*segment).to_owned()).collect();
         let places =
@@ -66,7 +66,7 @@ impl Net {
         format!("127.0.0.{}", if self.has_own_hosts { at + 1 } else { 1 })
     }
 
-    /// The lines of a node's file that say where it is reached.
+    /// Returns the config lines with the addresses that a node advertises.
     pub fn addresses(&self, at: usize) -> String {
         let line = |segment: &String| {
             let port = self.published[&(at, segment.clone())];
@@ -75,7 +75,7 @@ impl Net {
         format!("addresses: [{}]\n", self.segments.iter().map(line).collect::<Vec<_>>().join(", "))
     }
 
-    /// Where a node dials instead.
+    /// Returns, as JSON, the relay that a node dials in place of each advertised address.
     pub fn detours(&self, at: usize) -> String {
         let own = self.relays.iter().filter(|((from, ..), _)| *from == at);
         let line = |((_, to, segment), port): (&Way, &u16)| {
@@ -91,27 +91,27 @@ impl Net {
         }
     }
 
-    /// Nothing passes on a segment any more.
+    /// Blocks all traffic on a segment.
     pub fn cut_segment(&self, segment: &str) {
         self.set(true, |way| way.2 == segment);
     }
 
-    /// Nothing passes between these and all others.
+    /// Blocks all traffic between these nodes and the others.
     pub fn cut_off(&self, side: &[usize]) {
         self.set(true, |(from, to, _)| side.contains(from) != side.contains(to));
     }
 
-    /// Nothing that this node sends arrives anywhere.
+    /// Blocks everything that this node sends.
     pub fn mute(&self, node: usize) {
         self.set(true, |(from, ..)| *from == node);
     }
 
-    /// Nothing arrives at this node.
+    /// Blocks everything that is sent to this node.
     pub fn deafen(&self, node: usize) {
         self.set(true, |(_, to, _)| *to == node);
     }
 
-    /// Everything passes again.
+    /// Restores all links.
     pub fn heal(&self) {
         self.set(false, |_| true);
     }
@@ -121,13 +121,13 @@ impl Drop for Net {
     fn drop(&mut self) {
         self.over.store(true, Ordering::Release);
         for port in self.relays.values() {
-            // Wakes the listener, so that it sees the end.
+            // This wakes the listener, so that it notices the shutdown.
             drop(TcpStream::connect((Ipv4Addr::LOCALHOST, *port)));
         }
     }
 }
 
-/// Listens and passes on until it is over; gives its port.
+/// Starts a relay to port `to` that runs until `over` is set. Returns the relay's port.
 fn relay(to: u16, there: Gate, back: Gate, over: Arc<AtomicBool>) -> u16 {
     let (listener, datagrams) = std::iter::repeat_with(|| {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
@@ -145,7 +145,7 @@ fn relay(to: u16, there: Gate, back: Gate, over: Arc<AtomicBool>) -> u16 {
             if over.load(Ordering::Acquire) {
                 return;
             }
-            // Whoever does not listen is not there: the caller is left without a word.
+            // If the target does not listen, the caller's connection is closed without a response.
             let Ok(far) = TcpStream::connect((Ipv4Addr::LOCALHOST, to)) else { continue };
             for stream in [&near, &far] {
                 stream.set_nodelay(true).unwrap();
@@ -164,7 +164,8 @@ fn relay(to: u16, there: Gate, back: Gate, over: Arc<AtomicBool>) -> u16 {
     port
 }
 
-/// They need no answer, so they pass where one direction is cut and no connection can be made.
+/// Forwards datagrams. They need no reply, so they pass even when the opposite direction is cut and no
+/// connection can be made.
 fn pass_datagrams(socket: &UdpSocket, to: u16, gate: &Gate, over: &AtomicBool) {
     socket.set_read_timeout(Some(Duration::from_millis(200))).unwrap();
     let mut buffer = [0; 2_048];
@@ -187,7 +188,7 @@ fn pump(mut from: TcpStream, mut to: TcpStream, gate: &Gate, over: &AtomicBool) 
         match from.read(&mut buffer) {
             Ok(0) => break,
             Ok(count) => {
-                // What was read in the moment of the cut waits for its end like the rest.
+                // Bytes that were read at the moment of the cut are also held back until the link is restored.
                 while gate.shut() && !over.load(Ordering::Acquire) {
                     std::thread::sleep(LOOK);
                 }
@@ -200,12 +201,12 @@ fn pump(mut from: TcpStream, mut to: TcpStream, gate: &Gate, over: &AtomicBool) 
             Err(_) => break,
         }
     }
-    // The other pump sees the end too.
+    // Shutting down both sockets also ends the pump for the opposite direction.
     let _ = from.shutdown(Shutdown::Both);
     let _ = to.shutdown(Shutdown::Both);
 }
 
-/// The ways from one program to some ports, which are cut together. They last as long as the test.
+/// The links from one program to several ports, which are cut together. They last until the test ends.
 pub struct ProgramLinks {
     pub ports: Vec<u16>,
     gate: Gate,

@@ -1,4 +1,4 @@
-//! Notifications, counted by a receiver that every node reaches at all times.
+//! Notifications, counted by a receiver that every node can always reach.
 
 use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};
@@ -13,7 +13,7 @@ use crate::cluster::foreign::{Curl, KilledAtEnd, PostReceiver, project_file, run
 use crate::cluster::rig::Cluster;
 use crate::cluster::rollouts::assert_prints;
 
-/// With a service on each node, which is unhealthy while the file `broken` is there.
+/// Forms a cluster that notifies a receiver. Each node runs an instance that fails while the file `broken` exists.
 fn watched_cluster(times: &str) -> (Cluster, Arc<PostReceiver>) {
     let receiver = PostReceiver::start();
     let lines = format!("notify: {{{times}, receivers: [{{webhook: '{}'}}]}}\n", receiver.url);
@@ -27,7 +27,7 @@ fn watched_cluster(times: &str) -> (Cluster, Arc<PostReceiver>) {
     (cluster, receiver)
 }
 
-/// Waits for the message of this number, and fails if there are more.
+/// Waits for the message with this number, and fails if more messages have arrived.
 #[track_caller]
 fn await_message(receiver: &PostReceiver, number: usize, status: &str, words: &str) -> Value {
     let mut all = await_some(status, || {
@@ -51,12 +51,13 @@ fn await_delivery_in_log(cluster: &Cluster, at: usize, message: &Value) {
 
 #[test]
 fn each_incident_is_told_once_and_so_is_its_end() {
-    // A last survivor cannot tell dead from cut off, so it waits as long. Each cut here is healed before that.
+    // A last survivor cannot tell whether the others are dead or cut off, so it also waits for `cut_off_after`. Each
+    // cut in this test is healed before that time.
     let (mut cluster, receiver) = watched_cluster("after: 4s, cut_off_after: 25s");
     let broken = cluster.dir.path().join("broken");
     for round in 0..size_from("QUORATE_ROUNDS", 4) {
         let leader = await_some("a leader", || cluster.leader(0));
-        // First the leader, which is the one that would tell.
+        // The first victim is the leader, because the leader would normally send the notification.
         let victim = (leader + round / 5) % 3;
         let other = (leader + round / 5 + 1) % 3;
         let await_firing = |words: &str| await_message(&receiver, round * 2 + 1, "firing", words);
@@ -78,7 +79,7 @@ fn each_incident_is_told_once_and_so_is_its_end() {
             2 => {
                 [victim, other].into_iter().for_each(|at| cluster.kill(at));
                 firing = await_firing("has no quorum");
-                // What the survivor has said is in no log, and outlives its restart.
+                // The survivor's notification is not in the Raft log, but its record must survive a restart.
                 let survivor = 3 - victim - other;
                 await_some("it has noted that", || {
                     std::fs::read_to_string(cluster.data(survivor).join("incident.json"))

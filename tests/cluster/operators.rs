@@ -109,7 +109,7 @@ fn an_operator_cannot_read_the_secret_of_a_node_with_rules() {
     );
     await_text(&cluster, &["audit"], "denied: early has more rights");
 
-    // A service that an admin runs as root is out of an operator's reach, and so is all that it uses.
+    // An operator cannot change a service that an admin runs as root, or anything that the service uses.
     operator.with_input("A=1\n").may("config put settings -f input");
     operator.may("config put password --secret -f input");
     operator.may("publish input --name tools");
@@ -137,7 +137,7 @@ fn an_operator_cannot_read_the_secret_of_a_node_with_rules() {
         .with_input(&service("web", own, "configs: [password]\n"))
         .is_denied("deploy -f input", "the secret password");
 
-    // So are the data that an admin's service leaves behind, until an admin erases them.
+    // The data that an admin's service leaves behind are protected too, until an admin erases them.
     let script = "echo 1 >$QUORATE_INSTANCE_DIR/rows; echo stored; exec sleep 600";
     cluster
         .deploy(0, &format!("name: ledger\nspec: {{command: [sh, -c, '{script}']}}\nstop: {{grace: 1s}}\n"));
@@ -149,7 +149,7 @@ fn an_operator_cannot_read_the_secret_of_a_node_with_rules() {
     assert!(cluster.run(0, &["delete", "ledger", "--purge", "--yes"]).status.success());
     operator.may("plan -f input");
 
-    // An operator takes over a service within the rules, but cannot bring back its version that ran as root.
+    // An operator can take over a service within the rules, but cannot roll back to a version that ran as root.
     cluster.deploy(0, &service("web", "", ""));
     cluster.deploy(0, &service("web", own, ""));
     await_some("the version of root has gone", || {
