@@ -22,7 +22,7 @@ fn an_upgrade_of_the_package_leaves_what_runs_alone() {
     let files = std::fs::read_dir(out.path()).unwrap().flatten().map(|file| file.path());
     let package = files.into_iter().find(|file| file.extension().is_some_and(|end| end == "deb")).unwrap();
 
-    // Beside the package the host sees the program's own folder, for the libraries that this build needs.
+    // The host sees the program's folder as well as the package, because this build needs libraries from there.
     let host = UnitHost::begin(&root, &[Path::new(&program).parent().unwrap(), out.path()], &[]);
     let run = |arguments: &[&str]| -> Result<String, String> {
         let output = host.command().args(arguments).env("HOME", "/root").output().unwrap();
@@ -38,7 +38,7 @@ fn an_upgrade_of_the_package_leaves_what_runs_alone() {
         "{control}"
     );
     assert_eq!(done(&["dpkg", "--verify", "quorate"]), "");
-    // Root's home is closed, and stays so. A service with its own account runs all the same.
+    // Root's home stays closed to other accounts, and a service with its own account must still run.
     let deploy = |dir: &str| {
         let spec = "name: own\\nspec: {command: [sleep, 600], user: nobody}\\n";
         let line = format!("printf '{spec}' | quorate {dir} deploy --wait -f -");
@@ -50,7 +50,7 @@ fn an_upgrade_of_the_package_leaves_what_runs_alone() {
     done(&[&shell[..], &["quorate", "init", "--address", "127.0.0.1", "--name", "n1"]].concat());
     done(&["quorate", "install"]);
     deploy("");
-    // A node that was just restarted may not decide yet.
+    // A node that has just restarted may not be able to answer yet.
     let first = |list: &str| -> Result<Value, String> {
         let all: Value = serde_json::from_str(&run(&["quorate", "-o", "json", list])?).unwrap();
         Ok(all["items"][0].clone())
@@ -77,7 +77,7 @@ fn an_upgrade_of_the_package_leaves_what_runs_alone() {
     assert!(!left.status.success(), "its unit is left");
 }
 
-/// The demonstration comes up where there is nothing but the package, and ends with its standard input.
+/// Checks that the demo starts on a host that has only the package, and exits when its standard input is closed.
 fn shows_its_demo(quorate: &mut Command, meanwhile: impl FnOnce()) {
     let demo = quorate.args(["demo", "--headless"]).current_dir("/").env("HOME", "/root");
     let mut demo = demo.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();

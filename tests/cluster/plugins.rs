@@ -1,4 +1,4 @@
-//! Plugins: the two examples, each kind of call, and ones that misbehave.
+//! Plugins: the two examples, each kind of call, and plugins that misbehave.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -12,7 +12,7 @@ use crate::cluster::foreign::{Curl, project_file, run_to_success};
 use crate::cluster::rig::{Cluster, runs};
 use crate::cluster::rollouts::assert_prints;
 
-/// Gives its line of a node's file.
+/// Writes an executable plugin, and returns its line for a node's config file.
 fn write_plugin(dir: &Path, name: &str, text: &str, more: &str) -> String {
     let path = dir.join(name);
     fs::write(&path, text).unwrap();
@@ -48,7 +48,7 @@ fn plugins_that_misbehave_are_killed_and_named_and_the_node_goes_on() {
         ("fails", r#"echo '{"code": 7, "msg": "no licence"}'; exit 1"#, "no licence"),
     ];
     let lines = cases.map(|(name, body, _)| {
-        // The others have to reach their own limit first, also on a busy machine.
+        // The other plugins must hit their own limit before the timeout, even on a busy machine.
         let times = if name == "hangs" { "timeout: 5s, interval: 1h" } else { "timeout: 30s, interval: 1h" };
         write_plugin(&dir, name, &format!("#!/bin/sh\n{escape}\n{body}\n"), times)
     });

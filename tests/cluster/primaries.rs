@@ -1,4 +1,4 @@
-//! The role of primary on real nodes. The hooks are a shell script, and the test sets the offset that each member reports.
+//! The primary role on real nodes. The hooks are a shell script, and the test sets the offset that each member reports.
 
 use quorate_rig::wait::await_some;
 use rustix::process::Signal;
@@ -39,7 +39,7 @@ fn deploy_database(keys: &str) -> Cluster {
     cluster
 }
 
-/// Waits until so many members are ready in this term, and returns the service's `primary`.
+/// Waits until `ready` members are ready in this term, and returns the service's `primary`.
 #[track_caller]
 fn await_term(cluster: &Cluster, at: usize, term: u64, ready: usize) -> Value {
     await_some(&format!("{ready} ready members in term {term}"), || {

@@ -1,4 +1,4 @@
-//! Programs that use the SDKs against a cluster, and short ways to type commands at it.
+//! Programs that use the SDKs against a cluster, and helpers that run a command line against it.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -12,7 +12,7 @@ use quorate_sdk::Client;
 use crate::cluster::foreign::{Curl, project_file};
 use crate::cluster::rig::{Cluster, QUORATE, quorate};
 
-/// A token of the role `program`, and where the nodes are.
+/// A token with the role `program`, and the addresses of the nodes.
 #[derive(Clone)]
 pub struct ProgramAccess {
     pub token: String,
@@ -60,7 +60,7 @@ impl ProgramAccess {
         command
     }
 
-    /// An example of the Python SDK by its file, or of the Rust SDK by its name.
+    /// Returns the command for an SDK example. A file name selects a Python example, and a bare name a Rust example.
     pub fn example(&self, name: &str) -> Command {
         if Path::new(name).extension().is_none() {
             return self.command(Path::new(QUORATE).with_file_name("examples").join(name));
@@ -79,14 +79,14 @@ impl Cluster {
         path
     }
 
-    /// A command for the first node, in the test's folder.
+    /// Returns a command that runs against the first node, in the test's folder.
     pub fn typed_command(&self, line: &str) -> Command {
         let mut command = quorate();
         command.current_dir(self.dir.path()).arg("--data-dir").arg(self.data(0)).args(line.split(' '));
         command
     }
 
-    /// Whether it succeeded, and all that it said with single blanks between the words.
+    /// Runs a command line. Returns whether it succeeded, and all its output with single spaces between the words.
     fn run_typed(&self, line: &str) -> (bool, String) {
         let output = self.typed_command(line).output().unwrap();
         (
@@ -111,7 +111,7 @@ impl Cluster {
         assert!(!is_done && said.contains(words), "{line}: {said}");
     }
 
-    /// What a command says once it succeeds.
+    /// Retries a command line until it succeeds, and returns its output.
     #[track_caller]
     pub fn await_success(&self, line: &str) -> String {
         await_some(&format!("`{line}` succeeds"), || match self.run_typed(line) {
@@ -129,7 +129,7 @@ impl Cluster {
     }
 }
 
-/// The whole answer to one request, which is not tried again.
+/// Sends one HTTP request without retrying, and returns the whole response.
 pub fn fetch_page(host: &str, port: u16) -> Result<String, String> {
     let mut answer = String::new();
     let fetched = TcpStream::connect((host, port)).and_then(|mut stream| {

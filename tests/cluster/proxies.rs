@@ -1,4 +1,4 @@
-//! The catalogue as a real HAProxy follows it, and REST behind a real nginx.
+//! A real HAProxy that follows the catalogue, and the REST API behind a real nginx.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
@@ -47,7 +47,7 @@ fn ask_balancer(cluster: &Cluster, command: &str) -> Result<String, String> {
     Ok(text)
 }
 
-/// Waits until HAProxy has taken twenty more valid answers from a node.
+/// Waits until HAProxy has received twenty more valid answers from a node.
 fn await_resolutions(cluster: &Cluster, at: usize) {
     let count = || -> u64 {
         let text = ask_balancer(cluster, &format!("show resolvers r{at}")).unwrap();

@@ -1,4 +1,4 @@
-//! Many puts over one stream, as programs with many callers make them: each is a put like any other.
+//! Many puts over one stream, as a program with many callers sends them. Each behaves like a single put.
 
 use futures::future::join_all;
 use quorate_proto::error::ErrorCode;
@@ -39,7 +39,7 @@ async fn puts_of_one_stream_are_decided_each_on_its_own_whichever_node_takes_the
             assert_eq!(cluster.get((at + 1) % 3, &key(n)), format!("value {n}"));
         }
 
-        // One that is refused leaves its neighbours alone.
+        // A refused put does not affect the puts before and after it.
         let only_new = PutRequest { if_revision: Some(0), ..put(&key(0), "never") };
         let (before, refused, after) = tokio::join!(
             putter.put(put(&key(1), "before")),
@@ -50,7 +50,7 @@ async fn puts_of_one_stream_are_decided_each_on_its_own_whichever_node_takes_the
         assert!(before.is_ok() && after.is_ok());
         assert_eq!(cluster.get(at, &key(0)), "value 0");
 
-        // One that comes again with its request id is answered as before, and not done again.
+        // A put that is repeated with the same request id gets the first response, and is not applied again.
         let request = RequestId { client: format!("a-test-{at}"), sequence: 1, settled: 0 };
         let options = Some(WriteOptions { request: Some(request), ..WriteOptions::default() });
         let first = PutRequest { options, ..put(&key(3), "once") };

@@ -1,4 +1,4 @@
-//! Registry logins that credential helpers keep, as they reach an engine.
+//! Registry logins from credential helpers, as a container engine receives them.
 
 use std::os::unix::fs::PermissionsExt;
 use std::process::Command;

@@ -1,4 +1,4 @@
-//! Related services on real nodes, judged by the starts and stops that the workloads write down.
+//! Related services on real nodes, checked against the starts and stops that the workloads record.
 
 use std::path::PathBuf;
 
@@ -11,7 +11,7 @@ use crate::cluster::rig::{Cluster, send};
 struct Journal(PathBuf);
 
 impl Journal {
-    /// A service that takes `stop_s` seconds to stop, so that stops in the wrong order show.
+    /// Returns the spec of a service that takes `stop_s` seconds to stop, so that stops in the wrong order are visible.
     fn service(&self, name: &str, stop_s: f32, keys: &str) -> String {
         let path = self.0.display();
         let script = format!(
@@ -35,7 +35,7 @@ impl Journal {
     }
 }
 
-/// A lease that expires on a busy machine would add stops to the journal.
+/// Forms a cluster with a longer lease, because a lease that expired on a busy machine would add stops to the journal.
 fn form_cluster() -> (Cluster, Journal) {
     let mut cluster = Cluster::prepared(3);
     for member in &mut cluster.members {
@@ -91,7 +91,8 @@ fn a_stack_keeps_its_order_through_a_drain_a_killed_leader_and_a_cut() {
     let host = place_of(&cluster, 0, "disk");
     assert!(host != drained && host == place_of(&cluster, 0, "app"));
 
-    // A node without a lease stops all its instances at once; the others start nothing before both have stopped.
+    // A node without a lease stops all its instances at once. The others start nothing until both
+    // instances have stopped.
     let before = std::fs::read_to_string(&journal.0).unwrap().lines().count();
     cluster.net().cut_off(&[host]);
     await_some("both stop and start", || {

@@ -1,4 +1,4 @@
-//! REST as curl and schemathesis find it, asked of a follower.
+//! The REST API of a follower, tested with curl and schemathesis.
 
 use std::collections::BTreeSet;
 use std::process::Command;
@@ -19,7 +19,7 @@ fn deploy_by_follower(cluster: &Cluster) -> Curl {
     curl
 }
 
-/// Each request with its status and something that its answer holds.
+/// Each request, with its expected status and a text that its response must contain.
 #[rustfmt::skip]
 const TOUR: &[(&str, u16, &str)] = &[
     (DEPLOY, 200, r#""changed":false"#),
@@ -213,7 +213,7 @@ fn mistakes_change_nothing_and_a_write_is_repeated_safely() {
         ["a", "b", "a"].map(|key| curl.expect_json(&format!("PUT /kv?key={key}&request_id=script x"), 200));
     assert!(first == again && first != other, "{first} {other} {again}");
 
-    // The leader has a write in its own log when it finds that nobody answers.
+    // The leader has already appended the write when it finds that no follower answers, so the outcome is unknown.
     let leader = cluster.leader(0).unwrap();
     let curl = Curl::of_node(&cluster, leader);
     let others = [1, 2].map(|step| (leader + step) % 3);
@@ -261,7 +261,7 @@ fn drawn_requests_find_nothing() {
     let testers = find_part("testers");
     let cluster = Cluster::formed(3);
     let curl = deploy_by_follower(&cluster);
-    // So that no drawn number of instances fills the host.
+    // The quota keeps a randomly generated number of replicas from filling the host.
     curl.expect_json(r#"PATCH /groups/shop {"values": {"instances": "3"}}"#, 200);
     let [examples, seed] = [("QUORATE_EXAMPLES", 5), ("QUORATE_SEED", 1)]
         .map(|(name, short)| size_from(name, short).to_string());

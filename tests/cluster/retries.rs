@@ -1,4 +1,4 @@
-//! Webhooks and trace collectors that ask for a pause, or accept only a part.
+//! Webhooks and trace collectors that ask for a pause, or accept only part of a request.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpListener;
@@ -15,7 +15,8 @@ struct ReceivedPost {
     body: String,
 }
 
-/// Answers the first request with 429 and a pause of four seconds, and accepts a part of each later one.
+/// Starts a server that answers the first request with 429 and a pause of four seconds, and accepts
+/// part of each later one.
 fn start_busy_server() -> (String, Receiver<ReceivedPost>) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
@@ -39,7 +40,7 @@ fn start_busy_server() -> (String, Receiver<ReceivedPost>) {
     (url, posts)
 }
 
-/// Returns the request line of a post that was repeated after the pause.
+/// Waits until a post is repeated after the pause, and returns its request line.
 #[track_caller]
 fn await_repeated_post(posts: &Receiver<ReceivedPost>) -> String {
     let [first, second] = [(); 2].map(|()| posts.recv_timeout(SOON).unwrap());

@@ -1,5 +1,5 @@
-//! A cluster of real node processes in a folder of its own, on ports that nobody uses. All of it, guards and
-//! instances too, hangs on a pipe that this process holds: nothing outlives a test.
+//! A cluster of real node processes in a temporary folder, on unused ports. All its processes, including guards and
+//! instances, end when a pipe that the test process holds is closed, so nothing outlives a test.
 
 use std::io::Write;
 use std::net::Ipv4Addr;
@@ -15,10 +15,10 @@ use serde_json::Value;
 
 use crate::cluster::net::Net;
 
-/// The program that is tested.
+/// The path of the program under test.
 pub const QUORATE: &str = env!("CARGO_BIN_EXE_quorate");
 
-/// A service that tells of itself in `record`.
+/// Returns the spec of a service that runs the sample workload, which logs its events to the file `record`.
 pub fn workload(name: &str, extra: &str, record: &Path) -> String {
     format!(
         "name: {name}\n{extra}\nspec: {{command: [{}, workload, --record, {}]}}\nstop: {{grace: 2s}}\n",
@@ -35,7 +35,7 @@ pub struct Line {
     pub boottime_ns: u64,
 }
 
-/// Everything a workload's record holds; a line being written is left out.
+/// Reads all lines of a workload's record, except one that is still being written.
 pub fn record(path: &Path) -> Vec<Line> {
     let text = std::fs::read_to_string(path).unwrap_or_default();
     text.lines().filter_map(|line| serde_json::from_str(line).ok()).collect()
@@ -60,11 +60,12 @@ pub struct Member {
     /// A command that prepares the node's process and then executes its remaining arguments.
     pub wrapper: Vec<String>,
     pub name: String,
-    /// What its next process is started from.
+    /// The executable from which the node is started next time.
     pub program: PathBuf,
-    /// Lines of its file: how soon it is taken for dead, and its instances for healthy.
+    /// The lines of the config file that set how soon the node is declared dead, and how soon its
+    /// instances count as healthy.
     pub timing: &'static str,
-    /// More lines.
+    /// Further lines of the config file.
     extra: String,
     pub bind: u16,
     pub grpc: u16,
@@ -73,7 +74,7 @@ pub struct Member {
     launch: Option<Launch>,
 }
 
-/// Starts a node that is no child of the test, with these further arguments.
+/// Starts a node that is not a child process of the test, with these additional arguments.
 type Launch = Box<dyn Fn(&[&str]) + Send + Sync>;
 
 impl Member {
@@ -91,12 +92,12 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// `count` nodes that have formed a cluster: all vote and hold a lease.
+    /// Returns a cluster of `count` running nodes, all of which vote and hold a lease.
     pub fn formed(count: usize) -> Self {
         Self::prepared(count).form()
     }
 
-    /// Starts all nodes and has them form a cluster.
+    /// Starts all nodes, and waits until they all vote and hold a lease.
     pub fn form(self) -> Self {
         let count = self.members.len();
         let mut cluster = self;
@@ -119,7 +120,7 @@ impl Cluster {
         cluster
     }
 
-    /// Files for `count` nodes; none runs. The first one founds the cluster.
+    /// Writes the config files of `count` nodes without starting them. The first node bootstraps the cluster.
     pub fn prepared(count: usize) -> Self {
         let dir = tempfile::Builder::new().prefix("quorate-cluster-").tempdir().unwrap();
         let (held, hold) = rustix::pipe::pipe_with(rustix::pipe::PipeFlags::CLOEXEC).unwrap();
@@ -128,7 +129,7 @@ impl Cluster {
         let members = (0..count).map(|at| Member {
             name: format!("n{}", at + 1),
             program: std::env::var_os("QUORATE_PROGRAM").map_or(QUORATE.into(), PathBuf::from),
-            // Elections wait for a busy machine; leases are short enough for a test.
+            // The election timeouts tolerate a busy machine, and the leases are short enough for a test.
             timing: "heartbeat: {interval: 250ms, timeout: 2500ms}\n\
                      timing: {raft_heartbeat: 50ms, election_min: 300ms, election_max: 600ms}\n\
                      service: {min_uptime: 0s}\n",
@@ -147,12 +148,12 @@ impl Cluster {
         cluster
     }
 
-    /// Puts the nodes on these segments, with a road between each two on each that can be cut.
+    /// Puts the nodes on these network segments. Each pair of nodes has a link on each segment, which can be cut.
     pub fn apart(self, segments: &[&str]) -> Self {
         self.with_net(segments, false)
     }
 
-    /// Apart, and each known by an address of its own.
+    /// Works like `apart` with one segment, and gives each node its own IP address.
     pub fn on_own_hosts(self) -> Self {
         self.with_net(&["main"], true)
     }
@@ -169,7 +170,7 @@ impl Cluster {
         self
     }
 
-    /// The roads between the nodes.
+    /// Returns the links between the nodes.
     pub fn net(&self) -> &Net {
         self.net.as_ref().expect("the nodes are apart")
     }
@@ -178,7 +179,7 @@ impl Cluster {
         self.dir.path().join(format!("{}.detours", self.members[at].name))
     }
 
-    /// More lines of a node's file, before it starts.
+    /// Adds lines to a node's config file before the node starts, and returns the cluster.
     pub fn also(mut self, at: usize, lines: &str) -> Self {
         self.members[at].extra.push_str(lines);
         self.write_file(at);
@@ -206,13 +207,13 @@ impl Cluster {
         self.dir.path().join(&self.members[at].name)
     }
 
-    /// Adds lines to a node's file, before it is started.
+    /// Adds lines to a node's config file before the node starts.
     pub fn append(&mut self, at: usize, lines: &str) {
         self.members[at].extra.push_str(lines);
         self.write_file(at);
     }
 
-    /// The command that a node is started by.
+    /// Returns the command that starts a node.
     pub fn command(&self, at: usize) -> Command {
         let member = &self.members[at];
         let mut words = member.wrapper.iter().map(Path::new).chain([member.program.as_path()]);
@@ -224,12 +225,12 @@ impl Cluster {
         command
     }
 
-    /// One more end of the pipe that everything hangs on.
+    /// Returns a copy of the read end of the pipe whose closing ends all processes of the cluster.
     pub fn held(&self) -> Stdio {
         Stdio::from(self.held.try_clone().unwrap())
     }
 
-    /// This starts the node in place of a process of this test's own.
+    /// Makes `start` call `launch` for this node instead of spawning a child process.
     pub fn launch_by(&mut self, at: usize, launch: impl Fn(&[&str]) + Send + Sync + 'static) {
         self.members[at].launch = Some(Box::new(launch));
     }
@@ -252,20 +253,20 @@ impl Cluster {
         self.members[at].child = Some(child);
     }
 
-    /// Starts a node by the token of the first.
+    /// Starts a node with a join token from the first node.
     pub fn join(&mut self, at: usize) {
         let token = self.json(0, &["join-token"]).unwrap()["token"].as_str().unwrap().to_owned();
         self.start(at, &["--token", &token]);
     }
 
-    /// Ends a node's process as a crash would.
+    /// Kills a node's process, as a crash would.
     pub fn kill(&mut self, at: usize) {
         let mut child = self.members[at].child.take().expect("the node was started");
         child.kill().unwrap();
         child.wait().unwrap();
     }
 
-    /// Waits for a node's process to end by itself; what it said last.
+    /// Waits until a node's process exits by itself. Returns its exit code and its standard error.
     pub fn ended(&mut self, at: usize) -> (i32, String) {
         let name = self.members[at].name.clone();
         let mut child = self.members[at].child.take().expect("the node was started");
@@ -275,7 +276,7 @@ impl Cluster {
         (status.code().unwrap_or(-1), said)
     }
 
-    /// What `/readyz` says.
+    /// Returns true if the node answers `/readyz` with status 200.
     pub fn is_ready(&self, at: usize) -> bool {
         http_get(self.members[at].http, "/readyz").is_ok_and(|answer| answer.starts_with("HTTP/1.1 200"))
     }
@@ -288,7 +289,8 @@ impl Cluster {
         );
     }
 
-    /// Waits until the cluster knows a node as armed: before that, its silence proves nothing.
+    /// Waits until the cluster knows that a node is armed. Until then, the node's silence is no evidence that its
+    /// instances have stopped.
     pub fn await_armed(&self, of: usize) {
         await_some("the node is armed", || {
             self.node(0, of)
@@ -302,12 +304,12 @@ impl Cluster {
         lines.into_iter().rev().collect::<Vec<_>>().join("\n")
     }
 
-    /// A command to one node.
+    /// Runs a command against one node.
     pub fn run(&self, at: usize, arguments: &[&str]) -> Output {
         quorate().arg("--data-dir").arg(self.data(at)).args(arguments).output().unwrap()
     }
 
-    /// A command to one node, its JSON or its error.
+    /// Runs a command against one node, and returns its JSON output or its error message.
     pub fn json(&self, at: usize, arguments: &[&str]) -> Result<Value, String> {
         let output = self.run(at, &[&["-o", "json"], arguments].concat());
         if !output.status.success() {
@@ -316,7 +318,7 @@ impl Cluster {
         serde_json::from_slice(&output.stdout).map_err(|error| error.to_string())
     }
 
-    /// Writes a key through a node, again until it is acknowledged.
+    /// Writes a key through a node, and retries until the write is acknowledged.
     pub fn put(&self, at: usize, key: &str, value: &str) {
         await_some("a write is acknowledged", || {
             let output = self.run(at, &["kv", "put", key, value]);
@@ -328,7 +330,7 @@ impl Cluster {
         });
     }
 
-    /// Reads a key through a node, again while an election is under way.
+    /// Reads a key through a node, and retries while an election is in progress.
     #[track_caller]
     pub fn get(&self, at: usize, key: &str) -> String {
         await_some("a read is answered", || {
@@ -341,7 +343,7 @@ impl Cluster {
         })
     }
 
-    /// A command that is given again while an election is under way.
+    /// Runs a command and retries until it succeeds, since an election may be in progress.
     #[track_caller]
     pub fn done(&self, at: usize, arguments: &[&str]) {
         await_some("the command is taken", || {
@@ -354,7 +356,7 @@ impl Cluster {
         });
     }
 
-    /// The row of a node, as another sees it.
+    /// Returns the row of node `of`, as node `at` reports it.
     pub fn node(&self, at: usize, of: usize) -> Result<Value, String> {
         let nodes = self.json(at, &["nodes"])?;
         let items = nodes["items"].as_array().cloned().unwrap_or_default();
@@ -362,7 +364,7 @@ impl Cluster {
         found.ok_or_else(|| nodes.to_string())
     }
 
-    /// The place of the node with a name.
+    /// Returns the index of the node with this name.
     pub fn place(&self, name: &Value) -> usize {
         self.members.iter().position(|member| name == member.name.as_str()).unwrap()
     }
@@ -379,14 +381,14 @@ impl Cluster {
         self.done(at, &["deploy", "-f", file.to_str().unwrap()]);
     }
 
-    /// The rows of a service's instances.
+    /// Returns the rows of a service's instances.
     pub fn instances(&self, at: usize, service: &str) -> Result<Vec<Value>, String> {
         let all = self.json(at, &["instances"])?;
         let items = all["items"].as_array().cloned().unwrap_or_default();
         Ok(items.into_iter().filter(|item| item["service"] == service).collect())
     }
 
-    /// Waits until exactly so many instances of a service run; their rows.
+    /// Waits until a service has exactly `count` instances and all are running. Returns their rows.
     #[track_caller]
     pub fn running(&self, at: usize, service: &str, count: usize) -> Vec<Value> {
         await_some("the service runs", || {
@@ -396,7 +398,7 @@ impl Cluster {
         })
     }
 
-    /// Which node leads, by its place.
+    /// Returns the index of the leader, as node `at` reports it.
     pub fn leader(&self, at: usize) -> Result<usize, String> {
         let nodes = self.json(at, &["nodes"])?;
         let items = nodes["items"].as_array().cloned().unwrap_or_default();
@@ -413,7 +415,7 @@ impl Drop for Cluster {
                 eprintln!("--- {}\n{}", self.members[at].name, self.log_tail(at));
             }
         }
-        // Guards end with everything they started; nodes end of themselves, or are made to.
+        // Closing the pipe ends the guards and everything they started. A node that does not exit by itself is killed.
         drop(self.hold.take());
         for member in &mut self.members {
             if let Some(mut child) = member.child.take() {
@@ -428,23 +430,24 @@ impl Drop for Cluster {
     }
 }
 
-/// Sends a signal to a process that this test, or a guard of it, started.
+/// Sends a signal to a process that this test or one of its guards started.
 pub fn send(pid: u32, signal: Signal) {
     kill_process(Pid::from_raw(i32::try_from(pid).unwrap()).unwrap(), signal).unwrap();
 }
 
-/// Does a process run? A zombie does not.
+/// Returns true if the process exists and is not a zombie.
 pub fn runs(pid: u64) -> bool {
     std::fs::read_to_string(format!("/proc/{pid}/stat"))
         .is_ok_and(|stat| stat.rsplit_once(") ").is_some_and(|(_, rest)| !rest.starts_with(['Z', 'X'])))
 }
 
-/// The real program, asked of nothing but what its arguments say.
+/// Returns a command for the program under test, without the environment variables that select a
+/// cluster or credentials.
 pub fn quorate() -> Command {
     program(Path::new(QUORATE))
 }
 
-/// The same with another program.
+/// Works like `quorate`, for the executable at `path`.
 pub fn program(path: &Path) -> Command {
     let mut command = Command::new(path);
     for name in
@@ -466,7 +469,7 @@ pub fn http_get(port: u16, path: &str) -> std::io::Result<String> {
     Ok(answer)
 }
 
-/// Ports of this test's own.
+/// Returns ports that are reserved for this test.
 pub fn free_ports(count: usize) -> Vec<u16> {
     (0..count).map(|_| free_port()).collect()
 }

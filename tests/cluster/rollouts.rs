@@ -1,4 +1,4 @@
-//! Versions, canaries, groups and dry runs by the command line, judged by what the processes wrote down.
+//! Versions, canaries, groups and dry runs through the command line, checked against what the processes record.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -8,7 +8,7 @@ use quorate_rig::wait::await_some;
 
 use crate::cluster::rig::{Cluster, never_twice, record, workload};
 
-/// The exit code of a command, and all that it printed.
+/// Runs a command line against the second node, and returns its exit code and all its output.
 pub fn run_line(cluster: &Cluster, line: &str) -> (i32, String) {
     let output = cluster.run(1, &line.split(' ').collect::<Vec<_>>());
     (output.status.code().unwrap(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
@@ -26,7 +26,7 @@ fn deploy_line(cluster: &Cluster, text: &str) -> String {
     format!("deploy -f {}", file.display())
 }
 
-/// The processes that wrote to a record, and whether each has stopped.
+/// Returns the pids that wrote to a record, and whether each process has stopped.
 fn list_runs(path: &Path) -> BTreeMap<u32, bool> {
     record(path).into_iter().map(|line| (line.pid, line.event == "stop")).collect()
 }
@@ -36,7 +36,7 @@ fn timed_a_crashing_canary_is_gone_and_the_old_version_whole_within_ten_seconds(
     let cluster = Cluster::formed(3);
     for (name, replicas) in [("web", 3), ("db", 1)] {
         let path = cluster.dir.path().join(name);
-        // The uptime that nodes ask for by default.
+        // Five seconds is the default `min_uptime` of a node.
         let good = workload(
             name,
             &format!("replicas: {replicas}\nupdate: {{canary: 1}}\nhealth: {{min_uptime: 5s}}"),

@@ -1,5 +1,5 @@
-//! The second pass of a migration sends only what changed, and misses no change: neither one through `mmap` nor one that
-//! keeps size and time, also when a node restarts between the passes.
+//! The second pass of a migration sends only what changed. It misses neither a change through `mmap` nor one that keeps
+//! the size and modification time, even when a node restarts between the passes.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -13,9 +13,9 @@ use crate::cluster::rig::{Cluster, quorate};
 
 const MIB: u64 = 1 << 20;
 
-/// Makes three files of 3 MiB and a small one. When it is told to stop, which is after the first pass, it waits for the
-/// file `gate` and then changes one block of two files. Its mapped page is dirty from the start, so that the kernel
-/// notices the second write only if the file was synced in between.
+/// Creates three files of 3 MiB and a small one. When the service is told to stop, which is after the first pass, it
+/// waits for the file `gate` and then changes one block in each of two files. Its mapped page is dirty from the start,
+/// so the kernel notices the second write only if the file was synced in between.
 const SERVICE: &str = r#"
 import mmap, os, signal, sys, time
 signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])
@@ -53,7 +53,7 @@ fn await_file(path: &Path) -> fs::Metadata {
     })
 }
 
-/// Returns the number of the operation.
+/// Starts a migration, and returns the id of the operation.
 fn begin_move(cluster: &Cluster, to: usize) -> Value {
     let arguments = ["migrate", "db", "--to", &cluster.members[to].name];
     await_some("the move begins", || cluster.json(0, &arguments))["operation"].clone()
@@ -65,8 +65,8 @@ fn find_operation(cluster: &Cluster, id: &Value) -> Result<Value, String> {
     found.cloned().ok_or_else(|| all.to_string())
 }
 
-/// Moves the service, checks what arrived, and returns the bytes of both passes. `between` runs between the passes, with
-/// the places of the source and the target.
+/// Moves the service, checks what arrived, and returns the bytes that each pass copied. `between` runs between the
+/// passes, and gets the indexes of the source and the target.
 fn move_service(between: impl FnOnce(&mut Cluster, usize, usize)) -> [u64; 2] {
     let mut cluster = Cluster::formed(3);
     // A node that restarts, or a busy machine, must not cause a failover.
@@ -91,7 +91,8 @@ fn move_service(between: impl FnOnce(&mut Cluster, usize, usize)) -> [u64; 2] {
         }
         let operation = find_operation(&cluster, &id)?;
         if let Some(result) = operation["result"].as_str() {
-            // On a busy machine the target may seem to be gone for a moment, which ends a move before it stops anything.
+            // On a busy machine the target may seem to be gone for a moment. The move then fails before
+            // it stops the service.
             assert!(result.contains("cannot take"), "{result}");
             id = begin_move(&cluster, target);
         }

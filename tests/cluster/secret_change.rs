@@ -1,4 +1,5 @@
-//! The cluster's secret and its certificates are changed under load: nothing is refused, restarted or lost.
+//! Changes the cluster's secret and certificates under load. No call is refused, no instance restarts,
+//! and no lease is lost.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -22,7 +23,7 @@ fn the_secret_changes_under_load_without_a_refused_call_or_a_lost_lease() {
     let old = std::fs::read_to_string(cluster.data(0).join("secret")).unwrap();
     let stop = Arc::new(AtomicBool::new(false));
     let done = Arc::new(AtomicU64::new(0));
-    // One client keeps its connections, the other makes a new one for each call; both know the old secret alone.
+    // One client keeps its connection, and the other connects again for each call. Both know only the old secret.
     let clients = [false, true].map(|connects_anew| {
         let stop = stop.clone();
         let done = done.clone();
@@ -82,7 +83,7 @@ fn the_secret_changes_under_load_without_a_refused_call_or_a_lost_lease() {
         let left = cluster.json(2, &["status", "--local"])?["standing"]["lease_left_ms"].as_u64();
         if left > Some(15_000) { Ok(()) } else { Err(format!("{left:?}")) }
     });
-    // A node that starts anew has the new one too, and a lease is never lost on the way.
+    // A restarted node also has the new secret, and no lease is lost at any point.
     cluster.kill(2);
     cluster.start(2, &[]);
     cluster.ready(2);

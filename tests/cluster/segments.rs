@@ -1,5 +1,5 @@
-//! Real nodes on two networks that are cut: one network lost costs nothing, one way lost costs the leader its
-//! place, and whoever is alone says so.
+//! Real nodes on two network segments that are cut. Losing one segment has no cost, a leader that loses one direction
+//! is replaced, and an isolated node reports its isolation.
 
 use std::time::{Duration, Instant};
 
@@ -13,7 +13,7 @@ fn verdicts(cluster: &Cluster, at: usize) -> Result<Vec<Value>, String> {
     links["verdicts"].as_array().cloned().ok_or_else(|| links.to_string())
 }
 
-/// Waits until a node tells nothing but these kinds.
+/// Waits until a node's verdicts on its links have exactly these kinds, and returns the verdicts.
 #[track_caller]
 fn tells(cluster: &Cluster, at: usize, kinds: &[&str]) -> Vec<Value> {
     await_some(&format!("{} tells {kinds:?}", cluster.members[at].name), || {
@@ -28,7 +28,7 @@ fn rows(cluster: &Cluster, at: usize) -> Vec<Value> {
     cluster.json(at, &["links", "--local"]).unwrap()["rows"].as_array().cloned().unwrap_or_default()
 }
 
-/// What must not change: lease epochs, tokens and processes.
+/// Returns the values that must not change: lease epochs, tokens and processes.
 fn standing(cluster: &Cluster, at: usize) -> Vec<String> {
     let nodes = cluster.json(at, &["nodes"]).unwrap();
     let epochs = nodes["items"].as_array().unwrap().iter().map(|node| node["lease_epoch"].to_string());
@@ -70,7 +70,7 @@ fn timed_a_lost_segment_is_a_degraded_path_that_costs_no_lease_and_moves_nothing
         });
         cluster.put(at, &format!("while cut {at}"), "kept");
     }
-    // Longer than a lease: whoever had lost its way would have lost it by now.
+    // This is longer than a lease, so a node without a working link would lose its lease in this time.
     let cut = Instant::now();
     while cut.elapsed() < Duration::from_secs(4) {
         assert!((0..3).all(|at| cluster.is_ready(at)), "a node lost its lease");
@@ -101,7 +101,7 @@ fn timed_an_isolated_leader_says_so_refuses_writes_and_is_no_leader_to_the_other
         let output = cluster.run(old, &["kv", "put", "alone", "no"]);
         if output.status.code() == Some(3) { Ok(()) } else { Err(format!("{output:?}")) }
     });
-    // The fastest of a few: the others may have waited for this machine.
+    // Only the fastest of several attempts counts, because a busy machine may delay the others.
     let refused = || {
         let began = Instant::now();
         let output = cluster.run(old, &["kv", "put", "alone", "no"]);
@@ -125,7 +125,8 @@ fn timed_an_isolated_leader_says_so_refuses_writes_and_is_no_leader_to_the_other
     }
 }
 
-/// Cuts one direction at the leader; `hearer` tells which node then hears what it cannot answer.
+/// Cuts one direction at the leader. Given the leader's index, `hearer` returns a node that then receives messages
+/// which it cannot answer.
 fn one_way(cut: impl Fn(&Cluster, usize), hearer: impl Fn(usize) -> usize) {
     let cluster = Cluster::prepared(3).apart(&["a", "b"]).form();
     let old = await_some("a leader", || cluster.leader(0));

@@ -1,4 +1,4 @@
-//! Services on real nodes: placed, adopted after a restart, moved by a drain, and never twice.
+//! Services on real nodes: they are placed, adopted after a restart and moved by a drain, and never run twice.
 
 use quorate_rig::wait::await_some;
 use rustix::process::Signal;
@@ -68,7 +68,7 @@ fn an_exclusive_service_of_a_lost_node_waits_for_evidence_and_starts_on_an_attes
             Err(format!("{rows:?} {why}"))
         }
     });
-    // Its guard ended it by itself: the lease ran out.
+    // The guard stops the instance by itself when the lease expires.
     await_some("the old copy is gone", || {
         if runs(row["pid"].as_u64().unwrap()) { Err("it runs".to_owned()) } else { Ok(()) }
     });
@@ -152,7 +152,7 @@ fn a_node_that_leaves_is_drained_and_forgotten() {
     never_twice(&record_of);
 }
 
-/// The counter that the workload keeps in its state folder.
+/// Returns the counter that the workload keeps in its state folder.
 fn counter(cluster: &Cluster, at: usize) -> u64 {
     let folder = cluster.data(at).join("instances/solo.0/data");
     let files: Vec<_> = std::fs::read_dir(&folder).into_iter().flatten().flatten().collect();
@@ -160,7 +160,7 @@ fn counter(cluster: &Cluster, at: usize) -> u64 {
     texts.filter_map(|text| text.trim().parse().ok()).max().unwrap_or(0)
 }
 
-/// Waits for the migration of `solo` to end; its result.
+/// Waits until the migration of `solo` ends, and returns its result.
 fn migrated(cluster: &Cluster, at: usize) -> String {
     await_some("the migration ends", || {
         let operations = cluster.json(at, &["operations"])?;

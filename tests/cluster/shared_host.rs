@@ -1,5 +1,5 @@
-//! What a node leaves to be seen or used by others on its host: no secret among the processes and in what it
-//! starts, no open file of its parent's, and a plain word where its traffic can be read.
+//! What a node exposes to others on its host. The secret appears in no process list and in no process that the node
+//! starts, and services inherit no open file from the node's parent.
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -7,12 +7,12 @@ use std::process::{Child, Stdio};
 
 use crate::cluster::rig::{Cluster, quorate};
 
-/// Processes whose command line holds a text, with what else stands there.
+/// Returns the path and content of each process's command line that contains `text`.
 fn shown_by(text: &str) -> Vec<String> {
     found_in("cmdline", text)
 }
 
-/// Processes in whose file of /proc a text stands.
+/// Returns the path and content of each `/proc/PID/<file>` that contains `text`.
 fn found_in(file: &str, text: &str) -> Vec<String> {
     let processes = std::fs::read_dir("/proc").unwrap().flatten();
     let numbered = processes.filter(|entry| entry.file_name().to_string_lossy().parse::<u32>().is_ok());
@@ -31,7 +31,7 @@ fn token_of(cluster: &Cluster) -> (String, String) {
     (token, secret)
 }
 
-/// A file of the cluster's folder that its owner alone can read.
+/// Writes a file in the cluster's folder that only its owner can read.
 fn private_file(cluster: &Cluster, name: &str, bytes: &[u8]) -> PathBuf {
     let path = cluster.dir.path().join(name);
     std::fs::write(&path, bytes).unwrap();
@@ -39,7 +39,7 @@ fn private_file(cluster: &Cluster, name: &str, bytes: &[u8]) -> PathBuf {
     path
 }
 
-/// A node's process that the cluster does not end.
+/// A node process that `Cluster` does not manage. It is killed when this value is dropped.
 struct Started(Child);
 
 impl Drop for Started {
@@ -49,7 +49,7 @@ impl Drop for Started {
     }
 }
 
-/// Starts a node by a shell that opens more for it: what holds the cluster is its descriptor 3.
+/// Starts a node through a shell that applies these redirections. The node gets the cluster's pipe as descriptor 3.
 fn start_by_shell(cluster: &Cluster, at: usize, redirections: &str, arguments: &[&str]) -> Started {
     let script = format!("exec \"$0\" node --demo --hold 3 --config \"$@\" 3<&0 {redirections}");
     let said = std::fs::File::create(cluster.dir.path().join("by-shell.err")).unwrap();
@@ -98,13 +98,13 @@ fn a_token_is_read_from_a_file_or_a_pipe_and_needed_once() {
     cluster.start(0, &[]);
     cluster.ready(0);
     let (token, _) = token_of(&cluster);
-    // As an editor of another system leaves it.
+    // The file has a byte order mark, CRLF and spaces, as an editor on another system may leave it.
     let file = private_file(&cluster, "token", format!("\u{feff}\r\n  {token} \t\r\n").as_bytes());
     cluster.start(1, &["--token-file", file.to_str().unwrap()]);
     cluster.ready(1);
     let piped = start_by_shell(&cluster, 2, &format!("<'{}'", file.display()), &["--token-file", "-"]);
     cluster.ready(2);
-    // Whoever removes the file after the join, or has no cluster to ask for a token, starts the node all the same.
+    // After the join, a node restarts even if its token file was removed or no token is available.
     std::fs::remove_file(&file).unwrap();
     cluster.kill(1);
     cluster.start(1, &["--token-file", file.to_str().unwrap()]);

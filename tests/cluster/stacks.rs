@@ -8,7 +8,7 @@ use crate::cluster::container::require_engine;
 use crate::cluster::rig::Cluster;
 use crate::cluster::state_folders::Image;
 
-/// `worker` asks `db` by name, and notes each answer in the shared volume and then in its own.
+/// `worker` requests a page from `db` by name, and logs each answer to the shared volume and then to its own.
 const STACK: &str = "group: shop
 x-common: &common {image: IMAGE, pull: never, network: group, init: true, mounts: ['/bin/busybox:/sh:ro']}
 name: db
@@ -35,7 +35,7 @@ fn a_stack_keeps_every_write_to_its_volumes_through_a_move() {
     require_engine();
     let mut cluster = Cluster::prepared(2);
     for at in 0..2 {
-        // An engine that makes networks can keep a busy host from answering for seconds.
+        // An engine that is creating networks can keep a busy host from answering for seconds.
         cluster.members[at].timing =
             "heartbeat: {interval: 250ms, timeout: 30s}\nservice: {min_uptime: 0s}\n";
         cluster = cluster.also(at, "");

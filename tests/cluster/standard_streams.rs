@@ -7,7 +7,7 @@ use portable_pty::{CommandBuilder, PtySize, native_pty_system};
 use crate::cluster::foreign::project_file;
 use crate::cluster::rig::{Cluster, QUORATE, program};
 
-/// Runs a line of bash in the test's folder, in which `q` is the program. Returns its exit code and all that it printed.
+/// Runs a line of bash in the test's folder, with `q` as the program. Returns its exit code and all its output.
 pub fn run_shell(cluster: &Cluster, line: &str) -> (i32, String) {
     let mut shell: Command = program("bash".as_ref());
     shell.current_dir(cluster.dir.path()).env("QUORATE_DATA_DIR", cluster.data(0));
@@ -19,7 +19,7 @@ pub fn run_shell(cluster: &Cluster, line: &str) -> (i32, String) {
     )
 }
 
-/// Returns the exit code of a command whose standard streams are all a terminal.
+/// Runs a command with a terminal as all its standard streams, and returns its exit code.
 fn run_on_terminal(cluster: &Cluster, line: &str) -> u32 {
     let terminal = native_pty_system().openpty(PtySize::default()).unwrap();
     let mut command = CommandBuilder::new(QUORATE);
@@ -28,7 +28,7 @@ fn run_on_terminal(cluster: &Cluster, line: &str) -> u32 {
     command.args(line.split(' '));
     let mut child = terminal.slave.spawn_command(command).unwrap();
     drop(terminal.slave);
-    // The end of a terminal reads as an error.
+    // Reading from a closed terminal returns an error instead of end of file.
     let _ = std::io::copy(&mut terminal.master.try_clone_reader().unwrap(), &mut std::io::sink());
     child.wait().unwrap().exit_code()
 }

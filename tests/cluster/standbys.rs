@@ -1,4 +1,5 @@
-//! Standby copies on real nodes, of SQLite under writes and a writer by `mmap`. QUORATE_COPIES says how many are checked.
+//! Standby copies on real nodes, of an SQLite database under writes and of a file that is written through `mmap`.
+//! `QUORATE_COPIES` sets how many copies are checked.
 
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
@@ -18,7 +19,7 @@ use crate::cluster::data::{await_visits, describe_data};
 use crate::cluster::rig::{Cluster, send};
 
 const LEDGER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cluster/ledger.py");
-/// The places of the nodes on which `db/0` starts, and on which its copy is kept.
+/// The indexes of the node on which `db/0` starts, and of the node that keeps its copy.
 const HOME: usize = 1;
 const STANDBY: usize = 2;
 
@@ -35,7 +36,8 @@ fn deploy_ledger(cluster: &Cluster, mut state: Value) {
     cluster.done(0, &["uncordon", "n3"]);
 }
 
-/// The lease has to outlast the stalls of a busy machine, and the absence of a node that is to cause no failover.
+/// Forms a cluster with this lease. The lease has to outlast the stalls of a busy machine, and any absence of a node
+/// that must not cause a failover.
 fn form_with_lease(lease: &str) -> Cluster {
     let cluster = Cluster::formed(3);
     cluster.done(0, &["settings", "set", &format!("heartbeat.timeout={lease}")]);
@@ -46,7 +48,7 @@ fn state_dir(cluster: &Cluster, at: usize) -> PathBuf {
     cluster.data(at).join("instances/db.0/data")
 }
 
-/// The round that the writer by `mmap` has reached in this folder.
+/// Returns the round that the `mmap` writer has reached in this folder.
 fn read_round(folder: &Path) -> u64 {
     let mut bytes = [0; 8];
     File::open(folder.join("mapped")).unwrap().read_exact_at(&mut bytes, 0).unwrap();
@@ -68,7 +70,7 @@ fn check_whole(folder: &Path) -> Result<(), String> {
     if output.status.success() { Ok(()) } else { Err(String::from_utf8_lossy(&output.stderr).into_owned()) }
 }
 
-/// Waits for a standby copy that was asked for after this time, and checks it. Returns its time and its round.
+/// Waits for a standby copy that was requested after this time, and checks it. Returns its time and its round.
 #[track_caller]
 fn check_next_copy(cluster: &Cluster, after: BootMs) -> (BootMs, u64) {
     let store = StandbyStore::new(&DataLayout::new(cluster.data(STANDBY)), "db/0".parse().unwrap());
@@ -90,7 +92,7 @@ fn every_copy_of_sqlite_and_of_a_mapped_file_is_whole_and_a_drain_starts_from_it
     let first = check_next_copy(&cluster, boot_now());
     let mut last = first;
     for number in 1..count {
-        // Each node dies now and then, at another point of a copy each time.
+        // Each of the two nodes is killed now and then, at a different point of a copy each time.
         if number % 10 == 0 {
             let victim = [HOME, STANDBY][number / 10 % 2];
             std::thread::sleep(Duration::from_millis(number as u64 * 7 % 250));
@@ -128,7 +130,7 @@ fn every_copy_of_sqlite_and_of_a_mapped_file_is_whole_and_a_drain_starts_from_it
     check_whole(&state_dir(&cluster, STANDBY)).unwrap();
 }
 
-/// True if the instance writes nothing for this long.
+/// Returns true if the instance writes nothing for this long.
 fn stands_still(folder: &Path, time: Duration) -> bool {
     let round = read_round(folder);
     let began = Instant::now();
@@ -138,7 +140,7 @@ fn stands_still(folder: &Path, time: Duration) -> bool {
     read_round(folder) == round
 }
 
-/// Kills the home's node process between its requests to freeze and to thaw.
+/// Kills the process of the home node between its requests to freeze and to thaw the instance.
 fn kill_during_freeze(cluster: &mut Cluster) {
     let folder = state_dir(cluster, HOME);
     let began = Instant::now();

@@ -1,5 +1,5 @@
-//! The state of a service under an account of its own, moved by nodes that run as root: all that is its own arrives as it
-//! was, nothing else leaves the host, and no other account sees any of it.
+//! Nodes that run as root move the state of a service that has its own account. Everything that the service owns
+//! arrives unchanged, nothing else leaves the host, and no other account can read any of it.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{FileTypeExt, MetadataExt, PermissionsExt};
@@ -11,10 +11,10 @@ use serde_json::Value;
 
 use crate::cluster::rig::{Cluster, runs};
 
-/// An account without an entry anywhere.
+/// An account without an entry in the user database.
 const OWN: u32 = 60_001;
 
-/// What the service makes where there is nothing yet.
+/// The service's script, which creates files of many kinds at its first start.
 const MAKE: &str = "umask 022
 cd \"$QUORATE_STATE_DIR\" || exit 1
 if [ ! -e made ]; then
@@ -25,7 +25,8 @@ fi
 exec sleep 1000
 ";
 
-/// A cluster with the service on one of its nodes; the places of that one and of another.
+/// Forms a cluster and deploys the service. Returns the cluster, and the indexes of the service's node
+/// and of another node.
 fn begin() -> (Cluster, usize, usize) {
     let cluster = Cluster::formed(3);
     set_mode(cluster.dir.path(), 0o755);
@@ -54,7 +55,7 @@ fn set_mode(path: &Path, mode: u32) {
     fs::set_permissions(path, Permissions::from_mode(mode)).unwrap();
 }
 
-/// Has the service moved, and waits for how that ends. On a busy machine a node may seem to be gone meanwhile.
+/// Migrates the service, and returns the result. Retries if the target seems to be gone, as it may on a busy machine.
 fn migrate(cluster: &Cluster, to: usize) -> String {
     loop {
         let result = migrate_once(cluster, to);
@@ -88,7 +89,7 @@ fn a_migration_takes_along_all_that_is_the_services_own_and_nobody_else_sees_it(
     quorate_rig::parts::require_root();
     let (cluster, source, target) = begin();
     for at in [source, target] {
-        // As an earlier release made it.
+        // An earlier release leaves this folder readable by all.
         fs::create_dir_all(cluster.data(at).join("staging")).unwrap();
         set_mode(&cluster.data(at).join("staging"), 0o755);
     }
@@ -138,7 +139,7 @@ fn a_migration_with_something_that_is_not_the_services_own_names_it_and_leaves_a
     rustix::fs::mknodat(rustix::fs::CWD, data.join("null"), kind, mode, rustix::fs::makedev(1, 3)).unwrap();
     refused("null");
     fs::remove_file(data.join("null")).unwrap();
-    // The service's account may do this at any time.
+    // The service's account can replace its state folder with a link at any time.
     fs::rename(&data, data.with_extension("aside")).unwrap();
     std::os::unix::fs::symlink(&secret, &data).unwrap();
     std::os::unix::fs::lchown(&data, Some(OWN), Some(OWN)).unwrap();
@@ -194,7 +195,7 @@ fn what_a_container_owns_is_its_own_after_a_migration_and_a_restart() {
     });
 }
 
-/// An image without a file; programs are mounted into its containers.
+/// An empty image. Programs are mounted into its containers.
 pub struct Image(pub String);
 
 impl Image {

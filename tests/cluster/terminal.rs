@@ -1,5 +1,5 @@
-//! What others wrote reaches an operator's terminal as text: nothing of it steers that terminal, nothing breaks a
-//! table, and programs get it byte for byte.
+//! Untrusted input reaches an operator's terminal as plain text. It cannot control the terminal or break a table, and
+//! programs still get it byte for byte.
 
 use std::io::Read;
 use std::os::unix::fs::PermissionsExt;
@@ -9,16 +9,17 @@ use quorate_rig::wait::await_some;
 
 use crate::cluster::rig::{Cluster, quorate};
 
-/// Sets the title, clears the screen, rings, goes back in the line, turns the order of letters; in 7 and in 8 bits.
+/// Sets the title, rings the bell, clears the screen, returns the cursor and reverses the text direction, with both
+/// 7-bit and 8-bit controls.
 const HOSTILE: &str = "a\u{1b}]0;owned\u{7}b\u{1b}[2Jc\rd\u{202e}e\u{9b}2Jf\u{85}g";
 
-/// Characters that do more than stand there.
+/// Returns the control characters other than newline, and the characters that change the text direction.
 fn steering(text: &str) -> Vec<char> {
     let steers = |c: &char| (c.is_control() && *c != '\n') || ('\u{202a}'..='\u{202e}').contains(c);
     text.chars().filter(steers).collect()
 }
 
-/// What a command writes into a terminal.
+/// Runs a command on a terminal, and returns what it wrote there.
 fn on_terminal(cluster: &Cluster, arguments: &[&str]) -> String {
     let size = PtySize { rows: 40, cols: 200, pixel_width: 0, pixel_height: 0 };
     let pair = native_pty_system().openpty(size).unwrap();
@@ -31,7 +32,7 @@ fn on_terminal(cluster: &Cluster, arguments: &[&str]) -> String {
     let mut output = pair.master.try_clone_reader().unwrap();
     let mut all = Vec::new();
     let mut piece = [0_u8; 4_096];
-    // The end of a terminal reads as an error.
+    // Reading from a closed terminal returns an error instead of end of file.
     while let Ok(count @ 1..) = output.read(&mut piece) {
         all.extend_from_slice(&piece[..count]);
     }
@@ -81,14 +82,14 @@ fn nothing_that_others_wrote_steers_a_terminal_or_breaks_a_table() {
     text(&["why", HOSTILE]);
     text(&["kv", "get", HOSTILE]);
 
-    // A value may come from a file, where no process list shows it, and is itself again.
+    // A value can come from a file, which keeps it out of the process list, and is read back unchanged.
     let file = cluster.dir.path().join("value");
     std::fs::write(&file, b"\x00\xff\xfe\r\n").unwrap();
     cluster.done(0, &["kv", "put", "from-file", "-f", file.to_str().unwrap()]);
     assert_eq!(cluster.run(0, &["kv", "get", "from-file"]).stdout, b"\x00\xff\xfe\r\n\n");
     cluster.done(0, &["kv", "delete", "from-file"]);
 
-    // JSON is exact, and what terminals obey is escaped in it.
+    // JSON keeps the exact text, and escapes the characters that a terminal would interpret.
     let output = cluster.run(0, &["-o", "json", "kv", "list"]);
     let json = String::from_utf8(output.stdout).unwrap();
     assert_eq!(steering(&json), Vec::<char>::new(), "{json:?}");
@@ -98,7 +99,7 @@ fn nothing_that_others_wrote_steers_a_terminal_or_breaks_a_table() {
         (&key.into(), &value.clone().into())
     );
 
-    // A value is itself for programs, and harmless for people.
+    // A pipe gets the exact value, and a terminal gets a harmless version.
     assert_eq!(
         cluster.run(0, &["kv", "get", &format!("key {HOSTILE}")]).stdout,
         format!("{value}\n").as_bytes()
@@ -126,7 +127,7 @@ fn output_keeps_its_colours_on_a_terminal_and_every_byte_in_a_pipe() {
     assert_eq!(piped, std::fs::read(&file).unwrap());
     let shown = on_terminal(&cluster, &["logs", "talk/0"]);
     assert!(shown.contains("\u{1b}[1;31mred\u{1b}[0m\tand more"), "{shown:?}");
-    // A line that was written over is its last.
+    // Of a line that was overwritten, only the last version is shown.
     assert!(shown.contains("\n20%\n") && !shown.contains("10%"), "{shown:?}");
     assert!(shown.contains("\nlast\n"), "{shown:?}");
     assert!(!shown.contains("owned") && !shown.contains("[2J") && !shown.contains("ZXZ"), "{shown:?}");

@@ -1,4 +1,4 @@
-//! Clients of other makers keep working while the cluster's secret changes.
+//! Third-party clients keep working while the cluster's secret changes.
 
 use std::fs;
 use std::io::{BufRead, BufReader, Write};

@@ -1,5 +1,5 @@
-//! Clusters of two hosts and of one: an operator who types what the program advises gets through the death of either
-//! host, a leave and an interrupted join, and a command that changes nothing disturbs nothing.
+//! Clusters of one and of two hosts. An operator who follows the program's advice gets through the death of either
+//! host, a leave and an interrupted join. A command that changes nothing disturbs nothing.
 
 use std::io::Write;
 use std::process::Stdio;
@@ -19,13 +19,14 @@ fn find_advice(text: &str, beginning: &str) -> String {
 }
 
 impl Cluster {
-    /// Types a command line on a node's host, and pastes `input` if it asks. Returns its exit code and all its output.
+    /// Runs a command line on a node's host, with `input` as the answer to any prompt. Returns its exit
+    /// code and all its output.
     pub(super) fn type_line(&self, at: usize, line: &str, input: &str) -> (i32, String) {
         let mut command = quorate();
         command.env("QUORATE_DATA_DIR", self.data(at)).args(line.split(' ').skip(1));
         let mut child =
             command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
-        // A command that does not ask may have ended already.
+        // A command that does not prompt may have exited already.
         let _ = writeln!(child.stdin.take().unwrap(), "{input}");
         let output = child.wait_with_output().unwrap();
         let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
@@ -129,7 +130,7 @@ fn the_survivor_of_two_continues_whichever_died_and_the_other_joins_again_by_the
     assert_eq!(cluster.running(1, "db", 1)[0]["node"], "n1");
     assert_eq!(read_data(), Ok(written), "db has the data from before");
 
-    // It leaves, and joins again while its process is still running.
+    // n1 leaves, and joins again while its process is still running.
     cluster.done(1, &["stop", "db", "--wait"]);
     cluster.done(0, &["leave", "--wait"]);
     cluster.follow(0, &cluster.await_advice(0, "quorate join"), &cluster.new_token(1));

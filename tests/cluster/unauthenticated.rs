@@ -1,4 +1,4 @@
-//! What callers that never show the secret can make a node keep in memory, however much they send.
+//! How much memory unauthenticated callers can make a node use, however much they send.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;
@@ -10,29 +10,29 @@ use crate::cluster::rig::{Cluster, Member};
 use crate::cluster::wire::{Caller, HELLO, connect, frame, header_block};
 
 const CONNECTIONS: usize = 200;
-/// What each of them may cost the node, with what any connection takes.
+/// The most memory that one connection may cost the node, including the overhead of any connection.
 const MOST_KIB_EACH: u64 = 128;
-/// No progress for so long means that the node takes nothing more in.
+/// After this long without progress, the node is assumed to read no more.
 const STUCK: Duration = Duration::from_secs(1);
 
 const CHECK: &str = "/grpc.health.v1.Health/Check";
 const WATCH: &str = "/grpc.health.v1.Health/Watch";
 
-/// Calls whose large messages never end.
+/// Returns the frames of calls whose large messages never end.
 fn endless_bodies(path: &str) -> Vec<u8> {
     let mut bytes = Vec::new();
     for stream in [1, 3] {
         bytes.extend(frame(1, 4, stream, &header_block(path, None)));
-        // Four mebibytes are announced, and almost all of them come.
+        // The message announces 4 MiB, and almost all of it is sent.
         bytes.extend(frame(0, 0, stream, &[0, 0, 0x40, 0, 0]));
         (0..250).for_each(|_| bytes.extend(frame(0, 0, stream, &[7; 16_000])));
     }
     bytes
 }
 
-/// As many calls at once as are let in, each as small as it can be.
+/// Returns the frames of as many concurrent calls as the node admits, each as small as possible.
 fn many_calls(path: &str) -> Vec<u8> {
-    // The first call has all its headers remembered, the others name them by a byte each.
+    // The first call adds its headers to the HPACK table, so the other calls can refer to each header with one byte.
     let mut first = vec![0x83, 0x86];
     for (name, value) in
         [(":path", path), (":authority", "x"), ("content-type", "application/grpc"), ("te", "trailers")]
@@ -52,7 +52,7 @@ fn many_calls(path: &str) -> Vec<u8> {
     bytes
 }
 
-/// Headers that never end.
+/// Returns the frames of a header block that never ends.
 fn endless_headers() -> Vec<u8> {
     let mut bytes = frame(1, 0, 1, &header_block(CHECK, None));
     let more: Vec<u8> = (0..100).flat_map(|_| [&[0, 1, b'x', 100][..], &[b'y'; 100]].concat()).collect();
@@ -66,14 +66,14 @@ fn endless_http() -> Vec<u8> {
     bytes
 }
 
-/// The most memory that a process had since `forget_peak`.
+/// Returns the peak resident memory of a process since `forget_peak`.
 fn peak_kib(pid: u64) -> u64 {
     let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
     let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).unwrap();
     line.trim().trim_end_matches(" kB").parse().unwrap()
 }
 
-/// The same, once what it was sent has been worked through.
+/// Returns the peak memory once the process has worked through what it was sent.
 fn settled_peak_kib(pid: u64) -> u64 {
     let mut peak = peak_kib(pid);
     let mut grown = Instant::now();
@@ -91,7 +91,7 @@ fn forget_peak(pid: u64) {
     std::fs::write(format!("/proc/{pid}/clear_refs"), "5").unwrap();
 }
 
-/// Opens HTTP/2 so far that all that the node offers may be sent.
+/// Connects and completes the HTTP/2 handshake, so that the client may send as much as the node's settings allow.
 fn greeted(port: u16) -> TcpStream {
     let mut stream = connect(port);
     stream.write_all(HELLO).unwrap();
@@ -100,7 +100,7 @@ fn greeted(port: u16) -> TcpStream {
     stream
 }
 
-/// Sends the same over many connections at once, reading nothing, until the node takes no more of it.
+/// Sends the same bytes over many connections at once, without reading, until the node accepts no more.
 fn flood(connect: impl Fn() -> TcpStream, bytes: &[u8]) -> (Vec<TcpStream>, usize) {
     let mut open: Vec<(TcpStream, usize)> = (0..CONNECTIONS).map(|_| (connect(), 0)).collect();
     open.iter().for_each(|(stream, _)| stream.set_nonblocking(true).unwrap());
@@ -114,7 +114,7 @@ fn flood(connect: impl Fn() -> TcpStream, bytes: &[u8]) -> (Vec<TcpStream>, usiz
                     moved = Instant::now();
                 }
                 Err(error) if error.kind() == ErrorKind::WouldBlock => {}
-                // Hung up on: as good as any answer.
+                // A connection that the node has closed counts as finished.
                 Err(_) => *sent = bytes.len(),
             }
         }
@@ -124,7 +124,7 @@ fn flood(connect: impl Fn() -> TcpStream, bytes: &[u8]) -> (Vec<TcpStream>, usiz
     (open.into_iter().map(|(stream, _)| stream).collect(), sent)
 }
 
-/// The memory that a new node takes for each of many connections that send these bytes, in KiB.
+/// Returns the memory in KiB that a new node uses for each of many connections that send these bytes.
 fn cost_of(what: &str, port: impl Fn(&Member) -> u16, bytes: &[u8]) -> u64 {
     let mut cluster = Cluster::prepared(1);
     cluster.start(0, &[]);

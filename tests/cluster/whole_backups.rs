@@ -1,4 +1,4 @@
-//! Artifacts, secrets and tokens come back with a backup, or the commands name what does not.
+//! A backup restores artifacts, secrets and tokens, or the commands name what is missing from it.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -36,7 +36,7 @@ fn await_backup(cluster: &Cluster) -> Value {
     })
 }
 
-/// The inode of each file in a folder. A chunk that is copied again gets another one.
+/// Returns the inode of each file in a folder. A chunk that is copied again gets a new inode.
 fn list_inodes(folder: &Path) -> BTreeMap<PathBuf, u64> {
     let entries = fs::read_dir(folder).unwrap().flatten();
     entries.filter_map(|entry| Some((entry.path(), entry.metadata().ok()?.ino()))).collect()
@@ -94,7 +94,7 @@ fn a_service_with_artifact_and_secret_runs_after_all_disks_are_lost() {
     });
     assert!(list_inodes(&store).iter().all(|(chunk, inode)| chunk == damaged || before[chunk] == *inode));
     await_backup(&lost);
-    // The node that saves ends first, or its last backup might find the other one gone.
+    // The node that saves backups is killed first, or its last backup might find the other node gone.
     lost.kill(1);
     let old_data = lost.data(0);
     drop(lost);

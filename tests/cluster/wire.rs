@@ -1,5 +1,5 @@
-//! Bytes that no well-behaved client sends: connections that say nothing, too little or nonsense, and
-//! calls without a generated client.
+//! Helpers that send what no well-behaved client sends: connections with no data, too little data or garbage, and calls
+//! without a generated client.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::{Ipv4Addr, TcpStream};
@@ -11,10 +11,10 @@ use tonic::metadata::MetadataValue;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Request, Status};
 
-/// What opens HTTP/2, with empty settings.
+/// The HTTP/2 connection preface, with an empty SETTINGS frame.
 pub const HELLO: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
 
-/// A message of bytes, as both internal protocols frame theirs.
+/// A message with one field of bytes, which is how both internal protocols frame their messages.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Packet {
     #[prost(bytes = "bytes", tag = "1")]
@@ -25,8 +25,8 @@ pub fn connect(port: u16) -> TcpStream {
     TcpStream::connect((Ipv4Addr::LOCALHOST, port)).unwrap()
 }
 
-/// Everything that came until the other end hung up; fails if it does not within `within`. Whenever nothing
-/// comes for a moment `drip` is sent.
+/// Returns everything that was received until the peer closed the connection, and fails if that takes longer than
+/// `within`. Sends `drip` whenever nothing arrives for a moment.
 #[track_caller]
 pub fn hung_up(mut stream: TcpStream, what: &str, drip: &[u8], within: Duration) -> Vec<u8> {
     let deadline = Instant::now() + within;
@@ -48,7 +48,7 @@ pub fn hung_up(mut stream: TcpStream, what: &str, drip: &[u8], within: Duration)
     panic!("not hung up on within {within:?}: {what}; {} bytes came", came.len());
 }
 
-/// One frame of HTTP/2.
+/// Encodes one HTTP/2 frame.
 pub fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
     let mut frame = (payload.len() as u32).to_be_bytes()[1..].to_vec();
     frame.extend_from_slice(&[kind, flags]);
@@ -57,7 +57,7 @@ pub fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
     frame
 }
 
-/// The headers of a call, encoded.
+/// Encodes the headers of a gRPC call.
 pub fn header_block(path: &str, secret: Option<&str>) -> Vec<u8> {
     let bearer = secret.map(|secret| format!("Bearer {secret}"));
     let all = [
@@ -70,7 +70,7 @@ pub fn header_block(path: &str, secret: Option<&str>) -> Vec<u8> {
     ];
     let mut block = Vec::new();
     for (name, value) in all.into_iter().chain(bearer.as_deref().map(|bearer| ("authorization", bearer))) {
-        // A literal with a new name, not to be remembered.
+        // In HPACK, 0 begins a literal header with a new name that is not added to the table.
         block.push(0);
         for text in [name, value] {
             assert!(text.len() < 127);
@@ -81,13 +81,13 @@ pub fn header_block(path: &str, secret: Option<&str>) -> Vec<u8> {
     block
 }
 
-/// The start of a call with these headers, whose body never comes.
+/// Returns the preface and the headers of a call whose body is never sent.
 pub fn headers(path: &str, secret: &str) -> Vec<u8> {
-    // Headers, all of them; the stream stays open.
+    // This is a HEADERS frame with END_HEADERS but without END_STREAM, so the stream stays open.
     [HELLO, &frame(1, 4, 1, &header_block(path, Some(secret)))].concat()
 }
 
-/// Calls on one connection, with a secret or without.
+/// Makes gRPC calls on one connection, with or without a secret.
 pub struct Caller {
     grpc: tonic::client::Grpc<Channel>,
     secret: Option<String>,
@@ -102,7 +102,7 @@ impl Caller {
         Self { grpc, secret: secret.map(str::to_owned) }
     }
 
-    /// One call of any kind.
+    /// Makes one call, unary or streaming, and returns its responses.
     pub async fn call<Q, A>(
         &mut self,
         path: &'static str,
@@ -123,7 +123,7 @@ impl Caller {
         self.grpc.streaming(request, path, codec).await.map(tonic::Response::into_inner)
     }
 
-    /// One question and its first answer.
+    /// Sends one request, and returns the first response.
     pub async fn ask<Q, A>(&mut self, path: &'static str, ask: Q) -> Result<A, Status>
     where
         Q: prost::Message + Send + Sync + 'static,
