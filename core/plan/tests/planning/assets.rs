@@ -1,4 +1,4 @@
-//! Configurations and artifacts in State, and what the planner makes of them.
+//! Tests configurations and artifacts in State, and how the planner handles them.
 
 use quorate_model::asset::{ConfigBody, Digest, Package};
 use quorate_model::env_file::EnvSyntax;

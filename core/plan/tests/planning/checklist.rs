@@ -1,4 +1,4 @@
-//! The checklist of evidence against a claim: when each of the five kinds holds, and what it says until then.
+//! Tests the checklist of evidence that ends a claim: when each of the five kinds holds, and its text until then.
 
 use quorate_model::ids::{BootId, LeaseEpoch, MachineId, OperationId, Revision};
 use quorate_model::observation::{FenceOutcome, InstancePhase, Unavailable};
@@ -10,7 +10,7 @@ use quorate_state::{Evidence, InventoryStatus, NodeProof, NodeRecord, NodeStandi
 
 use crate::world::{World, node, slot};
 
-/// n1 leads, and the exclusive db/0 runs on n2.
+/// Returns a world in which n1 leads and the exclusive db/0 runs on n2.
 pub fn db_on_n2() -> World {
     let mut world = World::new(&["n1", "n2"]);
     world.deploy("name: db\nplacement: {affinity: [{constraint: \"node == n2\", weight: 50}]}\n");

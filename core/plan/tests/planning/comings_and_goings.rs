@@ -1,4 +1,4 @@
-//! Each condition on which a node is let back in, counts as heard, reports its inventory, or leaves.
+//! Tests each condition under which a node rejoins, counts as heard, reports its inventory, or leaves.
 
 use quorate_model::ids::{BootId, Revision, Segment};
 use quorate_model::observation::InstancePhase;

@@ -11,7 +11,7 @@ use super::world::{World, node, slot};
 
 const DB: &str = "name: db\nstate: {dir: data}\nplacement: {affinity: [node == n2]}\n";
 
-/// A new cluster of three, each with a fence method, where `db/0` runs on n2.
+/// Returns a new cluster of three nodes, each with a fence method, where `db/0` runs on n2.
 pub fn world_with(service: &str) -> World {
     let mut world = World::of_this_release(&["n1", "n2", "n3"]);
     ["n1", "n2", "n3"].into_iter().for_each(|name| world.fence_method(name));
@@ -59,7 +59,7 @@ fn a_node_that_reboots_gets_its_instance_back_whatever_it_may_lose() {
         world.ask(Command::SetMaxLoss(max_loss));
         world.reboot("n2");
         world.obey();
-        // The node's report of its return lags behind the log, as a real one does.
+        // The node's report of its rejoin lags behind the log, as it does on a real node.
         (0..3).for_each(|_| drop(world.step()));
         assert_eq!(world.at("db/0"), "");
         world.settle();

@@ -1,4 +1,5 @@
-//! Verdicts of a leader n1 over n2 and n3, by what it heard, what reached them, and how it fares itself.
+//! Tests the verdicts of the leader n1 on n2 and n3. They depend on the heartbeats that n1 received, on the answers
+//! that reached the nodes, and on the condition of n1 itself.
 
 use quorate_detect::detect;
 use quorate_model::ids::{NodeId, Segment};
@@ -8,7 +9,7 @@ use quorate_model::units::{BootMs, Millis};
 
 use crate::world::{World, node};
 
-/// A cluster in which all were heard at 100 s.
+/// Returns a cluster in which every node was last heard at 100 s.
 fn world() -> World {
     World::new(&["n1", "n2", "n3"])
 }

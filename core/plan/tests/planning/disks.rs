@@ -1,4 +1,4 @@
-//! The state folders of the small world's nodes. A node's report of them is all there is of its disk.
+//! Simulates the state folders of the test world's nodes. A node's disk exists only as its report of these folders.
 
 use std::sync::Arc;
 
@@ -7,7 +7,7 @@ use quorate_model::ids::NodeId;
 use quorate_model::observation::Observed;
 use quorate_state::State;
 
-/// Has a node prepare the folders that State asks of it.
+/// Makes a node prepare the folders that State requests from it.
 pub fn prepare_folders(state: &State, node: &NodeId, observed: &mut Observed) {
     if !state.records_data() {
         return;

@@ -1,4 +1,4 @@
-//! Work that ends, services that fail, and versions that do not live.
+//! Tests work that finishes, services that fail, and new versions that keep crashing.
 
 use quorate_model::ids::{NodeId, OperationId};
 use quorate_model::level::FeatureLevel;
@@ -11,10 +11,10 @@ use quorate_state::plan_report::Subject;
 
 use crate::world::{World, node, slot};
 
-/// Prefers the node that tests can lose: the other one leads.
+/// Prefers n2, which a test can lose because n1 is the leader.
 const ON_N2: &str = "placement: {affinity: [{constraint: \"node == n2\", weight: 50}]}\n";
 
-/// A cluster that uses what came with the newest release.
+/// Returns a cluster at the newest feature level.
 fn newest(names: &[&str]) -> World {
     let mut world = World::new(names);
     for name in names {
@@ -29,7 +29,7 @@ fn exit(code: i32) -> InstancePhase {
     InstancePhase::Exited(ExitReason { kind, code: Some(code), signal: None })
 }
 
-/// One more run of an instance ends, `at` seconds after the first began.
+/// Returns a report change that ends one more run of an instance, `at` seconds after the first run began.
 pub fn ends(code: i32, run: u32, at: u64) -> impl FnOnce(&mut InstanceReport) {
     move |instance| {
         instance.phase = exit(code);
@@ -167,13 +167,13 @@ fn what_fails_again_and_again_on_one_node_is_tried_on_another() {
         _ => None,
     });
     assert_eq!(why, Some("it ended with code 3 on n1, 5 times in a row: another node tries it"));
-    // It fails there too: now there is nowhere to go, and it stays.
+    // The instance fails on n2 too. No other node is left to try, so it stays.
     for run in 0..9 {
         world.instance_on("n2", "web/0", ends(3, run, 100 + u64::from(run) * 5));
         world.settle();
     }
     assert_eq!(world.at("web/0"), "n2");
-    // Where nothing else fits, it comes back.
+    // The instance returns to n1 when no other node fits.
     world.lose("n2");
     world.ask(Command::AttestDead { node: node("n2"), reason: "dead".to_owned() });
     world.settle();
@@ -284,7 +284,7 @@ fn a_rollout_of_work_that_ends_well_is_done() {
     assert_eq!(world.result(1), Some(&OperationResult::Done));
 }
 
-/// A service whose new version does not live; the slot that still runs the old one, and where.
+/// Starts a rollout whose new version keeps crashing. Returns the slot that still runs the old version, and its node.
 fn half_rolled_out(world: &mut World) -> (&'static str, String) {
     world.deploy("name: web\nreplicas: 2\n");
     world.settle();
@@ -343,7 +343,7 @@ fn two_copies_of_a_slot_that_fail_in_two_versions_are_each_told_of_once() {
     world.deploy(&format!("name: web\nexclusive: false\nstop: {{grace: 3s}}\n{ON_N2}"));
     world.settle();
     assert_eq!(world.at("web/0"), "n2,n1");
-    // Comes to rest.
+    // The planner must stop proposing commands, although both instances have failed.
     world.instance_on("n2", "web/0", ends(1, 0, 0));
     world.instance_on("n1", "web/0", ends(1, 0, 0));
     for _ in 0..20 {

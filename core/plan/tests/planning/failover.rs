@@ -1,4 +1,5 @@
-//! Placement, failover by evidence, rejoin, stops: State made by `apply`, then what the plan asks and waits for.
+//! Tests placement, failover by evidence, rejoins and stops. Each test builds State with `apply`, then checks what the
+//! plan proposes and what it waits for.
 
 use quorate_model::ids::{MachineId, Revision, Segment};
 use quorate_model::level::FeatureLevel;
@@ -381,7 +382,7 @@ fn a_node_that_was_only_away_keeps_what_runs_there_and_surplus_copies_stop() {
 
 #[test]
 fn a_node_comes_back_only_after_it_stopped_what_is_not_its_any_more_and_caught_up() {
-    // The claim of a critical one is still there, with an order to stop.
+    // A critical instance still has its claim, with a stop order.
     for priority in ["normal", "critical"] {
         stops_what_is_not_its_any_more(priority);
     }
@@ -395,7 +396,7 @@ fn stops_what_is_not_its_any_more(priority: &str) {
     let stale = world.observed.nodes.get(&node("n2")).unwrap().clone();
     world.ask(Command::Scale { service: "web".parse().unwrap(), replicas: 1 });
     world.settle();
-    // Heard again as it was: it has not applied the verdict, and runs what was told to stop.
+    // n2 returns with its old report: it has not applied its loss, and still runs an instance that was ordered to stop.
     let mut back = stale;
     (back.received_at, back.answer_advanced_at) = (world.observed.now, world.observed.now);
     world.observed.nodes.insert(node("n2"), back.clone());
@@ -423,7 +424,7 @@ fn a_stop_ends_a_claim_only_by_its_acknowledgement() {
     assert!(matches!(world.step()[..], [Command::StopClaim { .. }]));
     assert!(world.step().is_empty(), "nothing is acknowledged yet");
     assert!(matches!(world.waits("web/0")[..], [WaitCause::Stopping { .. }]));
-    // Gone by itself, but without the stop's token: that proves nothing.
+    // The instance ended by itself. Without the stop's token, that is no evidence.
     world.instance_on("n1", "web/0", |i| i.phase = InstancePhase::StartFailed("gone".to_owned()));
     assert!(world.step().is_empty());
     world.settle();

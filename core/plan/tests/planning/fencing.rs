@@ -1,5 +1,5 @@
-//! Fencings from their request to every end: levels, attempts, who does them, and the races with a node
-//! that comes back.
+//! Tests fencing from the request to every outcome: levels, attempts, the node that performs them, and races with a
+//! target that comes back.
 
 use quorate_model::fencing::{FenceAction, FenceTool};
 use quorate_model::ids::{NodeId, OperationId};
@@ -112,7 +112,7 @@ fn a_node_that_comes_back_during_a_deed_waits_for_its_end() {
     assert_eq!(world.step(), [], "the deed cannot be called back");
     let waiting = &world.plan().waiting[&Subject::Node(node("n2"))];
     assert!(waiting.iter().any(|line| line.cause.to_string().contains("fences it at this moment")));
-    // The device did nothing: now it is let back in, and what it runs is adopted.
+    // The device did not power n2 off, so n2 now rejoins and its instance is adopted.
     world.fence = Some(FenceOutcome::Failed { output: "no answer".to_owned() });
     world.settle();
     assert!(matches!(world.result(1), Some(OperationResult::Released(_))), "{:?}", world.result(1));

@@ -1,4 +1,4 @@
-//! What a node does in the slots of jobs: an attempt starts once, and slots between runs leave its report.
+//! Tests how a node handles job slots: an attempt starts only once, and the node's report omits slots between runs.
 
 use quorate_model::effect::Effect;
 use quorate_model::ids::{Revision, Token};
@@ -14,7 +14,7 @@ use crate::world::{World, node, slot};
 const COMPLETED: InstancePhase =
     InstancePhase::Exited(ExitReason { kind: ExitKind::Completed, code: Some(0), signal: None });
 
-/// A world in which sum/0 runs, and the report of its node.
+/// Returns a world in which sum/0 runs, and the report of the node that runs it.
 fn start_run() -> (World, NodeReport) {
     let mut world = start_world("");
     set_clocks(&mut world, [11; 3]);

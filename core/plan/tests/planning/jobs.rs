@@ -1,4 +1,4 @@
-//! What the time brings for jobs.
+//! Tests how jobs are scheduled as time passes.
 
 use quorate_detect::detect;
 use quorate_model::job::{RunOutcome, WallClocks};
@@ -14,7 +14,7 @@ use crate::world::{World, node};
 const NODES: [&str; 3] = ["n1", "n2", "n3"];
 const HOUR: u64 = 3_600_000;
 
-/// With an hourly job that was deployed at hour 10.
+/// Returns a world with an hourly job that was deployed at hour 10.
 pub fn start_world(more: &str) -> World {
     let mut world = World::of_this_release(&NODES);
     world.observed.raft.voters = NODES.map(|name| world.raft_id(name)).into();
@@ -23,7 +23,7 @@ pub fn start_world(more: &str) -> World {
     world
 }
 
-/// Each time by a new leader, which knows State alone.
+/// Sets each node's clock and runs the scheduler. Every call acts as a new leader, which knows only State.
 pub fn set_clocks(world: &mut World, hours: [u64; 3]) {
     let mut clocks = WallClocks::default();
     let mut plan = Plan::default();
@@ -35,7 +35,7 @@ pub fn set_clocks(world: &mut World, hours: [u64; 3]) {
     world.settle();
 }
 
-/// The hour of each open run, and whether it has begun.
+/// Returns the hour of each open run, and whether the run has begun.
 fn list_open(world: &World) -> Vec<(u64, bool)> {
     world.state.open_runs.values().map(|run| (run.scheduled_at.0 / HOUR, run.has_begun())).collect()
 }
@@ -124,7 +124,7 @@ fn a_run_that_never_started_gives_way_and_its_job_keeps_its_place_in_line() {
     assert_eq!(list_open(&world), [(13, false), (13, true)]);
 }
 
-/// After a recovery, revisions are given again: a slot's record may then be the same in two States, and its run not.
+/// Revisions are reused after a recovery, so two States may have the same record for a slot but differ in its run.
 #[test]
 fn a_waiting_attempt_comes_and_goes_in_the_view_with_its_run_alone() {
     let mut world = start_world("");

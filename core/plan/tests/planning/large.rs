@@ -1,5 +1,5 @@
-//! Clusters with zones, nodes of several sizes and services of many kinds. The world compares each plan with that of a
-//! full pass, so these show that rankings choose what a look at every node would.
+//! Tests clusters with zones, nodes of several sizes and services of many kinds. The world compares each plan with the
+//! plan of a full pass, so these tests show that the rankings choose the same node as a scan of all nodes would.
 
 use quorate_detect::detect;
 use quorate_model::units::{CpuMillis, Millis, WallMs};

@@ -1,5 +1,6 @@
-//! Who leads: weight decides among those who reach as many, slowly; a bridge leads before a heavyweight that is
-//! half cut off, and a witness only while nobody else can.
+//! Tests the choice of the leader. Among nodes that reach equally many others, weight decides after a delay. A node
+//! that bridges a partial partition is preferred to a heavier node that is partly cut off. A witness leads only while
+//! no other node can.
 
 use quorate_model::ids::{Revision, Segment};
 use quorate_model::observation::StateHash;
@@ -20,7 +21,7 @@ fn to(world: &World) -> Option<String> {
     }
 }
 
-/// Leader n1 and others of these weights, all settled.
+/// Returns a settled world with the leader n1 and other nodes of these weights.
 fn world(weights: &[(&str, u32)]) -> World {
     let mut world = World::new(&["n1"]);
     for (name, weight) in weights {
@@ -40,7 +41,7 @@ fn link(to: &str, ok: bool, since: u64) -> LinkReport {
     way.link_report(&node(to), &Segment::new("a").unwrap(), BootMs(100_000))
 }
 
-/// Each node tells whom it reaches; whoever is missing there has been out of reach for so long.
+/// Makes each node report the nodes that it reaches. All other nodes have been unreachable for `since` ms.
 pub fn tell(world: &mut World, reach: &[(&str, &[&str])], since: u64) {
     let all: Vec<String> = world.state.nodes.keys().map(ToString::to_string).collect();
     for (from, reached) in reach {
@@ -100,7 +101,7 @@ fn what_a_dead_node_said_last_makes_it_no_heir() {
     world.pass(1_500);
     tell(&mut world, &[("n1", &["n3"]), ("n3", &["n1"])], 1_100);
     assert_eq!(to(&world), None, "it was not heard since it cannot be reached");
-    // One that lives but cannot be reached from here still says so.
+    // A node that is alive but unreachable from the leader still sends fresh reports.
     tell(&mut world, &[("n2", &["n1", "n3"])], 0);
     assert_eq!(to(&world).as_deref(), Some("n2"));
 }
@@ -161,13 +162,13 @@ fn a_leader_that_is_to_be_fenced_hands_over_even_to_a_node_that_is_leaving() {
     assert!(to(&world).is_some());
 }
 
-/// What State came to on each node at revision 40.
+/// Sets the State hash that each node reports for revision 40.
 fn came_to(world: &mut World, hashes: &[(&str, u64)]) {
     let told = hashes.iter().map(|(name, hash)| (*name, vec![(40, *hash)]));
     told_of(world, told);
 }
 
-/// What each node tells of the revisions that it was at.
+/// Sets the pairs of revision and State hash that each node reports.
 fn told_of<'a>(world: &mut World, told: impl Iterator<Item = (&'a str, Vec<(u64, u64)>)>) {
     let hash = |(revision, hash)| StateHash { revision: Revision(revision), hash };
     let told = told.map(|(name, hashes)| (node(name), hashes.into_iter().map(hash).collect()));
@@ -183,10 +184,10 @@ fn a_node_whose_state_a_quorum_contradicts_is_an_alarm_and_never_leads() {
     assert!(alarm.starts_with("DIVERGED STATE: at revision 40") && alarm.contains("runs on"), "{alarm}");
     assert_eq!(to(&world), None, "its weight counts no more");
     assert!(plan.commands.is_empty(), "nothing that runs there is touched: {:?}", plan.commands);
-    // The leader itself: it hands over to one of those who agree.
+    // If the leader itself has diverged, it hands over to one of the nodes that agree.
     came_to(&mut world, &[("n1", 7), ("n2", 8), ("n3", 8)]);
     assert_eq!(to(&world).as_deref(), Some("n3"));
-    // A node of the first release tells nothing, and that speaks against nobody.
+    // A node of the first release reports no hashes, and that does not count against any node.
     came_to(&mut world, &[("n1", 7), ("n2", 7)]);
     assert!(!world.plan().waiting.contains_key(&Subject::Node(node("n3"))));
 }
@@ -200,7 +201,7 @@ fn a_leader_that_all_others_contradict_is_the_one_that_is_wrong() {
             plan.waiting.iter().filter(|(_, lines)| lines[0].cause.to_string().starts_with("DIVERGED"));
         named.map(|(subject, _)| format!("{subject:?}")).collect()
     };
-    // Busy nodes tell of different revisions: no two of them can be compared but with the leader.
+    // Busy nodes report different revisions, so each follower can be compared only with the leader.
     let own = || ("n1", vec![(39, 5), (40, 6), (41, 7)]);
     told_of(&mut world, [own(), ("n2", vec![(40, 16)]), ("n3", vec![(39, 5)])].into_iter());
     assert_eq!(diverged(&mut world), [""; 0], "n3 is about to say who of the two is wrong");

@@ -1,4 +1,4 @@
-//! Leases at their edges, as the holder, the issuer and the guard see them.
+//! Tests the edge cases of leases, as the holder, the issuer and the guard see them.
 
 use quorate_model::effect::{Isolation, StartInstance};
 use quorate_model::guard::{EndedRun, GuardRules, GuardedSlot, check_lease, kill_deadline};

@@ -1,4 +1,5 @@
-//! What a deleted service left: the next one of its name goes where it lies, or says where it does.
+//! Tests the data that a deleted service leaves behind. The next service of the same name starts on the node that has
+//! the data, or says where the data are.
 
 use std::sync::Arc;
 

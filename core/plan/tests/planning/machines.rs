@@ -1,4 +1,5 @@
-//! Machines that move while they run: copied whole, paused at the target, and going on there once it is granted.
+//! Tests live migration. A virtual machine is copied whole, stays paused on the target, and resumes there once the
+//! target is granted the slot.
 
 use quorate_model::evidence::Evidence;
 use quorate_model::ids::{BootId, OperationId, Version};
@@ -12,7 +13,7 @@ use quorate_state::{MigrationPhase, OperationResult};
 use crate::operations::{is_step, until};
 use crate::world::{World, node, slot};
 
-/// A machine on n1, asked to move to n2, with libvirts on these hosts.
+/// Returns a world in which a machine on n1 was asked to move to n2. `hosts` names the libvirt host of each node.
 fn moving(hosts: [&str; 2]) -> World {
     moving_from("n1", "n2", hosts)
 }
@@ -72,7 +73,7 @@ fn a_machine_that_has_left_goes_on_at_the_target_though_the_move_is_cancelled() 
     let mut world = moving(["a", "b"]);
     until(&mut world, is_step(|step| matches!(step, OperationStep::Prepare { .. })));
     world.obey();
-    // It stands at the target, and nobody who decides has seen that yet.
+    // The machine is paused on the target, but the leader has not seen that yet.
     world.ask(Command::CancelOperation { operation: OperationId(1) });
     world.ask(Command::Cordon { node: node("n2"), on: true });
     world.settle();
@@ -111,7 +112,7 @@ fn a_machine_whose_source_is_lost_once_it_has_left_goes_on_at_the_target_after_e
 fn a_machine_that_was_on_its_way_when_all_hosts_went_down_starts_anew() {
     let mut world = moving(["a", "b"]);
     until(&mut world, arrived());
-    // Its source's claim ended before anybody could hand it on.
+    // The claim on the source ends before the slot can be handed over to the target.
     let token = world.claim("vm/0").token;
     let boot = BootId("n1:2".to_owned());
     let lease_epoch = world.state.nodes.get(&node("n1")).unwrap().lease_epoch;

@@ -1,5 +1,5 @@
-//! What the cluster decides, seen from outside: State made by `apply` alone, verdicts by `detect`, plans by
-//! `plan`, and a small world of nodes that obey them.
+//! Tests the cluster's decisions from outside. Only `apply` changes State, `detect` makes the verdicts, `plan` makes
+//! the plans, and a small world of simulated nodes obeys them.
 
 mod assets;
 mod checklist;

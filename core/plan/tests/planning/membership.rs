@@ -1,4 +1,4 @@
-//! Who votes, who leads, who is forgotten.
+//! Tests Raft membership: which nodes vote, which node leads, and which nodes are removed.
 
 use quorate_model::ids::RaftId;
 use quorate_plan::check_leaving;
@@ -153,7 +153,7 @@ fn the_heaviest_healthy_voter_leads_and_a_witness_hands_over() {
     assert_eq!(step(&world), Some(MembershipStep::TransferTo(world.raft_id("n2"))));
 }
 
-/// Five voters, of which two leave.
+/// Returns a world of five voters, two of which are leaving.
 fn shrinking() -> World {
     let mut world = World::new(&["n1", "n2", "n3", "n4", "n5"]);
     for leaving in ["n4", "n5"] {
@@ -180,7 +180,7 @@ fn voters_that_a_new_leader_has_yet_to_reach_do_not_become_the_majority() {
     let mut world = shrinking();
     world.settle();
     assert_eq!(step(&world), Some(MembershipStep::SetVoters(ids(&world, &["n1", "n2", "n3"]))));
-    // They were heard by the leader before this one, and have taken nothing from this one.
+    // The previous leader heard these nodes, but they have accepted no entry from the current leader.
     for unreached in ["n2", "n3"] {
         let id = world.raft_id(unreached);
         world.observed.raft.lag.insert(id, world.state.revision.0);
@@ -239,7 +239,7 @@ fn the_last_node_that_runs_services_does_not_leave_them_to_a_witness() {
     assert_eq!(leaves(&world, "w"), Ok(()));
     world.admit("n3", |_| {});
     assert_eq!(leaves(&world, "n1"), Ok(()));
-    // Whoever is leaving already, or runs nothing, is not held up by that.
+    // The check does not block a node that is already leaving or that runs nothing.
     for leaving in ["n1", "n3"] {
         world.ask(Command::Leave { node: node(leaving) });
     }

@@ -1,4 +1,4 @@
-//! Migrations, drains and rollouts from their beginning to every end.
+//! Tests migrations, drains and rollouts, from their start to every outcome.
 
 use quorate_model::ids::{NodeId, OperationId, SlotId};
 use quorate_model::observation::{ExitKind, ExitReason, Health, InstancePhase};
@@ -15,7 +15,7 @@ fn migrate(world: &mut World, of: &str, to: Option<&str>) {
     world.ask(Command::Migrate { slot: slot(of), to: to.map(node), parent: None });
 }
 
-/// Steps and obeys until a command like this was proposed.
+/// Plans and obeys until the planner has proposed a command that matches `reached`.
 pub fn until(world: &mut World, reached: impl Fn(&Command) -> bool) {
     for _ in 0..100 {
         world.obey();
@@ -32,7 +32,7 @@ pub fn is_step(step: fn(&OperationStep) -> bool) -> impl Fn(&Command) -> bool {
     move |command| matches!(command, Command::Advance { step: taken, .. } if step(taken))
 }
 
-/// In how many claims could a slot run at most, at any moment of the log?
+/// Returns the nodes to which the planner has granted this slot, in order.
 fn grants(world: &World, of: &str) -> Vec<NodeId> {
     let of = slot(of);
     let granted = |command: &Command| match command {
@@ -387,7 +387,7 @@ fn a_service_that_became_exclusive_grants_nothing_until_each_slot_has_one_claim(
     assert_ne!(world.at("web/2"), "");
 }
 
-/// n1 leads anew: it knows what an earlier leader passed on, and has heard nobody but itself since.
+/// Makes n1 a new leader, which knows what the previous leader passed on and has heard only itself since.
 fn lead_anew(world: &mut World) {
     world.observed.now = world.observed.now + Millis(300);
     world.observed.raft.leading_since = Some(world.observed.now);
@@ -464,7 +464,7 @@ fn a_copy_whose_guard_is_silent_is_not_taken_for_a_failed_one() {
     world.deploy("name: web\nreplicas: 3\n");
     world.settle();
     world.instance_on("n3", "web/2", |instance| instance.health = Health::Unhealthy);
-    // The last that its guard said.
+    // This is the last health that the guard reported before it fell silent.
     world.instance_on("n2", "web/1", |instance| instance.health = Health::Starting);
     world.reports("n2", |report| report.guard.answering = false);
     world.ask(Command::Restart { service: "web".parse().unwrap() });
@@ -482,7 +482,7 @@ fn a_drain_after_a_dropped_rollout_does_not_blame_the_new_version() {
     world.deploy("name: db\n");
     world.settle();
     world.ask(Command::Restart { service: slot("db/0").service });
-    // At the first levels a stop ends the rollout, and a start does not take it up again.
+    // At the first feature levels, a stop ends the rollout and a start does not resume it.
     world.ask(Command::StopService { service: slot("db/0").service });
     world.deploy("name: db\n");
     world.ask(Command::Drain { node: node(&world.at("db/0")), max_in_flight: 1 });

@@ -1,4 +1,4 @@
-//! What the cockpit's first screen is made of: the forecast of a loss, the history, and the folded changes.
+//! Tests the data behind the cockpit's first screen: the forecast of a node loss, the history, and the grouped changes.
 
 use quorate_detect::detect;
 use quorate_model::observation::FenceTest;
@@ -54,7 +54,7 @@ fn what_is_foretold_of_a_loss_is_what_happens() {
             world.deploy(&format!("{}exclusive: {}\n", draw_service(&mut random, at), at % 2 == 0));
         });
         world.settle();
-        // One planner answers for all nodes, and must keep nothing of the death before.
+        // One planner makes the forecasts for all nodes, so it must keep nothing from the previous forecast.
         assert!(!forecast(&mut planner, &world, "n0").costs_quorum);
         let loss = forecast(&mut planner, &world, "n3");
         assert_eq!(loss, forecast(&mut Planner::default(), &world, "n3"));
