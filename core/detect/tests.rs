@@ -1,6 +1,7 @@
-//! Pictures of a matrix and what is to be made of them. A row tells whom its node reaches on one segment: `+`
-//! works, `x` silent for 10 s, `X` silent for a minute, `n` silent since this moment, `r` refused, `<` hears but
-//! is not answered, `~` works again and again, `.` itself. A row of `?` is one that nobody has heard lately.
+//! Tests the verdicts for reachability matrices, which are written as text pictures. A row shows which nodes its own
+//! node reaches on one segment: `+` works, `x` silent for 10 s, `X` silent for a minute, `n` just fell silent, `r`
+//! refused, `<` hears the peer but gets no answer, `~` flapping, `.` the node itself. A row of `?` belongs to a node
+//! that nobody has heard recently.
 
 use std::collections::BTreeMap;
 
@@ -24,11 +25,11 @@ fn id(name: &str) -> NodeId {
     name.parse().unwrap()
 }
 
-/// A picture, read.
+/// A parsed picture.
 struct Picture {
     nodes: Vec<String>,
     segments: Vec<String>,
-    /// By the name of its node: its cells, or nothing if it is not heard.
+    /// The link reports of each node, by node name. A node that is not heard has no entry.
     rows: BTreeMap<String, Vec<LinkReport>>,
 }
 
@@ -191,7 +192,7 @@ fn line(verdict: &LinkVerdict) -> String {
     format!("{}{segment}: {} by {}", verdict.kind, sides.join(" | "), side(&verdict.accusers))
 }
 
-/// Checks the verdicts of one observer on a picture, the worst first, one a line.
+/// Checks the verdicts that the observer `me` draws from a picture. `expected` has one per line, the worst first.
 #[track_caller]
 fn check(me: &str, picture: &str, expected: &str) {
     let seen: Vec<String> = read(picture).seen_by(me, None).links.iter().map(line).collect();
@@ -267,7 +268,7 @@ fn those_who_fell_silent_at_different_times_are_no_side() {
         n4   | ?  ?  ?  .  ?
         n5   | ?  ?  ?  ?  .";
     check("n1", picture, "node_down: n1 n2 n3 n5 | n4 by n1 n2 n3\nnode_down: n1 n2 n3 n4 | n5 by n1 n2 n3");
-    // Nor are those whose hosts say that their node is gone.
+    // Nodes whose hosts refuse the connection do not form a side either.
     check(
         "n1",
         &picture.replace(['X', 'x'], "r"),
@@ -293,7 +294,7 @@ fn a_node_that_hears_nobody_suspects_itself_unless_the_gateway_answers() {
         ]
     );
     assert_eq!(line(&seen(Some(true))), "clean_partition: n2 n3 | n1 by n1");
-    // A refusal comes over a network that works.
+    // A refused connection proves that the network works.
     check("n1", &picture.replace('x', "r"), "node_down: n1 n3 | n2 by n1\nnode_down: n1 n2 | n3 by n1");
     let two = "
         mgmt | n1 n2
@@ -448,7 +449,7 @@ fn before_its_own_probes_came_back_a_node_judges_no_link() {
     check("n1", picture, "");
 }
 
-/// Every matrix of three nodes on one segment whose cells work or are silent: no verdict contradicts itself.
+/// Tries every matrix of three nodes on one segment with working or silent links. No verdict may contradict itself.
 #[test]
 fn every_small_matrix_puts_each_node_on_exactly_one_side() {
     let names = ["n1", "n2", "n3"];

@@ -1,4 +1,4 @@
-//! One node, n1, with one service: what it does for each state of claim, instance and lease.
+//! Tests what the node n1 does with one service, for each state of the claim, the instance and the lease.
 
 mod conditions;
 mod last_copy;
@@ -48,7 +48,7 @@ fn exit(kind: ExitKind) -> InstancePhase {
     InstancePhase::Exited(ExitReason { kind, code: None, signal: None })
 }
 
-/// State, the node's report and its lease, all agreeing at revision 20.
+/// State, the node's report and its lease, all consistent at revision 20.
 struct Case {
     state: State,
     own: NodeReport,
@@ -77,7 +77,7 @@ impl Case {
         Self { state, own: report(), lease: Some(lease) }
     }
 
-    /// A claim of this node with token 0.10.
+    /// Adds a claim for this node, with token 0.10.
     fn claimed(mut self) -> Self {
         self.claim(|_| {});
         self
@@ -435,7 +435,7 @@ fn only_a_crashed_critical_instance_restarts_in_place_without_a_lease() {
     assert_eq!(without_lease("priority: critical", late), None, "killed before it ever ran");
     let kept = "exclusive: false\non_isolation: keep";
     assert_eq!(without_lease(kept, crashed).unwrap().isolation, Isolation::Keep);
-    // What never ran is a start, not a restart.
+    // An instance that never ran needs a start, not a restart.
     let failed = InstancePhase::StartFailed("no such file".to_owned());
     assert_eq!(without_lease("priority: critical", failed.clone()), None);
     for (restarts, has_exited, starts) in [(0, true, false), (1, false, false), (1, true, true)] {
@@ -557,7 +557,7 @@ fn what_came_is_kept_until_an_instance_has_run_from_it() {
     assert_eq!(phases.map(kept), [true, true, false]);
 }
 
-/// A machine on this node that is copied to another while it runs, or is to go on here, as `me` says.
+/// Returns a case in which a virtual machine migrates live between n1 and n2. `me` is the target.
 fn live(phase: MigrationPhase, passes: u32, me: &str) -> Case {
     let mut case = Case::new("").migrating(phase, passes, me);
     case.state.operations.update(&OperationId(4), |operation| {

@@ -1,4 +1,4 @@
-//! Each condition of a copy, a fencing attempt, a start, a stop and a clean-up, taken away alone.
+//! Tests the preconditions of a copy, a fencing attempt, a start, a stop and a clean-up, by removing one at a time.
 
 use quorate_model::effect::PowerAction;
 use quorate_model::fencing::FenceMethod;
@@ -19,7 +19,8 @@ impl Case {
     }
 }
 
-/// Nobody has the slot, and the claim that ended last is the one that the migration granted to its target.
+/// Returns a case in which the slot has no claim, and the last claim to end was the one granted to the migration's
+/// target.
 fn at_rest(phase: MigrationPhase, passes: u32, target: &str) -> Case {
     let mut case = Case::new("").migrating(phase, passes, target);
     let evidence = Evidence::StopAcknowledged { stop: token(15) };

@@ -1,4 +1,4 @@
-//! Orders of the cluster: to stop an instance, and to fence another node.
+//! Tests how a node follows the cluster's orders to stop an instance and to fence another node.
 
 use quorate_model::effect::Effect;
 use quorate_model::fencing::FenceMethod;
@@ -14,7 +14,7 @@ fn a_stop_order_is_repeated_until_token_and_emptiness_acknowledge_it() {
     let case = Case::new("stop: {grace: 3s}").claimed().stop_ordered().instance(10, InstancePhase::Running);
     let stop = case.stop().unwrap();
     assert_eq!((stop.token, stop.grace, stop.signal), (token(12), Millis(3_000), 15));
-    // Gone by itself is not enough: the token must be raised.
+    // An instance that ended by itself does not acknowledge the stop: the slot's token must be raised too.
     let case = case.instance(10, exit(ExitKind::Completed));
     assert_eq!(case.stop().unwrap().token, token(12));
     let mut case = case;
@@ -41,11 +41,11 @@ fn an_instance_that_no_claim_covers_is_stopped_with_a_token_that_voids_no_later_
     let mut case = Case::new("").instance(8, InstancePhase::Running);
     case.state.slots.insert(slot(), SlotRecord { changed: Revision(12), ..SlotRecord::default() });
     assert_eq!(case.stop().unwrap().token, token(12));
-    // Regranted to this very node meanwhile: the old instance goes first, the new claim's token stays usable.
+    // The slot was granted to this node again. The old instance stops first, and the new claim's token stays usable.
     let mut case = Case::new("").claimed().instance(8, InstancePhase::Running);
     assert_eq!((case.stop().unwrap().token, case.start()), (token(8), None));
     assert!(Case::new("").claimed().instance(8, exit(ExitKind::Stopped)).start().is_some());
-    // A record that is gone altogether.
+    // The instance is also stopped if State has no record of the slot at all.
     case.state.slots.remove(&slot());
     assert_eq!(case.stop().unwrap().token, token(20));
 }

@@ -1,4 +1,4 @@
-//! What ran under the claims of a disk that was wiped.
+//! Tests instances that run under the claims of a disk that was wiped.
 
 use super::*;
 

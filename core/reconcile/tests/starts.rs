@@ -1,4 +1,4 @@
-//! What a start or a stop says, beside whether it is due.
+//! Tests the contents of start and stop effects, rather than when they are due.
 
 use quorate_model::ids::{Endpoint, Segment};
 
@@ -50,7 +50,7 @@ fn only_a_machine_that_comes_back_to_its_source_keeps_its_disk() {
         case.claim(|claim| claim.operation = Some(OperationId(4)));
         case.start().unwrap().keeps_disk
     };
-    // `me` is the target, so n1 is the source of the first.
+    // The last argument is the target, so n1 is the source in the first case.
     assert!(started(live(MigrationPhase::RollingBack, 1, "n2")));
     assert!(!started(live(MigrationPhase::Switchover, 1, "n1")));
     assert!(!started(Case::new("").migrating(MigrationPhase::RollingBack, 2, "n2")));
@@ -70,7 +70,7 @@ fn a_machine_that_was_lost_starts_again_while_another_moves() {
 #[test]
 fn what_no_claim_covers_is_stopped_by_a_later_token_than_its_own() {
     let mut case = Case::new("").claimed().instance(12, InstancePhase::Running);
-    // The slot last changed with the very entry that had started it.
+    // The slot's last change is the same entry that started the instance.
     case.state.slots.update(&slot(), |record| record.claims.clear());
     assert_eq!(case.stop().unwrap().token, token(20));
 }

@@ -1,4 +1,4 @@
-//! Room for what matters more: who stops for whom, where, and that nobody stops for nothing.
+//! Tests preemption: which instances stop for a more important one, on which node, and that none stops needlessly.
 
 use quorate_state::command::Command;
 use quorate_state::plan_report::WaitCause;
@@ -7,7 +7,7 @@ use crate::world::{World, node, slot};
 
 const TWO: [&str; 2] = ["n1", "n2"];
 
-/// The slots that were told to stop so far.
+/// Returns the slots that have been ordered to stop so far.
 fn stopped(world: &World) -> Vec<String> {
     let stops = world.log.iter().filter_map(|command| match command {
         Command::StopClaim { slot, .. } => Some(slot.to_string()),
@@ -31,7 +31,7 @@ fn the_less_important_stops_for_the_more_important_and_says_for_whom() {
         panic!("{commands:?}")
     };
     assert_eq!((stopped, because.as_str()), (&slot("batch/0"), "db/0 (critical) needs its room on n1"));
-    // Until it has stopped the other waits, and nobody else is stopped.
+    // db/0 waits until batch/0 has stopped, and no other instance is stopped meanwhile.
     let waits = world.waits("db/0");
     let [WaitCause::Other { detail }] = waits.as_slice() else { panic!("{waits:?}") };
     assert_eq!(detail, "room is made on n1: batch/0 stops first");
@@ -39,7 +39,7 @@ fn the_less_important_stops_for_the_more_important_and_says_for_whom() {
     world.settle();
     assert_eq!((world.at("db/0"), world.at("batch/0")), ("n1".to_owned(), String::new()));
     assert!(matches!(world.waits("batch/0")[..], [WaitCause::NoNodeFits { .. }]));
-    // It comes back once there is room.
+    // batch/0 starts again once there is room.
     world.ask(Command::DeleteService { service: slot("db/0").service });
     world.settle();
     assert_eq!(world.at("batch/0"), "n1");
@@ -108,7 +108,7 @@ fn what_finds_no_other_place_after_a_loss_takes_the_room_of_the_less_important()
     );
     world.settle();
     world.lose("n2");
-    // Nothing stops for what may still run elsewhere.
+    // Nothing is preempted for an instance that may still be running on another node.
     assert_eq!(stopped(&world), Vec::<String>::new());
     world.settle();
     assert_eq!((world.at("db/0"), world.at("batch/0")), ("n1".to_owned(), String::new()));
@@ -121,7 +121,7 @@ fn nobody_stops_for_room_that_a_rollout_wants_back() {
     service(&mut world, "cache", "low", 1);
     service(&mut world, "db", "normal", 3);
     world.settle();
-    // With the room of both there would be enough, for as long as the rollout of db takes.
+    // a-batch would fit in the room of cache and db together, but the room of db is free only during its rollout.
     service(&mut world, "a-batch", "normal", 4);
     world.settle();
     world.ask(Command::Restart { service: slot("db/0").service });

@@ -1,4 +1,4 @@
-//! What-if answers, by the planner itself, and keys that run out.
+//! Tests the previews that the planner itself computes, and the expiry of keys.
 
 use quorate_detect::detect;
 use quorate_model::ids::Revision;
@@ -40,7 +40,7 @@ fn a_move_is_previewed_the_same_just_after_a_leader_began_or_stood_still() {
     let usual = foresee(&world, migrate.clone());
     assert_eq!(usual.actions[0], "db/0 moves from n1 to n3");
     world.observed.now = world.observed.now + Millis(10);
-    // A leader that stood still listens anew from a moment that is yet to come.
+    // After a stall, a leader counts the silence of nodes from a time that is still in the future.
     for ahead in [0, 100] {
         world.observed.raft.leading_since = Some(world.observed.now + Millis(ahead));
         let shown = foresee(&world, migrate.clone());
@@ -153,7 +153,7 @@ fn time_passes_in_what_is_foreseen_so_that_it_says_when_silence_will_have_proven
     );
     let web = shown.loses.iter().find(|loses| loses.slot == slot("web/2")).unwrap();
     assert!(web.to.is_none() && web.because.starts_with("no node fits"), "{web:?}");
-    // Whoever follows is asked as well, and foresees what its leader would do.
+    // A follower can be asked too, and predicts what its leader would do.
     world.observed.me = node("n3");
     world.observed.raft.leading = false;
     world.observed.raft.leading_since = None;
@@ -191,7 +191,7 @@ fn a_key_is_removed_when_its_time_ran_out_and_only_if_nobody_put_it_again() {
     assert_eq!(plan_key_expiry(&world.state, &mut clock, BootMs(5_999)), None);
     let expire = plan_key_expiry(&world.state, &mut clock, BootMs(6_000)).unwrap();
     assert_eq!(expire, Command::KvExpire { keys: vec![(b"k".to_vec(), first)] });
-    // Put again before the proposal is applied: the expiry misses it, and its time starts anew.
+    // The key is written again before the expiry is applied, so the expiry misses it and its TTL restarts.
     world.ask(put(Some(Millis(1_000))));
     world.ask(expire);
     assert_eq!(world.state.kv.len(), 1);

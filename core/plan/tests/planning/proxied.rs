@@ -19,7 +19,7 @@ fn carry_out(world: &mut World, command: Command) {
     world.settle();
 }
 
-/// Version 1 of a single instance runs on the only node, and version 2 waits for approval.
+/// Returns a world in which version 1 of a single instance runs on the only node, and version 2 waits for approval.
 fn rolling_world(port: &str) -> World {
     let mut world = World::of_this_release(&["n1"]);
     for release in 1..=2 {

@@ -1,6 +1,6 @@
-//! Many random histories: whatever happened, every slot that should run and does not run well says what it
-//! waits for, no planner command is refused, no node is promised more than it has, and after the heal
-//! everything that fits runs and every operation ends.
+//! Runs many random histories. In each, every slot that should run but is not running well says what it waits for, no
+//! planner command is refused, and no node is overcommitted. After the faults are healed, everything that fits runs and
+//! every operation ends.
 
 use std::collections::BTreeSet;
 
@@ -12,7 +12,7 @@ use quorate_state::{OperationKind, State};
 
 use crate::world::{World, node, slot};
 
-/// A small generator (splitmix64), so that a seed is a history.
+/// A small random generator (splitmix64), so that the seed determines the history.
 pub struct Random(pub u64);
 
 impl Random {
@@ -42,7 +42,7 @@ fn wanted(state: &State) -> Vec<SlotId> {
     state.services.iter().flat_map(of).collect()
 }
 
-/// Does it run well, judged without the planner's own helpers?
+/// True if the slot has a healthy running instance. The check does not use the planner's own helpers.
 fn runs_well(world: &World, slot: &SlotId) -> bool {
     let claims = world.state.slots.get(slot).map(|record| record.claims.clone()).unwrap_or_default();
     claims.iter().any(|claim| {
@@ -140,7 +140,7 @@ fn happen(world: &mut World, random: &mut Random) {
     }
 }
 
-/// Something is wrong with one instance on a node.
+/// Puts one instance on the node into a random bad state.
 fn trouble(world: &mut World, random: &mut Random, who: &str) {
     let Some(heard) = world.observed.nodes.get(&node(who)) else { return };
     let Some((slot, _)) = heard.report.slots.iter().find(|(_, known)| known.instance.is_some()) else {
@@ -160,7 +160,7 @@ fn trouble(world: &mut World, random: &mut Random, who: &str) {
     });
 }
 
-/// Everything is repaired; what cannot be proven is attested.
+/// Repairs every fault, and attests the deaths that cannot be proven.
 fn heal(world: &mut World) {
     world.copies = true;
     world.fence = Some(FenceOutcome::ProvenOff { output: "off".to_owned() });
@@ -191,7 +191,7 @@ fn heal(world: &mut World) {
 
 fn healed(world: &World, seed: u64) {
     let plan = world.plan();
-    // Where not all fit, moves may wait for room, or for copies that wait for room.
+    // If not everything fits, a move may wait for room, or for other instances that wait for room.
     let full = plan.waiting.values().flatten().any(|line| matches!(line.cause, WaitCause::NoNodeFits { .. }));
     for (id, operation) in world.state.operations.iter().filter(|(_, operation)| operation.ended.is_none()) {
         let waits = plan.waiting.get(&Subject::Operation(*id));
@@ -233,7 +233,7 @@ fn whatever_happens_every_slot_that_does_not_run_says_why_and_the_heal_brings_it
         heal(&mut world);
         healed(&world, seed);
     }
-    // Green is not vacuous: every kind of waiting was met.
+    // A pass means little unless every kind of wait has occurred.
     let all = [
         "backoff",
         "copying",

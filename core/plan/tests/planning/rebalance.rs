@@ -12,7 +12,7 @@ fn rebalance(names: &[&str]) -> Command {
     Command::Rebalance(RebalanceStep::Begin(names.iter().map(|name| name.parse().unwrap()).collect()))
 }
 
-/// A world whose node n3 is back from a drain, and empty.
+/// Returns a world whose node n3 is empty, because it was drained and then uncordoned.
 fn after_maintenance(services: &[&str]) -> World {
     let mut world = World::running(services);
     world.play(drain("n3"));

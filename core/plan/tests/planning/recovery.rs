@@ -1,4 +1,5 @@
-//! After a restore or a forced quorum: what runs is adopted, what is exclusive waits for everybody's word.
+//! Tests planning after a restore or a forced quorum. Running instances are adopted, and exclusive slots wait until
+//! every node has reported.
 
 use quorate_model::ids::DiskId;
 use quorate_model::observation::{ExitKind, ExitReason, InstancePhase, SlotReport};
@@ -14,7 +15,7 @@ fn waits_for(world: &World, at: &str) -> Vec<String> {
     missing_steps(world, at).into_iter().map(|(node, _)| node).collect()
 }
 
-/// The nodes that a slot waits for since the recovery, and what each has yet to do.
+/// Returns the nodes that a slot has been waiting for since the recovery, each with the step that it still has to take.
 fn missing_steps(world: &World, at: &str) -> Vec<(String, String)> {
     let waits = world.waits(at);
     let unheard = waits.iter().find_map(|cause| match cause {
@@ -59,7 +60,7 @@ fn state_is_moved_after_the_end_of_an_instance_that_the_recovered_cluster_did_no
     assert_eq!((world.at("db/0").as_str(), world.claim("db/0").version.0), ("n2", 2));
     world.recover_with(&snapshot, vec![node("n1"), node("n3")]);
     world.admit("n2", |admission| admission.disk = DiskId("another".to_owned()));
-    // Its guard has yet to tell what runs there when the instance is to be moved.
+    // The move is requested before the guard of n2 has reported its instances.
     world.reports("n2", |report| report.guard.answering = false);
     world.settle();
     world.ask(Command::Migrate { slot: "db/0".parse().unwrap(), to: Some(node("n3")), parent: None });
@@ -126,7 +127,7 @@ fn an_exclusive_slot_waits_for_the_silent_node_and_says_so() {
     let snapshot = world.state.clone();
     world.deploy(SPEC);
     world.settle();
-    // n2 runs what the snapshot has never heard of.
+    // n2 runs a service that is not in the snapshot.
     world.kill("n2");
     world.pass(10_000);
     world.recover(&snapshot);
@@ -204,7 +205,7 @@ fn a_node_of_before_a_forced_quorum_gets_no_log_and_is_not_let_back_in_before_it
     world.observed.raft.voters = voters.clone();
     world.settle();
     assert_eq!(world.plan().membership, None, "nobody of before is a member");
-    // It is heard all the same: it is answered by nobody, and its line says what to do.
+    // n3 is heard anyway. It gets no answer, and its waiting reason says what to do.
     world.thaw("n3");
     world.log.clear();
     world.settle();
@@ -212,7 +213,7 @@ fn a_node_of_before_a_forced_quorum_gets_no_log_and_is_not_let_back_in_before_it
     let waiting = world.plan().waiting;
     let lines = waiting.get(&Subject::Node(node("n3"))).expect("it says why");
     assert!(lines.iter().any(|line| line.cause.to_string().contains("join again with a new token")));
-    // Even where it is a member by mistake, it is taken out and never votes.
+    // Even if n3 is a Raft member by mistake, it is removed and never votes.
     world.observed.raft.learners = vec![old];
     assert_eq!(world.plan().membership, Some(MembershipStep::Remove(old)));
     world.observed.raft.learners.clear();
@@ -285,7 +286,7 @@ fn a_node_that_joins_anew_on_a_new_disk_keeps_what_it_runs() {
 fn new_tokens_are_above_the_highest_that_any_slot_of_a_node_has_seen() {
     let mut world = World::new(&["n1", "n2"]);
     let snapshot = world.state.clone();
-    // Left by a history that a second restore of the same snapshot has undone.
+    // These tokens come from a history that a second restore of the same snapshot has undone.
     world.reports("n2", |report| {
         for (at, token) in [("a/0", "7.30"), ("b/0", "9.4"), ("c/0", "8.90")] {
             let known = SlotReport { highest_token: token.parse().unwrap(), instance: None };

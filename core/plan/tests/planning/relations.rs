@@ -12,7 +12,7 @@ use quorate_state::plan_report::FailoverTrigger;
 use super::world::{World, node, slot};
 
 impl World {
-    /// Three nodes that run these services. A semicolon stands for a line break.
+    /// Returns a world of three nodes that run these services. A semicolon stands for a line break.
     pub fn running(services: &[&str]) -> Self {
         let mut world = Self::of_this_release(&["n1", "n2", "n3"]);
         world.ask(Command::SetMaxLoss(MaxLoss::Nothing));
@@ -66,7 +66,7 @@ fn document(service: &str) -> String {
     format!("spec: {{command: [run]}}\nname: {}\n", service.replace("; ", "\n"))
 }
 
-/// Each service is parsed alone, so that only `apply` sees them together.
+/// Returns a command that deploys the services. Each is parsed alone, so that only `apply` sees them together.
 pub fn file(services: &[&str]) -> Command {
     let parse = |service: &&str| {
         let spec = parse_service(&document(service), &SpecDefaults::default()).unwrap();

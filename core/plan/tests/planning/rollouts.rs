@@ -1,4 +1,4 @@
-//! Canaries, the way back, and groups.
+//! Tests canaries, rollbacks and groups.
 
 use std::sync::Arc;
 
@@ -16,7 +16,7 @@ use crate::world::{World, node};
 
 const BY_HAND: &str = "update: {approve: by_hand, healthy_for: 0s}";
 
-/// A cluster that was upgraded to this release.
+/// Returns a cluster that was upgraded to this release.
 fn upgraded_world() -> World {
     let mut world = World::new(&["n1", "n2", "n3"]);
     for name in ["n1", "n2", "n3"] {
@@ -42,7 +42,7 @@ fn carry_out(world: &mut World, command: Command) {
     assert_eq!(codec::decode_state(&codec::encode_state(&world.state)).unwrap(), world.state);
 }
 
-/// Release 1 of `web` runs, and release 2 is deployed with these lines.
+/// Returns a world in which release 1 of `web` runs, and release 2 has been deployed with these extra lines.
 fn rolling_world(more: &str) -> World {
     let mut world = upgraded_world();
     world.ask(Command::SetOnFailure(OnFailure::RollBack));
@@ -54,7 +54,7 @@ fn steer(world: &mut World, name: &str, action: RolloutAction) {
     carry_out(world, Command::SteerRollout { service: name.parse().unwrap(), action });
 }
 
-/// The release that each slot runs.
+/// Returns the release that each slot runs.
 fn releases(world: &World, name: &str) -> Vec<u32> {
     let service = world.state.services.get(&name.parse().unwrap()).unwrap();
     let slots = world.state.slots.iter().filter(|(slot, _)| slot.service.as_str() == name);
@@ -72,7 +72,7 @@ fn report(world: &mut World, slot: &str, health: Health, age_s: u64) {
 #[test]
 fn a_canary_has_to_stay_healthy_and_then_the_others_follow_side_by_side() {
     let mut world = rolling_world("update: {parallel: 2, healthy_for: 10s}");
-    // It was found healthy at an age of one second.
+    // The canary became healthy at an age of 1 s, so its 10 s end at an age of 11 s.
     report(&mut world, "web/2", Health::Healthy, 10);
     assert_eq!(releases(&world, "web"), [1, 1, 2]);
     report(&mut world, "web/2", Health::Healthy, 11);

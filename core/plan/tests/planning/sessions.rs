@@ -1,4 +1,4 @@
-//! When a session ends, and who leads then.
+//! Tests when a session ends, and which session leads the group afterwards.
 
 use quorate_model::session::{SessionId, SessionSpec};
 use quorate_model::units::{BootMs, Millis};
@@ -26,7 +26,7 @@ fn the_next_in_line_leads_once_the_holder_must_have_given_up() {
     assert!(wait > 1_000 && clock.note_renewal(&world.state, &holder, BootMs(0)));
     assert_eq!(clock.plan_expiry(&world.state, BootMs(wait - 1)), []);
 
-    // Another leader may have renewed it meanwhile.
+    // The wait starts again, because another leader may have renewed the session meanwhile.
     clock.restart_counting();
     assert_eq!([wait, 2 * wait - 1].map(|now| clock.plan_expiry(&world.state, BootMs(now)).len()), [0, 0]);
     let [end] = clock.plan_expiry(&world.state, BootMs(2 * wait)).try_into().unwrap();

@@ -1,4 +1,4 @@
-//! What previews come to in the end, and the loss of several nodes at once.
+//! Tests the final outcome that a preview predicts, and the loss of several nodes at once.
 
 use quorate_detect::detect;
 use quorate_model::ids::Endpoint;
@@ -23,7 +23,7 @@ fn a_long_drain_is_foretold_to_its_end() {
     let shown = preview(&world, &drain);
     let before = world.state.clone();
     assert_eq!((shown.slots.len(), shown.waiting.len()), (60, 0));
-    // One after the other, each with its grace and its time to start.
+    // In the worst case the instances move one at a time, and each uses its whole grace period and start time.
     assert!((60 * 25_000..60 * 35_000).contains(&shown.worst_case.unwrap().0), "{:?}", shown.worst_case);
     world.ask(drain);
     while !world.step().is_empty() {

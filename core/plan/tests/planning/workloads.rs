@@ -1,4 +1,4 @@
-//! What a host can run, and what it can give only once: executors, ports, units of its own.
+//! Tests placement by executor, and by the resources that a host has only once: ports and its own units.
 
 use quorate_detect::detect;
 use quorate_model::observation::Unavailable;
@@ -17,7 +17,7 @@ const KINDS: [(ExecutorKind, &str); 4] = [
     (ExecutorKind::Libvirt, "vm_image: /srv/web, vm_memory: 64"),
 ];
 
-/// Nodes that have every executor.
+/// Returns a world whose nodes have every executor.
 fn equipped(names: &[&str]) -> World {
     let mut world = World::new(names);
     for name in names {
@@ -35,12 +35,12 @@ fn deploy(world: &mut World, text: &str) {
     world.ask(command);
 }
 
-/// A container at these ports.
+/// Deploys a container that publishes these ports.
 fn publish(world: &mut World, name: &str, ports: &str, more: &str) {
     deploy(world, &whole(name, ExecutorKind::Docker, &format!("image: web, ports: [{ports}]"), more));
 }
 
-/// Each node's reason for refusing a slot.
+/// Returns each node's reason for refusing a slot.
 fn refusals(world: &World, of: &str) -> Vec<String> {
     let waits = world.waits(of);
     let [WaitCause::NoNodeFits { refusals }] = waits.as_slice() else { panic!("{waits:?}") };
@@ -117,7 +117,7 @@ fn two_services_do_not_share_a_port_unless_transport_or_address_differ() {
         world.ask(Command::DeleteService { service: slot(&copy).service });
         world.settle();
     }
-    // Engines share the ports of their host.
+    // All container engines on a host share its ports.
     deploy(&mut world, &whole("pod", ExecutorKind::Podman, "image: web, ports: ['53:53/udp']", ""));
     world.settle();
     assert_eq!(refusals(&world, "pod/0"), ["n1: port 53/udp is taken there by a/0"]);
@@ -244,7 +244,7 @@ fn nobody_stops_to_free_a_port() {
     assert_eq!((world.at("small/0").as_str(), world.at("great/0").as_str()), ("n1", ""));
     assert_eq!(refusals(&world, "great/0"), ["n1: port 80/tcp is taken there by small/0"]);
     assert!(!world.log.iter().any(|command| matches!(command, Command::StopClaim { .. })));
-    // Room is made for it as for any other where the port is not in the way.
+    // Without a port conflict, preemption works as it does for any other service.
     publish(&mut world, "other", "'81:80'", "priority: critical\nresources: {cpu: 3}");
     world.settle();
     assert_eq!(world.at("other/0"), "n1");

@@ -1,5 +1,5 @@
-//! A small world for tests: State changed only by `apply`, nodes that obey it at once, and a clock that is
-//! turned by hand. Plans are made by the real `detect` and `plan`; a refused planner command fails the test.
+//! A small world for tests. Only `apply` changes State, the nodes obey State at once, and the test advances the clock.
+//! The real `detect` and `plan` make the plans. A refused planner command fails the test.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -36,29 +36,29 @@ pub fn slot(text: &str) -> SlotId {
     text.parse().unwrap()
 }
 
-/// The world.
+/// A cluster's State, the leader's observations, and the behaviour of the simulated nodes.
 pub struct World {
     pub state: State,
     pub observed: Observed,
     /// Nodes whose process runs and reaches the leader.
     pub up: BTreeSet<NodeId>,
-    /// What the fence devices do; `None` while they hang.
+    /// The result that the fence devices return, or `None` while they hang.
     pub fence: Option<FenceOutcome>,
-    /// What nodes lack for fencing.
+    /// The fencing tools that each node lacks.
     pub missing: BTreeMap<NodeId, Vec<MissingTool>>,
-    /// What a method says when it gives the power back.
+    /// The result that a fence method returns when it switches the power back on.
     pub switch_on: Option<FenceOutcome>,
-    /// Do copies of state arrive?
+    /// True if state copies complete.
     pub copies: bool,
     /// Nodes where instances start but never get healthy.
     pub sick: BTreeSet<NodeId>,
-    /// Every command that a plan made, in order.
+    /// Every command that the planner has proposed, in order.
     pub log: Vec<Command>,
     planner: RefCell<Planner>,
 }
 
 impl World {
-    /// As [`Self::new`], with this release on every node.
+    /// Creates a world like [`Self::new`], with this release on every node.
     pub fn of_this_release(names: &[&str]) -> Self {
         let mut world = Self::new(names);
         names
@@ -67,7 +67,7 @@ impl World {
         world
     }
 
-    /// A cluster of these nodes, all heard and obedient; the first leads.
+    /// Creates a cluster of these nodes, all of which are heard and obey State. The first node leads.
     pub fn new(names: &[&str]) -> Self {
         let me = node(names[0]);
         let observed = Observed {
@@ -142,7 +142,7 @@ impl World {
         self.obey();
     }
 
-    /// Changes what a node said of itself.
+    /// Changes a node's facts in State.
     pub fn facts(&mut self, name: &str, change: impl FnOnce(&mut NodeFacts)) {
         let mut facts = self.state.nodes.get(&node(name)).unwrap().facts.clone();
         change(&mut facts);
@@ -159,7 +159,7 @@ impl World {
         self.ask(Command::ChangeSettings(vec![change]));
     }
 
-    /// Applies a command of an operator that has to be accepted.
+    /// Applies an operator's command, and fails if it is refused.
     pub fn ask(&mut self, command: Command) -> Answer {
         let answer = self.try_ask(command.clone());
         assert!(answer.result.is_ok(), "{command:?}: {:?}", answer.result);
@@ -197,13 +197,13 @@ impl World {
         self.deploy_whole(&format!("spec: {{command: [run]}}\n{text}"))
     }
 
-    /// The deployment of a service whose description says what it runs.
+    /// Returns the command that deploys a complete service file, which includes its own `spec`.
     pub fn deploy_whole(&self, text: &str) -> Command {
         let spec = parse_service(text, &SpecDefaults::default()).unwrap_or_else(|errors| panic!("{errors}"));
         Command::Deploy { spec: Arc::new(spec) }
     }
 
-    /// A node has this executor from now on, or has it and cannot use it because of this.
+    /// Gives a node this executor. `unavailable` is the reason, if any, why the node cannot use it.
     pub fn executor(&mut self, name: &str, kind: ExecutorKind, unavailable: Option<Unavailable>) {
         self.engine(
             name,
@@ -211,7 +211,7 @@ impl World {
         );
     }
 
-    /// A node runs machines on this host, which may leave it while they run.
+    /// Gives a node a libvirt executor on `host` that supports live migration.
     pub fn machines(&mut self, name: &str, host: &str) {
         let capabilities = vec![format!("{LIVE_MIGRATION_PREFIX}{host}")];
         let kind = ExecutorKind::Libvirt;
@@ -232,7 +232,7 @@ impl World {
         made
     }
 
-    /// One plan, applied in one entry: what it proposed.
+    /// Makes one plan, applies it in one entry, and returns its commands.
     pub fn step(&mut self) -> Vec<Command> {
         let commands = self.plan().commands;
         if commands.is_empty() {
@@ -240,7 +240,7 @@ impl World {
         }
         let proposals = commands.iter().map(|command| (Actor::Planner, command.clone())).collect();
         for (answer, command) in self.apply(proposals).iter().zip(&commands) {
-            // The end of a service's last claim, in the same entry, may have ended its operation.
+            // An earlier command of this entry may have ended the service's last claim, and with it the operation.
             let over = answer.result.as_ref().is_err_and(|why| why.to_string().contains("was deleted"));
             assert!(answer.result.is_ok() || over, "{command:?}: {:?}", answer.result);
         }
@@ -262,13 +262,13 @@ impl World {
         );
     }
 
-    /// Time passes; nodes that are up go on sending heartbeats.
+    /// Advances the clock. Nodes that are up continue to send heartbeats.
     pub fn pass(&mut self, ms: u64) {
         self.observed.now = self.observed.now + Millis(ms);
         self.obey();
     }
 
-    /// A node tells whom it reaches.
+    /// Records a node's report of its links.
     pub fn tell(&mut self, from: &str, links: Vec<LinkReport>) {
         let row = ReachRow {
             from: node(from),
@@ -284,12 +284,12 @@ impl World {
         self.observed.reach.rows.insert(node(from), known);
     }
 
-    /// The node's process and host are gone.
+    /// Takes the node's process and host down.
     pub fn kill(&mut self, name: &str) {
         self.up.remove(&node(name));
     }
 
-    /// Time passes until a node that is down is committed lost.
+    /// Kills a node, and advances the clock until the node is declared lost.
     pub fn lose(&mut self, name: &str) {
         self.kill(name);
         let lease = self.state.cluster.settings.terms.lease;
@@ -298,7 +298,7 @@ impl World {
         assert!(self.state.nodes.get(&node(name)).unwrap().is_lost(), "{name} is not lost");
     }
 
-    /// The host comes back in a new boot with nothing running.
+    /// Brings the host back in a new boot, with nothing running.
     pub fn reboot(&mut self, name: &str) {
         let id = node(name);
         self.up.insert(id.clone());
@@ -309,7 +309,7 @@ impl World {
         });
     }
 
-    /// The node is heard again in the same boot, with all that it ran.
+    /// Brings the node back in the same boot, with all its instances.
     pub fn thaw(&mut self, name: &str) {
         self.up.insert(node(name));
         self.obey();
@@ -330,7 +330,7 @@ impl World {
         }
     }
 
-    /// Every node that is up does what State says, and reports it.
+    /// Makes every node that is up do what State says, and report the result.
     pub fn obey(&mut self) {
         self.observed.raft.applied = self.state.revision;
         for id in self.up.clone() {
@@ -446,13 +446,13 @@ impl World {
         self.state.services.get(&slot.service).unwrap().spec_of(claim.version).run_digest()
     }
 
-    /// The cluster goes on from an earlier State, and all of its nodes with it.
+    /// Recovers the cluster from an earlier State, with all of its nodes as survivors.
     pub fn recover(&mut self, from: &State) {
         let survivors = from.nodes.keys().cloned().collect();
         self.recover_with(from, survivors);
     }
 
-    /// The cluster goes on from an earlier State with the data of these nodes alone.
+    /// Recovers the cluster from an earlier State, with the data of only these nodes.
     pub fn recover_with(&mut self, from: &State, survivors: Vec<NodeId>) {
         self.state = from.clone();
         self.ask(Command::Recover(Recovery {
@@ -466,19 +466,19 @@ impl World {
         }));
     }
 
-    /// Changes what a node says of itself with its heartbeats from now on.
+    /// Changes the report that a node sends with its heartbeats from now on.
     pub fn reports(&mut self, name: &str, change: impl FnOnce(&mut NodeReport)) {
         self.hear(&node(name), change);
     }
 
-    /// Changes what a node reports of one instance.
+    /// Changes a node's report of one instance.
     pub fn instance_on(&mut self, name: &str, of: &str, change: impl FnOnce(&mut InstanceReport)) {
         let id = node(name);
         let of = slot(of);
         self.hear(&id, |report| change(report.slots.get_mut(&of).unwrap().instance.as_mut().unwrap()));
     }
 
-    /// Whatever a current claim covers runs well from now on.
+    /// Makes every instance on the nodes that are up running and healthy.
     pub fn recover_instances(&mut self) {
         for id in self.up.clone() {
             self.hear(&id, |report| {
@@ -489,7 +489,7 @@ impl World {
         }
     }
 
-    /// Where a slot runs: nodes with an unstopped claim, joined by commas.
+    /// Returns the nodes that hold a claim on the slot without a stop order, joined by commas.
     pub fn at(&self, text: &str) -> String {
         let claims =
             self.state.slots.get(&slot(text)).map(|record| record.claims.clone()).unwrap_or_default();
@@ -502,7 +502,7 @@ impl World {
         &self.state.slots.get(&slot(text)).unwrap().claims[0]
     }
 
-    /// What a slot waits for now.
+    /// Returns the reasons why a slot is waiting now.
     pub fn waits(&self, text: &str) -> Vec<WaitCause> {
         let waiting = self.plan().waiting;
         let lines = waiting.get(&Subject::Slot(slot(text))).cloned().unwrap_or_default();
