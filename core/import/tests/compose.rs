@@ -1,4 +1,5 @@
-//! What the comparison with Compose cannot judge: relations, data, notes and refusals.
+//! Tests the parts of a Compose import that a comparison with Compose cannot check: relations, data, notes and
+//! refusals.
 
 use super::{assert_has, default_options, describe, import, refuse, try_import};
 use crate::{ImportOptions, Imported};

@@ -1,4 +1,4 @@
-//! Tests of the translations. `tests/formats` compares them with Compose and cron themselves.
+//! Tests the importers. `tests/formats` also compares their results with the real Compose and cron.
 
 mod compose;
 mod crontab;
@@ -6,7 +6,7 @@ mod unit;
 
 use crate::{ForeignFormat, HostFile, ImportHost, ImportOptions, Imported, InputFile, Remark, import_files};
 
-/// Files by their paths below `/srv/shop`. The first one is imported.
+/// The files of a project, by path below `/srv/shop`. The first file is the one to import.
 struct ProjectFolder<'a>(&'a [(&'a str, &'a str)]);
 
 impl ImportHost for ProjectFolder<'_> {

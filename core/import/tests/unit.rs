@@ -1,4 +1,4 @@
-//! Units. The expected words follow systemd.service(5).
+//! Tests the import of systemd units. The expected words follow systemd.service(5).
 
 use super::{assert_has, describe, import, refuse};
 

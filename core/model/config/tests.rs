@@ -1,4 +1,4 @@
-//! What a node's file must give and what it must refuse; the files that come with the project included.
+//! Tests how a node's configuration file is parsed and when it is refused, including the project's example files.
 
 use std::collections::BTreeSet;
 
@@ -33,7 +33,7 @@ fn with(lines: &str) -> Config {
     read(&format!("node_id: n1\n{lines}\n"))
 }
 
-/// The only error of the file.
+/// Returns the error for a file with these lines, and fails unless there is exactly one.
 fn error(lines: &str) -> ConfigError {
     let mut errors = parse(&format!("node_id: n1\n{lines}\n")).expect_err(lines).0;
     assert_eq!(errors.len(), 1, "{errors:?}");

@@ -1,4 +1,4 @@
-//! Schedules as people write them, and around changes of the clock.
+//! Tests schedules as people write them, and their behaviour when the clocks change.
 
 use super::{Timetable, check_schedule, format_utc, notes_on_schedule, parse_time_zone};
 use crate::spec::JobPolicy;

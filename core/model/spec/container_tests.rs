@@ -1,4 +1,4 @@
-//! The later keys of containers: their forms, what is refused, and what an operator needs for them.
+//! Tests the newer container keys: their syntax, invalid values, and the rules that an operator needs to use them.
 
 use super::tests::one;
 use super::*;

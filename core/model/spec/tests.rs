@@ -1,4 +1,4 @@
-//! What a description must give and what it must refuse, with the words an operator sees.
+//! Tests how a service file is parsed and when it is refused, including the messages that an operator sees.
 
 use super::*;
 use crate::units::{CpuMillis, MemoryMib};
@@ -28,7 +28,7 @@ pub(super) fn errors(text: &str) -> Vec<SpecError> {
     parse_services(text, &SpecDefaults::default()).expect_err(text).0
 }
 
-/// The only error of the text.
+/// Returns the error for this text, and fails unless there is exactly one.
 pub(super) fn error(text: &str) -> SpecError {
     let mut errors = errors(text);
     assert_eq!(errors.len(), 1, "{errors:?}");

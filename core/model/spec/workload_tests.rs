@@ -1,5 +1,5 @@
-//! Containers, units and virtual machines: what their descriptions give, what they must refuse and in which
-//! words, and which of them cannot share a host.
+//! Tests the service files of containers, units and virtual machines: how they are parsed, when and with which message
+//! they are refused, and which workloads cannot share a host.
 
 use super::tests::{error, errors, one};
 use super::*;
@@ -37,7 +37,7 @@ const MACHINE: &str = "name: vm\nexecutor: libvirt\nspec: {vm_image: /srv/images
                        vm_network: bridge:br0, vm_graphics: vnc, boot: {kernel: /srv/vmlinuz, initrd: /srv/initrd, \
                        arguments: console=ttyS0 root=/dev/vda}}\nstop: {signal: TERM}\n";
 
-/// A service of this executor with these keys under `spec`.
+/// Returns a service file for this executor, with these keys under `spec`.
 fn with(executor: &str, spec: &str) -> String {
     format!("name: a\nexecutor: {executor}\nspec: {{{spec}}}\n")
 }
@@ -56,7 +56,7 @@ fn machine(spec: &str) -> MachineWorkload {
     }
 }
 
-/// Each text has one error, at this field, with these words and this remedy in it.
+/// Checks that each text has exactly one error, at the given field and with the given message and remedy.
 fn refused<'a>(cases: impl IntoIterator<Item = (String, &'a str, &'a str, &'a str)>) {
     for (text, field, message, remedy) in cases {
         let error = error(&text);
@@ -439,7 +439,7 @@ fn the_executor_may_be_the_nodes_default() {
     );
 }
 
-/// Descriptions of every executor, each with some keys and without the others.
+/// Returns service files for every executor, each with a different subset of the optional keys.
 fn many() -> Vec<String> {
     let keys = |executor: &str, must: &str, may: &[&str]| -> Vec<String> {
         let subsets = 0..1_u32 << may.len();

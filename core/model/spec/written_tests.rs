@@ -1,4 +1,5 @@
-//! Service files as people write them: what is taken means the same in every field, and what is refused says what to write.
+//! Tests service files as people write them: an accepted value means the same in every field, and a refusal says what
+//! to write instead.
 
 use std::collections::BTreeSet;
 
@@ -105,7 +106,7 @@ fn a_refusal_says_what_to_write() {
     }
 }
 
-/// Puts each way of writing into each field; all mean the same.
+/// Puts each spelling of a value into each field, and checks that all spellings mean the same.
 fn assert_alike(fields: &[&str], written: &[&str]) {
     for field in fields {
         let read = |value: &&str| one(&field.replace('@', value));
@@ -160,7 +161,7 @@ fn a_value_is_read_alike_in_every_field() {
     assert_alike(&switches.each_ref().map(String::as_str), &["false", "False", "no", "OFF", "'no'", "n"]);
 }
 
-/// Every key that any parser of services takes.
+/// Returns every key that any of the service parsers accepts.
 fn taken_keys() -> BTreeSet<String> {
     let container = "image: a, ports: [{host: 1, container: 1}], mounts: [{source: a, target: /b}]";
     let machine = "vm_image: /a, vm_memory: 16, boot: {kernel: /k}";
@@ -245,7 +246,7 @@ fn the_examples_of_the_keys_are_taken() {
     }
 }
 
-/// Texts that other readers trip over, drawn from a seed.
+/// A seeded generator of strings that other parsers tend to misread.
 struct Texts(u64);
 
 impl Texts {

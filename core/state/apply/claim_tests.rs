@@ -1,4 +1,4 @@
-//! Each condition on which a claim is granted or ended, taken away alone.
+//! Tests the preconditions for granting and ending a claim, by removing one at a time.
 
 use quorate_model::ids::{BootId, LeaseEpoch, MachineId, OperationId, Revision, Version};
 use quorate_model::level::FeatureLevel;
@@ -11,7 +11,7 @@ use crate::{
 };
 
 impl Cluster {
-    /// n1 and n2, with the exclusive db/0 granted to n1.
+    /// Returns a cluster of n1 and n2, and the claim of n1 on the exclusive db/0.
     pub(super) fn with_claim() -> (Self, Claim) {
         let mut c = Self::of(&["n1", "n2"]);
         c.deploy("db", "");
@@ -29,7 +29,7 @@ impl Cluster {
     }
 }
 
-/// db/0 moves to n2, and its claim on n1 has ended.
+/// Returns a cluster in which db/0 is moving to n2 and its claim on n1 has ended.
 fn between_nodes() -> (Cluster, OperationId) {
     let (mut c, claim) = Cluster::with_claim();
     let id = c.began(Command::Migrate { slot: slot("db/0"), to: None, parent: None });

@@ -1,4 +1,4 @@
-//! What an inventory makes of each instance and claim: adopted, told to stop, ended or left alone.
+//! Tests how an inventory treats each instance and claim: adopted, ordered to stop, ended or left alone.
 
 use quorate_model::ids::{BootId, Epoch, Revision, Token};
 
@@ -16,7 +16,7 @@ fn found(at: &str, highest: u64, runs: Option<u64>, more: &str) -> FoundSlot {
     FoundSlot { slot: slot(at), highest_token: token(highest), running }
 }
 
-/// Recovers the cluster; the inventory that n1 then gives.
+/// Recovers the cluster, and returns the inventory that n1 then reports.
 fn recover(c: &mut Cluster, found: FoundSlot) -> Command {
     c.ok(forced(&["n1", "n2"]));
     Command::TakeInventory {
@@ -28,7 +28,7 @@ fn recover(c: &mut Cluster, found: FoundSlot) -> Command {
     }
 }
 
-/// How many instances were adopted, and how many claims dropped.
+/// Recovers the cluster and applies the inventory. Returns the numbers of adopted instances and dropped claims.
 fn take_inventory(c: &mut Cluster, found: FoundSlot) -> (u32, u32) {
     let inventory = recover(c, found);
     c.ok(inventory);
@@ -39,7 +39,7 @@ fn take_inventory(c: &mut Cluster, found: FoundSlot) -> (u32, u32) {
     counts.unwrap()
 }
 
-/// The revision of each claim's token, and whether it stands.
+/// Returns the revision of each claim's token, and whether the claim is free of a stop order.
 fn standing(c: &Cluster, at: &str) -> Vec<(u64, bool)> {
     c.claims(at).iter().map(|claim| (claim.token.revision.0, claim.stop.is_none())).collect()
 }

@@ -1,4 +1,4 @@
-//! What a new release brings: when a cluster takes it, and whom it shuts out then.
+//! Tests feature levels: when a cluster adopts the features of a new release, and which nodes it refuses afterwards.
 
 use quorate_model::ids::MachineId;
 use quorate_model::level::FeatureLevel;
@@ -8,7 +8,7 @@ use super::testkit::{Cluster, admission, asked, facts, node, request, service, s
 use crate::command::{Command, NodeAdmission, NodeFacts, OperationStep, Proposal};
 use crate::{Rejection, Reply};
 
-/// A node says that it runs another release from now on.
+/// Makes a node report that it now runs this release.
 fn runs(c: &mut Cluster, name: &str, release: &str) -> Result<Reply, Rejection> {
     let facts = NodeFacts { release: release.to_owned(), ..facts(name) };
     c.try_to(Command::UpdateNode(facts))
@@ -25,7 +25,7 @@ fn what_a_new_release_brings_waits_for_the_last_node_and_then_shuts_out_older_on
         refused.contains("needs release 0.2 on every node") && refused.contains("n2 runs 0.1.0"),
         "{refused}"
     );
-    // Not even the answer is remembered: n2 cannot read who asked.
+    // State does not even remember the answer, because n2 could not read the record of who asked.
     let request = Some(request("me", 1));
     assert!(c.propose(Proposal { request_id: request, ..asked(with_runbook()) }).result.is_err());
     assert_eq!((c.state.level, &c.state.clients), (FeatureLevel::FIRST, &before.clients));

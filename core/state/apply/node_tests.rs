@@ -1,4 +1,4 @@
-//! The conditions and limits on which a node is admitted, changed, let back in and removed.
+//! Tests the conditions and limits under which a node is admitted, changed, allowed to rejoin and removed.
 
 use quorate_model::ids::{BootId, DiskId, Epoch, LeaseEpoch, MachineId, RaftId, Revision};
 use quorate_model::level::FeatureLevel;
@@ -141,7 +141,7 @@ fn neither_end_of_a_running_migration_is_removed() {
     c.ok(Command::RemoveNode { node: node("n3") });
 }
 
-/// A node of this release; a cell, if it has a promise of that term.
+/// Returns the facts of a node of this release. With a `term`, the node is a cell that made its promise in that term.
 fn facts_with_promise(name: &str, term: Option<u64>) -> NodeFacts {
     let mut facts = NodeFacts { release: env!("CARGO_PKG_VERSION").to_owned(), ..facts(name) };
     if let Some(term) = term {

@@ -1,4 +1,4 @@
-//! What a non-admin may ask for in a cluster whose nodes have different rules for operators.
+//! Tests which commands a non-admin may submit in a cluster whose nodes have different rules for operators.
 
 use std::sync::Arc;
 

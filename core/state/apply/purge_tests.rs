@@ -1,4 +1,4 @@
-//! What an order to erase the data of a service means, now and for those who hear of it late.
+//! Tests which data a purge of a service erases, both at once and on nodes that learn of the purge late.
 
 use quorate_model::ids::{Epoch, Revision, Token};
 use quorate_model::level::FeatureLevel;
@@ -34,7 +34,7 @@ fn a_purge_takes_all_that_is_there_and_nothing_that_comes_later() {
     assert_eq!(c.state.level, FeatureLevel::RUN_ENDS);
     assert!(c.state.is_purged(&slot("db/0"), first) && c.state.is_purged(&slot("db/0"), second));
     assert!(!c.state.is_purged(&slot("web/0"), first));
-    // Whoever stops something of it only now, does so under a newer token.
+    // A node that stops an instance of the service only now does so under a newer token.
     let late = c.state.current_token();
     assert!(c.state.is_purged(&slot("db/0"), late));
     let old = c.state.clone();

@@ -1,5 +1,5 @@
-//! Any commands in any order: apply answers all of them, keeps what must hold, and comes to the same State
-//! from the same log, from its stored form, and from a snapshot on the way.
+//! Applies random commands in random order. `apply` must answer all of them and keep the invariants. It must reach the
+//! same State from the same log, from the stored form of that log, and from an intermediate snapshot.
 
 use quorate_model::ids::{BootId, Epoch, LeaseEpoch, NodeId, OperationId, Revision, SlotId, Token};
 use quorate_model::units::Millis;
@@ -52,7 +52,7 @@ fn any_slot(dice: &mut SeededRandom, state: &State) -> SlotId {
     dice.pick_one(&known)
 }
 
-/// A claim's slot, token, node and stop, or nonsense.
+/// Returns the slot, token, node and stop token of a random claim, or sometimes values that match no claim.
 fn any_claim(dice: &mut SeededRandom, state: &State) -> (SlotId, Token, String, Option<Token>) {
     let claims: Vec<_> = state
         .slots
@@ -116,7 +116,7 @@ fn any_step(dice: &mut SeededRandom) -> OperationStep {
     }
 }
 
-/// What an orderly planner would do with an operation now.
+/// Returns the command that a correct planner would propose next for an operation.
 fn next_fitting_command(dice: &mut SeededRandom, cluster: &Cluster, id: OperationId) -> Option<Command> {
     let operation = cluster.state.operations.get(&id).filter(|operation| operation.ended.is_none())?;
     let copied = |pass: u32| OperationStep::Copied { pass, bytes: 9, digest: "d".to_owned() };
@@ -271,7 +271,7 @@ fn any_command(dice: &mut SeededRandom, cluster: &Cluster) -> Command {
     }
 }
 
-/// What a node may tell: its claims, some of them running, and what nobody claimed.
+/// Returns a random inventory of a node: its claims, some of them running, and an instance that has no claim.
 fn any_inventory(dice: &mut SeededRandom, state: &State, name: &str) -> Command {
     let mut found: Vec<FoundSlot> = Vec::new();
     let id = node(name);
@@ -316,7 +316,7 @@ fn any_proposal(dice: &mut SeededRandom, cluster: &Cluster) -> Proposal {
     proposal
 }
 
-/// Counts what happened, so that a green run is known to have seen something.
+/// Counts the events of a run, to show that a passing run has exercised something.
 #[derive(Default, Debug)]
 struct EventCounts {
     accepted: u32,

@@ -1,4 +1,5 @@
-//! What a recovery does to State, told as transcripts: who is waited for, what becomes a claim again.
+//! Tests how a recovery changes State: which nodes the cluster waits for, and which instances get a claim again. The
+//! tests read as transcripts.
 
 use quorate_model::ids::{BootId, ClusterId, DiskId, Epoch, MachineId, Revision, Token};
 use quorate_model::units::WallMs;
@@ -38,13 +39,13 @@ fn found(at: &str, highest: Token, runs: Option<(Token, &str)>) -> FoundSlot {
     FoundSlot { slot: slot(at), highest_token: highest, running: runs }
 }
 
-/// The same host with a new disk.
+/// Returns the admission of the same host with a new disk.
 fn anew(name: &str) -> NodeAdmission {
     NodeAdmission { disk: DiskId(format!("anew-{name}")), ..admission(name) }
 }
 
 impl Cluster {
-    /// What was left behind joins again as a new node first.
+    /// Applies a node's inventory. A node that the recovery left behind first joins again as a new node.
     fn inventory(&mut self, name: &str, found: Vec<FoundSlot>) -> Reply {
         if self.state.is_left_behind(self.state.nodes.get(&node(name)).unwrap()) {
             self.ok(Command::AdmitNode(anew(name)));
@@ -62,7 +63,7 @@ impl Cluster {
         })
     }
 
-    /// Heard, with claims of all it runs, and let back in.
+    /// Applies a node's inventory, which gives it claims on all its instances, and lets the node rejoin.
     fn back(&mut self, name: &str, found: Vec<FoundSlot>) {
         let holds: Vec<_> = found.iter().filter_map(|one| Some((one.slot.clone(), one.running?.0))).collect();
         self.inventory(name, found);
@@ -110,7 +111,7 @@ fn nothing_exclusive_is_granted_before_every_node_is_heard_or_proven_dead() {
     c.back("n1", Vec::new());
     let grant = c.grant_of("db/0", "n1", None);
     assert!(c.refused(grant.clone()).contains("what runs on n2 is not known"));
-    // What is not exclusive does not wait.
+    // A service that is not exclusive does not wait.
     c.grant("web/0", "n1");
     c.back("n2", Vec::new());
     assert!(c.refused(grant.clone()).contains("what runs on n3 is not known"));
@@ -144,7 +145,7 @@ fn a_copy_granted_in_what_is_gone_is_adopted_and_can_be_proven_over_later() {
     let mut c = Cluster::of(&["n1", "n2"]);
     c.deploy("db", "");
     c.ok(forced(&["n1"]));
-    // Its revision is far beyond what the recovered log holds.
+    // The token's revision is far beyond the end of the recovered log.
     let lost: Token = "1.900".parse().unwrap();
     c.back("n1", Vec::new());
     c.back("n2", vec![found("db/0", lost, Some((lost, "")))]);
@@ -169,7 +170,7 @@ fn a_claim_under_which_nothing_runs_is_not_started_again() {
     c.back("n1", vec![found("db/0", old, None)]);
     let stop = c.claims("db/0")[0].stop.clone().expect("it is told to stop");
     assert!(stop.token > old);
-    // n2 runs it by a grant that is gone.
+    // n2 runs the slot under a grant that the recovery has lost.
     let lost: Token = "1.900".parse().unwrap();
     c.back("n2", vec![found("db/0", lost, Some((lost, "")))]);
     c.acknowledge("db/0", old);
@@ -216,7 +217,7 @@ fn two_nodes_that_run_one_exclusive_slot_raise_an_alarm_and_the_newest_grant_goe
     let twice = c.events.iter().find(|event| matches!(event, Event::RanTwice { .. }));
     let Some(Event::RanTwice { keeps, stops, .. }) = twice else { panic!("{:?}", c.events) };
     assert_eq!((keeps, stops.as_slice()), (&(node("n2"), lost), &[(node("n1"), old)][..]));
-    // An alarm of what was found, none of an impossible State.
+    // The double run is reported as `RanTwice`, not as the alarm for an impossible State.
     assert!(!c.events.iter().any(|event| matches!(event, Event::Alarm(_))));
 }
 
@@ -292,7 +293,7 @@ fn tokens_of_a_history_that_is_gone_are_outgrown_even_after_a_second_restore() {
     c.ok(forced(&["n1"]));
     c.back("n1", Vec::new());
     let first = c.grant("db/0", "n1");
-    // The same snapshot once more: what follows must not be below what guards have seen.
+    // After a second restore of the same snapshot, new tokens must not be lower than those that guards have seen.
     c.state = State { revision: Revision(snapshot.revision.0), ..snapshot };
     c.ok(forced(&["n1"]));
     assert!(c.state.current_token() <= first || c.state.cluster.epoch == first.epoch);

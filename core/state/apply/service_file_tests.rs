@@ -1,4 +1,4 @@
-//! Service files that are judged by what the nodes of a cluster have.
+//! Tests the checks of a service file that depend on the nodes of the cluster.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! A State to try commands on: each call is one entry, and the answers read like a transcript.
+//! A State to test commands on. Each call applies one entry, so a test reads like a transcript.
 
 use std::sync::Arc;
 
@@ -27,7 +27,7 @@ pub(super) fn slot(text: &str) -> SlotId {
     text.parse().unwrap()
 }
 
-/// A spec in the words of its YAML, the name and a command added.
+/// Parses a spec from these YAML lines, with the name and a command added.
 pub(super) fn spec(name: &str, more: &str) -> Arc<ServiceSpec> {
     let text = format!("name: {name}\nexecutor: process\nspec: {{command: [run]}}\n{more}\n");
     Arc::new(parse_service(&text, &SpecDefaults::default()).unwrap())
@@ -89,7 +89,7 @@ pub(super) struct Cluster {
 }
 
 impl Cluster {
-    /// Bootstrapped, with these nodes.
+    /// Returns a bootstrapped cluster with these nodes.
     pub(super) fn of(nodes: &[&str]) -> Self {
         let mut cluster = Self { state: State::empty(), events: Vec::new() };
         let id = ClusterId("c".to_owned());
@@ -101,7 +101,7 @@ impl Cluster {
         cluster
     }
 
-    /// One entry.
+    /// Applies the proposals as one entry, and checks the invariants.
     pub(super) fn entry(&mut self, proposals: &[Proposal]) -> AppliedEntry {
         let applied = self.state.apply(Revision(self.state.revision.0 + 1), proposals);
         self.events.extend(applied.events.iter().map(|record| record.event.clone()));
@@ -109,7 +109,7 @@ impl Cluster {
         applied
     }
 
-    /// One proposal as an entry of its own; a refusal must leave everything but answers untouched.
+    /// Applies one proposal as its own entry. A refusal must change nothing except the remembered answers.
     pub(super) fn propose(&mut self, proposal: Proposal) -> Answer {
         let before = self.state.clone();
         let answer = self.entry(&[proposal]).answers.remove(0);

@@ -1,4 +1,4 @@
-//! The rules of apply, one sentence each.
+//! Tests the rules of `apply`. Each test name states one rule.
 
 use quorate_model::ids::{BootId, DiskId, LeaseEpoch, OperationId, RaftId, Revision, Version};
 use quorate_model::units::Millis;
@@ -352,7 +352,7 @@ fn a_grace_above_the_limit_is_refused() {
     assert!(c.refused(many).contains("limit"));
 }
 
-/// Takes a migration of a service with state to the moment its source is told to stop.
+/// Advances the migration of a service with state until its source is ordered to stop.
 fn switched_over(c: &mut Cluster) -> (OperationId, quorate_model::ids::Token) {
     c.deploy("db", "state: {dir: data}");
     let source = c.grant("db/0", "n1");

@@ -1,5 +1,5 @@
-//! Tokens are given out once, serve as long as they were made to, and end when they are revoked. The secret changes while
-//! it is in use.
+//! Tests that a token is issued once, is valid for the lifetime that it was created with, and ends when it is revoked.
+//! Also tests the rotation of the secret while it is in use.
 
 use quorate_model::access::{NewToken, Role, TokenPurpose};
 use quorate_model::level::FeatureLevel;
@@ -38,7 +38,7 @@ fn a_name_stands_for_one_token_until_it_is_revoked() {
 fn a_token_whose_time_is_long_over_is_forgotten_with_the_next() {
     let mut c = Cluster::of(&["n1"]);
     let viewer = TokenPurpose::Calls(Role::Viewer);
-    // The clock of these tests stands at 1 s after 1970; this one ended before that.
+    // The clock of these tests is fixed at 1 s after the Unix epoch, so this token has already expired.
     c.ok(create("old", 1, viewer, Some(0)));
     c.ok(create("new", 2, viewer, None));
     assert!(c.state.find_token(&[1; 32]).is_some_and(|(_, token)| token.has_ended(WallMs(1))));
@@ -78,7 +78,7 @@ fn the_secret_changes_step_by_step_and_waits_for_every_node() {
     assert!(c.refused(Command::EndOldSecret).contains("not every node"));
     c.ok(confirm("n1", SecretPhase::Switching));
     assert_eq!(codec::decode_state(&codec::encode_state(&c.state)).unwrap(), c.state);
-    // Nobody waits for a node that is gone.
+    // The rotation does not wait for a node that was removed.
     c.ok(Command::Leave { node: "n2".parse().unwrap() });
     c.ok(Command::RemoveNode { node: "n2".parse().unwrap() });
     assert_eq!(phase(&c), Some(SecretPhase::Switched));

@@ -1,5 +1,5 @@
-//! The form of `released.log`: logs as a released program wrote them, with what it made of each entry. Shared by the
-//! program that records them and the test that replays them.
+//! The format of `released.log`: logs as a released program wrote them, with that program's outcome for each entry. The
+//! program that records the logs and the test that replays them share this file.
 
 use quorate_state::{AppliedEntry, State, codec};
 use serde::{Deserialize, Serialize};
@@ -9,7 +9,7 @@ use xxhash_rust::xxh3::xxh3_64;
 /// Everything that was recorded.
 #[derive(Serialize, Deserialize)]
 pub struct Released {
-    /// Stored proposals, each kept once however often it was made.
+    /// The encoded proposals. Each is stored once, however often it was proposed.
     pub proposals: Vec<ByteBuf>,
     pub logs: Vec<Log>,
 }
@@ -18,25 +18,25 @@ pub struct Released {
 #[derive(Serialize, Deserialize)]
 pub struct Log {
     pub name: String,
-    /// The first one has revision 1.
+    /// The first entry has revision 1.
     pub entries: Vec<Entry>,
-    /// State after the last of them, in its stored form.
+    /// The encoded State after the last entry.
     pub stored: ByteBuf,
 }
 
 #[derive(Serialize, Deserialize)]
 pub struct Entry {
-    /// Places in [`Released::proposals`].
+    /// Indexes into [`Released::proposals`].
     pub proposals: Vec<u32>,
     pub outcome: Outcome,
 }
 
-/// What an entry came to, as hashes.
+/// The outcome of an entry, as hashes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Outcome {
     pub state: u64,
     pub answers: u32,
-    /// Events and changes of keys.
+    /// The hash of the events and key changes.
     pub events: u32,
 }
 

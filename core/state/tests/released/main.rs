@@ -1,6 +1,6 @@
-//! What each release stored is read, decided and written as that release did itself. The recordings beside this file were
-//! written by the releases' own code (tests/parts/released-log.sh) and never change: whoever breaks them breaks clusters
-//! that run.
+//! Tests that the data stored by each release are read, applied and written exactly as that release did. Each release's
+//! own code wrote the recordings beside this file (tests/parts/released-log.sh), and they never change. A change that
+//! breaks them also breaks running clusters.
 
 mod format;
 
@@ -14,13 +14,13 @@ use quorate_state::command::{Command, OperationStep};
 use quorate_state::{State, codec};
 use xxhash_rust::xxh3::xxh3_64;
 
-/// A release of which there is a recording.
+/// A release that has a recording.
 struct Release {
     name: &'static str,
     level: FeatureLevel,
-    /// How many kinds of commands it knew; those of later releases come after them.
+    /// The number of command kinds that the release knew. The kinds of later releases are numbered after them.
     commands: u8,
-    /// The same for the steps of an operation.
+    /// The number of kinds of operation steps that the release knew.
     steps: u8,
     files: Recording,
 }
@@ -29,7 +29,7 @@ struct Release {
 struct Recording {
     logs: &'static [u8],
     service_files: &'static str,
-    /// What the release made of each service in those files.
+    /// The digests that the release computed for each service in those files.
     service_digests: &'static str,
 }
 
@@ -112,7 +112,7 @@ fn every_entry_of_a_released_log_leads_to_the_same_state_answers_and_events() {
             let name = format!("{:?} of release {}", log.name, release.name);
             let state = replay(&name, log, &proposals);
             let stored = codec::decode_state(&log.stored).unwrap();
-            // The hash leaves out the events that State keeps.
+            // The hash does not cover the events that State keeps.
             assert!(state.events == stored.events, "{name} keeps other events");
             assert!(state == stored, "{name} ends in another State");
             assert!(codec::encode_state(&stored) == log.stored.as_slice(), "{name} is written otherwise");
@@ -136,7 +136,7 @@ fn every_release_before_this_one_is_recorded() {
 
 #[test]
 fn released_proposals_of_every_kind_are_written_as_they_were_read() {
-    // Each release adds all of its new kinds to those that the recordings before it have.
+    // Each release's recording must contain every kind that the earlier recordings lack.
     let mut commands = BTreeSet::new();
     let mut steps = BTreeSet::new();
     for release in &RELEASES {
@@ -152,14 +152,14 @@ fn released_proposals_of_every_kind_are_written_as_they_were_read() {
             }
         }
         assert_eq!(commands, (0..release.commands).collect(), "kinds of commands up to {}", release.name);
-        // These two are never proposed: `apply` makes them of the command that steers a rollout.
+        // These two steps are never proposed: `apply` derives them from the command that steers a rollout.
         let unproposed = [OperationStep::Pause, OperationStep::Resume].map(|step| kind(&step));
         let proposed = (0..release.steps).filter(|step| !unproposed.contains(step));
         assert_eq!(steps, proposed.collect(), "kinds of steps up to {}", release.name);
     }
 }
 
-/// The number of a variant in its stored form.
+/// Returns the number of a variant in its stored form.
 fn kind<T: serde::Serialize>(value: &T) -> u8 {
     codec::encode(value)[1]
 }
@@ -183,7 +183,7 @@ fn released_service_files_mean_the_same_and_run_alike() {
             assert_eq!(spec.name.as_str(), name);
             let digest = format!("{:016x}", spec.run_digest());
             assert_eq!(digest, runs, "what runs of {name} of release {} would be replaced", release.name);
-            // The first release did not note which default a file writes out, and carries that note along unread.
+            // The first release did not record that a file names the default signal, and passes that flag on unread.
             let names_sigterm = spec.extras.names_sigterm && release.level > FeatureLevel::FIRST;
             let mut as_stored = spec.clone();
             as_stored.extras.names_sigterm = names_sigterm;
