@@ -1,4 +1,5 @@
-//! Agents and cells in the simulator: each of their rules is needed, and a cell that is cut off does what is promised.
+//! Tests agents and cells in the simulator: each of their rules is needed, and a cell that is cut off keeps its
+//! guarantees.
 
 use std::sync::Arc;
 
@@ -46,7 +47,7 @@ fn the_updates_of_a_stream_make_each_part_and_a_cell_s_state_is_stored_whole() {
         let Some(node) = &pair.cell.hosts[0].node else { continue };
         assert_eq!(codec::decode_state(&codec::encode_state(&node.state)).unwrap().hash(), node.state.hash());
         delegations += node.state.delegated.len();
-        // Of ever another node, so that rows come and go.
+        // The part is cut for a different node every few steps, so that rows appear and disappear.
         let name = &pair.cell.hosts[step as usize / 7 % pair.cell.hosts.len()].name;
         let scope = PartScope {
             slots: node.state.slots.keys().take(step as usize % 3).cloned().collect(),
@@ -80,8 +81,8 @@ fn change_setting(world: &mut SimWorld, name: &str, value: &str) {
     run_step(world, StepAction::Ask(Box::new(Command::ChangeSettings(vec![change]))));
 }
 
-/// After 8 s without faults, the cell runs an exclusive service of the parent for each of these priorities. The cell's lease
-/// is four times its parent's.
+/// Returns a pair that has run for 8 s without faults. The cell runs one exclusive service of the parent for each of
+/// these priorities. The cell's lease is four times as long as the parent's.
 fn begin_pair<const N: usize>(bugs: PlantedBugs, priorities: [&str; N]) -> (CellPair, [SlotId; N]) {
     let mut pair = CellPair::new(
         1,
@@ -112,7 +113,7 @@ fn begin_pair<const N: usize>(bugs: PlantedBugs, priorities: [&str; N]) -> (Cell
     (pair, slots)
 }
 
-/// How often each runs in the cell, and in the parent.
+/// Returns the number of instances of each slot that run in the cell and in the parent.
 fn count_places<const N: usize>(pair: &CellPair, slots: &[SlotId; N]) -> [(usize, usize); N] {
     slots.each_ref().map(|slot| {
         let in_parent =
@@ -121,7 +122,8 @@ fn count_places<const N: usize>(pair: &CellPair, slots: &[SlotId; N]) -> [(usize
     })
 }
 
-/// Cuts the cell off, and gives its hosts this fault in turn, `gap_us` apart. Did an instance have two owners?
+/// Cuts the cell off, and injects this fault into its hosts in turn, `gap_us` apart. Returns true if an instance had
+/// two owners.
 fn has_two_owners(bugs: PlantedBugs, fault: fn(usize) -> SimFault, gap_us: u64) -> bool {
     let (mut pair, _) = begin_pair(bugs, ["normal"]);
     pair.cuts.push((8 * SECOND_US, 25 * SECOND_US, [true, true]));
@@ -181,7 +183,7 @@ fn what_no_host_of_a_cell_takes_is_told_to_the_parent_at_once_and_then_runs_ther
     assert!(tenths_given_back >= 9, "started again after {tenths_given_back} tenths of a second");
     let known = state_of(&pair.parent).runs.get(&slots[0]).map(|runs| runs.end.clone());
     assert!(matches!(known, Some(RunEnd::StartFailed(_))), "{known:?}");
-    // With a shorter lease, its five failures come before the simulator heals the cell.
+    // With a shorter lease, the instance fails five times before the simulator heals the cell.
     change_setting(&mut pair.cell, "heartbeat.timeout", "1s");
     pair.run_until(59 * SECOND_US);
     assert_eq!(count_places(&pair, &slots), [(0, 1)]);

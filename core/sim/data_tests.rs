@@ -1,5 +1,5 @@
-//! Proves the two invariants about data: each finds its planted bug, in a written world that is whole without the bug and
-//! in drawn worlds.
+//! Tests the two data invariants. Each finds its planted bug in random worlds, and in a scripted world that passes
+//! without the bug.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Operators are told at once of a node whose State differs from the others', and such a node never leads for long.
+//! Tests that a node whose State has diverged is reported to operators at once, and never leads for long.
 
 use std::sync::Arc;
 
@@ -15,25 +15,25 @@ use crate::{PlantedBugs, SimOptions};
 
 /// The host with the planted bug.
 const HOST: usize = 1;
-/// When operators begin to write keys: from then on revisions soon reach the one that shows the bug.
+/// The time at which operators begin to write keys. The revision that triggers the bug follows soon after.
 const BUSY_MS: u64 = 4_000;
-/// An operator makes the host leader, in spite of the bug.
+/// The times at which an operator makes the host leader, in spite of the bug.
 const TRANSFERS: [u64; 3] = [12_000, 14_000, 16_000];
 /// The heartbeat interval of the profile `lan`.
 const HEARTBEAT_MS: u64 = 250;
 
-/// What was observed, in milliseconds since the bug first showed.
+/// The observations of one run. Times are in milliseconds since the bug first appeared.
 #[derive(Debug, Default)]
 struct Found {
-    /// When operators were first told.
+    /// When the node was first reported to operators.
     named: Option<u64>,
-    /// How long the node led after that, in all.
+    /// How long the node led in total after it was reported.
     led: u64,
     /// Other nodes that were reported by mistake.
     wrongly: Vec<(u64, NodeId)>,
 }
 
-/// The nodes that the leader's waiting report calls diverged.
+/// Returns the nodes that the leader's waiting report lists as diverged.
 fn named(world: &SimWorld) -> Vec<NodeId> {
     let nodes = world.hosts.iter().filter_map(|host| host.node.as_ref());
     let plans = nodes

@@ -1,5 +1,6 @@
-//! Tests what protects a cluster whose nodes run different releases: without it two States would exist at one revision.
-//! The first protection refuses early and says why; the last is that a release never logs what it cannot read.
+//! Tests the protections for a cluster whose nodes run different releases. Without them, one revision could have two
+//! States. The first protection refuses early and says why. The last is that a release never logs an entry that it
+//! cannot read.
 
 use std::sync::Arc;
 
@@ -18,7 +19,7 @@ fn use_new_release() -> Command {
     Command::RaiseLevel { to: FeatureLevel::NEWEST }
 }
 
-/// One node is downgraded to release 0.1; while it is away, the others begin to use what that cannot read.
+/// Downgrades one node to release 0.1. While the node is down, the others begin to use features that 0.1 cannot read.
 fn going_back_while_the_others_go_on() -> Script {
     Script::new(ClusterShape::default(), &["db", "batch"])
         .with_fault(4_000, SimFault::Downgrade { host: 2, ms: 1_500 })
@@ -36,7 +37,7 @@ fn a_log_that_holds_what_its_node_cannot_read_is_found() {
     assert_whole(going_back_while_the_others_go_on(), 5);
 }
 
-/// A service gets a runbook while one node does not know that key.
+/// Gives a service a runbook while one node does not know that key.
 fn new_key_while_releases_are_mixed() -> Script {
     let text = "name: pump\nexecutor: process\nrunbook: call the plant\nspec: {command: [run]}\n";
     let spec = Arc::new(parse_service(text, &SpecDefaults::default()).unwrap());
@@ -56,7 +57,7 @@ fn a_new_key_that_does_not_wait_for_every_node_is_found() {
     assert_whole(new_key_while_releases_are_mixed(), 5);
 }
 
-/// A node with release 0.1 and an empty disk joins a cluster that uses a later level.
+/// Lets a node with release 0.1 and an empty disk join a cluster that uses a later feature level.
 fn older_node_joins_after_the_upgrade() -> Script {
     Script::new(ClusterShape::default(), &["db", "batch"])
         .with_request(3_000, use_new_release())
@@ -73,7 +74,7 @@ fn an_older_release_that_is_let_in_after_the_upgrade_is_found() {
     assert_whole(older_node_joins_after_the_upgrade(), 5);
 }
 
-/// A node is downgraded to release 0.1 with data that it cannot read completely.
+/// Downgrades a node to release 0.1 with data that this release cannot read completely.
 fn going_back_after_the_upgrade() -> Script {
     Script::new(ClusterShape::default(), &["db", "batch"])
         .with_request(3_000, use_new_release())

@@ -1,6 +1,6 @@
-//! Shows what each rule of the safety model prevents: with the rule switched off, a world breaks that is fine with it.
-//! Most cases are found in drawn worlds; rare ones are written. Two rules have others behind them, and are tested
-//! together with those.
+//! Shows what each rule of the safety model prevents: a world that passes with the rule breaks when the rule is
+//! switched off. Most cases are found in random worlds, and rare ones are scripted. Two rules are backed up by other
+//! rules, and are tested together with those.
 
 use std::sync::Arc;
 
@@ -16,7 +16,7 @@ use crate::{PlantedBugs, SimOptions, Violation, run};
 
 const DOUBLE_RUN: &str = "no_exclusive_slot_runs_twice";
 
-/// A double run, or what becomes one if another node is fast enough.
+/// The invariants that detect a double run, or a state that becomes one if another node is fast enough.
 const DOUBLE_RUN_KIN: [&str; 5] = [
     DOUBLE_RUN,
     "no_claim_ends_while_its_instance_runs",
@@ -25,7 +25,7 @@ const DOUBLE_RUN_KIN: [&str; 5] = [
     "what_lost_its_lease_is_dead_by_its_deadline",
 ];
 
-/// Without these rules, drawn or written worlds break in one of these ways within so many seeds.
+/// Checks that without these rules, a random or scripted world breaks one of `invariants` within `seeds` seeds.
 #[track_caller]
 pub(super) fn assert_breaks(rules: &[SafetyRule], script: Option<Script>, seeds: u64, invariants: &[&str]) {
     let options =
@@ -36,7 +36,7 @@ pub(super) fn assert_breaks(rules: &[SafetyRule], script: Option<Script>, seeds:
     println!("without {rules:?}: seed {}: {}: {}", found.seed, found.invariant, found.detail);
 }
 
-/// The same, where only a double run counts.
+/// Checks the same as [`assert_breaks`], but accepts only a double run.
 #[track_caller]
 fn assert_double_run(rules: &[SafetyRule], script: Option<Script>, seeds: u64) {
     let broken = PlantedBugs::without_rules(rules).judged_only_by(DOUBLE_RUN);
@@ -47,13 +47,13 @@ fn assert_double_run(rules: &[SafetyRule], script: Option<Script>, seeds: u64) {
     println!("without {rules:?}: seed {}: {}", found.seed, found.detail);
 }
 
-/// With all rules nothing breaks in the written worlds.
+/// Checks that the scripted world breaks no invariant with all rules in place.
 #[track_caller]
 pub(super) fn assert_whole(script: Script, seeds: u64) {
     assert_whole_without(&[], script, seeds);
 }
 
-/// Without these rules nothing breaks either, because other rules prevent it.
+/// Checks that the scripted world breaks no invariant even without these rules, because other rules protect it.
 #[track_caller]
 pub(super) fn assert_whole_without(rules: &[SafetyRule], script: Script, seeds: u64) {
     let broken = PlantedBugs::without_rules(rules);
@@ -74,8 +74,8 @@ fn a_start_by_a_token_or_an_epoch_that_is_not_current_is_found() {
     assert_double_run(&[SafetyRule::CurrentToken], None, 700);
 }
 
-/// The node of a critical instance is cut off and fenced. It is a container, so what its guard stored is still there
-/// afterwards; it is still cut off, and its snapshot says that the instance is its own.
+/// Cuts off and fences the node of a critical instance. The node is a container, so its guard's records survive the
+/// fencing. Afterwards the node is still cut off, and its snapshot says that it owns the instance.
 fn fenced_container() -> Script {
     let shape = ClusterShape {
         fencing: Some(FenceDeviceFault::None),
@@ -111,8 +111,8 @@ fn evidence_by_the_newer_and_laxer_terms_is_found() {
     assert_double_run(&[SafetyRule::StricterTerms], Some(shorter_leases()), 100);
 }
 
-/// Each node in turn is cut off while news of changed lease terms reaches it late: its State knows them, but its guard
-/// still has the lease by the old terms.
+/// Cuts off each node in turn while a change of the lease terms reaches it late. The node's State has the new terms,
+/// but its guard still holds a lease under the old terms.
 fn leases_changed_behind_a_slow_link(from: &str, to: &str) -> Script {
     let timeout = |value: &str| {
         let name = "heartbeat.timeout".to_owned();
@@ -152,7 +152,7 @@ fn terms_that_take_force_without_a_renewal_are_found() {
     assert_whole(longer_leases(), 10);
 }
 
-/// An engine hangs while it starts a new instance, until long after the node's lease is over.
+/// Makes an engine hang while it starts a new instance, until long after the node's lease has expired.
 fn start_that_comes_late() -> Script {
     let mut script = Script::new(ClusterShape::default(), &["db"]);
     for host in 0..3 {
@@ -181,8 +181,8 @@ fn a_start_that_passes_the_guard_by_is_found() {
     assert_whole(start_that_comes_late(), 10);
 }
 
-/// One node has been lost for long. Then the leader is cut off just as the others restart, so the next leader has never
-/// heard it.
+/// Cuts off the leader just as the other nodes restart, so that the next leader has never heard the old one. One node
+/// has been lost for a long time by then.
 fn new_leader_that_never_heard_the_old_one() -> Script {
     let shape = ClusterShape { hosts: 5, max_loss: MaxLoss::All, ..ClusterShape::default() };
     let script = Script::new(shape, &["db", "cache", "ledger", "batch"])
@@ -206,7 +206,8 @@ fn put_command(at: u64) -> Command {
     Command::KvPut { key: vec![b'a'], value, ttl: None, if_revision: None }
 }
 
-/// Two voters agreed while the third was cut off. Then one of the two loses its disk, and only the other knows.
+/// Lets two voters commit entries while the third is cut off. Then one of the two loses its disk, so only the other
+/// still has the entries.
 fn voter_wiped_behind_a_cut() -> Script {
     let mut script = Script::new(ClusterShape::default(), &["db", "batch"])
         .with_fault(3_000, SimFault::Isolate { host: 2, ms: 3_000 });
@@ -220,14 +221,14 @@ fn voter_wiped_behind_a_cut() -> Script {
 
 #[test]
 fn a_wiped_disk_that_comes_back_as_the_same_voter_is_found() {
-    // Two logs that are both committed: every claim in them exists twice.
+    // Two different logs are both committed, so every claim in them exists twice.
     let kin = ["equal_revision_means_equal_state_hash", "acknowledged_commands_are_never_lost"];
     assert_breaks(&[SafetyRule::WipedIsNewVoter], Some(voter_wiped_behind_a_cut()), 20, &kin);
     assert_whole(voter_wiped_behind_a_cut(), 3);
 }
 
-/// A node reboots and is let back in, while the log entries about its old claims reach it late. Its own State is then
-/// older than the answer to its heartbeat, and the claims in it are of the boot before.
+/// Reboots a node and lets it rejoin, while the log entries about its old claims reach it late. The node's State is
+/// then older than the answer to its heartbeat, and still has the claims of the previous boot.
 fn reboot_behind_a_slow_link() -> Script {
     let mut script = Script::new(ClusterShape::default(), &["db", "batch", "cache", "ledger"]);
     for round in 0..4 {
@@ -253,7 +254,7 @@ fn a_claim_without_a_boot_and_a_start_before_the_revision_of_the_answer_are_foun
     assert_whole(reboot_behind_a_slow_link(), 3);
 }
 
-/// The twin dies, the report of that is slow, and then the guard is frozen on a node that is cut off.
+/// Kills the twin and delays the report of its death. Then freezes the guard and cuts the node off.
 fn promise_broken_on_a_slow_link() -> Script {
     let mut script = Script::new(ClusterShape::default(), &["db", "batch", "cache", "ledger"]);
     for host in 0..3 {
@@ -275,8 +276,8 @@ fn a_promise_that_is_not_taken_back_in_state_first_is_found() {
     assert_whole(promise_broken_on_a_slow_link(), 3);
 }
 
-/// The majority grants what the minority never hears of; then its node processes are lost while critical instances run
-/// on. The minority continues without them and grants the same slots again.
+/// Lets the majority make grants that the minority never receives. Then the majority's node processes die while their
+/// critical instances keep running. The minority continues without those nodes and grants the same slots again.
 fn critical_granted_in_what_is_gone() -> Script {
     let text = "name: pump\nexecutor: process\npriority: critical\nexclusive: true\nspec: {command: [run]}\n";
     let spec = Arc::new(parse_service(text, &SpecDefaults::default()).unwrap());
@@ -292,8 +293,8 @@ fn an_exclusive_grant_before_every_inventory_is_in_is_found() {
     assert_whole(critical_granted_in_what_is_gone(), 10);
 }
 
-/// The majority makes leases longer, and the minority goes on without knowing. It stops hearing the others just when it
-/// has let them back in, before their guards have a lease of its own.
+/// Lets the majority lengthen the leases, and the minority continue without knowing that. The minority stops hearing
+/// the other nodes just after they have rejoined, before their guards hold a lease from the minority.
 fn longer_lease_in_what_is_gone(deaf_at: u64) -> Script {
     let longer = SettingChange { name: "heartbeat.timeout".to_owned(), value: "8s".to_owned() };
     let shape = ClusterShape { profile: TimingProfile::Fast, ..ClusterShape::default() };
@@ -316,7 +317,7 @@ fn a_lease_by_terms_that_a_recovery_has_lost_is_found() {
     assert!(!is_broken(&[], world.expect("no world breaks without the rule")));
 }
 
-/// The majority writes much that the minority never hears of. One of its nodes comes back with its old data.
+/// Lets the majority write many entries that the minority never receives. One majority node returns with its old data.
 fn former_member_that_has_applied_what_is_gone() -> Script {
     let mut script = Script::new(ClusterShape { hosts: 5, ..ClusterShape::default() }, &["db", "batch"])
         .with_fault(3_000, SimFault::ForcedQuorum { first: 0, ms: 2_500, crash: true });

@@ -1,5 +1,5 @@
-//! Hundreds of seeded worlds against the real decisions: no invariant is ever broken, and the rare cases
-//! were truly met. A failure names the seed that shows it again: `quorate sim --seed N`.
+//! Runs hundreds of seeded worlds against the real decision code. No invariant may break, and the rare cases must
+//! actually occur. A failure names the seed that reproduces it: `quorate sim --seed N`.
 
 use std::ops::Range;
 
@@ -22,7 +22,7 @@ fn clean(seeds: Range<u64>) -> SeedsReport {
         }
         report.add_outcome(outcome);
     }
-    // Clean runs say nothing unless what could go wrong did come to pass.
+    // Clean runs prove nothing unless the dangerous situations actually occurred.
     let rare = [
         CoverageEvent::Crashes,
         CoverageEvent::Reboots,
@@ -98,7 +98,7 @@ fn seeds_0_to_49_break_no_invariant() {
 #[test]
 fn seeds_50_to_99_break_no_invariant() {
     let counts = clean(50..100).counts;
-    // Too rare to be asked of every range.
+    // These events are too rare to require in every range of seeds.
     assert!(counts.contains_key(&CoverageEvent::MachinesMoved));
     assert!(counts.contains_key(&CoverageEvent::OlderNodesRefused));
     assert!(counts.contains_key(&CoverageEvent::EndedByAttestation));

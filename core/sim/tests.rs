@@ -27,7 +27,7 @@ fn a_few_worlds_break_no_invariant() {
     }
 }
 
-/// Planted bugs are looked for in worlds without recoveries and agents, and with one release.
+/// Returns the options for finding planted bugs: worlds with one release, and without recoveries or agents.
 pub(super) fn without_disasters(broken: PlantedBugs) -> SimOptions {
     SimOptions {
         planted_bugs: broken,
@@ -38,7 +38,7 @@ pub(super) fn without_disasters(broken: PlantedBugs) -> SimOptions {
     }
 }
 
-/// A planted bug is found within so many seeds, by one of its checkers.
+/// Checks that one of `invariants` finds the planted bug within `seeds` seeds.
 #[track_caller]
 fn finds(plant: BugKind, seeds: u64, invariants: &[&str]) {
     finds_in(&without_disasters(PlantedBugs::with_bug(plant)), seeds, invariants);

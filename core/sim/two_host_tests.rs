@@ -1,5 +1,5 @@
-//! Two hosts have one voter. When that voter is lost, the other host forces a quorum from a log that may lack any number
-//! of committed entries, and still no exclusive service runs twice.
+//! Tests clusters of two hosts, which have one voter. When that voter is lost, the other host forces a quorum from a
+//! log that may lack any number of committed entries. Even then, no exclusive service runs twice.
 
 use std::sync::Arc;
 
@@ -9,8 +9,9 @@ use crate::faults::SimFault;
 use crate::script::{ClusterShape, Script};
 use crate::{CoverageEvent, SimOptions, SimOutcome, run};
 
-/// The second host is cut off for `lag_ms`, while the voter takes writes and, after a lease, its instances. Then the
-/// voter loses power or, with `crash`, only its node process, which leaves its critical instance running.
+/// Cuts off the second host for `lag_ms`. Meanwhile the voter accepts writes and, after a lease, takes over that host's
+/// instances. Then the voter loses power. With `crash`, only its node process dies, and its critical instance keeps
+/// running.
 fn lose_the_voter(seed: u64, lag_ms: u64, crash: bool) -> SimOutcome {
     let put = Command::KvPut { key: b"late".to_vec(), value: vec![1], ttl: None, if_revision: None };
     let script = Script::new(ClusterShape { hosts: 2, ..ClusterShape::default() }, &["db", "vital", "cache"])

@@ -1,4 +1,4 @@
-//! Each invariant of views finds the bug that is planted for it.
+//! Tests that each view invariant finds the bug that is planted for it.
 
 use crate::PlantedBugs;
 use crate::planted_bugs::BugKind;

@@ -1,4 +1,4 @@
-//! What an operator reads in each situation, whole, as text.
+//! Tests the complete text that an operator reads in each situation.
 
 mod alone;
 mod changes;
@@ -137,7 +137,7 @@ impl Scene {
         }
     }
 
-    /// Grants, and has the node report an instance of it.
+    /// Grants the slot, and makes the node report an instance of it.
     fn runs(&mut self, at: &str, on: &str, phase: InstancePhase, health: Health) -> Token {
         let token = self.grant(at, on, None);
         self.report(at, on, token, phase, health);
@@ -171,7 +171,7 @@ impl Scene {
         self.waiting.entry(subject).or_default().push(Waiting { cause, left: left.map(Millis) });
     }
 
-    /// Last heard this long ago.
+    /// Makes the node's last heartbeat `ms` milliseconds old.
     fn silent(&mut self, name: &str, ms: u64) {
         let mut heard = self.observed.nodes.get(&id(name)).unwrap().clone();
         heard.received_at = BootMs(NOW.0 - ms);
@@ -280,7 +280,7 @@ fn checklist(left: Option<u64>) -> Vec<EvidenceItem> {
     ]
 }
 
-/// A view as a reader takes it in.
+/// Renders a view as the text that an operator reads.
 fn text(view: &ClusterView) -> String {
     let mut out = String::new();
     let time = |ms: Option<u64>| ms.map_or("--".to_owned(), |ms| Millis(ms).format_rounded());
@@ -455,7 +455,7 @@ fn whoever_follows_a_leader_that_nobody_else_acknowledges_sees_no_quorum() {
     s.observed.raft.leader = Some(id("n2"));
     s.waiting_age = Millis(60);
     assert!(s.view(None).standing.quorum);
-    // Its word is as fresh as ever.
+    // The leader's reports are still fresh, but no quorum has acknowledged it for 7 s.
     s.observed.raft.quorum_ack_age = Some(Millis(7_000));
     let standing = s.view(None).standing;
     assert!(!standing.quorum && !standing.accepting_proposals, "{standing:?}");
@@ -580,7 +580,7 @@ fn the_view_has_the_field_names_that_scripts_rely_on() {
 #[test]
 fn a_node_that_makes_something_else_of_the_log_is_an_alarm() {
     let mut s = three_with_services();
-    // As the planner's own test has it.
+    // The planner's own test expects the same wording.
     let detail = "DIVERGED STATE: at revision 40 the State of n2 is not that of the others".to_owned();
     s.waits(Subject::Node(id("n2")), WaitCause::Operator { detail: detail.clone() }, None);
     let verdict = s.view(None).verdict;

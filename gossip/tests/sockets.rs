@@ -60,7 +60,7 @@ async fn members_join_past_idle_connections_give_long_answers_and_leave() {
 
         b.call_engine(GossipEngine::leave);
         while changes.recv().await.unwrap() != (MemberChange::Left, "b".to_owned()) {}
-        // Its driver ends, and drops the delegate.
+        // The driver of b ends, and drops the delegate.
         while changes_of_b.recv().await.is_some() {}
     };
     tokio::time::timeout(Duration::from_secs(60), steps).await.unwrap();
@@ -78,6 +78,6 @@ async fn streams_that_never_end_are_closed_before_they_fill_the_memory() {
             }
         });
     }
-    // Less than the time that any stream has.
+    // This is shorter than the stream timeout, so only the memory limit can have closed the stream.
     tokio::time::timeout(Duration::from_secs(8), ends.next()).await.unwrap();
 }

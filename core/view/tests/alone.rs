@@ -1,11 +1,11 @@
-//! What a side without quorum says of the others: what it last heard, nothing that nobody can know there, and the
-//! way out.
+//! Tests what a side without quorum says about the other nodes. It shows what it last heard and how to regain quorum,
+//! and claims nothing that it cannot know.
 
 use quorate_model::reach::PartitionSide;
 
 use super::*;
 
-/// n1 alone: the processes of n2 and n3 ended ten seconds ago.
+/// Returns a scene in which n1 is alone, because the processes of n2 and n3 ended ten seconds ago.
 fn alone() -> Scene {
     let mut s = three_with_services();
     s.deploy("worker", "replicas: 1\nexclusive: true");
@@ -65,7 +65,7 @@ fn nobody_is_said_to_replace_anything_while_no_side_has_a_quorum() {
     let rows = told(&s);
     assert!(rows.contains("batch/0") && !rows.contains("others") && !rows.contains("elsewhere"), "{rows}");
     assert!(rows.contains("no failover until quorum returns"), "{rows}");
-    // Both on one side would be enough.
+    // n2 and n3 on the same side would have a quorum.
     s.verdicts.sides = vec![
         PartitionSide { majority: true, ..split::side(&["n2", "n3"], true, false) },
         split::side(&["n1"], false, true),

@@ -1,4 +1,4 @@
-//! What CHANGES, the events and the headline say of deploys: many at once, and one that fails.
+//! Tests how CHANGES, the events and the headline report many deploys at once, and a deploy that fails.
 
 use super::*;
 use crate::find_alerts;

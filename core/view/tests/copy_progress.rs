@@ -1,10 +1,10 @@
-//! The progress of a state copy names its pass, and its bytes never fall back.
+//! Tests that the progress of a state copy names its pass, and that its byte count never decreases.
 
 use quorate_model::observation::{TransferOutcome, TransferReport};
 
 use super::*;
 
-/// Has n2 report a pass with so many bytes of 1,000, and returns the operation's bytes and its wait.
+/// Makes n2 report `done` of 1,000 bytes for a pass. Returns the operation's byte count and its waiting reason.
 fn report_pass(
     s: &mut Scene,
     operation: OperationId,

@@ -1,4 +1,5 @@
-//! What an operator reads about data: the wait, the mark, the ways out, and drains that tell the truth.
+//! Tests what an operator reads about data: the wait for data, the mark for displaced data, the remedies, and the true
+//! progress of drains.
 
 use quorate_model::data::{DataFolder, DataMark, MaxLoss};
 use quorate_model::evidence::Evidence;
@@ -14,7 +15,7 @@ use crate::{DataCopyKind, ViewBuilder, find_alerts};
 
 pub(super) const STATEFUL: &str = "state: {dir: data}";
 
-/// Three nodes with room, in a cluster that records data and lets none be lost.
+/// Returns three nodes with free capacity, in a cluster that records data and allows no data loss.
 pub(super) fn recording_cluster() -> Scene {
     let mut s = Scene::new(&["n1", "n2", "n3"]);
     let executors = vec![ExecutorFact {
@@ -36,7 +37,7 @@ pub(super) fn recording_cluster() -> Scene {
 }
 
 impl Scene {
-    /// The node reports a folder in place, of this size and last written so many minutes ago.
+    /// Makes the node report a folder in place, of `mib` MiB and last written `minutes` ago.
     pub(super) fn has_folder(&mut self, at: &str, on: &str, generation: Token, mib: u64, minutes: u64) {
         let stored = Arc::make_mut(self.observed.deleted_data.entry(id(on)).or_default());
         let folders = &mut stored.state_folders.get_or_insert_default().folders;
@@ -52,7 +53,7 @@ impl Scene {
         folders.sort_by_key(|folder| folder.slot.clone());
     }
 
-    /// Starts an instance on an empty folder, into which it writes 42 MiB.
+    /// Starts an instance on an empty folder, into which the instance writes 42 MiB.
     pub(super) fn runs_with_data(&mut self, at: &str, on: &str) -> Token {
         let generation = self.runs(at, on, InstancePhase::Running, Health::Healthy);
         self.ok(Command::ChangeData(slot(at), DataChange::Confirm { generation, base: None }));
@@ -60,7 +61,7 @@ impl Scene {
         generation
     }
 
-    /// Its node acknowledges the stop, which the planner orders unless a move has.
+    /// Ends a claim by an acknowledged stop. Orders the stop first, unless a move has already done so.
     pub(super) fn ends(&mut self, at: &str, token: Token) {
         let claim = |s: &Self| s.state.slots.get(&slot(at)).unwrap().claims[0].clone();
         if claim(self).stop.is_none() {
@@ -78,7 +79,8 @@ impl Scene {
         self.ok(Command::EndClaim { slot: slot(at), token, evidence: Evidence::StopAcknowledged { stop } });
     }
 
-    /// The view with the real planner's report. The builder that has seen every earlier one must make the same.
+    /// Returns the view with the real planner's report. Checks that `builder`, which has seen every earlier view,
+    /// agrees.
     fn look(&mut self, builder: &mut ViewBuilder) -> ClusterView {
         self.waiting = quorate_plan::plan(&self.state, &self.observed, &self.verdicts).waiting;
         let kept = builder.next_view(&self.input(None));
@@ -87,7 +89,7 @@ impl Scene {
     }
 }
 
-/// The generation of a copy that an earlier move has left.
+/// Returns the generation of a copy that an earlier move left behind.
 pub(super) fn older() -> Token {
     "1.2".parse().unwrap()
 }

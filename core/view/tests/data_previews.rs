@@ -1,4 +1,5 @@
-//! Previews and forecasts name the data that would be taken, put aside or left, and are silent where there are none.
+//! Tests that previews and forecasts name the data that would be moved, put aside or left behind, and do not mention
+//! data where there are none.
 
 use quorate_plan::{Planner, PreviewOptions, preview_commands};
 use quorate_state::command::DataChange;
@@ -14,7 +15,7 @@ fn preview(s: &Scene, command: Command) -> Preview {
     preview
 }
 
-/// The actions that are about data.
+/// Returns the previewed actions that concern data.
 fn data_lines(s: &Scene, command: Command) -> Vec<String> {
     let is_about_data =
         |line: &String| line.contains("MiB") || line.contains("aside") || line.contains("its data");

@@ -1,4 +1,4 @@
-//! What `--wait` learns from one view after the other.
+//! Tests what `--wait` concludes from a sequence of views.
 
 use quorate_model::ids::Token;
 use quorate_model::observation::{ExitKind, ExitReason, Health, InstancePhase};
@@ -12,7 +12,7 @@ fn exited(kind: ExitKind, code: Option<i32>) -> ExitReason {
 }
 
 impl Scene {
-    /// Its node reports an instance that has been restarted so often, with the end of the run before.
+    /// Makes n1 report an instance with this number of restarts, and with `last` as the exit of its previous run.
     fn restarted(
         &mut self,
         at: &str,
@@ -59,7 +59,7 @@ fn an_instance_that_ends_three_times_in_a_row_cannot_live_and_every_end_is_told_
     assert_eq!(runs[0].sentence, "web/0 on n1 ended with code 3; it is tried again");
     assert!(runs[0].is_first && matches!(progress, ServiceProgress::Doing(_)), "{progress:?}");
     assert!(s.follow(&mut follower).0.is_empty(), "told once");
-    // The next end was between two looks.
+    // The next exit happened between two views.
     s.restarted("web/0", token, InstancePhase::Starting, 2, Some(end.clone()));
     let (runs, progress) = s.follow(&mut follower);
     assert!(!runs[0].is_first && matches!(progress, ServiceProgress::Doing(_)), "{progress:?}");
@@ -82,7 +82,7 @@ fn a_start_that_fails_again_and_again_is_given_up_and_a_kill_by_the_health_check
     let mut follower = after_deploy(&s);
     let token = s.grant("web/0", "n1", None);
     s.restarted("web/0", token, InstancePhase::Running, 1, Some(exited(ExitKind::Unhealthy, None)));
-    // It runs again, which says nothing yet.
+    // The instance is running again, but that does not show yet that it has recovered.
     let said = reason(&s.follow(&mut follower).1);
     assert!(said.contains("killed as its health check failed"), "{said}");
 }

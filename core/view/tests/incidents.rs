@@ -1,4 +1,4 @@
-//! What people are told of an alert whose level goes to and fro.
+//! Tests the notifications for an alert whose level flaps.
 
 use quorate_model::config::NotifyConfig;
 use quorate_state::incident::IncidentStatus;
@@ -6,7 +6,7 @@ use quorate_state::incident::IncidentStatus;
 use super::*;
 use crate::{IncidentStep, IncidentTracker};
 
-/// The notifications for a service that has these levels, one a second, where an alert has to last for 10 s.
+/// Returns the notifications for a service that has these levels, one per second, if an alert must last for 10 s.
 fn list_notifications(levels: &[Severity]) -> Vec<(IncidentStatus, Severity)> {
     let mut scene = Scene::new(&["n1"]);
     scene.deploy("web", "");

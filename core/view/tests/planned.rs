@@ -1,10 +1,10 @@
-//! Planned work is calm as long as it goes as planned; what cannot go on is never called healthy.
+//! Tests that planned work raises no alarm while it goes as planned, and that stuck work is never called healthy.
 
 use quorate_model::evidence::Evidence;
 
 use super::*;
 
-/// db, which is critical, moves from n1 to n2 and has just started there.
+/// Returns a scene in which the critical db is moving from n1 to n2, and has just started on n2.
 fn moved() -> Scene {
     let mut s = Scene::new(&["n1", "n2", "n3"]);
     s.deploy("db", "priority: critical\nstop: {grace: 10s}");

@@ -1,9 +1,9 @@
-//! What is said of an upgrade while it lasts.
+//! Tests the status of an upgrade in progress.
 
 use super::super::{UpgradeStatus, upgrade_status};
 use super::*;
 
-/// n1 leads; each node runs one of these.
+/// Returns the view and the upgrade status of three nodes that run these releases. n1 leads.
 fn of(nodes: [&str; 3]) -> (ClusterView, UpgradeStatus) {
     let mut scene = Scene::new(&["n1", "n2", "n3"]);
     for (name, release) in ["n1", "n2", "n3"].iter().zip(nodes) {

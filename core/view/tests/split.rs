@@ -1,4 +1,4 @@
-//! What either side of a split reads, and what of fencing.
+//! Tests what the view says on each side of a split, and what it says about fencing.
 
 use quorate_model::fencing::FenceMethod;
 use quorate_model::ids::Segment;
@@ -14,7 +14,7 @@ pub(super) fn side(nodes: &[&str], majority: bool, mine: bool) -> PartitionSide 
     PartitionSide { voters: nodes.len() as u32, nodes, majority, mine, observed: mine }
 }
 
-/// What n2 last told.
+/// Returns the last reachability report of n2.
 fn row() -> ReachRow {
     ReachRow {
         from: id("n2"),
@@ -28,7 +28,7 @@ fn row() -> ReachRow {
     }
 }
 
-/// Five nodes, of which n4 and n5 are cut off, seen from one of them.
+/// Returns five nodes as `me` sees them, with n4 and n5 cut off from the rest.
 fn split(me: &str) -> Scene {
     let mut s = Scene::new(&["n1", "n2", "n3", "n4", "n5"]);
     let small = ["n4", "n5"].contains(&me);
@@ -101,7 +101,7 @@ fn a_degraded_path_is_a_warning_and_no_more() {
     assert!(view.standing.quorum);
 }
 
-/// n4, cut off with n5, runs one of each kind; n5 runs an instance as well.
+/// Returns a scene in which n4 and n5 are cut off. n4 runs a service of each priority, and n5 runs one instance.
 fn cut_off() -> Scene {
     let mut s = Scene::new(&["n1", "n2", "n3", "n4", "n5"]);
     for name in ["n1", "n2", "n3", "n4", "n5"] {
@@ -176,7 +176,7 @@ fn a_cut_off_node_knows_that_the_other_side_may_fence_it_and_when() {
     assert!(!terms.allowed && terms.allowance.starts_with("NO QUORUM from here: "), "{}", terms.allowance);
 }
 
-/// No probe of n1 reaches these any more, and nothing was heard of them since.
+/// Makes these nodes silent and unreachable for the probes of n1, both for the last `ms` milliseconds.
 pub(super) fn unreached(s: &mut Scene, nodes: &[&str], ms: u64) {
     let links = nodes.iter().map(|to| LinkReport {
         to: id(to),
@@ -275,7 +275,7 @@ fn a_leader_without_quorum_counts_its_followers_leases_from_its_last_answers() {
     let mut s = cut_off();
     s.observed.raft.leading = true;
     let mut n5 = s.observed.nodes.get(&id("n5")).unwrap().clone();
-    // It goes on to speak to the old leader, which may not answer any more.
+    // n5 still sends heartbeats to the old leader, which is no longer allowed to answer them.
     (n5.received_at, n5.answered_at) = (NOW, Some(BootMs(NOW.0 - 4_000)));
     s.observed.nodes.insert(id("n5"), n5);
     let view = s.view(None);
@@ -283,7 +283,7 @@ fn a_leader_without_quorum_counts_its_followers_leases_from_its_last_answers() {
     assert_eq!((batch.in_ms, batch.action.as_str(), batch.observed), (Some(1_000), "IS KILLED", false));
 }
 
-/// n1 leads five voters, and lost n2, n3 and n4 half a second ago. Its probes still reach n5.
+/// Returns a scene in which n1 leads five voters and lost n2, n3 and n4 half a second ago. Its probes still reach n5.
 fn leader_in_a_fresh_minority(ack_age: u64) -> Scene {
     let mut s = Scene::new(&["n1", "n2", "n3", "n4", "n5"]);
     s.state.cluster.settings.raft.election_max = Millis(2_000);

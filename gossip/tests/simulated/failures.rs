@@ -1,4 +1,4 @@
-//! Who is accused, by whom and how soon; and who is not.
+//! Tests failure detection: which members are accused, by whom and how soon, and which members are not.
 
 use std::collections::BTreeSet;
 
@@ -20,7 +20,7 @@ fn thirty_members_know_of_a_crash_within_four_seconds_and_name_its_accusers() {
         network.run_for(seconds(1));
     }
     times.sort();
-    // Whom a member probes is a matter of chance, so there is no bound for every crash.
+    // Members choose their probe targets at random, so no time limit holds for every crash.
     assert!(times[10] < seconds(3) && times[17] <= seconds(4), "{times:?}");
 }
 
@@ -47,7 +47,7 @@ fn in_each_profile_the_last_of_two_finds_the_other_failed() {
 fn a_member_that_stood_still_accuses_nobody_and_comes_back() {
     for count in [2, 3, 8] {
         let mut network = SimulatedNetwork::with_members(count, 4);
-        // Slow enough that some stops fall between a probe and its answer.
+        // The delay is long enough that some freezes fall between a probe and its answer.
         network.delay = |_, _| millis(80);
         for round in 0..20 {
             network.run_for(millis(37 * round));
@@ -65,7 +65,7 @@ fn a_member_that_stood_still_accuses_nobody_and_comes_back() {
 #[test]
 fn a_member_that_stood_still_while_it_waited_for_its_helpers_accuses_nobody() {
     let mut network = SimulatedNetwork::with_members(3, 10);
-    // So its probes of m2 get to their last stage, whose timer is the verdict.
+    // The cut makes the probes from m1 to m2 reach their last stage, whose timeout decides the verdict.
     network.cuts.insert((1, 2));
     network.delay = |_, _| millis(40);
     for round in 0..60 {

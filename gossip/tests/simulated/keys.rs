@@ -1,4 +1,4 @@
-//! Who is let in, and keys that change.
+//! Tests which members are admitted, and key rotation.
 
 use quorate_gossip::{GossipError, Keyring, MemberChange, MemberConfig, MemberStatus};
 
@@ -31,7 +31,7 @@ fn plain_text_another_key_and_another_cluster_are_refused_and_counted() {
     let [first, second] = [0, 1].map(|host| network.engine(host).counters());
     assert!(first.refused_unsealed == 1 && first.refused_foreign > 0 && second.refused_foreign > 0);
     assert_eq!([0, 1, 2, 3].map(|host| network.engine(host).members(network.now).len()), [2, 2, 1, 1]);
-    // They were not even answered.
+    // The refused members did not even get an answer.
     assert!([2, 3].iter().all(|host| network.engine(*host).counters().refused_foreign == 0));
 }
 

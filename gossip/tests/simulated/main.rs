@@ -1,5 +1,5 @@
-//! Engines on a simulated network, in simulated time. Everything follows from a seed. Where a test has the subject of
-//! one of memberlist's or serf's, it names that one.
+//! Tests gossip engines on a simulated network, in simulated time. A seed determines each run. A test that covers the
+//! same subject as a test of memberlist or serf names that test.
 
 mod failures;
 mod keys;

@@ -1,4 +1,4 @@
-//! Joining, leaving, names, tags, coordinates and being forgotten.
+//! Tests joining, leaving, names, tags, coordinates, and the removal of members that are gone.
 
 use quorate_gossip::{
     GossipEngine, GossipError, GossipEvent, GossipTiming, MemberChange, MemberConfig, MemberStatus,

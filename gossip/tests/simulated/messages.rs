@@ -43,13 +43,13 @@ fn an_event_reaches_thirty_members_within_400_ms_once_and_later_ones_have_later_
     assert!((0..30).all(|host| list_events(&network, host) == expected));
 }
 
-/// serf: Join_IgnoreOld, and its issue of events that come again after a restart.
+/// serf: Join_IgnoreOld, and serf's problem of events that are delivered again after a restart.
 #[test]
 fn neither_a_newcomer_nor_a_restarted_member_gets_old_events() {
     let mut network = SimulatedNetwork::with_members(5, 2);
     send_event(&mut network, 0, "old").unwrap();
     network.await_that(seconds(1), |it| !list_events(it, 4).is_empty());
-    // The rumour is still going round.
+    // The old event is still being gossiped.
     network.restart(4);
     network.start(5, make_config(5));
     network.join(5, 0);
@@ -102,7 +102,7 @@ fn a_query_from_before_its_join_does_not_reach_a_newcomer() {
     let mut network = SimulatedNetwork::with_members(5, 9);
     let request = || QueryRequest { name: "load".to_owned(), ..QueryRequest::default() };
     network.call(0, |engine, now| engine.start_query(now, request())).unwrap();
-    // The rumour is still going round.
+    // The query is still being gossiped.
     network.start(5, make_config(5));
     network.join(5, 0);
     network.run_for(seconds(5));
@@ -174,7 +174,7 @@ fn a_query_asks_those_who_match_once_and_gets_each_answer_once_despite_loss() {
             let again = network.call(host, |engine, now| engine.answer_query(now, id, None));
             assert_eq!(again, Err(GossipError::QueryEnded));
         }
-        // Less than its time-out.
+        // This is shorter than the query's timeout.
         network.run_for(seconds(4));
         let progress = list_progress(&network);
         assert_eq!(progress.len(), 4 + 3 + 1);

@@ -1,4 +1,4 @@
-//! The simulated network and its hosts: delay, loss, cuts, crashes and processes that stand still.
+//! The simulated network and its hosts: delay, packet loss, cut links, crashes and frozen processes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -39,14 +39,14 @@ pub fn make_config(host: usize) -> MemberConfig {
 pub struct SimulatedHost {
     pub engine: Option<GossipEngine>,
     pub events: Vec<GossipEvent>,
-    /// What is on its disk.
+    /// The rejoin snapshot on the host's disk.
     snapshot: String,
     keys: String,
     frozen_until: Duration,
     wake_at: Duration,
 }
 
-/// By time, then packets before timers, then as they were entered.
+/// Orders the agenda by time, then packets before timers, then by insertion.
 type AgendaOrder = (Duration, bool, u64);
 
 pub struct SimulatedNetwork {
@@ -54,20 +54,20 @@ pub struct SimulatedNetwork {
     pub hosts: BTreeMap<usize, SimulatedHost>,
     /// The share of datagrams that is lost.
     pub loss: f64,
-    /// Nothing gets from the first to the second.
+    /// The cut links. Nothing gets from the first host of a pair to the second.
     pub cuts: BTreeSet<(usize, usize)>,
-    /// One way.
+    /// The one-way delay between two hosts.
     pub delay: fn(usize, usize) -> Duration,
-    /// With the headers of IPv4 and UDP.
+    /// The bytes sent, including the IPv4 and UDP headers.
     pub bytes_sent: usize,
     random: StdRng,
-    /// The host, and a packet for it or else its timer.
+    /// The scheduled events: a host with a packet for it, or with `None` for its timer.
     agenda: BTreeMap<AgendaOrder, (usize, Option<Vec<u8>>)>,
     entries: u64,
 }
 
 impl SimulatedNetwork {
-    /// So many members, who have joined the first and know one another.
+    /// Creates a network of `count` members, which have joined the first member and know one another.
     pub fn with_members(count: usize, seed: u64) -> Self {
         Self::with_configs((0..count).map(make_config), seed)
     }
@@ -114,7 +114,7 @@ impl SimulatedNetwork {
         self.call(host, |_, _| ());
     }
 
-    /// With what its disk has, and nothing else.
+    /// Restarts a host with only the data on its disk.
     pub fn restart(&mut self, host: usize) {
         let SimulatedHost { snapshot, keys, .. } = &self.hosts[&host];
         let snapshot = RejoinSnapshot::from_text(snapshot);
@@ -130,7 +130,7 @@ impl SimulatedNetwork {
         self.hosts.get_mut(&host).unwrap().engine = None;
     }
 
-    /// Packets wait for it meanwhile.
+    /// Freezes a host for `time`. Its packets are queued meanwhile.
     pub fn freeze(&mut self, host: usize, time: Duration) {
         self.hosts.get_mut(&host).unwrap().frozen_until = self.now + time;
     }
@@ -153,7 +153,7 @@ impl SimulatedNetwork {
         self.engine(observer).find_member(self.now, &name_of(host)).map(|member| member.status)
     }
 
-    /// Do all others that run believe this of the host?
+    /// True if all other running members see the host in this status.
     pub fn is_known_as(&self, host: usize, status: MemberStatus) -> bool {
         self.running().all(|observer| observer == host || self.status_at(observer, host) == Some(status))
     }
@@ -162,7 +162,7 @@ impl SimulatedNetwork {
         self.running().all(|host| self.is_known_as(host, MemberStatus::Alive))
     }
 
-    /// What the observer was told about the host.
+    /// Returns the changes of the host that were reported to the observer.
     pub fn changes_at(&self, observer: usize, host: usize) -> Vec<MemberChange> {
         let changes = self.hosts[&observer].events.iter().filter_map(|event| match event {
             GossipEvent::Member(change, member) if member.name == name_of(host) => Some(*change),
@@ -171,7 +171,7 @@ impl SimulatedNetwork {
         changes.collect()
     }
 
-    /// The members of whom anybody was told this.
+    /// Returns the members for which this change was reported to any host.
     pub fn find_subjects(&self, wanted: MemberChange) -> BTreeSet<String> {
         let subjects = self.hosts.values().flat_map(|host| &host.events).filter_map(|event| match event {
             GossipEvent::Member(change, member) if *change == wanted => Some(member.name.clone()),
@@ -184,7 +184,7 @@ impl SimulatedNetwork {
         self.hosts.values_mut().for_each(|host| host.events.clear());
     }
 
-    /// Calls an engine, and does for it what a driver does.
+    /// Calls an engine, then handles its events, packets and timer as a driver does.
     pub fn call<T>(&mut self, number: usize, call: impl FnOnce(&mut GossipEngine, Duration) -> T) -> T {
         let host = self.hosts.get_mut(&number).unwrap();
         let engine = host.engine.as_mut().unwrap();
@@ -214,7 +214,7 @@ impl SimulatedNetwork {
 
     fn schedule(&mut self, at: Duration, host: usize, packet: Option<Vec<u8>>) {
         self.entries += 1;
-        // A host that thaws may meet its timer first, which is the harder case.
+        // A host that thaws may handle its timer before its packets, which is the harder case.
         let is_thawing = self.hosts.get(&host).is_some_and(|host| host.frozen_until == at);
         self.agenda.insert((at, packet.is_none() != is_thawing, self.entries), (host, packet));
     }
@@ -243,7 +243,7 @@ impl SimulatedNetwork {
         self.now = end;
     }
 
-    /// Returns how long it took.
+    /// Runs the network until the condition holds, and returns how long that took. Fails after `limit`.
     #[track_caller]
     pub fn await_that(&mut self, limit: Duration, holds: impl Fn(&Self) -> bool) -> Duration {
         let begun = self.now;
