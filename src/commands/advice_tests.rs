@@ -1,4 +1,4 @@
-//! Every command line that a message, a help text or a page advises is one that this program accepts.
+//! Tests that this program accepts every command line that a message, a help text or a page suggests.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -8,14 +8,14 @@ use clap::error::ErrorKind;
 
 use super::Cli;
 
-/// What a placeholder such as `{node}` or `FILE` may stand for. One of these fits each argument.
+/// The values to try for a placeholder such as `{node}` or `FILE`. One of them fits each argument.
 const VALUES: [&str; 6] = ["n1", "1", "1h", "127.0.0.1:7000", "viewer", "1f0c77ab"];
 /// Mentions that cannot be checked: two names of formats, an option that is filled in, and a file that has to exist.
 const UNCHECKED: [&str; 4] = ["snapshot 1", "gossip 1", "state {} {option}", "gossip run --handler"];
-/// Stands in a command's words where it has a placeholder.
+/// Marks the position of a placeholder in a command's words.
 const HOLE: char = '\u{1}';
 
-/// Lists the pages and the sources of the product below a folder. Tests and the simulator advise nobody.
+/// Lists the product's pages and sources below a folder. Skips tests and the simulator, which users do not read.
 fn list_files(folder: &Path, found: &mut Vec<PathBuf>) {
     for path in fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path()) {
         let name = path.file_name().unwrap().to_string_lossy().into_owned();
@@ -92,7 +92,7 @@ fn parse(cli: &mut clap::Command, words: &[String]) -> Result<(), clap::Error> {
     outcome
 }
 
-/// Checks one mention of the program. Returns `None` if it is no command line, such as a command's bare name.
+/// Checks one mention of the program. Returns `None` if the mention is not a command line, such as a bare command name.
 fn check_mention(cli: &mut clap::Command, before: &str, after: &str) -> Option<Result<(), String>> {
     let words = split_command(after);
     let mut command = &*cli;
@@ -101,13 +101,13 @@ fn check_mention(cli: &mut clap::Command, before: &str, after: &str) -> Option<R
     let depth = names.count();
     let is_quoted = before.ends_with('`');
     let is_command = depth > 0 || words.first()?.starts_with("--");
-    // A command's name is no advice, and a placeholder for a subcommand or an option cannot be filled.
+    // A bare command name is not advice, and a placeholder for a subcommand or an option cannot be filled.
     let is_open = command.has_subcommands() && words.get(depth).is_some_and(|word| word.starts_with(HOLE));
     let is_unchecked = UNCHECKED.iter().any(|start| after.starts_with(start));
     if !is_command || is_open || is_unchecked || (is_quoted && depth == words.len()) {
         return None;
     }
-    // Nor is the bare name of an option, as in a sentence about `--check`, though it has to exist.
+    // A bare option name, as in a sentence about `--check`, is not advice either, but the option has to exist.
     let names_options = is_quoted && words[depth..].iter().all(|word| word.starts_with("--"));
     let error = parse(cli, &words).err();
     let error = error.filter(|error| !names_options || error.kind() != ErrorKind::MissingRequiredArgument);
@@ -127,7 +127,7 @@ fn check_mention(cli: &mut clap::Command, before: &str, after: &str) -> Option<R
 fn check_text(cli: &mut clap::Command, text: &str) -> Vec<Result<(), String>> {
     let is_in_name = |c: char| c.is_alphanumeric() || "/.-_".contains(c);
     let mentions = text.match_indices("quorate ").map(|(at, name)| (&text[..at], &text[at + name.len()..]));
-    // The default name of a cluster is that of the program.
+    // The default cluster name is also `quorate`.
     let mentions =
         mentions.filter(|(before, _)| !before.ends_with(is_in_name) && !before.ends_with("--confirm "));
     mentions.filter_map(|(before, after)| check_mention(cli, before, after)).collect()

@@ -45,7 +45,7 @@ impl TwoFolders {
         Self { dir, state, staged, manifest: Bytes::new() }
     }
 
-    /// Writes so many bytes of one value at an offset, to a file that is made if need be.
+    /// Writes `count` bytes of one value at an offset, and creates the file if needed.
     fn fill(&self, name: &str, at: u64, count: u64, value: u8) -> File {
         let file =
             File::options().write(true).create(true).truncate(false).open(self.state.join(name)).unwrap();
@@ -53,7 +53,7 @@ impl TwoFolders {
         file
     }
 
-    /// Reads a pass as if it began so many seconds from now.
+    /// Reads a pass as if it began `delay` seconds from now.
     fn read(&self, delay: i64) -> Vec<StatePiece> {
         let account = Account::current().unwrap();
         let reader =
@@ -87,13 +87,13 @@ impl TwoFolders {
         pieces
     }
 
-    /// A pass for which all files are old enough to be judged by their times.
+    /// Makes a pass in which all files are old enough to be compared by their timestamps.
     #[track_caller]
     fn copy_calm(&mut self) -> Vec<StatePiece> {
         self.copy(CALM_SECONDS + 1)
     }
 
-    /// Waits until the file system's clock has moved on, as it has between real passes.
+    /// Waits until the file system's clock has advanced, as it does between real passes.
     fn await_tick(&self) {
         let touch = || {
             fs::write(self.dir.path().join("clock"), "tick").unwrap();
@@ -106,7 +106,7 @@ impl TwoFolders {
     }
 }
 
-/// Everything that a copy keeps of each entry, by path.
+/// Returns everything that a copy preserves of each entry, by path.
 fn describe_tree(root: &Path) -> BTreeMap<PathBuf, String> {
     let mut all = BTreeMap::new();
     let mut due = vec![root.to_owned()];
@@ -127,7 +127,7 @@ fn describe_tree(root: &Path) -> BTreeMap<PathBuf, String> {
     all
 }
 
-/// Counts the bytes sent, and checks that the pass's progress never falls back.
+/// Counts the bytes sent, and checks that the pass's progress never decreases.
 fn count_sent(pieces: &[StatePiece]) -> u64 {
     let mut progress = CopyProgress::default();
     let mut share = 0.0;
@@ -141,7 +141,7 @@ fn count_sent(pieces: &[StatePiece]) -> u64 {
     progress.sent
 }
 
-/// The files that a pass read again, in order of their names.
+/// Returns the files that a pass read again, sorted by name.
 fn list_compared(pieces: &[StatePiece]) -> Vec<&str> {
     let mut names = Vec::new();
     for piece in pieces {
@@ -263,7 +263,7 @@ fn any_changes_of_the_tree_arrive() {
         for pass in 0..10_u8 {
             for _ in 0..12 {
                 let [path, other] = [(); 2].map(|()| folders.state.join(PATHS[random.random_range(0..9)]));
-                // A change that the tree does not allow just now is left out.
+                // A change that is impossible in the current tree is skipped.
                 let _ = match random.random_range(0..8) {
                     0 | 1 => fs::create_dir_all(path),
                     2 | 3 => fs::write(path, vec![pass; random.random_range(0..3)]),

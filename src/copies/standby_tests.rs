@@ -1,4 +1,4 @@
-//! Standby copies from sender to store: only a complete copy counts, and only differences travel.
+//! Tests standby copies from sender to store: only a complete copy counts, and only differences are sent.
 
 use std::fs;
 use std::os::unix::fs::FileExt;
@@ -57,7 +57,7 @@ impl StandbyPair {
         Self { dir, writer, store }
     }
 
-    /// Writes a value and copies the folder over a link that breaks after so many messages. Returns the bytes sent.
+    /// Writes a value and copies the folder over a link that breaks after `messages` messages. Returns the bytes sent.
     fn copy(&mut self, value: &'static str, messages: usize) -> anyhow::Result<u64> {
         let folder = self.writer.folder.clone();
         self.writer.value = value;

@@ -1,5 +1,5 @@
-//! State copies from reader to writer, as two nodes make them, and with a node of the first release at either end: what
-//! that one sends and understands is kept here as it was.
+//! Tests state copies from reader to writer, between two current nodes and with a node of the first release at either
+//! end. This file keeps an unchanged copy of the messages that the first release sends and understands.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{FileTypeExt, MetadataExt, PermissionsExt, chown, symlink};
@@ -28,7 +28,7 @@ struct FirstAsk {
     state_dir: String,
 }
 
-/// All that the first release sends and understands.
+/// All the messages that the first release sends and understands.
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
 enum FirstPiece {
     Total { entries: u64, bytes: u64 },
@@ -39,7 +39,7 @@ enum FirstPiece {
     End { digest: String },
 }
 
-/// Its digest of what it sent, or of what came.
+/// Returns the digest that the first release computes of the pieces that it sent or received.
 fn first_digest(pieces: &[FirstPiece]) -> String {
     let mut digest = Sha256::new();
     let mut note = |kind: u8, path: &str, rest: &[u8]| {
@@ -136,7 +136,7 @@ fn a_folder_arrives_whole_and_a_later_pass_replaces_it() {
     assert_eq!(fs::read(staging.join(odd)).unwrap(), b"odd");
     assert!(fs::read(staging.join("sparse")).unwrap() == fs::read(root.join("sparse")).unwrap());
     assert!(fs::metadata(staging.join("sparse")).unwrap().blocks() < 1_000, "its holes take no place");
-    // Nobody may run what came with its owner's rights; a folder still says whose group new files are of.
+    // A copied file loses its setuid and setgid bits. A folder keeps setgid, which only sets the group of new files.
     assert_eq!((mode(&staging.join("empty")), mode(&staging.join("deep/er"))), (0o750, 0o2750));
     assert_eq!(
         (mode(&staging.join("deep")), mode(&staging), mode(&staging.join("pipe"))),
@@ -149,7 +149,7 @@ fn a_folder_arrives_whole_and_a_later_pass_replaces_it() {
     fs::remove_file(root.join("empty")).unwrap();
     copy(&root, dir.path()).unwrap();
     assert!(!staging.join("empty").exists());
-    // A folder that was never made is an empty one.
+    // A folder that was never created is copied as an empty folder.
     copy(&dir.path().join("none"), dir.path()).unwrap();
     assert_eq!(fs::read_dir(&staging).unwrap().count(), 0);
 }
@@ -203,7 +203,7 @@ fn only_what_an_account_may_have_made_is_read_for_it_and_the_rest_is_named() {
         assert!(error.contains("null") && error.contains("device"), "{error}");
         fs::remove_file(root.join("null")).unwrap();
     }
-    // Where the account has another number it owns its files all the same.
+    // The account still owns its files on a host where it has a different user id.
     let there = Account::find("60009").unwrap().unwrap();
     write(dir.path(), &there, pieces).unwrap();
     for path in ["staging/7", "staging/7/own", "staging/7/a-link"] {

@@ -1,6 +1,6 @@
-//! Records that release 0.1 wrote are read, and written again byte for byte: a guard that could not read one would kill
-//! what runs. The files in `released` were made by that program; a release that changes the form adds its own beside
-//! them.
+//! Tests that the records of release 0.1 are read, and written back byte for byte. A guard that could not read a record
+//! would kill running instances. Release 0.1 wrote the files in `released`; a release that changes the format adds its
+//! own files beside them.
 
 use std::fs;
 

@@ -1,4 +1,4 @@
-//! Histories that are written, cut off, deleted and bundled.
+//! Tests histories that are written, truncated, deleted and bundled.
 
 use std::io::Write;
 
@@ -6,7 +6,7 @@ use quorate_view::{ClusterKind, ClusterView};
 
 use super::*;
 
-/// Its verdict changes every ten seconds.
+/// Returns the view at this second. The verdict changes every ten seconds.
 fn view_at(second: u64) -> ClusterView {
     let mut view =
         quorate_view::initial_view(&"n1".parse().unwrap(), ClusterKind::Real, Default::default(), WallMs(0));

@@ -1,4 +1,4 @@
-//! The log store and the snapshots against the library's own suite, and against damage.
+//! Tests the log store and the snapshots with openraft's own suite, and with damaged files.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -19,7 +19,7 @@ use crate::storage::sled_backend::SledBackend;
 use crate::storage::sled_db::SledDb;
 use crate::storage::sled_tree::SledTree;
 
-/// Keeps every proposal.
+/// A state machine that keeps every proposal.
 #[derive(Default)]
 struct Journal(Vec<Vec<u8>>);
 
@@ -121,7 +121,7 @@ fn a_store_that_was_closed_can_be_opened_at_once() {
     assert_eq!(SledBackend::open(dir.path()).unwrap().read_stored().unwrap().range, Some((0, 49)));
 }
 
-/// As after a crash: the files as they are now, while nothing is on its way to the tree.
+/// Copies the files as a crash would leave them now. No records may be moving to the tree at that moment.
 fn crashed(dir: &std::path::Path) -> tempfile::TempDir {
     let copy = tempfile::tempdir().unwrap();
     std::fs::create_dir(copy.path().join("log")).unwrap();
@@ -150,7 +150,7 @@ fn what_was_synced_is_there_after_a_crash_though_the_tree_never_got_it() {
     disk.write_changes(&[LogChange::Put(5, record(55, 50))], false).unwrap();
     disk.write_changes(&[LogChange::Put(6, record(66, 50))], true).unwrap();
     for _ in 0..2 {
-        // A crash during the move, too, only means that it is moved again.
+        // A crash during the move to the tree only causes the records to be moved again.
         let copy = crashed(dir.path());
         for _ in 0..2 {
             let again = SledBackend::open(copy.path()).unwrap();
@@ -169,7 +169,7 @@ fn a_journal_that_lost_a_synced_record_is_refused_and_one_half_written_is_cut_of
     disk.write_changes(&[LogChange::Put(0, record(0, 100))], true).unwrap();
     let synced = crashed(dir.path());
     disk.write_changes(&[LogChange::Put(1, record(1, 100))], false).unwrap();
-    // The last byte that is not zero is the newest record's.
+    // The last non-zero byte belongs to the newest record.
     let tear = |dir: &std::path::Path| {
         for name in ["journal.0", "journal.1"] {
             let mut bytes = std::fs::read(dir.join(name)).unwrap();
@@ -435,7 +435,7 @@ fn a_rebuild_that_was_interrupted_between_its_renames_leaves_the_old_log_in_use(
     draft.save(&snapshot_at(5), b"state").unwrap();
     crate::log_folder::check_log_exists(&dir).unwrap();
     assert_eq!(SledBackend::open(&dir).unwrap().read_stored().unwrap().range, Some((0, 4)));
-    // This draft is of a rebuild that was interrupted before its renames.
+    // This draft comes from a rebuild that was interrupted before its renames.
     fill(&root.path().join("raft.new"), 0..1, 10);
     let draft = SnapshotFiles::open(&root.path().join("raft.new/snapshots")).unwrap();
     draft.save(&snapshot_at(5), b"state").unwrap();
@@ -446,7 +446,7 @@ fn a_rebuild_that_was_interrupted_between_its_renames_leaves_the_old_log_in_use(
     assert!(error.contains("raft/log/db: the file is missing or empty"), "{error}");
 }
 
-/// sled frees a replaced page no sooner than with later batches: one that holds too much leaves all of it behind.
+/// sled frees a replaced page only during later batches, so an oversized batch leaves all its pages in memory.
 #[test]
 fn moving_small_records_into_the_tree_for_long_keeps_no_more_than_a_little_memory() {
     let dir = tempfile::tempdir().unwrap();

@@ -1,4 +1,4 @@
-//! The SDK against a scripted node, for the answers that a real one gives only for a moment.
+//! Tests the SDK against a scripted node, to cover the answers that a real node returns only briefly.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
@@ -14,7 +14,7 @@ const PATIENCE: Duration = Duration::from_secs(60);
 
 type Answer = (u16, Value);
 
-/// Gives one answer to every request, and records the requests.
+/// A node that returns the same answer to every request, and records the requests.
 struct FakeNode {
     url: String,
     answer: Mutex<Answer>,
@@ -193,7 +193,7 @@ fn a_forked_child_neither_leads_nor_closes_the_session_and_resolves_by_itself() 
     if child == 0 {
         let is_right = !session.is_leader() && session.is_stale() && pick(&resolver) == "new";
         drop(session);
-        // SAFETY: it only ends the process.
+        // SAFETY: `_exit` only ends the process.
         unsafe { _exit(i32::from(!is_right)) }
     }
     drop(answer);

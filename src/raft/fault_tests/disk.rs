@@ -16,7 +16,7 @@ pub struct Disk {
 #[derive(Default)]
 struct Folder {
     files: Vec<FileData>,
-    /// The names as of the folder's last sync, and after each later change. Each name leads to an index of `files`.
+    /// The names as of the folder's last sync, and after each later change. Each name maps to an index into `files`.
     versions: Vec<BTreeMap<PathBuf, usize>>,
 }
 
@@ -55,7 +55,8 @@ impl FileData {
         }
     }
 
-    /// Each block keeps the changes up to a moment of its own, so a later write may last without an earlier one.
+    /// Drops unsynced changes at random. Each block keeps the changes up to its own cutoff, so a later write may
+    /// survive without an earlier one.
     fn lose_unsynced(&mut self, draws: &mut Draws) {
         let changes = std::mem::take(&mut self.unsynced);
         let block_bytes = if draws.one_in(2) { 512 } else { 4_096 };
@@ -152,14 +153,14 @@ impl Disk {
         }
     }
 
-    /// Records a sync that failed. A later sync of the file succeeds, but does not write what this one should have.
+    /// Records a failed sync. A later sync of the file succeeds, but does not write the data of the failed one.
     pub fn record_failed_sync(&mut self, path: &Path) {
         if let Some(file) = self.file(path) {
             file.has_failed_sync = true;
         }
     }
 
-    /// Loses what a restart of the process, or of the host, may lose. Names change in order within a folder.
+    /// Drops the changes that a restart of the process or the host may lose. Within a folder, names change in order.
     pub fn restart(&mut self, loses_power: bool, draws: &mut Draws) {
         for folder in self.folders.values_mut() {
             if loses_power {

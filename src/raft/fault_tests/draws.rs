@@ -1,4 +1,4 @@
-//! Numbers that follow from a seed.
+//! Seeded random numbers.
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 

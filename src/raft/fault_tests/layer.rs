@@ -1,5 +1,5 @@
-//! The fault layer. It sees every file call below one folder, delays some, fails or tears the one that was drawn, and
-//! records the others in a [`Disk`].
+//! The fault layer. It sees every file call below one folder, delays some, fails or tears one that is chosen at random,
+//! and records the others in a [`Disk`].
 //!
 //! A crash only ends the recording. The store continues on the real files, so that its threads can be ended, and the
 //! next start gets the files of the model.
@@ -72,7 +72,7 @@ fn lock_layer() -> MutexGuard<'static, Option<Layer>> {
     LAYER.lock().unwrap()
 }
 
-/// Puts the layer under `root`, which holds the files of `disk`. The fault hits after so many calls that it could hit.
+/// Starts the layer for `root`, which holds the files of `disk`. The fault hits after `calls_left` eligible calls.
 pub fn start(root: &Path, disk: Disk, (fault, calls_left): (Fault, usize), seed: u64) {
     let root = root.to_owned();
     let draws = Draws::new(seed);
@@ -109,7 +109,7 @@ pub fn crash() {
     lock_layer().as_mut().unwrap().has_crashed = true;
 }
 
-/// Makes a call, or fails it. `real` gets the most bytes to write, and returns the result or an error number.
+/// Makes a call, or fails it. `real` takes the maximum number of bytes to write, and returns the result or an errno.
 pub fn intercept<'a>(
     describe: impl FnOnce() -> Option<(PathBuf, Call<'a>)>,
     real: impl Fn(usize) -> Result<c_long, c_int>,
@@ -154,7 +154,8 @@ impl Layer {
         real(usize::MAX).inspect(|_| self.disk.record(path, call))
     }
 
-    /// Opening a file that exists needs no space. Overwriting one does, on a file system that copies on write.
+    /// True if the call needs disk space. Opening an existing file does not. Overwriting one does, on a copy-on-write
+    /// file system.
     fn needs_space(&mut self, path: &Path, call: &Call<'_>) -> bool {
         if matches!(call, Call::Write(..)) { !self.draws.one_in(4) } else { !self.root.join(path).exists() }
     }

@@ -1,6 +1,6 @@
-//! The log store and the snapshots under drawn faults, with a restart after each.
+//! Tests the log store and the snapshots under random faults, with a restart after each fault.
 //!
-//! After a power loss, a kill, a failed write or a full disk, the store has to be whole. After damage to a file or a
+//! After a power loss, a kill, a failed write or a full disk, the store has to be intact. After damage to a file or a
 //! failed read, it may instead be refused with its path and a remedy. The seed decides the writes and the faults; the
 //! order of the calls of different threads may still vary.
 
@@ -21,7 +21,7 @@ use workload::{Promises, Store};
 
 use crate::storage::log_backend::RaftStorageError;
 
-/// How often one store is restarted, before the next begins with an empty folder.
+/// The number of times that one store is restarted, before the next store begins with an empty folder.
 const STARTS_PER_STORE: usize = 30;
 const WRITES_PER_START: usize = 24;
 
@@ -58,7 +58,7 @@ fn check_refusal(dir: &Path, error: &RaftStorageError) -> Result<(), String> {
     Ok(())
 }
 
-/// Fails unless the error is the operating system's, with the number that the layer gave it.
+/// Fails unless the error comes from the operating system and has the errno that the layer injected.
 fn check_io_error(fault: Fault, error: &RaftStorageError) -> Result<(), String> {
     let wanted = if fault == Fault::FullDisk { libc::ENOSPC } else { libc::EIO };
     match error {
@@ -119,7 +119,7 @@ fn work(mut store: Store, fault: Fault, promises: &mut Promises, draws: &mut Dra
         }
         if let Err(error) = promises.write(&mut store, draws) {
             check_io_error(fault, &error)?;
-            // Otherwise it goes on writing, and whatever the store still acknowledges has to last.
+            // Half of the runs continue to write, and every write that the store still acknowledges has to be durable.
             if draws.one_in(2) {
                 break;
             }
@@ -164,7 +164,7 @@ fn try_store(scratch: &Path, seed: u64, tally: &mut Tally) -> Result<(), String>
                     work(store, fault, &mut promises, &mut draws).map_err(explain)?;
                 }
             }
-            // sled takes a part of its file that it cannot read for the end, and erases the rest.
+            // sled treats an unreadable part of its file as the end of the file, and erases the rest.
             Err(error @ RaftStorageError::Corrupt { .. }) if has_failed_read => {
                 layer::stop();
                 tally.add([format!("{:?}", Fault::ReadError)], "refused");
@@ -177,7 +177,7 @@ fn try_store(scratch: &Path, seed: u64, tally: &mut Tally) -> Result<(), String>
         (disk, has_hit) = layer::stop();
         fs::remove_dir_all(&dir).map_err(|error| error.to_string())?;
         unchecked.extend(has_hit.then_some(fault));
-        // After a power loss the mark may lag, so further damage is only tried on stores that were closed or killed.
+        // The sync marker may lag after a power loss, so only stores that were closed or killed are damaged further.
         if has_started && (!has_hit || fault == Fault::Kill) {
             for copy in 0..2 {
                 let dir = dir.with_added_extension(format!("damaged{copy}"));

@@ -1,5 +1,5 @@
-//! Replaces the C library's file calls in this test program, so that the fault layer also lies under sled, which has no
-//! interface for that. Calls for files outside the layer's folder go straight to the kernel.
+//! Replaces the C library's file calls in this test program, so that the fault layer also covers sled, which has no
+//! interface for injecting faults. Calls for files outside the layer's folder go straight to the kernel.
 
 #![expect(unsafe_code, reason = "these functions replace those of the C library")]
 

@@ -1,5 +1,5 @@
-//! Uses the store as Raft does, and keeps the model of what must outlast a fault: every vote, entry, truncation and
-//! snapshot that the store has acknowledged.
+//! Uses the store as Raft does, and keeps a model of the data that must survive a fault: every vote, entry, truncation
+//! and snapshot that the store has acknowledged.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -50,7 +50,7 @@ impl Log {
     }
 }
 
-/// An open store, with what it held at the start.
+/// An open store, with the contents that it had at the start.
 pub struct Store {
     backend: SledBackend,
     snapshots: SnapshotFiles,
@@ -85,7 +85,7 @@ impl Store {
     }
 }
 
-/// What a restart may find.
+/// The contents that the store may have after a restart.
 pub struct Promises {
     /// The log as of the last acknowledged write, and after each later change.
     logs: Vec<Log>,
@@ -110,12 +110,12 @@ impl Promises {
         Ok(())
     }
 
-    /// A node acts on whatever it finds at its start, so that counts as acknowledged too.
+    /// Treats the store's contents as acknowledged, because a node acts on whatever it finds at its start.
     pub fn adopt(&mut self, store: &Store) {
         *self = Self { logs: vec![store.log.clone()], snapshot: store.snapshot };
     }
 
-    /// Makes one drawn write.
+    /// Makes one random write.
     pub fn write(&mut self, store: &mut Store, draws: &mut Draws) -> Result<(), RaftStorageError> {
         let start = store.log.start();
         let end = store.log.end();

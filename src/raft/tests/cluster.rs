@@ -1,4 +1,4 @@
-//! Nodes to test with: a state machine that keeps every proposal, and waiting with a deadline.
+//! A cluster of test nodes, with a state machine that keeps every proposal and helpers that wait with a deadline.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -23,7 +23,7 @@ use tonic::service::Routes;
 use super::faults::{Faults, FaultyNet};
 
 pub const SECRET: &str = "a-secret-of-the-raft-tests";
-/// Wide, since the machine may be busy with other tests.
+/// The intervals are generous, because the machine may be busy with other tests.
 pub const TIMING: RaftIntervals =
     RaftIntervals { heartbeat_ms: 60, election_min_ms: 300, election_max_ms: 600 };
 pub const PATIENCE: Duration = Duration::from_secs(30);
@@ -80,7 +80,7 @@ impl TestNode {
         vec![endpoint("lan", self.address)]
     }
 
-    /// What it has applied, without the revisions.
+    /// Returns the proposals that the node has applied, without their revisions.
     pub fn applied(&self) -> Vec<String> {
         self.journal.lock().unwrap().iter().map(|(_, text)| text.clone()).collect()
     }
@@ -95,12 +95,12 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// `count` voters, the first of them bootstrapped.
+    /// Starts `count` voters. The first one bootstraps the cluster.
     pub fn of(count: u64) -> Self {
         Self::with(count, RaftLimits::default())
     }
 
-    /// The same, with all folders below `root`.
+    /// Starts `count` voters with all their folders below `root`.
     pub fn on(root: &Path, count: u64) -> Self {
         Self::made(Some(root.to_owned()), count, RaftLimits::default())
     }
@@ -129,7 +129,7 @@ impl Cluster {
         cluster
     }
 
-    /// Starts a node with an empty folder, which is a member of nothing yet.
+    /// Starts a node with an empty folder. The node is not a member of any cluster yet.
     pub fn add(&mut self, id: u64) {
         let address = ([127, 0, 0, 1], quorate_rig::ports::free_port()).into();
         let dir = match &self.root {
@@ -140,7 +140,7 @@ impl Cluster {
         self.start(id);
     }
 
-    /// Starts a node on what its folder holds.
+    /// Starts a node from the contents of its folder.
     pub fn start(&mut self, id: u64) {
         self.try_start(id).unwrap();
     }
@@ -165,7 +165,7 @@ impl Cluster {
             tls: None,
             requires_tls: Default::default(),
         };
-        // The port may still be held by what was killed a moment ago.
+        // A node that was just killed may still hold the port.
         let deadline = Instant::now() + PATIENCE;
         let listener = loop {
             match self.runtime.block_on(runtime.spawn(bind(address))).unwrap() {
@@ -188,7 +188,7 @@ impl Cluster {
         self.nodes.values().filter(|node| node.raft.is_some())
     }
 
-    /// Waits until `check` gives something, and fails with every node's status if it does not.
+    /// Waits until `check` returns a value. On timeout, fails with every node's status.
     pub fn wait<T>(&self, what: &str, mut check: impl FnMut(&Self) -> Option<T>) -> T {
         let deadline = Instant::now() + PATIENCE;
         loop {
@@ -203,7 +203,7 @@ impl Cluster {
         }
     }
 
-    /// The node that leads by the word of a quorum.
+    /// Waits for a leader that a quorum confirms, and returns its id.
     pub fn leader(&self) -> u64 {
         self.wait("a leader that a quorum acknowledges", |cluster| {
             let mut leaders = cluster.running().filter(|node| node.status().role == RaftRole::Leader);
@@ -213,7 +213,7 @@ impl Cluster {
         })
     }
 
-    /// Writes through whoever leads, again and again while there is none; gives the leader.
+    /// Writes through the current leader, and retries while there is none. Returns the leader's id.
     pub fn write(&self, text: &str) -> u64 {
         self.wait("a write is accepted", |cluster| {
             cluster.running().find_map(|node| {
@@ -229,7 +229,7 @@ impl Cluster {
         })
     }
 
-    /// Waits until this node has applied exactly these.
+    /// Waits until this node has applied exactly these proposals.
     pub fn has_applied(&self, id: u64, texts: &[String]) {
         self.wait(&format!("node {id} has applied {} writes", texts.len()), |cluster| {
             (cluster.nodes[&id].applied() == texts).then_some(())

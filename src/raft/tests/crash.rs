@@ -1,4 +1,4 @@
-//! Nodes that die, and what they find on their disk when they come back.
+//! Tests nodes that crash, and the data that they find on disk when they restart.
 
 use bytes::Bytes;
 use quorate_raft::{RaftLimits, RaftRole};

@@ -1,5 +1,4 @@
-//! A working leader under every partial cut: somebody always leads whom a majority hears and answers, as long as
-//! there is such a one.
+//! Tests elections under partial partitions. As long as a majority hears and answers some node, such a node leads.
 
 use std::time::{Duration, Instant};
 
@@ -12,7 +11,7 @@ fn others(count: u64, of: u64) -> Vec<u64> {
     (1..=count).filter(|id| *id != of).collect()
 }
 
-/// Writes again through one of these, and says how long that took.
+/// Waits until one of these nodes accepts a write, prints how long that took, and returns the node's id.
 fn works_again(cluster: &Cluster, through: &[u64], cut: &str) -> u64 {
     let began = Instant::now();
     let leader = cluster.wait("a write is accepted", |cluster| {
@@ -60,7 +59,7 @@ fn the_only_node_that_still_reaches_a_majority_comes_to_lead() {
     let cluster = Cluster::of(5);
     let old = cluster.leader();
     let hub = if old == 5 { 4 } else { 5 };
-    // Everybody hears the hub only: the old leader's signs of life must not keep it from being elected.
+    // The other nodes hear only the hub. The old leader's heartbeats must not keep the hub from being elected.
     for one in others(5, hub) {
         for other in others(5, hub).into_iter().filter(|other| *other > one) {
             cluster.faults.cut(one, other);
@@ -78,9 +77,9 @@ fn a_leader_that_loses_one_of_its_followers_keeps_its_place_and_its_term() {
     cluster.write("before");
     let term = cluster.nodes[&leader].status().term;
     let lonely = others(3, leader)[0];
-    // The third hears both: whoever lost the leader asks it for votes in vain, again and again.
+    // The third node hears both. The follower that lost the leader keeps asking that node for its vote, in vain.
     cluster.faults.cut(leader, lonely);
-    // Long enough for it to ask several times.
+    // The cut lasts long enough for the follower to ask several times.
     let began = Instant::now();
     while began.elapsed() < Duration::from_millis(TIMING.election_max_ms * 4) {
         assert_eq!(cluster.write("while cut"), leader);
@@ -96,11 +95,11 @@ fn a_follower_that_gives_up_a_living_leader_does_not_depose_it() {
     let cluster = Cluster::of(3);
     let leader = cluster.write("before");
     let term = cluster.nodes[&leader].status().term;
-    // One after the other: whoever has heard the leader again stands by it.
+    // The followers take turns, because a follower that has heard the leader again supports it.
     for mistaken in others(3, leader).repeat(2) {
         let node = &cluster.nodes[&mistaken];
         cluster.runtime.block_on(node.handle().give_up_leader(leader));
-        // Nothing is written: a log that is behind would lose the vote anyway.
+        // The test writes nothing here, because a follower whose log is behind would lose the vote anyway.
         let asked = quorate_host::system::boot_now();
         cluster.wait("the leader is heard again", |_| {
             node.status().leader_heard.filter(|heard| heard.0 > asked.0 + TIMING.heartbeat_ms)

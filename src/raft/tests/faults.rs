@@ -1,4 +1,4 @@
-//! A network that can be cut and slowed between two nodes, laid over the real one.
+//! A layer over the real network that can cut or slow the link between two nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
@@ -12,39 +12,39 @@ use quorate_transport::Dialer;
 
 type Answer = BoxFuture<'static, Result<Bytes, PeerError>>;
 
-/// What is broken at the moment.
+/// The faults that are currently active.
 #[derive(Default)]
 pub struct Faults {
-    /// Messages from the first to the second are lost.
+    /// The cut links. Messages from the first node of a pair to the second are lost.
     cut: Mutex<BTreeSet<(u64, u64)>>,
-    /// Questions of these nodes whether they still lead are lost.
+    /// The nodes whose requests to confirm their leadership are lost.
     mute: Mutex<BTreeSet<u64>>,
     /// How many more appends that change the membership may reach these nodes.
     memberships_left: Mutex<BTreeMap<u64, u32>>,
 }
 
 impl Faults {
-    /// Nothing passes between these two.
+    /// Cuts the link between two nodes in both directions.
     pub fn cut(&self, a: u64, b: u64) {
         self.cut.lock().unwrap().extend([(a, b), (b, a)]);
     }
 
-    /// Nothing passes from the first to the second, answers to the second's messages included.
+    /// Drops everything that `from` sends to `to`, including its answers to the messages of `to`.
     pub fn cut_one_way(&self, from: u64, to: u64) {
         self.cut.lock().unwrap().insert((from, to));
     }
 
-    /// Only this node's questions whether it still leads are lost.
+    /// Drops only this node's requests to confirm its leadership.
     pub fn mute(&self, node: u64) {
         self.mute.lock().unwrap().insert(node);
     }
 
-    /// One more change of the membership reaches this node, and no later one.
+    /// Lets one more membership change reach this node, and drops all later ones.
     pub fn pass_one_membership(&self, node: u64) {
         self.memberships_left.lock().unwrap().insert(node, 1);
     }
 
-    /// Of all appends, only those with a membership name a segment.
+    /// True if the append is a membership change to drop. Only an append with a membership contains a segment name.
     fn is_membership_lost(&self, to: u64, append: &[u8]) -> bool {
         let mut all = self.memberships_left.lock().unwrap();
         let left = all.get_mut(&to).filter(|_| append.windows(3).any(|word| word == b"lan"));
@@ -91,7 +91,7 @@ impl FaultyLink {
         })
     }
 
-    /// The message, unless it is lost on its way there, and its answer, unless that is on its way back.
+    /// Sends the message and returns its answer, unless a cut drops the message or the answer.
     fn pass(&self, within: Duration, send: impl FnOnce() -> Answer) -> Answer {
         if self.faults.lost(self.me, self.peer) {
             return self.lose(within);
@@ -113,7 +113,7 @@ impl PeerSender for FaultyLink {
         if self.faults.is_membership_lost(self.peer, &message) {
             return self.lose(Duration::from_millis(200));
         }
-        // A real stream that lost something is given up much sooner than a slow disk.
+        // A real stream that has lost data times out much sooner than the wait for a slow disk.
         self.pass(Duration::from_millis(200), || self.inner.send_append(message, within))
     }
 

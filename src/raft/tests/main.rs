@@ -1,5 +1,5 @@
-//! Raft as nodes run it: the real library, log store and transport, three nodes in one process over
-//! loopback, each on threads of its own and a folder of its own.
+//! Tests Raft as nodes run it, with the real library, log store and transport. Three nodes run in one process over
+//! loopback, each with its own threads and its own folder.
 
 mod cluster;
 mod crash;

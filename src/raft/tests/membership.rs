@@ -71,7 +71,7 @@ fn an_exchange_of_voters_that_its_leader_left_half_done_is_ended_by_the_next_one
     cluster.write("before");
     for id in [2, 3] {
         cluster.has_applied(id, &["before".to_owned()]);
-        // The new voters answer the roll call and nothing after it, and without them the exchange does not end.
+        // The new voters store the entry that precedes the exchange and no later one, so the exchange cannot finish.
         cluster.faults.pass_one_membership(id);
     }
     let all = BTreeSet::from([1, 2, 3]);

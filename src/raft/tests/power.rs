@@ -1,5 +1,5 @@
-//! Power lost under a real file system: all nodes live on one that is kept in a file, and what that file holds at
-//! one moment, unsynced pages of the file system left out, is all that they find again.
+//! Tests power loss on a real file system. All nodes keep their data on a file system in an image file. After the power
+//! cut, they find only what the image held at that moment, without the unsynced pages.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -8,14 +8,14 @@ use quorate_rig::parts::require;
 
 use super::cluster::{Cluster, texts};
 
-/// A file system of its own, in a file.
+/// A separate file system in an image file.
 struct Drive {
     folder: tempfile::TempDir,
     cuts: u32,
 }
 
 impl Drive {
-    /// Needs root and a loop device.
+    /// Creates and mounts the file system, which needs root and a loop device.
     fn new() -> Self {
         let drive = Self { folder: tempfile::tempdir().unwrap(), cuts: 0 };
         std::fs::create_dir(drive.root()).unwrap();
@@ -35,12 +35,12 @@ impl Drive {
         self.folder.path().join("root")
     }
 
-    /// Nothing is written by itself for minutes: only what is synced leaves the memory.
+    /// Mounts the image with a commit interval of minutes, so that only synced data reach the device.
     fn mount(&self) -> Result<(), String> {
         run("mount", &["-o".as_ref(), "loop,commit=300".as_ref(), &self.image(), &self.root()])
     }
 
-    /// What the device holds now is kept; all that was only in memory is lost with `end`.
+    /// Keeps the device's current contents, calls `end`, and discards everything that was only in memory.
     fn cut_power(&mut self, end: impl FnOnce()) {
         let before = self.image();
         self.cuts += 1;
@@ -53,7 +53,7 @@ impl Drive {
 
 impl Drop for Drive {
     fn drop(&mut self) {
-        // Not mounted, or busy after a failed test: then it goes with its last user.
+        // The drive may be unmounted already, or busy after a failed test. A lazy unmount waits for its last user.
         let _ = run("umount", &["-l".as_ref(), &self.root()]);
     }
 }

@@ -49,7 +49,7 @@ fn timed_who_waits_behind_writes_of_a_leader_that_is_cut_off_is_refused_as_soon_
     for other in others(old) {
         cluster.faults.cut(old, other);
     }
-    // As many entries as may be on their way at once; nobody acknowledges them.
+    // These writes reach the limit of entries in flight, and no follower acknowledges them.
     for _ in 0..2 {
         let last = cluster.nodes[&old].status().last_log;
         let handle = handle.clone();
@@ -69,7 +69,7 @@ fn a_read_is_not_answered_by_acknowledgements_of_appends_alone() {
     let leader = cluster.leader();
     let handle = cluster.nodes[&leader].handle();
     cluster.faults.mute(leader);
-    // Appends go on being acknowledged all the while.
+    // The followers still acknowledge appends throughout.
     cluster.write("still works");
     assert_eq!(cluster.runtime.block_on(handle.read_index()), Err(NotLeading::NoQuorum));
     cluster.faults.heal();
@@ -89,7 +89,7 @@ fn one_who_is_in_no_hurry_is_answered_by_appends_but_only_by_those_sent_since() 
     for other in others(leader) {
         cluster.faults.cut(leader, other);
     }
-    // They accepted one a moment ago.
+    // The followers accepted an append a moment ago, but it was sent before this read began.
     assert!(cluster.runtime.block_on(handle.read_index_lazily()).is_err());
 }
 
@@ -113,7 +113,7 @@ fn timed_many_readers_share_rounds() {
     let reads = (0..5_000).map(|_| handle.read_index());
     let outcomes = cluster.runtime.block_on(futures::future::join_all(reads));
     assert!(outcomes.iter().all(Result::is_ok));
-    // One round each would be 5,000 round trips to two peers.
+    // One round per read would take 5,000 round trips to two peers.
     assert!(began.elapsed() < PATIENCE / 6, "{:?}", began.elapsed());
 }
 

@@ -1,4 +1,4 @@
-//! The transport's own promises: who may speak, and which way messages take.
+//! Tests the guarantees of the transport: which peers may connect, and which route messages take.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -73,7 +73,7 @@ fn calls_without_a_secret_are_refused() {
     assert_eq!(status.code(), tonic::Code::Unauthenticated);
 }
 
-/// Passes bytes on until it is told to swallow them.
+/// Starts a relay that forwards bytes until `frozen` is set, and returns its address.
 async fn relay(to: SocketAddr, frozen: Arc<AtomicBool>) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
@@ -110,7 +110,7 @@ fn a_connection_that_goes_silent_is_left_for_one_that_answers() {
     cluster.runtime.block_on(async {
         let link = dialer.sender_to(1, &[front, back]);
         let ask = || link.send_call(PeerCall::ConfirmTerm, Bytes::from_static(b"\x01"), silence);
-        // An unreadable append is answered too: enough to see that the stream works.
+        // Even an unreadable append gets an answer, which is enough to show that the stream works.
         let append = || link.send_append(Bytes::from_static(b"\x01"), WITHIN);
         let answered = async { while ask().await.is_err() {} };
         tokio::time::timeout(WITHIN, answered).await.expect("it answers");
