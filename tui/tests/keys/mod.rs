@@ -36,7 +36,7 @@ impl Keys {
         keys
     }
 
-    /// The same on a terminal that knows no other letters.
+    /// Opens a cockpit on a terminal that supports only ASCII.
     pub fn ascii(view: ClusterView, width: u16, height: u16) -> Keys {
         let keys = Keys::new(width, height, CockpitSettings::default());
         let surroundings = TerminalEnv { locale: "C".into(), ..TerminalEnv::default() };
@@ -51,7 +51,7 @@ impl Keys {
         keys
     }
 
-    /// The planner answers what was asked of it, if anything was.
+    /// Answers the pending request for a fence forecast, if there is one.
     pub fn foresees(&mut self, outcome: Result<FenceForecast, String>) -> &mut Keys {
         let asked = self.outs.iter().rev().find_map(|out| match out {
             CockpitRequest::ForecastFence { id, .. } => Some(*id),
@@ -64,7 +64,7 @@ impl Keys {
         self
     }
 
-    /// The node answers the question for an outlook, if one is due.
+    /// Answers the request for an outlook, if one is due.
     pub fn looks_out(&mut self, view: &ClusterView) -> &mut Keys {
         for request in self.app.take_queries() {
             if let CockpitRequest::Outlook(query) = request {
@@ -89,7 +89,7 @@ impl Keys {
         self.take(Msg::Tick);
     }
 
-    /// A key by name, `type:TEXT`, or `click:TEXT` for a click where that first stands.
+    /// Presses a key by name. `type:TEXT` types the text, and `click:TEXT` clicks its first occurrence on the screen.
     pub fn press(&mut self, name: &str) -> &mut Keys {
         if let Some(text) = name.strip_prefix("click:") {
             let screen = self.screen();
@@ -125,7 +125,8 @@ impl Keys {
         };
         let asked = self.outs.len();
         self.take(Msg::Key(KeyEvent::new(code, modifiers)));
-        // A confirmation waits for its plan. Tests that care about plans ask for them before they confirm.
+        // A confirmation waits for its plan, so an empty plan is supplied here. Tests that care about plans request
+        // them before they confirm.
         if let [
             CockpitRequest::PreviewPlan { id, .. }
             | CockpitRequest::PreviewCommands { id, .. }

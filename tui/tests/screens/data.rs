@@ -1,4 +1,4 @@
-//! The mark of displaced data, the wait for data, and the ways out.
+//! Tests how the cockpit shows displaced data, the wait for data, and the remedies.
 
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ use crate::fixtures::{self, healthy, node_id, service_name};
 use crate::hands::{assert_shows, submitted_lines};
 use crate::keys::Keys;
 
-/// orders-db has started empty on n2. Its data are on n1, and an older copy is on n3.
+/// Returns a view in which orders-db has started empty on n2. Its data are on n1, and an older copy is on n3.
 fn displaced() -> ClusterView {
     let mut view = healthy();
     let copy = |node, generation: &str, kind, mib: u64, minutes: u64| DataCopyView {

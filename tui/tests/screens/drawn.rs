@@ -1,5 +1,6 @@
-//! Drawn keys, clicks, pastes, sizes and views, on several kinds of terminal: nothing panics, and nothing is asked of the
-//! cluster without its confirmation. `QUORATE_ROUNDS` and `QUORATE_SEED` make it longer, or another.
+//! Sends random keys, clicks, pastes, sizes and views to the cockpit, on several kinds of terminal. Nothing may panic,
+//! and no change may be requested without its confirmation. `QUORATE_ROUNDS` makes the run longer, and `QUORATE_SEED`
+//! selects a different run.
 
 use std::sync::Arc;
 
@@ -26,7 +27,7 @@ impl Dice {
     }
 }
 
-/// The keys that may make this request; `None` for one that changes nothing.
+/// Returns the keys that may confirm this request, or `None` if the request changes nothing.
 fn confirming_keys(request: &CockpitRequest) -> Option<&'static [&'static str]> {
     Some(match request {
         CockpitRequest::Submit { command, .. } => match **command {

@@ -1,4 +1,4 @@
-//! Typed commands, the mouse, roles, and what is remembered.
+//! Tests typed commands, the mouse, roles, and the choices that the cockpit remembers.
 
 use std::sync::Arc;
 

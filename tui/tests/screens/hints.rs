@@ -1,5 +1,5 @@
-//! Keys and messages that a screen shows: each key does something where it is shown, over all situations, screens,
-//! panes and rows; nothing that is typed or pressed is hidden by a message.
+//! Tests the key hints and messages on the screens. Every key does something wherever it is shown, in all situations,
+//! screens, panes and rows. No message hides what the user types or presses.
 
 use std::collections::BTreeSet;
 
@@ -17,7 +17,7 @@ fn simulated() -> ClusterView {
     view
 }
 
-/// The keys in a row such as `F fence n2  A attest n2`.
+/// Returns the keys in a row such as `F fence n2  A attest n2`.
 fn keys_in(row: &str) -> Vec<String> {
     let row = row.replace("Safe: ", "  ").replace("Dangerous: ", "  ");
     let pairs = row.split("  ").filter_map(|pair| pair.trim().split_once(' '));
@@ -25,7 +25,7 @@ fn keys_in(row: &str) -> Vec<String> {
     pairs.map(|(key, _)| key).filter(is_key).map(str::to_owned).collect()
 }
 
-/// The keys that texts name, such as `uncordons (u)` or `press d`.
+/// Returns the keys that the screen's texts mention, such as `uncordons (u)` or `press d`.
 fn keys_named(screen: &str) -> Vec<String> {
     let chars: Vec<char> = screen.chars().collect();
     let bracketed = chars.windows(3).filter(|three| three[0] == '(' && three[2] == ')');
@@ -71,7 +71,7 @@ fn every_key_that_is_shown_works_there_without_a_quorum() {
     walk(&[fixtures::no_quorum, fixtures::split]);
 }
 
-/// Goes over every screen, pane and row and presses what is shown there.
+/// Visits every screen, pane and row, and presses each key that is shown there.
 fn walk(views: &[fn() -> ClusterView]) {
     let places: [&[&str]; 10] =
         [&["1"], &["2"], &["3"], &["4"], &["5"], &["6"], &["7"], &["8"], &["2", "enter"], &["3", "enter"]];
@@ -86,10 +86,10 @@ fn walk(views: &[fn() -> ClusterView]) {
     }
 }
 
-/// What was pressed already: where, with which row under the cursor, which key.
+/// The key presses that were already tried: the screen, the row under the cursor, and the key.
 type Seen = BTreeSet<[String; 3]>;
 
-/// Judges every row of a pane; true if there is another pane that was not seen.
+/// Checks every row of a pane. Returns true if the screen may have another pane that was not visited yet.
 fn walk_down(view: fn() -> ClusterView, journey: &[&str], seen: &mut Seen) -> bool {
     let mut journey = journey.to_vec();
     let mut cockpit = Keys::over(view(), SIZE.0, SIZE.1);
@@ -110,14 +110,14 @@ fn walk_down(view: fn() -> ClusterView, journey: &[&str], seen: &mut Seen) -> bo
     others
 }
 
-/// Presses all that is shown on a screen and in the answer to `why` there.
+/// Presses every key that is shown on a screen, or in the answer to `why` on that screen.
 fn judge(view: fn() -> ClusterView, journey: &[&str], screen: &str, seen: &mut Seen) {
     let rows: Vec<&str> = screen.lines().collect();
     let bars = [rows[rows.len() - 1], rows[rows.len() - 2]];
     let bars = &bars[..if bars[1].starts_with(" Safe: ") { 2 } else { 1 }];
     let keys: Vec<String> = bars.iter().flat_map(|row| keys_in(row)).chain(keys_named(screen)).collect();
     assert!(keys.contains(&"?".to_owned()), "{journey:?} shows no keys:\n{screen}");
-    // A glyph and a word tell the state of most rows. Other keys ask for no row.
+    // The first glyph and word show the state of most rows. The general keys do not depend on the row.
     let chosen = rows.iter().find_map(|row| row.split_once("› ")).map_or("", |(_, row)| row);
     let state: String = chosen.split_whitespace().take(2).collect();
     let general = ["tab", "/", "o", ":", "?", "q", "y", "z", "d", "1", "2", "3", "4", "5", "6", "7", "8"];
@@ -185,7 +185,7 @@ fn of_a_service_with_several_instances_the_one_to_move_is_picked_first() {
     assert!(cockpit.screen().contains("MOVE web/1 from n2 TO"), "{}", cockpit.screen());
 }
 
-/// With the answer to something that was asked for still on the screen.
+/// Returns a cockpit that still shows the result of a command.
 fn answered(height: u16) -> Keys {
     let mut cockpit = Keys::over(fixtures::healthy(), 120, height);
     cockpit.all(&["3", "j", "r", "y"]);

@@ -1,4 +1,4 @@
-//! The board: its cursor, moving an instance by arrows, groups of nodes, and what it says of a node's death.
+//! Tests the board: its cursor, moving an instance with the arrow keys, groups of nodes, and forecasts of a node loss.
 
 use std::sync::Arc;
 
@@ -134,7 +134,7 @@ fn the_list_of_services_follows_each_kind_of_change_as_a_new_cockpit_shows_it() 
         |view| view.services = healthy().services,
     ];
     let show = |cockpit: &mut Keys, view: &ClusterView| {
-        // The order is held for a moment after each key.
+        // The cockpit keeps the row order fixed for a moment after each key press.
         cockpit.wait(60_000);
         cockpit.take(Msg::View(Arc::new(view.clone())));
         cockpit.press("g").screen()

@@ -1,5 +1,5 @@
-//! What the operator sees, driven by keys over views made by hand, at three sizes; and that no size and
-//! no screen ever panics.
+//! Tests the screens that an operator sees, by pressing keys over fixed views at three terminal sizes. Also tests that
+//! no screen panics at any size.
 
 mod data;
 mod drawn;
@@ -272,7 +272,7 @@ fn no_size_and_no_screen_ever_panics() {
             cockpit.all(journey).looks_out(&view());
             cockpit.foresees(Ok(fixtures::foresight(9_999)));
             for width in widths {
-                // Wide and high at once only at the very end: what is small is what breaks.
+                // Small sizes are the ones that break, so only the largest size is both wide and tall.
                 for height in
                     heights.iter().filter(|height| width <= 80 || **height <= 5 || width + **height == 700)
                 {

@@ -1,4 +1,4 @@
-//! The lists that open by name, their actions, other nodes and clusters, own commands, and logs.
+//! Tests the lists that open by name, their actions, other nodes and clusters, custom commands, and logs.
 
 use quorate_model::units::WallMs;
 use quorate_tui::{

@@ -7,7 +7,7 @@ use quorate_view::{ClusterView, InstanceState, NodeState, Severity};
 use crate::keys::Keys;
 use crate::{SIZES, fixtures};
 
-/// The split of the fixture as n1 sees it, with the critical database on the far side.
+/// Returns the fixture's split as n1 sees it, with the critical database on the other side.
 fn seen_by_the_majority() -> ClusterView {
     let mut view = fixtures::split();
     view.me = fixtures::node_id("n1");

@@ -1,4 +1,4 @@
-//! What the keys do: which commands leave the cockpit, after which questions, and what never confirms.
+//! Tests the keys: which commands the cockpit sends, after which questions, and which input never confirms a command.
 
 use quorate_model::ids::Revision;
 use quorate_state::command::Command;

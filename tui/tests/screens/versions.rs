@@ -10,7 +10,7 @@ use quorate_view::{ClusterView, RollbackView, RolloutView, Severity, VersionView
 use crate::fixtures;
 use crate::keys::Keys;
 
-/// Version 2 of `web` was rolled back for this reason.
+/// Returns a view in which version 2 of `web` was rolled back for this reason.
 fn rolled_back(why: &str) -> ClusterView {
     let mut view = fixtures::healthy();
     let other = fixtures::service("web", Priority::Low, 3, false, &[]).spec;
