@@ -1,4 +1,4 @@
-//! Cockpits that come and go over a demo that stays.
+//! Cockpits that attach to and detach from a running demo.
 
 use std::io::{BufRead, BufReader};
 use std::process::{Child, Command, Stdio};
@@ -12,7 +12,7 @@ use rand::{RngExt, SeedableRng};
 use super::screen::Screen;
 
 const SOON: Duration = Duration::from_secs(60);
-/// Esc as terminals with an unambiguous encoding send it: it cannot fuse with the next key.
+/// The Esc key in the unambiguous encoding of newer terminals, which cannot merge with the next key.
 const ESC: &str = "\x1b[27u";
 
 struct HeadlessDemo {
@@ -53,7 +53,7 @@ impl HeadlessDemo {
 
 impl Drop for HeadlessDemo {
     fn drop(&mut self) {
-        // Closes its input, which ends it.
+        // `wait` closes the demo's standard input, which makes the demo exit.
         drop(self.child.wait());
     }
 }
@@ -75,10 +75,10 @@ fn home_foretells_a_death_and_the_log_follows_the_instance_through_it() {
         if text.contains(&forecast) { Ok(()) } else { Err(text) }
     });
 
-    // The cockpit is attached to n1 too.
+    // The cockpit is attached to n1 too, so the log has to survive the switch to another node.
     screen.press("l");
     screen.shows("with the counter");
-    // The first copy may be from before db wrote anything.
+    // The first standby copy may have been taken before db wrote anything.
     let has_written_by = quorate_host::system::wall_now().0 + 1_000;
     await_some("a standby copy has the counter", || {
         let data: serde_json::Value =
@@ -217,7 +217,7 @@ fn a_copy_arrives_in_a_tmux_with_default_settings() {
     });
 }
 
-/// Everything is pressed but what confirms, leaves, or acts by one key. `QUORATE_SECONDS` makes it long.
+/// Presses every key except those that confirm, quit, or act without a dialog. `QUORATE_SECONDS` sets the duration.
 #[test]
 fn drawn_keys_pastes_and_sizes_change_nothing_on_any_terminal() {
     let number = |name, default| std::env::var(name).map_or(default, |text| text.parse::<u64>().unwrap());
@@ -259,12 +259,12 @@ fn drawn_keys_pastes_and_sizes_change_nothing_on_any_terminal() {
                 _ => screen.press(keys.choose(&mut random).unwrap()),
             }
             sent += 1;
-            // The pace of a hand.
+            // A long run types at human speed.
             std::thread::sleep(Duration::from_millis(if seconds > 60 { 80 } else { 5 }));
         }
         screen.resize(80, 24);
         screen.press(&ESC.repeat(6));
-        // A late answer to a step through the past clears the notice, perhaps before it is drawn.
+        // A late reply to a step through the history clears the notice, possibly before the notice is drawn.
         await_some("the cockpit answers a key", || {
             screen.press("%");
             let text = screen.text();

@@ -1,5 +1,5 @@
-//! `quorate demo` in a terminal: three healthy nodes on the first screen, a killed one seen without a key,
-//! and leaving only when confirmed.
+//! `quorate demo` in a terminal: the first screen shows three healthy nodes, a killed node appears without a key press,
+//! and quitting requires confirmation.
 
 use std::time::{Duration, Instant};
 
@@ -8,7 +8,7 @@ use super::screen::Screen;
 const UP: Duration = Duration::from_secs(120);
 const SOON: Duration = Duration::from_secs(60);
 
-/// Processes that name this directory.
+/// Counts the processes whose command line contains this directory.
 fn of(dir: &std::path::Path) -> usize {
     let text = dir.to_str().unwrap().as_bytes();
     let names = |pid: &str| {

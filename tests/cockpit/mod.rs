@@ -1,4 +1,4 @@
-//! The cockpit as an operator has it: the real program in a real pseudo-terminal.
+//! Tests the cockpit as an operator uses it: the real program in a real pseudo-terminal.
 
 mod attached;
 mod demo;

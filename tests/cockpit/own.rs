@@ -1,4 +1,5 @@
-//! `quorate` by itself in a terminal: a node of its own that outlives the cockpit, and is stopped from it.
+//! `quorate` without arguments in a terminal: it starts a local node that outlives the cockpit and can be stopped from
+//! the cockpit.
 
 use std::path::Path;
 use std::time::Duration;
@@ -7,7 +8,7 @@ use super::screen::Screen;
 
 const UP: Duration = Duration::from_secs(60);
 
-/// The node that the program started; ended with its guard at the end of the test, whatever happens.
+/// The background node that the program started. Dropping this value kills the node and its guard.
 struct Background<'a>(&'a Path);
 
 impl Background<'_> {
@@ -17,7 +18,7 @@ impl Background<'_> {
         u32::try_from(note["pid"].as_u64().unwrap()).unwrap()
     }
 
-    /// Its processes: the node and the guard, by their command lines.
+    /// Returns the process ids of the node and its guard, found by their command lines.
     fn processes(&self) -> Vec<u32> {
         let text = self.0.to_str().unwrap().as_bytes();
         let names = |pid: &u32| {
@@ -47,7 +48,7 @@ fn the_own_node_outlives_the_cockpit_and_is_stopped_from_it() {
     let background = Background(&dir);
     let alive = |text: &str| text.contains("alive") && text.contains("no service yet");
 
-    // The operator's own wishes hold: another key for leaving, in place of the built-in one.
+    // The operator's configuration applies: it replaces the built-in key for quitting.
     let config = home.join("config/quorate");
     std::fs::create_dir_all(&config).unwrap();
     std::fs::write(config.join("cockpit.toml"), "theme = \"light\"\n[keys]\nleave = \"ctrl-e\"\n").unwrap();

@@ -1,4 +1,4 @@
-//! A pseudo-terminal with the real program in it: what it drew, and keys for it.
+//! Runs the real program in a pseudo-terminal, reads its screen and sends it keys.
 
 use std::io::{Read, Write};
 use std::path::Path;
@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use portable_pty::{Child, CommandBuilder, MasterPty, PtySize, native_pty_system};
 
-/// A terminal with a program in it.
+/// A pseudo-terminal with a running program.
 pub struct Screen {
     drawn: Arc<Mutex<vt100::Parser>>,
     keys: Box<dyn Write + Send>,
@@ -16,12 +16,12 @@ pub struct Screen {
 }
 
 impl Screen {
-    /// Starts the program with these arguments; `home` keeps everything it writes by default.
+    /// Starts the program with these arguments. All of its default directories are under `home`.
     pub fn of(arguments: &[&str], home: &Path) -> Self {
         Self::through(&[], arguments, home)
     }
 
-    /// The same behind other words for `env`: variables, or a program that starts it.
+    /// Starts the program through `env`. `before` holds variables to set, or a wrapper program with its arguments.
     pub fn through(before: &[&str], arguments: &[&str], home: &Path) -> Self {
         let mut command = CommandBuilder::new("env");
         command.args(before);
@@ -30,7 +30,7 @@ impl Screen {
         Self::with(command, home, (80, 24))
     }
 
-    /// A shell that knows the program, in a larger terminal.
+    /// Starts a shell in a larger terminal, with the program on its `PATH`.
     pub fn shell(home: &Path) -> Self {
         let mut command = CommandBuilder::new("/bin/sh");
         let folder = Path::new(env!("CARGO_BIN_EXE_quorate")).parent().unwrap();
@@ -54,7 +54,7 @@ impl Screen {
         command.env("XDG_STATE_HOME", home.join("state"));
         command.env("XDG_CONFIG_HOME", home.join("config"));
         command.cwd(home);
-        // What a shell of the test's own surroundings would read.
+        // `ENV` would make the shell read a startup file from the environment that runs the tests.
         command.env_remove("ENV");
         let child = pair.slave.spawn_command(command).unwrap();
         drop(pair.slave);
@@ -71,17 +71,17 @@ impl Screen {
         Self { drawn, keys, child, master: pair.master }
     }
 
-    /// What is on it now.
+    /// Returns the text that is on the screen now.
     pub fn text(&self) -> String {
         self.drawn.lock().unwrap().screen().contents()
     }
 
-    /// Is the program on the alternate screen, as a full-screen program is?
+    /// True if the program is on the alternate screen, as a full-screen program is.
     pub fn taken(&self) -> bool {
         self.drawn.lock().unwrap().screen().alternate_screen()
     }
 
-    /// Waits until what is drawn satisfies `holds`.
+    /// Waits until the screen's text satisfies `holds`.
     #[track_caller]
     pub fn until(&self, what: &str, within: Duration, holds: impl Fn(&str) -> bool) {
         let deadline = Instant::now() + within;
@@ -91,7 +91,7 @@ impl Screen {
         }
     }
 
-    /// Waits until this is drawn.
+    /// Waits until the screen contains `text`.
     #[track_caller]
     pub fn shows(&self, text: &str) {
         self.until(text, Duration::from_secs(60), |drawn| drawn.contains(text));
@@ -106,12 +106,12 @@ impl Screen {
         self.press("y");
     }
 
-    /// Looks at more than the text: colours, modes.
+    /// Gives `look` the whole terminal state, including colours and modes.
     pub fn inspect<T>(&self, look: impl FnOnce(&vt100::Screen) -> T) -> T {
         look(self.drawn.lock().unwrap().screen())
     }
 
-    /// Tells the program of another size. What it draws is still read at the first.
+    /// Reports a new terminal size to the program. Its output is still parsed at the original size.
     pub fn resize(&self, cols: u16, rows: u16) {
         self.master.resize(PtySize { rows, cols, pixel_width: 0, pixel_height: 0 }).unwrap();
     }
@@ -122,7 +122,7 @@ impl Screen {
         self.keys.flush().unwrap();
     }
 
-    /// Waits for the program's end and gives its exit code.
+    /// Waits until the program exits, and returns its exit code.
     #[track_caller]
     pub fn ended(&mut self, within: Duration) -> u32 {
         let deadline = Instant::now() + within;

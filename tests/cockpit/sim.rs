@@ -1,4 +1,5 @@
-//! A simulated world in a real terminal: marked as such, held, stepped, sought in, looked at from another node.
+//! A simulation in a real terminal: it is labelled as one, and the user can pause, step, seek and view it from another
+//! node.
 
 use std::path::Path;
 use std::time::Duration;
@@ -17,7 +18,7 @@ fn a_scenario_is_played_held_and_looked_at_from_the_other_side() {
     });
     screen.press(" ");
     screen.until("it stands still", SOON, |text| text.contains("PAUSED"));
-    // From wherever it stood: back to the beginning, on into the split, and to the other side.
+    // The pause came at an unknown time, so seek to the start first, then into the partition, and then switch sides.
     for _ in 0..8 {
         screen.press("[");
     }

@@ -1,18 +1,18 @@
-//! Plays `demo.tape` against the real program: every key it types does what its next wait says. Sleeps are
-//! for those who watch and are left out.
+//! Plays `demo.tape` against the real program, and checks that its keys lead to the screens that it waits for. The
+//! tape's sleeps are only for viewers, so they are skipped.
 
 use std::time::Duration;
 
 use super::screen::Screen;
 
-/// One line of a tape, as far as it matters to the program.
+/// A line of a tape that affects the program.
 #[derive(Debug, PartialEq, Eq)]
 enum Step {
     Keys(String),
     Wait(Duration, String),
 }
 
-/// Reads a tape; a line that it does not know is an error, so that none is passed over unseen.
+/// Parses a tape. An unknown line is an error, so that no line is skipped silently.
 fn read(tape: &str) -> Result<Vec<Step>, String> {
     let mut steps = Vec::new();
     for line in tape.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#')) {
@@ -33,7 +33,7 @@ fn read(tape: &str) -> Result<Vec<Step>, String> {
                 let seconds = seconds.and_then(|text| text.parse().ok()).ok_or_else(wrong)?;
                 let text =
                     rest.strip_prefix('/').and_then(|rest| rest.strip_suffix('/')).ok_or_else(wrong)?;
-                // Plain words only: what a regular expression would match is then the text itself.
+                // Only plain words are allowed, so the regular expression matches exactly its own text.
                 if !text.chars().all(|c| c.is_alphanumeric() || " -".contains(c)) {
                     return Err(wrong());
                 }

@@ -1,4 +1,4 @@
-//! The tour of the README, typed at reading speed beside the demo's cockpit.
+//! Types the README's tour at reading speed, next to the demo's cockpit.
 
 use std::process::Command;
 use std::time::Duration;

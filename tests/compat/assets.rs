@@ -1,4 +1,4 @@
-//! What the released program stored as artifacts, variables and schedules means the same after an upgrade.
+//! Artifacts, variables and schedules that the released program stored keep their meaning after an upgrade.
 
 use std::path::Path;
 

@@ -1,4 +1,5 @@
-//! Whoever was written for the released program works with this one: its command line, and a program of its gRPC API.
+//! Clients of the released version work with this version: the released command line, and a program that uses the
+//! released gRPC API.
 
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
@@ -11,7 +12,7 @@ use crate::cluster::rig::{Cluster, QUORATE, program};
 use crate::compat::compare::{losses, shape};
 use crate::compat::released::released;
 
-/// What an operator or a script asks, in this order, with the exit code; `FOLDER` is the cluster's own.
+/// The commands to run, in order, with their expected exit codes. `FOLDER` stands for the cluster's folder.
 const COMMANDS: &[(&str, i32)] = &[
     ("status", 0),
     ("nodes", 0),
@@ -81,12 +82,12 @@ fn services(program: &Path) -> String {
     let service = |name: &str| {
         format!("name: {name}\nspec: {{command: [{}, workload]}}\nstop: {{grace: 2s}}\n", program.display())
     };
-    // It begins on n1, and may leave with its state.
+    // This service starts on n1 and can be migrated with its state.
     let solo = service("solo") + "placement: {affinity: [node == n1]}\nstate: {dir: data}\n";
     [service("web"), solo, "job: report\nspec: {command: [/bin/true]}\n".to_owned()].join("---\n")
 }
 
-/// What a command printed as JSON, as its shape; an error with its code.
+/// Returns the shapes of the JSON that a command printed on stdout and stderr, and the error code if there is one.
 fn told(output: &Output) -> Value {
     let read = |bytes: &[u8]| serde_json::from_slice::<Value>(bytes).unwrap_or_default();
     let said = read(&output.stdout);
@@ -94,7 +95,8 @@ fn told(output: &Output) -> Value {
     json!({ "said": shape(&said), "error": shape(&error), "code": error["error"]["code"] })
 }
 
-/// Has the released command line ask a cluster of this program everything.
+/// Runs every command with the released command line against a cluster of the program `of`, and returns the shapes of
+/// the answers.
 fn answers(released: &Path, of: &Path) -> Value {
     let cluster = Cluster::prepared(3).of(of).with_fence_device().form();
     let folder = cluster.dir.path().to_str().unwrap().to_owned();

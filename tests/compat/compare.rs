@@ -1,8 +1,8 @@
-//! What two programs say of the same thing: a later one may say more, and nothing else.
+//! Compares the JSON output of two versions. The later version may add fields, but must not change anything else.
 
 use serde_json::Value;
 
-/// Every place where `later` lacks something of `earlier` or says otherwise, but for keys that are `passing`.
+/// Lists every place where `later` lacks or changes a value of `earlier`. Ignores the keys in `passing`.
 pub fn differences(earlier: &Value, later: &Value, passing: &[&str]) -> Vec<String> {
     let mut found = Vec::new();
     compare("", earlier, later, passing, &mut found);
@@ -32,7 +32,7 @@ fn compare(at: &str, earlier: &Value, later: &Value, passing: &[&str], found: &m
     }
 }
 
-/// The keys and types of an answer, whatever it says. Items of a list are taken together.
+/// Returns the keys and types of a JSON value, without its data. The items of a list are merged into one shape.
 pub fn shape(value: &Value) -> Value {
     match value {
         Value::Object(fields) => fields.iter().map(|(key, value)| (key.clone(), shape(value))).collect(),
@@ -44,8 +44,8 @@ pub fn shape(value: &Value) -> Value {
     }
 }
 
-/// Every key that `later` lacks of `earlier`, or has with another type or value. What is `null` or an empty list may be
-/// anything.
+/// Lists every key of `earlier` that `later` lacks, or has with another type or value. A `null` or an empty list
+/// matches anything.
 pub fn losses(earlier: &Value, later: &Value) -> Vec<String> {
     match (earlier, later) {
         (Value::Object(earlier), Value::Object(later)) => {
@@ -64,7 +64,7 @@ pub fn losses(earlier: &Value, later: &Value) -> Vec<String> {
     }
 }
 
-/// What two shapes have together; nothing is known of an empty list or of `null`.
+/// Returns the union of two shapes. An empty list or a `null` contributes nothing.
 fn merge(one: Value, other: Value) -> Value {
     match (one, other) {
         (Value::Object(mut one), Value::Object(other)) => {

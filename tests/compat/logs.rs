@@ -1,5 +1,5 @@
-//! What nodes have on their disks, read as this program reads it: the State at every revision that a disk knows of, and the
-//! snapshots that were written there, by whichever program.
+//! Reads the nodes' Raft data with this version's code: the State at every revision on a disk, and the snapshots that
+//! either version wrote there.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -12,22 +12,22 @@ use quorate_raft::offline_recovery::replay_log;
 use quorate_state::{State, codec};
 use serde_json::Value;
 
-/// What nodes came to, all of which has to agree.
+/// The states and snapshots found on the nodes' disks, which must all agree.
 #[derive(Default)]
 pub struct Histories {
-    /// By revision: the hash of State, and on which disk it was met first.
+    /// By revision: the hash of the State, and the first disk on which it was found.
     states: BTreeMap<u64, (u64, String)>,
-    /// By revision, in their stored form, with whose they are.
+    /// By revision: the encoded snapshot, and the node and version that wrote it.
     snapshots: BTreeMap<u64, (Vec<u8>, String)>,
 }
 
-/// State behind a log that is only read.
+/// A state machine that only replays a log.
 struct Replica {
     state: State,
     /// The hash at each revision.
     hashes: Vec<(u64, u64)>,
     snapshot: Option<Vec<u8>>,
-    /// Revisions at which the stored form is wanted, and that form.
+    /// The revisions at which to encode the State, each with the resulting bytes.
     stored: BTreeMap<u64, Vec<u8>>,
 }
 
@@ -53,7 +53,7 @@ impl StateMachine for Replica {
     }
 }
 
-/// Replays a stopped node's log; its disk stays as it is.
+/// Replays a copy of a stopped node's log, so that the node's disk is not changed.
 fn read(data: &Path, stored_at: impl Iterator<Item = u64>) -> Replica {
     let identity: Value = serde_json::from_slice(&std::fs::read(data.join("identity")).unwrap()).unwrap();
     let cluster = serde_json::from_value(identity["cluster"].clone()).unwrap();
@@ -68,7 +68,8 @@ fn read(data: &Path, stored_at: impl Iterator<Item = u64>) -> Replica {
 }
 
 impl Histories {
-    /// Takes in what a stopped node has on its disk. `whose` names the node and the program that it ran.
+    /// Adds the data on a stopped node's disk, and fails if they disagree with another disk. `whose` names the node and
+    /// the version that it ran.
     pub fn add(&mut self, data: &Path, whose: &str) {
         let replica = read(data, std::iter::empty());
         for (revision, hash) in replica.hashes {
@@ -85,7 +86,8 @@ impl Histories {
         }
     }
 
-    /// Compares every snapshot with what the log of this node, which has never taken one, leads to. Whose they were.
+    /// Compares every snapshot with the State from replaying the log in `data`, whose node never took a snapshot.
+    /// Returns the writers of the compared snapshots.
     pub fn judge_snapshots(&self, data: &Path) -> Vec<&str> {
         let whole = read(data, self.snapshots.keys().copied());
         let mut judged = Vec::new();

@@ -1,5 +1,6 @@
-//! A cluster at work while its nodes are changed from the released program to this one, and back: each leads in turn, under
-//! writes and operations. Judged by what clients and workloads wrote down, and by the State on every disk.
+//! Upgrades the nodes of a busy cluster from the released version to this one, and downgrades them again. Each node
+//! leads in turn during writes and operations. The test checks the records of clients and workloads, and the State on
+//! every disk.
 
 use std::path::Path;
 
@@ -11,7 +12,7 @@ use crate::cluster::rig::{Cluster, QUORATE};
 use crate::compat::logs::Histories;
 use crate::compat::released::released;
 
-/// Exclusive services, each with state that moves with it.
+/// The number of exclusive services. Each has state that migrates with it.
 const EXCLUSIVE: usize = 3;
 
 impl Served for Cluster {
@@ -29,21 +30,21 @@ impl Served for Cluster {
     }
 }
 
-/// A cluster on its way from one program to the other.
+/// A cluster during an upgrade or a downgrade.
 struct Upgrade {
     cluster: Cluster,
     histories: Histories,
-    /// How many operations were begun.
+    /// The number of operations started so far.
     operations: usize,
 }
 
 impl Upgrade {
-    /// The name of a node's program.
+    /// Returns the name of the version that a node runs.
     fn release(&self, at: usize) -> &'static str {
         if self.cluster.members[at].program == Path::new(QUORATE) { "new" } else { "released" }
     }
 
-    /// Changes a node's program; what is on its disk then is taken in first.
+    /// Restarts a node with another program, and adds its disk to the histories while it is stopped.
     fn replace(&mut self, at: usize, program: &Path) {
         let whose = format!("{} {}", self.release(at), self.cluster.members[at].name);
         self.cluster.stop(at);
@@ -51,7 +52,7 @@ impl Upgrade {
         self.cluster.go_on(at, program);
     }
 
-    /// Hands leadership to a node, and has one more operation done while it leads.
+    /// Transfers leadership to a node, and runs the next operation while that node leads.
     fn lead(&mut self, at: usize) {
         let name = self.cluster.members[at].name.clone();
         await_some("the node leads", || {
@@ -80,7 +81,7 @@ impl Upgrade {
         assert!(!status.contains("DIVERGED"), "{status}");
     }
 
-    /// Changes every node to this program, or back, and has each lead while both programs are there.
+    /// Switches the nodes to `program` one by one. Whenever both versions are running, each node leads once.
     fn change_all(&mut self, order: impl Iterator<Item = usize>, program: &Path) {
         for at in order {
             self.replace(at, program);
@@ -98,7 +99,7 @@ fn a_mixed_cluster_loses_no_write_runs_nothing_twice_and_comes_to_one_state_on_t
     let released = released();
     let rounds = std::env::var("QUORATE_ROUNDS").map_or(1, |text| text.parse().unwrap());
     let mut cluster = Cluster::prepared(3).of(&released);
-    // The first keeps its whole log, the others write snapshots all the time.
+    // The first node keeps its whole log, and the others take snapshots constantly.
     cluster.append(0, "raft: {snapshot_interval: 1d, snapshot_entries: 10000000}\n");
     (1..3).for_each(|at| cluster.append(at, "raft: {snapshot_interval: 1s, snapshot_entries: 100}\n"));
     let cluster = cluster.form();

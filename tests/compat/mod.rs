@@ -1,5 +1,5 @@
-//! This program and the released one before it: data folders taken over in place, clusters of both, and each other's
-//! command lines and clients. The released program is built from the history by tests/parts/released.sh.
+//! Compatibility with the previous release: in-place upgrades of data folders, mixed clusters, and each version's
+//! command line and clients. tests/parts/released.sh builds the released program from the Git history.
 
 mod assets;
 mod callers;

@@ -1,4 +1,4 @@
-//! The released program, and clusters whose nodes are changed from one program to another.
+//! Finds the released program, and switches a cluster's nodes from one program to another.
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -12,10 +12,10 @@ use serde_json::Value;
 
 use crate::cluster::rig::{Cluster, program};
 
-/// The level of a cluster that the released program founded.
+/// The feature level of a cluster that the released program created.
 pub const RELEASED_LEVEL: FeatureLevel = FeatureLevel(7);
 
-/// The released program.
+/// Returns the path of the released program. Fails the test if it has not been built.
 pub fn released() -> PathBuf {
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/parts/released.sh");
     let output = Command::new(script).arg("--built").output().unwrap();
@@ -25,7 +25,7 @@ pub fn released() -> PathBuf {
 }
 
 impl Cluster {
-    /// Nodes that are started from this program, and are not taken for lost while they change to another.
+    /// Makes every node start from `program`, with timeouts so long that a node is not declared lost while it restarts.
     pub fn of(mut self, program: &Path) -> Self {
         for member in &mut self.members {
             program.clone_into(&mut member.program);
@@ -36,7 +36,7 @@ impl Cluster {
         self
     }
 
-    /// Gives every node a device that finds it off.
+    /// Gives every node a fence device that always reports the node as off.
     pub fn with_fence_device(mut self) -> Self {
         let device = self.dir.path().join("device");
         std::fs::write(&device, "#!/bin/sh\n[ $1 = status ] && echo off\nexit 0\n").unwrap();
@@ -46,7 +46,7 @@ impl Cluster {
         self
     }
 
-    /// What a command line of this program answers when it asks a node.
+    /// Runs the command line of the program `by` against a node, and returns its JSON output or its error.
     pub fn json_by(&self, by: &Path, at: usize, arguments: &[&str]) -> Result<Value, String> {
         let output =
             program(by).arg("--data-dir").arg(self.data(at)).args(["-o", "json"]).args(arguments).output();
@@ -57,20 +57,20 @@ impl Cluster {
         serde_json::from_slice(&output.stdout).map_err(|error| error.to_string())
     }
 
-    /// The feature level that the cluster uses.
+    /// Returns the cluster's current feature level.
     pub fn level(&self) -> FeatureLevel {
         let status = await_some("the status is read", || self.json(0, &["status"]));
         serde_json::from_value(status["cluster"]["level"].clone()).unwrap()
     }
 
-    /// Ends a node's process in good order.
+    /// Stops a node with SIGTERM, and checks that it exits cleanly.
     pub fn stop(&mut self, at: usize) {
         self.signal(at, Signal::TERM);
         let (code, said) = self.ended(at);
         assert_eq!(code, 0, "{said}");
     }
 
-    /// Has a stopped node go on with this program, on the same data.
+    /// Starts a stopped node with `program` on its existing data, and waits until it is ready.
     pub fn go_on(&mut self, at: usize, program: &Path) {
         program.clone_into(&mut self.members[at].program);
         self.start(at, &[]);

@@ -1,5 +1,5 @@
-//! A cluster of the released program keeps its way with failed rollouts until somebody changes the setting. Its level stays
-//! as it is until the upgrade is finished.
+//! An upgraded cluster keeps its policy for failed rollouts until an operator changes the setting. Its feature level
+//! does not change until the upgrade is finished.
 
 use std::path::Path;
 

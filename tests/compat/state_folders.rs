@@ -1,4 +1,4 @@
-//! Files that are put into the state folders of a cluster's instances, and have to be found there again.
+//! Puts files into the state folders of a cluster's instances, and checks later that they are intact.
 
 use std::collections::BTreeMap;
 use std::fs::{self, Permissions};
@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use crate::cluster::rig::Cluster;
 
-/// The test's own files lie in this folder, beside whatever the instance writes.
+/// The subfolder for the test's files, which keeps them apart from the files that the instance writes.
 const KEPT: &str = "kept";
 
 /// By path: the mode, and the bytes of a file or the target of a link.
@@ -17,15 +17,16 @@ type Files = BTreeMap<PathBuf, (u32, Vec<u8>)>;
 
 /// The folder `data` of one instance.
 pub struct StateFolder {
-    /// Such as `db/0`.
+    /// The instance's slot, such as `db/0`.
     pub slot: String,
-    /// The name of the node that has it.
+    /// The name of the node that holds the folder.
     pub node: Value,
     files: Files,
 }
 
 impl StateFolder {
-    /// Puts files of several kinds into the folder that an instance has on this node. No other instance gets the same.
+    /// Puts files of several kinds into an instance's state folder on this node. Their content is unique to the
+    /// instance.
     pub fn fill(cluster: &Cluster, slot: &str, node: &Value) -> Self {
         let mut folder = Self { slot: slot.to_owned(), node: node.clone(), files: Files::new() };
         let kept = folder.path(cluster).join(KEPT);
@@ -39,7 +40,7 @@ impl StateFolder {
         folder
     }
 
-    /// The same for every instance of a service, once so many run.
+    /// Waits until `count` instances of a service run, and fills the folder of each.
     pub fn fill_all(cluster: &Cluster, service: &str, count: usize) -> Vec<Self> {
         let rows = cluster.running(0, service, count);
         rows.iter().map(|row| Self::fill(cluster, row["slot"].as_str().unwrap(), &row["node"])).collect()
@@ -50,7 +51,7 @@ impl StateFolder {
         instances.join(self.slot.replace('/', ".")).join("data")
     }
 
-    /// Fails unless its node has exactly the files that were put there.
+    /// Fails unless the node has exactly the files that `fill` wrote.
     #[track_caller]
     pub fn assert_intact(&self, cluster: &Cluster) {
         let found = read_files(&self.path(cluster).join(KEPT), Path::new(""));

@@ -1,5 +1,5 @@
-//! What people and programs keep in a cluster beside plain services: jobs, an artifact, a secret, tokens, sessions, and
-//! the state of services that run, are stopped or were deleted. The released program stores it, and this one uses it.
+//! The contents of a cluster other than plain services: jobs, an artifact, a secret, tokens, sessions, and the state of
+//! running, stopped and deleted services. The released version stores them, and this version uses them.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
@@ -13,8 +13,8 @@ use serde_json::{Value, json};
 use crate::cluster::rig::{Cluster, quorate};
 use crate::compat::state_folders::StateFolder;
 
-/// Each start of `shop` notes what it got of the artifact, the configuration and the secret. The run of `import` lasts
-/// until there is a file `FOLDER/imported`.
+/// Each start of `shop` records the artifact, configuration and secret that it received. A run of `import` lasts until
+/// the file `FOLDER/imported` exists.
 const SERVICES: &str = r#"
 name: shop
 artifact: shop
@@ -45,17 +45,17 @@ const DELETED_SERVICE: &str = "name: retired\nstate: {dir: data}\nspec: {command
 const SHOP_START: &str = "welcome red hush\n";
 
 pub struct Tenants {
-    /// Those of `shop`, `ledger`, the stopped `archive` and the job `dump`.
+    /// The state folders of `shop`, `ledger`, the stopped service `archive` and the job `dump`.
     pub folders: Vec<StateFolder>,
-    /// The folder that the deleted service had.
+    /// The state folder of the deleted service.
     deleted: StateFolder,
-    /// Two candidates of one election, and the token that the first leads with.
+    /// Two candidates in one election. The first leads, with the fencing token below.
     sessions: [Session; 2],
     fencing_token: String,
 }
 
 impl Tenants {
-    /// Stores everything by the command line of the released program.
+    /// Stores everything with the released command line.
     pub fn move_in(cluster: &Cluster, released: &Path) -> Self {
         let folder = cluster.dir.path().to_str().unwrap();
         let ask = |line: &str| {
@@ -104,7 +104,7 @@ impl Tenants {
         tenants
     }
 
-    /// Has this program use all of it, which starts instances again.
+    /// Uses everything with this version. This restarts some instances.
     pub fn use_everything(&self, cluster: &Cluster) {
         use_tokens(cluster);
         let [first, second] = &self.sessions;
@@ -113,7 +113,7 @@ impl Tenants {
         first.close();
         assert!(second.wait_until_leader(SOON), "{:?}", second.last_error());
 
-        // The artifact is unpacked and the secret is opened again.
+        // A restart unpacks the artifact and decrypts the secret again.
         self.await_file(cluster, "shop/0", "starts", SHOP_START);
         cluster.done(0, &["restart", "shop", "--wait"]);
         self.await_file(cluster, "shop/0", "starts", &SHOP_START.repeat(2));
@@ -127,7 +127,7 @@ impl Tenants {
             let run = cluster.json(0, &["runs", "import"])?["items"][0].take();
             if run["outcome"].is_null() { Err(run.to_string()) } else { Ok(run) }
         });
-        // The guard was replaced, and only the parent of a process learns its exit code. So the job's `on_lost` decides.
+        // The guard was replaced, and only a process's parent learns its exit code, so the job's `on_lost` applies.
         let outcomes = Vec::from_iter(run["attempts"].as_array().unwrap().iter().map(|it| &it["outcome"]));
         assert!(run["outcome"] == "succeeded" && outcomes == ["lost", "succeeded"], "{run}");
 
@@ -158,7 +158,7 @@ fn open_sessions(cluster: &Cluster, token: &Value) -> [Session; 2] {
     let ca = fs::read(cluster.data(0).join("ca.pem")).unwrap();
     let client = Client::new(&nodes.join(","), token.as_str().unwrap(), Some(&ca)).unwrap();
     ["first", "second"].map(|name| {
-        // Long enough for the elections during an upgrade on a busy machine.
+        // The session has to survive the elections during an upgrade on a busy machine.
         let membership =
             Membership { ttl: Duration::from_secs(40), ..Membership::candidate("billing", name) };
         await_some("a session is opened", || {
@@ -167,7 +167,7 @@ fn open_sessions(cluster: &Cluster, token: &Value) -> [Session; 2] {
     })
 }
 
-/// Every node lets the viewer look and no more, and turns the revoked token away.
+/// Checks that every node gives the viewer's token read access only, and rejects the revoked token.
 fn use_tokens(cluster: &Cluster) {
     for member in &cluster.members {
         let ask = |token: &str, arguments: &[&str]| {

@@ -1,5 +1,5 @@
-//! A cluster of the released program is taken over in place, node by node: what it stored reads the same, and what it runs
-//! does not notice.
+//! Upgrades a cluster of the released version in place, node by node. Its stored data read the same afterwards, and its
+//! instances are not disturbed.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -14,7 +14,7 @@ use crate::compat::released::{RELEASED_LEVEL, released};
 use crate::compat::state_folders::StateFolder;
 use crate::compat::tenants::Tenants;
 
-/// Moves while the programs change.
+/// The service that migrates during the upgrade.
 const MOVER: &str = "mover";
 /// The commands whose answers are compared.
 const LISTS: [&str; 14] = [
@@ -33,7 +33,7 @@ const LISTS: [&str; 14] = [
     "sessions",
     "deleted",
 ];
-/// What depends on the moment, on who leads, and on the words of the program that answers.
+/// The keys that are not compared, because they depend on the time, on the leader, or on a version's wording.
 const PASSING: [&str; 14] = [
     "age_ms",
     "countdowns",
@@ -50,7 +50,7 @@ const PASSING: [&str; 14] = [
     "eta_ms",
     "rate",
 ];
-/// What is said of a node that no restart changes.
+/// The fields of a node that a restart does not change.
 const LASTING: [&str; 13] = [
     "boot_id",
     "drained",
@@ -67,7 +67,8 @@ const LASTING: [&str; 13] = [
     "witness",
 ];
 
-/// Of every priority, some exclusive, one with state and a health check, and the one that moves.
+/// Returns a file with services of every priority. Some are exclusive, one has state and a health check, and one
+/// migrates.
 fn services(released: &Path, records: &Path) -> String {
     let service = |name: &str, extra: &str, arguments: &str| {
         let program = released.display();
@@ -88,7 +89,7 @@ fn services(released: &Path, records: &Path) -> String {
         service("web", "priority: high\nreplicas: 2\nlabels: {team: shop}", ""),
         service("solo", "priority: normal\nexclusive: true", ""),
         service("batch", "priority: low\nreplicas: 3", ""),
-        // It moves for as long as it does not stop.
+        // This service ignores SIGTERM, so its migration lasts for the whole grace period.
         service(
             MOVER,
             "exclusive: true\nstate: {dir: data}\nstop: {grace: 25s}",
@@ -98,7 +99,7 @@ fn services(released: &Path, records: &Path) -> String {
     .join("---\n")
 }
 
-/// Everything that lasts of what a program says of a cluster, but for what moves.
+/// Returns the output of every command in `LISTS`, without the migrating service and the volatile fields of nodes.
 fn read(cluster: &Cluster, by: &Path) -> Value {
     let said = LISTS.map(|list| {
         let arguments: Vec<&str> = list.split(' ').collect();
@@ -117,7 +118,7 @@ fn read(cluster: &Cluster, by: &Path) -> Value {
     Value::Object(said.into_iter().collect())
 }
 
-/// The process of every instance but the one that moves, by its slot.
+/// Returns the process id of every instance by slot, except for the migrating one.
 fn list_processes(said: &Value) -> BTreeMap<&str, u64> {
     let rows = said["instances"]["items"].as_array().unwrap();
     rows.iter().map(|row| (row["slot"].as_str().unwrap(), row["pid"].as_u64().unwrap())).collect()
@@ -127,7 +128,7 @@ fn list_processes(said: &Value) -> BTreeMap<&str, u64> {
 fn what_the_released_program_stored_reads_the_same_and_what_it_runs_runs_on() {
     let released = released();
     let mut cluster = Cluster::prepared(3).of(&released).with_fence_device().form();
-    // A fencing for the history, of a node that runs nothing yet.
+    // Fence a node that runs nothing yet, so that the history contains a fencing.
     cluster.kill(2);
     cluster.done(0, &["fence", "n3", "--reason", "its rack moves", "--wait"]);
     cluster.start(2, &[]);
@@ -162,7 +163,7 @@ fn what_the_released_program_stored_reads_the_same_and_what_it_runs_runs_on() {
     assert_eq!(["jobs", "runs", "artifacts", "configs"].map(count), [2, 2, 1, 2]);
     assert_eq!(["token list", "sessions", "deleted"].map(count), [2, 1, 1]);
 
-    // The move begins last, so that it is still in progress when the first program has changed.
+    // The migration starts last, so that it is still in progress after the first node's upgrade.
     let to = if mover.node == "n3" { "n1" } else { "n3" };
     cluster.done(0, &["migrate", MOVER, "--to", to]);
     let migration = |cluster: &Cluster| {
@@ -196,7 +197,7 @@ fn what_the_released_program_stored_reads_the_same_and_what_it_runs_runs_on() {
     mover.node = to.into();
     let folders: Vec<&StateFolder> = tenants.folders.iter().chain([&database, &mover]).collect();
     folders.iter().for_each(|folder| folder.assert_intact(&cluster));
-    // The same file means the same services.
+    // Deploying the same file again must not change any service.
     cluster.deploy(0, &text);
     assert_eq!(cluster.level(), RELEASED_LEVEL, "the way back to the older release is open");
 

@@ -1,4 +1,4 @@
-//! Ways that are cut for real between the nodes of a demo, and what becomes of services and of the truth.
+//! Cuts real links between the nodes of a demo, and checks what happens to the services and what the nodes report.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -8,15 +8,15 @@ use serde_json::Value;
 use super::rig::{Demo, until};
 
 const SOON: Duration = Duration::from_secs(60);
-/// A node whose leader is gone hears so much sooner; the rest is for a busy machine.
+/// A node without a leader refuses a write much sooner than this. The rest is a margin for a busy machine.
 const REFUSED_WITHIN: Duration = Duration::from_secs(5);
 
-/// Slow enough for a machine that is busy with other tests.
+/// Starts a demo whose timings are slow enough for a machine that is busy with other tests.
 fn demo(nodes: &str, more: &[&str]) -> Demo {
     Demo::with(&[&["--profile", "default", "--nodes", nodes], more].concat())
 }
 
-/// Slot, node and process of every running copy, as any node tells it.
+/// Returns the node and process id of every running instance by slot, as reported by any node.
 fn copies(demo: &Demo) -> BTreeMap<String, (String, u64)> {
     let Ok(list) = demo.ask(&["instances"]) else { return BTreeMap::new() };
     let items = list["items"].as_array().cloned().unwrap_or_default();
@@ -50,7 +50,7 @@ fn timed_a_lost_segment_moves_nothing() {
     let said = demo.steer(&["cut", "n1", "n2", "n3", "--segment", "a"]);
     assert_eq!(said.lines().count(), 3, "{said}");
     let began = Instant::now();
-    // Longer than a lease, which is 5 s.
+    // Watch for longer than a lease, which is 5 s.
     while began.elapsed() < Duration::from_secs(8) {
         let lost: Vec<Value> =
             demo.items_at("n2", "nodes").into_iter().filter(|node| node["state"] == "lost").collect();
@@ -83,7 +83,7 @@ fn timed_an_isolated_leader_is_replaced_accepts_nothing_and_comes_back_without_a
     });
     let db = db.unwrap();
     let old = db.0.clone();
-    // It is to hold what is critical too.
+    // The node that will be cut off has to be the leader and run the critical service.
     until("its node leads", SOON, || {
         let _ = demo.ask(&["raft", "transfer", &old]);
         leader_at(&demo, &old).as_ref() == Some(&old)
@@ -136,7 +136,8 @@ fn a_split_of_five_runs_nothing_exclusive_twice() {
         );
         let file = demo.dir.join(format!("{name}.yaml"));
         std::fs::write(&file, spec).unwrap();
-        // On a busy machine a leader may change at any moment; the same text again changes nothing.
+        // On a busy machine the leader can change at any time. Retrying is safe, since deploying the same file changes
+        // nothing.
         until("it is deployed", SOON, || demo.ask(&["deploy", "-f", file.to_str().unwrap()]).is_ok());
     }
     until("all four run", SOON, || copies(&demo).len() == 4);
@@ -153,7 +154,7 @@ fn a_split_of_five_runs_nothing_exclusive_twice() {
     demo.steer(&["cut", &busy, &second]);
     let majority = ["n1", "n2", "n3", "n4", "n5"].into_iter().find(|node| *node != busy && *node != second);
     let majority = majority.unwrap();
-    // Its nodes are fenced for what they hold, or keep silent for long enough.
+    // The minority's services move once their node is fenced or has been silent for long enough.
     until("all four run on the majority", Duration::from_secs(120), || {
         let copies = demo.items_at(majority, "instances");
         let good = |copy: &&Value| {
@@ -171,7 +172,7 @@ fn a_split_of_five_runs_nothing_exclusive_twice() {
     }
 }
 
-/// Fails if two processes wrote to a record at overlapping times; says how many there were.
+/// Fails if two processes wrote to a record at overlapping times. Returns the number of processes.
 fn never_twice(record: &std::path::Path) -> usize {
     let text = std::fs::read_to_string(record).unwrap();
     let mut spans: BTreeMap<u64, (u64, u64)> = BTreeMap::new();

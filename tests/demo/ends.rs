@@ -1,4 +1,4 @@
-//! The fence device and the keeper, on processes of their own.
+//! Tests the demo's fence device and keeper, each run as a separate process.
 
 use std::io::Write;
 use std::process::Stdio;

@@ -1,4 +1,4 @@
-//! Whole demos: they come up healthy, are steered, and leave nothing, however they end.
+//! Complete demos: they start healthy, obey `demo ctl`, and leave nothing behind however they end.
 
 use std::io::Read;
 use std::process::Stdio;
@@ -26,7 +26,7 @@ fn a_demo_is_ready_only_when_healthy_and_leaves_nothing_when_told_to_end() {
         .iter()
         .map(|name| name.as_str().unwrap().to_owned())
         .collect();
-    // Once ready is not for ever: on a busy machine a leader may change right after it.
+    // On a busy machine the leader can change right after the demo is ready, so the check is retried.
     until("all its services are told to be healthy", SOON, || {
         let Ok(services) = demo.ask(&["services"]) else { return false };
         let items = services["items"].as_array().unwrap();
@@ -85,7 +85,7 @@ fn a_node_that_is_killed_is_fenced_and_comes_back_when_restarted() {
     let guard = demo.pid(&node, "guard_pid");
     demo.ctl("kill", &node);
     assert!(!runs(before), "its process is gone when the answer comes");
-    // It held an exclusive service, so it is fenced: its guard and instances are ended as well.
+    // The node ran an exclusive service, so it is fenced, which also kills its guard and instances.
     until("it is fenced", SOON, || demo.node(&node, "state") == "fenced");
     assert!(!runs(guard));
     until("db runs on another node", SOON, || holder().is_some_and(|now| now != node));

@@ -1,4 +1,4 @@
-//! `quorate demo` as people and scripts start it: real processes, and nothing left of them.
+//! Tests `quorate demo` as people and scripts run it: with real processes, none of which may be left behind.
 
 mod cuts;
 mod ends;

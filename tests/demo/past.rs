@@ -1,4 +1,4 @@
-//! An incident, looked at afterwards: from a bundle, when the cluster is gone.
+//! Examines an incident from a bundle, after the cluster is gone.
 
 use std::time::Duration;
 
@@ -11,7 +11,8 @@ use super::rig::{Demo, quorate, until};
 
 const SOON: Duration = Duration::from_secs(60);
 
-/// The time of the next view of which something holds, by the steps that the cockpit takes.
+/// Steps forward through a node's history as the cockpit does. Returns the time of the next view that satisfies
+/// `holds`.
 #[track_caller]
 fn step_until(bundle: &Bundle, node: &str, mut at: WallMs, holds: impl Fn(&ClusterView) -> bool) -> WallMs {
     loop {

@@ -1,4 +1,4 @@
-//! A demo whose drawn port is taken by another program draws again.
+//! A demo picks new ports if another program takes one of those that it chose.
 
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Read};
@@ -10,8 +10,8 @@ use rustix::process::Signal;
 
 use super::rig::{Held, UP, of, quorate, send, until};
 
-/// Starts a demo of two nodes, and takes a port of the second before that node does. The file of the first node names
-/// those ports early. Returns `None` if the second node was faster.
+/// Starts a demo of two nodes, and binds a port of the second node before that node does. A file of the first node
+/// reveals those ports early. Returns `None` if the second node was faster.
 fn start_with_a_port_taken(dir: &Path) -> Option<(Held, TcpListener)> {
     let mut command = quorate();
     command.args(["demo", "--headless", "--nodes", "2", "--without-services", "--dir"]).arg(dir);

@@ -1,17 +1,17 @@
-//! What the tests of the demo share: the real program, waiting with a deadline, looking at processes.
+//! Helpers for the demo's tests: running the real program, waiting with a timeout, and inspecting processes.
 
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-/// The real program.
+/// Returns a command for the real program, without the environment variables that select a cluster.
 pub fn quorate() -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
     command.env_remove("QUORATE_ENDPOINT").env_remove("QUORATE_DATA_DIR").env_remove("QUORATE_SECRET_FILE");
     command
 }
 
-/// Waits until `holds`, or fails naming what it waited for.
+/// Waits until `holds` returns true. On timeout, fails with `what` in the message.
 #[track_caller]
 pub fn until(what: &str, within: Duration, mut holds: impl FnMut() -> bool) {
     let deadline = Instant::now() + within;
@@ -21,7 +21,7 @@ pub fn until(what: &str, within: Duration, mut holds: impl FnMut() -> bool) {
     }
 }
 
-/// Does a process run? A zombie does not.
+/// True if the process is running. A zombie does not count.
 pub fn runs(pid: u32) -> bool {
     std::fs::read_to_string(format!("/proc/{pid}/stat"))
         .is_ok_and(|stat| stat.rsplit_once(") ").is_some_and(|(_, rest)| !rest.starts_with(['Z', 'X'])))
@@ -33,7 +33,7 @@ pub fn send(pid: u32, signal: rustix::process::Signal) {
     rustix::process::kill_process(pid, signal).unwrap();
 }
 
-/// A process that is killed at the end of its test, whatever happens.
+/// A child process that is killed when this value is dropped.
 pub struct Held(pub Child);
 
 impl Held {
@@ -49,13 +49,13 @@ impl Drop for Held {
     }
 }
 
-/// A service's process as a guard of the demo's node would start it.
+/// Starts a workload with the environment that the guard of a demo's node would give it.
 pub fn instance(dir: &Path, node: &str) -> Held {
     let mut command = quorate();
     command.arg("workload").env("QUORATE_INSTANCE_DIR", dir.join("nodes").join(node).join("instances/web.0"));
     let child = command.stdout(Stdio::piped()).spawn().unwrap();
     let mut held = Held(child);
-    // It has the program's own name and environment once it speaks.
+    // Once the child prints a line, it has the program's name and environment.
     let mut line = String::new();
     let mut out = std::io::BufReader::new(held.0.stdout.take().unwrap());
     std::io::BufRead::read_line(&mut out, &mut line).unwrap();
@@ -66,22 +66,22 @@ pub fn instance(dir: &Path, node: &str) -> Held {
 /// How long a demo may take to come up on a machine that is busy with other tests.
 pub const UP: Duration = Duration::from_secs(120);
 
-/// A headless demo; ended with all it started at the end of its test, whatever happens.
+/// A headless demo. Dropping it kills the demo and everything that the demo started.
 pub struct Demo {
     pub child: Held,
     pub dir: std::path::PathBuf,
-    /// What it printed once it was ready.
+    /// The JSON that the demo printed when it was ready.
     pub ready: serde_json::Value,
     _home: tempfile::TempDir,
 }
 
 impl Demo {
-    /// Starts one, with timings that bear a busy machine, and waits until it says that it is ready.
+    /// Starts a demo with timings that tolerate a busy machine, and waits until it reports that it is ready.
     pub fn start(nodes: u8) -> Self {
         Self::with(&["--profile", "default", "--nodes", &nodes.to_string()])
     }
 
-    /// The same with these arguments.
+    /// Starts a demo with these arguments, and waits until it reports that it is ready.
     pub fn with(arguments: &[&str]) -> Self {
         let home = tempfile::tempdir().unwrap();
         let dir = home.path().canonicalize().unwrap().join("demo");
@@ -98,7 +98,7 @@ impl Demo {
         });
         let line = said.recv_timeout(UP).unwrap_or_default();
         let ready = serde_json::from_str(&line).unwrap_or_else(|_| {
-            // Ended at once, it says why.
+            // Kill the demo first, so that its error output can be read to the end.
             let _ = child.0.kill();
             let mut why = String::new();
             let _ = std::io::Read::read_to_string(&mut child.0.stderr.take().unwrap(), &mut why);
@@ -107,7 +107,7 @@ impl Demo {
         Self { child, dir, ready, _home: home }
     }
 
-    /// What a command answers as JSON, asked of the demo's cluster.
+    /// Runs a command against the demo's cluster, and returns its JSON output or its error.
     pub fn ask(&self, arguments: &[&str]) -> Result<serde_json::Value, String> {
         let output = quorate().args(arguments).arg("--data-dir").arg(&self.dir).args(["-o", "json"]).output();
         let output = output.unwrap();
@@ -117,12 +117,12 @@ impl Demo {
         serde_json::from_slice(&output.stdout).map_err(|error| error.to_string())
     }
 
-    /// Steers a node.
+    /// Runs `demo ctl` with an action on one node.
     pub fn ctl(&self, action: &str, node: &str) {
         self.steer(&[action, node]);
     }
 
-    /// Steers the demo; says what it answered.
+    /// Runs `demo ctl`, checks that it succeeds, and returns its output.
     pub fn steer(&self, arguments: &[&str]) -> String {
         let output = self.try_to_steer(arguments);
         assert!(output.status.success(), "{arguments:?}: {output:?}");
@@ -133,20 +133,20 @@ impl Demo {
         quorate().args(["demo", "ctl", "--dir"]).arg(&self.dir).args(arguments).output().unwrap()
     }
 
-    /// What one node answers by itself, with the exit code.
+    /// Runs a command against one specific node, and returns its output and exit code.
     pub fn at(&self, node: &str, arguments: &[&str]) -> std::process::Output {
         let dir = self.dir.join("nodes").join(node);
         quorate().args(arguments).arg("--data-dir").arg(dir).args(["-o", "json"]).output().unwrap()
     }
 
-    /// The items of a list, as one node tells them by itself.
+    /// Returns the items of a list from one node's local state.
     pub fn items_at(&self, node: &str, list: &str) -> Vec<serde_json::Value> {
         let output = self.at(node, &[list, "--local"]);
         let list: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
         list["items"].as_array().cloned().unwrap_or_default()
     }
 
-    /// One field of one node, as any node tells it.
+    /// Returns one field of one node, from the local state of any node that answers.
     pub fn node(&self, name: &str, field: &str) -> serde_json::Value {
         let Ok(list) = self.ask(&["nodes", "--local"]) else { return serde_json::Value::Null };
         let nodes = list["items"].as_array().cloned().unwrap_or_default();
@@ -156,7 +156,7 @@ impl Demo {
             .map_or(serde_json::Value::Null, |node| node[field].clone())
     }
 
-    /// What its file says of a node now.
+    /// Returns one of a node's current process ids from `demo.json`.
     pub fn pid(&self, name: &str, field: &str) -> u32 {
         let text = std::fs::read_to_string(self.dir.join("demo.json")).unwrap();
         let file: serde_json::Value = serde_json::from_str(&text).unwrap();
@@ -169,14 +169,14 @@ impl Demo {
 impl Drop for Demo {
     fn drop(&mut self) {
         let _ = self.child.0.kill();
-        // The keeper ends the rest; the directory must not go before.
+        // The keeper kills the other processes. The directory must not be removed before they are gone.
         let deadline = Instant::now() + Duration::from_secs(15);
         while !of(&self.dir).is_empty() && Instant::now() < deadline {
             std::thread::sleep(Duration::from_millis(20));
         }
     }
 }
-/// All processes whose command line or environment names a directory.
+/// Returns all processes whose command line or environment contains this directory.
 pub fn of(dir: &Path) -> Vec<u32> {
     let text = dir.to_str().unwrap().as_bytes();
     let names = |pid: u32| {

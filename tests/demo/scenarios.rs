@@ -1,4 +1,4 @@
-//! Game days: steps come by the clock or when told to, do what they say, and are told.
+//! Game-day scenarios: each step runs on a timer or on request, performs its actions, and is reported.
 
 use std::io::{BufRead, BufReader};
 use std::sync::mpsc;
@@ -88,7 +88,7 @@ fn the_drill_for_a_lost_majority_ends_with_three_voters_and_all_services() {
     await_status("all are back", &|status| {
         status["standing"]["voters_heard"] == 3
             && status["services"].as_array().unwrap().iter().all(|it| {
-                // An instance that has failed over carries the mark of the data that it left.
+                // After a failover an instance is shown as displaced, because it left data on its old node.
                 it["verdict"]["word"] == "healthy" || it["verdict"]["word"] == "displaced"
             })
     });
