@@ -1,4 +1,4 @@
-//! A node's instances over a real guard and one engine, and the words the contract is written in.
+//! The test bed of the contract: a node's instances with a real guard and one engine, and helpers to drive them.
 
 use std::ops::Deref;
 use std::sync::Arc;
@@ -33,7 +33,7 @@ impl Deref for Bed {
 }
 
 impl Bed {
-    /// Of that kind.
+    /// Creates a test bed for this kind of executor.
     pub async fn new(kind: Kind) -> Self {
         let engine = match kind {
             Kind::Process => None,
@@ -42,7 +42,7 @@ impl Bed {
         Self::over(kind, engine).await
     }
 
-    /// For a test with so many calls of the engine that a busy host needs more than the usual minute.
+    /// Creates a test bed with a ten-minute lease, for tests whose engine calls take more than a minute on a busy host.
     pub async fn with_long_lease(kind: Kind) -> Self {
         let bed = Self::new(kind).await;
         bed.guard().renew_lease(boot_now() + Millis(600_000), Some(MARGIN)).await.unwrap();
@@ -55,7 +55,7 @@ impl Bed {
         Self { kind, node, engine, owner }
     }
 
-    /// The node process ends without a word, and the next one comes.
+    /// Simulates a crash of the node process, and starts a new one.
     pub async fn node_again(&mut self) {
         self.node.goes().await;
         self.node.comes(engines(self.engine.as_ref())).await;
@@ -65,7 +65,7 @@ impl Bed {
         self.engine.as_ref().unwrap()
     }
 
-    /// A shell script as an instance of this kind; `limits` as in the description's `spec`.
+    /// Describes a shell script as an instance of this kind. `limits` holds keys of the service's `spec`.
     pub fn script(&self, name: &str, token: &str, text: &str, whole: Value, limits: Value) -> StartInstance {
         let start = service(name, token, &["/bin/sh", "-c", text], whole, limits);
         self.contained(start)
@@ -75,7 +75,7 @@ impl Bed {
         self.script(name, token, text, json!({}), json!({}))
     }
 
-    /// The same as a container, where this kind is one.
+    /// Converts a process workload to a container, if this kind has a container engine.
     fn contained(&self, mut start: StartInstance) -> StartInstance {
         let Some(engine) = self.kind.engine() else { return start };
         let mut spec = (*start.spec).clone();
@@ -99,12 +99,13 @@ impl Bed {
         start
     }
 
-    /// What is refused only for now is asked for again, as a node does: the cluster has to know of what cannot be
-    /// armed, and a twin that gets no processor for a while cannot say that it holds.
+    /// Starts an instance, and retries after a temporary refusal as a node does. There are two such refusals: the
+    /// cluster must first learn that the instance cannot be armed, or a twin that is starved of CPU has not confirmed
+    /// the deadline.
     pub async fn start(&self, start: &StartInstance) -> Result<(), ExecutorError> {
         until(&format!("{} may start", start.id), async || {
             let outcome = self.all().start_instance(start.clone()).await;
-            // A guard that has no time is asked again, as a node does.
+            // A node also retries when its guard is too busy to answer.
             if matches!(outcome, Err(ExecutorError::GuardUnavailable(_))) {
                 return None;
             }
@@ -123,7 +124,7 @@ impl Bed {
         .await
     }
 
-    /// Waits until the engine has nothing of this node's.
+    /// Waits until the engine has no containers of this node.
     pub async fn nothing_left(&self) {
         let Some(engine) = &self.engine else { return };
         until("the engine has nothing left", async || {
@@ -165,7 +166,7 @@ impl Drop for Bed {
         self.node.ends();
         let engine = self.engine.take();
         let owner = self.owner.clone();
-        // A runtime cannot be waited for on a thread that drives one.
+        // `block_on` is not allowed on a thread that already drives a runtime.
         let cleaning = std::thread::spawn(move || {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
             if let (Some(engine), Ok(runtime)) = (engine, runtime) {

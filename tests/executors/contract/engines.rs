@@ -1,5 +1,5 @@
-//! Engines for the contract: the machine's Docker, and Podman services that a test starts for itself, each with an
-//! image made of busybox, so that no registry is needed. All of it ends with the test.
+//! The container engines for the contract: the machine's Docker, and Podman services that a test starts for itself.
+//! Each gets an image built from busybox, so no registry is needed. Everything is removed when the test ends.
 
 use std::os::unix::fs::PermissionsExt;
 use std::os::unix::process::CommandExt;
@@ -27,7 +27,7 @@ use crate::rig::{PATIENCE, signal_process};
 /// The account that a rootless engine runs as.
 const ROOTLESS: &str = "quorate-rootless";
 
-/// What the contract is kept by.
+/// The kind of executor under test.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
     Process,
@@ -46,7 +46,7 @@ impl Kind {
     }
 }
 
-/// An engine with an image.
+/// A container engine with a test image.
 pub struct Engine {
     pub kind: Kind,
     pub socket: PathBuf,
@@ -55,7 +55,7 @@ pub struct Engine {
     service: Option<Service>,
 }
 
-/// A daemon of the test's own, in a process group of its own.
+/// A daemon that the test started, in its own process group.
 pub struct Service {
     child: Child,
     folder: TempDir,
@@ -77,7 +77,7 @@ impl Drop for Service {
         }
         self.signal(Signal::KILL);
         let _ = self.child.wait();
-        // Who keeps a rootless engine's namespaces is in no group of its.
+        // The pause process, which holds a rootless engine's namespaces, is not in the engine's process group.
         if let Ok(pid) = std::fs::read_to_string(self.folder.path().join("tmp/pause.pid"))
             && let Some(pid) = pid.trim().parse().ok().and_then(Pid::from_raw)
         {
@@ -108,7 +108,7 @@ fn unique() -> String {
 }
 
 impl Engine {
-    /// The engine of that kind.
+    /// Connects to or starts an engine of this kind, and imports the test image.
     pub async fn begin(kind: Kind) -> Self {
         let root = rustix::process::getuid().is_root();
         match kind {
@@ -128,7 +128,8 @@ impl Engine {
             }
             Kind::Rootless => {
                 let account = Account::find(ROOTLESS).ok().flatten();
-                // Its session's own, where it has one: only a systemd gives it control groups.
+                // Prefer the engine of the account's login session, because only systemd gives the account control
+                // groups.
                 let session = account.as_ref().map(|one| format!("/run/user/{}/podman/podman.sock", one.uid));
                 if let Some(socket) = session.map(PathBuf::from).filter(|socket| socket.exists()) {
                     return Self::with_image(kind, socket, None).await;
@@ -143,14 +144,14 @@ impl Engine {
         }
     }
 
-    /// A Docker of the test's own, that it may kill.
+    /// Starts a private Docker daemon that the test may kill. Fails the test if the host cannot run one.
     pub async fn own_docker() -> Self {
         let root = rustix::process::getuid().is_root();
         require("docker", root && busybox() && there("dockerd") && Path::new("/run/docker.sock").exists());
         Self::begin_docker().await
     }
 
-    /// The same, on a host that is known to be able to.
+    /// Starts a private Docker daemon, without checking that the host can run one.
     pub async fn begin_docker() -> Self {
         let folder = tempfile::tempdir().unwrap();
         let service = Service { child: dockerd(folder.path()), folder };
@@ -168,12 +169,12 @@ impl Engine {
         engine
     }
 
-    /// Makes a further image, which goes with the engine's own: they share a name up to the tag.
+    /// Imports another image. To be removed with the engine's test image, it needs the same name and tag.
     pub async fn import(&self, image: &str, changes: &[&str]) {
         let (name, tag) = image.rsplit_once(':').unwrap();
         let changes: String = changes.iter().map(|change| format!("&changes={}", escaped(change))).collect();
         let path = match self.kind {
-            // Podman's imitation of the other loses the name.
+            // Podman's Docker-compatible endpoint loses the image's name.
             Kind::Podman | Kind::Rootless => {
                 format!("/v4.0.0/libpod/images/import?reference={}{changes}", escaped(image))
             }
@@ -184,7 +185,7 @@ impl Engine {
         ask(&self.socket, "POST", &path, root_tar()).await.unwrap();
     }
 
-    /// Makes the engine's own image again, with these settings.
+    /// Imports the test image again, with these Dockerfile instructions applied.
     pub async fn replace_image(&self, changes: &[&str]) {
         self.docker.remove_image(&self.image, None::<RemoveImageOptions>, None).await.unwrap();
         self.import(&self.image, changes).await;
@@ -194,7 +195,7 @@ impl Engine {
         ask(&self.socket, "GET", "/networks", Vec::new()).await.unwrap().contains(name)
     }
 
-    /// Changes the engine's own image by further lines of a Dockerfile.
+    /// Rebuilds the test image with additional Dockerfile lines.
     pub async fn rebuild(&self, lines: &str) {
         let folder = tempfile::tempdir().unwrap();
         std::fs::write(folder.path().join("Dockerfile"), format!("FROM {}\n{lines}\n", self.image)).unwrap();
@@ -207,7 +208,8 @@ impl Engine {
         EngineAccess { sockets: vec![self.socket.clone()], remote: None, credential_files: Vec::new() }
     }
 
-    /// As whom an account's own programs ran that the node was led to; none where there are no such.
+    /// Returns the user ids under which the programs of `write_own_programs` ran, or `None` if there are no such
+    /// programs.
     pub fn ran_as(&self) -> Option<Vec<String>> {
         let said = std::fs::read_to_string(self.service.as_ref()?.folder.path().join("ran-as")).ok()?;
         Some(said.lines().map(str::to_owned).collect())
@@ -217,9 +219,9 @@ impl Engine {
         Arc::new(ContainerExecutor::new(self.kind.engine().unwrap(), self.access()))
     }
 
-    /// The names of an owner's containers.
+    /// Returns the names of an owner's containers.
     pub async fn names(&self, owner: &str) -> Vec<String> {
-        // Asked plainly: Podman has states that a client made for Docker takes for an error.
+        // This uses plain HTTP, because Podman has container states that a Docker client treats as errors.
         let filters = format!("{{\"label\":[\"quorate.owner={owner}\"]}}");
         let path = format!("/containers/json?all=true&filters={}", escaped(&filters));
         let listed = ask(&self.socket, "GET", &path, Vec::new()).await.unwrap();
@@ -228,17 +230,17 @@ impl Engine {
         names.filter_map(|name| name.as_str().map(str::to_owned)).collect()
     }
 
-    /// To the daemon of the test's own, and nobody it started.
+    /// Sends a signal to the test's private daemon, but not to its children.
     pub fn signal(&self, signal: Signal) {
         signal_process(self.service.as_ref().unwrap().child.id(), signal);
     }
 
-    /// Kills the daemon of the test's own and starts it again over the same folders.
+    /// Kills the test's private daemon, and starts it again with the same folders.
     pub async fn restart(&mut self) {
         let service = self.service.as_mut().unwrap();
         let _ = service.child.kill();
         let _ = service.child.wait();
-        // Its containerd died with it; a new one that finds either's number on disk waits for it.
+        // Docker's containerd died with it. A new daemon that finds the pid file of either would wait for that process.
         for left in
             ["pid", "exec/containerd/containerd.pid", "exec/containerd/containerd.sock", "podman.sock"]
         {
@@ -251,7 +253,7 @@ impl Engine {
         answers(&self.socket).await;
     }
 
-    /// Takes away what a test left.
+    /// Removes the containers, network and image that a test left behind.
     pub async fn clean(&self, owner: &str) {
         let options = || Some(RemoveContainerOptions { force: true, v: true, link: false });
         for name in self.names(owner).await {
@@ -270,14 +272,14 @@ async fn answers(socket: &Path) {
     .await;
 }
 
-/// With live restore: without it a Docker that comes back ends what ran.
+/// Starts dockerd with live restore. Without it, a restarted Docker stops the running containers.
 fn dockerd(folder: &Path) -> Child {
     let path = |name: &str| folder.join(name).display().to_string();
     let log = std::fs::File::options().create(true).append(true).open(folder.join("dockerd.log")).unwrap();
-    // The host's own settings are for the host's own Docker.
+    // An empty file keeps this daemon from reading the settings of the host's Docker.
     std::fs::write(folder.join("daemon.json"), "{}").unwrap();
-    // On a host network of its own: a Docker that is to have no bridge takes away the one it finds, and that may
-    // be the host's own Docker's.
+    // The daemon gets its own network namespace: with `--bridge none` it deletes the bridge that it finds, which may
+    // belong to the host's Docker.
     let mut command = Command::new("unshare");
     command
         .args(["--net", "dockerd"])
@@ -292,14 +294,15 @@ fn dockerd(folder: &Path) -> Child {
     command.spawn().unwrap()
 }
 
-/// A Podman service with everything in a folder of its own, as that account or as root.
+/// Starts a Podman service, as this account or as root, with all of its files in a temporary folder.
 fn podman(account: Option<&Account>) -> Service {
     let folder = tempfile::tempdir().unwrap();
     let at = folder.path().canonicalize().unwrap();
     std::fs::set_permissions(&at, std::fs::Permissions::from_mode(0o755)).unwrap();
     let path = |name: &str| at.join(name).display().to_string();
     let files = rustix::process::getrlimit(rustix::process::Resource::Nofile).maximum.unwrap_or(1 << 20);
-    // Without systemd: groups by path, events to a file. The usual limits on files are more than some hosts give.
+    // There is no systemd, so use cgroupfs and log events to a file. The default limit on open files exceeds what some
+    // hosts allow.
     let settings = format!(
         "[engine]\ncgroup_manager = \"cgroupfs\"\nevents_logger = \"file\"\nruntime = \"runc\"\nlock_type = \"file\"\ntmp_dir = \"{}\"\n\
          [network]\nnetwork_backend = \"netavark\"\n\
@@ -313,7 +316,7 @@ fn podman(account: Option<&Account>) -> Service {
         path("runroot"),
     );
     std::fs::write(at.join("storage.conf"), storage).unwrap();
-    // A registry on loopback, with any port, has no certificate.
+    // A registry on loopback has no certificate, whatever its port.
     let registries = "[[registry]]\nlocation = \"127.0.0.1\"\ninsecure = true\n";
     std::fs::write(at.join("registries.conf"), registries).unwrap();
     for name in ["tmp", "run", "home"] {
@@ -328,7 +331,8 @@ fn podman(account: Option<&Account>) -> Service {
     Service { child: podman_in(&at, account), folder }
 }
 
-/// An account may have those who watch over its containers find programs of its own first: these say as whom they ran.
+/// Writes wrappers for `sh` and `nsenter` that record the user id they run as. An account can put such programs on the
+/// `PATH` of the processes that monitor its containers.
 fn write_own_programs(at: &Path) {
     let folder = at.join("bin");
     let said = at.join("ran-as");
@@ -345,7 +349,7 @@ fn write_own_programs(at: &Path) {
     }
 }
 
-/// The service over a folder that is set up.
+/// Starts the Podman service in a prepared folder.
 fn podman_in(at: &Path, account: Option<&Account>) -> Child {
     let path = |name: &str| at.join(name).display().to_string();
     let log = std::fs::File::options().create(true).append(true).open(at.join("podman.log")).unwrap();
@@ -373,7 +377,7 @@ fn podman_in(at: &Path, account: Option<&Account>) -> Child {
     command.spawn().unwrap()
 }
 
-/// A small root file system with busybox under the names that tests use.
+/// Returns a tar archive of a small root file system, with busybox linked under the command names that the tests use.
 fn root_tar() -> Vec<u8> {
     let folder = tempfile::tempdir().unwrap();
     let root = folder.path().join("root");
@@ -402,7 +406,7 @@ fn root_tar() -> Vec<u8> {
     made.stdout
 }
 
-/// A folder that only the image's account `web` may enter, as the image of a database has one.
+/// Fills a folder that only the image's account `web` may enter, like the data folder of a database image.
 fn write_data_of_web(folder: &Path) {
     let seed = folder.join("seed");
     std::fs::write(&seed, "first\n").unwrap();
@@ -414,7 +418,7 @@ fn write_data_of_web(folder: &Path) {
     }
 }
 
-/// One plain question over a socket; the answer's text, as an error if it refuses.
+/// Sends one HTTP request over a Unix socket. Returns the response body, as an error if the request failed.
 async fn ask(socket: &Path, method: &str, path: &str, body: Vec<u8>) -> Result<String, String> {
     let stream = tokio::net::UnixStream::connect(socket).await.map_err(|error| error.to_string())?;
     let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream))

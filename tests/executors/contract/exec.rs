@@ -1,4 +1,4 @@
-//! An operator's command inside of an instance.
+//! Runs an operator's command inside an instance.
 
 use futures::StreamExt;
 use quorate_host::ports::{ExecCommand, ExecEvent, ExecWindow, RunningExec};
@@ -16,7 +16,7 @@ async fn begin(bed: &Bed, start: &StartInstance, script: &str, window: Option<Ex
     bed.all().exec_interface().start_exec(&start.id, command).await.unwrap()
 }
 
-/// Sends the input and ends it, if there is any. Returns the output, the errors and the end.
+/// Sends the input, if there is any, and closes stdin after it. Returns stdout, stderr and the exit status.
 async fn finish(running: RunningExec, input: &[u8]) -> (Vec<u8>, Vec<u8>, Result<i32, String>) {
     let RunningExec { events, mut stdin, .. } = running;
     let send = async move {
@@ -113,7 +113,7 @@ pub async fn a_slow_caller_gets_the_end_of_the_output(kind: Kind) {
         read_text(format!("/proc/{pid}/cmdline")).is_ok_and(|line| line.contains(&format!("\0{size}\0")))
     };
     let writer = until("the command writes", async || process_ids().into_iter().find(is_it)).await;
-    // The pauses are the slow caller: it keeps the engine's buffers full, and then outlasts the engine's patience.
+    // The pauses simulate a slow caller, which keeps the engine's buffers full and then outlasts the engine's timeout.
     let mut count = 0;
     while alive(writer) && count < size {
         let Some(ExecEvent::Stdout(bytes)) = running.events.next().await else {

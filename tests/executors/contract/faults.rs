@@ -1,4 +1,4 @@
-//! Engines that die, hang or come too late: daemons of the test's own.
+//! Engines that crash, hang or answer too late. The tests that disturb an engine use a private daemon.
 
 use quorate_host::ports::ExecutorError;
 use quorate_host::system::boot_now;
@@ -29,7 +29,7 @@ async fn a_podman_killed_under_load_loses_and_doubles_nothing() {
 
 async fn killed_under_load(mut bed: Bed) {
     let names: Vec<String> = (0..6).map(|at| format!("w{at}")).collect();
-    // Asked after through the engine: that nobody answers is no word of theirs.
+    // The check runs through the engine. An engine that does not answer must not make the instances unhealthy.
     let check = json!({"exec": {"command": ["true"]}, "interval": "50ms", "timeout": "20s", "failures": 1});
     for name in &names[..3] {
         let text = "while :; do echo x; sleep 0.05; done";
@@ -40,7 +40,7 @@ async fn killed_under_load(mut bed: Bed) {
     for name in &names[..3] {
         pids.push(bed.running(name).await);
     }
-    // Three more are being started as it dies.
+    // Three more instances are starting when the engine is killed.
     let starts: Vec<_> = names[3..].iter().map(|name| bed.plain(name, "1.5", "exec sleep 100")).collect();
     let (_, ()) = tokio::join!(
         futures::future::join_all(starts.iter().map(|start| bed.all().start_instance(start.clone()))),
@@ -67,7 +67,7 @@ async fn killed_under_load(mut bed: Bed) {
     }
     let back = boot_now();
     bed.engine.as_mut().unwrap().restart().await;
-    // Every one of them runs once, or is told not to have begun; and nothing is left that nobody knows of.
+    // Each instance must either run exactly once or report a failed start, and no unknown container may remain.
     until("all is settled", async || {
         let inventory = bed.all().list_slots();
         let settled = inventory.values().filter_map(|slot| slot.instance.as_ref()).all(|one| {
@@ -86,7 +86,7 @@ async fn killed_under_load(mut bed: Bed) {
     }
     for start in &starts {
         let name = start.id.slot.service.to_string();
-        // The same effect is given again, as a node does.
+        // Repeat each start that failed, as a node does.
         let again = match bed.instance(&name).map(|one| one.phase) {
             Some(InstancePhase::Running) => continue,
             _ => {
@@ -132,7 +132,7 @@ async fn an_engine_that_is_stuck_keeps_a_start_waiting_only_for_a_while_and_is_n
     let start = bed.plain("web", "1.5", "exec sleep 100");
     let error = bed.start(&start).await.unwrap_err().to_string();
     assert!(error.contains("docker could not prepare it: it does not answer"), "{error}");
-    // It is known not to run, whatever the engine does: it may go elsewhere.
+    // The instance is known not to run, whatever the engine does next, so it may be placed elsewhere.
     assert!(bed.failed("web").await.contains("look after docker"));
     bed.engine().signal(Signal::CONT);
     let again = quorate_model::effect::StartInstance { restart: 1, ..start };
@@ -145,7 +145,7 @@ async fn a_start_that_comes_after_its_deadline_does_not_run() {
     let bed = own().await;
     let mut start = bed.plain("web", "1.5", "echo ran; exec sleep 100");
     start.isolation = Isolation::Kill;
-    // The engine takes the start in, and does it only when the deadline has passed.
+    // The frozen engine receives the start, but handles it only after the deadline has passed.
     let until_then = boot_now() + Millis(1_200);
     bed.guard().renew_lease(until_then, Some(Millis(200))).await.unwrap();
     bed.engine().signal(Signal::STOP);
@@ -167,7 +167,7 @@ async fn a_start_that_comes_after_its_deadline_does_not_run() {
     assert_eq!(bed.output("web").await, "");
 }
 
-/// What a start through all of this takes on top of what the engine takes by itself.
+/// Measures how much time a start through the node and the guard adds to the engine's own start time.
 #[tokio::test]
 async fn starting_adds_little_to_the_engines_own_time() {
     let bed = Bed::with_long_lease(Kind::Docker).await;

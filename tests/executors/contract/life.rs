@@ -1,4 +1,4 @@
-//! A run from its start to its end.
+//! The life cycle of an instance, from its start to its exit.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use serde_json::json;
 use super::{Bed, Kind};
 use crate::rig::{alive, signal_process, slot, stop, until, until_so};
 
-/// Changes what a container is made of.
+/// Applies `change` to the container workload of a start.
 pub fn changed(mut start: StartInstance, change: impl FnOnce(&mut ContainerWorkload)) -> StartInstance {
     let mut spec = (*start.spec).clone();
     if let Workload::Container(one) = &mut spec.workload {
@@ -53,7 +53,7 @@ pub async fn one_starts_knows_who_it_is_and_stops(kind: Kind) {
     let state = bed.rig.layout.state_dir(&slot("web"), Some("state")).unwrap();
     assert_eq!(std::fs::read_to_string(state.join("file")).unwrap(), "here\n");
 
-    // The same start again changes nothing, another one is refused, an old token for ever.
+    // Repeating the start changes nothing. A different start is refused, and an old token is refused permanently.
     bed.start(&start).await.unwrap();
     assert_eq!(bed.running("web").await, pid);
     let other = bed.refused(bed.start(&bed.plain("web", "1.6", POLITE)).await);
@@ -104,9 +104,9 @@ pub async fn ends_are_told_apart(kind: Kind) {
         let reason = bed.exited(name).await;
         assert_eq!((reason.kind, reason.code, reason.signal), (kind, code, signal), "{name}");
     }
-    // An end stays on view, and its container goes once the guard has closed it.
+    // The exit stays in the report, but the container is removed once the guard has closed the run.
     bed.nothing_left().await;
-    // The next run in place is another container.
+    // A restart in place creates a new container.
     let mut again = bed.plain("three", "1.5", "echo again; exec sleep 100");
     again.restart = 1;
     bed.start(&again).await.unwrap();
@@ -127,7 +127,7 @@ pub async fn timed_one_that_ignores_the_signal_is_killed_after_its_grace(kind: K
     let took = boot_now().duration_since(begun);
     assert!(took >= Millis(650) && took < Millis(1_500), "killed after {took:?}");
     bed.emptied("web").await;
-    // No grace is a kill at once.
+    // A grace period of zero kills the instance immediately.
     bed.start(&bed.plain("web", "1.7", stubborn)).await.unwrap();
     let pid = bed.running("web").await;
     bed.all().stop_instance(stop("web", "1.8", 0)).await.unwrap();
@@ -148,7 +148,7 @@ pub async fn it_outlives_the_node_and_the_guard(kind: Kind) {
     bed.says("web", "line 80\n").await;
     bed.kill_guard().await;
     assert_eq!(bed.running("web").await, pid);
-    // An effect that is given once more after all of that.
+    // Repeating the start after both restarts must not start a second copy.
     bed.start(&start).await.unwrap();
     let all = bed.says("web", "line 160\n").await;
     for (at, line) in all.lines().enumerate() {
@@ -202,7 +202,7 @@ pub async fn programs_run_inside_leave_nothing(kind: Kind) {
         let command = ["/bin/sh", "-c", text].map(str::to_owned);
         executor.exec_command(&bed.owner, &run, &command).await
     };
-    // Those inside, and those of the engine that serve this container.
+    // `around` lists the processes inside the container, and the engine's helper processes for it.
     let id = bed.inspect(&start).await.id.unwrap();
     let around = || {
         let space = |pid: u32| std::fs::read_link(format!("/proc/{pid}/ns/pid")).ok();
@@ -227,7 +227,7 @@ pub async fn programs_run_inside_leave_nothing(kind: Kind) {
     let why = exec("echo no; exit 7").await.unwrap_err();
     assert_eq!(why, "/bin/sh ended with 7: no");
     assert!(exec("exec /not/there").await.is_err());
-    // One that is given up goes with all it started.
+    // Cancelling a command kills it and all of its children.
     let endless = exec("sleep 90 & echo $$ > /tmp/begun; sleep 91");
     let begun = until_so("it is begun", || around().len() >= before.len() + 2);
     tokio::select! {
@@ -241,7 +241,7 @@ pub async fn the_check_of_an_image_counts_where_there_is_no_other(kind: Kind) {
     let bed = Bed::new(kind).await;
     let engine = bed.engine();
     let health = "HEALTHCHECK --interval=1s --timeout=2s CMD echo fine";
-    // Under the same tag: it goes with the engine's image.
+    // The tag is reused, so that the cleanup removes this image too.
     engine.import(&engine.image, &["ENV PATH=/bin", health]).await;
     bed.start(&bed.plain("web", "1.5", "exec sleep 100")).await.unwrap();
     assert!(bed.healthy("web").await.health_detail.contains("fine"));
@@ -253,7 +253,8 @@ pub async fn an_image_says_by_which_signal_it_is_stopped(kind: Kind) {
     let text = "trap 'exit 0' INT; trap 'echo still busy' TERM; echo ready; while :; do usleep 20000; done";
     bed.start(&bed.plain("web", "1.5", text)).await.unwrap();
     bed.says("web", "ready\n").await;
-    // Longer than anything is waited for here: by SIGTERM it would not end.
+    // The instance survives SIGTERM and the grace period outlasts the wait below, so only the image's signal can stop
+    // it in time.
     bed.all().stop_instance(stop("web", "1.6", 120_000)).await.unwrap();
     bed.emptied("web").await;
 }
@@ -283,7 +284,7 @@ pub async fn strays_are_taken_away(kind: Kind) {
     })
     .await;
     assert_eq!(bed.running("web").await, pid);
-    // One that somebody else takes away is told as gone.
+    // A container that somebody else removes is reported as exited.
     let options = bollard::query_parameters::RemoveContainerOptions { force: true, v: true, link: false };
     let own = bed.container(&bed.plain("web", "1.5", ""));
     bed.engine().docker.remove_container(&own, Some(options)).await.unwrap();
@@ -348,7 +349,7 @@ pub async fn the_engine_has_exactly_what_the_description_says(kind: Kind) {
     let mount =
         found.mounts.unwrap().into_iter().find(|one| one.destination.as_deref() == Some("/given")).unwrap();
     assert_eq!((mount.source.as_deref(), mount.rw), (folder.path().to_str(), Some(false)));
-    // Where the guard can end it: its deadline is held twice.
+    // The container is in a control group that the guard can kill, so both guard and twin enforce its deadline.
     let groups = std::fs::read_to_string(format!("/proc/{pid}/cgroup")).unwrap();
     assert!(groups.contains(&format!("/quorate/{}/web.0/", bed.owner)), "{groups}");
     until("it is armed", async || bed.instance("web")?.armed.then_some(())).await;

@@ -1,4 +1,4 @@
-//! Limits that bite, and those that nobody keeps.
+//! Resource limits: those that are enforced, and those that the host cannot enforce.
 
 use quorate_model::observation::{ExecutorFact, ExitKind};
 use quorate_model::spec::ExecutorKind;
@@ -9,11 +9,11 @@ use serde_json::json;
 use super::{Bed, Kind};
 use crate::rig::{group_file, until};
 
-/// Takes 64 MB at once, which is quick also where the processor is emulated.
+/// Allocates 64 MB at once, which is quick even on an emulated processor.
 const HOG: &str = "sleep 0.2; exec busybox dd if=/dev/zero of=/dev/null bs=64M count=1";
 const SPIN: &str = "while :; do :; done";
 
-/// The bed, if such a limit is kept there.
+/// Returns a test bed. Fails the test if the executor cannot enforce this limit.
 async fn able(kind: Kind, limit: &str) -> Bed {
     let bed = Bed::new(kind).await;
     let word = format!("limit:{limit}");
@@ -29,18 +29,18 @@ pub async fn one_that_takes_too_much_memory_is_told_so(kind: Kind) {
     bed.start(&bed.script("hog", "1.5", HOG, json!({}), json!({"memory_limit": 32}))).await.unwrap();
     let reason = bed.exited("hog").await;
     assert_eq!(reason.kind, ExitKind::OutOfMemory, "{reason:?}");
-    // Below its limit it lives, and an end by the same signal is not taken for that.
+    // An instance below its limit keeps running, and a SIGKILL from elsewhere is not reported as out of memory.
     let lean = "exec sleep 100";
     bed.start(&bed.script("lean", "1.5", lean, json!({}), json!({"memory_limit": 32}))).await.unwrap();
     crate::rig::signal_process(bed.running("lean").await, rustix::process::Signal::KILL);
     assert_eq!(bed.exited("lean").await.kind, ExitKind::Signaled);
 }
 
-/// What a process's control group was given, as the kernel counts it.
+/// The CPU time of a process's control group, as the kernel counts it.
 #[derive(Debug)]
 struct Given {
     used_us: u64,
-    /// Periods in which it wanted to run, and those in which its limit held it back.
+    /// The number of periods in which the group was runnable. `held_back` counts those in which it was throttled.
     periods: u64,
     held_back: u64,
 }
@@ -82,14 +82,15 @@ pub async fn timed_a_quarter_of_a_core_is_a_quarter(kind: Kind) {
         "{kind:?}: {} thousandths of a core, held back in {held_back} of {periods} periods",
         used / passed
     );
-    // Never more than a quarter; and before a quarter is used the limit holds nobody back, though others may.
+    // The group never gets more than a quarter, and is throttled only after using a quarter. Other load may leave it
+    // less.
     assert!(used <= periods * QUARTER_US * 11 / 10, "{used} us in {periods} periods");
     assert!(used >= held_back * QUARTER_US * 9 / 10, "{used} us, held back in {held_back} periods");
     assert!(used <= passed * 275, "{used} us in {passed} ms");
     assert!(bed.instance("spin").unwrap().unenforced.is_empty());
 }
 
-/// Without root's rights there are no control groups of version 1 to be limited by.
+/// A rootless engine cannot use cgroup v1, so on such a host its limits are reported as unenforced.
 pub async fn what_is_not_kept_is_named(kind: Kind) {
     let bed = Bed::new(kind).await;
     let limits = json!({"cpu_limit": 0.25, "memory_limit": 32, "pids_limit": 20});

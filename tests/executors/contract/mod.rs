@@ -1,5 +1,5 @@
-//! The contract of an executor, kept by native processes and by containers of Docker and Podman, rootful and
-//! rootless: one suite, asked as a node asks, seen on the host and in the engine.
+//! The contract of an executor, for native processes and for containers of Docker and of rootful and rootless Podman.
+//! One suite sends the requests that a node sends, and checks the results on the host and in the engine.
 
 mod bed;
 pub mod engines;
@@ -15,7 +15,7 @@ mod stacks;
 use bed::Bed;
 use engines::{Engine, Kind};
 
-/// Each point of the contract as a test of each kind.
+/// Generates one test for each listed kind of executor and point of the contract.
 macro_rules! contract {
     ($($kind:ident $module:ident: $($part:ident::$point:ident)+;)+) => {
         $(mod $module {

@@ -1,4 +1,4 @@
-//! What a run writes, read by its node.
+//! Reading an instance's output through its node.
 
 use quorate_host::ports::InstanceLogStart;
 
@@ -13,7 +13,7 @@ pub async fn it_is_read_by_its_end_and_followed(kind: Kind) {
     bed.says("web", "err 49\n").await;
     let tail = bed.logs("web", InstanceLogStart::LastLines(2)).await;
     assert_eq!(String::from_utf8(tail.bytes).unwrap().lines().count(), 2);
-    // From where the last piece ended, until all is there.
+    // Each read continues at the end of the previous chunk.
     let mut at = 0;
     let mut all = Vec::new();
     until("all of it is read", async || {
@@ -31,7 +31,7 @@ pub async fn it_is_read_by_its_end_and_followed(kind: Kind) {
         let wanted: Vec<String> = (0..50).map(|at| format!("{device} {at}")).collect();
         assert_eq!(lines, wanted);
     }
-    // What it said stays readable after its container is gone.
+    // The output stays readable after the container is removed.
     bed.nothing_left().await;
     assert_eq!(bed.output("web").await, all);
 }

@@ -1,4 +1,4 @@
-//! Images that an engine pulls from a registry of the test's own, on loopback, which lets in one account only.
+//! Pulls images from a test registry on loopback that accepts only one account.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -21,11 +21,11 @@ use sha2::{Digest, Sha256};
 use super::life::changed;
 use super::{Bed, Kind};
 
-/// In standard base64 this and what stands around it has characters that the alphabet for URLs has not.
+/// The standard base64 encoding of this login, and of the JSON around it, has characters that URL-safe base64 lacks.
 const LOGIN: &str = "jörg:p~~~???>>>ÿÿÿ";
 const MANIFEST: &str = "application/vnd.oci.image.manifest.v1+json";
 
-/// What a registry has, by digest, and what it is asked for.
+/// The registry's manifest, its blobs by digest, and the number of requests with a wrong login.
 struct Registry {
     manifest: Vec<u8>,
     blobs: BTreeMap<String, Vec<u8>>,
@@ -37,7 +37,7 @@ fn digest(bytes: &[u8]) -> String {
     format!("sha256:{hex}")
 }
 
-/// A layer with one file of this size.
+/// Returns a layer with one file of this size.
 fn layer(folder: &Path, name: &str, size: usize) -> Vec<u8> {
     std::fs::write(folder.join(name), vec![b'x'; size]).unwrap();
     Command::new("tar").arg("-C").arg(folder).args(["-cf", "-", name]).output().unwrap().stdout
@@ -89,7 +89,8 @@ async fn answer(State(registry): State<Arc<Registry>>, uri: Uri, headers: Header
     }
 }
 
-/// A login for the very repository, one for all others of the registry, and how far the pull is until its end.
+/// The repository's own login takes precedence over the registry's general login, and progress is reported up to the
+/// last layer.
 pub async fn it_is_pulled_with_the_login_of_its_repository(kind: Kind) {
     let bed = Bed::new(kind).await;
     let registry = Arc::new(Registry::new());
@@ -117,7 +118,7 @@ pub async fn it_is_pulled_with_the_login_of_its_repository(kind: Kind) {
     let said = said.into_inner().unwrap();
     println!("{kind:?}: {said:#?}");
     assert_eq!((pulled, *registry.strangers.lock().unwrap()), (Ok(()), 0));
-    // Podman counts the image's description as one more layer.
+    // Podman counts the image's configuration as one more layer.
     let last = if kind == Kind::Docker { "layer 2 of 2" } else { "layer 3 of 3" };
     assert!(said.last().unwrap().contains(last), "{said:?}");
 }

@@ -1,4 +1,4 @@
-//! What is wrong with a description is said by the name of its field, before anything is begun.
+//! An invalid service is refused before anything starts, with an error that names the wrong field.
 
 use std::net::TcpListener;
 use std::sync::Arc;
@@ -69,7 +69,7 @@ async fn an_engine_that_is_not_there_is_told_with_a_remedy() {
     let remote = ContainerExecutor::new(ContainerEngine::Docker, access(&[], Some("tcp://far:2375")));
     let why = remote.survey_engine().await.unwrap_err();
     assert!(why.why.contains("tcp://far:2375") && why.remedy.contains("on the engine's host"), "{why:?}");
-    // One that is not what it is taken for.
+    // The socket that is configured for Podman belongs to Docker.
     let bed = Bed::new(Kind::Docker).await;
     let docker = bed.engine().socket.display().to_string();
     let wrong = Arc::new(ContainerExecutor::new(ContainerEngine::Podman, access(&[&docker], None)));

@@ -1,4 +1,4 @@
-//! What a stack of containers needs: names, volumes, and the options of Compose.
+//! The features that a stack of containers needs: host names, volumes, and the options of Compose.
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use super::{Bed, Kind};
 use crate::rig::{stop, until};
 
-/// A script in a container of the group `shop`, with these keys under `spec`.
+/// Describes a script in a container of the group `shop`, with these keys under `spec`.
 fn describe(bed: &Bed, name: &str, token: &str, script: &str, keys: Value) -> StartInstance {
     let start = bed.plain(name, token, "");
     let command = ["sh", "-c", &format!("{script}; echo done {token}; exec sleep 1000")];
@@ -29,7 +29,7 @@ fn describe(bed: &Bed, name: &str, token: &str, script: &str, keys: Value) -> St
     }
 }
 
-/// Starts the script, and returns the slot's output once the script is through.
+/// Starts the script, and returns the slot's output once the script has finished.
 async fn run(bed: &Bed, name: &str, token: &str, script: &str, keys: Value) -> String {
     bed.start(&describe(bed, name, token, script, keys)).await.unwrap();
     bed.says(name, &format!("done {token}")).await
