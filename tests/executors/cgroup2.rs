@@ -1,4 +1,4 @@
-//! The same tests once more where there is nothing but version 2 of control groups.
+//! Runs some of the tests again in a guest that has only cgroup v2.
 
 use std::fs;
 use std::path::Path;
@@ -26,8 +26,8 @@ fn limits_and_ends_hold_where_there_is_only_version_2() {
     guest.run("", &TESTS);
 }
 
-/// What a rootless Podman and the systemd of its account need. Its runtime is the one in C: emulated, the other takes
-/// a quarter of a minute for a start.
+/// The programs that a rootless Podman and its account's systemd need. The runtime is crun, because runc takes 15 s to
+/// start a container under emulation.
 const PROGRAMS: [&str; 8] =
     ["podman", "conmon", "crun", "newuidmap", "newgidmap", "dbus-daemon", "setpriv", "tar"];
 const UNSEEN: [&str; 2] = ["/usr/lib/systemd/systemd", "/usr/lib/podman/netavark"];
@@ -38,8 +38,8 @@ const SETTINGS: [&str; 4] = [
     "/etc/containers/registries.conf",
 ];
 
-/// What the host's systemd does as an account logs in: it gets a part of the tree, a folder and a systemd of its own.
-/// There is memory enough for what Podman would collect, which takes it a quarter of its time.
+/// Does what systemd does at a login: gives the account a cgroup subtree, a runtime folder and its own systemd. `GOGC`
+/// is raised because garbage collection takes a quarter of Podman's time, and the guest has enough memory.
 const SESSION: &str = "
 U=1001; G=/sys/fs/cgroup
 for part in user.slice user-$U.slice user@$U.service; do
@@ -81,7 +81,7 @@ fn limits_of_a_rootless_podman_hold_where_there_is_only_version_2() {
     for path in ["/etc/subuid", "/etc/subgid"] {
         guest.write(path, "quorate-rootless:100000:65536\n");
     }
-    // The guest's kernel brings no file systems but those in memory. Filters of system calls are slow to make there.
+    // The guest's kernel has only in-memory file systems. Seccomp filters are slow to build under emulation.
     guest.write("/etc/containers/storage.conf", "[storage]\ndriver = \"vfs\"\n");
     guest.write(
         "/etc/containers/containers.conf",

@@ -1,4 +1,4 @@
-//! The lease's deadlines: held by the guard alone, with the node gone, frozen or restarted.
+//! The guard enforces lease deadlines by itself, while the node is gone, frozen or restarted.
 
 use std::time::{Duration, Instant};
 
@@ -11,7 +11,7 @@ use rustix::process::Signal;
 
 use crate::rig::{Rig, alive, script, signal_process, until_so};
 
-/// Later than this no deadline is met, however busy the machine; the kill itself takes some ten milliseconds.
+/// The longest allowed delay after a deadline, even on a busy machine. The kill itself takes tens of milliseconds.
 const LATE: Millis = Millis(1_000);
 
 const DEAF: &str = "trap '' TERM; while :; do sleep 0.01; done";
@@ -49,7 +49,7 @@ async fn timed_the_guard_ends_what_may_not_stay_with_no_node_there() {
         assert_eq!(rig.exited(name).await.kind, ExitKind::LeaseExpired, "{name}");
     }
     assert_eq!(rig.running("critical").await, pids[3]);
-    // A crashed critical one starts again in place without a lease, but nothing else does.
+    // A crashed critical instance may restart in place without a lease, but no other instance may start.
     signal_process(pids[3], Signal::KILL);
     assert_eq!(rig.exited("critical").await.kind, ExitKind::Signaled);
     let mut again = script("critical", "1.5", "exec sleep 100");
@@ -111,7 +111,7 @@ async fn a_node_that_comes_back_counts_its_renewals_on() {
     }
     rig.node_goes().await;
     rig.node_comes().await;
-    // Were it taken for an old one, the instance would end with the first lease.
+    // If the guard took this renewal for a stale one, it would stop the instance when the earlier lease expires.
     let until: BootMs = rig.renew_for(30_000).await;
     let old = boot_now() + Millis(2_500);
     until_so("the older lease is over", || boot_now() > old).await;

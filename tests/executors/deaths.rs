@@ -1,4 +1,4 @@
-//! Deaths of the guard, the node and whoever holds them: what has to go on does, with its processes.
+//! The guard, the node or the process that holds their pipe dies. Instances that must survive keep their processes.
 
 use quorate_host::ports::{ExecutorError, Guard};
 use quorate_host::system::boot_now;
@@ -10,7 +10,7 @@ use serde_json::json;
 
 use crate::rig::{PATIENCE, QUORATE, Rig, alive, script, service, signal_process, slot, stop, until_so};
 
-/// Kills the guard; returns when the next one answers.
+/// Kills the guard, and waits until its replacement answers.
 async fn kill_guard(rig: &Rig) {
     let mut status = rig.guard().subscribe_status();
     let before = status.borrow_and_update().clone();
@@ -35,7 +35,7 @@ async fn a_killed_guard_is_replaced_and_adopts_what_runs() {
         assert_eq!(rig.slot("done").await.unwrap().highest_token, "1.7".parse().unwrap());
         let error = rig.start(&script("done", "1.6", "exit 0")).await.unwrap_err();
         assert!(matches!(error, ExecutorError::StaleToken { .. }), "{error}");
-        // Nobody is told how an adopted one ends; that it ended is seen.
+        // The new guard is not the parent of an adopted process, so it sees the exit but not the exit status.
         signal_process(pid, Signal::KILL);
         assert_eq!(rig.exited("web").await.kind, ExitKind::Lost, "{track}");
         rig.start(&script("next", "1.9", "exec sleep 100")).await.unwrap();
@@ -51,7 +51,7 @@ async fn a_killed_guard_is_replaced_and_adopts_what_runs() {
 async fn a_program_whose_name_is_cut_in_a_letter_is_taken_over_and_asked_to_end() {
     for track in ["auto", "processes"] {
         let rig = Rig::with(&["--track", track]).await;
-        // The kernel keeps 15 bytes of it, which are seven letters and a half.
+        // The kernel truncates a process name to 15 bytes, which is seven and a half of these letters.
         let program = rig.layout.root().join("сервисный");
         std::fs::copy("/bin/sh", &program).unwrap();
         let text = "trap 'echo asked; exit 0' TERM; echo ready; while :; do sleep 0.01; done";
@@ -121,14 +121,14 @@ async fn timed_once_let_go_nothing_is_left() {
     rig.start(&script("web", "1.5", text)).await.unwrap();
     let pid = rig.running("web").await;
     let guard = rig.guard_pid();
-    // The node is frozen or gone: the guard has to see to it alone.
+    // The node may be frozen or gone, so the guard has to clean up by itself.
     rig.node_goes().await;
     rig.let_go();
     let begun = boot_now();
     let name =
         format!("{:016x}", xxhash_rust::xxh3::xxh3_64(rig.layout.root().as_os_str().as_encoded_bytes()));
     let folders = ["/sys/fs/cgroup/unified/quorate", "/sys/fs/cgroup/quorate", "/run/quorate"];
-    // Guard and twin both leave; the last of them takes the folders away.
+    // Guard and twin both exit, and the last of them removes the folders.
     let left = || folders.iter().any(|folder| std::path::Path::new(folder).join(&name).exists());
     until_so("all is gone", || !alive(pid) && !alive(guard) && !left()).await;
     assert!(boot_now() < begun + Millis(5_000));
@@ -172,7 +172,7 @@ async fn one_data_directory_has_one_guard_and_one_node() {
     assert!(!second.status.success());
     let error = String::from_utf8_lossy(&second.stderr).into_owned();
     assert!(error.contains("another guard holds"), "{error}");
-    // A second node finds the session taken; strangers and garbage do no harm.
+    // The guard closes connections that send garbage, and the node's session keeps working.
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     let socket = rig.layout.guard_socket();
     for garbage in [&b"GET / HTTP/1.1\r\n\r\n"[..], &[0xff; 64], &[9, 0, 0, 0, 1]] {

@@ -1,5 +1,5 @@
-//! Folders that a service may write to, on a host that others use: what it puts there leads the guard nowhere, and other
-//! accounts do not get at it.
+//! Folders that a service can write to, on a shared host. The guard never follows links that the service puts there,
+//! and other accounts cannot read the files.
 
 use std::fs;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, chown, symlink};
@@ -14,7 +14,7 @@ use serde_json::json;
 
 use crate::rig::{Rig, service, slot};
 
-/// Accounts without an entry anywhere: of the service, and of somebody else on the host.
+/// User ids without an account entry: one for the service, and one for another user of the host.
 const OWN: u32 = 60_001;
 const OTHER: u32 = 60_002;
 
@@ -27,7 +27,7 @@ fn owner(path: &Path) -> u32 {
     fs::symlink_metadata(path).unwrap().uid()
 }
 
-/// Can that account read a file, or list a folder?
+/// True if this user can read the file or list the folder.
 fn reads(uid: u32, path: &Path) -> bool {
     let id = uid.to_string();
     let mut command = Command::new("setpriv");
@@ -47,7 +47,7 @@ async fn a_link_in_place_of_the_state_folder_gives_nothing_away() {
         rig.start(&run("1.5", dir, &text)).await.unwrap();
         let end = rig.exited("web").await;
         if end.kind != ExitKind::Completed {
-            // Not even the service can do that there.
+            // In this layout the service itself lacks the permission to replace the folder.
             assert_eq!(replaced, "a/b");
             continue;
         }
@@ -115,7 +115,7 @@ async fn what_an_account_writes_is_closed_to_others_and_its_output_open_to_itsel
     let file = own.join("data/file");
     assert!(reads(OWN, &file) && reads(OWN, &own));
     assert!(!reads(OTHER, &file) && !reads(OTHER, &own) && !reads(OTHER, &own.join("data")));
-    // What it opens itself stays open.
+    // If the service opens its folder to others, the next start leaves it open.
     fs::set_permissions(&own, fs::Permissions::from_mode(0o755)).unwrap();
     rig.start(&run("1.6", "data", "exit 0")).await.unwrap();
     assert_eq!(rig.exited("web").await.kind, ExitKind::Completed);

@@ -1,5 +1,5 @@
-//! Small emulated guests with nothing but version 2 of control groups, whose first process runs tests of this very
-//! binary. Hosts with both versions have their limits in version 1.
+//! Small emulated guests that have only cgroup v2, and whose init process runs tests of this binary. They are needed
+//! because a host with both versions enforces limits through v1.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -13,21 +13,22 @@ use tempfile::TempDir;
 
 use crate::rig::QUORATE;
 
-/// Emulated, a run takes some ten times as long as on the host, and up to three times that on a busy one.
+/// The guest's timeout in seconds. An emulated run is about ten times slower than a native one, and up to thirty times
+/// on a busy host.
 const PATIENCE: &str = "420";
 
-/// On a busy host its first look at the timer fails. What it says of a kill, and its care for a processor that is none,
-/// would take it seconds.
+/// The kernel's arguments. Its timer check fails on a busy host. Logging a kill, and mitigations that an emulated
+/// processor does not need, would cost seconds.
 const KERNEL: &str = "console=ttyS0 quiet loglevel=1 panic=1 no_timer_check mitigations=off cgroup_no_v1=all";
 
-/// The files that a guest finds.
+/// The kernel and the root file system of a guest.
 pub struct Guest {
     kernel: PathBuf,
     folder: TempDir,
 }
 
 impl Guest {
-    /// With busybox, the program and this binary.
+    /// Creates a guest with busybox, the program under test and this test binary.
     pub fn new() -> Self {
         let kernel = parts().join("guest-kernel/vmlinuz");
         let able = |program: &str| Command::new(program).arg("--help").output().is_ok();
@@ -67,14 +68,14 @@ impl Guest {
         fs::write(path, text).unwrap();
     }
 
-    /// A file of this host's, with the rights it has here.
+    /// Copies a file of this host into the guest, with its permissions.
     pub fn put(&self, from: &Path, to: &Path) {
         let to = self.inside(to);
         fs::create_dir_all(to.parent().unwrap()).unwrap();
         fs::copy(from, &to).unwrap_or_else(|error| panic!("{}: {error}", from.display()));
     }
 
-    /// A program with all that it is linked with.
+    /// Copies a program and its shared libraries into the guest.
     pub fn program(&self, program: &Path) {
         self.put(program, program);
         for library in libraries(program) {
@@ -84,7 +85,7 @@ impl Guest {
         }
     }
 
-    /// Starts it, has it run `before` and then each of the tests; what it said, once all of them have passed.
+    /// Boots the guest, runs `before` and then each test, and checks that all tests pass. Returns the console output.
     pub fn run(&self, before: &str, tests: &[&str]) -> String {
         let begun = std::time::Instant::now();
         let said = self.boot(before, tests);
@@ -96,7 +97,7 @@ impl Guest {
         said
     }
 
-    /// Starts it, has it run `before` and then each of the tests; all that it said until it was off or reset.
+    /// Boots the guest, and runs `before` and then each test. Returns the console output up to the power-off or reset.
     pub fn boot(&self, before: &str, tests: &[&str]) -> String {
         let own = std::env::current_exe().unwrap();
         let each: String = tests
@@ -108,7 +109,7 @@ impl Guest {
                 )
             })
             .collect();
-        // Containers change their root, which the kernel refuses below the one that it has unpacked.
+        // Containers call `pivot_root`, which the kernel refuses on the initramfs, so init first moves to a bind mount.
         let init = "#!/bin/sh\nB=/bin/busybox; $B mount --bind / /mnt; cd /mnt\n\
                     $B mount --move . /; exec $B chroot . /main\n";
         let main = format!(
@@ -144,13 +145,13 @@ impl Guest {
     }
 }
 
-/// Where this host has a program.
+/// Returns the path of a program on this host.
 pub fn which(program: &str) -> PathBuf {
     let found = Command::new("sh").args(["-c", &format!("command -v {program}")]).output().unwrap();
     PathBuf::from(String::from_utf8_lossy(&found.stdout).trim())
 }
 
-/// What the loader maps for a program, itself included.
+/// Returns the shared libraries of a program, including the dynamic loader.
 fn libraries(program: &Path) -> BTreeSet<PathBuf> {
     let listed = Command::new("ldd").arg(program).output().unwrap();
     let words = String::from_utf8_lossy(&listed.stdout).into_owned();

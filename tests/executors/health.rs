@@ -1,5 +1,5 @@
-//! The executor of native processes over a real guard: its inventory, its wake-ups, and health checks of
-//! every kind against a real workload.
+//! The process executor with a real guard: its inventory, its change notifications, and every kind of health check
+//! against a real workload.
 
 use std::net::TcpListener;
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 
 use crate::rig::{PATIENCE, QUORATE, Rig, alive, script, service, signal_process, slot, stop, until};
 
-/// The executor on the rig's guard, which it takes over.
+/// Creates an executor that takes over the rig's connection to the guard.
 pub async fn executor(rig: &mut Rig) -> (Instances, Arc<GuardClient>) {
     let guard = Arc::new(rig.client.take().unwrap());
     let executor =
@@ -36,7 +36,7 @@ fn instance(executor: &Instances, name: &str) -> Option<InstanceReport> {
     executor.list_slots().remove(&slot(name))?.instance
 }
 
-/// Waits for that health, by the executor's own wake-ups.
+/// Waits until an instance has this health. It relies on the executor's change notifications and does not poll.
 pub async fn comes_to(executor: &Instances, name: &str, health: Health) -> InstanceReport {
     let mut changes = executor.subscribe_changes();
     let seen = async {
@@ -136,7 +136,7 @@ async fn timed_an_exit_wakes_the_node_at_once_and_a_stop_is_seen_when_it_is_answ
             changes.changed().await.unwrap();
         }
     };
-    // Well below the round in which use is asked for.
+    // This timeout is well below the interval of usage polling, so only a notification can meet it.
     tokio::time::timeout(std::time::Duration::from_millis(700), exited).await.unwrap();
     executor.stop_instance(stop("web", "1.6", 0)).await.unwrap();
     let slots = executor.list_slots();

@@ -1,4 +1,4 @@
-//! `before_start` and `after_stop` under the real guard.
+//! Tests `before_start` and `after_stop` hooks with the real guard.
 
 use quorate_model::effect::{Isolation, StartInstance};
 use quorate_model::observation::{ExitKind, InstancePhase};
@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use crate::rig::{Rig, alive, service, slot, stop, until, until_so};
 
-/// Writes a word to the instance's file `steps`, and then continues with `rest`.
+/// Returns a command that appends a word to the instance's file `steps`, and then runs `rest`.
 fn step(word: &str, rest: &str) -> Value {
     json!(["sh", "-c", format!("printf '{word} ' >> steps; {rest}")])
 }

@@ -1,4 +1,4 @@
-//! HTTP checks against servers that answer only to their name, redirect, or speak TLS with a certificate of their own.
+//! HTTP checks against servers that require their own host name, redirect, or use a self-signed certificate.
 
 use std::sync::Arc;
 
@@ -25,7 +25,7 @@ fn self_signed_tls() -> TlsAcceptor {
     TlsAcceptor::from(Arc::new(builder.with_single_cert(certificates, key).unwrap()))
 }
 
-/// A server on a free port, for as long as the runtime lives. Every page but the login page leads to that.
+/// Starts a server that lives as long as the runtime, and returns its port. Unknown pages redirect to the login page.
 async fn serve(tls: Option<TlsAcceptor>) -> u16 {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let port = listener.local_addr().unwrap().port();
@@ -48,7 +48,7 @@ async fn answer(mut stream: impl AsyncRead + AsyncWrite + Unpin) {
     let mut request = Vec::new();
     while !request.ends_with(b"\r\n\r\n") {
         match stream.read_u8().await {
-            // No request begins so: somebody tries TLS on a plain port.
+            // No HTTP request starts with this byte: the client is attempting a TLS handshake on a plain port.
             Ok(22) if request.is_empty() => {
                 let _ = stream.read(&mut [0; 16_384]).await;
                 break;

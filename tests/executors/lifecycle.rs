@@ -1,4 +1,4 @@
-//! Starting and stopping: what is accepted, what is refused, and what an end is called.
+//! Starting and stopping instances: which requests are accepted or refused, and how exits are classified.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -23,7 +23,7 @@ async fn an_instance_runs_stops_within_its_grace_and_leaves_its_token() {
     let pid = rig.running("web").await;
     assert!(alive(pid));
     assert_eq!(rig.slot("web").await.unwrap().highest_token, start.id.token);
-    // The same again changes nothing.
+    // Repeating the start changes nothing.
     rig.start(&start).await.unwrap();
     assert_eq!(rig.running("web").await, pid);
     rig.stop(stop("web", "1.6", 10_000)).await;
@@ -82,7 +82,7 @@ async fn ends_are_told_apart_and_stay_on_view() {
         let reason = rig.exited(name).await;
         assert_eq!((reason.kind, reason.code, reason.signal), (kind, code, signal), "{name}");
     }
-    // The same start is over; the next in place is another run.
+    // Repeating a start that has exited does nothing. Only a higher restart count begins a new run.
     let mut again = script("bad", "1.5", "exec sleep 100");
     rig.start(&again).await.unwrap();
     assert!(matches!(rig.instance("bad").await.unwrap().phase, InstancePhase::Exited(_)));
@@ -218,7 +218,7 @@ async fn a_copied_state_is_moved_into_place_before_the_start() {
     rig.running("web").await;
     assert_eq!(fs::read_to_string(old.join("counter")).unwrap(), "41");
     assert!(!old.join("stale").exists() && !staging.exists());
-    // Once gone for good, nothing of it stays.
+    // The slot's folders can be removed only after the instance has stopped, and then nothing of the slot remains.
     let error = rig.guard().remove_slot_folders(slot("web")).await.unwrap_err();
     assert!(matches!(error, ExecutorError::StillRunning { .. }), "{error}");
     rig.stop(stop("web", "1.6", 0)).await;
@@ -246,7 +246,7 @@ async fn a_start_without_a_live_lease_is_refused() {
     rig.running("web").await;
 }
 
-/// A program that runs quorate as nobody, from a place that nobody may enter.
+/// Writes a script that runs quorate as the user `nobody`, in a folder that this user can enter. Returns its path.
 fn as_nobody(folder: &Path) -> PathBuf {
     use std::os::unix::fs::PermissionsExt;
     let open = |path: &Path| fs::set_permissions(path, fs::Permissions::from_mode(0o755)).unwrap();
@@ -254,7 +254,7 @@ fn as_nobody(folder: &Path) -> PathBuf {
     fs::copy(QUORATE, folder.join("quorate")).unwrap();
     let program = folder.join("as-nobody");
     let quorate = folder.join("quorate").display().to_string();
-    // The node makes the data directory; here its owner has to be somebody else.
+    // The node creates the data directory as root, so the script hands it to `nobody`.
     let text = format!(
         "#!/bin/sh\nfor last; do :; done\ncase \"$*\" in *--detach*) \
          d=$(echo \"$*\" | sed 's/.*--data-dir \\([^ ]*\\).*/\\1/'); mkdir -p \"$d\"; chown nobody \"$d\";; esac\n\
@@ -307,7 +307,7 @@ async fn a_copied_state_is_not_lost_to_a_start_that_fails_before_it_was_in_place
     let mut start = run(json!({"user": "no-such-account"}));
     start.state_from = Some(OperationId(9));
     rig.start(&start).await.unwrap_err();
-    // A start in place names no copy any more.
+    // A restart in place no longer refers to the staged copy.
     let mut again = run(json!({}));
     again.restart = 1;
     rig.start(&again).await.unwrap();

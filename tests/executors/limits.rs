@@ -1,4 +1,4 @@
-//! Limits that bite, by whatever control groups this host has.
+//! Resource limits are enforced through whichever version of control groups this host has.
 
 use quorate_host::ports::Guard;
 use quorate_model::observation::{ExitKind, InstancePhase};
@@ -7,7 +7,7 @@ use serde_json::json;
 
 use crate::rig::{QUORATE, Rig, group_file, service, until};
 
-/// The rig.
+/// Returns a rig. Fails the test if the guard cannot enforce this limit.
 async fn able(what: &str) -> Rig {
     let rig = Rig::new().await;
     let facts = rig.guard().executor_fact().await.unwrap();
@@ -23,7 +23,7 @@ async fn one_that_takes_too_much_memory_is_told_as_out_of_memory() {
     let start = service("hog", "1.5", &[QUORATE, "workload", "--memory", "200"], json!({}), limit.clone());
     rig.start(&start).await.unwrap();
     assert_eq!(rig.exited("hog").await.kind, ExitKind::OutOfMemory);
-    // Below its limit it lives, and its use is seen.
+    // An instance below its limit keeps running, and its usage is reported.
     let start = service("lean", "1.5", &[QUORATE, "workload", "--memory", "20"], json!({}), limit);
     rig.start(&start).await.unwrap();
     until("its memory is seen", async || {
@@ -39,7 +39,7 @@ async fn one_that_forks_without_end_is_held() {
     let text = "i=0; while [ $i -lt 40 ]; do sleep 100 & i=$((i+1)); done; wait";
     let start = service("fork", "1.5", &["/bin/sh", "-c", text], json!({}), json!({"pids_limit": 10}));
     rig.start(&start).await.unwrap();
-    // The shell gives up when it cannot fork; either way there were never more than ten.
+    // The shell may exit when it cannot fork. In either case there must never be more than ten tasks.
     for _ in 0..50 {
         let Some(report) = rig.instance("fork").await else { break };
         assert!(report.usage.tasks <= 10, "{} tasks", report.usage.tasks);
@@ -72,7 +72,7 @@ async fn soft_memory_and_disk_limits_are_set_and_last_over_a_restart_in_place() 
     rig.start(&start).await.unwrap();
     let first = rig.running("web").await;
     let before = group_files(first);
-    // Where version 2 has the memory, the soft limit is real; elsewhere the instance says that it is not.
+    // Only cgroup v2 enforces the soft memory limit. Otherwise the instance reports the limit as unenforced.
     let unenforced = rig.instance("web").await.unwrap().unenforced;
     assert_eq!(
         before.get("memory.high").map(String::as_str) == Some("50331648"),
@@ -86,7 +86,7 @@ async fn soft_memory_and_disk_limits_are_set_and_last_over_a_restart_in_place() 
     assert_eq!(group_files(second), before);
 }
 
-/// The limits of a process's control groups, by file.
+/// Returns the limits of a process's control groups, by file name.
 fn group_files(pid: u32) -> std::collections::BTreeMap<&'static str, String> {
     let names =
         ["cpu.max", "cpu.cfs_quota_us", "memory.max", "memory.high", "memory.limit_in_bytes", "pids.max"];

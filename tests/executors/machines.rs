@@ -1,5 +1,5 @@
-//! Virtual machines of a real libvirt, each test with a daemon of its own: the test runs itself once more in namespaces
-//! where it finds one. Guests are emulated, since that runs everywhere.
+//! Virtual machines under a real libvirt. Each test runs itself again in namespaces where it has its own daemon. The
+//! guests are emulated, because emulation works on every host.
 
 mod consoles;
 
@@ -30,11 +30,11 @@ use tokio::sync::watch;
 use crate::node::Node;
 use crate::rig::{MARGIN, alive, script, signal_process, slot, stop, until, until_so};
 
-/// Set inside of the host: the folder of it.
+/// This variable is set inside the test host, and holds the host's working folder.
 const INSIDE: &str = "QUORATE_TEST_MACHINE_HOST";
-/// The tool that looks at libvirt from outside of the program under test.
+/// The arguments of `virsh`, which inspects libvirt independently of the program under test.
 const VIRSH: [&str; 3] = ["-q", "-c", "qemu:///system"];
-/// Where the daemon keeps its own, and its logs.
+/// The folders of the daemon's data and logs.
 const FILES: &str = "/var/lib/libvirt";
 const LOGS: &str = "/var/log/libvirt";
 
@@ -42,7 +42,7 @@ fn parts() -> PathBuf {
     quorate_rig::unit_host::parts().join("machines")
 }
 
-/// Can machines run here? If not, it says so.
+/// True if this host has everything that is needed to run virtual machines.
 pub fn is_possible() -> bool {
     let here = |tool: &&str| {
         let path = std::env::var_os("PATH").unwrap_or_default();
@@ -53,12 +53,13 @@ pub fn is_possible() -> bool {
     rustix::process::getuid().is_root() && tools && parts().join(".done").exists()
 }
 
-/// True in the run inside a test host. Outside, this starts the test in such a host, checks that it passes, and returns false.
+/// True in the run inside a test host. Outside, this starts the test in such a host, checks that it passes, and returns
+/// false.
 fn inside(test: &str) -> bool {
     inside_where(test, &[])
 }
 
-/// The same, with a libvirt that is told otherwise, as the script that writes its settings knows it.
+/// Works like `inside`, with environment variables for the script that writes libvirt's settings.
 fn inside_where(test: &str, settings: &[(&str, &str)]) -> bool {
     if std::env::var_os(INSIDE).is_some() {
         return true;
@@ -74,7 +75,7 @@ fn inside_where(test: &str, settings: &[(&str, &str)]) -> bool {
     false
 }
 
-/// The daemon, which ends with the test.
+/// A libvirt daemon that is killed when this value is dropped.
 pub struct Daemon(Child);
 
 impl Daemon {
@@ -82,11 +83,11 @@ impl Daemon {
         Self(Self::spawn())
     }
 
-    /// On a host of the test's own that never had any.
+    /// Sets up libvirt on a test host that has none, and starts the daemon.
     pub fn begin_first() -> Self {
         let settings = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/parts/machine-settings.sh");
         assert!(Command::new(settings).arg("/etc/libvirt").status().unwrap().success());
-        // Whatever it is told, it wants to know the account that emulators have by default.
+        // libvirt requires the default account of its emulators to exist, whatever its settings say.
         let account = ["--system", "--user-group", "libvirt-qemu"];
         assert!(Command::new("useradd").args(account).status().unwrap().success());
         for folder in [FILES, LOGS] {
@@ -108,13 +109,13 @@ impl Daemon {
         signal_process(self.0.id(), signal);
     }
 
-    /// Ends by force.
+    /// Kills the daemon.
     fn dies(&mut self) {
         self.0.kill().unwrap();
         self.0.wait().unwrap();
     }
 
-    /// Another in its place.
+    /// Starts a new daemon in place of the killed one.
     fn comes_back(&mut self) {
         self.0 = Self::spawn();
     }
@@ -124,7 +125,8 @@ impl Drop for Daemon {
     fn drop(&mut self) {
         let _ = self.0.kill();
         let _ = self.0.wait();
-        // What a failed test leaves: its emulators are named in its own /run alone.
+        // Kill the emulators that a failed test left behind. This host's private /run lists only the test's own
+        // emulators.
         for entry in fs::read_dir("/run/libvirt/qemu").into_iter().flatten().flatten() {
             let path = entry.path();
             if path.extension().is_some_and(|ending| ending == "pid")
@@ -137,7 +139,7 @@ impl Drop for Daemon {
     }
 }
 
-/// A node over the host's libvirt.
+/// A node that uses the test host's libvirt.
 struct Host {
     node: Node,
     daemon: Daemon,
@@ -163,7 +165,7 @@ impl Host {
         host
     }
 
-    /// The next node process.
+    /// Starts a new node process, and waits until it reaches libvirt.
     async fn comes(&mut self) {
         self.node.comes(vec![Arc::new(LibvirtExecutor::new(None, Some(DomainType::Qemu)))]).await;
         self.answers().await;
@@ -181,7 +183,7 @@ impl Host {
         until("libvirt answers", async || self.usable().then_some(())).await;
     }
 
-    /// The overlays of a slot.
+    /// Returns the paths of a slot's disk overlays.
     fn overlays(&self, name: &str) -> Vec<PathBuf> {
         let folder = self.rig.layout.instance_dir(&slot(name));
         let entries = fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path());
@@ -194,17 +196,17 @@ fn virsh(arguments: &[&str]) -> String {
     String::from_utf8_lossy(&out.stdout).trim().to_owned()
 }
 
-/// What libvirt calls the machines that run: this is another for each start.
+/// Returns the id and UUID of each running domain. They change with every start.
 pub fn known() -> Vec<String> {
     virsh(&["list", "--id", "--uuid"]).lines().map(|line| line.trim().to_owned()).collect()
 }
 
-/// Every domain, running or not.
+/// Returns the name of every domain, running or not.
 fn domains() -> Vec<String> {
     virsh(&["list", "--all", "--name"]).lines().filter(|line| !line.is_empty()).map(str::to_owned).collect()
 }
 
-/// The tiny guest's image, made for each host; the guest never looks at it.
+/// Returns the path of the tiny guest's disk image, creating it once for each host. The guest never reads it.
 fn image() -> String {
     let path = Path::new(FILES).join("disk.img");
     if !path.exists() {
@@ -213,7 +215,7 @@ fn image() -> String {
     path.display().to_string()
 }
 
-/// The tiny guest, which is told `words` by its kernel.
+/// Returns the `spec` of the tiny guest, with `words` on its kernel command line.
 pub fn tiny(words: &str) -> Value {
     let kernel = |file: &str| parts().join(file).display().to_string();
     let arguments = format!("console=ttyS0 quiet panic=1 {words}");
@@ -223,7 +225,7 @@ pub fn tiny(words: &str) -> Value {
     })
 }
 
-/// A service of the executor libvirt, by what differs from the tiny guest.
+/// Describes a libvirt service: the tiny guest, with the keys of `more` overriding its `spec`.
 fn machine(name: &str, token: &str, words: &str, more: Value) -> StartInstance {
     let mut spec = tiny(words);
     spec.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
@@ -236,7 +238,7 @@ fn guest(name: &str, token: &str, words: &str) -> StartInstance {
     machine(name, token, words, json!({}))
 }
 
-/// Is it in the group it was given, in every tree that the guard uses?
+/// Checks that a process is in its slot's control group, in every hierarchy that the guard uses.
 fn assert_in_its_group(pid: u32, slot: &str) {
     let groups = fs::read_to_string(format!("/proc/{pid}/cgroup")).unwrap();
     println!("{groups}");
@@ -254,7 +256,7 @@ async fn a_machine_is_as_described_stops_by_its_power_button_and_leaves_nothing(
     if !inside("a_machine_is_as_described_stops_by_its_power_button_and_leaves_nothing") {
         return;
     }
-    // The type of machines is measured here, as a node does.
+    // No domain type is given, so the executor detects it as it does on a real node.
     let node = Host::with(LibvirtExecutor::new(None, None)).await;
     let fact = &node.all().executor_facts()[1];
     println!("libvirt {}: {}", fact.version, fact.capabilities.join(" "));
@@ -367,7 +369,7 @@ async fn a_node_or_daemon_that_comes_back_finds_its_machines() {
     assert_eq!((node.running("web").await, virsh(&["domid", &name])), (pid, number));
     node.armed("web").await;
 
-    // What no guard answers for is taken away.
+    // A domain that the guard does not know is removed.
     let owner = name.split('-').nth(1).unwrap().to_owned();
     let stray = format!("quorate-{owner}-other.0-1.1-0");
     let text = format!(
@@ -379,7 +381,7 @@ async fn a_node_or_daemon_that_comes_back_finds_its_machines() {
     assert!(domains().contains(&stray));
     until_so("the stray is gone", || !domains().contains(&stray)).await;
 
-    // Somebody pauses it: it is no less the node's, and the node says what is wrong.
+    // A machine that somebody pauses still counts as running, and the node reports the problem.
     virsh(&["suspend", &name]);
     let paused = until("it is said to be paused", async || {
         node.instance("web").filter(|report| report.health == Health::Unhealthy)
@@ -403,7 +405,8 @@ async fn a_node_or_daemon_that_comes_back_finds_its_machines() {
     let more = node.output("web").await.len();
     until("it goes on counting", async || (node.output("web").await.len() > more).then_some(())).await;
 
-    // It ends while the daemon is away: whoever comes back knows nothing of it, and nothing is doubled.
+    // The machine exits while the daemon is down. The new daemon does not know it, and the next start must leave only
+    // one domain.
     node.daemon.dies();
     signal_process(pid, Signal::KILL);
     node.exited("web").await;
@@ -415,7 +418,7 @@ async fn a_node_or_daemon_that_comes_back_finds_its_machines() {
     assert_eq!(domains().len(), 1);
 }
 
-/// A libvirt whose machines are never released.
+/// A libvirt executor that never releases its machines, so they stay paused.
 struct Withheld(LibvirtExecutor);
 
 impl Executor for Withheld {
@@ -519,7 +522,7 @@ async fn deadlines_hold() {
     let late = guest("late", "1.5", "");
     let asked = node.all().start_instance(late);
     let deadline = async {
-        // The daemon is stopped while it is at it: the emulator is there, and held back.
+        // Freeze the daemon in the middle of the start, when the emulator exists but is still paused.
         let emulator = until("the late one's emulator is there", async || {
             let entries = fs::read_dir("/run/libvirt/qemu").ok()?.flatten().map(|entry| entry.path());
             entries.filter(|path| path.to_string_lossy().ends_with("-late.0-1.5-0.pid")).last()

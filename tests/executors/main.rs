@@ -1,5 +1,5 @@
-//! The contract of what runs instances, on the real guard with real processes: everything is asked as a node
-//! asks it, and seen on the host.
+//! Tests the executors with the real guard and real processes. The tests send the requests that a node sends, and check
+//! the results on the host.
 
 mod cgroup2;
 mod contract;

@@ -1,4 +1,4 @@
-//! A node's instances over a guard of the test's own: they come, go and come again as node processes do.
+//! A node's instances with a private guard. A test can end and restart the simulated node process.
 
 use std::os::unix::net::UnixListener;
 use std::sync::Arc;
@@ -15,20 +15,20 @@ use quorate_model::units::Millis;
 use crate::rig::{PATIENCE, Rig, slot, until};
 
 pub struct Node {
-    // Ends before the guard is let go.
+    // This field is dropped first, before the rig releases the guard.
     over: Option<(Instances, Arc<GuardClient>)>,
     pub rig: Rig,
 }
 
 impl Node {
-    /// With these engines, and a lease of a minute.
+    /// Starts a node with these engines and a lease of one minute.
     pub async fn with(engines: Vec<Arc<dyn Executor>>) -> Self {
         let mut node = Self { rig: Rig::new().await, over: None };
         node.comes(engines).await;
         node
     }
 
-    /// Its process begins: it finds the guard, or starts it.
+    /// Simulates the start of a node process, which connects to the guard or starts one.
     pub async fn comes(&mut self, engines: Vec<Arc<dyn Executor>>) {
         if self.rig.client.is_none() {
             self.rig.node_comes().await;
@@ -40,7 +40,7 @@ impl Node {
         self.over = Some((instances, guard));
     }
 
-    /// Its process ends without a word.
+    /// Simulates a crash of the node process, and waits until its connection to the guard has ended.
     pub async fn goes(&mut self) {
         let Some((instances, guard)) = self.over.take() else { return };
         let mut status = guard.subscribe_status();
@@ -48,7 +48,7 @@ impl Node {
         while status.changed().await.is_ok() {}
     }
 
-    /// The same, where nobody can wait for it.
+    /// Ends the node process like `goes`, but without waiting, for callers that are not async.
     pub fn ends(&mut self) {
         self.over = None;
     }
@@ -65,7 +65,7 @@ impl Node {
         self.all().list_slots().remove(&slot(name))?.instance
     }
 
-    /// Waits until it runs; its main process.
+    /// Waits until the instance runs, and returns the id of its main process.
     pub async fn running(&self, name: &str) -> u32 {
         until(&format!("{name} runs"), async || {
             let one = self.instance(name)?;
@@ -78,12 +78,12 @@ impl Node {
         .await
     }
 
-    /// Waits until two holders have its deadline.
+    /// Waits until both guard and twin hold the instance's deadline.
     pub async fn armed(&self, name: &str) {
         until(&format!("{name} is armed"), async || self.instance(name).filter(|one| one.armed)).await;
     }
 
-    /// Waits until it ended by itself; how.
+    /// Waits until the instance has exited, and returns the reason.
     pub async fn exited(&self, name: &str) -> ExitReason {
         until(&format!("{name} ends"), async || match self.instance(name)?.phase {
             InstancePhase::Exited(reason) => Some(reason),
@@ -92,7 +92,7 @@ impl Node {
         .await
     }
 
-    /// Waits until its start has failed; why.
+    /// Waits until the instance's start has failed, and returns the error.
     pub async fn failed(&self, name: &str) -> String {
         until(&format!("{name} fails"), async || match self.instance(name)?.phase {
             InstancePhase::StartFailed(why) => Some(why),
@@ -101,7 +101,7 @@ impl Node {
         .await
     }
 
-    /// Waits until its slot holds nothing that runs.
+    /// Waits until nothing runs in the instance's slot.
     pub async fn emptied(&self, name: &str) {
         until(&format!("{name} is empty"), async || {
             let slot = self.all().list_slots().remove(&slot(name))?;
@@ -118,7 +118,7 @@ impl Node {
         String::from_utf8_lossy(&self.logs(name, InstanceLogStart::Oldest).await.bytes).into_owned()
     }
 
-    /// Waits until its output holds that; all of it.
+    /// Waits until the instance's output contains `words`, and returns the whole output.
     pub async fn says(&self, name: &str, words: &str) -> String {
         until(&format!("{name} says {words}"), async || {
             let all = self.output(name).await;

@@ -1,4 +1,4 @@
-//! Output: kept, rotated, followed, and never a reason for an instance to wait or die.
+//! An instance's output is stored, rotated and followed, and never blocks or kills the instance.
 
 use quorate_host::ports::{Guard, InstanceLogQuery, InstanceLogStart};
 use quorate_model::observation::ExitKind;

@@ -1,5 +1,5 @@
-//! A guard of its own for a test, and the few words tests are written in. All of it ends with the test,
-//! even with one that is killed: the guard is held by a pipe.
+//! A private guard for each test, and helpers to drive it. The guard exits with all of its instances when the test's
+//! end of a pipe closes, so nothing is left behind even if the test is killed.
 
 use std::os::fd::OwnedFd;
 use std::path::PathBuf;
@@ -23,7 +23,7 @@ use tempfile::TempDir;
 /// The program under test.
 pub const QUORATE: &str = env!("CARGO_BIN_EXE_quorate");
 
-/// Longer than anything here takes on a busy machine.
+/// The timeout of every wait, long enough for a busy machine.
 pub const PATIENCE: Duration = Duration::from_secs(120);
 
 /// How long a kill may take.
@@ -40,12 +40,12 @@ pub struct Rig {
 }
 
 impl Rig {
-    /// A node with its guard, and a lease of a minute.
+    /// Starts a guard, connects to it as a node, and gives it a lease of one minute.
     pub async fn new() -> Self {
         Self::with(&[]).await
     }
 
-    /// The same, with further arguments of the guard.
+    /// Works like `new`, with additional arguments for the guard.
     pub async fn with(arguments: &[&str]) -> Self {
         let rig = Self::without_lease(arguments).await;
         rig.renew_for(60_000).await;
@@ -56,10 +56,10 @@ impl Rig {
         Self::of_program(PathBuf::from(QUORATE), arguments).await
     }
 
-    /// The same, with the guard started from another program.
+    /// Starts the guard from this program, and gives it no lease.
     pub async fn of_program(program: PathBuf, arguments: &[&str]) -> Self {
         let folder = tempfile::tempdir().unwrap();
-        // Accounts that instances switch to have to get in.
+        // The accounts that instances run as have to be able to enter the folder.
         use std::os::unix::fs::PermissionsExt;
         std::fs::set_permissions(folder.path(), std::fs::Permissions::from_mode(0o755)).unwrap();
         let layout = DataLayout::new(folder.path().canonicalize().unwrap().join("data"));
@@ -71,7 +71,7 @@ impl Rig {
         rig
     }
 
-    /// A node process begins: it finds the guard, or starts it.
+    /// Simulates the start of a node process, which connects to the guard or starts one.
     pub async fn node_comes(&mut self) {
         let client = GuardClient::connect(GuardOptions {
             program: self.program.clone(),
@@ -84,16 +84,17 @@ impl Rig {
         self.client = Some(client);
     }
 
-    /// The node process ends, without a word to the guard.
+    /// Simulates a crash of the node process. The guard is not notified.
     pub async fn node_goes(&mut self) {
         let Some(client) = self.client.take() else { return };
         let mut status = client.subscribe_status();
         drop(client);
-        // The session's task ends with the value: nobody is left to start a guard again.
+        // Wait until the session's task has ended, so that it cannot start another guard.
         while status.changed().await.is_ok() {}
     }
 
-    /// The node process ends, and a guard of another release takes this one's place; its process.
+    /// Ends the node process, and replaces the guard with one that speaks another release's protocol. Returns the new
+    /// guard's process id.
     pub async fn becomes_another_release(&mut self) -> u32 {
         let guard = self.guard_pid();
         self.node_goes().await;
@@ -114,12 +115,12 @@ impl Rig {
         self.guard().subscribe_status().borrow().pid
     }
 
-    /// Lets go, as the end of a demonstration does.
+    /// Closes the pipe that keeps the guard alive, as the end of a demo does.
     pub fn let_go(&mut self) {
         self.hold = None;
     }
 
-    /// Renews the lease; its end.
+    /// Renews the lease for `ms` milliseconds, and returns its expiry.
     pub async fn renew_for(&self, ms: u64) -> BootMs {
         let until = boot_now() + Millis(ms);
         ask(async || self.guard().renew_lease(until, Some(MARGIN)).await).await.unwrap();
@@ -142,7 +143,7 @@ impl Rig {
         self.slot(name).await.and_then(|slot| slot.instance)
     }
 
-    /// Waits until the instance runs; its process.
+    /// Waits until the instance runs, and returns its process id.
     pub async fn running(&self, name: &str) -> u32 {
         until(&format!("{name} runs"), async || {
             let instance = self.instance(name).await?;
@@ -151,7 +152,7 @@ impl Rig {
         .await
     }
 
-    /// Waits until the instance ended by itself; how.
+    /// Waits until the instance has exited, and returns the reason.
     pub async fn exited(&self, name: &str) -> ExitReason {
         until(&format!("{name} ends"), async || match self.instance(name).await?.phase {
             InstancePhase::Exited(reason) => Some(reason),
@@ -160,7 +161,7 @@ impl Rig {
         .await
     }
 
-    /// Waits until a slot holds nothing that runs.
+    /// Waits until nothing runs in the slot.
     pub async fn emptied(&self, name: &str) {
         until(&format!("{name} is empty"), async || {
             let slot = self.slot(name).await?;
@@ -183,8 +184,8 @@ impl Drop for Rig {
         while pid > 0 && alive(pid) && Instant::now() < until {
             std::thread::sleep(Duration::from_millis(5));
         }
-        // A test that failed with its guard killed would leave instances behind; a guard that nobody
-        // holds takes them over, ends them and itself.
+        // A test that failed after killing its guard would leave instances behind. A new guard with a closed pipe
+        // adopts them, stops them and exits.
         let hold = self.held.try_clone().unwrap();
         let mut last = std::process::Command::new(QUORATE);
         last.args(["guard", "--hold", "0", "--data-dir"]).arg(self.layout.root());
@@ -193,7 +194,7 @@ impl Drop for Rig {
     }
 }
 
-/// Polls until there is a value, and says what was waited for if there is none in time.
+/// Polls until `look` returns a value. On timeout, fails with `what` in the message.
 pub async fn until<T>(what: &str, mut look: impl AsyncFnMut() -> Option<T>) -> T {
     let end = Instant::now() + PATIENCE;
     loop {
@@ -205,12 +206,12 @@ pub async fn until<T>(what: &str, mut look: impl AsyncFnMut() -> Option<T>) -> T
     }
 }
 
-/// The same for what needs no waiting to look at.
+/// Polls until a synchronous condition is true.
 pub async fn until_so(what: &str, mut so: impl FnMut() -> bool) {
     until(what, async || so().then_some(())).await;
 }
 
-/// Asks again while the guard has no time to answer, as a node does: every request may be sent twice.
+/// Retries a request while the guard is unavailable, as a node does. Every request is safe to send twice.
 async fn ask<T>(request: impl AsyncFn() -> Result<T, ExecutorError>) -> Result<T, ExecutorError> {
     until("the guard answers", async || match request().await {
         Err(ExecutorError::GuardUnavailable(_)) => None,
@@ -231,7 +232,7 @@ pub fn signal_process(pid: u32, signal: Signal) {
     kill_process(Pid::from_raw(pid.cast_signed()).unwrap(), signal).unwrap();
 }
 
-/// What a file of a process's control group says, in each tree that has it.
+/// Returns the content of a file of a process's control group, from each hierarchy that has the file.
 pub fn group_file(pid: u32, name: &str) -> Vec<String> {
     let groups = std::fs::read_to_string(format!("/proc/{pid}/cgroup")).unwrap_or_default();
     let mounts = std::fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
@@ -243,7 +244,7 @@ pub fn group_file(pid: u32, name: &str) -> Vec<String> {
     files.filter_map(|file| std::fs::read_to_string(file).ok()).collect()
 }
 
-/// What a test asks for: a command, and further keys of the service and of its `spec`.
+/// Describes a service that runs a command. `service` adds top-level keys, and `process` adds keys under `spec`.
 pub fn service(name: &str, token: &str, command: &[&str], service: Value, process: Value) -> StartInstance {
     let mut spec = json!({"command": command});
     spec.as_object_mut().unwrap().extend(process.as_object().unwrap().clone());
@@ -262,7 +263,7 @@ pub fn service(name: &str, token: &str, command: &[&str], service: Value, proces
     }
 }
 
-/// A shell script as an instance.
+/// Describes a service that runs a shell script.
 pub fn script(name: &str, token: &str, text: &str) -> StartInstance {
     service(name, token, &["/bin/sh", "-c", text], json!({}), json!({}))
 }

@@ -1,5 +1,5 @@
-//! The twin: deadlines are met with the guard frozen or dead and no node there, by a twin that asks
-//! nobody; whether both hold is known, and nothing starts before both do.
+//! The twin enforces deadlines by itself while the guard is frozen or dead and the node is gone. The guard reports
+//! whether both of them hold the deadlines, and no instance starts until they do.
 
 use std::os::fd::AsRawFd;
 use std::path::Path;
@@ -18,13 +18,13 @@ use serde_json::json;
 
 use crate::rig::{MARGIN, PATIENCE, QUORATE, Rig, alive, script, service, signal_process, stop, until_so};
 
-/// Later than this no deadline is met, however busy the machine; the kill itself takes some ten milliseconds.
+/// The longest allowed delay after a deadline, even on a busy machine. The kill itself takes tens of milliseconds.
 const LATE: Millis = Millis(1_000);
 
-/// Does not end when asked to, and leaves children in sessions of their own.
+/// A script that ignores SIGTERM and starts a child in a separate session.
 const DEAF: &str = "trap '' TERM; setsid sleep 300 & while :; do sleep 0.01; done";
 
-/// A rig whose two holders hold, on a host that has control groups.
+/// Returns a rig once its guard and twin are armed. Fails the test if the host has no control groups.
 async fn armed(arguments: &[&str]) -> Rig {
     let rig = Rig::with(arguments).await;
     let facts = rig.guard().executor_fact().await.unwrap();
@@ -34,7 +34,7 @@ async fn armed(arguments: &[&str]) -> Rig {
     rig
 }
 
-/// Waits until the guard's status is like that.
+/// Waits until the guard answers with a status that satisfies `is`, and returns that status.
 async fn comes_to(rig: &Rig, what: &str, is: impl Fn(&GuardStatus) -> bool) -> GuardStatus {
     let status = rig.guard().subscribe_status();
     until_so(what, || {
@@ -45,7 +45,7 @@ async fn comes_to(rig: &Rig, what: &str, is: impl Fn(&GuardStatus) -> bool) -> G
     status.borrow().clone()
 }
 
-/// One instance of each kind, none of which ends when asked; their processes.
+/// Starts one instance for each isolation policy, all of which ignore SIGTERM. Returns their process ids.
 async fn one_of_each(rig: &Rig) -> [u32; 3] {
     let mut pids = [0; 3];
     let kinds = [
@@ -63,7 +63,7 @@ async fn one_of_each(rig: &Rig) -> [u32; 3] {
     pids
 }
 
-/// Waits for a process to be gone: at its deadline, and not before.
+/// Waits until a process is gone, and checks that it ended soon after its deadline and not before.
 async fn gone_at(what: &str, pid: u32, deadline: BootMs) {
     until_so(&format!("{what} is gone"), || !alive(pid)).await;
     let gone = boot_now();
@@ -71,7 +71,7 @@ async fn gone_at(what: &str, pid: u32, deadline: BootMs) {
     println!("{what} was gone {} after its deadline", gone.duration_since(deadline));
 }
 
-/// No control group and nothing of this boot is left of an ended rig.
+/// Checks that an ended rig has left no control group and no folder in /run.
 fn nothing_is_left(rig: &Rig) {
     let name = guard_name(rig.layout.root());
     for tree in std::fs::read_dir("/sys/fs/cgroup").unwrap().flatten() {
@@ -81,7 +81,7 @@ fn nothing_is_left(rig: &Rig) {
     assert!(!Path::new("/run/quorate").join(&name).exists());
 }
 
-/// Everything of a slot's group, by the tree that the host has.
+/// True if a slot's control group has no processes, in whichever hierarchy the host has.
 fn group_is_empty(rig: &Rig, name: &str) -> bool {
     let folder = format!("quorate/{}/{name}.0/cgroup.procs", guard_name(rig.layout.root()));
     ["", "unified/", "freezer/"].iter().all(|tree| {
@@ -155,7 +155,8 @@ async fn timed_a_twin_that_is_gone_or_silent_is_told_and_replaced() {
         let twin = rig.guard().subscribe_status().borrow().twin_pid;
         let mut status = rig.guard().subscribe_status();
         signal_process(twin, signal);
-        // Another may come so soon after a death that nobody sees the moment between; after a silence it is long.
+        // A killed twin can be replaced too quickly for the test to see the unarmed state. With a frozen twin that
+        // state lasts long enough.
         let replaced =
             |status: &GuardStatus| status.twin_pid != 0 && status.twin_pid != twin && signal == Signal::KILL;
         let told = status.wait_for(|status| status.unarmed.is_some() || replaced(status));
@@ -202,13 +203,14 @@ async fn timed_with_no_holder_left_the_next_one_enforces_first() {
     let twin = rig.guard().subscribe_status().borrow().twin_pid;
     let expiry = rig.renew_for(400).await;
     rig.node_goes().await;
-    // The residual risk that is stated: nobody is left who could act. A guard that runs on would start another twin.
+    // This is the documented residual risk: no process is left to enforce the deadline. The guard is frozen first, or
+    // it would start another twin.
     signal_process(guard, Signal::STOP);
     signal_process(twin, Signal::KILL);
     signal_process(guard, Signal::KILL);
     until_so("the deadline passes", || boot_now() > expiry + Millis(300)).await;
     assert!(alive(low), "with no holder nobody could have ended it");
-    // A twin started alone finds what is stored, and needs neither guard nor node.
+    // A twin that is started alone reads the stored deadlines, and needs neither guard nor node.
     let args = ["guard", "--twin", "--idle-exit", "200", "--data-dir"];
     let alone = tokio::process::Command::new(QUORATE).args(args).arg(rig.layout.root()).status().await;
     assert!(alone.unwrap().success());
@@ -227,7 +229,7 @@ async fn timed_holders_that_die_one_after_the_other_start_one_another() {
     rig.node_goes().await;
     signal_process(guard, Signal::KILL);
     let journal = |name: &str| std::fs::read_to_string(rig.layout.guard_dir().join(name)).unwrap_or_default();
-    // Nobody but the two is there to see to it.
+    // The node is gone, so guard and twin have to restart each other.
     until_so("the twin started a guard", || journal("guard.log").matches("listens").count() == 2).await;
     until_so("which found it", || journal("guard.log").matches("the twin is here").count() == 2).await;
     let both = || journal("guard.log").matches("armed, the twin").count();
@@ -263,14 +265,14 @@ async fn one_that_leaves_its_control_group_disarms_the_node_and_is_named() {
     let status = comes_to(&rig, "it is not armed", |status| status.unarmed.is_some()).await;
     let why = status.unarmed.unwrap().why;
     assert!(why.contains("sly/0") && why.contains(&pid.to_string()), "{why}");
-    // Whoever left cannot be ended by its group: the test does it.
+    // A process that left its control group cannot be killed through the group, so the test kills it.
     signal_process(pid, Signal::KILL);
     rig.stop(stop("sly", "1.6", 0)).await;
     rig.emptied("sly").await;
     comes_to(&rig, "both hold again", |status| status.unarmed.is_none()).await;
 }
 
-/// A program whose execution hangs, for as long as this lives: its file is leased, and who opens it waits.
+/// A program whose `exec` blocks while this value lives. The test holds a lease on the file, so opening the file waits.
 struct Hung(std::fs::File);
 
 impl Hung {
@@ -278,7 +280,8 @@ impl Hung {
     fn program(path: &Path) -> Self {
         std::fs::copy("/bin/sleep", path).unwrap();
         let file = std::fs::File::open(path).unwrap();
-        // SAFETY: integers go in; a signal that nobody waits for would end this process, so it is ignored.
+        // SAFETY: both calls take only integers. SIGIO is ignored, because a lease break would otherwise kill this
+        // process.
         let leased = unsafe {
             libc::signal(libc::SIGIO, libc::SIG_IGN);
             libc::fcntl(file.as_raw_fd(), libc::F_SETLEASE, libc::F_WRLCK)
@@ -304,11 +307,11 @@ async fn timed_a_start_that_hangs_holds_up_no_deadline_and_never_runs_past_its_o
         let low = rig.running("low").await;
         let mut start = service("stuck", "1.6", &[program.to_str().unwrap(), "100"], json!({}), json!({}));
         start.isolation = Isolation::Stop { grace: Millis(500) };
-        // Nobody knows how long an engine takes: the answer is not waited for.
+        // A start can take arbitrarily long, so the test does not wait for the answer.
         let asked = tokio::time::timeout(Duration::from_millis(300), rig.start(&start)).await;
         assert!(asked.is_err(), "{asked:?}");
         assert_eq!(rig.instance("stuck").await.unwrap().phase, InstancePhase::Starting);
-        // Another starts meanwhile.
+        // The hanging start does not block another one.
         let mut other = script("next", "1.7", "exec sleep 100");
         other.isolation = Isolation::Keep;
         rig.start(&other).await.unwrap();
@@ -322,7 +325,7 @@ async fn timed_a_start_that_hangs_holds_up_no_deadline_and_never_runs_past_its_o
         drop(hung.0);
         let ran = |pid: &u32| std::fs::read_link(format!("/proc/{pid}/exe")).is_ok_and(|exe| exe == program);
         assert_eq!(quorate_host::system::process_ids().into_iter().filter(ran).count(), 0);
-        // The slot is free for its next token.
+        // The slot accepts a start with the next token.
         rig.renew_for(30_000).await;
         start.id.token = "1.8".parse().unwrap();
         rig.start(&start).await.unwrap();
@@ -379,7 +382,7 @@ async fn a_twin_that_is_slower_to_leave_than_its_guard_leaves_nothing_behind_eit
     rig.node_goes().await;
     signal_process(guard, Signal::KILL);
     until_so("the guard is gone", || !alive(guard)).await;
-    // What a guard clears away at its end that has not met its twin yet.
+    // A guard that exits before it has met its twin removes this folder.
     std::fs::remove_dir_all(Path::new("/run/quorate").join(guard_name(rig.layout.root()))).unwrap();
     rig.let_go();
     signal_process(twin, Signal::CONT);
@@ -411,7 +414,7 @@ async fn a_damaged_record_disarms_the_node_while_its_instance_runs() {
     let record = Path::new("/run/quorate").join(guard_name(rig.layout.root())).join(boot).join("low.0");
     assert!(record.exists(), "{}", record.display());
     std::fs::write(&record, "damaged").unwrap();
-    // The next twin cannot learn the deadline.
+    // Kill the twin, because its replacement cannot read the deadline from the damaged record.
     signal_process(
         comes_to(&rig, "there is a twin", |status| status.twin_pid > 0).await.twin_pid,
         Signal::KILL,

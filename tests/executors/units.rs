@@ -1,4 +1,4 @@
-//! Units of a real systemd, each test in a host of its own: the test runs itself once more inside of it.
+//! Units under a real systemd. Each test runs itself again inside its own test host.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -21,10 +21,11 @@ use serde_json::{Value, json};
 use crate::node::Node;
 use crate::rig::{QUORATE, alive, script, stop, until, until_so};
 
-/// Set inside of the host.
+/// This variable is set inside the test host.
 const INSIDE: &str = "QUORATE_TEST_UNIT_HOST";
 
-/// Is this the run inside of a host? If not, it is started there and must pass; without a host the test is left out.
+/// True in the run inside a test host. Outside, this starts the test in such a host, checks that it passes, and returns
+/// false.
 fn inside(test: &str) -> bool {
     if std::env::var_os(INSIDE).is_some() {
         return true;
@@ -43,7 +44,7 @@ fn inside(test: &str) -> bool {
     false
 }
 
-/// A node over the host's service manager.
+/// Starts a node that uses the host's systemd.
 async fn node() -> Node {
     Node::with(engines()).await
 }
@@ -52,7 +53,8 @@ fn engines() -> Vec<Arc<dyn Executor>> {
     vec![Arc::new(SystemdExecutor::new(None))]
 }
 
-/// Why a start is refused for good: one that no holder can kill waits first until the node counts as not armed.
+/// Returns the error with which a start is finally refused. A unit that neither guard nor twin can kill first has to
+/// wait until the node counts as unarmed, so that temporary refusal is retried.
 async fn refused(node: &Node, start: StartInstance) -> String {
     until("a refusal", async || {
         let error = node.all().start_instance(start.clone()).await.err()?.to_string();
@@ -61,7 +63,7 @@ async fn refused(node: &Node, start: StartInstance) -> String {
     .await
 }
 
-/// A service of the executor systemd.
+/// Describes a service of the systemd executor.
 fn unit(name: &str, token: &str, spec: Value) -> StartInstance {
     let whole = json!({"name": name, "executor": "systemd", "stop": {"grace": "5s"}, "spec": spec});
     let spec = parse_service(&whole.to_string(), &SpecDefaults::default()).unwrap();
@@ -166,7 +168,7 @@ async fn timed_the_manager_shows_the_values_of_the_description_and_the_limit_hol
     ] {
         assert_eq!(systemctl(&["show", &name, "-P", property]), value, "{property}");
     }
-    // The manager slows down for memory in version 2 of control groups alone; elsewhere the instance says so.
+    // systemd enforces `memory_high` only with cgroup v2. Otherwise the instance reports the limit as unenforced.
     let version2 = !crate::rig::group_file(pid, "memory.high").is_empty();
     let expected = if version2 { vec![] } else { vec!["memory_high".to_owned()] };
     let mut told = node.instance("busy").unwrap().unenforced;
@@ -174,7 +176,7 @@ async fn timed_the_manager_shows_the_values_of_the_description_and_the_limit_hol
     assert_eq!(told, expected);
     assert_eq!(environment(pid)["MODE"], "on");
     assert!(fs::read_to_string(format!("/proc/{pid}/status")).unwrap().contains("Uid:\t65534"));
-    // Measured by the processor time it gets, over a time long enough for many periods.
+    // Measure the process's CPU time over many scheduler periods.
     let used = || quorate_host::system::ProcessStat::read(pid).unwrap().cpu_ticks * 10;
     let before = used();
     let at = Instant::now();
@@ -184,16 +186,16 @@ async fn timed_the_manager_shows_the_values_of_the_description_and_the_limit_hol
     until("its use is seen", async || node.instance("busy").filter(|one| one.usage.cpu.0 > 150)).await;
 }
 
-/// The variables that a process was started with.
+/// Returns the environment that a process was started with.
 fn environment(pid: u32) -> BTreeMap<String, String> {
     let all = String::from_utf8(fs::read(format!("/proc/{pid}/environ")).unwrap()).unwrap();
     let one = |one: &str| one.split_once('=').map(|(name, value)| (name.to_owned(), value.to_owned()));
     all.split('\0').filter_map(one).collect()
 }
 
-/// What another account of the host gets out of a command, errors included.
+/// Runs a command as another account of the host, and returns its stdout and stderr.
 fn as_other(command: &[&str]) -> String {
-    // The bus answers accounts that the host knows: this one is `daemon`.
+    // D-Bus answers only accounts that exist on the host. User id 1 is `daemon`.
     let mut other = Command::new(command[0]);
     let output = other.args(&command[1..]).current_dir("/").uid(1).gid(1).output().unwrap();
     String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned()
@@ -261,7 +263,7 @@ async fn a_node_that_comes_back_finds_its_units_and_their_output() {
         assert_eq!(line, format!("line {}", at + 1), "{seen}");
     }
     assert_eq!(units().len(), 1);
-    // What no guard answers for is taken away.
+    // A unit that the guard does not know is removed.
     let owner = units()[0].split('-').nth(1).unwrap().to_owned();
     let stray = format!("quorate-{owner}-other.0-1.1-0.service");
     let made = Command::new("systemd-run").args(["--unit", &stray, "sleep", "1000"]).status().unwrap();
@@ -276,7 +278,8 @@ async fn long_lines_and_colours_come_through_the_journal_unchanged() {
         return;
     }
     let node = node().await;
-    // Longer than the journal shows unless it is asked to, and than the longest line that it takes.
+    // The first line is longer than the journal shows by default, and the second exceeds the journal's maximum line
+    // length.
     let text = "printf '%05000d\\n' 1; printf '%0100000d\\n' 2; printf '\\033[31mred\\377\\033[0m\\n'; exec sleep 100";
     node.all().start_instance(shell("web", "1.5", text)).await.unwrap();
     node.says("web", "red").await;
@@ -317,7 +320,7 @@ async fn a_unit_of_the_host_is_managed_unless_anything_else_could_start_it() {
         let text = format!("[Service]\nExecStart=/bin/sleep 1000\nExecStop=/bin/touch /tmp/stopped\n{more}");
         fs::write(format!("/etc/systemd/system/{name}.service"), text).unwrap();
     };
-    // Over is what is down for good, not what has lost its main process.
+    // The slow `ExecStopPost` checks that a run ends when the unit is inactive, not when its main process exits.
     write("own", "ExecStopPost=/bin/sleep 1\n[Install]\nWantedBy=multi-user.target\n");
     write("again", "Restart=always\n");
     write("boot", "[Install]\nWantedBy=multi-user.target\n");
@@ -333,7 +336,7 @@ async fn a_unit_of_the_host_is_managed_unless_anything_else_could_start_it() {
     until("it is admitted", async || node.all().start_instance(start.clone()).await.ok()).await;
     let pid = node.running("own").await;
     assert_eq!(systemctl(&["show", "own.service", "-P", "MainPID"]), pid.to_string());
-    // Restarted behind the cluster's back it is the same run, with another main process.
+    // A unit that is restarted behind the cluster's back remains the same run, with a new main process.
     systemctl(&["restart", "own.service"]);
     let main = systemctl(&["show", "own.service", "-P", "MainPID"]);
     until("its new process is known", async || {
@@ -345,10 +348,10 @@ async fn a_unit_of_the_host_is_managed_unless_anything_else_could_start_it() {
     assert!(!node.instance("own").unwrap().armed);
     let why = node.guard().guard_report().unarmed.unwrap().why;
     assert!(why.contains("own/0") && why.contains("existing unit"), "{why}");
-    // Somebody enables it now: it goes on, and that is said for as long as it is so.
+    // A unit that somebody enables later keeps running, and the report warns about it for as long as it is enabled.
     let told = async || Some(node.instance("own")?.unenforced);
     systemctl(&["enable", "own.service"]);
-    // For a moment systemd knows the link already, and the unit's own file not yet.
+    // For a moment systemd already knows the link but not yet the unit file, so wait for the exact message.
     let enabled = |words: &Vec<String>| words.iter().any(|text| text.contains("own.service is enabled"));
     let words = until("that is said", async || told().await.filter(enabled)).await;
     assert!(words[0].contains("systemctl disable"), "{words:?}");
@@ -373,7 +376,7 @@ async fn timed_deadlines_hold_without_the_manager_and_a_late_start_does_not_run(
         .unwrap();
     let pid = node.running("deaf").await;
     node.armed("deaf").await;
-    // The bus away is the manager away for everybody but the kernel.
+    // Freezing D-Bus makes systemd unreachable, so the deadline can be enforced only through the kernel.
     let bus: u32 = systemctl(&["show", "dbus.service", "-P", "MainPID"]).parse().unwrap();
     crate::rig::signal_process(bus, Signal::STOP);
     let until_ms = quorate_host::system::boot_now() + quorate_model::units::Millis(300);

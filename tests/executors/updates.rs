@@ -1,5 +1,5 @@
-//! Updates: another release of the program takes a node over, and what runs there does not notice. Once with one
-//! instance of each executor, on a host of its own that has every engine: the test runs itself once more inside.
+//! Another release of the program takes over a node without disturbing its instances. One test uses an instance of each
+//! executor, and runs itself again inside a test host that has every engine.
 
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
@@ -20,12 +20,13 @@ use crate::contract::engines::{Engine, Kind};
 use crate::machines;
 use crate::rig::{QUORATE, Rig, alive, script, signal_process, until, until_so};
 
-/// Longer than a busy machine takes to start a node; the grace of each service, and how long a kill may take.
+/// In milliseconds: a lease that outlasts a node's start on a busy machine, each service's grace period, and the time
+/// that a kill may take.
 const LEASE: u64 = 8_000;
 const GRACE: u64 = 1_000;
 const MARGIN: u64 = 200;
 
-/// Set inside of the host.
+/// This variable is set inside the test host.
 const INSIDE: &str = "QUORATE_TEST_EVERY_ENGINE";
 
 #[tokio::test]
@@ -39,7 +40,7 @@ async fn timed_a_guard_of_another_release_is_replaced_and_what_runs_goes_on_unde
     assert_eq!(rig.running("web").await, pid);
     until("both holders are of this release", async || rig.instance("web").await.filter(|one| one.armed))
         .await;
-    // The lease that the guard of before held counts on, and is renewed.
+    // The previous guard's lease is still valid, and can be renewed.
     let expiry = rig.renew_for(500).await;
     until_so("it is killed at its deadline", || !alive(pid)).await;
     let late = boot_now().duration_since(expiry + Millis(5_000));
@@ -58,7 +59,7 @@ async fn an_updated_node_finds_one_instance_of_each_executor_as_it_was() {
     };
     require("docker", here("dockerd") && here("busybox"));
     require("podman", here("podman") && here("runc"));
-    // In memory: the root of such a host is one on which engines could keep no layers.
+    // The engines cannot store layers on the test host's root file system, so they use a folder in memory.
     let scratch = tempfile::tempdir_in("/dev/shm").unwrap();
     let target = Path::new(QUORATE).parent().unwrap();
     let parts = unit_host::parts();
@@ -75,7 +76,7 @@ async fn an_updated_node_finds_one_instance_of_each_executor_as_it_was() {
     assert!(status.success(), "it failed inside of the host");
 }
 
-/// A node of one, whose program is put away and replaced.
+/// A single-node cluster whose program is removed and replaced.
 struct Node {
     folder: tempfile::TempDir,
     engines: Vec<(&'static str, String)>,
@@ -85,7 +86,7 @@ struct Node {
 }
 
 impl Node {
-    /// Puts a copy of the program into a folder of its own, as a release.
+    /// Copies the program into a new folder to simulate a release, and returns the copy's path.
     fn release(&self, name: &str) -> PathBuf {
         let folder = self.folder.path().join(name);
         std::fs::create_dir(&folder).unwrap();
@@ -112,7 +113,7 @@ impl Node {
         self.process = Some(command.spawn().unwrap());
     }
 
-    /// Ends the node's process: in order, or as a crash does.
+    /// Ends the node's process with a signal: SIGTERM for a clean stop, or SIGKILL for a crash.
     fn end(&mut self, signal: Signal) {
         let mut process = self.process.take().unwrap();
         signal_process(process.id(), signal);
@@ -126,7 +127,8 @@ impl Node {
         output.status.success().then(|| serde_json::from_slice(&output.stdout).unwrap())
     }
 
-    /// Waits until so many instances run and are armed; by service: its id, process and restarts.
+    /// Waits until `count` instances run and are armed, and checks that none has restarted. Returns the id and the
+    /// process id of each.
     async fn running(&self, count: usize) -> Vec<(String, u32)> {
         until("all run and are armed", async || {
             let rows = self.ask(&["instances"])?["items"].as_array()?.clone();
@@ -187,7 +189,7 @@ async fn update() {
     let known = known_to_engines(&[&docker, &podman], &services).await;
     println!("{known:#?}");
 
-    // An update puts the old program away while the node still runs: it can start its guard again all the same.
+    // An update removes the old program while the node is running. The node must still be able to restart its guard.
     std::fs::remove_dir_all(old.parent().unwrap()).unwrap();
     let guard = || Some(node.ask(&["nodes"])?["items"][0]["guard_pid"].as_u64()? as u32);
     let first = until("its guard is known", async || guard()).await;
@@ -212,7 +214,7 @@ async fn update() {
     assert!(after < Millis(LEASE + GRACE + MARGIN), "{after:?}");
 }
 
-/// What each engine calls what it runs: this is another for each start.
+/// Returns each engine's own ids for the instances that it runs. These ids change with every start.
 async fn known_to_engines(engines: &[&Engine], services: &[(&str, String)]) -> Vec<String> {
     let mut all = Vec::new();
     for engine in engines {

@@ -1,4 +1,5 @@
-//! A host on which nobody is left to hold the deadlines is reset by its watchdog, in an emulated guest.
+//! The watchdog resets a host on which no process is left to enforce deadlines. The reset is tested in an emulated
+//! guest.
 
 use std::path::Path;
 use std::time::Duration;
@@ -17,10 +18,11 @@ use rustix::process::Signal;
 use crate::guest::Guest;
 use crate::rig::{Rig, alive, script, signal_process, until_so};
 
-/// Where the guest finds the drivers of its device, a timer of its kernel. No other host runs the test below.
+/// The guest's paths of the drivers for softdog, a watchdog in the kernel. `holders_are_killed_at_once` runs only where
+/// they exist.
 const DRIVERS: [&str; 2] = ["/watchdog.ko", "/softdog.ko"];
 
-/// The margin for a deadline that must be met. Emulated, a kill takes longer than elsewhere.
+/// The margin for a deadline that must be met. A kill takes longer under emulation.
 const MARGIN: Millis = Millis(2_000);
 
 /// How long before the deadline node, guard and twin die.
@@ -70,7 +72,7 @@ async fn a_node_whose_watchdog_cannot_be_used_is_not_armed_and_says_why() {
     assert!(!rig.instance("web").await.unwrap().armed);
 }
 
-/// Renews the lease as a node would; its end.
+/// Renews the lease as a node does, and returns its expiry.
 async fn renew(rig: &Rig, ms: u64) -> BootMs {
     let until = boot_now() + Millis(ms);
     rig.guard().renew_lease(until, Some(MARGIN)).await.unwrap();
@@ -90,7 +92,7 @@ async fn holders_are_killed_at_once() {
     };
     let mut status = rig.guard().subscribe_status();
     status.wait_for(|status| status.unarmed.is_none()).await.unwrap();
-    // Deadlines that are met reset nothing.
+    // A deadline that is met must not reset the host.
     let pid = run(&rig, "1.5").await;
     let expiry = renew(&rig, 2_500).await;
     until_so("the deadline was met", || !alive(pid) && boot_now() > expiry + MARGIN + Millis(500)).await;
@@ -105,8 +107,8 @@ async fn holders_are_killed_at_once() {
     let guard = rig.guard_pid();
     let twin = rig.guard().subscribe_status().borrow().twin_pid;
     tokio::time::sleep(Duration::from_millis((boot_now().duration_until(deadline) - KILL_LEAD).0)).await;
-    // A guard that runs on would start another twin, and a node another guard. The node's task runs on this thread,
-    // which never yields to it again.
+    // A running guard would start another twin, so it is frozen first. The node cannot start another guard, because its
+    // task runs on this thread, which never yields again.
     signal_process(guard, Signal::STOP);
     signal_process(twin, Signal::KILL);
     signal_process(guard, Signal::KILL);

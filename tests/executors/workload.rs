@@ -1,4 +1,4 @@
-//! The built-in workload: its record, its counter, its pages, and its ways to fail.
+//! The built-in test workload: its record, its counter, its HTTP pages, and its simulated failures.
 
 use std::fs;
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! Consoles of virtual machines that libvirt's own daemon for logs writes and rotates.
+//! Consoles of virtual machines that virtlogd, libvirt's log daemon, writes and rotates.
 
 use std::fs;
 use std::os::unix::process::CommandExt;
@@ -8,7 +8,7 @@ use std::process::{Child, Command, Stdio};
 use super::{Host, guest, inside_where};
 use crate::rig::{slot, until_so};
 
-/// Libvirt's own daemon for logs, which ends with the test.
+/// A virtlogd that is killed when this value is dropped.
 struct LogDaemon(Child);
 
 impl LogDaemon {
@@ -37,7 +37,7 @@ async fn a_console_that_libvirt_rotates_loses_no_line() {
     until_so("virtlogd listens", || Path::new("/run/libvirt/virtlogd-sock").exists()).await;
     let node = Host::new().await;
     node.all().start_instance(guest("web", "1.5", "deaf")).await.unwrap();
-    // Each beat takes some ten bytes of the 256 after which it is rotated.
+    // Each beat writes about ten bytes, and the file is rotated after 256 bytes.
     for beat in [20, 40, 60] {
         let all = node.says("web", &format!("beat {beat}\r")).await;
         // The last line may be half written.
