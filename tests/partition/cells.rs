@@ -1,4 +1,4 @@
-//! A cell of three hosts and its parent of three, with the network between them cut for real.
+//! A cell of three hosts and its parent cluster of three, with real network partitions between them.
 
 use std::os::unix::fs::PermissionsExt;
 
@@ -10,7 +10,7 @@ use crate::partition::rig::{Cluster, LEASE, Service, boottime_ns, ms};
 const PARENT: [usize; 3] = [0, 1, 2];
 const CELL: [usize; 3] = [3, 4, 5];
 const STOPPING: [&str; 3] = ["high", "normal", "low"];
-/// A new leader of the cell has two fifths of it to reach the parent, with six nodes on one machine.
+/// A new leader of the cell has two fifths of the lease to reach the parent, and six nodes share one machine.
 const LONG_LEASE_MS: u32 = 5_000;
 
 fn form_pair() -> Cluster {
@@ -40,12 +40,12 @@ fn form_pair() -> Cluster {
     cluster
 }
 
-/// The slot by which the cell runs the parent's service.
+/// Returns the slot in which the cell runs one of the parent's services.
 fn in_cell(service: &str) -> String {
     format!("{service}.0/0")
 }
 
-/// Fails if the service ever ran twice, in either cluster or in both.
+/// Fails if the service ever ran twice at once, within one cluster or across both.
 fn assert_one_owner(reader: &Reader, service: &str) {
     let mut lives: Vec<&Span> = reader.runs.of(&in_cell(service)).iter().collect();
     lives.extend(reader.runs.of(&format!("{service}/0")));
@@ -64,7 +64,7 @@ fn a_cell_that_is_cut_off_keeps_its_services_by_their_priorities_and_nothing_has
     cluster.await_life(&mut reader, "own/0", &CELL);
     let staying = [in_cell("critical"), "own/0".to_owned()];
 
-    // The cell's leader changes, and the parent notices nothing.
+    // A change of the cell's leader must not affect the parent's services.
     let pids = |cluster: &Cluster, reader: &mut Reader| {
         given.each_ref().map(|service| cluster.await_life(reader, &in_cell(&service.name), &CELL).first)
     };
@@ -79,7 +79,8 @@ fn a_cell_that_is_cut_off_keeps_its_services_by_their_priorities_and_nothing_has
     });
     assert_eq!(pids(&cluster, &mut reader), before);
 
-    // Then the parent's leader is on the cell's side: a centre that still believes to own what the other gives away.
+    // In the second round the parent's leader is on the cell's side, and still believes that it owns the services that
+    // the parent's new leader reassigns.
     for with_old_centre in [false, true] {
         let centre = await_some("the parent has a leader", || cluster.leader(0));
         let is_far = |at: usize| CELL.contains(&at) || with_old_centre && at == centre;
@@ -95,7 +96,7 @@ fn a_cell_that_is_cut_off_keeps_its_services_by_their_priorities_and_nothing_has
                 ms(cut_at, next.first)
             );
         }
-        // Each new leader of the cell has to find that out for itself.
+        // Each new leader of the cell has to detect the partition for itself, so this is retried.
         await_some("the cell says that it is cut off", || {
             let said = String::from_utf8(cluster.run(CELL[0], &["status"]).stdout).unwrap();
             if said.contains("cannot reach its parent") { Ok(()) } else { Err(said) }
@@ -110,7 +111,7 @@ fn a_cell_that_is_cut_off_keeps_its_services_by_their_priorities_and_nothing_has
         }
     }
 
-    // The cell heals by itself while it is cut off.
+    // The cell fails over its own services while it is cut off.
     cluster.lab.cut(|way| CELL.contains(&way.from) != CELL.contains(&way.to));
     let home = cluster.home(&mut reader, "own/0");
     cluster.power_off(home);

@@ -1,5 +1,5 @@
-//! Wall clocks that jump: nothing happens, since no decision reads them. The nodes run under libfaketime, which
-//! shifts what they see of the time of day and leaves the clocks that count.
+//! Jumps of the wall clock have no effect, because no decision depends on it. The nodes run under libfaketime, which
+//! shifts their time of day and leaves the monotonic clocks alone.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -13,7 +13,7 @@ use time::OffsetDateTime;
 
 use crate::partition::rig::{Cluster, LEASE, Service, standing};
 
-/// The path of libfaketime.
+/// Returns the path of libfaketime. Fails the test if it is missing.
 fn library() -> PathBuf {
     let folders = std::fs::read_dir("/usr/lib").into_iter().flatten().flatten().map(|entry| entry.path());
     let mut places = folders.map(|folder| folder.join("faketime/libfaketime.so.1"));
@@ -22,14 +22,14 @@ fn library() -> PathBuf {
     found.unwrap()
 }
 
-/// Changes a node's time of day in one step.
+/// Changes a node's time of day atomically.
 fn jump(file: &Path, to: &str) {
     let new = file.with_extension("new");
     std::fs::write(&new, to).unwrap();
     std::fs::rename(&new, file).unwrap();
 }
 
-/// Does the program see the other time at all? It logs that an operator was here.
+/// Checks that a node really sees the shifted time, by making it log a command and reading the date of the log line.
 fn sees(cluster: &Cluster, at: usize, day: OffsetDateTime) {
     let day = day.date().to_string();
     for command in ["cordon", "uncordon"] {
@@ -42,7 +42,7 @@ fn sees(cluster: &Cluster, at: usize, day: OffsetDateTime) {
     });
 }
 
-/// What the library leaves in shared memory; it ends with the test.
+/// The processes for which libfaketime leaves files in shared memory. Dropping this value removes the files.
 struct Traces(Vec<u32>);
 
 impl Drop for Traces {
@@ -58,7 +58,7 @@ impl Drop for Traces {
 #[test]
 fn wall_clocks_that_jump_by_a_day_change_nothing() {
     let library = library();
-    // Before the cluster, so that it goes after it.
+    // This is declared before the cluster, so that it is dropped after the cluster.
     let mut traces = Traces(Vec::new());
     let mut cluster = Cluster::prepared(3);
     let tried = Command::new("true").env("LD_PRELOAD", &library).stderr(Stdio::null()).status();

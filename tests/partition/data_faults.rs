@@ -1,5 +1,6 @@
-//! A real PostgreSQL with numbered rows, through drawn reboots, cuts, interrupted moves and drains: every start has every
-//! acknowledged row, unless an operator chose otherwise. QUORATE_FAULTS gives the number of faults, QUORATE_SEED draws them.
+//! A real PostgreSQL with numbered rows, under random reboots, partitions, interrupted migrations and drains. Every
+//! start must have every acknowledged row, unless an operator chose otherwise. QUORATE_FAULTS sets the number of
+//! faults, and QUORATE_SEED selects them.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -21,15 +22,15 @@ const PHASES: [&str; 3] = ["copying", "switchover", "verifying"];
 enum Fault {
     Reboot,
     Cut,
-    /// The source or the target of a move is killed or rebooted in this phase.
+    /// The source or the target of a migration is killed or rebooted in this phase.
     InterruptedMove(usize),
     Drain,
     MoveBack,
-    /// The host stays away, and an operator starts the database empty, then returns to the data.
+    /// While the host is down, an operator starts the database empty, and later switches back to the old data.
     EmptyStart,
 }
 
-/// One round has each kind, so that the short run leaves none out. The rest is drawn.
+/// The first faults, which include every kind so that a short run covers them all. Later faults are random.
 const FAULTS: [Fault; 8] = [
     Fault::Reboot,
     Fault::Drain,
@@ -43,7 +44,7 @@ const FAULTS: [Fault; 8] = [
 
 fn form_cluster() -> Cluster {
     let mut cluster = Cluster::prepared(3);
-    // Replaced copies expire during the run, which must never hit data that are needed.
+    // Replaced copies expire during the run, which checks that expiry never deletes data that are still needed.
     (0..3).for_each(|at| {
         cluster.edit_file(at, |file| file.replace("min_uptime: 0s", "min_uptime: 0s, keep_deleted: 5s"));
     });
@@ -60,7 +61,7 @@ fn await_operations(cluster: &Cluster) {
     });
 }
 
-/// Begins a move and waits until it has reached a phase; the phase that it was then seen in.
+/// Starts a migration, and waits until it has reached or passed a phase. Returns the phase that was observed.
 fn begin_move(cluster: &Cluster, asked: usize, target: usize, phase: usize) -> String {
     let id = await_some("the move begins", || {
         cluster.json(asked, &["migrate", "pg/0", "--to", cluster.name(target)])
@@ -75,7 +76,7 @@ fn begin_move(cluster: &Cluster, asked: usize, target: usize, phase: usize) -> S
     })
 }
 
-/// Inflicts one fault and ends it. Returns what was done, for the summary.
+/// Injects one fault and recovers from it. Returns a description for the summary.
 fn inflict(
     cluster: &mut Cluster,
     database: &Database,
@@ -85,7 +86,7 @@ fn inflict(
 ) -> String {
     let home = database.await_write();
     let other = (home + random.random_range(1..3)) % 3;
-    // From less than a lease to longer than the wait for silence.
+    // The outage ranges from less than a lease to longer than the leader waits for a silent node.
     let outage = Duration::from_millis(random.random_range(0..7_000));
     match fault {
         Fault::Reboot => {

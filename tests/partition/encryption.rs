@@ -1,4 +1,4 @@
-//! `encryption.required`, as another host meets it: loopback is exempt.
+//! Tests `encryption.required` from another host, because loopback connections are exempt.
 
 use std::process::Command;
 

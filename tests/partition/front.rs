@@ -1,4 +1,4 @@
-//! A whole stack from one file behind Debian's HAProxy, and clients on a fourth host that never retry.
+//! Deploys a whole stack from one file behind Debian's HAProxy, with clients on a fourth host that never retry.
 //! `stop.linger` in front.yaml has to cover two reloads of HAProxy on a busy machine.
 
 use std::collections::BTreeSet;
@@ -24,7 +24,7 @@ struct Tally {
     failures: Vec<String>,
 }
 
-/// Sends one request, on the kept connection if there is one.
+/// Sends one request, reusing the kept-alive connection if there is one.
 fn fetch(kept: &mut Option<BufReader<TcpStream>>, site: &str, limit: Duration) -> io::Result<()> {
     let mut stream = match kept.take() {
         Some(stream) => stream,
@@ -45,7 +45,7 @@ fn fetch(kept: &mut Option<BufReader<TcpStream>>, site: &str, limit: Duration) -
     Ok(())
 }
 
-/// Sends requests for as long as somebody holds the tally.
+/// Sends requests until the tally is dropped.
 fn send_requests(tally: &Weak<Mutex<Tally>>, site: &str, keeps_connection: bool) {
     let mut kept = None;
     loop {
@@ -56,7 +56,7 @@ fn send_requests(tally: &Weak<Mutex<Tally>>, site: &str, keeps_connection: bool)
             (Some(tally), Ok(())) => tally.lock().unwrap().answered += 1,
             (Some(tally), Err(error)) => tally.lock().unwrap().failures.push(error.to_string()),
         }
-        // The pace of the client: it leaves the processors to the cluster.
+        // The pause leaves CPU time for the cluster.
         std::thread::sleep(Duration::from_millis(4));
     }
 }
@@ -94,7 +94,7 @@ fn await_sites(cluster: &Cluster) {
     });
 }
 
-/// Drains the host with the address. Returns the longest time between two answers for the three instances of `web`.
+/// Drains the host with the address. Returns the longest time between two answers from the three instances of `web`.
 fn measure_move(cluster: &Cluster, holder: usize) -> Duration {
     std::thread::scope(|threads| {
         let drain = threads.spawn(|| carry_out(cluster, &["drain", cluster.name(holder)]));
@@ -134,7 +134,8 @@ fn no_request_fails_behind_haproxy_through_rollouts_and_drains() {
     await_sites(&cluster);
     assert_eq!(list_nodes(&cluster, "agent").len(), 3);
     let holder = find_holder(&cluster);
-    // A move interrupts a single instance, so that one stays on the host that is not drained under load.
+    // A migration interrupts a service with a single instance, so `admin` goes to the host that is not drained under
+    // load.
     if !list_nodes(&cluster, "admin").contains(cluster.name(holder)) {
         carry_out(&cluster, &["migrate", "admin/0", "--to", cluster.name(holder)]);
         await_sites(&cluster);

@@ -1,5 +1,5 @@
-//! What a host of the lab has besides its network: systemd as its first process, or a libvirt of its own. It ends
-//! with the host. Does not know what runs there.
+//! The optional engine of a lab host: systemd as its init process, or its own libvirt. The engine ends with the host.
+//! This module does not know what runs there.
 
 use std::path::Path;
 use std::process::Command;
@@ -11,9 +11,9 @@ use rustix::process::{Pid, Signal, kill_process};
 use crate::partition::engines::Daemon;
 use crate::partition::lab::Lab;
 
-/// What a host has.
+/// The kind of a lab host.
 pub enum Host {
-    /// The lab's network and nothing of its own besides.
+    /// A host with only a network namespace.
     Plain,
     Units(UnitHost),
     #[cfg(feature = "libvirt")]
@@ -21,13 +21,13 @@ pub enum Host {
 }
 
 impl Host {
-    /// One of the lab's hosts with systemd; `shared` is seen there at the same path.
+    /// Starts systemd on one of the lab's hosts. The folder `shared` is visible there at the same path.
     pub fn with_units(lab: &Lab, at: usize, root: &Path, shared: &Path) -> Self {
         let program = Path::new(env!("CARGO_BIN_EXE_quorate")).parent().unwrap();
         Self::Units(lab.within(at, || UnitHost::begin(root, &[program, shared], &["NETWORK"])))
     }
 
-    /// Runs there what is added to it.
+    /// Returns a command that runs `program` on this host.
     pub fn command(&self, program: &str) -> Command {
         let mut command = match self {
             Self::Plain => return Command::new(program),
@@ -39,7 +39,8 @@ impl Host {
         command
     }
 
-    /// The process that a command became, where something stands between.
+    /// Returns the process id of the program that a `command` started. On a host with systemd, that is a child of
+    /// `nsenter`.
     pub fn process(&self, child: u32) -> u32 {
         match self {
             Self::Units(_) => child_of(child).expect("it runs inside"),
@@ -47,7 +48,7 @@ impl Host {
         }
     }
 
-    /// To the engine itself, and nobody that it started.
+    /// Sends a signal to the engine, but not to its children.
     pub fn signal_engine(&self, signal: Signal) {
         let engine = match self {
             Self::Plain => panic!("this host has no engine of its own"),

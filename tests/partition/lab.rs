@@ -1,6 +1,6 @@
-//! Hosts of a test: a network namespace each, two segments between them, and a switch that drops what it is told
-//! to by direction and segment. Everything lies in namespaces of its own, so that labs never meet; what a killed
-//! test left behind is swept by the next. Does not know what runs on the hosts.
+//! The hosts of a test: one network namespace each, two network segments between them, and a switch that can drop
+//! packets by direction and segment. Each lab has its own namespaces, so labs never interfere. The next test removes
+//! what a killed test left behind. This module does not know what runs on the hosts.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -19,13 +19,13 @@ use quorate_rig::parts::require;
 use rustix::process::{Pid, Signal, kill_process};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
-/// The networks between the hosts, best first.
+/// The networks between the hosts, in order of preference.
 pub const SEGMENTS: [&str; 2] = ["mgmt", "data"];
 
-/// Begins the name of everything that outlives a killed test, followed by the owner's process id.
+/// The prefix of everything that can outlive a killed test. The owner's process id follows it in the name.
 pub const PREFIX: &str = "qcut-";
 
-/// Packets that one host sends to another over one segment.
+/// One direction of the link between two hosts on one segment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Way {
     pub from: usize,
@@ -36,12 +36,12 @@ pub struct Way {
 pub struct Lab {
     name: String,
     count: usize,
-    /// Of a thousand packets so many are dropped; 1,000 is a cut.
+    /// The packet loss on each link, in thousandths. A value of 1,000 cuts the link.
     drops: Mutex<BTreeMap<Way, u32>>,
 }
 
 impl Lab {
-    /// So many hosts, each reaching every other on every segment.
+    /// Creates `count` hosts that can all reach each other on every segment.
     pub fn new(count: usize) -> Self {
         require("netns", able().inspect_err(|why| eprintln!("{why}")).is_ok());
         sweep();
@@ -90,30 +90,30 @@ impl Lab {
         format!("{}-sw", self.name)
     }
 
-    /// Does something where a host is: what it opens and starts is on that host's network.
+    /// Runs `act` in a host's network namespace. The sockets and processes that `act` creates stay in that namespace.
     pub fn within<T: Send>(&self, at: usize, act: impl FnOnce() -> T + Send) -> T {
         inside(&self.host(at), act)
     }
 
-    /// A closure that moves the thread it is called on to a host, for good.
+    /// Returns a closure that permanently moves the calling thread into a host's network namespace.
     pub fn mover(&self, at: usize) -> impl FnOnce() + Send + 'static {
         let name = self.host(at);
         move || enter(&name)
     }
 
-    /// Cuts, from now on, every way that `which` names, besides those cut already.
+    /// Cuts every link that `which` selects, in addition to those that are already cut.
     pub fn cut(&self, which: impl Fn(Way) -> bool) {
         self.lose(1_000, which);
     }
 
-    /// Drops so many packets of a thousand, at random, on every way that `which` names.
+    /// Drops `permille` of every thousand packets, at random, on every link that `which` selects.
     pub fn lose(&self, permille: u32, which: impl Fn(Way) -> bool) {
         let mut drops = self.drops.lock().unwrap_or_else(PoisonError::into_inner);
         drops.extend(self.ways().filter(|way| which(*way)).map(|way| (way, permille)));
         self.apply(&drops);
     }
 
-    /// Nothing is dropped any more.
+    /// Removes all cuts and packet loss.
     pub fn heal(&self) {
         let mut drops = self.drops.lock().unwrap_or_else(PoisonError::into_inner);
         drops.clear();
@@ -128,7 +128,7 @@ impl Lab {
             .flat_map(|(from, to)| (0..SEGMENTS.len()).map(move |segment| Way { from, to, segment }))
     }
 
-    /// All rules at once, in one transaction: what the switch does is what the table says, at any moment.
+    /// Replaces all rules in one transaction, so that the switch never applies a partial set.
     fn apply(&self, drops: &BTreeMap<Way, u32>) {
         let mut rules =
             String::from("table bridge lab\ndelete table bridge lab\ntable bridge lab {\nchain c {\n");
@@ -146,18 +146,19 @@ impl Lab {
         inside(&self.switch(), || fed(Command::new("nft").args(["-f", "-"]), &rules));
     }
 
-    /// Takes a host's cable out of a segment, or puts it back: the host sees that its link is down.
+    /// Unplugs a host's cable from a segment, or plugs it in again. Unlike a cut, the host sees that its link is down.
     pub fn plug(&self, at: usize, segment: usize, is_in: bool) {
         let to = if is_in { "up" } else { "down" };
         ip(&["-n", &self.switch(), "link", "set", &port(at, segment), to]);
     }
 
-    /// Kills everything that runs on a host, as a loss of power would; nothing of it runs afterwards.
+    /// Kills every process on a host, as a power failure would.
     pub fn power_off(&self, at: usize) {
         kill_all_in(&self.host(at));
     }
 
-    /// A program that powers a host off, and says `off` once nothing runs there: the device of a fence.
+    /// Writes a fence device for a host, and returns its path. The script powers the host off, and reports `off` once
+    /// nothing runs there.
     pub fn power_switch(&self, at: usize, folder: &Path) -> PathBuf {
         let path = folder.join(format!("power-{at}"));
         let host = self.host(at);
@@ -180,18 +181,19 @@ impl Drop for Lab {
     }
 }
 
-/// A host's own address on a segment.
+/// Returns a host's address on a segment.
 pub fn address(at: usize, segment: usize) -> Ipv4Addr {
     let part = |n: usize| u8::try_from(n + 1).unwrap();
     Ipv4Addr::new(10, 61, part(segment), part(at))
 }
 
-/// The switch's port to a host.
+/// Returns the name of the switch port that connects a host to a segment.
 fn port(at: usize, segment: usize) -> String {
     format!("p{at}s{segment}")
 }
 
-/// Where the data of hosts lies: in memory where there is such a place, since cuts are at issue and not disks.
+/// Returns the folder for the hosts' data. It is in memory if possible, because these tests are about the network and
+/// not about disks.
 pub fn folder() -> PathBuf {
     let memory = PathBuf::from("/dev/shm");
     if memory.is_dir() { memory } else { std::env::temp_dir() }
@@ -201,7 +203,7 @@ fn place(name: &str) -> PathBuf {
     Path::new("/run/netns").join(name)
 }
 
-/// May this account make namespaces here, and are the tools there?
+/// Checks that this account can create network namespaces, and that the tools are installed.
 fn able() -> Result<(), String> {
     if !rustix::process::getuid().is_root() {
         return Err("only root may make them".to_owned());
@@ -223,7 +225,7 @@ fn enter(name: &str) {
     move_into_link_name_space(file.as_fd(), Some(LinkNameSpaceType::Network)).unwrap();
 }
 
-/// Only the thread that does it moves; processes it starts begin there.
+/// Runs `act` on a new thread in this network namespace. Processes that the thread starts inherit the namespace.
 fn inside<T: Send>(name: &str, act: impl FnOnce() -> T + Send) -> T {
     let moved = || {
         enter(name);
@@ -238,7 +240,7 @@ fn ip(arguments: &[&str]) {
     fed(Command::new("ip").args(arguments), "");
 }
 
-/// Runs a tool to its end on this input.
+/// Runs a command with this input, and checks that it succeeds.
 #[track_caller]
 fn fed(command: &mut Command, input: &str) {
     let mut child =
@@ -249,7 +251,7 @@ fn fed(command: &mut Command, input: &str) {
     assert!(output.status.success(), "{command:?}: {said}\n{input}");
 }
 
-/// Every process on the network of a namespace.
+/// Returns every process in a network namespace.
 fn processes_in(name: &str) -> Vec<i32> {
     let Ok(there) = fs::metadata(place(name)) else { return Vec::new() };
     let Ok(all) = fs::read_dir("/proc") else { return Vec::new() };
@@ -262,7 +264,7 @@ fn processes_in(name: &str) -> Vec<i32> {
         .collect()
 }
 
-/// Again and again, since what is killed may have been about to start something.
+/// Kills every process in a network namespace. It repeats, because a process may fork just before it is killed.
 fn kill_all_in(name: &str) {
     let deadline = Instant::now() + Duration::from_secs(10);
     loop {
@@ -281,7 +283,7 @@ fn remove(name: &str) {
     let _ = Command::new("ip").args(["netns", "del", name]).stderr(Stdio::null()).status();
 }
 
-/// Removes what tests left that were killed: their owner no longer runs.
+/// Removes the namespaces and folders of killed tests, whose owner process no longer exists.
 fn sweep() {
     for (folder, is_network) in [(PathBuf::from("/run/netns"), true), (folder(), false)] {
         let Ok(entries) = fs::read_dir(&folder) else { continue };

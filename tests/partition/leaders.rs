@@ -1,5 +1,5 @@
-//! Leaders whose network fails in part: a segment lost costs nothing, one direction lost costs the leader its
-//! place, and one that is alone refuses at once and says why.
+//! Partial network failures around the leader. Losing one segment has no effect, losing one direction replaces the
+//! leader, and an isolated leader refuses writes immediately and says why.
 
 use std::time::{Duration, Instant};
 
@@ -16,7 +16,7 @@ fn verdicts(cluster: &Cluster, at: usize) -> Result<Vec<Value>, String> {
     links["verdicts"].as_array().cloned().ok_or_else(|| links.to_string())
 }
 
-/// Waits until all nodes tell nothing but these kinds of verdicts.
+/// Waits until every node reports exactly these kinds of link verdicts.
 #[track_caller]
 fn all_tell(cluster: &Cluster, kinds: &[&str]) {
     for at in 0..cluster.count() {
@@ -29,7 +29,7 @@ fn all_tell(cluster: &Cluster, kinds: &[&str]) {
     }
 }
 
-/// Waits until every node reaches every other on every segment, by its own probes.
+/// Waits until every node's probes show that all links work, on every segment.
 #[track_caller]
 fn all_reach_all(cluster: &Cluster) {
     let ways = cluster.count() * (cluster.count() - 1) * SEGMENTS.len();
@@ -70,7 +70,7 @@ fn timed_one_segment_of_two_lost_is_a_degraded_path_and_nothing_moves() {
             lost.elapsed().as_millis()
         );
         all_tell(&cluster, &["segment_down"]);
-        // Whoever had lost its way would have lost its lease by then.
+        // After this time, a node that had lost contact would have lost its lease.
         while lost.elapsed() < 2 * LEASE {
             std::thread::sleep(Duration::from_millis(100));
         }
@@ -82,7 +82,7 @@ fn timed_one_segment_of_two_lost_is_a_degraded_path_and_nothing_moves() {
     assert_eq!(standing(&cluster, 0), before);
 }
 
-/// Cuts ways of the leader, and measures until a write through another node is acknowledged.
+/// Cuts some of the leader's links, and checks that another node acknowledges a write within two seconds.
 fn replaced(how: &str, cut: impl Fn(usize, Way) -> bool) {
     let cluster = Cluster::formed(3);
     let old = await_some("a leader", || cluster.leader(0));
@@ -120,7 +120,8 @@ fn timed_an_isolated_leader_refuses_writes_within_a_second_and_never_looks_well(
     await_write(&cluster, old, "before", "kept");
     cluster.lab.cut(|way| (way.from == old) != (way.to == old));
     let cut = Instant::now();
-    // What is sent in the moment of the cut may be in its log already: it is told unknown, and never done.
+    // A write sent at the moment of the cut may already be in the leader's log. Its outcome may be reported as unknown,
+    // but never as success.
     std::thread::scope(|scope| {
         scope.spawn(|| {
             let output = cluster.run(old, &["kv", "put", "moment", "no"]);
@@ -134,7 +135,7 @@ fn timed_an_isolated_leader_refuses_writes_within_a_second_and_never_looks_well(
         std::thread::sleep(Duration::from_secs(1));
         let mut slowest = Duration::ZERO;
         let mut refused = 0;
-        // Until long after its lease: it must not change its mind.
+        // The leader has to keep refusing until long after its lease has expired.
         while cut.elapsed() < 2 * LEASE {
             let begun = Instant::now();
             let since = cut.elapsed().as_millis();

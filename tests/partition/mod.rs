@@ -1,5 +1,5 @@
-//! Real nodes on hosts of their own, whose networks are cut for real: by direction, by segment, at random. What
-//! happened is judged outside of the product, by what workloads and clients wrote down.
+//! Real nodes on separate hosts, with real network faults: by direction, by segment and at random. The results are
+//! checked independently of the product, from the records of workloads and clients.
 
 mod cells;
 mod clock;

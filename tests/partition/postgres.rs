@@ -1,5 +1,5 @@
-//! PostgreSQL as a service of the lab's cluster, and a client that numbers its rows. The client reaches each host by a
-//! unix socket, so it also writes to a host that is cut off.
+//! PostgreSQL as a service of the lab's cluster, and a client that inserts numbered rows. The client reaches each host
+//! through a Unix socket, so it can also write to a host that is cut off.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
@@ -15,18 +15,19 @@ use serde_json::json;
 
 use crate::partition::rig::Cluster;
 
-/// Where Debian's package has the programs.
+/// The folder in which Debian's package installs the programs.
 pub const PROGRAMS: &str = "/usr/lib/postgresql/15/bin";
 
-/// Like a container's entry point, it makes a new database in an empty folder without a word. `$0` holds the programs and
-/// `$1` the sockets. Lock files of a killed server may name a process id that is in use again.
+/// Starts PostgreSQL. Like a container's entry point, the script silently creates a new database in an empty folder.
+/// `$0` is the folder of the programs, and `$1` that of the sockets. It removes lock files, because those of a killed
+/// server may name a process id that has been reused.
 const ENTRY_POINT: &str = r#"export PGDATA="$QUORATE_STATE_DIR"; sockets="$1/$QUORATE_NODE"; mkdir -p "$sockets"
 [ -e "$PGDATA/PG_VERSION" ] || "$0/initdb" --no-sync --auth=trust --wal-segsize=1 || exit
 rm -f "$PGDATA/postmaster.pid" "$sockets/.s.PGSQL.5432.lock"
 exec "$0/postgres" -k "$sockets" -c listen_addresses= -c shared_buffers=4MB -c dynamic_shared_memory_type=mmap \
   -c min_wal_size=2MB -c max_wal_size=4MB"#;
 
-/// Answers with the number of the new row and the count of the rows before it.
+/// Inserts a row, and returns its number and the count of the rows before it.
 const INSERT: &str = "create table if not exists numbers (n int primary key); \
     insert into numbers select coalesce(max(n), 0) + 1 from numbers returning n, (select count(*) from numbers)";
 
@@ -40,7 +41,7 @@ struct Ledger {
 }
 
 pub struct Database {
-    /// One folder for each host.
+    /// The socket folder of each host.
     sockets: Vec<PathBuf>,
     ledger: Mutex<Ledger>,
 }
@@ -68,7 +69,7 @@ impl Database {
         Self { sockets, ledger: Mutex::default() }
     }
 
-    /// Inserts rows at whichever host takes them, and notes every answer that lacks an acknowledged row.
+    /// Inserts rows on every host that accepts them, and records each answer that shows a lost row.
     pub fn insert_until(&self, is_over: &AtomicBool) {
         while !is_over.load(Ordering::Relaxed) {
             for (host, folder) in self.sockets.iter().enumerate() {
@@ -95,7 +96,7 @@ impl Database {
                 }
                 (ledger.rows, ledger.writes, ledger.last_host) = (row, ledger.writes + 1, host);
             }
-            // The pace of the client: it leaves the processors to the cluster.
+            // The pause leaves CPU time for the cluster.
             std::thread::sleep(Duration::from_millis(30));
         }
     }
@@ -113,7 +114,8 @@ impl Database {
         host
     }
 
-    /// Holds the client while an operator chooses data with this many rows. Returns how many there were before.
+    /// Pauses the client while `choose` switches the database to data with this many rows. Returns the previous number
+    /// of rows.
     pub fn expect_rows(&self, rows: u64, choose: impl FnOnce()) -> u64 {
         let mut ledger = self.ledger.lock().unwrap();
         choose();

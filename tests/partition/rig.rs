@@ -1,6 +1,6 @@
-//! A cluster of real node processes, each on a host of its own, with the records of its workloads and the
-//! commands of its operator. All of it hangs on a pipe that this process holds, and on the lab: nothing outlives
-//! a test.
+//! A cluster of real node processes, each on its own host, with helpers to run commands and read the workloads'
+//! records. Nothing outlives a test: the nodes exit when this process closes a pipe, and the lab kills whatever
+//! remains.
 
 use std::fs::File;
 use std::os::fd::OwnedFd;
@@ -20,7 +20,7 @@ use tempfile::TempDir;
 use crate::partition::hosts::Host;
 use crate::partition::lab::{Lab, PREFIX, SEGMENTS, address, folder};
 
-/// From one heartbeat to the next, and the lease: long enough for a busy machine, short enough for a test.
+/// The heartbeat interval and the lease: long enough for a busy machine, and short enough for a test.
 pub const INTERVAL: Duration = Duration::from_millis(250);
 pub const LEASE: Duration = Duration::from_millis(2_500);
 /// How long a kill may take.
@@ -29,12 +29,12 @@ pub const MARGIN: Duration = Duration::from_millis(200);
 const GRPC: u16 = 7001;
 const QUORATE: &str = env!("CARGO_BIN_EXE_quorate");
 
-/// So many milliseconds from one moment to another.
+/// Returns the milliseconds between two times in nanoseconds.
 pub fn ms(from: u64, to: u64) -> i64 {
     (i64::try_from(to).unwrap() - i64::try_from(from).unwrap()) / 1_000_000
 }
 
-/// A number that the environment sets.
+/// Returns the number in an environment variable, if the variable is set.
 pub fn setting(name: &str) -> Option<u64> {
     std::env::var(name).ok().map(|text| text.parse().unwrap_or_else(|_| panic!("{name}={text} is no number")))
 }
@@ -70,7 +70,7 @@ struct Member {
     name: String,
     host: Host,
     child: Option<Child>,
-    /// Set in the environment of its next processes.
+    /// Environment variables for the node's future processes.
     environment: Vec<(String, String)>,
 }
 
@@ -79,20 +79,20 @@ pub struct Cluster {
     members: Vec<Member>,
     hold: Option<OwnedFd>,
     held: OwnedFd,
-    // Ends after the nodes.
+    // This field is last, so that the lab is dropped after the nodes.
     pub lab: Lab,
 }
 
 impl Cluster {
-    /// `count` nodes on as many hosts that have formed a cluster: all vote and hold a lease. Nothing where no
-    /// lab can be made.
+    /// Forms a cluster of `count` nodes on as many hosts, and waits until all of them vote and hold a lease. Fails the
+    /// test if no lab can be created.
     pub fn formed(count: usize) -> Self {
         let mut cluster = Self::prepared(count);
         cluster.form();
         cluster
     }
 
-    /// Files for `count` nodes; none runs.
+    /// Creates the hosts and configuration files of `count` nodes, without starting the nodes.
     pub fn prepared(count: usize) -> Self {
         let lab = Lab::new(count);
         let prefix = format!("{PREFIX}{}-", std::process::id());
@@ -117,7 +117,7 @@ impl Cluster {
         let addresses = (0..SEGMENTS.len()).map(|segment| {
             format!("{{segment: {}, host: {}, port: 7000}}", SEGMENTS[segment], address(at, segment))
         });
-        // No fence acts before it is asked to: what deadlines do is seen first.
+        // Automatic fencing is off, so that the tests see the effect of deadlines before they request a fence.
         format!(
             "node_id: {}\nbind_addr: 0.0.0.0:7000\ngrpc_port: {GRPC}\nhttp_port: 7002\naddresses: [{}]\n\
              data_dir: {}\nbootstrap: {}\nlabels: {{zone: z{at}}}\nlog: {{level: debug}}\n\
@@ -137,7 +137,7 @@ impl Cluster {
         )
     }
 
-    /// Gives every host more than its network, before any node runs.
+    /// Gives every host an engine. Call this before any node starts.
     pub fn equip(&mut self, host: impl Fn(&Self, usize) -> Host) {
         for at in 0..self.members.len() {
             self.members[at].host = host(self, at);
@@ -153,7 +153,7 @@ impl Cluster {
         self.form_of(&Vec::from_iter(0..self.members.len()));
     }
 
-    /// The same for these nodes alone, the first of which bootstraps. Gives their join token.
+    /// Forms a cluster of only these nodes, the first of which bootstraps it. Returns a join token for that cluster.
     pub fn form_of(&mut self, nodes: &[usize]) -> String {
         let first = nodes[0];
         let create_token = |cluster: &Self| {
@@ -179,14 +179,15 @@ impl Cluster {
         await_some("all nodes vote, hold a lease and are armed", || {
             let nodes = self.json(at, &["nodes"])?;
             let items = nodes["items"].as_array().cloned().unwrap_or_default();
-            // The silence of a node that is cut off before it is known as armed proves nothing.
+            // If a node is cut off before the cluster knows that it is armed, its silence does not prove that its
+            // instances stopped.
             let is_armed = |node: &Value| node["armed"] == true || node["witness"] == true;
             let good = |node: &&Value| node["voter"] == true && node["state"] == "alive" && is_armed(node);
             if items.iter().filter(good).count() == count { Ok(()) } else { Err(nodes.to_string()) }
         });
     }
 
-    /// Changes a node's file, before it starts.
+    /// Edits a node's configuration file. Call this before the node starts.
     pub fn edit_file(&self, at: usize, edit: impl FnOnce(String) -> String) {
         std::fs::write(self.file(at), edit(std::fs::read_to_string(self.file(at)).unwrap())).unwrap();
     }
@@ -207,12 +208,12 @@ impl Cluster {
         self.dir.path().join(&self.members[at].name)
     }
 
-    /// The folder of the workloads' records.
+    /// Returns the folder of the workloads' records.
     pub fn records(&self) -> PathBuf {
         self.dir.path().join("records")
     }
 
-    /// Sets a variable of a node's next processes.
+    /// Sets an environment variable for a node's future processes.
     pub fn set_environment(&mut self, at: usize, name: &str, value: &str) {
         self.members[at].environment.push((name.to_owned(), value.to_owned()));
     }
@@ -224,7 +225,7 @@ impl Cluster {
             .append(true)
             .open(self.dir.path().join(format!("{}.err", self.members[at].name)))
             .unwrap();
-        // A host is a machine of its own: what else this one does, such as compiling, is not to slow it.
+        // The node gets its own high-priority scheduling group, so that other load such as a compiler does not slow it.
         let apart = "echo -15 >/proc/self/autogroup; exec \"$0\" \"$@\"";
         let mut command = self.members[at].host.command("setsid");
         let boot_id = self.boot_file(at);
@@ -254,28 +255,28 @@ impl Cluster {
         self.dir.path().join(format!("{}.boot", self.members[at].name))
     }
 
-    /// Cuts the power of a host: node, guard and workloads are gone at once.
+    /// Cuts a host's power, which kills its node, guard and workloads at once.
     pub fn power_off(&mut self, at: usize) {
         self.lab.power_off(at);
         self.buried(at);
     }
 
-    /// Takes leave of a node that something else killed.
+    /// Waits for the exit of a node process that something else killed, and reaps it.
     pub fn buried(&mut self, at: usize) {
         let mut child = self.members[at].child.take().expect("the node was started");
         await_some("the node is dead", || child.try_wait().unwrap().ok_or_else(|| "it runs".to_owned()));
     }
 
-    /// The process id of a node.
+    /// Returns the process id of a node.
     pub fn pid(&self, at: usize) -> u32 {
         let child = self.members[at].child.as_ref().expect("the node was started").id();
         self.members[at].host.process(child)
     }
 
-    /// Stops a node's process, or has it go on.
+    /// Freezes a node's process with SIGSTOP, or resumes it.
     pub fn freeze(&self, at: usize, frozen: bool) {
         let child = self.members[at].child.as_ref().expect("the node was started").id();
-        // Who stands between stops with it and goes on by itself alone.
+        // A wrapper such as `nsenter` stops when its child stops, and has to be resumed separately.
         let processes = if frozen { vec![self.pid(at)] } else { vec![self.pid(at), child] };
         for pid in processes {
             let signal = if frozen { Signal::STOP } else { Signal::CONT };
@@ -283,14 +284,14 @@ impl Cluster {
         }
     }
 
-    /// A command given on a node's own host.
+    /// Runs a command on a node's own host.
     pub fn run(&self, at: usize, arguments: &[&str]) -> Output {
         let mut command = quorate();
         command.arg("--data-dir").arg(self.data(at)).args(arguments);
         self.lab.within(at, || command.output()).unwrap()
     }
 
-    /// A command, its JSON or its error.
+    /// Runs a command on a node's own host, and returns its JSON output or its error.
     pub fn json(&self, at: usize, arguments: &[&str]) -> Result<Value, String> {
         let output = self.run(at, &[&["-o", "json"], arguments].concat());
         if !output.status.success() {
@@ -299,7 +300,7 @@ impl Cluster {
         serde_json::from_slice(&output.stdout).map_err(|error| error.to_string())
     }
 
-    /// A command that is given again while an election is under way.
+    /// Runs a command, and retries until it succeeds, because an election may be in progress.
     #[track_caller]
     pub fn done(&self, at: usize, arguments: &[&str]) {
         await_some(&format!("{arguments:?} is taken"), || {
@@ -309,7 +310,7 @@ impl Cluster {
         });
     }
 
-    /// The row of a node, as another sees it; its own copy will do.
+    /// Returns the row of node `of` from the local state of node `at`, which needs no quorum.
     pub fn node(&self, at: usize, of: usize) -> Result<Value, String> {
         let nodes = self.json(at, &["nodes", "--local"])?;
         let items = nodes["items"].as_array().cloned().unwrap_or_default();
@@ -317,7 +318,7 @@ impl Cluster {
         found.ok_or_else(|| nodes.to_string())
     }
 
-    /// Which node leads, as a node sees it.
+    /// Returns the index of the leader, as node `at` reports it.
     pub fn leader(&self, at: usize) -> Result<usize, String> {
         let nodes = self.json(at, &["nodes"])?;
         let items = nodes["items"].as_array().cloned().unwrap_or_default();
@@ -329,7 +330,7 @@ impl Cluster {
         self.members.iter().position(|member| *name == member.name.as_str())
     }
 
-    /// Deploys services of a workload that records, and waits for nothing.
+    /// Deploys services that run the recording workload, without waiting for them to start.
     #[track_caller]
     pub fn deploy(&self, at: usize, services: &[Service]) {
         let file = self.dir.path().join("services.yaml");
@@ -338,13 +339,13 @@ impl Cluster {
         self.done(at, &["deploy", "-f", file.to_str().unwrap()]);
     }
 
-    /// Every instance row, as a node sees it.
+    /// Returns the row of every instance, as node `at` reports them.
     pub fn instances(&self, at: usize) -> Result<Vec<Value>, String> {
         let all = self.json(at, &["instances"])?;
         Ok(all["items"].as_array().cloned().unwrap_or_default())
     }
 
-    /// Waits until a slot's latest life is on one of these nodes and goes on; that life.
+    /// Waits until a slot's latest run is on one of these nodes and is still alive. Returns that run.
     #[track_caller]
     pub fn await_life(&self, reader: &mut Reader, slot: &str, nodes: &[usize]) -> Span {
         await_some(&format!("{slot} runs on one of {:?}", self.names(nodes)), || {
@@ -356,14 +357,14 @@ impl Cluster {
         })
     }
 
-    /// The node that a slot ran on last.
+    /// Returns the node on which a slot ran last.
     pub fn home(&self, reader: &mut Reader, slot: &str) -> usize {
         reader.catch_up(&self.records());
         let last = reader.runs.of(slot).last().expect("it ran");
         self.members.iter().position(|member| member.name == last.node).unwrap()
     }
 
-    /// Waits until a slot runs on a node, and moves it there if it came to another.
+    /// Waits until a slot runs on the node `home`, and migrates it there if it started elsewhere.
     #[track_caller]
     pub fn await_home(&self, reader: &mut Reader, slot: &str, home: usize) {
         let name = self.name(home);
@@ -396,7 +397,7 @@ impl Cluster {
     }
 }
 
-/// A service of one copy, or of several.
+/// A service of the recording workload, with one or more instances.
 #[derive(Debug, Clone)]
 pub struct Service {
     pub name: String,
@@ -404,14 +405,14 @@ pub struct Service {
     pub replicas: u32,
     pub exclusive: bool,
     pub grace: Duration,
-    /// Is it killed at the end of its grace, or does it go when asked?
+    /// True if the workload ignores SIGTERM, and so is killed at the end of its grace period.
     pub stubborn: bool,
-    /// Where it would rather be.
+    /// The preferred node.
     pub home: Option<String>,
 }
 
 impl Service {
-    /// An exclusive one.
+    /// Describes an exclusive service with one instance.
     pub fn new(name: impl Into<String>, priority: &'static str) -> Self {
         let grace = Duration::from_secs(1);
         let home = None;
@@ -423,7 +424,7 @@ impl Service {
         self
     }
 
-    /// The slot of its first copy.
+    /// Returns the slot of the first instance.
     pub fn slot(&self) -> String {
         format!("{}/0", self.name)
     }
@@ -450,13 +451,13 @@ impl Drop for Cluster {
                 eprintln!("--- {}\n{}", self.members[at].name, self.log_tail(at));
             }
             if std::env::var_os("QUORATE_KEEP").is_some() {
-                // Under a name that is never swept.
+                // The lab's cleanup never removes a folder with this name.
                 let kept = folder().join(format!("kept-{PREFIX}{}", std::process::id()));
                 let _ = std::fs::rename(self.dir.path(), &kept);
                 eprintln!("kept: {}", kept.display());
             }
         }
-        // Guards end with everything they started, in order; what does not is killed with its host.
+        // Closing the pipe makes the guards stop their instances and exit. Whatever remains is killed with its host.
         drop(self.hold.take());
         for at in 0..self.members.len() {
             if let Some(mut child) = self.members[at].child.take() {
@@ -472,7 +473,7 @@ impl Drop for Cluster {
     }
 }
 
-/// What must not change where nothing has to move: lease epochs, tokens, places and processes.
+/// Returns the values that must not change unless something fails over: lease epochs, tokens, nodes and process ids.
 pub fn standing(cluster: &Cluster, at: usize) -> Vec<String> {
     let nodes = await_some("nodes are told", || cluster.json(at, &["nodes"]));
     let epochs = nodes["items"].as_array().unwrap().iter().map(|node| node["lease_epoch"].to_string());
@@ -485,7 +486,7 @@ pub fn standing(cluster: &Cluster, at: usize) -> Vec<String> {
     epochs.chain(running).collect()
 }
 
-/// The real program, asked of nothing but what its arguments say.
+/// Returns a command for the real program, without the environment variables that select a cluster.
 pub fn quorate() -> Command {
     let mut command = Command::new(QUORATE);
     command.env_remove("QUORATE_ENDPOINT").env_remove("QUORATE_DATA_DIR").env_remove("QUORATE_SECRET_FILE");

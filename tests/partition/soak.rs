@@ -1,6 +1,7 @@
-//! Random real faults on five nodes with many services: cuts of every shape, loss, frozen and killed processes,
-//! lost power. After each heal all work is back; at the end nothing ran twice, no acknowledged write is lost and
-//! memory is flat. QUORATE_SOAK gives the seconds, QUORATE_SERVICES the services, QUORATE_SEED the faults.
+//! Random real faults on five nodes with many services: partitions of every shape, packet loss, frozen and killed
+//! processes, and power failures. After each heal all instances must run again. At the end, no exclusive service may
+//! have run twice, no acknowledged write may be lost, and memory use must be flat. QUORATE_SOAK sets the duration in
+//! seconds, QUORATE_SERVICES sets the number of services, and QUORATE_SEED selects the faults.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -16,7 +17,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use crate::partition::lab::SEGMENTS;
 use crate::partition::rig::{Cluster, Service, boottime_ns, ms, setting};
 
-/// What a run of no given length takes.
+/// The default duration, in seconds.
 const SHORT: u64 = 40;
 
 #[derive(Debug, Clone, Copy)]
@@ -66,12 +67,12 @@ impl Fault {
     }
 }
 
-/// A soak under way.
+/// A soak test in progress.
 struct Soak {
     cluster: Cluster,
     services: Vec<Service>,
     reader: Reader,
-    /// What is stopped and has to go on.
+    /// The frozen processes, which the next heal resumes.
     frozen: Vec<u32>,
     /// Nodes whose process is gone.
     down: Vec<usize>,
@@ -130,7 +131,7 @@ impl Soak {
         self.frozen.extend(processes);
     }
 
-    /// Ends every fault, and waits until all work is back; how long that took.
+    /// Ends every fault, and waits until all instances run again. Returns how long that took.
     fn heal(&mut self) -> Duration {
         self.cluster.lab.heal();
         for at in 0..self.cluster.count() {
@@ -162,13 +163,13 @@ impl Soak {
         });
     }
 
-    /// Exclusive slots that ran twice at once; the others may.
+    /// Returns the overlapping runs of exclusive slots. Other slots are allowed to overlap.
     fn overlaps(&self) -> Vec<Overlap> {
         self.reader.runs.overlaps().into_iter().filter(|one| self.exclusive(&one.later.slot)).collect()
     }
 
-    /// Lives of exclusive slots under an older token than the one before. Others may have copies that the cluster went
-    /// on without, which start again in place until they are told that they are too many.
+    /// Returns the runs of exclusive slots that have an older token than their predecessor. Other slots may do so: a
+    /// copy that the cluster has replaced keeps restarting in place until its node learns that the copy is surplus.
     fn disorder(&self) -> Vec<[Span; 2]> {
         self.reader.runs.disorder().into_iter().filter(|pair| self.exclusive(&pair[0].slot)).collect()
     }
@@ -178,7 +179,7 @@ impl Soak {
         self.services.iter().any(|one| one.exclusive && Some(one.name.as_str()) == service)
     }
 
-    /// Kilobytes that node, guard and twin of every node hold.
+    /// Returns, for each host, the resident memory of node, guard and twin together, in KiB.
     fn memory(&self) -> Vec<u64> {
         let of = |at: usize| {
             let resident = |which: &&str| self.process(at, which).and_then(resident_kib);
@@ -189,7 +190,7 @@ impl Soak {
 }
 
 fn send(pid: u32, signal: Signal) {
-    // It may have ended by itself.
+    // The process may already have exited.
     let _ = kill_process(Pid::from_raw(i32::try_from(pid).unwrap()).unwrap(), signal);
 }
 

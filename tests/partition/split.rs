@@ -1,6 +1,6 @@
-//! A cluster split three to two, with services of all priorities on the smaller side: each stops by its own
-//! deadline or runs on, each starts on the other side at its time and not before, nothing ever runs twice, and
-//! the heal restarts nothing that did not have to be. QUORATE_ROUNDS says how often, QUORATE_SEED repeats the
+//! Partitions a cluster three to two, with services of every priority on the minority side. Each service either stops
+//! by its own deadline or keeps running, and starts on the majority side no earlier than is safe. Nothing runs twice,
+//! and the heal restarts nothing needlessly. QUORATE_ROUNDS sets the number of rounds, and QUORATE_SEED reproduces the
 //! timings of a run.
 
 use std::time::Duration;
@@ -13,22 +13,22 @@ use rand::{RngExt, SeedableRng};
 
 use crate::partition::rig::{Cluster, INTERVAL, LEASE, MARGIN, Service, boottime_ns, ms, setting};
 
-/// How far the rate of a clock may be off, on both sides.
+/// The allowance for clock drift: 1 % on each side.
 const DRIFT: f64 = 1.01 / 0.99;
-/// A heartbeat of a busy machine may be late by this much, and the next one never comes.
+/// On a busy machine, the last heartbeat before the cut may be this old.
 const LATE: Duration = Duration::from_secs(1);
 
-/// What a round draws.
+/// The random parameters of a round.
 struct Draw {
     minority: [usize; 2],
     majority: [usize; 3],
-    /// Cut while the ways lose packets already: of a thousand so many.
+    /// The packet loss just before the cut, in thousandths.
     loss: u32,
-    /// From the services running to the cut.
+    /// The time from when all services run to the cut.
     before: Duration,
-    /// From the last start on the majority to the end of the critical one's node.
+    /// The time from the last start on the majority side to the death of the critical service's node.
     lull: Duration,
-    /// Proven by the fence device, or by the operator's word?
+    /// True if the fence device proves the node's death, and false if the operator attests it.
     fenced: bool,
     normal: Duration,
     high: Duration,
@@ -115,7 +115,7 @@ fn one_round(cluster: &mut Cluster, reader: &mut Reader, round: u64, draw: &Draw
     for (service, at) in [(&low, dies), (&normal, stays), (&high, dies), (&critical, dies), (&kept, stays)] {
         cluster.await_home(reader, &service.slot(), at);
     }
-    // What the cut need not touch: the bystanders, and what was deployed for this round. Services of the round before
+    // Only the bystanders and this round's services can count as untouched by the cut. Services of the previous round
     // may have ended a moment ago.
     let of_before =
         |span: &&Span| !span.slot.starts_with("by-") && !span.slot.contains(&format!("-{round}/"));
@@ -171,7 +171,7 @@ fn one_round(cluster: &mut Cluster, reader: &mut Reader, round: u64, draw: &Draw
         figures.push(format!("{} ended {ended} started {started}", service.priority));
     }
 
-    // The critical ones run on where they were, and nowhere else.
+    // The critical services keep running on their nodes, and start nowhere else.
     let held = |reader: &mut Reader, service: &Service, at: usize| {
         let life = cluster.await_life(reader, &service.slot(), &[at]);
         let since = reader.runs.of(&service.slot()).iter().filter(|life| life.last > begun).count();
@@ -211,7 +211,7 @@ fn one_round(cluster: &mut Cluster, reader: &mut Reader, round: u64, draw: &Draw
     cluster.lab.heal();
     cluster.start(dies, &[]);
     cluster.await_whole();
-    // Whoever would be restarted by the heal would be by then.
+    // If the heal restarted an instance, it would do so within this time.
     std::thread::sleep(2 * INTERVAL);
     reader.catch_up(&cluster.records());
     for before in &untouched {

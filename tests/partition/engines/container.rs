@@ -1,4 +1,4 @@
-//! Containers of the machine's Docker in a split.
+//! Containers of the machine's Docker during a network partition.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -11,11 +11,11 @@ use crate::partition::rig::Cluster;
 
 const QUORATE: &str = env!("CARGO_BIN_EXE_quorate");
 
-/// An image of the engine's, for as long as this lives.
+/// A Docker image that is removed, with its containers, when this value is dropped.
 struct Image(String);
 
 impl Image {
-    /// With the workload and what it is linked to, and nothing else.
+    /// Builds an image that contains only the workload and its shared libraries.
     fn of_the_workload(folder: &Path) -> Self {
         require("docker", docker(&["version"]).is_ok());
         let root = folder.join("image");

@@ -1,4 +1,4 @@
-//! A libvirt for one host of the lab, in namespaces of its own but for the network.
+//! A libvirt daemon for one host of the lab. It shares that host's network, and has its own other namespaces.
 
 use std::os::unix::process::CommandExt;
 use std::path::Path;
@@ -14,7 +14,7 @@ pub struct Daemon {
 }
 
 impl Daemon {
-    /// Keeps in `cache` what it finds out about emulators.
+    /// Starts the daemon on host `at`. It caches the capabilities of emulators in `cache`.
     pub fn begin(lab: &Lab, at: usize, cache: &Path) -> Self {
         let work = tempfile::tempdir().unwrap();
         let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/parts/machine-host.sh");
@@ -36,7 +36,7 @@ impl Daemon {
         self.child.id()
     }
 
-    /// Runs beside it what is added.
+    /// Returns a command that runs its further arguments in the daemon's namespaces.
     pub fn command(&self) -> Command {
         let mut command = Command::new("nsenter");
         command.args(["-t", &self.process().to_string(), "-m", "-u", "-n"]);

@@ -1,5 +1,6 @@
-//! Writes down when which virtual machine had an emulator, as workloads do of themselves: a guest has no clock that
-//! could be compared. Looks at the host's processes alone; what it is late to see counts as too long a life.
+//! Records when each virtual machine had an emulator process, in the format of the workloads' own records. A guest
+//! cannot do this itself, because its clock is not comparable. Only the host's processes are polled, and an exit that
+//! is seen late makes a run look longer, never shorter.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -16,9 +17,9 @@ use quorate_host::system::{ProcessStat, process_ids};
 
 use crate::partition::rig::boottime_ns;
 
-/// Between two looks.
+/// The polling interval.
 const ROUND: Duration = Duration::from_millis(10);
-/// The clock that start times of processes are counted by.
+/// The length of the clock tick in which the kernel reports the start times of processes.
 const TICK_NS: u64 = 10_000_000;
 
 pub struct Emulators {
@@ -27,7 +28,8 @@ pub struct Emulators {
 }
 
 impl Emulators {
-    /// Of the nodes with these names, each by how its runs are named; into a folder of records.
+    /// Starts watching the emulators of `nodes`, and writes to the folder `records`. Each node is given by its name and
+    /// by the owner in the names of its runs.
     pub fn watch(nodes: Vec<(String, String)>, records: PathBuf) -> Self {
         let ends = Arc::new(AtomicBool::new(false));
         let end = ends.clone();
@@ -50,7 +52,7 @@ impl Drop for Emulators {
     }
 }
 
-/// An emulator that was there at the last look.
+/// An emulator that was running at the last poll.
 struct Emulator {
     start_time: u64,
     node: String,
@@ -76,7 +78,7 @@ fn look(nodes: &[(String, String)], records: &Path, known: &mut BTreeMap<u32, Em
     });
 }
 
-/// Whose machine a process runs, if it is an emulator of one of these nodes.
+/// Returns the node and the run of a process, if it is an emulator of one of these nodes.
 fn machine(pid: u32, nodes: &[(String, String)]) -> Option<(String, RunId)> {
     let name = fs::read_to_string(format!("/proc/{pid}/comm")).ok()?;
     if !name.starts_with("qemu-system") {

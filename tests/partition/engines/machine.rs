@@ -1,4 +1,4 @@
-//! Virtual machines in a split, each host with a libvirt of its own.
+//! Virtual machines during a network partition. Each host has its own libvirt.
 
 use std::path::{Path, PathBuf};
 
@@ -13,7 +13,7 @@ use super::{Daemon, Frozen, comes_to_rest, cut_off, deploy};
 use crate::partition::hosts::Host;
 use crate::partition::rig::Cluster;
 
-/// The guest's kernel and first files.
+/// Returns the folder with the guest's kernel and initrd. Fails the test if they are missing.
 fn parts() -> PathBuf {
     let folder = unit_host::parts().join("machines");
     let there = rustix::process::getuid().is_root() && folder.join(".done").exists();
@@ -21,7 +21,7 @@ fn parts() -> PathBuf {
     folder
 }
 
-/// Three nodes, each with a libvirt of its own, and the folder of the guest.
+/// Forms a cluster of three nodes, each with its own libvirt. Returns it with the folder of the guest's files.
 pub fn equipped() -> (Cluster, PathBuf) {
     let parts = parts();
     let mut cluster = Cluster::prepared(3);
@@ -39,7 +39,7 @@ pub fn equipped() -> (Cluster, PathBuf) {
     (cluster, parts)
 }
 
-/// What a service says of the guest, which is told `words` by its kernel.
+/// Returns the `executor` and `spec` of a service that runs the guest, with `words` on its kernel command line.
 pub fn guest(cluster: &Cluster, parts: &Path, words: &str) -> String {
     let disk = cluster.dir.path().join("disk.img");
     std::fs::File::create(&disk).unwrap().set_len(1 << 20).unwrap();
@@ -52,7 +52,7 @@ pub fn guest(cluster: &Cluster, parts: &Path, words: &str) -> String {
     format!("executor: libvirt\nspec: {spec}")
 }
 
-/// Every machine of the cluster's, on whichever host.
+/// Returns the names of the libvirt domains on all hosts.
 pub fn domains(cluster: &Cluster) -> Result<Vec<String>, String> {
     let mut all = Vec::new();
     for at in 0..cluster.count() {

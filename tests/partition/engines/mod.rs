@@ -1,5 +1,6 @@
-//! A split with work that an engine runs: it ends by its deadline on the side that was cut off, with that side's node
-//! process or the engine itself frozen, and starts on the other side only after. Judged by what was written down.
+//! Network partitions with instances that an engine runs. An instance on the isolated side stops by its deadline, even
+//! if the node process or the engine there is frozen, and only then starts on the other side. The tests check the
+//! recorded run times.
 
 mod container;
 #[cfg(feature = "libvirt")]
@@ -23,19 +24,19 @@ use rustix::process::Signal;
 use crate::partition::rig::{Cluster, LEASE, MARGIN, boottime_ns, ms};
 
 const GRACE: Duration = Duration::from_secs(1);
-/// How far the rate of a clock may be off, on both sides.
+/// The allowance for clock drift: 1 % on each side.
 const DRIFT: f64 = 1.01 / 0.99;
-/// A heartbeat of a busy machine may be late by this much, and the next one never comes.
+/// On a busy machine, the last heartbeat before the cut may be this old.
 const LATE: Duration = Duration::from_secs(1);
 
-/// What stands still on the side that is cut off.
+/// The process that is frozen on the isolated side.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Frozen {
     Node,
     Engine,
 }
 
-/// Deploys a service of one exclusive copy and waits until it runs on a node.
+/// Deploys an exclusive service with one instance, and waits until it runs on the node `home`.
 fn deploy(cluster: &Cluster, reader: &mut Reader, home: usize, name: &str, workload: &str) {
     let text = format!(
         "name: {name}\npriority: normal\n{workload}\nresources: {{cpu: 0.01}}\n\
@@ -49,7 +50,8 @@ fn deploy(cluster: &Cluster, reader: &mut Reader, home: usize, name: &str, workl
     cluster.await_home(reader, &format!("{name}/0"), home);
 }
 
-/// Cuts a node off until all that it ran runs elsewhere, then heals; the lives that ended there.
+/// Isolates a node until all of its instances run elsewhere, and then heals the network. Returns the runs that ended on
+/// that node.
 fn cut_off(cluster: &Cluster, reader: &mut Reader, home: usize, frozen: Frozen) -> Vec<Span> {
     let others: Vec<usize> = (0..cluster.count()).filter(|at| *at != home).collect();
     let slots = await_some("all are armed", || {
@@ -92,7 +94,8 @@ fn cut_off(cluster: &Cluster, reader: &mut Reader, home: usize, frozen: Frozen) 
     ended_there
 }
 
-/// Once all is whole again each copy runs once, and its engine has nothing else; then nothing, once they are deleted.
+/// Checks that each service runs exactly once after the heal, and that the engines have nothing else. Then deletes the
+/// services, and checks that the engines have nothing left.
 fn comes_to_rest(
     cluster: &Cluster,
     reader: &mut Reader,

@@ -1,5 +1,5 @@
-//! A virtual machine that moves between two hosts while it runs, each with a libvirt that knows nothing of the other's. It
-//! counts on its console: what it says on both hosts together tells whether it ever ran at both, or anew.
+//! Live migration of a virtual machine between hosts with independent libvirt daemons. The guest prints a counter on
+//! its console, so the output of both hosts shows whether it ever ran on both at once or was restarted.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -10,10 +10,10 @@ use serde_json::Value;
 use super::machine::{domains, equipped, guest};
 use crate::partition::rig::Cluster;
 
-/// Slow enough to be met half-way, in MiB a second.
+/// A migration speed in MiB/s that is slow enough for the test to interrupt the copy.
 const SLOWLY: &str = "6";
 
-/// The numbers that the guest has said on a host, in order.
+/// Returns the counter values that the guest printed on a host, in order.
 fn beats(cluster: &Cluster, at: usize) -> Vec<u64> {
     let said = std::fs::read_to_string(cluster.data(at).join("logs/vm.0/current")).unwrap_or_default();
     said.lines().filter_map(|line| line.trim().strip_prefix("beat ")?.parse().ok()).collect()
@@ -28,7 +28,7 @@ fn goes_on(cluster: &Cluster, at: usize) {
     });
 }
 
-/// The longest time without a word of the guest on either host, while something is done.
+/// Runs `done`, and returns the longest time during which the guest printed nothing on any host.
 fn longest_silence(cluster: &Cluster, done: impl FnOnce()) -> Duration {
     let consoles = [0, 1, 2].map(|at| cluster.data(at).join("logs/vm.0/current"));
     let ends = AtomicBool::new(false);
@@ -53,7 +53,7 @@ fn longest_silence(cluster: &Cluster, done: impl FnOnce()) -> Duration {
     })
 }
 
-/// Begins a move; its number.
+/// Starts a migration, and returns its operation id.
 fn moves(cluster: &Cluster, to: usize) -> u64 {
     let begun =
         await_some("the move begins", || cluster.json(0, &["migrate", "vm/0", "--to", cluster.name(to)]));
@@ -66,7 +66,7 @@ fn operation(cluster: &Cluster, id: u64) -> Result<Value, String> {
     items.into_iter().find(|one| one["id"] == id).ok_or_else(|| all.to_string())
 }
 
-/// How an operation ended.
+/// Waits until an operation has ended, and returns its result.
 #[track_caller]
 fn result(cluster: &Cluster, id: u64) -> String {
     await_some("the move ends", || {
@@ -75,7 +75,7 @@ fn result(cluster: &Cluster, id: u64) -> String {
     })
 }
 
-/// Waits until some of the machine has come, and not all.
+/// Waits until the migration has copied part of the machine, but not all of it.
 #[track_caller]
 fn half_way(cluster: &Cluster, id: u64) {
     await_some("the copy is under way", || {
@@ -107,7 +107,7 @@ fn a_machine_moves_while_it_runs_and_stays_where_it_is_when_its_move_is_cancelle
         let at = (0..cluster.count()).find(|at| row["node"] == cluster.name(*at));
         at.ok_or_else(|| row.to_string())
     });
-    // Commands are given on the first node: it is never the one that dies.
+    // Commands run on the first node, so that node must never be the one that dies.
     let to = if home == 1 { 2 } else { 1 };
     let other = 3 - to;
     goes_on(&cluster, home);
@@ -131,7 +131,7 @@ fn a_machine_moves_while_it_runs_and_stays_where_it_is_when_its_move_is_cancelle
     assert!(history.contains("after a pause of"), "{history}");
     assert_eq!(domains(&cluster).unwrap().len(), 1);
 
-    // And on: what came by one move leaves by another.
+    // A machine that arrived by live migration can be migrated again.
     let back = moves(&cluster, other);
     assert_eq!(result(&cluster, back), "done");
     goes_on(&cluster, other);

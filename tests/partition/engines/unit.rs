@@ -1,4 +1,4 @@
-//! Units of systemd in a split, each host with a service manager of its own.
+//! systemd units during a network partition. Each host has its own systemd.
 
 use quorate_rig::judge::runs::Reader;
 use quorate_rig::unit_host;
@@ -9,7 +9,7 @@ use crate::partition::rig::Cluster;
 
 const QUORATE: &str = env!("CARGO_BIN_EXE_quorate");
 
-/// Every unit of the cluster's, on whichever host.
+/// Returns the cluster's units on all hosts.
 fn units(cluster: &Cluster) -> Result<Vec<String>, String> {
     let mut all = Vec::new();
     for at in 0..cluster.count() {
