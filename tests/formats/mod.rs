@@ -1,5 +1,6 @@
-//! Compares how archives, `.env` files and schedules are read with the programs that define them. The scripts in this
-//! folder draw the cases from `QUORATE_SEED`, and print each with the other program's result as a line of JSON.
+//! Compares Quorate's parsing of archives, `.env` files and schedules with the programs that define those formats. The
+//! scripts in this folder generate random cases from `QUORATE_SEED`, and print each case with the other program's
+//! result as a line of JSON.
 
 mod imports;
 
@@ -30,7 +31,7 @@ fn draw_cases<T: DeserializeOwned>(script: &str, count: usize, folder: &Path) ->
     cases
 }
 
-/// The type, mode and content of everything below a folder, and the number of names of each file.
+/// Returns the type, mode and content of everything below a folder, and the link count of each file.
 fn describe_tree(top: &Path) -> BTreeMap<PathBuf, String> {
     let mut tree = BTreeMap::new();
     let mut pending = vec![top.to_owned()];

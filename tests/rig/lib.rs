@@ -1,4 +1,5 @@
-//! What the tests of several crates share: ports, waiting, parts of the host, and the judges of what really happened.
+//! Helpers that the tests of several crates share: ports, waiting, required parts of the host, and the judges that
+//! check recorded histories.
 
 pub mod clients;
 pub mod judge;

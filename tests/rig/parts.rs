@@ -16,13 +16,13 @@ pub fn require_root() {
     require("root", rustix::process::getuid().is_root());
 }
 
-/// The path of Debian's HAProxy. Fails the test if it is missing. The test's name has to contain `haproxy`.
+/// Returns the path of Debian's HAProxy. Fails the test if it is missing. The test's name has to contain `haproxy`.
 #[track_caller]
 pub fn require_haproxy() -> &'static str {
     require_program("haproxy", "/usr/sbin/haproxy")
 }
 
-/// The path of Debian's nginx. Fails the test if it is missing. The test's name has to contain `nginx`.
+/// Returns the path of Debian's nginx. Fails the test if it is missing. The test's name has to contain `nginx`.
 #[track_caller]
 pub fn require_nginx() -> &'static str {
     require_program("nginx", "/usr/sbin/nginx")

@@ -1,4 +1,5 @@
-//! Ports of a test's own. That a port is free now is not enough: it may be that of a node which is down for a moment.
+//! Reserves ports for tests. A port that is free now is not necessarily safe: it may belong to a node that is briefly
+//! down.
 
 use std::net::{Ipv4Addr, TcpListener, UdpSocket};
 use std::ops::Range;
@@ -8,14 +9,14 @@ use std::sync::Mutex;
 
 use rand::seq::SliceRandom;
 
-/// Below the ports that the kernel gives to outgoing connections, and below those that the program draws for itself.
+/// This range is below the kernel's ephemeral ports, and below the ports that the program picks for itself.
 const TEST_PORTS: Range<u16> = 12_000..22_000;
 const PORTS_IN_BLOCK: u16 = 100;
 
-/// What is left of the block that this process reserved last.
+/// The unused ports of the block that this process reserved last.
 static UNUSED_PORTS: Mutex<Range<u16>> = Mutex::new(0..0);
 
-/// A port that nobody uses, and that no test is given again while this process lives.
+/// Returns a free port that no other test will get while this process lives.
 pub fn free_port() -> u16 {
     let mut unused = UNUSED_PORTS.lock().unwrap();
     loop {
@@ -31,7 +32,7 @@ fn is_free(port: u16) -> bool {
     TcpListener::bind(address).is_ok() && UdpSocket::bind(address).is_ok()
 }
 
-/// The reservation is an abstract socket: the kernel frees its name however the process ends.
+/// Reserves a block of ports by binding an abstract socket, whose name the kernel frees however the process ends.
 fn reserve_block() -> Range<u16> {
     let mut starts: Vec<u16> = TEST_PORTS.step_by(PORTS_IN_BLOCK.into()).collect();
     starts.shuffle(&mut rand::rng());

@@ -77,7 +77,7 @@ impl UnitHost {
     }
 }
 
-/// The only child of a process, if it has one.
+/// Returns the only child of a process, if it has one.
 pub fn child_of(pid: u32) -> Option<u32> {
     let children = fs::read_to_string(format!("/proc/{pid}/task/{pid}/children")).ok()?;
     children.split_whitespace().next()?.parse().ok()

@@ -1,5 +1,5 @@
-//! Written worlds, each beside the log that it makes: compared byte for byte, so that whatever changes what a
-//! cluster does in one of them is seen and read. `QUORATE_WRITE_LOGS=1` writes the logs anew.
+//! Runs each scenario and compares its log byte for byte with the stored one, so that every change in a cluster's
+//! behaviour is noticed and reviewed. `QUORATE_WRITE_LOGS=1` rewrites the stored logs.
 
 #![expect(clippy::disallowed_methods, reason = "the scenarios and their logs are files")]
 

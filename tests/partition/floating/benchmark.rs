@@ -1,5 +1,5 @@
-//! The time from the death of a host to the client's next answer, beside keepalived with its defaults on the same hosts.
-//! QUORATE_ROUNDS gives the number of deaths for each.
+//! Measures the time from the death of a host to the client's next answer, and compares it with keepalived's defaults
+//! on the same hosts. QUORATE_ROUNDS sets the number of deaths for each.
 
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
@@ -14,7 +14,7 @@ use crate::partition::rig::measure;
 
 const KEEPALIVED: &str = "/usr/sbin/keepalived";
 
-/// Starts keepalived and an nginx, which runs on every host all the time.
+/// Starts keepalived and nginx on a host. With keepalived, nginx runs on every host all the time.
 fn start_keepalived(site: &Site, at: usize) -> Child {
     let folder = tempfile::tempdir_in(site.0.dir.path()).unwrap().keep();
     let file = format!(
@@ -38,7 +38,7 @@ fn start_keepalived(site: &Site, at: usize) -> Child {
 
 /// Kills the host with the address. Returns that host and the time until another one answers.
 fn measure_death(site: &Site, witnesses: &Witnesses) -> (usize, Duration) {
-    // The death falls anywhere between two heartbeats.
+    // The host should die at a random time between two heartbeats.
     std::thread::sleep(Duration::from_millis(rand::random_range(1_000..2_000)));
     let holder = witnesses.await_holder();
     let began = Instant::now();
@@ -85,7 +85,7 @@ fn timed_an_address_fails_over_about_as_quickly_as_with_keepalived() {
             site.await_calm();
             let leader = await_some("a leader", || site.0.leader(0));
             let (dead, time) = measure_death(&site, &witnesses);
-            // A new leader counts the silence from its own election.
+            // A new leader measures a node's silence from its own election, so the leader's death takes longer.
             println!(
                 "  the host of {}: {time:.2?}",
                 if dead == leader { "the leader" } else { "a follower" }

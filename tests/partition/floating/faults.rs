@@ -1,5 +1,5 @@
-//! nginx with an address, through drawn faults: never do two hosts answer. QUORATE_FAULTS gives the number of faults, and
-//! QUORATE_SEED draws them.
+//! nginx behind a floating address, under random faults: two hosts must never answer at once. QUORATE_FAULTS sets the
+//! number of faults, and QUORATE_SEED selects them.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -18,7 +18,7 @@ use crate::partition::rig::setting;
 enum Fault {
     Move,
     Cut,
-    /// Freezes this many of node, guard and twin.
+    /// Freezes this many processes, in the order node, guard, twin.
     Freeze(usize),
     /// Kills node, guard and twin. nginx keeps running.
     KillAll,
@@ -28,7 +28,7 @@ enum Fault {
     DeleteAddress,
 }
 
-/// The first faults are these, so that the short run leaves none out.
+/// The first faults, which include every kind so that a short run covers them all.
 const FAULTS: [Fault; 9] = [
     Fault::Move,
     Fault::Cut,
@@ -41,7 +41,7 @@ const FAULTS: [Fault; 9] = [
     Fault::DeleteAddress,
 ];
 
-/// Inflicts a fault on the host with the address. The fault lasts until `outage` returns.
+/// Injects a fault on the host with the address. The fault lasts until `outage` returns.
 fn inflict(site: &mut Site, fault: Fault, holder: usize, outage: impl Fn(&Site)) {
     match fault {
         Fault::Move => site.0.done(holder, &["migrate", "web", "--wait"]),
@@ -57,7 +57,7 @@ fn inflict(site: &mut Site, fault: Fault, holder: usize, outage: impl Fn(&Site))
             signal_all(&processes[..count], Signal::CONT);
         }
         Fault::KillAll => {
-            // They are frozen first, or each would start the others again.
+            // The processes are frozen first, or they would restart each other.
             let processes = site.find_deadline_holders(holder);
             signal_all(&processes, Signal::STOP);
             signal_all(&processes, Signal::KILL);
@@ -82,7 +82,7 @@ fn inflict(site: &mut Site, fault: Fault, holder: usize, outage: impl Fn(&Site))
 #[test]
 fn never_do_two_hosts_answer_for_an_address() {
     let mut site = Site::formed();
-    // nginx binds to the address itself, which therefore has to be there before the start.
+    // nginx binds to the floating address, so the address has to be configured before nginx starts.
     let spec = json!({"command": ["sh", "-c", NGINX], "environment": {"LISTEN": format!("{ADDRESS}:80")}});
     site.deploy(json!({"address": [ADDRESS, ADDRESS_V6], "spec": spec}));
     let witnesses = Witnesses::start(&site.0.lab, ADDRESS);
@@ -95,7 +95,7 @@ fn never_do_two_hosts_answer_for_an_address() {
         site.await_calm();
         let holder = witnesses.await_holder();
         let fault = *FAULTS.get(round).unwrap_or_else(|| &FAULTS[random.random_range(0..FAULTS.len())]);
-        // Half of the drawn faults end at a drawn time, before or during the failover.
+        // Half of the random faults end at a random time, before or during the failover.
         let is_cut_short = round >= FAULTS.len() && random.random_bool(0.5);
         let length = is_cut_short.then(|| Duration::from_millis(random.random_range(0..5_500)));
         println!("QUORATE_SEED={seed}, fault {round}: {fault:?} for {length:?} on {}", site.0.name(holder));

@@ -1,4 +1,5 @@
-//! The address of a service with several instances, the reasons why an address waits, and the program for clouds.
+//! The address of a service with several instances, the reasons why an address is pending, and the `attach` program for
+//! cloud providers.
 
 use std::time::Instant;
 

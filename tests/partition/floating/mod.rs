@@ -1,4 +1,4 @@
-//! Floating addresses on three hosts, judged by two more hosts that stay connected to all of them.
+//! Floating addresses on three hosts, observed from two more hosts that stay connected to all three.
 
 mod benchmark;
 mod faults;

@@ -22,13 +22,13 @@ exec /usr/sbin/nginx -e stderr -c "$PWD/nginx.conf""#;
 pub struct Site(pub Cluster);
 
 impl Site {
-    /// The hosts, without running nodes.
+    /// Prepares the hosts without starting nodes. Fails the test if nginx is missing.
     pub fn prepared() -> Self {
         require_nginx();
         Self::without_nginx()
     }
 
-    /// The same hosts, for another server.
+    /// Prepares the hosts for another server, without requiring nginx.
     pub fn without_nginx() -> Self {
         let site = Self(Cluster::prepared(5));
         for at in 0..=HTTP_HOST {
@@ -45,7 +45,7 @@ impl Site {
         site
     }
 
-    /// Replaces the timings of the tests by those of a profile, before the nodes start.
+    /// Replaces the tests' timings with those of a profile. Call this before the nodes start.
     pub fn use_profile(&self, profile: &str) {
         for at in 0..3 {
             self.0.edit_file(at, |file| {
@@ -69,7 +69,7 @@ impl Site {
         self.ip(at, "addr").contains(&format!(" {ip}/"))
     }
 
-    /// Writes the file of the service `web`, with these keys in addition. Returns its path.
+    /// Writes the file of the service `web` with these additional keys, and returns its path.
     pub fn write_service(&self, keys: Value) -> String {
         let mut service =
             json!({"name": "web", "address": ADDRESS, "spec": {"command": ["sh", "-c", NGINX], "port": 80}});
@@ -106,7 +106,7 @@ impl Site {
         });
     }
 
-    /// The processes of a host's node, guard and twin.
+    /// Returns the process ids of a host's node, guard and twin.
     pub fn find_deadline_holders(&self, at: usize) -> [Pid; 3] {
         await_some("guard and twin are known", || {
             let node = self.0.node(at, at)?;
@@ -119,7 +119,7 @@ impl Site {
         })
     }
 
-    /// A host dies without a last packet. Its kernel forgets the floating addresses.
+    /// Kills a host so that it sends no last packet, and removes its floating addresses as a reboot would.
     pub fn kill_host(&self, at: usize) {
         self.plug(at, false);
         self.0.lab.power_off(at);
@@ -139,7 +139,7 @@ impl Site {
     }
 }
 
-/// A node replaces a guard that does not answer, so some of the processes may be gone.
+/// Sends a signal to each process. Some may be gone, because a node replaces a guard that does not answer.
 pub fn signal_all(processes: &[Pid], signal: Signal) {
     for pid in processes {
         let _ = kill_process(*pid, signal);

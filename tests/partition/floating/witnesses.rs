@@ -1,5 +1,5 @@
-//! Two clients that ask for an address every 10 ms, one by HTTP and one by ARP. They are on different hosts, because the ARP
-//! answers would refresh the HTTP client's cache and so hide a missing announcement.
+//! Two clients that query an address every 10 ms, one by HTTP and one by ARP. They are on different hosts, because the
+//! ARP answers would refresh the HTTP client's cache and so hide a missing announcement.
 
 use std::collections::BTreeSet;
 use std::io::{self, Read, Write};
@@ -54,7 +54,8 @@ impl Witnesses {
         Self(record)
     }
 
-    /// Waits for the first answer by an accepted host to a request after `since`. Returns the host and the time since then.
+    /// Waits until an accepted host answers a request that was sent after `since`. Returns the host, and the time from
+    /// `since` to its first answer.
     #[track_caller]
     pub fn await_answer(&self, since: Instant, accepts: impl Fn(usize) -> bool) -> (usize, Duration) {
         await_some("the address answers", || {
@@ -71,13 +72,13 @@ impl Witnesses {
         self.await_answer(Instant::now(), |_| true).0
     }
 
-    /// The time between the last answer of the previous host and the first answer of the current one.
+    /// Returns the time between the last answer of the previous host and the first answer of the current one.
     pub fn last_handover(&self) -> Duration {
         let answers = &self.0.lock().unwrap().answers;
         answers.windows(2).rfind(|pair| pair[0].2 != pair[1].2).map(|pair| pair[1].1 - pair[0].1).unwrap()
     }
 
-    /// How many ARP requests were answered by more than one host.
+    /// Returns the number of ARP requests that more than one host answered.
     pub fn count_double_answers(&self) -> u64 {
         self.0.lock().unwrap().arp_rounds[2]
     }

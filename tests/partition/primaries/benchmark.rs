@@ -1,5 +1,6 @@
-//! How long PostgreSQL commits nothing after the death of the primary's host, and in a switchover, with the unchanged
-//! recipe and default timings. QUORATE_ROUNDS gives the number of each, and QUORATE_PATRONI=1 measures Patroni too.
+//! Measures how long PostgreSQL commits nothing after the primary's host dies and during a switchover, with the
+//! unchanged recipe and default timings. QUORATE_ROUNDS sets the number of each, and QUORATE_PATRONI=1 also measures
+//! Patroni.
 
 use std::time::{Duration, Instant};
 
@@ -11,7 +12,7 @@ use crate::partition::floating::site::Site;
 use crate::partition::lab::address;
 use crate::partition::rig::{measure, setting};
 
-/// Kills the primary's host at a drawn time between two renewals of its lease. Returns the time until the next commit.
+/// Kills the primary's host at a random time between two renewals of its lease. Returns the time until the next commit.
 fn measure_death(site: &Site, clients: &DatabaseClients, primary: usize, renewal: Duration) -> Duration {
     std::thread::sleep(renewal.mul_f64(rand::random()));
     let began = Instant::now();
@@ -19,7 +20,8 @@ fn measure_death(site: &Site, clients: &DatabaseClients, primary: usize, renewal
     clients.await_write() - began
 }
 
-/// Patroni has no address of its own. A client is connected to every member, which is quicker than any proxy.
+/// Returns Patroni's median failover time in seconds. Patroni has no floating address, so a client connects to every
+/// member, which is faster than any proxy.
 fn measure_patroni() -> f64 {
     let site = prepare_hosts(Dbms::Postgres);
     let mut children = Vec::from([0, 1, 2].map(|host| start_patroni(&site, host)));

@@ -1,4 +1,4 @@
-//! Clients that insert numbers and note the confirmed ones, and probes that note when each host is a primary.
+//! Clients that insert numbers and record the confirmed ones, and probes that record when each host is a primary.
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
@@ -15,7 +15,7 @@ use crate::partition::lab::{Lab, address};
 
 pub const CLIENT_HOST: usize = 3;
 
-/// The pause between two requests, which leaves the processors to the cluster.
+/// The pause between two requests, which leaves CPU time for the cluster.
 const PACE: Duration = Duration::from_millis(25);
 
 #[derive(Default)]
@@ -24,7 +24,7 @@ struct ClientNotes {
     next_number: AtomicU64,
     /// Each number, with the time from its request to its confirmation.
     confirmed: Mutex<Vec<(u64, Range<Instant>)>>,
-    /// A host, and a time throughout which it was a primary.
+    /// Each entry is a host and an interval throughout which it was a primary.
     primaries: Mutex<Vec<(usize, Range<Instant>)>>,
 }
 
@@ -46,7 +46,8 @@ impl ClientNotes {
         }
     }
 
-    /// The time runs from the first answer to the last question, so a slow probe can only shorten it.
+    /// Records the interval in which a host is a primary. It runs from the first answer to the last request, so a slow
+    /// probe can only shorten it.
     fn probe_role(&self, host: usize, mut connection: DatabaseConnection) -> Option<()> {
         while !connection.is_primary()? {
             self.pause(PACE).then_some(())?;
@@ -108,7 +109,7 @@ impl DatabaseClients {
         }));
     }
 
-    /// Waits for the confirmation of a write that is sent from now on, and returns when it came.
+    /// Waits until a write that is sent after this call is confirmed, and returns the time of the confirmation.
     #[track_caller]
     pub fn await_write(&self) -> Instant {
         let now = Instant::now();
@@ -134,7 +135,7 @@ impl DatabaseClients {
         primaries.iter().filter(|(_, time)| time.end > since).map(|(host, _)| *host).collect()
     }
 
-    /// Two hosts that were primaries at the same time.
+    /// Returns two hosts that were primaries at the same time, if there are any.
     pub fn find_two_primaries(&self) -> Option<(usize, usize)> {
         let primaries = self.notes.primaries.lock().unwrap();
         primaries.iter().find_map(|(host, time)| {
@@ -149,7 +150,7 @@ impl DatabaseClients {
         self.notes.confirmed.lock().unwrap().iter().map(|(number, _)| *number).collect()
     }
 
-    /// The longest time between two confirmations.
+    /// Returns the longest time between two consecutive confirmations.
     pub fn longest_gap_since(&self, since: Instant) -> Duration {
         let confirmed = self.notes.confirmed.lock().unwrap();
         let recent = confirmed.windows(2).filter(|pair| pair[1].1.end > since);

@@ -1,4 +1,4 @@
-//! One connection to a database. It never reconnects or repeats a request, so an answer is about the write before it.
+//! One connection to a database. It never reconnects or retries, so each answer belongs to the preceding request.
 
 use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use crate::partition::postgres::PROGRAMS;
 
-/// It has the characters that are special to a shell, SQL, a password file or redis.conf.
+/// A password with characters that are special in a shell, in SQL, in a password file and in redis.conf.
 pub const PASSWORD: &str = r#"it's "a:b" \ $HOME #1"#;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -80,7 +80,7 @@ impl DatabaseConnection {
         }
     }
 
-    /// Returns the first line of the answer.
+    /// Sends a request, and returns the first line of the answer.
     pub fn ask(&mut self, request: &str) -> Option<String> {
         self.requests.write_all(format!("{request}\n").as_bytes()).ok()?;
         self.read_line()

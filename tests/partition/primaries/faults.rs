@@ -1,5 +1,6 @@
-//! Both recipes through drawn faults: no confirmed write is lost, two hosts are never primaries at once, and every member
-//! returns as a replica by itself. QUORATE_FAULTS gives the length of a run, and QUORATE_SEED draws its faults.
+//! Runs both recipes under random faults. No confirmed write may be lost, two hosts must never be primaries at once,
+//! and every member must rejoin as a replica by itself. QUORATE_FAULTS sets the length of a run, and QUORATE_SEED
+//! selects its faults.
 
 use std::collections::BTreeMap;
 use std::fs::{self, Permissions};
@@ -26,7 +27,7 @@ use crate::partition::rig::setting;
 enum PrimaryFault {
     /// One replica receives nothing for a while, and then the primary's process is killed.
     LaggingReplica,
-    /// The host loses the other nodes, but not its clients.
+    /// The host is cut off from the other nodes, but not from its clients.
     Cut,
     /// One replica loses its data and cannot copy them, and then the primary's process is killed.
     EmptyReplica,
@@ -35,14 +36,14 @@ enum PrimaryFault {
     Switchover,
     KillProcess,
     KillHost,
-    /// Node and guard stand still, while the database keeps running.
+    /// Node and guard are frozen, while the database keeps running.
     Freeze,
     /// The host dies, and returns without the folders of its instances.
     Wipe,
     KillAllHosts,
 }
 
-/// A run begins with these in order, and draws the rest.
+/// The first faults of a run, in order. Later faults are random.
 const FAULTS: [PrimaryFault; 10] = [
     PrimaryFault::LaggingReplica,
     PrimaryFault::EmptyReplica,
@@ -56,7 +57,8 @@ const FAULTS: [PrimaryFault; 10] = [
     PrimaryFault::KillAllHosts,
 ];
 
-/// Each promotion begins a WAL file, so small files keep a long run small. Killed servers leave nothing in /dev/shm.
+/// Edits to the recipe. Each promotion starts a new WAL file, so small files limit the disk use of a long run. With
+/// `mmap`, killed servers leave nothing in /dev/shm.
 const SMALL_POSTGRES: [(&str, &str); 3] = [
     ("--encoding=UTF8", "--wal-segsize=1 --encoding=UTF8"),
     ("wal_keep_size = 1GB", "wal_keep_size = 4MB\n      min_wal_size = 2MB"),
@@ -68,7 +70,7 @@ struct FaultRun {
     /// The next `promote` renames the file `armed` in this folder to its node's name, does its work, and never returns.
     promote_trap: PathBuf,
     random: SmallRng,
-    /// How many of the drawn outages end at a drawn time, before or during the failover.
+    /// The share of the random outages that end at a random time, before or during the failover.
     share_cut_short: f64,
     done: BTreeMap<PrimaryFault, u64>,
     primary: usize,
@@ -203,7 +205,7 @@ impl FaultRun {
         });
     }
 
-    /// Keeps confirmed writes from a replica, forces an election, and checks that the replica does not win.
+    /// Withholds confirmed writes from a replica, forces an election, and checks that the replica does not win.
     fn fail_over_without(&mut self, replica: usize, damage: impl FnOnce(&mut Self)) {
         let began = Instant::now();
         let rule = format!("ip saddr {} tcp sport {} drop", address(self.primary, 0), self.set.dbms.port());
@@ -229,7 +231,7 @@ impl FaultRun {
         fs::write(self.promote_trap.join("armed"), "").unwrap();
         self.kill_primary_process();
         let began = Instant::now();
-        // `await_some` looks too rarely to hit the first steps of the hook.
+        // `await_some` polls too rarely to catch the first steps of the hook.
         let chosen = loop {
             let is_chosen =
                 |host: &usize| fs::remove_file(self.promote_trap.join(self.set.site.0.name(*host))).is_ok();

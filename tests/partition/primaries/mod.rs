@@ -1,4 +1,5 @@
-//! The recipes for PostgreSQL and Redis on three hosts, judged by clients on a fourth that stays connected to all of them.
+//! The PostgreSQL and Redis recipes on three hosts, checked by clients on a fourth host that stays connected to all
+//! three.
 
 mod benchmark;
 mod clients;

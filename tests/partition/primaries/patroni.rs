@@ -47,7 +47,7 @@ pub fn start_patroni(site: &Site, host: usize) -> Child {
     fs::create_dir_all(&folder).unwrap();
     fs::write(folder.join("patroni.yml"), config.to_string()).unwrap();
     let peers = [0, 1, 2].map(|peer| format!("e{peer}=http://{}:2380", address(peer, 0))).join(",");
-    // They get the same share of the processors as Quorate's nodes.
+    // The autogroup setting gives etcd and Patroni the same CPU priority as Quorate's nodes.
     let script = format!(
         "echo -15 >/proc/self/autogroup; chown postgres .; rm -f pg/postmaster.pid
         etcd --name e{host} --initial-cluster {peers} --listen-peer-urls http://{ip}:2380 \

@@ -1,5 +1,5 @@
-//! A recipe, deployed as the service `db` by the README's commands. QUORATE_RECIPE names a file to deploy instead, so that
-//! a change to a recipe can be tried without a build.
+//! Deploys a recipe as the service `db`, with the README's commands. QUORATE_RECIPE names a file to deploy instead, so
+//! that a change to a recipe can be tried without a build.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
@@ -21,7 +21,7 @@ pub struct ReplicaSet {
     pub site: Site,
 }
 
-/// Hosts whose folders the database's account can reach.
+/// Prepares hosts whose folders the database's account can enter.
 pub fn prepare_hosts(dbms: Dbms) -> Site {
     let server = match dbms {
         Dbms::Postgres => format!("{PROGRAMS}/postgres"),
@@ -81,7 +81,8 @@ impl ReplicaSet {
         })
     }
 
-    /// No number is written twice, so one that was lost never appears, and the wait fails.
+    /// Waits until every host has every confirmed write. No number is written twice, so a lost write makes the wait
+    /// fail.
     #[track_caller]
     fn await_confirmed_writes_everywhere(&self) {
         let confirmed = self.clients.confirmed_numbers();

@@ -222,7 +222,7 @@ mod tests {
         let writes = [put("a", Outcome::Done, 1, 2), put("b", Outcome::Done, 3, 6)];
         let good = [get(Some("a"), 4, 5), get(Some("b"), 5, 7)];
         assert_eq!(breaches(&[&writes[..], &good].concat()), []);
-        // One client saw b, and another a after that.
+        // One client read b, and another client read a afterwards.
         let stale = [get(Some("b"), 4, 5), get(Some("a"), 7, 8)];
         assert!(matches!(breaches(&[&writes[..], &stale].concat())[..], [Breach::Conflict { .. }]));
     }
@@ -245,7 +245,7 @@ mod tests {
         assert!(breaches(&early).iter().any(|breach| matches!(breach, Breach::Early { .. })));
     }
 
-    /// Tries every order: the definition itself.
+    /// Checks linearizability by its definition, by trying every order.
     fn linearizable(left: &[Call], held: Option<&str>) -> bool {
         let done = |call: &Call| !matches!(call.asked, Asked::Put(_, Outcome::Unknown | Outcome::Refused));
         if !left.iter().any(done) {
@@ -273,7 +273,7 @@ mod tests {
         let mut bad = 0;
         for _ in 0..4_000 {
             let count = random.random_range(2..7);
-            // No two moments are the same, as in real histories of nanoseconds.
+            // All times are distinct, as they are in real histories with nanosecond resolution.
             let mut moments: Vec<u64> = (1..=20).collect();
             let mut moment = || moments.remove(random.random_range(0..moments.len()));
             let times: Vec<[u64; 2]> = (0..count).map(|_| [moment(), moment()]).collect();

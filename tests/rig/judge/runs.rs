@@ -88,12 +88,12 @@ impl Runs {
         self.0.get(slot).map_or(&[], Vec::as_slice)
     }
 
-    /// The slots that wrote anything.
+    /// Returns the slots that have any record.
     pub fn slots(&self) -> impl Iterator<Item = &str> {
         self.0.keys().map(String::as_str)
     }
 
-    /// Every slot that ran twice at once.
+    /// Returns every overlap of two processes of one slot.
     pub fn overlaps(&self) -> Vec<Overlap> {
         self.0.values().flat_map(|spans| overlaps(spans)).collect()
     }
@@ -164,7 +164,7 @@ impl Reader {
 mod tests {
     use super::*;
 
-    /// `event node token pid at`, separated by spaces.
+    /// Builds runs from lines of the form `event node token pid at`.
     fn runs(lines: &[&str]) -> Runs {
         let mut runs = Runs::default();
         for line in lines {

@@ -43,8 +43,9 @@ pub(super) fn finds_order(calls: &[&Call]) -> bool {
     piece.is_empty() || check_piece(&piece)
 }
 
-/// The checker knows no open calls. A write of unknown outcome ends with the first read of its value, or is left out if
-/// nobody read it. Both only take possible orders away, so neither can hide a violation.
+/// Returns the calls that took effect, because the checker does not support pending calls. A write of unknown outcome
+/// ends with the first read of its value, or is omitted if nobody read it. Both rules only remove possible orders, so
+/// neither can hide a violation.
 fn list_effective_calls(calls: &[&Call]) -> Vec<RegisterCall> {
     let mut first_reads: BTreeMap<&String, u64> = BTreeMap::new();
     for call in calls {
