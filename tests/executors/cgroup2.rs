@@ -12,7 +12,7 @@ const TESTS: [&str; 9] = [
     "limits::one_that_takes_too_much_memory_is_told_as_out_of_memory",
     "contract::process::timed_a_quarter_of_a_core_is_a_quarter",
     "limits::one_that_forks_without_end_is_held",
-    "limits::soft_memory_and_disk_limits_are_set_and_last_over_a_restart_in_place",
+    "limits::limits_are_set_and_last_over_a_restart_in_place",
     "lifecycle::an_instance_runs_stops_within_its_grace_and_leaves_its_token",
     "lifecycle::timed_one_that_ignores_the_signal_is_killed_after_its_grace",
     "lifecycle::ends_are_told_apart_and_stay_on_view",

@@ -161,7 +161,7 @@ async fn a_guard_whose_folder_was_replaced_leaves_the_new_one_alone() {
 }
 
 #[tokio::test]
-async fn one_data_directory_has_one_guard_and_one_node() {
+async fn one_data_directory_has_one_guard_which_drops_connections_that_send_garbage() {
     let rig = Rig::new().await;
     let second = tokio::process::Command::new(QUORATE)
         .args(["guard", "--data-dir"])

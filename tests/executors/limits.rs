@@ -1,11 +1,11 @@
 //! Resource limits are enforced through whichever version of control groups this host has.
 
 use quorate_host::ports::Guard;
-use quorate_model::observation::{ExitKind, InstancePhase};
+use quorate_model::observation::ExitKind;
 use quorate_rig::parts::require;
 use serde_json::json;
 
-use crate::rig::{QUORATE, Rig, group_file, service, until};
+use crate::rig::{QUORATE, Rig, group_file, service, slot, until};
 
 /// Returns a rig. Fails the test if the guard cannot enforce this limit.
 async fn able(what: &str) -> Rig {
@@ -36,19 +36,13 @@ async fn one_that_takes_too_much_memory_is_told_as_out_of_memory() {
 #[tokio::test]
 async fn one_that_forks_without_end_is_held() {
     let rig = able("pids").await;
-    let text = "i=0; while [ $i -lt 40 ]; do sleep 100 & i=$((i+1)); done; wait";
+    let text = "i=0; while [ $i -lt 40 ]; do sleep 100 & i=$((i+1)); echo $i >forks; done; wait";
     let start = service("fork", "1.5", &["/bin/sh", "-c", text], json!({}), json!({"pids_limit": 10}));
     rig.start(&start).await.unwrap();
-    // The shell may exit when it cannot fork. In either case there must never be more than ten tasks.
-    for _ in 0..50 {
-        let Some(report) = rig.instance("fork").await else { break };
-        assert!(report.usage.tasks <= 10, "{} tasks", report.usage.tasks);
-        if let InstancePhase::Exited(reason) = report.phase {
-            assert_eq!(reason.kind, ExitKind::Failed);
-            return;
-        }
-        tokio::time::sleep(std::time::Duration::from_millis(20)).await;
-    }
+    // The shell exits at the first fork that fails. It is one of the ten tasks itself.
+    assert_eq!(rig.exited("fork").await.kind, ExitKind::Failed);
+    let forks = std::fs::read_to_string(rig.layout.instance_dir(&slot("fork")).join("forks")).unwrap();
+    assert_eq!(forks, "9\n");
 }
 
 #[tokio::test]
@@ -65,7 +59,7 @@ async fn limits_this_host_cannot_keep_are_named() {
 }
 
 #[tokio::test]
-async fn soft_memory_and_disk_limits_are_set_and_last_over_a_restart_in_place() {
+async fn limits_are_set_and_last_over_a_restart_in_place() {
     let rig = Rig::new().await;
     let limits = json!({"cpu_limit": 0.5, "memory_limit": 64, "memory_high": 48, "pids_limit": 9});
     let mut start = service("web", "1.5", &["/bin/sleep", "100"], json!({}), limits);

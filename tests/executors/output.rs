@@ -40,7 +40,9 @@ async fn output_is_followed_across_rotations_line_by_line() {
 #[tokio::test]
 async fn a_talker_goes_on_while_the_guard_is_frozen() {
     let rig = Rig::new().await;
-    let text = "i=0; while [ $i -lt 50000 ]; do echo a line that would soon fill a pipe; i=$((i+1)); done; touch done; exec sleep 100";
+    let text = "echo ready; until [ -e go ]; do sleep 0.05; done; \
+                i=0; while [ $i -lt 50000 ]; do echo a line that would soon fill a pipe; i=$((i+1)); done; \
+                touch done; exec sleep 100";
     rig.start(&script("talk", "1.5", text)).await.unwrap();
     until("its output is taken in", async || {
         let taken = rig.guard().read_logs(slot("talk"), query(InstanceLogStart::Oldest)).await.ok()?;
@@ -48,7 +50,9 @@ async fn a_talker_goes_on_while_the_guard_is_frozen() {
     })
     .await;
     rig.signal_guard(Signal::STOP);
-    let done = rig.layout.instance_dir(&slot("talk")).join("done");
+    let folder = rig.layout.instance_dir(&slot("talk"));
+    std::fs::write(folder.join("go"), "").unwrap();
+    let done = folder.join("done");
     until("it has said all", async || done.exists().then_some(())).await;
     rig.signal_guard(Signal::CONT);
     let mut status = rig.guard().subscribe_status();

@@ -5,8 +5,8 @@ use quorate_model::access::{NewToken, Role, TokenPurpose};
 use quorate_model::level::FeatureLevel;
 use quorate_model::units::WallMs;
 
-use super::testkit::{Cluster, admission, facts};
-use crate::command::Command;
+use super::testkit::{Cluster, admission, asked, facts};
+use crate::command::{Command, Proposal};
 use crate::{Reply, SecretPhase, codec};
 
 fn create(name: &str, digest: u8, purpose: TokenPurpose, ends_at: Option<u64>) -> Command {
@@ -38,10 +38,13 @@ fn a_name_stands_for_one_token_until_it_is_revoked() {
 fn a_token_whose_time_is_long_over_is_forgotten_with_the_next() {
     let mut c = Cluster::of(&["n1"]);
     let viewer = TokenPurpose::Calls(Role::Viewer);
-    // The clock of these tests is fixed at 1 s after the Unix epoch, so this token has already expired.
-    c.ok(create("old", 1, viewer, Some(0)));
-    c.ok(create("new", 2, viewer, None));
-    assert!(c.state.find_token(&[1; 32]).is_some_and(|(_, token)| token.has_ended(WallMs(1))));
+    let week = 7 * 24 * 3_600_000;
+    c.ok(create("old", 1, viewer, Some(5_000)));
+    for (digest, at, is_kept) in [(2, 4_999 + week, true), (3, 5_000 + week, false)] {
+        let next = asked(create(&format!("new{digest}"), digest, viewer, None));
+        c.propose(Proposal { proposed_at: WallMs(at), ..next }).result.unwrap();
+        assert_eq!(c.state.find_token(&[1; 32]).is_some(), is_kept, "at {at}");
+    }
 }
 
 #[test]

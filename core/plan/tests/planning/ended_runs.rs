@@ -346,12 +346,8 @@ fn two_copies_of_a_slot_that_fail_in_two_versions_are_each_told_of_once() {
     // The planner must stop proposing commands, although both instances have failed.
     world.instance_on("n2", "web/0", ends(1, 0, 0));
     world.instance_on("n1", "web/0", ends(1, 0, 0));
-    for _ in 0..20 {
-        if world.step().is_empty() {
-            return;
-        }
-    }
-    panic!("{:?}", run_events(&world));
+    assert!((0..20).any(|_| world.step().is_empty()), "{:?}", run_events(&world));
+    assert_eq!(run_events(&world).len(), 2, "{:?}", run_events(&world));
 }
 
 #[test]
