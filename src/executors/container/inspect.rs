@@ -90,12 +90,14 @@ struct HealthLogEntry {
     output: String,
 }
 
-/// Podman reads the cgroup of a container's process for its answer, and fails if that process ends at the same moment.
-/// The next answer describes the container as ended.
+/// Podman answers with a server error if the container's process ends, or the container is removed, while it builds the
+/// answer. The next answer describes the container as ended, or as not found.
 async fn fetch_container(socket: &Path, name_or_id: &str) -> Result<InspectedContainer, RawApiError> {
     let path = format!("/containers/{}/json", escape_query(name_or_id));
     match raw_api::get_json(socket, &path).await {
-        Err(RawApiError::Other(why)) if why.contains("/cgroup: no such process") => {
+        Err(RawApiError::Other(why))
+            if why.contains("/cgroup: no such process") || why.contains("no such container") =>
+        {
             raw_api::get_json(socket, &path).await
         }
         answer => answer,
@@ -269,15 +271,11 @@ mod tests {
 
     use super::*;
 
-    #[tokio::test]
-    async fn a_container_that_ends_while_podman_describes_it_is_inspected_again() {
+    /// Inspects a container on an engine that gives these answers in turn.
+    async fn fetch_from(answers: [(u16, &'static str); 2]) -> Result<InspectedContainer, RawApiError> {
         let dir = tempfile::tempdir().unwrap();
         let socket = dir.path().join("podman.sock");
         let listener = UnixListener::bind(&socket).unwrap();
-        let answers = [
-            (500, r#"{"cause":"no such process","message":"read /proc/42/cgroup: no such process"}"#),
-            (200, r#"{"State":{"Status":"exited","Pid":0}}"#),
-        ];
         tokio::spawn(async move {
             for (status, body) in answers {
                 let (mut stream, _) = listener.accept().await.unwrap();
@@ -286,7 +284,25 @@ mod tests {
                 stream.write_all(answer.as_bytes()).await.unwrap();
             }
         });
-        let found = fetch_container(&socket, "web").await.map_err(RawApiError::into_message).unwrap();
+        fetch_container(&socket, "web").await
+    }
+
+    #[tokio::test]
+    async fn a_container_that_ends_while_podman_describes_it_is_inspected_again() {
+        let answers = [
+            (500, r#"{"cause":"no such process","message":"read /proc/42/cgroup: no such process"}"#),
+            (200, r#"{"State":{"Status":"exited","Pid":0}}"#),
+        ];
+        let found = fetch_from(answers).await.map_err(RawApiError::into_message).unwrap();
         assert_eq!(found.state.status, "exited");
+    }
+
+    #[tokio::test]
+    async fn a_container_that_is_removed_while_podman_describes_it_is_not_found() {
+        let answers = [
+            (500, r#"{"cause":"no such container","message":"container b8 does not exist in database"}"#),
+            (404, r#"{"cause":"no such container"}"#),
+        ];
+        assert!(matches!(fetch_from(answers).await, Err(RawApiError::NotFound)));
     }
 }
