@@ -2,7 +2,7 @@
 # The program of a release, built once a machine from this repository's history: released.sh [COMMIT] prints its path.
 #   released.sh --built [COMMIT]    the same, but fails where it is not built yet
 #   released.sh --commit            which commit that is
-# It takes what this checkout has compiled of its dependencies: run it after `cargo nextest run --workspace --no-run`.
+# It takes what this checkout has compiled of its dependencies: run it after `cargo test --workspace --no-run`.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 
@@ -34,6 +34,13 @@ git archive "$commit" | tar x -m -C "$folder/source"
 # Only with the same profiles does Cargo take the dependencies that are already compiled.
 sed -i '/^\[profile\./,$d' "$folder/source/Cargo.toml"
 sed -n '/^\[profile\./,$p' Cargo.toml >>"$folder/source/Cargo.toml"
+# The same holds for features. Today's dependencies turn on these two, and without them Cargo would compile rustls, tonic,
+# openraft and 75 more again. If this script compiles more than the release's own crates, add the missing features here.
+cat >>"$folder/source/Cargo.toml" <<'TOML'
+[target.'cfg(unix)'.dev-dependencies]
+typenum = { version = "1", features = ["const-generics"] }
+zeroize = { version = "1", features = ["derive"] }
+TOML
 compiled="${CARGO_TARGET_DIR:-target}/debug"
 if [ -d "$compiled/.fingerprint" ]; then
   cp -a --reflink=auto "$compiled"/{build,.fingerprint} "$folder/source/target/debug/"
@@ -44,8 +51,8 @@ if [ -d "$compiled/.fingerprint" ]; then
   rm -rf "$folder/source/target/debug"/{build,.fingerprint}/{quorate,base2histogram}-*
 fi
 # With a test as well, since that makes the dependencies those of the tests here.
-build=(env -u CARGO_TARGET_DIR cargo test --quiet --no-run --locked --workspace --test tidy)
-(cd "$folder/source" && { "${build[@]}" --offline 2>/dev/null || "${build[@]}"; }) >&2
+build=(env -u CARGO_TARGET_DIR CARGO_INCREMENTAL=0 cargo test --no-run --workspace --test tidy)
+(cd "$folder/source" && { "${build[@]}" --offline || "${build[@]}"; }) >&2
 mv "$folder/source/target/debug/quorate" "$folder/quorate"
 touch "$folder/.done"
 echo "$folder/quorate"
