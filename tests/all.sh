@@ -48,16 +48,36 @@ if [ "${CI:-}" = true ]; then
   empty_lane=fail
   # Nobody attaches a debugger in CI, and a panic names its line without debug information.
   export CARGO_PROFILE_DEV_DEBUG=0
+  # Nothing is compiled twice there.
+  export CARGO_INCREMENTAL=0
 fi
+export RUSTC_WRAPPER=${RUSTC_WRAPPER:-$PWD/tests/rustc.sh}
+
+work=$(mktemp -d -t quorate-tests.XXX)
+mounted=
+linting=
+clean_up() {
+  [ -z "$linting" ] || kill -- "-$linting" 2>/dev/null || true
+  [ -z "$mounted" ] || { umount --lazy "$mounted" && rmdir "$mounted"; }
+  rm -rf "$work"
+}
+trap clean_up EXIT
 
 report=()
 failed=()
+minutes() { printf '%3d:%02d' $(($1 / 60)) $(($1 % 60)); }
+# The time that all processors of the host have worked. Beside a step's own time, it shows whether the step computes or waits.
+busy_seconds() { awk -v hz="$(getconf CLK_TCK)" '$1 == "cpu" { printf "%d", ($2 + $3 + $4 + $7 + $8) / hz }' /proc/stat; }
+busy_at_start=$(busy_seconds)
 timed() { # NAME COMMAND..: runs a step, and records its time and whether it failed
-  local name=$1 began=$SECONDS
+  local name=$1 began=$SECONDS busy_before took busy
+  busy_before=$(busy_seconds)
   shift
   printf '\n== %s (at %d:%02d)\n' "$name" $((SECONDS / 60)) $((SECONDS % 60))
   "$@" || failed+=("$name")
-  report+=("$(printf '%-12s %2d:%02d' "$name" $(((SECONDS - began) / 60)) $(((SECONDS - began) % 60)))")
+  took=$((SECONDS - began))
+  busy=$(($(busy_seconds) - busy_before))
+  report+=("$(printf '%-12s %s %s' "$name" "$(minutes "$took")" "$(minutes "$busy")")")
 }
 
 install_tools() {
@@ -95,21 +115,32 @@ finish_parts() {
   done
 }
 
-run_lints() {
-  cargo clippy "${cargo_flags[@]}" --all-targets --quiet -- -D warnings || return
-  if has_testers; then
-    "$(tests/parts/foreign.sh testers --built)/ruff" check --quiet --no-cache --select E,F,B --line-length 130 configs sdk tests || return
-    "$(tests/parts/foreign.sh mypy --built)/mypy" --strict --cache-dir /dev/null sdk/python/{quorate,qcluster} || return
-  fi
-  # Without cargo-deny, tests/tidy checks the licences and sources.
-  if has_deny; then
-    cargo deny --all-features --offline check --hide-inclusion-graph licenses bans sources || return
-  fi
-  cargo test "${cargo_flags[@]}" --doc --quiet
+# The lanes use the list of test programs instead of Cargo, whose lock the lints may hold.
+compile() {
+  cargo test "${cargo_flags[@]}" --no-run --quiet &&
+    cargo nextest list "${cargo_flags[@]}" --cargo-quiet --list-type binaries-only --message-format json >"$work/programs.json" &&
+    cargo metadata "${locked[@]}" --format-version 1 --all-features --filter-platform host-tuple >"$work/metadata.json"
 }
 
 run_lane() { # LANE FILTER
-  cargo nextest run "${cargo_flags[@]}" --profile "$1" --no-tests="$empty_lane" -E "($2) and $runnable"
+  cargo nextest run --binaries-metadata "$work/programs.json" --cargo-metadata "$work/metadata.json" \
+    --profile "$1" --no-tests="$empty_lane" -E "($2) and $runnable"
+}
+
+# Starts the lints so that they use only processor time that no test wants. Linux divides the time between sessions
+# first, so they need a session of their own with the lowest weight.
+start_lints_when_idle() {
+  setsid chrt --idle 0 bash -c '{ echo 19 >/proc/self/autogroup; } 2>/dev/null; exec tests/lints.sh "$@"' lints \
+    "${cargo_flags[@]}" </dev/null >"$work/lints.log" 2>&1 &
+  linting=$!
+}
+
+finish_lints() {
+  local status=0
+  wait "$linting" || status=$?
+  linting=
+  cat "$work/lints.log"
+  return "$status"
 }
 
 # Tests that run side by side share one disk, where one test's large write delays every other node's log. So they keep their
@@ -118,8 +149,7 @@ in_memory() { # COMMAND..
   local folder status=0
   folder=$(mktemp -d -t q.XXX)
   if mount -t tmpfs -o mode=1777 quorate-tests "$folder" 2>/dev/null; then
-    # shellcheck disable=SC2064
-    trap "umount --lazy '$folder' && rmdir '$folder'" EXIT
+    mounted=$folder
     TMPDIR=$folder "$@" || status=$?
   else
     rmdir "$folder"
@@ -140,28 +170,33 @@ skipped=()
 runnable='all()'
 
 if wants format; then timed format cargo fmt --all --check; fi
-timed compile cargo test "${cargo_flags[@]}" --no-run --quiet
+timed compile compile
 wait "$installing"
 [[ " ${failed[*]} " != *" compile "* ]] || fail "the tests do not compile"
-# The last release reuses the dependencies that were just compiled. It is built while the simulator and the lints run,
-# which have no time limits.
+# The last release reuses the dependencies that were just compiled. It is built while the simulator runs, which has
+# no time limits.
 { if is_required released || [ "$*" = full ]; then install_parts released; fi; } &
 installing=$!
 if wants sim; then timed sim run_lane sim 'package(quorate-sim)'; fi
-if wants lints; then timed lints run_lints; fi
+if wants lints && ! wants functional; then timed lints tests/lints.sh "${cargo_flags[@]}"; fi
 timed parts finish_parts
 
 guests='test(/^(machines::|cgroup2::|partition::engines::(machine|moves)::|updates::an_updated_node|watchdog::a_host_whose)/)'
 deadline="test(/(^|::)timed_/) and not $guests"
 real='binary(=system) or binary(=executors) or binary(=raft)'
 if wants pure; then timed pure run_lane pure "not ($real or package(quorate-sim))"; fi
-if wants functional; then timed functional in_memory run_lane functional "($real) and not ($deadline) and not $guests"; fi
+if wants functional; then
+  # This lane waits for about a third of its time, which is nearly enough for the lints.
+  if wants lints; then start_lints_when_idle; fi
+  timed functional in_memory run_lane functional "($real) and not ($deadline) and not $guests"
+  if wants lints; then timed lints finish_lints; fi
+fi
 if wants deadline; then timed deadline run_lane deadline "($real) and $deadline"; fi
 if wants guests; then timed guests run_lane guests "($real) and $guests"; fi
 
-printf '\n== times\n'
+printf '\n== times\n%-12s %6s %6s\n' step clock cpu
 printf '%s\n' "${report[@]}"
-printf '%-12s %2d:%02d\n' total $((SECONDS / 60)) $((SECONDS % 60))
+printf '%-12s %s %s\n' total "$(minutes "$SECONDS")" "$(minutes $(($(busy_seconds) - busy_at_start)))"
 [ ${#skipped[@]} = 0 ] || echo "skipped: the tests that need ${skipped[*]}"
 [ "$*" != '' ] || echo "not run: lints, sim, deadline and guests; \`tests/all.sh full\` runs them too"
 [ ${#failed[@]} = 0 ] || fail "failed: ${failed[*]}"
