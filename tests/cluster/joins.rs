@@ -28,7 +28,7 @@ fn three_nodes_form_a_quorum_and_any_of_them_takes_writes() {
 }
 
 #[test]
-fn a_wrong_token_a_missing_one_and_a_taken_name_are_refused() {
+fn a_damaged_token_a_missing_one_and_one_of_another_cluster_are_refused() {
     let mut cluster = Cluster::prepared(3);
     cluster.start(0, &[]);
     cluster.ready(0);
@@ -53,16 +53,10 @@ fn a_wrong_token_a_missing_one_and_a_taken_name_are_refused() {
     let parts: Vec<&str> = theirs.split('/').collect();
     assert_eq!(parts.len(), 5, "{theirs}");
     cluster.start(1, &["--token", &theirs, "--join", &here]);
-    await_some("the stranger is turned away or joins its own", || {
-        let nodes = cluster.json(0, &["nodes"])?;
-        assert_eq!(nodes["items"].as_array().unwrap().len(), 1, "{nodes}");
-        let theirs = other.json(0, &["nodes"])?;
-        if theirs["items"].as_array().unwrap().len() == 2 || !cluster.data(1).join("identity").exists() {
-            Ok(())
-        } else {
-            Err(theirs.to_string())
-        }
-    });
+    let (code, said) = cluster.ended(1);
+    assert!(code != 0 && said.contains("the cluster secret is wrong"), "{code}: {said}");
+    let nodes = cluster.json(0, &["nodes"]).unwrap();
+    assert_eq!(nodes["items"].as_array().unwrap().len(), 1, "{nodes}");
 }
 
 #[test]
