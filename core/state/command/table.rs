@@ -14,8 +14,8 @@ use super::{
 
 /// What a command influences, as far as the rules for operators care. `operator_access.rs` checks each kind.
 pub(crate) enum Influence<'a> {
-    /// Nothing that runs. Moving, draining and fencing change where a service runs, but not what it runs. For the other
-    /// commands, either the caller's role decides, or only nodes propose them.
+    /// The command does not change what a service runs. Moving, draining and fencing change only where it runs. For the
+    /// other commands, either the caller's role decides, or only nodes propose them.
     Nothing,
     Service(&'a ServiceName),
     NewSpecs(&'a [Arc<ServiceSpec>]),
@@ -32,7 +32,8 @@ pub(crate) enum Influence<'a> {
 
 pub(crate) struct CommandRow<'a> {
     level: FeatureLevel,
-    /// The request in the words of the command line. `None` if operators do not ask for it, and for keys.
+    /// The request in the words of the command line. `None` if operators do not ask for it, and for
+    /// writes to the key-value store.
     pub(crate) words: Option<String>,
     pub(crate) influence: Influence<'a>,
     needs_preview_line: bool,
@@ -43,12 +44,12 @@ fn asked(level: FeatureLevel, influence: Influence<'_>, words: impl Into<Option<
     CommandRow { level, words: words.into(), influence, needs_preview_line: false }
 }
 
-/// The row of a command that records a fact. Neither the audit trail nor a preview shows it.
+/// The row of a command that the audit trail omits, and that a preview need not describe.
 fn recorded(level: FeatureLevel) -> CommandRow<'static> {
     asked(level, Influence::Nothing, None)
 }
 
-/// The row of a decision of the planner, which previews show.
+/// The row of a command that only the planner proposes, and that a preview has to describe.
 fn planned(level: FeatureLevel) -> CommandRow<'static> {
     CommandRow { needs_preview_line: true, ..recorded(level) }
 }
@@ -64,7 +65,7 @@ impl Command {
         self.row().level
     }
 
-    /// True for the planner's decisions, which a preview has to describe.
+    /// True if a preview has to describe this command. It may describe others too.
     pub fn needs_preview_line(&self) -> bool {
         self.row().needs_preview_line
     }
