@@ -16,6 +16,8 @@
 # Some tests need a part of the host, such as Docker or PostgreSQL: see tests/parts/list.sh. If a part is missing, its
 # tests are skipped and the part is named. QUORATE_REQUIRE=docker,postgres installs those parts and fails without them.
 set -euo pipefail
+# With job control, `setsid` would return at once, and failing lints would pass.
+set +m
 cd "$(dirname "$0")/.."
 # shellcheck source=tests/parts/list.sh
 source tests/parts/list.sh
@@ -48,7 +50,7 @@ if [ "${CI:-}" = true ]; then
   empty_lane=fail
   # Nobody attaches a debugger in CI, and a panic names its line without debug information.
   export CARGO_PROFILE_DEV_DEBUG=0
-  # Nothing is compiled twice there.
+  # CI builds once, so incremental data would be wasted.
   export CARGO_INCREMENTAL=0
 fi
 export RUSTC_WRAPPER=${RUSTC_WRAPPER:-$PWD/tests/rustc.sh}
@@ -115,7 +117,7 @@ finish_parts() {
   done
 }
 
-# The lanes use the list of test programs instead of Cargo, whose lock the lints may hold.
+# Also lists the test programs. The lanes run from that list, so they never wait for Cargo's lock, which the lints may hold.
 compile() {
   cargo test "${cargo_flags[@]}" --no-run --quiet &&
     cargo nextest list "${cargo_flags[@]}" --cargo-quiet --list-type binaries-only --message-format json >"$work/programs.json" &&

@@ -53,12 +53,11 @@ apt_install() { # PACKAGE..: only as root, and one at a time
       printf '#!/bin/sh\nexit 101\n' >/usr/sbin/policy-rc.d && chmod +x /usr/sbin/policy-rc.d
       trap 'rm -f /usr/sbin/policy-rc.d' EXIT
     fi
-    # Most calls follow one another, so the lists are updated at most once in ten minutes.
-    stamp=$parts_folder/apt-updated
-    if [ -z "$(find "$stamp" -mmin -10 2>/dev/null)" ]; then
-      apt-get update -qq && mkdir -p "$parts_folder" && touch "$stamp" || exit
-    fi
-    apt-get install -y -qq --no-install-recommends "$@" >/dev/null
+    # Most calls follow one another, so lists that are less than ten minutes old are tried first.
+    stamp=/run/quorate-apt-updated
+    install=(apt-get install -y -qq --no-install-recommends "$@")
+    if [ -n "$(find "$stamp" -mmin -10 2>/dev/null)" ] && "${install[@]}" >/dev/null 2>&1; then exit 0; fi
+    apt-get update -qq && touch "$stamp" && "${install[@]}" >/dev/null
   ) 9>"${TMPDIR:-/tmp}/quorate-apt.lock"
 }
 

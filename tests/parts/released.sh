@@ -34,8 +34,9 @@ git archive "$commit" | tar x -m -C "$folder/source"
 # Only with the same profiles does Cargo take the dependencies that are already compiled.
 sed -i '/^\[profile\./,$d' "$folder/source/Cargo.toml"
 sed -n '/^\[profile\./,$p' Cargo.toml >>"$folder/source/Cargo.toml"
-# The same holds for features. Today's dependencies turn on these two, and without them Cargo would compile rustls, tonic,
-# openraft and 75 more again. If this script compiles more than the release's own crates, add the missing features here.
+# The same holds for features. Today's dependencies turn on these two, and without them Cargo would compile rustls, tonic
+# and about 75 more again. This script should compile only the release's own crates, and openraft, which uses one of them.
+# If it compiles more, add the missing features here.
 cat >>"$folder/source/Cargo.toml" <<'TOML'
 [target.'cfg(unix)'.dev-dependencies]
 typenum = { version = "1", features = ["const-generics"] }
