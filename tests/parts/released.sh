@@ -33,7 +33,8 @@ trap 'rm -rf "$folder/source"' EXIT
 git archive "$commit" | tar x -m -C "$folder/source"
 # Only with the same profiles does Cargo take the dependencies that are already compiled.
 sed -i '/^\[profile\./,$d' "$folder/source/Cargo.toml"
-sed -n '/^\[profile\./,$p' Cargo.toml >>"$folder/source/Cargo.toml"
+# Of the optimised crates of this workspace, the release has only quorate-gossip. Cargo would warn about the others.
+sed -n '/^\[profile\./,$p' Cargo.toml | sed '/^quorate-gossip /b; /^quorate-/d' >>"$folder/source/Cargo.toml"
 # The same holds for features. Today's dependencies turn on these two, and without them Cargo would compile rustls, tonic
 # and about 75 more again. This script should compile only the release's own crates, and openraft, which uses one of them.
 # If it compiles more, add the missing features here.
