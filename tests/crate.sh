@@ -11,7 +11,7 @@ cd "$(dirname "$0")/.."
 # shellcheck source=tests/parts/list.sh
 source tests/parts/list.sh
 
-[ $# != 0 ] || { sed -n '2,/^set /s/^# \{0,1\}//p' "$0" >&2; exit 2; }
+[[ "${1:--}" != -* ]] || { sed -n '2,/^set /s/^# \{0,1\}//p' "$0" >&2; exit 2; }
 package=quorate-${1#quorate-}
 [ "$1" != quorate ] || package=quorate
 shift
