@@ -188,7 +188,7 @@ deadline="test(/(^|::)timed_/) and not $guests"
 real='binary(=system) or binary(=executors) or binary(=raft)'
 if wants pure; then timed pure run_lane pure "not ($real or package(quorate-sim))"; fi
 if wants functional; then
-  # This lane waits for about a third of its time, which is nearly enough for the lints.
+  # This lane waits for about a third of its time, which is enough for the lints.
   if wants lints; then start_lints_when_idle; fi
   timed functional in_memory run_lane functional "($real) and not ($deadline) and not $guests"
   if wants lints; then timed lints finish_lints; fi
