@@ -97,7 +97,13 @@ impl IncidentTracker {
                     && own.notification.at > it.notification.at
             })
         };
-        self.unrecorded.take_if(|own| own.step < step && own.number <= number && !reopens(own));
+        let superseded =
+            self.unrecorded.take_if(|own| own.step < step && own.number <= number && !reopens(own));
+        if let Some(own) = superseded.filter(|_| !view.standing.quorum) {
+            // When a split heals, the majority's record can arrive before this node hears its peers. That record lacks
+            // the alerts that this node has reported, so they would be sent again just before they end.
+            self.restart_waits(&own);
+        }
         if view.standing.quorum && view.standing.lease_left_ms == 0 {
             // Without a lease, this node's State may be stale.
             return None;
@@ -185,6 +191,14 @@ impl IncidentTracker {
             self.retry = (delivery.failures, BootMs(now.0 + MAX_RETRY_DELAY.0.min(delay)));
         }
         now >= self.retry.1
+    }
+
+    /// Makes each alert of this incident wait its full time again before it can cause a notification.
+    fn restart_waits(&mut self, incident: &Incident) {
+        for (_, age) in self.alerts.iter_mut().filter(|(key, _)| incident.told.contains_key(*key)) {
+            age.present = Millis(0);
+            age.critical = Millis(0);
+        }
     }
 
     fn age_alerts(&mut self, view: &ClusterView, alerts: &[Alert], now: BootMs) {

@@ -1,4 +1,6 @@
-//! Tests the notifications for an alert whose level flaps.
+//! Tests the notifications for an alert whose level flaps, and for a split that heals.
+
+use std::ops::Range;
 
 use quorate_model::config::NotifyConfig;
 use quorate_state::incident::IncidentStatus;
@@ -6,30 +8,73 @@ use quorate_state::incident::IncidentStatus;
 use super::*;
 use crate::{IncidentStep, IncidentTracker};
 
-/// Returns the notifications for a service that has these levels, one per second, if an alert must last for 10 s.
-fn list_notifications(levels: &[Severity]) -> Vec<(IncidentStatus, Severity)> {
+/// Returns the view of a node that has receivers and runs the service `web`.
+fn view_with_receivers() -> ClusterView {
     let mut scene = Scene::new(&["n1"]);
     scene.deploy("web", "");
     let mut view = scene.view(None);
     let node = Arc::make_mut(&mut view.nodes[&id("n1")]);
     (node.has_receivers, node.release) = (true, env!("CARGO_PKG_VERSION").to_owned());
-    let web = slot("web/0").service;
-    let config = NotifyConfig { after: Millis(10_000), ..NotifyConfig::default() };
-    let mut tracker = IncidentTracker::new(&config, None);
+    view
+}
+
+fn tracker_that_waits_ten_seconds() -> IncidentTracker {
+    let wait = Millis(10_000);
+    IncidentTracker::new(&NotifyConfig { after: wait, cut_off_after: wait, ..NotifyConfig::default() }, None)
+}
+
+/// Shows the view to the tracker once in each of these seconds, and returns the notifications that it sends.
+fn watch(
+    tracker: &mut IncidentTracker,
+    view: &mut ClusterView,
+    seconds: Range<u64>,
+) -> Vec<(IncidentStatus, Severity)> {
     let mut sent = Vec::new();
-    for (second, level) in (0..).zip(levels) {
-        Arc::make_mut(&mut view.services[&web]).verdict.level = *level;
-        while let Some(step) = tracker.next_step(&view, BootMs(second * 1_000)) {
+    for second in seconds {
+        while let Some(step) = tracker.next_step(view, BootMs(second * 1_000)) {
             match step {
                 IncidentStep::Record(incident) => view.cluster.incident = Some(incident.into()),
                 IncidentStep::Deliver(incident) => {
                     sent.push((incident.notification.status, incident.notification.level));
-                    tracker.note_delivery(&view, incident, vec![("pager".to_owned(), Ok(()))]);
+                    tracker.note_delivery(view, incident, vec![("pager".to_owned(), Ok(()))]);
                 }
             }
         }
     }
     sent
+}
+
+fn set_level_of_web(view: &mut ClusterView, level: Severity) {
+    Arc::make_mut(&mut view.services[&slot("web/0").service]).verdict.level = level;
+}
+
+/// Returns the notifications for a service that has these levels, one per second, if an alert must last for 10 s.
+fn list_notifications(levels: &[Severity]) -> Vec<(IncidentStatus, Severity)> {
+    let mut view = view_with_receivers();
+    let mut tracker = tracker_that_waits_ten_seconds();
+    let mut sent = Vec::new();
+    for (second, level) in (0..).zip(levels) {
+        set_level_of_web(&mut view, *level);
+        sent.extend(watch(&mut tracker, &mut view, second..second + 1));
+    }
+    sent
+}
+
+/// Returns a node that reported its missing quorum at second 10, and has received the majority's record of the incident at
+/// second 13. It still counts itself as cut off.
+fn cut_off_node_that_received_the_log() -> (IncidentTracker, ClusterView) {
+    let mut majority = view_with_receivers();
+    set_level_of_web(&mut majority, Severity::Warning);
+    let sent = watch(&mut tracker_that_waits_ten_seconds(), &mut majority, 0..13);
+    assert_eq!(sent, [(IncidentStatus::Firing, Severity::Warning)]);
+
+    let mut view = view_with_receivers();
+    view.standing.quorum = false;
+    view.standing.others_may_decide = true;
+    let mut tracker = tracker_that_waits_ten_seconds();
+    assert_eq!(watch(&mut tracker, &mut view, 0..13), [(IncidentStatus::Firing, Severity::Critical)]);
+    view.cluster.incident = majority.cluster.incident;
+    (tracker, view)
 }
 
 #[test]
@@ -47,4 +92,19 @@ fn what_has_stopped_being_critical_is_told_as_a_warning_and_again_when_it_gets_w
         list_notifications(&levels),
         [(IncidentStatus::Firing, Severity::Warning), (IncidentStatus::Worse, Severity::Critical)]
     );
+}
+
+#[test]
+fn a_healing_split_is_not_told_as_worse_when_the_log_arrives_before_the_heartbeats() {
+    let (mut tracker, mut view) = cut_off_node_that_received_the_log();
+    assert_eq!(watch(&mut tracker, &mut view, 13..16), []);
+    view.standing.quorum = true;
+    assert_eq!(watch(&mut tracker, &mut view, 16..40), [(IncidentStatus::Resolved, Severity::Warning)]);
+}
+
+#[test]
+fn a_node_that_stays_without_a_quorum_after_the_log_arrived_says_so_once_more() {
+    let (mut tracker, mut view) = cut_off_node_that_received_the_log();
+    assert_eq!(watch(&mut tracker, &mut view, 13..22), []);
+    assert_eq!(watch(&mut tracker, &mut view, 22..60), [(IncidentStatus::Worse, Severity::Critical)]);
 }
