@@ -25,6 +25,9 @@ pub struct Alert {
     pub silenced_by: Option<String>,
 }
 
+/// The key of the alert of a node that has no quorum.
+pub(super) const QUORUM_ALERT: &str = "quorum";
+
 /// How long a broken invariant or a failed deploy counts as an alert. Both stay in State, and nothing may come to clear
 /// them.
 const ALARM_SPAN_MS: u64 = 3_600_000;
@@ -34,7 +37,7 @@ const ALARM_SPAN_MS: u64 = 3_600_000;
 pub(super) fn find_silence(view: &ClusterView, alert: &str) -> Option<String> {
     let node = match alert.split('/').collect::<Vec<_>>()[..] {
         ["backup" | "plugin", node, ..] => Some(format!("node/{node}")),
-        ["quorum"] if view.standing.others_may_decide => Some(format!("node/{}", view.me)),
+        [QUORUM_ALERT] if view.standing.others_may_decide => Some(format!("node/{}", view.me)),
         _ => None,
     };
     let prefixes = alert.match_indices('/').map(|(at, _)| &alert[..at]);
@@ -60,7 +63,7 @@ pub fn find_alerts(view: &ClusterView) -> Vec<Alert> {
     if !view.standing.quorum || has_left_cluster(view) {
         let is_excused = is_drained(&view.me) && view.standing.others_may_decide;
         if !is_excused && !has_left_cluster(view) && !view.nodes.is_empty() {
-            add("quorum", Severity::Critical, format!("{} has no quorum", view.me));
+            add(QUORUM_ALERT, Severity::Critical, format!("{} has no quorum", view.me));
         }
         alerts.sort_by_key(|alert| Reverse(alert.level));
         return alerts;

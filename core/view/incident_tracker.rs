@@ -13,7 +13,7 @@ use quorate_model::text::clean_line;
 use quorate_model::units::{BootMs, Millis, WallMs};
 use quorate_state::incident::{ALL_ALERTS, Delivery, Incident, IncidentStatus, Notification};
 
-use super::alerts::find_silence;
+use super::alerts::{QUORUM_ALERT, find_silence};
 use super::{Alert, ClusterView, NodeState, NodeView, Severity, find_alerts, format_count};
 
 /// The most time credited between two views. A node that was paused has observed nothing meanwhile.
@@ -56,6 +56,8 @@ pub struct IncidentTracker {
 #[derive(Debug, Clone, Copy, Default)]
 struct AlertAge {
     present: Millis,
+    /// The part of `present` in which no other side could have had a quorum, and so could not have notified.
+    present_without_others: Millis,
     critical: Millis,
     absent: Millis,
     /// How much longer the alert is reported as critical, regardless of its current level.
@@ -99,10 +101,10 @@ impl IncidentTracker {
         };
         let superseded =
             self.unrecorded.take_if(|own| own.step < step && own.number <= number && !reopens(own));
-        if let Some(own) = superseded.filter(|_| !view.standing.quorum) {
+        if superseded.is_some_and(|own| own.told.contains_key(QUORUM_ALERT)) {
             // When a split heals, the majority's record can arrive before this node hears its peers. That record lacks
-            // the alerts that this node has reported, so they would be sent again just before they end.
-            self.restart_waits(&own);
+            // the missing quorum that this node has reported, so it would be reported again just before it ends.
+            self.alerts.remove(QUORUM_ALERT);
         }
         if view.standing.quorum && view.standing.lease_left_ms == 0 {
             // Without a lease, this node's State may be stale.
@@ -193,14 +195,6 @@ impl IncidentTracker {
         now >= self.retry.1
     }
 
-    /// Makes each alert of this incident wait its full time again before it can cause a notification.
-    fn restart_waits(&mut self, incident: &Incident) {
-        for (_, age) in self.alerts.iter_mut().filter(|(key, _)| incident.told.contains_key(*key)) {
-            age.present = Millis(0);
-            age.critical = Millis(0);
-        }
-    }
-
     fn age_alerts(&mut self, view: &ClusterView, alerts: &[Alert], now: BootMs) {
         let passed = now.duration_since(self.last_look.replace(now).unwrap_or(now)).min(MAX_LOOK_GAP);
         self.quorum_age = if view.standing.quorum { self.quorum_age + passed } else { Millis(0) };
@@ -210,6 +204,9 @@ impl IncidentTracker {
         for alert in alerts {
             let grow = |age: &mut AlertAge| {
                 (age.present, age.absent) = (age.present + passed, Millis(0));
+                if !view.standing.others_may_decide {
+                    age.present_without_others = age.present_without_others + passed;
+                }
                 if alert.level == Severity::Critical {
                     (age.critical, age.critical_hold) =
                         (age.critical + passed, CRITICAL_HOLD.min(self.after));
@@ -232,8 +229,14 @@ impl IncidentTracker {
         // If another side may have a quorum, that side has probably notified already, so `cut_off_after` applies.
         let wait = if view.standing.others_may_decide { self.cut_off_after } else { self.after };
         let age_of = |alert: &Alert| self.alerts.get(&alert.key).copied().unwrap_or_default();
+        // While a split heals, a node can believe for a moment that no side has a quorum. That moment must not make the
+        // whole split count towards the shorter wait.
+        let has_lasted = |age: AlertAge| {
+            (!view.standing.quorum && age.present >= self.cut_off_after)
+                || (!view.standing.others_may_decide && age.present_without_others >= self.after)
+        };
         let is_news = |alert: &&&Alert| match told.get(&alert.key) {
-            None => told.len() < MAX_TOLD && age_of(alert).present >= wait,
+            None => told.len() < MAX_TOLD && has_lasted(age_of(alert)),
             Some(level) => *level < alert.level && age_of(alert).critical >= wait,
         };
         let delivery = Delivery { sender: Some(view.me.clone()), ..Delivery::default() };

@@ -99,6 +99,7 @@ fn a_healing_split_is_not_told_as_worse_when_the_log_arrives_before_the_heartbea
     let (mut tracker, mut view) = cut_off_node_that_received_the_log();
     assert_eq!(watch(&mut tracker, &mut view, 13..16), []);
     view.standing.quorum = true;
+    view.standing.others_may_decide = false;
     assert_eq!(watch(&mut tracker, &mut view, 16..40), [(IncidentStatus::Resolved, Severity::Warning)]);
 }
 
@@ -107,4 +108,39 @@ fn a_node_that_stays_without_a_quorum_after_the_log_arrived_says_so_once_more() 
     let (mut tracker, mut view) = cut_off_node_that_received_the_log();
     assert_eq!(watch(&mut tracker, &mut view, 13..22), []);
     assert_eq!(watch(&mut tracker, &mut view, 22..60), [(IncidentStatus::Worse, Severity::Critical)]);
+}
+
+#[test]
+fn a_moment_without_a_quorum_after_a_reported_split_is_not_told() {
+    let (mut tracker, mut view) = cut_off_node_that_received_the_log();
+    view.standing.quorum = true;
+    view.standing.others_may_decide = false;
+    assert_eq!(watch(&mut tracker, &mut view, 13..15), []);
+    view.standing.quorum = false;
+    view.standing.others_may_decide = true;
+    assert_eq!(watch(&mut tracker, &mut view, 15..17), []);
+}
+
+/// Returns the second at which a node without a quorum first notifies, if it must wait 10 s, or 60 s while the others may
+/// have a quorum. From the given second on, it believes that they have none.
+fn first_notification_if_nobody_decides_from(certain_from: u64) -> Option<u64> {
+    let config =
+        NotifyConfig { after: Millis(10_000), cut_off_after: Millis(60_000), ..NotifyConfig::default() };
+    let mut tracker = IncidentTracker::new(&config, None);
+    let mut view = view_with_receivers();
+    view.standing.quorum = false;
+    (0..100).find(|&second| {
+        view.standing.others_may_decide = second < certain_from;
+        watch(&mut tracker, &mut view, second..second + 1);
+        tracker.unrecorded_change().is_some()
+    })
+}
+
+#[test]
+fn the_short_wait_counts_only_the_time_in_which_no_side_had_a_quorum() {
+    assert_eq!(first_notification_if_nobody_decides_from(0), Some(10));
+    // Each look counts the second before it.
+    assert_eq!(first_notification_if_nobody_decides_from(31), Some(40));
+    assert_eq!(first_notification_if_nobody_decides_from(56), Some(60));
+    assert_eq!(first_notification_if_nobody_decides_from(100), Some(60));
 }
