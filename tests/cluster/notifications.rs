@@ -119,7 +119,8 @@ fn maintenance_and_silences_wake_nobody_and_a_broken_receiver_is_tried_again() {
     std::fs::write(cluster.dir.path().join("broken"), "").unwrap();
     let curl = Curl::of_node(&cluster, 1);
     curl.await_json("GET /nodes/n3", |node| node["heard_ms"].as_u64() > Some(6_000));
-    assert_prints(&cluster, "alerts", 0, "service/web is silenced until");
+    // The alert is absent in the moments in which all instances of the crash loop are up.
+    cluster.await_text("alerts", "service/web is silenced until");
     assert_eq!(receiver.bodies(), [Value::Null; 0]);
 
     receiver.is_broken.store(true, Ordering::SeqCst);
