@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output};
 use std::time::Duration;
 
+use quorate_rig::parts::require_root;
 use quorate_rig::wait::await_some;
 use rustix::process::Signal;
 use serde_json::{Value, json};
@@ -257,22 +258,24 @@ fn events_and_queries_reach_handlers_as_text_and_leaving_is_no_failure() {
 }
 
 #[test]
-fn root_runs_no_handler_that_others_can_change_and_takes_no_key_that_others_can_read() {
+fn root_runs_no_handler_that_others_can_change() {
+    require_root();
     let mut rig = GossipRig::new();
     rig.write_handler("open", "echo ran");
     rig.start(0, &["--handler", "query=open"]);
     await_json(|| rig.json(0, &["query", "any"]), |it| it["answers"][0]["text"] == "ran\n");
+    fs::set_permissions(rig.path("open"), fs::Permissions::from_mode(0o777)).unwrap();
+    assert_refused(rig.run(0, &["query", "any", "--timeout", "5m"]), 8, "failed or not finished in time: m0");
+    rig.await_text("m0/quorate.log", "others than root can change");
+    let start = rig.run(2, &["gossip", "run", "--bind", &rig.address(2), "--handler", "open"]);
+    assert_refused(start, 1, "others than root can change");
+}
+
+#[test]
+fn a_member_does_not_start_with_a_wrong_handler_or_address_or_a_key_that_others_can_read() {
+    let rig = GossipRig::new();
+    rig.write_handler("open", "echo ran");
     let other = |more: &[&str]| rig.run(2, &[&["gossip", "run", "--bind", &rig.address(2)], more].concat());
-    if rustix::process::geteuid().is_root() {
-        fs::set_permissions(rig.path("open"), fs::Permissions::from_mode(0o777)).unwrap();
-        assert_refused(
-            rig.run(0, &["query", "any", "--timeout", "5m"]),
-            8,
-            "failed or not finished in time: m0",
-        );
-        rig.await_text("m0/quorate.log", "others than root can change");
-        assert_refused(other(&["--handler", "open"]), 1, "others than root can change");
-    }
     assert_refused(other(&["--handler", "first.key"]), 1, "chmod +x");
     assert_refused(other(&["--handler", "open", "--handler-user", "nobdoy"]), 1, "no account");
     assert_refused(

@@ -1,6 +1,7 @@
 //! The output of a service arrives complete, whichever path and account it is written through and whichever of the
 //! node's processes dies. `quorate logs` returns the part that was asked for.
 
+use quorate_rig::parts::require_root;
 use quorate_rig::wait::await_some;
 use rustix::process::Signal;
 
@@ -48,6 +49,16 @@ fn log_writer(cluster: &Cluster) -> Option<u32> {
 }
 
 #[test]
+fn a_worker_under_another_account_can_open_the_streams_of_its_master() {
+    require_root();
+    let cluster = Cluster::formed(1);
+    let drops = "echo master; chroot --userspec=60001:60001 / /bin/sh -c 'echo worker > /dev/stderr'; \
+                 echo end > /dev/stdout; exec sleep 600";
+    deploy(&cluster, "drops", "", drops);
+    assert_eq!(written(&cluster, "drops/0", "end\n"), "master\nworker\nend\n");
+}
+
+#[test]
 fn every_line_arrives_by_whatever_name_and_whoever_dies_meanwhile() {
     let cluster = Cluster::formed(1);
     let names = "for to in /dev/stdout /dev/stderr /proc/self/fd/1 /dev/fd/2; do echo \"to $to\" > $to; done; \
@@ -55,14 +66,6 @@ fn every_line_arrives_by_whatever_name_and_whoever_dies_meanwhile() {
     deploy(&cluster, "names", "", names);
     let all = "to /dev/stdout\nto /dev/stderr\nto /proc/self/fd/1\nto /dev/fd/2\non\nmore\n";
     assert_eq!(written(&cluster, "names/0", "more\n"), all);
-
-    if rustix::process::getuid().is_root() {
-        // A worker that runs as another account can open the streams that its master was given.
-        let drops = "echo master; chroot --userspec=60001:60001 / /bin/sh -c 'echo worker > /dev/stderr'; \
-                     echo end > /dev/stdout; exec sleep 600";
-        deploy(&cluster, "drops", "", drops);
-        assert_eq!(written(&cluster, "drops/0", "end\n"), "master\nworker\nend\n");
-    }
 
     // The last output of a run arrives before its exit is reported, and the output of the next run follows it.
     deploy(&cluster, "brief", "restart: {backoff: 1s..1s}", "echo begun; printf last; exit 3");

@@ -5,6 +5,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::Command;
 
+use quorate_rig::parts::require_root;
 use quorate_rig::wait::await_some;
 use serde_json::json;
 
@@ -71,13 +72,31 @@ fn plugins_that_misbehave_are_killed_and_named_and_the_node_goes_on() {
     assert!(left.lines().count() > 60 && !left.lines().any(|pid| runs(pid.parse().unwrap())), "{left}");
     assert_eq!((&node["state"], &node["lease_epoch"]), (&json!("alive"), &json!(1)));
     assert!(curl.send("GET /alerts").text.contains("plugin/n1/hangs"));
-    if rustix::process::getuid().is_root() {
-        fs::set_permissions(dir.join("fails"), PermissionsExt::from_mode(0o777)).unwrap();
-        let refusal = cluster
-            .json(0, &["plugin", "call", "fails", "version", "--config", cluster.file(0).to_str().unwrap()])
-            .unwrap_err();
-        assert!(refusal.contains("others than root can change"), "{refusal}");
-    }
+}
+
+#[test]
+fn root_calls_no_plugin_that_others_can_change() {
+    require_root();
+    let cluster = Cluster::prepared(1);
+    let dir = cluster.dir.path().to_owned();
+    let line = write_plugin(
+        &dir,
+        "open",
+        "#!/bin/sh\necho '{\"code\": 7, \"msg\": \"it ran\"}'; exit 1\n",
+        "interval: 1h",
+    );
+    let cluster = cluster.also(0, &format!("{SECTION}{line}")).form();
+    let config = cluster.file(0);
+    let call = || {
+        cluster
+            .json(0, &["plugin", "call", "open", "version", "--config", config.to_str().unwrap()])
+            .unwrap_err()
+    };
+    let failure = call();
+    assert!(failure.contains("it ran"), "{failure}");
+    fs::set_permissions(dir.join("open"), PermissionsExt::from_mode(0o777)).unwrap();
+    let refusal = call();
+    assert!(refusal.contains("others than root can change"), "{refusal}");
 }
 
 #[test]
