@@ -181,6 +181,7 @@ impl Picture {
             deleted_data: BTreeMap::new(),
             disks: BTreeMap::new(),
             host_troubles: Vec::new(),
+            outages: Default::default(),
         };
         detect(&observed, &self.state())
     }

@@ -21,6 +21,7 @@ pub mod env_file;
 pub mod evidence;
 pub mod exit_advice;
 pub mod fencing;
+pub mod file_trials;
 pub mod group;
 pub mod guard;
 pub mod host_trouble;

@@ -233,6 +233,8 @@ impl InstanceReport {
 
     /// The notes that are meant for people.
     pub fn readable_notes(&self) -> impl Iterator<Item = &String> {
-        self.unenforced.iter().filter(|note| !note.starts_with(MEMBER_NOTE))
+        self.unenforced.iter().filter(|note| {
+            !note.starts_with(MEMBER_NOTE) && !note.starts_with(crate::file_trials::FILES_NOTE)
+        })
     }
 }

@@ -30,11 +30,13 @@ pub(super) fn explain_taken_address(
     detail.map(|detail| WaitCause::Other { detail }).or_else(|| recovery_wait_cause(ctx))
 }
 
-/// Stops each instance whose address is of no use on its node, if another node can take it. Otherwise the instance stays,
-/// so that it serves again as soon as its node recovers.
+/// Stops each address holder that is of no use on its node, if another node can take it. Otherwise the holder stays, so that
+/// it serves again as soon as its node recovers. An instance that holds its own address is a case for `fault_moves`.
 pub(super) fn move_stranded_addresses(ctx: &mut PlanContext<'_>) {
     for (slot, record) in ctx.open_records() {
-        let Some(service) = ctx.service_record(&slot.service).filter(|it| it.spec.holds_addresses()) else {
+        let Some(service) =
+            ctx.service_record(&slot.service).filter(|it| it.spec.extras.address_of.is_some())
+        else {
             continue;
         };
         let [claim] = record.claims.as_slice() else { continue };
@@ -56,9 +58,8 @@ pub(super) fn move_stranded_addresses(ctx: &mut PlanContext<'_>) {
             excluded_node: Some(node),
             ..PlacementRequest::moving(ctx.state, slot, &service.spec)
         };
-        let can_move = choose_node(ctx, &elsewhere).is_ok()
-            && ctx.explain_immovable_data(slot).is_none()
-            && explain_configured_address(ctx, &service.spec).is_none();
+        let can_move =
+            choose_node(ctx, &elsewhere).is_ok() && explain_configured_address(ctx, &service.spec).is_none();
         if can_move || leads_to_replica(ctx, &service.spec, node) {
             stop_in_order(ctx, slot, claim, format!("the address has to leave {node}: {why}"));
         }

@@ -23,7 +23,7 @@ use quorate_state::{
 use crate::capacity::{ClaimedCapacity, ReservedCapacity};
 use crate::primaries::is_behind;
 use crate::ranking::NodeRankings;
-use crate::relations::node_filter::has_never_fitted;
+use crate::relations::node_filter::{has_never_fitted, list_companions};
 use crate::room::RoomLedger;
 
 /// The slots and nodes that a pass examines.
@@ -393,6 +393,18 @@ impl<'a> PlanContext<'a> {
     pub fn is_avoided(&self, slot: &SlotId, node: &NodeId) -> bool {
         let now = self.state.events.last().map(|event| event.at).unwrap_or_default();
         self.state.current_runs(slot).is_some_and(|runs| runs.is_avoided(node, now))
+    }
+
+    /// The nodes on which this slot, or a service that runs with it, has recently failed repeatedly.
+    pub fn list_failed_nodes(&self, slot: &SlotId) -> BTreeSet<&'a NodeId> {
+        let companions = list_companions(self.state, &slot.service);
+        let others =
+            companions.iter().flat_map(|other| self.slots_of(&other.spec.name)).map(|(other, _)| other);
+        let failed = others.chain([slot]).flat_map(|slot| {
+            let nodes = self.state.runs.get(slot).into_iter().flat_map(|runs| &runs.failing_nodes);
+            nodes.map(|(node, _)| node).filter(|node| self.is_avoided(slot, node))
+        });
+        failed.collect()
     }
 
     /// True if the claim runs an older version and no rollout is replacing it, because the rollout failed or did not

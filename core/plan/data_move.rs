@@ -8,6 +8,7 @@ use quorate_state::{MigrationPhase, OperationKind, OperationResult, PASS_STOPPED
 
 use crate::context::PlanContext;
 use crate::data::{confirm_if_prepared, explain_unchecked_data};
+use crate::fault_moves::choose_release_step;
 use crate::migration::{RunningMigration, record_copy_pass};
 use crate::placement::{PlacementRequest, choose_node};
 
@@ -17,6 +18,9 @@ const MAX_DATA_MOVE_FAILURES: usize = 3;
 pub(super) fn drive_data_move(ctx: &mut PlanContext<'_>, migration: &RunningMigration<'_>) {
     if let Some(why) = explain_obsolete_data_move(ctx, migration) {
         return migration.fail(ctx, why);
+    }
+    if fits_at_home_again(ctx, migration) {
+        return migration.take_step(ctx, choose_release_step(ctx, migration.record));
     }
     let slot = migration.slot();
     if let Some(detail) = explain_unchecked_data(ctx, slot) {
@@ -32,6 +36,23 @@ pub(super) fn drive_data_move(ctx: &mut PlanContext<'_>, migration: &RunningMigr
     confirm_if_prepared(ctx, slot);
     let detail = format!("{target} is putting the copy of the data in place");
     migration.report_waiting(ctx, WaitCause::Other { detail });
+}
+
+/// True if the planner began the move because the data's node refused the slot, and that node would take it now. The
+/// service is down for the whole copy, so starting it at home is quicker.
+fn fits_at_home_again(ctx: &PlanContext<'_>, migration: &RunningMigration<'_>) -> bool {
+    let record = migration.record;
+    let request = PlacementRequest {
+        required_node: Some(&record.source),
+        capacity_reserved: true,
+        ..PlacementRequest::anywhere(migration.slot(), &migration.service.spec)
+    };
+    migration.operation.is_automatic()
+        && record.parent.is_none()
+        && record.wanted_target.is_none()
+        && record.is_source_untouched()
+        && ctx.is_wanted(migration.slot())
+        && choose_node(ctx, &request).is_ok()
 }
 
 fn explain_obsolete_data_move(ctx: &PlanContext<'_>, migration: &RunningMigration<'_>) -> Option<String> {

@@ -10,6 +10,7 @@ use quorate_state::{OperationKind, ServiceRecord};
 use crate::context::PlanContext;
 use crate::data::explain_unchecked_data;
 use crate::data_move::explain_stuck_data;
+use crate::place_faults::{DUE, MoveTime, PlaceFault, find_outage};
 use crate::placement::{PlacementRequest, choose_node};
 use crate::standby_failover::{explain_unused_standbys, fail_over_to_standby, find_expected_standby};
 use crate::{grants, preemption};
@@ -67,7 +68,31 @@ pub(super) fn place_by_data(ctx: &mut PlanContext<'_>, slot: &SlotId, service: &
     if ctx.is_lost(node) {
         return wait(ctx, slot, explain_unreachable_data(ctx, slot, node));
     }
-    move_data_away(ctx, slot, service, node, &refusal)
+    wait_for_outage(ctx, slot, service, node, &refusal) || move_data_away(ctx, slot, service, node, &refusal)
+}
+
+/// Gives an engine or a link of the data's node the time that a running instance would, before the data are copied away.
+fn wait_for_outage(
+    ctx: &mut PlanContext<'_>,
+    slot: &SlotId,
+    service: &ServiceRecord,
+    home: &NodeId,
+    refusal: &Refusal,
+) -> bool {
+    let outage = find_outage(ctx, &service.spec, home).filter(|_| matches!(refusal, Refusal::Executor(_)));
+    let Some(PlaceFault { cause, time }) = outage.filter(|fault| fault.time != DUE) else { return false };
+    let cause = cause.describe(home);
+    let (detail, left) = match time {
+        MoveTime::After(left) => {
+            (format!("{cause}; its data will move unless that recovers first"), Some(left))
+        }
+        MoveTime::Never => (
+            format!("{cause}, and restart.move_after is never; to move its data: quorate migrate {slot}"),
+            None,
+        ),
+    };
+    ctx.report_waiting(Subject::Slot(slot.clone()), WaitCause::Other { detail }, left);
+    true
 }
 
 /// Explains why the slot waits for a host that shuts down with its data. A reboot must lose no write, so the slot waits

@@ -1,19 +1,19 @@
-//! Records in State how runs ended, based on node reports. This keeps finished work from running again, and moves an
-//! instance that fails repeatedly on one node to another.
+//! Records in State how runs ended, based on node reports. This keeps finished work from running again, and lets
+//! `fault_moves` count the failures of an instance.
 
 use quorate_model::ids::SlotId;
 use quorate_model::level::FeatureLevel;
-use quorate_model::observation::{ExitKind, InstancePhase, InstanceReport, Observed, RunEnd};
+use quorate_model::observation::{
+    ExitKind, ExitReason, Health, InstancePhase, InstanceReport, Observed, RunEnd,
+};
 use quorate_model::spec::ServiceSpec;
 use quorate_model::units::{Millis, WallMs};
 use quorate_state::command::{Command, RunVerdict};
-use quorate_state::{Claim, ServiceRecord, SlotRuns, State};
+use quorate_state::{Claim, Operation, OperationKind, ServiceRecord, SlotRuns, State};
 
 use crate::context::PlanContext;
-use crate::placement::{PlacementRequest, choose_node};
+use crate::fault_moves::{PlacedInstance, can_go_elsewhere};
 
-/// After this many consecutive failures on one node, the slot moves to another node.
-const MAX_FAILURES_ON_NODE: u32 = 5;
 /// Minimum interval between records of a slot's ends that affect no decision, so that a crash loop cannot fill the log.
 const RECORD_INTERVAL: Millis = Millis(60_000);
 
@@ -62,8 +62,39 @@ impl ReportedEnd {
         should_record.then_some(Self { run, end, at, ran })
     }
 
+    /// The end of a run that still goes on, but that its node is about to replace because it fails its health check.
+    pub fn from_failed_check(instance: &InstanceReport, spec: &ServiceSpec) -> Option<Self> {
+        let fails = instance.phase == InstancePhase::Running && instance.health == Health::Unhealthy;
+        (fails && !spec.extras.withdraws).then(|| Self {
+            run: instance.restarts,
+            end: RunEnd::Exited(ExitReason { kind: ExitKind::Unhealthy, code: None, signal: None }),
+            at: instance.started_at + instance.phase_age,
+            ran: instance.phase_age,
+        })
+    }
+
+    /// The longest that a run can have lasted without ever passing its health check, if that check ended it.
+    fn max_time_unready(&self, spec: &ServiceSpec) -> Millis {
+        match &self.end {
+            RunEnd::Exited(reason) if reason.kind == ExitKind::Unhealthy => {
+                spec.max_start_time() + spec.stop.grace
+            }
+            RunEnd::Exited(_) | RunEnd::StartFailed(_) => Millis(0),
+        }
+    }
+
+    /// True if the run worked for so long that its end begins a new series of failures.
+    pub fn was_long(&self, spec: &ServiceSpec) -> bool {
+        self.ran >= spec.restart.backoff_max + self.max_time_unready(spec)
+    }
+
+    /// True if a run that its health check ended must have been healthy before: no other is ended within its start period.
+    pub fn had_passed_check(&self, spec: &ServiceSpec) -> bool {
+        spec.health.as_ref().is_some_and(|check| self.ran < check.start_period())
+    }
+
     /// True if the node killed the run, as opposed to the program exiting by itself.
-    fn is_kill(&self) -> bool {
+    pub fn is_kill(&self) -> bool {
         matches!(&self.end, RunEnd::Exited(reason) if matches!(reason.kind, ExitKind::Killed | ExitKind::LeaseExpired))
     }
 
@@ -74,7 +105,7 @@ impl ReportedEnd {
         if self.is_kill() {
             return earlier;
         }
-        if self.ran >= spec.restart.backoff_max {
+        if self.was_long(spec) {
             return 1;
         }
         let new = before.map_or(1, |known| self.run.saturating_sub(known.run));
@@ -140,6 +171,10 @@ fn is_record_due(
     }
     match newest.filter(|known| known.version == claim.version && known.token == claim.token) {
         None => true,
+        // Any other verdict would strike the node from those that the slot avoids.
+        Some(known) if known.verdict == RunVerdict::LeavesNode && is_on_its_way_out(state, slot, claim) => {
+            verdict == RunVerdict::Finished
+        }
         Some(recorded) if recorded.run == ended.run => {
             recorded.verdict == RunVerdict::Restarts && verdict != RunVerdict::Restarts
         }
@@ -148,6 +183,42 @@ fn is_record_due(
             !recent || verdict != RunVerdict::Restarts || ended.is_kill()
         }
     }
+}
+
+/// True if the claim is told to stop, or a migration is taking it or the service that it runs with away.
+fn is_on_its_way_out(state: &State, slot: &SlotId, claim: &Claim) -> bool {
+    let is_its_move = |operation: &Operation| match &operation.kind {
+        OperationKind::Migration(migration)
+            if operation.ended.is_none() && migration.source == claim.node =>
+        {
+            let mut carriers = std::iter::successors(Some(&slot.service), |name| state.find_carrier(name));
+            carriers.any(|name| *name == migration.slot.service)
+        }
+        _ => false,
+    };
+    claim.stop.is_some()
+        || state.find_broken_relation(slot, claim).is_some()
+        || state.operations.values().any(is_its_move)
+}
+
+pub(super) fn push_run_end(
+    ctx: &mut PlanContext<'_>,
+    PlacedInstance { slot, claim, .. }: PlacedInstance<'_>,
+    ended: &ReportedEnd,
+    failures: u32,
+    verdict: RunVerdict,
+) {
+    let output = ctx.reported_instance(slot, claim).into_iter().flat_map(InstanceReport::last_output);
+    ctx.push_command(Command::RecordRunEnd {
+        slot: slot.clone(),
+        token: claim.token,
+        run: ended.run,
+        end: ended.end.clone(),
+        at: ended.at,
+        failures,
+        verdict,
+        output: output.map(str::to_owned).collect(),
+    });
 }
 
 fn record_run(
@@ -162,22 +233,13 @@ fn record_run(
     let failures = ended.count_failures(known, claim, service.spec_of(claim.version));
     let verdict = match instance.phase.may_run() {
         true => RunVerdict::Restarts,
-        false => judge_end(ctx, slot, service, claim, ended, failures),
+        false => judge_end(ctx, slot, service, claim, ended),
     };
     let due = is_record_due(ctx.state, slot, claim, ended, verdict);
     if !due || (verdict == RunVerdict::LeavesNode && !ctx.reserve_token(slot)) {
         return;
     }
-    ctx.push_command(Command::RecordRunEnd {
-        slot: slot.clone(),
-        token: claim.token,
-        run: ended.run,
-        end: ended.end.clone(),
-        at: ended.at,
-        failures,
-        verdict,
-        output: instance.last_output().map(str::to_owned).collect(),
-    });
+    push_run_end(ctx, PlacedInstance { slot, service, claim }, ended, failures, verdict);
     match verdict {
         RunVerdict::Restarts => {}
         RunVerdict::Finished => {
@@ -187,11 +249,10 @@ fn record_run(
         }
         RunVerdict::LeavesNode => {
             ctx.interrupted.insert(slot.clone());
-            let times = if failures > 1 { format!(", {failures} times in a row") } else { String::new() };
             ctx.push_command(Command::StopClaim {
                 slot: slot.clone(),
                 token: claim.token,
-                because: format!("it {} on {}{times}: another node tries it", ended.end, claim.node),
+                because: format!("it {} on {}: another node tries it", ended.end, claim.node),
                 operation: None,
             });
         }
@@ -204,7 +265,6 @@ fn judge_end(
     service: &ServiceRecord,
     claim: &Claim,
     ended: &ReportedEnd,
-    failures: u32,
 ) -> RunVerdict {
     let restarts = ended.end.should_restart(service.spec_of(claim.version).restart.when);
     // Work that never started is not finished. If the failed start belongs to a migration, the rollback starts the
@@ -213,37 +273,11 @@ fn judge_end(
     if never_started && ctx.is_moving(slot) {
         return RunVerdict::Restarts;
     }
-    let should_leave_node =
-        !ended.is_kill() && (never_started || (restarts && failures >= MAX_FAILURES_ON_NODE));
-    if should_leave_node && can_go_elsewhere(ctx, slot, service, claim) {
+    if never_started && can_go_elsewhere(ctx, PlacedInstance { slot, service, claim }) {
         RunVerdict::LeavesNode
     } else if restarts {
         RunVerdict::Restarts
     } else {
         RunVerdict::Finished
     }
-}
-
-/// True if the slot fits on another node where it has not failed recently. A slot with data on its host never moves for
-/// this reason.
-pub(super) fn can_go_elsewhere(
-    ctx: &PlanContext<'_>,
-    slot: &SlotId,
-    service: &ServiceRecord,
-    claim: &Claim,
-) -> bool {
-    if claim.stop.is_some()
-        || claim.version != service.version
-        || ctx.is_moving(slot)
-        || !ctx.is_wanted(slot)
-        || service.spec.keeps_data_on_host()
-        || crate::holds::explain_held_move(ctx.state, &slot.service).is_some()
-    {
-        return false;
-    }
-    let request = PlacementRequest {
-        excluded_node: Some(&claim.node),
-        ..PlacementRequest::anywhere(slot, &service.spec)
-    };
-    choose_node(ctx, &request).is_ok_and(|choice| !ctx.is_avoided(slot, &choice.node))
 }

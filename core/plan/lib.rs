@@ -16,6 +16,7 @@ mod drain;
 mod drain_data;
 mod ended_runs;
 mod evidence;
+mod fault_moves;
 mod fencing;
 mod forecast;
 mod forecast_copies;
@@ -30,6 +31,7 @@ mod membership;
 mod migration;
 mod node_loss;
 mod nodes;
+mod place_faults;
 mod placement;
 mod preemption;
 mod preview;
@@ -142,6 +144,7 @@ fn run_pass(mut ctx: PlanContext<'_>) -> Plan {
     surplus_claims::stop_surplus_claims(&mut ctx);
     relations::stop_order::enforce_relations(&mut ctx);
     rollout::drive_rollouts(&mut ctx);
+    fault_moves::move_failing_instances(&mut ctx);
     // After all stops, so that an address leaves in the log entry that stops the instance beside it.
     address_handover::move_stranded_addresses(&mut ctx);
     grants::grant_free_slots(&mut ctx);

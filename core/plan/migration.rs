@@ -18,6 +18,7 @@ use quorate_state::{
 use super::placement::{PlacementChoice, PlacementRequest, choose_node};
 use super::rollback;
 use crate::context::PlanContext;
+use crate::fault_moves::{choose_release_step, has_recovered, is_fault_move};
 use crate::holds::explain_held_move;
 use crate::relations::start_order::explain_unmet;
 use crate::relations::stop_order::stop_dependants;
@@ -68,6 +69,12 @@ impl<'a> RunningMigration<'a> {
         } else {
             self.record.passes >= PASS_RUNNING
         }
+    }
+
+    /// True if the instance is leaving a node on which it fails. Such a migration never returns it there because it fails
+    /// on the target too: the same rule then applies to the target.
+    fn is_for_fault(&self, ctx: &PlanContext<'_>) -> bool {
+        is_fault_move(ctx, self.operation, self.record)
     }
 
     pub fn take_step(&self, ctx: &mut PlanContext<'_>, step: OperationStep) {
@@ -164,6 +171,12 @@ pub(super) fn drive_migrations(ctx: &mut PlanContext<'_>) {
         }
         match record.phase {
             _ if record.moves_only_data() => data_move::drive_data_move(ctx, &migration),
+            _ if record.is_source_untouched()
+                && migration.is_for_fault(ctx)
+                && has_recovered(ctx, service, &record.source) =>
+            {
+                migration.take_step(ctx, choose_release_step(ctx, record));
+            }
             MigrationPhase::Planned => drive_planned(ctx, &migration),
             MigrationPhase::Copying if record.live.is_some() => {
                 live_migration::drive_live_copy(ctx, &migration);
@@ -501,7 +514,10 @@ fn drive_arrival(
         return migration.roll_back(ctx, why);
     }
     match ctx.reported_instance(migration.slot(), claim) {
-        Some(instance) if instance.phase == InstancePhase::Running => {
+        Some(instance)
+            if instance.phase == InstancePhase::Running
+                || (!instance.phase.may_run() && migration.is_for_fault(ctx)) =>
+        {
             migration.take_step(ctx, OperationStep::Verify { paused: None });
         }
         Some(_) | None => migration.report_waiting(ctx, WaitCause::Starting { node: target.clone() }),
@@ -519,7 +535,7 @@ fn drive_verifying(ctx: &mut PlanContext<'_>, migration: &RunningMigration<'_>) 
     if let Some(why) = explain_rollback(ctx, migration, target, claim) {
         return migration.roll_back(ctx, why);
     }
-    if ctx.is_healthy(migration.slot(), claim) {
+    if ctx.is_healthy(migration.slot(), claim) || migration.is_for_fault(ctx) {
         return migration.take_step(ctx, OperationStep::Finish);
     }
     let last_probe =
@@ -549,7 +565,7 @@ fn explain_rollback(
     if let Some((_, why)) = ctx.find_data_failure(migration.slot()) {
         return Some(format!("{target} cannot put the copy of its data in place: {why}"));
     }
-    let instance = ctx.reported_instance(migration.slot(), claim)?;
+    let instance = ctx.reported_instance(migration.slot(), claim).filter(|_| !migration.is_for_fault(ctx))?;
     explain_failed_start(instance, migration.service.spec_of(claim.version))
         .map(|why| format!("{} on {target} {why}", migration.slot()))
         .or_else(|| crate::primaries::explain_failed_member(ctx, migration.slot(), claim))

@@ -94,6 +94,9 @@ pub(super) struct Score<'a> {
     pub spares_old_copies: bool,
     /// The slot ran on this node before, so images and caches are warm.
     pub ran_before: bool,
+    /// For a slot that reserves nothing: fewest instances of any service. It leaves the reservation as it is, so all such
+    /// slots would otherwise go to the node with the lowest.
+    pub crowding: Reverse<u32>,
     /// Lowest reservation after placement, in thousandths of CPU or memory, whichever is fuller.
     pub load: Reverse<u64>,
     /// Fewest instances of any service.
@@ -229,6 +232,7 @@ impl<'r, 'a> NodeRater<'r, 'a> {
             .map(|(node, _)| node)
             .filter(|node| ctx.is_avoided(request.slot, node))
             .chain(tried)
+            .chain(request.excluded_node.into_iter().flat_map(|_| ctx.list_failed_nodes(request.slot)))
             .collect();
         let cargo = request.copies_data.then(|| ctx.room.find_cargo(request.slot));
         let has_own_data = request.copies_data && request.spec.state_dir.is_some();
@@ -272,8 +276,9 @@ impl<'r, 'a> NodeRater<'r, 'a> {
         }
         if (record.cordoned || record.leaving)
             && !request.ignores_cordon
-            && (request.excluded_node.is_some() || !self.ctx.state.is_member_needed_on(request.slot, node))
-            && !request.spec.is_on_every_node()
+            && (request.excluded_node.is_some()
+                || !(request.spec.is_on_every_node()
+                    || self.ctx.state.is_member_needed_on(request.slot, node)))
         {
             return Err(Refusal::Cordoned);
         }
@@ -356,6 +361,7 @@ impl<'r, 'a> NodeRater<'r, 'a> {
                 .cargo_to(node)
                 .is_none_or(|cargo| self.ctx.room.spares_old_copies(cargo, node)),
             ran_before,
+            crowding: Reverse(if spec.resources == Resources::default() { reserved.instances } else { 0 }),
             load: Reverse(load_of(reserved.resources.saturating_add(spec.resources), record.facts.capacity)),
             all_instances: Reverse(reserved.instances),
             id: Reverse(node),

@@ -8,8 +8,9 @@ use quorate_state::command::{Command, OperationStep};
 use quorate_state::plan_report::{Refusal, WaitCause};
 use quorate_state::{Claim, OperationKind, RolloutRecord, RolloutStage, ServiceRecord, slot_range};
 
-use super::ended_runs::{self, ReportedEnd};
+use super::ended_runs::ReportedEnd;
 use crate::context::PlanContext;
+use crate::fault_moves::{PlacedInstance, can_go_elsewhere};
 use crate::placement::{PlacementRequest, choose_node};
 
 /// A version has failed after this many consecutive exits.
@@ -145,7 +146,7 @@ pub(super) fn explain_dead_version(
             // If the version is healthy elsewhere, the node may be at fault, so another node tries first.
             let moves = is_healthy_elsewhere
                 && ctx.state.level >= FeatureLevel::RUN_ENDS
-                && ended_runs::can_go_elsewhere(ctx, &slot, service, claim);
+                && can_go_elsewhere(ctx, PlacedInstance { slot: &slot, service, claim });
             let why = format!("{slot} {why} on {}", claim.node);
             (!moves).then(|| with_output(why, instance.last_output()))
         })

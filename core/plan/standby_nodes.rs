@@ -174,7 +174,10 @@ pub(super) fn choose_standby_target(
 ) -> Option<PlacementChoice> {
     let standbys = ctx.state.standby_nodes(request.slot).iter().filter(|_| request.required_node.is_none());
     standbys
-        .filter(|node| ctx.standby_copy(node, request.slot).is_some() && !ctx.is_avoided(request.slot, node))
+        .filter(|node| {
+            ctx.standby_copy(node, request.slot).is_some()
+                && !ctx.list_failed_nodes(request.slot).contains(node)
+        })
         .filter(|node| !ctx.room.count_failed_moves(request.slot).contains_key(node))
         .find_map(|node| choose_node(ctx, &PlacementRequest { required_node: Some(node), ..*request }).ok())
 }

@@ -1,8 +1,11 @@
 //! Writes the waiting report. Every slot that should be healthy and is not, or should be gone and is not, gets at least
 //! one line that explains why.
 
+use quorate_model::disk::DiskCondition;
 use quorate_model::ids::{NodeId, SlotId};
-use quorate_model::observation::{ExitKind, ExitReason, Health, InstancePhase, InstanceReport, NodeVerdict};
+use quorate_model::observation::{
+    ExitKind, ExitReason, Health, InstancePhase, InstanceReport, NodeVerdict, Unavailable,
+};
 use quorate_model::spec::ServiceSpec;
 use quorate_model::units::Millis;
 use quorate_state::plan_report::{Subject, WaitCause};
@@ -74,6 +77,9 @@ fn explain_claim(ctx: &mut PlanContext<'_>, slot: &SlotId, service: &ServiceReco
         let cause = WaitCause::Stopping { node: node.clone(), because: stop.because.clone() };
         report_slot_waiting(ctx, slot, cause, None);
     }
+    if let Some(detail) = explain_stuck_on_disk(ctx, slot, service, claim) {
+        report_slot_waiting(ctx, slot, WaitCause::Operator { detail }, None);
+    }
     match ctx.verdicts.nodes.get(node) {
         Some(NodeVerdict::Suspect { because, lost_in }) => {
             let cause = WaitCause::Suspect { node: node.clone(), because: because.clone() };
@@ -91,6 +97,25 @@ fn explain_claim(ctx: &mut PlanContext<'_>, slot: &SlotId, service: &ServiceReco
         }
         Some(NodeVerdict::Alive) | None => {}
     }
+}
+
+/// A process that waits for a disk cannot be killed, and nothing but the disk or the host's end releases it.
+fn explain_stuck_on_disk(
+    ctx: &PlanContext<'_>,
+    slot: &SlotId,
+    service: &ServiceRecord,
+    claim: &Claim,
+) -> Option<String> {
+    let node = &claim.node;
+    let trouble = ctx.observed.disks.get(node).filter(|it| it.condition == DiskCondition::NoStateDisk)?;
+    let is_stopping = ctx.reported_instance(slot, claim)?.phase == InstancePhase::Stopping;
+    (is_stopping && service.spec.state_dir.is_some()).then(|| {
+        format!(
+            "{slot} has not ended, and {}. If the process waits for that disk, it cannot be killed; repair the disk, or \
+             power the host off: quorate fence {node}",
+            trouble.describe(node)
+        )
+    })
 }
 
 /// Why the instance of a claim on a healthy node is not healthy, if it is not stopping.
@@ -122,6 +147,17 @@ fn explain_instance(ctx: &mut PlanContext<'_>, slot: &SlotId, service: &ServiceR
             phase_wait_cause(node, service.spec_of(claim.version), instance, age)
         }
     };
+    // Without its executor nothing restarts, so a countdown would stand at zero for ever.
+    let kind = service.spec_of(claim.version).workload.executor_kind();
+    let unavailable =
+        ctx.last_contact(&claim.node).and_then(|received| received.report.explain_unavailable(kind));
+    if let Some(Unavailable { why, remedy }) = unavailable.filter(|_| left.is_some()) {
+        let detail = format!(
+            "{} cannot start it again, because {kind} is unavailable there: {why}; {remedy}",
+            claim.node
+        );
+        return report_slot_waiting(ctx, slot, WaitCause::Other { detail }, None);
+    }
     // Only a restart has a countdown here, and a hold suspends restarts.
     match explain_hold(ctx.state, &slot.service).filter(|_| left.is_some()) {
         Some(hold) => report_slot_waiting(ctx, slot, hold, None),

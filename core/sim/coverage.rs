@@ -23,6 +23,7 @@ pub enum CoverageEvent {
     Handovers,
     StopsAlone,
     SignalsToAll,
+    SickHosts,
     ForcedQuorums,
     Restores,
     WritesLost,

@@ -2,6 +2,7 @@
 //!
 //! Covers every fault that the safety model names. This module only describes faults; `inject_fault` applies them.
 
+use quorate_model::spec::ServiceSpec;
 use serde::{Deserialize, Serialize};
 
 use crate::network::SEGMENT_COUNT;
@@ -93,6 +94,8 @@ pub enum SimFault {
     EngineFails { host: usize, ms: u64 },
     /// The host's engine hangs in every call: starts are late, stop signals are lost, and instance status is unknown.
     EngineHangs { host: usize, ms: u64 },
+    /// One thing on the host breaks, while its node keeps its lease.
+    Sicken { host: usize, sickness: Sickness, ms: u64 },
     /// A minority from `first` on is cut off for a while. Then all other hosts lose power or, with `crash`, only their
     /// node processes, and an operator forces a quorum of the minority. The others come back after `ms`, some of them
     /// with their old data.
@@ -104,6 +107,32 @@ pub enum SimFault {
     Upgrade { host: usize, ms: u64 },
     /// An operator installs the world's older release on a host. Its node process is down for `ms`.
     Downgrade { host: usize, ms: u64 },
+}
+
+/// What is wrong with a host that is alive.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Sickness {
+    /// Every health check fails. A process that has failed its check does not recover.
+    Check,
+    /// The engine stops, and its instances with it.
+    Engine,
+    /// The network of the floating addresses loses its link. The nodes talk over another.
+    Link,
+}
+
+impl Sickness {
+    pub(super) const ALL: [Self; 3] = [Self::Check, Self::Engine, Self::Link];
+
+    /// True if an instance of this spec is of no use on a host with this sickness.
+    pub(super) fn breaks(self, spec: &ServiceSpec) -> bool {
+        match self {
+            // A member's health is its role, which `host::members` simulates.
+            Self::Check => spec.health.is_some() && !spec.has_primary(),
+            Self::Engine => true,
+            Self::Link => spec.holds_addresses(),
+        }
+    }
 }
 
 /// What is wrong with a fence device.

@@ -31,6 +31,8 @@ pub(super) enum TrueEvent {
     StandbyStored { host: usize, slot: SlotId, halves: Vec<SimFolder>, replaced: Option<SimFolder> },
     /// An entry was committed in the current history and produced this State.
     Committed { state: Box<State>, entry: SimLogEntry, events: Vec<Arc<EventRecord>> },
+    /// A process began to fail its health check. It is shown as it was before.
+    Sickened { process: SimProcess },
     /// A process ended. `end` is `None` if its host lost power.
     Ended { host: usize, process: SimProcess, end: Option<ExitKind> },
     /// A node process sent a heartbeat. `armed` is true if guard and twin both enforced deadlines at that time.

@@ -19,7 +19,9 @@ pub(super) fn find_leader(hosts: &[SimHost], ctx: &SimContext) -> Option<usize> 
 
 pub(super) fn inject_fault(hosts: &mut [SimHost], ctx: &mut SimContext, fault: SimFault) {
     ctx.write_transcript(format_args!("fault: {fault:?}"));
+    ctx.has_had_outage |= !matches!(fault, SimFault::Sicken { .. });
     match fault {
+        SimFault::Sicken { host, sickness, ms } => hosts[host].fall_sick(ctx, sickness, ms),
         SimFault::Crash { host, ms } => crash_node(&mut hosts[host], ctx, ms),
         SimFault::Restart { host } => crash_node(&mut hosts[host], ctx, 3),
         SimFault::RestartOld { host } => {

@@ -52,6 +52,7 @@ pub mod script;
 mod seed_tests;
 mod shrink;
 mod shutdowns;
+mod sick_hosts;
 mod standbys;
 #[cfg(test)]
 mod tests;

@@ -142,6 +142,10 @@ pub(super) enum BugKind {
     ExitBeforeHandover,
     /// The planner takes a node that has shut down for any lost node.
     ShutdownIsLoss,
+    /// An instance is restarted on its node for ever.
+    NeverLeavesNode,
+    /// The nodes on which an instance has failed are forgotten when it moves on.
+    ForgetFailedNodes,
     /// A node believes that it has a lease, and its guard does not check.
     StartWithoutLease,
     /// A restarted guard has forgotten what runs.

@@ -245,6 +245,7 @@ impl SimFault {
             | SimFault::DiskFull { ms, .. }
             | SimFault::EngineFails { ms, .. }
             | SimFault::EngineHangs { ms, .. }
+            | SimFault::Sicken { ms, .. }
             | SimFault::ForcedQuorum { ms, .. }
             | SimFault::Restore { ms, .. }
             | SimFault::Upgrade { ms, .. }

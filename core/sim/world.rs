@@ -58,6 +58,7 @@ impl SimWorld {
         let routes = setup.hosts.iter().filter_map(|host| Some((host.disk.raft_id?, host.index))).collect();
         let no_random_faults = options.script.is_some() || !options.chance;
         let ctx = SimContext {
+            has_had_outage: false,
             now_us: 0,
             random,
             step_count: 0,
@@ -148,6 +149,7 @@ impl SimWorld {
                 }
                 drawn.append(&mut self.upgrade_steps);
                 drawn.extend(super::shutdowns::draw_shutdowns(self.seed, hosts, until_us));
+                drawn.extend(super::sick_hosts::draw_sicknesses(self.seed, hosts, until_us));
                 instead.as_ref().map_or(drawn, |steps| steps.to_vec())
             }
         };
@@ -256,8 +258,7 @@ impl SimWorld {
                 ctx.schedule_after(next, SimEvent::TickHost { host: host.index });
                 let index = host.index;
                 let checked = self.checkers.check_host(host, ctx);
-                let checked =
-                    checked.and_then(|()| self.checkers.check_addresses(index, &self.hosts, ctx.now_us));
+                let checked = checked.and_then(|()| self.checkers.check_among_hosts(index, &self.hosts, ctx));
                 if let Err((invariant, detail)) = checked {
                     self.record_violation(invariant, detail);
                 }
@@ -463,7 +464,7 @@ impl SimWorld {
             host.twin = host.twin.map(|_| host.guard);
             host.thaw_node(ctx);
             host.disk.full_until_us = 0;
-            (host.engine_fails_until, host.engine_hangs_until) = (0, 0);
+            (host.engine_fails_until, host.engine_hangs_until, host.sick_spell) = (0, 0, None);
             releases::install_newest(host, ctx);
             if !host.powered_on {
                 host.power_on(ctx);

@@ -2,12 +2,14 @@
 
 use std::sync::Arc;
 
-use quorate_model::address::{ATTACH_NOTE, HostNetworks};
+use quorate_model::address::{ATTACH_NOTE, HostNetworks, REMOVAL_NOTE, WatchedAddress};
 use quorate_model::ids::{NodeId, ServiceName};
 use quorate_state::event::Severity;
+use quorate_state::plan_report::WaitCause;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::address_trouble::AddressReports;
 use crate::context::ViewContext;
 use crate::{InstanceState, InstanceView, ServiceView};
 
@@ -57,20 +59,29 @@ pub(super) fn add_addresses(ctx: &ViewContext<'_>, row: &mut ServiceView, instan
                 && spec.is_some_and(|spec| spec.held_addresses().iter().any(|held| held.ip == address.ip))
         });
         let running = instance.filter(|it| it.observed && it.state == InstanceState::Running);
+        let held_by = holder.clone().unwrap_or_else(|| row.name.clone());
         let trouble = running.and_then(|instance| {
-            let report = &ctx.input.observed.nodes.get(instance.node.as_ref()?)?.report;
+            let node = instance.node.as_ref()?;
+            let report = &ctx.input.observed.nodes.get(node)?.report;
             let link_trouble = match HostNetworks::from_report(&report.executors)?.choose_network(address) {
                 Ok(network) => (!network.is_up).then(|| format!("{} has no link", network.interface)),
                 Err(why) => Some(why),
             };
-            let note = format!("{ATTACH_NOTE}{} ", address.ip);
-            link_trouble.or_else(|| instance.why.because.iter().find(|line| line.starts_with(&note)).cloned())
+            let notes = [ATTACH_NOTE, REMOVAL_NOTE].map(|note| format!("{note}{} ", address.ip));
+            let is_its_note = |line: &&String| notes.iter().any(|note| line.starts_with(note));
+            link_trouble.or_else(|| instance.unenforced.iter().find(is_its_note).cloned()).or_else(|| {
+                let token = instance.token.as_ref()?.parse().ok()?;
+                let watched = WatchedAddress { ip: address.ip, token, restart: instance.restarts };
+                ctx.address_reports
+                    .get_or_init(|| AddressReports::gather(ctx))
+                    .explain_trouble(watched, node, &held_by)
+            })
         });
         row.addresses.push(AddressView {
             ip: address.ip.to_string(),
             node: instance.and_then(|instance| instance.node.clone()),
             observed: running.is_some(),
-            held_by: holder.clone().unwrap_or_else(|| row.name.clone()),
+            held_by,
             trouble,
         });
     }
@@ -89,6 +100,21 @@ pub(super) fn add_addresses(ctx: &ViewContext<'_>, row: &mut ServiceView, instan
         if address.trouble.is_some() && holder.is_none() && row.verdict.level < Severity::Warning {
             row.verdict.level = Severity::Warning;
             "degraded".clone_into(&mut row.verdict.word);
+        }
+    }
+    // The instance itself is well, so its row omits what the planner will do about the address, or why it cannot.
+    if holder.is_none() && row.addresses.iter().any(|address| address.trouble.is_some()) {
+        let well = instances.iter().filter(|instance| instance.waiting.is_empty());
+        for waiting in
+            well.filter_map(|it| it.slot.parse().ok()).flat_map(|slot| ctx.current_slot_waits(&slot))
+        {
+            match &waiting.cause {
+                WaitCause::Operator { detail } => {
+                    row.verdict.sentence.push_str(&format!("; {detail}"));
+                    why.verdict.push_str(&format!("; {detail}"));
+                }
+                cause => why.because.insert(0, cause.to_string()),
+            }
         }
     }
     let has_primary =

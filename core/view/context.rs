@@ -51,6 +51,7 @@ pub(super) struct ViewContext<'a> {
     has_quorum: bool,
     blocked_by_node: BTreeMap<&'a NodeId, Vec<(&'a SlotId, &'a [EvidenceItem])>>,
     move_by_slot: BTreeMap<&'a SlotId, OperationId>,
+    pub(super) address_reports: std::cell::OnceCell<crate::address_trouble::AddressReports>,
     /// Advice on regaining a quorum, while the viewer's side has too few voters.
     pub(super) quorum_advice: Option<String>,
     /// True if the viewer's side has too few voters, and so has every other side as far as the viewer can tell.
@@ -100,6 +101,7 @@ impl<'a> ViewContext<'a> {
             move_by_slot: running_moves(input.state),
             has_quorum: false,
             quorum_advice: None,
+            address_reports: Default::default(),
             is_quorum_lost_everywhere: false,
         };
         ctx.has_quorum = ctx.is_leader_acknowledged() && !ctx.is_acknowledgement_outdated();

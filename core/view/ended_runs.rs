@@ -97,11 +97,13 @@ fn describe_failed_work(ctx: &ViewContext<'_>, slot: &SlotId, run: &SlotRuns) ->
 pub(super) fn describe_failing_nodes(ctx: &ViewContext<'_>, slot: &SlotId) -> Option<String> {
     let runs = ctx.state.current_runs(slot)?;
     let now = ctx.input.at;
-    let nodes: Vec<_> =
-        runs.failing_nodes.iter().map(|(node, _)| node).filter(|node| runs.is_avoided(node, now)).collect();
+    let claims = ctx.state.slots.get(slot).map_or(&[][..], |record| &record.claims);
+    let is_avoided =
+        |node: &&_| runs.is_avoided(node, now) && claims.iter().all(|claim| claim.node != **node);
+    let nodes: Vec<_> = runs.failing_nodes.iter().map(|(node, _)| node).filter(is_avoided).collect();
     let first = nodes.first()?;
     Some(format!(
-        "it failed repeatedly on {}, so other nodes are preferred for half an hour; quorate migrate {slot} --to \
+        "it has failed on {}, so other nodes are preferred for half an hour; quorate migrate {slot} --to \
          {first} tries it there again",
         join_with_and(&nodes)
     ))

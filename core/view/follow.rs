@@ -97,6 +97,7 @@ impl ServiceFollower {
                 let why = self.count_failures(service, instance, &mut runs);
                 first_failure = first_failure.or(why);
             }
+            first_failure = first_failure.or_else(|| explain_refused_files(service, &instances));
             let state = service_state(service, &instances);
             if state.left.is_some() {
                 first_failure = first_failure.or_else(|| explain_failed_rollout(view, service, &instances));
@@ -230,6 +231,18 @@ fn explain_rejected_settings(service: &ServiceView) -> Option<ServiceProgress> {
     })
 }
 
+/// Returns a failure if an instance has not taken the newest version of its files.
+fn explain_refused_files(service: &ServiceView, instances: &[&InstanceView]) -> Option<ServiceProgress> {
+    let name = &service.name;
+    instances.iter().filter(|instance| instance.version == service.version).find_map(|instance| {
+        let error = instance.file_update.as_ref()?.error.as_ref()?;
+        Some(failure(
+            format!("{} {error}", instance.slot),
+            format!("deploy a corrected file; if the cause was on the host, try this one again: quorate restart {name}"),
+        ))
+    })
+}
+
 /// Returns a failure after a rollback: the restored version may be healthy, but is not the requested one.
 fn explain_rollback(service: &ServiceView, since: Revision) -> Option<ServiceProgress> {
     let name = &service.name;
@@ -330,7 +343,13 @@ fn service_state(service: &ServiceView, instances: &[&InstanceView]) -> ServiceS
         {
             Some(format!("{name}: {}", service.verdict.sentence))
         }
-        0 => None,
+        0 => match instances.iter().filter(|instance| instance.file_update.is_some()).count() {
+            0 => None,
+            count => Some(format!(
+                "{name}: {} yet to take the new files",
+                format_count(count, "instance has", "instances have")
+            )),
+        },
         left => Some(format!("{name}: {} still to end", format_count(left, "instance", "instances"))),
     };
     ServiceState { name, finished: finished > 0 && finished == good, wanted, left }

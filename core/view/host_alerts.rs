@@ -1,11 +1,13 @@
-//! Shows what is wrong with the host behind a node: it was cloned, its disk was reverted, its clock is wrong, or
-//! something else answers at its address. Each text names the cause and the remedy.
+//! Shows what is wrong with the host behind a node: it was cloned, its disk was reverted, its clock is wrong, an engine
+//! has stopped, or something else answers at its address. Each text names the cause and the remedy.
 
 use std::collections::BTreeSet;
 
 use quorate_model::host_trouble::HostTrouble;
 use quorate_model::ids::{Endpoint, NodeId};
+use quorate_model::observation::{ExecutorFact, Unavailable};
 use quorate_model::reach::LinkFault;
+use quorate_model::spec::ExecutorKind;
 use quorate_model::units::Millis;
 use quorate_state::event::Severity;
 use quorate_state::{CloneSign, NodeRecord, SecondHost};
@@ -27,14 +29,19 @@ pub(super) fn list_host_alerts(ctx: &ViewContext<'_>, node: &NodeId, record: &No
     let clone = ctx.state.second_host(node).map(|host| describe_clone(node, record, host));
     let troubles = ctx.input.observed.host_troubles.iter().filter(|(troubled, _)| troubled == node);
     let troubles = troubles.map(|(_, trouble)| describe_trouble(node, *trouble));
-    clone.into_iter().chain(describe_stranger(ctx, node, record)).chain(troubles).collect()
+    let executors = list_failed_executors(ctx, node).map(|(fact, why)| describe_executor(node, fact, why));
+    clone.into_iter().chain(describe_stranger(ctx, node, record)).chain(executors).chain(troubles).collect()
 }
 
 /// Returns the alerts that the headline shows.
 pub(super) fn list_for_headline(ctx: &ViewContext<'_>) -> Vec<HostAlert> {
     let cloned = ctx.state.clones.keys();
     let troubled = ctx.input.observed.host_troubles.iter().map(|(node, _)| node);
-    let nodes: BTreeSet<&NodeId> = cloned.chain(troubled).chain(list_denying_nodes(ctx)).collect();
+    let lacking =
+        ctx.input.observed.nodes.iter().filter(|(_, it)| it.report.executors.iter().any(has_stopped));
+    let lacking = lacking.map(|(node, _)| node);
+    let nodes: BTreeSet<&NodeId> =
+        cloned.chain(troubled).chain(list_denying_nodes(ctx)).chain(lacking).collect();
     let of_node = |node| Some(list_host_alerts(ctx, node, ctx.state.nodes.get(node)?));
     let mut alerts: Vec<HostAlert> = nodes.into_iter().filter_map(of_node).flatten().collect();
     alerts.sort_by_key(|alert| std::cmp::Reverse(alert.level));
@@ -46,6 +53,38 @@ pub(super) fn list_for_headline(ctx: &ViewContext<'_>) -> Vec<HostAlert> {
 pub(super) fn is_log_reverted(ctx: &ViewContext<'_>, node: &NodeId) -> bool {
     let mut troubles = ctx.input.observed.host_troubles.iter();
     troubles.any(|(troubled, trouble)| troubled == node && *trouble == HostTrouble::LogReverted)
+}
+
+/// True if the executor is unavailable although it has worked. Most nodes lack some engine, which is no news.
+fn has_stopped(fact: &ExecutorFact) -> bool {
+    fact.unavailable.is_some() && !fact.version.is_empty()
+}
+
+fn list_failed_executors<'a>(
+    ctx: &ViewContext<'a>,
+    node: &NodeId,
+) -> impl Iterator<Item = (&'a ExecutorFact, &'a Unavailable)> + use<'a> {
+    // Planned work on a host often stops its engine, and a guard that does not answer is shown by itself.
+    let is_in_service = ctx
+        .state
+        .nodes
+        .get(node)
+        .is_some_and(|it| !it.is_lost() && !it.cordoned && it.shutdown_phase().is_none());
+    let report = ctx.last_report(node).map(|it| &it.report).filter(|it| is_in_service && it.guard.answering);
+    let stopped = report.into_iter().flat_map(|report| &report.executors).filter(|fact| has_stopped(fact));
+    stopped.filter_map(|fact| Some((fact, fact.unavailable.as_ref()?)))
+}
+
+fn describe_executor(
+    node: &NodeId,
+    fact: &ExecutorFact,
+    Unavailable { why, remedy }: &Unavailable,
+) -> HostAlert {
+    let text = match fact.kind {
+        ExecutorKind::Process => format!("{node} cannot start instances: {why}; {remedy}"),
+        kind => format!("{node} cannot start instances with {kind}: {why}; {remedy}"),
+    };
+    HostAlert::new(&fact.kind.to_string(), Severity::Warning, text)
 }
 
 fn describe_clone(node: &NodeId, record: &NodeRecord, host: &SecondHost) -> HostAlert {

@@ -60,7 +60,10 @@ fn claim_view(
         ..blank_view(slot, service)
     };
     let mut row = match report {
-        Some(report) => with_report(row, report),
+        Some(report) => InstanceView {
+            file_update: crate::file_updates::find_file_update(ctx, service, claim, report),
+            ..with_report(row, report)
+        },
         None => row,
     };
     let runs = ctx.state.runs.get(slot).filter(|runs| runs.token == claim.token);
@@ -201,6 +204,7 @@ fn blank_view(slot: &SlotId, service: &ServiceRecord) -> InstanceView {
         waiting: Vec::new(),
         displaced: false,
         unenforced: Vec::new(),
+        file_update: None,
         observed: true,
         why: Arc::new(Explanation {
             subject: slot.to_string(),
@@ -272,6 +276,7 @@ fn explain_instance(
     because.extend(unenforced.map(|what| match what.strip_prefix(STATE_FOLDER_NOTE) {
         Some(trouble) => format!("ITS STATE FOLDER ON {node} {trouble}"),
         None if what.starts_with(quorate_model::address::ATTACH_NOTE)
+            || what.starts_with(quorate_model::address::REMOVAL_NOTE)
             || what.starts_with(IMAGE_VOLUME_NOTE) =>
         {
             what.clone()
@@ -318,6 +323,13 @@ fn describe_instance(ctx: &ViewContext<'_>, slot: &SlotId, claim: &Claim, state:
     format!("{heard}: {slot} ran on {node}{health}")
 }
 
+/// Names the executor of the claim's instance, if it is unavailable. How the last run ended then explains nothing.
+fn explain_missing_executor(ctx: &ViewContext<'_>, slot: &SlotId, claim: &Claim) -> Option<String> {
+    let kind = ctx.service_of(slot)?.spec_of(claim.version).workload.executor_kind();
+    let unavailable = ctx.last_report(&claim.node)?.report.explain_unavailable(kind)?;
+    Some(format!("{kind} is unavailable there: {}", unavailable.why))
+}
+
 fn describe_present_state(
     ctx: &ViewContext<'_>,
     slot: &SlotId,
@@ -329,6 +341,8 @@ fn describe_present_state(
         .instance_report(slot, claim)
         .map(InstanceReport::last_probe)
         .filter(|it| it.starts_with(HOOK_NOTE));
+    let executor_trouble =
+        (state == InstanceState::Failed).then(|| explain_missing_executor(ctx, slot, claim)).flatten();
     match state {
         InstanceState::Waiting => format!("{slot} waits"),
         InstanceState::Starting if messages::waits_for_data(&ctx.current_slot_waits(slot)) => {
@@ -379,6 +393,9 @@ fn describe_present_state(
         }
         InstanceState::Stopped => {
             format!("{slot} does not run on {node} any more")
+        }
+        InstanceState::Failed if executor_trouble.is_some() => {
+            format!("{slot} is down on {node}, because {}", executor_trouble.unwrap_or_default())
         }
         InstanceState::Failed => match ctx.instance_report(slot, claim).map(|report| &report.phase) {
             Some(InstancePhase::Exited(end)) => format!("{slot} on {node} {end}"),
@@ -440,6 +457,7 @@ fn unclaimed_view(
         waiting: Vec::new(),
         displaced: false,
         unenforced: Vec::new(),
+        file_update: None,
         observed: ctx.is_seen(node),
         why: Arc::new(why),
     };

@@ -1,6 +1,7 @@
 //! Builds the view that people see, as plain data: everything a node knows, as rows with an explanation each. This
 //! crate decides nothing; what is waiting and what happens next come from the planner's report.
 
+mod address_trouble;
 mod addresses;
 mod alerts;
 mod assets;
@@ -23,6 +24,7 @@ mod explanation;
 mod fence_terms;
 mod fencing;
 mod fencing_model;
+mod file_updates;
 mod follow;
 mod gaps;
 mod headline;
@@ -88,6 +90,7 @@ pub use drains::find_finished_drain;
 pub use encryption::{encrypts, unencrypted_nodes};
 pub use explanation::HostAlert;
 pub use fencing_model::{FenceMethodView, FenceRunView, FenceTestView, FencingView, MissingToolView};
+pub use file_updates::FileUpdateView;
 pub use follow::{FollowedRun, ServiceFollower, ServiceProgress};
 pub use headline::has_left_cluster;
 pub use history::{ClusterHistory, SAMPLE_INTERVAL};
@@ -155,6 +158,7 @@ pub fn initial_view(me: &NodeId, kind: ClusterKind, now: BootMs, at: WallMs) -> 
         deleted_data: BTreeMap::new(),
         disks: BTreeMap::new(),
         host_troubles: Vec::new(),
+        outages: Default::default(),
     };
     view(&ViewInput {
         state: &State::empty(),

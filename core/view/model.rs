@@ -449,6 +449,9 @@ pub struct InstanceView {
     pub displaced: bool,
     /// Limits that its host does not enforce.
     pub unenforced: Vec<String>,
+    /// Set until the instance has taken the newest version of its templates and checked files.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub file_update: Option<crate::FileUpdateView>,
     /// True if the row is based on a recent report, false if it is inferred from an old one.
     pub observed: bool,
     /// Why the instance is in this state, and what happens next.

@@ -9,6 +9,7 @@ use quorate_model::ids::{NodeId, ServiceName, SlotId};
 use quorate_model::observation::CONFIG_NOTE;
 use quorate_model::spec::Priority;
 use quorate_state::event::Severity;
+use quorate_state::plan_report::WaitCause;
 use quorate_state::{ServiceRecord, find_address, format_address};
 
 use super::gaps::{self, ServiceGaps, find_gaps};
@@ -139,7 +140,30 @@ fn service_headline(
     add_rollout_trouble(ctx.state, record, instances, &mut verdict);
     relations::add_to_verdict(ctx.state, record, &mut verdict);
     add_config_trouble(instances, &mut verdict);
+    add_reason_to_stay(ctx, name, instances, &mut verdict);
     verdict
+}
+
+/// Adds why a failing instance does not leave its node, so that the alert names the way out.
+fn add_reason_to_stay(
+    ctx: &ViewContext<'_>,
+    name: &ServiceName,
+    instances: &[Arc<InstanceView>],
+    verdict: &mut Headline,
+) {
+    if verdict.level < Severity::Warning || ctx.state.is_held(name) {
+        return;
+    }
+    let failing = instances.iter().filter(|it| it.observed && it.node.is_some() && !it.waiting.is_empty());
+    let mut waits =
+        failing.filter_map(|it| it.slot.parse().ok()).flat_map(|slot| ctx.current_slot_waits(&slot));
+    let reason = waits.find_map(|waiting| match waiting.cause {
+        WaitCause::Operator { detail } => Some(detail),
+        _ => None,
+    });
+    if let Some(reason) = reason {
+        verdict.sentence = format!("{}; {reason}", verdict.sentence);
+    }
 }
 
 /// A service whose file cannot be updated is degraded, because a proxy with an old file sends traffic to old instances.
@@ -326,6 +350,7 @@ fn explain_service(
         }
         let is_mentioned = |reason: &str| {
             own.contains(reason)
+                || verdict.sentence.ends_with(reason)
                 || verdict.sentence.contains(&format!("{} waits for its data: {reason}", instance.slot))
         };
         let more = instance.waiting.iter().filter(|waiting| !is_mentioned(&waiting.reason));

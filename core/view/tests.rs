@@ -91,6 +91,7 @@ impl Scene {
             deleted_data: BTreeMap::new(),
             disks: BTreeMap::new(),
             host_troubles: Vec::new(),
+            outages: Default::default(),
         };
         let lease = Lease {
             epoch: LeaseEpoch(1),

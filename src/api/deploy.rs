@@ -1,6 +1,6 @@
 //! Deploys the services of a file, atomically where possible, and reports the changes to each.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use quorate_host::ports::Caller;
@@ -57,6 +57,35 @@ pub(super) fn read_services(
     let is_admin = Caller::current().is_none_or(|caller| caller.is_admin());
     specs.iter_mut().for_each(|spec| state.mark_restricted(spec, is_admin));
     Ok(specs.into_iter().map(Arc::new).collect())
+}
+
+/// Refuses an address that another machine has, because one typing mistake would take over a router. An address that a node
+/// has by itself is no mistake: the service waits for it, which is how a keepalived is replaced.
+pub(super) async fn check_new_addresses(
+    node_api: &dyn NodeApi,
+    state: &State,
+    specs: &[Arc<ServiceSpec>],
+) -> Result<(), ApiError> {
+    let mut added: Vec<_> = specs.iter().flat_map(|spec| &spec.extras.addresses).cloned().collect();
+    if added.is_empty() {
+        return Ok(());
+    }
+    // An instance of an earlier version may still hold the address.
+    let used = state
+        .services
+        .values()
+        .flat_map(|service| &service.versions)
+        .flat_map(|it| &it.spec.extras.addresses);
+    let of_nodes = node_api.spec_defaults().networks.subnets.into_iter().map(|network| network.ip);
+    let known: BTreeSet<_> = used.map(|address| address.ip).chain(of_nodes).collect();
+    added.retain(|address| !known.contains(&address.ip));
+    match node_api.explain_foreign_holder(added).await {
+        Some(why) => Err(ApiError::rejected(
+            format!("rejected: {why}"),
+            "choose a free address, or remove this one there first",
+        )),
+        None => Ok(()),
+    }
 }
 
 /// Deploys every service in a service file.
@@ -120,6 +149,7 @@ async fn deploy_services(
     loop {
         let state = node_api.read_linearizable(read::READ_TIMEOUT).await?;
         let specs = read(&state)?;
+        check_new_addresses(node_api, &state, &specs).await?;
         let mut options = write::bind_to_state(Some(options.clone()), &state);
         if !options.expected_plan.is_empty() {
             what_if::check_expected_plan(node_api, &options, deploy_commands(&state, &specs)).await?;

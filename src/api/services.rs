@@ -59,6 +59,7 @@ impl ServiceService for ServicesApi {
         let DeployServiceRequest { spec, options: _, keep_replicas } = request.into_inner();
         let state = self.0.applied_state();
         let specs = deploy::read_services(&*self.0, &state, &spec, keep_replicas)?;
+        deploy::check_new_addresses(&*self.0, &state, &specs).await?;
         let changes = specs.iter().flat_map(|spec| deploy::list_changes(&state, spec)).collect();
         let mut notes = deploy::list_notes(&state, &specs);
         let commands = deploy::deploy_commands(&state, &specs);

@@ -3,6 +3,7 @@
 pub mod archive;
 mod artifact_copy;
 pub mod chunk_store;
+pub mod file_histories;
 pub mod instance_files;
 pub mod sealing;
 pub mod template;

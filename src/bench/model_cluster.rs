@@ -56,6 +56,7 @@ impl ModelCluster {
             deleted_data: BTreeMap::new(),
             disks: BTreeMap::new(),
             host_troubles: Vec::new(),
+            outages: Default::default(),
         };
         let mut cluster = Self { state: State::empty(), observed, planner: Planner::default() };
         let id = ClusterId("bench".to_owned());

@@ -1,20 +1,28 @@
-//! The node's part in floating addresses: reports the host's networks for placement, and runs the `attach` programs that make
+//! The node's part in floating addresses: reports the host's networks for placement, asks them who answers for each
+//! address, and runs the `attach` programs that make
 //! a cloud provider route an address to this host. The guard adds the addresses themselves.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_host::network::{HostInterfaces, has_floating_address, may_add_addresses};
+use quorate_host::network::{
+    HostInterfaces, ask_network, has_floating_address, list_own_macs, may_add_addresses,
+};
 use quorate_host::ports::RunId;
 use quorate_host::subprocess::{ProgramCall, run_program};
 use quorate_host::ticks::aligned_interval;
-use quorate_model::address::{ATTACH_NOTE, FloatingAddress};
+use quorate_model::address::{
+    ATTACH_NOTE, AddressSighting, FloatingAddress, NeighbourReport, ProbeHistory, WatchedAddress,
+};
 
-use crate::instances::InstancesShared;
+use crate::instances::{Instances, InstancesShared};
 
 const NETWORK_INTERVAL: Duration = Duration::from_secs(1);
 /// The networks travel with every heartbeat.
 const MAX_NETWORKS: usize = 64;
+
+/// The answers travel with every heartbeat too.
+const MAX_WATCHED_ADDRESSES: usize = 256;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(30);
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
@@ -39,6 +47,43 @@ pub(super) async fn watch_networks(shared: Arc<InstancesShared>) {
             shared.notify_change();
         }
     }
+}
+
+impl Instances {
+    /// Asks the network once who answers for these addresses, and updates this node's report of that.
+    pub async fn probe_addresses(&self, mut watched: Vec<WatchedAddress>, history: &mut ProbeHistory) {
+        watched.truncate(MAX_WATCHED_ADDRESSES);
+        let ips = Vec::from_iter(watched.iter().map(|address| address.ip));
+        let ask = move || ask_network(&ips).ok().zip(list_own_macs().ok());
+        let found =
+            if watched.is_empty() { None } else { tokio::task::spawn_blocking(ask).await.ok().flatten() };
+        let (answers, own_macs) = found.unwrap_or_default();
+        let sight = |address: WatchedAddress| {
+            Some(AddressSighting { answers: answers.get(&address.ip)?.clone(), address })
+        };
+        let sightings = history.record_round(watched.into_iter().filter_map(sight).collect());
+        let report = if own_macs.is_empty() {
+            Vec::new()
+        } else {
+            NeighbourReport { own_macs, sightings }.to_capabilities()
+        };
+        if std::mem::replace(&mut self.shared.lock_inventory().neighbours, report.clone()) != report {
+            self.shared.notify_change();
+        }
+    }
+}
+
+/// Explains why one of these addresses cannot be taken, if another machine on this host's networks answers for it.
+pub async fn explain_foreign_holder(addresses: &[FloatingAddress]) -> Option<String> {
+    let ips = Vec::from_iter(
+        addresses.iter().filter(|address| address.attach.is_empty()).map(|address| address.ip),
+    );
+    if ips.is_empty() || !may_add_addresses() {
+        return None;
+    }
+    let answers = tokio::task::spawn_blocking(move || ask_network(&ips)).await.ok()?.ok()?;
+    let (ip, mac) = answers.iter().find_map(|(ip, macs)| Some((ip, macs.first()?)))?;
+    Some(format!("{ip} is in use by another machine, with the MAC address {mac}"))
 }
 
 /// Keeps the provider pointing at this host, until the task is dropped with its run. A late call from the previous holder is

@@ -21,6 +21,8 @@ pub(super) struct TrackedEngine {
 pub(super) struct EngineStatus {
     /// The last survey of the engine, and when it was made.
     pub(super) fact: Option<(Result<EngineFact, Unavailable>, Instant)>,
+    /// The version that the engine reported last, even if it does not answer now.
+    pub(super) last_version: String,
     /// Runs whose output is being collected.
     pub(super) log_collectors: BTreeMap<RunId, LogCollector>,
     /// Runs that were asked to stop.
@@ -63,7 +65,10 @@ impl TrackedEngine {
     pub(super) fn executor_fact(&self) -> ExecutorFact {
         let (fact, unavailable) = match self.check_usable() {
             Ok(fact) => (fact, None),
-            Err(why) => (EngineFact::default(), Some(why)),
+            Err(why) => (
+                EngineFact { version: self.lock_status().last_version.clone(), ..EngineFact::default() },
+                Some(why),
+            ),
         };
         let EngineFact { version, mut capabilities, placement } = fact;
         if placement.no_cgroup_reason.is_some() {

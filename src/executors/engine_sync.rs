@@ -353,6 +353,9 @@ fn update_fact(shared: &Arc<InstancesShared>, engine: &TrackedEngine, fact: Resu
         let mut status = engine.lock_status();
         let changed = status.fact.as_ref().is_none_or(|(old, _)| *old != fact);
         status.fact = Some((fact.clone(), Instant::now()));
+        if let Ok(fact) = &fact {
+            status.last_version.clone_from(&fact.version);
+        }
         changed
     };
     match fact {

@@ -192,11 +192,11 @@ impl Instances {
         self.shared.lock_inventory().starts.get(id).cloned()
     }
 
-    /// Sets or clears the note, in a run's report, that one of its configuration files is not up to date.
-    pub fn set_config_trouble(&self, run: &RunId, trouble: Option<String>) {
+    /// Replaces the notes about configuration files in a run's report.
+    pub fn set_file_notes(&self, run: &RunId, notes: Vec<String>) {
         let mut inventory = self.shared.lock_inventory();
-        if let Some(observed) = inventory.runs.get_mut(run).filter(|it| it.config_trouble != trouble) {
-            observed.config_trouble = trouble;
+        if let Some(observed) = inventory.runs.get_mut(run).filter(|it| it.file_notes != notes) {
+            observed.file_notes = notes;
             self.shared.notify_change();
         }
     }
@@ -210,7 +210,7 @@ impl Instances {
             capabilities: Vec::new(),
             unavailable: None,
         });
-        process.capabilities.extend(inventory.networks.iter().cloned());
+        process.capabilities.extend(inventory.networks.iter().chain(&inventory.neighbours).cloned());
         process.unavailable = inventory.guard_error.clone().map(|why| Unavailable {
             why,
             remedy: "wait: the node starts the guard again by itself; its log says why it ended".to_owned(),
@@ -380,7 +380,7 @@ impl InstancesShared {
             begun,
             min_uptime,
             check,
-            config_trouble: None,
+            file_notes: Vec::new(),
             attach_notes: BTreeMap::new(),
             _attach_tasks: attach_tasks,
         }

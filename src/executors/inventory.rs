@@ -31,6 +31,8 @@ pub(super) struct InstanceInventory {
     pub(super) process_fact: Option<ExecutorFact>,
     /// The capabilities that describe the host's networks.
     pub(super) networks: Vec<String>,
+    /// The capabilities that say who answers for the floating addresses.
+    pub(super) neighbours: Vec<String>,
     /// Why the last query to the guard failed, if it did.
     pub(super) guard_error: Option<String>,
     /// The request that started each instance, where known.
@@ -56,8 +58,8 @@ pub(super) struct InstanceInventory {
 pub(super) struct ObservedRun {
     /// When the main process started. Time spent pulling an image does not count as uptime.
     pub(super) begun: BootMs,
-    /// Why a configuration file of the run is not up to date.
-    pub(super) config_trouble: Option<String>,
+    /// How far the run is with its configuration files, and why one is not up to date.
+    pub(super) file_notes: Vec<String>,
     /// How long the run must last before it counts as healthy.
     pub(super) min_uptime: Millis,
     /// Its health check, if it has one.
@@ -147,7 +149,7 @@ impl InstanceInventory {
             return;
         };
         instance.unenforced.extend(observed.attach_notes.values().flatten().cloned());
-        instance.unenforced.extend(observed.config_trouble.clone());
+        instance.unenforced.extend(observed.file_notes.iter().cloned());
         if let Some(task) = &observed.check {
             instance.health = task.tracker.health();
             if !task.tracker.last_detail().is_empty() {

@@ -34,6 +34,7 @@ mod missing_driver;
 
 use std::sync::Arc;
 
+pub use addresses::explain_foreign_holder;
 pub use container::{ContainerExecutor, EngineAccess};
 pub use health_probe::run_as_instance;
 pub use instances::Instances;

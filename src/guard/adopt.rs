@@ -168,6 +168,7 @@ impl Supervisor {
             self.twin.disarm_for(&id, why, boot_now());
         }
         let mut run = InstanceRun::new(record, folder, group, false);
+        run.addresses.is_adopted = true;
         // A run that was handed to an engine may not have started. The node asks the engine about such a run.
         if run.has_started() && !run.is_main_alive() {
             run.exit = Some(RawExit::Unknown);

@@ -13,6 +13,7 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use quorate_host::instance_logs;
 use quorate_host::layout::DataLayout;
+use quorate_host::open_files::OpenFiles;
 use quorate_host::ports::{
     AdmittedRun, CgroupPlacement, EngineRunEnd, ExecutorError, Guard, InstanceLogChunk, InstanceLogQuery,
     RunId,
@@ -81,7 +82,11 @@ pub struct GuardStatus {
     pub lease_held_until: BootMs,
     /// True if that lease had its deadlines lifted, so that instances keep running after it expires.
     pub deadlines_lifted: bool,
+    /// Set while the guard has too few descriptors to start an instance.
+    pub shortage: Option<Unavailable>,
 }
+
+const FILE_COUNT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The node's connection to its guard.
 pub struct GuardClient {
@@ -439,6 +444,7 @@ impl GuardClientTask {
                 watchdog_delay: status.watchdog_delay,
                 lease_held_until: welcome.valid_until,
                 deadlines_lifted: welcome.deadlines_lifted,
+                shortage: None,
             };
         });
         self.changes.send_modify(|count| *count += 1);
@@ -448,6 +454,7 @@ impl GuardClientTask {
         let mut last_heard = Instant::now();
         let mut buffer = Vec::new();
         let mut chunk = vec![0_u8; 64 * 1024];
+        let mut files_counted_at = Instant::now();
         let mut ping = aligned_interval(PING_INTERVAL);
         loop {
             let request = tokio::select! {
@@ -468,6 +475,12 @@ impl GuardClientTask {
                 }
                 _ = ping.tick() => {
                     waiting.retain(|_, reply_sender| !reply_sender.is_closed());
+                    // Measured from outside, because a guard without descriptors may be unable to say so.
+                    if files_counted_at.elapsed() >= FILE_COUNT_INTERVAL {
+                        files_counted_at = Instant::now();
+                        let shortage = OpenFiles::of_process(welcome.pid).and_then(OpenFiles::explain_guard_shortage);
+                        self.status.send_if_modified(|it| std::mem::replace(&mut it.shortage, shortage.clone()) != shortage);
+                    }
                     Some(GuardRequest::Ping)
                 }
             };

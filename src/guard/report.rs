@@ -46,12 +46,15 @@ impl Supervisor {
                         unenforced: match &record.start.spec.workload {
                             Workload::Process(_) => {
                                 let answer = run.member.iter().map(|work| work.report.to_note());
-                                cgroups.unenforced_limits(&limits).into_iter().chain(answer).collect()
+                                Vec::from_iter(cgroups.unenforced_limits(&limits).into_iter().chain(answer))
                             }
                             Workload::Unit(_) => cgroups.unenforced_unit_limits(&limits),
                             // The engine reports these itself.
                             Workload::Container(_) | Workload::Machine(_) => Vec::new(),
-                        },
+                        }
+                        .into_iter()
+                        .chain(run.addresses.list_notes(now))
+                        .collect(),
                         armed: run.group.is_some()
                             && run.has_started()
                             && twin_monitor.is_slot_armed(id, now),

@@ -12,6 +12,7 @@
 //!
 //! A stop is acknowledged only after its token is on disk, so that a delayed start cannot undo it.
 
+use quorate_host::open_files::{GUARD_RESERVE, OpenFiles};
 use quorate_host::ports::{CgroupPlacement, ExecutorError};
 use quorate_host::system::{boot_now, wall_now};
 use quorate_model::effect::{StartInstance, StopInstance};
@@ -19,6 +20,7 @@ use quorate_model::ids::SlotId;
 use quorate_model::observation::ExitKind;
 use quorate_model::spec::ExecutorKind;
 use quorate_model::units::{BootMs, Millis};
+use rustix::process::{Resource, getrlimit};
 
 use crate::background_io::{ActionPreparation, DiskJob, JobResult, ProcessLaunch};
 use crate::instance_cgroup::InstanceCgroup;
@@ -30,6 +32,17 @@ use crate::supervisor::{ReplyTo, SlotAction, Supervisor};
 
 /// The most launches in progress at once. Further launches wait.
 const MOST_LAUNCHES: usize = 64;
+/// The descriptors that one launch holds while it is in progress.
+const FILES_PER_LAUNCH: u64 = 12;
+
+fn check_open_files() -> Result<(), String> {
+    match OpenFiles::of_this_process().explain_guard_shortage() {
+        Some(shortage) => {
+            Err(format!("this node starts nothing more, because {}; {}", shortage.why, shortage.remedy))
+        }
+        None => Ok(()),
+    }
+}
 
 impl Supervisor {
     /// Queues the disk work that must precede an action: writing the slot's record, and creating a start's folders.
@@ -237,7 +250,9 @@ impl Supervisor {
         } else if !is_later_step && self.twin.will_not_confirm(number, now) {
             let text = format!("{id}: not started: the guard's twin does not hold its deadline yet");
             Some(ExecutorError::Failed(text))
-        } else if !(is_later_step || self.twin.has_confirmed(number)) || self.launch_count >= MOST_LAUNCHES {
+        } else if !(is_later_step || self.twin.has_confirmed(number))
+            || self.launch_count >= self.max_launches()
+        {
             return;
         } else {
             self.slots.get(id).and_then(|slot| self.check_start_lease(slot, &start, now).err())
@@ -247,7 +262,7 @@ impl Supervisor {
             Some(error) => self.drop_unstarted_run(id, to, error),
             // The addresses left with the program, and nothing would answer on them now.
             None if run.settled_outcome().is_some() => self.launch_run(id, start),
-            None => match self.add_addresses(id) {
+            None => match check_open_files().and_then(|()| self.add_addresses(id)) {
                 Ok(()) => self.launch_run(id, start),
                 Err(why) if is_later_step => self.fail_step(id, why),
                 Err(why) => {
@@ -256,6 +271,13 @@ impl Supervisor {
                 }
             },
         }
+    }
+
+    /// Fewer launches run at once if they could use up the descriptors. Each run keeps one.
+    fn max_launches(&self) -> usize {
+        let limit = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
+        let spare = limit.saturating_sub(self.slots.len() as u64 + 2 * GUARD_RESERVE + limit / 16);
+        (spare / FILES_PER_LAUNCH).clamp(1, MOST_LAUNCHES as u64) as usize
     }
 
     fn launch_run(&mut self, id: &SlotId, start: StartInstance) {

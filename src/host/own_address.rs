@@ -84,6 +84,7 @@ mod tests {
             prefix_length: prefix_length.parse().unwrap(),
             is_transient: false,
             is_floating: false,
+            is_unmarked: false,
             index: 1,
             added_at,
         }

@@ -22,7 +22,6 @@ use tokio::sync::oneshot;
 
 use crate::config_file::{decode_config, read_config_bytes};
 use crate::config_path::record_config_path;
-use crate::disk::check::{DiskCheck, names_unwritable_disk};
 use crate::disk::restart::Restart;
 use crate::disk::standby;
 use crate::disk::watch::describe_stop;
@@ -30,6 +29,7 @@ use crate::host_shutdown::is_host_stopping;
 use crate::membership::member_mark;
 use crate::recovery::offline_recovery::accept_moved_data;
 use crate::{Node, NodeOptions, PLAIN_DEMO_VARIABLE, TokenSource, pause};
+use quorate_host::disk_check::{DiskCheck, names_unwritable_disk};
 
 /// Arguments of `quorate node`.
 #[derive(Debug, Clone, clap::Args)]

@@ -15,6 +15,7 @@ use quorate_detect::detect;
 use quorate_host::cluster_time::cluster_now;
 use quorate_host::system::boot_now;
 use quorate_model::access::TokenDigest;
+use quorate_model::address::FloatingAddress;
 use quorate_model::ids::{ClusterId, Endpoint, NodeId, RaftId, Revision, ServiceName};
 use quorate_model::level::FeatureLevel;
 use quorate_model::observation::{FenceTest, Observed, Verdicts};
@@ -379,7 +380,15 @@ impl NodeApi for NodeHandle {
     }
 
     fn spec_defaults(&self) -> SpecDefaults {
-        self.0.options.config.spec_defaults(&self.0.applied_state().cluster.settings)
+        let networks = crate::reach::address_watch::list_known_networks(&self.0);
+        SpecDefaults {
+            networks,
+            ..self.0.options.config.spec_defaults(&self.0.applied_state().cluster.settings)
+        }
+    }
+
+    fn explain_foreign_holder(&self, addresses: Vec<FloatingAddress>) -> BoxFuture<'_, Option<String>> {
+        async move { quorate_executors::explain_foreign_holder(&addresses).await }.boxed()
     }
 
     fn draw_secret(&self) -> anyhow::Result<([u8; 32], Vec<u8>)> {

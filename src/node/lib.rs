@@ -44,7 +44,6 @@ pub use agents::played::{AgentTally, PlayedAgent};
 pub use command::{RunNodeArgs, run};
 pub use config_file::{parse_config, read_config};
 pub use config_path::{find_config_path, shell_word};
-pub use disk::check::find_disk_trouble;
 pub use disk::state_disk::find_state_disk_trouble;
 pub use membership::member_mark::check_data_not_missing;
 pub use membership::rejoin::{Rejoined, rejoin_stopped_node};

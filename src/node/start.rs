@@ -469,6 +469,7 @@ fn start_host_loops(context: &Arc<NodeContext>, sampler: HostUsageSampler) {
     work.spawn(effects::idle_slots::hide_idle_slots(context.clone()));
     work.spawn(assets::keep_copies(context.clone()));
     work.spawn(assets::tend_instances(context.clone()));
+    work.spawn(reach::address_watch::watch_addresses(context.clone()));
     work.spawn(host_upkeep::release_freed_memory(context.clone()));
     work.spawn(crate::disk::state_disk::watch_state_disk(context.clone()));
     work.spawn(deleted_data::tend_deleted_data(context.clone()));

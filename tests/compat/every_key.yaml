@@ -14,7 +14,7 @@ before_start: [{command: ["true"], timeout: 1m}]
 after_stop: [{command: ["true"], timeout: 1m}]
 state: {dir: data, copies: 1, max_loss: 5m, every: 10s, pause: 1s, shared: [/mnt/shared]}
 stop: {signal: SIGINT, grace: 2s, isolated_grace: 0s, linger: 0s}
-restart: {policy: always, backoff: 1s..60s}
+restart: {policy: always, backoff: 1s..60s, move_after: 3}
 resources: {cpu: 0.01, memory_mib: 8}
 spec: {command: [sh, -c, "echo mounted; exec sleep 1000"], environment: {LOG_LEVEL: info}}
 ---

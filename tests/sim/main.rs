@@ -70,6 +70,7 @@ scenarios! {
     engine_hangs_at_start
     even_split_with_witness
     even_split_without_witness
+    every_node_deployed_again
     fence_device_down
     fence_races_recovery
     flapping_link
@@ -80,6 +81,7 @@ scenarios! {
     isolated_after_an_election
     leader_isolated
     leave_during_a_recovery
+    link_flaps_then_dies
     lost_data_are_given_up
     majority_lost
     minority_of_two
@@ -99,6 +101,7 @@ scenarios! {
     rolling_restart
     rolling_shutdown
     rolling_upgrade
+    scaled_up_and_back
     segment_lost
     suspended_host
     terms_changed_while_cut_off

@@ -1,17 +1,22 @@
 //! Floating addresses: IP addresses that follow a service from host to host.
 
 mod lifetime;
+mod neighbours;
 mod networks;
 
 use core::net::IpAddr;
 
 pub use lifetime::{AddressLifetime, AddressRenewal, MIN_ADDRESS_GRACE, renew_address, renewal_limit};
-pub use networks::{HostNetwork, HostNetworks, without_networks};
+pub use neighbours::{AddressSighting, MacAddress, NeighbourReport, ProbeHistory, WatchedAddress};
+pub use networks::{HostNetwork, HostNetworks, KnownNetworks, without_networks};
 use serde::{Deserialize, Serialize};
 
 /// The prefix of a node's note that an `attach` program failed. Reports have no field of their own for it, so the note is
 /// listed under `unenforced`.
 pub const ATTACH_NOTE: &str = "the provider may not route ";
+
+/// The prefix of a guard's note that another program removes an address. It is listed in the same way.
+pub const REMOVAL_NOTE: &str = "another program keeps removing ";
 
 /// One entry under a service's key `address`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

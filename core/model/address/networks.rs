@@ -4,12 +4,13 @@
 //! the log, because a container bridge gains and loses its carrier all the time.
 
 use core::net::IpAddr;
+use std::collections::BTreeSet;
 
 use super::FloatingAddress;
 use crate::observation::ExecutorFact;
 
 /// By itself, this capability says that the node may add addresses. With a suffix it describes one network.
-const PREFIX: &str = "network:";
+pub(super) const PREFIX: &str = "network:";
 
 /// One of a host's own addresses.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -33,6 +34,11 @@ impl HostNetwork {
             _ => return false,
         };
         differing_bits.leading_zeros() >= u32::from(self.prefix_length)
+    }
+
+    /// True if this network could carry the floating address.
+    pub fn is_meant_by(&self, address: &FloatingAddress) -> bool {
+        address.interface.as_ref().map_or_else(|| self.contains(address.ip), |name| self.interface == *name)
     }
 
     /// True for the first and the last address of an IPv4 subnet, which no host may have.
@@ -87,15 +93,47 @@ impl HostNetworks {
         if self.0.iter().any(|network| network.is_reserved(ip)) {
             return Err(format!("{ip} is the network or broadcast address of its subnet"));
         }
-        let fitting = self.0.iter().filter(|network| match &address.interface {
-            Some(name) => network.interface == *name,
-            None => network.contains(ip),
-        });
+        let fitting = self.0.iter().filter(|network| network.is_meant_by(address));
         fitting.max_by_key(|network| (network.is_up, network.prefix_length)).ok_or_else(|| {
             match &address.interface {
                 Some(name) => format!("the interface {name} is missing or has no address of its own"),
                 None => format!("no interface is in the subnet of {ip}; name one with address.interface"),
             }
+        })
+    }
+}
+
+/// What a deploy knows about the networks of the cluster. It is empty where a file is checked without a cluster.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct KnownNetworks {
+    /// The networks of all nodes.
+    pub subnets: Vec<HostNetwork>,
+    /// The addresses that services already have. Deploying such a file again has to work.
+    pub deployed: BTreeSet<IpAddr>,
+}
+
+impl KnownNetworks {
+    /// Returns the reason and the remedy if a new address is written with a subnet that no host has. The address is added
+    /// without a route, so the prefix length would be ignored in silence.
+    pub fn explain_wrong_prefix(&self, ip: IpAddr, length: u8) -> Option<(String, String)> {
+        let containing = || self.subnets.iter().filter(|network| network.contains(ip));
+        if self.subnets.is_empty()
+            || self.deployed.contains(&ip)
+            || containing().any(|it| it.prefix_length == length)
+        {
+            return None;
+        }
+        let why = format!(
+            "no node is in the subnet of {ip}/{length}, and Quorate adds no route for a floating address"
+        );
+        Some(match containing().next() {
+            Some(network) => {
+                (why, format!("write {ip}/{}, as the nodes have it, or just {ip}", network.prefix_length))
+            }
+            None => (
+                why,
+                format!("write {ip} with address.interface, and add the route on the hosts if they need one"),
+            ),
         })
     }
 }

@@ -2,6 +2,7 @@
 //! its heartbeats, never through the log.
 
 mod instance;
+mod outages;
 mod slot_reports;
 
 use std::collections::BTreeMap;
@@ -12,6 +13,7 @@ pub use instance::{
     CONFIG_NOTE, ExitKind, ExitReason, HOOK_NOTE, Health, IMAGE_VOLUME_NOTE, InstancePhase, InstanceReport,
     RunEnd, STATE_FOLDER_NOTE,
 };
+pub use outages::HostOutages;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 pub use slot_reports::{SlotReport, SlotReports};
@@ -57,6 +59,13 @@ pub struct NodeReport {
     pub transfers: Vec<TransferReport>,
     /// This node's part in fencing other nodes.
     pub fencing: FencingReport,
+}
+
+impl NodeReport {
+    /// Why this executor cannot be used on the node now, if the node has it and it cannot.
+    pub fn explain_unavailable(&self, kind: ExecutorKind) -> Option<&Unavailable> {
+        self.executors.iter().find(|fact| fact.kind == kind)?.unavailable.as_ref()
+    }
 }
 
 /// The guard as its node sees it.
@@ -125,7 +134,8 @@ pub const LIVE_MIGRATION_PREFIX: &str = "live_migration:";
 pub struct ExecutorFact {
     /// Which executor.
     pub kind: ExecutorKind,
-    /// The engine's version; the kernel's for processes.
+    /// The engine's version; the kernel's for processes. An unavailable engine has one only if it has answered this
+    /// process of the node before.
     pub version: String,
     /// Declared abilities, such as `limits:cgroup2`, `adopt`.
     pub capabilities: Vec<String>,
@@ -282,6 +292,9 @@ pub struct Observed {
     pub disks: BTreeMap<NodeId, DiskTrouble>,
     /// The problems of hosts that the leader has observed. Leaders before release 0.9 report none.
     pub host_troubles: Vec<(NodeId, HostTrouble)>,
+    /// As leader: when engines and networks of the nodes have failed.
+    #[serde(skip)]
+    pub outages: HostOutages,
 }
 
 /// The data on a node's disk: the folders of deleted services that it retains for a time, and its state folders.

@@ -12,7 +12,7 @@ use super::{
     OnFailure, Placement, Priority, ProcessWorkload, ResourceLimits, Resources, RestartPolicy, RestartWhen,
     SIGTERM, ServiceSpec, SpecExtras, StopPolicy, UpdatePolicy, Workload,
 };
-use crate::address::{FloatingAddress, MIN_ADDRESS_GRACE};
+use crate::address::{FloatingAddress, KnownNetworks, MIN_ADDRESS_GRACE};
 use crate::document::{Field, Fields, YamlValue, yaml_text, yaml_text_list};
 use crate::ids::{NameError, ServiceName};
 use crate::units::Millis;
@@ -112,7 +112,11 @@ impl ServiceSpec {
 }
 
 /// Parses `address`, which is one entry or a list.
-pub(super) fn parse_addresses(map: &Fields<'_>, workload: &Workload) -> Option<Vec<FloatingAddress>> {
+pub(super) fn parse_addresses(
+    map: &Fields<'_>,
+    workload: &Workload,
+    known: &KnownNetworks,
+) -> Option<Vec<FloatingAddress>> {
     let Some(field) = map.get("address") else { return Some(Vec::new()) };
     if map.get("job").is_some() {
         return field
@@ -126,7 +130,7 @@ pub(super) fn parse_addresses(map: &Fields<'_>, workload: &Workload) -> Option<V
     let items = if field.is_list() { field.parse_list(MAX_ADDRESSES)? } else { vec![field] };
     let mut addresses: Vec<FloatingAddress> = Vec::new();
     for item in &items {
-        let address = parse_entry(item)?;
+        let address = parse_entry(item, known)?;
         if addresses.iter().any(|earlier| earlier.ip == address.ip) {
             return item.report_error(format!("{} is listed twice", address.ip), "remove one of the two");
         }
@@ -135,10 +139,17 @@ pub(super) fn parse_addresses(map: &Fields<'_>, workload: &Workload) -> Option<V
     Some(addresses)
 }
 
-fn parse_entry(item: &Field<'_>) -> Option<FloatingAddress> {
+fn parse_entry(item: &Field<'_>, known: &KnownNetworks) -> Option<FloatingAddress> {
     let remedy = "write an unused address in the hosts' subnet, such as 10.0.0.50 or fd00::50";
+    let read_ip = |field: &Field<'_>| {
+        let (ip, prefix_length) = field.parse_with(64, remedy, parse_ip)?;
+        match prefix_length.and_then(|length| known.explain_wrong_prefix(ip, length)) {
+            Some((why, remedy)) => field.report_error(why, remedy),
+            None => Some(ip),
+        }
+    };
     if item.is_scalar() {
-        return item.parse_with(64, remedy, parse_ip).map(FloatingAddress::from);
+        return read_ip(item).map(FloatingAddress::from);
     }
     let map = item.parse_fields(&["ip", "interface", "attach"])?;
     let interface = map.get("interface").and_then(|field| {
@@ -159,11 +170,7 @@ fn parse_entry(item: &Field<'_>) -> Option<FloatingAddress> {
         )
     });
     let Some(ip) = map.get("ip") else { return map.report_missing("ip", remedy) };
-    Some(FloatingAddress {
-        ip: ip.parse_with(64, remedy, parse_ip)?,
-        interface,
-        attach: attach.unwrap_or_default(),
-    })
+    Some(FloatingAddress { ip: read_ip(&ip)?, interface, attach: attach.unwrap_or_default() })
 }
 
 fn parse_interface(text: &str) -> Result<String, String> {
@@ -172,19 +179,21 @@ fn parse_interface(text: &str) -> Result<String, String> {
 }
 
 /// Accepts a prefix length, as keepalived's files have one. The host's own address already provides the route.
-fn parse_ip(text: &str) -> Result<IpAddr, String> {
+fn parse_ip(text: &str) -> Result<(IpAddr, Option<u8>), String> {
     let invalid = || format!("{text:?} is not an IP address");
-    let (address, prefix) = text.trim().split_once('/').unwrap_or((text.trim(), "0"));
+    let (address, prefix) =
+        text.trim().split_once('/').map_or((text.trim(), None), |(ip, it)| (ip, Some(it)));
     let ip = address.parse::<IpAddr>().map_err(|_| invalid())?.to_canonical();
     let (longest_prefix, is_special) = match ip {
         IpAddr::V4(ip) => (32, ip.is_broadcast() || ip.is_link_local()),
         IpAddr::V6(ip) => (128, ip.is_unicast_link_local()),
     };
-    prefix.parse::<u8>().ok().filter(|length| *length <= longest_prefix).ok_or_else(invalid)?;
+    let parse_length = |text: &str| text.parse().ok().filter(|it| *it <= longest_prefix).ok_or_else(invalid);
+    let prefix_length = prefix.map(parse_length).transpose()?.filter(|length| *length < longest_prefix);
     if is_special || ip.is_unspecified() || ip.is_loopback() || ip.is_multicast() {
         return Err(format!("{ip} is reserved for a special purpose, and cannot move between hosts"));
     }
-    Ok(ip)
+    Ok((ip, prefix_length))
 }
 
 /// Writes `address` in its shortest form.
@@ -236,6 +245,30 @@ mod tests {
         ] {
             let error = parse(&format!("address: {written}")).unwrap_err();
             assert!(error.contains(message), "{written}: {error}");
+        }
+    }
+
+    #[test]
+    fn a_prefix_length_that_would_have_no_effect_is_refused_unless_the_address_is_deployed() {
+        let ip = "10.0.0.9".parse().unwrap();
+        let subnet =
+            crate::address::HostNetwork { interface: "eth0".to_owned(), ip, prefix_length: 24, is_up: true };
+        let networks =
+            KnownNetworks { subnets: vec![subnet], deployed: ["10.0.0.60".parse().unwrap()].into() };
+        let defaults = SpecDefaults { networks, ..SpecDefaults::default() };
+        for (written, expected) in [
+            ("10.0.0.50/24", ""),
+            ("10.0.0.50/32", ""),
+            ("10.0.0.60/16", ""),
+            ("10.0.0.50/16", "write 10.0.0.50/24"),
+            ("{ip: 203.0.113.5/29, interface: eth0}", "adds no route"),
+        ] {
+            let text = format!("{{name: web, spec: {{command: [web]}}, address: {written}}}");
+            let error = parse_service(&text, &defaults).err().map(|it| it.to_string()).unwrap_or_default();
+            assert!(
+                error.contains(expected) && error.is_empty() == expected.is_empty(),
+                "{written}: {error}"
+            );
         }
     }
 

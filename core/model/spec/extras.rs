@@ -107,6 +107,9 @@ pub struct SpecExtras {
     /// Set if Quorate runs the members itself, as those of a PostgreSQL or Redis.
     #[serde(skip_serializing_if = "is_default")]
     pub database: Option<Box<crate::database::DatabaseSpec>>,
+    /// `restart.move_after`, if the file names it.
+    #[serde(skip_serializing_if = "is_default")]
+    pub move_after: Option<super::MoveAfter>,
 }
 
 impl SpecExtras {
@@ -135,6 +138,7 @@ impl SpecExtras {
             standby,
             shared_paths,
             database,
+            move_after,
             restricted,
             health_host: _,
             health_http: _,
@@ -164,6 +168,7 @@ impl SpecExtras {
             (standby.is_some(), FeatureLevel::PRIMARIES),
             (!shared_paths.is_empty(), FeatureLevel::SHUTDOWNS),
             (database.is_some(), FeatureLevel::SHUTDOWNS),
+            (move_after.is_some(), FeatureLevel::FAULT_MOVES),
             (max_loss.is_some(), FeatureLevel::DATA),
             (*restricted, FeatureLevel::DATA),
         ]

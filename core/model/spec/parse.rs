@@ -13,13 +13,14 @@ use super::misplaced::{check_executor_fits, check_spec_is_there, find_foreign_sy
 use super::named_ports::{find_entry, parse_named_ports};
 use super::process::{parse_memory, parse_process};
 use super::relation_keys::{parse_relations, parse_replicas};
+use super::restart_keys::parse_restart_policy;
 use super::shared_paths::parse_shared_paths;
 use super::standby::{LossRules, check_may_have_copies, parse_loss_rules};
 use super::unit::parse_unit;
 use super::update::{parse_order, parse_update};
 use super::{
-    Affinity, ContainerEngine, ContainerOptions, ExecutorKind, Placement, Priority, Resources, RestartPolicy,
-    RestartWhen, SIGTERM, ServiceSpec, SpecExtras, Spread, StopPolicy, UnitSource, UnitWorkload, Workload,
+    Affinity, ContainerEngine, ContainerOptions, ExecutorKind, Placement, Priority, Resources, SIGTERM,
+    ServiceSpec, SpecExtras, Spread, StopPolicy, UnitSource, UnitWorkload, Workload,
 };
 use crate::document::{
     DocumentErrors, DocumentNode, DocumentValue, ErrorCollector, Field, Fields, TextPair,
@@ -27,8 +28,7 @@ use crate::document::{
 };
 use crate::ids::{GroupName, ServiceName};
 use crate::spec::field_values::{
-    PRIORITY_NAMES, normalize_relative_path, parse_constraint, parse_duration_range, parse_signal,
-    spell_plainly,
+    PRIORITY_NAMES, normalize_relative_path, parse_constraint, parse_signal, spell_plainly,
 };
 use crate::units::{DAY, MAX_CPU_MILLIS, Millis};
 
@@ -83,6 +83,8 @@ pub struct SpecDefaults {
     pub replicas: BTreeMap<ServiceName, u32>,
     /// The cluster's facts, if the file is checked against a cluster.
     pub cluster: Option<ClusterFacts>,
+    /// The networks that floating addresses are checked against.
+    pub networks: crate::address::KnownNetworks,
 }
 
 impl Default for SpecDefaults {
@@ -92,6 +94,7 @@ impl Default for SpecDefaults {
             executor: "process".to_owned(),
             replicas: BTreeMap::new(),
             cluster: None,
+            networks: Default::default(),
         }
     }
 }
@@ -233,7 +236,7 @@ pub(super) fn parse_service_document(
         .get("health")
         .map_or(Some(HealthSection::default()), |field| parse_health(&field, executor, has_ports));
     let stop = parse_stop_policy(&map, executor);
-    let restart = parse_restart_policy(&map);
+    let (restart, move_after) = parse_restart_policy(&map).unzip();
     let keep = parse_keep_on_isolation(&map, exclusive);
     let runbook = map.get("runbook").map(|field| field.parse_text(MAX_RUNBOOK_BYTES));
     let update = map.get("update").and_then(|field| parse_update(&field));
@@ -246,13 +249,14 @@ pub(super) fn parse_service_document(
         assets: super::asset_keys::parse_assets(&map, &workload)?,
         linger,
         isolated_grace,
-        addresses: super::address::parse_addresses(&map, &workload)?,
+        addresses: super::address::parse_addresses(&map, &workload, &defaults.networks)?,
         max_loss,
         standby,
         shared_paths: parse_shared_paths(&map)?,
         names_sigterm: names_signal && stop.signal == SIGTERM && matches!(workload, Workload::Container(_)),
         ports: parse_named_ports(&map, &workload)?,
         withdraws,
+        move_after: move_after.flatten(),
         starts_first: map.get("update").and_then(|field| parse_order(&field)).unwrap_or(false),
         hooks: super::hook_keys::parse_hooks(&map, &workload)?,
         container: container.filter(|options| *options != ContainerOptions::default()).map(Into::into),
@@ -522,31 +526,6 @@ fn parse_stop_policy(map: &Fields<'_>, executor: Option<ExecutorKind>) -> Option
         Some(grace)
     });
     Some(StopSection { policy, names_signal: map.get("signal").is_some(), linger, isolated_grace })
-}
-
-fn parse_restart_policy(map: &Fields<'_>) -> Option<RestartPolicy> {
-    let defaults =
-        RestartPolicy { when: RestartWhen::Always, backoff_min: Millis(1_000), backoff_max: Millis(60_000) };
-    let Some(field) = map.get("restart") else { return Some(defaults) };
-    let words = [
-        ("always", RestartWhen::Always),
-        ("on_failure", RestartWhen::OnFailure),
-        ("never", RestartWhen::Never),
-    ];
-    // Accept the policy alone, as in Compose.
-    if field.is_scalar() {
-        let others = [("unless_stopped", RestartWhen::Always), ("no", RestartWhen::Never)];
-        let when = field.parse_choice(&[&words[..], &others].concat())?;
-        return Some(RestartPolicy { when, ..defaults });
-    }
-    let map = field.parse_fields(&["policy", "backoff"])?;
-    let when = map.get("policy").map_or(Some(defaults.when), |field| field.parse_choice(&words));
-    let remedy = "write the shortest and the longest wait, such as 1s..60s, from 10ms to 1d";
-    let backoff = map.get("backoff").map_or(Some((defaults.backoff_min, defaults.backoff_max)), |field| {
-        field.parse_with(64, remedy, |text| parse_duration_range(text, Millis(10)..=DAY))
-    });
-    let (backoff_min, backoff_max) = backoff?;
-    Some(RestartPolicy { when: when?, backoff_min, backoff_max })
 }
 
 fn parse_keep_on_isolation(map: &Fields<'_>, exclusive: Option<bool>) -> Option<bool> {

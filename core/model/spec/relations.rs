@@ -102,13 +102,15 @@ impl ServiceSpec {
 
     /// True if an instance writes data to its host.
     pub fn keeps_data_on_host(&self) -> bool {
+        self.writes_to_host_folder() || self.state_dir.is_some() || self.borrowed_volumes().next().is_some()
+    }
+
+    /// True if a container writes data to its host that no move takes along.
+    pub fn writes_to_host_folder(&self) -> bool {
         let mounts = match &self.workload {
             Workload::Container(container) => container.mounts.iter().any(|mount| !mount.read_only),
             Workload::Process(_) | Workload::Unit(_) | Workload::Machine(_) => false,
         };
-        mounts
-            || self.container_options().keep_image_volumes
-            || self.state_dir.is_some()
-            || self.borrowed_volumes().next().is_some()
+        mounts || (self.container_options().keep_image_volumes && self.state_dir.is_none())
     }
 }

@@ -1,4 +1,4 @@
-//! Whether an instance restarts after an exit, and after what delay.
+//! Whether an instance restarts after an exit, after what delay, and when it moves to another node instead.
 
 use serde::{Deserialize, Serialize};
 
@@ -25,6 +25,32 @@ pub struct RestartPolicy {
     pub backoff_min: Millis,
     /// The longest delay. After a run of at least this length, the delay is `backoff_min` again.
     pub backoff_max: Millis,
+}
+
+/// `restart.move_after`: the number of failures in a row after which an instance leaves its node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct MoveAfter(pub(super) u32);
+
+impl MoveAfter {
+    /// The instance stays on its node, however often it fails.
+    pub const NEVER: Self = Self(0);
+    /// What applies to a file without the key.
+    pub const DEFAULT: Self = Self(5);
+    /// The highest number that a file may name.
+    pub const MAX_FAILURES: u32 = 100;
+    /// A fault that lasts, such as a stopped engine, counts as one more failure after each of these periods.
+    pub const FAILURE_PERIOD: Millis = Millis(2_000);
+
+    /// The number of failures; `None` for never.
+    pub fn failures(self) -> Option<u32> {
+        (self != Self::NEVER).then_some(self.0)
+    }
+
+    /// How long a fault that lasts is tolerated; `None` for ever.
+    pub fn patience(self) -> Option<Millis> {
+        self.failures().map(|failures| Millis(Self::FAILURE_PERIOD.0 * u64::from(failures - 1)))
+    }
 }
 
 impl RestartPolicy {

@@ -9,9 +9,10 @@ use quorate_model::address::{
 };
 use quorate_model::guard::kill_deadline;
 use quorate_model::ids::SlotId;
-use quorate_model::observation::{ExecutorFact, InstancePhase};
+use quorate_model::observation::{ExecutorFact, InstancePhase, Unavailable};
 use quorate_model::units::Millis;
 
+use crate::faults::Sickness;
 use crate::host::SimHost;
 use crate::host::context::SimContext;
 use crate::planted_bugs::BugKind;
@@ -22,12 +23,22 @@ pub(crate) fn subnet_address(last: u8) -> IpAddr {
 }
 
 /// The executors of a host's report, with its network.
-pub(crate) fn report_executors(host: &SimHost) -> Vec<ExecutorFact> {
+pub(crate) fn report_executors(host: &SimHost, now_us: u64) -> Vec<ExecutorFact> {
+    let sickness = host.sickness(now_us);
     let ip = subnet_address(host.index as u8 + 1);
-    let network = HostNetwork { interface: "eth0".to_owned(), ip, prefix_length: 24, is_up: true };
+    let network = HostNetwork {
+        interface: "eth0".to_owned(),
+        ip,
+        prefix_length: 24,
+        is_up: sickness != Some(Sickness::Link),
+    };
     let mut executors = host.facts.executors.clone();
     if let Some(process) = executors.first_mut() {
         process.capabilities.extend(HostNetworks(vec![network]).to_capabilities());
+    }
+    for fact in executors.iter_mut().filter(|_| sickness == Some(Sickness::Engine)) {
+        fact.unavailable =
+            Some(Unavailable { why: "the engine is stopped".to_owned(), remedy: "start it".to_owned() });
     }
     executors
 }

@@ -72,6 +72,7 @@ pub(crate) fn check_level(
 /// Changes State without `apply`.
 pub(crate) fn corrupt_state(ctx: &SimContext, host: usize, state: &mut State) {
     crate::jobs::corrupt_jobs(ctx, state);
+    crate::sick_hosts::forget_failed_nodes(ctx, state);
     crate::addresses::shorten_graces(ctx, state);
     crate::primaries::corrupt_rules(ctx, state);
     crate::host::cell::forget_stop_times(ctx, state);
@@ -190,6 +191,7 @@ pub(crate) fn distort_plan(ctx: &SimContext, state: &State, plan: &mut Plan) {
         stop_all_replicas(state, plan);
     }
     crate::proxied::distort_plan(ctx, state, plan);
+    crate::sick_hosts::drop_moves(ctx, plan);
     if ctx.has_bug(BugKind::IdlePreemption) {
         let claims = state.slots.iter().filter_map(|(slot, record)| Some((slot, record.claims.first()?)));
         let running = claims.into_iter().find(|(_, claim)| claim.stop.is_none());

@@ -55,6 +55,8 @@ pub(crate) struct SimContext {
     pub(crate) planted_bugs: PlantedBugs,
     /// No random faults: only the script's steps happen.
     pub(crate) no_random_faults: bool,
+    /// True once there has been a fault other than a sick host.
+    pub(crate) has_had_outage: bool,
     pub(crate) last_lines: VecDeque<String>,
     pub(crate) transcript: Option<Vec<String>>,
     /// The human-readable story, if one is being recorded.

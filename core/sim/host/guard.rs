@@ -17,12 +17,13 @@ use quorate_model::spec::Workload;
 use quorate_model::units::{BootMs, Millis, WallMs};
 
 use crate::CoverageEvent;
+use crate::faults::Sickness;
 use crate::host::SimHost;
 use crate::host::addresses::{awaits_removal, update_addresses};
 use crate::host::context::SimContext;
 use crate::host::folders::SimFolder;
 use crate::host::messages::{GuardCall, SimEvent};
-use crate::host::process::{RegisteredRun, SimProcess};
+use crate::host::process::{NEVER_READY, RegisteredRun, SimProcess};
 use crate::planted_bugs::{BugKind, SafetyRule};
 
 /// Handles a call that reached the guard.
@@ -197,7 +198,8 @@ pub(crate) fn spawn_process(host: &mut SimHost, ctx: &mut SimContext, slot: &Slo
         mark_start_failed(host, slot, now, "called off before it ran");
         return;
     }
-    if ctx.now_us < host.engine_fails_until {
+    let sickness = host.sickness(ctx.now_us).filter(|sickness| sickness.breaks(&spec));
+    if ctx.now_us < host.engine_fails_until || sickness == Some(Sickness::Engine) {
         ctx.count_event(CoverageEvent::StartsFailed);
         ctx.tell_story(host.name.as_str(), format_args!("the engine fails to start {slot}"));
         mark_start_failed(host, slot, now, "the engine failed");
@@ -217,6 +219,7 @@ pub(crate) fn spawn_process(host: &mut SimHost, ctx: &mut SimContext, slot: &Slo
         ctx.log_event(&host.name, format_args!("does not start {slot}: its folder has another mark"));
         return mark_start_failed(host, slot, now, "its state folder does not hold its data");
     }
+    let ready_ms = behaviour.min_uptime_ms.max(if spec.health.is_some() { behaviour.ready_ms } else { 0 });
     let process = SimProcess {
         serial,
         slot: slot.clone(),
@@ -224,8 +227,8 @@ pub(crate) fn spawn_process(host: &mut SimHost, ctx: &mut SimContext, slot: &Slo
         restart,
         isolation,
         started_us: ctx.now_us,
-        ready_us: ctx.now_us
-            + 1_000 * behaviour.min_uptime_ms.max(if spec.health.is_some() { behaviour.ready_ms } else { 0 }),
+        ready_us: if sickness == Some(Sickness::Check) { NEVER_READY } else { ctx.now_us + 1_000 * ready_ms },
+        has_turned_sick: false,
         found_writes: host.disk.folders.writes_in_place(slot),
         ignores_stop: behaviour.ignores_stop,
         spec,
@@ -510,7 +513,12 @@ pub(crate) fn build_inventory(host: &SimHost, ctx: &SimContext) -> BTreeMap<Slot
 
 fn instance_health(host: &SimHost, ctx: &SimContext, known: &RegisteredRun) -> Health {
     let checked = known.spec.health.is_some();
+    let has_failed = |process: &SimProcess| {
+        let is_late = ctx.now_us - process.started_us > known.spec.max_start_time().0 * 1_000;
+        process.has_turned_sick || (process.ready_us == NEVER_READY && is_late)
+    };
     match host.find_process(known.serial) {
+        Some(process) if has_failed(process) => Health::Unhealthy,
         Some(process) if ctx.now_us < process.ready_us => Health::Starting,
         Some(_) if checked => Health::Healthy,
         None if checked => Health::Starting,

@@ -90,6 +90,9 @@ impl SimNode {
             || !report.transfers.is_empty()
             || !report.fencing.attempts.is_empty()
             || report.wants_rejoin;
+        if let Some(before) = before {
+            memory.outages.compare_reports(&before.report, &report, now);
+        }
         memory.sessions.insert(report.node.clone(), session);
         memory.wall_clocks.record_reading(&report.node, wall_clock, now);
         memory.hashes.insert(report.node.clone(), hashes);
@@ -252,6 +255,7 @@ impl SimNode {
             state_hashes: self.state_hashes(&host.name),
             disks: BTreeMap::new(),
             host_troubles: Vec::new(),
+            outages: self.leader_memory.as_ref().map(|memory| memory.outages.clone()).unwrap_or_default(),
             deleted_data: self
                 .leader_memory
                 .as_ref()

@@ -23,6 +23,7 @@ pub(super) mod node_memory;
 pub(super) mod node_view;
 pub(super) mod process;
 pub(super) mod shutdown;
+mod sickness;
 pub(crate) mod standbys;
 pub(super) mod story;
 pub(super) mod view_bugs;
@@ -35,7 +36,7 @@ use crate::host::context::SimContext;
 use crate::host::disk::{SimDisk, machine_id};
 use crate::host::messages::{LogHistory, SimEvent, SimMessage};
 use crate::host::node_memory::SimNode;
-use crate::host::process::{GuardBootState, GuardProcess, SimProcess, SimShutdown};
+use crate::host::process::{GuardBootState, GuardProcess, SickSpell, SimProcess, SimShutdown};
 use crate::planted_bugs::SafetyRule;
 use crate::raft_log::SimLog;
 use crate::{CoverageEvent, releases};
@@ -106,6 +107,8 @@ pub(super) struct SimHost {
     pub(super) engine_hangs_until: u64,
     /// The engine fails every start until this true time, in microseconds.
     pub(super) engine_fails_until: u64,
+    /// The last sickness, which may be over.
+    pub(super) sick_spell: Option<SickSpell>,
     /// The facts that the node reports about itself.
     pub(super) facts: NodeFacts,
     pub(super) witness: bool,
@@ -148,6 +151,7 @@ impl SimHost {
             former_noticed_us: 0,
             engine_hangs_until: 0,
             engine_fails_until: 0,
+            sick_spell: None,
             facts,
             witness: false,
             weight: 1,
@@ -250,7 +254,7 @@ impl SimHost {
         self.kill_node(ctx);
         self.guard = GuardProcess { alive: false, frozen: false };
         self.twin = self.twin.map(|_| GuardProcess { alive: false, frozen: false });
-        (self.engine_fails_until, self.engine_hangs_until) = (0, 0);
+        (self.engine_fails_until, self.engine_hangs_until, self.sick_spell) = (0, 0, None);
     }
 
     /// A new boot, with nothing running.

@@ -175,6 +175,7 @@ impl SimNode {
     pub(crate) fn build_report(
         &self,
         host: &SimHost,
+        ctx: &SimContext,
         beat: quorate_model::lease::LeaseHeartbeat,
     ) -> NodeReport {
         let acts = host.can_guard_act() && self.has_heard_guard;
@@ -195,7 +196,7 @@ impl SimNode {
                 unarmed: None,
             },
             usage: NodeUsage::default(),
-            executors: super::addresses::report_executors(host),
+            executors: super::addresses::report_executors(host, ctx.now_us),
             slots: self.inventory.clone().unwrap_or_default().into(),
             transfers: self.transfers.clone(),
             fencing: FencingReport { attempts: self.fencing.clone(), ..FencingReport::default() },
@@ -211,7 +212,8 @@ impl SimNode {
         let own = self.state.nodes.get(&host.name).map(|record| bug_effects::lease_standing(ctx, record));
         let beat = self.lease_holder.next_heartbeat(own, now);
         ctx.record_heartbeat(host, self.session, beat.heartbeat, now);
-        let report = Arc::new(bug_effects::mark_old_lease(ctx, self, self.build_report(host, beat), now));
+        let report =
+            Arc::new(bug_effects::mark_old_lease(ctx, self, self.build_report(host, ctx, beat), now));
         let hashes = (self.level > FeatureLevel::FIRST).then(|| self.hashes.reported_hashes());
         ctx.send_message(
             host.index,
@@ -236,7 +238,7 @@ impl SimNode {
             lease_epoch: own.map_or_else(Default::default, |own| own.lease_epoch),
             wants_rejoin: self.lease_holder.needs_rejoin(own),
         };
-        self.build_report(host, beat)
+        self.build_report(host, ctx, beat)
     }
 
     /// Carries out what `reconcile` decides.

@@ -10,7 +10,8 @@ use quorate_model::job::WallClocks;
 use quorate_model::lease::{LeaseHolder, LeaseIssuer};
 use quorate_model::level::FeatureLevel;
 use quorate_model::observation::{
-    DeletedData, FenceAttemptReport, NodeReport, ReceivedReport, SlotReport, StateHash, TransferReport,
+    DeletedData, FenceAttemptReport, HostOutages, NodeReport, ReceivedReport, SlotReport, StateHash,
+    TransferReport,
 };
 use quorate_model::reach::{LinkMonitor, ReachRows};
 use quorate_model::units::BootMs;
@@ -135,6 +136,7 @@ pub(crate) struct SimLeaderSearch {
 pub(crate) struct LeaderMemory {
     pub(super) term: u64,
     pub(super) heard: OrdMap<NodeId, ReceivedReport>,
+    pub(super) outages: HostOutages,
     pub(super) sessions: BTreeMap<NodeId, u64>,
     /// The hashes of State on each node; `None` for a node whose release does not report them.
     pub(super) hashes: BTreeMap<NodeId, Option<Vec<StateHash>>>,
@@ -163,6 +165,7 @@ impl LeaderMemory {
         Self {
             term,
             heard,
+            outages: HostOutages::default(),
             sessions: BTreeMap::new(),
             hashes: BTreeMap::new(),
             levels: BTreeMap::new(),

@@ -227,6 +227,7 @@ impl<'a> NodeKnowledge<'a> {
         let standing = node.state.nodes.get(&host.name).map(|record| record.lease_standing());
         let own = node.build_report(
             host,
+            ctx,
             LeaseHeartbeat {
                 heartbeat: 0,
                 last_answered: 0,

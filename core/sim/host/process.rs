@@ -10,7 +10,11 @@ use quorate_model::observation::{ExitKind, ExitReason, InstancePhase};
 use quorate_model::spec::ServiceSpec;
 use quorate_model::units::{BootMs, Millis};
 
+use crate::faults::Sickness;
 use crate::host::folders::Writes;
+
+/// The `ready_us` of a process that fails its health check until it ends.
+pub(crate) const NEVER_READY: u64 = u64::MAX;
 
 /// How the processes of a service behave.
 #[derive(Debug, Clone, Copy, Default)]
@@ -48,6 +52,8 @@ pub(crate) struct SimProcess {
     pub(crate) started_us: u64,
     /// The true time from which the process passes its health check.
     pub(crate) ready_us: u64,
+    /// True if its check began to fail while it ran.
+    pub(crate) has_turned_sick: bool,
     /// The contents of its state folder when the process started.
     pub(crate) found_writes: Writes,
     pub(crate) ignores_stop: bool,
@@ -134,6 +140,14 @@ impl GuardProcess {
     pub(crate) fn can_act(self) -> bool {
         self.alive && !self.frozen
     }
+}
+
+/// A sickness of a host, with its times in true microseconds.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct SickSpell {
+    pub(crate) sickness: Sickness,
+    pub(crate) since_us: u64,
+    pub(crate) until_us: u64,
 }
 
 /// The shutdown of a host, while it is in progress.

@@ -28,7 +28,7 @@ pub(super) struct MinimumChecker(BTreeMap<SlotId, Vec<(u64, BootMs)>>);
 
 impl MinimumChecker {
     pub(super) fn observe_event(&mut self, event: &TrueEvent, hosts: &[SimHost], now_us: u64) {
-        if let TrueEvent::Ended { process, .. } = event
+        if let TrueEvent::Ended { process, .. } | TrueEvent::Sickened { process } = event
             && now_us >= process.ready_us
         {
             let clocks = hosts.iter().map(|host| (host.boots, attentive_clock(host, now_us))).collect();

@@ -33,6 +33,7 @@ mod primaries;
 mod recent_past;
 mod relations;
 mod shutdowns;
+mod sick_hosts;
 mod standby_copies;
 mod start_first;
 mod view_catalogue;
@@ -65,6 +66,7 @@ pub(super) struct InvariantCheckers {
     migration: migration::MigrationChecker,
     acknowledged: acknowledged::AcknowledgedChecker,
     no_livelock: no_livelock::LivelockChecker,
+    moves: sick_hosts::MoveCounter,
     minimum: healthy_minimum::MinimumChecker,
     fence_attempts: one_fence::FenceAttemptChecker,
     critical: critical::CriticalChecker,
@@ -183,6 +185,8 @@ impl InvariantCheckers {
         self.name_breach("acknowledged_commands_are_never_lost", kept)?;
         let possible = self.no_livelock.check_event(event);
         self.name_breach("the_plan_asks_for_what_is_possible", possible)?;
+        let bounded = self.moves.check_event(event, hosts, ctx.now_us);
+        self.name_breach("what_is_broken_everywhere_comes_to_rest", bounded)?;
         self.lease.observe_event(event, hosts, ctx.now_us);
         self.migration.observe_event(event);
         self.data.observe_event(event, hosts, ctx.now_us);
@@ -297,17 +301,17 @@ impl InvariantCheckers {
         self.name_breach("what_lost_its_lease_is_dead_by_its_deadline", dead)
     }
 
-    /// Checks the floating addresses of one host; called at short intervals.
-    pub(super) fn check_addresses(
+    /// Checks one host against the others; called at short intervals.
+    pub(super) fn check_among_hosts(
         &self,
         host: usize,
         hosts: &[SimHost],
-        now_us: u64,
+        ctx: &SimContext,
     ) -> Result<(), InvariantBreach> {
-        self.name_breach(
-            "no_address_is_on_two_hosts",
-            one_address::check_addresses(&hosts[host], hosts, now_us),
-        )
+        let alone = one_address::check_addresses(&hosts[host], hosts, ctx.now_us);
+        self.name_breach("no_address_is_on_two_hosts", alone)?;
+        let left = sick_hosts::check_left(&hosts[host], hosts, ctx);
+        self.name_breach("what_its_host_has_broken_is_soon_healthy_elsewhere", left)
     }
 
     pub(super) fn excused_hosts(&self, hosts: &[SimHost], now_us: u64) -> Vec<usize> {

@@ -4,8 +4,9 @@
 
 use std::collections::BTreeMap;
 
+use quorate_model::address::HostNetworks;
 use quorate_model::ids::{NodeId, OperationId, SlotId, Token};
-use quorate_model::observation::{InstancePhase, Observed, SlotReport};
+use quorate_model::observation::{InstancePhase, NodeReport, Observed, SlotReport};
 use quorate_model::spec::Resources;
 use quorate_state::command::{Command, RunVerdict};
 use quorate_state::plan_report::{Plan, WaitCause, Waiting};
@@ -67,6 +68,10 @@ pub(super) fn check_preemptions(
         if service.spec.extras.address_of.is_some() {
             continue;
         }
+        // Not a preemption: the node has reported that the instance's engine or link does not work.
+        if observed.nodes.get(&claim.node).is_some_and(|heard| is_sick(&heard.report)) {
+            continue;
+        }
         // Not a preemption: the instance breaks a relation, or makes way for the stop of a service that it depends on.
         let is_awaited =
             |line: &Waiting| matches!(line.cause, WaitCause::Relation { .. } | WaitCause::Operator { .. });
@@ -94,6 +99,11 @@ pub(super) fn check_preemptions(
         }
     }
     Ok(())
+}
+
+fn is_sick(report: &NodeReport) -> bool {
+    let networks = HostNetworks::from_report(&report.executors).unwrap_or_default().0;
+    report.executors.iter().any(|fact| fact.unavailable.is_some()) || networks.iter().any(|it| !it.is_up)
 }
 
 /// The service and claim, if preemption is the only possible reason to stop the claim.

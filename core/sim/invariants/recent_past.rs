@@ -27,6 +27,8 @@ pub(super) struct PastProcess {
     pub(super) has_data: bool,
     pub(super) started_us: u64,
     pub(super) ready_us: u64,
+    /// When it began to fail its health check, or `u64::MAX`.
+    pub(super) sickened_us: u64,
     /// `u64::MAX` while it runs.
     pub(super) ended_us: u64,
 }
@@ -34,7 +36,8 @@ pub(super) struct PastProcess {
 impl PastProcess {
     /// True if the process was healthy at some time from `from_us` to `now_us`.
     pub(super) fn was_healthy_between(&self, from_us: u64, now_us: u64) -> bool {
-        self.ended_us >= from_us && self.ready_us <= self.ended_us.min(now_us)
+        let until_us = self.ended_us.min(self.sickened_us);
+        until_us >= from_us && self.ready_us <= until_us.min(now_us)
     }
 
     /// True if the process has run without interruption since `from_us`.
@@ -87,8 +90,14 @@ impl RecentPast {
                 has_data: process.spec.state_dir.is_some(),
                 started_us: process.started_us,
                 ready_us: process.ready_us,
+                sickened_us: u64::MAX,
                 ended_us: u64::MAX,
             }),
+            TrueEvent::Sickened { process } => {
+                if let Some(past) = self.processes.iter_mut().rfind(|past| past.serial == process.serial) {
+                    past.sickened_us = past.sickened_us.min(now_us);
+                }
+            }
             TrueEvent::Ended { process, .. } => {
                 if let Some(past) = self.processes.iter_mut().rfind(|past| past.serial == process.serial) {
                     past.ended_us = now_us;

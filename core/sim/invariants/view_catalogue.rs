@@ -33,7 +33,9 @@ pub(super) fn check_catalogue(look: &Look<'_>) -> CheckResult {
                 ));
             }
         }
-        for past in healthy().filter(|past| past.ready_us < look.horizon_us && past.ended_us == u64::MAX) {
+        for past in healthy()
+            .filter(|past| past.ready_us < look.horizon_us && past.ended_us.min(past.sickened_us) == u64::MAX)
+        {
             let host = &look.hosts[past.host];
             let slot = past.slot.to_string();
             let mut claims = look.state.slots.get(&past.slot).into_iter().flat_map(|record| &record.claims);

@@ -3,6 +3,7 @@
 use quorate_model::ids::{NodeId, OperationId, ServiceName, SlotId};
 use quorate_model::level::FeatureLevel;
 use quorate_model::settings::SettingChange;
+use quorate_model::spec::{SpecDefaults, parse_service};
 use quorate_state::command::{Command, DataChange};
 
 use crate::scenario::step_text::{LineError, node_name, parse_host, parse_number, suggest_form};
@@ -11,7 +12,8 @@ use crate::scenario::step_text::{LineError, node_name, parse_host, parse_number,
 const MAX_REPLICAS: u32 = 100;
 
 /// The text forms of requests.
-pub(super) const REQUEST_FORMS: [&str; 18] = [
+pub(super) const REQUEST_FORMS: [&str; 19] = [
+    "deploy FILE",
     "scale SERVICE N",
     "restart SERVICE",
     "stop SERVICE",
@@ -47,6 +49,11 @@ pub(super) fn parse_request(text: &str, hosts: usize) -> Result<Command, LineErr
         word.parse().map_err(|error| (format!("{error}"), "write a slot such as db/0".to_owned()))
     };
     Ok(match words[..] {
+        ["deploy", _, ..] => {
+            let spec = parse_service(&words[1..].join(" "), &SpecDefaults::default());
+            let remedy = "write a service file on one line, as {name: db, spec: {command: [run]}}";
+            Command::Deploy { spec: spec.map_err(|errors| (errors.to_string(), remedy.to_owned()))?.into() }
+        }
         ["scale", name, copies] => {
             let replicas =
                 u32::try_from(parse_number(copies, 0, u64::from(MAX_REPLICAS))?).unwrap_or(MAX_REPLICAS);

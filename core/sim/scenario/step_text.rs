@@ -4,7 +4,7 @@
 use quorate_model::document::nearest_word;
 use quorate_model::units::Millis;
 
-use crate::faults::SimFault;
+use crate::faults::{Sickness, SimFault};
 use crate::network::SEGMENT_COUNT;
 
 /// The longest duration of a fault.
@@ -31,6 +31,10 @@ impl FormValues {
 
 fn clone_host(values: &FormValues, other_hardware: bool) -> SimFault {
     SimFault::CloneHost { host: values.node(0), ms: values.ms(0), other_hardware }
+}
+
+fn sicken(values: &FormValues, sickness: Sickness) -> SimFault {
+    SimFault::Sicken { host: values.node(0), sickness, ms: values.ms(0) }
 }
 
 /// The text form of a fault, and how it is built.
@@ -87,6 +91,9 @@ const FAULT_FORMS: &[FaultForm] = &[
     ("disk-full NODE for TIME", |v| SimFault::DiskFull { host: v.node(0), ms: v.ms(0) }),
     ("engine-fails NODE for TIME", |v| SimFault::EngineFails { host: v.node(0), ms: v.ms(0) }),
     ("engine-hangs NODE for TIME", |v| SimFault::EngineHangs { host: v.node(0), ms: v.ms(0) }),
+    ("checks-fail NODE for TIME", |v| sicken(v, Sickness::Check)),
+    ("engine-stops NODE for TIME", |v| sicken(v, Sickness::Engine)),
+    ("link-down NODE for TIME", |v| sicken(v, Sickness::Link)),
     ("force-quorum from NODE for TIME", |v| SimFault::ForcedQuorum {
         first: v.node(0),
         ms: v.ms(0),
@@ -408,6 +415,14 @@ pub(crate) fn describe_fault(fault: &SimFault) -> (String, String) {
             format!("engine-fails {} for {}", n(host), t(ms)),
             format!("the engine of {} fails every start for {}", n(host), t(ms)),
         ),
+        SimFault::Sicken { host, sickness, ms } => {
+            let (verb, what) = match sickness {
+                Sickness::Check => ("checks-fail", "every health check fails"),
+                Sickness::Engine => ("engine-stops", "the engine is stopped"),
+                Sickness::Link => ("link-down", "the network of the floating addresses has no link"),
+            };
+            (format!("{verb} {} for {}", n(host), t(ms)), format!("on {}, {what} for {}", n(host), t(ms)))
+        }
         SimFault::EngineHangs { host, ms } => (
             format!("engine-hangs {} for {}", n(host), t(ms)),
             format!("the engine of {} hangs in every call for {}", n(host), t(ms)),
@@ -437,6 +452,7 @@ mod tests {
             "SEGMENT" => "1".to_owned(),
             "MS" => "-3000".to_owned(),
             "SERVICE" => "db".to_owned(),
+            "FILE" => "{name: db, spec: {command: [run]}}".to_owned(),
             "NODE@GENERATION" => "n1@1.20".to_owned(),
             "SLOT" => "db/0".to_owned(),
             "N" | "OPERATION" => "3".to_owned(),
@@ -456,7 +472,7 @@ mod tests {
         for form in REQUEST_FORMS {
             let line = example(form);
             let command = parse_request(&line, 3).unwrap_or_else(|wrong| panic!("{line}: {wrong:?}"));
-            assert_eq!(describe_request(&command), line);
+            assert_eq!(describe_request(&command), line.replace(&example("FILE"), "db"));
         }
     }
 

@@ -402,7 +402,7 @@ impl EntryApplier<'_> {
 
     /// The name of the requester, for records that operators read.
     fn requester_name(&self) -> String {
-        self.operator.clone().unwrap_or_else(|| "quorate".to_owned())
+        self.operator.clone().unwrap_or_else(|| crate::records::operations::AUTOMATIC_REQUESTER.to_owned())
     }
 
     /// Raises an alarm if a slot that this entry changed breaks an invariant.

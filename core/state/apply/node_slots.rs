@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 
 use quorate_model::ids::{NodeId, ServiceName, SlotId};
+use quorate_model::level::FeatureLevel;
 
 use super::{EntryApplier, limits};
 use crate::command::Command;
@@ -46,10 +47,20 @@ impl EntryApplier<'_> {
                 bound.insert(slot.ordinal, node.clone());
             }
         }
-        let free = (0..limits::REPLICAS)
-            .map(slot_of)
-            .filter(|slot| !bound.contains_key(&slot.ordinal) && find_place(slot).is_none());
-        for (node, slot) in unbound.into_iter().zip(free).collect::<Vec<_>>() {
+        let is_free = |slot: &SlotId| !bound.contains_key(&slot.ordinal) && find_place(slot).is_none();
+        // A service that was deleted and deployed again finds each node's data under the ordinal that they had.
+        let find_left_data = |slot: &SlotId| {
+            let home = state.former_data.get(slot).filter(|home| !state.is_purged(slot, home.generation))?;
+            (state.level >= FeatureLevel::FAULT_MOVES).then_some(&home.node)
+        };
+        let former =
+            state.former_data.range(slot_range(name)).map(|(slot, _)| slot).filter(|slot| is_free(slot));
+        let mut pairs: Vec<(&NodeId, SlotId)> =
+            former.filter_map(|slot| Some((unbound.take(find_left_data(slot)?)?, slot.clone()))).collect();
+        let unused =
+            (0..limits::REPLICAS).map(slot_of).filter(|slot| is_free(slot) && find_left_data(slot).is_none());
+        pairs.extend(unbound.into_iter().zip(unused));
+        for (node, slot) in pairs {
             bound.insert(slot.ordinal, node.clone());
             // The ordinal may have belonged to a node that has left.
             self.state.runs.remove(&slot);

@@ -80,6 +80,13 @@ impl EntryApplier<'_> {
             (OperationStep::Fail { .. }, _) if migration.moves_only_data() && operation.cancelling => {
                 self.finish_operation(id, step, OperationResult::Cancelled)
             }
+            (OperationStep::Finish, _)
+                if migration.is_source_untouched()
+                    && self.state.level >= quorate_model::level::FeatureLevel::FAULT_MOVES =>
+            {
+                let why = format!("{} can stay on {}", migration.slot, migration.source);
+                self.finish_operation(id, step, OperationResult::Released(why))
+            }
             _ if migration.moves_only_data() && !matches!(step, OperationStep::Fail { .. }) => {
                 self.advance_data_move(id, migration, step)
             }

@@ -206,6 +206,10 @@ impl EntryApplier<'_> {
         }
         if cause != "restart" {
             self.keep_unchanged_instances(&name, &record);
+            // The holder was kept for instances of an older version, and there may be none left now.
+            if self.state.level >= FeatureLevel::FAULT_MOVES {
+                self.update_address_holder(&name);
+            }
         }
         self.begin_rollout(&name, version)
     }

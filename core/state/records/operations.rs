@@ -29,6 +29,16 @@ pub struct Operation {
     pub changed: Revision,
 }
 
+/// The requester of everything that no operator asked for. An operator's name is followed by the place of the request.
+pub(crate) const AUTOMATIC_REQUESTER: &str = "quorate";
+
+impl Operation {
+    /// True if the cluster began this operation by itself.
+    pub fn is_automatic(&self) -> bool {
+        self.by == AUTOMATIC_REQUESTER
+    }
+}
+
 /// One line of an operation's history.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OperationNote {
@@ -130,6 +140,15 @@ impl MigrationRecord {
     /// True if a live-migrated machine has left its source. From then on it can continue only on the target.
     pub fn has_left_source(&self) -> bool {
         self.live.is_some() && self.passes >= PASS_RUNNING
+    }
+
+    /// True if ending the migration now would leave the instance and its data as they were.
+    pub fn is_source_untouched(&self) -> bool {
+        if self.moves_only_data() {
+            self.passes < PASS_STOPPED
+        } else {
+            self.phase < MigrationPhase::Switchover && self.live.is_none()
+        }
     }
 
     /// The node that gets the slot next: the target until it runs there, the source during a rollback, `None` before

@@ -10,6 +10,9 @@ use crate::command::RunVerdict;
 /// How long a node is chosen last for a slot that failed there repeatedly.
 const AVOIDED_FOR: Millis = Millis(30 * 60_000);
 
+/// While a slot keeps failing, the nodes that it left at most this long before count as tried.
+const LONGEST_SEARCH: Millis = Millis(24 * 3_600_000);
+
 /// The last run that ended in a slot, with the failure history. Runs that the cluster stopped cleanly are not recorded.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SlotRuns {
@@ -47,8 +50,17 @@ impl SlotRuns {
 
     /// True if the slot left this node so recently that other nodes are preferred. `now` is the time of the newest
     /// event, which is recent enough because an event precedes every placement.
+    ///
+    /// A node is avoided for as long as the slot has failed without a break since it was last moved. Otherwise a service
+    /// that fails everywhere would make another round every half hour.
     pub fn is_avoided(&self, node: &NodeId, now: WallMs) -> bool {
-        let recent = |at: &WallMs| now.0.abs_diff(at.0) < AVOIDED_FOR.0;
-        self.failing_nodes.iter().any(|(failing, at)| failing == node && recent(at))
+        let is_within = |one: WallMs, other: WallMs, span: Millis| one.0.abs_diff(other.0) < span.0;
+        let still_fails = is_within(self.at, now, AVOIDED_FOR)
+            && self.failing_nodes.iter().any(|(_, at)| is_within(*at, self.alike_since, AVOIDED_FOR));
+        self.failing_nodes.iter().any(|(failing, at)| {
+            failing == node
+                && (is_within(*at, now, AVOIDED_FOR)
+                    || (still_fails && is_within(*at, self.alike_since, LONGEST_SEARCH)))
+        })
     }
 }

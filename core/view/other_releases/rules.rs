@@ -49,6 +49,7 @@ pub(super) const ADDITIONS: &[Addition] = &[
     field(Level::SHUTDOWNS, "SpecExtras", "database"),
     // Like the original, this is a warning that says nothing against the node's log.
     variant(Level::SHUTDOWNS, "DiskCondition", "no_state_disk", r#""nearly_full""#),
+    field(Level::FAULT_MOVES, "SpecExtras", "move_after"),
 ];
 
 /// For each enum that a client reads: the JSON of the variant that it shows in place of one from a later release. Where

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use quorate_model::access::TokenDigest;
+use quorate_model::address::FloatingAddress;
 use quorate_model::ids::{ClusterId, Endpoint, Epoch, NodeId, RaftId, RequestId, Revision, ServiceName};
 use quorate_model::observation::FenceTest;
 use quorate_model::session::SessionId;
@@ -298,6 +299,9 @@ pub trait NodeApi: Send + Sync + 'static {
 
     /// The defaults for keys that a service file omits.
     fn spec_defaults(&self) -> SpecDefaults;
+
+    /// Asks this node's networks for the addresses, and says so if another machine has one of them.
+    fn explain_foreign_holder(&self, addresses: Vec<FloatingAddress>) -> BoxFuture<'_, Option<String>>;
 
     /// Generates a new cluster secret. Returns its hash, and the secret encrypted with the current one.
     fn draw_secret(&self) -> anyhow::Result<([u8; 32], Vec<u8>)>;

@@ -56,11 +56,13 @@ configs:
       frontend http
         bind @BIND@
         http-request set-var(txn.host) req.hdr(host),field(1,:)
+      {% set routes = namespace(has_default=false) %}
       {% for name, service in services | items if service.labels.host is defined %}
         {% for host in service.labels.host | words %}
           {% if host is hostname %}
         use_backend service:{{ name }} if { var(txn.host) -m str -i {{ host }} }
-          {% elif host | verbatim == "*" %}
+          {% elif host | verbatim == "*" and not routes.has_default %}
+            {% set routes.has_default = true %}
         default_backend service:{{ name }}
           {% endif %}
         {% endfor %}

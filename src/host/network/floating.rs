@@ -1,4 +1,4 @@
-//! Adds and removes floating addresses. An address that the host has in any other form is never touched.
+//! Adds and removes floating addresses. Ours carry a mark, and an address without it is never touched.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -11,7 +11,7 @@ use quorate_model::address::{AddressLifetime, FloatingAddress, HostNetworks};
 use rustix::thread::{CapabilitySet, capabilities};
 
 use super::interfaces::{
-    InterfaceAddress, NetworkInterface, full_prefix, list_interface_addresses, read_link,
+    InterfaceAddress, NetworkInterface, OWN_METRIC, full_prefix, list_interface_addresses, read_link,
 };
 use super::netlink::call_kernel;
 
@@ -32,8 +32,15 @@ pub struct HostInterfaces {
 impl HostInterfaces {
     /// Asks the kernel.
     pub fn read() -> io::Result<Self> {
+        Self::read_with_unmarked(&[])
+    }
+
+    /// Asks the kernel, and counts these addresses as floating even without the mark, which an earlier release did not set.
+    pub fn read_with_unmarked(adopted: &[IpAddr]) -> io::Result<Self> {
+        let is_ours =
+            |it: &InterfaceAddress| it.is_floating || (it.is_unmarked && adopted.contains(&it.address));
         let (floating, mut own): (Vec<_>, Vec<_>) =
-            list_interface_addresses()?.into_iter().partition(|it| it.is_floating);
+            list_interface_addresses()?.into_iter().partition(is_ours);
         own.sort_by_key(|it| it.is_transient || it.prefix_length == full_prefix(it.address));
         let mut links = BTreeMap::new();
         let mut networks = Vec::new();
@@ -52,6 +59,12 @@ impl HostInterfaces {
     /// Chooses the interface for a floating address, or explains why there is none.
     pub fn choose_link(&self, address: &FloatingAddress) -> Result<NetworkInterface, String> {
         Ok(self.links[&self.networks.choose_network(address)?.interface])
+    }
+
+    /// The host's own address and its link, on the network on which another machine with this address would be a neighbour.
+    pub(super) fn find_neighbourhood(&self, ip: IpAddr) -> Option<(IpAddr, NetworkInterface)> {
+        let networks = self.networks.0.iter().filter(|it| it.is_up && it.ip != ip && it.contains(ip));
+        networks.max_by_key(|it| it.prefix_length).map(|it| (it.ip, self.links[&it.interface]))
     }
 
     /// The number of the interface that has this floating address.
@@ -78,13 +91,25 @@ pub fn set_floating_address(ip: IpAddr, link: NetworkInterface, lifetime: Addres
     let mut flags = AddressFlags::Noprefixroute;
     flags.set(AddressFlags::Nodad, ip.is_ipv6());
     let mut message = build_message(ip, link.index);
-    message.attributes.extend([AddressAttribute::CacheInfo(times), AddressAttribute::Flags(flags)]);
+    message.attributes.extend([
+        AddressAttribute::CacheInfo(times),
+        AddressAttribute::Flags(flags),
+        AddressAttribute::RoutePriority(OWN_METRIC),
+    ]);
     call_kernel(libc::RTM_NEWADDR, NLM_F_ACK | NLM_F_CREATE | NLM_F_REPLACE, &message).map(drop)
 }
 
 /// Removes the selected floating addresses. Succeeds only once a listing shows that they are gone.
 pub fn remove_floating_addresses(is_selected: impl Fn(IpAddr) -> bool) -> io::Result<()> {
-    let is_left = |it: &InterfaceAddress| it.is_floating && is_selected(it.address);
+    remove_addresses(|it| it.is_floating && is_selected(it.address))
+}
+
+/// Removes addresses that a guard of an earlier release may have added, whether they have the mark or not.
+pub fn remove_unmarked_addresses(adopted: &[IpAddr]) -> io::Result<()> {
+    remove_addresses(|it| (it.is_floating || it.is_unmarked) && adopted.contains(&it.address))
+}
+
+fn remove_addresses(is_left: impl Fn(&InterfaceAddress) -> bool + Copy) -> io::Result<()> {
     let mut failure = None;
     for address in list_interface_addresses()?.into_iter().filter(is_left) {
         // This also fails if the kernel or the guard's twin was quicker, so the listing decides.

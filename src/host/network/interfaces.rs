@@ -1,17 +1,30 @@
 //! Lists the addresses of this host's network interfaces. Unlike `getifaddrs`, the routing socket also tells which
 //! addresses are secondary or temporary, and when each one was added.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::net::IpAddr;
+use std::sync::LazyLock;
 
 use netlink_packet_core::{Emitable, NLM_F_DUMP, NlasIterator, Parseable};
 use netlink_packet_route::address::{AddressAttribute, AddressFlags, AddressMessage};
 use netlink_packet_route::link::{LinkFlags, LinkHeader, LinkLayerType};
-use quorate_model::address::HostNetwork;
+use quorate_model::address::{HostNetwork, MacAddress};
+use quorate_model::level::parse_version;
 use rustix::net::netdevice::index_to_name;
 use rustix::net::{AddressFamily, SocketFlags, SocketType, socket_with};
 
 use super::netlink::call_kernel;
+
+/// The metric that marks an address as a floating one of Quorate. It has no effect, because such an address has no route.
+/// `IFA_PROTO` was made for this purpose, but needs Linux 5.18.
+pub(super) const OWN_METRIC: u32 = 7_001_007;
+/// More interfaces than this are not reported.
+const MAX_MACS: usize = 32;
+
+/// False before Linux 4.18, which drops the metric of an address. The form alone has to do there.
+static KEEPS_METRIC: LazyLock<bool> =
+    LazyLock::new(|| parse_version(&rustix::system::uname().release().to_string_lossy()) >= [4, 18, 0]);
 
 /// One address of a network interface.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -24,8 +37,11 @@ pub(crate) struct InterfaceAddress {
     pub prefix_length: u8,
     /// True for a secondary IPv4 address, and for an address that is temporary, deprecated or a duplicate.
     pub is_transient: bool,
-    /// True if the address has the form in which a guard adds floating addresses.
+    /// True if a guard has added the address.
     pub is_floating: bool,
+    /// True if it has the form of a floating address without the mark. Guards before release 0.10 add theirs like that, and so
+    /// does keepalived for IPv6.
+    pub is_unmarked: bool,
     /// When the address was added, in hundredths of a second since the boot.
     pub added_at: u32,
 }
@@ -65,6 +81,7 @@ fn read_address(
     let mut address = None;
     let mut label = None;
     let mut added_at = 0;
+    let mut is_marked = !*KEEPS_METRIC;
     let mut flags = AddressFlags::from_bits_retain(header.flags.bits().into());
     for attribute in message.attributes {
         match attribute {
@@ -74,6 +91,7 @@ fn read_address(
             AddressAttribute::Label(text) => label = Some(text),
             AddressAttribute::CacheInfo(times) => added_at = times.cstamp,
             AddressAttribute::Flags(all) => flags = all,
+            AddressAttribute::RoutePriority(metric) => is_marked |= metric == OWN_METRIC,
             _ => {}
         }
     }
@@ -82,6 +100,8 @@ fn read_address(
         IpAddr::V6(ip) => !ip.is_loopback() && !ip.is_unicast_link_local(),
     })?;
     let interface = name_of(header.index)?;
+    let has_form = header.prefix_len == full_prefix(address)
+        && flags.contains(AddressFlags::Noprefixroute | AddressFlags::Deprecated);
     Some(InterfaceAddress {
         alias: label.filter(|label| *label != interface),
         interface,
@@ -91,8 +111,8 @@ fn read_address(
         // IPv6 uses the bit of a secondary address for a temporary one.
         is_transient: flags
             .intersects(AddressFlags::Secondary | AddressFlags::Deprecated | AddressFlags::Dadfailed),
-        is_floating: header.prefix_len == full_prefix(address)
-            && flags.contains(AddressFlags::Noprefixroute | AddressFlags::Deprecated),
+        is_floating: has_form && is_marked,
+        is_unmarked: has_form && !is_marked,
         added_at,
     })
 }
@@ -110,12 +130,28 @@ pub struct NetworkInterface {
 
 pub(super) fn read_link(index: u32) -> io::Result<NetworkInterface> {
     let body = call_kernel(libc::RTM_GETLINK, 0, &LinkHeader { index, ..LinkHeader::default() })?.concat();
-    let header = LinkHeader::parse(&body).map_err(io::Error::other)?;
-    // Only one attribute is parsed, so that those of a newer kernel cannot cause an error.
-    let mut attributes = NlasIterator::new(&body[header.buffer_len()..]).flatten();
-    let mac = attributes.find(|it| it.kind() == libc::IFLA_ADDRESS).and_then(|it| it.value().try_into().ok());
+    parse_link(&body)
+}
+
+/// The Ethernet addresses with which this host may answer. The ports of a bridge or a bond never do.
+pub fn list_own_macs() -> io::Result<BTreeSet<MacAddress>> {
+    let bodies = call_kernel(libc::RTM_GETLINK, NLM_F_DUMP, &LinkHeader::default())?;
+    let links = bodies.iter().filter(|body| find_attribute(body, libc::IFLA_MASTER).is_none());
+    let up = links.filter_map(|body| parse_link(body).ok()).filter(|link| link.is_up);
+    Ok(up.filter_map(|link| link.mac.map(MacAddress)).take(MAX_MACS).collect())
+}
+
+/// Only the attributes that are needed are parsed, so that those of a newer kernel cannot cause an error.
+fn find_attribute(link: &[u8], kind: u16) -> Option<Vec<u8>> {
+    let mut attributes = NlasIterator::new(link.get(LinkHeader::default().buffer_len()..)?).flatten();
+    attributes.find(|it| it.kind() == kind).map(|it| it.value().to_vec())
+}
+
+fn parse_link(body: &[u8]) -> io::Result<NetworkInterface> {
+    let header = LinkHeader::parse(body).map_err(io::Error::other)?;
+    let mac = find_attribute(body, libc::IFLA_ADDRESS).and_then(|bytes| bytes.try_into().ok());
     Ok(NetworkInterface {
-        index,
+        index: header.index,
         is_up: header.flags.contains(LinkFlags::Up | LinkFlags::LowerUp),
         mac: mac.filter(|_| header.link_layer_type == LinkLayerType::Ether),
     })

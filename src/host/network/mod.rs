@@ -4,10 +4,13 @@ mod announce;
 mod floating;
 mod interfaces;
 mod netlink;
+mod probe;
 
 pub use announce::Announcer;
 pub use floating::{
-    HostInterfaces, has_floating_address, may_add_addresses, remove_floating_addresses, set_floating_address,
+    HostInterfaces, has_floating_address, may_add_addresses, remove_floating_addresses,
+    remove_unmarked_addresses, set_floating_address,
 };
-pub use interfaces::NetworkInterface;
 pub(crate) use interfaces::{InterfaceAddress, list_interface_addresses};
+pub use interfaces::{NetworkInterface, list_own_macs};
+pub use probe::ask_network;

@@ -5,8 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
+use quorate_assets::file_histories::remove_histories;
 use quorate_assets::instance_files::{InstanceFiles, read_known_versions, remove_slot_files};
 use quorate_assets::sealing::open_config;
+use quorate_executors::explain_foreign_holder;
 use quorate_host::system::boot_now;
 use quorate_model::asset::Package;
 use quorate_model::effect::{Effect, StartInstance};
@@ -18,6 +20,7 @@ use quorate_model::units::Millis;
 use quorate_reconcile::reconcile;
 use quorate_state::{State, codec};
 
+use super::file_follower::Followers;
 use super::transfer::fetch_chunks;
 use super::{load_key, rendered, with_store};
 use crate::context::NodeContext;
@@ -67,16 +70,31 @@ pub(crate) async fn prepare_start(
     context: &Arc<NodeContext>,
     start: StartInstance,
 ) -> Option<(StartInstance, Option<SlotTurn>)> {
-    let has_no_assets = start.spec.extras.assets.is_empty();
-    if has_no_assets && !lock(&context.assets.slots_with_files).contains(&start.id.slot) {
-        return Some((start, None));
-    }
     let require_wanted = || {
         let state = context.applied_state();
         let effects =
             reconcile(&state, &context.build_report(&state), context.leases.current().as_ref(), boot_now());
         effects.iter().any(|effect| matches!(effect, Effect::Start(wanted) if *wanted == start)).then_some(())
     };
+    let fail = |why: String| {
+        let mut failed = start.spec.with_variables([]);
+        failed.extras.assets.failure = Some(why);
+        failed
+    };
+    // The node that took the deploy may not be on the address's network.
+    if start.spec.holds_addresses() && context.applied_state().is_address_unproven(&start.id.slot) {
+        let taken = explain_foreign_holder(start.spec.held_addresses()).await;
+        require_wanted()?;
+        if let Some(why) = taken {
+            let spec =
+                Arc::new(fail(format!("address: {why}; choose a free address, or remove this one there")));
+            return Some((StartInstance { spec, ..start }, None));
+        }
+    }
+    let has_no_assets = start.spec.extras.assets.is_empty();
+    if has_no_assets && !lock(&context.assets.slots_with_files).contains(&start.id.slot) {
+        return Some((start, None));
+    }
     if has_no_assets {
         remove_files(context, &start.id.slot).await;
         require_wanted()?;
@@ -95,11 +113,7 @@ pub(crate) async fn prepare_start(
         rendered::place_first(context, &start, &spec, &|| require_wanted().is_some()).await?;
         anyhow::Ok(spec)
     };
-    let spec = placed.await.unwrap_or_else(|error| {
-        let mut failed = start.spec.with_variables([]);
-        failed.extras.assets.failure = Some(format!("{error:#}"));
-        failed
-    });
+    let spec = placed.await.unwrap_or_else(|error| fail(format!("{error:#}")));
     require_wanted()?;
     Some((StartInstance { spec: Arc::new(spec), ..start }, Some(turn)))
 }
@@ -254,10 +268,12 @@ pub(crate) async fn tend_instances(context: Arc<NodeContext>) {
     let Some(instances) = &context.local_work.instances else { return };
     let mut tables = context.replica.table_changes.clone();
     let mut runs = instances.subscribe_changes();
-    let mut followers = rendered::Followers::default();
+    let mut followers = Followers::default();
+    let mut known_services = None;
     loop {
         let slots = lock(&context.assets.slots_with_files).clone();
         followers.follow_runs(&context, &slots);
+        forget_deleted_services(&context, &mut known_services).await;
         let mut has_failed = false;
         for slot in slots {
             if let Err(error) = tend_slot(&context, &slot).await {
@@ -273,6 +289,22 @@ pub(crate) async fn tend_instances(context: Arc<NodeContext>) {
             changed = runs.changed() => if changed.is_err() { return },
             () = tokio::time::sleep(RETRY_DELAY), if has_failed => {}
         }
+    }
+}
+
+/// Removes what is remembered about the files of services that are gone. `known` is the hash of the services at the last call.
+async fn forget_deleted_services(context: &NodeContext, known: &mut Option<u64>) {
+    let state = context.applied_state();
+    // An agent's State lacks a service also while that only has no instance here.
+    let is_current = context.leases.current().is_some_and(|lease| state.revision >= lease.revision);
+    if is_current && known.replace(state.services.hash()) != Some(state.services.hash()) {
+        let layout = context.local_work.layout.clone();
+        let remove = move || {
+            remove_histories(&layout, |slot| {
+                state.covers_slot(slot) && !state.services.contains_key(&slot.service)
+            });
+        };
+        drop(tokio::task::spawn_blocking(remove).await);
     }
 }
 

@@ -3,6 +3,7 @@
 mod api;
 mod copies;
 mod export;
+mod file_follower;
 mod instances;
 mod rendered;
 mod template_values;

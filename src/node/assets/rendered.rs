@@ -1,39 +1,30 @@
 //! Configuration files that are more than a copy: templates, inline texts, and files with a check. Each is rendered,
-//! checked and only then put in place. A running instance keeps its previous file if either step fails.
+//! checked and only then put in place. If either step fails, the instance keeps its previous file, or starts with it.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, ensure};
+use quorate_assets::file_histories::{read_history, write_history};
 use quorate_assets::instance_files::InstanceFiles;
 use quorate_assets::template::MAX_RENDERED_BYTES;
 use quorate_executors::run_as_instance;
 use quorate_host::ports::RunId;
 use quorate_host::subprocess::{ProgramCall, ProgramError, run_program};
 use quorate_model::effect::StartInstance;
-use quorate_model::ids::SlotId;
-use quorate_model::observation::{CONFIG_NOTE, InstancePhase, InstanceReport};
+use quorate_model::file_trials::{FileHistory, FileSources, FileTrial};
+use quorate_model::observation::{InstancePhase, InstanceReport};
 use quorate_model::spec::{ConfigUse, OnChange, ServiceSpec};
-use tokio::time::{Instant, sleep, timeout};
-use tokio_util::task::AbortOnDropHandle;
+use tokio::time::timeout;
 
-use super::instances::{SlotTurn, can_take_signal, find_instance, load_config, open_files, send_signal};
+use super::instances::{find_instance, load_config, open_files, send_signal};
 use super::template_values::TemplateValues;
 use super::with_store;
 use crate::context::NodeContext;
 
-const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// The pause after a file has changed, in which the program can finish its reload.
-const RELOAD_PAUSE: Duration = Duration::from_millis(800);
-/// The longest wait for a program to handle its reload signal again.
-const RELOAD_TIMEOUT: Duration = Duration::from_secs(30);
-const RETRY_DELAY: Duration = Duration::from_secs(10);
 /// The limit for rendering a file, and for checking it.
 const STEP_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long files wait for a catalogue without stale listings. A node that has just restarted knows less than the file.
-const CATALOGUE_PATIENCE: Duration = Duration::from_secs(10);
-const MAX_NOTE_CHARACTERS: usize = 700;
 
 /// Puts the files in place for a start. `placed` is the spec that will run. The caller holds the slot's turn.
 pub(super) async fn place_first(
@@ -52,137 +43,94 @@ pub(super) async fn place_first(
         start: &StartInstance { spec: Arc::new(placed.clone()), ..start.clone() },
         values: &values,
     };
-    for (at, config) in placed.extras.assets.configs.iter().enumerate().filter(|(_, it)| !it.is_plain()) {
-        // A check is the service's own command, and the steps before it may have outlasted the claim.
-        ensure!(is_wanted(), "the start was called off");
-        let written =
-            writer.write_if_changed(at, config).await.with_context(|| format!("configs: {}", config.name))?;
-        writer.with_files(move |files| files.note_delivered(at, written.as_deref())).await?;
-    }
-    Ok(())
-}
-
-/// One task for each run whose files have to be kept up to date.
-#[derive(Default)]
-pub(super) struct Followers(BTreeMap<RunId, AbortOnDropHandle<()>>);
-
-impl Followers {
-    pub(super) fn follow_runs(&mut self, context: &Arc<NodeContext>, slots: &BTreeSet<SlotId>) {
-        let Some(instances) = context.local_work.instances.as_ref().filter(|_| !slots.is_empty()) else {
-            return;
-        };
-        self.0.retain(|_, task| !task.is_finished());
-        let reports = instances.list_slots().into_values().filter_map(|slot| slot.instance);
-        for instance in reports.filter(|it| it.phase == InstancePhase::Running) {
-            let Some(start) = instances.find_start(&instance.id) else { continue };
-            if !start.spec.extras.assets.configs.iter().all(ConfigUse::is_plain) {
-                let run = RunId { instance: instance.id, restart: instance.restarts };
-                self.0.entry(run.clone()).or_insert_with(|| {
-                    AbortOnDropHandle::new(tokio::spawn(follow_run(context.clone(), run, start)))
-                });
+    let Some(wanted) = start.spec.file_sources() else {
+        return writer.write_first(&placed.extras.assets.configs, is_wanted).await;
+    };
+    let mut history = writer.read_history().await;
+    let earlier = context.applied_state().list_earlier_sources(&start.spec);
+    let mut outcome = Ok(());
+    for sources in history.choose_for_start(wanted.clone(), start.version, start.restart, earlier) {
+        match writer.write_first(&start.spec.configs_from(&sources), is_wanted).await {
+            Ok(()) => {
+                history.trial = Some(FileTrial { sources, is_reload: false });
+                writer.write_history(history).await;
+                return Ok(());
             }
+            // The error of the newest sources is the one that the operator has to correct.
+            Err(error) if sources == wanted => outcome = Err(error),
+            Err(_) => {}
         }
     }
+    outcome
 }
 
-fn find_run(context: &NodeContext, run: &RunId) -> Option<InstanceReport> {
+pub(super) fn find_run(context: &NodeContext, run: &RunId) -> Option<InstanceReport> {
     find_instance(context, &run.instance.slot)
         .filter(|it| it.id == run.instance && it.restarts == run.restart && it.phase.may_run())
 }
 
-fn find_running(context: &NodeContext, run: &RunId) -> Option<InstanceReport> {
+pub(super) fn find_running(context: &NodeContext, run: &RunId) -> Option<InstanceReport> {
     find_run(context, run).filter(|it| it.phase == InstancePhase::Running)
 }
 
-/// The run's spec in State. `None` while State is being replayed, which would restore old versions.
-fn find_current_spec(context: &NodeContext, run: &RunId) -> Option<Arc<ServiceSpec>> {
-    let state = context.applied_state();
-    context.leases.current().filter(|lease| state.revision >= lease.revision)?;
-    let claim =
-        state.slots.get(&run.instance.slot)?.claims.iter().find(|claim| claim.token == run.instance.token)?;
-    Some(state.services.get(&run.instance.slot.service)?.spec_of(claim.version).clone())
-}
-
-async fn follow_run(context: Arc<NodeContext>, run: RunId, start: StartInstance) {
-    let Some(instances) = &context.local_work.instances else { return };
-    let began = Instant::now();
-    let mut values = TemplateValues::default();
-    let mut last_spec = None;
-    let mut due = Some(began);
-    loop {
-        sleep(POLL_INTERVAL).await;
-        let Some(instance) = find_run(&context, &run) else { return };
-        let Some(spec) = find_current_spec(&context, &run) else { continue };
-        let has_templates = spec.extras.assets.has_templates();
-        if (has_templates && values.refresh(&context, &spec.name).await) || last_spec.as_ref() != Some(&spec)
-        {
-            (due, last_spec) = (Some(began), Some(spec.clone()));
-        }
-        let awaits_catalogue = has_templates && !values.was_complete && began.elapsed() < CATALOGUE_PATIENCE;
-        if due.is_none_or(|due| Instant::now() < due) || awaits_catalogue || !can_take_signal(&instance) {
-            continue;
-        }
-        let turn = SlotTurn::wait_for(&context, &run.instance.slot).await;
-        if find_running(&context, &run).is_none() {
-            continue;
-        }
-        let writer = FileWriter { context: &context, spec: &spec, start: &start, values: &values };
-        let handled = count_handled_signals(&instance, &spec);
-        let (has_written, trouble) = writer.update_files(&run).await;
-        drop(turn);
-        due = trouble.as_ref().map(|_| Instant::now() + RETRY_DELAY);
-        let note =
-            trouble.map(|why| format!("{CONFIG_NOTE}{why:#}").chars().take(MAX_NOTE_CHARACTERS).collect());
-        instances.set_config_trouble(&run, note);
-        if has_written {
-            sleep(RELOAD_PAUSE).await;
-            // HAProxy discards a signal that arrives during a reload, and would keep the older file.
-            let deadline = Instant::now() + RELOAD_TIMEOUT;
-            while count_handled_signals(&instance, &spec) < handled && Instant::now() < deadline {
-                sleep(POLL_INTERVAL).await;
-            }
-        }
-    }
-}
-
-/// Counts the configurations whose signal the main process would handle now: it is caught, not blocked and not pending.
-fn count_handled_signals(instance: &InstanceReport, spec: &ServiceSpec) -> usize {
-    let status = instance
-        .pid
-        .and_then(|pid| std::fs::read_to_string(format!("/proc/{pid}/status")).ok())
-        .unwrap_or_default();
-    let mask = |name: &str| {
-        status
-            .lines()
-            .find_map(|line| u64::from_str_radix(line.strip_prefix(name)?.trim(), 16).ok())
-            .unwrap_or(0)
-    };
-    let handled = mask("SigCgt:") & !mask("SigBlk:") & !mask("ShdPnd:");
-    let is_handled = |config: &&ConfigUse| match config.on_change {
-        OnChange::Rewrite(Some(signal @ 1..=64)) => handled & (1_u64 << (signal - 1)) != 0,
-        _ => false,
-    };
-    spec.extras.assets.configs.iter().filter(is_handled).count()
-}
-
 /// Writes the files of one instance.
-struct FileWriter<'a> {
-    context: &'a Arc<NodeContext>,
+pub(super) struct FileWriter<'a> {
+    pub context: &'a Arc<NodeContext>,
     /// The spec before its paths were pointed at the artifact.
-    spec: &'a Arc<ServiceSpec>,
+    pub spec: &'a Arc<ServiceSpec>,
     /// The start as the guard gets it.
-    start: &'a StartInstance,
-    values: &'a TemplateValues,
+    pub start: &'a StartInstance,
+    pub values: &'a TemplateValues,
 }
 
 impl FileWriter<'_> {
+    /// Writes the files for a start.
+    async fn write_first(
+        &self,
+        configs: &[ConfigUse],
+        is_wanted: &(dyn Fn() -> bool + Sync),
+    ) -> anyhow::Result<()> {
+        for (at, config) in configs.iter().enumerate().filter(|(_, it)| !it.is_plain()) {
+            // A check is the service's own command, and the steps before it may have outlasted the claim.
+            ensure!(is_wanted(), "the start was called off");
+            let written = self
+                .write_if_changed(at, config)
+                .await
+                .with_context(|| format!("configs: {}", config.name))?;
+            if let Some(text) = written {
+                self.with_files(move |files| files.note_delivered(at, Some(&text))).await?;
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) async fn read_history(&self) -> FileHistory {
+        let (layout, slot) = (self.context.local_work.layout.clone(), self.start.id.slot.clone());
+        let read = tokio::task::spawn_blocking(move || read_history(&layout, &slot)).await;
+        read.unwrap_or_default().for_spec(self.spec)
+    }
+
+    /// A history that cannot be stored only makes the way back less exact, so that fails nothing.
+    pub(super) async fn write_history(&self, history: FileHistory) {
+        let (layout, slot) = (self.context.local_work.layout.clone(), self.start.id.slot.clone());
+        if let Ok(Err(error)) =
+            tokio::task::spawn_blocking(move || write_history(&layout, &slot, &history)).await
+        {
+            tracing::warn!(instance = %self.start.id, %error, "cannot record which of its files have loaded");
+        }
+    }
+
     /// Updates the files of a running instance. Returns whether any has changed, and the first failure.
-    async fn update_files(&self, run: &RunId) -> (bool, Option<anyhow::Error>) {
+    pub(super) async fn update_files(
+        &self,
+        run: &RunId,
+        sources: &FileSources,
+    ) -> (bool, Option<anyhow::Error>) {
         let mut written = Vec::new();
         let mut signals = BTreeSet::new();
         let mut trouble = None;
         for (at, config) in
-            self.spec.extras.assets.configs.iter().enumerate().filter(|(_, it)| !it.is_plain())
+            self.spec.configs_from(sources).iter().enumerate().filter(|(_, it)| !it.is_plain())
         {
             let OnChange::Rewrite(signal) = config.on_change else { continue };
             match self.write_if_changed(at, config).await {
@@ -287,7 +235,7 @@ impl FileWriter<'_> {
         }
     }
 
-    async fn with_files<T: Send + 'static>(
+    pub(super) async fn with_files<T: Send + 'static>(
         &self,
         work: impl FnOnce(&InstanceFiles<'_>) -> anyhow::Result<T> + Send + 'static,
     ) -> anyhow::Result<T> {

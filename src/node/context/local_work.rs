@@ -112,10 +112,17 @@ impl LocalWork {
                 remedy: "wait for the next heartbeat".to_owned(),
             });
         }
+        let mut executors = self.instances.as_ref().map(Instances::executor_facts).unwrap_or_default();
+        // The guard starts native processes, whose executor comes first.
+        if let Some((process, shortage)) =
+            executors.first_mut().zip(self.guard.subscribe_status().borrow().shortage.clone())
+        {
+            process.unavailable = Some(shortage);
+        }
         LocalReport {
             guard,
             usage: *lock(&self.usage),
-            executors: self.instances.as_ref().map(Instances::executor_facts).unwrap_or_default(),
+            executors,
             slots: self.instances.as_ref().map(Instances::list_slots).unwrap_or_default(),
             transfers: lock(&self.transfers).values().cloned().collect(),
             fencing: lock(&self.fencing).clone(),

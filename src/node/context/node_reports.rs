@@ -10,7 +10,7 @@ use quorate_model::ids::{LeaseEpoch, NodeId, RaftId, SlotId};
 use quorate_model::job::AgreedTime;
 use quorate_model::level::FeatureLevel;
 use quorate_model::observation::{
-    DeletedData, NodeReport, Observed, RaftObserved, ReceivedReport, StateHash,
+    DeletedData, HostOutages, NodeReport, Observed, RaftObserved, ReceivedReport, StateHash,
 };
 use quorate_model::reach::Reachability;
 use quorate_model::units::{BootMs, Millis};
@@ -65,6 +65,7 @@ pub struct NodeReports {
     pub waiting: WaitingReport,
     /// The leader's report of the hosts, and when it was made or received.
     hosts: Option<(HostsReport, BootMs)>,
+    outages: HostOutages,
     /// When this node last had a message from the leader.
     pub leader_heard: Option<BootMs>,
     /// When the leader first answered that this node is no longer a member.
@@ -127,6 +128,9 @@ impl NodeReports {
     fn store_report(&mut self, heard: ReceivedReport) -> bool {
         let node = heard.report.node.clone();
         let is_same = self.heard.get(&node).is_some_and(|before| before.report.is_same_status(&heard.report));
+        if let Some(before) = self.heard.get(&node).filter(|_| !is_same) {
+            self.outages.compare_reports(&before.report, &heard.report, quorate_host::system::boot_now());
+        }
         self.version += 1;
         let versions = self.versions.entry(node.clone()).or_default();
         versions.loads = self.version;
@@ -371,6 +375,7 @@ impl NodeReports {
             deleted_data,
             disks,
             host_troubles,
+            outages: self.outages.clone(),
         }
     }
 

@@ -16,11 +16,11 @@ use quorate_transport::{ClusterSecret, ConnectionLimits, SecretLayer, ServerOpti
 use tokio::sync::watch;
 use tonic::Status;
 
-use crate::disk::check::DiskCheck;
 use crate::disk::reports::add_to_status;
 use crate::options::NodeOptions;
 use crate::reporting::http_server::serve_http;
 use crate::start::open_listeners;
+use quorate_host::disk_check::DiskCheck;
 use quorate_identity::data_dir::{DataDir, load_other_secret};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);

@@ -1,7 +1,7 @@
 //! Follows the disk for state folders while the node runs: begins to use it when it appears, and reports its problems.
 //! It has a task of its own, so that the node keeps voting while that disk hangs.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,10 +13,13 @@ use quorate_model::disk::{DiskCondition, DiskTrouble};
 use quorate_model::level::FeatureLevel;
 
 use crate::context::NodeContext;
-use crate::disk::check::measure_disk;
+use crate::disk::watch::{await_check, describe_hang, has_failing_instance};
 use crate::lock::lock;
+use quorate_host::disk_check::{measure_disk, touch_disk};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// While all instances are well, only every so many checks include a write.
+const ROUNDS_PER_WRITE: u32 = 5;
 
 /// Records where the node's file wants state to be.
 pub(crate) fn apply_setting(layout: &DataLayout, config: &Config) -> anyhow::Result<()> {
@@ -26,26 +29,45 @@ pub(crate) fn apply_setting(layout: &DataLayout, config: &Config) -> anyhow::Res
 pub(crate) async fn watch_state_disk(context: Arc<NodeContext>) {
     let mut ticker = aligned_interval(CHECK_INTERVAL);
     let mut logged = None;
-    while !*context.wakeups.stopping.borrow() {
+    let mut disk: Option<PathBuf> = None;
+    for round in (0..ROUNDS_PER_WRITE).cycle().take_while(|_| !*context.wakeups.stopping.borrow()) {
         let shared = context.clone();
+        let to_test = disk.clone().filter(|_| round == 0 || has_failing_instance(&context));
         let check = move || {
             let layout = &shared.local_work.layout;
             // The setting is applied again, because a disk may be mounted on `instances/` at any time.
             let tended = apply_setting(layout, &shared.options.config).and_then(|()| tend_roots(layout));
-            (tended.err().map(|error| format!("{error:#}")), find_state_disk_trouble(layout))
+            let trouble = find_state_disk_trouble(layout);
+            if let Some(folder) = to_test.filter(|_| trouble.as_ref().is_none_or(|it| !it.prevents_state())) {
+                touch_disk(&folder);
+            }
+            (tended.err().map(|error| format!("{error:#}")), trouble, find_separate_root(layout))
         };
-        let Ok((failure, trouble)) = tokio::task::spawn_blocking(check).await else { return };
+        let publish = |trouble: Option<DiskTrouble>| {
+            let is_readable = |trouble: &DiskTrouble| {
+                trouble.condition != DiskCondition::NoStateDisk
+                    || context.applied_state().level >= FeatureLevel::SHUTDOWNS
+            };
+            *lock(&context.disks.of_state) = trouble.filter(is_readable);
+        };
+        let hang =
+            || publish(disk.as_deref().map(|folder| describe_hang(DiskCondition::NoStateDisk, folder)));
+        let Ok((failure, trouble, root)) = await_check(tokio::task::spawn_blocking(check), hang).await else {
+            return;
+        };
+        disk = root;
         if let Some(why) = failure.as_ref().filter(|_| failure != logged) {
             tracing::warn!("cannot set up the state disk: {why}");
         }
         logged = failure;
-        let is_readable = |trouble: &DiskTrouble| {
-            trouble.condition != DiskCondition::NoStateDisk
-                || context.applied_state().level >= FeatureLevel::SHUTDOWNS
-        };
-        *lock(&context.disks.of_state) = trouble.filter(is_readable);
+        publish(trouble);
         ticker.tick().await;
     }
+}
+
+/// Without a link, state is in the data directory, which has its own check.
+fn find_separate_root(layout: &DataLayout) -> Option<PathBuf> {
+    Some(layout.root().join(layout.state_root().read_link().ok()?))
 }
 
 /// The problem of the separate disk for state folders, if the node has such a disk and it has a problem.
@@ -54,8 +76,7 @@ pub fn find_state_disk_trouble(layout: &DataLayout) -> Option<DiskTrouble> {
     if let Err(missing) = check_state_disk(layout) {
         return unusable(missing.cause, missing.remedy);
     }
-    // Without a link, state is in the data directory, which has its own check.
-    let root = layout.root().join(layout.state_root().read_link().ok()?);
+    let root = find_separate_root(layout)?;
     let shown = root.parent().unwrap_or(&root).display().to_string();
     match measure_disk(&root).map(|space| space.find_shortage(&shown, 0)) {
         Ok(Some(shortage)) if shortage.is_serious() => unusable(shortage.cause, shortage.remedy),

@@ -8,13 +8,15 @@ use std::time::Duration;
 use quorate_host::system::boot_now;
 use quorate_host::ticks::next_tick;
 use quorate_model::disk::{DiskCondition, DiskTrouble};
+use quorate_model::observation::{Health, InstancePhase};
 use quorate_model::units::Millis;
 use quorate_raft::RaftRole;
+use tokio::task::{JoinError, JoinHandle};
 use tokio::time::{timeout, timeout_at};
 
 use crate::context::NodeContext;
-use crate::disk::check::DiskCheck;
 use crate::lock::lock;
+use quorate_host::disk_check::DiskCheck;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// A disk hangs if a check takes this many intervals. Counting intervals ignores a pause of the whole process.
@@ -31,22 +33,16 @@ pub(crate) async fn watch_disk(context: Arc<NodeContext>) {
         let is_stopped = raft_error.is_some();
         let may_restart = is_stopped && boot_now().duration_since(context.this.started_at) >= MIN_UPTIME;
         let may_use_reserve = may_restart && is_restart_urgent(&context);
-        let mut running = tokio::task::spawn_blocking(move || {
-            let trouble = check.run(is_stopped);
+        let must_test = is_stopped || has_failing_instance(&context);
+        let running = tokio::task::spawn_blocking(move || {
+            let trouble = check.run(must_test);
             let can_start = trouble.as_ref().is_none_or(|trouble| !trouble.is_serious())
                 || may_use_reserve && check.has_reserve() && check.make_room_to_start().is_ok();
             (check, trouble, can_start)
         });
-        let mut waited = 0;
-        let done = loop {
-            if let Ok(done) = timeout(CHECK_INTERVAL, &mut running).await {
-                break done;
-            }
-            waited += 1;
-            if waited == HANG_INTERVALS {
-                publish(&context, Some(describe_hang(&context.options.data_dir)));
-            }
-        };
+        let hang =
+            || publish(&context, Some(describe_hang(DiskCondition::Unwritable, &context.options.data_dir)));
+        let done = await_check(running, hang).await;
         let Ok((returned, trouble, can_start)) = done else { return };
         check = returned;
         // A problem of the log's disk comes first, unless it is only a warning.
@@ -61,6 +57,34 @@ pub(crate) async fn watch_disk(context: Arc<NodeContext>) {
             return;
         }
     }
+}
+
+/// Waits for a check of a disk, and calls `report_hang` once if it takes too long.
+pub(super) async fn await_check<T>(
+    mut running: JoinHandle<T>,
+    report_hang: impl Fn(),
+) -> Result<T, JoinError> {
+    let mut waited = 0;
+    loop {
+        if let Ok(done) = timeout(CHECK_INTERVAL, &mut running).await {
+            return done;
+        }
+        waited += 1;
+        if waited == HANG_INTERVALS {
+            report_hang();
+        }
+    }
+}
+
+/// True if an instance here has failed and not recovered. The disk may be the cause, so it is then tested without delay.
+pub(super) fn has_failing_instance(context: &NodeContext) -> bool {
+    let reports = lock(&context.node_reports);
+    let slots = reports.last_heard(context.node_id()).into_iter().flat_map(|own| own.report.slots.values());
+    slots.filter_map(|slot| slot.instance.as_ref()).any(|it| {
+        it.phase == InstancePhase::Stopping
+            || it.health == Health::Unhealthy
+            || (it.restarts > 0 && it.phase == InstancePhase::Starting)
+    })
 }
 
 /// True if the last of the reserve should be spent on a restart. While the other voters can decide and renew this
@@ -83,12 +107,12 @@ fn publish(context: &NodeContext, trouble: Option<DiskTrouble>) {
     context.wakeups.activity.notify_one();
 }
 
-fn describe_hang(data_dir: &Path) -> DiskTrouble {
+pub(super) fn describe_hang(condition: DiskCondition, folder: &Path) -> DiskTrouble {
     DiskTrouble {
-        condition: DiskCondition::Unwritable,
+        condition,
         cause: format!(
             "its disk hangs (a write in {} has not returned for more than {HANG_INTERVALS} s)",
-            data_dir.display()
+            folder.display()
         ),
         remedy: "check the kernel's log, then repair or unfreeze that disk".to_owned(),
     }

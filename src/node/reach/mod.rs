@@ -3,6 +3,7 @@
 
 pub(super) mod address_announcement;
 pub(super) mod address_sync;
+pub(super) mod address_watch;
 mod arbiter;
 mod one_way_probe;
 mod probe;

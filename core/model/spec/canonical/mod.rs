@@ -134,7 +134,7 @@ impl ServiceSpec {
         stop.insert_if_some("isolated_grace", self.extras.isolated_grace.map(yaml_duration));
         stop.insert_if_some("linger", self.extras.linger.map(yaml_duration));
         out.insert("stop", stop.into_value());
-        out.insert("restart", restart_yaml(self.restart));
+        out.insert("restart", restart_yaml(self.restart, self.extras.move_after));
         out.insert_if_some(
             "update",
             self.extras.update.map(|policy| update_yaml(policy, self.extras.starts_first)),
@@ -283,14 +283,19 @@ fn config_yaml(config: &ConfigUse) -> YamlValue {
     out.into_value()
 }
 
-fn restart_yaml(restart: RestartPolicy) -> YamlValue {
+fn restart_yaml(restart: RestartPolicy, move_after: Option<super::MoveAfter>) -> YamlValue {
     let policy = match restart.when {
         RestartWhen::Always => "always",
         RestartWhen::OnFailure => "on_failure",
         RestartWhen::Never => "never",
     };
     let backoff = format!("{}..{}", restart.backoff_min, restart.backoff_max);
-    yaml_map([("policy", yaml_text(policy)), ("backoff", yaml_unquoted(backoff))])
+    let mut out = YamlMapBuilder::default();
+    out.insert("policy", yaml_text(policy));
+    out.insert("backoff", yaml_unquoted(backoff));
+    let failures = move_after.map(|it| it.failures().map_or_else(|| "never".to_owned(), |n| n.to_string()));
+    out.insert_if_some("move_after", failures.map(yaml_unquoted));
+    out.into_value()
 }
 
 fn update_yaml(policy: UpdatePolicy, starts_first: bool) -> YamlValue {

@@ -180,18 +180,6 @@ fn what_fails_again_and_again_on_one_node_is_tried_on_another() {
     assert_eq!(world.at("web/0"), "n1");
 }
 
-#[test]
-fn a_service_stays_with_the_data_on_its_host() {
-    let mut world = newest(&["n1", "n2"]);
-    world.deploy("name: db\nstate: {dir: data}\n");
-    world.settle();
-    for run in 0..9 {
-        world.instance_on("n1", "db/0", ends(3, run, u64::from(run) * 5));
-        world.settle();
-    }
-    assert_eq!(world.at("db/0"), "n1");
-}
-
 fn first_new_instance(world: &World) -> (NodeId, String) {
     let new = (0..3).map(|ordinal| format!("web/{ordinal}")).find(|slot| world.claim(slot).version.0 == 2);
     let slot = new.unwrap();

@@ -11,6 +11,7 @@ mod disks;
 mod ended_runs;
 mod every_node;
 mod failover;
+mod fault_moves;
 mod fencing;
 mod full_disks;
 mod holds;

@@ -89,6 +89,7 @@ impl World {
             deleted_data: BTreeMap::new(),
             disks: BTreeMap::new(),
             host_troubles: Vec::new(),
+            outages: Default::default(),
         };
         let mut world = Self {
             state: State::empty(),

@@ -6,12 +6,12 @@ use std::io::{self, ErrorKind, Write};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use quorate_host::file_modes::open_private;
+use crate::file_modes::open_private;
 use quorate_model::disk::{DiskCondition, DiskSpace, DiskTrouble, RESERVE_FILES};
-use rustix::fs::{StatVfsMountFlags, statvfs};
+use rustix::fs::{Mode, OFlags, StatVfsMountFlags, statvfs};
 use rustix::io::Errno;
 
-use crate::disk::reserve::Reserve;
+use crate::disk_reserve::Reserve;
 
 /// The interval between test writes on a healthy disk.
 const TEST_INTERVAL: Duration = Duration::from_secs(5);
@@ -22,7 +22,7 @@ const SLOW_WRITES: u32 = 3;
 const MIN_START_BYTES: u64 = 1 << 20;
 
 /// The checks of one data directory, and what they remember from one to the next.
-pub(crate) struct DiskCheck {
+pub struct DiskCheck {
     data_dir: PathBuf,
     reserve: Reserve,
     /// When a test write last succeeded quickly. `None` if the latest one did not.
@@ -31,7 +31,8 @@ pub(crate) struct DiskCheck {
 }
 
 impl DiskCheck {
-    pub(crate) fn new(data_dir: &Path) -> Self {
+    /// Checks nothing yet.
+    pub fn new(data_dir: &Path) -> Self {
         Self {
             data_dir: data_dir.to_owned(),
             reserve: Reserve::new(data_dir),
@@ -42,7 +43,7 @@ impl DiskCheck {
 
     /// Returns the disk's problem, if it has one. A full disk gets half of the reserve; the other half is kept for
     /// [`Self::make_room_to_start`]. With `must_test`, the test write is made even if it is not due.
-    pub(crate) fn run(&mut self, must_test: bool) -> Option<DiskTrouble> {
+    pub fn run(&mut self, must_test: bool) -> Option<DiskTrouble> {
         let mut shortage = match self.measure_and_refill() {
             Ok(shortage) => shortage,
             Err(error) if is_host_exhausted(&error) => None,
@@ -100,12 +101,12 @@ impl DiskCheck {
     }
 
     /// True if some of the reserve is left.
-    pub(crate) fn has_reserve(&self) -> bool {
+    pub fn has_reserve(&self) -> bool {
         self.reserve.count_missing() < RESERVE_FILES
     }
 
     /// Releases the whole reserve if the disk is full. Fails if a node could not start on this disk even so.
-    pub(crate) fn make_room_to_start(&mut self) -> Result<(), DiskTrouble> {
+    pub fn make_room_to_start(&mut self) -> Result<(), DiskTrouble> {
         let is_full = find_disk_trouble(&self.data_dir).is_some_and(|trouble| trouble.is_serious());
         if is_full || self.test_write().is_err_and(|error| is_out_of_space(&error)) {
             self.reserve.release(0);
@@ -153,8 +154,16 @@ pub fn find_disk_trouble(data_dir: &Path) -> Option<DiskTrouble> {
     }
 }
 
+/// Writes and syncs a file without a name in this folder, to see whether that returns. Errors have other checks.
+pub fn touch_disk(folder: &Path) {
+    let flags = OFlags::TMPFILE | OFlags::WRONLY | OFlags::CLOEXEC;
+    if let Ok(mut file) = rustix::fs::open(folder, flags, Mode::RUSR | Mode::WUSR).map(fs::File::from) {
+        drop(file.write_all(&[1]).and_then(|()| file.sync_data()));
+    }
+}
+
 /// Measures the file system of a folder. Fails if it is mounted read-only.
-pub(super) fn measure_disk(folder: &Path) -> io::Result<DiskSpace> {
+pub fn measure_disk(folder: &Path) -> io::Result<DiskSpace> {
     let disk = statvfs(folder)?;
     if disk.f_flag.contains(StatVfsMountFlags::RDONLY) {
         return Err(Errno::ROFS.into());
@@ -181,7 +190,7 @@ fn is_host_exhausted(error: &io::Error) -> bool {
 
 /// True if an error message names a full or read-only disk. The log store passes the system's errors on as text,
 /// and sled sometimes does so in their debug format.
-pub(crate) fn names_unwritable_disk(message: &str) -> bool {
+pub fn names_unwritable_disk(message: &str) -> bool {
     let codes = [Errno::NOSPC, Errno::DQUOT, Errno::ROFS].map(Errno::raw_os_error);
     codes.iter().any(|code| {
         message.contains(&format!("(os error {code})")) || message.contains(&format!("Os {{ code: {code},"))

@@ -6,18 +6,18 @@ use std::io::{self, Write};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
-use quorate_host::file_modes::{OWNER_ONLY, open_private};
+use crate::file_modes::{OWNER_ONLY, open_private};
 use quorate_model::disk::RESERVE_FILES;
 use rustix::fs::{FallocateFlags, fallocate};
 use rustix::io::Errno;
 
 /// The reserve of one data directory.
-pub(super) struct Reserve {
+pub(crate) struct Reserve {
     folder: PathBuf,
 }
 
 impl Reserve {
-    pub(super) fn new(data_dir: &Path) -> Self {
+    pub(crate) fn new(data_dir: &Path) -> Self {
         Self { folder: data_dir.join("reserve") }
     }
 
@@ -26,12 +26,12 @@ impl Reserve {
     }
 
     /// Counts the files that have been released, or were never created.
-    pub(super) fn count_missing(&self) -> u64 {
+    pub(crate) fn count_missing(&self) -> u64 {
         RESERVE_FILES.saturating_sub(fs::read_dir(&self.folder).map_or(0, |files| files.count() as u64))
     }
 
     /// Creates the missing files, each with this size.
-    pub(super) fn refill(&self, file_bytes: u64) -> io::Result<()> {
+    pub(crate) fn refill(&self, file_bytes: u64) -> io::Result<()> {
         // Not recursive: a data directory that was deleted must not come back empty.
         match DirBuilder::new().mode(OWNER_ONLY).create(&self.folder) {
             Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
@@ -45,7 +45,7 @@ impl Reserve {
     }
 
     /// Deletes all files but the first `kept`. Returns true if that freed anything.
-    pub(super) fn release(&self, kept: u64) -> bool {
+    pub(crate) fn release(&self, kept: u64) -> bool {
         self.paths().skip(kept as usize).filter(|path| fs::remove_file(path).is_ok()).count() > 0
     }
 }

@@ -1,0 +1,171 @@
+//! What a node learns by asking its network who has a floating address.
+//!
+//! Like the networks, the answers travel as capabilities of the process executor. They only raise alerts: the node that
+//! asks may be the one with the broken port, so nothing moves because of them.
+
+use core::fmt;
+use core::net::IpAddr;
+use core::str::FromStr;
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::networks::PREFIX;
+use crate::ids::Token;
+use crate::observation::ExecutorFact;
+
+/// A result is reported once this many rounds in a row have had it, so that a lost packet raises no alert.
+const STABLE_ROUNDS: u32 = 3;
+
+/// The Ethernet address of an interface.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct MacAddress(pub [u8; 6]);
+
+impl fmt::Display for MacAddress {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0.map(|byte| format!("{byte:02x}")).join(":"))
+    }
+}
+
+impl FromStr for MacAddress {
+    type Err = ();
+
+    fn from_str(text: &str) -> Result<Self, ()> {
+        let bytes: Option<Vec<u8>> = text.split(':').map(|byte| u8::from_str_radix(byte, 16).ok()).collect();
+        bytes.and_then(|bytes| bytes.try_into().ok()).map(Self).ok_or(())
+    }
+}
+
+/// An address that one run of an instance holds.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct WatchedAddress {
+    /// The address.
+    pub ip: IpAddr,
+    /// The token of the instance.
+    pub token: Token,
+    /// The number of the run. The address is absent between two runs.
+    pub restart: u32,
+}
+
+/// Who answered one node for an address.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct AddressSighting {
+    /// The address, and the run that held it at the time.
+    pub address: WatchedAddress,
+    /// The interfaces that answered, except those of the asking host.
+    pub answers: BTreeSet<MacAddress>,
+}
+
+/// What one node reports about its neighbours.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct NeighbourReport {
+    /// The host's own interfaces. Linux answers for an address on every interface that hears the question.
+    pub own_macs: BTreeSet<MacAddress>,
+    /// The addresses that the node could ask for.
+    pub sightings: Vec<AddressSighting>,
+}
+
+impl NeighbourReport {
+    /// Reads the report from the executors of a node. It is empty for a node before release 0.10.
+    pub fn from_report(executors: &[ExecutorFact]) -> Self {
+        let mut report = Self::default();
+        for text in
+            executors.iter().flat_map(|fact| &fact.capabilities).filter_map(|it| it.strip_prefix(PREFIX))
+        {
+            if let Some(macs) = text.strip_prefix("/own ") {
+                report.own_macs = parse_macs(macs.split(' '));
+            }
+            report.sightings.extend(text.strip_prefix("/seen ").and_then(parse_sighting));
+        }
+        report
+    }
+
+    /// The form in which the report travels. No interface has a slash in its name, and the second word is no IP address,
+    /// so earlier releases take none of these for a network.
+    pub fn to_capabilities(&self) -> Vec<String> {
+        let join =
+            |macs: &BTreeSet<MacAddress>| Vec::from_iter(macs.iter().map(ToString::to_string)).join(" ");
+        let sightings = self.sightings.iter().map(|AddressSighting { address, answers }| {
+            format!("{PREFIX}/seen {} {} {} {}", address.token, address.restart, address.ip, join(answers))
+        });
+        sightings.chain([format!("{PREFIX}/own {}", join(&self.own_macs))]).collect()
+    }
+}
+
+fn parse_macs<'a>(words: impl Iterator<Item = &'a str>) -> BTreeSet<MacAddress> {
+    words.filter_map(|word| word.parse().ok()).collect()
+}
+
+fn parse_sighting(text: &str) -> Option<AddressSighting> {
+    let mut words = text.split(' ');
+    let token = words.next()?.parse().ok()?;
+    let restart = words.next()?.parse().ok()?;
+    let ip = words.next()?.parse().ok()?;
+    Some(AddressSighting { address: WatchedAddress { ip, token, restart }, answers: parse_macs(words) })
+}
+
+/// The recent rounds of one node's probes.
+#[derive(Debug, Default)]
+pub struct ProbeHistory(BTreeMap<WatchedAddress, ProbedAddress>);
+
+#[derive(Debug, Default)]
+struct ProbedAddress {
+    latest: BTreeSet<MacAddress>,
+    equal_rounds: u32,
+    stable: Option<BTreeSet<MacAddress>>,
+}
+
+impl ProbeHistory {
+    /// Adds a round, and forgets the addresses that it lacks. Returns the results that are stable enough to report.
+    pub fn record_round(&mut self, round: Vec<AddressSighting>) -> Vec<AddressSighting> {
+        let mut earlier = std::mem::take(&mut self.0);
+        for AddressSighting { address, answers } in round {
+            let mut probed = earlier.remove(&address).unwrap_or_default();
+            probed.equal_rounds =
+                if probed.latest == answers { probed.equal_rounds.saturating_add(1) } else { 1 };
+            if probed.equal_rounds >= STABLE_ROUNDS {
+                probed.stable = Some(answers.clone());
+            }
+            probed.latest = answers;
+            self.0.insert(address, probed);
+        }
+        let stable = self.0.iter().filter_map(|(address, probed)| Some((*address, probed.stable.clone()?)));
+        stable.map(|(address, answers)| AddressSighting { address, answers }).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::address::HostNetworks;
+    use crate::spec::ExecutorKind;
+
+    fn sighting(restart: u32, answers: &[u8]) -> AddressSighting {
+        let address =
+            WatchedAddress { ip: "fd00::50".parse().unwrap(), token: "1.7".parse().unwrap(), restart };
+        AddressSighting { address, answers: answers.iter().map(|byte| MacAddress([*byte; 6])).collect() }
+    }
+
+    #[test]
+    fn a_report_reads_back_and_is_not_taken_for_a_network() {
+        let own_macs = [MacAddress([0xab; 6])].into();
+        let report = NeighbourReport { own_macs, sightings: vec![sighting(0, &[]), sighting(24, &[1, 2])] };
+        let capabilities = [report.to_capabilities(), HostNetworks::default().to_capabilities()].concat();
+        let facts = [ExecutorFact {
+            kind: ExecutorKind::Process,
+            version: String::new(),
+            capabilities,
+            unavailable: None,
+        }];
+        assert_eq!(NeighbourReport::from_report(&facts), report);
+        assert_eq!(HostNetworks::from_report(&facts), Some(HostNetworks::default()));
+    }
+
+    #[test]
+    fn only_three_equal_rounds_of_one_run_change_the_result() {
+        let mut history = ProbeHistory::default();
+        let rounds: [&[u8]; 9] = [&[1], &[1], &[1], &[], &[], &[1], &[], &[], &[]];
+        let counts = rounds
+            .map(|answers| history.record_round(vec![sighting(0, answers)]).pop().map(|it| it.answers.len()));
+        assert_eq!(counts, [None, None, Some(1), Some(1), Some(1), Some(1), Some(1), Some(1), Some(0)]);
+        assert_eq!(history.record_round(vec![sighting(1, &[])]), []);
+    }
+}

@@ -1,0 +1,474 @@
+//! Moves an instance away from a node on which it fails, or explains why it stays. `place_faults` finds the causes.
+//!
+//! The move must not be worse than the fault:
+//! - Nothing starts elsewhere before the stop is proven, because these are ordinary stops and migrations.
+//! - Data and companions go along. They are copied while the instance is still in place, and the migration ends if the
+//!   instance recovers before the switchover.
+//! - An instance that fails on other nodes too stops moving.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quorate_model::data::MaxLoss;
+use quorate_model::ids::{NodeId, ServiceName, SlotId};
+use quorate_model::level::FeatureLevel;
+use quorate_model::observation::{ExitKind, RunEnd};
+use quorate_model::spec::{DEFAULT_MIN_UPTIME, MoveAfter, Workload};
+use quorate_model::units::Millis;
+use quorate_state::command::{Command, OperationStep, RunVerdict};
+use quorate_state::plan_report::{Subject, WaitCause};
+use quorate_state::{
+    Claim, MigrationRecord, Operation, OperationKind, OperationResult, ServiceRecord, limits,
+};
+
+use crate::addresses::{explain_configured_address, explain_unfit_network};
+use crate::context::{PlanContext, is_failing};
+use crate::holds::explain_held_move;
+use crate::place_faults::{DUE, FaultCause, MoveTime, PlaceFault, find_fault};
+use crate::placement::{PlacementRequest, choose_node};
+use crate::relations::node_filter::list_companions;
+use crate::relations::start_order::explain_unmet;
+use crate::relations::stop_order::stop_dependants;
+use crate::standby_failover::find_expected_standby;
+use crate::surplus_claims::stop_claim;
+
+/// An instance stays once it has failed on this many other nodes. State remembers no more than that.
+const MAX_FAILED_NODES: usize = limits::FAILING_NODES - 1;
+/// The same for an instance whose moves copy data or interrupt its companions.
+const MAX_FAILED_NODES_WITH_CARGO: usize = 2;
+/// After this many failed migrations from one node within `FAILED_MOVES_SPAN`, the next attempt is left to an operator.
+const MAX_FAILED_MOVES: usize = 3;
+const FAILED_MOVES_SPAN: Millis = Millis(30 * 60_000);
+/// More concurrent copies from one node would only slow one another down.
+const MAX_MOVES_FROM_NODE: usize = 8;
+
+/// An instance on its node.
+#[derive(Clone, Copy)]
+pub(super) struct PlacedInstance<'a> {
+    pub slot: &'a SlotId,
+    pub service: &'a ServiceRecord,
+    pub claim: &'a Claim,
+}
+
+/// How an instance leaves its node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum MoveKind {
+    /// It has nothing to take along, so it is stopped and placed again.
+    Stop,
+    Migrate,
+    /// Its node cannot acknowledge a stop. Ordering one ends the node's lease, and the instance fails over.
+    GiveUpLease,
+}
+
+/// Why an instance does not move.
+enum MoveObstacle {
+    /// Something else is in progress, and has its own explanation.
+    Busy,
+    /// The reason, with the way out.
+    Lasting(String),
+}
+
+use MoveObstacle::{Busy, Lasting};
+
+/// For each service that was looked at: the nodes with an instance that fails, and those with one that does not.
+type SiblingHealth<'a> = BTreeMap<&'a ServiceName, [BTreeSet<&'a NodeId>; 2]>;
+
+pub(super) fn move_failing_instances(ctx: &mut PlanContext<'_>) {
+    let mut siblings = SiblingHealth::new();
+    for (slot, record) in ctx.open_records() {
+        let Some(service) = ctx.service_record(&slot.service) else { continue };
+        // Jobs have their retries, members their elections, and an address holder follows its service.
+        if service.is_job()
+            || service.spec.has_primary()
+            || service.spec.extras.address_of.is_some()
+            || !ctx.is_wanted(slot)
+        {
+            continue;
+        }
+        for claim in &record.claims {
+            let is_heard = ctx.is_alive(&claim.node) && ctx.state.is_claim_active(claim);
+            if is_heard && let Some(fault) = find_fault(ctx, slot, service, claim) {
+                handle_fault(ctx, PlacedInstance { slot, service, claim }, &fault, &mut siblings);
+            }
+        }
+    }
+}
+
+fn handle_fault<'a>(
+    ctx: &mut PlanContext<'a>,
+    failing: PlacedInstance<'a>,
+    fault: &PlaceFault<'_>,
+    siblings: &mut SiblingHealth<'a>,
+) {
+    let node = &failing.claim.node;
+    let subject = || Subject::Slot(failing.slot.clone());
+    let Some(mover) = find_mover(ctx, failing) else { return };
+    let way = check_not_shared(ctx, failing, mover, &fault.cause, siblings)
+        .and_then(|()| choose_move(ctx, failing, mover, Some(&fault.cause)));
+    // A client cannot tell a flap from a dead link, and without data the move costs less than the wait.
+    let is_cheap = matches!(fault.cause, FaultCause::Link(_))
+        && failing.service.spec.extras.move_after.is_none()
+        && !has_data(ctx, mover.service);
+    let with = if mover.slot == failing.slot { String::new() } else { format!(" with {}", mover.slot) };
+    match (way, if is_cheap { DUE } else { fault.time }) {
+        (Ok(kind), DUE) => begin_move(ctx, failing, mover, &fault.cause, kind),
+        (Ok(_), MoveTime::After(left)) => {
+            let detail = format!(
+                "{}; it will move{with} to another node unless it recovers first",
+                fault.cause.describe(node)
+            );
+            ctx.report_waiting(subject(), WaitCause::Other { detail }, Some(left));
+        }
+        (Err(Lasting(why)), time)
+            if time == DUE
+                || time == MoveTime::Never
+                || !matches!(fault.cause, FaultCause::FailedRuns(_)) =>
+        {
+            let detail = format!("{} stays on {node}{with}, because {why}", failing.slot);
+            ctx.report_waiting(subject(), WaitCause::Operator { detail }, None);
+        }
+        (Ok(_), MoveTime::Never) | (Err(_), _) => {}
+    }
+}
+
+/// The instance that has to move so that the failing one can: itself, or the one that it runs with.
+fn find_mover<'a>(ctx: &PlanContext<'a>, failing: PlacedInstance<'a>) -> Option<PlacedInstance<'a>> {
+    let mut mover = failing;
+    while let Some(carrier) = ctx.state.find_carrier(&mover.slot.service) {
+        if choose_node(ctx, &request_elsewhere(ctx, mover)).is_ok() {
+            break;
+        }
+        let (slot, claim) = ctx.state.claims_of(carrier).find(|(_, its)| its.node == failing.claim.node)?;
+        mover = PlacedInstance { slot, service: ctx.service_record(carrier)?, claim };
+    }
+    Some(mover)
+}
+
+fn request_elsewhere<'a>(ctx: &PlanContext<'_>, mover: PlacedInstance<'a>) -> PlacementRequest<'a> {
+    PlacementRequest {
+        excluded_node: Some(&mover.claim.node),
+        ..PlacementRequest::moving(ctx.state, mover.slot, &mover.service.spec)
+    }
+}
+
+fn list_group<'a>(ctx: &'a PlanContext<'_>, service: &'a ServiceRecord) -> Vec<&'a ServiceRecord> {
+    std::iter::once(service).chain(list_companions(ctx.state, &service.spec.name)).collect()
+}
+
+fn has_data(ctx: &PlanContext<'_>, service: &ServiceRecord) -> bool {
+    list_group(ctx, service).iter().any(|member| member.spec.state_dir.is_some())
+}
+
+/// Checks that failed runs point at the node, and not at the service's version or at something that it depends on.
+fn check_not_shared<'a>(
+    ctx: &PlanContext<'a>,
+    failing: PlacedInstance<'a>,
+    mover: PlacedInstance<'a>,
+    cause: &FaultCause<'_>,
+    siblings: &mut SiblingHealth<'a>,
+) -> Result<(), MoveObstacle> {
+    if !matches!(cause, FaultCause::FailedRuns(_)) {
+        return Ok(());
+    }
+    let PlacedInstance { slot, claim, .. } = failing;
+    let [failing_nodes, working_nodes] = siblings.entry(&slot.service).or_insert_with(|| {
+        let mut nodes = [BTreeSet::new(), BTreeSet::new()];
+        for (other, its) in ctx.state.claims_of(&slot.service).filter(|(_, its)| its.version == claim.version)
+        {
+            if ctx.is_healthy(other, its) {
+                nodes[1].insert(&its.node);
+            } else if ctx.reported_instance(other, its).is_some_and(is_failing) {
+                nodes[0].insert(&its.node);
+            }
+        }
+        nodes
+    });
+    let has_other = |nodes: &BTreeSet<&NodeId>| nodes.iter().any(|node| **node != claim.node);
+    // The rollout judges a new version, and asks `can_go_elsewhere` whether to wait for a move.
+    if ctx.state.running_rollout(&slot.service).is_some()
+        && !(has_other(working_nodes) && can_go_elsewhere(ctx, failing))
+    {
+        return Err(Busy);
+    }
+    if has_other(failing_nodes) && !has_other(working_nodes) {
+        return Err(Lasting(format!(
+            "{} fails on its other nodes too, so the cause is probably not the node; see quorate logs {slot}",
+            slot.service
+        )));
+    }
+    if mover.slot != slot && mover.claim.since < failing.service.changed && has_never_run(ctx, failing) {
+        return Err(Lasting(format!(
+            "it has failed since it was deployed, and a move would interrupt {0}; to move both: quorate migrate {0}",
+            mover.slot
+        )));
+    }
+    Ok(())
+}
+
+/// True if this is the slot's first instance, and each of its runs has exited at once.
+fn has_never_run(ctx: &PlanContext<'_>, PlacedInstance { slot, claim, .. }: PlacedInstance<'_>) -> bool {
+    ctx.state.slots.get(slot).is_some_and(|record| record.last_ended.is_none())
+        && ctx.state.current_runs(slot).is_some_and(|runs| {
+            !matches!(&runs.end, RunEnd::Exited(reason) if reason.kind == ExitKind::Unhealthy)
+                && runs.alike_since.0.abs_diff(claim.granted_at.0) < DEFAULT_MIN_UPTIME.0
+        })
+}
+
+/// True if the instance has nothing to take along, and fits on a node where it has not failed recently.
+pub(super) fn can_go_elsewhere(ctx: &PlanContext<'_>, failing: PlacedInstance<'_>) -> bool {
+    failing.claim.version == failing.service.version
+        && !failing.service.spec.has_primary()
+        && matches!(choose_move(ctx, failing, failing, None), Ok(MoveKind::Stop))
+}
+
+/// Decides how `mover` can leave its node. Without a `cause`, the failing instance is judged as one with failed runs.
+fn choose_move(
+    ctx: &PlanContext<'_>,
+    failing: PlacedInstance<'_>,
+    mover: PlacedInstance<'_>,
+    cause: Option<&FaultCause<'_>>,
+) -> Result<MoveKind, MoveObstacle> {
+    let PlacedInstance { slot, service, claim } = mover;
+    let is_busy = |it: PlacedInstance<'_>| {
+        ctx.is_stopping(it.slot, it.claim)
+            || ctx.is_ending(it.slot, it.claim)
+            || ctx.is_moving(it.slot)
+            || ctx.has_used_token(it.slot)
+    };
+    let is_settled = ctx.has_current_report(&claim.node)
+        && ctx.check_usable(&claim.node).is_ok()
+        && !ctx.is_shutting_down(&claim.node)
+        && ctx.state.open_recovery().is_none();
+    if !is_settled || is_busy(mover) || is_busy(failing) || !ctx.is_wanted(slot) {
+        return Err(Busy);
+    }
+    if let Some(hold) = explain_held_move(ctx.state, &slot.service) {
+        return Err(if ctx.state.is_held(&failing.slot.service) { Busy } else { Lasting(hold.to_string()) });
+    }
+    let group = list_group(ctx, service);
+    group.iter().try_for_each(|member| check_may_leave(ctx, member, mover, cause))?;
+    let is_disk_lost = matches!(cause, Some(FaultCause::Disk(trouble)) if trouble.is_unwritable());
+    let kind = match is_disk_lost {
+        true => MoveKind::GiveUpLease,
+        false if group.len() > 1 || service.spec.state_dir.is_some() => MoveKind::Migrate,
+        false => MoveKind::Stop,
+    };
+    check_target(ctx, mover, cause, kind)?;
+    match kind {
+        MoveKind::Stop => {}
+        MoveKind::Migrate => check_migration(ctx, mover)?,
+        MoveKind::GiveUpLease => check_standbys(ctx, &group, &claim.node)?,
+    }
+    Ok(kind)
+}
+
+/// Checks that nothing in the file of a service ties it to the node.
+fn check_may_leave(
+    ctx: &PlanContext<'_>,
+    member: &ServiceRecord,
+    mover: PlacedInstance<'_>,
+    cause: Option<&FaultCause<'_>>,
+) -> Result<(), MoveObstacle> {
+    let PlacedInstance { slot, claim, .. } = mover;
+    let spec = &member.spec;
+    let name = &spec.name;
+    if spec.is_on_every_node() {
+        return Err(Busy);
+    }
+    if spec.has_primary() {
+        return Err(Lasting(format!(
+            "{name} has a primary, and its members move only on request: quorate migrate {slot}"
+        )));
+    }
+    if spec.extras.move_after == Some(MoveAfter::NEVER) {
+        return Err(Lasting(format!(
+            "{name} has restart.move_after: never; to move it: quorate migrate {slot}"
+        )));
+    }
+    let has_used_disk = matches!(spec.workload, Workload::Machine(_))
+        && ctx.reported_instance(slot, claim).is_none_or(quorate_model::observation::InstanceReport::has_run);
+    // Quorate cannot tell whether such a folder is shared. A file with an address or with the key says that it may move.
+    let is_meant_to_move = spec.extras.move_after.is_some() || matches!(cause, Some(FaultCause::Link(_)));
+    if (spec.writes_to_host_folder() || has_used_disk) && !is_meant_to_move {
+        return Err(Lasting(format!(
+            "what {name} has written to its host would stay behind; to move it anyway: quorate migrate {slot}, or set \
+             restart.move_after"
+        )));
+    }
+    Ok(())
+}
+
+/// Checks that another node can take the instance, and is worth a try.
+fn check_target(
+    ctx: &PlanContext<'_>,
+    mover: PlacedInstance<'_>,
+    cause: Option<&FaultCause<'_>>,
+    kind: MoveKind,
+) -> Result<(), MoveObstacle> {
+    let PlacedInstance { slot, service, claim } = mover;
+    let target = choose_node(ctx, &request_elsewhere(ctx, mover)).map_err(|refusals| {
+        let others = refusals.iter().filter(|(node, _)| *node != claim.node).take(3);
+        let reasons: Vec<String> = others.map(|(node, refusal)| format!("{node} ({refusal})")).collect();
+        // The only node of a cluster needs no such explanation.
+        if reasons.is_empty() {
+            Busy
+        } else {
+            Lasting(format!("no other node can take it: {}", reasons.join(", ")))
+        }
+    })?;
+    let unmet = explain_unmet(ctx, &service.spec, &target.node).map(|cause| cause.to_string());
+    if let Some(why) = unmet.or_else(|| explain_configured_address(ctx, &service.spec)) {
+        return Err(Lasting(format!("it could not start on another node either: {why}")));
+    }
+    // A node with any of the other faults is refused by placement, so those moves cannot go round in a circle.
+    let may_be_its_own_fault = match cause {
+        Some(FaultCause::FailedRuns(runs)) => !runs.has_worked,
+        Some(FaultCause::Disk(_)) | None => true,
+        Some(FaultCause::Link(_) | FaultCause::Executor(..)) => false,
+    };
+    let mut failed = ctx.list_failed_nodes(slot);
+    failed.remove(&claim.node);
+    let most = if kind == MoveKind::Stop { MAX_FAILED_NODES } else { MAX_FAILED_NODES_WITH_CARGO };
+    if may_be_its_own_fault
+        && kind != MoveKind::GiveUpLease
+        && (failed.contains(&target.node) || failed.len() >= most)
+    {
+        let names = Vec::from_iter(failed.iter().map(|node| node.as_str())).join(", ");
+        return Err(Lasting(format!(
+            "it has also failed on {names}, so the cause is probably not the node; see quorate logs {slot}, or try \
+             another node again: quorate migrate {slot}"
+        )));
+    }
+    Ok(())
+}
+
+fn check_migration(ctx: &PlanContext<'_>, mover: PlacedInstance<'_>) -> Result<(), MoveObstacle> {
+    let PlacedInstance { slot, service, claim } = mover;
+    let has_choice = ctx.state.data.get(slot).is_some_and(|data| data.choice.is_some());
+    if has_choice || ctx.pending_data(slot).is_some() || ctx.find_data_failure(slot).is_some() {
+        return Err(Busy);
+    }
+    if ctx.is_held_back(slot, claim) {
+        return Err(Lasting(crate::migration::describe_held_back(ctx, slot, claim, service)));
+    }
+    if let Some(why) = ctx.explain_immovable_data(slot) {
+        return Err(Lasting(why));
+    }
+    let now = ctx.state.events.last().map(|event| event.at).unwrap_or_default();
+    let mut in_flight = ctx.planned_moves.len();
+    let mut failures = 0;
+    for (id, operation) in ctx.state.operations.iter() {
+        let OperationKind::Migration(record) = &operation.kind else { continue };
+        if record.source != claim.node || !is_fault_move(ctx, operation, record) {
+            continue;
+        }
+        in_flight += usize::from(operation.ended.is_none());
+        let Some(end) = operation
+            .ended
+            .as_ref()
+            .filter(|end| record.slot == *slot && end.at.0.abs_diff(now.0) < FAILED_MOVES_SPAN.0)
+        else {
+            continue;
+        };
+        failures +=
+            usize::from(matches!(end.result, OperationResult::Failed(_) | OperationResult::RolledBack(_)));
+        if operation.cancelling || failures >= MAX_FAILED_MOVES {
+            let what = if operation.cancelling {
+                "an operator has cancelled its move"
+            } else {
+                "its moves keep failing"
+            };
+            return Err(Lasting(format!(
+                "{what}; see quorate why operation/{id}, and try again: quorate migrate {slot}"
+            )));
+        }
+    }
+    let is_full = ctx.running_operations().count() + ctx.planned_moves.len() >= limits::OPERATIONS;
+    if in_flight >= MAX_MOVES_FROM_NODE || is_full { Err(Busy) } else { Ok(()) }
+}
+
+/// Checks that the data on a node that cannot write may be replaced by a copy.
+fn check_standbys(
+    ctx: &PlanContext<'_>,
+    group: &[&ServiceRecord],
+    node: &NodeId,
+) -> Result<(), MoveObstacle> {
+    let with_data = group.iter().filter(|member| member.spec.state_dir.is_some());
+    let mut here = with_data
+        .flat_map(|member| ctx.state.claims_of(&member.spec.name))
+        .filter(|(_, its)| its.node == *node);
+    let is_tied = |slot: &SlotId| {
+        ctx.state.max_loss_of(&slot.service) != MaxLoss::All && find_expected_standby(ctx, slot).is_none()
+    };
+    here.find(|(slot, _)| is_tied(slot)).map_or(Ok(()), |(slot, _)| {
+        Err(Lasting(format!(
+            "that disk has the newest data of {slot}, and no standby copy is within state.max_loss; repair the disk, or \
+             see the choices: quorate state {slot}"
+        )))
+    })
+}
+
+fn begin_move(
+    ctx: &mut PlanContext<'_>,
+    failing: PlacedInstance<'_>,
+    mover: PlacedInstance<'_>,
+    cause: &FaultCause<'_>,
+    kind: MoveKind,
+) {
+    let PlacedInstance { slot, claim, .. } = mover;
+    if kind == MoveKind::Stop
+        && let Some(wait) = stop_dependants(ctx, slot, claim)
+    {
+        return ctx.report_waiting(Subject::Slot(slot.clone()), wait, None);
+    }
+    if let FaultCause::FailedRuns(runs) = cause {
+        crate::ended_runs::push_run_end(ctx, failing, &runs.last, runs.count, RunVerdict::LeavesNode);
+    }
+    if kind == MoveKind::Migrate {
+        ctx.planned_moves.insert(slot.clone());
+        return ctx.push_command(Command::Migrate { slot: slot.clone(), to: None, parent: None });
+    }
+    let why = cause.describe(&claim.node);
+    let because = if matches!(cause, FaultCause::FailedRuns(_)) {
+        format!("{why}: another node tries it")
+    } else {
+        why
+    };
+    stop_claim(ctx, slot, claim, because);
+}
+
+/// True if the planner began this migration because of a fault. Its other migrations belong to a drain or a shutdown, name
+/// their target, or move only data.
+pub(super) fn is_fault_move(ctx: &PlanContext<'_>, operation: &Operation, record: &MigrationRecord) -> bool {
+    operation.is_automatic()
+        && record.parent.is_none()
+        && record.wanted_target.is_none()
+        && !record.moves_only_data()
+        && !ctx.is_shutting_down(&record.source)
+}
+
+/// True if the service and its companions work on the node again. A companion that was stopped for the move does not.
+pub(super) fn has_recovered(ctx: &PlanContext<'_>, service: &ServiceRecord, node: &NodeId) -> bool {
+    let works = |member: &ServiceRecord, slot: &SlotId| {
+        let claims = ctx.slot_claims(slot);
+        let is_fine = |claim: &Claim| {
+            let spec = member.spec_of(claim.version);
+            ctx.is_healthy(slot, claim)
+                && (!spec.holds_addresses() || explain_unfit_network(ctx, spec, node).is_none())
+        };
+        !claims.is_empty() && claims.iter().filter(|claim| claim.node == *node).all(is_fine)
+    };
+    let members = list_group(ctx, service).into_iter().filter(|member| !member.is_job());
+    members.into_iter().all(|member| {
+        ctx.state.replica_slots(member).all(|slot| !ctx.is_wanted(&slot) || works(member, &slot))
+    })
+}
+
+/// The step that ends a migration whose cause is gone. Below its level, such a migration can only be marked as failed.
+pub(super) fn choose_release_step(ctx: &PlanContext<'_>, record: &MigrationRecord) -> OperationStep {
+    if ctx.state.level >= FeatureLevel::FAULT_MOVES {
+        return OperationStep::Finish;
+    }
+    OperationStep::Fail {
+        because: format!("it is not needed any more: {} can stay on {}", record.slot, record.source),
+    }
+}

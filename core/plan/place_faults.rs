@@ -1,0 +1,198 @@
+//! Finds the instances that may be failing because of the node they are on, and says how long that is tolerated.
+//!
+//! Hosts seldom die. More often one thing on them breaks, and the node still holds its lease. `fault_moves` treats all such
+//! causes alike.
+
+use quorate_model::disk::{DiskCondition, DiskTrouble};
+use quorate_model::ids::{NodeId, SlotId};
+use quorate_model::level::FeatureLevel;
+use quorate_model::observation::{ExitKind, Health, InstancePhase, InstanceReport, RunEnd, Unavailable};
+use quorate_model::spec::{ExecutorKind, MoveAfter, ServiceSpec};
+use quorate_model::units::{BootMs, Millis};
+use quorate_state::{Claim, ServiceRecord};
+
+use crate::addresses::explain_unfit_network;
+use crate::context::PlanContext;
+use crate::ended_runs::ReportedEnd;
+
+/// After a failed health check, the restart gets this long to become healthy, unless the file names a start period.
+const RESTART_PATIENCE: Millis = Millis(10_000);
+
+/// What is wrong with an instance on its node.
+pub(super) enum FaultCause<'a> {
+    /// Its address is of no use there, for this reason.
+    Link(String),
+    Executor(ExecutorKind, &'a Unavailable),
+    Disk(&'a DiskTrouble),
+    /// Its runs end, do not start, or fail their health check.
+    FailedRuns(FailedRuns),
+}
+
+pub(super) struct FailedRuns {
+    pub last: ReportedEnd,
+    /// The failures in a row on this node.
+    pub count: u32,
+    /// True if the instance has just been working here, so that its earlier failures elsewhere say nothing about this one.
+    pub has_worked: bool,
+}
+
+/// When a fault makes the instance move.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum MoveTime {
+    /// After this time, which is zero if the move is due.
+    After(Millis),
+    Never,
+}
+
+pub(super) const DUE: MoveTime = MoveTime::After(Millis(0));
+
+pub(super) struct PlaceFault<'a> {
+    pub cause: FaultCause<'a>,
+    pub time: MoveTime,
+}
+
+impl FaultCause<'_> {
+    pub fn describe(&self, node: &NodeId) -> String {
+        match self {
+            Self::Link(why) => format!("its address does not work on {node}: {why}"),
+            Self::Executor(kind, unavailable) => {
+                format!("{kind} is unavailable on {node}: {}", unavailable.why)
+            }
+            Self::Disk(trouble) => trouble.describe(node),
+            Self::FailedRuns(FailedRuns { last, count: ..=1, .. }) => format!("it {} on {node}", last.end),
+            Self::FailedRuns(FailedRuns { last, count, .. }) => {
+                format!("it {} on {node}, {count} times in a row", last.end)
+            }
+        }
+    }
+}
+
+/// The fault of a claim's instance, if it has one. A fault of the host comes first, because it explains failed runs.
+pub(super) fn find_fault<'a>(
+    ctx: &PlanContext<'a>,
+    slot: &SlotId,
+    service: &ServiceRecord,
+    claim: &Claim,
+) -> Option<PlaceFault<'a>> {
+    let spec = service.spec_of(claim.version);
+    let move_after = service.spec.extras.move_after;
+    if let Some(fault) = find_link_fault(ctx, spec, move_after, &claim.node) {
+        return Some(fault);
+    }
+    let instance = ctx.reported_instance(slot, claim);
+    if instance.is_some_and(InstanceReport::is_healthy) {
+        return None;
+    }
+    // A program that runs needs no engine, and a start that is in progress notices an outage by itself.
+    let is_on_its_way = instance.is_some_and(|it| {
+        matches!(it.phase, InstancePhase::Starting | InstancePhase::Running) && it.health != Health::Unhealthy
+    });
+    if !is_on_its_way && let Some(fault) = find_executor_fault(ctx, spec, move_after, &claim.node) {
+        return Some(fault);
+    }
+    let instance = instance?;
+    let has_failed = !is_on_its_way || instance.restarts > 0;
+    let is_needed = |trouble: &&DiskTrouble| {
+        trouble.is_unwritable()
+            || (trouble.condition == DiskCondition::NoStateDisk && spec.state_dir.is_some())
+    };
+    if let Some(trouble) = ctx.observed.disks.get(&claim.node).filter(|it| has_failed && is_needed(it)) {
+        // The node has already waited before it reported its disk.
+        let time = if move_after == Some(MoveAfter::NEVER) { MoveTime::Never } else { DUE };
+        return Some(PlaceFault { cause: FaultCause::Disk(trouble), time });
+    }
+    find_failed_runs(ctx, slot, service, claim, instance)
+}
+
+/// The fault that keeps a slot without an instance from starting on this node.
+pub(super) fn find_outage<'a>(
+    ctx: &PlanContext<'a>,
+    spec: &ServiceSpec,
+    node: &NodeId,
+) -> Option<PlaceFault<'a>> {
+    let move_after = spec.extras.move_after;
+    find_link_fault(ctx, spec, move_after, node).or_else(|| find_executor_fault(ctx, spec, move_after, node))
+}
+
+fn find_link_fault<'a>(
+    ctx: &PlanContext<'a>,
+    spec: &ServiceSpec,
+    move_after: Option<MoveAfter>,
+    node: &NodeId,
+) -> Option<PlaceFault<'a>> {
+    let why = spec.holds_addresses().then(|| explain_unfit_network(ctx, spec, node))??;
+    let since = ctx.observed.outages.network_failed_at(node, spec.held_addresses());
+    Some(PlaceFault { cause: FaultCause::Link(why), time: time_outage(ctx, move_after, node, since) })
+}
+
+fn find_executor_fault<'a>(
+    ctx: &PlanContext<'a>,
+    spec: &ServiceSpec,
+    move_after: Option<MoveAfter>,
+    node: &NodeId,
+) -> Option<PlaceFault<'a>> {
+    let kind = spec.workload.executor_kind();
+    let unavailable = ctx.last_contact(node)?.report.explain_unavailable(kind)?;
+    let time = time_outage(ctx, move_after, node, ctx.observed.outages.executor_failed_at(node, kind));
+    Some(PlaceFault { cause: FaultCause::Executor(kind, unavailable), time })
+}
+
+/// An outage counts at the earliest from this leader's election and from the node's return. After a boot, an engine or a
+/// link often comes up later than the node.
+fn time_outage(
+    ctx: &PlanContext<'_>,
+    move_after: Option<MoveAfter>,
+    node: &NodeId,
+    seen: Option<BootMs>,
+) -> MoveTime {
+    let since = [seen, ctx.observed.raft.leading_since, ctx.observed.known_since.get(node).copied()];
+    let lasted = ctx.observed.now.duration_since(since.into_iter().flatten().max().unwrap_or_default());
+    move_after
+        .unwrap_or(MoveAfter::DEFAULT)
+        .patience()
+        .map_or(MoveTime::Never, |it| MoveTime::After(it - lasted))
+}
+
+fn find_failed_runs<'a>(
+    ctx: &PlanContext<'a>,
+    slot: &SlotId,
+    service: &ServiceRecord,
+    claim: &Claim,
+    instance: &InstanceReport,
+) -> Option<PlaceFault<'a>> {
+    // Without a record of the nodes that were tried, the moves would never end.
+    if ctx.state.level < FeatureLevel::RUN_ENDS || claim.version != service.version {
+        return None;
+    }
+    let spec = &*service.spec;
+    let last =
+        ReportedEnd::from_failed_check(instance, spec).or_else(|| ReportedEnd::from_report(instance))?;
+    if last.is_kill() || !last.end.should_restart(spec.restart.when) {
+        return None;
+    }
+    let count = last.count_failures(ctx.state.current_runs(slot), claim, spec);
+    let move_after = spec.extras.move_after;
+    let mut has_worked = last.was_long(spec);
+    let time = if count >= move_after.and_then(MoveAfter::failures).or(MoveAfter::DEFAULT.failures())? {
+        if move_after == Some(MoveAfter::NEVER) { MoveTime::Never } else { DUE }
+    } else {
+        let left = time_restart(spec, instance, &last).filter(|_| move_after.is_none())?;
+        has_worked |= last.had_passed_check(spec);
+        MoveTime::After(left)
+    };
+    Some(PlaceFault { cause: FaultCause::FailedRuns(FailedRuns { last, count, has_worked }), time })
+}
+
+/// The time that is left for a restart after a failed health check to pass that check. Waiting for more failures would take
+/// a whole start period for each.
+fn time_restart(spec: &ServiceSpec, instance: &InstanceReport, last: &ReportedEnd) -> Option<Millis> {
+    let is_restart = matches!(&last.end, RunEnd::Exited(reason) if reason.kind == ExitKind::Unhealthy)
+        && instance.phase == InstancePhase::Running
+        && instance.health == Health::Starting;
+    let named = spec.health.as_ref().and_then(|check| check.start_period);
+    // The check may already pass while the instance waits for its minimum uptime.
+    let uptime = spec.extras.min_uptime.map_or(Millis(0), |it| it + MoveAfter::FAILURE_PERIOD);
+    let patience =
+        named.unwrap_or_default().max(RESTART_PATIENCE).max(uptime) + spec.extras.hooks.max_time_before();
+    is_restart.then(|| patience - instance.phase_age)
+}

@@ -1,0 +1,82 @@
+//! Tests when an instance leaves a node that is alive, and when it stays.
+
+use std::collections::BTreeMap;
+
+use quorate_model::observation::Unavailable;
+use quorate_model::spec::ExecutorKind;
+use quorate_state::command::Command;
+
+use crate::ended_runs::ends;
+use crate::world::World;
+
+const NODES: [&str; 3] = ["n1", "n2", "n3"];
+
+fn deployed(text: &str) -> World {
+    let mut world = World::of_this_release(&NODES);
+    world.deploy(text);
+    world.settle();
+    world
+}
+
+fn crash(world: &mut World, slot: &str, times: u32) {
+    let node = world.at(slot);
+    for run in 0..times {
+        world.instance_on(&node, slot, ends(3, run, u64::from(run) * 5));
+        world.settle();
+    }
+}
+
+#[track_caller]
+fn assert_waits_with(world: &World, slot: &str, words: &str) {
+    let causes = Vec::from_iter(world.waits(slot).iter().map(ToString::to_string));
+    assert!(causes.iter().any(|cause| cause.contains(words)), "{causes:?}");
+}
+
+#[test]
+fn the_key_sets_how_many_failures_a_move_takes() {
+    let mut world = deployed("name: web\nrestart: {move_after: 1}\n");
+    crash(&mut world, "web/0", 1);
+    assert_eq!(world.at("web/0"), "n2");
+
+    let mut world = deployed("name: web\nrestart: {move_after: never}\n");
+    crash(&mut world, "web/0", 9);
+    assert_eq!(world.at("web/0"), "n1");
+    assert_waits_with(&world, "web/0", "quorate migrate web/0");
+}
+
+#[test]
+fn a_service_with_data_migrates_and_stays_once_it_has_failed_everywhere() {
+    let mut world = deployed("name: db\nstate: {dir: data}\n");
+    for next in ["n2", "n3", "n3"] {
+        crash(&mut world, "db/0", 5);
+        assert_eq!(world.at("db/0"), next);
+    }
+    assert_eq!(world.log.iter().filter(|command| matches!(command, Command::Migrate { .. })).count(), 2);
+    assert_waits_with(&world, "db/0", "it has also failed on n1, n2");
+}
+
+#[test]
+fn a_stopped_engine_moves_only_what_does_not_run() {
+    let mut world = deployed("name: web\n");
+    let stopped = Unavailable { why: "it is stopped".to_owned(), remedy: "start it".to_owned() };
+    world.executor("n1", ExecutorKind::Process, Some(stopped));
+    world.pass(20_000);
+    world.settle();
+    assert_eq!(world.at("web/0"), "n1");
+    crash(&mut world, "web/0", 1);
+    assert_eq!(world.at("web/0"), "n2");
+}
+
+#[test]
+fn instances_that_reserve_nothing_spread_over_unequally_reserved_nodes() {
+    let mut world = deployed("name: big\nresources: {cpu: 0.5}\n");
+    for number in 0..29 {
+        world.deploy(&format!("name: small{number}\nresources: {{cpu: 0, memory_mib: 0}}\n"));
+    }
+    world.settle();
+    let mut counts = BTreeMap::<String, u32>::new();
+    for (slot, _) in world.state.slots.iter() {
+        *counts.entry(world.at(&slot.to_string())).or_default() += 1;
+    }
+    assert_eq!(Vec::from_iter(counts.into_values()), [10, 10, 10]);
+}

@@ -1,0 +1,39 @@
+//! Shows whether a running instance has taken the newest version of the files that are rendered or checked for it.
+
+use quorate_model::file_trials::FilesStage;
+use quorate_model::level::FeatureLevel;
+use quorate_model::observation::{CONFIG_NOTE, InstancePhase, InstanceReport};
+use quorate_state::{Claim, ServiceRecord};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::context::ViewContext;
+
+/// Newer files that an instance has not taken.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct FileUpdateView {
+    /// Why the instance keeps its previous files. Absent while it waits for its turn, or is trying the new ones.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub error: Option<String>,
+}
+
+pub(super) fn find_file_update(
+    ctx: &ViewContext<'_>,
+    service: &ServiceRecord,
+    claim: &Claim,
+    instance: &InstanceReport,
+) -> Option<FileUpdateView> {
+    let wanted = service.spec_of(claim.version).file_sources()?.digest();
+    let release = &ctx.state.nodes.get(&claim.node)?.facts.release;
+    if instance.phase != InstancePhase::Running
+        || FeatureLevel::of_release(release) < FeatureLevel::FAULT_MOVES
+    {
+        return None;
+    }
+    let note = || instance.unenforced.iter().find(|note| note.starts_with(CONFIG_NOTE)).cloned();
+    match instance.files_report().filter(|report| report.sources == wanted).map(|report| report.stage) {
+        Some(FilesStage::Loaded) => None,
+        Some(FilesStage::Refused) => Some(FileUpdateView { error: note() }),
+        Some(FilesStage::Waiting | FilesStage::Trying) | None => Some(FileUpdateView { error: None }),
+    }
+}

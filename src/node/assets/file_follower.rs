@@ -1,0 +1,336 @@
+//! Keeps the rendered files of each running instance up to date. A change of the catalogue is written at once. A new template
+//! waits for its turn, and is then on trial: see `quorate_model::file_trials`.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_host::ports::RunId;
+use quorate_host::reload::{ProxyWorkers, handles_signal};
+use quorate_host::system::boot_now;
+use quorate_model::effect::StartInstance;
+use quorate_model::file_trials::{FileHistory, FileSources, FileTrial, FilesReport, FilesStage};
+use quorate_model::ids::{SlotId, Version};
+use quorate_model::observation::{CONFIG_NOTE, InstancePhase, InstanceReport};
+use quorate_model::spec::{ConfigUse, OnChange, ServiceSpec};
+use quorate_state::FileTurn;
+use tokio::time::{Instant, sleep};
+use tokio_util::task::AbortOnDropHandle;
+
+use super::instances::{SlotTurn, can_take_signal};
+use super::rendered::{FileWriter, find_run, find_running};
+use super::template_values::TemplateValues;
+use crate::context::NodeContext;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// The pause after a file has changed, in which the program can finish its reload.
+const RELOAD_PAUSE: Duration = Duration::from_millis(800);
+/// The longest wait for a program to handle its reload signal again, or to be healthy again.
+const RELOAD_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a proxy that handles signals again may still take to start new workers.
+const WORKER_TIMEOUT: Duration = Duration::from_secs(8);
+const RETRY_DELAY: Duration = Duration::from_secs(10);
+/// How long files wait for a catalogue without stale listings. A node that has just restarted knows less than the file.
+const CATALOGUE_PATIENCE: Duration = Duration::from_secs(10);
+/// The instance that tries new files first reports nothing while it restarts. The next one waits this long for it.
+const CANARY_PATIENCE: Duration = Duration::from_secs(15);
+const MAX_NOTE_CHARACTERS: usize = 700;
+
+/// One task for each run whose files have to be kept up to date.
+#[derive(Default)]
+pub(super) struct Followers(BTreeMap<RunId, AbortOnDropHandle<()>>);
+
+impl Followers {
+    pub(super) fn follow_runs(&mut self, context: &Arc<NodeContext>, slots: &BTreeSet<SlotId>) {
+        let Some(instances) = context.local_work.instances.as_ref().filter(|_| !slots.is_empty()) else {
+            return;
+        };
+        self.0.retain(|_, task| !task.is_finished());
+        let reports = instances.list_slots().into_values().filter_map(|slot| slot.instance);
+        for instance in reports.filter(|it| it.phase == InstancePhase::Running) {
+            let Some(start) = instances.find_start(&instance.id) else { continue };
+            if !start.spec.extras.assets.configs.iter().all(ConfigUse::is_plain) {
+                let run = RunId { instance: instance.id, restart: instance.restarts };
+                self.0.entry(run.clone()).or_insert_with(|| {
+                    AbortOnDropHandle::new(tokio::spawn(follow_run(context.clone(), run, start)))
+                });
+            }
+        }
+    }
+}
+
+/// What State wants for a run.
+struct WantedFiles {
+    spec: Arc<ServiceSpec>,
+    version: Version,
+    sources: FileSources,
+}
+
+/// `None` while State is being replayed, which would restore old versions.
+fn find_wanted_files(context: &NodeContext, run: &RunId) -> Option<WantedFiles> {
+    let state = context.applied_state();
+    context.leases.current().filter(|lease| state.revision >= lease.revision)?;
+    let claim =
+        state.slots.get(&run.instance.slot)?.claims.iter().find(|claim| claim.token == run.instance.token)?;
+    let spec = state.services.get(&run.instance.slot.service)?.spec_of(claim.version).clone();
+    Some(WantedFiles { sources: spec.file_sources()?, version: claim.version, spec })
+}
+
+/// A reload that is being watched.
+struct WatchedReload {
+    began: Instant,
+    /// The sources that were in place before.
+    previous: FileSources,
+    was_healthy: bool,
+    workers: Option<ProxyWorkers>,
+}
+
+struct FileFollower {
+    context: Arc<NodeContext>,
+    run: RunId,
+    start: StartInstance,
+    began: Instant,
+    values: TemplateValues,
+    history: FileHistory,
+    /// The sources of the files that are in place.
+    current: FileSources,
+    /// When those files have to be rendered again.
+    due: Option<Instant>,
+    /// Why they could not be.
+    trouble: Option<String>,
+    reload: Option<WatchedReload>,
+    /// When the wanted sources may be tried next, and why the last attempt failed if it did.
+    next_trial: (Instant, Option<String>),
+}
+
+async fn follow_run(context: Arc<NodeContext>, run: RunId, start: StartInstance) {
+    let mut follower = None::<FileFollower>;
+    let mut last_spec = None;
+    loop {
+        sleep(POLL_INTERVAL).await;
+        let Some(instance) = find_run(&context, &run) else { return };
+        let Some(wanted) = find_wanted_files(&context, &run) else { continue };
+        let follower = match &mut follower {
+            Some(known) => known,
+            None => follower.insert(FileFollower::resume(&context, &run, &start, &wanted).await),
+        };
+        if last_spec.replace(wanted.spec.clone()).as_ref() != Some(&wanted.spec) {
+            (follower.due, follower.next_trial) = (Some(follower.began), (follower.began, None));
+        }
+        follower.take_step(&instance, &wanted).await;
+        follower.publish_notes(&wanted);
+    }
+}
+
+impl FileFollower {
+    async fn resume(
+        context: &Arc<NodeContext>,
+        run: &RunId,
+        start: &StartInstance,
+        wanted: &WantedFiles,
+    ) -> Self {
+        let values = TemplateValues::default();
+        let mut history =
+            FileWriter { context, spec: &wanted.spec, start, values: &values }.read_history().await;
+        // The previous process of this node did not see how its reload ended, so the trial begins again.
+        history.trial.take_if(|trial| trial.is_reload);
+        let known = history.trial.as_ref().map(|trial| &trial.sources).or(history.loaded.as_ref()).cloned();
+        // An earlier release has kept no history, and has always written the newest sources.
+        let current = known.unwrap_or_else(|| {
+            history.trial = Some(FileTrial { sources: wanted.sources.clone(), is_reload: false });
+            wanted.sources.clone()
+        });
+        let began = Instant::now();
+        let (context, run, start) = (context.clone(), run.clone(), start.clone());
+        Self {
+            context,
+            run,
+            start,
+            began,
+            values,
+            history,
+            current,
+            due: None,
+            trouble: None,
+            reload: None,
+            next_trial: (began, None),
+        }
+    }
+
+    fn writer<'a>(&'a self, wanted: &'a WantedFiles) -> FileWriter<'a> {
+        FileWriter { context: &self.context, spec: &wanted.spec, start: &self.start, values: &self.values }
+    }
+
+    async fn take_step(&mut self, instance: &InstanceReport, wanted: &WantedFiles) {
+        self.judge_trial(instance, wanted).await;
+        let has_templates = wanted.spec.extras.assets.has_templates();
+        if has_templates && self.values.refresh(&self.context, &wanted.spec.name).await {
+            self.due = Some(self.began);
+        }
+        let awaits_catalogue =
+            has_templates && !self.values.was_complete && self.began.elapsed() < CATALOGUE_PATIENCE;
+        if awaits_catalogue || !can_take_signal(instance) {
+            return;
+        }
+        if self.current != wanted.sources && self.is_own_turn(wanted) {
+            self.begin_trial(instance, wanted).await;
+        } else if self.due.is_some_and(|due| Instant::now() >= due) {
+            self.trouble = self.write_files(instance, wanted, &self.current).await.1;
+            self.due = self.trouble.as_ref().map(|_| Instant::now() + RETRY_DELAY);
+        }
+    }
+
+    fn is_own_turn(&mut self, wanted: &WantedFiles) -> bool {
+        if self.history.explain_refusal(&wanted.sources, wanted.version).is_some() {
+            return false;
+        }
+        let state = self.context.applied_state();
+        let observed = self.context.observe_cluster(&state, boot_now());
+        let turn = match self.history.loaded.as_ref() == Some(&wanted.sources) {
+            true => FileTurn::Proven,
+            false => state.find_file_turn(&observed, &self.run.instance.slot, wanted.sources.digest()),
+        };
+        let (not_before, failure) = &mut self.next_trial;
+        match turn {
+            FileTurn::Proven if failure.is_none() => true,
+            FileTurn::Wait if failure.is_none() => {
+                *not_before = Instant::now() + CANARY_PATIENCE;
+                false
+            }
+            FileTurn::Proven | FileTurn::First | FileTurn::Wait => Instant::now() >= *not_before,
+        }
+    }
+
+    async fn begin_trial(&mut self, instance: &InstanceReport, wanted: &WantedFiles) {
+        // Stored first, because the reload may end the run before anything else is written.
+        let before =
+            self.history.trial.replace(FileTrial { sources: wanted.sources.clone(), is_reload: true });
+        self.writer(wanted).write_history(self.history.clone()).await;
+        let has_signal =
+            wanted.spec.extras.assets.configs.iter().any(|it| !it.is_plain() && find_signal(it).is_some());
+        let workers = instance.pid.filter(|_| has_signal).and_then(ProxyWorkers::list);
+        match self.write_files(instance, wanted, &wanted.sources).await {
+            (has_written, None) => {
+                let previous = std::mem::replace(&mut self.current, wanted.sources.clone());
+                let previous = self.reload.take().map_or(previous, |unfinished| unfinished.previous);
+                let workers = workers.filter(|_| has_written);
+                self.reload = Some(WatchedReload {
+                    began: Instant::now(),
+                    previous,
+                    was_healthy: instance.is_healthy(),
+                    workers,
+                });
+                (self.due, self.trouble, self.next_trial.1) = (None, None, None);
+                return;
+            }
+            // Only some files were replaced. They are put back, and no further attempt flips them again and again.
+            (true, Some(why)) => {
+                self.history.fail_trial(wanted.version, why);
+                self.due = Some(self.began);
+            }
+            (false, Some(why)) => self.next_trial = (Instant::now() + RETRY_DELAY, Some(why)),
+        }
+        self.history.trial = before;
+        self.writer(wanted).write_history(self.history.clone()).await;
+    }
+
+    async fn judge_trial(&mut self, instance: &InstanceReport, wanted: &WantedFiles) {
+        let verdict = match &self.reload {
+            _ if self.history.trial.is_none() || instance.phase != InstancePhase::Running => return,
+            Some(reload) => judge_reload(reload, instance, &wanted.spec),
+            None => instance.is_healthy().then_some(Ok(())),
+        };
+        let Some(verdict) = verdict else { return };
+        match (verdict, self.reload.take()) {
+            (Err(why), Some(reload)) => {
+                self.history.fail_trial(wanted.version, format!("{}: {why}", wanted.spec.name_tried_files()));
+                self.current = self.history.loaded.clone().unwrap_or(reload.previous);
+                self.due = Some(self.began);
+            }
+            _ => self.history.pass_trial(),
+        }
+        self.writer(wanted).write_history(self.history.clone()).await;
+    }
+
+    /// Writes the files that differ, and waits until the program has had time to load them. Returns whether any did, and the
+    /// first failure.
+    async fn write_files(
+        &self,
+        instance: &InstanceReport,
+        wanted: &WantedFiles,
+        sources: &FileSources,
+    ) -> (bool, Option<String>) {
+        let turn = SlotTurn::wait_for(&self.context, &self.run.instance.slot).await;
+        if find_running(&self.context, &self.run).is_none() {
+            return (false, None);
+        }
+        let handled = count_handled_signals(instance, &wanted.spec);
+        let (has_written, trouble) = self.writer(wanted).update_files(&self.run, sources).await;
+        drop(turn);
+        if has_written {
+            sleep(RELOAD_PAUSE).await;
+            // HAProxy discards a signal that arrives during a reload, and would keep the older file.
+            let deadline = Instant::now() + RELOAD_TIMEOUT;
+            let is_reloading = || {
+                count_handled_signals(instance, &wanted.spec) < handled
+                    && find_running(&self.context, &self.run).is_some()
+            };
+            while is_reloading() && Instant::now() < deadline {
+                sleep(POLL_INTERVAL).await;
+            }
+        }
+        (has_written, trouble.map(|why| format!("{why:#}")))
+    }
+
+    fn publish_notes(&self, wanted: &WantedFiles) {
+        let Some(instances) = &self.context.local_work.instances else { return };
+        let is_current = self.current == wanted.sources;
+        let refusal =
+            self.history.explain_refusal(&wanted.sources, wanted.version).or(self.next_trial.1.as_deref());
+        let refusal = refusal.filter(|_| !is_current);
+        let stage = match (is_current, refusal) {
+            (true, _) if self.history.trial.is_some() => FilesStage::Trying,
+            (true, _) => FilesStage::Loaded,
+            (false, Some(_)) => FilesStage::Refused,
+            (false, None) => FilesStage::Waiting,
+        };
+        let trouble = refusal.or(self.trouble.as_deref());
+        let trouble =
+            trouble.map(|why| format!("{CONFIG_NOTE}{why}").chars().take(MAX_NOTE_CHARACTERS).collect());
+        let report = FilesReport { sources: wanted.sources.digest(), stage };
+        instances.set_file_notes(&self.run, trouble.into_iter().chain([report.to_note()]).collect());
+    }
+}
+
+/// Whether the program has taken the new files; `None` while it is too early to tell.
+fn judge_reload(
+    reload: &WatchedReload,
+    instance: &InstanceReport,
+    spec: &ServiceSpec,
+) -> Option<Result<(), String>> {
+    let waited = reload.began.elapsed();
+    if waited < Duration::from_millis(spec.file_trial_time().0) {
+        return None;
+    }
+    let logs = || format!("see quorate logs {}", instance.id.slot);
+    if reload.was_healthy && !instance.is_healthy() {
+        return (waited >= RELOAD_TIMEOUT)
+            .then(|| Err(format!("it was not healthy with the new one; {}", logs())));
+    }
+    match reload.workers.as_ref().filter(|workers| !workers.has_new_worker()) {
+        Some(ProxyWorkers { program, .. }) => {
+            (waited >= WORKER_TIMEOUT).then(|| Err(format!("{program} did not load the new one; {}", logs())))
+        }
+        None => Some(Ok(())),
+    }
+}
+
+fn find_signal(config: &ConfigUse) -> Option<i32> {
+    if let OnChange::Rewrite(signal) = config.on_change { signal } else { None }
+}
+
+/// Counts the configurations whose signal the main process would handle now.
+fn count_handled_signals(instance: &InstanceReport, spec: &ServiceSpec) -> usize {
+    let signals = spec.extras.assets.configs.iter().filter_map(find_signal);
+    signals.filter(|signal| instance.pid.is_some_and(|pid| handles_signal(pid, *signal))).count()
+}
