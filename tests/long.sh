@@ -10,6 +10,8 @@
 #   tests/long.sh patroni [ROUNDS]            the failover time of PostgreSQL, beside Patroni with etcd; 9 rounds
 #   tests/long.sh address [FAULTS]            nginx with a floating address through cuts, freezes, kills and moves; 300 faults
 #   tests/long.sh keepalived [ROUNDS]         the failover time of an address, beside keepalived; 15 rounds
+#   tests/long.sh checks [ROUNDS]             the time from a failing check to the next answer, beside keepalived; 15 rounds
+#   tests/long.sh sickness [FAULTS]           a failing check, engine, link, disk or guard under four kinds of services; 15
 #   tests/long.sh hosts [OPERATIONS]          hosts with systemd through reboots, power-offs, restarts and upgrades; 100
 #   tests/long.sh restarts [COUNT]            restarts of the unit on the host that has a floating address; 50
 #   tests/long.sh reboot [ROUNDS]             how long a reboot interrupts clients, beside a cut of the power; 9 rounds
@@ -167,6 +169,15 @@ case "${1:-}" in
   keepalived)
     export QUORATE_ROUNDS="${2:-15}"
     test=floating::benchmark::timed_an_address_fails_over_about_as_quickly_as_with_keepalived
+    ;;
+  checks)
+    export QUORATE_ROUNDS="${2:-15}"
+    test=floating::benchmark::timed_an_address_leaves_a_failing_check_as_quickly_as_with_keepalived
+    ;;
+  sickness)
+    export QUORATE_FAULTS="${2:-15}"
+    folder=hosts
+    test=sickness::each_service_leaves_a_sick_host_or_says_why_it_waits
     ;;
   hosts | restarts)
     if [ "$1" = hosts ]; then export QUORATE_FAULTS="${2:-100}"; else export QUORATE_FAULTS=0 QUORATE_RESTARTS="${2:-50}"; fi

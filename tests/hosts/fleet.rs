@@ -1,8 +1,7 @@
 //! Three hosts on one network, set up with the commands of the README: `dpkg -i`, `quorate init` or `join`, and
 //! `quorate install`. The lab has two more places, for clients.
 
-use std::fs::{self, OpenOptions};
-use std::io::Write;
+use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -55,8 +54,7 @@ impl Fleet {
             let own = address(at, 0).to_string();
             let verb = token.as_deref().map_or_else(|| vec!["init"], |token| vec!["join", token]);
             host.done(&[&AS_FROM_SHELL[..], &["quorate"], &verb, &["--address", &own]].concat());
-            let file = OpenOptions::new().append(true).open(host.path_of(DATA_DIR).join("node.yaml"));
-            writeln!(file.unwrap(), "{settings}").unwrap();
+            host.done(&["sh", "-c", r#"printf '%s\n' "$0" >>"$1/node.yaml""#, settings, DATA_DIR]);
             host.done(&["quorate", "install"]);
             let answer = await_some("a node gives a token", || self.json(0, &["join-token"]));
             token = answer["token"].as_str().map(str::to_owned);
@@ -171,7 +169,10 @@ impl Drop for Fleet {
             return;
         }
         for host in &self.hosts {
-            let log = fs::read_to_string(host.path_of(DATA_DIR).join("quorate.log")).unwrap_or_default();
+            let on_disk = fs::read_to_string(host.path_of(DATA_DIR).join("quorate.log"));
+            let log = on_disk
+                .or_else(|_| host.run(&["cat", &format!("{DATA_DIR}/quorate.log")]))
+                .unwrap_or_default();
             let lines = Vec::from_iter(log.lines());
             eprintln!("--- {}\n{}", host.name, lines[lines.len().saturating_sub(25)..].join("\n"));
         }

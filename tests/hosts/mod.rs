@@ -6,6 +6,7 @@ mod fleet;
 mod host;
 mod records;
 mod shutdowns;
+mod sickness;
 mod stack;
 mod state_disk;
 mod watchers;

@@ -8,6 +8,7 @@ mod encryption;
 mod engines;
 pub mod floating;
 mod front;
+mod front_changes;
 mod hosts;
 pub mod lab;
 mod leaders;

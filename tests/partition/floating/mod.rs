@@ -3,5 +3,6 @@
 mod benchmark;
 mod faults;
 mod holder;
+mod neighbours;
 pub mod site;
 pub mod witnesses;

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 use std::io::{self, Read, Write};
-use std::net::{IpAddr, Ipv4Addr, TcpStream};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpStream};
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::{Duration, Instant};
@@ -108,14 +108,23 @@ pub fn repeat<T: Send + 'static>(
     });
 }
 
-fn ask_by_http(ip: IpAddr) -> io::Result<usize> {
-    let mut stream = TcpStream::connect_timeout(&(ip, 80).into(), INTERVAL)?;
+/// Returns the body of a server's front page.
+pub fn fetch_page(server: SocketAddr) -> io::Result<String> {
+    let mut stream = TcpStream::connect_timeout(&server, INTERVAL)?;
     stream.set_read_timeout(Some(Duration::from_millis(250)))?;
     stream.write_all(b"GET / HTTP/1.0\r\n\r\n")?;
     let mut answer = String::new();
     stream.read_to_string(&mut answer)?;
-    let number = answer.split_once("\r\n\r\nn").and_then(|(_, number)| number.parse::<usize>().ok());
-    number.map(|number| number - 1).ok_or_else(|| io::Error::other(answer))
+    answer
+        .split_once("\r\n\r\n")
+        .map(|(_, body)| body.to_owned())
+        .ok_or_else(|| io::Error::other(answer.clone()))
+}
+
+fn ask_by_http(ip: IpAddr) -> io::Result<usize> {
+    let page = fetch_page((ip, 80).into())?;
+    let number = page.strip_prefix('n').and_then(|number| number.parse::<usize>().ok());
+    number.map(|number| number - 1).ok_or_else(|| io::Error::other(page))
 }
 
 #[expect(unsafe_code, reason = "rustix has no type for link-layer addresses")]
