@@ -1,10 +1,10 @@
 //! Stores which sources each slot's files were last loaded from. The slot's own files go when its claim ends, as at every
 //! reboot, so these records have a folder of their own. They hold no secret: a secret is a version number there.
 
-use std::fs;
-use std::io::{self, Write};
 use std::path::PathBuf;
+use std::{fs, io};
 
+use quorate_host::atomic_file::{Durability, replace_through};
 use quorate_host::file_modes::{OWNER_ONLY, make_folder};
 use quorate_host::layout::{DataLayout, parse_slot_dir_name, slot_dir_name};
 use quorate_model::file_trials::FileHistory;
@@ -24,11 +24,9 @@ pub fn read_history(layout: &DataLayout, slot: &SlotId) -> FileHistory {
 pub fn write_history(layout: &DataLayout, slot: &SlotId, history: &FileHistory) -> io::Result<()> {
     let folder = histories_dir(layout);
     make_folder(&folder, OWNER_ONLY)?;
-    let mut file = tempfile::NamedTempFile::new_in(&folder)?;
-    file.write_all(&serde_json::to_vec(history)?)?;
-    file.as_file().sync_data()?;
-    file.persist(folder.join(slot_dir_name(slot)))?;
-    fs::File::open(folder)?.sync_all()
+    let draft = folder.join(format!(".tmp{:x}", rand::random::<u64>()));
+    let path = folder.join(slot_dir_name(slot));
+    replace_through(&draft, &path, &serde_json::to_vec(history)?, Durability::Synced)
 }
 
 /// Removes the histories of the slots that are not needed any more.

@@ -1,14 +1,15 @@
 //! Finds a cluster's endpoints and secret: in the options, a node's data directory, a running demo or a saved login.
 
-use std::fs::{self, OpenOptions};
-use std::io::{ErrorKind, Write};
+use std::fs;
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
 use anyhow::Context;
 use quorate_cockpit::contexts::clusters_folder;
+use quorate_host::atomic_file::{Durability, replace_file};
 use quorate_host::bounded_read::{read_small_file, read_small_text};
-use quorate_host::file_modes::{OWNER_ONLY, make_folder, open_private};
+use quorate_host::file_modes::{OWNER_ONLY, make_folder};
 use quorate_host::local_discovery::{DemoFile, NodeLockFile, default_data_dir, default_demo_dir};
 use quorate_host::standard_streams::is_standard_stream;
 use quorate_host::token_file::read_token;
@@ -150,11 +151,8 @@ impl KnownCluster {
     pub(super) fn save(&self, file: &Path) -> anyhow::Result<()> {
         let write = || -> std::io::Result<()> {
             make_folder(file.parent().unwrap_or(Path::new(".")), OWNER_ONLY)?;
-            let draft = file.with_extension("new");
-            let mut open = OpenOptions::new();
-            open_private(&draft, open.write(true).create(true).truncate(true))?
-                .write_all(format!("{}\n", serde_json::to_string(self)?).as_bytes())?;
-            fs::rename(&draft, file)
+            let text = format!("{}\n", serde_json::to_string(self)?);
+            replace_file(file, text.as_bytes(), Durability::Unsynced)
         };
         write().with_context(|| format!("cannot write {}", file.display()))
     }

@@ -2,10 +2,10 @@
 
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
+use quorate_host::atomic_file::{Durability, replace_through};
 use quorate_host::local_discovery::cockpit_memory_file;
 use quorate_tui::{CockpitMemory, Feed, Msg};
 
@@ -21,21 +21,15 @@ pub(super) fn load_memory() -> CockpitMemory {
 /// Saves the position for the next start. Errors, such as a read-only home directory, are ignored.
 pub fn save_memory(memory: &CockpitMemory) {
     if let Some(path) = cockpit_memory_file() {
-        let new = path.with_extension(format!("{:x}", rand::random::<u64>()));
-        if write_new(&new, memory).and_then(|()| fs::rename(&new, &path)).is_err() {
-            drop(fs::remove_file(new));
-        }
+        drop(write_memory(&path, memory));
     }
 }
 
-fn write_new(path: &Path, memory: &CockpitMemory) -> io::Result<()> {
+fn write_memory(path: &Path, memory: &CockpitMemory) -> io::Result<()> {
     path.parent().map_or(Ok(()), fs::create_dir_all)?;
-    File::options()
-        .write(true)
-        .create_new(true)
-        .mode(0o600)
-        .open(path)?
-        .write_all(&serde_json::to_vec(memory)?)
+    // Several cockpits may end at the same time.
+    let draft = path.with_extension(format!("{:x}", rand::random::<u64>()));
+    replace_through(&draft, path, &serde_json::to_vec(memory)?, Durability::Unsynced)
 }
 
 /// Copies text to the clipboard through a tmux buffer, because by default tmux drops the clipboard sequences of

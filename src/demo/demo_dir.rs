@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
+use quorate_host::atomic_file::{Durability, replace_file};
 use quorate_host::closed_folders::make_data_dir;
 use quorate_host::file_modes::{PASS_THROUGH, make_folder, make_passable, open_private};
 use quorate_host::system::ProcessStat;
@@ -100,15 +101,11 @@ impl DemoDir {
 
     /// Writes a file atomically, readable only by this account.
     pub(super) fn write_file(&self, path: &Path, text: &str) -> anyhow::Result<()> {
-        let draft = path.with_extension("new");
         let write = || -> std::io::Result<()> {
             if let Some(above) = path.parent() {
                 make_folder(above, PASS_THROUGH)?;
             }
-            let mut options = OpenOptions::new();
-            let mut file = open_private(&draft, options.write(true).create(true).truncate(true))?;
-            file.write_all(text.as_bytes())?;
-            fs::rename(&draft, path)
+            replace_file(path, text.as_bytes(), Durability::Unsynced)
         };
         write().with_context(|| format!("cannot write {}", path.display()))
     }

@@ -3,11 +3,12 @@
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};
-use std::io::{self, Write};
+use std::io;
 use std::os::unix::fs::{DirBuilderExt, FileExt};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail};
+use quorate_host::atomic_file::{Durability, replace_through};
 use quorate_host::file_modes::{OWNER_ONLY, open_private};
 use quorate_host::layout::{parse_slot_dir_name, slot_dir_name};
 use quorate_host::ports::CgroupPlacement;
@@ -159,9 +160,7 @@ impl SlotStore {
 
     /// Writes one record durably, so that it survives a power cut.
     pub fn save(&self, slot: &SlotId, record: &SlotHistory) -> anyhow::Result<()> {
-        let path = self.folder.join(slot_dir_name(slot));
-        write_record(&path, record, true)?;
-        File::open(&self.folder)?.sync_all().with_context(|| format!("cannot sync {}", self.folder.display()))
+        write_record(&self.folder.join(slot_dir_name(slot)), record, Durability::Synced)
     }
 
     /// Forgets a slot.
@@ -222,7 +221,7 @@ impl RunStore {
 
     /// Writes one run. No sync is needed: the record must survive a crash of this process, but not of the host.
     pub fn save(&self, run: &RunRecord) -> anyhow::Result<()> {
-        write_record(&self.folder.join(slot_dir_name(&run.start.id.slot)), run, false)
+        write_record(&self.folder.join(slot_dir_name(&run.start.id.slot)), run, Durability::Unsynced)
     }
 
     /// Drops a run that is over.
@@ -295,20 +294,12 @@ fn list_files(folder: &Path) -> anyhow::Result<Vec<(String, PathBuf)>> {
         .collect())
 }
 
-fn write_record<T: Serialize>(path: &Path, record: &T, durable: bool) -> anyhow::Result<()> {
+fn write_record<T: Serialize>(path: &Path, record: &T, durability: Durability) -> anyhow::Result<()> {
     let body = postcard::to_stdvec(record).context("cannot encode a record")?;
-    let temporary = path.with_file_name(format!(".{}.new", path.file_name().unwrap_or_default().display()));
-    let failed = || format!("cannot write {}", path.display());
-    let mut options = OpenOptions::new();
-    let file = open_private(&temporary, options.write(true).create(true).truncate(true));
-    let mut file = file.with_context(failed)?;
-    file.write_all(MAGIC).with_context(failed)?;
-    file.write_all(&xxh3_64(&body).to_le_bytes()).with_context(failed)?;
-    file.write_all(&body).with_context(failed)?;
-    if durable {
-        file.sync_all().with_context(failed)?;
-    }
-    fs::rename(&temporary, path).with_context(failed)
+    let draft = path.with_file_name(format!(".{}.new", path.file_name().unwrap_or_default().display()));
+    let bytes = [MAGIC.as_slice(), xxh3_64(&body).to_le_bytes().as_slice(), body.as_slice()].concat();
+    replace_through(&draft, path, &bytes, durability)
+        .with_context(|| format!("cannot write {}", path.display()))
 }
 
 fn read_record<T: DeserializeOwned>(path: &Path) -> anyhow::Result<T> {

@@ -2,6 +2,7 @@
 //! the traits (`ports`) through which adapters call one another without direct dependencies.
 
 pub mod account_names;
+pub mod atomic_file;
 pub mod beneath;
 pub mod bounded_read;
 pub mod cgroup_mounts;

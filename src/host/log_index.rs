@@ -9,6 +9,7 @@ use std::path::Path;
 
 use quorate_model::units::WallMs;
 
+use crate::atomic_file::{Durability, replace_file};
 use crate::file_modes::open_private;
 use crate::ports::{LogNote, RunStart};
 
@@ -89,10 +90,7 @@ pub fn prune_notes(folder: &Path, oldest: u64) -> io::Result<()> {
         }
     }
     let text: String = retained.iter().map(format_note).collect();
-    let temporary = folder.join("index.new");
-    let mut options = OpenOptions::new();
-    open_private(&temporary, options.write(true).create(true).truncate(true))?.write_all(text.as_bytes())?;
-    std::fs::rename(temporary, folder.join("index"))
+    replace_file(&folder.join("index"), text.as_bytes(), Durability::Unsynced)
 }
 
 /// True if the index exceeds its limit by enough to be worth rewriting.

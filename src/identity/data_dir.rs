@@ -12,14 +12,15 @@
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{Read, Seek, Write};
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
 use anyhow::{Context, bail};
+use quorate_host::atomic_file::{Durability, replace_file};
 use quorate_host::bounded_read::{SMALL_FILE_BYTES, read_small_text};
 use quorate_host::closed_folders::make_data_dir;
-use quorate_host::file_modes::{OWNER_FILE, OWNER_ONLY, make_folder, open_private};
+use quorate_host::file_modes::{OWNER_ONLY, make_folder, open_private};
 use quorate_host::local_discovery::NodeLockFile;
 use quorate_host::system;
 use quorate_model::ids::{ClusterId, DiskId, Epoch, LeaseEpoch, MachineId, NodeId, RaftId};
@@ -227,18 +228,8 @@ pub fn read_identity(root: &Path) -> anyhow::Result<Option<Identity>> {
 /// Writes a small file durably and atomically, readable only by this account.
 pub fn save_file(root: &Path, name: &str, bytes: &[u8]) -> anyhow::Result<()> {
     let path = root.join(name);
-    let draft = root.join(format!("{name}.new"));
-    let write = || -> std::io::Result<()> {
-        if draft.exists() {
-            fs::remove_file(&draft)?;
-        }
-        let mut file = OpenOptions::new().write(true).create_new(true).mode(OWNER_FILE).open(&draft)?;
-        file.write_all(bytes)?;
-        file.sync_all()?;
-        fs::rename(&draft, &path)?;
-        File::open(root)?.sync_all()
-    };
-    write().with_context(|| format!("cannot write {}", path.display()))?;
+    replace_file(&path, bytes, Durability::Synced)
+        .with_context(|| format!("cannot write {}", path.display()))?;
     update_copy(root, name);
     Ok(())
 }

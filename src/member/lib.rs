@@ -3,17 +3,15 @@
 
 mod handlers;
 
-use std::fs::{self, File, OpenOptions};
-use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 use quorate_api::ports::{LocalMember, name_gossip_event};
 use quorate_gossip::{
     GossipClock, GossipDelegate, GossipEngine, GossipEvent, GossipHandle, Keyring, MemberConfig,
     RejoinSnapshot, SocketTransport, StartValues, TokioClock, drive_engine,
 };
-use quorate_host::file_modes::OWNER_FILE;
+use quorate_host::atomic_file::{Durability, replace_file};
 use quorate_model::config::HandlerConfig;
 use tokio::sync::broadcast;
 
@@ -70,7 +68,8 @@ impl GossipDelegate for MemberReactions {
 
     /// Not synced: every event changes the snapshot, and after a host crash no earlier rumour is still circulating.
     fn save_snapshot(&mut self, snapshot: &RejoinSnapshot) {
-        if let Err(error) = replace_file(&self.dir.join(SNAPSHOT_FILE), &snapshot.to_string(), false) {
+        let path = self.dir.join(SNAPSHOT_FILE);
+        if let Err(error) = replace_file(&path, snapshot.to_string().as_bytes(), Durability::Unsynced) {
             tracing::warn!(%error, "{SNAPSHOT_FILE} cannot be written");
         }
     }
@@ -84,19 +83,5 @@ impl GossipDelegate for MemberReactions {
 
 /// Writes the keyring to [`KEYRING_FILE`] in `dir`, durably and atomically.
 pub fn save_keyring(dir: &Path, keys: &Keyring) -> io::Result<()> {
-    replace_file(&dir.join(KEYRING_FILE), &keys.to_text(), true)?;
-    File::open(dir)?.sync_all()
-}
-
-/// Replaces a file atomically, readable only by this account, without following a symbolic link.
-fn replace_file(path: &Path, text: &str, is_synced: bool) -> io::Result<()> {
-    let draft = path.with_added_extension("new");
-    // If an old draft cannot be removed, creating the new one fails below.
-    let _ = fs::remove_file(&draft);
-    let mut file = OpenOptions::new().write(true).create_new(true).mode(OWNER_FILE).open(&draft)?;
-    file.write_all(text.as_bytes())?;
-    if is_synced {
-        file.sync_all()?;
-    }
-    fs::rename(draft, path)
+    replace_file(&dir.join(KEYRING_FILE), keys.to_text().as_bytes(), Durability::Synced)
 }

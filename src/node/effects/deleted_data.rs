@@ -19,6 +19,7 @@ use std::time::Duration;
 use std::{fs, io};
 
 use quorate_executors::Instances;
+use quorate_host::atomic_file::{Durability, replace_file};
 use quorate_host::beneath::OpenFolder;
 use quorate_host::data_folder::inspect;
 use quorate_host::layout::{DELETED, DataLayout, LeftData};
@@ -369,9 +370,8 @@ impl KeptRecord {
     fn save_ages(&mut self, ages: &BTreeMap<String, Millis>) {
         self.unsaved = Millis(0);
         let text: String = ages.iter().map(|(name, age)| format!("{} {name}\n", age.0)).collect();
-        let fresh = self.root.join(".ages.new");
         let file = self.root.join(AGES_FILE);
-        let saved = fs::write(&fresh, with_checksum(&text)).and_then(|()| fs::rename(&fresh, &file));
+        let saved = replace_file(&file, with_checksum(&text).as_bytes(), Durability::Unsynced);
         if let Err(error) = saved
             && error.kind() != io::ErrorKind::NotFound
         {
