@@ -8,9 +8,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, bail};
+use quorate_host::subprocess::GroupKiller;
 use quorate_proto::PlanResponse;
 use quorate_tui::Program;
-use rustix::process::{Pid, Signal, kill_process_group};
 use serde_json::Value;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use tokio::process::Command;
@@ -27,17 +27,6 @@ static IS_TERMINAL_LENT: AtomicBool = AtomicBool::new(false);
 /// Waits for an interrupt that is meant for this process, and not for a program that has the terminal.
 pub async fn wait_for_interrupt(interrupts: &mut tokio::signal::unix::Signal) {
     while interrupts.recv().await.is_some() && IS_TERMINAL_LENT.load(Ordering::Relaxed) {}
-}
-
-/// Kills a program with its children when dropped, unless it has ended.
-struct RunningGroup(Option<Pid>);
-
-impl Drop for RunningGroup {
-    fn drop(&mut self) {
-        if let Some(group) = self.0 {
-            let _ = kill_process_group(group, Signal::KILL);
-        }
-    }
 }
 
 fn shell_command(script: &str) -> Command {
@@ -69,7 +58,7 @@ pub(super) async fn collect_output(attached: &AttachedNode, program: Program) ->
     };
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).process_group(0);
     let mut child = command.spawn().context("cannot start the command")?;
-    let mut group = RunningGroup(child.id().and_then(|id| Pid::from_raw(i32::try_from(id).ok()?)));
+    let group = GroupKiller::new(&child);
     if let Some(mut pipe) = child.stdin.take() {
         // A program that has already failed explains why in its output.
         drop(pipe.write_all(input.as_bytes()).await);
@@ -79,7 +68,7 @@ pub(super) async fn collect_output(attached: &AttachedNode, program: Program) ->
     let ended = tokio::time::timeout(TIMEOUT, async { tokio::join!(output, errors, child.wait()) }).await;
     let (output, errors, status) =
         ended.ok().with_context(|| format!("the command was stopped after {} s", TIMEOUT.as_secs()))?;
-    group.0 = None;
+    group.spare();
     let status = status?;
     let text = output + &errors;
     match text.trim() {

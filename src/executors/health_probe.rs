@@ -13,15 +13,14 @@ use hyper_util::rt::TokioIo;
 use quorate_host::layout::{DataLayout, instance_variables, process_environment};
 use quorate_host::plugins::{CheckAnswer, call_plugin};
 use quorate_host::ports::{Executor, RunId};
+use quorate_host::subprocess::{GroupKiller, read_beginning};
 use quorate_host::system::{Account, with_original_umask};
 use quorate_model::effect::StartInstance;
 use quorate_model::ids::NodeId;
 use quorate_model::plugin::plugin_name;
 use quorate_model::spec::{HealthCheck, HealthProbe, Workload};
 use rustix::pipe::{PipeFlags, pipe_with};
-use rustix::process::{Pid, Signal, kill_process_group};
 use serde_json::json;
-use tokio::io::AsyncReadExt;
 use tokio::net::unix::pipe::Receiver;
 use tokio::time::timeout;
 use tonic::transport::Endpoint;
@@ -145,17 +144,6 @@ async fn probe_by_program(
     Some(outcome.map_err(ProbeFailure::from))
 }
 
-/// Kills the command's process group when the probe ends or is cancelled.
-struct KillGroupOnDrop(Option<Pid>);
-
-impl Drop for KillGroupOnDrop {
-    fn drop(&mut self) {
-        if let Some(group) = self.0 {
-            let _ = kill_process_group(group, Signal::KILL);
-        }
-    }
-}
-
 /// Runs a command on the host with an instance's account, folder and environment. Dropping the future kills it.
 pub async fn run_as_instance(
     layout: &DataLayout,
@@ -198,10 +186,10 @@ pub async fn run_as_instance(
     // Dropping the command closes this process's write ends of the pipe, leaving only the child's.
     drop(command);
     let mut child = spawned.map_err(|error| explain_spawn_error(program, &folder, &error))?;
-    let group = KillGroupOnDrop(child.id().and_then(|pid| Pid::from_raw(pid.cast_signed())));
+    let group = GroupKiller::new(&child);
     let mut said = Vec::new();
     let status = {
-        let mut reading = pin!(read_beginning(&mut output, &mut said));
+        let mut reading = pin!(read_beginning(&mut output, &mut said, MAX_OUTPUT_BYTES));
         let (status, is_read) = tokio::select! {
             status = child.wait() => (status, false),
             () = &mut reading => (child.wait().await, true),
@@ -219,14 +207,6 @@ pub async fn run_as_instance(
         Some(0) => Ok(format!("{program} ended with 0{said}")),
         Some(code) => Err(format!("{program} ended with {code}{said}")),
         None => Err(format!("{program}: {status}{said}")),
-    }
-}
-
-/// Reads until EOF, so that the command never blocks on the pipe, and keeps only the beginning.
-async fn read_beginning(output: &mut Receiver, beginning: &mut Vec<u8>) {
-    let mut piece = [0; 1_024];
-    while let Ok(count @ 1..) = output.read(&mut piece).await {
-        beginning.extend(piece[..count].iter().take(MAX_OUTPUT_BYTES.saturating_sub(beginning.len())));
     }
 }
 

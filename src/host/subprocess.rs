@@ -83,13 +83,27 @@ pub fn find_program(program: &str) -> Option<PathBuf> {
     folders.map(|folder| folder.join(program)).find(|path| is_executable(path))
 }
 
-/// Kills a process group when dropped. A cancelled call is only dropped, and a tool that a fence agent started must not
-/// power a host off after the fencing was called off.
-struct GroupKiller(Pid);
+/// Kills a child's process group when dropped. A cancelled call is only dropped, and what its program started must not go
+/// on: a fence agent's tool must not power a host off after the fencing was called off.
+pub struct GroupKiller(Option<Pid>);
+
+impl GroupKiller {
+    /// Takes charge of the group of a child that was started with `process_group(0)` and has not been waited for.
+    pub fn new(child: &Child) -> Self {
+        Self(child.id().and_then(|id| Pid::from_raw(id.cast_signed())))
+    }
+
+    /// Lets the processes of the group live on.
+    pub fn spare(mut self) {
+        self.0 = None;
+    }
+}
 
 impl Drop for GroupKiller {
     fn drop(&mut self) {
-        let _ = kill_process_group(self.0, Signal::KILL);
+        if let Some(group) = self.0 {
+            let _ = kill_process_group(group, Signal::KILL);
+        }
     }
 }
 
@@ -110,7 +124,7 @@ pub async fn run_program(call: &ProgramCall, limit: Duration) -> Result<ProgramO
         .kill_on_drop(true);
     crate::system::with_original_umask(command.as_std_mut());
     let mut child = command.spawn().map_err(|error| ProgramError::NotStarted(name.clone(), error))?;
-    let group = child.id().and_then(|id| i32::try_from(id).ok()).and_then(Pid::from_raw).map(GroupKiller);
+    let group = GroupKiller::new(&child);
     let finished = timeout(limit, collect_output(&mut child, call)).await;
     // Kill anything that the program left in its process group, whether it finished or timed out.
     drop(group);
@@ -142,16 +156,22 @@ async fn collect_output(child: &mut Child, call: &ProgramCall) -> std::io::Resul
     Ok(ProgramOutput { status: status?, stdout: out, stderr: err })
 }
 
-/// Reads to the end but keeps only the beginning, so that a verbose program never blocks on a full pipe.
 async fn read_limited(from: Option<impl AsyncRead + Unpin>, max_bytes: usize) -> String {
-    let Some(mut from) = from else { return String::new() };
     let mut head = Vec::new();
+    if let Some(from) = from {
+        read_beginning(from, &mut head, max_bytes).await;
+    }
+    String::from_utf8_lossy(&head).into_owned()
+}
+
+/// Reads to the end but keeps only the beginning, so that a verbose program never blocks on a full pipe. What was read
+/// stays in `head` if the call is cancelled.
+pub async fn read_beginning(mut from: impl AsyncRead + Unpin, head: &mut Vec<u8>, max_bytes: usize) {
     let mut piece = [0_u8; 1_024];
     while let Ok(count @ 1..) = from.read(&mut piece).await {
         let room = max_bytes.saturating_sub(head.len()).min(count);
         head.extend_from_slice(&piece[..room]);
     }
-    String::from_utf8_lossy(&head).into_owned()
 }
 
 #[cfg(test)]
