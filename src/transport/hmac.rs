@@ -1,12 +1,11 @@
 //! Message authentication tags (seals): HMAC-SHA-256 (RFC 2104), truncated to half its length. A seal proves that its
 //! creator knows the key. It does not encrypt the message.
 
+use ring::hmac::{HMAC_SHA256, Key, sign};
 use sha2::{Digest, Sha256};
 
 /// The length of a seal.
 pub const SEAL_BYTES: usize = 16;
-
-const BLOCK_BYTES: usize = 64;
 
 /// The seal of a message under a key.
 pub fn make_seal(key: &[u8; 32], message: &[u8]) -> [u8; SEAL_BYTES] {
@@ -26,15 +25,11 @@ pub fn sha256(text: &[u8]) -> [u8; 32] {
     Sha256::digest(text).into()
 }
 
-/// Returns the untruncated HMAC. The key must be at most 64 bytes long.
+/// Returns the untruncated HMAC.
 pub fn hmac(key: &[u8], message: &[u8]) -> [u8; 32] {
-    let padded = |with: u8| {
-        let mut block = [with; BLOCK_BYTES];
-        block.iter_mut().zip(key).for_each(|(byte, key)| *byte ^= key);
-        block
-    };
-    let inner = Sha256::new().chain_update(padded(0x36)).chain_update(message).finalize();
-    Sha256::new().chain_update(padded(0x5c)).chain_update(inner).finalize().into()
+    let mut tag = [0; 32];
+    tag.copy_from_slice(sign(&Key::new(HMAC_SHA256, key), message).as_ref());
+    tag
 }
 
 #[cfg(test)]
