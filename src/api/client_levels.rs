@@ -6,8 +6,9 @@
 
 use std::collections::VecDeque;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
+use quorate_host::lock::lock;
 use quorate_host::ports::Caller;
 use quorate_model::ids::TokenName;
 use quorate_model::level::FeatureLevel;
@@ -54,7 +55,7 @@ impl ClientLevels {
     }
 
     fn lock_clients(&self) -> MutexGuard<'_, VecDeque<ClientKey>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0)
     }
 }
 

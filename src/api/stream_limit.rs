@@ -2,9 +2,10 @@
 //! can take all of them, and some are kept for admins.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use futures::{Stream, StreamExt};
+use quorate_host::lock::lock;
 use quorate_host::ports::Caller;
 use quorate_model::ids::TokenName;
 use quorate_proto::error::ApiError;
@@ -87,7 +88,7 @@ impl StreamLimit {
     }
 
     fn lock_open(&self) -> MutexGuard<'_, OpenStreams> {
-        self.open.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.open)
     }
 }
 

@@ -2,10 +2,11 @@
 //! response or an error.
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{LazyLock, Mutex, PoisonError};
+use std::sync::{LazyLock, Mutex};
 use std::time::Duration;
 
 use quorate_host::cluster_time::cluster_now;
+use quorate_host::lock::lock;
 use quorate_host::ports::Caller;
 use quorate_model::ids::{ClientId, RequestId, Revision};
 use quorate_proto::error::{ApiError, ErrorCode};
@@ -37,12 +38,12 @@ struct WriterNumber(u64);
 
 impl WriterNumber {
     fn acquire() -> Self {
-        let free = WRITER_NUMBERS.free.lock().unwrap_or_else(PoisonError::into_inner).pop();
+        let free = lock(&WRITER_NUMBERS.free).pop();
         Self(free.unwrap_or_else(|| WRITER_NUMBERS.created.fetch_add(1, Ordering::Relaxed)))
     }
 
     fn release(self) {
-        WRITER_NUMBERS.free.lock().unwrap_or_else(PoisonError::into_inner).push(self.0);
+        lock(&WRITER_NUMBERS.free).push(self.0);
     }
 }
 

@@ -4,7 +4,7 @@
 use std::fs::File;
 use std::io::{self, Read, Write};
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
@@ -12,6 +12,7 @@ use quorate_copies::standby_store::StandbyStore;
 use quorate_host::beneath::OpenFolder;
 use quorate_host::layout::DataLayout;
 use quorate_host::local_discovery::DemoFile;
+use quorate_host::lock::lock;
 use quorate_host::progress::print_progress;
 use quorate_model::units::BootMs;
 use quorate_proto::{DeployServiceRequest, MigrateServiceRequest};
@@ -123,7 +124,7 @@ impl EchoProbe {
                 let _full_while_the_service_is_down = to_service.write(b".");
                 std::thread::sleep(ECHO_INTERVAL);
                 if from_service.read(&mut [0; 4_096]).is_ok_and(|count| count > 0) {
-                    let mut longest = longest.lock().unwrap_or_else(PoisonError::into_inner);
+                    let mut longest = lock(&longest);
                     *longest = last_echo.elapsed().max(*longest);
                     last_echo = Instant::now();
                 }
@@ -134,7 +135,7 @@ impl EchoProbe {
 
     /// The longest gap since the last call.
     fn take_longest_ms(&self) -> f64 {
-        let longest = std::mem::take(&mut *self.0.lock().unwrap_or_else(PoisonError::into_inner));
+        let longest = std::mem::take(&mut *lock(&self.0));
         longest.as_micros() as f64 / 1e3
     }
 }

@@ -16,12 +16,13 @@ use quorate_proto::{
     ArtifactName, ChunkList, DeleteArtifactRequest, ListCopiesRequest, PublishArtifactRequest,
     PutChunkRequest,
 };
+use quorate_state::plan_report::format_bytes;
 use serde_json::json;
 
 use crate::client::{ApiClient, write_call};
 use crate::output_format::{OutputFormat, print, print_json, print_note};
 use crate::report::report_write;
-use crate::table::{TextTable, format_size, format_time};
+use crate::table::{TextTable, format_time};
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -121,7 +122,7 @@ pub(super) async fn publish_artifact(client: &mut ApiClient, args: PublishArgs) 
         "{done} {}@{} ({}, sha256 {:.12}), held by {}\n",
         it.name,
         it.version,
-        format_size(it.bytes),
+        format_bytes(it.bytes),
         it.sha256,
         answer.holders.join(" and ")
     ))
@@ -174,7 +175,7 @@ pub(super) async fn list_artifacts(client: &mut ApiClient, name: &str) -> Result
         table.add_row([
             it.name,
             it.version,
-            format_size(it.bytes),
+            format_bytes(it.bytes),
             format!("{:.12}", it.sha256),
             format_time(it.at_ms),
             it.by,

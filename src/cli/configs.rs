@@ -12,12 +12,13 @@ use quorate_proto::{
     ConfigName, DeleteConfigRequest, DiffConfigRequest, GetConfigRequest, PutConfigRequest,
     RollBackConfigRequest,
 };
+use quorate_state::plan_report::format_bytes;
 use serde_json::json;
 
 use crate::client::{ApiClient, write_call};
 use crate::output_format::{OutputFormat, print, print_json};
 use crate::report::{print_plan, report_deploy, report_write};
-use crate::table::{TextTable, format_size, format_time};
+use crate::table::{TextTable, format_time};
 use crate::terminal::UntrustedOutput;
 use crate::wait::WaitArgs;
 
@@ -212,7 +213,7 @@ pub(super) async fn list_configs(client: &mut ApiClient, name: Option<String>) -
     }
     let mut table = TextTable::new(["CONFIG", "VERSION", "SIZE", "PUT", "BY", "USED BY"]);
     for it in items {
-        let size = if it.secret { "secret".to_owned() } else { format_size(it.bytes) };
+        let size = if it.secret { "secret".to_owned() } else { format_bytes(it.bytes) };
         table.add_row([
             it.name,
             it.version.to_string(),

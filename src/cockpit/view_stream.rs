@@ -1,10 +1,11 @@
 //! Streams views from one node, and switches to the next node when the stream fails. Each switch is reported to the
 //! cockpit.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use anyhow::Context;
+use quorate_host::lock::lock;
 use quorate_model::access::Role;
 use quorate_model::ids::NodeId;
 use quorate_proto::access_service_client::AccessServiceClient;
@@ -113,7 +114,7 @@ impl AttachedNode {
     }
 
     fn lock_endpoints(&self) -> MutexGuard<'_, Vec<String>> {
-        self.endpoints.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.endpoints)
     }
 
     /// Returns the first endpoint, and moves it to the end of the list.

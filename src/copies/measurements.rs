@@ -5,12 +5,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use quorate_host::beneath::OpenFolder;
 use quorate_host::data_folder::FoundFolder;
 use quorate_host::instance_folder::{InstanceFolder, InstanceOwner};
+use quorate_host::lock::lock;
 use quorate_model::data::{DataFolder, DataMark};
 use quorate_model::ids::OperationId;
 use quorate_model::room::DiskAmount;
@@ -77,7 +78,7 @@ pub struct FolderMeasurements(Mutex<BTreeMap<String, Measurement>>);
 
 impl FolderMeasurements {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Measurement>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0)
     }
 
     /// Forgets every folder but these.

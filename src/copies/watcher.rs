@@ -10,11 +10,12 @@ use std::fmt;
 use std::mem::MaybeUninit;
 use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::Duration;
 
 use quorate_host::beneath::OpenFolder;
+use quorate_host::lock::lock;
 use quorate_host::system::read_text;
 use rustix::fs::inotify::{self, CreateFlags, ReadFlags, WatchFlags};
 use rustix::io::Errno;
@@ -88,7 +89,7 @@ impl FolderWatcher {
         let weak = Arc::downgrade(&queue);
         let drain = move || {
             while let Some(queue) = weak.upgrade() {
-                queue.drain(&mut queue.noted.lock().unwrap_or_else(PoisonError::into_inner));
+                queue.drain(&mut lock(&queue.noted));
                 drop(queue);
                 thread::sleep(DRAIN_INTERVAL);
             }
@@ -127,7 +128,7 @@ impl FolderWatcher {
 
     /// Returns what has changed since the last call. After an error, the caller has to look at every entry.
     pub(crate) fn take_changes(&self) -> Result<ChangedNames, WatchGap> {
-        let mut noted = self.queue.noted.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut noted = lock(&self.queue.noted);
         self.queue.drain(&mut noted);
         let Noted { names, gap, .. } = std::mem::take(&mut *noted);
         self.failure.or(gap).map_or(Ok(names), Err)

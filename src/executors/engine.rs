@@ -2,8 +2,9 @@
 //! not call the engine.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
+use quorate_host::lock::lock;
 use quorate_host::ports::{EngineFact, Executor, RunId};
 use quorate_model::observation::{ExecutorFact, Unavailable};
 use quorate_model::spec::ExecutorKind;
@@ -43,7 +44,7 @@ impl TrackedEngine {
     }
 
     pub(super) fn lock_status(&self) -> MutexGuard<'_, EngineStatus> {
-        self.status.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.status)
     }
 
     pub(super) fn was_surveyed(&self) -> bool {

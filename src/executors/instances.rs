@@ -2,12 +2,13 @@
 //! guard holds the deadline. This module lists what runs, probes its health, and delegates starts and stops.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use quorate_host::layout::{CgroupNames, DataLayout, guard_name};
+use quorate_host::lock::lock;
 use quorate_host::ports::{Executor, ExecutorError, Guard, InstanceLogChunk, InstanceLogQuery, RunId};
 use quorate_host::system::{ProcessStat, boot_now};
 use quorate_host::ticks::aligned_interval;
@@ -246,7 +247,7 @@ impl Drop for Instances {
 
 impl InstancesShared {
     pub(super) fn lock_inventory(&self) -> MutexGuard<'_, InstanceInventory> {
-        self.inventory.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.inventory)
     }
 
     /// Notifies the subscribers of a change.

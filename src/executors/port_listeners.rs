@@ -4,8 +4,9 @@
 use std::fs::File;
 use std::io::{self, BufRead, BufReader};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 
+use quorate_host::lock::lock;
 use quorate_host::system::{ProcessStat, process_ids, read_text};
 
 /// The LISTEN state in /proc/net/tcp.
@@ -150,7 +151,7 @@ impl ListenerSearch {
     /// listens. The error names the program that holds the port instead. Blocks for a few milliseconds to read files.
     pub(super) fn find_addresses(&self, port: u16) -> Result<Vec<IpAddr>, String> {
         let Ok(mut listeners) = find_listeners(port) else { return Ok(Vec::new()) };
-        let mut own_sockets = self.own_sockets.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut own_sockets = lock(&self.own_sockets);
         own_sockets.retain(|inode| listeners.iter().any(|listener| listener.inode == *inode));
         if own_sockets.is_empty() && !listeners.is_empty() {
             let mut holder = self.find_holder(&listeners);

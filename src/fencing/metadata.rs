@@ -2,9 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime};
 
+use quorate_host::lock::lock;
 use quorate_host::subprocess::{ProgramCall, run_program};
 
 /// How long an agent may take to describe itself.
@@ -39,7 +40,7 @@ static DESCRIBED_AGENTS: Mutex<DescribedAgents> = Mutex::new(BTreeMap::new());
 
 /// Returns an agent's metadata, from the cache or by running the agent.
 pub(super) async fn read_metadata(agent: &Path) -> MetadataResult {
-    let cache = || DESCRIBED_AGENTS.lock().unwrap_or_else(PoisonError::into_inner);
+    let cache = || lock(&DESCRIBED_AGENTS);
     let modified = agent.metadata().and_then(|file| file.modified()).ok();
     let cached = cache().get(agent).filter(|(when, _)| *when == modified).cloned();
     if let Some((_, metadata)) = cached {

@@ -2,7 +2,7 @@
 
 use std::fs::File;
 use std::io;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use tokio::net::TcpStream;
@@ -14,6 +14,7 @@ use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName};
 use tokio_rustls::rustls::{ClientConfig, ConfigBuilder, Error, RootCertStore, WantsVerifier};
 
 use crate::bounded_read::read_at_most;
+use crate::lock::lock;
 
 /// The bundles of distributions have less than 1 MiB.
 const MAX_BUNDLE_BYTES: u64 = 16 * 1024 * 1024;
@@ -40,7 +41,7 @@ pub async fn connect_tls(
 /// Returns a configuration that trusts the host's CA bundle, which is reloaded periodically.
 pub fn verifying_config() -> Result<Arc<ClientConfig>, Error> {
     static LOADED: Mutex<Option<(Instant, Arc<ClientConfig>)>> = Mutex::new(None);
-    let mut loaded = LOADED.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut loaded = lock(&LOADED);
     if let Some((at, config)) = &*loaded
         && at.elapsed() < RELOAD_INTERVAL
     {

@@ -26,6 +26,7 @@ pub mod instance_logs;
 pub mod layout;
 pub mod local_copy;
 pub mod local_discovery;
+pub mod lock;
 pub mod log_index;
 pub mod mounts;
 pub mod network;

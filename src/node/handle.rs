@@ -13,6 +13,7 @@ use quorate_api::ports::{
 };
 use quorate_detect::detect;
 use quorate_host::cluster_time::cluster_now;
+use quorate_host::lock::lock;
 use quorate_host::system::boot_now;
 use quorate_model::access::TokenDigest;
 use quorate_model::address::FloatingAddress;
@@ -33,7 +34,6 @@ use tokio_stream::wrappers::ReceiverStream;
 use crate::context::NodeContext;
 use crate::effects::{fencing, instance_logs};
 use crate::leader::{lease_server, proposals, sessions, transfer};
-use crate::lock::lock;
 use crate::peers::protocol::{FromLeader, PeerRefusal, ToLeader, decode_message, encode_message};
 use crate::recovery::{enter_epoch, fence_without_quorum};
 use crate::reporting::{audit_trail, notifier, outlook, view_publisher};

@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::time::Duration;
 
+use quorate_host::lock::lock;
 use quorate_host::subprocess::{ProgramCall, ProgramError, find_program, run_program};
 use quorate_host::system::{boot_now, notify_service_manager};
 use quorate_model::effect::StopInstance;
@@ -11,7 +12,6 @@ use quorate_reconcile::{HostShutdown, ShutdownEnd, ShutdownInput, ShutdownStep};
 use tokio::time::Instant;
 
 use crate::context::NodeContext;
-use crate::lock::lock;
 
 const STEP_INTERVAL: Duration = Duration::from_millis(20);
 /// How often systemd is asked for more time. Each request grants 30 seconds, so a node that hangs is still killed.

@@ -22,7 +22,6 @@ mod handle;
 mod home_path;
 mod host_shutdown;
 mod leader;
-mod lock;
 mod membership;
 mod options;
 pub mod pause;

@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use quorate_api::ports::{QuotaUse, SubmitError};
+use quorate_host::lock::lock;
 use quorate_state::command::{Command, Proposal};
 use quorate_state::{Answer, Rejection};
 
 use crate::context::NodeContext;
 use crate::leader::proposals;
-use crate::lock::lock;
 
 /// Proposes those proposals that fit the quotas. Returns one outcome for each proposal, in order.
 pub(crate) async fn submit_within_quotas(

@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use quorate_host::cluster_time::cluster_now;
+use quorate_host::lock::lock;
 use quorate_host::ports::Caller;
 use quorate_model::access::{Act, TokenDigest, TokenPurpose};
 use quorate_transport::{ConnectionAuth, TokenCheck, WeakConnection, token_digest};
@@ -12,7 +13,6 @@ use tokio::sync::watch;
 use tonic::Status;
 
 use crate::context::replicated_state::{AppliedState, TokenTable};
-use crate::lock::lock;
 use crate::reporting::audit_trail::AuditTrail;
 
 /// The longest delay between a token's expiry and the closing of its connections.

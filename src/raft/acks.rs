@@ -5,8 +5,9 @@
 //! a response counts only for the message that it answers.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 
+use quorate_host::lock::lock;
 use tokio::sync::Notify;
 
 /// For each voter that responded: the term and send time of the newest append that the voter accepted.
@@ -20,7 +21,7 @@ impl AppendAcks {
     /// Records that `peer` accepted an append that was sent at `sent` in `term`.
     pub fn note_ack(&self, peer: u64, term: u64, sent: u64) {
         {
-            let mut by_voter = self.by_voter.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut by_voter = lock(&self.by_voter);
             let known = by_voter.entry(peer).or_default();
             *known = (*known).max((term, sent));
         }
@@ -35,7 +36,7 @@ impl AppendAcks {
         me: u64,
         sets: impl IntoIterator<Item = &'a BTreeSet<u64>>,
     ) -> Option<u64> {
-        let by_voter = self.by_voter.lock().unwrap_or_else(PoisonError::into_inner);
+        let by_voter = lock(&self.by_voter);
         let of = |voters: &BTreeSet<u64>| {
             let sent = |id: &u64| by_voter.get(id).filter(|(of, _)| *of == term).map_or(0, |(_, sent)| *sent);
             let mut send_times: Vec<u64> =

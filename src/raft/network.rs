@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::future::Future;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -15,6 +15,7 @@ use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult, TransferLeaderRequest,
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
+use quorate_host::lock::lock;
 use quorate_host::ports::{PeerCall, PeerError, PeerNetwork, PeerSender};
 use quorate_model::units::BootMs;
 use tokio::sync::Notify;
@@ -94,13 +95,13 @@ impl RaftPeers {
     /// Creates and caches a link to the peer at these endpoints.
     pub fn make_link(&self, peer: u64, member: &MemberEndpoints) -> Arc<dyn PeerSender> {
         let link = self.net.sender_to(peer, &member.endpoints);
-        self.links.lock().unwrap_or_else(PoisonError::into_inner).insert(peer, link.clone());
+        lock(&self.links).insert(peer, link.clone());
         link
     }
 
     /// Returns the cached link to a peer, or creates one.
     pub fn find_or_make_link(&self, peer: u64, member: &MemberEndpoints) -> Arc<dyn PeerSender> {
-        let known = self.links.lock().unwrap_or_else(PoisonError::into_inner).get(&peer).cloned();
+        let known = lock(&self.links).get(&peer).cloned();
         known.unwrap_or_else(|| self.make_link(peer, member))
     }
 }

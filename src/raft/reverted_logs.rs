@@ -8,8 +8,9 @@
 //! Between the revert and the first append, nobody knows, and the member votes by the log that it has.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 
+use quorate_host::lock::lock;
 use quorate_model::units::BootMs;
 
 use crate::codec::{AppendRequestV1, AppendResponseV1, LogIdV1};
@@ -133,10 +134,6 @@ impl RevertedLogs {
     pub fn may_elect(&self, last: Option<LogIdV1>) -> bool {
         last >= *lock(&self.own_lost)
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

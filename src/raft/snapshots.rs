@@ -5,10 +5,11 @@ use std::fs::{self, File};
 use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
 use quorate_host::file_modes::{OWNER_ONLY, make_folder};
+use quorate_host::lock::lock;
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
 use super::codec::{SnapshotMetaV1, WireFormat};
@@ -52,7 +53,7 @@ impl SnapshotFiles {
     }
 
     fn lock_names(&self) -> MutexGuard<'_, ()> {
-        self.names.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.names)
     }
 
     fn failed_error(&self, action: &'static str, error: &io::Error) -> RaftStorageError {

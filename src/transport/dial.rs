@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures::StreamExt;
@@ -12,6 +12,7 @@ use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use http::Uri;
 use hyper_util::rt::TokioIo;
+use quorate_host::lock::lock;
 use quorate_model::ids::{ClusterId, Endpoint, Segment};
 use tokio::net::TcpStream;
 use tokio::time::Instant;
@@ -299,10 +300,6 @@ impl Dialer {
     pub(super) fn shared_stream(&self, peer: u64) -> Arc<PeerStream> {
         lock(&self.0.streams).entry(peer).or_insert_with(|| PeerStream::start(self.clone(), peer)).clone()
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Connects to the first endpoint that accepts. Earlier endpoints in the list get a head start.

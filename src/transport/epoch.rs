@@ -12,9 +12,10 @@
 //! Old members that cannot reach any node of the new epoch cannot detect the recovery.
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::{fmt, io};
 
+use quorate_host::lock::lock;
 use quorate_model::ids::Epoch;
 use quorate_model::level::REJOIN_REMEDY;
 use tonic::Status;
@@ -77,7 +78,7 @@ impl LocalEpoch {
     /// Enters a later epoch; does nothing if `to` is not later. Call this only on the authority of an operator or of
     /// this node's own State, never of a peer.
     pub fn enter(&self, to: Epoch) -> io::Result<()> {
-        let _lock = self.0.enter_lock.lock().unwrap_or_else(PoisonError::into_inner);
+        let _lock = lock(&self.0.enter_lock);
         if to > self.current() {
             (self.0.save)(to)?;
             tracing::warn!(epoch = to.0, "this node enters a later epoch of its cluster");

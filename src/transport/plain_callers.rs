@@ -2,8 +2,10 @@
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use std::time::{Duration, Instant};
+
+use quorate_host::lock::lock;
 
 /// For how long a caller is remembered.
 const REMEMBERED: Duration = Duration::from_secs(24 * 3_600);
@@ -19,13 +21,13 @@ pub(super) struct PlainCallers(Mutex<BTreeMap<IpAddr, Instant>>);
 impl PlainCallers {
     /// Records a call. Returns true if it is the first from this host within a day.
     pub(super) fn note(&self, from: IpAddr) -> bool {
-        let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = lock(&self.0);
         known.retain(|_, at| at.elapsed() < REMEMBERED);
         known.insert(from.to_canonical(), Instant::now()).is_none()
     }
 
     fn list(&self) -> String {
-        let known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let known = lock(&self.0);
         let recent =
             known.iter().filter(|(_, at)| at.elapsed() < REMEMBERED).map(|(from, _)| from.to_string());
         recent.take(MAX_TOLD).collect::<Vec<_>>().join(", ")

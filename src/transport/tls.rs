@@ -6,13 +6,14 @@ use std::collections::BTreeSet;
 use std::io;
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use anyhow::Context;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use http::Uri;
 use hyper_util::rt::TokioIo;
+use quorate_host::lock::lock;
 use rcgen::{CertificateParams, ExtendedKeyUsagePurpose, KeyPair, KeyUsagePurpose, PKCS_ECDSA_P256_SHA256};
 use tokio::net::TcpStream;
 use tokio_rustls::rustls::client::Resumption;
@@ -73,7 +74,7 @@ struct NodeCertificate {
 impl NodeCertificate {
     fn current(&self) -> anyhow::Result<Arc<CertifiedKey>> {
         let version = self.secret.version();
-        let mut cached = self.made.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut cached = lock(&self.made);
         if let Some((_, certificate)) =
             cached.as_ref().filter(|(cached_version, _)| *cached_version == version)
         {
@@ -167,7 +168,7 @@ impl TlsDialer {
 
     fn connector(&self) -> io::Result<TlsConnector> {
         let version = self.secret.version();
-        let mut cached = self.connector.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut cached = lock(&self.connector);
         if let Some((_, connector)) = cached.as_ref().filter(|(cached_version, _)| *cached_version == version)
         {
             return Ok(connector.clone());
@@ -183,11 +184,11 @@ impl TlsDialer {
 
     /// Replaces the set of published addresses (`HOST:PORT`) whose nodes are known to support TLS.
     pub fn set_encrypting(&self, addresses: BTreeSet<String>) {
-        *self.encrypting.lock().unwrap_or_else(PoisonError::into_inner) = addresses;
+        *lock(&self.encrypting) = addresses;
     }
 
     fn is_encrypting(&self, address: &str) -> bool {
-        self.encrypting.lock().unwrap_or_else(PoisonError::into_inner).contains(address)
+        lock(&self.encrypting).contains(address)
     }
 
     /// Wraps [`TlsDialer::connect`] in a connector, for a channel that reconnects after a failure.
@@ -284,7 +285,7 @@ fn explain_failure(address: &str, shown: &'static str, error: io::Error) -> io::
 fn warn_of_plain_peer(address: &str, stream: &TcpStream) {
     static TOLD: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
     let is_local = stream.peer_addr().is_ok_and(|peer| is_loopback(peer.ip()));
-    if !is_local && TOLD.lock().unwrap_or_else(PoisonError::into_inner).insert(address.to_owned()) {
+    if !is_local && lock(&TOLD).insert(address.to_owned()) {
         tracing::warn!(
             "{address} runs release 0.1, which does not encrypt: whoever can listen in on the network reads the cluster's \
              secret; upgrade it"

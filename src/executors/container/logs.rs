@@ -2,7 +2,7 @@
 //! (Podman to the second), and split a line that exceeds their buffer into pieces with the same timestamp. So a cursor
 //! is a timestamp plus the number of pieces already read with that timestamp.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use bollard::Docker;
 use bollard::container::LogOutput;
@@ -11,6 +11,7 @@ use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::BoxStream;
 use jiff::Timestamp;
+use quorate_host::lock::lock;
 use quorate_host::ports::EngineLogPiece;
 
 use crate::container::errors;
@@ -84,7 +85,7 @@ fn open_log_stream(
     follow: bool,
     cursor: &SharedLogCursor,
 ) -> BoxStream<'static, Result<EngineLogPiece, String>> {
-    let old = *cursor.lock().unwrap_or_else(PoisonError::into_inner);
+    let old = *lock(cursor);
     let mut reader = LogPieceFilter { resume_after: old, last_seen: None };
     let cursor = cursor.clone();
     // Start one second earlier, because an engine may skip the exact second that is given.
@@ -108,7 +109,7 @@ fn open_log_stream(
             ) => {
                 let piece = reader.parse_new_piece(&message);
                 if piece.is_some() {
-                    *cursor.lock().unwrap_or_else(PoisonError::into_inner) = reader.last_seen;
+                    *lock(&cursor) = reader.last_seen;
                 }
                 piece.map(Ok)
             }

@@ -29,7 +29,7 @@ mod usage;
 mod volume_fill;
 mod volumes;
 
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use bollard::query_parameters::{
@@ -40,6 +40,7 @@ use futures::future::BoxFuture;
 use futures::stream::{self, BoxStream};
 use futures::{FutureExt, StreamExt};
 use quorate_host::layout::run_name;
+use quorate_host::lock::lock;
 use quorate_host::ports::{
     EngineFact, EngineLogPiece, EngineRun, EngineRunStage, ExecCommand, Executor, PrepareProgress,
     RunEnvironment, RunId, RunningExec,
@@ -100,11 +101,11 @@ impl ContainerShared {
     }
 
     fn last_reachable(&self) -> Option<Arc<ReachableEngine>> {
-        self.reachable.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        lock(&self.reachable).clone()
     }
 
     fn set_reachable(&self, reached: Option<Arc<ReachableEngine>>) {
-        *self.reachable.lock().unwrap_or_else(PoisonError::into_inner) = reached;
+        *lock(&self.reachable) = reached;
     }
 
     /// Returns the cached engine, or searches for one if none is cached.

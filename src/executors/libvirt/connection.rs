@@ -4,6 +4,7 @@
 use std::sync::Mutex;
 use std::sync::mpsc::{Receiver, SyncSender, TrySendError, sync_channel};
 
+use quorate_host::lock::lock;
 use tokio::sync::oneshot;
 use virt::connect::Connect;
 use virt::error::clear_error_callback;
@@ -57,7 +58,7 @@ impl LibvirtConnection {
             }
             let _ = reply.send(outcome);
         });
-        let jobs = self.jobs.lock().unwrap_or_else(std::sync::PoisonError::into_inner).clone();
+        let jobs = lock(&self.jobs).clone();
         match jobs.try_send(job) {
             Ok(()) => {}
             Err(TrySendError::Full(_)) => {

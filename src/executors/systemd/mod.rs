@@ -10,12 +10,13 @@ mod transient;
 
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use futures::{FutureExt, StreamExt};
 use quorate_host::instance_logs::open_collected_output;
+use quorate_host::lock::lock;
 use quorate_host::ports::{
     CgroupPlacement, EngineFact, EngineLogPiece, EngineRun, EngineRunExit, EngineRunStage, Executor,
     PrepareProgress, RunEnvironment, RunId,
@@ -71,7 +72,7 @@ impl SystemdExecutor {
 
 impl SystemdShared {
     fn lock_run_ends(&self) -> MutexGuard<'_, BTreeMap<RunId, watch::Sender<bool>>> {
-        self.run_ends.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.run_ends)
     }
 
     async fn connect_bus(&self) -> Result<SystemdBus, String> {

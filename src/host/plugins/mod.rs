@@ -8,7 +8,7 @@ use std::fs::OpenOptions;
 use std::io::Write;
 use std::path::Path;
 use std::process::Stdio;
-use std::sync::{Mutex, OnceLock, PoisonError};
+use std::sync::{Mutex, OnceLock};
 use std::time::Duration;
 
 use anyhow::Context;
@@ -24,6 +24,7 @@ use tokio::io::AsyncWriteExt;
 use tokio::task::AbortHandle;
 
 use crate::file_modes::open_private;
+use crate::lock::lock;
 
 /// This executable. The path stays valid after an upgrade replaces the file.
 const OWN_PROGRAM: &str = "/proc/self/exe";
@@ -114,7 +115,7 @@ async fn ask_supervisor(call: &PluginCall) -> anyhow::Result<Result<Value, Strin
     /// Supervisors that cannot kill their plugin, for example on a hung mount. Further calls fail, so that they do not
     /// pile up.
     static OVERDUE: Mutex<Vec<(PluginName, AbortHandle)>> = Mutex::new(Vec::new());
-    let lock_overdue = || OVERDUE.lock().unwrap_or_else(PoisonError::into_inner);
+    let lock_overdue = || lock(&OVERDUE);
     lock_overdue().retain(|(_, task)| !task.is_finished());
     anyhow::ensure!(
         lock_overdue().iter().all(|(name, _)| *name != call.plugin.name),

@@ -16,6 +16,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use anyhow::ensure;
+use quorate_host::lock::lock;
 use quorate_host::system;
 use quorate_host::system::boot_now;
 use quorate_model::config::ParentConfig;
@@ -37,7 +38,6 @@ use crate::context::NodeContext;
 use crate::context::leadership::read_parent_token;
 use crate::context::peers::Peers;
 use crate::context::wakeups::Wakeups;
-use crate::lock::lock;
 use crate::membership::join::request_admission;
 use crate::peers::protocol::{AdmissionRequest, HeartbeatHello};
 

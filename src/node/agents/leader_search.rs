@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
+use quorate_host::lock::lock;
 use quorate_model::ids::{ClusterId, Endpoint, Epoch, RaftId};
 use quorate_model::units::Millis;
 use quorate_raft::RaftStanding;
@@ -15,7 +16,6 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::context::NodeContext;
 use crate::leader::proposals::describe_quorum;
-use crate::lock::lock;
 use crate::peers::client::{
     PeerClients, UrgentCalls, classify_failure, decode_packet, encode_packet, member_calls,
 };

@@ -3,6 +3,7 @@
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
+use quorate_host::lock::lock;
 use quorate_host::system::boot_now;
 use quorate_model::lease::LeaseAnswer;
 use quorate_model::observation::{DeletedData, NodeReport};
@@ -15,7 +16,6 @@ use crate::context::NodeContext;
 use crate::context::peers::Peers;
 use crate::context::replica::Replica;
 use crate::context::replicated_state::ReplicatedState;
-use crate::lock::lock;
 use crate::peers::client::{classify_failure, encode_packet, member_calls};
 use crate::peers::protocol::{
     HeartbeatHello, HostsReport, LeaderReply, LeaderRequest, PeerRefusal, ProposalResults, decode_message,

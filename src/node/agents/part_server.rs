@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use quorate_host::lock::lock;
 use quorate_model::ids::NodeId;
 use quorate_model::level::FeatureLevel;
 use quorate_model::observation::DeletedData;
@@ -12,7 +13,6 @@ use tokio::sync::{Notify, mpsc};
 use crate::context::NodeContext;
 use crate::leader::host_watch::HostsFeed;
 use crate::leader::lease_server::{take_clock_reading, take_heartbeat};
-use crate::lock::lock;
 use crate::peers::protocol::{FromLeader, HeartbeatHello, ToLeader};
 
 /// Notifies the streams of agents that a change of State affects, until the node ends. Sleeps while no stream is open.

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use anyhow::anyhow;
+use quorate_host::lock::lock;
 use quorate_host::system;
 use quorate_model::effect::Effect;
 use quorate_model::ids::ClusterId;
@@ -21,7 +22,6 @@ use quorate_transport::ClusterSecret;
 use tokio::sync::Notify;
 
 use super::link::{LinkEnd, LinkEvent, LinkRoute, run_link};
-use crate::lock::lock;
 use crate::membership::join::request_admission;
 use crate::peers::protocol::{AdmissionRequest, HeartbeatHello};
 use crate::played_node::{HeartbeatTraffic, play_instance};

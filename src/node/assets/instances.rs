@@ -9,6 +9,7 @@ use quorate_assets::file_histories::remove_histories;
 use quorate_assets::instance_files::{InstanceFiles, read_known_versions, remove_slot_files};
 use quorate_assets::sealing::open_config;
 use quorate_executors::explain_foreign_holder;
+use quorate_host::lock::lock;
 use quorate_host::system::boot_now;
 use quorate_model::asset::Package;
 use quorate_model::effect::{Effect, StartInstance};
@@ -25,7 +26,6 @@ use super::transfer::fetch_chunks;
 use super::{load_key, rendered, with_store};
 use crate::context::NodeContext;
 use crate::context::node_assets::NodeAssets;
-use crate::lock::lock;
 
 const SIGNAL_SETUP_TIME: Millis = Millis(10_000);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);

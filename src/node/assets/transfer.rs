@@ -9,6 +9,7 @@ use std::time::Duration;
 use anyhow::{Context, anyhow, bail};
 use futures::{StreamExt, stream};
 use quorate_api::ports::HeldChunks;
+use quorate_host::lock::lock;
 use quorate_model::asset::{CHUNK_BYTES, Digest};
 use quorate_model::ids::NodeId;
 use quorate_proto::cluster::Packet;
@@ -20,7 +21,6 @@ use crate::context::NodeContext;
 use crate::context::peers::Peers;
 use crate::context::replica::Replica;
 use crate::context::this_node::ThisNode;
-use crate::lock::lock;
 use crate::peers::client::{decode_packet, encode_packet};
 
 /// After this many chunks, the other nodes are surveyed again.

@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 
+use quorate_host::lock::lock;
 use quorate_model::observation::DeletedData;
 use quorate_model::units::{BootMs, Millis, WallMs};
 
 use crate::context::state_folders::FolderInventory;
-use crate::lock::lock;
 
 /// The data that this node has set aside, as of the last scan, and the record of their ages.
 pub(crate) struct DeletedDataStore {

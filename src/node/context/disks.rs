@@ -4,13 +4,12 @@
 use std::collections::BTreeMap;
 use std::sync::Mutex;
 
+use quorate_host::lock::lock;
 use quorate_host::system::boot_now;
 use quorate_model::disk::DiskTrouble;
 use quorate_model::ids::NodeId;
 use quorate_model::units::{BootMs, Millis};
 use tokio::sync::Notify;
-
-use crate::lock::lock;
 
 /// A report of another node is forgotten after this time, unless it is repeated.
 const REPORT_LIFETIME: Millis = Millis(5_000);

@@ -5,6 +5,7 @@ use std::path::Path;
 use std::sync::{Arc, Mutex};
 
 use anyhow::{Context, ensure};
+use quorate_host::lock::lock;
 use quorate_host::token_file::read_token;
 use quorate_model::config::ParentConfig;
 use quorate_model::ids::NodeId;
@@ -19,7 +20,6 @@ use quorate_transport::join_token::JoinToken;
 use tokio::sync::{Notify, mpsc, watch};
 
 use crate::context::replica::Replica;
-use crate::lock::lock;
 use crate::peers::protocol::FromLeader;
 
 /// This node's link to the parent cluster, if its own cluster is a cell.

@@ -3,9 +3,8 @@
 use std::sync::Mutex;
 use std::sync::atomic::AtomicU64;
 
+use quorate_host::lock::lock;
 use quorate_model::lease::{Lease, LeaseHolder};
-
-use crate::lock::lock;
 
 /// The lease that this node holds from the leader, and the lease terms that its guard has confirmed.
 pub(crate) struct Leases {

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use quorate_host::lock::lock;
 use quorate_model::ids::ServiceName;
 use quorate_model::observation::Observed;
 use quorate_state::State;
@@ -12,7 +13,6 @@ use quorate_state::catalogue::{Catalogue, Listing};
 use tokio::sync::watch;
 
 use super::NodeContext;
-use crate::lock::lock;
 
 /// How long a listing is kept without a watcher. DNS clients hold no subscription between two queries.
 const KEPT_UNWATCHED: Duration = Duration::from_secs(10);

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use quorate_executors::Instances;
 use quorate_guard::GuardClient;
 use quorate_host::layout::DataLayout;
+use quorate_host::lock::lock;
 use quorate_host::ports::MigrationTarget;
 use quorate_model::ids::{OperationId, SlotId};
 use quorate_model::lease::{LeaseRenewal, LeaseTerms};
@@ -22,7 +23,6 @@ use tokio_util::sync::CancellationToken;
 
 use crate::context::deleted_store::DeletedDataStore;
 use crate::context::standby_work::{StandbySlot, StandbyWork};
-use crate::lock::lock;
 
 /// This node's own observations.
 pub(crate) struct LocalReport {

@@ -35,6 +35,7 @@ pub(super) mod wakeups;
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 
+use quorate_host::lock::lock;
 use quorate_host::system::boot_now;
 use quorate_model::ids::{NodeId, RaftId, ServiceName};
 use quorate_model::lease::LeaseAnswer;
@@ -54,7 +55,6 @@ use crate::context::replica::Replica;
 use crate::context::this_node::ThisNode;
 use crate::context::views::Views;
 use crate::context::wakeups::Wakeups;
-use crate::lock::lock;
 use crate::options::NodeOptions;
 use crate::peers::protocol::HostsReport;
 use crate::reporting::trace_export::SpanExporter;

@@ -4,10 +4,9 @@
 use std::sync::Mutex;
 use std::time::Duration;
 
+use quorate_host::lock::lock;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, timeout_at};
-
-use crate::lock::lock;
 
 /// A node counts as watched for this long after a single read, because scripts poll.
 const WATCHED_AFTER_LOOK: Duration = Duration::from_secs(10);

@@ -7,13 +7,13 @@ use std::sync::{Arc, Mutex};
 use bytes::Bytes;
 use futures::StreamExt;
 use quorate_api::ports::{KvChanges, SubmitError};
+use quorate_host::lock::lock;
 use quorate_host::ports::{SnapshotJob, StateMachine};
 use quorate_model::ids::{Revision, TokenName};
 use quorate_model::observation::StateHash;
 use quorate_state::{KvChange, RecordTable, SecretChange, State, TokenRecord, codec};
 use tokio::sync::watch;
 
-use crate::lock::lock;
 use crate::reporting::audit_trail::AuditTrail;
 use crate::reporting::event_log::EventLog;
 

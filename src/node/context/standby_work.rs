@@ -5,10 +5,9 @@ use std::sync::{Arc, Mutex};
 
 use quorate_copies::standby_store::StandbyStore;
 use quorate_host::layout::DataLayout;
+use quorate_host::lock::lock;
 use quorate_model::ids::SlotId;
 use quorate_model::units::BootMs;
-
-use crate::lock::lock;
 
 #[derive(Default)]
 pub(crate) struct StandbyWork(Mutex<BTreeMap<SlotId, Arc<StandbySlot>>>);

@@ -7,14 +7,13 @@ use quorate_copies::measurements::FolderMeasurements;
 use quorate_copies::room::measure_room;
 use quorate_host::data_folder::{FoundFolder, inspect, list_aside, refresh_proof};
 use quorate_host::layout::{DataLayout, parse_slot_dir_name};
+use quorate_host::lock::lock;
 use quorate_model::data::{DataFailure, DataReport};
 use quorate_model::ids::{SlotId, Token};
 use quorate_model::room::{CopyRoom, DiskAmount};
 use quorate_model::standby::StandbyReport;
 use quorate_model::survey::CopyReport;
 use quorate_state::State;
-
-use crate::lock::lock;
 
 /// What this node knows of its state folders beyond what their marks say.
 #[derive(Default)]

@@ -4,6 +4,7 @@
 //! the leader, which passes it on in the same way.
 
 use quorate_api::ports::SubmitError;
+use quorate_host::lock::lock;
 use quorate_host::system::boot_now;
 use quorate_model::disk::DiskTrouble;
 use quorate_model::ids::{NodeId, RaftId};
@@ -14,7 +15,6 @@ use tonic::metadata::MetadataValue;
 
 use crate::context::NodeContext;
 use crate::disk::watch::describe_stop;
-use crate::lock::lock;
 use crate::peers::protocol::{PeerRefusal, decode_message, encode_message};
 
 /// The header in which a node in standby names its problem.

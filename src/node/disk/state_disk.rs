@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_host::layout::DataLayout;
+use quorate_host::lock::lock;
 use quorate_host::state_disk::{check_state_disk, follow_setting, tend_roots};
 use quorate_host::ticks::aligned_interval;
 use quorate_model::config::Config;
@@ -14,7 +15,6 @@ use quorate_model::level::FeatureLevel;
 
 use crate::context::NodeContext;
 use crate::disk::watch::{await_check, describe_hang, has_failing_instance};
-use crate::lock::lock;
 use quorate_host::disk_check::{measure_disk, touch_disk};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);

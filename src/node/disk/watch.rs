@@ -5,6 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_host::lock::lock;
 use quorate_host::system::boot_now;
 use quorate_host::ticks::next_tick;
 use quorate_model::disk::{DiskCondition, DiskTrouble};
@@ -15,7 +16,6 @@ use tokio::task::{JoinError, JoinHandle};
 use tokio::time::{timeout, timeout_at};
 
 use crate::context::NodeContext;
-use crate::lock::lock;
 use quorate_host::disk_check::DiskCheck;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);

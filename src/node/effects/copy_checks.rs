@@ -9,6 +9,7 @@ use anyhow::Context;
 use quorate_copies::measurements::FolderInterest;
 use quorate_copies::room::{NoRoom, measure_room};
 use quorate_copies::survey::SurveyRules;
+use quorate_host::lock::lock;
 use quorate_host::system::Account;
 use quorate_model::data::{UNMARKED, find_generation};
 use quorate_model::ids::{NodeId, OperationId, SlotId};
@@ -18,7 +19,6 @@ use quorate_state::{MigrationPhase, OperationKind, OperationResult, State};
 use super::deleted_data::{erase_oldest_folder, look_once};
 use super::state_transfer::state_account;
 use crate::context::NodeContext;
-use crate::lock::lock;
 
 /// The rules for a slot's state folder, which belongs to this account.
 pub(super) fn survey_rules(

@@ -23,6 +23,7 @@ use quorate_host::atomic_file::{Durability, replace_file};
 use quorate_host::beneath::OpenFolder;
 use quorate_host::data_folder::inspect;
 use quorate_host::layout::{DELETED, DataLayout, LeftData};
+use quorate_host::lock::lock;
 use quorate_host::ports::{ExecutorError, Guard};
 use quorate_host::state_disk::{check_instance_disk, check_state_disk, list_state_roots};
 use quorate_host::system;
@@ -36,7 +37,6 @@ use tokio::time::{Instant, sleep};
 
 use crate::context::NodeContext;
 use crate::context::deleted_store::KeptRecord;
-use crate::lock::lock;
 
 /// The interval between two scans of the kept folders.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);

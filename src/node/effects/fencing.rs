@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use quorate_api::ports::SubmitError;
 use quorate_fencing::{find_missing_tools, with_agent_timeouts};
+use quorate_host::lock::lock;
 use quorate_host::system;
 use quorate_host::system::boot_now;
 use quorate_host::ticks::aligned_interval;
@@ -25,7 +26,6 @@ use crate::context::local_work::LocalWork;
 use crate::context::replica::Replica;
 use crate::context::this_node::ThisNode;
 use crate::leader::proposals;
-use crate::lock::lock;
 
 /// The most fence attempts that stay in this node's report.
 const MAX_FENCE_REPORTS: usize = 32;

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::BoxStream;
 use quorate_api::ports::{InstanceLogPart, InstanceLogSelection, InstanceLogStream, SubmitError};
+use quorate_host::lock::lock;
 use quorate_host::ports::{InstanceLogChunk, InstanceLogQuery, InstanceLogStart};
 use quorate_model::ids::{NodeId, SlotId, Token};
 use tokio::sync::mpsc;
@@ -17,7 +18,6 @@ use tonic::Code;
 
 use crate::context::NodeContext;
 use crate::context::replica::Replica;
-use crate::lock::lock;
 use crate::peers::client::encode_packet;
 use crate::peers::protocol::{
     InstanceLogPiece, InstanceLogRequest, LogChunkReply, LogChunkRequest, decode_message,

@@ -17,6 +17,7 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 use futures::StreamExt;
 use quorate_executors::Instances;
+use quorate_host::lock::lock;
 use quorate_host::ports::{LiveMigrator, MigrationTarget};
 use quorate_model::effect::FetchState;
 use quorate_model::ids::{InstanceId, NodeId, OperationId, Token};
@@ -38,7 +39,6 @@ use crate::context::replica::Replica;
 use crate::context::wakeups::Wakeups;
 use crate::effects::migration_tunnel;
 use crate::effects::state_transfer::mark_staged;
-use crate::lock::lock;
 use crate::peers::client::{BulkCalls, encode_packet};
 use crate::peers::protocol::{
     LiveMigrationRequest, LiveMigrationStatus, OpenMigrationSocket, decode_message,

@@ -4,6 +4,7 @@
 use std::os::fd::AsRawFd;
 
 use futures::{Stream, StreamExt};
+use quorate_host::lock::lock;
 use quorate_proto::cluster::Packet;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{UnixListener, UnixStream};
@@ -14,7 +15,6 @@ use tonic::{Status, Streaming};
 
 use crate::context::local_work::LocalWork;
 use crate::effects::live_migration::local_instances;
-use crate::lock::lock;
 use crate::peers::client::{BulkCalls, decode_packet, encode_packet};
 use crate::peers::protocol::OpenMigrationSocket;
 

@@ -18,6 +18,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use quorate_host::lock::lock;
 use quorate_host::ports::ExecutorError;
 use quorate_host::system::wall_now;
 use quorate_model::effect::Effect;
@@ -27,7 +28,6 @@ use quorate_view::effect_span;
 
 use crate::context::NodeContext;
 use crate::context::local_work::GuardRenewal;
-use crate::lock::lock;
 use quorate_identity::data_dir;
 
 /// The delay before a failed effect may be tried again.

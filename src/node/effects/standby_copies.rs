@@ -12,6 +12,7 @@ use quorate_copies::reader::StateReader;
 use quorate_copies::room::{find_announced_size, is_fault_of_own_disk};
 use quorate_copies::standby_store::{Mismatch, SpareFolder, StandbyStore, list_stored_slots};
 use quorate_host::file_owners::FileOwners;
+use quorate_host::lock::lock;
 use quorate_host::slot_folders::put_standby_aside;
 use quorate_host::system::{boot_now, wall_now};
 use quorate_host::ticks::next_tick;
@@ -32,7 +33,6 @@ use super::deleted_data::look_once;
 use super::state_transfer::{STALL_TIMEOUT, open_staging, request_timeout, state_account};
 use crate::context::NodeContext;
 use crate::context::standby_work::CopyAttempts;
-use crate::lock::lock;
 use crate::peers::client::encode_packet;
 use crate::peers::protocol::decode_message;
 

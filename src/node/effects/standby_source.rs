@@ -12,6 +12,7 @@ use quorate_copies::reader::StateReader;
 use quorate_copies::standby_sender::{Freezer, SnapshotFolder, send_frozen_folder};
 use quorate_host::beneath::OpenFolder;
 use quorate_host::file_owners::FileOwners;
+use quorate_host::lock::lock;
 use quorate_model::ids::{InstanceId, SlotId};
 use quorate_model::spec::Workload;
 use quorate_model::units::{BootMs, Millis};
@@ -26,7 +27,6 @@ use super::prepare_data::open_newest_data;
 use super::state_transfer::{next_request, open_staging, send_in_time, state_account};
 use crate::context::NodeContext;
 use crate::context::local_work::LocalWork;
-use crate::lock::lock;
 use crate::peers::client::encode_packet;
 
 /// A snapshot may take long, so the standby hears this often that the source is still at work.

@@ -22,6 +22,7 @@ use quorate_host::file_modes::{OWNER_ONLY, make_folder};
 use quorate_host::file_owners::FileOwners;
 use quorate_host::instance_folder::InstanceOwner;
 use quorate_host::layout::DataLayout;
+use quorate_host::lock::lock;
 use quorate_host::system::Account;
 use quorate_model::effect::{FetchState, MigratedState};
 use quorate_model::ids::{OperationId, SlotId};
@@ -38,7 +39,6 @@ use tonic::{Code, Status, Streaming};
 
 use crate::context::NodeContext;
 use crate::effects::{copy_checks, deleted_data, live_migration, prepare_data, standby_copies};
-use crate::lock::lock;
 use crate::peers::client::{BulkCalls, decode_packet, encode_packet};
 use crate::peers::protocol::decode_message;
 

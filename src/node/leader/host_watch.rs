@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 
 use quorate_host::cluster_time::{cluster_now, correct_cluster_time};
+use quorate_host::lock::lock;
 use quorate_host::system::{boot_now, wall_now};
 use quorate_model::host_trouble::HostTrouble;
 use quorate_model::ids::{BootId, NodeId, RaftId};
@@ -16,7 +17,6 @@ use quorate_state::{HostMarks, Rejection, State};
 
 use crate::context::NodeContext;
 use crate::context::node_reports::HOSTS_REPORT_LIFETIME;
-use crate::lock::lock;
 use crate::peers::protocol::{FromLeader, HostsReport, PeerRefusal};
 
 /// How long the alert about a reverted log lasts after the node has caught up. Catching up may take only milliseconds,

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt;
+use quorate_host::lock::lock;
 use quorate_host::system::boot_now;
 use quorate_host::ticks::next_tick;
 use quorate_model::level::FeatureLevel;
@@ -17,7 +18,6 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use crate::context::NodeContext;
 use crate::leader::lease_server;
-use crate::lock::lock;
 use crate::peer_level;
 use crate::peers::client::{classify_failure, encode_packet, member_calls};
 use crate::peers::protocol::{FromLeader, ToLeader, decode_message};

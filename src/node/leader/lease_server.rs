@@ -18,6 +18,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_host::lock::lock;
 use quorate_host::system::boot_now;
 use quorate_model::ids::NodeId;
 use quorate_model::lease::PendingHeartbeat;
@@ -34,7 +35,6 @@ use crate::context::leadership::{Leadership, PendingLease};
 use crate::context::replica::Replica;
 use crate::leader::host_watch::{self, HostsFeed};
 use crate::leader::report_feed::ReportFeed;
-use crate::lock::lock;
 use crate::peers::protocol::{FromLeader, HeartbeatHello, ToLeader};
 use crate::recovery::superseded::LeaseGate;
 

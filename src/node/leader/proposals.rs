@@ -8,6 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::join_all;
 use quorate_api::ports::SubmitError;
+use quorate_host::lock::lock;
 use quorate_host::system::boot_now;
 use quorate_model::ids::{RaftId, RequestId};
 use quorate_model::level::{FeatureLevel, REJOIN_REMEDY};
@@ -20,7 +21,6 @@ use crate::agents::own_end;
 use crate::context::NodeContext;
 use crate::context::replica::Replica;
 use crate::context::this_node::ThisNode;
-use crate::lock::lock;
 use crate::peers::protocol::{PeerRefusal, ProposalResults};
 
 /// If no leader has a quorum, a caller gets an error after three election timeouts, within these limits. An election

@@ -2,6 +2,7 @@
 //! Resource usage and working links change constantly, so they go mainly to watched nodes, which also get status
 //! changes immediately.
 
+use quorate_host::lock::lock;
 use quorate_host::system::boot_now;
 use quorate_model::ids::NodeId;
 use quorate_model::level::FeatureLevel;
@@ -9,7 +10,6 @@ use quorate_model::reach::SentRows;
 
 use crate::context::NodeContext;
 use crate::context::node_reports::{ReportDetail, StreamCursor};
-use crate::lock::lock;
 use crate::peers::protocol::{FromLeader, LeaderReport};
 
 /// The leader's record of what it has sent on one heartbeat stream.

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use quorate_api::ports::SubmitError;
+use quorate_host::lock::lock;
 use quorate_host::system::boot_now;
 use quorate_model::session::SessionId;
 use tokio::time::timeout;
@@ -11,7 +12,6 @@ use crate::context::NodeContext;
 use crate::context::leadership::Leadership;
 use crate::context::replica::Replica;
 use crate::leader::proposals::describe_quorum;
-use crate::lock::lock;
 use crate::peers::client::{decode_packet, encode_packet, leader_calls};
 
 /// Long enough for an election.

@@ -6,6 +6,7 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorate_host::lock::lock;
 use quorate_proto::cluster::Packet;
 use quorate_proto::cluster::bulk_client::BulkClient;
 use quorate_proto::cluster::cluster_client::ClusterClient;
@@ -19,7 +20,6 @@ use tonic::Status;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::{Channel, Endpoint as Target};
 
-use crate::lock::lock;
 use crate::peers::protocol;
 use crate::peers::protocol::MAX_MESSAGE_BYTES;
 

@@ -3,12 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_host::lock::lock;
 use quorate_host::network::may_add_addresses;
 use quorate_host::ticks::next_tick;
 use quorate_model::address::{HostNetworks, KnownNetworks, ProbeHistory};
 
 use crate::context::NodeContext;
-use crate::lock::lock;
 
 const ROUND_INTERVAL: Duration = Duration::from_secs(2);
 /// Each question is a broadcast, so the interval grows by one step for this many nodes that ask.

@@ -4,6 +4,7 @@ use std::io::ErrorKind;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_host::lock::lock;
 use quorate_host::system::boot_now;
 use quorate_model::config::Arbiter;
 use quorate_model::reach::LinkFault;
@@ -11,7 +12,6 @@ use tokio::net::TcpStream;
 use tokio::time::{Instant, MissedTickBehavior, timeout};
 
 use crate::context::NodeContext;
-use crate::lock::lock;
 
 /// The interval between two probes.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);

@@ -14,6 +14,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_host::lock::lock;
 use quorate_host::system::boot_now;
 use quorate_host::ticks::next_tick;
 use quorate_model::ids::{Endpoint, NodeId, RaftId, Segment};
@@ -24,7 +25,6 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::context::NodeContext;
 use crate::context::this_node::ThisNode;
-use crate::lock::lock;
 pub(super) use crate::reach::probe_server::answer_probes;
 
 /// The shortest and the longest time between two probes of a link, as long as there are few links.

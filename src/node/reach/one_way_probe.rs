@@ -4,6 +4,7 @@
 
 use std::sync::Arc;
 
+use quorate_host::lock::lock;
 use quorate_host::system::boot_now;
 use quorate_model::ids::{BootId, ClusterId, NodeId, RaftId, Segment};
 use quorate_model::units::BootMs;
@@ -11,7 +12,6 @@ use quorate_transport::DatagramSocket;
 use serde::{Deserialize, Serialize};
 
 use crate::context::NodeContext;
-use crate::lock::lock;
 use crate::peers::protocol::decode_message;
 
 /// The content of the datagram.

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt;
+use quorate_host::lock::lock;
 use quorate_host::system::boot_now;
 use quorate_host::ticks::next_tick;
 use quorate_model::reach::{LinkFault, MISSES_UNTIL_DOWN, SentRows};
@@ -22,7 +23,6 @@ use tonic::{Code, Status, Streaming};
 use super::LinkTarget;
 use crate::context::NodeContext;
 use crate::context::reach_state::LinkChange;
-use crate::lock::lock;
 use crate::peers::client::encode_packet;
 use crate::peers::protocol::{decode_message, encode_message};
 use crate::reach::one_way_probe::OneWayProbe;

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::{Stream, StreamExt};
+use quorate_host::lock::lock;
 use quorate_host::system::boot_now;
 use quorate_model::reach::SentRows;
 use quorate_proto::cluster::Packet;
@@ -13,7 +14,6 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
 
 use crate::context::NodeContext;
-use crate::lock::lock;
 use crate::peers::client::encode_packet;
 use crate::peers::protocol::decode_message;
 use crate::reach::protocol::{Ping, Pong};

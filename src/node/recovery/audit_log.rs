@@ -9,10 +9,9 @@ use std::sync::{Mutex, MutexGuard};
 
 use anyhow::Context;
 use quorate_host::file_modes::open_private;
+use quorate_host::lock::lock;
 use serde_json::{Map, Value, json};
 use xxhash_rust::xxh3::xxh3_64;
-
-use crate::lock::lock;
 
 /// The file's name in the data directory.
 pub(crate) const AUDIT_FILE: &str = "audit.jsonl";

@@ -11,12 +11,12 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
+use quorate_host::lock::lock;
 use quorate_host::system;
 use quorate_model::ids::Revision;
 use quorate_state::AuditRecord;
 use serde_json::{Value, json};
 
-use crate::lock::lock;
 use crate::recovery::audit_log::{AUDIT_FILE, append_lines, format_line, lock_audit_file, parse_records};
 
 /// The most lines that can wait for a slow disk.

@@ -3,13 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_host::lock::lock;
 use quorate_host::system;
 use quorate_host::ticks::aligned_interval;
 use quorate_view::ClusterKind;
 use tokio::time::timeout;
 
 use crate::context::NodeContext;
-use crate::lock::lock;
 use crate::reporting::host_usage::HostUsageSampler;
 
 /// The interval between two samples of the host's load.

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use quorate_host::cluster_time::cluster_now;
 use quorate_host::layout::guard_name;
+use quorate_host::lock::lock;
 use quorate_host::plugins::survey_plugin;
 use quorate_model::config::PluginConfig;
 use quorate_model::ids::{RaftId, Revision};
@@ -23,7 +24,6 @@ use tokio::sync::Mutex;
 use crate::context::NodeContext;
 use crate::context::replica::Replica;
 use crate::leader::proposals;
-use crate::lock::lock;
 
 /// How long one proposal may take.
 const SUBMIT_TIMEOUT: Duration = Duration::from_secs(5);

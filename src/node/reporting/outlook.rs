@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use quorate_api::ports::SubmitError;
 use quorate_detect::detect;
+use quorate_host::lock::lock;
 use quorate_host::system::boot_now;
 use quorate_host::ticks::aligned_interval;
 use quorate_model::units::BootMs;
 use quorate_view::{Outlook, OutlookQuery, SAMPLE_INTERVAL};
 
 use crate::context::NodeContext;
-use crate::lock::lock;
 
 /// With more slots than this, a sample is slow enough to need a blocking thread.
 const MAX_INLINE_SLOTS: usize = 200;

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use quorate_detect::detect;
 use quorate_host::cluster_time::cluster_now;
+use quorate_host::lock::lock;
 use quorate_host::system::boot_now;
 use quorate_model::observation::{Observed, Verdicts};
 use quorate_model::units::Millis;
@@ -14,7 +15,6 @@ use quorate_view::{ClusterView, ViewBuilder, ViewInput};
 use tokio::time::Instant;
 
 use crate::context::NodeContext;
-use crate::lock::lock;
 
 /// Two views are at least this far apart.
 const MIN_VIEW_GAP: Duration = Duration::from_millis(100);

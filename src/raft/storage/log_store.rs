@@ -9,13 +9,14 @@ use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, RangeBounds};
 use std::sync::mpsc::{Receiver, Sender, TryRecvError, channel};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::thread::JoinHandle;
 
 use bytes::Bytes;
 use futures::Stream;
 use openraft::storage::{IOFlushed, RaftLogReader, RaftLogStorage};
 use openraft::{LogState, OptionalSend};
+use quorate_host::lock::lock;
 use tokio::sync::oneshot;
 
 use crate::codec::{EntryV1, IdentityV1, LogIdV1, VoteV1, WireFormat, from_log_id_v1, to_log_id_v1};
@@ -314,7 +315,7 @@ impl LogMemory {
 
 impl LogShared {
     fn lock_memory(&self) -> MutexGuard<'_, LogMemory> {
-        self.memory.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.memory)
     }
 
     /// Entries `first..end`, up to `limit` bytes but at least one if there is any.

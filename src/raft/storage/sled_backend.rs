@@ -17,6 +17,7 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
 
 use bytes::Bytes;
+use quorate_host::lock::lock;
 
 use crate::storage::journal_replay::{encode_changes, replay_journal};
 use crate::storage::log_backend::{JournalPosition, LogBackend, LogChange, RaftStorageError, StoredLog};
@@ -103,7 +104,7 @@ impl SledBackend {
     }
 
     fn lock_writer(&self) -> MutexGuard<'_, EntryWriter> {
-        self.writer.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.writer)
     }
 
     /// Switches to the other write-ahead log file, once the tree contains everything in that file.
@@ -132,7 +133,7 @@ impl SledBackend {
 
 impl SledShared {
     fn lock_mover_state(&self) -> MutexGuard<'_, MoverState> {
-        self.mover_state.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.mover_state)
     }
 
     /// Waits until every part except the one being written is in the tree.

@@ -2,9 +2,10 @@
 //! a torn tail that was never acknowledged from data that the disk lost. Independent of Raft's types.
 
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 
 use bytes::{Bytes, BytesMut};
+use quorate_host::lock::lock;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use crate::storage::log_backend::{JournalPosition, LogChange, RaftStorageError, StoredLog, StoredValue};
@@ -74,7 +75,7 @@ impl SledTree {
     }
 
     fn lock_summary(&self) -> MutexGuard<'_, TreeSummary> {
-        self.summary.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.summary)
     }
 
     /// How many times the vote was set.
@@ -253,7 +254,7 @@ impl SledTree {
         // All trees of a process share one lock in sled. A batch of another tree that waits for that lock would block
         // the call that wakes a failed flush of this one.
         static WRITE_TURN: Mutex<()> = Mutex::new(());
-        let _turn = WRITE_TURN.lock().unwrap_or_else(PoisonError::into_inner);
+        let _turn = lock(&WRITE_TURN);
         let mut batch = TreeBatch { summary: *self.lock_summary(), ..TreeBatch::default() };
         // The commit index is set with almost every entry, and only its last value matters.
         let sets_committed = |change: &LogChange| matches!(change, LogChange::Set(StoredValue::Committed, _));
