@@ -98,14 +98,31 @@ pub(super) fn max_step_time(state: &State, commands: &[Command]) -> Millis {
     commands.iter().filter_map(time_of).max().unwrap_or_default() + state.cluster.settings.terms.heartbeat
 }
 
-/// Describes how the change affects which nodes may fail, if it does.
-pub(super) fn describe_tolerance_change(
+/// How a change affects which nodes may fail.
+pub(super) enum ToleranceChange {
+    /// The cluster would no longer bear the loss of this node.
+    Lowered { node: NodeId, why: String },
+    /// The cluster would bear the loss of any one node again.
+    Restored,
+}
+
+impl ToleranceChange {
+    pub fn describe(&self) -> String {
+        match self {
+            Self::Lowered { node, why } => format!("afterwards {node} must not die: {why}"),
+            Self::Restored => "afterwards any one node may die".to_owned(),
+        }
+    }
+}
+
+/// Finds how the change affects which nodes may fail, if it does.
+pub(super) fn find_tolerance_change(
     now: &State,
     without: &State,
     with: &State,
     observed: &Observed,
     verdicts: &Verdicts,
-) -> Option<String> {
+) -> Option<ToleranceChange> {
     if with.nodes.len() > MAX_TRIED_NODES || with.slots.len() > MAX_TRIED_SLOTS {
         return None;
     }
@@ -113,10 +130,8 @@ pub(super) fn describe_tolerance_change(
         .map(|end| list_fatal_losses(end, observed, &forecast_verdicts(now, end, verdicts, Millis(0))));
     let known: BTreeSet<&NodeId> = before.iter().map(|(node, _)| node).collect();
     match after.iter().find(|(node, _)| !known.contains(node)) {
-        Some((node, why)) => Some(format!("afterwards {node} must not die: {why}")),
-        None => {
-            (after.is_empty() && !before.is_empty()).then(|| "afterwards any one node may die".to_owned())
-        }
+        Some((node, why)) => Some(ToleranceChange::Lowered { node: node.clone(), why: why.clone() }),
+        None => (after.is_empty() && !before.is_empty()).then_some(ToleranceChange::Restored),
     }
 }
 

@@ -10,14 +10,16 @@ use quorate_model::units::{Millis, WallMs};
 use quorate_state::command::{Actor, Command, Proposal};
 use quorate_state::event::describe_placement;
 use quorate_state::plan_report::{
-    DisplacedInstance, ForecastItem, MembershipStep, NOT_FORESEEN, Plan, Preview, Subject,
-    WITHOUT_NEWEST_DATA, WaitCause,
+    DisplacedInstance, ForecastItem, MembershipStep, NOT_FORESEEN, Plan, Preview, StepKind, Subject,
+    WaitCause,
 };
 use quorate_state::{Claim, Rejection, State};
 
-use super::consequences::{describe_tolerance_change, digest_changes, list_changed_slots, max_step_time};
+use super::consequences::{
+    ToleranceChange, digest_changes, find_tolerance_change, list_changed_slots, max_step_time,
+};
 use super::preview_data::{ReportedFolders, explain_passed_over_nodes};
-use super::preview_lines::describe_command;
+use super::preview_lines::{Line, describe_command};
 use super::rollout::HEALTHY_CANARY;
 use super::{Planner, check_attestation, check_leaving};
 use crate::forecast::{
@@ -73,53 +75,57 @@ pub fn preview_commands(
     let observed = &hear_alive_nodes(as_leader(observed), verdicts);
     let baseline = Forecast::from_state(state.clone(), observed, verdicts, options.at);
     let with_commands = Forecast::from_state(after, observed, verdicts, options.at);
-    let baseline_times: BTreeMap<&String, Millis> =
-        baseline.actions.iter().rev().map(|action| (&action.what, action.after)).collect();
-    let sooner =
-        |action: &&ForecastAction| baseline_times.get(&action.what).is_none_or(|after| action.after < *after);
+    let baseline_times: BTreeMap<_, Millis> =
+        baseline.actions.iter().rev().map(|action| (action.line.identity(), action.after)).collect();
     // A slot that waits or restarts anyway is described slightly differently after any change. Omit such lines, unless
     // a command concerns that slot.
-    let is_unrelated = |line: &str| {
-        line.split(' ').next().and_then(|word| word.parse::<SlotId>().ok()).is_some_and(|slot| {
-            let waits = |it: &Forecast| it.wait_reasons.contains_key(&slot);
-            let starts = |it: &Forecast| it.starts.contains_key(&slot);
+    let is_unrelated = |line: &Line| {
+        line.slot.as_ref().is_some_and(|slot| {
+            let waits = |it: &Forecast| it.wait_reasons.contains_key(slot);
+            let starts = |it: &Forecast| it.starts.contains_key(slot);
             let has_same_outcome = (waits(&baseline), starts(&baseline))
                 == (waits(&with_commands), starts(&with_commands))
                 && (waits(&with_commands) || starts(&with_commands));
-            has_same_outcome && !commands.iter().any(|command| is_about(state, command, &slot))
+            has_same_outcome && !commands.iter().any(|command| is_about(state, command, slot))
         })
     };
     let waiting =
         with_commands.waiting.iter().filter(|line| !baseline.waiting.contains(line) && !is_unrelated(line));
+    let steps = with_commands
+        .actions
+        .iter()
+        .filter(|action| {
+            baseline_times.get(&action.line.identity()).is_none_or(|after| action.after < *after)
+        })
+        .filter(|action| !is_unrelated(&action.line))
+        .map(|action| action.line.to_step(action.after));
+    let closing_step = |words: String| Line::new(StepKind::Other, words).to_step(Millis(0));
     let mut preview = Preview {
         revision: state.revision,
-        actions: truncate_lines(
-            with_commands
-                .actions
-                .iter()
-                .filter(sooner)
-                .filter(|action| !is_unrelated(&action.what))
-                .map(|action| action.to_forecast_item().to_string()),
-        ),
-        waiting: truncate_lines(waiting.cloned()),
+        steps: truncate_lines(steps, closing_step),
+        waiting: truncate_lines(waiting.map(Line::describe), std::convert::identity),
         otherwise: baseline.forecast_items(),
         ..Preview::default()
     };
     preview.worst_case =
-        (!with_commands.cut_short && !preview.actions.is_empty()).then_some(with_commands.worst_case);
+        (!with_commands.cut_short && !preview.steps.is_empty()).then_some(with_commands.worst_case);
     if let (Some(without), Some(with)) = (&baseline.end, &with_commands.end) {
         let folders = ReportedFolders { observed, at: options.at };
         let untouched = commands
             .iter()
             .filter(|_| !with_commands.cut_short)
-            .flat_map(|it| folders.describe_untouched(state, with, it));
-        preview.actions.extend(truncate_lines(untouched));
+            .flat_map(|it| folders.describe_untouched(state, with, it))
+            .map(|line| line.to_step(Millis(0)));
+        preview.steps.extend(truncate_lines(untouched, closing_step));
         preview.slots = list_changed_slots(state, without, with);
         preview.digest = digest_changes(commands, &preview.slots);
-        let is_known = options.checks_losses && !with_commands.cut_short;
-        preview.tolerance =
-            is_known.then(|| describe_tolerance_change(state, without, with, observed, verdicts)).flatten();
+        if options.checks_losses && !with_commands.cut_short {
+            let change = find_tolerance_change(state, without, with, observed, verdicts);
+            preview.lowers_tolerance = matches!(change, Some(ToleranceChange::Lowered { .. }));
+            preview.tolerance = change.as_ref().map(ToleranceChange::describe);
+        }
     }
+    preview.actions = preview.steps.iter().map(|step| step.text.clone()).collect();
     for command in commands {
         if let Command::Fence { node, .. } = command {
             preview.loses.extend(displaced_instances(state, node, &with_commands).take(MAX_LINES));
@@ -158,13 +164,13 @@ fn displaced_instances(
         let spec = service.spec_of(claim.version);
         let (to, because) = match (forecast.starts.get(slot), forecast.wait_reasons.get(slot)) {
             (Some((to, because)), _) => {
-                let prefix = format!("{slot} ");
-                let mut lines =
-                    forecast.actions.iter().filter_map(|action| action.what.strip_prefix(&prefix));
-                let loss = lines.find(|line| line.contains(WITHOUT_NEWEST_DATA));
+                let mut lines = forecast.actions.iter().map(|action| &action.line);
+                let loss = lines.find(|line| {
+                    line.kind == StepKind::WithoutNewestData && line.slot.as_ref() == Some(slot)
+                });
                 (
                     Some(to.clone()),
-                    loss.map_or_else(|| describe_placement(because), |loss| format!("it {loss}")),
+                    loss.map_or_else(|| describe_placement(because), |loss| format!("it {}", loss.words)),
                 )
             }
             (None, Some(because)) => (None, because.clone()),
@@ -229,31 +235,21 @@ pub(super) fn apply_commands(
     answers.into_iter().map(|answer| answer.result.map(drop)).collect()
 }
 
-fn truncate_lines(lines: impl Iterator<Item = String>) -> Vec<String> {
-    let mut lines: Vec<String> = lines.collect();
+/// Keeps the first lines. `closing_line` makes a line of the words that say how many are left out.
+fn truncate_lines<T>(lines: impl Iterator<Item = T>, closing_line: impl FnOnce(String) -> T) -> Vec<T> {
+    let mut lines: Vec<T> = lines.collect();
     let more = lines.len().saturating_sub(MAX_LINES);
     lines.truncate(MAX_LINES);
     if more > 0 {
-        lines.push(format!("and {more} more"));
+        lines.push(closing_line(format!("and {more} more")));
     }
     lines
 }
 
-/// One forecast action. Actions are compared by `what` alone, whatever their cause.
+/// One forecast action, and the time until it is taken.
 struct ForecastAction {
-    what: String,
-    why: Option<String>,
+    line: Line,
     after: Millis,
-}
-
-impl ForecastAction {
-    fn to_forecast_item(&self) -> ForecastItem {
-        let what = match &self.why {
-            Some(why) => format!("{}: {why}", self.what),
-            None => self.what.clone(),
-        };
-        ForecastItem { after: Some(self.after), what }
-    }
 }
 
 /// The course of events from a State until the planner has nothing left to do.
@@ -261,7 +257,7 @@ impl ForecastAction {
 struct Forecast {
     actions: Vec<ForecastAction>,
     /// What still waits at the end.
-    waiting: Vec<String>,
+    waiting: Vec<Line>,
     /// Where each slot starts first, and why there.
     starts: BTreeMap<SlotId, (NodeId, String)>,
     /// Why a slot still waits at the end.
@@ -289,7 +285,7 @@ impl Forecast {
         for round in 0..=last_round {
             if round == last_round {
                 forecast.cut_short = true;
-                forecast.waiting.push(NOT_FORESEEN.to_owned());
+                forecast.waiting.push(Line::new(StepKind::Other, NOT_FORESEEN.to_owned()));
                 break;
             }
             let next =
@@ -328,18 +324,16 @@ impl Forecast {
             }
             forecast.worst_case = forecast.worst_case + max_step_time(&state, &next.commands);
             let describe = |command| {
-                let data = folders.describe_confirmation(&before, &state, command).into_iter();
-                let action = describe_command(&state, command).map(|(what, why)| {
-                    (
-                        what,
-                        why.or_else(|| {
-                            explain_passed_over_nodes(&state, &simulated, &next.commands, command)
-                        }),
-                    )
+                let data = folders.describe_confirmation(&before, &state, command);
+                let action = describe_command(&state, command).map(|mut line| {
+                    if line.why.is_none() {
+                        line.why = explain_passed_over_nodes(&state, &simulated, &next.commands, command);
+                    }
+                    line
                 });
-                action.into_iter().chain(data.map(|line| (line, None))).collect()
+                action.into_iter().chain(data).collect()
             };
-            let descriptions: Vec<Vec<_>> = next.commands.iter().map(describe).collect();
+            let descriptions: Vec<Vec<Line>> = next.commands.iter().map(describe).collect();
             let results = apply_commands(&mut state, &Actor::Planner, at, &next.commands);
             for ((command, description), results) in next.commands.iter().zip(descriptions).zip(&results) {
                 if results.is_err() {
@@ -348,11 +342,7 @@ impl Forecast {
                 if let Command::Grant { slot, node, because, .. } = command {
                     forecast.starts.entry(slot.clone()).or_insert_with(|| (node.clone(), because.clone()));
                 }
-                forecast.actions.extend(description.into_iter().map(|(what, why)| ForecastAction {
-                    what,
-                    why,
-                    after,
-                }));
+                forecast.actions.extend(description.into_iter().map(|line| ForecastAction { line, after }));
             }
             // If every command was refused, the next pass would only produce the same plan.
             if results.iter().all(Result::is_err) {
@@ -379,11 +369,16 @@ impl Forecast {
                 };
                 let cause = line.cause.to_string();
                 // The canary is healthy only in the forecast, which assumes that every start succeeds.
-                self.waiting.push(match cause.strip_prefix(HEALTHY_CANARY) {
-                    Some(commands) => {
-                        format!("once the canary is healthy, the rollout will wait for you: {commands}")
+                self.waiting.push(match (cause.strip_prefix(HEALTHY_CANARY), subject) {
+                    (Some(commands), _) => {
+                        let words =
+                            format!("once the canary is healthy, the rollout will wait for you: {commands}");
+                        Line::new(StepKind::Other, words)
                     }
-                    None => format!("{subject} waits{what}: {cause}"),
+                    (None, Subject::Slot(slot)) => {
+                        Line::of_slot(StepKind::Other, slot, format!("waits{what}: {cause}"))
+                    }
+                    (None, _) => Line::new(StepKind::Other, format!("{subject} waits: {cause}")),
                 });
                 if let Subject::Slot(slot) = subject {
                     self.wait_reasons.entry(slot.clone()).or_insert(cause);
@@ -393,8 +388,12 @@ impl Forecast {
     }
 
     fn forecast_items(&self) -> Vec<ForecastItem> {
-        let waiting = self.waiting.iter().map(|what| ForecastItem { after: None, what: what.clone() });
-        self.actions.iter().map(ForecastAction::to_forecast_item).chain(waiting).take(MAX_LINES).collect()
+        let waiting = self.waiting.iter().map(|line| ForecastItem { after: None, what: line.describe() });
+        let actions = self
+            .actions
+            .iter()
+            .map(|action| ForecastItem { after: Some(action.after), what: action.line.describe() });
+        actions.chain(waiting).take(MAX_LINES).collect()
     }
 }
 

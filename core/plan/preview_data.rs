@@ -5,9 +5,10 @@ use quorate_model::ids::{NodeId, SlotId, Token};
 use quorate_model::observation::Observed;
 use quorate_model::units::WallMs;
 use quorate_state::command::{Command, DataChange, OperationStep};
-use quorate_state::plan_report::{WITHOUT_NEWEST_DATA, describe_contents};
+use quorate_state::plan_report::{StepKind, WITHOUT_NEWEST_DATA, describe_contents};
 use quorate_state::{DataHome, MigrationRecord, OperationKind, State, describe_lost_writes};
 
+use crate::preview_lines::Line;
 use crate::room::{RoomLedger, describe_shortages};
 
 /// The migration whose target this command chooses, and that target.
@@ -79,7 +80,7 @@ impl<'a> ReportedFolders<'a> {
     }
 
     /// What happens to data when the planner confirms a folder. `now` is the real State, `state` the forecast one.
-    pub fn describe_confirmation(self, now: &State, state: &State, command: &Command) -> Vec<String> {
+    pub fn describe_confirmation(self, now: &State, state: &State, command: &Command) -> Vec<Line> {
         let Command::ChangeData(slot, DataChange::Confirm { base, .. }) = command else { return Vec::new() };
         let Some(data) = state.data.get(slot) else { return Vec::new() };
         let Some((home, pending)) = data.home.as_ref().zip(data.pending.as_ref()) else { return Vec::new() };
@@ -105,11 +106,11 @@ impl<'a> ReportedFolders<'a> {
             };
             let contents = self.describe(newest);
             let fate = if from == to { "are put aside" } else { "stay" };
-            lines.push(format!(
-                "{slot} gets {start}, {WITHOUT_NEWEST_DATA}{contents}, which {fate} on {from}"
-            ));
+            let words = format!("gets {start}, {WITHOUT_NEWEST_DATA}{contents}, which {fate} on {from}");
+            lines.push(Line::of_slot(StepKind::WithoutNewestData, slot, words));
         } else if newest.is_none_or(has_files) {
-            lines.push(format!("{slot} takes its data{} from {from} to {to}", self.describe(newest)));
+            let words = format!("takes its data{} from {from} to {to}", self.describe(newest));
+            lines.push(Line::of_slot(StepKind::Other, slot, words));
         }
         let in_place = self.find_in_place(to, slot);
         let is_among = |folder: &DataFolder, other: Option<&DataFolder>| {
@@ -121,16 +122,14 @@ impl<'a> ReportedFolders<'a> {
             let mut left = data.displaced.iter().filter(|it| it.home.node == *to);
             let is_left = left.any(|it| is_among(folder, self.find_home(slot, &it.home)));
             let what = if is_left { "the data that it left behind" } else { "an older copy" };
-            lines.push(format!(
-                "{slot} has {what} on {to}{}; that folder is put aside",
-                self.describe(in_place)
-            ));
+            let words = format!("has {what} on {to}{}; that folder is put aside", self.describe(in_place));
+            lines.push(Line::of_slot(StepKind::PutsDataAside, slot, words));
         }
         lines
     }
 
     /// What an operator's command means for data that no forecast start touches. `end` is the State after all follows.
-    pub fn describe_untouched(self, now: &State, end: &State, command: &Command) -> Vec<String> {
+    pub fn describe_untouched(self, now: &State, end: &State, command: &Command) -> Vec<Line> {
         match command {
             Command::Drain { node, .. } | Command::Leave { node } => {
                 let left = end.list_needed_data(node).into_iter().filter(|slot| !end.is_data_in_use(slot));
@@ -140,24 +139,24 @@ impl<'a> ReportedFolders<'a> {
                     let why = cargo
                         .explain_obstacles()
                         .or_else(|| describe_shortages(&ledger.list_shortages(&cargo)));
-                    let why = why.map(|why| format!(": {why}")).unwrap_or_default();
-                    format!("{slot} leaves its data{} on {node}{why}", self.describe_newest(now, slot))
+                    let words = format!("leaves its data{} on {node}", self.describe_newest(now, slot));
+                    Line { why, ..Line::of_slot(StepKind::LeavesData, slot, words) }
                 })
                 .collect()
             }
             Command::ChangeData(slot, DataChange::KeepCurrent) => {
                 let Some(data) = now.data.get(slot) else { return Vec::new() };
                 if data.choice.is_some() {
-                    return vec![format!(
-                        "{slot} keeps its newest data; the choice of other data is withdrawn"
-                    )];
+                    let words = "keeps its newest data; the choice of other data is withdrawn".to_owned();
+                    return vec![Line::of_slot(StepKind::Other, slot, words)];
                 }
                 let lines = data.displaced.iter().map(|it| {
                     let node = &it.home.node;
                     let contents = self.describe(self.find_home(slot, &it.home));
-                    format!(
-                        "{slot} gives up the data that it left on {node}{contents}; they become an older copy"
-                    )
+                    let words = format!(
+                        "gives up the data that it left on {node}{contents}; they become an older copy"
+                    );
+                    Line::of_slot(StepKind::GivesUpData, slot, words)
                 });
                 lines.collect()
             }
@@ -172,7 +171,8 @@ impl<'a> ReportedFolders<'a> {
                     },
                 );
                 let contents = self.describe_newest(now, slot);
-                vec![format!("{slot} gets {start} at its next start, {WITHOUT_NEWEST_DATA}{contents}")]
+                let words = format!("gets {start} at its next start, {WITHOUT_NEWEST_DATA}{contents}");
+                vec![Line::of_slot(StepKind::WithoutNewestData, slot, words)]
             }
             _ => Vec::new(),
         }

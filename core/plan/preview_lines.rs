@@ -1,48 +1,97 @@
 //! Describes the planner's commands as the lines of a preview.
 
 use quorate_model::evidence::Evidence;
-use quorate_state::command::{Command, OperationStep, PrimaryChange, RebalanceStep, RunVerdict};
+use quorate_model::ids::{ServiceName, SlotId};
+use quorate_model::units::Millis;
+use quorate_state::command::{Command, OperationStep, PrimaryChange, PrimaryStep, RebalanceStep, RunVerdict};
 use quorate_state::event::describe_placement;
+use quorate_state::plan_report::{ForecastItem, PreviewStep, StepKind};
 use quorate_state::{OperationKind, State};
 
-/// Describes a planner command as an action and an optional reason. `None` for commands that only record a fact.
-pub(super) fn describe_command(state: &State, command: &Command) -> Option<(String, Option<String>)> {
-    let explained = |what: String, why: &str| Some((what, Some(why.to_owned())));
-    let plain = |what: String| Some((what, None));
+/// One line of a preview, before it is put together as a sentence.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Line {
+    pub kind: StepKind,
+    /// The instance that is the subject of the sentence, if one is.
+    pub slot: Option<SlotId>,
+    /// What happens. These words follow the slot's name, if there is a slot.
+    pub words: String,
+    pub why: Option<String>,
+}
+
+impl Line {
+    pub fn new(kind: StepKind, words: String) -> Self {
+        Self { kind, slot: None, words, why: None }
+    }
+
+    pub fn of_slot(kind: StepKind, slot: &SlotId, words: String) -> Self {
+        Self { kind, slot: Some(slot.clone()), words, why: None }
+    }
+
+    fn because(self, why: &str) -> Self {
+        Self { why: Some(why.to_owned()), ..self }
+    }
+
+    /// What makes two lines the same action, whatever their reasons.
+    pub fn identity(&self) -> (Option<&SlotId>, &str) {
+        (self.slot.as_ref(), self.words.as_str())
+    }
+
+    /// The sentence, with its reason.
+    pub fn describe(&self) -> String {
+        let subject = self.slot.as_ref().map(|slot| format!("{slot} ")).unwrap_or_default();
+        let reason = self.why.as_ref().map(|why| format!(": {why}")).unwrap_or_default();
+        format!("{subject}{}{reason}", self.words)
+    }
+
+    /// The line as a step that is taken after a delay.
+    pub fn to_step(&self, after: Millis) -> PreviewStep {
+        let item = ForecastItem { after: Some(after), what: self.describe() };
+        PreviewStep { kind: self.kind, slot: self.slot.clone(), after, text: item.to_string() }
+    }
+}
+
+/// Describes a planner command. `None` for commands that only record a fact.
+pub(super) fn describe_command(state: &State, command: &Command) -> Option<Line> {
+    let plain = |words: String| Line::new(StepKind::Other, words);
     match command {
         Command::Grant { slot, node, because, .. } => {
-            explained(format!("{slot} starts on {node}"), &describe_placement(because))
+            let line = Line::of_slot(StepKind::Start, slot, format!("starts on {node}"));
+            Some(line.because(&describe_placement(because)))
         }
         Command::StopClaim { slot, token, because, .. } => {
             let claims = &state.slots.get(slot)?.claims;
             let node = &claims.iter().find(|claim| claim.token == *token)?.node;
-            explained(format!("{slot} stops on {node}"), because)
+            Some(Line::of_slot(StepKind::Stop, slot, format!("stops on {node}")).because(because))
         }
         Command::EndClaim { evidence: Evidence::StopAcknowledged { .. }, .. } => None,
         Command::EndClaim { slot, evidence, .. } => {
-            explained(format!("{slot} is free to start elsewhere"), &evidence.describe())
+            let line = Line::of_slot(StepKind::Other, slot, "is free to start elsewhere".to_owned());
+            Some(line.because(&evidence.describe()))
         }
         Command::MarkLost { node, because, .. } => {
-            explained(format!("{node} will be declared lost"), &because.join("; "))
+            Some(plain(format!("{node} will be declared lost")).because(&because.join("; ")))
         }
-        Command::Rejoin { node, .. } => plain(format!("{node} is let back in")),
-        Command::TakeInventory { node, .. } => plain(format!("what runs on {node} is taken in")),
-        Command::RemoveNode { node } => plain(format!("{node} is forgotten")),
-        Command::Drain { node, .. } => plain(format!("{node} is drained")),
-        Command::Fence { node, reason } => explained(format!("fencing of {node} will begin"), reason),
+        Command::Rejoin { node, .. } => Some(plain(format!("{node} is let back in"))),
+        Command::TakeInventory { node, .. } => Some(plain(format!("what runs on {node} is taken in"))),
+        Command::RemoveNode { node } => Some(plain(format!("{node} is forgotten"))),
+        Command::Drain { node, .. } => Some(plain(format!("{node} is drained"))),
+        Command::Fence { node, reason } => {
+            Some(plain(format!("fencing of {node} will begin")).because(reason))
+        }
         Command::Advance { operation, step, .. } => {
             describe_step(&state.operations.get(operation)?.kind, step)
         }
         Command::ChangePrimary(name, PrimaryChange::Step(_, step)) => {
-            crate::primaries::forecast::describe_step(state, name, step)
+            describe_primary_step(state, name, step)
         }
         Command::Rebalance(RebalanceStep::Skip(name, because)) => {
-            explained(format!("{name} is not rebalanced"), because)
+            Some(plain(format!("{name} is not rebalanced")).because(because))
         }
         Command::RecordRunEnd { slot, verdict: RunVerdict::Finished, .. }
             if state.referrers.contains_key(&slot.service) =>
         {
-            plain(format!("{slot} runs to completion"))
+            Some(Line::of_slot(StepKind::Other, slot, "runs to completion".to_owned()))
         }
         // A migration is described by its first step instead. The others only record facts, or are not the planner's.
         other => {
@@ -52,31 +101,58 @@ pub(super) fn describe_command(state: &State, command: &Command) -> Option<(Stri
     }
 }
 
-/// Describes an operation step as an action and an optional reason.
-fn describe_step(kind: &OperationKind, step: &OperationStep) -> Option<(String, Option<String>)> {
+fn describe_primary_step(state: &State, name: &ServiceName, step: &PrimaryStep) -> Option<Line> {
+    match step {
+        PrimaryStep::Choose(candidate) => {
+            let node = &state.slots.get(&candidate.slot)?.claims.first()?.node;
+            let loss = if candidate.may_lose { ", and the writes that it lacks are lost" } else { "" };
+            let words = format!("on {node} will probably become the primary{loss}");
+            Some(Line::of_slot(StepKind::Other, &candidate.slot, words).because(&candidate.because))
+        }
+        PrimaryStep::Retire(_, why) => {
+            let holder = state.primaries.get(name)?.holder.as_ref()?;
+            Some(
+                Line::of_slot(StepKind::Stop, &holder.slot, format!("stops on {}", holder.node)).because(why),
+            )
+        }
+        PrimaryStep::Decline(why) => {
+            Some(Line::new(StepKind::Other, format!("{name} is not switched over")).because(why))
+        }
+        PrimaryStep::Rebuild(slot, why) => {
+            Some(Line::of_slot(StepKind::Other, slot, "is rebuilt from the primary".to_owned()).because(why))
+        }
+        PrimaryStep::Complete(_) | PrimaryStep::Settle => None,
+    }
+}
+
+fn describe_step(kind: &OperationKind, step: &OperationStep) -> Option<Line> {
     match (kind, step) {
         (OperationKind::Migration(migration), OperationStep::Prepare { target, .. })
             if migration.moves_only_data() =>
         {
-            Some((format!("the data of {} move from {} to {target}", migration.slot, migration.source), None))
+            let words = format!("the data of {} move from {} to {target}", migration.slot, migration.source);
+            Some(Line::new(StepKind::Other, words))
         }
         (OperationKind::Migration(migration), OperationStep::Prepare { target, live }) => {
             let how = if *live { ", and runs on meanwhile" } else { "" };
-            Some((format!("{} moves from {} to {target}{how}", migration.slot, migration.source), None))
+            let words = format!("moves from {} to {target}{how}", migration.source);
+            Some(Line::of_slot(StepKind::Move, &migration.slot, words))
         }
         (OperationKind::Migration(_) | OperationKind::Fence(_), OperationStep::Finish) => None,
-        (_, OperationStep::Finish) => Some((format!("{} is done", kind.describe()), None)),
+        (_, OperationStep::Finish) => {
+            Some(Line::new(StepKind::OperationDone, format!("{} is done", kind.describe())))
+        }
         (_, OperationStep::Fail { because }) => {
-            Some((format!("{} fails", kind.describe()), Some(because.clone())))
+            Some(Line::new(StepKind::OperationFails, format!("{} fails", kind.describe())).because(because))
         }
-        (_, OperationStep::RollBack { because }) => {
-            Some((format!("{} is undone", kind.describe()), Some(because.clone())))
-        }
+        (_, OperationStep::RollBack { because }) => Some(
+            Line::new(StepKind::OperationUndone, format!("{} is undone", kind.describe())).because(because),
+        ),
         (OperationKind::Fence(fence), OperationStep::FenceAttempt { by, .. }) => {
-            Some((format!("{by} fences {}", fence.node), None))
+            Some(Line::new(StepKind::Other, format!("{by} fences {}", fence.node)))
         }
         (OperationKind::Fence(fence), OperationStep::PowerOn { by, .. }) => {
-            Some((format!("{by} switches {} on again", fence.node), None))
+            Some(Line::new(StepKind::Other, format!("{by} switches {} on again", fence.node)))
         }
         (
             _,

@@ -248,6 +248,8 @@ pub(super) fn plan_to_proto(preview: Preview) -> proto::PlanResponse {
         digest,
         worst_case,
         tolerance,
+        steps: _,
+        lowers_tolerance: _,
         rejected: _,
     } = preview;
     let slots = slots.into_iter().map(|change| proto::SlotChange {

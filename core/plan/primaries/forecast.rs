@@ -1,12 +1,11 @@
-//! Forecasts what members would answer, and describes the steps of a role for previews.
+//! Forecasts what members would answer.
 
-use quorate_model::ids::{NodeId, ServiceName, SlotId};
+use quorate_model::ids::{NodeId, SlotId};
 use quorate_model::observation::{InstancePhase, NodeReport, Observed};
 use quorate_model::primary::{
     DutyProgress, MEMBER_NOTE, MemberData, MemberDuty, MemberReport, ReplicationPosition,
 };
 use quorate_state::State;
-use quorate_state::command::PrimaryStep;
 use quorate_state::plan_report::MemberFate;
 use quorate_state::primaries::{MemberSet, PrimaryRecord};
 
@@ -45,32 +44,6 @@ fn forecast_data(record: &PrimaryRecord, duty: MemberDuty, earlier: Option<&Memb
         Some(data) => data.unwrap_or(MemberData::Unknown),
         None => caught_up,
     }
-}
-
-/// Describes a step as an action and its reason.
-pub(crate) fn describe_step(
-    state: &State,
-    name: &ServiceName,
-    step: &PrimaryStep,
-) -> Option<(String, Option<String>)> {
-    let (what, why) = match step {
-        PrimaryStep::Choose(candidate) => {
-            let node = &state.slots.get(&candidate.slot)?.claims.first()?.node;
-            let loss = if candidate.may_lose { ", and the writes that it lacks are lost" } else { "" };
-            (
-                format!("{} on {node} will probably become the primary{loss}", candidate.slot),
-                &candidate.because,
-            )
-        }
-        PrimaryStep::Retire(_, why) => {
-            let holder = state.primaries.get(name)?.holder.as_ref()?;
-            (format!("{} stops on {}", holder.slot, holder.node), why)
-        }
-        PrimaryStep::Decline(why) => (format!("{name} is not switched over"), why),
-        PrimaryStep::Rebuild(slot, why) => (format!("{slot} is rebuilt from the primary"), why),
-        PrimaryStep::Complete(_) | PrimaryStep::Settle => return None,
-    };
-    Some((what, Some(why.clone())))
 }
 
 /// What the loss of this member means for its service, given State and reports at the end of a forecast.

@@ -4,6 +4,7 @@
 mod contents;
 mod messages;
 mod node_loss;
+mod steps;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -14,6 +15,7 @@ pub use messages::format_bytes;
 pub use node_loss::{DataFate, FailoverTrigger, JointLoss, LostInstance, MemberFate, NodeLoss};
 use quorate_model::ids::{NodeId, OperationId, RaftId, Revision, SlotId, Token};
 use serde::{Deserialize, Serialize};
+pub use steps::{PreviewStep, StepKind};
 
 use crate::Rejection;
 
@@ -55,6 +57,12 @@ pub struct Preview {
     pub worst_case: Option<quorate_model::units::Millis>,
     /// Describes the change in which nodes may fail, if there is one.
     pub tolerance: Option<String>,
+    /// The steps that `actions` describes, in the same order.
+    #[serde(skip)]
+    pub steps: Vec<PreviewStep>,
+    /// True if `tolerance` names a node whose loss the cluster would no longer bear.
+    #[serde(skip)]
+    pub lowers_tolerance: bool,
 }
 
 /// The change to one slot. If `from` equals `to`, the instance is replaced in place. If both are `None`, it waits.

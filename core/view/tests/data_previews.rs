@@ -3,7 +3,7 @@
 
 use quorate_plan::{Planner, PreviewOptions, preview_commands};
 use quorate_state::command::DataChange;
-use quorate_state::plan_report::{DataFate, Preview};
+use quorate_state::plan_report::{DataFate, Preview, StepKind};
 
 use super::data::{STATEFUL, older, recording_cluster};
 use super::*;
@@ -22,6 +22,11 @@ fn data_lines(s: &Scene, command: Command) -> Vec<String> {
     preview(s, command).actions.into_iter().filter(is_about_data).collect()
 }
 
+/// True if the preview has a step of this kind for `db/0`.
+fn has_step(s: &Scene, command: Command, kind: StepKind) -> bool {
+    preview(s, command).steps.iter().any(|step| step.kind == kind && step.slot == Some(slot("db/0")))
+}
+
 fn with_db(more: &str) -> (Scene, Token) {
     let mut s = recording_cluster();
     s.deploy("db", more);
@@ -38,6 +43,9 @@ fn a_move_names_the_data_that_it_takes_and_a_folder_only_if_one_is_in_the_way() 
     s.has_folder("db/0", "n3", older(), 40, 12);
     let aside = "db/0 has an older copy on n3 (40 MiB, last written 12 min ago); that folder is put aside";
     assert_eq!(data_lines(&s, migrate()), [takes, aside]);
+    for kind in [StepKind::Move, StepKind::Stop, StepKind::Start, StepKind::PutsDataAside] {
+        assert!(has_step(&s, migrate(), kind), "{kind:?}");
+    }
     assert!(data_lines(&s, Command::Restart { service: slot("db/0").service }).is_empty());
 }
 
@@ -48,6 +56,7 @@ fn a_drain_names_the_data_that_fit_nowhere_else() {
     s.ends("db/0", token);
     let drain = |node| Command::Drain { node: id(node), max_in_flight: 2 };
     assert_eq!(data_lines(&s, drain("n2")), ["db/0 leaves its data (42 MiB, last written 2 min ago) on n2"]);
+    assert!(has_step(&s, drain("n2"), StepKind::LeavesData));
     assert!(data_lines(&s, drain("n3")).is_empty());
 }
 
@@ -63,6 +72,11 @@ fn a_choice_names_the_data_that_it_takes_and_those_that_it_leaves() {
     assert!(chosen.ends_with(&copy), "{chosen}");
     let empty = choose(DataChange::StartEmpty);
     assert!(empty.contains("db/0 gets an empty folder on") && empty.contains(without), "{empty}");
+    assert!(has_step(
+        &s,
+        Command::ChangeData(slot("db/0"), DataChange::StartEmpty),
+        StepKind::WithoutNewestData
+    ));
 }
 
 #[test]

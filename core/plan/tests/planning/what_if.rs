@@ -43,6 +43,7 @@ fn a_digest_changes_with_the_consequences_and_a_preview_says_when_a_node_must_no
         shown.tolerance.as_ref().unwrap().starts_with("afterwards n1 must not die: web/0 would stay down"),
         "{shown:?}"
     );
+    assert!(shown.lowers_tolerance);
     assert_eq!(preview(&world, &scale(1)).tolerance, None);
     world.ask(Command::Cordon { node: node("n1"), on: true });
     assert_eq!(preview(&world, &scale(3)).digest, shown.digest);
