@@ -10,6 +10,8 @@ use protox::prost_reflect::{DescriptorPool, MethodDescriptor};
 /// The command line prints these messages as REST returns them.
 const PRINTED_MESSAGES: &str = "Listing ServiceEndpoint AbsentEndpoint ConfigVersion ArtifactVersion ArtifactCopies \
                                 ArtifactCopy PublishArtifactResponse MemberRow OwnMember KeyRow";
+/// The command line prints these messages, and the cockpit reads them back.
+const READ_MESSAGES: [&str; 2] = ["PlanMeaning", "PlanStep"];
 
 fn main() -> Result<(), Box<dyn Error>> {
     let out = PathBuf::from(std::env::var("OUT_DIR")?);
@@ -37,6 +39,12 @@ fn main() -> Result<(), Box<dyn Error>> {
         PRINTED_MESSAGES.split(' ').fold(tonic_prost_build::configure().bytes("."), |builder, name| {
             builder.message_attribute(format!(".quorate.v1.{name}"), "#[derive(serde::Serialize)]")
         });
+    let builder = READ_MESSAGES.into_iter().fold(builder, |builder, name| {
+        builder.message_attribute(
+            format!(".quorate.v1.{name}"),
+            "#[derive(serde::Serialize, serde::Deserialize)]",
+        )
+    });
     Ok(builder.compile_fds(descriptors)?)
 }
 

@@ -2,7 +2,7 @@
 
 use quorate_model::units::Millis;
 
-use crate::{FieldChange, PlanResponse};
+use crate::{FieldChange, PlanResponse, PlanStep};
 
 impl FieldChange {
     /// Describes the change briefly, without the service's name.
@@ -15,6 +15,19 @@ impl FieldChange {
 }
 
 impl PlanResponse {
+    /// Puts actions of the client's own before those of the planner.
+    pub fn prepend_actions(&mut self, actions: Vec<String>) {
+        if let Some(meaning) = &mut self.meaning {
+            let to_step = |text: &String| PlanStep {
+                kind: "other".to_owned(),
+                text: text.clone(),
+                ..PlanStep::default()
+            };
+            meaning.steps.splice(..0, actions.iter().map(to_step));
+        }
+        self.actions.splice(..0, actions);
+    }
+
     /// Describes the longest time that the plan takes if nothing fails.
     pub fn describe_worst_case(&self) -> Option<String> {
         let copying =

@@ -281,8 +281,16 @@ fn with_outcome(mut error: ApiError, outcome: &str) -> ApiError {
     error
 }
 
+/// The notes on a deploy.
+pub(super) struct DeployNotes {
+    pub all: Vec<String>,
+    /// Those of `all` that warn of nothing.
+    pub informing: Vec<String>,
+}
+
 /// Returns warnings about likely mistakes, and the upcoming runs of the first few jobs whose schedule changes.
-pub(super) fn list_notes(state: &State, specs: &[Arc<ServiceSpec>]) -> Vec<String> {
+pub(super) fn list_notes(state: &State, specs: &[Arc<ServiceSpec>]) -> DeployNotes {
+    let mut informing = Vec::new();
     let jobs = specs.iter().filter_map(|spec| Some((&spec.name, spec.extras.job.as_ref()?)));
     let changed =
         jobs.filter(|(name, policy)| state.job_policy(name).is_none_or(|old| !old.has_same_times(policy)));
@@ -301,15 +309,18 @@ pub(super) fn list_notes(state: &State, specs: &[Arc<ServiceSpec>]) -> Vec<Strin
             } else if state.jobs.get(name).is_some_and(|job| job.paused_by.is_some()) {
                 format!("{name} is paused; after `quorate job resume {name}`, it runs at {times}")
             } else {
-                format!("{name} runs next at {times}")
+                let note = format!("{name} runs next at {times}");
+                informing.push(note.clone());
+                note
             }
         },
     );
-    state.notes_on_services(specs).into_iter().chain(times).collect()
+    let all = state.notes_on_services(specs).into_iter().chain(times).collect();
+    DeployNotes { all, informing }
 }
 
 fn describe_deploy(state: &State, specs: &[Arc<ServiceSpec>], replies: &[ServiceReply]) -> WriteResponse {
-    let mut response = WriteResponse { notes: list_notes(state, specs), ..WriteResponse::default() };
+    let mut response = WriteResponse { notes: list_notes(state, specs).all, ..WriteResponse::default() };
     for (spec, (revision, reply)) in specs.iter().zip(replies) {
         let one = write::reply_to_proto(*revision, reply);
         response.changes.extend(if *revision > state.revision {

@@ -248,8 +248,8 @@ pub(super) fn plan_to_proto(preview: Preview) -> proto::PlanResponse {
         digest,
         worst_case,
         tolerance,
-        steps: _,
-        lowers_tolerance: _,
+        steps,
+        lowers_tolerance,
         rejected: _,
     } = preview;
     let slots = slots.into_iter().map(|change| proto::SlotChange {
@@ -270,6 +270,12 @@ pub(super) fn plan_to_proto(preview: Preview) -> proto::PlanResponse {
         after_ms: forecast.after.map(|after| after.0),
         what: forecast.what.clone(),
     });
+    let steps = steps.into_iter().map(|step| proto::PlanStep {
+        kind: enum_name(&step.kind),
+        slot: step.slot.as_ref().map(ToString::to_string).unwrap_or_default(),
+        after_ms: step.after.0,
+        text: step.text,
+    });
     proto::PlanResponse {
         revision: revision.0,
         changes: Vec::new(),
@@ -284,6 +290,11 @@ pub(super) fn plan_to_proto(preview: Preview) -> proto::PlanResponse {
         digest,
         worst_case_ms: worst_case.map(|time| time.0),
         tolerance: tolerance.unwrap_or_default(),
+        meaning: Some(proto::PlanMeaning {
+            steps: steps.collect(),
+            lowers_tolerance,
+            informing_notes: Vec::new(),
+        }),
         notes: Vec::new(),
     }
 }

@@ -61,11 +61,13 @@ impl ServiceService for ServicesApi {
         let specs = deploy::read_services(&*self.0, &state, &spec, keep_replicas)?;
         deploy::check_new_addresses(&*self.0, &state, &specs).await?;
         let changes = specs.iter().flat_map(|spec| deploy::list_changes(&state, spec)).collect();
-        let mut notes = deploy::list_notes(&state, &specs);
+        let deploy::DeployNotes { all: mut notes, informing } = deploy::list_notes(&state, &specs);
         let commands = deploy::deploy_commands(&state, &specs);
         let preview = self.preview_commands(commands).await?;
         notes.extend(crate::env_notes::notes_on_deploy(&*self.0, &state, &specs).await);
-        Ok(Response::new(PlanResponse { changes, notes, ..read::plan_to_proto(preview) }))
+        let mut plan = PlanResponse { changes, notes, ..read::plan_to_proto(preview) };
+        plan.meaning.get_or_insert_default().informing_notes = informing;
+        Ok(Response::new(plan))
     }
 
     async fn plan_changes(&self, request: Request<PlanChangesRequest>) -> CallResult<PlanResponse> {

@@ -126,6 +126,7 @@ fn fence_plan_json(node: &str, plan: proto::PlanResponse, terms: &proto::FenceTe
         "otherwise": plan.otherwise,
         "ahead": ahead.collect::<Vec<_>>(),
         "undo": terms.undo,
+        "meaning": plan.meaning,
     })
 }
 

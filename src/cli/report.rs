@@ -113,6 +113,7 @@ pub(super) fn print_plan(
             "worst_case_ms": plan.worst_case_ms,
             "tolerance": unless_empty(&plan.tolerance),
             "digest": unless_empty(&plan.digest),
+            "meaning": plan.meaning,
         }));
     }
     let mut lines: Vec<String> =

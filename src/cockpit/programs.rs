@@ -104,6 +104,7 @@ pub(super) async fn fetch_plan(attached: &AttachedNode, words: Vec<String>) -> a
         notes: list("notes"),
         digest: text("digest"),
         tolerance: text("tolerance"),
+        meaning: serde_json::from_value(plan["meaning"].clone()).unwrap_or_default(),
         ..PlanResponse::default()
     })
 }

@@ -11,22 +11,19 @@ use quorate_proto::error::{ApiError, ErrorCode};
 use quorate_proto::node_service_client::NodeServiceClient;
 use quorate_proto::service_service_client::ServiceServiceClient;
 use quorate_proto::view_service_client::ViewServiceClient;
-use quorate_proto::{
-    DeployServiceRequest, FenceNodeRequest, PlanResponse, RequestId, TestFenceRequest, WriteOptions,
-};
+use quorate_proto::{DeployServiceRequest, FenceNodeRequest, RequestId, TestFenceRequest, WriteOptions};
 use quorate_state::command::Command;
-use quorate_state::plan_report::WITHOUT_NEWEST_DATA;
 use quorate_tui::{
     CockpitRequest, DisplacedSlot, Feed, FenceForecast, ForecastLine, LogRequest, Msg, PlanPreview,
-    PreviewLine,
 };
-use quorate_view::{JsonAnswer, Outlook, OutlookQuery, PastView, Severity};
+use quorate_view::{JsonAnswer, Outlook, OutlookQuery, PastView};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tonic::{Code, Response, Status};
 
 use crate::node_channel::NodeChannel;
+use crate::plan_preview::plan_to_preview;
 use crate::view_stream::{AttachedNode, MAX_VIEW_BYTES};
 use crate::{DemoRequest, command_calls, desktop, log_stream, places, programs};
 
@@ -372,42 +369,4 @@ async fn test_fence_devices(attached: &AttachedNode, node: &NodeId) -> Result<St
         error => format!("{}: FAILED: {error}", test.method),
     });
     Ok(format!("by {}: {}", answer.by, results.collect::<Vec<_>>().join("; ")))
-}
-
-/// Converts a plan for the editor and the dialogs: warnings first, then actions. A move is one line instead of three.
-fn plan_to_preview(plan: PlanResponse) -> PlanPreview {
-    let moved: Vec<&str> =
-        plan.actions.iter().filter_map(|text| Some(text.split_once(" moves from ")?.0)).collect();
-    let is_step_of_move = |text: &str| {
-        [" stops on ", " starts on "]
-            .iter()
-            .any(|step| text.split_once(step).is_some_and(|(slot, _)| moved.contains(&slot)))
-    };
-    // The times of a new job are information, and must not make the operator confirm twice.
-    let level_of =
-        |text: &str| if text.contains(" runs next at ") { Severity::Notice } else { Severity::Warning };
-    let waiting = plan.waiting.iter().chain(&plan.notes).map(|text| (level_of(text), text));
-    let actions = plan.actions.iter().filter(|text| !is_step_of_move(text) && !text.ends_with(" is done"));
-    let warnings = [" fails: ", " is undone: ", " is put aside", " leaves its data", " gives up the data"];
-    let actions = actions.map(|text| {
-        (
-            if text.contains(WITHOUT_NEWEST_DATA) {
-                Severity::Critical
-            } else if warnings.iter().any(|words| text.contains(words)) {
-                Severity::Warning
-            } else {
-                Severity::Ok
-            },
-            text,
-        )
-    });
-    let level = if plan.tolerance.contains("must not") { Severity::Warning } else { Severity::Ok };
-    let tolerance = (!plan.tolerance.is_empty()).then_some((level, &plan.tolerance));
-    let worst_case = plan.describe_worst_case();
-    let lines = waiting
-        .chain(tolerance)
-        .chain(actions)
-        .chain(worst_case.iter().map(|text| (Severity::Ok, text)))
-        .map(|(level, text)| PreviewLine { level, text: text.clone() });
-    PlanPreview { revision: Revision(plan.revision), lines: lines.collect(), digest: plan.digest.clone() }
 }

@@ -159,7 +159,7 @@ impl ImportedDeploy {
             self.plan.digest.clear();
         }
         let has_changes = !steps.is_empty() || !self.plan.changes.is_empty();
-        self.plan.actions.splice(..0, steps);
+        self.plan.prepend_actions(steps);
         Ok((self.plan, has_changes))
     }
 
