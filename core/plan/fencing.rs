@@ -11,6 +11,7 @@ use quorate_model::ids::{NodeId, OperationId, SlotId};
 use quorate_model::observation::{FenceAttemptReport, FenceOutcome, ReceivedReport};
 use quorate_state::command::{Command, OperationStep};
 use quorate_state::plan_report::{Subject, WaitCause};
+use quorate_state::stored_sentences::describe_fencing_delay;
 use quorate_state::{FencePhase, FenceRecord, NodeRecord, Operation, OperationKind, OperationResult};
 
 use crate::context::PlanContext;
@@ -125,7 +126,7 @@ fn fence_automatically(ctx: &mut PlanContext<'_>, node: &NodeId) {
     let lost_for = ctx.silent_for(node) - ctx.state.cluster.settings.terms.lease;
     let delay = ctx.state.cluster.settings.fencing_delay;
     if lost_for < delay {
-        let detail = format!("{node} is fenced after fencing.delay {delay}");
+        let detail = describe_fencing_delay(node, delay);
         let cause = WaitCause::Fencing { operation: None, under_way: false, detail };
         ctx.report_waiting(Subject::Node(node.clone()), cause, Some(delay - lost_for));
         return;

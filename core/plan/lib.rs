@@ -63,7 +63,7 @@ pub use evidence::evidence_checklist;
 pub use holds::plan_hold_expiry;
 pub use last_look::{PendingFenceAttempt, explain_withheld_fence};
 pub use node_loss::select_lost_nodes;
-pub use nodes::{DIVERGED, check_attestation, check_leaving, heard_by};
+pub use nodes::{check_attestation, check_leaving, heard_by};
 pub use preview::{PreviewOptions, preview_commands};
 use quorate_model::ids::SlotId;
 use quorate_model::observation::{Observed, SlotReport, Verdicts};

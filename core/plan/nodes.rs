@@ -6,6 +6,7 @@ use quorate_model::level::REJOIN_REMEDY;
 use quorate_model::observation::{NodeReport, NodeVerdict, Observed};
 use quorate_state::command::Command;
 use quorate_state::plan_report::{Subject, WaitCause};
+use quorate_state::stored_sentences::DIVERGED;
 use quorate_state::{NodeRecord, OperationKind, Rejection, State};
 
 use super::drain_data::find_remaining_data;
@@ -14,10 +15,6 @@ use crate::context::PlanContext;
 
 /// Concurrent migrations in the drain of a leaving node.
 const LEAVING_IN_FLIGHT: u32 = 2;
-
-/// The prefix of the waiting line for a node whose State differs from that of the others. A waiting line is used
-/// because every release forwards those.
-pub const DIVERGED: &str = "DIVERGED STATE";
 
 pub(super) fn plan_node_changes(ctx: &mut PlanContext<'_>) {
     for (node, revision) in &ctx.verdicts.diverged {

@@ -12,6 +12,8 @@ use quorate_model::units::WallMs;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::stored_sentences::ALARM_PREFIX;
+
 /// How bad it is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
@@ -418,7 +420,7 @@ impl EventRecord {
             Event::OperationBegan { what, .. } => format!("{what} begins"),
             Event::OperationAdvanced { what, .. } | Event::OperationEnded { what, .. } => what.clone(),
             Event::Noted { text, .. } => text.clone(),
-            Event::Alarm(text) => format!("IMPOSSIBLE STATE: {text}"),
+            Event::Alarm(text) => format!("{ALARM_PREFIX}{text}"),
             Event::RunEnded { slot, node, end: RunEnd::StartFailed(why), times, since } => {
                 format!("{slot} could not start on {node}{}: {why}", describe_times(*times, *since))
             }

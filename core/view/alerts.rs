@@ -5,10 +5,11 @@ use std::cmp::Reverse;
 
 use quorate_model::ids::NodeId;
 use quorate_state::incident::ALL_ALERTS;
+use quorate_state::stored_sentences::DIVERGED;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::headline::{DIVERGED_PREFIX, alarm_part, has_left_cluster, links_part, recovery_part};
+use super::headline::{alarm_part, has_left_cluster, links_part, recovery_part};
 use super::rollouts::describe_failed_deploy;
 use super::{ClusterView, LinkVerdictView, NodeState, NodeView, Severity};
 
@@ -105,7 +106,7 @@ pub fn find_alerts(view: &ClusterView) -> Vec<Alert> {
             );
             continue;
         }
-        if let Some(why) = node.why.because.iter().find(|why| why.contains(DIVERGED_PREFIX)) {
+        if let Some(why) = node.why.because.iter().find(|why| why.contains(DIVERGED)) {
             add(&format!("node/{name}"), Severity::Critical, why.clone());
         }
         if let Some(why) = view.cluster.backups.get(name).and_then(|it| it.describe_trouble(view.at)) {

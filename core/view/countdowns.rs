@@ -3,6 +3,7 @@
 
 use quorate_state::Claim;
 use quorate_state::plan_report::{Subject, WaitCause, Waiting};
+use quorate_state::stored_sentences::read_fencing_delay;
 
 use super::model::{Countdown, QuorumStatus};
 use crate::context::ViewContext;
@@ -120,9 +121,7 @@ fn describe_wait(
         }
         WaitCause::Fencing { operation: None, detail, .. } => line(
             "will be fenced".to_owned(),
-            detail
-                .split_once(" is fenced after ")
-                .map_or_else(|| detail.clone(), |(_, delay)| format!("lost; {delay}")),
+            read_fencing_delay(detail).map_or_else(|| detail.clone(), |delay| format!("lost; {delay}")),
             "its instances can then fail over".to_owned(),
         ),
         WaitCause::Fencing { detail, .. } => {

@@ -7,6 +7,7 @@ use quorate_model::ids::{NodeId, ServiceName};
 use quorate_model::units::Millis;
 use quorate_state::event::Severity;
 use quorate_state::plan_report::{Subject, WaitCause};
+use quorate_state::stored_sentences::{ALARM_PREFIX, DIVERGED};
 
 use crate::context::{OtherSide, ViewContext};
 use crate::link_model::SideView;
@@ -16,9 +17,6 @@ use crate::shutdown_model::ShutdownView;
 use crate::totals::ServiceTotals;
 use crate::wording::{format_count, join_with_and, round_to_seconds};
 use crate::{data_advice, host_alerts, nodes, releases, without_quorum, work};
-
-/// The prefix of the planner's alarm about a node whose State differs from that of the other nodes.
-pub(super) const DIVERGED_PREFIX: &str = "DIVERGED STATE";
 
 /// The headline's word when the viewing node has left its cluster.
 const LEFT: &str = "left";
@@ -240,7 +238,7 @@ fn nodes_part(ctx: &ViewContext<'_>, view: &ClusterView) -> HeadlinePart {
 }
 
 pub(super) fn alarm_part(view: &ClusterView) -> Option<HeadlinePart> {
-    let alarm = view.events.iter().rev().find(|event| event.text.starts_with("IMPOSSIBLE STATE"))?;
+    let alarm = view.events.iter().rev().find(|event| event.text.starts_with(ALARM_PREFIX))?;
     Some(HeadlinePart::new(Severity::Critical, alarm.text.clone()))
 }
 
@@ -262,7 +260,7 @@ fn divergence_part(ctx: &ViewContext<'_>) -> Option<HeadlinePart> {
         |subject: &&Subject| matches!(subject, Subject::Node(node) if ctx.state.nodes.contains_key(node));
     let waiting = ctx.input.waiting.keys().filter(of_node).flat_map(|node| ctx.current_waits(node));
     let alarms = waiting.filter_map(|waiting| match waiting.cause {
-        WaitCause::Operator { detail } if detail.starts_with(DIVERGED_PREFIX) => Some(detail),
+        WaitCause::Operator { detail } if detail.starts_with(DIVERGED) => Some(detail),
         _ => None,
     });
     alarms.map(|detail| HeadlinePart::new(Severity::Critical, detail)).next()

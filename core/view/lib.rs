@@ -126,6 +126,7 @@ pub use quorate_state::event::Severity;
 pub use quorate_state::plan_report::{
     DataFate, FailoverTrigger, LostInstance, MemberFate, NOT_FORESEEN, NodeLoss, WITHOUT_NEWEST_DATA,
 };
+pub use quorate_state::stored_sentences::{is_request, read_rollback_reason_of, read_rolled_back_result};
 pub use quorate_state::{RolloutStage, TIMELINE_STEP};
 pub use relations::RelationsView;
 pub use releases::{UpgradeStatus, upgrade_status};

@@ -6,6 +6,7 @@ use quorate_model::ids::{OperationId, Revision, ServiceName, Version};
 use quorate_model::spec::ServiceSpec;
 use quorate_model::units::WallMs;
 use quorate_state::event::Severity;
+use quorate_state::stored_sentences::{is_request, read_rollback_reason};
 use quorate_state::{RolloutStage, ServiceRecord, State};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -39,9 +40,8 @@ pub struct RollbackView {
 
 impl RollbackView {
     /// Why the rollout failed. `None` if an operator asked for the rollback.
-    fn failure(&self) -> Option<&str> {
-        let (_, because) = self.sentence.split_once(" was rolled back: ")?;
-        Some(because).filter(|because| !because.ends_with(" asked for it"))
+    pub fn failure(&self) -> Option<&str> {
+        read_rollback_reason(&self.sentence).filter(|because| !is_request(because))
     }
 }
 

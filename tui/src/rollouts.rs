@@ -1,6 +1,9 @@
 //! What the cockpit tells about versions: which instances a rollout has replaced, and which versions have failed.
 
-use quorate_view::{ClusterView, InstanceView, OperationKindView, ServiceView, VersionView};
+use quorate_view::{
+    ClusterView, InstanceView, OperationKindView, ServiceView, VersionView, is_request,
+    read_rollback_reason_of, read_rolled_back_result,
+};
 
 /// How long a failed deploy is announced, unless it is dismissed or followed by another deploy.
 const ANNOUNCE_MS: u64 = 86_400_000;
@@ -11,11 +14,6 @@ pub(crate) fn is_new_version(view: &ClusterView, instance: &InstanceView) -> boo
         instance.version == service.version
             && service.rollout.as_ref().is_some_and(|it| it.operation.is_some())
     })
-}
-
-/// True if this reason for a rollback is an operator's request, and not a failure.
-fn is_request(why: &str) -> bool {
-    why.ends_with(" asked for it")
 }
 
 /// Returns why a version failed and was rolled back, if it was.
@@ -30,23 +28,22 @@ pub(crate) fn explain_failure<'a>(
         .rfind(|it| it.version != version.version)
         .filter(|it| it.cause == "rollback")?;
     let newest = service.rollout.as_ref().and_then(|it| it.rollback.as_ref());
-    let prefix = format!("version {} was rolled back: ", version.version);
-    let why = newest.and_then(|it| it.sentence.strip_prefix(&prefix)).or_else(|| {
+    let why = newest.and_then(|it| read_rollback_reason_of(&it.sentence, version.version)).or_else(|| {
         let rollouts = view
             .operations
             .values()
             .filter(|it| it.kind == OperationKindView::Rollout && it.target == service.name.as_str());
         rollouts
             .filter(|it| it.ended_at == Some(next.at))
-            .find_map(|it| it.result.as_deref()?.strip_prefix("rolled back: "))
+            .find_map(|it| read_rolled_back_result(it.result.as_deref()?))
     });
     why.filter(|why| !is_request(why))
 }
 
 /// Returns why the newest deploy of a service failed, if it was rolled back recently.
 pub(crate) fn explain_failed_deploy<'a>(view: &ClusterView, service: &'a ServiceView) -> Option<&'a str> {
-    let (_, why) = service.rollout.as_ref()?.rollback.as_ref()?.sentence.split_once(" was rolled back: ")?;
+    let why = service.rollout.as_ref()?.rollback.as_ref()?.failure()?;
     let rollback =
         service.versions.iter().find(|it| it.cause != "scale").filter(|it| it.cause == "rollback")?;
-    Some(why).filter(|why| !is_request(why) && view.at.0.saturating_sub(rollback.at.0) < ANNOUNCE_MS)
+    (view.at.0.saturating_sub(rollback.at.0) < ANNOUNCE_MS).then_some(why)
 }

@@ -5,6 +5,7 @@ use quorate_model::ids::{NodeId, OperationId, SlotId};
 
 use super::{CommandResult, EntryApplier, limits, not_found, refused, truncate_text};
 use crate::event::Event;
+use crate::stored_sentences::describe_rolled_back_result;
 use crate::{
     DrainRecord, FencePhase, FenceRecord, MigrationPhase, MigrationRecord, NodeProof, Operation,
     OperationEnd, OperationKind, OperationResult, Rejection, Reply,
@@ -430,7 +431,7 @@ impl OperationResult {
     pub fn describe(&self) -> String {
         match self {
             OperationResult::Done => "done".to_owned(),
-            OperationResult::RolledBack(why) => format!("rolled back: {why}"),
+            OperationResult::RolledBack(why) => describe_rolled_back_result(why),
             OperationResult::Failed(why) => format!("failed: {why}"),
             OperationResult::Cancelled => "cancelled".to_owned(),
             OperationResult::Released(why) => format!("not needed any more: {why}"),

@@ -10,6 +10,7 @@ use quorate_model::spec::ServiceSpec;
 use super::{CommandResult, EntryApplier, limits, refused, truncate_text};
 use crate::command::{OperationStep, RolloutAction};
 use crate::rollouts::ROLLBACK_CAUSE;
+use crate::stored_sentences::{describe_request, describe_rollback};
 use crate::{
     OperationKind, OperationResult, Reply, RolloutProgress, RolloutStage, ServiceRecord, slot_range,
 };
@@ -140,7 +141,7 @@ impl EntryApplier<'_> {
             }
             RolloutAction::Promote => OperationStep::Promote,
             RolloutAction::Undo => {
-                return self.undo_rollout(name, &format!("{} asked for it", self.requester_name()));
+                return self.undo_rollout(name, &describe_request(&self.requester_name()));
             }
         };
         let id = self.state.running_rollout(name);
@@ -228,7 +229,7 @@ impl EntryApplier<'_> {
     }
 
     pub(super) fn roll_back_on_request(&mut self, name: &ServiceName, to: Option<Version>) -> CommandResult {
-        self.restore_version(name, to, &format!("{} asked for it", self.requester_name()))
+        self.restore_version(name, to, &describe_request(&self.requester_name()))
     }
 
     fn restore_version(&mut self, name: &ServiceName, to: Option<Version>, because: &str) -> CommandResult {
@@ -240,7 +241,7 @@ impl EntryApplier<'_> {
             return self.redeploy_service(&spec, old.exclusive, old, ROLLBACK_CAUSE);
         }
         let because = truncate_text(because, limits::TEXT_BYTES);
-        let rollback = (self.state.revision, format!("version {} was rolled back: {because}", old.version));
+        let rollback = (self.state.revision, describe_rollback(old.version, &because));
         self.end_rollouts(name, &OperationResult::RolledBack(because));
         let reply = self.redeploy_service(&spec, old.exclusive, old, ROLLBACK_CAUSE)?;
         self.state.rollouts.update(name, |progress| progress.rollback = Some(rollback));

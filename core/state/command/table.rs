@@ -11,6 +11,7 @@ use quorate_model::spec::ServiceSpec;
 use super::{
     AssetChange, Command, DelegationAction, DelegationStep, OperationStep, RolloutAction, SessionChange,
 };
+use crate::stored_sentences::describe_revocation;
 
 /// What a command influences, as far as the rules for operators care. `operator_access.rs` checks each kind.
 pub(crate) enum Influence<'a> {
@@ -220,7 +221,7 @@ impl Command {
                 let level = if is_for_programs { Level::JOBS } else { Level::TOKENS };
                 asked(level, Nothing, format!("create token {name} ({})", token.purpose))
             }
-            Self::RevokeToken { name } => asked(Level::TOKENS, Nothing, format!("revoke token {name}")),
+            Self::RevokeToken { name } => asked(Level::TOKENS, Nothing, describe_revocation(name)),
             Self::ChangeSecret { .. } => {
                 asked(Level::TOKENS, Nothing, "change the cluster's secret".to_owned())
             }

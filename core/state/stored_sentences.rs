@@ -1,0 +1,124 @@
+//! Sentences that are the only record of a fact, each with its writer beside its reader.
+//!
+//! They lie in State, in the audit trail or in messages between nodes, where every release writes and reads the same
+//! words. So the words never change, and no other module spells them.
+
+use quorate_model::ids::{NodeId, TokenName, Version};
+use quorate_model::units::Millis;
+
+/// How the sentence of an alarm begins. A view holds an event only as its sentence.
+pub const ALARM_PREFIX: &str = "IMPOSSIBLE STATE: ";
+
+/// How the waiting line begins for a node whose State differs from that of the others. A waiting line is used because
+/// every release forwards those.
+pub const DIVERGED: &str = "DIVERGED STATE";
+
+const REVOCATION: &str = "revoke token ";
+const ROLLBACK: &str = " was rolled back: ";
+const ROLLED_BACK_RESULT: &str = "rolled back: ";
+const REQUEST: &str = " asked for it";
+const FENCING_DELAY: &str = " is fenced after ";
+const NAMESAKE: &str = " is alive with another data directory";
+
+/// The audit trail's words for the revocation of a token.
+pub(crate) fn describe_revocation(name: &TokenName) -> String {
+    format!("{REVOCATION}{name}")
+}
+
+/// The name of the token, if these words of the audit trail revoke one.
+pub fn read_revoked_token(words: &str) -> Option<&str> {
+    words.strip_prefix(REVOCATION)
+}
+
+/// Says which version was rolled back, and why.
+pub(crate) fn describe_rollback(version: Version, because: &str) -> String {
+    format!("version {version}{ROLLBACK}{because}")
+}
+
+/// The reason in the sentence of a rollback.
+pub fn read_rollback_reason(sentence: &str) -> Option<&str> {
+    sentence.split_once(ROLLBACK).map(|(_, because)| because)
+}
+
+/// The reason in the sentence of a rollback, if it was this version that was rolled back.
+pub fn read_rollback_reason_of(sentence: &str, version: Version) -> Option<&str> {
+    sentence.strip_prefix(describe_rollback(version, "").as_str())
+}
+
+/// The result of an operation that was rolled back.
+pub(crate) fn describe_rolled_back_result(because: &str) -> String {
+    format!("{ROLLED_BACK_RESULT}{because}")
+}
+
+/// The reason in an operation's result, if the operation was rolled back.
+pub fn read_rolled_back_result(result: &str) -> Option<&str> {
+    result.strip_prefix(ROLLED_BACK_RESULT)
+}
+
+/// The reason for a rollback that an operator wanted.
+pub(crate) fn describe_request(operator: &str) -> String {
+    format!("{operator}{REQUEST}")
+}
+
+/// True if this reason for a rollback is an operator's request, and not a failure.
+pub fn is_request(because: &str) -> bool {
+    because.ends_with(REQUEST)
+}
+
+/// Says that a lost node is fenced only after a delay.
+pub fn describe_fencing_delay(node: &NodeId, delay: Millis) -> String {
+    format!("{node}{FENCING_DELAY}fencing.delay {delay}")
+}
+
+/// The setting and its value, if this waiting line is about the delay before fencing.
+pub fn read_fencing_delay(detail: &str) -> Option<&str> {
+    detail.split_once(FENCING_DELAY).map(|(_, delay)| delay)
+}
+
+/// Why a node is not admitted while another of its name is alive.
+pub(crate) fn describe_namesake(node: &NodeId) -> String {
+    format!("node {node}{NAMESAKE}")
+}
+
+/// True if this refusal says that another node of the same name is alive.
+pub fn is_about_namesake(refusal: &str) -> bool {
+    refusal.contains(NAMESAKE)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_revocation_is_read_back() {
+        let words = describe_revocation(&"bob".parse().unwrap());
+        assert_eq!(words, "revoke token bob");
+        assert_eq!(read_revoked_token(&words), Some("bob"));
+        assert_eq!(read_revoked_token("create token bob (join)"), None);
+    }
+
+    #[test]
+    fn a_rollback_and_its_reason_are_read_back() {
+        let request = describe_request("alice");
+        assert!(is_request(&request) && !is_request("ended with code 1"));
+        let sentence = describe_rollback(Version(2), &request);
+        assert_eq!(sentence, "version 2 was rolled back: alice asked for it");
+        assert_eq!(read_rollback_reason(&sentence), Some(request.as_str()));
+        assert_eq!(read_rollback_reason_of(&sentence, Version(2)), Some(request.as_str()));
+        assert_eq!(read_rollback_reason_of(&sentence, Version(3)), None);
+        let result = describe_rolled_back_result(&request);
+        assert_eq!(result, "rolled back: alice asked for it");
+        assert_eq!(read_rolled_back_result(&result), Some(request.as_str()));
+    }
+
+    #[test]
+    fn the_sentences_about_nodes_are_read_back() {
+        let node: NodeId = "n4".parse().unwrap();
+        let detail = describe_fencing_delay(&node, Millis(12_000));
+        assert_eq!(detail, "n4 is fenced after fencing.delay 12s");
+        assert_eq!(read_fencing_delay(&detail), Some("fencing.delay 12s"));
+        let refusal = describe_namesake(&node);
+        assert_eq!(refusal, "node n4 is alive with another data directory");
+        assert!(is_about_namesake(&refusal));
+    }
+}
