@@ -5,11 +5,11 @@ use std::cmp::Reverse;
 
 use quorate_model::ids::NodeId;
 use quorate_state::incident::ALL_ALERTS;
-use quorate_state::stored_sentences::DIVERGED;
+use quorate_state::stored_sentences::{ALARM_PREFIX, DIVERGED};
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::headline::{alarm_part, has_left_cluster, links_part, recovery_part};
+use super::headline::{has_left_cluster, links_part, recovery_part};
 use super::rollouts::describe_failed_deploy;
 use super::{ClusterView, LinkVerdictView, NodeState, NodeView, Severity};
 
@@ -81,13 +81,15 @@ pub fn find_alerts(view: &ClusterView) -> Vec<Alert> {
             && sides_at_work >= verdict.sides.len().min(2)
     };
     let links = links_part(view).filter(|_| view.links.verdicts.iter().any(is_unplanned));
-    let is_recent = |text: &str| {
-        view.events.iter().any(|it| it.text == text && view.at.0.saturating_sub(it.at.0) < ALARM_SPAN_MS)
-    };
-    let alarm = alarm_part(view).filter(|part| is_recent(&part.sentence));
-    for (key, part) in [("links", links), ("recovery", recovery_part(view)), ("state", alarm)] {
+    for (key, part) in [("links", links), ("recovery", recovery_part(view))] {
         if let Some(part) = part {
             add(key, part.level, part.sentence);
+        }
+    }
+    if let Some(alarm) = view.events.iter().rev().find(|event| event.text.starts_with(ALARM_PREFIX)) {
+        let mut repeats = view.events.iter().filter(|event| event.text == alarm.text);
+        if repeats.any(|event| view.at.0.saturating_sub(event.at.0) < ALARM_SPAN_MS) {
+            add("state", Severity::Critical, alarm.text.clone());
         }
     }
     // Also for a drained node: it still votes, and a snapshot or clone is most often made during maintenance.

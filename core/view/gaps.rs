@@ -8,7 +8,7 @@ use quorate_model::evidence::Evidence;
 use quorate_model::ids::{Revision, SlotId};
 use quorate_model::observation::{ExitKind, Health, InstancePhase, InstanceReport};
 use quorate_model::units::{Millis, WallMs};
-use quorate_state::plan_report::WaitCause;
+use quorate_state::plan_report::{WaitCause, describe_refusals};
 use quorate_state::{Claim, OperationKind, ServiceRecord, SlotRecord};
 
 use super::instances::is_in_order;
@@ -84,8 +84,10 @@ pub(super) fn is_unplaceable(ctx: &ViewContext<'_>, slot: &SlotId) -> bool {
 /// Explains why no node accepts the slot.
 pub(super) fn explain_refusals(ctx: &ViewContext<'_>, slot: &SlotId) -> Option<String> {
     let waiting = ctx.current_slot_waits(slot);
-    let cause = waiting.iter().find(|waiting| matches!(waiting.cause, WaitCause::NoNodeFits { .. }))?;
-    Some(cause.cause.to_string().trim_start_matches("no node fits: ").to_owned())
+    waiting.iter().find_map(|waiting| match &waiting.cause {
+        WaitCause::NoNodeFits { refusals } => Some(describe_refusals(refusals)),
+        _ => None,
+    })
 }
 
 /// True if a claim's instance is stopping or starting for the first time, and is not overdue.

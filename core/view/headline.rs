@@ -5,14 +5,15 @@ use std::sync::Arc;
 
 use quorate_model::ids::{NodeId, ServiceName};
 use quorate_model::units::Millis;
-use quorate_state::event::Severity;
+use quorate_state::event::{Event, Severity};
 use quorate_state::plan_report::{Subject, WaitCause};
-use quorate_state::stored_sentences::{ALARM_PREFIX, DIVERGED};
+use quorate_state::stored_sentences::DIVERGED;
 
 use crate::context::{OtherSide, ViewContext};
 use crate::link_model::SideView;
 use crate::model::{ClusterView, Headline, NodeState, NodeView, ServiceView};
 use crate::rollouts::describe_failed_deploy;
+use crate::shown_events::describe_event;
 use crate::shutdown_model::ShutdownView;
 use crate::totals::ServiceTotals;
 use crate::wording::{format_count, join_with_and, round_to_seconds};
@@ -70,7 +71,7 @@ pub(super) fn build_headline(
         recovery_part(view),
         links_part(view),
         Some(nodes_part(ctx, view)),
-        alarm_part(view),
+        alarm_part(ctx),
         divergence_part(ctx),
         parent_part(view),
         plugins_part(view),
@@ -237,9 +238,9 @@ fn nodes_part(ctx: &ViewContext<'_>, view: &ClusterView) -> HeadlinePart {
     }
 }
 
-pub(super) fn alarm_part(view: &ClusterView) -> Option<HeadlinePart> {
-    let alarm = view.events.iter().rev().find(|event| event.text.starts_with(ALARM_PREFIX))?;
-    Some(HeadlinePart::new(Severity::Critical, alarm.text.clone()))
+fn alarm_part(ctx: &ViewContext<'_>) -> Option<HeadlinePart> {
+    let alarm = ctx.state.events.iter().rev().find(|record| matches!(record.event, Event::Alarm(_)))?;
+    Some(HeadlinePart::new(Severity::Critical, describe_event(alarm)))
 }
 
 fn parent_part(view: &ClusterView) -> Option<HeadlinePart> {

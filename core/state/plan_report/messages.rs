@@ -34,7 +34,7 @@ impl fmt::Display for WaitCause {
 
 fn describe_cause(cause: &WaitCause) -> String {
     match cause {
-        WaitCause::NoNodeFits { refusals } if refusals.is_empty() => "there is no node to run it".to_owned(),
+        WaitCause::NoNodeFits { refusals } if refusals.is_empty() => describe_refusals(refusals),
         WaitCause::NoNodeFits { refusals } => format!("no node fits: {}", describe_refusals(refusals)),
         WaitCause::Evidence { node, then, items, .. } => {
             describe_evidence(node, then.as_ref(), items.iter().any(|item| item.holds))
@@ -81,8 +81,11 @@ fn describe_evidence(node: &NodeId, then: Option<&NodeId>, holds: bool) -> Strin
     }
 }
 
-/// Lists the nodes' refusals, grouping nodes with the same reason.
-fn describe_refusals(refusals: &[(NodeId, Refusal)]) -> String {
+/// Lists the nodes' refusals, grouping nodes with the same reason, or says that there is no node.
+pub fn describe_refusals(refusals: &[(NodeId, Refusal)]) -> String {
+    if refusals.is_empty() {
+        return "there is no node to run it".to_owned();
+    }
     let mut groups: Vec<(String, Vec<&str>)> = Vec::new();
     for (node, refusal) in refusals {
         let reason = refusal.to_string();

@@ -11,7 +11,7 @@ use std::fmt;
 use std::sync::Arc;
 
 pub use contents::{WITHOUT_NEWEST_DATA, describe_contents, format_data_age};
-pub use messages::format_bytes;
+pub use messages::{describe_refusals, format_bytes};
 pub use node_loss::{DataFate, FailoverTrigger, JointLoss, LostInstance, MemberFate, NodeLoss};
 use quorate_model::ids::{NodeId, OperationId, RaftId, Revision, SlotId, Token};
 use serde::{Deserialize, Serialize};
