@@ -8,6 +8,7 @@ use std::time::Duration;
 use quorate_host::cluster_time::cluster_now;
 use quorate_host::lock::lock;
 use quorate_host::ports::Caller;
+use quorate_model::disk::names_failing_writes;
 use quorate_model::ids::{ClientId, RequestId, Revision};
 use quorate_proto::error::{ApiError, ErrorCode};
 use quorate_proto::{CallResult, RequestId as RequestIdProto, WriteOptions, WriteResponse};
@@ -211,7 +212,7 @@ fn add_token_name(reported: &str, token: &str) -> String {
 impl From<SubmitError> for ApiError {
     fn from(error: SubmitError) -> Self {
         let (code, message, remedy) = match error {
-            SubmitError::NoQuorum { why } if why.contains(" cannot write") => (
+            SubmitError::NoQuorum { why } if names_failing_writes(&why) => (
                 ErrorCode::NoQuorum,
                 format!("no quorum: {why}; nothing was changed"),
                 "try again once that is fixed, or ask another node; no node needs a restart".to_owned(),

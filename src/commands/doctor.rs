@@ -16,6 +16,7 @@ use quorate_host::layout::DataLayout;
 use quorate_host::local_discovery::is_node_dir;
 use quorate_host::state_disk::{list_former_roots, list_misplaced_instances};
 use quorate_host::system::wall_now;
+use quorate_model::disk::names_unwritable_disk;
 use quorate_model::ids::NodeId;
 use quorate_model::observation::NodeUsage;
 use quorate_model::units::MemoryMib;
@@ -208,7 +209,7 @@ fn check_start_at_boot(dir: &Path) -> Option<Finding> {
 async fn examine_node(client: &mut ApiClient) -> Result<Vec<Finding>, ApiError> {
     let seen = match fetch_view(client, true).await {
         // A node that waits for its disk has no view.
-        Err(error) if error.code == ErrorCode::NoQuorum && error.message.contains(" cannot write: ") => {
+        Err(error) if error.code == ErrorCode::NoQuorum && names_unwritable_disk(&error.message) => {
             return Ok(vec![found(Level::Wrong, "disk", error.message, error.remedy)]);
         }
         // An agent has no view of its own.

@@ -6,7 +6,7 @@
 use quorate_api::ports::SubmitError;
 use quorate_host::lock::lock;
 use quorate_host::system::boot_now;
-use quorate_model::disk::DiskTrouble;
+use quorate_model::disk::{DiskTrouble, names_failing_writes};
 use quorate_model::ids::{NodeId, RaftId};
 use quorate_model::observation::NodeReport;
 use quorate_state::command::Command;
@@ -104,7 +104,7 @@ impl NodeContext {
     /// Appends the serious disk problems to the reason why a write failed, unless it names them already.
     pub(crate) fn add_disk_causes(&self, why: String) -> String {
         match self.describe_serious_disks() {
-            Some(disks) if !why.contains(" cannot write") => format!("{why}; {disks}"),
+            Some(disks) if !names_failing_writes(&why) => format!("{why}; {disks}"),
             Some(_) | None => why,
         }
     }
