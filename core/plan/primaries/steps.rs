@@ -8,7 +8,7 @@ use quorate_model::observation::{Health, InstancePhase};
 use quorate_model::primary::{DutyProgress, MemberDuty, MemberProblem, MemberProblemKind, MemberReport};
 use quorate_state::command::{Command, PrimaryChange, PrimaryStep};
 use quorate_state::plan_report::{Subject, WaitCause};
-use quorate_state::primaries::{Handover, MemberSet, MemberStanding, RoleHolder, SyncRule};
+use quorate_state::primaries::{Candidate, Handover, MemberSet, MemberStanding, RoleHolder, SyncRule};
 
 use super::shutdown::are_successors_ready;
 use super::{describe_failed_holder, is_behind, rebuild};
@@ -56,10 +56,37 @@ fn drive_election(ctx: &mut PlanContext<'_>, set: &MemberSet<'_>) {
         set.record.request.is_some() && !set.members.iter().any(MemberStanding::is_about_to_answer);
     match set.elect() {
         Ok(candidate) if ctx.interrupted.contains(&candidate.slot) => {}
-        Ok(candidate) => take_step(ctx, set, PrimaryStep::Choose(candidate)),
+        Ok(candidate) => {
+            assert_choice_is_safe(set, &candidate);
+            take_step(ctx, set, PrimaryStep::Choose(candidate));
+        }
         // A request must not take effect much later, in a situation that the operator has not seen.
         Err(why) if is_requested => take_step(ctx, set, PrimaryStep::Decline(why)),
         Err(_) => {}
+    }
+}
+
+/// Checks what an election promises, whatever the members have reported. Does nothing without debug assertions.
+fn assert_choice_is_safe(set: &MemberSet<'_>, candidate: &Candidate) {
+    let record = set.record;
+    let chosen = set.members.iter().find(|member| member.slot == candidate.slot);
+    let chosen_data = chosen.and_then(MemberStanding::data);
+    debug_assert!(chosen_data.is_some(), "only a member that has answered is promoted");
+
+    if record.request.as_ref().is_some_and(|request| request.accepts_loss) {
+        debug_assert!(candidate.may_lose, "an accepted loss is recorded as one");
+        return;
+    }
+    let rule = record.rule();
+    debug_assert!(record.restored.is_none(), "only an operator ends an election with an older copy");
+    debug_assert!(rule.sync == 0 || !candidate.may_lose, "only an operator gives up confirmed writes");
+    for member in &set.members {
+        if member.slot.ordinal < rule.members {
+            debug_assert!(
+                member.data() <= chosen_data,
+                "no member of the term is further than the chosen one"
+            );
+        }
     }
 }
 

@@ -1,5 +1,11 @@
 //! Chooses the next primary, or says for whom the election waits.
 //!
+//! There is no demotion. The role ends only when its claim ends by evidence, so a primary that fails or hands over is
+//! stopped, and returns as a replica. Every stop of the primary therefore leads to an election.
+//!
+//! An election is a state of the service's record, not an operation, because it cannot be cancelled or fail. The planner
+//! and the view both call [`MemberSet::elect`], so an operator reads the very reason for which the planner waits.
+//!
 //! # Safety
 //!
 //! With n members and `sync` k, an acknowledged write is on k + 1 members, so any n - k members include one that has it.
@@ -8,13 +14,18 @@
 //!
 //! A member stops receiving before it answers. So even if the evidence against the old primary was wrong, that primary has
 //! fewer than k replicas left, and acknowledges nothing more.
+//!
+//! The members and `sync` are fixed for a term, so a change of either takes one switchover. Until enough replicas have the
+//! new term, a write may still depend on the old rule, and an election has to satisfy that rule too.
+//!
+//! After a recovery every member restarts and has to answer, because the lost log may have promoted any of them.
 
 use std::cmp::Reverse;
 
 use quorate_model::ids::SlotId;
-use quorate_model::primary::{MemberData, MemberDuty};
+use quorate_model::primary::{MemberData, MemberDuty, ReplicationPosition};
 
-use super::{Candidate, MemberSet, MemberStanding, SwitchRequest, SyncRule};
+use super::{Candidate, MemberSet, MemberStanding, RoleHolder, SwitchRequest, SyncRule};
 
 impl<'a> MemberSet<'a> {
     /// Returns the member to promote, or what the election waits for.
@@ -23,22 +34,37 @@ impl<'a> MemberSet<'a> {
         if let Some(hold) = self.state.holds.get(name) {
             return Err(format!("{name} is {}", hold.describe()));
         }
-        // The operator can accept a loss of writes, but not a second primary.
-        let is_doubtful = self.state.claims_of(name).any(|(_, claim)| self.state.predates_recovery(claim));
-        if is_doubtful || self.state.open_recovery().is_some() {
+        // The lost log may have promoted any run from before the recovery. This comes before the operator's request,
+        // because an operator can accept a loss of writes, but not a second primary.
+        let has_earlier_run =
+            self.state.claims_of(name).any(|(_, claim)| self.state.predates_recovery(claim));
+        if has_earlier_run || self.state.open_recovery().is_some() {
             return Err(
                 "the cluster was recovered, and all members restart once every node has reported".to_owned()
             );
         }
-        if let Some(awaited) = self.members.iter().find(|it| self.is_preferred(it) && it.is_about_to_answer())
-        {
-            return Err(awaited.describe());
+        // The preferred member must not lose the election only because another one has answered sooner.
+        for member in &self.members {
+            if self.is_preferred(member) && member.is_about_to_answer() {
+                return Err(member.describe());
+            }
         }
-        if let Some(request) = self.record.request.as_ref().filter(|request| request.accepts_loss) {
+        // An operator who accepts a loss needs no proof that the member has every write.
+        if let Some(request) = &self.record.request
+            && request.accepts_loss
+        {
             return self.elect_with_loss(request);
         }
-        let best = self.find_furthest().ok_or_else(|| self.list_missing("no member has answered"))?;
-        let candidate = self.check_complete(best).or_else(|why| self.accept_lag(best).ok_or(why))?;
+        // Only the furthest member is considered, because any other may lack writes that this one has.
+        let Some(best) = self.find_furthest() else {
+            return Err(self.list_missing("no member has answered"));
+        };
+        let candidate = match self.check_complete(best) {
+            Ok(complete) => complete,
+            // Without that proof, only `max_lag` allows a promotion. Otherwise the election waits for the proof.
+            Err(why) => self.accept_lag(best).ok_or(why)?,
+        };
+        // The last primary may take its role again without an operator, because that is no failover.
         if self.needs_operator() && !self.was_primary(best) {
             return Err(format!(
                 "primary.failover is by_hand; to promote {}: quorate switchover {name}",
@@ -50,18 +76,27 @@ impl<'a> MemberSet<'a> {
 
     /// True if the furthest member that has answered may lack acknowledged writes.
     pub fn risks_loss(&self) -> bool {
-        self.may_have_writes() && self.find_furthest().is_some_and(|best| self.check_complete(best).is_err())
+        if !self.may_have_writes() {
+            return false;
+        }
+        let Some(best) = self.find_furthest() else { return false };
+        self.check_complete(best).is_err()
     }
 
     /// True if a primary has served, or if the members have data from before State knew the service.
     fn may_have_writes(&self) -> bool {
-        let is_older = |it: &MemberStanding<'_>| {
-            it.data() == Some(MemberData::Unknown)
-                || it.position().is_some_and(|at| at.term > self.record.term)
-        };
-        self.record.has_served || self.members.iter().any(is_older)
+        if self.record.has_served {
+            return true;
+        }
+        self.members.iter().any(|member| match member.data() {
+            Some(MemberData::Unknown) => true,
+            // State has not given out this term, so an earlier service has written these data.
+            Some(MemberData::At(position)) => position.term > self.record.term,
+            Some(MemberData::Empty) | None => false,
+        })
     }
 
+    /// True if the primary has failed under `failover: by_hand`, and no operator has asked for another yet.
     fn needs_operator(&self) -> bool {
         self.policy.is_manual
             && self.record.has_served
@@ -73,30 +108,51 @@ impl<'a> MemberSet<'a> {
         self.record.previous.as_ref().is_some_and(|previous| previous.slot == member.slot)
     }
 
+    /// True for the member that is meant to get the role. It wins only against members that are no further.
     fn is_preferred(&self, member: &MemberStanding<'_>) -> bool {
-        match (self.record.request.as_ref().and_then(|request| request.to.as_ref()), &self.record.handover) {
-            (Some(node), _) => member.node == Some(node),
-            (None, Some(handover)) => handover.to == member.slot,
-            (None, None) => self.needs_operator() && self.was_primary(member),
+        if let Some(request) = &self.record.request
+            && let Some(node) = &request.to
+        {
+            return member.node == Some(node);
         }
+        if let Some(handover) = &self.record.handover {
+            return handover.to == member.slot;
+        }
+        self.needs_operator() && self.was_primary(member)
     }
 
     /// The newest rule that includes this member.
     fn find_rule(&self, member: &MemberStanding<'_>) -> Option<SyncRule> {
-        let rules = self.record.rules.iter().chain(self.record.handover.iter().map(|it| &it.rule));
-        rules.copied().rfind(|rule| member.slot.ordinal < rule.members)
+        let ordinal = member.slot.ordinal;
+        // The rule of a handover is that of the next term, so it is newer than all that are recorded.
+        if let Some(handover) = &self.record.handover
+            && ordinal < handover.rule.members
+        {
+            return Some(handover.rule);
+        }
+        self.record.rules.iter().copied().rfind(|rule| ordinal < rule.members)
     }
 
+    /// The member whose data reach furthest, among those that have answered and that some rule includes.
     fn find_furthest(&self) -> Option<&MemberStanding<'a>> {
-        let answered = self.members.iter().filter(|it| it.data().is_some() && self.find_rule(it).is_some());
-        answered.max_by_key(|it| {
-            (it.data(), self.is_preferred(it), self.rank(it), !self.was_primary(it), Reverse(it.slot.ordinal))
+        let answered = self.members.iter().filter(|member| member.data().is_some());
+        let eligible = answered.filter(|member| self.find_rule(member).is_some());
+        eligible.max_by_key(|member| {
+            (
+                // The data come first, so that no preference can cost a write. The rest only breaks ties.
+                member.data(),
+                self.is_preferred(member),
+                self.rank(member),
+                !self.was_primary(member),
+                Reverse(member.slot.ordinal),
+            )
         })
     }
 
     /// Accepts the furthest member if it must have every acknowledged write.
     fn check_complete(&self, best: &MemberStanding<'_>) -> Result<Candidate, String> {
         let record = self.record;
+        // A member on an older copy reports a position although it has lost writes, so no count of answers is a proof.
         if let Some(slot) = &record.restored {
             return Err(format!(
                 "an operator chose an older copy for {slot}, which may lack writes that it has confirmed"
@@ -104,87 +160,165 @@ impl<'a> MemberSet<'a> {
         }
         // State cannot tell what happened in a lost log, or to data that are older than the service.
         if record.is_recovered || !record.has_served {
-            let silent: Vec<_> =
-                self.members.iter().filter(|it| it.data().is_none()).map(MemberStanding::describe).collect();
-            if !silent.is_empty() {
-                let when = if record.is_recovered { "after a recovery" } else { "at the first start" };
-                return Err(format!("{when} every member has to answer: {}", silent.join(", ")));
-            }
+            self.check_all_answered()?;
         }
+        // Everyone has answered by now, and even the furthest member is empty, so there is no write to lose.
         if !record.has_served && best.data() == Some(MemberData::Empty) {
             return self.nominate(best, "no member has data yet".to_owned());
         }
-        // A primary has every acknowledged write, so its answer is enough if its data still have its term.
-        let last_chosen = record.previous.as_ref().map(|previous| (previous.slot.clone(), record.term));
-        let is_whole = |(slot, term): &(SlotId, u64)| {
-            self.find(slot).and_then(MemberStanding::position).is_some_and(|at| at.term >= *term)
-        };
-        if record.last_served.iter().chain(&last_chosen).any(is_whole) {
+        // A primary has every acknowledged write, so its answer is enough.
+        if self.has_answer_of_last_primary() {
             return self.nominate(best, "it has all writes of the last primary".to_owned());
         }
+        // A write may have been acknowledged under any of these rules, so each of them needs enough answers.
         for rule in &record.rules {
-            let needed =
-                if self.may_have_writes() { rule.members.saturating_sub(rule.sync) as usize } else { 1 };
-            let known = self.within(*rule).filter(|member| member.position().is_some()).count();
-            if known < needed {
-                let members = rule.members;
-                return Err(self.list_missing(&format!(
-                    "a safe choice needs the positions of {needed} of {members} members, and has {known}"
-                )));
-            }
+            self.check_enough_positions(*rule)?;
         }
         self.nominate(best, "no member that answered is further".to_owned())
     }
 
+    fn check_all_answered(&self) -> Result<(), String> {
+        let silent = self.members.iter().filter(|member| member.data().is_none());
+        let descriptions: Vec<String> = silent.map(MemberStanding::describe).collect();
+        if descriptions.is_empty() {
+            return Ok(());
+        }
+        let when = if self.record.is_recovered { "after a recovery" } else { "at the first start" };
+        Err(format!("{when} every member has to answer: {}", descriptions.join(", ")))
+    }
+
+    /// True if the last primary that served, or the last that was chosen, has answered and still has its data.
+    fn has_answer_of_last_primary(&self) -> bool {
+        // Replicas follow only a primary whose promotion is complete, so none has confirmed a write of a later one.
+        if let Some((slot, term)) = &self.record.last_served
+            && self.has_reached_term(slot, *term)
+        {
+            return true;
+        }
+        // The last one that was chosen began with all acknowledged writes, even if it never came to serve.
+        let Some(previous) = &self.record.previous else { return false };
+        self.has_reached_term(&previous.slot, self.record.term)
+    }
+
+    /// True if the member reports a position in this term or a later one. An earlier term says nothing of its writes.
+    fn has_reached_term(&self, slot: &SlotId, term: u64) -> bool {
+        let Some(member) = self.find(slot) else { return false };
+        let Some(position) = member.position() else { return false };
+        position.term >= term
+    }
+
+    /// Requires so many positions that every write acknowledged under this rule is on a member that has reported one.
+    fn check_enough_positions(&self, rule: SyncRule) -> Result<(), String> {
+        let SyncRule { members, sync } = rule;
+        // A write is on `sync + 1` members, so at most `sync` may be left out. Without writes, any one member will do.
+        let needed = if self.may_have_writes() { members.saturating_sub(sync) as usize } else { 1 };
+        // A member that answers `empty` or `unknown` may have lost what it confirmed, so it does not count.
+        let known = self.within(rule).filter(|member| member.position().is_some()).count();
+        if known < needed {
+            return Err(self.list_missing(&format!(
+                "a safe choice needs the positions of {needed} of {members} members, and has {known}"
+            )));
+        }
+        Ok(())
+    }
+
     /// With `sync: 0`, accepts a member that is within `max_lag` of what the lost primary reported last.
     fn accept_lag(&self, best: &MemberStanding<'_>) -> Option<Candidate> {
-        let may_lag = self.record.rule().sync == 0 && self.record.restored.is_none();
-        let previous = self.record.previous.as_ref().filter(|_| may_lag)?;
-        let instance =
-            self.observed.nodes.get(&previous.node)?.report.slots.get(&previous.slot)?.instance.as_ref()?;
-        let last = instance.member_report().filter(|it| it.duty == MemberDuty::Lead)?.data?.position()?;
-        let own = best.position().filter(|own| own.term == last.term && own.term == self.record.term)?;
-        let lag = last.offset.saturating_sub(own.offset);
-        if lag > self.policy.max_lag? || self.members.iter().any(MemberStanding::is_about_to_answer) {
+        // With synchronous replicas, clients were promised that no acknowledged write is lost.
+        if self.record.rule().sync > 0 {
+            return None;
+        }
+        // Once a member was put on an older copy, only an operator may end the election.
+        if self.record.restored.is_some() {
+            return None;
+        }
+        // Without `max_lag`, the service file allows no loss at all.
+        let max_lag = self.policy.max_lag?;
+        // The loss is measured against the last primary. There is none at the first start, or after a recovery.
+        let previous = self.record.previous.as_ref()?;
+        // A loss that cannot be measured may be of any size, so both positions have to be known.
+        let primary_position = self.find_last_led_position(previous)?;
+        let own_position = best.position()?;
+        // Offsets can be compared only within one term, and a report of an earlier term misses the newest writes.
+        if primary_position.term != self.record.term || own_position.term != self.record.term {
+            return None;
+        }
+        // The replica may have received more after the primary's last report.
+        let lag = primary_position.offset.saturating_sub(own_position.offset);
+        if lag > max_lag {
+            return None;
+        }
+        // A member that is about to answer may have the writes that would be given up.
+        if self.members.iter().any(MemberStanding::is_about_to_answer) {
             return None;
         }
         let because =
             format!("it is {lag} behind the last report of {}, within primary.max_lag", previous.slot);
-        Some(Candidate { may_lose: true, ..self.nominate(best, because).ok()? })
+        let candidate = self.nominate(best, because).ok()?;
+        // Even at a lag of 0, the primary may have acknowledged writes after its last report.
+        Some(Candidate { may_lose: true, ..candidate })
     }
 
+    /// The position that a former primary reported while it led, if the last report of its node still has that.
+    fn find_last_led_position(&self, primary: &RoleHolder) -> Option<ReplicationPosition> {
+        // The node is usually lost, so this reads its last report although that is not current.
+        let node = self.observed.nodes.get(&primary.node)?;
+        let slot = node.report.slots.get(&primary.slot)?;
+        let instance = slot.instance.as_ref()?;
+        let report = instance.member_report()?;
+        // An answer to any other duty does not say how far the primary had come.
+        if report.duty != MemberDuty::Lead {
+            return None;
+        }
+        let data = report.data?;
+        data.position()
+    }
+
+    /// Chooses a member for an operator who has accepted that acknowledged writes may be lost.
     fn elect_with_loss(&self, request: &SwitchRequest) -> Result<Candidate, String> {
-        if let Some(awaited) = self.members.iter().find(|it| request.to.is_none() && it.is_about_to_answer())
+        // Unless the operator has named a node, the loss is kept small: a member that is about to answer may be further.
+        if request.to.is_none()
+            && let Some(awaited) = self.members.iter().find(|member| member.is_about_to_answer())
         {
             return Err(awaited.describe());
         }
-        let chosen = match &request.to {
-            Some(node) => self.members.iter().find(|it| it.node == Some(node) && it.data().is_some()),
-            // An empty primary would erase the members that return, so the operator has to name it.
-            None => self
-                .find_furthest()
-                .filter(|it| it.data() != Some(MemberData::Empty) || !self.record.has_served),
+        let Some(chosen) = self.choose_with_loss(request) else {
+            return Err(self.list_missing("no suitable member has answered"));
         };
-        let chosen = chosen.ok_or_else(|| self.list_missing("no suitable member has answered"))?;
-        let candidate = self.nominate(chosen, "an operator has accepted a loss".to_owned())?;
-        let rule =
-            if chosen.slot.ordinal < self.wanted_rule.members { self.wanted_rule } else { candidate.rule };
-        Ok(Candidate { may_lose: true, rule, ..candidate })
+        let mut candidate = self.nominate(chosen, "an operator has accepted a loss".to_owned())?;
+        candidate.may_lose = true;
+        // The earlier rules protect only writes that are now given up, so the wanted rule needs no switchover.
+        if chosen.slot.ordinal < self.wanted_rule.members {
+            candidate.rule = self.wanted_rule;
+        }
+        Ok(candidate)
+    }
+
+    fn choose_with_loss(&self, request: &SwitchRequest) -> Option<&MemberStanding<'a>> {
+        // A named member is taken whatever data it has. It must have answered, because only then has it stopped receiving.
+        if let Some(node) = &request.to {
+            return self.members.iter().find(|member| member.node == Some(node) && member.data().is_some());
+        }
+        let best = self.find_furthest()?;
+        // An empty primary would erase the members that return, so the operator has to name it.
+        if self.record.has_served && best.data() == Some(MemberData::Empty) {
+            return None;
+        }
+        Some(best)
     }
 
     fn nominate(&self, member: &MemberStanding<'_>, because: String) -> Result<Candidate, String> {
-        let instance = member.instance.ok_or_else(|| member.describe())?;
+        // The role goes to the very run that has answered. A later run may have other data.
+        let Some(instance) = member.instance else { return Err(member.describe()) };
+        // The new term has to be above every term in any member's data, or older data would win a later election.
+        let highest_position = self.members.iter().filter_map(MemberStanding::position).max();
+        let highest_term = highest_position.map_or(0, |position| position.term);
         Ok(Candidate {
             slot: member.slot.clone(),
             token: instance.id.token,
             restart: instance.restarts,
             needs_init: member.data() == Some(MemberData::Empty),
-            highest_term: self
-                .members
-                .iter()
-                .filter_map(MemberStanding::position)
-                .max()
-                .map_or(0, |at| at.term),
+            highest_term,
             rule: self.find_rule(member).unwrap_or(self.wanted_rule),
             may_lose: false,
             because,
@@ -193,6 +327,7 @@ impl<'a> MemberSet<'a> {
 
     fn list_missing(&self, summary: &str) -> String {
         let missing = self.members.iter().filter(|member| member.position().is_none());
-        format!("{summary}: {}", missing.map(MemberStanding::describe).collect::<Vec<_>>().join(", "))
+        let descriptions: Vec<String> = missing.map(MemberStanding::describe).collect();
+        format!("{summary}: {}", descriptions.join(", "))
     }
 }
