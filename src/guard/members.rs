@@ -4,7 +4,13 @@
 //! its instance, and evidence against the claim covers it. Calls never overlap, and only `status` is interrupted for a new
 //! order: a `follow` that was cut short could still take effect after the member has reported its position.
 //!
-//! Nothing here is stored. A new guard reports no order, and the node then repeats it.
+//! No hook demotes a primary. One that fails or hands over is stopped, and returns as a replica.
+//!
+//! The hooks of a built-in database are Quorate's own program. They start again for each call, so an upgrade reaches
+//! running databases. Such a service has no health check: only a `status` that says "cannot commit" ends its primary.
+//!
+//! Answers travel as a note in the instance's report. Nothing here is stored. A new guard reports no order, and the node
+//! then repeats it.
 
 use std::io::PipeWriter;
 
@@ -13,8 +19,8 @@ use quorate_host::system::boot_now;
 use quorate_model::ids::SlotId;
 use quorate_model::observation::ExitKind;
 use quorate_model::primary::{
-    DutyProgress, HookAnswer, MemberData, MemberDuty, MemberOrder, MemberProblem, MemberProblemKind,
-    MemberReport, RESTART_CODE,
+    DutyProgress, HookAnswer, MemberCondition, MemberData, MemberDuty, MemberOrder, MemberProblem,
+    MemberProblemKind, MemberReport, RESTART_CODE,
 };
 use quorate_model::units::{BootMs, Millis};
 
@@ -40,6 +46,7 @@ pub struct MemberWork {
     call: Option<RunningCall>,
     /// True until the first call, if an earlier guard may have left a hook running.
     may_have_strays: bool,
+    /// True if the run has to end, because it was ordered to or because a `follow` was cut short.
     must_restart: bool,
     /// True for a built-in database.
     is_built_in: bool,
@@ -59,16 +66,25 @@ struct RunningCall {
 }
 
 impl MemberWork {
+    /// The hook that the duty needs next, whether or not it is due yet.
     fn next_action(&self) -> Option<HookAction> {
         use DutyProgress::{Done, Failed, Pending};
+        // Calls never overlap, or an earlier one could undo what a later one has reported.
+        if self.call.is_some() {
+            return None;
+        }
+        // The member has said that no hook can succeed in this run.
+        if self.report.progress == DutyProgress::NeedsRestart {
+            return None;
+        }
+        let has_position = self.report.data.and_then(MemberData::position).is_some();
         match (self.order.duty, self.report.progress) {
-            _ if self.call.is_some() => None,
-            (_, DutyProgress::NeedsRestart) => None,
-            (MemberDuty::Position, _) if self.report.data.and_then(MemberData::position).is_none() => {
-                Some(HookAction::Position)
-            }
+            // The member has stopped receiving, so a position is final. Any other answer is asked for again.
+            (MemberDuty::Position, _) if !has_position => Some(HookAction::Position),
+            // These two are not repeated once they have failed for good, because the planner then stops the member.
             (MemberDuty::Init, Pending) => Some(HookAction::Init),
             (MemberDuty::Promote, Pending) => Some(HookAction::Promote),
+            // A replica keeps trying, because the fault may be the primary's.
             (MemberDuty::Follow, Pending | Failed) => Some(HookAction::Follow),
             (MemberDuty::Follow, Done) | (MemberDuty::Lead, _) => Some(HookAction::Status),
             _ => None,
@@ -77,47 +93,108 @@ impl MemberWork {
 
     fn record_outcome(&mut self, outcome: Result<HookAnswer, CallFailure>, now: BootMs) {
         let Some(call) = self.call.take() else { return };
-        // Only the end of the run ensures that a `follow` without an exit code has no late effect.
-        self.must_restart |=
-            call.action == HookAction::Follow && outcome.as_ref().is_err_and(|it| it.was_killed);
+        // Only the end of the run ensures that a `follow` without an exit code has no late effect. That is so for the
+        // call of an earlier order too.
+        if call.action == HookAction::Follow
+            && let Err(failure) = &outcome
+            && failure.was_killed
+        {
+            self.must_restart = true;
+        }
+        // The outcome of an earlier order must not pass for the answer to this one.
         if call.is_outdated {
             return;
         }
-        if call.action == HookAction::Follow && outcome.as_ref().is_ok_and(|it| it.condition.stage.is_none())
+        // After a finished `follow`, an error stays until `status`, which is called at once, has succeeded too.
+        if call.action == HookAction::Follow
+            && let Ok(answer) = &outcome
+            && answer.condition.stage.is_none()
         {
-            // An error stays until `status`, which is called at once, has succeeded too.
             self.report.progress = DutyProgress::Done;
             return;
         }
         self.next_call = now + self.pause;
         self.pause = Millis(self.pause.0 * 3 / 2).min(LONGEST_PAUSE);
-        if outcome.is_ok() {
-            self.failing_since = now;
+        match outcome {
+            Ok(answer) => self.record_answer(answer, now),
+            Err(failure) => self.record_failure(call.action, &failure, now),
         }
-        let asks_for_restart = outcome.as_ref().is_err_and(|it| it.code == Some(RESTART_CODE.into()));
-        let has_run = outcome.as_ref().err().is_none_or(|it| it.code.is_some() || it.was_killed);
+    }
+
+    fn record_answer(&mut self, answer: HookAnswer, now: BootMs) {
+        // A hook that reports a stage is making progress, so long work such as a clone never times out.
+        self.failing_since = now;
+        self.report.error = None;
+        if answer.condition.stage.is_some() {
+            // The data are still changing, so no election may count on them.
+            self.report.progress = DutyProgress::Pending;
+            self.report.data = None;
+        } else {
+            self.report.progress = DutyProgress::Done;
+            self.report.data = answer.data;
+        }
+        self.report.condition = answer.condition;
+    }
+
+    fn record_failure(&mut self, action: HookAction, failure: &CallFailure, now: BootMs) {
+        // What the member said earlier may no longer be true.
+        self.report.data = None;
+        self.report.condition = MemberCondition::default();
+
+        let asks_for_restart = failure.code == Some(i32::from(RESTART_CODE));
+        if asks_for_restart && self.may_ask_for_restart() {
+            self.report.progress = DutyProgress::NeedsRestart;
+            self.report.error = None;
+            return;
+        }
+        let has_run = failure.code.is_some() || failure.was_killed;
         let is_timed = match self.order.duty {
             MemberDuty::Init | MemberDuty::Promote | MemberDuty::Follow => true,
             // Any other failure may be that of the hook alone, and must not stop a primary that serves.
             MemberDuty::Lead => asks_for_restart || (self.is_built_in && has_run),
             MemberDuty::Position | MemberDuty::Restart => false,
         };
-        let may_restart = match self.order.duty {
-            MemberDuty::Position => self.is_built_in,
-            duty => duty == MemberDuty::Follow,
-        };
+        // The planner stops a primary that reports `Failed`, so the hook must have failed for the whole timeout.
         let is_overdue = is_timed && now.duration_since(self.failing_since) >= self.order.timeout;
-        let report = &mut self.report;
-        report.condition = outcome.as_ref().map(|answer| answer.condition.clone()).unwrap_or_default();
-        (report.progress, report.data, report.error) = match outcome {
-            Ok(answer) if answer.condition.stage.is_some() => (DutyProgress::Pending, None, None),
-            Ok(answer) => (DutyProgress::Done, answer.data, None),
-            Err(_) if asks_for_restart && may_restart => (DutyProgress::NeedsRestart, None, None),
-            Err(failure) => {
-                let progress = if is_overdue { DutyProgress::Failed } else { DutyProgress::Pending };
-                (progress, None, Some(format!("{} {}", call.action.name(), failure.text)))
-            }
-        };
+        self.report.progress = if is_overdue { DutyProgress::Failed } else { DutyProgress::Pending };
+        self.report.error = Some(format!("{} {}", action.name(), failure.text));
+    }
+
+    /// True if a hook's request for a restart is passed on under this duty. Otherwise it counts as a failure.
+    fn may_ask_for_restart(&self) -> bool {
+        match self.order.duty {
+            MemberDuty::Follow => true,
+            MemberDuty::Position => self.is_built_in,
+            // The role belongs to one run, so its holder cannot restart in place and keep it.
+            MemberDuty::Init | MemberDuty::Promote | MemberDuty::Lead | MemberDuty::Restart => false,
+        }
+    }
+
+    /// Kills a hook whose outcome is no longer needed. The call stays open until its thread has returned.
+    fn interrupt_needless_call(&mut self, is_program_running: bool) {
+        let Some(call) = &mut self.call else { return };
+        // A new order interrupts only `status`. Any other hook that was cut short could still take effect later.
+        let is_outdated_status = call.is_outdated && call.action == HookAction::Status;
+        if !is_program_running || is_outdated_status {
+            call.keep_alive = None;
+        }
+    }
+
+    /// Reports a `status` that takes too long, once for each call. Returns true if it did.
+    fn report_late_status(&mut self, now: BootMs) -> bool {
+        let Some(call) = &mut self.call else { return false };
+        let Some(late_at) = call.late_at else { return false };
+        if now < late_at {
+            return false;
+        }
+        // This is cleared for an outdated call too, or the guard would keep waking up for it.
+        call.late_at = None;
+        if call.is_outdated {
+            return false;
+        }
+        let text = format!("has not answered its status hook within {STATUS_PATIENCE}");
+        self.report.condition.problems = vec![MemberProblem { kind: MemberProblemKind::Other, text }];
+        true
     }
 }
 
@@ -134,39 +211,58 @@ impl InstanceRun {
         self.member.as_ref().is_some_and(|work| work.call.is_some())
     }
 
-    /// When the member's next hook is due.
+    /// When the member's next hook is due, or else when the running one will be late.
     pub fn next_hook_call(&self) -> Option<BootMs> {
-        let work = self.member.as_ref().filter(|_| self.is_program_running())?;
-        work.next_action().map(|_| work.next_call).or_else(|| work.call.as_ref()?.late_at)
+        let work = self.member.as_ref()?;
+        if !self.is_program_running() {
+            return None;
+        }
+        if work.next_action().is_some() {
+            return Some(work.next_call);
+        }
+        let call = work.call.as_ref()?;
+        call.late_at
     }
 }
 
 impl Supervisor {
     /// Gives a run its next duty. An order for another run is refused, because that run's answer was the reason for it.
     pub(super) fn order_member(&mut self, order: MemberOrder) -> Result<(), ExecutorError> {
-        let run = self.slots.get_mut(&order.id.slot).and_then(|slot| slot.run.as_mut());
-        let run =
-            run.filter(|run| run.record.start.id == order.id && run.record.start.restart == order.restart);
-        let Some(run) = run.filter(|run| run.is_program_running()) else {
-            return Err(ExecutorError::Failed(format!("{}: that run has ended", order.id)));
+        let refusal = || ExecutorError::Failed(format!("{}: that run has ended", order.id));
+        let Some(run) = self.slots.get_mut(&order.id.slot).and_then(|slot| slot.run.as_mut()) else {
+            return Err(refusal());
         };
-        if run.member.as_ref().is_some_and(|work| !work.report.precedes(order.round, order.duty)) {
+        let is_same_run = run.record.start.id == order.id && run.record.start.restart == order.restart;
+        if !is_same_run || !run.is_program_running() {
+            return Err(refusal());
+        }
+        // A repeated or delayed order is ignored. A late `follow` would attach the member to an old primary after it
+        // has answered in a later election.
+        if let Some(work) = &run.member
+            && !work.report.precedes(order.round, order.duty)
+        {
             return Ok(());
         }
         self.log.write_line(&format!("{}: duty {:?} in round {}", order.id, order.duty, order.round));
-        let earlier = run.member.take();
-        run.member = Some(Box::new(MemberWork {
+        let mut work = MemberWork {
             report: MemberReport::pending(order.round, order.duty),
             failing_since: boot_now(),
             next_call: BootMs(0),
             pause: FIRST_PAUSE,
-            may_have_strays: earlier.as_ref().map_or(!run.is_child, |work| work.may_have_strays),
-            must_restart: order.duty == MemberDuty::Restart
-                || earlier.as_ref().is_some_and(|work| work.must_restart),
+            call: None,
+            may_have_strays: !run.is_child,
+            must_restart: order.duty == MemberDuty::Restart,
             is_built_in: run.record.start.spec.extras.database.is_some(),
-            call: earlier.and_then(|work| work.call).map(|call| RunningCall { is_outdated: true, ..call }),
             order,
-        }));
+        };
+        if let Some(earlier) = run.member.take() {
+            work.may_have_strays = earlier.may_have_strays;
+            // A new order does not make a `follow` that was cut short harmless.
+            work.must_restart |= earlier.must_restart;
+            // The first hook of the new order has to wait for the running one.
+            work.call = earlier.call.map(|call| RunningCall { is_outdated: true, ..call });
+        }
+        run.member = Some(Box::new(work));
         Ok(())
     }
 
@@ -175,20 +271,15 @@ impl Supervisor {
         let Some(run) = self.slots.get_mut(id).and_then(|slot| slot.run.as_mut()) else { return };
         let is_running = run.is_program_running();
         let Some(work) = &mut run.member else { return };
-        if let Some(call) = &mut work.call
-            && (!is_running || (call.is_outdated && call.action == HookAction::Status))
-        {
-            call.keep_alive = None;
-        }
-        if let Some(call) = &mut work.call
-            && call.late_at.take_if(|late_at| *late_at <= now).is_some()
-            && !call.is_outdated
-        {
-            let text = format!("has not answered its status hook within {STATUS_PATIENCE}");
-            work.report.condition.problems = vec![MemberProblem { kind: MemberProblemKind::Other, text }];
+        work.interrupt_needless_call(is_running);
+        if work.report_late_status(now) {
             self.changed = true;
         }
-        if is_running && work.must_restart {
+        if !is_running {
+            return;
+        }
+        // This comes before any hook. A member that may still attach to an old primary must not report a position.
+        if work.must_restart {
             let stop = run.record.start.spec.stop;
             run.ask_to_end(ExitKind::Stopped, stop.signal, stop.grace, now);
             self.log.write_line(&format!(
@@ -197,32 +288,41 @@ impl Supervisor {
             ));
             let _ = self.runs.save(&run.record);
             self.changed = true;
-        } else if let Some(action) = work.next_action().filter(|_| is_running && work.next_call <= now) {
-            // A critical member runs without a lease, but its role does not change then.
-            if action == HookAction::Status || self.lease.is_some_and(|lease| now < lease.valid_until) {
-                self.begin_hook_call(id, action);
-            } else {
-                work.next_call = now + LONGEST_PAUSE;
-            }
+            return;
         }
+        let Some(action) = work.next_action() else { return };
+        if now < work.next_call {
+            return;
+        }
+        // A critical member runs without a lease, but its role does not change then: the order may have been overtaken.
+        let has_lease = self.lease.is_some_and(|lease| now < lease.valid_until);
+        if action != HookAction::Status && !has_lease {
+            work.next_call = now + LONGEST_PAUSE;
+            return;
+        }
+        self.begin_hook_call(id, action);
     }
 
     fn begin_hook_call(&mut self, id: &SlotId, action: HookAction) {
         let Some(run) = self.slots.get_mut(id).and_then(|slot| slot.run.as_mut()) else { return };
         let Some(mut work) = run.member.take() else { return };
+        debug_assert!(work.call.is_none(), "the calls of one run never overlap");
+        // A hook that an earlier guard has left running would overlap with this call, which therefore kills it first.
+        let suspects = if work.may_have_strays { run.list_processes() } else { Vec::new() };
         let call = HookCall {
             action,
             order: work.order.clone(),
             node: run.record.node.clone(),
             start: run.record.start.clone(),
             group: run.group.clone(),
-            suspects: if work.may_have_strays { run.list_processes() } else { Vec::new() },
+            suspects,
         };
         self.next_ticket += 1;
         let ticket = self.next_ticket;
         match self.background_io.start_hook_call(ticket, call) {
             Ok(pipe) => {
-                let late_at = (action == HookAction::Status).then(|| boot_now() + STATUS_PATIENCE);
+                let late_at =
+                    if action == HookAction::Status { Some(boot_now() + STATUS_PATIENCE) } else { None };
                 work.call =
                     Some(RunningCall { ticket, action, late_at, is_outdated: false, keep_alive: Some(pipe) });
                 work.may_have_strays = false;
@@ -236,11 +336,16 @@ impl Supervisor {
     }
 
     pub(super) fn finish_hook_call(&mut self, ticket: u64, outcome: Result<HookAnswer, CallFailure>) {
-        let mut works = self.slots.values_mut().filter_map(|slot| slot.run.as_mut()?.member.as_mut());
-        if let Some(work) = works.find(|work| work.call.as_ref().is_some_and(|call| call.ticket == ticket)) {
-            let before = work.report.clone();
-            work.record_outcome(outcome, boot_now());
-            self.changed |= work.report != before;
+        for slot in self.slots.values_mut() {
+            let Some(run) = &mut slot.run else { continue };
+            let Some(work) = &mut run.member else { continue };
+            let Some(call) = &work.call else { continue };
+            if call.ticket == ticket {
+                let before = work.report.clone();
+                work.record_outcome(outcome, boot_now());
+                self.changed |= work.report != before;
+                return;
+            }
         }
     }
 }
