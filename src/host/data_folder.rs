@@ -115,37 +115,52 @@ impl Contents {
         if let Some(mark) = contents.mark.clone() {
             contents.check_mark(holder, &mark, dir)?;
         }
-        let is_judged = contents.mark.as_ref().is_some_and(|mark| Some(mark.dir.as_str()) == dir);
-        if let Some(dir) = dir.filter(|_| !is_judged && contents.folder.is_none() && contents.doubt.is_none())
-        {
-            let place = reach(holder, dir)?;
-            contents.doubt = judge_place(holder, &place, None)?;
-            if contents.doubt.is_none() && !matches!(place, Place::Missing) {
-                contents.folder = Some((DataMark::NONE, dir.to_owned()));
-            }
+        let Some(dir) = dir else { return Ok(contents) };
+        // The check of the mark has covered this very path.
+        if contents.mark.as_ref().is_some_and(|mark| mark.dir == dir) {
+            return Ok(contents);
+        }
+        // The mark names another path. What is there, or a doubt about it, must not be hidden by an unmarked folder.
+        if contents.folder.is_some() || contents.doubt.is_some() {
+            return Ok(contents);
+        }
+        let place = reach(holder, dir)?;
+        contents.doubt = judge_place(holder, &place, None)?;
+        // No mark vouches for what is here. It is listed as unmarked, so that it does not pass for a free place.
+        if contents.doubt.is_none() && !matches!(place, Place::Missing) {
+            contents.folder = Some((DataMark::NONE, dir.to_owned()));
         }
         Ok(contents)
     }
 
     fn check_mark(&mut self, holder: &OpenFolder, mark: &Mark, dir: Option<&str>) -> io::Result<()> {
         let place = reach(holder, &mark.dir)?;
-        if let Some(dir) = dir.filter(|dir| *dir != mark.dir && !mark.is_vacated)
+        // Data keep their generation if they were moved to a new `state.dir`. A vacated mark has no data to follow.
+        if let Some(dir) = dir
+            && dir != mark.dir
+            && !mark.is_vacated
             && was_moved_by_hand(holder, mark, &place, dir)?
         {
             self.folder = Some((mark.data, dir.to_owned()));
             return Ok(());
         }
         self.doubt = judge_place(holder, &place, mark.proof.as_ref())?;
+        // An instance would start on a folder that is reported as this generation, so a doubtful or vacated one is not.
         let is_marked_data = self.doubt.is_none() && !mark.is_vacated;
         let data = match &place {
             Place::Missing | Place::Dangling(_) => None,
             Place::Closed | Place::Folder(_) if is_marked_data => Some(mark.data),
             Place::Closed => None,
+            // Neither holds anything that exists only here.
             Place::Folder(folder) if is_empty(folder)? || is_left_over(holder, mark, folder)? => None,
             // These are other data than the mark names. They are listed, so that an operator can choose them.
             Place::Folder(_) => Some(DataMark::NONE),
         };
         self.folder = data.map(|data| (data, mark.dir.clone()));
+        debug_assert!(
+            is_marked_data || data.is_none() || data == Some(DataMark::NONE),
+            "only the marked data are reported with a generation"
+        );
         Ok(())
     }
 
@@ -155,18 +170,22 @@ impl Contents {
             let dir = self.mark.as_ref().map_or(dir, |mark| &mark.dir);
             return Some(doubt.describe(&holder.join(dir)));
         }
-        self.is_mark_damaged.then(|| {
-            format!(
-                "{} is damaged, so the age of the state folder is unknown; quorate state {slot} lists its copies, and \
-                 how to start on one",
-                holder.join(MARK_FILE).display()
-            )
-        })
+        if !self.is_mark_damaged {
+            return None;
+        }
+        Some(format!(
+            "{} is damaged, so the age of the state folder is unknown; quorate state {slot} lists its copies, and \
+             how to start on one",
+            holder.join(MARK_FILE).display()
+        ))
     }
 
     pub(crate) fn to_found(&self, holder: &Path, slot: &SlotId, aside: Option<Token>) -> Option<FoundFolder> {
         let (mut mark, dir) = self.folder.clone()?;
-        if let Some(token) = aside.filter(|_| mark == DataMark::NONE) {
+        // A folder that was put aside without a mark has its generation only in its name.
+        if let Some(token) = aside
+            && mark == DataMark::NONE
+        {
             // The token in the name stands for the data that were put aside, and not for whatever has replaced them.
             if self.doubt.is_some() {
                 return None;
@@ -182,34 +201,56 @@ impl Contents {
 
 /// True if this folder was vacated, so that its contents are a part of data that are complete elsewhere.
 pub(crate) fn is_left_over(holder: &OpenFolder, mark: &Mark, folder: &OpenFolder) -> io::Result<bool> {
-    match &mark.proof {
-        Some(proof) if mark.is_vacated => Ok(proof.is_same_folder(&FolderProof::observe(holder, folder)?)),
-        Some(_) | None => Ok(false),
+    if !mark.is_vacated {
+        return Ok(false);
     }
+    // What is left over gets erased, so this has to be the very folder that was vacated, and not another disk in its place.
+    let Some(proof) = &mark.proof else { return Ok(false) };
+    let now = FolderProof::observe(holder, folder)?;
+    Ok(proof.is_same_folder(&now))
 }
 
 /// True if an administrator has already moved the marked data to the place that a new `state.dir` names.
 fn was_moved_by_hand(holder: &OpenFolder, mark: &Mark, old: &Place, dir: &str) -> io::Result<bool> {
-    let (Some(proof), Place::Folder(new)) = (&mark.proof, reach(holder, dir)?) else { return Ok(false) };
-    if proof.is_same_folder(&FolderProof::observe(holder, &new)?) {
+    let Place::Folder(new) = reach(holder, dir)? else { return Ok(false) };
+    // Without a proof, nothing tells the marked data from any other folder.
+    let Some(proof) = &mark.proof else { return Ok(false) };
+    // A folder that was renamed keeps its identity.
+    let now = FolderProof::observe(holder, &new)?;
+    if proof.is_same_folder(&now) {
         return Ok(true);
     }
-    let is_old_gone = matches!(old, Place::Missing) && proof.find_missing_mount()?.is_none();
-    Ok(is_old_gone && proof.count_names_in(&new)? > 0)
+    // Any other folder is at best a copy, and may be outdated for as long as the original exists.
+    if !matches!(old, Place::Missing) {
+        return Ok(false);
+    }
+    // The original may still exist on a disk that is not mounted.
+    if proof.find_missing_mount()?.is_some() {
+        return Ok(false);
+    }
+    // The original is gone. A copy of it has some of the names that it had.
+    Ok(proof.count_names_in(&new)? > 0)
 }
 
+/// Says why this place may not hold the data that `proof` describes, if there is a reason to doubt it.
 fn judge_place(holder: &OpenFolder, place: &Place, proof: Option<&FolderProof>) -> io::Result<Option<Doubt>> {
     match (place, proof) {
         (Place::Dangling(target), _) => Ok(Some(Doubt::LeadsNowhere(target.clone()))),
         (Place::Missing, Some(proof)) => Ok(proof.find_missing_mount()?.map(Doubt::Unmounted)),
         (Place::Folder(folder), Some(proof)) => {
-            proof.find_doubt(&FolderProof::observe(holder, folder)?, folder)
+            let now = FolderProof::observe(holder, folder)?;
+            proof.find_doubt(&now, folder)
         }
         // Nothing is known about this folder yet, so only the host's table can show that it is a bare mount point.
         (Place::Folder(folder), None) if is_empty(folder)? => {
             let missing = find_unmounted_in_fstab(&resolve_path(folder)?);
             let holder = resolve_path(holder)?;
-            Ok(missing.filter(|point| !holder.starts_with(point)).map(Doubt::Unmounted))
+            let Some(point) = missing else { return Ok(None) };
+            // A mount point above the instance's folder is not that of the state folder's own disk.
+            if holder.starts_with(&point) {
+                return Ok(None);
+            }
+            Ok(Some(Doubt::Unmounted(point)))
         }
         (Place::Folder(_) | Place::Missing, None) | (Place::Closed, _) => Ok(None),
     }
@@ -229,13 +270,18 @@ pub fn refresh_proof(found: &FoundFolder) -> io::Result<()> {
     let Some(mark) = read_mark(&holder)?.into_intact() else { return Ok(()) };
     let Place::Folder(folder) = reach(&holder, &mark.dir)? else { return Ok(()) };
     let now = FolderProof::observe(&holder, &folder)?;
-    let proof = match &mark.proof {
-        None => now,
-        // The disk may have been unmounted since the folder was found.
-        Some(earlier) if earlier.find_doubt(&now, &folder)?.is_some() => return Ok(()),
-        Some(earlier) if earlier.is_outdated_by(&now, &folder)? => now.following(earlier),
-        Some(_) => return Ok(()),
+    let Some(earlier) = &mark.proof else {
+        return write_mark(&holder, &Mark { proof: Some(now), ..mark });
     };
+    // The disk may have been unmounted since the folder was found. A new proof would then vouch for the wrong folder.
+    if earlier.find_doubt(&now, &folder)?.is_some() {
+        return Ok(());
+    }
+    // Writing the mark takes a sync, which small changes are not worth.
+    if !earlier.is_outdated_by(&now, &folder)? {
+        return Ok(());
+    }
+    let proof = now.following(earlier);
     write_mark(&holder, &Mark { proof: Some(proof), ..mark })
 }
 
@@ -263,6 +309,7 @@ pub(crate) fn list_folders_aside(
     dir: &str,
 ) -> anyhow::Result<Vec<FoundFolder>> {
     let (all, outcome) = list_aside(layout);
+    // A disk that cannot be listed may hold the very data that a start needs, so a partial list is an error.
     outcome?;
     let own = all.into_iter().filter(|(_, left)| left.slot == *slot);
     Ok(own.filter_map(|(path, left)| inspect(&path, slot, Some(left.token), Some(dir))).collect())
@@ -280,9 +327,16 @@ pub fn explain_missing_data(layout: &DataLayout, slot: &SlotId, dir: &str) -> Op
     if let Err(error) = check_instance_disk(layout, slot) {
         return Some(format!("{error:#}"));
     }
-    let own = Contents::read(&holder, Some(dir)).explain(&holder, slot, dir);
-    own.or_else(|| check_state_disk(layout).err().map(|missing| missing.to_string()))
-        .or_else(|| list_aside(layout).1.err().map(|error| format!("{error:#}")))
+    let contents = Contents::read(&holder, Some(dir));
+    if let Some(why) = contents.explain(&holder, slot, dir) {
+        return Some(why);
+    }
+    // The data may also have been put aside, on a disk that is missing or cannot be read.
+    if let Err(missing) = check_state_disk(layout) {
+        return Some(missing.to_string());
+    }
+    let (_, listing) = list_aside(layout);
+    listing.err().map(|error| format!("{error:#}"))
 }
 
 /// Refuses a start unless the state folder at `dir` is proven to have this generation.
@@ -293,18 +347,21 @@ pub fn check_generation(
     generation: Token,
 ) -> anyhow::Result<()> {
     let found = inspect(&layout.instance_dir(slot), slot, None, None);
-    if found.as_ref().is_some_and(|found| found.report.mark.generation == generation && found.dir == dir) {
+    // A folder at another path does not count, because the instance would not find it.
+    let generation_in_place = match found {
+        Some(found) if found.dir == dir => Some(found.report.mark.generation),
+        Some(_) | None => None,
+    };
+    if generation_in_place == Some(generation) {
         return Ok(());
     }
+    // Data that are only out of reach must not be called gone, or an operator might give them up.
     if let Some(why) = explain_missing_data(layout, slot, dir) {
         bail!("{why}");
     }
     let remedy = format!("quorate state {slot} lists its copies, and how to start on one or empty");
-    match found.filter(|found| found.dir == dir) {
-        Some(found) => {
-            let other = found.report.mark.generation;
-            bail!("its state folder is of generation {other}, not {generation}; {remedy}")
-        }
+    match generation_in_place {
+        Some(other) => bail!("its state folder is of generation {other}, not {generation}; {remedy}"),
         None => bail!("its state folder of generation {generation} is gone; {remedy}"),
     }
 }
@@ -313,12 +370,15 @@ pub fn check_generation(
 /// to a bare mount point.
 pub fn check_data_reachable(layout: &DataLayout, slot: &SlotId, dir: &str) -> anyhow::Result<()> {
     let holder = layout.instance_dir(slot);
+    // The instance's folder is yet to be made, and belongs on the state disk.
     if !holder.try_exists()? {
         check_state_disk(layout)?;
     }
     let contents = Contents::read(&holder, Some(dir));
-    match contents.explain(&holder, slot, dir) {
-        Some(why) if contents.doubt.as_ref().is_some_and(Doubt::is_passing) => bail!("{why}"),
-        Some(_) | None => Ok(()),
+    // No generation is expected here, so other contents are no obstacle. Only data that may return hold the start up.
+    let is_out_of_reach = contents.doubt.as_ref().is_some_and(Doubt::is_passing);
+    if is_out_of_reach && let Some(why) = contents.explain(&holder, slot, dir) {
+        bail!("{why}");
     }
+    Ok(())
 }

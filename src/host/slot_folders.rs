@@ -91,6 +91,7 @@ impl<'a> SlotFolders<'a> {
         found.extend(list_folders_aside(self.layout, self.slot, self.dir)?);
         let reports: Vec<DataFolder> = found.iter().map(|folder| folder.report.clone()).collect();
         let source = resume_source(&contents, &reports, order.source);
+        // Without the expected data the start fails. An empty folder would become the newest generation.
         let Some((step, data)) = choose_preparation(&reports, order.generation, source) else {
             return Err(self.explain_missing(&contents));
         };
@@ -113,9 +114,9 @@ impl<'a> SlotFolders<'a> {
                 self.replace(&contents, data, &Incoming::Aside(&found[index].holder, &found[index].dir))?;
             }
         }
-        let mark =
-            Mark { proof: self.observe(self.dir, contents.mark.as_ref())?, ..Mark::new(data, self.dir) };
-        self.write_own_mark(&mark)
+        // The proof is taken last, because it has to describe the folder that holds the data now.
+        let proof = self.observe(self.dir, contents.mark.as_ref())?;
+        self.write_own_mark(&Mark { proof, ..Mark::new(data, self.dir) })
     }
 
     /// Installs a migration's copy for a start that has no recorded generation. Existing data are moved aside.
@@ -131,12 +132,21 @@ impl<'a> SlotFolders<'a> {
         let contents = Contents::read(&self.holder, Some(self.dir));
         // An operator has given up the disk by choosing an empty folder, or the folder that is there now.
         let is_given_up = matches!(source, DataSource::Empty | DataSource::Generation(UNMARKED));
-        match &contents.doubt {
-            Some(Doubt::Unreadable(_)) => return Err(self.explain_missing(&contents)),
-            Some(doubt) if doubt.is_passing() && !is_given_up => return Err(self.explain_missing(&contents)),
-            Some(_) | None => {}
+        if let Some(doubt) = &contents.doubt {
+            // What cannot be read cannot be put aside under its own mark, so not even an operator can give it up.
+            if matches!(doubt, Doubt::Unreadable(_)) {
+                return Err(self.explain_missing(&contents));
+            }
+            // The data are probably intact, and nothing may take their place before their disk returns.
+            if doubt.is_passing() && !is_given_up {
+                return Err(self.explain_missing(&contents));
+            }
+            // Nothing is erased in a folder that is in doubt.
+            return Ok(contents);
         }
-        if let Some(mark) = contents.mark.as_ref().filter(|mark| mark.is_vacated && contents.doubt.is_none())
+        // What a vacated place still has is complete elsewhere, provided that it is the very folder that was vacated.
+        if let Some(mark) = &contents.mark
+            && mark.is_vacated
             && let Some(place) = self.open_fixed_place(&mark.dir)?
             && is_left_over(self.own.as_folder(), mark, &place)?
         {
@@ -148,9 +158,13 @@ impl<'a> SlotFolders<'a> {
     /// A deleted service's folder with a mount has stayed in place, and a link lists it among the kept data. That link
     /// must not show the data of the next service as a copy.
     fn remove_links_to_holder(&self) -> io::Result<()> {
-        let aside = list_aside(self.layout).0.into_iter().filter(|(_, left)| left.slot == *self.slot);
-        let mut links = aside.filter(|(path, _)| path.read_link().is_ok_and(|target| target == self.holder));
-        links.try_for_each(|(path, _)| remove_link(&path))
+        let (aside, _) = list_aside(self.layout);
+        for (path, left) in aside {
+            if left.slot == *self.slot && path.read_link().is_ok_and(|target| target == self.holder) {
+                remove_link(&path)?;
+            }
+        }
+        Ok(())
     }
 
     fn explain_missing(&self, contents: &Contents) -> anyhow::Error {
@@ -215,8 +229,10 @@ impl<'a> SlotFolders<'a> {
     ) -> anyhow::Result<()> {
         // There may be two folders: the one that the mark names, and an unmarked one at the new path.
         if let Some((data, dir)) = &contents.folder {
-            self.put_aside(&self.build_aside_mark(contents, *data, dir, next, unmarked_base), next)?;
-        } else if let Some(mark) = contents.mark.as_ref().filter(|mark| !mark.is_vacated)
+            let mark = self.build_aside_mark(contents, *data, dir, next, unmarked_base);
+            self.put_aside(&mark, next)?;
+        } else if let Some(mark) = &contents.mark
+            && !mark.is_vacated
             && matches!(contents.doubt, Some(Doubt::LeadsNowhere(_)))
             && self.is_link(&mark.dir)?
         {
@@ -239,8 +255,12 @@ impl<'a> SlotFolders<'a> {
             return Mark::new(data, dir);
         }
         // Data of unknown age must not outrank the marked data that they have replaced.
-        let below = contents.mark.as_ref().map_or(next, |mark| mark.data.generation.min(next));
-        let below = if below == UNMARKED { next } else { below };
+        let mut below = next;
+        if let Some(mark) = &contents.mark
+            && mark.data.generation != UNMARKED
+        {
+            below = mark.data.generation.min(next);
+        }
         Mark::new(DataMark { generation: below.preceding(), base: unmarked_base }, dir)
     }
 
@@ -266,11 +286,13 @@ impl<'a> SlotFolders<'a> {
     /// Takes the data out of the folder that `mark` names, and returns the folder that holds them now.
     fn put_aside(&self, mark: &Mark, next: Token) -> anyhow::Result<PathBuf> {
         let Some(place) = self.open_fixed_place(&mark.dir)? else { return self.move_aside(mark, next) };
+        // A fixed place cannot move, so its contents are copied.
         let holder = self.create_aside(&self.layout.state_root(), mark, next, |aside| {
             let (parent, name) = aside.open_parent(&mark.dir, true)?;
             let error_context = || format!("cannot put {} aside", self.holder.join(&mark.dir).display());
             copy_folder(&place, &parent, name).with_context(error_context)
         })?;
+        // The mark changes before the removal, or a crash would leave a part that passes for the whole.
         self.mark_vacated(mark.data, &mark.dir)?;
         remove_contents(&place)?;
         Ok(holder)
@@ -307,6 +329,7 @@ impl<'a> SlotFolders<'a> {
         make_folder(&holder, OWNER_ONLY).with_context(|| format!("cannot make {}", holder.display()))?;
         sync_parent(&holder)?;
         let aside = InstanceFolder::open_or_create(&holder, InstanceOwner::Node)?;
+        // The mark comes before the data, so that a crash never leaves them here without their generation.
         let marked =
             write_mark(aside.as_folder(), mark).context("cannot write the generation of the state folder");
         let filled = marked.and_then(|()| fill(&aside));
@@ -326,6 +349,7 @@ impl<'a> SlotFolders<'a> {
         // The mark must never come to name a folder that did not receive the data.
         let is_free = matches!(reach(self.own.as_folder(), self.dir)?, Place::Missing);
         ensure!(is_free, "{} is in the way; move it", self.holder.join(self.dir).display());
+        // The mark is written while the place is free. After a crash it names either nothing or the right data.
         self.write_own_mark(&Mark::new(data, self.dir))?;
         match incoming {
             Incoming::Nothing => drop(self.own.open_or_create_state(self.dir)?),
@@ -367,11 +391,13 @@ impl<'a> SlotFolders<'a> {
                 (parent, name.to_owned(), source)
             }
         };
+        // A copy that a crash cuts short must not pass for the data.
         self.mark_vacated(data, self.dir)?;
         let error_context = || format!("cannot copy the data to {}", self.holder.join(self.dir).display());
         copy_contents(&source, place).with_context(error_context)?;
         // The source goes only once the mark vouches for the copy.
-        self.write_own_mark(&Mark { proof: self.observe(self.dir, None)?, ..Mark::new(data, self.dir) })?;
+        let proof = self.observe(self.dir, None)?;
+        self.write_own_mark(&Mark { proof, ..Mark::new(data, self.dir) })?;
         discard_folder(&parent, OsStr::new(&name))?;
         match incoming {
             Incoming::Aside(holder, dir) => tidy_aside(holder, dir),
@@ -444,16 +470,33 @@ impl<'a> SlotFolders<'a> {
 /// A change of `state.dir` that was interrupted has left the data aside, and their generation in the mark. A start that
 /// takes whatever the node has must continue with those data, and not with an empty folder.
 fn resume_source(contents: &Contents, folders: &[DataFolder], source: DataSource) -> DataSource {
-    let has_marked_data = contents.folder.as_ref().is_some_and(|(data, _)| *data != DataMark::NONE);
-    let Some(mark) = &contents.mark else { return source };
-    if has_marked_data || contents.doubt.is_some() || !matches!(source, DataSource::Local { .. }) {
+    // Any other source names its data, and that choice stands.
+    if !matches!(source, DataSource::Local { .. }) {
         return source;
     }
-    let is_aside = |generation: &Token| {
-        folders.iter().any(|folder| folder.is_aside && folder.mark.generation == *generation)
+    let Some(mark) = &contents.mark else { return source };
+    // The marked data are in place, so no move was interrupted.
+    if contents.folder.as_ref().is_some_and(|(data, _)| *data != DataMark::NONE) {
+        return source;
+    }
+    // A doubt gives another reason for the missing data, and a folder aside may then be older than they are.
+    if contents.doubt.is_some() {
+        return source;
+    }
+    let is_aside = |generation: Token| {
+        folders.iter().any(|folder| folder.is_aside && folder.mark.generation == generation)
     };
-    let mut generations = [Some(mark.data.generation), mark.data.base].into_iter().flatten();
-    generations.find(is_aside).map_or(source, DataSource::Generation)
+    // The move was interrupted before the new mark was written.
+    if is_aside(mark.data.generation) {
+        return DataSource::Generation(mark.data.generation);
+    }
+    // It was interrupted afterwards, so the data aside are those that the new generation was to begin with.
+    if let Some(base) = mark.data.base
+        && is_aside(base)
+    {
+        return DataSource::Generation(base);
+    }
+    source
 }
 
 /// Removes what is left of a folder that was put aside, once its state folder has been taken back. A deleted service's
