@@ -1,5 +1,8 @@
 //! Judges each node by two durations: the time since it was last heard, and the time since an answer last reached it.
 //! Both are measured on the observer's clock.
+//!
+//! A broken link never makes a node lost. Only silence between the node and the leader does, counted from that leader's
+//! own election. Links decide only which network segment traffic takes, and which voter should lead.
 
 use quorate_model::ids::NodeId;
 use quorate_model::observation::{NodeVerdict, Observed, ReceivedReport};

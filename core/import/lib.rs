@@ -1,5 +1,6 @@
 //! Translates Compose files, crontabs and systemd units into service files. Every key is mapped, dropped with a note,
 //! or refused with its line. The result is checked by the parser of service files, so no rule of that is repeated here.
+//! Clients translate, and nodes do not, because only a client can read `.env` and the other files that an import names.
 
 mod compose;
 mod configs;

@@ -1,5 +1,8 @@
 //! Assets: the configurations and artifacts that services refer to, in immutable versions. State holds a
 //! configuration's text, but only the chunk digests of an artifact.
+//!
+//! A chunk has 1 MiB, so that it fits into a request of the API. The key that encrypts secrets is a chunk too, and so
+//! outlives a change of the cluster's secret.
 
 use std::fmt;
 use std::str::FromStr;

@@ -1,4 +1,5 @@
-//! Automatic snapshots: when a node's next backup is due, and whether its backups are healthy.
+//! Automatic snapshots: when a node's next backup is due, and whether its backups are healthy. What a backup lacks is
+//! recorded in its file name, so it needs no field in State.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

@@ -12,6 +12,9 @@
 //!   newest.
 //! - If the node lacks the generation that it must start from, the preparation fails and the instance does not start.
 //! - If the folder in place holds other data, it is put aside and not overwritten.
+//!
+//! The confirmation costs one more log entry for each start. The mark decides whether a node has the data, and the id
+//! of the node's disk does not. So a node that joins again under a new identity keeps its folders.
 
 use std::fmt;
 

@@ -1,5 +1,8 @@
 //! A node's fence methods, as configured in its file, and the tools that each method needs on the node that executes
 //! it. These types never hold secrets, only the names of the files that contain them.
+//!
+//! A node's own file says how other nodes fence it, so every node knows the methods from State. Silence and attestation
+//! are not methods. They are evidence already, and a fencing level that waited for them would prove nothing more.
 
 use std::collections::{BTreeMap, BTreeSet};
 

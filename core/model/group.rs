@@ -1,4 +1,6 @@
 //! The rules that an admin sets for a group of services: how much they may reserve, and when their rollouts may begin.
+//! The rules are set by an admin's command. They are not part of the service file that they limit, and no rollback
+//! restores them.
 
 use std::fmt;
 use std::str::FromStr;

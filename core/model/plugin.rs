@@ -1,4 +1,7 @@
 //! How files refer to a plugin, and the status that a node reports for its plugins and receivers.
+//!
+//! An executor plugin only names a command, and owns no process. So the evidence that an instance has stopped never
+//! rests on a plugin's answer.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

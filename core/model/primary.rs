@@ -1,5 +1,5 @@
 //! What a node asks of a member of a service with `primary:`, and what the member answers. `core/state/primaries/` has
-//! the election and its safety argument.
+//! the election and its safety argument. A member's answers travel to the leader as a note in its instance's report.
 
 use std::str::FromStr;
 

@@ -1,4 +1,7 @@
 //! Quantities with their units: time in milliseconds, memory in MiB, and CPU in thousandths of a core.
+//!
+//! A node measures time on `CLOCK_BOOTTIME`, because that clock also counts the time during which the host is
+//! suspended. Wall clocks are for people.
 
 use std::fmt;
 use std::ops::{Add, Sub};

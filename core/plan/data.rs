@@ -1,5 +1,8 @@
 //! Keeps the record of data in step with what nodes report: confirms prepared folders, finds newer data after a recovery,
 //! and stops instances whose data are no longer the slot's.
+//!
+//! Every grant begins a generation, and tokens rise across recoveries. So the highest mark on any node names the newest
+//! data. Nodes report their folders when the folders change, and not with each heartbeat.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,10 @@
 //! The leader's decisions about nodes whose disk is full or cannot be written: when new data are refused, and when such
 //! a node has to give up its instances.
+//!
+//! openraft and sled stop for good at their first failed write, so the cluster tries to prevent that write. Each node
+//! keeps a reserve, and the leader refuses new data while no majority has free space. Leases need no write, so services
+//! keep running. If a write fails anyway, the node runs on without Raft to report the cause, and restarts once the disk
+//! has recovered.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,5 @@
-//! Explains and ends holds. Each rule that would start, stop or move an instance asks `explain_hold` first.
+//! Explains and ends holds. Each rule that would start, stop or move an instance asks `explain_hold` first. A hold ends
+//! by a log entry, so only the leader reads a clock for it.
 
 use quorate_model::ids::ServiceName;
 use quorate_model::units::WallMs;

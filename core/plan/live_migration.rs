@@ -3,7 +3,8 @@
 //! target rolls the migration back.
 //!
 //! The machine never runs on both nodes: it arrives paused, and resumes under a grant that is made only after the
-//! source's claim has ended.
+//! source's claim has ended. Only the source can tell that the machine has left. After a rollback, the source starts
+//! from the disk that it had.
 
 use quorate_model::ids::NodeId;
 use quorate_model::observation::{ExecutorFact, InstancePhase};

@@ -3,7 +3,8 @@
 //! The target is granted the slot only after the source's claim has ended by evidence, so the two instances never
 //! overlap. State is copied once while the source runs and again after it has stopped, so the target has every write. A
 //! failure before the switchover ends the migration and leaves the source running. A later failure returns the slot to
-//! the source (see `rollback`), or leaves the decision to failover.
+//! the source (see `rollback`), or leaves the decision to failover. A source that has stopped gets the slot back by a
+//! new grant, never under its old token.
 
 use quorate_model::ids::{NodeId, OperationId, SlotId};
 use quorate_model::observation::{Health, InstancePhase, InstanceReport, TransferOutcome, TransferReport};

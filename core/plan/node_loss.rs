@@ -1,5 +1,8 @@
 //! Forecasts what would happen if a node died. Unlike a preview, this skips the wait for evidence, and its cost depends
 //! only on what that node runs, so it can be computed for every node.
+//!
+//! The forecast runs the planner on a copy of State in which the node is lost, and then proven off. A node computes
+//! forecasts only while somebody asks for them, and spends at most a fifth of a core on them.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};

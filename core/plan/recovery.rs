@@ -5,6 +5,9 @@
 //! slot is granted until every node has reported its instances, or was fenced or attested dead. An inventory is
 //! accepted only if the node's guard answers, and State does not count the node as armed while the node is not.
 //! Otherwise the report could miss an instance, or silence could later end a claim whose instance still runs.
+//!
+//! The recovered State may have a shorter lease than a guard still holds, so its wait for silence would be too short. A
+//! node's guard therefore counts as answering only once its remaining lease fits the recovered terms.
 
 use quorate_model::ids::{NodeId, Revision, SlotId, Token};
 use quorate_model::level::REJOIN_REMEDY;

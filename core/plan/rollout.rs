@@ -1,6 +1,7 @@
 //! Drives rollouts through their stages. Old instances are replaced a few at a time, unhealthy ones first, and each
 //! further replacement waits until a new instance has proven healthy. `grants` makes the new grants, and
-//! `rollout_failure` decides when a version has failed.
+//! `rollout_failure` decides when a version has failed. `quorate restart` is a rollout to a new version of the same
+//! spec, so one mechanism replaces instances whatever the cause.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;

@@ -3,6 +3,9 @@
 //! A drain may wait for as long as it takes, and keeps an instance running if it fits nowhere else. A host that shuts
 //! down goes away regardless. So an instance waits here only for something that is under way, and otherwise stops where
 //! it is. Its data then stay on the host, and it starts again when the host is back.
+//!
+//! The planner orders ordinary stops and migrations, which the node acknowledges, and then declares the emptied node
+//! lost at once. Having shut down is a kind of loss, so that leases, membership and rejoining need no further state.
 
 use quorate_model::ids::{NodeId, SlotId};
 use quorate_model::spec::Workload;

@@ -1,5 +1,11 @@
 //! Starts a slot on a standby copy when the node with its newest data is lost, or explains why no copy will do. A copy is
 //! no evidence: the old claim ends as it always does, and only then is the copy's loss known.
+//!
+//! The planner writes that loss into the log, and `apply` checks it against `state.max_loss`. From then on, the copy is
+//! treated like any other folder that was put aside.
+//!
+//! Under a time limit, only a copy of the newest generation is used. That leaves a short gap after each placement, but
+//! needs no record of which generation continues which.
 
 use std::cmp::Reverse;
 

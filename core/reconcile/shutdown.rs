@@ -1,5 +1,11 @@
 //! Decides what a node does while its host shuts down: how long it waits for the leader to move its work, when it stops
 //! its instances by itself, and when it exits. Every wait here is bounded, because the host goes down regardless.
+//!
+//! The node handles the shutdown itself when it gets SIGTERM. A second systemd unit with `ExecStop` would need a
+//! command of its own, and would be missing on hosts whose unit an earlier release wrote.
+//!
+//! Without orders from the leader, the node stops its instances without raising their tokens. If the host stays up
+//! after all, their claims can start them again.
 
 use quorate_model::effect::{Effect, StopInstance};
 use quorate_model::ids::SlotId;

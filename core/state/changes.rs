@@ -4,6 +4,9 @@
 //! A node is steady while it is alive, reports, holds its lease, and its guard answers. A slot is steady while its only
 //! instance is healthy on a steady node, or while it is unwanted and has no claim or instance. The passage of time
 //! alone changes nothing about a steady slot.
+//!
+//! Changes are found by comparing two States, which share everything that is unchanged. So `apply` does not announce
+//! changes, and cannot forget to announce one.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,5 +1,7 @@
 //! Where the data of each slot are, and the rules that follow from that: which data a grant begins with, when an
-//! instance may start, and which folders must not be erased. [`quorate_model::data`] explains generations.
+//! instance may start, and which folders must not be erased. [`quorate_model::data`] explains generations. `apply`
+//! refuses a grant that would lose data (see `State::choose_data_source`), so no path through the planner can bypass
+//! that rule.
 
 use quorate_model::data::{DataMark, DataSource, MaxLoss, UNMARKED};
 use quorate_model::ids::{NodeId, OperationId, ServiceName, SlotId, Token, Version};

@@ -1,5 +1,6 @@
 //! Which slots a service has. Most services have the ordinals below their replica count. A service with
 //! `replicas: every_node` has one slot bound to each suitable node, and wants it while that node is in service.
+//! The wanted ordinals of such a service have gaps. Use `State::replica_slots`, and not `0..replicas`.
 
 use quorate_model::ids::{NodeId, SlotId};
 use quorate_model::spec::ServiceSpec;

@@ -3,6 +3,9 @@
 //!
 //! A spec that a non-admin deploys is marked as restricted, and each node then applies its own rules to it. An unmarked
 //! spec runs everywhere, so a non-admin may only influence it if the rules of all nodes allow it anyway.
+//!
+//! Placement reads each node's rules from its facts, and the node checks its own file again before each start. Specs
+//! are marked only while some node has rules, so a cluster without rules stores nothing extra.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,7 @@
 //! A part is sent to its agent as the rows that differ from the previous part on the same stream.
+//!
+//! A part is sent before each lease, and the agent never stores it. An agent that restarts does nothing until it has a
+//! new part, while its guard holds the deadlines.
 
 use std::sync::Arc;
 

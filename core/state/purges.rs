@@ -1,5 +1,8 @@
 //! Decides which data of deleted services are erased early, and which data a slot may still reuse. Nodes keep all other
 //! data for the retention time in their configuration.
+//!
+//! State holds only the orders to erase data early, and no list of data to keep. So a node with an old State, or a
+//! recovered cluster, erases nothing by mistake.
 
 use quorate_model::ids::{NodeId, SlotId, Token};
 

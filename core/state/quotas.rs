@@ -1,5 +1,6 @@
 //! What keys and specs cost in memory, and the quotas on them. The node that is asked checks a write before it proposes
-//! it. `apply` knows nothing of these quotas, so a log replays the same, and a State beyond them stays usable.
+//! it. `apply` knows nothing of these quotas, so a log replays the same, and a State beyond them stays usable. For the
+//! same reason, the cost of a record can be corrected without a new feature level.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,7 @@
 //! Queries about the relations between services: who names whom, and which running instances break a relation.
+//!
+//! Whether an instance breaks a relation depends on State alone. The index `State::referrers` tells which slots to
+//! examine again when a service changes.
 
 use quorate_model::ids::{NodeId, ServiceName, SlotId};
 use quorate_model::spec::ServiceSpec;

@@ -1,6 +1,7 @@
 //! The spare slot of a service with `update.order: start_first`. It follows the service's last slot, and is wanted from
 //! the start of a rollout until the rollout has succeeded. A rollout that fails and holds keeps its spare, which may be
-//! the only instance that serves.
+//! the only instance that serves. Because the extra instance has a slot of its own, the guard still has at most one run
+//! for each slot.
 
 use quorate_model::ids::{ServiceName, SlotId};
 

@@ -1,5 +1,6 @@
 //! Derives alerts from a view: conditions that should notify an operator if they persist. Planned work raises no alert,
-//! and neither does the failure of a drained node or the shutdown of a host.
+//! and neither does the failure of a drained node or the shutdown of a host. This one list of alerts serves
+//! notifications, `/metrics` and the command line.
 
 use std::cmp::Reverse;
 

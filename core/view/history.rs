@@ -1,4 +1,5 @@
-//! Records ten minutes of load and one hour of health, as seen by one node. No decision depends on this history.
+//! Records ten minutes of load and one hour of health, as seen by one node. No decision depends on this history. Each
+//! node records its own history in memory, so that a cockpit has graphs as soon as it opens.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 

@@ -2,7 +2,8 @@
 //!
 //! With a quorum, a notification is written to the log before it is sent, and its delivery is recorded afterwards. A
 //! new leader therefore neither forgets a notification nor repeats one whose delivery was recorded. Without a quorum, a
-//! node keeps the record locally until the log accepts it.
+//! node keeps the record locally until the log accepts it. If the delivery is in doubt, the notification is sent again,
+//! because a second message is better than none.
 
 use std::collections::{BTreeMap, BTreeSet};
 

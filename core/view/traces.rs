@@ -1,5 +1,6 @@
 //! Converts operations to trace spans. Ids are derived from the cluster id and the operation's number, so every node
-//! computes the same trace without any trace context in the log.
+//! computes the same trace without any trace context in the log. OpenTelemetry's SDK draws its ids itself, so spans are
+//! written directly as OTLP JSON instead.
 
 use quorate_model::effect::Effect;
 use quorate_model::ids::{OperationId, SlotId};

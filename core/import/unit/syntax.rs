@@ -1,4 +1,5 @@
-//! The syntax of systemd's files: settings, quoted words, specifiers and variables.
+//! The syntax of systemd's files: settings, quoted words, specifiers and variables. Commands are split here and not by
+//! a library, because systemd does not follow the POSIX rules that libraries implement.
 
 use std::str::Chars;
 

@@ -1,4 +1,7 @@
 //! Floating addresses: IP addresses that follow a service from host to host.
+//!
+//! An address is part of an exclusive instance's claim, and is released by the same evidence. Beside the guard and its
+//! twin, the kernel is a third holder of its deadline (see `lifetime`).
 
 mod lifetime;
 mod neighbours;

@@ -1,5 +1,7 @@
 //! Jobs: work that runs on a schedule, after another job, or on request. A job is stored as a service whose slots are
-//! wanted only while a run uses them, so leases, evidence and the guard apply to it unchanged.
+//! wanted only while a run uses them, so leases, evidence and the guard apply to it unchanged. An attempt is never
+//! restarted in place. A retry is a new grant. Between runs, the guard omits a job's slots from its reports. Otherwise
+//! thousands of jobs would travel with each heartbeat.
 
 mod clock;
 mod crontab;

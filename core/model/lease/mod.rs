@@ -1,5 +1,8 @@
 //! A node's time-limited right to run instances: the lease itself, [`LeaseHolder`] for the node that holds it, and
 //! [`LeaseIssuer`] for the leader that renews it.
+//!
+//! New lease timings take effect on a node with a renewal, once its guard holds them. Until then, evidence by silence
+//! waits as long as the stricter of the old and the new timings requires.
 
 mod holder;
 mod issuer;

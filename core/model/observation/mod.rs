@@ -1,5 +1,8 @@
 //! Observations from drivers: plain facts with their age, never decisions. A node's observations reach the leader in
 //! its heartbeats, never through the log.
+//!
+//! The leader receives every report whole, so it never decides on a patched one. It passes on each change of status,
+//! and the time when each node was last heard, which a node checks before it fences another.
 
 mod instance;
 mod outages;

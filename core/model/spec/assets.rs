@@ -1,4 +1,5 @@
-//! The artifact and the configurations that a service names.
+//! The artifact and the configurations that a service names. A spec in State names exact versions of its assets. So a
+//! new configuration is a deploy, and a rollback needs no special case.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,5 +1,8 @@
 //! Reads and writes the key `database`. A service with this key is an ordinary process with a primary, whose command and
 //! hooks are Quorate itself. So planner and guard need no rule for databases, and an upgrade of Quorate upgrades the hooks.
+//!
+//! Such a service has no health probe. A running primary counts as failed only if its `status` hook says that it cannot
+//! commit.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;

@@ -1,4 +1,8 @@
 //! Volumes: folders in a state folder that containers mount at a path of their choice, and the rules for sharing one.
+//!
+//! Because a volume lies in a state folder, every rule about data applies to it unchanged. A shared volume has one
+//! keeper, and its other users need that keeper on their node. So the data still have one slot and one generation, and
+//! the planner needs no rule for volumes.
 
 use super::field_values::{MAX_PATH_BYTES, is_engine_name};
 use super::mounts::{check_target, split_mount_text};

@@ -1,7 +1,12 @@
 //! The rules that relate services to one another: when an instance may start, where, and what has to stop first.
 //!
 //! None of these rules has a memory. A planned stop that waits for its dependants is decided again in every pass, and
-//! `PlanContext::leaving` keeps the dependants from being started again in the same pass.
+//! `PlanContext::leaving` keeps the dependants from being started again in the same pass. So a new leader has nothing
+//! to take over. Every planned stop first calls `stop_dependants`. Only the planner orders starts and stops, so nodes
+//! and agents need no rows of other services.
+//!
+//! A companion has no migration of its own. It is stopped once its service is elsewhere, and is then placed like any
+//! free slot.
 
 pub(crate) mod drain_order;
 pub(crate) mod node_filter;

@@ -1,6 +1,11 @@
 //! Looks at one node's view and catalogue at a time, and has the checkers of views compare them with what truly runs.
 //!
 //! Looking changes nothing in the world: it schedules no event and draws no random number.
+//!
+//! Twice a second, the next node in turn is examined. Whatever it states as fact must be true on the hosts: the quorum,
+//! which instances are running, healthy, stopped or drained, where the newest data are, what a node without quorum
+//! predicts for its own instances, and the endpoints of a listing that is not `stale`. What a view only infers is not
+//! `observed`, and says "probably".
 
 use super::look::Look;
 use super::recent_past::RecentPast;

@@ -1,4 +1,11 @@
 //! Keeps each floating address to one service and one claim, and maintains the address holders.
+//!
+//! An address holder is an ordinary exclusive service, so fencing, recovery, drains, migration and `why` apply to it
+//! unchanged, at the cost of one idle process. A special kind of slot would need a case in every rule that counts a
+//! service's slots.
+//!
+//! A grant waits until no claim of any slot holds one of its addresses. So an address passes safely between services,
+//! and between versions of one service.
 
 use std::sync::Arc;
 

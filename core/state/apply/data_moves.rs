@@ -1,6 +1,7 @@
-//! Moves the data of a slot that has no instance: of a stopped service, of a job between its runs, or of an instance that
-//! no longer fits where its data are. Nothing writes meanwhile, so one pass of copying is enough. The slot gets no grant
-//! from the choice of the target until the move has ended.
+//! Moves the data of a slot that has no instance: of a stopped service, of a job between its runs, or of an instance
+//! that no longer fits where its data are. Nothing writes meanwhile, so one pass of copying is enough. The slot gets no
+//! grant from the choice of the target until the move has ended. Such a move is a migration without a source claim, so
+//! it shares the copying, the progress and the limits of migrations.
 
 use quorate_model::data::DataSource;
 use quorate_model::ids::{NodeId, OperationId, SlotId, Token};

@@ -7,6 +7,13 @@
 //! - Guards and storage may have seen higher tokens than State has, so the epoch is raised above every reported token.
 //! - A claim without an instance may have ended, and its slot may run elsewhere. Such a claim is never started again.
 //! - If two nodes report the same exclusive slot, only the instance with the newest token continues.
+//!
+//! No rule here relies on how much of the log is left, so any node with a log can force a quorum. A forced quorum keeps
+//! the cluster's id, its secret and all of the longest surviving log. A restored cluster has a new id and a new secret.
+//!
+//! Two cases are left to the operator. A node that joined in the lost part of the log is unknown to State, which cannot
+//! wait for it, so its host has to be switched off. And a majority of the old members must never be restarted on their
+//! old data, because they cannot detect a recovery whose nodes they cannot reach.
 
 use std::collections::BTreeSet;
 

@@ -3,6 +3,17 @@
 //! The role belongs to one run of one claim. It ends only when that claim ends by evidence, so two primaries are as
 //! impossible as two instances of an exclusive slot. Every start is as a replica that receives from nobody. A *round* lasts
 //! from the end of one primary to the end of the next, and begins with an election.
+//!
+//! There is no demotion. A primary that fails or hands over is stopped, and returns as a replica. An election is a
+//! state of the role's record and not an operation, because it can neither fail nor be cancelled. The planner and the
+//! view call the same election function.
+//!
+//! The members and `sync` are fixed for a term, so changing them takes one switchover. Elections also satisfy the old
+//! rule until enough replicas have the new term. After a recovery, every member restarts and has to answer, because the
+//! lost log may have promoted any of them.
+//!
+//! The service's address belongs to an ordinary address holder beside the primary. So an election can run while the
+//! cluster still waits for the address.
 
 mod election;
 mod members;

@@ -4,6 +4,9 @@
 //! do that, so a node converts what it sends to them ([`JsonAnswer::to_json`]). Both directions drop the fields that the
 //! client lacks, and replace the variants that it lacks. Nodes read logs and files without this module, because a
 //! service that is only half understood must not run.
+//!
+//! A client names its level in a header. `src/transport/client_release.rs` recognises the older clients, and
+//! `src/api/client_levels.rs` tells them apart. Any other program gets the whole JSON.
 
 mod rules;
 #[cfg(test)]
