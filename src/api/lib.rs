@@ -1,5 +1,9 @@
 //! The public gRPC and REST API of a node. It uses the node only through [`NodeApi`], and takes the check for callers
 //! as an argument.
+//!
+//! The API and bulk transfers share a runtime that is separate from that of Raft and heartbeats, so a slow engine or a
+//! large copy never costs a lease. The runtime has two threads even on a small host. One thread would serve slightly
+//! more calls there, but encoding a large view would then delay the renewal of every session.
 
 pub mod dns;
 pub mod exec;

@@ -1,4 +1,5 @@
-//! Reduces a view to the rows that a caller asked for, so that the cost of an answer follows its size.
+//! Reduces a view to the rows that a caller asked for, so that the cost of an answer follows its size. A client still
+//! filters the view that it receives. So an older node, which sends every row, and a recording give the same output.
 
 use std::collections::BTreeSet;
 use std::fmt::Display;

@@ -1,4 +1,7 @@
 //! SessionService: the sessions of programs that register an endpoint, campaign for leadership or run jobs.
+//!
+//! The leader renews a session in its memory, after a quorum round. The SDKs renew by a call that waits for news, and
+//! not by a stream, because Python's standard library has no HTTP/2 and each renewal needs its own send time anyway.
 
 use std::sync::Arc;
 use std::time::Duration;

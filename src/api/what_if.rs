@@ -1,4 +1,7 @@
 //! Parses requests for an outlook, and checks that a write still matches the plan of its dry run.
+//!
+//! The node that is asked makes this check, and not `apply`, because a preview needs observations. A dry run is a call
+//! of its own, because an older node would ignore a flag and carry out the write.
 
 use std::str::FromStr;
 

@@ -2,6 +2,10 @@
 //!
 //! Labels, tags and hosts are written by other people than the template, and the file's syntax is unknown here. So every
 //! text is percent-encoded before the template sees it. Refusing such a text would let one label block a shared proxy.
+//!
+//! Templates exist so that nodes can write the files of other programs, such as proxies. A node is no proxy itself,
+//! because it may freeze or restart while traffic flows. Rendering runs in a child process with a memory limit, and no
+//! safety rule rests on the rendered files.
 
 use std::io::{Read, Write};
 

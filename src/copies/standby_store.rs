@@ -11,7 +11,11 @@
 //! changed since then is neither built on nor started on.
 //!
 //! A complete copy of the wrong folder must not count either. If the state folder is suddenly empty or has none of its
-//! earlier entries, the spare does not become the copy until an operator has accepted that.
+//! earlier entries, the spare does not become the copy until an operator has accepted that. The operator accepts it
+//! with `--keep`, which records the slot's home again. The standby continues once it sees that later revision.
+//!
+//! Two folders double the space, and each change is sent twice. In return, the store needs neither reflinks nor a
+//! journal, and a migration can start from the spare while the copy stays.
 
 use std::io::ErrorKind::{InvalidData, NotFound};
 use std::io::{self, Read, Write};

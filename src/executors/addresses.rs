@@ -1,6 +1,9 @@
 //! The node's part in floating addresses: reports the host's networks for placement, asks them who answers for each
 //! address, and runs the `attach` programs that make
 //! a cloud provider route an address to this host. The guard adds the addresses themselves.
+//!
+//! An `attach` program needs no deadline from the guard. A late call can only send traffic to a host that no longer
+//! answers, and the next check corrects that.
 
 use std::sync::Arc;
 use std::time::Duration;

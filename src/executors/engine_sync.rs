@@ -12,6 +12,14 @@
 //!   as running.
 //! - The engine may have a run that the guard has closed or never admitted. Each sync removes such runs.
 //! - The engine may stop responding. The sync is then skipped, so its silence never counts as the end of a run.
+//!
+//! The control group that the guard admits is the parent of whatever the engine creates. So the guard can freeze and
+//! kill a run without asking the engine, and a start that comes too late arrives frozen. If an engine cannot use such a
+//! group, as with rootless engines and units of the host, the whole node stops being armed before the start. That is
+//! coarse, but safe.
+//!
+//! A run is over when its group is empty, and the engine only says how it ended. While an engine does not answer, its
+//! instances stay `running` if their processes can be seen, and new instances are placed elsewhere.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -1,8 +1,9 @@
 //! Runs `before_start` and `after_stop`. A run with hooks is a sequence of main processes in one control group, so each
 //! hook has the run's token, limits and deadline.
 //!
-//! A step begins only once the group is empty, and after the lease is checked again. It does not wait for the twin, which
-//! has held the group's deadline since the first step. The record names the step, so the next guard continues from there.
+//! A step begins only once the group is empty, and after the lease is checked again. It does not wait for the twin,
+//! which has held the group's deadline since the first step. The record names the step, so the next guard continues
+//! from there. The result of a hook is never evidence that an instance has stopped.
 
 use std::sync::Arc;
 

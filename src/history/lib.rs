@@ -3,7 +3,8 @@
 //!
 //! A segment consists of gzipped lines of `KIND TAB KEY TAB JSON`, the items of `view::delta`: first a whole view, then
 //! only changes. A line `at TAB MILLISECONDS` ends each view. A `.news` file beside the segment lists the times of
-//! views with notable changes. Both files have checksums, and a view that may be damaged or missing is an error.
+//! views with notable changes. Both files have checksums, and a view that may be damaged or missing is an error. The
+//! history holds views and not State, because it has to show what this node saw and reported, even without a quorum.
 
 mod bundle;
 mod checksums;

@@ -1,5 +1,9 @@
 //! Runs a gossip member in this process, with its files, its handlers and its watchers. The member may or may not
 //! belong to a node.
+//!
+//! Gossip gives only hints, and no decision of a cluster reads them. A node is lost only if the leader itself misses
+//! its heartbeats. Nothing about gossip is stored in State, so a node asks the API of the other nodes for their gossip
+//! port.
 
 mod handlers;
 

@@ -4,6 +4,9 @@
 //!
 //! This module also sends the leader's heartbeats. While a quorum responds, every other heartbeat is skipped:
 //! heartbeats travel over TCP, where a second one cannot arrive before the first.
+//!
+//! Heartbeats stay on the replication connection, although datagrams would be cheaper. Their answers renew leases, so
+//! they have to show that this connection works.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,7 @@
 //! Changes of membership and leadership. Does not decide who should be a member.
+//!
+//! Before the voters are exchanged, a majority of the new voters has to store one more entry. From then on, the cluster
+//! depends on their disks as on those of any voter.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;

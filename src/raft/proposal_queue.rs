@@ -1,5 +1,8 @@
 //! Packs the proposals of many callers into few log entries. While a large entry is in flight, new proposals wait and
 //! are sent together in the next entry. Proposals are opaque to this module.
+//!
+//! Because one entry holds many proposals, a token is unique for its slot but not for the cluster, and the numbers of
+//! nodes and operations come from counters instead of log indexes.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};

@@ -2,7 +2,8 @@
 //!
 //! The CA's key is derived from the cluster's secret. A restored cluster has a new secret but keeps its CA, so that
 //! tokens and copies of `ca.pem` stay valid. Its secret carries the inherited key as a suffix, and so the key reaches
-//! every node and client that gets the secret.
+//! every node and client that gets the secret. A snapshot holds the CA's key for this purpose. The next change of the
+//! secret ends the inherited key.
 
 use anyhow::Context;
 use base64::Engine;

@@ -1,6 +1,8 @@
 //! TLS for every connection of a cluster, with no setup. The key of the cluster's CA is derived from the cluster
 //! secret, so every node issues its own certificate, and a server proves that it knows the secret before a client sends
-//! it. Certificates effectively never expire.
+//! it. Certificates effectively never expire. So there is no CA to keep and no certificate to distribute, and an
+//! unencrypted cluster encrypts as soon as it is upgraded. A node that State knows to encrypt is never dialled without
+//! TLS.
 
 use std::collections::BTreeSet;
 use std::io;

@@ -1,4 +1,5 @@
-//! The rows above every screen: the node and its quorum status, the verdict, and the tabs.
+//! The rows above every screen: the node and its quorum status, the verdict, and the tabs. The verdict of a sound
+//! cluster is HEALTHY, the same word as in `quorate status` and its JSON.
 
 use quorate_model::access::Role;
 use quorate_view::{ClusterKind, ClusterView, Severity};

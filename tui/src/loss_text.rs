@@ -1,5 +1,5 @@
 //! Describes what would happen if a node died now: briefly for a board cell, as a sentence about the whole cluster, and
-//! in full.
+//! in full. The loss of a node is never called safe while its forecast is missing or outdated.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,5 @@
-//! Parses the text typed after `:`, such as `q`, `drain n3` or `scale web 5`, and offers its possible meanings.
+//! Parses the text typed after `:`, such as `q`, `drain n3` or `scale web 5`, and offers its possible meanings. Neither
+//! enter nor a click confirms anything. So a typed or clicked command opens a dialog, even if its key acts at once.
 
 use nucleo_matcher::pattern::{CaseMatching, Normalization, Pattern};
 use nucleo_matcher::{Config, Matcher, Utf32Str};

@@ -1,5 +1,5 @@
 //! Exchanges of all that two members know: at a join, after a partition, and whenever their digests differ. Members
-//! that agree exchange eight bytes.
+//! that agree exchange eight bytes. That saving pays for probing more often than serf does.
 
 use std::net::SocketAddr;
 use std::time::Duration;

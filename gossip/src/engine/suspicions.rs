@@ -1,5 +1,6 @@
 //! From a missed answer to a failure. The suspect is told first, others check for themselves, and each accuser shortens
-//! the time that it has to object. Only a member that got no answer itself declares the failure.
+//! the time that it has to object. Only a member that got no answer itself declares the failure. A failure is final for
+//! a generation. A member that is still running continues as the next generation.
 
 use std::net::SocketAddr;
 use std::time::Duration;

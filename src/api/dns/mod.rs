@@ -1,4 +1,7 @@
 //! Serves the catalogue over DNS, on UDP and TCP. It answers only for its own domains, and never forwards a query.
+//!
+//! The server uses hickory's messages but its own sockets, because hickory's server can neither choose the source
+//! address nor omit additional records silently.
 
 mod datagrams;
 mod host_names;

@@ -1,4 +1,5 @@
-//! Runs a command on this node, if this node's own file allows it.
+//! Runs a command on this node, if this node's own file allows it. What is typed into a shell appears in no log entry.
+//! That is why `exec` is off unless the instance's own node allows it.
 
 use std::sync::Arc;
 use std::task::Poll;

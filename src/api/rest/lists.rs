@@ -1,5 +1,5 @@
 //! Serves parts of the view in the format of `-o json`, either immediately or as a blocking read that waits for a
-//! change.
+//! change. A blocking read compares a digest of its rows, because health is observed and has no revision.
 
 use std::borrow::Cow;
 use std::time::{Duration, Instant};

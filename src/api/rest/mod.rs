@@ -1,5 +1,8 @@
 //! The REST API: a table of routes over the gRPC services and the view. Each route requires the same role as its gRPC
 //! call. Requests, responses and the OpenAPI document are all derived from the same message descriptors.
+//!
+//! REST calls the gRPC services within the process. A new call needs only its options in the `.proto` file, from which
+//! `proto/build.rs` generates the tables of routes and access rules.
 
 mod calls;
 mod error;

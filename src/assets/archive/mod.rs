@@ -1,5 +1,6 @@
 //! The archives of artifacts. Nodes store and unpack only a simple form of tar, optionally compressed with gzip, which
-//! every release reads alike. The command line converts all other archives to that form.
+//! every release reads alike. The command line converts all other archives to that form. So a new format needs no
+//! feature level, and its decoder never runs in a node.
 
 mod compression;
 mod convert;

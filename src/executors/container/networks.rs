@@ -1,4 +1,7 @@
 //! The network of a group: a bridge network in this node's engine, on which the engine resolves the services' names.
+//!
+//! The network does not span nodes, because no traffic may depend on a node's process. A service asks for it by a key,
+//! because joining it by default would change the containers that groups already have.
 
 use bollard::models::{EndpointSettings, NetworkCreateRequest, NetworkingConfig};
 use quorate_host::layout::run_name_prefix;

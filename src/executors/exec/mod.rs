@@ -1,8 +1,9 @@
 //! Runs an operator's command inside of an instance.
 //!
 //! The command can write to the instance's data, so it must not outlive the instance. It runs in the instance's control
-//! group, where the guard kills it and waits for it like any other process of the run, also while the node is frozen. On
-//! a host without control groups, the guard recognizes it by the instance's variables.
+//! group, where the guard kills it and waits for it like any other process of the run, also while the node is frozen.
+//! On a host without control groups, the guard recognizes it by the instance's variables. The node starts the command,
+//! so that the guard stays free of streams and terminals.
 
 mod native;
 

@@ -2,7 +2,9 @@
 //! port, a certificate or an account on the other.
 //!
 //! An incoming machine arrives paused and is not a run yet, so it cannot execute while the source still does. It
-//! becomes a run in `launch_run`, after the guard has admitted the start, and is resumed only in `release_run`.
+//! becomes a run in `launch_run`, after the guard has admitted the start, and is resumed only in `release_run`. The
+//! nodes carry the traffic between the two libvirt daemons, which therefore need no port, certificate or account for
+//! one another.
 
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, lchown};

@@ -1,5 +1,8 @@
 //! Runs a command so that nothing it starts outlives the caller or a deadline. A separate process, the tether, starts
 //! the command and kills its descendants, so this also holds if the caller is killed or frozen.
+//!
+//! The command of a lock and the handlers of gossip run this way. The tether is a subreaper, so it finds all
+//! descendants without root or control groups.
 
 mod process;
 

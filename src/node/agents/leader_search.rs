@@ -1,4 +1,4 @@
-//! How a node without a log finds the leader: it asks the nodes that have a log.
+//! An agent finds the leader by asking the nodes with a log, not by gossip: a lease must not depend on a second protocol.
 
 use std::convert::Infallible;
 use std::sync::Mutex;

@@ -1,4 +1,5 @@
-//! The dialog that opens a shell inside of an instance.
+//! The dialog that opens a shell inside of an instance. The shell is `quorate exec` as a child process, which borrows
+//! the terminal.
 
 use quorate_view::{InstanceState, InstanceView, Severity};
 

@@ -1,4 +1,5 @@
-//! Draws load over time as bars that fill their area from the left, so that a new sample repaints only one column.
+//! Draws load over time as bars that fill their area from the left, so that a new sample repaints only one column. Bars
+//! are used because more fonts have them than have braille.
 
 use quorate_view::{ClusterKind, LoadSample, NodeView, Outlook};
 use ratatui::layout::Rect;
