@@ -7,6 +7,12 @@
 #
 # The build with all faults takes some minutes, then most take less than a second. What nobody noticed is listed
 # at the end, and the exit code is 2 then. Installs cargo-mutants, which says what the faults are, if it is missing.
+#
+# Of 838 faults, 752 can be planted in one build, and 747 of those are noticed. Reading the code shows why five are not:
+# - `>=` for `>` in drop_idle_claims and in needed_stop: equal tokens are ruled out just before.
+# - Whether a node was left behind, in plan_node_changes: such a node is lost and never steady, so only a shortcut is lost.
+# - Whether another claim stands, twice in end_proven_claims: no claim of such a slot counts as healthy, so at most an
+#   operation waits for one more pass.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
