@@ -87,6 +87,8 @@ pub enum FilesStage {
 pub struct FilesReport {
     /// The digest of the newest sources that the node knows.
     pub sources: u64,
+    /// The version of the service that named them. A refusal does not outlast it.
+    pub version: Version,
     /// How far the instance is with them.
     pub stage: FilesStage,
 }

@@ -8,7 +8,7 @@ use quorate_state::{MigrationPhase, OperationKind, OperationResult, PASS_STOPPED
 
 use crate::context::PlanContext;
 use crate::data::{confirm_if_prepared, explain_unchecked_data};
-use crate::fault_moves::choose_release_step;
+use crate::fault_moves::{choose_release_step, may_release};
 use crate::migration::{RunningMigration, record_copy_pass};
 use crate::placement::{PlacementRequest, choose_node};
 
@@ -53,6 +53,7 @@ fn fits_at_home_again(ctx: &PlanContext<'_>, migration: &RunningMigration<'_>) -
         && record.is_source_untouched()
         && ctx.is_wanted(migration.slot())
         && choose_node(ctx, &request).is_ok()
+        && may_release(ctx, record)
 }
 
 fn explain_obsolete_data_move(ctx: &PlanContext<'_>, migration: &RunningMigration<'_>) -> Option<String> {

@@ -88,11 +88,6 @@ impl ReportedEnd {
         self.ran >= spec.restart.backoff_max + self.max_time_unready(spec)
     }
 
-    /// True if a run that its health check ended must have been healthy before: no other is ended within its start period.
-    pub fn had_passed_check(&self, spec: &ServiceSpec) -> bool {
-        spec.health.as_ref().is_some_and(|check| self.ran < check.start_period())
-    }
-
     /// True if the node killed the run, as opposed to the program exiting by itself.
     pub fn is_kill(&self) -> bool {
         matches!(&self.end, RunEnd::Exited(reason) if matches!(reason.kind, ExitKind::Killed | ExitKind::LeaseExpired))

@@ -11,8 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use quorate_model::data::MaxLoss;
 use quorate_model::ids::{NodeId, ServiceName, SlotId};
 use quorate_model::level::FeatureLevel;
-use quorate_model::observation::{ExitKind, RunEnd};
-use quorate_model::spec::{DEFAULT_MIN_UPTIME, MoveAfter, Workload};
+use quorate_model::spec::{MoveAfter, Workload};
 use quorate_model::units::Millis;
 use quorate_state::command::{Command, OperationStep, RunVerdict};
 use quorate_state::plan_report::{Subject, WaitCause};
@@ -37,6 +36,9 @@ const MAX_FAILED_NODES: usize = limits::FAILING_NODES - 1;
 const MAX_FAILED_NODES_WITH_CARGO: usize = 2;
 /// After this many failed migrations from one node within `FAILED_MOVES_SPAN`, the next attempt is left to an operator.
 const MAX_FAILED_MOVES: usize = 3;
+/// After this many migrations from one node have ended early within that time, the next goes on even if the instance
+/// recovers. An instance that works only between its crashes would otherwise be copied for ever.
+const MAX_RELEASED_MOVES: usize = 2;
 const FAILED_MOVES_SPAN: Millis = Millis(30 * 60_000);
 /// More concurrent copies from one node would only slow one another down.
 const MAX_MOVES_FROM_NODE: usize = 8;
@@ -195,22 +197,27 @@ fn check_not_shared<'a>(
             slot.service
         )));
     }
-    if mover.slot != slot && mover.claim.since < failing.service.changed && has_never_run(ctx, failing) {
+    if mover.slot != slot && mover.claim.since < failing.service.changed && has_hardly_run(ctx, failing) {
         return Err(Lasting(format!(
-            "it has failed since it was deployed, and a move would interrupt {0}; to move both: quorate migrate {0}",
+            "it has hardly run since it was deployed, and a move would interrupt {0}; to move both: quorate migrate {0}",
             mover.slot
         )));
     }
     Ok(())
 }
 
-/// True if this is the slot's first instance, and each of its runs has exited at once.
-fn has_never_run(ctx: &PlanContext<'_>, PlacedInstance { slot, claim, .. }: PlacedInstance<'_>) -> bool {
+/// True if this is the slot's first instance, and its failures began before any run could have been long.
+fn has_hardly_run(
+    ctx: &PlanContext<'_>,
+    PlacedInstance { slot, service, claim }: PlacedInstance<'_>,
+) -> bool {
+    let first_run =
+        service.spec.max_start_time() + service.spec.stop.grace + service.spec.restart.backoff_max;
     ctx.state.slots.get(slot).is_some_and(|record| record.last_ended.is_none())
-        && ctx.state.current_runs(slot).is_some_and(|runs| {
-            !matches!(&runs.end, RunEnd::Exited(reason) if reason.kind == ExitKind::Unhealthy)
-                && runs.alike_since.0.abs_diff(claim.granted_at.0) < DEFAULT_MIN_UPTIME.0
-        })
+        && ctx
+            .state
+            .current_runs(slot)
+            .is_none_or(|runs| runs.alike_since.0.abs_diff(claim.granted_at.0) < first_run.0)
 }
 
 /// True if the instance has nothing to take along, and fits on a node where it has not failed recently.
@@ -256,7 +263,10 @@ fn choose_move(
     match kind {
         MoveKind::Stop => {}
         MoveKind::Migrate => check_migration(ctx, mover)?,
-        MoveKind::GiveUpLease => check_standbys(ctx, &group, &claim.node)?,
+        MoveKind::GiveUpLease => {
+            check_standbys(ctx, &group, &claim.node)?;
+            check_bystanders(ctx, mover)?;
+        }
     }
     Ok(kind)
 }
@@ -356,6 +366,9 @@ fn check_migration(ctx: &PlanContext<'_>, mover: PlacedInstance<'_>) -> Result<(
     let now = ctx.state.events.last().map(|event| event.at).unwrap_or_default();
     let mut in_flight = ctx.planned_moves.len();
     let mut failures = 0;
+    // Below that level, a migration that was released is recorded as failed.
+    let released = if ctx.state.level < FeatureLevel::FAULT_MOVES { MAX_RELEASED_MOVES } else { 0 };
+    let most_failures = MAX_FAILED_MOVES + released;
     for (id, operation) in ctx.state.operations.iter() {
         let OperationKind::Migration(record) = &operation.kind else { continue };
         if record.source != claim.node || !is_fault_move(ctx, operation, record) {
@@ -371,7 +384,7 @@ fn check_migration(ctx: &PlanContext<'_>, mover: PlacedInstance<'_>) -> Result<(
         };
         failures +=
             usize::from(matches!(end.result, OperationResult::Failed(_) | OperationResult::RolledBack(_)));
-        if operation.cancelling || failures >= MAX_FAILED_MOVES {
+        if operation.cancelling || failures >= most_failures {
             let what = if operation.cancelling {
                 "an operator has cancelled its move"
             } else {
@@ -396,15 +409,35 @@ fn check_standbys(
     let mut here = with_data
         .flat_map(|member| ctx.state.claims_of(&member.spec.name))
         .filter(|(_, its)| its.node == *node);
-    let is_tied = |slot: &SlotId| {
-        ctx.state.max_loss_of(&slot.service) != MaxLoss::All && find_expected_standby(ctx, slot).is_none()
-    };
-    here.find(|(slot, _)| is_tied(slot)).map_or(Ok(()), |(slot, _)| {
+    here.find(|(slot, _)| is_tied_by_data(ctx, slot)).map_or(Ok(()), |(slot, _)| {
         Err(Lasting(format!(
             "that disk has the newest data of {slot}, and no standby copy is within state.max_loss; repair the disk, or \
              see the choices: quorate state {slot}"
         )))
     })
+}
+
+fn is_tied_by_data(ctx: &PlanContext<'_>, slot: &SlotId) -> bool {
+    ctx.state.max_loss_of(&slot.service) != MaxLoss::All && find_expected_standby(ctx, slot).is_none()
+}
+
+/// The end of a lease stops everything on the node. Checks that this takes down nothing that works and has to stay.
+fn check_bystanders(ctx: &PlanContext<'_>, mover: PlacedInstance<'_>) -> Result<(), MoveObstacle> {
+    let node = &mover.claim.node;
+    for (slot, claim) in ctx.state.claims_on_node(node) {
+        let Some(spec) = ctx.service_record(&slot.service).map(|service| &service.spec) else { continue };
+        let has_own_data = spec.state_dir.is_some() && !spec.has_primary() && !spec.is_on_every_node();
+        let must_stay = ctx.state.is_held(&slot.service)
+            || spec.extras.move_after == Some(MoveAfter::NEVER)
+            || (has_own_data && is_tied_by_data(ctx, slot));
+        if must_stay && ctx.is_healthy(slot, claim) {
+            return Err(Lasting(format!(
+                "{node} would have to give up its lease, and {slot} still works there and could not follow; repair the \
+                 disk, or stop both: quorate fence {node}"
+            )));
+        }
+    }
+    Ok(())
 }
 
 fn begin_move(
@@ -461,6 +494,20 @@ pub(super) fn has_recovered(ctx: &PlanContext<'_>, service: &ServiceRecord, node
     members.into_iter().all(|member| {
         ctx.state.replica_slots(member).all(|slot| !ctx.is_wanted(&slot) || works(member, &slot))
     })
+}
+
+/// True unless migrations of this slot from this node have recently ended early too often.
+pub(super) fn may_release(ctx: &PlanContext<'_>, migration: &MigrationRecord) -> bool {
+    let now = ctx.state.events.last().map(|event| event.at).unwrap_or_default();
+    let has_ended_early = |operation: &&Operation| {
+        let (OperationKind::Migration(earlier), Some(end)) = (&operation.kind, &operation.ended) else {
+            return false;
+        };
+        (&earlier.slot, &earlier.source) == (&migration.slot, &migration.source)
+            && end.result != OperationResult::Done
+            && end.at.0.abs_diff(now.0) < FAILED_MOVES_SPAN.0
+    };
+    ctx.state.operations.values().filter(has_ended_early).count() < MAX_RELEASED_MOVES
 }
 
 /// The step that ends a migration whose cause is gone. Below its level, such a migration can only be marked as failed.

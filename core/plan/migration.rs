@@ -19,7 +19,7 @@ use quorate_state::{
 use super::placement::{PlacementChoice, PlacementRequest, choose_node};
 use super::rollback;
 use crate::context::PlanContext;
-use crate::fault_moves::{choose_release_step, has_recovered, is_fault_move};
+use crate::fault_moves::{choose_release_step, has_recovered, is_fault_move, may_release};
 use crate::holds::explain_held_move;
 use crate::relations::start_order::explain_unmet;
 use crate::relations::stop_order::stop_dependants;
@@ -174,7 +174,8 @@ pub(super) fn drive_migrations(ctx: &mut PlanContext<'_>) {
             _ if record.moves_only_data() => data_move::drive_data_move(ctx, &migration),
             _ if record.is_source_untouched()
                 && migration.is_for_fault(ctx)
-                && has_recovered(ctx, service, &record.source) =>
+                && has_recovered(ctx, service, &record.source)
+                && may_release(ctx, record) =>
             {
                 migration.take_step(ctx, choose_release_step(ctx, record));
             }

@@ -32,7 +32,7 @@ pub(super) struct FailedRuns {
     pub last: ReportedEnd,
     /// The failures in a row on this node.
     pub count: u32,
-    /// True if the instance has just been working here, so that its earlier failures elsewhere say nothing about this one.
+    /// True if the instance has just worked here for a long time, so that its earlier failures elsewhere say nothing about this one.
     pub has_worked: bool,
 }
 
@@ -91,7 +91,8 @@ pub(super) fn find_fault<'a>(
         return Some(fault);
     }
     let instance = instance?;
-    let has_failed = !is_on_its_way || instance.restarts > 0;
+    let has_failed =
+        !matches!(instance.phase, InstancePhase::Unknown(_)) && (!is_on_its_way || instance.restarts > 0);
     let is_needed = |trouble: &&DiskTrouble| {
         trouble.is_unwritable()
             || (trouble.condition == DiskCondition::NoStateDisk && spec.state_dir.is_some())
@@ -165,20 +166,24 @@ fn find_failed_runs<'a>(
         return None;
     }
     let spec = &*service.spec;
-    let last =
-        ReportedEnd::from_failed_check(instance, spec).or_else(|| ReportedEnd::from_report(instance))?;
+    // The end of the previous run says nothing about a run that is past its start. Such a run counts as starting again
+    // while a restarted node probes it.
+    let is_past_start = instance.phase == InstancePhase::Running
+        && (instance.health == Health::Unhealthy || instance.phase_age > spec.max_start_time());
+    let last = match is_past_start {
+        true => ReportedEnd::from_failed_check(instance, spec)?,
+        false => ReportedEnd::from_report(instance)?,
+    };
     if last.is_kill() || !last.end.should_restart(spec.restart.when) {
         return None;
     }
     let count = last.count_failures(ctx.state.current_runs(slot), claim, spec);
     let move_after = spec.extras.move_after;
-    let mut has_worked = last.was_long(spec);
+    let has_worked = last.was_long(spec);
     let time = if count >= move_after.and_then(MoveAfter::failures).or(MoveAfter::DEFAULT.failures())? {
         if move_after == Some(MoveAfter::NEVER) { MoveTime::Never } else { DUE }
     } else {
-        let left = time_restart(spec, instance, &last).filter(|_| move_after.is_none())?;
-        has_worked |= last.had_passed_check(spec);
-        MoveTime::After(left)
+        MoveTime::After(time_restart(spec, instance, &last).filter(|_| move_after.is_none())?)
     };
     Some(PlaceFault { cause: FaultCause::FailedRuns(FailedRuns { last, count, has_worked }), time })
 }

@@ -107,7 +107,8 @@ fn describe_primary_step(state: &State, name: &ServiceName, step: &PrimaryStep) 
             let node = &state.slots.get(&candidate.slot)?.claims.first()?.node;
             let loss = if candidate.may_lose { ", and the writes that it lacks are lost" } else { "" };
             let words = format!("on {node} will probably become the primary{loss}");
-            Some(Line::of_slot(StepKind::Other, &candidate.slot, words).because(&candidate.because))
+            let kind = if candidate.may_lose { StepKind::GivesUpData } else { StepKind::Other };
+            Some(Line::of_slot(kind, &candidate.slot, words).because(&candidate.because))
         }
         PrimaryStep::Retire(_, why) => {
             let holder = state.primaries.get(name)?.holder.as_ref()?;

@@ -17,8 +17,10 @@ pub enum FileTurn {
     Proven,
     /// This instance is the one to try them.
     First,
-    /// Another instance is about to try them, is trying them, or has refused them.
+    /// Another instance is about to try them, or is trying them.
     Wait,
+    /// Another instance has refused them.
+    Refused,
 }
 
 impl State {
@@ -44,7 +46,7 @@ impl State {
         };
         let version = self.slots.get(own).and_then(|record| record.claims.last()).map(|claim| claim.version);
         let mut first = None;
-        let mut is_taken = false;
+        let mut taken = None;
         // An instance of another version gets other files, or is about to be replaced.
         for (slot, claim) in self
             .claims_of(&own.service)
@@ -59,13 +61,20 @@ impl State {
             let files = instance.files_report();
             match files.filter(|it| it.sources == sources && slot != own) {
                 Some(FilesReport { stage: FilesStage::Loaded, .. }) => return FileTurn::Proven,
-                Some(FilesReport { stage: FilesStage::Trying | FilesStage::Refused, .. }) => is_taken = true,
-                Some(FilesReport { stage: FilesStage::Waiting, .. }) | None => {}
+                Some(FilesReport { stage: FilesStage::Refused, version, .. }) if version == claim.version => {
+                    taken = Some(FileTurn::Refused);
+                }
+                Some(FilesReport { stage: FilesStage::Trying, .. }) => taken = taken.or(Some(FileTurn::Wait)),
+                Some(_) | None => {}
             }
             if files.is_some() || slot == own {
                 first = first.max(Some((instance.is_healthy(), !has_address(claim), slot)));
             }
         }
-        if is_taken || first.is_some_and(|(.., slot)| slot != own) { FileTurn::Wait } else { FileTurn::First }
+        taken.unwrap_or(if first.is_some_and(|(.., slot)| slot != own) {
+            FileTurn::Wait
+        } else {
+            FileTurn::First
+        })
     }
 }

@@ -31,7 +31,14 @@ pub(super) fn find_file_update(
         return None;
     }
     let note = || instance.unenforced.iter().find(|note| note.starts_with(CONFIG_NOTE)).cloned();
-    match instance.files_report().filter(|report| report.sources == wanted).map(|report| report.stage) {
+    match instance
+        .files_report()
+        .filter(|report| {
+            report.sources == wanted
+                && (report.stage != FilesStage::Refused || report.version == claim.version)
+        })
+        .map(|report| report.stage)
+    {
         Some(FilesStage::Loaded) => None,
         Some(FilesStage::Refused) => Some(FileUpdateView { error: note() }),
         Some(FilesStage::Waiting | FilesStage::Trying) | None => Some(FileUpdateView { error: None }),

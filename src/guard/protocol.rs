@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 /// Raised whenever the messages below or their meaning change. Node and guard come from one binary, but a running guard
 /// outlives an upgrade.
-pub const PROTOCOL_VERSION: u16 = 13;
+pub const PROTOCOL_VERSION: u16 = 14;
 
 /// A special kill margin which means that instances keep running when the lease expires.
 pub const DEADLINES_LIFTED: Millis = Millis(u64::MAX);

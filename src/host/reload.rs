@@ -6,7 +6,7 @@ use crate::system::{ProcessStat, process_ids};
 
 /// These programs start new workers for a configuration that they have loaded. If they cannot load it, they log that and keep
 /// serving with the old workers, so no health check can tell.
-const REPLACE_THEIR_WORKERS: [&str; 2] = ["haproxy", "nginx"];
+const RELOAD_SIGNALS: [(&str, i32); 2] = [("haproxy", libc::SIGUSR2), ("nginx", libc::SIGHUP)];
 
 /// True if the process would handle the signal now: it is caught, not blocked and not pending.
 pub fn handles_signal(pid: u32, signal: i32) -> bool {
@@ -26,6 +26,8 @@ pub fn handles_signal(pid: u32, signal: i32) -> bool {
 pub struct ProxyWorkers {
     /// The name of the program.
     pub program: &'static str,
+    /// The signal that makes it reload.
+    pub signal: i32,
     master: u32,
     before: Vec<u32>,
 }
@@ -34,9 +36,9 @@ impl ProxyWorkers {
     /// Returns `None` unless the process is the master of a proxy that is known to replace its workers.
     pub fn list(master: u32) -> Option<Self> {
         let name = fs::read_to_string(format!("/proc/{master}/comm")).ok()?;
-        let program = REPLACE_THEIR_WORKERS.into_iter().find(|known| *known == name.trim_end())?;
+        let (program, signal) = RELOAD_SIGNALS.into_iter().find(|(known, _)| *known == name.trim_end())?;
         let before = list_children(master);
-        (!before.is_empty()).then_some(Self { program, master, before })
+        (!before.is_empty()).then_some(Self { program, signal, master, before })
     }
 
     /// True if a worker runs that was started since.

@@ -26,7 +26,7 @@ pub enum StepKind {
     PutsDataAside,
     /// Data stay on a node that is drained or leaves.
     LeavesData,
-    /// Data that an instance left behind become an older copy.
+    /// Data that an instance left behind become an older copy, or a new primary may lack some writes.
     GivesUpData,
     /// Any step that no program needs to tell from the others.
     Other,

@@ -130,10 +130,16 @@ impl FileFollower {
         wanted: &WantedFiles,
     ) -> Self {
         let values = TemplateValues::default();
-        let mut history =
-            FileWriter { context, spec: &wanted.spec, start, values: &values }.read_history().await;
-        // The previous process of this node did not see how its reload ended, so the trial begins again.
-        history.trial.take_if(|trial| trial.is_reload);
+        let writer = FileWriter { context, spec: &wanted.spec, start, values: &values };
+        let mut history = writer.read_history().await;
+        // The previous process of this node did not see how its reload ended, so the files are written and tried again.
+        if history.trial.take_if(|trial| trial.is_reload).is_some() {
+            let configs = wanted.spec.extras.assets.configs.iter().enumerate();
+            let rendered = Vec::from_iter(configs.filter(|(_, config)| !config.is_plain()).map(|(at, _)| at));
+            let _ = writer
+                .with_files(move |files| rendered.iter().try_for_each(|at| files.note_delivered(*at, None)))
+                .await;
+        }
         let known = history.trial.as_ref().map(|trial| &trial.sources).or(history.loaded.as_ref()).cloned();
         // An earlier release has kept no history, and has always written the newest sources.
         let current = known.unwrap_or_else(|| {
@@ -169,7 +175,7 @@ impl FileFollower {
         }
         let awaits_catalogue =
             has_templates && !self.values.was_complete && self.began.elapsed() < CATALOGUE_PATIENCE;
-        if awaits_catalogue || !can_take_signal(instance) {
+        if awaits_catalogue || instance.phase != InstancePhase::Running || !can_take_signal(instance) {
             return;
         }
         if self.current != wanted.sources && self.is_own_turn(wanted) {
@@ -193,27 +199,28 @@ impl FileFollower {
         let (not_before, failure) = &mut self.next_trial;
         match turn {
             FileTurn::Proven if failure.is_none() => true,
-            FileTurn::Wait if failure.is_none() => {
+            FileTurn::Wait | FileTurn::Refused if failure.is_none() => {
                 *not_before = Instant::now() + CANARY_PATIENCE;
                 false
             }
-            FileTurn::Proven | FileTurn::First | FileTurn::Wait => Instant::now() >= *not_before,
+            _ => Instant::now() >= *not_before,
         }
     }
 
     async fn begin_trial(&mut self, instance: &InstanceReport, wanted: &WantedFiles) {
-        // Stored first, because the reload may end the run before anything else is written.
         let before =
             self.history.trial.replace(FileTrial { sources: wanted.sources.clone(), is_reload: true });
-        self.writer(wanted).write_history(self.history.clone()).await;
-        let has_signal =
-            wanted.spec.extras.assets.configs.iter().any(|it| !it.is_plain() && find_signal(it).is_some());
-        let workers = instance.pid.filter(|_| has_signal).and_then(ProxyWorkers::list);
+        // Stored first, because the reload may end the run. The end of a run that already fails is not their fault.
+        if instance.is_healthy() {
+            self.writer(wanted).write_history(self.history.clone()).await;
+        }
+        let workers = instance.pid.and_then(ProxyWorkers::list);
         match self.write_files(instance, wanted, &wanted.sources).await {
-            (has_written, None) => {
+            (signals, None) => {
                 let previous = std::mem::replace(&mut self.current, wanted.sources.clone());
                 let previous = self.reload.take().map_or(previous, |unfinished| unfinished.previous);
-                let workers = workers.filter(|_| has_written);
+                let workers =
+                    workers.filter(|proxy| signals.is_some_and(|sent| sent.contains(&proxy.signal)));
                 self.reload = Some(WatchedReload {
                     began: Instant::now(),
                     previous,
@@ -224,11 +231,11 @@ impl FileFollower {
                 return;
             }
             // Only some files were replaced. They are put back, and no further attempt flips them again and again.
-            (true, Some(why)) => {
+            (Some(_), Some(why)) => {
                 self.history.fail_trial(wanted.version, why);
                 self.due = Some(self.began);
             }
-            (false, Some(why)) => self.next_trial = (Instant::now() + RETRY_DELAY, Some(why)),
+            (None, Some(why)) => self.next_trial = (Instant::now() + RETRY_DELAY, Some(why)),
         }
         self.history.trial = before;
         self.writer(wanted).write_history(self.history.clone()).await;
@@ -252,22 +259,21 @@ impl FileFollower {
         self.writer(wanted).write_history(self.history.clone()).await;
     }
 
-    /// Writes the files that differ, and waits until the program has had time to load them. Returns whether any did, and the
-    /// first failure.
+    /// Writes the files that differ, and waits until the program has had time to load them. Returns what `update_files` does.
     async fn write_files(
         &self,
         instance: &InstanceReport,
         wanted: &WantedFiles,
         sources: &FileSources,
-    ) -> (bool, Option<String>) {
+    ) -> (Option<BTreeSet<i32>>, Option<String>) {
         let turn = SlotTurn::wait_for(&self.context, &self.run.instance.slot).await;
         if find_running(&self.context, &self.run).is_none() {
-            return (false, None);
+            return (None, None);
         }
         let handled = count_handled_signals(instance, &wanted.spec);
-        let (has_written, trouble) = self.writer(wanted).update_files(&self.run, sources).await;
+        let (signals, trouble) = self.writer(wanted).update_files(&self.run, sources).await;
         drop(turn);
-        if has_written {
+        if signals.is_some() {
             sleep(RELOAD_PAUSE).await;
             // HAProxy discards a signal that arrives during a reload, and would keep the older file.
             let deadline = Instant::now() + RELOAD_TIMEOUT;
@@ -279,7 +285,7 @@ impl FileFollower {
                 sleep(POLL_INTERVAL).await;
             }
         }
-        (has_written, trouble.map(|why| format!("{why:#}")))
+        (signals, trouble.map(|why| format!("{why:#}")))
     }
 
     fn publish_notes(&self, wanted: &WantedFiles) {
@@ -297,7 +303,7 @@ impl FileFollower {
         let trouble = refusal.or(self.trouble.as_deref());
         let trouble =
             trouble.map(|why| format!("{CONFIG_NOTE}{why}").chars().take(MAX_NOTE_CHARACTERS).collect());
-        let report = FilesReport { sources: wanted.sources.digest(), stage };
+        let report = FilesReport { sources: wanted.sources.digest(), version: wanted.version, stage };
         instances.set_file_notes(&self.run, trouble.into_iter().chain([report.to_note()]).collect());
     }
 }

@@ -12,10 +12,12 @@ use quorate_assets::template::MAX_RENDERED_BYTES;
 use quorate_executors::run_as_instance;
 use quorate_host::ports::RunId;
 use quorate_host::subprocess::{ProgramCall, ProgramError, run_program};
+use quorate_host::system::boot_now;
 use quorate_model::effect::StartInstance;
 use quorate_model::file_trials::{FileHistory, FileSources, FileTrial};
 use quorate_model::observation::{InstancePhase, InstanceReport};
 use quorate_model::spec::{ConfigUse, OnChange, ServiceSpec};
+use quorate_state::FileTurn;
 use tokio::time::timeout;
 
 use super::instances::{find_instance, load_config, open_files, send_signal};
@@ -47,9 +49,20 @@ pub(super) async fn place_first(
         return writer.write_first(&placed.extras.assets.configs, is_wanted).await;
     };
     let mut history = writer.read_history().await;
-    let earlier = context.applied_state().list_earlier_sources(&start.spec);
+    let state = context.applied_state();
+    let mut choices = history.choose_for_start(
+        wanted.clone(),
+        start.version,
+        start.restart,
+        state.list_earlier_sources(&start.spec),
+    );
+    let turn =
+        state.find_file_turn(&context.observe_cluster(&state, boot_now()), &start.id.slot, wanted.digest());
+    if turn == FileTurn::Refused && start.restart == 0 {
+        choices.sort_by_key(|sources| *sources == wanted);
+    }
     let mut outcome = Ok(());
-    for sources in history.choose_for_start(wanted.clone(), start.version, start.restart, earlier) {
+    for sources in choices {
         match writer.write_first(&start.spec.configs_from(&sources), is_wanted).await {
             Ok(()) => {
                 history.trial = Some(FileTrial { sources, is_reload: false });
@@ -120,12 +133,13 @@ impl FileWriter<'_> {
         }
     }
 
-    /// Updates the files of a running instance. Returns whether any has changed, and the first failure.
+    /// Updates the files of a running instance. Returns the signals that it was sent if any has changed, and the first
+    /// failure.
     pub(super) async fn update_files(
         &self,
         run: &RunId,
         sources: &FileSources,
-    ) -> (bool, Option<anyhow::Error>) {
+    ) -> (Option<BTreeSet<i32>>, Option<anyhow::Error>) {
         let mut written = Vec::new();
         let mut signals = BTreeSet::new();
         let mut trouble = None;
@@ -143,11 +157,11 @@ impl FileWriter<'_> {
             }
         }
         if written.is_empty() {
-            return (false, trouble);
+            return (None, trouble);
         }
         let notified = async {
             let instance = find_running(self.context, run).context("it has no process to signal")?;
-            signals.into_iter().try_for_each(|signal| send_signal(&instance, signal))?;
+            signals.iter().try_for_each(|signal| send_signal(&instance, *signal))?;
             tracing::info!(instance = %run.instance, "it has its new configuration");
             // Recorded last, so that a node that restarts in between sends the signal again.
             self.with_files(move |files| {
@@ -156,7 +170,7 @@ impl FileWriter<'_> {
             .await
         };
         let failure = notified.await.context("configuration").err();
-        (true, trouble.or(failure))
+        (Some(signals), trouble.or(failure))
     }
 
     /// Returns the new content, or `None` if the instance already has it.
