@@ -13,6 +13,7 @@ mod datagram;
 mod dial;
 mod epoch;
 mod hmac;
+pub mod http_head;
 pub mod join_token;
 pub mod message;
 mod peer_service;

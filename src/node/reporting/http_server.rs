@@ -17,7 +17,7 @@ use tonic::Status;
 use tonic::transport::server::Connected;
 use tower::ServiceExt;
 
-use super::http_head::{HeadMeter, refuse_head};
+use quorate_transport::http_head::{HeadMeter, refuse_head};
 
 /// Returns the check for REST callers. Encryption is required per request and not for the whole port, since load
 /// balancers check health without it.

@@ -6,7 +6,6 @@ pub(super) mod health_endpoints;
 pub(super) mod host_upkeep;
 pub(crate) mod host_usage;
 mod http_client;
-mod http_head;
 pub(super) mod http_server;
 pub(super) mod node_facts;
 pub(crate) mod notifications;

@@ -1,13 +1,13 @@
 //! Recognizes an HTTP request whose head is too long. A connection is not read beyond that length before its caller is
 //! known, so the server would otherwise wait for the rest in silence.
 
+use crate::MAX_UNAUTHENTICATED_BYTES;
 use http::StatusCode;
-use quorate_transport::MAX_UNAUTHENTICATED_BYTES;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 /// Follows the bytes of one request up to the empty line after its headers.
 #[derive(Default)]
-pub(super) struct HeadMeter {
+pub struct HeadMeter {
     bytes: usize,
     lines: usize,
     line_bytes: usize,
@@ -16,7 +16,7 @@ pub(super) struct HeadMeter {
 
 impl HeadMeter {
     /// Counts bytes that were read. Returns the status to answer with, once the head is known to be too long.
-    pub(super) fn count(&mut self, bytes: &[u8]) -> Option<StatusCode> {
+    pub fn count(&mut self, bytes: &[u8]) -> Option<StatusCode> {
         for byte in bytes {
             if self.is_complete {
                 break;
@@ -38,7 +38,7 @@ impl HeadMeter {
 
 /// Answers with this status, and keeps the connection until its time is up. Closing it with unread input would reset
 /// it, and the caller could lose the answer.
-pub(super) async fn refuse_head(
+pub async fn refuse_head(
     mut connection: impl AsyncRead + AsyncWrite + Unpin,
     status: StatusCode,
 ) -> std::io::Result<()> {
