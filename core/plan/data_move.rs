@@ -8,7 +8,7 @@ use quorate_state::{MigrationPhase, OperationKind, OperationResult, PASS_STOPPED
 
 use crate::context::PlanContext;
 use crate::data::{confirm_if_prepared, explain_unchecked_data};
-use crate::fault_moves::{choose_release_step, may_release};
+use crate::fault_migrations::{choose_release_step, may_release};
 use crate::migration::{RunningMigration, record_copy_pass};
 use crate::placement::{PlacementRequest, choose_node};
 

@@ -258,11 +258,14 @@ pub(super) fn explain_tie_to(ctx: &PlanContext<'_>, slot: &SlotId, node: &NodeId
 }
 
 fn explain_unreachable_data(ctx: &PlanContext<'_>, slot: &SlotId, node: &NodeId) -> WaitCause {
-    let detail = match ctx.node_record(node) {
-        Some(_) => {
+    let detail = match (ctx.node_record(node), ctx.observed.disks.get(node).filter(|it| it.is_unwritable())) {
+        (Some(_), Some(trouble)) => {
+            format!("its newest data are on {node}, and {}", trouble.describe_with_remedy(node))
+        }
+        (Some(_), None) => {
             format!("its newest data are on {node}, which is lost, and it will start when {node} is back")
         }
-        None => format!("its newest data were on {node}, which has left the cluster"),
+        (None, _) => format!("its newest data were on {node}, which has left the cluster"),
     };
     let standbys = explain_unused_standbys(ctx, slot);
     WaitCause::Data {

@@ -12,7 +12,7 @@ use quorate_state::command::{Command, RunVerdict};
 use quorate_state::{Claim, Operation, OperationKind, ServiceRecord, SlotRuns, State};
 
 use crate::context::PlanContext;
-use crate::fault_moves::{PlacedInstance, can_go_elsewhere};
+use crate::move_obstacles::{PlacedInstance, can_go_elsewhere};
 
 /// Minimum interval between records of a slot's ends that affect no decision, so that a crash loop cannot fill the log.
 const RECORD_INTERVAL: Millis = Millis(60_000);

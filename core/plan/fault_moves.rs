@@ -11,65 +11,25 @@ use std::collections::{BTreeMap, BTreeSet};
 use quorate_model::data::MaxLoss;
 use quorate_model::ids::{NodeId, ServiceName, SlotId};
 use quorate_model::level::FeatureLevel;
-use quorate_model::spec::{MoveAfter, Workload};
-use quorate_model::units::Millis;
-use quorate_state::command::{Command, OperationStep, RunVerdict};
+use quorate_model::spec::MoveAfter;
+use quorate_state::command::{Command, RunVerdict};
 use quorate_state::plan_report::{Subject, WaitCause};
-use quorate_state::{
-    Claim, MigrationRecord, Operation, OperationKind, OperationResult, ServiceRecord, limits,
-};
+use quorate_state::{OperationKind, OperationResult, ServiceRecord, limits};
 
-use crate::addresses::{explain_configured_address, explain_unfit_network};
 use crate::context::{PlanContext, is_failing};
-use crate::holds::explain_held_move;
+use crate::fault_migrations::{FAILED_MOVES_SPAN, MAX_RELEASED_MOVES, is_fault_move, list_group};
+use crate::move_obstacles::MoveObstacle::{self, Busy, Lasting};
+use crate::move_obstacles::{MoveKind, PlacedInstance, can_go_elsewhere, choose_move, request_elsewhere};
 use crate::place_faults::{DUE, FaultCause, MoveTime, PlaceFault, find_fault};
-use crate::placement::{PlacementRequest, choose_node};
-use crate::relations::node_filter::list_companions;
-use crate::relations::start_order::explain_unmet;
+use crate::placement::choose_node;
 use crate::relations::stop_order::stop_dependants;
 use crate::standby_failover::find_expected_standby;
 use crate::surplus_claims::stop_claim;
 
-/// An instance stays once it has failed on this many other nodes. State remembers no more than that.
-const MAX_FAILED_NODES: usize = limits::FAILING_NODES - 1;
-/// The same for an instance whose moves copy data or interrupt its companions.
-const MAX_FAILED_NODES_WITH_CARGO: usize = 2;
 /// After this many failed migrations from one node within `FAILED_MOVES_SPAN`, the next attempt is left to an operator.
 const MAX_FAILED_MOVES: usize = 3;
-/// After this many migrations from one node have ended early within that time, the next goes on even if the instance
-/// recovers. An instance that works only between its crashes would otherwise be copied for ever.
-const MAX_RELEASED_MOVES: usize = 2;
-const FAILED_MOVES_SPAN: Millis = Millis(30 * 60_000);
 /// More concurrent copies from one node would only slow one another down.
 const MAX_MOVES_FROM_NODE: usize = 8;
-
-/// An instance on its node.
-#[derive(Clone, Copy)]
-pub(super) struct PlacedInstance<'a> {
-    pub slot: &'a SlotId,
-    pub service: &'a ServiceRecord,
-    pub claim: &'a Claim,
-}
-
-/// How an instance leaves its node.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum MoveKind {
-    /// It has nothing to take along, so it is stopped and placed again.
-    Stop,
-    Migrate,
-    /// Its node cannot acknowledge a stop. Ordering one ends the node's lease, and the instance fails over.
-    GiveUpLease,
-}
-
-/// Why an instance does not move.
-enum MoveObstacle {
-    /// Something else is in progress, and has its own explanation.
-    Busy,
-    /// The reason, with the way out.
-    Lasting(String),
-}
-
-use MoveObstacle::{Busy, Lasting};
 
 /// For each service that was looked at: the nodes with an instance that fails, and those with one that does not.
 type SiblingHealth<'a> = BTreeMap<&'a ServiceName, [BTreeSet<&'a NodeId>; 2]>;
@@ -105,7 +65,8 @@ fn handle_fault<'a>(
     let subject = || Subject::Slot(failing.slot.clone());
     let Some(mover) = find_mover(ctx, failing) else { return };
     let way = check_not_shared(ctx, failing, mover, &fault.cause, siblings)
-        .and_then(|()| choose_move(ctx, failing, mover, Some(&fault.cause)));
+        .and_then(|()| choose_move(ctx, failing, mover, Some(&fault.cause)))
+        .and_then(|kind| check_data(ctx, mover, kind).map(|()| kind));
     // A client cannot tell a flap from a dead link, and without data the move costs less than the wait.
     let is_cheap = matches!(fault.cause, FaultCause::Link(_))
         && failing.service.spec.extras.move_after.is_none()
@@ -143,17 +104,6 @@ fn find_mover<'a>(ctx: &PlanContext<'a>, failing: PlacedInstance<'a>) -> Option<
         mover = PlacedInstance { slot, service: ctx.service_record(carrier)?, claim };
     }
     Some(mover)
-}
-
-fn request_elsewhere<'a>(ctx: &PlanContext<'_>, mover: PlacedInstance<'a>) -> PlacementRequest<'a> {
-    PlacementRequest {
-        excluded_node: Some(&mover.claim.node),
-        ..PlacementRequest::moving(ctx.state, mover.slot, &mover.service.spec)
-    }
-}
-
-fn list_group<'a>(ctx: &'a PlanContext<'_>, service: &'a ServiceRecord) -> Vec<&'a ServiceRecord> {
-    std::iter::once(service).chain(list_companions(ctx.state, &service.spec.name)).collect()
 }
 
 fn has_data(ctx: &PlanContext<'_>, service: &ServiceRecord) -> bool {
@@ -220,135 +170,16 @@ fn has_hardly_run(
             .is_none_or(|runs| runs.alike_since.0.abs_diff(claim.granted_at.0) < first_run.0)
 }
 
-/// True if the instance has nothing to take along, and fits on a node where it has not failed recently.
-pub(super) fn can_go_elsewhere(ctx: &PlanContext<'_>, failing: PlacedInstance<'_>) -> bool {
-    failing.claim.version == failing.service.version
-        && !failing.service.spec.has_primary()
-        && matches!(choose_move(ctx, failing, failing, None), Ok(MoveKind::Stop))
-}
-
-/// Decides how `mover` can leave its node. Without a `cause`, the failing instance is judged as one with failed runs.
-fn choose_move(
-    ctx: &PlanContext<'_>,
-    failing: PlacedInstance<'_>,
-    mover: PlacedInstance<'_>,
-    cause: Option<&FaultCause<'_>>,
-) -> Result<MoveKind, MoveObstacle> {
-    let PlacedInstance { slot, service, claim } = mover;
-    let is_busy = |it: PlacedInstance<'_>| {
-        ctx.is_stopping(it.slot, it.claim)
-            || ctx.is_ending(it.slot, it.claim)
-            || ctx.is_moving(it.slot)
-            || ctx.has_used_token(it.slot)
-    };
-    let is_settled = ctx.has_current_report(&claim.node)
-        && ctx.check_usable(&claim.node).is_ok()
-        && !ctx.is_shutting_down(&claim.node)
-        && ctx.state.open_recovery().is_none();
-    if !is_settled || is_busy(mover) || is_busy(failing) || !ctx.is_wanted(slot) {
-        return Err(Busy);
-    }
-    if let Some(hold) = explain_held_move(ctx.state, &slot.service) {
-        return Err(if ctx.state.is_held(&failing.slot.service) { Busy } else { Lasting(hold.to_string()) });
-    }
-    let group = list_group(ctx, service);
-    group.iter().try_for_each(|member| check_may_leave(ctx, member, mover, cause))?;
-    let is_disk_lost = matches!(cause, Some(FaultCause::Disk(trouble)) if trouble.is_unwritable());
-    let kind = match is_disk_lost {
-        true => MoveKind::GiveUpLease,
-        false if group.len() > 1 || service.spec.state_dir.is_some() => MoveKind::Migrate,
-        false => MoveKind::Stop,
-    };
-    check_target(ctx, mover, cause, kind)?;
+/// Checks what this kind of move would do to data.
+fn check_data(ctx: &PlanContext<'_>, mover: PlacedInstance<'_>, kind: MoveKind) -> Result<(), MoveObstacle> {
     match kind {
-        MoveKind::Stop => {}
-        MoveKind::Migrate => check_migration(ctx, mover)?,
+        MoveKind::Stop => Ok(()),
+        MoveKind::Migrate => check_migration(ctx, mover),
         MoveKind::GiveUpLease => {
-            check_standbys(ctx, &group, &claim.node)?;
-            check_bystanders(ctx, mover)?;
+            check_standbys(ctx, &list_group(ctx, mover.service), &mover.claim.node)?;
+            check_bystanders(ctx, mover)
         }
     }
-    Ok(kind)
-}
-
-/// Checks that nothing in the file of a service ties it to the node.
-fn check_may_leave(
-    ctx: &PlanContext<'_>,
-    member: &ServiceRecord,
-    mover: PlacedInstance<'_>,
-    cause: Option<&FaultCause<'_>>,
-) -> Result<(), MoveObstacle> {
-    let PlacedInstance { slot, claim, .. } = mover;
-    let spec = &member.spec;
-    let name = &spec.name;
-    if spec.is_on_every_node() {
-        return Err(Busy);
-    }
-    if spec.has_primary() {
-        return Err(Lasting(format!(
-            "{name} has a primary, and its members move only on request: quorate migrate {slot}"
-        )));
-    }
-    if spec.extras.move_after == Some(MoveAfter::NEVER) {
-        return Err(Lasting(format!(
-            "{name} has restart.move_after: never; to move it: quorate migrate {slot}"
-        )));
-    }
-    let has_used_disk = matches!(spec.workload, Workload::Machine(_))
-        && ctx.reported_instance(slot, claim).is_none_or(quorate_model::observation::InstanceReport::has_run);
-    // Quorate cannot tell whether such a folder is shared. A file with an address or with the key says that it may move.
-    let is_meant_to_move = spec.extras.move_after.is_some() || matches!(cause, Some(FaultCause::Link(_)));
-    if (spec.writes_to_host_folder() || has_used_disk) && !is_meant_to_move {
-        return Err(Lasting(format!(
-            "what {name} has written to its host would stay behind; to move it anyway: quorate migrate {slot}, or set \
-             restart.move_after"
-        )));
-    }
-    Ok(())
-}
-
-/// Checks that another node can take the instance, and is worth a try.
-fn check_target(
-    ctx: &PlanContext<'_>,
-    mover: PlacedInstance<'_>,
-    cause: Option<&FaultCause<'_>>,
-    kind: MoveKind,
-) -> Result<(), MoveObstacle> {
-    let PlacedInstance { slot, service, claim } = mover;
-    let target = choose_node(ctx, &request_elsewhere(ctx, mover)).map_err(|refusals| {
-        let others = refusals.iter().filter(|(node, _)| *node != claim.node).take(3);
-        let reasons: Vec<String> = others.map(|(node, refusal)| format!("{node} ({refusal})")).collect();
-        // The only node of a cluster needs no such explanation.
-        if reasons.is_empty() {
-            Busy
-        } else {
-            Lasting(format!("no other node can take it: {}", reasons.join(", ")))
-        }
-    })?;
-    let unmet = explain_unmet(ctx, &service.spec, &target.node).map(|cause| cause.to_string());
-    if let Some(why) = unmet.or_else(|| explain_configured_address(ctx, &service.spec)) {
-        return Err(Lasting(format!("it could not start on another node either: {why}")));
-    }
-    // A node with any of the other faults is refused by placement, so those moves cannot go round in a circle.
-    let may_be_its_own_fault = match cause {
-        Some(FaultCause::FailedRuns(runs)) => !runs.has_worked,
-        Some(FaultCause::Disk(_)) | None => true,
-        Some(FaultCause::Link(_) | FaultCause::Executor(..)) => false,
-    };
-    let mut failed = ctx.list_failed_nodes(slot);
-    failed.remove(&claim.node);
-    let most = if kind == MoveKind::Stop { MAX_FAILED_NODES } else { MAX_FAILED_NODES_WITH_CARGO };
-    if may_be_its_own_fault
-        && kind != MoveKind::GiveUpLease
-        && (failed.contains(&target.node) || failed.len() >= most)
-    {
-        let names = Vec::from_iter(failed.iter().map(|node| node.as_str())).join(", ");
-        return Err(Lasting(format!(
-            "it has also failed on {names}, so the cause is probably not the node; see quorate logs {slot}, or try \
-             another node again: quorate migrate {slot}"
-        )));
-    }
-    Ok(())
 }
 
 fn check_migration(ctx: &PlanContext<'_>, mover: PlacedInstance<'_>) -> Result<(), MoveObstacle> {
@@ -433,7 +264,7 @@ fn check_bystanders(ctx: &PlanContext<'_>, mover: PlacedInstance<'_>) -> Result<
         if must_stay && ctx.is_healthy(slot, claim) {
             return Err(Lasting(format!(
                 "{node} would have to give up its lease, and {slot} still works there and could not follow; repair the \
-                 disk, or stop both: quorate fence {node}"
+                 disk, or stop both: quorate fence {node} --reason WHY"
             )));
         }
     }
@@ -467,55 +298,4 @@ fn begin_move(
         why
     };
     stop_claim(ctx, slot, claim, because);
-}
-
-/// True if the planner began this migration because of a fault. Its other migrations belong to a drain or a shutdown, name
-/// their target, or move only data.
-pub(super) fn is_fault_move(ctx: &PlanContext<'_>, operation: &Operation, record: &MigrationRecord) -> bool {
-    operation.is_automatic()
-        && record.parent.is_none()
-        && record.wanted_target.is_none()
-        && !record.moves_only_data()
-        && !ctx.is_shutting_down(&record.source)
-}
-
-/// True if the service and its companions work on the node again. A companion that was stopped for the move does not.
-pub(super) fn has_recovered(ctx: &PlanContext<'_>, service: &ServiceRecord, node: &NodeId) -> bool {
-    let works = |member: &ServiceRecord, slot: &SlotId| {
-        let claims = ctx.slot_claims(slot);
-        let is_fine = |claim: &Claim| {
-            let spec = member.spec_of(claim.version);
-            ctx.is_healthy(slot, claim)
-                && (!spec.holds_addresses() || explain_unfit_network(ctx, spec, node).is_none())
-        };
-        !claims.is_empty() && claims.iter().filter(|claim| claim.node == *node).all(is_fine)
-    };
-    let members = list_group(ctx, service).into_iter().filter(|member| !member.is_job());
-    members.into_iter().all(|member| {
-        ctx.state.replica_slots(member).all(|slot| !ctx.is_wanted(&slot) || works(member, &slot))
-    })
-}
-
-/// True unless migrations of this slot from this node have recently ended early too often.
-pub(super) fn may_release(ctx: &PlanContext<'_>, migration: &MigrationRecord) -> bool {
-    let now = ctx.state.events.last().map(|event| event.at).unwrap_or_default();
-    let has_ended_early = |operation: &&Operation| {
-        let (OperationKind::Migration(earlier), Some(end)) = (&operation.kind, &operation.ended) else {
-            return false;
-        };
-        (&earlier.slot, &earlier.source) == (&migration.slot, &migration.source)
-            && end.result != OperationResult::Done
-            && end.at.0.abs_diff(now.0) < FAILED_MOVES_SPAN.0
-    };
-    ctx.state.operations.values().filter(has_ended_early).count() < MAX_RELEASED_MOVES
-}
-
-/// The step that ends a migration whose cause is gone. Below its level, such a migration can only be marked as failed.
-pub(super) fn choose_release_step(ctx: &PlanContext<'_>, record: &MigrationRecord) -> OperationStep {
-    if ctx.state.level >= FeatureLevel::FAULT_MOVES {
-        return OperationStep::Finish;
-    }
-    OperationStep::Fail {
-        because: format!("it is not needed any more: {} can stay on {}", record.slot, record.source),
-    }
 }

@@ -19,7 +19,7 @@ use quorate_state::{
 use super::placement::{PlacementChoice, PlacementRequest, choose_node};
 use super::rollback;
 use crate::context::PlanContext;
-use crate::fault_moves::{choose_release_step, has_recovered, is_fault_move, may_release};
+use crate::fault_migrations::{choose_release_step, has_recovered, is_fault_move, may_release};
 use crate::holds::explain_held_move;
 use crate::relations::start_order::explain_unmet;
 use crate::relations::stop_order::stop_dependants;

@@ -43,10 +43,13 @@ pub(super) fn plan_node_changes(ctx: &mut PlanContext<'_>) {
 fn mark_lost_by_verdict(ctx: &mut PlanContext<'_>, node: &NodeId, record: &NodeRecord) -> bool {
     match ctx.verdicts.nodes.get(node) {
         Some(NodeVerdict::Lost { because }) => {
+            // The leader stops answering a node that cannot record a stop, which would otherwise read as plain silence.
+            let disk =
+                ctx.observed.disks.get(node).filter(|it| it.is_unwritable()).map(|it| it.describe(node));
             let command = Command::MarkLost {
                 node: node.clone(),
                 lease_epoch: record.lease_epoch,
-                because: because.clone(),
+                because: disk.into_iter().chain(because.iter().cloned()).collect(),
             };
             ctx.push_command(command);
             true

@@ -10,7 +10,7 @@ use quorate_state::{Claim, OperationKind, RolloutRecord, RolloutStage, ServiceRe
 
 use super::ended_runs::ReportedEnd;
 use crate::context::PlanContext;
-use crate::fault_moves::{PlacedInstance, can_go_elsewhere};
+use crate::move_obstacles::{PlacedInstance, can_go_elsewhere};
 use crate::placement::{PlacementRequest, choose_node};
 
 /// A version has failed after this many consecutive exits.

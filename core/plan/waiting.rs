@@ -112,7 +112,7 @@ fn explain_stuck_on_disk(
     (is_stopping && service.spec.state_dir.is_some()).then(|| {
         format!(
             "{slot} has not ended, and {}. If the process waits for that disk, it cannot be killed; repair the disk, or \
-             power the host off: quorate fence {node}",
+             power the host off: quorate fence {node} --reason WHY",
             trouble.describe(node)
         )
     })

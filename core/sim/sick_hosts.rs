@@ -79,7 +79,7 @@ mod tests {
     fn build_world(services: &[&str], sickness: Sickness, sick: usize, lasts_ms: u64) -> SimOptions {
         let mut script = Script::new(ClusterShape::default(), &[]);
         for (index, keys) in services.iter().enumerate() {
-            let text = format!("{{{keys}, health: {{tcp: 80}}, spec: {{command: [run]}}}}");
+            let text = format!("{{{keys}, health: {{tcp: {{port: 80}}}}, spec: {{command: [run]}}}}");
             let spec = Arc::new(parse_service(&text, &SpecDefaults::default()).unwrap());
             script = script.with_request(1_000 + index as u64 * 500, Command::Deploy { spec });
         }

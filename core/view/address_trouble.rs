@@ -6,8 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_model::address::{HostNetworks, MacAddress, NeighbourReport, WatchedAddress};
 use quorate_model::ids::{NodeId, ServiceName};
+use quorate_model::observation::ReceivedReport;
 
-use crate::context::ViewContext;
 use crate::wording::join_with_and;
 
 /// What the nodes that are heard report about addresses. It is gathered once for each view that shows an address.
@@ -21,9 +21,9 @@ pub(super) struct AddressReports {
 }
 
 impl AddressReports {
-    pub(super) fn gather(ctx: &ViewContext<'_>) -> Self {
+    pub(super) fn gather<'a>(heard: impl Iterator<Item = (&'a NodeId, &'a ReceivedReport)>) -> Self {
         let mut reports = Self::default();
-        for (node, received) in ctx.input.observed.nodes.iter().filter(|(node, _)| ctx.is_seen(node)) {
+        for (node, received) in heard {
             for network in HostNetworks::from_report(&received.report.executors).unwrap_or_default().0 {
                 reports.configured.entry(network.ip).or_default().push((node.clone(), network.interface));
             }

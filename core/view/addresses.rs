@@ -73,7 +73,11 @@ pub(super) fn add_addresses(ctx: &ViewContext<'_>, row: &mut ServiceView, instan
                 let token = instance.token.as_ref()?.parse().ok()?;
                 let watched = WatchedAddress { ip: address.ip, token, restart: instance.restarts };
                 ctx.address_reports
-                    .get_or_init(|| AddressReports::gather(ctx))
+                    .get_or_init(|| {
+                        AddressReports::gather(
+                            ctx.input.observed.nodes.iter().filter(|(node, _)| ctx.is_seen(node)),
+                        )
+                    })
                     .explain_trouble(watched, node, &held_by)
             })
         });

@@ -3,11 +3,9 @@
 use quorate_model::file_trials::FilesStage;
 use quorate_model::level::FeatureLevel;
 use quorate_model::observation::{CONFIG_NOTE, InstancePhase, InstanceReport};
-use quorate_state::{Claim, ServiceRecord};
+use quorate_state::{Claim, ServiceRecord, State};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-
-use crate::context::ViewContext;
 
 /// Newer files that an instance has not taken.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -18,13 +16,13 @@ pub struct FileUpdateView {
 }
 
 pub(super) fn find_file_update(
-    ctx: &ViewContext<'_>,
+    state: &State,
     service: &ServiceRecord,
     claim: &Claim,
     instance: &InstanceReport,
 ) -> Option<FileUpdateView> {
     let wanted = service.spec_of(claim.version).file_sources()?.digest();
-    let release = &ctx.state.nodes.get(&claim.node)?.facts.release;
+    let release = &state.nodes.get(&claim.node)?.facts.release;
     if instance.phase != InstancePhase::Running
         || FeatureLevel::of_release(release) < FeatureLevel::FAULT_MOVES
     {

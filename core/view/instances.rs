@@ -61,7 +61,7 @@ fn claim_view(
     };
     let mut row = match report {
         Some(report) => InstanceView {
-            file_update: crate::file_updates::find_file_update(ctx, service, claim, report),
+            file_update: crate::file_updates::find_file_update(ctx.state, service, claim, report),
             ..with_report(row, report)
         },
         None => row,

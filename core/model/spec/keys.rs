@@ -192,7 +192,7 @@ pub static SERVICE_KEYS: KeyTable = KeyTable { keys: &[
     key("restart", "mapping", "none", "restart: {policy: on_failure, backoff: 1s..60s}", "Whether and when an instance is restarted after it exits"),
     key("restart.policy", "always, on_failure or never", "`always`", "policy: on_failure", "When to restart an instance that has exited"),
     key("restart.backoff", "SHORTEST..LONGEST", "`1s..60s`", "backoff: 1s..60s", "Delay before a restart. It starts at the first value and doubles up to the second"),
-    key("restart.move_after", "number or never", "5, and sooner if a restart does not cure a failed health check", "move_after: 1", "The number of failures in a row after which an instance moves to another node. A stopped engine or a dead link counts as one failure every 2 seconds"),
+    key("restart.move_after", "number or never", "5", "move_after: 1", "The number of failures in a row after which an instance moves to another node. A stopped engine or a dead link counts as one failure every 2 seconds. Without this key, it also moves if one restart does not cure a failed health check"),
     key("update", "mapping", "none", "update: {canary: 1, healthy_for: 30s}", "How a new version is rolled out. By default, instances are replaced one at a time, each as soon as the previous one is healthy"),
     key("update.order", "stop_first or start_first", "`stop_first`", "order: start_first", "With start_first, a spare instance of the new version is healthy before an old instance stops. Not for exclusive services"),
     key("update.parallel", "number", "1", "parallel: 2", "Number of instances to replace at a time"),

@@ -250,6 +250,10 @@ fn check_every_node(state: &State, service: &ServiceRecord, hosts: &[SimHost]) -
         let Some(node) = state.nodes.get(&host.name).filter(|node| !node.witness && !node.cordoned) else {
             continue;
         };
+        if !spec.placement.constraints.iter().all(|rule| rule.is_met(host.name.as_str(), &node.facts.labels))
+        {
+            continue;
+        }
         let taken: u32 = host.processes.iter().map(|process| process.spec.resources.cpu.0).sum();
         let count = count_processes(host, &spec.name);
         if count > 1 || (count == 0 && taken + spec.resources.cpu.0 <= node.facts.capacity.cpu.0) {

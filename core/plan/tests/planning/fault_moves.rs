@@ -2,21 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use quorate_model::observation::Unavailable;
+use quorate_model::observation::{ExitKind, ExitReason, Health, Unavailable};
 use quorate_model::spec::ExecutorKind;
+use quorate_model::units::Millis;
 use quorate_state::command::Command;
 
+use crate::data::world_with;
 use crate::ended_runs::ends;
 use crate::world::World;
-
-const NODES: [&str; 3] = ["n1", "n2", "n3"];
-
-fn deployed(text: &str) -> World {
-    let mut world = World::of_this_release(&NODES);
-    world.deploy(text);
-    world.settle();
-    world
-}
 
 fn crash(world: &mut World, slot: &str, times: u32) {
     let node = world.at(slot);
@@ -34,11 +27,11 @@ fn assert_waits_with(world: &World, slot: &str, words: &str) {
 
 #[test]
 fn the_key_sets_how_many_failures_a_move_takes() {
-    let mut world = deployed("name: web\nrestart: {move_after: 1}\n");
+    let mut world = world_with("name: web\nrestart: {move_after: 1}\n");
     crash(&mut world, "web/0", 1);
     assert_eq!(world.at("web/0"), "n2");
 
-    let mut world = deployed("name: web\nrestart: {move_after: never}\n");
+    let mut world = world_with("name: web\nrestart: {move_after: never}\n");
     crash(&mut world, "web/0", 9);
     assert_eq!(world.at("web/0"), "n1");
     assert_waits_with(&world, "web/0", "quorate migrate web/0");
@@ -46,7 +39,7 @@ fn the_key_sets_how_many_failures_a_move_takes() {
 
 #[test]
 fn a_service_with_data_migrates_and_stays_once_it_has_failed_everywhere() {
-    let mut world = deployed("name: db\nstate: {dir: data}\n");
+    let mut world = world_with("name: db\nstate: {dir: data}\n");
     for next in ["n2", "n3", "n3"] {
         crash(&mut world, "db/0", 5);
         assert_eq!(world.at("db/0"), next);
@@ -57,7 +50,7 @@ fn a_service_with_data_migrates_and_stays_once_it_has_failed_everywhere() {
 
 #[test]
 fn a_stopped_engine_moves_only_what_does_not_run() {
-    let mut world = deployed("name: web\n");
+    let mut world = world_with("name: web\n");
     let stopped = Unavailable { why: "it is stopped".to_owned(), remedy: "start it".to_owned() };
     world.executor("n1", ExecutorKind::Process, Some(stopped));
     world.pass(20_000);
@@ -68,8 +61,19 @@ fn a_stopped_engine_moves_only_what_does_not_run() {
 }
 
 #[test]
+fn an_old_exit_moves_nothing_while_a_restarted_node_probes_its_instance() {
+    let mut world = world_with("name: web\nrestart: {move_after: 1}\nhealth: {tcp: {port: 80}}\n");
+    world.instance_on("n1", "web/0", |instance| {
+        instance.last_exit = Some(ExitReason { kind: ExitKind::Unhealthy, code: None, signal: None });
+        (instance.restarts, instance.health, instance.phase_age) = (1, Health::Starting, Millis(3_600_000));
+    });
+    world.settle();
+    assert_eq!(world.at("web/0"), "n1");
+}
+
+#[test]
 fn instances_that_reserve_nothing_spread_over_unequally_reserved_nodes() {
-    let mut world = deployed("name: big\nresources: {cpu: 0.5}\n");
+    let mut world = world_with("name: big\nresources: {cpu: 0.5}\n");
     for number in 0..29 {
         world.deploy(&format!("name: small{number}\nresources: {{cpu: 0, memory_mib: 0}}\n"));
     }
