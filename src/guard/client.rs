@@ -29,7 +29,7 @@ use tokio::net::UnixStream;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::handshake::{connect_guard, introduce_node, kill_other_version};
+use super::handshake::{connect_guard, introduce_node, kill_guard};
 use super::protocol::{
     DEADLINES_LIFTED, DeadlineHolders, GuardMessage, GuardReply, GuardRequest, NumberedRequest, Welcome,
     decode_body, encode_frame, take_frame_body,
@@ -391,7 +391,7 @@ impl GuardClientTask {
         match timeout(HELLO_TIMEOUT, introduce_node(&mut stream, &self.options.node)).await {
             Ok(Ok(Some(welcome))) => Ok((stream, welcome)),
             Ok(Ok(None)) => {
-                kill_other_version(&stream).await?;
+                kill_guard(&stream).await?;
                 bail!("a guard of another release was ended; what it held is taken over by the next")
             }
             Ok(Err(error)) => Err(error),
@@ -455,6 +455,7 @@ impl GuardClientTask {
         let mut buffer = Vec::new();
         let mut chunk = vec![0_u8; 64 * 1024];
         let mut files_counted_at = Instant::now();
+        let mut was_exhausted = false;
         let mut ping = aligned_interval(PING_INTERVAL);
         loop {
             let request = tokio::select! {
@@ -478,7 +479,16 @@ impl GuardClientTask {
                     // Measured from outside, because a guard without descriptors may be unable to say so.
                     if files_counted_at.elapsed() >= FILE_COUNT_INTERVAL {
                         files_counted_at = Instant::now();
-                        let shortage = OpenFiles::of_process(welcome.pid).and_then(OpenFiles::explain_guard_shortage);
+                        let files = OpenFiles::of_process(welcome.pid);
+                        // Without any descriptor, a guard can neither see an exit nor renew an address. It keeps a reserve,
+                        // so its limit was lowered or it leaks, and a new guard has neither problem.
+                        let is_exhausted = files.is_some_and(|files| files.used >= files.limit);
+                        if is_exhausted && was_exhausted {
+                            kill_guard(reader.as_ref()).await?;
+                            bail!("the guard could open no further file, and is replaced");
+                        }
+                        was_exhausted = is_exhausted;
+                        let shortage = files.and_then(OpenFiles::explain_guard_shortage);
                         self.status.send_if_modified(|it| std::mem::replace(&mut it.shortage, shortage.clone()) != shortage);
                     }
                     Some(GuardRequest::Ping)

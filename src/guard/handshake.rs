@@ -51,7 +51,7 @@ pub(super) async fn introduce_node(
 
 /// Kills the guard at the other end of the connection. This is as safe as a crash: the twin holds all deadlines until
 /// the node has started a new guard, which adopts the running instances.
-pub(super) async fn kill_other_version(stream: &UnixStream) -> anyhow::Result<()> {
+pub(super) async fn kill_guard(stream: &UnixStream) -> anyhow::Result<()> {
     let pid =
         stream.peer_cred()?.pid().and_then(Pid::from_raw).context("the guard's process is not known")?;
     let process = pidfd_open(pid, PidfdFlags::empty()).context("the guard cannot be ended")?;
@@ -59,7 +59,7 @@ pub(super) async fn kill_other_version(stream: &UnixStream) -> anyhow::Result<()
     let within = Timespec { tv_sec: REPLY_TIMEOUT.as_secs() as i64, tv_nsec: 0 };
     let wait = move || poll(&mut [PollFd::new(&process, PollFlags::IN)], Some(&within));
     match tokio::task::spawn_blocking(wait).await?? {
-        0 => bail!("the guard of another release does not end"),
+        0 => bail!("the guard does not end"),
         _ => Ok(()),
     }
 }

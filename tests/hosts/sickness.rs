@@ -1,5 +1,5 @@
 //! Breaks one thing on a host that stays alive, under four kinds of services. Each host has its own Docker, and every
-//! timing is the default. QUORATE_FAULTS sets the number of faults; the first five are one of each cause.
+//! timing is the default. QUORATE_FAULTS sets the number of faults, which take the five causes in turn.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -48,10 +48,11 @@ systemctl daemon-reload && systemctl start docker && tar -c . | docker import - 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Cause {
     Engine,
-    Check,
-    Link,
-    Descriptors,
     Disk,
+    Link,
+    Check,
+    /// The guard has too few to start anything.
+    Descriptors,
 }
 
 const CAUSES: [Cause; 5] = [Cause::Engine, Cause::Disk, Cause::Link, Cause::Check, Cause::Descriptors];
@@ -90,7 +91,7 @@ fn expect_outcome(cause: Cause, kind: Kind) -> Outcome {
         (Cause::Engine, Kind::Process | Kind::Standby)
         | (Cause::Link, Kind::Process | Kind::Container | Kind::Standby) => Outcome::Stays,
         // Its only data are on the disk that hangs.
-        (Cause::Disk, Kind::Group) => Outcome::Waits("disk"),
+        (Cause::Disk, Kind::Group) => Outcome::Waits("its disk hangs"),
         _ => Outcome::Moves,
     }
 }
@@ -200,7 +201,7 @@ impl Ward {
             Cause::Descriptors => {
                 let pid_of = |value: &Value| value.as_u64().filter(|pid| *pid > 1).unwrap().to_string();
                 let guard = pid_of(&self.fleet.list(at, "nodes").unwrap()[at]["guard_pid"]);
-                let limit = pick("$(ls /proc/$0/fd | wc -l)", "$(ulimit -Hn)");
+                let limit = pick("$(($(ls /proc/$0/fd | wc -l) + 4))", "$(ulimit -Hn)");
                 host.done(&["sh", "-c", &format!("prlimit --pid $0 --nofile={limit}:"), &guard]);
                 // What already runs needs no further descriptor, so each program has to crash.
                 for row in self.fleet.list(at, "instances").unwrap().iter().filter(|_| is_on) {
@@ -248,8 +249,7 @@ impl Drop for Ward {
 #[test]
 fn each_service_leaves_a_sick_host_or_says_why_it_waits() {
     let ward = Ward::deploy();
-    let first = setting("QUORATE_FIRST").unwrap_or(0) as usize;
-    for round in first..setting("QUORATE_FAULTS").unwrap_or(2) as usize {
+    for round in 0..setting("QUORATE_FAULTS").unwrap_or(2) as usize {
         let (cause, sick) = (CAUSES[round % CAUSES.len()], round % HOSTS);
         ward.gather_on(sick);
         let began = Instant::now();

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use quorate_rig::wait::await_some;
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
-use rustix::process::Signal;
+use rustix::process::{Resource, Rlimit, Signal, prlimit};
 use serde_json::json;
 
 use super::site::{ADDRESS, ADDRESS_V6, NGINX, Site, signal_all};
@@ -26,10 +26,12 @@ enum Fault {
     /// Pulls the cable of the address's segment. Heartbeats take the other segment.
     Unplug,
     DeleteAddress,
+    /// Leaves the guard without a descriptor with which to renew the address.
+    ExhaustGuard,
 }
 
 /// The first faults, which include every kind so that a short run covers them all.
-const FAULTS: [Fault; 9] = [
+const FAULTS: [Fault; 10] = [
     Fault::Move,
     Fault::Cut,
     Fault::KillAll,
@@ -39,6 +41,7 @@ const FAULTS: [Fault; 9] = [
     Fault::Reboot,
     Fault::Unplug,
     Fault::DeleteAddress,
+    Fault::ExhaustGuard,
 ];
 
 /// Injects a fault on the host with the address. The fault lasts until `outage` returns.
@@ -74,6 +77,18 @@ fn inflict(site: &mut Site, fault: Fault, holder: usize, outage: impl Fn(&Site))
             site.0.lab.plug(holder, 0, false);
             outage(site);
             site.0.lab.plug(holder, 0, true);
+        }
+        Fault::ExhaustGuard => {
+            let find_guard = || site.find_deadline_holders(holder)[1];
+            let guard = find_guard();
+            let is_open =
+                |number: &u64| std::fs::symlink_metadata(format!("/proc/{guard}/fd/{number}")).is_ok();
+            let first_free = Some((0..).take_while(is_open).count() as u64);
+            prlimit(Some(guard), Resource::Nofile, Rlimit { current: first_free, maximum: first_free })
+                .unwrap();
+            await_some("the guard is replaced", || {
+                (find_guard() != guard).then_some(()).ok_or_else(String::new)
+            });
         }
         Fault::DeleteAddress => drop(site.ip(holder, &format!("addr flush to {ADDRESS}"))),
     }
