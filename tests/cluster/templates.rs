@@ -80,4 +80,13 @@ fn a_file_follows_the_catalogue_and_a_bad_one_is_never_put_in_place() {
         let said = cluster.await_success("why reader");
         if said.contains("keeps its previous") { Err(said) } else { Ok(()) }
     });
+
+    // The label of another service now fails the check of every template that has worked.
+    put(&cluster, "", "{{ services.web.labels.team }}");
+    cluster.expect_text("restart reader --wait", "");
+    await_loaded("a%0Ab");
+    cluster.deploy(0, &WEB.replace(r"a\nb", "bad"));
+    cluster.await_text("why reader", "the new file fails its check");
+    std::fs::remove_file(folder.join("reader.0/loaded")).unwrap();
+    await_loaded("a%0Ab");
 }

@@ -298,6 +298,10 @@ async fn forget_deleted_services(context: &NodeContext, known: &mut Option<u64>)
     // An agent's State lacks a service also while that only has no instance here.
     let is_current = context.leases.current().is_some_and(|lease| state.revision >= lease.revision);
     if is_current && known.replace(state.services.hash()) != Some(state.services.hash()) {
+        let is_current = |slot: &SlotId, digest| {
+            state.services.get(&slot.service).is_some_and(|it| it.spec.run_digest() == digest)
+        };
+        lock(&context.assets.last_files).retain(|(slot, digest, _), _| is_current(slot, *digest));
         let layout = context.local_work.layout.clone();
         let remove = move || {
             remove_histories(&layout, |slot| {

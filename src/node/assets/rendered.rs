@@ -10,6 +10,7 @@ use quorate_assets::file_histories::{read_history, write_history};
 use quorate_assets::instance_files::InstanceFiles;
 use quorate_assets::template::MAX_RENDERED_BYTES;
 use quorate_executors::run_as_instance;
+use quorate_host::lock::lock;
 use quorate_host::ports::RunId;
 use quorate_host::subprocess::{ProgramCall, ProgramError, run_program};
 use quorate_host::system::boot_now;
@@ -24,6 +25,7 @@ use super::instances::{find_instance, load_config, open_files, send_signal};
 use super::template_values::TemplateValues;
 use super::with_store;
 use crate::context::NodeContext;
+use crate::context::node_assets::FileKey;
 
 /// The limit for rendering a file, and for checking it.
 const STEP_TIMEOUT: Duration = Duration::from_secs(10);
@@ -74,6 +76,11 @@ pub(super) async fn place_first(
             Err(_) => {}
         }
     }
+    // No template works with today's catalogue, as when another service has a bad label. Old endpoints beat no proxy.
+    if history.loaded.is_some() && writer.restore_last_files().await.is_ok() {
+        writer.write_history(history).await;
+        return Ok(());
+    }
     outcome
 }
 
@@ -115,6 +122,24 @@ impl FileWriter<'_> {
             }
         }
         Ok(())
+    }
+
+    async fn restore_last_files(&self) -> anyhow::Result<()> {
+        for (at, config) in
+            self.spec.extras.assets.configs.iter().enumerate().filter(|(_, it)| !it.is_plain())
+        {
+            let last = lock(&self.context.assets.last_files).get(&self.key_of(at)).cloned();
+            let (text, path) = last.zip(config.path.clone()).context("no earlier file is known")?;
+            self.with_files(move |files| {
+                files.write_config(at, &path, &text).and_then(|()| files.note_delivered(at, Some(&text)))
+            })
+            .await?;
+        }
+        Ok(())
+    }
+
+    fn key_of(&self, at: usize) -> FileKey {
+        (self.start.id.slot.clone(), self.spec.run_digest(), at)
     }
 
     pub(super) async fn read_history(&self) -> FileHistory {
@@ -182,12 +207,14 @@ impl FileWriter<'_> {
         }
         let text: Arc<[u8]> = text.into();
         let own = text.clone();
-        if self.with_files(move |files| Ok(files.is_delivered(at, &own))).await? {
-            return Ok(None);
-        }
-        if !config.check.is_empty() {
+        let is_delivered = self.with_files(move |files| Ok(files.is_delivered(at, &own))).await?;
+        if !is_delivered && !config.check.is_empty() {
             let checked = self.check_text(at, &config.check, path.clone(), text.clone()).await;
             checked.map_err(|why| self.hide_secret(config, why)).context("the new file fails its check")?;
+        }
+        lock(&self.context.assets.last_files).insert(self.key_of(at), text.clone());
+        if is_delivered {
+            return Ok(None);
         }
         self.with_files(move |files| {
             files.note_delivered(at, None)?;

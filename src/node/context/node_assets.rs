@@ -2,14 +2,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
-use std::sync::Mutex;
 use std::sync::atomic::AtomicU64;
+use std::sync::{Arc, Mutex};
 
 use quorate_assets::chunk_store::ChunkStore;
 use quorate_host::layout::{DataLayout, parse_slot_dir_name};
 use quorate_model::asset::Digest;
 use quorate_model::ids::SlotId;
 use tokio::sync::Notify;
+
+/// A slot, the run digest of its spec, and the index of one of its configurations.
+pub(crate) type FileKey = (SlotId, u64, usize);
 
 /// This node's chunk store, and the state shared by the tasks that fetch chunks and place files for instances.
 pub(crate) struct NodeAssets {
@@ -23,6 +26,8 @@ pub(crate) struct NodeAssets {
     /// The slots whose files are being worked on.
     pub(crate) busy_slots: Mutex<BTreeSet<SlotId>>,
     pub(crate) slots_with_files: Mutex<BTreeSet<SlotId>>,
+    /// The last text of each rendered file that passed its check. It may hold secrets, and is never stored.
+    pub(crate) last_files: Mutex<BTreeMap<FileKey, Arc<[u8]>>>,
 }
 
 impl NodeAssets {
@@ -36,6 +41,7 @@ impl NodeAssets {
             fetch_turn: tokio::sync::Mutex::default(),
             found_damage: Notify::new(),
             busy_slots: Mutex::default(),
+            last_files: Mutex::default(),
             slots_with_files: Mutex::new(
                 unpacked.filter_map(|entry| parse_slot_dir_name(entry.file_name().to_str()?)).collect(),
             ),
