@@ -75,8 +75,11 @@ fn handle_fault<'a>(
     match (way, if is_cheap { DUE } else { fault.time }) {
         (Ok(kind), DUE) => begin_move(ctx, failing, mover, &fault.cause, kind),
         (Ok(_), MoveTime::After(left)) => {
+            let is_restart = matches!(fault.cause, FaultCause::FailedRuns(_));
+            let advice =
+                if is_restart { " (set health.start_period to give a restart more time)" } else { "" };
             let detail = format!(
-                "{}; it will move{with} to another node unless it recovers first",
+                "{}; it will move{with} to another node unless it recovers first{advice}",
                 fault.cause.describe(node)
             );
             ctx.report_waiting(subject(), WaitCause::Other { detail }, Some(left));

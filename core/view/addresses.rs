@@ -67,9 +67,11 @@ pub(super) fn add_addresses(ctx: &ViewContext<'_>, row: &mut ServiceView, instan
                 Ok(network) => (!network.is_up).then(|| format!("{} has no link", network.interface)),
                 Err(why) => Some(why),
             };
-            let notes = [ATTACH_NOTE, REMOVAL_NOTE].map(|note| format!("{note}{} ", address.ip));
-            let is_its_note = |line: &&String| notes.iter().any(|note| line.starts_with(note));
-            link_trouble.or_else(|| instance.unenforced.iter().find(is_its_note).cloned()).or_else(|| {
+            let find_note = |note: &str| {
+                let beginning = format!("{note}{} ", address.ip);
+                instance.unenforced.iter().find(|line| line.starts_with(&beginning)).cloned()
+            };
+            let present = link_trouble.or_else(|| find_note(ATTACH_NOTE)).or_else(|| {
                 let token = instance.token.as_ref()?.parse().ok()?;
                 let watched = WatchedAddress { ip: address.ip, token, restart: instance.restarts };
                 ctx.address_reports
@@ -79,7 +81,9 @@ pub(super) fn add_addresses(ctx: &ViewContext<'_>, row: &mut ServiceView, instan
                         )
                     })
                     .explain_trouble(watched, node, &held_by)
-            })
+            });
+            // Removals are reported for a while after the last one, and must not hide an outage.
+            present.or_else(|| find_note(REMOVAL_NOTE))
         });
         row.addresses.push(AddressView {
             ip: address.ip.to_string(),

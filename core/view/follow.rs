@@ -139,7 +139,8 @@ impl ServiceFollower {
         });
         let remedy =
             format!("`quorate logs {}` and `quorate why {}` show details", instance.slot, service.name);
-        why.map(|why| failure(format!("{} does not run: {why}", service.name), remedy))
+        let part = if service.replicas.healthy > 0 { "an instance of " } else { "" };
+        why.map(|why| failure(format!("{part}{} does not run: {why}", service.name), remedy))
     }
 
     /// Returns how many runs of an instance have ended since the previous view.

@@ -41,7 +41,7 @@ pub struct DeleteArgs {
     #[arg(long)]
     pub(super) purge: bool,
     /// Do not ask for confirmation before erasing data
-    #[arg(long, requires = "purge")]
+    #[arg(long)]
     yes: bool,
     #[command(flatten)]
     wait: WaitArgs,
