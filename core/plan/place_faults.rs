@@ -182,16 +182,23 @@ fn find_failed_runs<'a>(
     let has_worked = last.was_long(spec);
     let time = if count >= move_after.and_then(MoveAfter::failures).or(MoveAfter::DEFAULT.failures())? {
         if move_after == Some(MoveAfter::NEVER) { MoveTime::Never } else { DUE }
+    } else if move_after.is_none() && count > 1 && is_failed_check(&last) {
+        // The restart has not helped. With a short start period, it fails before its patience is over.
+        DUE
     } else {
         MoveTime::After(time_restart(spec, instance, &last).filter(|_| move_after.is_none())?)
     };
     Some(PlaceFault { cause: FaultCause::FailedRuns(FailedRuns { last, count, has_worked }), time })
 }
 
+fn is_failed_check(last: &ReportedEnd) -> bool {
+    matches!(&last.end, RunEnd::Exited(reason) if reason.kind == ExitKind::Unhealthy)
+}
+
 /// The time that is left for a restart after a failed health check to pass that check. Waiting for more failures would take
 /// a whole start period for each.
 fn time_restart(spec: &ServiceSpec, instance: &InstanceReport, last: &ReportedEnd) -> Option<Millis> {
-    let is_restart = matches!(&last.end, RunEnd::Exited(reason) if reason.kind == ExitKind::Unhealthy)
+    let is_restart = is_failed_check(last)
         && instance.phase == InstancePhase::Running
         && instance.health == Health::Starting;
     let named = spec.health.as_ref().and_then(|check| check.start_period);

@@ -72,14 +72,19 @@ mod tests {
     const RESTS: &str = "what_is_broken_everywhere_comes_to_rest";
     const ALONE: &[&str] = &["name: app, address: 10.0.0.50"];
     const WITH_DATA: &[&str] = &["name: app, address: 10.0.0.50, state: {dir: data}"];
-    const GROUP: &[&str] =
-        &["name: db, state: {dir: data}", "name: app, address: 10.0.0.50, state: {dir: data}, with: db"];
+    const GROUP: &[&str] = &[
+        "name: db, state: {dir: data}",
+        "name: app, address: 10.0.0.50, state: {dir: data}, placement: {with: db}",
+    ];
 
     /// These services begin on the first host, and then the first `sick` hosts fall sick for good.
     fn build_world(services: &[&str], sickness: Sickness, sick: usize, lasts_ms: u64) -> SimOptions {
         let mut script = Script::new(ClusterShape::default(), &[]);
+        // Where every host is sick, each start has to outlast its start period.
+        let patience = if sick > 1 { ", start_period: 2s" } else { "" };
         for (index, keys) in services.iter().enumerate() {
-            let text = format!("{{{keys}, health: {{tcp: {{port: 80}}}}, spec: {{command: [run]}}}}");
+            let text =
+                format!("{{{keys}, health: {{tcp: {{port: 80}}{patience}}}, spec: {{command: [run]}}}}");
             let spec = Arc::new(parse_service(&text, &SpecDefaults::default()).unwrap());
             script = script.with_request(1_000 + index as u64 * 500, Command::Deploy { spec });
         }
@@ -104,12 +109,13 @@ mod tests {
     #[test]
     fn a_service_that_fails_everywhere_tries_each_host_once() {
         for (services, migrations) in [(ALONE, 0), (WITH_DATA, 2)] {
-            let world = build_world(services, Sickness::Check, 3, 300_000);
+            let world = build_world(services, Sickness::Check, 3, 120_000);
             let world = SimOptions { heal_ms: 120_000, ..world };
             let outcome = run(1, &world);
             assert_eq!(outcome.violations, []);
             assert_eq!(outcome.counts[&CoverageEvent::Grants], 3);
-            assert_eq!(outcome.counts.get(&CoverageEvent::Migrations).copied().unwrap_or(0), migrations);
+            let ends = [CoverageEvent::MigrationsDone, CoverageEvent::MigrationsRolledBack];
+            assert_eq!(ends.iter().filter_map(|end| outcome.counts.get(end)).sum::<u64>(), migrations);
             let planted_bugs = PlantedBugs::with_bug(BugKind::ForgetFailedNodes).judged_only_by(RESTS);
             finds_in(&SimOptions { planted_bugs, ..world }, 1, &[RESTS]);
         }
