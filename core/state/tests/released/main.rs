@@ -43,7 +43,7 @@ macro_rules! recording_in {
     };
 }
 
-static RELEASES: [Release; 8] = [
+static RELEASES: [Release; 9] = [
     Release { name: "0.1", level: FeatureLevel(3), commands: 29, steps: 12, files: recording_in!(".") },
     Release {
         name: "0.2",
@@ -81,6 +81,13 @@ static RELEASES: [Release; 8] = [
         commands: 59,
         steps: 16,
         files: recording_in!("0.8"),
+    },
+    Release {
+        name: "0.9",
+        level: FeatureLevel::SHUTDOWNS,
+        commands: 60,
+        steps: 16,
+        files: recording_in!("0.9"),
     },
 ];
 
