@@ -56,12 +56,21 @@ pub struct ServiceFollower {
     failures: BTreeMap<String, u32>,
     /// The services that have had a failed run.
     failed: BTreeSet<String>,
+    /// The slots whose instance had yet to take new files when it last ran.
+    updating: BTreeSet<String>,
 }
 
 impl ServiceFollower {
     /// Follows these services after a change at this revision.
     pub fn new(services: Vec<String>, since: Revision) -> Self {
-        Self { services, since, counted: BTreeMap::new(), failures: BTreeMap::new(), failed: BTreeSet::new() }
+        Self {
+            services,
+            since,
+            counted: BTreeMap::new(),
+            failures: BTreeMap::new(),
+            failed: BTreeSet::new(),
+            updating: BTreeSet::new(),
+        }
     }
 
     /// Processes a newer view. Returns the runs that failed since the previous view, and the overall progress.
@@ -116,6 +125,11 @@ impl ServiceFollower {
     ) -> Option<ServiceProgress> {
         if is_healthy(instance) {
             self.failures.remove(&instance.slot);
+            self.updating.remove(&instance.slot);
+        }
+        // A run that was granted before the change got its files by a reload, and not at its start.
+        if instance.file_update.is_some() && is_healthy(instance) && !self.is_new(instance) {
+            self.updating.insert(instance.slot.clone());
         }
         let failures = self.count_new_ends(instance);
         let run = FailedRun::find(service, instance).filter(|_| failures > 0)?;
@@ -139,6 +153,11 @@ impl ServiceFollower {
         });
         let remedy =
             format!("`quorate logs {}` and `quorate why {}` show details", instance.slot, service.name);
+        // A proxy may stop listening while it tries to load a file, and is then ended by its health check.
+        if self.updating.contains(&instance.slot) {
+            return why
+                .map(|why| failure(format!("{} did not load its new files: {why}", service.name), remedy));
+        }
         let part = if service.replicas.healthy > 0 { "an instance of " } else { "" };
         why.map(|why| failure(format!("{part}{} does not run: {why}", service.name), remedy))
     }
