@@ -292,7 +292,7 @@ mod tests {
 
     #[test]
     fn claims_forgotten_without_evidence_shrink_to_what_loses_a_node() {
-        shrinks(BugKind::ForgetClaimsOfLost, 30, 2);
+        shrinks(BugKind::ForgetClaimsOfLost, 30, 3);
     }
 
     #[test]

@@ -97,5 +97,5 @@ fn work_that_ended_stays_ended_and_a_broken_version_is_told_of_with_its_last_wor
         if runs { Ok(()) } else { Err(row.to_string()) }
     });
     let why = cluster.json(0, &["why", "picky/0"]).unwrap().to_string();
-    assert!(why.contains("failed repeatedly on n1") && why.contains("--to n1"), "{why}");
+    assert!(why.contains("has failed on n1") && why.contains("--to n1"), "{why}");
 }

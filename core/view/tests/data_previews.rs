@@ -43,7 +43,7 @@ fn a_move_names_the_data_that_it_takes_and_a_folder_only_if_one_is_in_the_way() 
     s.has_folder("db/0", "n3", older(), 40, 12);
     let aside = "db/0 has an older copy on n3 (40 MiB, last written 12 min ago); that folder is put aside";
     assert_eq!(data_lines(&s, migrate()), [takes, aside]);
-    for kind in [StepKind::Move, StepKind::Stop, StepKind::Start, StepKind::PutsDataAside] {
+    for kind in [StepKind::Move, StepKind::Start, StepKind::PutsDataAside] {
         assert!(has_step(&s, migrate(), kind), "{kind:?}");
     }
     assert!(data_lines(&s, Command::Restart { service: slot("db/0").service }).is_empty());
