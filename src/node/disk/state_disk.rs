@@ -14,7 +14,7 @@ use quorate_model::disk::{DiskCondition, DiskTrouble};
 use quorate_model::level::FeatureLevel;
 
 use crate::context::NodeContext;
-use crate::disk::watch::{await_check, describe_hang, has_failing_instance};
+use crate::disk::watch::{HANG_INTERVALS, await_check, describe_hang, has_failing_instance};
 use quorate_host::disk_check::{measure_disk, touch_disk};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -50,9 +50,15 @@ pub(crate) async fn watch_state_disk(context: Arc<NodeContext>) {
             };
             *lock(&context.disks.of_state) = trouble.filter(is_readable);
         };
-        let hang =
-            || publish(disk.as_deref().map(|folder| describe_hang(DiskCondition::NoStateDisk, folder)));
-        let Ok((failure, trouble, root)) = await_check(tokio::task::spawn_blocking(check), hang).await else {
+        let hang = || {
+            publish(
+                disk.as_deref()
+                    .map(|folder| describe_hang(DiskCondition::NoStateDisk, folder, HANG_INTERVALS)),
+            )
+        };
+        let Ok((failure, trouble, root)) =
+            await_check(tokio::task::spawn_blocking(check), HANG_INTERVALS, hang).await
+        else {
             return;
         };
         disk = root;

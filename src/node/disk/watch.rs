@@ -20,7 +20,9 @@ use quorate_host::disk_check::DiskCheck;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// A disk hangs if a check takes this many intervals. Counting intervals ignores a pause of the whole process.
-const HANG_INTERVALS: u32 = 10;
+pub(super) const HANG_INTERVALS: u32 = 10;
+/// The same while an instance fails. Its failed probes have already taken some seconds, and it has yet to fail over.
+const URGENT_HANG_INTERVALS: u32 = 7;
 /// A node runs for at least this long before it restarts, so that a lasting fault does not cause a busy loop.
 const MIN_UPTIME: Millis = Millis(3_000);
 
@@ -33,16 +35,22 @@ pub(crate) async fn watch_disk(context: Arc<NodeContext>) {
         let is_stopped = raft_error.is_some();
         let may_restart = is_stopped && boot_now().duration_since(context.this.started_at) >= MIN_UPTIME;
         let may_use_reserve = may_restart && is_restart_urgent(&context);
-        let must_test = is_stopped || has_failing_instance(&context);
+        let is_urgent = has_failing_instance(&context);
+        let must_test = is_stopped || is_urgent;
+        let patience = if is_urgent { URGENT_HANG_INTERVALS } else { HANG_INTERVALS };
         let running = tokio::task::spawn_blocking(move || {
             let trouble = check.run(must_test);
             let can_start = trouble.as_ref().is_none_or(|trouble| !trouble.is_serious())
                 || may_use_reserve && check.has_reserve() && check.make_room_to_start().is_ok();
             (check, trouble, can_start)
         });
-        let hang =
-            || publish(&context, Some(describe_hang(DiskCondition::Unwritable, &context.options.data_dir)));
-        let done = await_check(running, hang).await;
+        let hang = || {
+            publish(
+                &context,
+                Some(describe_hang(DiskCondition::Unwritable, &context.options.data_dir, patience)),
+            )
+        };
+        let done = await_check(running, patience, hang).await;
         let Ok((returned, trouble, can_start)) = done else { return };
         check = returned;
         // A problem of the log's disk comes first, unless it is only a warning.
@@ -62,6 +70,7 @@ pub(crate) async fn watch_disk(context: Arc<NodeContext>) {
 /// Waits for a check of a disk, and calls `report_hang` once if it takes too long.
 pub(super) async fn await_check<T>(
     mut running: JoinHandle<T>,
+    patience: u32,
     report_hang: impl Fn(),
 ) -> Result<T, JoinError> {
     let mut waited = 0;
@@ -70,7 +79,7 @@ pub(super) async fn await_check<T>(
             return done;
         }
         waited += 1;
-        if waited == HANG_INTERVALS {
+        if waited == patience {
             report_hang();
         }
     }
@@ -107,11 +116,11 @@ fn publish(context: &NodeContext, trouble: Option<DiskTrouble>) {
     context.wakeups.activity.notify_one();
 }
 
-pub(super) fn describe_hang(condition: DiskCondition, folder: &Path) -> DiskTrouble {
+pub(super) fn describe_hang(condition: DiskCondition, folder: &Path, seconds: u32) -> DiskTrouble {
     DiskTrouble {
         condition,
         cause: format!(
-            "its disk hangs (a write in {} has not returned for more than {HANG_INTERVALS} s)",
+            "its disk hangs (a write in {} has not returned for more than {seconds} s)",
             folder.display()
         ),
         remedy: "check the kernel's log, then repair or unfreeze that disk".to_owned(),
