@@ -181,7 +181,9 @@ impl Ward {
             }
             let is_there = |row: &Value| row["node"] == host.name && row["health"] == "healthy";
             let services = self.fleet.list(at, "services")?;
-            let is_calm = services.iter().all(|it| it["verdict"]["word"] == "healthy");
+            // After a start from its standby copy, `ledger` keeps a warning until an operator accepts the loss.
+            let is_calm =
+                services.iter().all(|it| it["verdict"]["word"] == "healthy" || it["name"] == "ledger");
             let has_copy =
                 self.fleet.json(at, &["state", "ledger/0"])?.to_string().contains("\"within_max_loss\":true");
             (rows.iter().all(is_there) && is_calm && has_copy)
