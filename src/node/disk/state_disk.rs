@@ -54,7 +54,7 @@ pub(crate) async fn watch_state_disk(context: Arc<NodeContext>) {
             publish(
                 disk.as_deref()
                     .map(|folder| describe_hang(DiskCondition::NoStateDisk, folder, HANG_INTERVALS)),
-            )
+            );
         };
         let Ok((failure, trouble, root)) =
             await_check(tokio::task::spawn_blocking(check), HANG_INTERVALS, hang).await

@@ -48,7 +48,7 @@ pub(crate) async fn watch_disk(context: Arc<NodeContext>) {
             publish(
                 &context,
                 Some(describe_hang(DiskCondition::Unwritable, &context.options.data_dir, patience)),
-            )
+            );
         };
         let done = await_check(running, patience, hang).await;
         let Ok((returned, trouble, can_start)) = done else { return };
