@@ -5,5 +5,6 @@ mod artifact_copy;
 pub mod chunk_store;
 pub mod file_histories;
 pub mod instance_files;
+pub mod reloads;
 pub mod sealing;
 pub mod template;

@@ -5,19 +5,20 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_assets::reloads::{RELOAD_TIMEOUT, WatchedReload, count_handled_signals, judge_reload};
 use quorate_host::ports::RunId;
-use quorate_host::reload::{ProxyWorkers, handles_signal};
+use quorate_host::reload::ProxyWorkers;
 use quorate_host::system::boot_now;
 use quorate_model::effect::StartInstance;
 use quorate_model::file_trials::{FileHistory, FileSources, FileTrial, FilesReport, FilesStage};
 use quorate_model::ids::{SlotId, Version};
 use quorate_model::observation::{CONFIG_NOTE, InstancePhase, InstanceReport};
-use quorate_model::spec::{ConfigUse, OnChange, ServiceSpec};
+use quorate_model::spec::{ConfigUse, ServiceSpec};
 use quorate_state::FileTurn;
 use tokio::time::{Instant, sleep};
 use tokio_util::task::AbortOnDropHandle;
 
-use super::instances::{SlotTurn, can_take_signal};
+use super::instances::{SlotTurn, can_take_signal, send_signal};
 use super::rendered::{FileWriter, find_run, find_running};
 use super::template_values::TemplateValues;
 use crate::context::NodeContext;
@@ -25,10 +26,6 @@ use crate::context::NodeContext;
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The pause after a file has changed, in which the program can finish its reload.
 const RELOAD_PAUSE: Duration = Duration::from_millis(800);
-/// The longest wait for a program to handle its reload signal again, or to be healthy again.
-const RELOAD_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long a proxy that handles signals again may still take to start new workers.
-const WORKER_TIMEOUT: Duration = Duration::from_secs(8);
 const RETRY_DELAY: Duration = Duration::from_secs(10);
 /// How long files wait for a catalogue without stale listings. A node that has just restarted knows less than the file.
 const CATALOGUE_PATIENCE: Duration = Duration::from_secs(10);
@@ -74,15 +71,6 @@ fn find_wanted_files(context: &NodeContext, run: &RunId) -> Option<WantedFiles> 
         state.slots.get(&run.instance.slot)?.claims.iter().find(|claim| claim.token == run.instance.token)?;
     let spec = state.services.get(&run.instance.slot.service)?.spec_of(claim.version).clone();
     Some(WantedFiles { sources: spec.file_sources()?, version: claim.version, spec })
-}
-
-/// A reload that is being watched.
-struct WatchedReload {
-    began: Instant,
-    /// The sources that were in place before.
-    previous: FileSources,
-    was_healthy: bool,
-    workers: Option<ProxyWorkers>,
 }
 
 struct FileFollower {
@@ -181,8 +169,25 @@ impl FileFollower {
         if self.current != wanted.sources && self.is_own_turn(wanted) {
             self.begin_trial(instance, wanted).await;
         } else if self.due.is_some_and(|due| Instant::now() >= due) {
-            self.trouble = self.write_files(instance, wanted, &self.current).await.1;
+            let workers = instance.pid.and_then(ProxyWorkers::list);
+            let (signals, trouble) = self.write_files(instance, wanted, &self.current).await;
+            self.repeat_lost_signal(workers, &signals.unwrap_or_default()).await;
+            self.trouble = trouble;
             self.due = self.trouble.as_ref().map(|_| Instant::now() + RETRY_DELAY);
+        }
+    }
+
+    /// HAProxy drops a signal that arrives while it starts, although it already listens. Only a new worker proves a reload.
+    async fn repeat_lost_signal(&self, mut before: Option<ProxyWorkers>, sent: &BTreeSet<i32>) {
+        for _ in 0..3 {
+            let Some(instance) = find_running(&self.context, &self.run) else { return };
+            let Some(now) = instance.pid.and_then(ProxyWorkers::list) else { return };
+            let has_reloaded = before.as_ref().is_some_and(ProxyWorkers::has_new_worker);
+            if has_reloaded || !sent.contains(&now.signal) || send_signal(&instance, now.signal).is_err() {
+                return;
+            }
+            before = Some(now);
+            sleep(RELOAD_PAUSE * 2).await;
         }
     }
 
@@ -222,7 +227,7 @@ impl FileFollower {
                 let workers =
                     workers.filter(|proxy| signals.is_some_and(|sent| sent.contains(&proxy.signal)));
                 self.reload = Some(WatchedReload {
-                    began: Instant::now(),
+                    began: std::time::Instant::now(),
                     previous,
                     was_healthy: instance.is_healthy(),
                     workers,
@@ -306,37 +311,4 @@ impl FileFollower {
         let report = FilesReport { sources: wanted.sources.digest(), version: wanted.version, stage };
         instances.set_file_notes(&self.run, trouble.into_iter().chain([report.to_note()]).collect());
     }
-}
-
-/// Whether the program has taken the new files; `None` while it is too early to tell.
-fn judge_reload(
-    reload: &WatchedReload,
-    instance: &InstanceReport,
-    spec: &ServiceSpec,
-) -> Option<Result<(), String>> {
-    let waited = reload.began.elapsed();
-    if waited < Duration::from_millis(spec.file_trial_time().0) {
-        return None;
-    }
-    let logs = || format!("see quorate logs {}", instance.id.slot);
-    if reload.was_healthy && !instance.is_healthy() {
-        return (waited >= RELOAD_TIMEOUT)
-            .then(|| Err(format!("it was not healthy with the new one; {}", logs())));
-    }
-    match reload.workers.as_ref().filter(|workers| !workers.has_new_worker()) {
-        Some(ProxyWorkers { program, .. }) => {
-            (waited >= WORKER_TIMEOUT).then(|| Err(format!("{program} did not load the new one; {}", logs())))
-        }
-        None => Some(Ok(())),
-    }
-}
-
-fn find_signal(config: &ConfigUse) -> Option<i32> {
-    if let OnChange::Rewrite(signal) = config.on_change { signal } else { None }
-}
-
-/// Counts the configurations whose signal the main process would handle now.
-fn count_handled_signals(instance: &InstanceReport, spec: &ServiceSpec) -> usize {
-    let signals = spec.extras.assets.configs.iter().filter_map(find_signal);
-    signals.filter(|signal| instance.pid.is_some_and(|pid| handles_signal(pid, *signal))).count()
 }
