@@ -16,7 +16,9 @@ pub use key_table::{KeyDoc, KeyTable};
 pub(crate) use key_table::{key, names_under};
 pub use nearest::nearest_word;
 use serde::{Deserialize, Serialize};
-pub use tree::{DocumentNode, DocumentValue, MapEntry, TextPosition, parse_documents};
+pub use tree::{
+    DocumentNode, DocumentValue, MapEntry, TextPosition, parse_documents, parse_tagged_documents,
+};
 
 pub use crate::document::fields::{ErrorCollector, Field, Fields, TextPair};
 pub(crate) use crate::document::yaml_writer::{

@@ -21,7 +21,7 @@ const MAX_VALUES: usize = 50_000;
 /// The maximum total size of all values, after expanding aliases.
 const MAX_EXPANDED_BYTES: usize = 4 * MAX_DOCUMENT_BYTES;
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct TextPosition {
     /// From 1.
     pub line: u32,
@@ -116,9 +116,19 @@ struct PendingKey {
 /// Parses the documents of a text, separated by `---`. Errors are recorded in `errors`. After a syntax error, the
 /// documents that were complete before it are returned.
 pub fn parse_documents(text: &str, errors: &ErrorCollector) -> Vec<DocumentNode> {
+    parse_tagged_documents(text, &[], errors).0
+}
+
+/// Like [`parse_documents`], but the value of a key may have one of these tags, such as `!reset`. Also returns the tag
+/// of each such key, by the key's position.
+pub fn parse_tagged_documents(
+    text: &str,
+    tags: &'static [&'static str],
+    errors: &ErrorCollector,
+) -> (Vec<DocumentNode>, BTreeMap<TextPosition, &'static str>) {
     if text.len() > MAX_DOCUMENT_BYTES {
         errors.push(too_long_error(text.len()));
-        return Vec::new();
+        return (Vec::new(), BTreeMap::new());
     }
     let mut options = Options::default();
     options.set_emit_comments(false);
@@ -127,7 +137,7 @@ pub fn parse_documents(text: &str, errors: &ErrorCollector) -> Vec<DocumentNode>
     let text = &*clean;
     let has_aliases = text.contains('*');
     options.emit_anchor_events = has_aliases;
-    let mut builder = TreeBuilder::new(errors, has_aliases);
+    let mut builder = TreeBuilder::new(errors, has_aliases, tags);
     for next in Parser::new_from_str_with_options(text, options) {
         let done = match next {
             Ok((event, span)) => builder.apply_event(event, &span),
@@ -143,7 +153,7 @@ pub fn parse_documents(text: &str, errors: &ErrorCollector) -> Vec<DocumentNode>
             break;
         }
     }
-    builder.documents
+    (builder.documents, builder.tagged_keys)
 }
 
 const QUOTE_REMEDY: &str = "YAML reserves * and @ at the start of a value, so put it in quotes";
@@ -182,10 +192,13 @@ struct TreeBuilder<'f> {
     /// False if the text has no asterisk. There are then no aliases, so anchored values need not be copied.
     has_aliases: bool,
     total_size: SubtreeSize,
+    allowed_tags: &'static [&'static str],
+    tagged_keys: BTreeMap<TextPosition, &'static str>,
+    tagged_anchors: BTreeMap<usize, &'static str>,
 }
 
 impl<'f> TreeBuilder<'f> {
-    fn new(faults: &'f ErrorCollector, has_aliases: bool) -> Self {
+    fn new(faults: &'f ErrorCollector, has_aliases: bool, allowed_tags: &'static [&'static str]) -> Self {
         Self {
             faults,
             documents: Vec::new(),
@@ -194,7 +207,32 @@ impl<'f> TreeBuilder<'f> {
             anchor_names: BTreeMap::new(),
             has_aliases,
             total_size: SubtreeSize::default(),
+            allowed_tags,
+            tagged_keys: BTreeMap::new(),
+            tagged_anchors: BTreeMap::new(),
         }
+    }
+
+    /// The position of the key whose value is being read.
+    fn find_open_key(&self) -> Option<TextPosition> {
+        match &self.open_collections.last()?.kind {
+            PartialCollection::Map { key, .. } => key.as_ref().map(|key| key.place),
+            PartialCollection::List(_) => None,
+        }
+    }
+
+    /// Records an allowed tag. Returns true if the tag marks the value as a string.
+    fn read_tag(
+        &mut self,
+        tag: Option<&Tag>,
+        anchor: usize,
+        place: TextPosition,
+    ) -> Result<bool, DocumentError> {
+        let allowed = tag.and_then(|tag| self.allowed_tags.iter().copied().find(|it| *it == tag.to_string()));
+        let Some((name, key)) = allowed.zip(self.find_open_key()) else { return has_text_tag(tag, place) };
+        self.tagged_keys.insert(key, name);
+        self.tagged_anchors.insert(anchor, name);
+        Ok(false)
     }
 
     fn apply_event(&mut self, event: Event<'_>, span: &Span) -> Result<(), DocumentError> {
@@ -204,7 +242,8 @@ impl<'f> TreeBuilder<'f> {
         };
         match event {
             Event::Scalar(text, style, anchor, tag) => {
-                let plain = style == ScalarStyle::Plain && !has_text_tag(tag.as_deref(), place)?;
+                let is_text = self.read_tag(tag.as_deref(), anchor, place);
+                let plain = style == ScalarStyle::Plain && !is_text?;
                 let bytes = text.len();
                 self.count_value(place, bytes)?;
                 let value = match text.as_ref() {
@@ -282,7 +321,7 @@ impl<'f> TreeBuilder<'f> {
         tag: Option<&Tag>,
         kind: PartialCollection,
     ) -> Result<(), DocumentError> {
-        has_text_tag(tag, place)?;
+        self.read_tag(tag, anchor, place)?;
         if self.open_collections.len() >= MAX_DEPTH {
             let message = format!("values are nested more than {MAX_DEPTH} deep");
             return Err(error_at(place, message, "flatten them; nothing here needs such depth"));
@@ -320,6 +359,8 @@ impl<'f> TreeBuilder<'f> {
             ));
         };
         self.add_size(place, size)?;
+        let tagged = self.find_open_key().zip(self.tagged_anchors.get(&id).copied());
+        self.tagged_keys.extend(tagged);
         self.attach_value(DocumentNode { place, ..node }, 0, size)
     }
 
