@@ -18,6 +18,8 @@ const MAX_EXPANDED_BYTES: usize = 8 * MAX_DOCUMENT_BYTES;
 /// What opening a file counts towards that limit.
 const BYTES_PER_FILE: usize = 4_096;
 const MAX_SHOWN_CHARS: usize = 600;
+/// The most subjects that one note names.
+const MAX_SUBJECTS: usize = 8;
 pub(crate) const USE_COMMAND_LINE: &str = "save the file, and run quorate deploy -f FILE";
 
 /// A note or a refusal.
@@ -79,6 +81,31 @@ struct NumberedFile {
     lines_before: u32,
 }
 
+/// The notes that have the same message.
+struct FoldedNote {
+    first: SourceKey,
+    /// The line and key of each.
+    places: BTreeSet<(u32, String)>,
+    /// The variables, volumes or services that they are about.
+    subjects: BTreeSet<String>,
+}
+
+impl FoldedNote {
+    fn describe(mut self, mut message: String) -> DocumentError {
+        if self.places.len() > 1 && !self.first.key.is_empty() {
+            self.first.key = format!("{} and {} more", self.first.key, self.places.len() - 1);
+        }
+        if !self.subjects.is_empty() {
+            let named = Vec::from_iter(self.subjects.iter().take(MAX_SUBJECTS).map(String::as_str));
+            message = format!("{message}: {}", named.join(", "));
+        }
+        if self.subjects.len() > MAX_SUBJECTS {
+            message = format!("{message} and {} more", self.subjects.len() - MAX_SUBJECTS);
+        }
+        self.first.describe(message, String::new())
+    }
+}
+
 pub(crate) struct ImportContext<'a> {
     pub options: &'a ImportOptions,
     pub host: Option<&'a dyn ImportHost>,
@@ -86,8 +113,8 @@ pub(crate) struct ImportContext<'a> {
     pub configs: RefCell<Vec<ImportedConfig>>,
     pub missing_folders: RefCell<BTreeSet<String>>,
     pub inactive_services: RefCell<BTreeSet<String>>,
-    /// Each message with its first place, and the number of further places.
-    notes: RefCell<BTreeMap<String, (SourceKey, usize)>>,
+    /// By message, so that the notes of one kind become one line.
+    notes: RefCell<BTreeMap<String, FoldedNote>>,
     files: RefCell<Vec<NumberedFile>>,
     line_count: Cell<u32>,
     expanded_bytes: Cell<usize>,
@@ -125,7 +152,24 @@ impl<'a> ImportContext<'a> {
     }
 
     pub fn note(&self, at: impl Into<SourceKey>, message: impl Into<String>) {
-        self.notes.borrow_mut().entry(message.into()).and_modify(|it| it.1 += 1).or_insert((at.into(), 0));
+        self.add_note(at.into(), message.into(), None);
+    }
+
+    /// Notes something that can apply to many subjects. The message names none of them, and their list follows it after
+    /// a colon.
+    pub fn note_about(&self, at: impl Into<SourceKey>, message: impl Into<String>, subject: &str) {
+        self.add_note(at.into(), message.into(), Some(subject.to_owned()));
+    }
+
+    fn add_note(&self, at: SourceKey, message: String, subject: Option<String>) {
+        let mut notes = self.notes.borrow_mut();
+        let note = notes.entry(message).or_insert_with(|| FoldedNote {
+            first: at.clone(),
+            places: BTreeSet::new(),
+            subjects: BTreeSet::new(),
+        });
+        note.places.insert((at.place.line, at.key));
+        note.subjects.extend(subject);
     }
 
     pub fn refuse(&self, at: impl Into<SourceKey>, message: impl Into<String>, remedy: impl Into<String>) {
@@ -191,12 +235,7 @@ impl<'a> ImportContext<'a> {
         if !errors.is_empty() {
             return Err(self.name_files(errors));
         }
-        let notes = self.notes.take().into_iter().map(|(message, (mut origin, more))| {
-            if more > 0 && !origin.key.is_empty() {
-                origin.key = format!("{} and {more} more", origin.key);
-            }
-            origin.describe(message, String::new())
-        });
+        let notes = self.notes.take().into_iter().map(|(message, note)| note.describe(message));
         Ok(self.name_files(notes.collect()))
     }
 

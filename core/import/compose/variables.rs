@@ -72,7 +72,7 @@ impl Interpolation<'_> {
             return self.context.fail(self.at, message, &format!("write the value; or {USE_COMMAND_LINE}"));
         }
         if value.is_none() {
-            self.context.note(self.at, format!("${name} is not set, so it is empty, as in Compose"));
+            self.context.note_about(self.at, "as in Compose, variables that are not set are empty", name);
         }
         Some(value.cloned().unwrap_or_default())
     }
