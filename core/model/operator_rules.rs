@@ -147,6 +147,8 @@ impl ContainerOptions {
             group_add,
             security_opt,
             privileged,
+            host_pids,
+            propagation,
             // Volumes and a group's network reach other services, so State's check of a deploy judges them.
             volumes: _,
             cap_drop: _,
@@ -166,6 +168,8 @@ impl ContainerOptions {
                 "by spec.aliases it could answer for any container of that network",
             ),
             (*privileged, "with spec.privileged it would be root on the host"),
+            (*host_pids, "with spec.pid it would reach the processes of the host"),
+            (!propagation.is_empty(), "spec.propagation would connect its mounts to those of the host"),
             (!devices.is_empty(), "spec.devices would give it devices of the host"),
             (
                 security_opt.iter().any(|it| it != NO_NEW_PRIVILEGES),

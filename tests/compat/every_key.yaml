@@ -149,6 +149,8 @@ spec:
   sysctls: {net.core.somaxconn: 1024}
   devices: [/dev/null]
   group_add: [video]
+  pid: host
+  propagation: {/logo: rslave}
   security_opt: [no-new-privileges]
 ---
 name: indexer

@@ -171,6 +171,8 @@ pub fn required_level(spec: &ServiceSpec) -> FeatureLevel {
         (spec.has_ports_to_resolve(), FeatureLevel::ADDRESSES),
         (!spec.assets.configs.iter().all(ConfigUse::is_plain), FeatureLevel::ADDRESSES),
         (has_check_keys, FeatureLevel::RUN_ENDS),
+        (spec.container_options().host_pids, FeatureLevel::STACKS),
+        (!spec.container_options().propagation.is_empty(), FeatureLevel::STACKS),
         (spec.required_plugins().next().is_some(), FeatureLevel::ROLLOUTS),
     ];
     let levels = uses.into_iter().filter_map(|(is_used, level)| is_used.then_some(level));

@@ -36,6 +36,7 @@ const TMPFS_SETTINGS: [&str; 6] = ["size", "mode", "uid", "gid", "nr_inodes", "n
 /// The kernel parameters that belong to a namespace. Engines refuse all others.
 const SYSCTL_PREFIXES: [&str; 6] =
     ["net.", "fs.mqueue.", "kernel.msg", "kernel.sem", "kernel.shm", "kernel.domainname"];
+const PROPAGATIONS: [&str; 6] = ["private", "rprivate", "slave", "rslave", "shared", "rshared"];
 const MAX_VOLUMES: usize = 64;
 const MAX_NAME_BYTES: usize = 128;
 const VOLUME_REMEDY: &str =
@@ -102,6 +103,12 @@ pub struct ContainerOptions {
     pub keep_image_volumes: bool,
     #[serde(skip_serializing_if = "is_default")]
     pub no_healthcheck: bool,
+    /// True if the container is in the host's PID namespace.
+    #[serde(skip_serializing_if = "is_default")]
+    pub host_pids: bool,
+    /// The propagation of mounts of the host, by their paths inside the container.
+    #[serde(skip_serializing_if = "is_default")]
+    pub propagation: BTreeMap<String, String>,
 }
 
 /// A folder directly in a state folder.
@@ -148,6 +155,8 @@ pub(super) const KEYS: &[KeyDoc] = &[
     key("spec.devices", "list", "none", "devices: [/dev/net/tun]", "Devices of the host, each as HOST[:INSIDE][:RIGHTS]").only(CONTAINER).rank(37),
     key("spec.group_add", "list", "none", "group_add: [video]", "Supplementary groups of the container's user").only(CONTAINER).rank(38),
     key("spec.security_opt", "list", "none", "security_opt: [no-new-privileges]", "Any of no-new-privileges, seccomp=unconfined, apparmor=PROFILE and label=OPTION").only(CONTAINER).rank(39),
+    key("spec.pid", "host", "a namespace of its own", "pid: host", "Lets the container see the processes of the host").only(CONTAINER).rank(43),
+    key("spec.propagation", "mapping", "the engine's own", "propagation: {/host: rslave}", "Propagation of mounts of the host, by their targets: private, slave or shared, or their recursive forms such as rslave").only(CONTAINER).rank(44),
     key("spec.privileged", "true or false", "false", "privileged: true", "Gives the container all capabilities and all devices of the host").only(CONTAINER).rank(40),
 ];
 
@@ -182,6 +191,11 @@ pub(super) fn parse_options(map: &Fields<'_>, network: Option<&str>, mounts: &[M
         privileged: flag("privileged"),
         keep_image_volumes: flag("keep_image_volumes"),
         no_healthcheck: flag("no_healthcheck"),
+        host_pids: map.get("pid").and_then(|field| field.parse_choice(&[("host", true)])).unwrap_or(false),
+        propagation: map
+            .get("propagation")
+            .and_then(|field| parse_propagation(&field, mounts))
+            .unwrap_or_default(),
     };
     let has_names = network.is_some_and(|name| !["bridge", "default", "host", "none"].contains(&name));
     if let Some(field) = map.get("aliases").filter(|_| !has_names && !options.aliases.is_empty()) {
@@ -206,6 +220,11 @@ pub(super) fn insert_container_options(out: &mut YamlMapBuilder, options: &Conta
     out.insert_flag("privileged", options.privileged);
     out.insert_flag("keep_image_volumes", options.keep_image_volumes);
     out.insert_flag("no_healthcheck", options.no_healthcheck);
+    out.insert_if_some("pid", options.host_pids.then(|| yaml_text("host")));
+    out.insert_if_some(
+        "propagation",
+        (!options.propagation.is_empty()).then(|| yaml_text_map(&options.propagation)),
+    );
     out.insert_flag("init", options.init);
     out.insert_flag("read_only", options.read_only);
     out.insert_if_some("shm_size", options.shm_size.map(yaml_unquoted));
@@ -363,6 +382,18 @@ fn parse_sysctls(field: &Field<'_>, network: Option<&str>) -> Option<BTreeMap<St
         parameters.insert(pair.name.to_owned(), pair.text?);
     }
     Some(parameters)
+}
+
+fn parse_propagation(field: &Field<'_>, mounts: &[Mount]) -> Option<BTreeMap<String, String>> {
+    let parse_named = |(target, value): (&str, Field<'_>)| {
+        let target = check_target(target).unwrap_or_default();
+        if !mounts.iter().any(|mount| mount.target == target && mount.source.starts_with('/')) {
+            return value
+                .report_error("no path of the host is mounted there", "name a target of spec.mounts");
+        }
+        Some((target, value.parse_choice(&PROPAGATIONS.map(|word| (word, word)))?.to_owned()))
+    };
+    field.parse_pairs(MAX_ITEMS)?.into_iter().map(parse_named).collect()
 }
 
 fn parse_volumes(field: &Field<'_>) -> Vec<Volume> {

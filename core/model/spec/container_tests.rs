@@ -23,7 +23,8 @@ fn every_key_survives_the_canonical_text_and_storage() {
          cap_add: [cap_net_admin], cap_drop: all, ulimits: {memlock: unlimited, nofile: {soft: 5, hard: -1}}, \
          tmpfs: [/run, '/tmp:rw,size=64m'], extra_hosts: {six: '[::1]', up: host-gateway}, init: yes, read_only: true, \
          hostname: w, shm_size: 1g, sysctls: [net.core.somaxconn=9], dns: 10.0.0.2, devices: ['/dev/fuse:r'], \
-         group_add: [109], security_opt: ['no-new-privileges:true', 'label:user:u'], privileged: true",
+         group_add: [109], security_opt: ['no-new-privileges:true', 'label:user:u'], privileged: true, \
+         pid: host, mounts: ['/:/host:ro'], propagation: {/host/: rslave}",
     ));
     let options = spec.container_options();
     assert_eq!(options.cap_add, ["NET_ADMIN"]);
@@ -114,6 +115,7 @@ fn an_operator_needs_a_rule_for_each_key_that_reaches_the_host() {
         ("devices: /dev/fuse", "spec.devices"),
         ("security_opt: no-new-privileges=false", "spec.security_opt"),
         ("privileged: true", "spec.privileged"),
+        ("pid: host", "spec.pid"),
     ] {
         assert!(judge(keys).contains(words), "{keys}: {}", judge(keys));
     }

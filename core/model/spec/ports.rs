@@ -30,6 +30,13 @@ impl PortMapping {
                 || other.specific_address().is_none())
     }
 
+    /// True if one names an IPv4 address and the other an IPv6 address, as `0.0.0.0:80` beside `[::]:80` does. One
+    /// container may publish both. Between services they still conflict, since a process on `::` may take both families.
+    fn has_other_family(&self, other: &Self) -> bool {
+        let addresses = self.address.as_ref().zip(other.address.as_ref());
+        addresses.is_some_and(|(own, theirs)| own.contains(':') != theirs.contains(':'))
+    }
+
     /// The address that the port is published on; `None` if it uses all addresses.
     fn specific_address(&self) -> Option<&str> {
         self.address.as_deref().filter(|address| !matches!(*address, "0.0.0.0" | "::"))
@@ -79,7 +86,8 @@ pub(super) fn parse_ports(field: &Field<'_>) -> Option<Vec<PortMapping>> {
     for at in 1..items.len() {
         let earlier = ports[..at].iter().flatten();
         if let Some(one) = &ports[at]
-            && let Some(other) = earlier.into_iter().find(|other| other.does_overlap(one))
+            && let Some(other) =
+                earlier.into_iter().find(|other| other.does_overlap(one) && !other.has_other_family(one))
         {
             let message = format!("{one} takes the same port of the host as {other}");
             ports[at] =

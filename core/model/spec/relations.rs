@@ -10,6 +10,8 @@ use crate::ids::ServiceName;
 pub(super) const EVERY_NODE: &str = "every_node";
 /// The most names in one list.
 const MAX_RELATED: usize = 16;
+/// The proxy of a large Compose project waits for most of its services.
+const MAX_AFTER: usize = 64;
 
 /// How a service relates to others. Relations belong to the service and not to a version, so a rollback keeps them and
 /// cannot bring back a cycle.
@@ -111,7 +113,7 @@ pub(super) fn parse_relations(map: &Fields<'_>, is_job: bool) -> Relations {
     let modes = [("by_hand", false), ("auto", true)];
     Relations {
         // For a job, `after` is a trigger.
-        after: parse_names(map.get("after").filter(|_| !is_job), MAX_RELATED),
+        after: parse_names(map.get("after").filter(|_| !is_job), MAX_AFTER),
         needs: parse_names(map.get("needs"), MAX_RELATED),
         with: parse_names(of_placement("with"), 1).pop(),
         apart: parse_names(of_placement("apart"), MAX_RELATED),

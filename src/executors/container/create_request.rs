@@ -17,7 +17,7 @@ use crate::container::engine_access::{EnforcedLimits, ReachableEngine};
 use crate::container::image_volumes::describe_local_volume;
 use crate::container::labels::{MEMORY_KILLS_LABEL, UNENFORCED_LABEL, run_labels};
 use crate::container::networks::{build_aliases, name_group_network};
-use crate::container::options::translate_options;
+use crate::container::options::{set_propagation, translate_options};
 use crate::container::volumes::VolumeFolder;
 
 /// The instance folder's path inside the container.
@@ -88,7 +88,7 @@ pub(super) fn build_create_body(
                 maximum_retry_count: None,
             }),
             port_bindings: port_bindings(spec),
-            mounts: non_empty_list(&build_mounts(spec, state, volumes)),
+            mounts: non_empty_list(&set_propagation(build_mounts(spec, state, volumes), &start.spec)),
             network_mode: network,
             log_config: Some(log_config(engine.engine)),
             ..translate_options(&start.spec)

@@ -1,6 +1,6 @@
 //! Translates the options of a container into the engine's host configuration.
 
-use bollard::models::{DeviceMapping, HostConfig, ResourcesUlimits};
+use bollard::models::{DeviceMapping, HostConfig, Mount, ResourcesUlimits};
 use quorate_model::spec::{NO_NEW_PRIVILEGES, ServiceSpec};
 
 use crate::container::create_request::non_empty_list;
@@ -45,7 +45,18 @@ pub(super) fn translate_options(spec: &ServiceSpec) -> HostConfig {
         devices: non_empty_list(&devices.collect::<Vec<_>>()),
         group_add: non_empty_list(&options.group_add),
         security_opt: non_empty_list(&security),
+        pid_mode: options.host_pids.then(|| "host".to_owned()),
         privileged: options.privileged.then_some(true),
         ..HostConfig::default()
     }
+}
+
+pub(super) fn set_propagation(mut mounts: Vec<Mount>, spec: &ServiceSpec) -> Vec<Mount> {
+    let modes = &spec.container_options().propagation;
+    for mount in &mut mounts {
+        if let Some(mode) = mount.target.as_ref().and_then(|target| modes.get(target)) {
+            mount.bind_options.get_or_insert_default().propagation = mode.parse().ok();
+        }
+    }
+    mounts
 }
