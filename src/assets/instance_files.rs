@@ -21,7 +21,7 @@ use quorate_model::spec::{
 };
 use rustix::fs::{AtFlags, Gid, Uid, chownat, symlinkat, unlinkat};
 
-use super::archive::unpack_archive;
+use super::archive::{unpack_archive, unpack_small_folder};
 use super::artifact_copy::{fingerprint_tree, make_programs_executable, with_write_access};
 
 /// Where a container finds its artifact.
@@ -243,13 +243,19 @@ impl<'a> InstanceFiles<'a> {
 
     /// Writes the configuration file with index `at` in the spec's list.
     pub fn write_config(&self, at: usize, path: &str, text: &[u8]) -> anyhow::Result<()> {
+        let config = self.spec.assets.configs.get(at);
+        if config.is_some_and(|config| config.is_folder) {
+            return unpack_small_folder(text, &self.mounted_config(at))
+                .context("the configuration is not a stored folder");
+        }
+        let execute_bits = if config.is_some_and(|config| config.is_executable) { 0o111 } else { 0 };
         if self.is_container() {
             // Overwrite in place, because a bind mount would keep showing the old file after a rename.
             let mut file =
                 OpenOptions::new().write(true).create(true).truncate(false).open(self.mounted_config(at))?;
             file.write_all(text)?;
             file.set_len(text.len() as u64)?;
-            return Ok(file.set_permissions(Permissions::from_mode(0o644))?);
+            return Ok(file.set_permissions(Permissions::from_mode(0o644 | execute_bits))?);
         }
         InstanceFolder::open_or_create(
             &self.instance_dir,
@@ -262,7 +268,7 @@ impl<'a> InstanceFiles<'a> {
         Ok(with_write_access(&folder, || {
             folder.remove_all(new)?;
             let mut file = folder.create_file(new)?;
-            file.set_permissions(Permissions::from_mode(OWNER_FILE))?;
+            file.set_permissions(Permissions::from_mode(OWNER_FILE | (execute_bits & OWNER_ONLY)))?;
             file.write_all(text)?;
             self.give_to_account(&file)?;
             folder.rename(new, &folder, name)

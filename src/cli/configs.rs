@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use clap::Subcommand;
+use quorate_assets::archive::pack_small_folder;
 use quorate_model::asset::MAX_CONFIG_BYTES;
 use quorate_proto::config_service_client::ConfigServiceClient;
 use quorate_proto::error::ApiError;
@@ -34,7 +35,7 @@ pub enum ConfigCommand {
     Put {
         /// Name of the configuration
         name: String,
-        /// File with the content, stored byte for byte; - reads standard input
+        /// File with the content, stored byte for byte, or a small folder; - reads standard input
         #[arg(short, long)]
         file: PathBuf,
         /// Encrypt this and all later versions; only instances can read them
@@ -97,6 +98,12 @@ impl ConfigCommand {
 
 /// Reads up to one byte more than the limit, so that the node rejects content that is too large.
 fn read_body(file: &Path) -> Result<Vec<u8>, ApiError> {
+    if file.is_dir() {
+        return pack_small_folder(file).map_err(|error| {
+            let message = format!("the folder {} cannot be stored: {error:#}", file.display());
+            ApiError::usage(message, "name one of its files, or publish it as an artifact")
+        });
+    }
     let mut bytes = Vec::new();
     let limit = MAX_CONFIG_BYTES as u64 + 1;
     let is_piped = file.as_os_str() == "-";

@@ -24,7 +24,7 @@ placement: {with: disk}
 artifact: files
 sgrid_variables: true
 configs:
-  - {name: colour, version: 1, as: file, path: conf/colour, on_change: signal, signal: SIGUSR2}
+  - {name: colour, version: 1, as: file, path: conf/colour, on_change: signal, signal: SIGUSR2, executable: true}
   - {name: greeting, text: hello, template: true, check: ["true"], on_change: rewrite}
 spec: {command: [sleep, "1000"], ports: {http: auto}}
 ---

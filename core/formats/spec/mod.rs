@@ -170,6 +170,10 @@ pub fn required_level(spec: &ServiceSpec) -> FeatureLevel {
     let uses = [
         (spec.has_ports_to_resolve(), FeatureLevel::ADDRESSES),
         (!spec.assets.configs.iter().all(ConfigUse::is_plain), FeatureLevel::ADDRESSES),
+        (
+            spec.assets.configs.iter().any(|config| config.is_executable || config.is_folder),
+            FeatureLevel::STACKS,
+        ),
         (has_check_keys, FeatureLevel::RUN_ENDS),
         (spec.container_options().host_pids, FeatureLevel::STACKS),
         (!spec.container_options().propagation.is_empty(), FeatureLevel::STACKS),

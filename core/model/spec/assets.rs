@@ -15,6 +15,20 @@ use crate::ids::AssetName;
 const MAX_CONFIGS: usize = 32;
 const MAX_TEXT_BYTES: usize = 64 * 1024;
 const SIGHUP: i32 = 1;
+const FORM_NAMES: [(&str, ConfigForm); 4] = [
+    ("file", ConfigForm::File),
+    ("env", ConfigForm::Variables),
+    ("environment", ConfigForm::Variables),
+    ("folder", ConfigForm::Folder),
+];
+
+/// The values of `configs.as`.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum ConfigForm {
+    File,
+    Variables,
+    Folder,
+}
 
 /// The files that a node puts in place before an instance starts. A deploy fills in the versions that the service file
 /// omits.
@@ -50,13 +64,29 @@ pub struct ConfigUse {
     /// The command that has to accept a file before it is put in place. The file's path is appended.
     #[serde(default, skip_serializing_if = "is_default")]
     pub check: Vec<String>,
+    /// True if the file may be run.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub is_executable: bool,
+    /// True if the content is an archive, which a container gets as a folder.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub is_folder: bool,
 }
 
 impl ConfigUse {
     /// The newest version of a stored configuration, as a file.
     pub(super) fn new_file(name: AssetName, path: &str, on_change: OnChange) -> Self {
         let path = Some(path.to_owned());
-        Self { name, version: 0, path, on_change, text: None, is_template: false, check: Vec::new() }
+        Self {
+            name,
+            version: 0,
+            path,
+            on_change,
+            text: None,
+            is_template: false,
+            check: Vec::new(),
+            is_executable: false,
+            is_folder: false,
+        }
     }
 
     /// True if the content is a stored configuration.
@@ -128,7 +158,8 @@ pub(super) const KEYS: &[KeyDoc] = &[
     key("configs", "list", "none", "configs: [shop.yaml, {name: passwords, as: env}]", "Configurations stored with `quorate config put`, which instances receive as files or environment variables").rank(26),
     key("configs.name", "name", "required", "name: shop.yaml", "Name of the configuration"),
     key("configs.version", "number", "the newest", "version: 3", "Version to deploy"),
-    key("configs.as", "file or env", "`file`", "as: env", "Provides the configuration as a file (file), or turns its NAME=value lines into environment variables (env)"),
+    key("configs.as", "file, env or folder", "`file`", "as: env", "Provides the configuration as a file (file), turns its NAME=value lines into environment variables (env), or unpacks a stored folder for a container (folder)"),
+    key("configs.executable", "true or false", "false", "executable: true", "Makes the file executable"),
     key("configs.path", "path", "its name", "path: conf/shop.yaml", "Where to write the file: relative to the unpacked artifact, or to the instance's folder if there is no artifact. For a container, use an absolute path"),
     key("configs.on_change", "rollout, signal, rewrite or nothing", "`rollout`; with a version, `nothing`", "on_change: signal", "Action when a new version is stored: replace the instances (rollout), update the file (rewrite), update the file and send a signal (signal), or nothing"),
     key("configs.signal", "signal", "`SIGHUP`", "signal: SIGUSR2", "Signal to send when on_change is set to signal"),
@@ -188,15 +219,18 @@ fn parse_config_use(item: &Field<'_>, is_container: bool) -> Option<ConfigUse> {
     let map = item.parse_section()?;
     let name = parse_name(&map.require("name", "name one of `quorate configs`")?)?;
     let version = map.get("version").map_or(Some(0), |field| field.parse_unsigned(1..=u32::MAX.into()))?;
-    let is_file = map.get("as").map_or(Some(true), |field| {
-        field.parse_choice(&[("file", true), ("env", false), ("environment", false)])
-    })?;
+    let form = map.get("as").map_or(Some(ConfigForm::File), |field| field.parse_choice(&FORM_NAMES))?;
+    let is_file = form == ConfigForm::File;
+    let is_folder = form == ConfigForm::Folder;
+    let has_path = is_file || is_folder;
     let path = match map.get("path") {
-        Some(field) if !is_file => return field.report_error("variables have no path", "remove path, or as"),
+        Some(field) if !has_path => {
+            return field.report_error("variables have no path", "remove path, or as");
+        }
         Some(field) => {
             Some(field.parse_with(1_000, "change the path", |text| parse_path(text, is_container))?)
         }
-        None => is_file.then(|| default_path(&name)),
+        None => has_path.then(|| default_path(&name)),
     };
     let signal = parse_optional(map.get("signal"), |field| {
         field.parse_with(32, "write a name such as SIGHUP", parse_signal)
@@ -204,6 +238,7 @@ fn parse_config_use(item: &Field<'_>, is_container: bool) -> Option<ConfigUse> {
     let text = parse_optional(map.get("text"), |field| field.parse_text(MAX_TEXT_BYTES))?;
     let is_template = map.get("template").map_or(Some(false), |field| field.parse_bool())?;
     let check = map.get("check").map_or(Some(Vec::new()), |field| parse_command(&field))?;
+    let is_executable = map.get("executable").map_or(Some(false), |field| field.parse_bool())?;
     let choices = [
         OnChange::Rollout,
         OnChange::Rewrite(signal.or(Some(SIGHUP))),
@@ -219,6 +254,15 @@ fn parse_config_use(item: &Field<'_>, is_container: bool) -> Option<ConfigUse> {
     match on_change {
         _ if !is_file && (text.is_some() || is_template || !check.is_empty()) => {
             item.report_error("text, template and check apply only to files", "write as: file")
+        }
+        _ if !is_file && is_executable => {
+            item.report_error("executable applies only to files", "remove it, or write as: file")
+        }
+        _ if is_folder && !is_container => {
+            item.report_error("only a container can be given a folder", "publish the folder as an artifact")
+        }
+        OnChange::Rewrite(_) if is_folder => {
+            item.report_error("the folder of a running container cannot change", "write on_change: rollout")
         }
         _ if text.is_some() && version > 0 => {
             item.report_error("only a stored configuration has versions", "remove version, or text")
@@ -238,7 +282,17 @@ fn parse_config_use(item: &Field<'_>, is_container: bool) -> Option<ConfigUse> {
         _ if signal.is_some() && on_change != OnChange::Rewrite(signal) => {
             item.report_error("this signal would never be sent", "write on_change: signal, or remove signal")
         }
-        _ => Some(ConfigUse { name, version, path, on_change, text, is_template, check }),
+        _ => Some(ConfigUse {
+            name,
+            version,
+            path,
+            on_change,
+            text,
+            is_template,
+            check,
+            is_executable,
+            is_folder,
+        }),
     }
 }
 
@@ -270,6 +324,8 @@ pub(super) fn config_yaml(config: &ConfigUse) -> YamlValue {
         Some(path) => out.insert("path", yaml_text(path)),
         None => out.insert("as", yaml_text("env")),
     }
+    out.insert_if_some("as", config.is_folder.then(|| yaml_text("folder")));
+    out.insert_flag("executable", config.is_executable);
     out.insert("on_change", yaml_text(config.on_change.name()));
     if let OnChange::Rewrite(Some(signal)) = config.on_change {
         out.insert("signal", yaml_text(signal_name(signal)));

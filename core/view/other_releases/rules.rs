@@ -38,6 +38,8 @@ const ADDITIONS: &[Addition] = &[
     field(Level::ADDRESSES, "ConfigUse", "check"),
     field(Level::STACKS, "ContainerOptions", "host_pids"),
     field(Level::STACKS, "ContainerOptions", "propagation"),
+    field(Level::STACKS, "ConfigUse", "is_executable"),
+    field(Level::STACKS, "ConfigUse", "is_folder"),
     // The row of the service that is waited for names what really has to happen.
     variant(Level::ADDRESSES, "FailoverTrigger", "relation", r#""loss""#),
     // Like the original, this is a warning that says nothing against the node's log.

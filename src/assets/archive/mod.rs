@@ -7,6 +7,7 @@ mod convert;
 mod links;
 mod members;
 mod pack;
+mod small_folder;
 mod tar_reader;
 mod zip_reader;
 
@@ -20,6 +21,8 @@ use anyhow::{bail, ensure};
 use links::{LinkCheck, hash_path};
 use members::{MemberKind, SizeCheck, normalize_path};
 pub use pack::{RefusedArchive, pack_path};
+pub use small_folder::pack_small_folder;
+pub(crate) use small_folder::unpack_small_folder;
 
 /// Checks that an archive is safe to unpack, and returns the disk space that it will need.
 pub fn inspect_archive(source: impl Read) -> anyhow::Result<u64> {

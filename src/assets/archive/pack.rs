@@ -91,7 +91,7 @@ fn note_on_packed_file(path: &Path) -> Option<String> {
     })
 }
 
-fn pack_files(path: &Path, out: impl Write) -> anyhow::Result<()> {
+pub(super) fn pack_files(path: &Path, out: impl Write) -> anyhow::Result<()> {
     let mut links = LinkCheck::default();
     let relative = if path.is_dir() { PathBuf::new() } else { path.file_name().unwrap_or_default().into() };
     let mut entries = Vec::new();
