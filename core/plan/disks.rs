@@ -34,6 +34,7 @@ pub fn adds_data(command: &Command) -> bool {
         Command::KvPut { .. }
             | Command::Deploy { .. }
             | Command::DeployServices { .. }
+            | Command::DeployWithData { .. }
             | Command::ChangeAsset(_, AssetChange::PutConfig { .. } | AssetChange::Publish(_))
     )
 }

@@ -49,7 +49,9 @@ impl State {
     pub fn list_reused_names<'c>(&self, command: &'c Command) -> Vec<&'c ServiceName> {
         let mut names: Vec<&ServiceName> = match command {
             Command::Deploy { spec } => vec![&spec.name],
-            Command::DeployServices { specs } => specs.iter().map(|spec| &spec.name).collect(),
+            Command::DeployServices { specs } | Command::DeployWithData { specs, .. } => {
+                specs.iter().map(|spec| &spec.name).collect()
+            }
             Command::PurgeService { service } => vec![service],
             _ => Vec::new(),
         };

@@ -1,10 +1,10 @@
 //! Parses and validates an operator's decision about the data of an instance.
 
-use quorate_model::ids::ServiceName;
+use quorate_model::ids::{ServiceName, SlotId};
 use quorate_proto::error::{ApiError, ErrorCode};
-use quorate_proto::{ChooseDataRequest, SwitchOverServiceRequest};
+use quorate_proto::{ChooseDataRequest, DeployServiceRequest, SwitchOverServiceRequest};
 use quorate_state::State;
-use quorate_state::command::{Command, DataChange};
+use quorate_state::command::{Command, DataChange, ExistingData};
 use quorate_view::{ClusterView, PrimaryPhase};
 
 use crate::lookup::find_slot;
@@ -37,6 +37,17 @@ pub(super) fn data_command(state: &State, request: &ChooseDataRequest) -> Result
         _ => return usage_error(format!("{action:?} is no action"), "use use_copy, empty or keep"),
     };
     Ok(Command::ChangeData(find_slot(state, slot)?, change))
+}
+
+pub(super) fn parse_existing_data(request: &DeployServiceRequest) -> Result<Option<ExistingData>, ApiError> {
+    if request.data_instances.is_empty() {
+        return Ok(None);
+    }
+    let mut slots = Vec::new();
+    for text in &request.data_instances {
+        slots.push(text.parse::<SlotId>()?);
+    }
+    Ok(Some(ExistingData { node: request.data_node.parse()?, slots }))
 }
 
 /// Checks against the view that the chosen copy exists, because State does not know which folders the nodes have. A

@@ -12,7 +12,7 @@ use quorate_model::level::FeatureLevel;
 use quorate_model::spec::{ServiceSpec, diff_services};
 use quorate_proto::error::{ApiError, ErrorCode};
 use quorate_proto::{DeployedService, FieldChange, WriteOptions, WriteResponse};
-use quorate_state::command::Command;
+use quorate_state::command::{Command, ExistingData};
 use quorate_state::{Reply, State, VersionRecord, codec};
 
 use crate::lookup::not_found_error;
@@ -90,9 +90,11 @@ pub(super) async fn deploy_text(
     node_api: &dyn NodeApi,
     text: &str,
     keep_replicas: bool,
+    data: Option<ExistingData>,
     options: WriteOptions,
 ) -> Result<WriteResponse, ApiError> {
-    deploy_services(node_api, options, |state| read_services(node_api, state, text, keep_replicas)).await
+    deploy_services(node_api, options, data, |state| read_services(node_api, state, text, keep_replicas))
+        .await
 }
 
 /// Starts a stopped service with its saved spec.
@@ -101,7 +103,7 @@ pub(super) async fn start_service(
     name: &ServiceName,
     options: WriteOptions,
 ) -> Result<WriteResponse, ApiError> {
-    deploy_services(node_api, options, |state| Ok(vec![spec_to_start(state, name)?])).await
+    deploy_services(node_api, options, None, |state| Ok(vec![spec_to_start(state, name)?])).await
 }
 
 pub(super) fn spec_to_start(state: &State, name: &ServiceName) -> Result<Arc<ServiceSpec>, ApiError> {
@@ -121,7 +123,15 @@ pub(super) fn spec_to_start(state: &State, name: &ServiceName) -> Result<Arc<Ser
 }
 
 /// Returns a single command if the cluster's feature level and the entry size allow it, and otherwise one per service.
-pub(super) fn deploy_commands(state: &State, specs: &[Arc<ServiceSpec>]) -> Vec<Command> {
+pub(super) fn deploy_commands(
+    state: &State,
+    specs: &[Arc<ServiceSpec>],
+    data: Option<&ExistingData>,
+) -> Vec<Command> {
+    // Between two commands, an instance could start without its data.
+    if let Some(data) = data {
+        return vec![Command::DeployWithData { specs: specs.to_vec(), data: data.clone() }];
+    }
     let bytes: usize = specs.iter().map(|spec| codec::encode(&Stored(spec)).len()).sum();
     let level = specs
         .iter()
@@ -139,6 +149,7 @@ pub(super) fn deploy_commands(state: &State, specs: &[Arc<ServiceSpec>]) -> Vec<
 async fn deploy_services(
     node_api: &dyn NodeApi,
     options: WriteOptions,
+    data: Option<ExistingData>,
     read: impl Fn(&State) -> Result<Vec<Arc<ServiceSpec>>, ApiError> + Send + Sync,
 ) -> Result<WriteResponse, ApiError> {
     let bound_by_caller = options.expected_revision;
@@ -149,7 +160,8 @@ async fn deploy_services(
         check_new_addresses(node_api, &state, &specs).await?;
         let mut options = write::bind_to_state(Some(options.clone()), &state);
         if !options.expected_plan.is_empty() {
-            what_if::check_expected_plan(node_api, &options, deploy_commands(&state, &specs)).await?;
+            what_if::check_expected_plan(node_api, &options, deploy_commands(&state, &specs, data.as_ref()))
+                .await?;
             options.expected_plan.clear();
         }
         // State remembers a rejection like any other answer, so each attempt needs its own request id. The ids are
@@ -159,7 +171,7 @@ async fn deploy_services(
         {
             request.client = format!("{}~{attempt}", request.client);
         }
-        match submit_services(node_api, &state, &specs, options).await {
+        match submit_services(node_api, &state, &specs, data.as_ref(), options).await {
             Err(error)
                 if error.code == ErrorCode::StaleRevision
                     && bound_by_caller == 0
@@ -189,12 +201,13 @@ async fn submit_services(
     node_api: &dyn NodeApi,
     state: &State,
     specs: &[Arc<ServiceSpec>],
+    data: Option<&ExistingData>,
     options: WriteOptions,
 ) -> Result<Vec<ServiceReply>, ApiError> {
-    if let [spec] = specs {
+    if let ([spec], None) = (specs, data) {
         return Ok(vec![submit_service(node_api, options, spec).await?]);
     }
-    let Ok([command]) = <[Command; 1]>::try_from(deploy_commands(state, specs)) else {
+    let Ok([command]) = <[Command; 1]>::try_from(deploy_commands(state, specs, data)) else {
         return submit_one_by_one(node_api, state, specs, options).await;
     };
     let answer = write::submit_command(node_api, Some(options), command)

@@ -94,7 +94,8 @@ pub(super) async fn deploy_services(client: &mut ApiClient, args: DeployArgs) ->
     let mut names: Vec<String> = guessed.iter().map(|service| service.name.to_string()).collect();
     deleted::tell_left_data(client, &names).await?;
     let options = Some(client.write_options());
-    let request = DeployServiceRequest { spec: text.text.clone(), options, keep_replicas };
+    let request =
+        DeployServiceRequest { spec: text.text.clone(), options, keep_replicas, ..Default::default() };
     let mut answer = write_call!(client, ServiceServiceClient::deploy_service, request)
         .map_err(|error| text.locate_error(error))?;
     // A node of release 0.1 does not name the services.
@@ -193,7 +194,7 @@ async fn request_plan(
     text: &ServiceText,
     keep_replicas: bool,
 ) -> Result<PlanResponse, ApiError> {
-    let request = DeployServiceRequest { spec: text.text.clone(), options: None, keep_replicas };
+    let request = DeployServiceRequest { spec: text.text.clone(), keep_replicas, ..Default::default() };
     write_call!(client, ServiceServiceClient::plan_service, request).map_err(|error| text.locate_error(error))
 }
 

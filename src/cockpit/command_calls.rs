@@ -145,6 +145,7 @@ fn build_change(command: &Command) -> Option<Change> {
         | Command::CreateToken { .. }
         | Command::Deploy { .. }
         | Command::DeployServices { .. }
+        | Command::DeployWithData { .. }
         | Command::EndClaim { .. }
         | Command::EndOldSecret
         | Command::RecordExec(_)

@@ -60,7 +60,7 @@ impl DemoClient {
                 from: "demo".to_owned(),
                 ..WriteOptions::default()
             }),
-            keep_replicas: false,
+            ..DeployServiceRequest::default()
         };
         ServiceServiceClient::new(self.channel.clone())
             .deploy_service(request)

@@ -50,7 +50,9 @@ fn check_each(context: &NodeContext, proposals: &[Proposal]) -> Vec<Result<(), R
 
 /// Checks the deploys among these commands, taken together.
 pub(crate) fn check_specs(context: &NodeContext, commands: &[&Command]) -> Result<(), Rejection> {
-    if !commands.iter().any(|it| matches!(it, Command::Deploy { .. } | Command::DeployServices { .. })) {
+    if !commands.iter().any(|it| {
+        matches!(it, Command::Deploy { .. } | Command::DeployServices { .. } | Command::DeployWithData { .. })
+    }) {
         return Ok(());
     }
     let state = context.applied_state();

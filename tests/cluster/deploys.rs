@@ -175,7 +175,7 @@ async fn a_file_is_deployed_whole_or_not_at_all_and_a_deploy_says_what_it_change
     let request = DeployServiceRequest {
         spec: format!("{}---\n{}", file("replicas: 2", 3), shell("api", "exec sleep 1000", "")),
         options: Some(WriteOptions { request: Some(request), ..WriteOptions::default() }),
-        keep_replicas: false,
+        ..DeployServiceRequest::default()
     };
     let first = client.deploy_service(request.clone()).await.unwrap().into_inner();
     let again = client.deploy_service(request).await.unwrap().into_inner();

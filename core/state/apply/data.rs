@@ -266,7 +266,7 @@ impl EntryApplier<'_> {
         }
     }
 
-    fn record_found_data(&mut self, slot: &SlotId, node: &NodeId, generation: Token) {
+    pub(super) fn record_found_data(&mut self, slot: &SlotId, node: &NodeId, generation: Token) {
         let home = self.build_home(node, generation);
         self.update_data(slot, |data| data.home = Some(home));
     }
@@ -321,7 +321,7 @@ impl EntryApplier<'_> {
         self.state.data.insert(slot.clone(), data);
     }
 
-    fn emit_data_note(&mut self, slot: &SlotId, level: Severity, text: String) {
+    pub(super) fn emit_data_note(&mut self, slot: &SlotId, level: Severity, text: String) {
         self.emit_event(Event::Noted { subject: slot.to_string(), level, text });
     }
 }

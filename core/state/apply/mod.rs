@@ -13,6 +13,7 @@ mod cluster;
 mod data;
 mod data_moves;
 mod delegation;
+mod existing_data;
 mod group_jobs;
 mod groups;
 mod holds;
@@ -270,6 +271,7 @@ impl EntryApplier<'_> {
             Command::ChangeSession(change) => self.change_session(change),
             Command::ChangeAsset(name, change) => self.change_asset(name, change),
             Command::ChangeDelegation(step) => self.change_delegation(step),
+            Command::DeployWithData { specs, data } => self.deploy_with_data(specs, data),
             Command::ChangeData(slot, change) => self.change_data(slot, change),
             Command::SetMaxLoss(max_loss) => self.set_max_loss(*max_loss),
         }
@@ -334,7 +336,7 @@ impl EntryApplier<'_> {
             | Command::Uncordon { node: id }
             | Command::Fence { node: id, .. } => node(id),
             Command::Deploy { spec } => service(&spec.name),
-            Command::DeployServices { specs } => {
+            Command::DeployServices { specs } | Command::DeployWithData { specs, .. } => {
                 specs.iter().filter_map(|spec| service(&spec.name)).max_by_key(|(_, changed)| *changed)
             }
             Command::Scale { service: id, .. }

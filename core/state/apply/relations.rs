@@ -14,7 +14,9 @@ impl EntryApplier<'_> {
     pub(super) fn check_against_relations(&self, command: &Command) -> Result<(), Rejection> {
         match command {
             Command::Deploy { spec } => self.check_deployed_relations(std::slice::from_ref(spec)),
-            Command::DeployServices { specs } => self.check_deployed_relations(specs),
+            Command::DeployServices { specs } | Command::DeployWithData { specs, .. } => {
+                self.check_deployed_relations(specs)
+            }
             Command::DeleteService { service } | Command::PurgeService { service } => {
                 self.check_not_required(service)
             }

@@ -40,6 +40,13 @@ pub enum DataChange {
     TakeStandby(crate::StandbyTakeover),
 }
 
+/// The data that a client has put into the state folders of one node before a deploy.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ExistingData {
+    pub node: NodeId,
+    pub slots: Vec<SlotId>,
+}
+
 impl DataChange {
     pub(super) fn required_level(&self) -> FeatureLevel {
         match self {

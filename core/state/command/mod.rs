@@ -18,7 +18,7 @@ mod table;
 use std::sync::Arc;
 
 pub use assets::AssetChange;
-pub use data::DataChange;
+pub use data::{DataChange, ExistingData};
 pub use delegation::{DelegationAction, DelegationStep};
 pub use exec::ExecRecord;
 pub use jobs::{AttemptId, JobAction, RunStep, SessionChange, Tick};
@@ -361,6 +361,12 @@ pub enum Command {
     RecordExec(ExecRecord),
     /// Records that a second host speaks as a node, or no longer does.
     ChangeClones(NodeId, CloneChange),
+    /// As [`Command::DeployServices`], for services that begin with data from outside the cluster.
+    DeployWithData {
+        #[serde(with = "quorate_formats::stored")]
+        specs: Vec<Arc<ServiceSpec>>,
+        data: ExistingData,
+    },
 }
 
 /// How many instances a drain moves at a time, unless the operator chooses another number.

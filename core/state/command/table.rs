@@ -139,6 +139,12 @@ impl Command {
                 let names: Vec<&str> = specs.iter().map(|spec| spec.name.as_str()).collect();
                 asked(level, Influence::NewSpecs(specs), format!("deploy {}", names.join(", ")))
             }
+            Self::DeployWithData { specs, data } => {
+                let level = specs.iter().map(|spec| required_level(spec)).fold(Level::STACKS, Level::max);
+                let names: Vec<&str> = specs.iter().map(|spec| spec.name.as_str()).collect();
+                let words = format!("deploy {} with existing data on {}", names.join(", "), data.node);
+                asked(level, Influence::NewSpecs(specs), words)
+            }
             Self::Scale { service, replicas } => {
                 asked(Level::FIRST, Service(service), format!("scale {service} {replicas}"))
             }

@@ -118,8 +118,11 @@ impl ImportedDeploy {
         check_config_users(&imported, &stored, &fetched.view)?;
         let names = imported.configs.iter().map(|config| config.name.clone());
         let new_configs = Vec::from_iter(names.filter(|name| stored.iter().all(|it| it.name != *name)));
-        let request =
-            DeployServiceRequest { spec: imported.text_without(&new_configs), options: None, keep_replicas };
+        let request = DeployServiceRequest {
+            spec: imported.text_without(&new_configs),
+            keep_replicas,
+            ..Default::default()
+        };
         let plan =
             write_call!(client, ServiceServiceClient::plan_service, request).map_err(|mut error| {
                 if error.names_line() {
