@@ -14,6 +14,7 @@ use serde_json::json;
 
 use crate::client::{ApiClient, write_call};
 use crate::deleted;
+use crate::deploy_summary::{AcceptedDeploy, print_summary};
 use crate::import::deploy::ImportedDeploy;
 use crate::import::{ForeignFiles, GivenFiles, TranslationArgs};
 use crate::output_format::{OutputFormat, print};
@@ -78,7 +79,9 @@ impl FileArgs {
 pub(super) async fn deploy_services(client: &mut ApiClient, args: DeployArgs) -> Result<(), ApiError> {
     let DeployArgs { file: args, wait } = args;
     let keep_replicas = args.keep_replicas;
-    let (text, leftovers) = match args.read_files()? {
+    let given = args.read_files()?;
+    let is_compose = matches!(&given, GivenFiles::Foreign(files) if files.is_compose());
+    let (text, leftovers) = match given {
         GivenFiles::Own(text) => {
             let leftovers = find_leftovers(client, &text, &args).await?;
             (text, leftovers)
@@ -121,6 +124,7 @@ pub(super) async fn deploy_services(client: &mut ApiClient, args: DeployArgs) ->
         report.json.push(("pruned", json!(pruned)));
     }
     let revision = answer.revision;
+    let accepted = AcceptedDeploy { services: names.clone(), revision, is_compose, has_waited: wait.wait };
     let begun = Instant::now();
     report_write(client, report, answer, Some((&wait, WaitGoal::Services(names)))).await?;
     if wait.wait && !pruned.is_empty() {
@@ -128,6 +132,7 @@ pub(super) async fn deploy_services(client: &mut ApiClient, args: DeployArgs) ->
         let goal = WaitGoal::All(pruned.iter().cloned().map(WaitGoal::Gone).collect());
         wait_for_goal(client, &WaitArgs { timeout, ..wait }, goal, revision).await?;
     }
+    print_summary(client, &accepted).await;
     Ok(())
 }
 

@@ -17,6 +17,7 @@ pub mod cluster_commands;
 mod configs;
 mod deleted;
 pub mod deploy;
+mod deploy_summary;
 pub mod discovery;
 pub mod dry_run;
 mod exec;

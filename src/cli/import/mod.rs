@@ -175,6 +175,10 @@ impl TranslationArgs {
 }
 
 impl ForeignFiles {
+    pub(crate) fn is_compose(&self) -> bool {
+        self.format == ForeignFormat::Compose
+    }
+
     /// Translates the files without a cluster. Also returns the notes.
     pub fn translate_here(self, data_dir: Option<&Path>) -> Result<(Imported, Vec<String>), ApiError> {
         self.translate(find_local_node(data_dir).unwrap_or_else(system::name))

@@ -1,0 +1,339 @@
+//! The last lines of a deploy: where its services answer, and what the death of their node would mean.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use quorate_model::ids::{NodeId, ServiceName};
+use quorate_model::spec::{MaxLoss, PortMapping, ServiceSpec, Transport, Workload};
+use quorate_model::units::Millis;
+use quorate_proto::error::ApiError;
+use quorate_proto::view_service_client::ViewServiceClient;
+use quorate_proto::{ForecastLossRequest, ViewSelection};
+use quorate_state::format_address;
+use quorate_state::plan_report::JointLoss;
+use quorate_status::fates::forecast_instance;
+use quorate_view::{
+    ClusterView, DataFate, DataView, InstanceState, LostInstance, NodeLoss, ServiceView, describe_lost_writes,
+};
+
+use crate::client::{ApiClient, write_call};
+use crate::fetch::{fetch_selection, parse_answer};
+use crate::output_format::{OutputFormat, print_note};
+
+/// The most services, endpoints of one service, and nodes that the summary looks at.
+const MAX_SHOWN: usize = 4;
+/// The forecast of a service with standbys says little before their first copy, which usually takes a moment.
+const FIRST_COPY_WAIT: Duration = Duration::from_secs(8);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+const TIMEOUT: Duration = Duration::from_secs(12);
+
+/// A deploy that the cluster has accepted.
+pub(super) struct AcceptedDeploy {
+    pub services: Vec<String>,
+    pub revision: u64,
+    /// True if advice has to use the keys of `x-quorate`.
+    pub is_compose: bool,
+    pub has_waited: bool,
+}
+
+impl AcceptedDeploy {
+    fn includes(&self, service: &ServiceName) -> bool {
+        self.services.iter().any(|name| name == service.as_str())
+    }
+}
+
+/// Prints the summary on stderr, like the progress before it.
+pub(super) async fn print_summary(client: &mut ApiClient, deploy: &AcceptedDeploy) {
+    if client.output != OutputFormat::Table {
+        return;
+    }
+    // The deploy has succeeded, so a failure to describe it must not change the exit code.
+    match tokio::time::timeout(TIMEOUT, build_summary(client, deploy)).await {
+        Ok(Ok(lines)) => lines.iter().for_each(|line| print_note(line)),
+        Ok(Err(_)) | Err(_) => {
+            print_note("The cluster did not say what the death of a node would mean; see `quorate what-if`.");
+        }
+    }
+}
+
+async fn build_summary(client: &mut ApiClient, deploy: &AcceptedDeploy) -> Result<Vec<String>, ApiError> {
+    let view = fetch_deployed(client, deploy).await?;
+    let named = view.services.values().filter(|service| deploy.includes(&service.name));
+    let services: Vec<&ServiceView> =
+        named.filter(|service| service.replicas.wanted > 0).map(Arc::as_ref).collect();
+    let is_running = services.iter().all(|service| is_running_newest(&view, service));
+    let mut lines =
+        Vec::from_iter(services.iter().filter_map(|service| describe_access(&view, service, is_running)));
+    if lines.len() > MAX_SHOWN {
+        let more = lines.len() - MAX_SHOWN;
+        lines.truncate(MAX_SHOWN);
+        lines.push(format!("`quorate catalogue` lists {more} more."));
+    }
+    let movable = Vec::from_iter(services.into_iter().filter(|service| !service.spec.is_on_every_node()));
+    let stack = DeployedStack { view: &view, services: movable, is_compose: deploy.is_compose };
+    if !is_running {
+        lines.extend(stack.describe_unplaced());
+        return Ok(lines);
+    }
+    let mut losses = Vec::new();
+    for node in stack.choose_nodes() {
+        let request = ForecastLossRequest { subjects: vec![node.to_string()] };
+        let answer = write_call!(client, ViewServiceClient::forecast_loss, request)?;
+        let JointLoss { mut loss, .. } = parse_answer(&answer.json)?;
+        loss.instances.retain(|instance| stack.find_service(instance).is_some());
+        losses.push((node, loss));
+    }
+    let worst = losses.iter().min_by_key(|(_, loss)| {
+        (loss.is_survived(), !loss.instances.iter().any(|instance| instance.leaves_data))
+    });
+    lines.extend(worst.map(|(node, loss)| stack.describe_death(node, loss)).unwrap_or_default());
+    Ok(lines)
+}
+
+async fn fetch_deployed(client: &mut ApiClient, deploy: &AcceptedDeploy) -> Result<ClusterView, ApiError> {
+    let began = Instant::now();
+    loop {
+        let view = fetch_selection(client, false, ViewSelection::of_services(&deploy.services)).await?.view;
+        let is_copying = |data: &DataView| {
+            deploy.includes(&data.service) && data.standby_trouble.is_none() && lacks_first_copy(&view, data)
+        };
+        let is_early = view.revision.0 < deploy.revision
+            || (deploy.has_waited && view.data.values().any(|data| is_copying(data)));
+        if !is_early || began.elapsed() >= FIRST_COPY_WAIT {
+            return Ok(view);
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+fn lacks_first_copy(view: &ClusterView, data: &DataView) -> bool {
+    data.node.is_some()
+        && view.services.get(&data.service).is_some_and(|service| service.spec.state.standby.is_some())
+        && data.standbys.iter().all(|standby| standby.taken_at.is_none())
+}
+
+fn is_running_newest(view: &ClusterView, service: &ServiceView) -> bool {
+    let mut own = view.instances.values().filter(|instance| instance.service == service.name).peekable();
+    own.peek().is_some()
+        && own.all(|instance| {
+            instance.version == service.version
+                && (instance.finished.is_some() || instance.state == InstanceState::Running)
+        })
+}
+
+fn is_on_all_addresses(port: &PortMapping) -> bool {
+    matches!(port.address.as_deref(), None | Some("0.0.0.0" | "::"))
+}
+
+/// The service's own floating address or, for a container, that of a service which always shares its node.
+fn find_floating_address(view: &ClusterView, spec: &ServiceSpec) -> Option<String> {
+    let find_root = |first: &ServiceSpec| {
+        let mut root = first;
+        while let Some(next) = root.relations().with.as_ref().and_then(|name| view.services.get(name)) {
+            root = &next.spec;
+        }
+        (root.replicas == 1 && !root.is_on_every_node()).then(|| root.name.clone())
+    };
+    if let Some(own) = spec.addresses.first() {
+        return Some(own.ip.to_string());
+    }
+    let root = find_root(spec).filter(|_| matches!(spec.workload, Workload::Container(_)))?;
+    let mut neighbours = view.list_specs().filter(|other| find_root(other).as_ref() == Some(&root));
+    neighbours.find_map(|other| other.held_addresses().first()).map(|address| address.ip.to_string())
+}
+
+fn describe_access(view: &ClusterView, service: &ServiceView, is_running: bool) -> Option<String> {
+    let spec = &*service.spec;
+    let floating = find_floating_address(view, spec);
+    let ports = Vec::from_iter(spec.list_host_ports(&[]).into_iter().map(|(_, port)| port));
+    let name = &service.name;
+    let Some(main) = spec.find_offered_port() else {
+        return spec.addresses.first().map(|address| format!("{name} has the address {}.", address.ip));
+    };
+    let is_open = ports.first().is_none_or(is_on_all_addresses);
+    let is_udp = ports.first().is_some_and(|port| port.transport == Transport::Udp);
+    let nodes = Vec::from_iter(service.nodes.iter().map(NodeId::as_str));
+    let place = match floating {
+        Some(ip) if main > 0 && is_open => format!("at {}", format_address(&ip, main)),
+        _ if is_running && service.endpoints.len() > MAX_SHOWN => {
+            format!("at {} and {} more", service.endpoints[0], service.endpoints.len() - 1)
+        }
+        _ if is_running && !service.endpoints.is_empty() => {
+            format!("at {} on {}", service.endpoints.join(", "), nodes.join(", "))
+        }
+        _ if main > 0 => format!("on port {main} of its node"),
+        _ => format!("on a port that `quorate catalogue {name}` shows"),
+    };
+    let mut line = format!("{name} {} {place}", if is_running { "answers" } else { "will answer" });
+    if is_udp {
+        line.push_str(" (UDP)");
+    }
+    let others = Vec::from_iter(ports.iter().skip(1).filter(|port| port.host > 0));
+    if !others.is_empty() {
+        let shown = Vec::from_iter(others.iter().take(MAX_SHOWN).map(|port| port.describe_host_port()));
+        line.push_str(&format!(", and also on {}", shown.join(", ")));
+    }
+    if others.len() > MAX_SHOWN {
+        line.push_str(&format!(" and {} more", others.len() - MAX_SHOWN));
+    }
+    if let Some(host) = spec.labels.get("host") {
+        line.push_str(&format!("; a front would route {host} to it"));
+    }
+    Some(line + ".")
+}
+
+fn is_pinned(spec: &ServiceSpec) -> bool {
+    spec.placement.constraints.iter().any(|constraint| constraint.attribute == "node" && constraint.equal)
+}
+
+/// The services of the deploy that would have to start elsewhere.
+struct DeployedStack<'a> {
+    view: &'a ClusterView,
+    services: Vec<&'a ServiceView>,
+    is_compose: bool,
+}
+
+impl DeployedStack<'_> {
+    fn find_service(&self, instance: &LostInstance) -> Option<&ServiceView> {
+        let (name, _) = instance.slot.split_once('/')?;
+        self.services.iter().copied().find(|service| service.name.as_str() == name)
+    }
+
+    /// Prefers the nodes with data, whose death is the most likely to hurt.
+    fn choose_nodes(&self) -> Vec<NodeId> {
+        let mut services = self.services.clone();
+        services.sort_by_key(|service| service.spec.state.dir.is_none());
+        let mut seen = BTreeSet::new();
+        let nodes = services.into_iter().flat_map(|service| service.nodes.iter().cloned());
+        nodes.filter(|node| seen.insert(node.clone())).take(MAX_SHOWN).collect()
+    }
+
+    /// True if clients would have to find a service again after a failover.
+    fn lacks_address(&self) -> bool {
+        let specs = Vec::from_iter(self.services.iter().map(|service| &*service.spec));
+        specs.iter().any(|spec| spec.find_offered_port().is_some())
+            && specs.iter().all(|spec| spec.addresses.is_empty() && !spec.labels.contains_key("host"))
+    }
+
+    /// Names the keys that would let this service start without its node.
+    fn advise_on_data(&self, spec: &ServiceSpec) -> String {
+        let name = &spec.name;
+        match (&spec.state.standby, self.is_compose) {
+            (Some(_), true) => {
+                "To fail over, allow a greater loss under x-quorate, such as max_loss: 5m.".to_owned()
+            }
+            (Some(_), false) => format!("To fail over, raise state.max_loss of {name}, for example to 5m."),
+            (None, true) => {
+                let address = if self.lacks_address() { ", address: FREE_IP" } else { "" };
+                format!(
+                    "To fail over, add this line to the Compose file: x-quorate: {{copies: 1, max_loss: 5m{address}}}"
+                )
+            }
+            (None, false) => format!("To fail over, add copies: 1 and max_loss: 5m under state of {name}."),
+        }
+    }
+
+    /// There is no forecast until the instances run, but the file already shows who would wait.
+    fn describe_unplaced(&self) -> Vec<String> {
+        let mut specs = self.services.iter().map(|service| &*service.spec);
+        if let Some(spec) = specs.clone().find(|spec| is_pinned(spec)) {
+            return vec![format!("{} may run on only one node, and will not fail over.", spec.name)];
+        }
+        let would_wait = |spec: &&ServiceSpec| {
+            spec.state.dir.is_some()
+                && !spec.has_primary()
+                && spec.state.standby.is_none()
+                && spec.own_max_loss().or(self.view.cluster.max_loss) == Some(MaxLoss::Nothing)
+        };
+        match specs.find(would_wait) {
+            Some(spec) => vec![
+                format!("If its node dies, {} will wait for its data until that node is back.", spec.name),
+                self.advise_on_data(spec),
+            ],
+            None if self.services.iter().any(|service| service.spec.state.dir.is_some()) => {
+                vec![
+                    "Once the instances run, `quorate what-if` shows what the death of a node would mean."
+                        .to_owned(),
+                ]
+            }
+            None => Vec::new(),
+        }
+    }
+
+    fn describe_death(&self, node: &NodeId, loss: &NodeLoss) -> Vec<String> {
+        if loss.costs_quorum {
+            return vec![format!(
+                "If {node} dies, the cluster loses its quorum and nothing starts elsewhere. A failover needs three live voters."
+            )];
+        }
+        let stuck = Vec::from_iter(loss.instances.iter().filter(|instance| !instance.is_replaced()));
+        // The companions of a service that waits for its data stay down only because of that service.
+        let waiting = stuck.iter().find(|instance| instance.data == Some(DataFate::Waits));
+        match waiting.or(stuck.first()) {
+            Some(instance) => self.describe_outage(node, instance),
+            None => self.describe_failover(node, &loss.instances),
+        }
+    }
+
+    fn describe_outage(&self, node: &NodeId, instance: &LostInstance) -> Vec<String> {
+        let slot = &instance.slot;
+        let Some(spec) = self.find_service(instance).map(|service| &*service.spec) else { return Vec::new() };
+        if is_pinned(spec) {
+            return vec![format!(
+                "If {node} dies, {slot} stays down until {node} is back, because it may run only there."
+            )];
+        }
+        let mut lines = vec![forecast_instance(instance, node)];
+        if instance.data == Some(DataFate::Waits) {
+            let data = self.view.data.get(slot);
+            lines.push(match data.and_then(|data| data.standby_trouble.as_ref()) {
+                Some(trouble) => format!("It is not protected: {trouble}."),
+                None if data.is_some_and(|data| lacks_first_copy(self.view, data)) => {
+                    format!(
+                        "Its first standby copy is not complete yet; `quorate state {slot}` shows when it is."
+                    )
+                }
+                None => self.advise_on_data(spec),
+            });
+        }
+        lines
+    }
+
+    fn describe_failover(&self, node: &NodeId, instances: &[LostInstance]) -> Vec<String> {
+        let is_special = |instance: &&LostInstance| {
+            instance.member.is_some() || (instance.leaves_data && instance.bounded_loss().is_none())
+        };
+        let mut lines = match (instances, instances.iter().find(is_special)) {
+            ([], _) => return Vec::new(),
+            (_, Some(instance)) | ([instance], None) => vec![forecast_instance(instance, node)],
+            (_, None) => vec![describe_joint_start(node, instances)],
+        };
+        if self.is_compose && self.lacks_address() {
+            lines.push(
+                "Its address then changes. To keep one, add address: FREE_IP under x-quorate.".to_owned(),
+            );
+        }
+        lines
+    }
+}
+
+/// Words the start of several instances that need no operator as one sentence.
+fn describe_joint_start(node: &NodeId, instances: &[LostInstance]) -> String {
+    let targets = BTreeSet::from_iter(instances.iter().filter_map(|instance| instance.to.as_ref()));
+    let place = match Vec::from_iter(targets)[..] {
+        [only] => only.to_string(),
+        _ => "other nodes".to_owned(),
+    };
+    let time = instances.iter().filter_map(|instance| instance.back_in_ms).max();
+    let time = time
+        .map(|time| format!(" in about {}", Millis(time.0.div_ceil(1_000).max(1) * 1_000).format_rounded()));
+    let loss = instances.iter().filter_map(LostInstance::bounded_loss).max();
+    let loss = loss.map(|loss| format!(", and lose {}", describe_lost_writes(Some(loss))));
+    format!(
+        "If {node} dies, its {} instances start again on {place}{}{}.",
+        instances.len(),
+        time.unwrap_or_default(),
+        loss.unwrap_or_default()
+    )
+}
