@@ -147,6 +147,7 @@ impl ContainerOptions {
             group_add,
             security_opt,
             privileged,
+            mount_options,
             host_pids,
             propagation,
             // Volumes and a group's network reach other services, so State's check of a deploy judges them.
@@ -161,6 +162,7 @@ impl ContainerOptions {
             dns: _,
             keep_image_volumes: _,
             no_healthcheck: _,
+            no_host_variables: _,
         } = self;
         let privileges = [
             (
@@ -170,6 +172,10 @@ impl ContainerOptions {
             (*privileged, "with spec.privileged it would be root on the host"),
             (*host_pids, "with spec.pid it would reach the processes of the host"),
             (!propagation.is_empty(), "spec.propagation would connect its mounts to those of the host"),
+            (
+                mount_options.values().any(|options| options.selinux.is_some()),
+                "spec.mounts would change the SELinux labels of files on the host",
+            ),
             (!devices.is_empty(), "spec.devices would give it devices of the host"),
             (
                 security_opt.iter().any(|it| it != NO_NEW_PRIVILEGES),

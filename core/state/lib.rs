@@ -47,6 +47,7 @@ mod spare;
 mod standbys;
 mod table;
 mod tokens;
+mod volumes;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

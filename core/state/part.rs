@@ -122,7 +122,9 @@ impl PartSource {
         let copied = self.standby_slots.get(node).into_iter().flatten();
         let slots: BTreeSet<&SlotId> =
             whole.slots.claimed_by(node).chain(&scope.slots).chain(migrated).chain(copied).collect();
-        let services = whole.services.select(slots.iter().map(|slot| &slot.service));
+        let claimed = whole.slots.claimed_by(node);
+        let steps: Vec<SlotId> = claimed.flat_map(|slot| whole.list_preceding_steps(&slot.service)).collect();
+        let services = whole.services.select(slots.iter().copied().chain(&steps).map(|slot| &slot.service));
         let mut nodes = self.common.nodes.clone();
         let peers = operations.values().flat_map(|operation| list_migrating_nodes(&operation.kind));
         let data = whole.data.select(slots.iter().copied());
@@ -136,6 +138,7 @@ impl PartSource {
             ports: whole.ports.select(slots.iter().copied()),
             slots: whole.slots.select(slots).into(),
             open_runs: whole.open_runs.select(runs),
+            runs: whole.runs.select(&steps),
             secret_change: whole.secret_change.as_ref().map(|change| SecretChange {
                 ready: change.ready.get(node).cloned().into_iter().collect(),
                 sealed: change.sealed.clone(),

@@ -48,6 +48,8 @@ pub struct PartUpdate {
     primaries: RowChanges<ServiceName, crate::primaries::PrimaryRecord>,
     #[serde(deserialize_with = "deserialize_trailing")]
     standbys: RowChanges<SlotId, super::SlotStandbys>,
+    #[serde(deserialize_with = "deserialize_trailing")]
+    runs: RowChanges<SlotId, super::SlotRuns>,
 }
 
 fn deserialize_trailing<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>(
@@ -97,6 +99,7 @@ impl PartUpdate {
             ports: part.ports.changes_since(&sent.ports),
             data: part.data.changes_since(&sent.data),
             standbys: part.standbys.changes_since(&sent.standbys),
+            runs: part.runs.changes_since(&sent.runs),
             max_loss: Some(part.max_loss).filter(|max_loss| *max_loss != sent.max_loss),
         }
     }
@@ -118,6 +121,7 @@ impl PartUpdate {
         part.nodes.apply_changes(self.nodes);
         part.services.apply_changes(self.services);
         part.operations.apply_changes(self.operations);
+        part.runs.apply_changes(self.runs);
         part.purges.apply_changes(self.purges);
         part.tokens.apply_changes(self.tokens);
         part.primaries.apply_changes(self.primaries);

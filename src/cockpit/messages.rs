@@ -41,6 +41,7 @@ pub fn data_request(slot: String, change: &DataChange) -> Option<ChooseDataReque
         | DataChange::Discover { .. }
         | DataChange::Displace { .. }
         | DataChange::AssignStandbys(_)
+        | DataChange::AdoptImageVolumes(_)
         | DataChange::TakeStandby(_) => {
             return None;
         }

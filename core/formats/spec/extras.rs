@@ -76,4 +76,6 @@ spec_extras! {
     shared_paths: Vec<String> = state.shared_paths, SHUTDOWNS;
     database: Option<Box<DatabaseSpec>> = database, SHUTDOWNS;
     move_after: Option<spec::MoveAfter> = restart.move_after, FAULT_MOVES;
+    state_from_image: bool = state.from_image, STACKS;
+    keeper_data: Option<spec::KeeperData> = run.keeper_data, STACKS;
 }

@@ -175,6 +175,8 @@ pub fn required_level(spec: &ServiceSpec) -> FeatureLevel {
             FeatureLevel::STACKS,
         ),
         (has_check_keys, FeatureLevel::RUN_ENDS),
+        (spec.container_options().has_start_options(), FeatureLevel::STACKS),
+        (!is_default(&spec.relations().starts), FeatureLevel::STACKS),
         (spec.container_options().host_pids, FeatureLevel::STACKS),
         (!spec.container_options().propagation.is_empty(), FeatureLevel::STACKS),
         (spec.required_plugins().next().is_some(), FeatureLevel::ROLLOUTS),

@@ -121,7 +121,9 @@ fn workload_yaml(workload: &Workload, names: &NamedPorts, options: &ContainerOpt
     let mut out = YamlMapBuilder::default();
     match workload {
         Workload::Process(process) => process::insert_process(&mut out, process),
-        Workload::Container(container) => container::insert_container(&mut out, container, &names.published),
+        Workload::Container(container) => {
+            container::insert_container(&mut out, container, &names.published, options)
+        }
         Workload::Unit(unit) => unit::insert_unit(&mut out, unit),
         Workload::Machine(machine) => machine::insert_machine(&mut out, machine),
     }

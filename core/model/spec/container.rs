@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::container_options::parse_options;
-use super::field_values::{VariableNames, is_account_name, is_engine_name, parse_absolute_path};
+use super::field_values::{VariableNames, is_account_name, is_default, is_engine_name, parse_absolute_path};
 use super::image::{self, check_image_name};
 use super::mounts::parse_mounts;
 use super::ports::{mapping_yaml, parse_ports};
@@ -77,7 +77,13 @@ pub(super) fn parse_container(
     let labels = map.get("labels").map_or(Some(BTreeMap::new()), |field| parse_labels(&field));
     let limits = parse_limits(&map).and_then(|limits| check_memory_limit(&map, engine, limits));
     let network = network?;
-    let options = parse_options(&map, network.as_deref(), mounts.as_deref().unwrap_or_default());
+    let with_options = mounts.iter().flatten().filter(|(_, options)| !is_default(options));
+    let mount_options = with_options.map(|(mount, options)| (mount.target.clone(), *options)).collect();
+    let mounts: Option<Vec<Mount>> = mounts.map(|all| all.into_iter().map(|(mount, _)| mount).collect());
+    let options = ContainerOptions {
+        mount_options,
+        ..parse_options(&map, network.as_deref(), mounts.as_deref().unwrap_or_default())
+    };
     let container = ContainerWorkload {
         engine,
         image: image?,
@@ -106,6 +112,7 @@ pub(super) fn insert_container(
     out: &mut YamlMapBuilder,
     container: &ContainerWorkload,
     port_names: &BTreeMap<usize, String>,
+    options: &ContainerOptions,
 ) {
     out.insert("image", yaml_text(&container.image));
     out.insert("pull", yaml_choice(&PULL_NAMES, &container.pull));
@@ -116,7 +123,7 @@ pub(super) fn insert_container(
     out.insert_if_some("user", container.user.as_ref().map(yaml_text));
     let ports = Vec::from_iter(container.ports.iter().enumerate());
     out.insert_list("ports", &ports, |(at, port)| mapping_yaml(port, port_names.get(at)));
-    out.insert_list("mounts", &container.mounts, Mount::to_yaml_value);
+    out.insert_list("mounts", &container.mounts, |mount| mount.to_yaml_value(options.options_of(mount)));
     out.insert_if_some("network", container.network.as_ref().map(yaml_text));
     out.insert("labels", yaml_text_map(&container.labels));
     insert_limits(out, container.limits);

@@ -2,16 +2,17 @@
 
 use core::net::IpAddr;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::Mount;
 use super::field_values::{
     MAX_PATH_BYTES, is_account_name, is_default, is_engine_name, normalize_absolute_path,
 };
 use super::mounts::{check_target, split_mount_text};
 use super::process::parse_optional;
 use super::workload::CONTAINER;
+use super::{Mount, MountOptions};
 use crate::document::{
     Field, Fields, KeyDoc, YamlMapBuilder, YamlValue, key, quote_shortened, yaml_map, yaml_text,
     yaml_text_map, yaml_unquoted,
@@ -103,12 +104,39 @@ pub struct ContainerOptions {
     pub keep_image_volumes: bool,
     #[serde(skip_serializing_if = "is_default")]
     pub no_healthcheck: bool,
+    /// The options of the mounts that have any, by target.
+    #[serde(skip_serializing_if = "is_default")]
+    pub mount_options: BTreeMap<String, MountOptions>,
+    /// True if the container gets no default values for `HOST` and `PORT`.
+    #[serde(skip_serializing_if = "is_default")]
+    pub no_host_variables: bool,
     /// True if the container is in the host's PID namespace.
     #[serde(skip_serializing_if = "is_default")]
     pub host_pids: bool,
     /// The propagation of mounts of the host, by their paths inside the container.
     #[serde(skip_serializing_if = "is_default")]
     pub propagation: BTreeMap<String, String>,
+}
+
+impl ContainerOptions {
+    pub fn options_of(&self, mount: &Mount) -> MountOptions {
+        self.mount_options.get(&mount.target).copied().unwrap_or_default()
+    }
+
+    /// True if there are options that apply from the next start, and so replace no instance.
+    pub fn has_start_options(&self) -> bool {
+        !self.mount_options.is_empty() || self.no_host_variables
+    }
+
+    /// Only the options that affect a running instance. An import sets the others for files that are deployed already, and
+    /// deploying such a file again must restart nothing.
+    pub(super) fn instance_part(self: &Arc<Self>) -> Option<Arc<Self>> {
+        if !self.has_start_options() {
+            return Some(self.clone());
+        }
+        let part = Self { mount_options: BTreeMap::new(), no_host_variables: false, ..Self::clone(self) };
+        (!is_default(&part)).then(|| Arc::new(part))
+    }
 }
 
 /// A folder directly in a state folder.
@@ -141,8 +169,9 @@ pub(super) const KEYS: &[KeyDoc] = &[
     key("spec.volumes.no_copy", "true or false", "false", "no_copy: true", "Leaves an empty volume empty, instead of filling it from the image").only(CONTAINER),
     key("spec.tmpfs", "list", "none", "tmpfs: [/run, \"/tmp:size=64m\"]", "File systems in memory, each as PATH[:OPTIONS]").only(CONTAINER).rank(29),
     key("spec.read_only", "true or false", "false", "read_only: true", "Makes the root file system read-only").only(CONTAINER).rank(32),
-    key("spec.keep_image_volumes", "true or false", "false", "keep_image_volumes: true", "Keeps the data in each VOLUME of the image across restarts and new versions").only(CONTAINER).rank(41),
+    key("spec.keep_image_volumes", "true or false", "false", "keep_image_volumes: true", "Keeps the data in each VOLUME of the image, and moves them with the instance").only(CONTAINER).rank(41),
     key("spec.no_healthcheck", "true or false", "false", "no_healthcheck: true", "Turns off the HEALTHCHECK of the image").only(CONTAINER).rank(42),
+    key("spec.no_host_variables", "true or false", "false", "no_host_variables: true", "Sets neither HOST nor PORT, unless spec.environment has them").only(CONTAINER).rank_last(),
     key("spec.init", "true or false", "false", "init: true", "Runs the engine's init as the first process, which forwards signals and reaps processes").only(CONTAINER).rank(31),
     key("spec.cap_add", "list", "none", "cap_add: [NET_ADMIN]", "Linux capabilities to add").only(CONTAINER).rank(26),
     key("spec.cap_drop", "list", "none", "cap_drop: [ALL]", "Linux capabilities to drop").only(CONTAINER).rank(27),
@@ -191,6 +220,8 @@ pub(super) fn parse_options(map: &Fields<'_>, network: Option<&str>, mounts: &[M
         privileged: flag("privileged"),
         keep_image_volumes: flag("keep_image_volumes"),
         no_healthcheck: flag("no_healthcheck"),
+        mount_options: BTreeMap::new(),
+        no_host_variables: flag("no_host_variables"),
         host_pids: map.get("pid").and_then(|field| field.parse_choice(&[("host", true)])).unwrap_or(false),
         propagation: map
             .get("propagation")
@@ -225,6 +256,7 @@ pub(super) fn insert_container_options(out: &mut YamlMapBuilder, options: &Conta
         "propagation",
         (!options.propagation.is_empty()).then(|| yaml_text_map(&options.propagation)),
     );
+    out.insert_flag("no_host_variables", options.no_host_variables);
     out.insert_flag("init", options.init);
     out.insert_flag("read_only", options.read_only);
     out.insert_if_some("shm_size", options.shm_size.map(yaml_unquoted));

@@ -80,7 +80,6 @@ fn a_shared_volume_needs_one_keeper_that_its_users_are_tied_to() {
         (KEEPER.to_owned(), "", "write needs: [app] and placement: {with: app}"),
         (KEEPER.to_owned(), "placement: {with: app}", "write needs"),
         (format!("{KEEPER}replicas: 2\n"), TIES, "one exclusive instance"),
-        (format!("{KEEPER}state: {{copies: 1}}\n"), TIES, "frozen for a copy"),
         (KEEPER.replace("files", "other"), TIES, "no such volume"),
         (KEEPER.replace("docker", "podman"), TIES, "another executor"),
     ] {

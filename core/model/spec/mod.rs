@@ -62,13 +62,14 @@ pub use health::{DEFAULT_MIN_UPTIME, HealthCheck, HealthPolicy, HealthProbe, Htt
 pub use hooks::{Hook, HookStep, Hooks};
 pub use job::JobPolicy;
 pub use keys::SERVICE_KEYS;
+pub use mounts::{MountOptions, Relabel};
 pub use named_ports::{AUTO_PORTS, NamedPorts};
 pub use notes::{notes_on, notes_on_names, notes_on_networks, notes_on_unread_syntax};
 pub use parse::{EXECUTORS, SpecDefaults, parse_service, parse_services};
 pub use placement::{Affinity, Constraint, Placement, Spread};
 pub use primary::PrimaryPolicy;
 pub use relation_rules::{RelationError, check_relations};
-pub use relations::Relations;
+pub use relations::{KeeperOrder, Relations};
 pub use resources::Resources;
 pub use restart::{MoveAfter, RestartPolicy, RestartWhen};
 use schemars::JsonSchema;
@@ -77,6 +78,7 @@ pub use service::{INCOMPLETE_LABEL, RunNotes, ServiceSpec, SpecOrigin};
 pub use state::{DEFAULT_STATE_DIR, MAX_PAUSE, StandbyPolicy, StatePolicy};
 pub use stop::StopPolicy;
 pub use update::{OnFailure, UpdatePolicy};
+pub use volumes::KeeperData;
 pub use workload::{
     ContainerEngine, ContainerWorkload, ExecutorKind, MachineBoot, MachineGraphics, MachineNetwork,
     MachineWorkload, Mount, PortMapping, ProcessWorkload, PullPolicy, ResourceLimits, Transport, UnitSource,

@@ -193,7 +193,7 @@ pub(super) fn parse_service_document(
     let health = health?;
     let stop = stop?;
     let workload = workload?;
-    let spec = ServiceSpec {
+    let mut spec = ServiceSpec {
         assets: assets::parse_assets(&map, &workload)?,
         addresses: address::parse_addresses(&map, &workload, &defaults.networks)?,
         state: StatePolicy {
@@ -214,6 +214,8 @@ pub(super) fn parse_service_document(
         restart: restart?,
         ..plain?
     };
+    // A service with volumes of its own has a state folder anyway, and one without further keys needs no section.
+    spec.state.from_image &= !has_volumes && spec.state.has_rules();
     // `primary` makes a service exclusive, so this is noted first.
     let is_exclusive = spec.exclusive == Some(true);
     let spec = primary::add_primary(&map, spec)?;

@@ -4,7 +4,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::field_values::{MAX_REPLICAS, find_entry, is_default};
-use crate::document::{Field, Fields, KeyDoc, YamlMapBuilder, key, yaml_text};
+use crate::document::{Field, Fields, KeyDoc, YamlMapBuilder, key, yaml_choice, yaml_text};
 use crate::ids::ServiceName;
 
 pub(super) const EVERY_NODE: &str = "every_node";
@@ -36,7 +36,29 @@ pub struct Relations {
     /// True if instances move to better nodes without an operator's request.
     #[serde(skip_serializing_if = "is_default")]
     pub auto_rebalance: bool,
+    /// When a step starts, relative to the keeper of the volumes that it mounts.
+    #[serde(skip_serializing_if = "is_default")]
+    pub starts: KeeperOrder,
 }
+
+/// When a service that mounts the volumes of a keeper starts. In each case it stops before the keeper.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum KeeperOrder {
+    /// Once the keeper is healthy.
+    #[default]
+    After,
+    /// Once the keeper's data are on the node.
+    Beside,
+    /// Once the keeper's data are on the node. The keeper starts when the step has finished.
+    Before,
+}
+
+const KEEPER_ORDERS: [(&str, KeeperOrder); 3] = [
+    ("after_keeper", KeeperOrder::After),
+    ("with_keeper", KeeperOrder::Beside),
+    ("before_keeper", KeeperOrder::Before),
+];
 
 impl Relations {
     /// True if none of the keys is used.
@@ -81,6 +103,7 @@ impl Relations {
 pub(super) const ORDER_KEYS: &[KeyDoc] = &[
     key("after", "name or list", "none", "after: db", "a service starts once these services are healthy or have finished; a job runs whenever this job has succeeded").rank(7),
     key("needs", "name or list", "none", "needs: [disk]", "like after; the service also stops before these services stop, and when one of them is lost").rank(8),
+    key("starts", "after_keeper, with_keeper or before_keeper", "`after_keeper`", "starts: before_keeper", "When a step that mounts the volume of another service starts: once that keeper is healthy, at the same time, or first, so that the keeper waits until the step has finished").rank_last(),
 ];
 
 #[rustfmt::skip]
@@ -119,6 +142,7 @@ pub(super) fn parse_relations(map: &Fields<'_>, is_job: bool) -> Relations {
         apart: parse_names(of_placement("apart"), MAX_RELATED),
         every_node: map.get("replicas").is_some_and(|field| read_word(&field) == EVERY_NODE),
         auto_rebalance: of_placement("rebalance").and_then(|field| field.parse_choice(&modes)) == Some(true),
+        starts: map.get("starts").and_then(|field| field.parse_choice(&KEEPER_ORDERS)).unwrap_or_default(),
     }
 }
 
@@ -139,6 +163,9 @@ fn parse_names(field: Option<Field<'_>>, most: usize) -> Vec<ServiceName> {
 pub(super) fn insert_start_order(out: &mut YamlMapBuilder, relations: &Relations) {
     out.insert_texts("after", &relations.after);
     out.insert_texts("needs", &relations.needs);
+    if relations.starts != KeeperOrder::After {
+        out.insert("starts", yaml_choice(&KEEPER_ORDERS, &relations.starts));
+    }
 }
 
 pub(super) fn insert_placement_relations(out: &mut YamlMapBuilder, relations: &Relations) {

@@ -8,10 +8,11 @@ use super::field_values::{PRIORITY_NAMES, spell_plainly};
 use super::process::{self, parse_optional};
 use super::relations::{self, insert_start_order, parse_replicas};
 use super::{
-    ContainerOptions, ExecutorKind, HealthPolicy, HookStep, Hooks, JobPolicy, NamedPorts, Placement,
-    PrimaryPolicy, Priority, Relations, Resources, RestartPolicy, ServiceAssets, StatePolicy, StopPolicy,
-    UpdatePolicy, Workload, address, assets, container, container_options, database, health, hooks, job,
-    machine, mounts, placement, ports, primary, resources, restart, runtime, state, stop, unit, update,
+    ContainerOptions, ExecutorKind, HealthPolicy, HookStep, Hooks, JobPolicy, KeeperData, NamedPorts,
+    Placement, PrimaryPolicy, Priority, Relations, Resources, RestartPolicy, ServiceAssets, StatePolicy,
+    StopPolicy, UpdatePolicy, Workload, address, assets, container, container_options, database, health,
+    hooks, job, machine, mounts, placement, ports, primary, resources, restart, runtime, state, stop, unit,
+    update,
 };
 use crate::address::FloatingAddress;
 use crate::database::DatabaseSpec;
@@ -100,6 +101,8 @@ pub struct RunNotes {
     pub data_generation: Option<Token>,
     /// Set while a hook runs in place of the program.
     pub hook_step: Option<Box<HookStep>>,
+    /// Where the keeper's volumes are, for a step that does not wait until the keeper runs.
+    pub keeper_data: Option<KeeperData>,
 }
 
 impl ServiceSpec {
@@ -142,7 +145,7 @@ impl ServiceSpec {
     pub fn instance_part(&self) -> Self {
         Self {
             group: if self.container_options().joins_group { self.group.clone() } else { None },
-            container: self.container.clone(),
+            container: self.container.as_ref().and_then(ContainerOptions::instance_part),
             ports: self.ports.clone(),
             addresses: self.addresses.clone(),
             assets: self.assets.fixed_part(),

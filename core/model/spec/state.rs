@@ -33,12 +33,20 @@ pub struct StatePolicy {
     pub standby: Option<StandbyPolicy>,
     /// Absolute paths that every node has, so that links to them do not keep the data from moving.
     pub shared_paths: Vec<String>,
+    /// True if the image decides whether there is a state folder. `dir` is then `None` until a node has found a `VOLUME`.
+    pub from_image: bool,
 }
 
 impl StatePolicy {
-    /// Only the values that affect a running instance.
+    /// True if the file says more about the data than where they are.
+    pub(super) fn has_rules(&self) -> bool {
+        self.max_loss.is_some() || self.standby.is_some() || !self.shared_paths.is_empty()
+    }
+
+    /// Only the values that affect a running instance. The volumes of an image are in the same place with and without a
+    /// state folder.
     pub(super) fn instance_part(&self) -> Self {
-        Self { dir: self.dir.clone(), ..Self::default() }
+        Self { dir: self.dir.clone().filter(|_| !self.from_image), ..Self::default() }
     }
 }
 
@@ -79,6 +87,7 @@ impl StandbyPolicy {
 pub(super) const KEYS: &[KeyDoc] = &[
     key("state", "mapping", "none", "state: {dir: data}", "Persistent data folder, which moves with its instance").rank(11),
     key("state.dir", "path", "none", "dir: data", "Folder that holds the data, relative to the instance's folder"),
+    key("state.from_image", "true or false", "false", "from_image: true", "In place of dir, for a container with keep_image_volumes: the other keys of state apply only if its image has a VOLUME").rank_last(),
     key("state.max_loss", "time or all", "the cluster's `state.max_loss`", "max_loss: all", "How much data a failover may lose. With 0s, the instance waits for the node that has its data. With a time such as 5m, it starts on a standby copy that lacks at most that span of writes. With all, it starts on another node even without data"),
     key("state.copies", "number", "0", "copies: 1", "How many other nodes keep a standby copy of each state folder, up to 4"),
     key("state.every", "time", "1m, or a quarter of `max_loss` if that is less", "every: 10s", "Time from one standby copy to the next"),
@@ -103,6 +112,23 @@ pub(super) fn parse_state(
             "a container with volumes does not see its state folder, so it has nowhere to write a snapshot",
             "remove this key, and raise state.pause if the volumes are large",
         );
+    }
+    if let Some(field) = map.get("from_image")
+        && field.parse_bool()?
+    {
+        if let Some(dir) = map.get("dir") {
+            return dir.report_error(
+                "with from_image, the state folder has no other name",
+                "remove one of the two keys",
+            );
+        }
+        if !has_volumes {
+            return field.report_error(
+                "this service keeps no VOLUME of an image",
+                "add spec.keep_image_volumes: true",
+            );
+        }
+        return Some(StatePolicy { max_loss, standby, from_image: true, ..StatePolicy::default() });
     }
     let dir = match map.get("dir") {
         None if has_volumes => DEFAULT_STATE_DIR.to_owned(),
@@ -146,7 +172,13 @@ pub(super) fn parse_shared_paths(service: &Fields<'_>) -> Option<Vec<String>> {
 
 pub(super) fn state_yaml(state: &StatePolicy) -> Option<YamlValue> {
     let mut out = YamlMapBuilder::default();
-    out.insert("dir", yaml_text(state.dir.as_ref()?));
+    if !state.from_image {
+        out.insert("dir", yaml_text(state.dir.as_ref()?));
+    } else if state.has_rules() {
+        out.insert_flag("from_image", true);
+    } else {
+        return None;
+    }
     out.insert_if_some("max_loss", state.max_loss.map(|loss| yaml_text(loss.name())));
     if let Some(policy) = &state.standby {
         policy.insert_into(&mut out);

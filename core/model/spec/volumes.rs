@@ -1,13 +1,25 @@
 //! Volumes: folders in a state folder that containers mount at a path of their choice, and the rules for sharing one.
 //!
 //! Because a volume lies in a state folder, every rule about data applies to it unchanged. A shared volume has one
-//! keeper, and its other users need that keeper on their node. So the data still have one slot and one generation, and
-//! the planner needs no rule for volumes.
+//! keeper, and its other users need that keeper on their node. So the data still have one slot and one generation.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
 
 use super::relation_rules::refuse;
 use super::state::DEFAULT_STATE_DIR;
-use super::{RelationError, ServiceSpec, Volume};
-use crate::ids::ServiceName;
+use super::{KeeperOrder, RelationError, RestartWhen, ServiceSpec, Volume};
+use crate::ids::{ServiceName, Token};
+
+/// The state folder of a keeper that has its claim on this node.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KeeperData {
+    /// The keeper's `state.dir`.
+    pub dir: String,
+    /// The generation that the folder has to carry, if State has confirmed one.
+    pub generation: Option<Token>,
+}
 
 impl ServiceSpec {
     /// The folder that holds the service's own volumes. It is a state folder unless all of them come from the image.
@@ -35,6 +47,42 @@ impl ServiceSpec {
             .filter_map(|volume| Some((volume.from.as_ref()?, &*volume.name)))
     }
 
+    /// True if the service mounts a volume of this keeper for writing.
+    pub fn writes_to_volumes_of(&self, keeper: &ServiceName) -> bool {
+        let volumes = &self.container_options().volumes;
+        volumes.iter().any(|volume| volume.from.as_ref() == Some(keeper) && !volume.read_only)
+    }
+
+    /// The keeper whose volumes this step uses without waiting for the keeper to be healthy.
+    pub fn find_unawaited_keeper(&self) -> Option<&ServiceName> {
+        let relations = self.relations();
+        relations.with.as_ref().filter(|_| relations.starts != KeeperOrder::After)
+    }
+
+    /// True if this keeper starts only after the step has finished.
+    pub fn starts_before(&self, keeper: &ServiceName) -> bool {
+        self.relations().starts == KeeperOrder::Before && self.relations().is_with(keeper)
+    }
+
+    /// True if the service gets a state folder once a node finds a `VOLUME` in its image. Work that runs only once does
+    /// not: it often borrows a server's image for a client program, and would then wait for an empty folder.
+    pub fn may_adopt_image_volumes(&self) -> bool {
+        let runs_once = self.restart.when == RestartWhen::Never && self.is_step();
+        self.container_options().keep_image_volumes
+            && self.state.dir.is_none()
+            && self.job.is_none()
+            && !runs_once
+    }
+
+    /// The service with the state folder that holds the volumes of its image. Its instances run the same as before.
+    #[must_use]
+    pub fn with_image_state(&self) -> Self {
+        let mut spec = self.clone();
+        spec.state.dir = Some(DEFAULT_STATE_DIR.to_owned());
+        spec.state.from_image = true;
+        spec
+    }
+
     /// True if the instances run only beside that service, and stop before it does.
     pub fn is_tied_to(&self, keeper: &ServiceName) -> bool {
         self.relations().is_with(keeper) && self.relations().needs.contains(keeper)
@@ -57,6 +105,50 @@ pub(super) fn check_borrowed_volumes<'a>(
                 remedy,
             );
         }
+    }
+    check_keeper_order(spec, find)
+}
+
+fn check_keeper_order<'a>(
+    spec: &ServiceSpec,
+    find: &dyn Fn(&ServiceName) -> Option<&'a ServiceSpec>,
+) -> Result<(), RelationError> {
+    let name = &spec.name;
+    if spec.relations().starts == KeeperOrder::After {
+        return Ok(());
+    }
+    let Some((keeper, _)) = spec.borrowed_volumes().next() else {
+        return refuse(
+            spec,
+            format!("{name} has the key starts, but mounts no volume of another service"),
+            "remove starts",
+        );
+    };
+    if !spec.is_step() {
+        let because = format!("{name} keeps running, and only a step can start without waiting for {keeper}");
+        return refuse(spec, because, "remove starts, or write restart: on_failure and no health check");
+    }
+    if spec.relations().after.contains(keeper) {
+        let because = format!("{name} cannot both start after {keeper} and start without waiting for it");
+        return refuse(spec, because, format!("remove either starts, or {keeper} from after"));
+    }
+    if !spec.starts_before(keeper) {
+        return Ok(());
+    }
+    let mut seen = BTreeSet::new();
+    let mut next: Vec<&ServiceSpec> = spec.relations().prerequisites().filter_map(find).collect();
+    while let Some(other) = next.pop() {
+        if other.name == *keeper || !seen.insert(&other.name) {
+            continue;
+        }
+        if other.find_unawaited_keeper() != Some(keeper)
+            && other.relations().prerequisites().any(|it| it == keeper)
+        {
+            let because =
+                format!("{name} could never start: it waits for {}, which waits for {keeper}", other.name);
+            return refuse(spec, because, "write starts: with_keeper, or remove one of these relations");
+        }
+        next.extend(other.relations().prerequisites().filter_map(find));
     }
     Ok(())
 }
@@ -87,20 +179,10 @@ fn find_conflict_in_keeper(
     volume: &str,
 ) -> Option<(&'static str, String)> {
     let name = &keeper.name;
-    let writes = spec
-        .container_options()
-        .volumes
-        .iter()
-        .any(|it| it.from.is_some() && it.name == volume && !it.read_only);
     if keeper.workload.executor_kind() != spec.workload.executor_kind() {
         Some(("which has another executor", "give both the same executor".to_owned()))
     } else if !keeper.own_volumes().any(|own| own.name == volume) {
         Some(("which keeps no such volume", format!("list {volume} in spec.volumes of {name}")))
-    } else if writes && keeper.state.standby.is_some() {
-        Some((
-            "and would go on writing while that service is frozen for a copy",
-            format!("mount it with read_only: true, or remove state.copies from {name}"),
-        ))
     } else if keeper.replicas > 1
         || keeper.is_on_every_node()
         || keeper.exclusive == Some(false)

@@ -35,6 +35,29 @@ impl EntryApplier<'_> {
         }
     }
 
+    /// Gives the service a state folder, without a new version, and records that this instance has the slot's newest data.
+    fn adopt_image_volumes(&mut self, slot: &SlotId, token: Token) -> CommandResult {
+        let claim = self.require_claim(slot, token)?;
+        if !self.state.may_adopt_image_volumes(slot, claim) {
+            return Err(refused(
+                format!("the volumes of {slot}@{token} cannot be adopted now"),
+                "look again",
+            ));
+        }
+        // The folder is in use, so it gets its first mark at the next grant.
+        let home = DataHome { is_marked: false, ..self.build_home(&claim.node, token) };
+        self.update_data(slot, |data| data.home = Some(home));
+        self.change_service(&slot.service, |record| {
+            let specs = record.versions.iter_mut().map(|known| &mut known.spec).chain([&mut record.spec]);
+            for spec in specs.filter(|spec| spec.may_adopt_image_volumes()) {
+                *spec = spec.with_image_state().into();
+            }
+        });
+        let text = format!("the image of {slot} has a VOLUME, so its data will move with it");
+        self.emit_data_note(slot, Severity::Notice, text);
+        Ok(Reply::Accepted)
+    }
+
     /// The generation that a grant would begin, if the slot has data to keep track of. Refuses a grant that would leave
     /// data behind that may not be lost.
     pub(super) fn check_data_for_grant(
@@ -92,6 +115,7 @@ impl EntryApplier<'_> {
             DataChange::Displace { node, generation } => self.displace_data(slot, node, *generation),
             DataChange::AssignStandbys(nodes) => self.assign_standbys(slot, nodes),
             DataChange::TakeStandby(takeover) => self.record_takeover(slot, takeover),
+            DataChange::AdoptImageVolumes(token) => self.adopt_image_volumes(slot, *token),
         }
     }
 

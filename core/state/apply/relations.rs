@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use quorate_model::ids::{NodeId, ServiceName, SlotId};
+use quorate_model::level::FeatureLevel;
 use quorate_model::spec::{Relations, ServiceSpec, check_relations};
 
 use super::{EntryApplier, refused};
@@ -82,7 +83,26 @@ impl EntryApplier<'_> {
                 ));
             }
         }
-        check_relations(&affected, &find).map_err(|error| refused(error.because, error.remedy))
+        check_relations(&affected, &find).map_err(|error| refused(error.because, error.remedy))?;
+        if state.level >= FeatureLevel::STACKS {
+            return Ok(());
+        }
+        // A node of an earlier release freezes only the keeper for a copy.
+        for spec in &affected {
+            let written = spec.container_options().volumes.iter().filter(|volume| !volume.read_only);
+            for (keeper, volume) in written.filter_map(|volume| Some((volume.from.as_ref()?, &volume.name))) {
+                if find(keeper).is_some_and(|keeper| keeper.state.standby.is_some()) {
+                    return Err(refused(
+                        format!(
+                            "{} mounts the volume {volume} of {keeper}, and would go on writing while that service is frozen for a copy",
+                            spec.name
+                        ),
+                        format!("mount it with read_only: true, or remove state.copies from {keeper}"),
+                    ));
+                }
+            }
+        }
+        Ok(())
     }
 
     /// Relations change at once, but an old instance runs until the rollout replaces it.

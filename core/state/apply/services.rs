@@ -38,6 +38,7 @@ impl EntryApplier<'_> {
             Some(_) => Some(self.require_live_service(&spec.name)?),
         };
         let spec = &old.as_ref().map_or_else(|| spec.clone(), |old| keep_address_holder(spec.clone(), old));
+        let spec = &old.as_ref().map_or_else(|| spec.clone(), |old| old.keep_image_state(spec));
         let stored = old.as_ref().map(|record| record.exclusive);
         let exclusive = spec.exclusive.or(stored).unwrap_or(spec.replicas <= 1 && !spec.is_on_every_node());
         self.check_spec(spec, exclusive)?;

@@ -38,6 +38,8 @@ pub enum DataChange {
     AssignStandbys(Vec<NodeId>),
     /// The node with the newest data is lost, and the slot may start on this standby copy.
     TakeStandby(crate::StandbyTakeover),
+    /// The instance with this token has data in a `VOLUME` of its image. They become the slot's state folder where they are.
+    AdoptImageVolumes(Token),
 }
 
 /// The data that a client has put into the state folders of one node before a deploy.
@@ -51,6 +53,7 @@ impl DataChange {
     pub(super) fn required_level(&self) -> FeatureLevel {
         match self {
             Self::AssignStandbys(_) | Self::TakeStandby(_) => FeatureLevel::PRIMARIES,
+            Self::AdoptImageVolumes(_) => FeatureLevel::STACKS,
             Self::UseCopy { .. }
             | Self::StartEmpty
             | Self::KeepCurrent
@@ -72,6 +75,7 @@ impl DataChange {
             | Self::Discover { .. }
             | Self::Displace { .. }
             | Self::AssignStandbys(_)
+            | Self::AdoptImageVolumes(_)
             | Self::TakeStandby(_) => None,
         }
     }
