@@ -28,6 +28,7 @@ pub mod group;
 pub mod guard;
 pub mod host_trouble;
 pub mod ids;
+pub mod image;
 pub mod job;
 pub mod lease;
 pub mod level;

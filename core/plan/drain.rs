@@ -12,10 +12,9 @@ use quorate_state::{Claim, DrainRecord, MigrationRecord, Operation, OperationKin
 
 use super::data_placement::explain_failed_preparation;
 use super::drain_data::move_idle_data;
-use super::migration::explain_held_back;
 use super::placement::{PlacementRequest, choose_node};
 use crate::context::{PlanContext, is_failing};
-use crate::holds::explain_held_move;
+use crate::holds::{explain_held_back, explain_held_move};
 use crate::relations::drain_order::{drain_without_move, explain_later_move, stop_for_drain};
 
 /// A drain gives up on a slot after this many failed migrations.
@@ -143,7 +142,7 @@ fn move_claim(
         return ctx.report_operation_waiting(id, slot, hold, None);
     }
     if let Some(service) = ctx.service_record(&slot.service).filter(|_| ctx.is_held_back(slot, claim)) {
-        let reason = explain_held_back(ctx, slot, claim, service);
+        let reason = explain_held_back(ctx.state, slot, claim, service);
         return ctx.report_operation_waiting(id, slot, WaitCause::Operator(reason), None);
     }
     if ctx.pending_data(slot).is_some() {

@@ -1,11 +1,11 @@
 //! Explains and ends holds. Each rule that would start, stop or move an instance asks `explain_hold` first. A hold ends
 //! by a log entry, so only the leader reads a clock for it.
 
-use quorate_model::ids::ServiceName;
+use quorate_model::ids::{ServiceName, SlotId};
 use quorate_model::units::WallMs;
-use quorate_state::State;
 use quorate_state::command::{Command, HoldChange};
 use quorate_state::plan_report::{WaitCause, WaitReason};
+use quorate_state::{Claim, ServiceRecord, State};
 
 use crate::relations::node_filter::list_companions;
 
@@ -25,4 +25,15 @@ pub(super) fn explain_held_move(state: &State, name: &ServiceName) -> Option<Wai
     explain_hold(state, name).or_else(|| {
         list_companions(state, name).iter().find_map(|other| explain_hold(state, &other.spec.name))
     })
+}
+
+/// Explains why an instance of an older version is not moved: the slot would restart in the newer version.
+pub(super) fn explain_held_back(
+    state: &State,
+    slot: &SlotId,
+    claim: &Claim,
+    service: &ServiceRecord,
+) -> WaitReason {
+    let has_failed = state.find_rollout_failure(service).is_some();
+    WaitReason::HeldBack { slot: slot.clone(), runs: claim.version, newest: service.version, has_failed }
 }

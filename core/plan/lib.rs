@@ -57,6 +57,7 @@ mod shutdown;
 mod siblings;
 mod standby_failover;
 mod standby_nodes;
+mod supplies;
 mod surplus_claims;
 mod waiting;
 mod wrong_clocks;

@@ -20,10 +20,11 @@ use super::placement::{PlacementChoice, PlacementRequest, choose_node};
 use super::rollback;
 use crate::context::PlanContext;
 use crate::fault_migrations::{choose_release_step, has_recovered, is_fault_move, may_release};
-use crate::holds::explain_held_move;
+use crate::holds::{explain_held_back, explain_held_move};
 use crate::relations::start_order::explain_unmet;
 use crate::relations::stop_order::stop_dependants;
 use crate::standby_nodes::choose_standby_target;
+use crate::supplies::{MissingSupply, explain_fetching, find_missing_supply};
 use crate::{data_move, grants, live_migration};
 
 /// Added to the time a start may take before the new instance counts as failed.
@@ -219,7 +220,7 @@ fn explain_obsolete_move(ctx: &PlanContext<'_>, migration: &RunningMigration<'_>
         }
         Some(_) if ctx.is_lost(source) => Some(format!("{source} is lost: failover decides where it goes")),
         Some(claim) if ctx.is_held_back(migration.slot(), claim) => {
-            Some(explain_held_back(ctx, migration.slot(), claim, migration.service).to_string())
+            Some(explain_held_back(ctx.state, migration.slot(), claim, migration.service).to_string())
         }
         Some(claim) if claim.stop.is_some() => {
             Some(format!("{} is stopped on {source} anyway", migration.slot()))
@@ -235,17 +236,6 @@ fn explain_obsolete_move(ctx: &PlanContext<'_>, migration: &RunningMigration<'_>
         }
         Some(_) => None,
     }
-}
-
-/// Explains why an instance of an older version is not moved: the slot would restart in the newer version.
-pub(super) fn explain_held_back(
-    ctx: &PlanContext<'_>,
-    slot: &SlotId,
-    claim: &Claim,
-    service: &ServiceRecord,
-) -> WaitReason {
-    let has_failed = ctx.state.find_rollout_failure(service).is_some();
-    WaitReason::HeldBack { slot: slot.clone(), runs: claim.version, newest: service.version, has_failed }
 }
 
 fn drive_planned(ctx: &mut PlanContext<'_>, migration: &RunningMigration<'_>) {
@@ -365,6 +355,17 @@ fn drive_copying(ctx: &mut PlanContext<'_>, migration: &RunningMigration<'_>) {
             },
             None => choose_target(ctx, migration, None),
         };
+    }
+    // A host that shuts down cannot wait for a pull. Its data leave in time only if the instance stops now.
+    if migration.record.passes < PASS_RUNNING && !ctx.is_shutting_down(&migration.record.source) {
+        let supplies = ctx.state.list_move_supplies(migration.record);
+        match find_missing_supply(ctx, target, &supplies, migration.operation.changed) {
+            Some(MissingSupply::Pending(reason)) => {
+                return migration.report_waiting(ctx, WaitCause::Other(reason));
+            }
+            Some(MissingSupply::Failed(reason)) => return migration.fail(ctx, reason.to_string()),
+            None => {}
+        }
     }
     if migration.has_state() && migration.record.passes < PASS_RUNNING {
         return drive_first_pass(ctx, migration, target);
@@ -505,6 +506,9 @@ fn drive_arrival(
     if let Some(why) = explain_rollback(ctx, migration, target, claim) {
         return migration.roll_back(ctx, why);
     }
+    if let Some(cause) = explain_fetching(ctx, migration.slot(), claim) {
+        return migration.report_waiting(ctx, cause);
+    }
     match ctx.reported_instance(migration.slot(), claim) {
         Some(instance)
             if instance.phase == InstancePhase::Running
@@ -556,6 +560,10 @@ fn explain_rollback(
     }
     if let Some((_, why)) = ctx.find_data_failure(migration.slot()) {
         return Some(format!("{target} cannot put the copy of its data in place: {why}"));
+    }
+    // The time of a pull says nothing about the instance's health.
+    if explain_fetching(ctx, migration.slot(), claim).is_some() {
+        return None;
     }
     let instance = ctx.reported_instance(migration.slot(), claim).filter(|_| !migration.is_for_fault(ctx))?;
     explain_failed_start(instance, migration.service.spec_of(claim.version))

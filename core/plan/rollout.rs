@@ -22,6 +22,7 @@ use crate::holds::explain_hold;
 use crate::placement::{PlacementRequest, choose_node};
 use crate::relations::start_order::explain_unmet;
 use crate::relations::stop_order::stop_dependants;
+use crate::supplies::{MissingSupply, explain_unsupplied_version, find_missing_for_replacement};
 
 /// Starts the rollouts whose maintenance window is open. Separate from the planner, which has no wall clock.
 pub fn plan_window_openings(state: &State, now: WallMs) -> Vec<Command> {
@@ -98,7 +99,10 @@ fn drive_rollout(ctx: &mut PlanContext<'_>, rollout: &RunningRollout<'_>, ahead:
         let failing: Vec<_> = outdated_claims(ctx, rollout).into_iter().filter(is_failing_claim).collect();
         failing.into_iter().for_each(|(slot, claim)| replace_claim(ctx, rollout, slot, claim));
     }
-    match explain_dead_version(ctx, record, service).map(|because| choose_last_step(ctx, service, because)) {
+    let is_replacing = progress.stage >= RolloutStage::Canary && !progress.is_paused;
+    let failure = explain_dead_version(ctx, record, service)
+        .or_else(|| if is_replacing { explain_unsupplied_version(ctx, service) } else { None });
+    match failure.map(|because| choose_last_step(ctx, service, because)) {
         Some(step @ OperationStep::RollBack { .. }) => {
             return ctx.rollbacks.push(Command::Advance { operation: id, from_step: operation.step, step });
         }
@@ -248,6 +252,12 @@ fn replace_claims(
     for (slot, claim) in old {
         if unproven.len() >= limit {
             return report_unproven(ctx, rollout, &unproven);
+        }
+        // No other instance goes first, or the order would depend on which node pulls faster.
+        if let Some(MissingSupply::Pending(reason) | MissingSupply::Failed(reason)) =
+            find_missing_for_replacement(ctx, rollout.service, slot, claim)
+        {
+            return ctx.report_waiting(Subject::Operation(rollout.id), WaitCause::Other(reason), None);
         }
         let was_stopping = ctx.is_stopping(slot, claim);
         replace_claim(ctx, rollout, slot, claim);

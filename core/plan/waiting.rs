@@ -142,6 +142,10 @@ fn explain_instance(ctx: &mut PlanContext<'_>, slot: &SlotId, service: &ServiceR
             phase_wait_cause(node, service.spec_of(claim.version), instance, age)
         }
     };
+    let cause = match cause {
+        WaitCause::Starting { .. } => crate::supplies::explain_fetching(ctx, slot, claim).unwrap_or(cause),
+        _ => cause,
+    };
     // Without its executor nothing restarts, so a countdown would stand at zero for ever.
     let kind = service.spec_of(claim.version).workload.executor_kind();
     let unavailable =

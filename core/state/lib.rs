@@ -45,6 +45,7 @@ mod shutdowns;
 mod slot_table;
 mod spare;
 mod standbys;
+mod supplies;
 mod table;
 mod tokens;
 mod volumes;
@@ -106,6 +107,7 @@ use serde::{Deserialize, Serialize};
 pub use shutdowns::EXPECTED_RETURN;
 pub use slot_table::{SlotTable, slot_range};
 pub use standbys::describe_lost_writes;
+pub use supplies::{Supply, WantedSupply};
 pub use table::RecordTable;
 
 pub use crate::command::RecoveryCause;

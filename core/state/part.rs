@@ -4,9 +4,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use quorate_model::ids::{NodeId, OperationId, SlotId};
+use quorate_model::ids::{AssetName, NodeId, OperationId, SlotId};
+use quorate_model::image::LOGINS_SECRET;
+use quorate_model::spec::Workload;
 
-use super::{ClusterRecord, OperationKind, PartScope, SecretChange, State};
+use super::{ClusterRecord, Operation, OperationKind, PartScope, RecordTable, SecretChange, State};
 
 impl State {
     /// True if this State is authoritative for the slot. Always true for a whole State.
@@ -62,6 +64,18 @@ fn list_migrating_nodes(kind: &OperationKind) -> impl Iterator<Item = &NodeId> {
         OperationKind::Drain(_) | OperationKind::Rollout(_) | OperationKind::Fence(_) => None,
     };
     migration.into_iter().flat_map(|migration| [Some(&migration.source), migration.target.as_ref()]).flatten()
+}
+
+fn list_arriving_slots<'a>(
+    operations: &'a RecordTable<OperationId, Operation>,
+    node: &'a NodeId,
+) -> impl Iterator<Item = &'a SlotId> {
+    operations.values().filter_map(move |operation| match &operation.kind {
+        OperationKind::Migration(migration) if operation.ended.is_none() => {
+            (migration.target.as_ref() == Some(node)).then_some(&migration.slot)
+        }
+        _ => None,
+    })
 }
 
 /// A State, indexed for cutting into many parts. Each part then costs only its own size, however large the cluster is.
@@ -124,7 +138,13 @@ impl PartSource {
             whole.slots.claimed_by(node).chain(&scope.slots).chain(migrated).chain(copied).collect();
         let claimed = whole.slots.claimed_by(node);
         let steps: Vec<SlotId> = claimed.flat_map(|slot| whole.list_preceding_steps(&slot.service)).collect();
-        let services = whole.services.select(slots.iter().copied().chain(&steps).map(|slot| &slot.service));
+        let mut services =
+            whole.services.select(slots.iter().copied().chain(&steps).map(|slot| &slot.service));
+        // A target and a standby also fetch the images of the services that would follow.
+        let expected =
+            list_arriving_slots(&operations, node).chain(self.standby_slots.get(node).into_iter().flatten());
+        let followers = expected.flat_map(|slot| whole.list_followers(&slot.service));
+        services.copy_from(&whole.services, followers.map(|follower| &follower.spec.name));
         let mut nodes = self.common.nodes.clone();
         let peers = operations.values().flat_map(|operation| list_migrating_nodes(&operation.kind));
         let data = whole.data.select(slots.iter().copied());
@@ -171,6 +191,11 @@ impl PartSource {
                     whole.artifacts.versions_of(name).find(|(_, known)| known.content.version == *version);
                 artifacts.extend(known.map(|(number, _)| (name.clone(), number)));
             }
+        }
+        if part.services.values().any(|service| matches!(service.spec.workload, Workload::Container(_)))
+            && let Ok(name) = LOGINS_SECRET.parse::<AssetName>()
+        {
+            configs.extend(whole.configs.find_version(&name, 0).map(|(number, _)| (name.clone(), number)));
         }
         part.configs = whole.configs.select(&configs);
         part.artifacts = whole.artifacts.select(&artifacts);

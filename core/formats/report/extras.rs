@@ -35,7 +35,9 @@ macro_rules! report_extras {
 }
 
 // A new field of `NodeReport` is one line here, `name: Type;`. Its default has to mean that the node does not report it.
-report_extras! {}
+report_extras! {
+    supplies: Option<Vec<quorate_model::observation::SupplyReport>>;
+}
 
 pub(super) fn pack_extras(report: &NodeReport) -> serde_json::Result<Cow<'_, FencingReport>> {
     let mut fencing = Cow::Borrowed(&report.fencing);

@@ -78,4 +78,5 @@ spec_extras! {
     move_after: Option<spec::MoveAfter> = restart.move_after, FAULT_MOVES;
     state_from_image: bool = state.from_image, STACKS;
     keeper_data: Option<spec::KeeperData> = run.keeper_data, STACKS;
+    image_pin: Option<Arc<quorate_model::image::ImagePin>> = image_pin, STACKS;
 }

@@ -8,6 +8,7 @@ mod exit;
 mod instance;
 mod outages;
 mod slot_reports;
+mod supplies;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,6 +20,7 @@ pub use outages::HostOutages;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 pub use slot_reports::{SlotReport, SlotReports};
+pub use supplies::{SupplyKey, SupplyReport, SupplyStage};
 
 use crate::address::{HostNetwork, HostNetworks, NeighbourReport};
 use crate::data::DataReport;
@@ -61,6 +63,8 @@ pub struct NodeReport {
     /// State transfers that are in progress or finished on this node.
     pub transfers: Vec<TransferReport>,
     pub fencing: FencingReport,
+    /// `None` if the node fetches nothing ahead of a start, as in a cell or before release 0.11. Nothing waits for it then.
+    pub supplies: Option<Vec<SupplyReport>>,
 }
 
 impl NodeReport {
@@ -83,6 +87,7 @@ impl NodeReport {
             slots: SlotReports::default(),
             transfers: Vec::new(),
             fencing: FencingReport::default(),
+            supplies: None,
         }
     }
 
@@ -112,6 +117,7 @@ impl NodeReport {
             slots,
             transfers,
             fencing,
+            supplies,
             heartbeat: _,
             last_answered: _,
             usage: _,
@@ -119,7 +125,7 @@ impl NodeReport {
         (node, boot, lease_epoch, wants_rejoin) == (&other.node, &other.boot, &other.lease_epoch, &other.wants_rejoin)
             && (pid, guard, executors) == (&other.pid, &other.guard, &other.executors)
             && (networks, neighbours) == (&other.networks, &other.neighbours)
-            && (transfers, fencing) == (&other.transfers, &other.fencing)
+            && (transfers, fencing, supplies) == (&other.transfers, &other.fencing, &other.supplies)
             // A rejoin waits until the node reports a certain revision, so the revision matters then.
             && (!wants_rejoin || *revision == other.revision)
             && slots.len() == other.slots.len()

@@ -8,6 +8,7 @@ use super::{
     stop, unit, update,
 };
 use crate::document::{YamlMapBuilder, YamlValue};
+use crate::image::WantedImage;
 
 /// One field that differs between two services.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -42,6 +43,7 @@ impl fmt::Display for FieldChange {
 
 /// The changed fields, in the order of the canonical text, with removed fields last.
 pub fn diff_services(old: &ServiceSpec, new: &ServiceSpec) -> Vec<FieldChange> {
+    let new_image = find_new_image(old, new);
     let old = old.without_derived_keys().list_leaves();
     let new = new.without_derived_keys().list_leaves();
     let find = |leaves: &[(String, String)], path: &str| {
@@ -58,7 +60,18 @@ pub fn diff_services(old: &ServiceSpec, new: &ServiceSpec) -> Vec<FieldChange> {
     let removed = old.iter().filter(|(path, _)| find(&new, path).is_none());
     let removed =
         removed.map(|(path, value)| FieldChange { path: path.clone(), old: Some(value.clone()), new: None });
-    changed.chain(removed).collect()
+    changed.chain(new_image).chain(removed).collect()
+}
+
+/// The change of a tag that now names another image. No file shows it, since the deploy records the image.
+fn find_new_image(old: &ServiceSpec, new: &ServiceSpec) -> Option<FieldChange> {
+    let pin = new.image_pin.as_ref().filter(|_| old.image_pin != new.image_pin)?;
+    let has_same_name = WantedImage::of_service(old)?.name == WantedImage::of_service(new)?.name;
+    has_same_name.then(|| FieldChange {
+        path: "spec.image_digest".to_owned(),
+        old: old.image_pin.as_ref().map(|known| known.format_short()),
+        new: Some(pin.format_short()),
+    })
 }
 
 impl ServiceSpec {

@@ -20,6 +20,7 @@ use crate::document::{
     Field, Fields, KeyDoc, TextPair, YamlMapBuilder, key, yaml_text, yaml_text_map, yaml_unquoted,
 };
 use crate::ids::{GroupName, ServiceName, Token};
+use crate::image::ImagePin;
 
 /// Marks a service from which keys were left out for an older client. A file with this label is refused, so that editing
 /// such a service cannot remove those keys by accident. Nodes of all releases refuse it, because it has spaces.
@@ -28,7 +29,7 @@ const MAX_LABELS: usize = 64;
 const MAX_LABEL_BYTES: usize = 256;
 const MAX_RUNBOOK_BYTES: usize = 1_000;
 
-/// The desired state of a service. Users write all of it except [`Self::origin`] and [`Self::run`].
+/// The desired state of a service. Users write all of it except [`Self::image_pin`], [`Self::origin`] and [`Self::run`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ServiceSpec {
     pub name: ServiceName,
@@ -41,6 +42,8 @@ pub struct ServiceSpec {
     pub workload: Workload,
     /// The options of a container, unless all have their defaults. See [`Self::container_options`].
     pub container: Option<Arc<ContainerOptions>>,
+    /// The image that a container's tag named at the deploy, if that could be found out.
+    pub image_pin: Option<Arc<ImagePin>>,
     pub ports: NamedPorts,
     /// The service's floating addresses. See [`Self::held_addresses`].
     pub addresses: Vec<FloatingAddress>,
@@ -115,6 +118,7 @@ impl ServiceSpec {
             runbook: None,
             workload,
             container: None,
+            image_pin: None,
             ports: NamedPorts::default(),
             addresses: Vec::new(),
             assets: ServiceAssets::default(),
@@ -146,6 +150,7 @@ impl ServiceSpec {
         Self {
             group: if self.container_options().joins_group { self.group.clone() } else { None },
             container: self.container.as_ref().and_then(ContainerOptions::instance_part),
+            image_pin: self.image_pin.clone(),
             ports: self.ports.clone(),
             addresses: self.addresses.clone(),
             assets: self.assets.fixed_part(),

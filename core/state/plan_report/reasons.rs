@@ -53,6 +53,12 @@ worded! {
             "no proof yet that {slot} stopped on {node}: bring {node} back, fence it, or if you know that it is dead: \
              quorate attest {node} --dead --reason WHY";
 
+        // An image or an artifact that a node gets ready.
+        CheckingSupply { node: NodeId, supply: String } => "{node} looks for {supply}";
+        FetchingSupply { node: NodeId, progress: String } => "{node} {progress}";
+        Preparing { node: NodeId, progress: String } => "{node} is starting it: {progress}";
+        SupplyFailed { node: NodeId, supply: String, why: String } => "{node} cannot get {supply}: {why}";
+
         // An instance that has a node.
         Rejoining(node: NodeId) => "{node} is let back in";
         NotReported(node: NodeId) => "{node} has not reported to this leader yet";

@@ -77,6 +77,8 @@ impl Rules<'_> {
         }
         ServiceSpec::read_form(Walk { json: &mut *json, rules })?;
         let mut missing = self.changed.borrow()[changed_before..].to_vec();
+        // No file names the image that a deploy has recorded, so an edit cannot lose it.
+        missing.retain(|name| name != "image_pin");
         missing.sort();
         missing.dedup();
         if !missing.is_empty()

@@ -15,7 +15,7 @@ use quorate_model::spec::ExecutorKind;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
-use super::{ExecCommand, InstanceLogChunk, InstanceLogQuery, LiveMigrator, RunningExec};
+use super::{ExecCommand, ImageStore, InstanceLogChunk, InstanceLogQuery, LiveMigrator, RunningExec};
 
 /// Why an executor or the guard did not carry out a request. No error is final: the effect may be retried.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
@@ -236,6 +236,10 @@ pub trait Executor: Send + Sync + 'static {
     fn subscribe_changes(&self) -> watch::Receiver<u64>;
     /// The account that the engine's runs use, if it is not the node's.
     fn run_account(&self) -> Option<u32> {
+        None
+    }
+    /// Returns the engine's images, if it runs containers.
+    fn image_store(&self) -> Option<&dyn ImageStore> {
         None
     }
     /// Returns the engine's live migration interface, if it has one.

@@ -3,6 +3,7 @@
 mod caller;
 mod exec;
 mod executor;
+mod images;
 mod instance_logs;
 mod live_migration;
 mod raft;
@@ -13,6 +14,7 @@ pub use executor::{
     AdmittedRun, CgroupPlacement, EngineFact, EngineLogPiece, EngineRun, EngineRunEnd, EngineRunExit,
     EngineRunStage, Executor, ExecutorError, Guard, PrepareProgress, RunEnvironment, RunId,
 };
+pub use images::{HeldImage, ImageArchive, ImageSources, ImageStore, RegistryLogins};
 pub use instance_logs::{InstanceLogChunk, InstanceLogQuery, InstanceLogStart, LogNote, RunStart};
 pub use raft::{
     InboxError, PeerCall, PeerError, PeerInbox, PeerNetwork, PeerSender, RaftRole, SnapshotJob, StateMachine,

@@ -1,0 +1,151 @@
+//! Which images and artifacts each node has to get ready before an instance needs them. Nodes fetch what is listed here,
+//! and the planner waits for the same list, so the two cannot disagree.
+
+use std::sync::Arc;
+
+use quorate_formats::spec::RunDigest;
+use quorate_model::ids::{NodeId, Revision, ServiceName, SlotId};
+use quorate_model::image::WantedImage;
+use quorate_model::observation::SupplyKey;
+use quorate_model::spec::ServiceSpec;
+
+use crate::table::hash_of;
+use crate::{MigrationPhase, MigrationRecord, OperationKind, ServiceRecord, State};
+
+/// Something that a start would otherwise have to wait for.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Supply {
+    Image(WantedImage),
+    /// The unpacked artifact of this spec. Each instance has a copy of its own.
+    Artifact(SlotId, Arc<ServiceSpec>),
+}
+
+impl Supply {
+    pub fn key(&self) -> SupplyKey {
+        SupplyKey(match self {
+            Self::Image(image) => hash_of(image),
+            Self::Artifact(slot, spec) => hash_of(&(slot, spec.run_digest())),
+        })
+    }
+
+    /// Such as `the image nginx:1.27`.
+    pub fn describe(&self) -> String {
+        match self {
+            Self::Image(image) => format!("the image {}", image.name),
+            Self::Artifact(_, spec) => match &spec.assets.artifact {
+                Some((name, version)) => format!("the artifact {name}@{version}"),
+                None => "the artifact".to_owned(),
+            },
+        }
+    }
+
+    /// What an instance of this spec needs.
+    pub fn list_for(slot: &SlotId, spec: &Arc<ServiceSpec>) -> Vec<Self> {
+        let artifact = spec.assets.artifact.as_ref().map(|_| Self::Artifact(slot.clone(), spec.clone()));
+        WantedImage::of_service(spec).map(Self::Image).into_iter().chain(artifact).collect()
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct WantedSupply {
+    pub supply: Supply,
+    /// The node has to look for the supply again if its last attempt began before this revision.
+    pub since: Revision,
+}
+
+impl State {
+    /// The services that follow this one to another node, directly or through others.
+    pub fn list_followers(&self, name: &ServiceName) -> Vec<&ServiceRecord> {
+        let mut followers: Vec<&ServiceRecord> = Vec::new();
+        let mut open = vec![name.clone()];
+        while let Some(carrier) = open.pop() {
+            // An agent's part has no index of relations, and only few services.
+            let candidates: Vec<&ServiceRecord> = match self.scope {
+                Some(_) => self.services.values().collect(),
+                None => self.referrers_of(&carrier).collect(),
+            };
+            for other in candidates.into_iter().filter(|other| other.spec.relations().is_with(&carrier)) {
+                let is_known = other.spec.name == *name
+                    || followers.iter().any(|known| known.spec.name == other.spec.name);
+                if !is_known && is_in_use(other) {
+                    open.push(other.spec.name.clone());
+                    followers.push(other);
+                }
+            }
+        }
+        followers
+    }
+
+    /// What the slot and its followers need on another node.
+    pub fn list_project_supplies(&self, slot: &SlotId) -> Vec<Supply> {
+        let Some(service) = self.service_to_start(slot) else { return Vec::new() };
+        let mut supplies = Supply::list_for(slot, &service.spec);
+        for follower in self.list_followers(&slot.service) {
+            let first = SlotId { service: follower.spec.name.clone(), ordinal: 0 };
+            // A job's copy of an artifact is made for each attempt.
+            let is_needed = |supply: &Supply| !follower.is_job() || matches!(supply, Supply::Image(_));
+            supplies.extend(Supply::list_for(&first, &follower.spec).into_iter().filter(is_needed));
+        }
+        supplies
+    }
+
+    /// What the target of a migration needs, until the instance runs there.
+    pub fn list_move_supplies(&self, migration: &MigrationRecord) -> Vec<Supply> {
+        if migration.moves_only_data() || migration.phase > MigrationPhase::Switchover {
+            return Vec::new();
+        }
+        self.list_project_supplies(&migration.slot)
+    }
+
+    /// What migrations and rollouts wait for on this node.
+    pub fn list_awaited_supplies(&self, node: &NodeId) -> Vec<WantedSupply> {
+        let mut wanted = Vec::new();
+        for operation in self.operations.values().filter(|operation| operation.ended.is_none()) {
+            if let OperationKind::Migration(migration) = &operation.kind
+                && migration.target.as_ref() == Some(node)
+            {
+                let supplies = self.list_move_supplies(migration).into_iter();
+                wanted.extend(supplies.map(|supply| WantedSupply { supply, since: operation.changed }));
+            }
+        }
+        for (slot, claim) in self.claims_on_node(node) {
+            let Some(service) = self.services.get(&slot.service) else { continue };
+            if claim.version < service.version && !service.is_job() && is_in_use(service) {
+                let supplies = Supply::list_for(slot, &service.spec).into_iter();
+                wanted.extend(supplies.map(|supply| WantedSupply { supply, since: service.changed }));
+            }
+        }
+        wanted
+    }
+
+    /// The images that this node keeps for a failover: those of the projects whose standby it is, and those that it
+    /// might be unable to pull once another node has died.
+    pub fn list_failover_images(&self, node: &NodeId) -> Vec<WantedImage> {
+        let Some(record) = self.nodes.get(node) else { return Vec::new() };
+        let copied = self.standbys.iter().filter(|(_, standbys)| standbys.nodes.contains(node));
+        let of_standbys = copied.flat_map(|(slot, _)| self.list_project_supplies(slot));
+        let mut images: Vec<WantedImage> = of_standbys
+            .filter_map(|supply| match supply {
+                Supply::Image(image) => Some(image),
+                Supply::Artifact(..) => None,
+            })
+            .collect();
+        for service in self.services.values().filter(|service| is_in_use(service)) {
+            let spec = &service.spec;
+            if spec.image_pin.as_ref().is_some_and(|pin| !pin.is_pullable)
+                && spec
+                    .placement
+                    .constraints
+                    .iter()
+                    .all(|rule| rule.is_met(node.as_str(), &record.facts.labels))
+            {
+                images.extend(WantedImage::of_service(spec));
+            }
+        }
+        images
+    }
+}
+
+fn is_in_use(service: &ServiceRecord) -> bool {
+    !service.stopped && !service.deleting && (service.is_job() || service.spec.replicas > 0)
+}

@@ -1,0 +1,70 @@
+//! The interfaces between a container engine's images ([`ImageStore`]) and the rest of the cluster ([`ImageSources`]).
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use futures::stream::BoxStream;
+use quorate_model::ids::NodeId;
+use quorate_model::image::WantedImage;
+use serde::{Deserialize, Serialize};
+
+use super::PrepareProgress;
+
+/// An image in the format of `docker save`.
+pub type ImageArchive = BoxStream<'static, Result<Bytes, String>>;
+
+/// An image that an engine has.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HeldImage {
+    pub id: String,
+    /// Its digest in the repository that was asked for, if it came from there or was pushed there.
+    pub digest: Option<String>,
+    /// When it was built, in seconds since 1970.
+    pub created: i64,
+}
+
+/// Which logins a registry may be sent.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum RegistryLogins {
+    /// Only the cluster's, so that the answer holds for every node.
+    OfCluster,
+    /// Also those of this node's account.
+    All,
+}
+
+/// The images of one engine.
+pub trait ImageStore: Send + Sync {
+    /// Gives the store its access to the cluster. Until then it has only registries and this node's own logins.
+    fn connect_sources(&self, sources: Arc<dyn ImageSources>);
+    /// Looks in the engine alone.
+    fn find_image<'a>(&'a self, image: &'a WantedImage) -> BoxFuture<'a, Result<Option<HeldImage>, String>>;
+    /// Returns the digest that the image has in its registry now.
+    fn ask_registry<'a>(
+        &'a self,
+        image: &'a WantedImage,
+        logins: RegistryLogins,
+    ) -> BoxFuture<'a, Result<String, String>>;
+    /// Pulls the image or copies it from another node, unless the engine has it.
+    fn fetch_image<'a>(
+        &'a self,
+        image: &'a WantedImage,
+        report_progress: PrepareProgress<'a>,
+    ) -> BoxFuture<'a, Result<(), String>>;
+    fn export_image<'a>(&'a self, id: &'a str) -> BoxFuture<'a, Result<ImageArchive, String>>;
+}
+
+/// What the cluster adds to registries.
+pub trait ImageSources: Send + Sync {
+    /// Returns the content of the secret with the cluster's logins, if there is one.
+    fn read_logins(&self) -> BoxFuture<'_, Result<Option<Vec<u8>>, String>>;
+    /// Returns the other nodes that have the image for this kind of processor.
+    fn find_holders<'a>(&'a self, image: &'a WantedImage) -> BoxFuture<'a, Vec<(NodeId, HeldImage)>>;
+    /// Asks a node for the image with this ID.
+    fn open_archive<'a>(
+        &'a self,
+        node: &'a NodeId,
+        image: &'a WantedImage,
+        id: &'a str,
+    ) -> BoxFuture<'a, Result<ImageArchive, String>>;
+}
