@@ -260,7 +260,10 @@ fn advise_on_rights(spec: &ServiceSpec, line: &str) -> String {
     let account = spec.workload.host_user().unwrap_or("the node's account");
     let low_port = spec.workload.listen_port().is_some_and(|port| port < 1_024);
     if line.contains("bind") || line.contains("listen") || (low_port && line.contains("port")) {
-        return format!("{account} may not listen there: ports below 1024 are for root; take a higher one");
+        return format!(
+            "{account} may not listen there: ports below 1024 need a node that runs as root, and have to be named in \
+             spec.port or spec.ports; or take a higher one"
+        );
     }
     format!("it runs as {account}, which may not do that: change the rights of what it needs, or spec.user")
 }

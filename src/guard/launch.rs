@@ -23,10 +23,11 @@ use quorate_host::system::{Account, wall_now};
 use quorate_model::effect::StartInstance;
 use quorate_model::ids::OperationId;
 use quorate_model::plugin::plugin_name;
-use quorate_model::spec::{Hook, Workload};
+use quorate_model::spec::{Hook, ServiceSpec, Workload};
 use rustix::fs::{Mode, OFlags, open};
 use rustix::pipe::{PipeFlags, pipe_with};
 use rustix::process::{Gid, Uid};
+use rustix::thread::{CapabilitySet, CapabilitySets};
 
 use crate::background_io::ProcessLaunch;
 use crate::guard_log::GuardLog;
@@ -202,6 +203,7 @@ impl InstanceProgram<'_> {
             &mut command,
             procs_files,
             switch.then(|| account.clone()),
+            may_bind_low_ports(&start.spec),
             &folder,
             File::from(progress_writer),
         )?;
@@ -225,6 +227,23 @@ impl InstanceProgram<'_> {
     }
 }
 
+/// True if the service declares a port below 1024, so that it need not run as root to listen there. A restricted
+/// operator does not get this right, with which a service could pose as one of the host's own.
+fn may_bind_low_ports(spec: &ServiceSpec) -> bool {
+    !spec.origin.restricted
+        && spec.list_host_ports(&[]).iter().any(|(_, port)| (1..1_024).contains(&port.host))
+}
+
+/// Drops every capability but the one for low ports, and passes that one on to the program.
+fn keep_bind_capability() -> rustix::io::Result<()> {
+    let bind = CapabilitySet::NET_BIND_SERVICE;
+    rustix::thread::set_capabilities(
+        None,
+        CapabilitySets { effective: bind, permitted: bind, inheritable: bind },
+    )?;
+    rustix::thread::configure_capability_in_ambient_set(bind, true)
+}
+
 /// Installs the hook that the child runs between fork and exec. The hook must not allocate, and makes only system
 /// calls.
 #[expect(
@@ -235,6 +254,7 @@ fn install_child_setup(
     command: &mut Command,
     procs_files: Vec<File>,
     account: Option<Account>,
+    binds_low_ports: bool,
     folder: &Path,
     progress_writer: File,
 ) -> anyhow::Result<()> {
@@ -260,7 +280,14 @@ fn install_child_setup(
         if let Some((uid, gid)) = ids {
             rustix::thread::set_thread_groups(&groups)?;
             rustix::thread::set_thread_res_gid(gid, gid, gid)?;
+            let keeps =
+                binds_low_ports && !uid.is_root() && rustix::thread::set_keep_capabilities(true).is_ok();
             rustix::thread::set_thread_res_uid(uid, uid, uid)?;
+            if keeps {
+                // This fails if the node lacks the capability itself. The program then starts without any, and may
+                // still succeed where the host allows low ports to all.
+                let _ = keep_bind_capability();
+            }
         }
         report_step(LaunchStep::Folder)?;
         rustix::process::chdir(folder.as_c_str())?;

@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 
 /// Raised whenever the messages below or their meaning change. Node and guard come from one binary, but a running guard
 /// outlives an upgrade.
-pub const PROTOCOL_VERSION: u16 = 14;
+pub const PROTOCOL_VERSION: u16 = 15;
 
 /// The longest frame; an inventory of thousands of instances stays well below.
 pub const MAX_FRAME: usize = 16 << 20;
