@@ -10,6 +10,7 @@ pub mod access;
 pub mod address;
 pub mod asset;
 pub mod backup;
+pub mod certificates;
 pub mod cluster_clock;
 pub mod config;
 pub mod data;

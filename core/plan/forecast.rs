@@ -267,6 +267,7 @@ pub(super) fn complete_node_work(state: &State, node: &NodeId, report: &mut Node
                     instance.member.clone_from(&earlier.member);
                     instance.notes.clone_from(&earlier.notes);
                     instance.files = earlier.files;
+                    instance.certificates.clone_from(&earlier.certificates);
                 }
                 SlotReport { highest_token: claim.token, instance: Some(instance) }
             }

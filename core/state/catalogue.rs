@@ -4,6 +4,7 @@
 use core::net::IpAddr;
 use std::collections::{BTreeMap, BTreeSet};
 
+use quorate_model::certificates::list_host_names;
 use quorate_model::ids::{NodeId, ServiceName, SlotId};
 use quorate_model::observation::{Health, InstancePhase, Observed};
 use quorate_model::primary::MemberProblemKind;
@@ -76,6 +77,12 @@ pub fn list_names(state: &State) -> impl Iterator<Item = &ServiceName> {
     deployed.chain(
         state.sessions.iter().filter(|(_, session)| !session.spec.host.is_empty()).map(|(id, _)| &id.group),
     )
+}
+
+/// The host names of all services, which a front needs certificates for.
+pub fn list_hosts(state: &State) -> BTreeSet<String> {
+    let deployed = state.services.values().filter(|service| !service.is_job());
+    deployed.flat_map(|service| list_host_names(&service.spec.labels)).collect()
 }
 
 /// The catalogue at one moment.

@@ -281,6 +281,8 @@ fn explain_instance(
         | InstanceNote::AddressRemoved(_)
         | InstanceNote::AttachFailed { .. } => write_note(note).into_owned(),
     }));
+    let certificates = report.filter(|_| is_seen).and_then(|report| report.certificates.as_deref());
+    because.extend(certificates.into_iter().flat_map(crate::certificates::describe_report));
     because.extend(ctx.running_move(slot).map(|id| format!("operation {id} moves it")));
     because.extend(ctx.state.slots.get(slot).and_then(describe_ended_claim));
     Explanation {

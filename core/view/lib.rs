@@ -6,6 +6,7 @@ mod addresses;
 mod alerts;
 mod assets;
 mod builder;
+mod certificates;
 mod change_log;
 mod context;
 mod copy_limits;

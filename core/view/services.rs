@@ -24,7 +24,7 @@ use crate::context::ViewContext;
 use crate::instances::{explain_no_restart, is_healthy, is_in_order};
 use crate::wording::format_count;
 use crate::words::VerdictWord;
-use crate::{messages, relations, without_quorum};
+use crate::{certificates, messages, relations, without_quorum};
 
 pub(super) fn service_view(
     ctx: &ViewContext<'_>,
@@ -38,6 +38,7 @@ pub(super) fn service_view(
     let verdict = service_headline(ctx, name, record, instances, data, replicas, quorum_status);
     let mut why = explain_service(ctx, name, record, instances, &verdict);
     relations::add_to_explanation(ctx, record, &mut why);
+    certificates::add_to_explanation(ctx, record, instances, &mut why);
     data_advice::add_to_service(ctx, &mut why, data);
     let mut nodes: Vec<NodeId> = instances.iter().filter_map(|instance| instance.node.clone()).collect();
     nodes.sort();
@@ -145,6 +146,7 @@ fn service_headline(
     add_rollout_trouble(ctx.state, record, instances, &mut verdict);
     relations::add_to_verdict(ctx.state, record, &mut verdict);
     add_config_trouble(ctx, instances, &mut verdict);
+    certificates::add_to_verdict(ctx, record, instances, &mut verdict);
     add_reason_to_stay(ctx, name, instances, &mut verdict);
     verdict
 }

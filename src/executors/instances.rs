@@ -24,6 +24,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::engine::TrackedEngine;
+use crate::certificate_watch::watch_certificates;
 use crate::health_probe::{ProbeTarget, probe_health};
 use crate::health_tracker::HealthTracker;
 use crate::inventory::{HealthCheckTask, InstanceInventory, ObservedRun, strip_volatile_fields};
@@ -364,6 +365,12 @@ impl InstancesShared {
             .map(|address| tokio::spawn(addresses::keep_attached(self.clone(), run.clone(), address.clone())))
             .map(AbortOnDropHandle::new)
             .collect();
+        let certificate_task = start.spec.health.certificate_port.as_ref().and_then(|name| {
+            let port = *start.spec.ports_by_name(&[]).get(name)?;
+            let target = self.probe_target(run.clone(), instance, start, false);
+            let watch = watch_certificates(self.clone(), target, start.spec.health.check.clone()?, port);
+            Some(AbortOnDropHandle::new(tokio::spawn(watch)))
+        });
         let check = start.spec.health.check.clone().map(|check| {
             // A run that is already this old was healthy under the previous node process, or it would have been
             // stopped.
@@ -376,6 +383,8 @@ impl InstancesShared {
             begun,
             min_uptime,
             check,
+            certificates: None,
+            certificate_task,
             files: None,
             old_config: None,
             attach_notes: BTreeMap::new(),

@@ -1,12 +1,13 @@
 //! The latest reports on this node's instances. Combines the reports of the guard, the engines and the probes into one
 //! report per slot. Does no IO.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use quorate_formats::report::read_note;
 use quorate_formats::spec::RunDigest;
 use quorate_host::ports::{EngineRun, RunId};
 use quorate_model::address::{HostNetworks, NeighbourReport};
+use quorate_model::certificates::CertificatesReport;
 use quorate_model::effect::StartInstance;
 use quorate_model::file_trials::FilesReport;
 use quorate_model::ids::{InstanceId, SlotId};
@@ -52,6 +53,8 @@ pub(super) struct InstanceInventory {
     pub(super) last_outputs: LastOutputs,
     /// Engines that do not answer, and why.
     pub(super) unavailable_engines: BTreeMap<ExecutorKind, String>,
+    /// The names that a front on this node should have certificates for.
+    pub(super) host_names: BTreeSet<String>,
     /// Problems with the state folders of running instances.
     pub(super) state_troubles: BTreeMap<InstanceId, FolderTrouble>,
 }
@@ -72,6 +75,8 @@ pub(super) struct ObservedRun {
     /// How long the run must last before it counts as healthy.
     pub(super) min_uptime: Millis,
     pub(super) check: Option<HealthCheckTask>,
+    pub(super) certificates: Option<Box<CertificatesReport>>,
+    pub(super) certificate_task: Option<AbortOnDropHandle<()>>,
     /// For each address with an `attach` program: why its last call failed.
     pub(super) attach_notes: BTreeMap<std::net::IpAddr, Option<InstanceNote>>,
     pub(super) _attach_tasks: Vec<AbortOnDropHandle<()>>,
@@ -161,6 +166,7 @@ impl InstanceInventory {
         instance.notes.extend(observed.attach_notes.values().flatten().cloned());
         instance.notes.extend(observed.old_config.clone().map(InstanceNote::OldConfig));
         instance.files = observed.files;
+        instance.certificates.clone_from(&observed.certificates);
         if let Some(task) = &observed.check {
             instance.health = task.tracker.health();
             if !task.tracker.last_detail().is_empty() {

@@ -8,6 +8,7 @@
 //! ```
 
 mod addresses;
+mod certificate_watch;
 mod container;
 mod engine;
 mod engine_sync;

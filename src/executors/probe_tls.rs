@@ -7,8 +7,10 @@ use quorate_host::host_tls::{config_builder, connect_tls, verifying_config};
 use tokio::net::TcpStream;
 use tokio_rustls::client::TlsStream;
 use tokio_rustls::rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use tokio_rustls::rustls::client::verify_server_name;
 use tokio_rustls::rustls::crypto::ring;
 use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use tokio_rustls::rustls::server::ParsedCertificate;
 use tokio_rustls::rustls::{CertificateError, ClientConfig, DigitallySignedStruct, Error, SignatureScheme};
 
 /// Starts a TLS session with the server that has this name or address.
@@ -45,6 +47,26 @@ pub(super) async fn speaks_tls(stream: TcpStream) -> bool {
             matches!(find_tls_error(&error), Some(error) if !matches!(error, Error::InvalidMessage(_)))
         }
     }
+}
+
+/// Returns the certificate that the server has for this name, whoever signed it, or `None` if it has none. An error
+/// means that the connection broke, which says nothing about certificates.
+pub(super) async fn fetch_certificate(
+    stream: TcpStream,
+    name: &str,
+) -> io::Result<Option<CertificateDer<'static>>> {
+    let Ok(server_name) = ServerName::try_from(name) else { return Ok(None) };
+    let session = match connect_tls(stream, name, trusting_config().map_err(io::Error::other)?).await {
+        Ok(session) => session,
+        Err(error) if find_tls_error(&error).is_some() => return Ok(None),
+        Err(error) => return Err(error),
+    };
+    let Some([leaf, ..]) = session.get_ref().1.peer_certificates() else { return Ok(None) };
+    // Some proxies answer an unknown name with the certificate of another.
+    let is_for_name = ParsedCertificate::try_from(leaf)
+        .and_then(|parsed| verify_server_name(&parsed, &server_name))
+        .is_ok();
+    Ok(is_for_name.then(|| leaf.clone().into_owned()))
 }
 
 fn find_tls_error(error: &io::Error) -> Option<&Error> {

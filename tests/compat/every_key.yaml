@@ -109,7 +109,7 @@ spec:
 name: api
 after: gate
 replicas: 2
-health: {grpc: {port: rpc, service: shop.Orders}}
+health: {grpc: {port: rpc, service: shop.Orders}, certificate_port: rpc}
 update: {order: start_first}
 spec: {command: [api], ports: {rpc: auto}}
 ---

@@ -4,6 +4,7 @@
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
+use quorate_model::certificates::CertificatesReport;
 use quorate_model::file_trials::FilesReport;
 use quorate_model::ids::{InstanceId, SlotId, Token};
 use quorate_model::observation::{
@@ -22,6 +23,7 @@ const LAST_OUTPUT: &str = "last output:\n";
 
 const MEMBER: &str = "member ";
 const FILES: &str = "the trial of its files, ";
+const CERTIFICATES: &str = "its certificates, ";
 const IMAGE_VOLUME: &str = "its image's VOLUME ";
 const REMOVAL: &str = "another program keeps removing ";
 const ATTACH: &str = "the provider may not route ";
@@ -71,6 +73,8 @@ struct StoredInstance {
     member: Option<Box<MemberReport>>,
     #[serde(skip)]
     files: Option<FilesReport>,
+    #[serde(skip)]
+    certificates: Option<Box<CertificatesReport>>,
 }
 
 stored_through!(InstanceDetail, write_detail, read_detail);
@@ -91,6 +95,10 @@ impl HasStoredForm for InstanceReport {
             let place = notes.iter().take_while(|note| matches!(note, InstanceNote::Unenforced(_))).count();
             report.to_mut().notes.insert(place, InstanceNote::Unenforced(format!("{MEMBER}{json}")));
         }
+        if let Some(certificates) = &self.certificates {
+            let json = serde_json::to_string(certificates).map_err(S::Error::custom)?;
+            report.to_mut().notes.push(InstanceNote::Unenforced(format!("{CERTIFICATES}{json}")));
+        }
         StoredInstance::serialize(&report, serializer)
     }
 
@@ -103,6 +111,8 @@ impl HasStoredForm for InstanceReport {
                 report.member = serde_json::from_str(json).ok();
             } else if let Some(json) = text.strip_prefix(FILES) {
                 report.files = serde_json::from_str(json).ok();
+            } else if let Some(json) = text.strip_prefix(CERTIFICATES) {
+                report.certificates = serde_json::from_str(json).ok();
             } else {
                 return true;
             }

@@ -79,4 +79,5 @@ spec_extras! {
     state_from_image: bool = state.from_image, STACKS;
     keeper_data: Option<spec::KeeperData> = run.keeper_data, STACKS;
     image_pin: Option<Arc<quorate_model::image::ImagePin>> = image_pin, STACKS;
+    certificate_port: Option<String> = health.certificate_port, STACKS;
 }

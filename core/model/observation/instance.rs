@@ -6,6 +6,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{ExitReason, InstanceUsage};
+use crate::certificates::CertificatesReport;
 use crate::file_trials::FilesReport;
 use crate::ids::{InstanceId, NodeId};
 use crate::primary::MemberReport;
@@ -39,6 +40,8 @@ pub struct InstanceReport {
     pub member: Option<Box<MemberReport>>,
     /// How far this run is with its configuration files, if its node tries them.
     pub files: Option<FilesReport>,
+    /// The certificates that this run serves, if its service has `health.certificate_port`.
+    pub certificates: Option<Box<CertificatesReport>>,
     /// True if the guard and its twin can each kill the instance at its deadline on their own.
     pub armed: bool,
 }
@@ -94,6 +97,7 @@ impl InstanceReport {
             notes: Vec::new(),
             member: None,
             files: None,
+            certificates: None,
             armed: false,
         }
     }
@@ -138,6 +142,7 @@ impl InstanceReport {
             notes,
             member,
             files,
+            certificates,
             armed,
             phase_age: _,
             usage: _,
@@ -146,6 +151,7 @@ impl InstanceReport {
             && (started_at, last_run_length) == (&other.started_at, &other.last_run_length)
             && (restarts, health, last_exit) == (&other.restarts, &other.health, &other.last_exit)
             && (notes, member, files, armed) == (&other.notes, &other.member, &other.files, &other.armed)
+            && *certificates == other.certificates
             && (self.is_healthy() || *detail == other.detail)
     }
 }

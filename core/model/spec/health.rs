@@ -35,12 +35,14 @@ pub struct HealthPolicy {
     pub min_uptime: Option<Millis>,
     /// True if an instance that fails its check only leaves the catalogue, and is not restarted.
     pub withdraws: bool,
+    /// The named port on which a front should serve a certificate for the host names of all services.
+    pub certificate_port: Option<String>,
 }
 
 impl HealthPolicy {
     /// Only the values that affect a running instance.
     pub(super) fn instance_part(&self) -> Self {
-        Self { check: self.check.clone(), ..Self::default() }
+        Self { check: self.check.clone(), certificate_port: self.certificate_port.clone(), ..Self::default() }
     }
 }
 
@@ -155,6 +157,7 @@ pub(super) const KEYS: &[KeyDoc] = &[
     key("health.successes", "number", "1", "successes: 2", "Number of consecutive passed probes that make an instance healthy"),
     key("health.start_period", "time", "1m", "start_period: 5m", "Startup time during which failed probes are ignored. It ends early when the instance becomes healthy"),
     key("health.on_failure", "restart or withdraw", "`restart`", "on_failure: withdraw", "What happens to an unhealthy instance. With withdraw, it keeps running and leaves the catalogue until it is healthy again").rank_last(),
+    key("health.certificate_port", "name of a port", "none", "certificate_port: https", "Port on which a proxy serves TLS for the host labels of all services. A certificate that is missing or will soon expire raises an alert").rank_last(),
     key("health.min_uptime", "time", "`service.min_uptime`", "min_uptime: 5s", "Time that an instance must run before it counts as healthy"),
 ];
 
@@ -184,7 +187,11 @@ pub(super) fn parse_health(
     if !given.is_empty()
         && given.iter().all(|key| *key == "min_uptime" || (is_container && *key == "on_failure"))
     {
-        return Some(HealthPolicy { check: None, min_uptime: min_uptime?, withdraws: withdraws? });
+        return Some(HealthPolicy {
+            min_uptime: min_uptime?,
+            withdraws: withdraws?,
+            ..HealthPolicy::default()
+        });
     }
     let is_misnamed = has_foreign_probe.get() && PROBES.iter().all(|probe| map.get(probe).is_none());
     // The error for the misnamed probe already suggests the right name; also reporting a missing probe would confuse.
@@ -195,6 +202,7 @@ pub(super) fn parse_health(
     let failures = count("failures", 3);
     let successes = count("successes", 1);
     let start_period = length("start_period", Millis(0));
+    let certificate_port = parse_optional(map.get("certificate_port"), |field| field.parse_text(256));
     let (probe, http) = probe?;
     let check = HealthCheck {
         probe,
@@ -206,7 +214,12 @@ pub(super) fn parse_health(
         host: host?,
         http,
     };
-    Some(HealthPolicy { check: Some(check), min_uptime: min_uptime?, withdraws: withdraws? })
+    Some(HealthPolicy {
+        check: Some(check),
+        min_uptime: min_uptime?,
+        withdraws: withdraws?,
+        certificate_port: certificate_port?,
+    })
 }
 
 /// Hints for keys from other orchestrators, and for keys at the wrong nesting level.
@@ -410,6 +423,7 @@ pub(super) fn health_yaml(health: &HealthPolicy, port_name: Option<&str>) -> Opt
         out.insert_if_some("start_period", check.start_period.map(yaml_unquoted));
     }
     out.insert_if_some("on_failure", health.withdraws.then(|| yaml_text("withdraw")));
+    out.insert_if_some("certificate_port", health.certificate_port.as_ref().map(yaml_text));
     out.insert_if_some("min_uptime", health.min_uptime.map(yaml_unquoted));
     (!out.0.is_empty()).then(|| out.into_value())
 }

@@ -162,6 +162,15 @@ pub(super) fn parse_named_ports(service: &Fields<'_>, workload: &Workload) -> Op
             ports.own.sort_by_key(|(name, _)| name != MAIN_NAME);
         }
     }
+    if let Some(field) = service.get("health").and_then(|health| find_entry(&health, "certificate_port")) {
+        let name = field.parse_text(256)?;
+        if !names.contains(&name) {
+            return field.report_error(
+                format!("spec.ports has no port named {}", quote_shortened(&name)),
+                "name the port under spec, such as ports: {https: 443}, and write certificate_port: https",
+            );
+        }
+    }
     let probed = ["http", "tcp", "grpc"]
         .into_iter()
         .find_map(|kind| find_entry(&find_entry(&service.get("health")?, kind)?, "port"));

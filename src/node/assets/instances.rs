@@ -274,6 +274,7 @@ pub(crate) async fn tend_instances(context: Arc<NodeContext>) {
     loop {
         let slots = lock(&context.assets.slots_with_files).clone();
         followers.follow_runs(&context, &slots);
+        instances.expect_certificates(|| quorate_state::catalogue::list_hosts(&context.applied_state()));
         forget_deleted_services(&context, &mut known_services).await;
         let mut has_failed = false;
         for slot in slots {

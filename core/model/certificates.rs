@@ -1,0 +1,157 @@
+//! The certificates that a front serves for the host names of other services, as its node finds them.
+//!
+//! The node asks the front as a client would, so the result is true of any proxy and does not depend on how it stores
+//! its certificates.
+
+use core::net::IpAddr;
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use crate::units::{Millis, WallMs};
+
+/// The label by which a service names its hosts.
+const HOST_LABEL: &str = "host";
+/// An order usually takes seconds. A name has no alert for this long, unless the authority has refused it.
+const ORDER_TIME: Millis = Millis(120_000);
+/// ACME clients renew with a third of the lifetime left. With a sixth left, that has been failing for a while.
+const EXPIRING_PART: u64 = 6;
+/// A report travels in every heartbeat, so it has only this many names.
+const MAX_REPORTED_NAMES: usize = 8;
+
+/// The names in a service's label `host` that need a certificate. The recipe for Caddy selects the same names.
+pub fn list_host_names(labels: &BTreeMap<String, String>) -> BTreeSet<String> {
+    let is_name = |word: &&str| {
+        word.starts_with(|c: char| c.is_ascii_alphanumeric())
+            && word.chars().all(|c| c.is_ascii_alphanumeric() || ".-_".contains(c))
+            && !word.ends_with('.')
+            && word.parse::<IpAddr>().is_err()
+    };
+    let words = labels.get(HOST_LABEL).into_iter().flat_map(|label| label.split([',', ' ']));
+    words.filter(is_name).map(str::to_ascii_lowercase).collect()
+}
+
+/// The span in which a certificate is valid.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct CertificateValidity {
+    pub from: WallMs,
+    pub until: WallMs,
+}
+
+impl CertificateValidity {
+    pub fn lifetime(self) -> Millis {
+        self.until.duration_since(self.from)
+    }
+}
+
+/// The variants are ordered from worst to best.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum CertificateState {
+    Expired {
+        at: WallMs,
+    },
+    Missing,
+    /// The renewal is overdue.
+    Expiring {
+        at: WallMs,
+    },
+    /// There is no certificate yet, and no reason to think that none will come.
+    Awaited,
+    Valid {
+        until: WallMs,
+    },
+}
+
+impl CertificateState {
+    pub fn of_served(validity: CertificateValidity, now: WallMs) -> Self {
+        let until = validity.until;
+        if now >= until {
+            Self::Expired { at: until }
+        } else if until.duration_since(now).0 < validity.lifetime().0 / EXPIRING_PART {
+            Self::Expiring { at: until }
+        } else {
+            Self::Valid { until }
+        }
+    }
+
+    pub fn of_absent(waited: Millis, has_order_failed: bool) -> Self {
+        if has_order_failed || waited >= ORDER_TIME { Self::Missing } else { Self::Awaited }
+    }
+
+    /// True if an operator has to act.
+    pub fn is_trouble(self) -> bool {
+        self < Self::Awaited
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct NameCertificate {
+    pub state: CertificateState,
+    pub name: String,
+    /// Why the last order failed, in the words of the authority or the front. Only for a state that is trouble.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failure: Option<String>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CertificatesReport {
+    /// How many names were asked for.
+    pub names: usize,
+    /// How many of them are in trouble.
+    pub troubled: usize,
+    /// The first few, worst first.
+    pub worst: Vec<NameCertificate>,
+}
+
+impl CertificatesReport {
+    pub fn new(mut all: Vec<NameCertificate>) -> Self {
+        let names = all.len();
+        let troubled = all.iter().filter(|certificate| certificate.state.is_trouble()).count();
+        all.sort();
+        all.truncate(MAX_REPORTED_NAMES);
+        Self { names, troubled, worst: all }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::units::DAY;
+
+    #[test]
+    fn only_names_need_a_certificate() {
+        let label = "Shop.example, www.shop.example *,10.0.0.5 dot.example. a/b shop.example";
+        let names = list_host_names(&BTreeMap::from([("host".to_owned(), label.to_owned())]));
+        assert_eq!(Vec::from_iter(names), ["shop.example", "www.shop.example"]);
+    }
+
+    #[test]
+    fn a_certificate_of_90_days_is_trouble_in_its_last_15() {
+        let day = |number: u64| WallMs(number * DAY.0);
+        let validity = CertificateValidity { from: day(10), until: day(100) };
+        let on = |number| CertificateState::of_served(validity, day(number));
+        assert_eq!(on(85), CertificateState::Valid { until: day(100) });
+        assert_eq!(on(86), CertificateState::Expiring { at: day(100) });
+        assert_eq!(on(100), CertificateState::Expired { at: day(100) });
+        assert_eq!([85, 86, 100].map(|number| on(number).is_trouble()), [false, true, true]);
+    }
+
+    #[test]
+    fn a_new_name_is_trouble_once_its_order_has_failed_or_is_late() {
+        assert!(!CertificateState::of_absent(Millis(5_000), false).is_trouble());
+        assert!(CertificateState::of_absent(Millis(5_000), true).is_trouble());
+        assert!(CertificateState::of_absent(ORDER_TIME, false).is_trouble());
+    }
+
+    #[test]
+    fn a_report_counts_all_names_and_lists_the_worst() {
+        let named = |name: String, state| NameCertificate { state, name, failure: None };
+        let valid = |n| named(format!("n{n}"), CertificateState::Valid { until: WallMs(n) });
+        let mut all: Vec<_> = (0..20).map(valid).collect();
+        all.push(named("z".to_owned(), CertificateState::Missing));
+        let report = CertificatesReport::new(all);
+        assert_eq!((report.names, report.troubled, report.worst.len()), (21, 1, MAX_REPORTED_NAMES));
+        assert_eq!(report.worst[0].name, "z");
+    }
+}

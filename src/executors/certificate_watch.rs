@@ -1,0 +1,229 @@
+//! Asks a front for the certificate of each host name, if its service has `health.certificate_port`. The result never
+//! affects the instance's health: a restart would not bring a certificate, and would cut off all other names.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_host::ports::{InstanceLogQuery, InstanceLogStart};
+use quorate_host::system::{boot_now, wall_now};
+use quorate_model::certificates::{
+    CertificateState, CertificateValidity, CertificatesReport, NameCertificate,
+};
+use quorate_model::spec::HealthCheck;
+use quorate_model::text::clean_line;
+use quorate_model::units::{BootMs, Millis, WallMs};
+use serde::Deserialize;
+use tokio::time::{sleep, timeout};
+use yasna::tags::TAG_UTCTIME;
+use yasna::{ASN1Result, BERReader, Tag};
+
+use crate::health_probe::ProbeTarget;
+use crate::instances::{Instances, InstancesShared};
+use crate::probe_address::ProbeAddress;
+use crate::probe_tls::fetch_certificate;
+
+const ROUND_INTERVAL: Duration = Duration::from_secs(2);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
+/// The longest time for which a valid certificate is not asked for again.
+const RECHECK_INTERVAL: Millis = Millis(60_000);
+const MAX_OUTPUT_BYTES: usize = 1024 * 1024;
+const MAX_FAILURE_CHARACTERS: usize = 400;
+
+impl Instances {
+    /// Sets the names that a front on this node should have certificates for. Without a front, `list_names` is not called.
+    pub fn expect_certificates(&self, list_names: impl FnOnce() -> BTreeSet<String>) {
+        let has_front = self.shared.lock_inventory().runs.values().any(|run| run.certificate_task.is_some());
+        let names = if has_front { list_names() } else { BTreeSet::new() };
+        self.shared.lock_inventory().host_names = names;
+    }
+}
+
+struct WatchedName {
+    /// When the front first answered for this name.
+    since: BootMs,
+    asked_at: BootMs,
+    served: Option<CertificateValidity>,
+}
+
+impl WatchedName {
+    fn is_due(&self, now: BootMs) -> bool {
+        let Some(validity) = self.served else { return true };
+        // A renewal has to be seen well before the old certificate would count as expiring.
+        let interval = RECHECK_INTERVAL.min(Millis(validity.lifetime().0 / 20));
+        now.duration_since(self.asked_at) >= interval
+            || CertificateState::of_served(validity, wall_now()).is_trouble()
+    }
+}
+
+#[derive(Default)]
+struct WatchedNames {
+    names: BTreeMap<String, WatchedName>,
+    /// Why the last order for a name has failed, since its certificate last changed.
+    failures: BTreeMap<String, String>,
+}
+
+impl WatchedNames {
+    async fn ask_front(&mut self, address: &ProbeAddress, wanted: &BTreeSet<String>) {
+        for name in wanted {
+            let now = boot_now();
+            if self.names.get(name).is_some_and(|known| !known.is_due(now)) {
+                continue;
+            }
+            // A front that does not answer is a matter for its health check, and says nothing about a certificate.
+            let asked = async {
+                let (stream, _) = address.connect().await.ok()?;
+                Some(fetch_certificate(stream, name).await)
+            };
+            let Ok(Some(answer)) = timeout(HANDSHAKE_TIMEOUT, asked).await else { return };
+            let Ok(certificate) = answer else { continue };
+            let served = certificate.and_then(|der| read_validity(&der).ok());
+            let known =
+                self.names.entry(name.clone()).or_insert(WatchedName { since: now, asked_at: now, served });
+            if known.served != served {
+                self.failures.remove(name);
+            }
+            (known.asked_at, known.served) = (now, served);
+        }
+    }
+
+    fn to_report(&self) -> CertificatesReport {
+        let judge = |(name, known): (&String, &WatchedName)| {
+            let failure = self.failures.get(name);
+            let state = match known.served {
+                Some(validity) => CertificateState::of_served(validity, wall_now()),
+                None => {
+                    CertificateState::of_absent(boot_now().duration_since(known.since), failure.is_some())
+                }
+            };
+            NameCertificate {
+                state,
+                name: name.clone(),
+                failure: failure.filter(|_| state.is_trouble()).cloned(),
+            }
+        };
+        CertificatesReport::new(self.names.iter().map(judge).collect())
+    }
+}
+
+/// Runs until the run's entry is removed from the inventory.
+pub(super) async fn watch_certificates(
+    shared: Arc<InstancesShared>,
+    target: ProbeTarget,
+    check: HealthCheck,
+    port: u16,
+) {
+    let ProbeTarget { run, start, listeners, .. } = &target;
+    let mut watched = WatchedNames::default();
+    let mut unread = InstanceLogStart::Run(run.instance.token);
+    loop {
+        sleep(ROUND_INTERVAL).await;
+        let wanted = shared.lock_inventory().host_names.clone();
+        if let Ok(address) =
+            ProbeAddress::find(&start.spec.workload, &check, port, listeners, &start.host).await
+        {
+            watched.ask_front(&address, &wanted).await;
+        }
+        let query = InstanceLogQuery { from: unread, max_bytes: MAX_OUTPUT_BYTES };
+        // If the guard does not answer, the next round reads the same output.
+        if let Ok(chunk) = shared.guard.read_logs(run.instance.slot.clone(), query).await {
+            // An incomplete last line is read again, unless it fills the whole chunk.
+            let last_break = chunk.bytes.iter().rposition(|byte| *byte == b'\n');
+            let length = last_break.map_or(chunk.bytes.len(), |at| at + 1);
+            watched
+                .failures
+                .extend(chunk.bytes[..length].split(|byte| *byte == b'\n').filter_map(read_failure));
+            unread = InstanceLogStart::Offset(chunk.start + length as u64);
+        }
+        watched.names.retain(|name, _| wanted.contains(name));
+        watched.failures.retain(|name, _| wanted.contains(name));
+        let report = (!watched.names.is_empty()).then(|| Box::new(watched.to_report()));
+        let mut inventory = shared.lock_inventory();
+        let Some(observed) = inventory.runs.get_mut(run) else { return };
+        if observed.certificates != report {
+            observed.certificates = report;
+            shared.notify_change();
+        }
+    }
+}
+
+/// The fields that Caddy logs when an issuer has failed for a name.
+#[derive(Deserialize)]
+struct FailedOrderLine {
+    logger: String,
+    identifier: String,
+    error: String,
+}
+
+/// Returns the name and the reason, if this line of output reports a failed order.
+fn read_failure(line: &[u8]) -> Option<(String, String)> {
+    let FailedOrderLine { logger, identifier, error } = serde_json::from_slice(line).ok()?;
+    // Other loggers report single challenges, after which the order may still succeed.
+    let is_order = ["tls.obtain", "tls.renew"].contains(&logger.as_str());
+    is_order.then(|| (identifier, clean_line(&error).chars().take(MAX_FAILURE_CHARACTERS).collect()))
+}
+
+/// Reads the validity of an X.509 certificate (RFC 5280, section 4.1).
+fn read_validity(der: &[u8]) -> ASN1Result<CertificateValidity> {
+    yasna::parse_der(der, |certificate| {
+        certificate.read_sequence(|parts| {
+            let validity = parts.next().read_sequence(|fields| {
+                fields.read_optional(|field| {
+                    field.read_tagged(Tag::context(0), |version| version.read_der())
+                })?;
+                // The serial number, the signature's algorithm and the issuer.
+                for _ in 0..3 {
+                    fields.next().read_der()?;
+                }
+                let validity = fields.next().read_sequence(|times| {
+                    Ok(CertificateValidity {
+                        from: read_time(times.next())?,
+                        until: read_time(times.next())?,
+                    })
+                })?;
+                while fields.read_optional(|field| field.read_der())?.is_some() {}
+                Ok(validity)
+            })?;
+            while parts.read_optional(|part| part.read_der())?.is_some() {}
+            Ok(validity)
+        })
+    })
+}
+
+fn read_time(reader: BERReader<'_, '_>) -> ASN1Result<WallMs> {
+    let seconds = if reader.lookahead_tag()? == TAG_UTCTIME {
+        reader.read_utctime()?.datetime().unix_timestamp()
+    } else {
+        reader.read_generalized_time()?.datetime().unix_timestamp()
+    };
+    Ok(WallMs(u64::try_from(seconds).unwrap_or(0).saturating_mul(1_000)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_validity_is_read_in_both_forms_of_time() {
+        let mut parameters = rcgen::CertificateParams::new(["shop.example".to_owned()]).unwrap();
+        // Years from 2050 on have another encoding.
+        parameters.not_before = rcgen::date_time_ymd(2020, 1, 1);
+        parameters.not_after = rcgen::date_time_ymd(2060, 1, 1);
+        let certificate = parameters.self_signed(&rcgen::KeyPair::generate().unwrap()).unwrap();
+        let wanted =
+            CertificateValidity { from: WallMs(1_577_836_800_000), until: WallMs(2_840_140_800_000) };
+        assert_eq!(read_validity(certificate.der()).unwrap(), wanted);
+        assert!(read_validity(&certificate.der()[..100]).is_err());
+    }
+
+    #[test]
+    fn only_a_failed_order_gives_a_reason() {
+        let line = |logger: &str| {
+            format!(r#"{{"level":"error","logger":"{logger}","identifier":"a.example","error":"no\nroute"}}"#)
+        };
+        let failure = Some(("a.example".to_owned(), "no route".to_owned()));
+        assert_eq!(read_failure(line("tls.renew").as_bytes()), failure);
+        assert_eq!(read_failure(line("http.acme_client").as_bytes()), None);
+        assert_eq!(read_failure(b"plain text"), None);
+    }
+}
