@@ -3,7 +3,8 @@
 # It writes into the folder of that release, such as core/state/tests/released/0.2, which has services.yaml: the service files to
 # record. The logs come from that release's simulator, from its drawn commands, and from its file in released-log/, such as
 # release_0_2.rs. A copy of the release gets two files that hand the first two out, and its test modules for `apply` are made
-# public. The script knows the sources of release 0.7 and later; that of commit d62686a records 0.6, and that of 91b3bdd the earlier ones.
+# public. The script knows the sources of release 0.10 and later. That of commit 1fc6f70 records 0.7 to 0.9, that of d62686a
+# records 0.6, and that of 91b3bdd the earlier ones.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 [ $# = 1 ] || { sed -n '2,4p' "$0" >&2; exit 2; }

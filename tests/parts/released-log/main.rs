@@ -12,6 +12,8 @@ use std::{env, fs};
 
 use choose::{Candidate, choose};
 use format::{Entry, Log, Outcome, Released};
+use quorate_formats::spec::RunDigest;
+use quorate_formats::stored::Stored;
 use quorate_model::ids::Revision;
 use quorate_model::level::FeatureLevel;
 use quorate_model::spec::{SpecDefaults, parse_services};
@@ -22,7 +24,7 @@ use serde_bytes::ByteBuf;
 use xxhash_rust::xxh3::xxh3_64;
 
 /// Worlds of the simulator and drawn logs: how many there are to choose from, and how many are taken.
-const WORLDS: (u64, usize) = (24, 4);
+const WORLDS: (u64, usize) = (10, 4);
 const DRAWN: (u64, usize) = (20, 1);
 
 fn main() {
@@ -93,7 +95,7 @@ fn services(yaml: &str) -> String {
     let specs = parse_services(yaml, &SpecDefaults::default()).unwrap_or_else(|why| panic!("{why}"));
     let lines = specs.iter().map(|spec| {
         let runs = spec.run_digest();
-        let whole = xxh3_64(&codec::encode(spec));
+        let whole = xxh3_64(&codec::encode(&Stored(spec)));
         format!("{} {runs:016x} {whole:016x}\n", spec.name)
     });
     lines.collect()

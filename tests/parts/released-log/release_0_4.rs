@@ -3,7 +3,7 @@
 #[path = "release_0_3.rs"]
 mod earlier;
 
-use quorate_model::backup::{BackupStatus, SavedBackup};
+use quorate_model::backup::{BackupError, BackupStatus, SavedBackup};
 use quorate_model::group::GroupRules;
 use quorate_model::spec::OnFailure;
 use quorate_model::units::{Millis, WallMs};
@@ -28,7 +28,7 @@ pub fn write(writer: &mut Writer) {
     let at = WallMs(5_000);
     let revision = writer.state.revision;
     let newest = Some(SavedBackup { at, revision, file: "backups/first".to_owned() });
-    let error = Some("the disk is full".to_owned());
+    let error = Some(BackupError::Failed("the disk is full".to_owned()));
     let status = Some(BackupStatus { every: Millis(3_600_000), tried_at: WallMs(9_000), error, newest });
     writer.accept(Command::RecordBackup { node: parse("n1"), status });
     writer.accept(Command::RecordIncident(Box::new(incident())));

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use quorate_model::access::{NewToken, Role, TokenPurpose};
 use quorate_model::asset::{ConfigBody, Digest, Package};
+use quorate_model::facts::CellFacts;
 use quorate_model::group::GroupRules;
 use quorate_model::ids::{ClusterId, Epoch, Revision, Token};
 use quorate_model::job::RunKey;
@@ -28,9 +29,10 @@ pub fn write(writer: &mut Writer) {
     run_jobs(writer);
     let mut agent = admission("agent");
     let mut cell = admission("cell");
-    agent.facts.mark_agent();
+    agent.facts.is_agent = true;
     let made_at = (Epoch(1), 2, Revision(3));
-    cell.facts.set_cell_promise(CellPromise { stop_time: Millis(9_000), made_at });
+    cell.facts.is_agent = true;
+    cell.facts.cell = Some(CellFacts { promise: Some(CellPromise { stop_time: Millis(9_000), made_at }) });
     writer.accept(Command::AdmitNode(agent));
     writer.accept(Command::AdmitNode(cell));
     delegate(writer);

@@ -14,7 +14,7 @@ pub fn write(writer: &mut Writer) {
     earlier::write(writer);
     writer.accept(Command::SetMaxLoss(MaxLoss::Nothing));
     let mut ledger = spec("name: ledger\nstate: {dir: data, max_loss: 0s}");
-    Arc::make_mut(&mut ledger).extras.restricted = true;
+    Arc::make_mut(&mut ledger).origin.restricted = true;
     writer.accept(Command::Deploy { spec: ledger });
     writer.grant("ledger/0", "n1");
 

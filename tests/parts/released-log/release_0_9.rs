@@ -20,7 +20,8 @@ pub fn write(writer: &mut Writer) {
 }
 
 fn write_member_restart(writer: &mut Writer) {
-    let keys = "name: stock\nreplicas: 2\nstate: {dir: data, shared: [/mnt/stock]}\nprimary: {hooks: [./hooks]}";
+    let keys =
+        "name: stock\nreplicas: 2\nstate: {dir: data, shared: [/mnt/stock]}\nprimary: {hooks: [./hooks]}";
     writer.accept(Command::Deploy { spec: spec(keys) });
     writer.grant("stock/0", "n10");
     let restart = |ordinal| Command::ChangePrimary(parse("stock"), PrimaryChange::RestartMember(ordinal));
@@ -43,7 +44,7 @@ fn write_shutdown(writer: &mut Writer) {
     let node = admission("n11");
     for phase in [ShutdownPhase::HandingOver, ShutdownPhase::Stopping] {
         let mut facts = node.facts.clone();
-        facts.set_shutdown(Some((phase, &node.boot)));
+        facts.shutdown = Some((phase, node.boot.clone()));
         writer.accept(Command::UpdateNode(facts));
     }
     let node = node.facts.node;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use quorate_model::ids::{BootId, ClusterId, DiskId, MachineId, Revision, SlotId};
 use quorate_model::level::FeatureLevel;
-use quorate_model::spec::{Resources, ServiceSpec, SpecDefaults, parse_service};
+use quorate_model::spec::{ServiceSpec, SpecDefaults, parse_service};
 use quorate_model::units::WallMs;
 use quorate_state::command::{Actor, Command, NodeAdmission, NodeFacts, Proposal};
 use quorate_state::{ClusterSettings, Rejection, Reply, State};
@@ -78,21 +78,8 @@ pub fn spec(keys: &str) -> Arc<ServiceSpec> {
 }
 
 pub fn admission(name: &str) -> NodeAdmission {
-    let facts = NodeFacts {
-        node: parse(name),
-        endpoints: Vec::new(),
-        api_address: String::new(),
-        http_address: String::new(),
-        labels: Default::default(),
-        capacity: Resources::default(),
-        executors: Vec::new(),
-        fencing: Vec::new(),
-        armed: true,
-        unarmed: None,
-        silence_counts: true,
-        terms_number: 1,
-        release: env!("CARGO_PKG_VERSION").to_owned(),
-    };
+    let facts =
+        NodeFacts { armed: true, terms_number: 1, ..NodeFacts::new(parse(name), env!("CARGO_PKG_VERSION")) };
     let machine = MachineId(format!("machine-{name}"));
     let disk = DiskId(format!("disk-{name}"));
     NodeAdmission { machine, disk, boot: BootId("boot".to_owned()), witness: false, weight: 1, facts }

@@ -44,7 +44,7 @@ macro_rules! recording_in {
     };
 }
 
-static RELEASES: [Release; 9] = [
+static RELEASES: [Release; 10] = [
     Release { name: "0.1", level: FeatureLevel(3), commands: 29, steps: 12, files: recording_in!(".") },
     Release {
         name: "0.2",
@@ -89,6 +89,13 @@ static RELEASES: [Release; 9] = [
         commands: 60,
         steps: 16,
         files: recording_in!("0.9"),
+    },
+    Release {
+        name: "0.10",
+        level: FeatureLevel::FAULT_MOVES,
+        commands: 60,
+        steps: 16,
+        files: recording_in!("0.10"),
     },
 ];
 
