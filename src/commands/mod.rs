@@ -145,6 +145,10 @@ enum LocalCommand {
 /// Runs the command line and returns the documented exit code.
 pub fn run() -> ExitCode {
     quorate_host::system::limit_allocator_memory();
+    // Only this crate knows: the others are compiled once for both ways of linking.
+    if cfg!(target_feature = "crt-static") {
+        quorate_host::name_service::use_built_in_sources();
+    }
     inherited::keep_descriptors_private();
     if let Some(code) = quorate_host::tether::run_if_tether().or_else(quorate_databases::run_if_member) {
         return code;

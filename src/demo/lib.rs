@@ -14,6 +14,7 @@ mod control_socket;
 mod demo_dir;
 mod end_signal;
 mod fence_agent;
+mod host_needs;
 mod node_configs;
 mod node_processes;
 mod readiness;
@@ -176,6 +177,7 @@ fn print_scenarios(output: OutputFormat) -> Result<(), ApiError> {
 
 /// Runs a demo from its beginning to its end.
 async fn run_demo(args: DemoStartArgs, output: OutputFormat) -> anyhow::Result<()> {
+    host_needs::check_host()?;
     let scenario = args.scenario.as_deref().map(DemoScenario::load).transpose()?;
     if !args.headless {
         quorate_cockpit::attach::check_terminal()?;

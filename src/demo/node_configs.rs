@@ -195,7 +195,7 @@ stop: {{grace: 3s}}
 job: report
 priority: low
 schedule: '* * * * *'
-spec: {{command: [/bin/sh, -c, 'echo writing report $QUORATE_RUN; sleep 2; echo done']}}
+spec: {{command: [{program}, workload, --finish-after=2]}}
 "
     );
     let files = if is_busy { files.as_str() } else { "" };

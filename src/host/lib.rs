@@ -29,6 +29,7 @@ pub mod local_discovery;
 pub mod lock;
 pub mod log_index;
 pub mod mounts;
+pub mod name_service;
 pub mod network;
 pub mod open_files;
 pub mod own_address;

@@ -39,6 +39,9 @@ pub struct WorkloadArgs {
     /// Exit with code 1 after this many seconds
     #[arg(long, value_name = "S")]
     pub crash_after: Option<f64>,
+    /// Exit with code 0 after this many seconds, as a job does
+    #[arg(long, value_name = "S")]
+    pub finish_after: Option<f64>,
     /// Wait this many seconds before serving requests
     #[arg(long, value_name = "S")]
     pub slow_start: Option<f64>,
@@ -116,6 +119,7 @@ async fn run_until_stopped(args: &WorkloadArgs) -> anyhow::Result<u8> {
     }
     let ready = since(args.slow_start).unwrap_or(begun);
     let crash = since(args.crash_after);
+    let finish = since(args.finish_after);
     let unhealthy = since(args.unhealthy_after);
     let mut listener = None;
     let mut tick = interval(TICK_INTERVAL);
@@ -125,6 +129,10 @@ async fn run_until_stopped(args: &WorkloadArgs) -> anyhow::Result<u8> {
             _ = tick.tick() => {
                 record.write_event("tick")?;
                 counter.increment()?;
+                if finish.is_some_and(|finish| finish <= Instant::now()) {
+                    println!("done");
+                    return record.write_event("stop").map(|()| 0);
+                }
                 if listener.is_none() && ready <= Instant::now() && let Some(address) = &args.http {
                     let bound = TcpListener::bind(address).await;
                     let bound = bound.with_context(|| format!("cannot listen on {address}"))?;

@@ -22,6 +22,9 @@ use crate::system::{ProcessStat, boot_now};
 /// The deadline is polled, because timers do not advance while the host is suspended.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
+/// The only argument of the process that leads a command's group on a host without a shell.
+const GROUP_LEADER_ARGUMENT: &str = "--as-group-leader";
+
 enum TetherInput {
     Order(TetherOrder),
     Command(TetherReport),
@@ -32,7 +35,11 @@ enum TetherInput {
 #[expect(unsafe_code, reason = "an inherited descriptor is known by its number alone")]
 pub fn run_if_tether() -> Option<ExitCode> {
     let mut arguments = std::env::args_os().skip(1);
-    arguments.next().filter(|first| first == TETHER_ARGUMENT)?;
+    match arguments.next()?.to_str()? {
+        TETHER_ARGUMENT => {}
+        GROUP_LEADER_ARGUMENT => return Some(lead_group()),
+        _ => return None,
+    }
     let (socket, settings): (u32, TetherSettings) = serde_json::from_str(arguments.next()?.to_str()?).ok()?;
     let socket = RawFd::try_from(socket).ok()?;
     // SAFETY: the descriptor is borrowed for the one call that copies it, which fails if it is not open.
@@ -108,13 +115,25 @@ fn watch_command(
 /// Starts the first member of the command's process group. It kills the group when its input closes, which also happens
 /// if the caller and the tether are killed together.
 fn open_group() -> io::Result<Child> {
-    Command::new("/bin/sh")
-        .args(["-c", "trap '' HUP INT TERM TTIN TTOU; read -r _; kill -KILL 0"])
-        .stdin(Stdio::piped())
-        .stdout(Stdio::null())
-        .stderr(Stdio::null())
-        .process_group(0)
-        .spawn()
+    let start = |command: &mut Command| {
+        command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).process_group(0).spawn()
+    };
+    // A shell comes first, because it survives when all processes of this program are killed by their name.
+    let script = "trap '' HUP INT TERM TTIN TTOU; read -r _; kill -KILL 0";
+    start(Command::new("/bin/sh").args(["-c", script])).or_else(|error| match error.kind() {
+        io::ErrorKind::NotFound => start(Command::new("/proc/self/exe").arg(GROUP_LEADER_ARGUMENT)),
+        _ => Err(error),
+    })
+}
+
+/// Does what the script in [`open_group`] does.
+fn lead_group() -> ExitCode {
+    for number in [libc::SIGHUP, libc::SIGINT, libc::SIGTERM, libc::SIGTTIN, libc::SIGTTOU] {
+        signal::survive(number);
+    }
+    let _ = io::copy(&mut io::stdin(), &mut io::sink());
+    signal::send_to_group(std::process::id(), libc::SIGKILL);
+    ExitCode::FAILURE
 }
 
 fn start_command(
