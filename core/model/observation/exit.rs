@@ -90,7 +90,7 @@ impl fmt::Display for ExitReason {
             (ExitKind::OutOfMemory, ..) => "killed over its memory limit".to_owned(),
             (ExitKind::LeaseExpired, ..) => "killed as its node's lease ran out".to_owned(),
             (ExitKind::Unhealthy, ..) => "killed as its health check failed".to_owned(),
-            (ExitKind::Lost, ..) => "gone, how is not known".to_owned(),
+            (ExitKind::Lost, ..) => "ended for an unknown reason".to_owned(),
             (ExitKind::Moved, ..) => "moved to another node".to_owned(),
         };
         f.pad(&text)
@@ -127,8 +127,7 @@ impl fmt::Display for RunEnd {
             RunEnd::StartFailed(why) => f.pad(&format!("could not start: {why}")),
             RunEnd::Exited(reason) => {
                 let verb = match reason.kind {
-                    ExitKind::Completed | ExitKind::Failed => "",
-                    ExitKind::Lost => "is ",
+                    ExitKind::Completed | ExitKind::Failed | ExitKind::Lost => "",
                     ExitKind::Signaled
                     | ExitKind::Stopped
                     | ExitKind::Killed
