@@ -43,6 +43,8 @@ pub struct NodeFacts {
     pub operator_rules: Option<OperatorRules>,
     /// True if the node has receivers, and so can notify people.
     pub has_receivers: bool,
+    /// True if the node's file allows `quorate exec` for nobody. Not every release reports it.
+    pub refuses_exec: bool,
 
     // What proves that its instances have ended.
     /// How it can be fenced, level by level; the methods of a level all have to succeed.
@@ -130,6 +132,7 @@ impl NodeFacts {
             plugins: BTreeMap::new(),
             operator_rules: None,
             has_receivers: false,
+            refuses_exec: false,
             fencing: Vec::new(),
             armed: false,
             unarmed: None,

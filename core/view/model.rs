@@ -307,6 +307,9 @@ pub struct NodeView {
     /// True if the node has notification receivers.
     #[serde(default)]
     pub has_receivers: bool,
+    /// True if the node is known to allow `quorate exec` for nobody.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub refuses_exec: bool,
     /// For the leader of a cell: why it has lost contact with its parent cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub parent_trouble: Option<String>,

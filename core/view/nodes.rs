@@ -67,6 +67,7 @@ pub(super) fn node_view(
         lease_left_ms: lease_left(ctx, id, record).0,
         schedulable: is_schedulable(record) && state == NodeState::Alive && !is_isolated(ctx, id),
         has_receivers: record.facts.has_receivers,
+        refuses_exec: record.facts.refuses_exec,
         parent_trouble: if leader { record.facts.parent_trouble.clone() } else { None },
         disk: disk.cloned(),
         host_alerts,

@@ -204,6 +204,7 @@ pub(crate) fn initial_facts(
         labels: config.labels.clone(),
         capacity: config.resources.schedulable_capacity(measured),
         operator_rules: config.operators.clone(),
+        refuses_exec: config.exec_role.is_none(),
         fencing: config.fencing.clone(),
         silence_counts: config.silence_counts,
         ..NodeFacts::new(config.node.clone(), env!("CARGO_PKG_VERSION"))

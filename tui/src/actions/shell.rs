@@ -10,13 +10,20 @@ use crate::app::App;
 use crate::commands::Confirmation;
 use crate::popup_state::dialog::{ConfirmedAction, Dialog};
 
-/// For a service, takes the first instance that runs.
+/// For a service, takes the first instance that runs, and prefers a node that allows a shell.
 pub(crate) fn ask_shell(app: &mut App, by: Chord) {
-    let running =
-        app.instances_under(&app.current_subject()).into_iter().find(|it| it.state == InstanceState::Running);
+    let is_refused = |instance: &InstanceView| {
+        instance.node.as_ref().and_then(|node| app.find_node(node)).is_some_and(|node| node.refuses_exec)
+    };
+    let instances = app.instances_under(&app.current_subject()).into_iter();
+    let running = instances.filter(|it| it.state == InstanceState::Running).min_by_key(|it| is_refused(it));
     let Some(InstanceView { slot, node: Some(node), .. }) = running else {
         return app.show_notice(Severity::Notice, "a shell needs a running instance");
     };
+    if running.is_some_and(is_refused) {
+        let text = format!("exec is off on {node}; there, run: sudo quorate join --allow-exec admin");
+        return app.show_notice(Severity::Warning, text);
+    }
     let notes = [
         format!("it runs on {node} with the instance's rights, if exec.allow in that node's file permits it"),
         "the audit trail records that you opened it; it ends with the instance".to_owned(),

@@ -197,6 +197,17 @@ fn a_refused_shell_is_explained_with_its_whole_remedy() {
 }
 
 #[test]
+fn no_dialog_opens_for_a_shell_that_the_node_would_refuse() {
+    assert_shows(Keys::over(healthy(), 80, 24).press("$"), &["SHELL IN"]);
+    let mut view = healthy();
+    for name in view.nodes.keys().cloned().collect::<Vec<_>>() {
+        std::sync::Arc::make_mut(view.nodes.get_mut(&name).unwrap()).refuses_exec = true;
+    }
+    let screen = Keys::over(view, 80, 24).press("$").screen();
+    assert!(screen.contains("--allow-exec admin") && !screen.contains("SHELL IN"), "{screen}");
+}
+
+#[test]
 fn text_that_was_meant_for_a_failed_shell_runs_no_command() {
     let mut cockpit = Keys::over(healthy(), 80, 24);
     cockpit.take(Msg::TerminalReturned(Err("web/0 is gone".into())));
