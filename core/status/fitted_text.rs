@@ -13,6 +13,17 @@ macro_rules! forms {
 }
 pub(crate) use forms;
 
+/// Cuts a line that is wider than `columns` after a word, and marks the cut with three dots.
+pub fn cut_to_width(text: &str, columns: usize) -> String {
+    if text.width() <= columns {
+        return text.to_owned();
+    }
+    let starts = text.char_indices().map(|(at, _)| &text[..at]);
+    let kept = starts.take_while(|start| start.width() + 3 <= columns).last().unwrap_or_default();
+    let words = kept.rsplit_once(' ').map_or(kept, |(words, _)| words);
+    format!("{}...", words.trim_end_matches([' ', ',', ';', ':', '.']))
+}
+
 /// The forms of one line, the richest first. Without any form, the line is empty.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct FittedText {

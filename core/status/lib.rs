@@ -23,7 +23,7 @@ mod topics;
 mod trouble;
 
 pub use choice_table::{ChoiceRow, ChoiceTable, describe_comeback, describe_loss};
-pub use fitted_text::{FittedText, NARROWEST_LINE};
+pub use fitted_text::{FittedText, NARROWEST_LINE, cut_to_width};
 pub use narrator::StatusLines;
 pub use phrases::format_time_taken;
 pub use remedy::{Remedy, RemedyInput, RemedySubject, ShellVoice, Voice};

@@ -112,6 +112,9 @@ pub struct BlockedView {
     pub what: String,
     /// The cause.
     pub why: String,
+    /// If no node fits: the reason that most of the other nodes have.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub main_refusal: Option<String>,
 }
 
 /// One event.

@@ -1,11 +1,14 @@
 //! Builds the rows of operations: progress, rate, blockers and worst-case end.
 
-use quorate_model::ids::{OperationId, SlotId};
+use std::cmp::Reverse;
+use std::mem::discriminant;
+
+use quorate_model::ids::{NodeId, OperationId, SlotId};
 use quorate_model::observation::{TransferOutcome, TransferReport};
 use quorate_model::spec::{ExecutorKind, ServiceSpec};
 use quorate_model::units::{Millis, WallMs};
 use quorate_state::command::OperationStep;
-use quorate_state::plan_report::{Subject, WaitCause, Waiting, format_bytes};
+use quorate_state::plan_report::{Refusal, Subject, WaitCause, Waiting, format_bytes};
 use quorate_state::{
     FencePhase, FenceRecord, MigrationPhase, MigrationRecord, Operation, OperationKind, OperationResult,
     PASS_RUNNING, PASS_STOPPED, RolloutRecord, RolloutStage, slot_range,
@@ -119,18 +122,22 @@ fn list_blockers(ctx: &ViewContext<'_>, id: OperationId, operation: &Operation) 
     let mut blocked: Vec<BlockedView> = waiting
         .iter()
         .filter(|waiting| !matches!(waiting.cause, WaitCause::Fencing { under_way: true, .. }))
-        .map(|waiting| BlockedView { what: what.clone(), why: describe_wait(ctx, operation, &waiting.cause) })
+        .map(|waiting| BlockedView {
+            what: what.clone(),
+            why: describe_wait(ctx, operation, &waiting.cause),
+            main_refusal: None,
+        })
         .collect();
     if let OperationKind::Drain(drain) = &operation.kind {
         let slots: Vec<&SlotId> =
             ctx.state.claims_on_node(&drain.node).map(|(slot, _)| slot).take(50).collect();
         let mut of_slots = Vec::new();
         for slot in slots {
-            of_slots.extend(
-                ctx.current_slot_waits(slot)
-                    .iter()
-                    .map(|waiting| BlockedView { what: slot.to_string(), why: waiting.cause.to_string() }),
-            );
+            of_slots.extend(ctx.current_slot_waits(slot).iter().map(|waiting| BlockedView {
+                what: slot.to_string(),
+                why: waiting.cause.to_string(),
+                main_refusal: find_main_refusal(&waiting.cause, &drain.node),
+            }));
         }
         // A drain repeats the waits of its instances. List each wait once, under the instance's name.
         let is_listed = |of_drain: &BlockedView| {
@@ -142,6 +149,26 @@ fn list_blockers(ctx: &ViewContext<'_>, id: OperationId, operation: &Operation) 
         blocked.append(&mut of_slots);
     }
     blocked
+}
+
+/// Returns the most frequent reason why the nodes other than the drained one do not fit; of equals, the first.
+fn find_main_refusal(cause: &WaitCause, drained: &NodeId) -> Option<String> {
+    let WaitCause::NoNodeFits { refusals } = cause else { return None };
+    let others = || refusals.iter().filter(|(node, _)| node != drained);
+    let mut kinds: Vec<(&NodeId, &Refusal, usize)> = Vec::new();
+    for (node, refusal) in others() {
+        match kinds.iter_mut().find(|(_, known, _)| discriminant(*known) == discriminant(refusal)) {
+            Some((.., count)) => *count += 1,
+            None => kinds.push((node, refusal, 1)),
+        }
+    }
+    let Some((node, refusal, _)) = kinds.into_iter().min_by_key(|(.., count)| Reverse(*count)) else {
+        return Some("there is no other node".to_owned());
+    };
+    let words = refusal.to_string();
+    let is_general =
+        matches!(refusal, Refusal::Constraint(..)) && others().all(|(_, it)| it.to_string() == words);
+    Some(if is_general { words } else { format!("{node} does not fit ({words})") })
 }
 
 /// Describes an operation's wait. For a copy of a state folder, the text names the pass.
@@ -338,7 +365,7 @@ fn latest_drain_end(
     ctx: &ViewContext<'_>,
     operation: &Operation,
     max_in_flight: u32,
-    node: &quorate_model::ids::NodeId,
+    node: &NodeId,
 ) -> WallMs {
     let spans = ctx.state.claims_on_node(node).filter_map(|(slot, _)| ctx.service_of(slot));
     let spans: Vec<_> =

@@ -14,7 +14,7 @@ use quorate_view::{
 use super::calm::word_safety;
 use super::services::{find_failing_instance, word_failure, word_health};
 use crate::damage::Damage;
-use crate::fitted_text::{FittedText, forms};
+use crate::fitted_text::{FittedText, NARROWEST_LINE, cut_to_width, forms};
 use crate::narrator::{Narrator, StatusLines};
 use crate::phrases::{capitalize, count_noun, format_share, name_some, pick, quote_text, service_of};
 use crate::remedy::Remedy;
@@ -216,7 +216,13 @@ fn word_stuck_drain(
     let reason = blocker.map(|it| {
         format!("The drain of {node} cannot finish. {}: {}.", quote_text(&it.what), quote_text(&it.why))
     });
-    let happened = FittedText::new(reason).or(forms![
+    let brief = blocker.map(|it| {
+        let why = quote_text(it.main_refusal.as_ref().unwrap_or(&it.why));
+        let brief = format!("{name} cannot leave {node}: {why}.");
+        let cut = cut_to_width(&brief, NARROWEST_LINE);
+        FittedText::new([brief, cut])
+    });
+    let happened = FittedText::new(reason).or(brief.unwrap_or_default()).or(forms![
         "The drain of {node} cannot finish: {name} cannot move away.",
         "The drain of {node} cannot finish.",
         "A drain cannot finish.",
