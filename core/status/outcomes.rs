@@ -16,7 +16,7 @@ pub(crate) fn word_loss(narrator: &Narrator<'_>, loss: WriteLoss) -> Option<[Str
             [
                 format!("loses up to {span} of writes"),
                 format!("may lose {span} of writes"),
-                format!("may lose {span}"),
+                format!("risks {span} of data"),
             ]
         }
         WriteLoss::Since { at } => {
@@ -90,6 +90,16 @@ pub(crate) fn word_outcome(
         "{name} {brief}{shorter_loss}",
         "{name} {brief}{shortest_loss}",
     ]
+    .or(word_loss_alone(narrator, choice, lead))
+}
+
+/// The last resort of a narrow screen, where the amount of a loss matters more than the time of the restart.
+fn word_loss_alone(narrator: &Narrator<'_>, choice: &Choice, lead: usize) -> FittedText {
+    FittedText::new(find_worst_loss(choice, lead).and_then(|worst| {
+        let loss = age_loss(choice, worst, narrator.age_ms);
+        let [_, words, _] = word_loss(narrator, loss).filter(|_| matches!(loss, WriteLoss::UpTo { .. }))?;
+        Some(format!("{} {words}", narrator.name_slot(&worst.slot)))
+    }))
 }
 
 /// The instance that the wording of a decision is about.

@@ -54,7 +54,7 @@ fn wording_of_a_split_and_of_a_lost_quorum() {
         [
             "SPLIT-BRAIN",
             "You are on the majority side. n4 and n5 are cut off (0:23).",
-            "If you wait, n5 is powered off in 9:52 and db may lose 10 min.",
+            "In 9:52, n5 is powered off and db loses up to 10 min of writes.",
             "Repair the network to lose nothing, or press K to fence n5 now.",
         ]
     );

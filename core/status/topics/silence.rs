@@ -461,9 +461,11 @@ fn word_power_off_and_loss(narrator: &Narrator<'_>, node: &NodeId, decision: &De
         let worst = find_worst_loss(wait, find_lead_outcome(decision))?;
         let name = narrator.name_slot(&worst.slot);
         let losses = word_loss(narrator, worst.loss)?;
-        Some(FittedText::new(
-            losses.map(|loss| format!("If you wait, {node} is powered off {when} and {name} {loss}.")),
-        ))
+        let then = capitalize(&when);
+        let brief = losses.clone().map(|loss| format!("{then}, {node} is powered off and {name} {loss}."));
+        let whole =
+            losses.map(|loss| format!("If you wait, {node} is powered off {when} and {name} {loss}."));
+        Some(FittedText::new(whole.into_iter().chain(brief)))
     };
     decision.find_choice(&ChoiceAction::Wait).and_then(word).unwrap_or_default()
 }
