@@ -24,6 +24,8 @@ const MAX_DATA_ROWS: usize = 64;
 const ARRIVAL_MS: u64 = 600_000;
 /// A service's name is not cut to fewer columns than this; the ordinal then stands alone.
 const MIN_NAME_WIDTH: usize = 4;
+/// An ordinal that stands alone in brackets reads like a fault of the screen, so there a letter of the name stays.
+const MIN_BRACKETED_NAME_WIDTH: usize = 2;
 
 /// One item of a cell.
 #[derive(Debug, Clone)]
@@ -151,12 +153,17 @@ impl<'a> RowCells<'a> {
         }
         let tight = label_all(name, "");
         let name_width = (name.len() + room).saturating_sub(measure_labels(&tight));
+        let is_lost = |instance: &&InstanceView| {
+            instance.node.as_ref().is_some_and(|node| self.app.board.departures.is_lost(node))
+        };
+        let is_in_brackets = found.iter().any(is_lost);
+        let least = if is_in_brackets { MIN_BRACKETED_NAME_WIDTH } else { MIN_NAME_WIDTH };
         if fits(&tight) {
             Some(tight)
-        } else if found.len() == 1 && name_width >= MIN_NAME_WIDTH {
+        } else if found.len() == 1 && name_width >= least {
             Some(label_all(&format::fit_width(name, name_width, self.ctx.glyphs.cut), ""))
         } else {
-            Some(label_all("", "")).filter(fits)
+            Some(label_all("", "")).filter(|labels| !is_in_brackets && fits(labels))
         }
     }
 
@@ -282,10 +289,13 @@ impl<'a> RowCells<'a> {
         }
         slots.sort_unstable();
         slots.dedup();
-        let name_width = self.service.name.as_str().len();
-        let ordinals: Vec<&str> = slots.iter().filter_map(|slot| slot.get(name_width..)).collect();
-        let texts =
-            [slots.join(" "), ordinals.join(" "), slots.len().to_string()].map(|text| format!("({text})"));
+        let name = self.service.name.as_str();
+        let ordinals: String =
+            slots.iter().filter_map(|slot| slot.get(name.len()..)).collect::<Vec<_>>().join(" ");
+        let room = usize::from(width).saturating_sub(ordinals.len() + 2).max(MIN_BRACKETED_NAME_WIDTH);
+        let cut = format::fit_width(name, room, self.ctx.glyphs.cut);
+        let texts = [slots.join(" "), format!("{cut}{ordinals}"), slots.len().to_string()]
+            .map(|text| format!("({text})"));
         Some(CellLabel::new(first_fitting(&texts, width), TextRole::Dim))
     }
 
