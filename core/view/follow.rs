@@ -9,12 +9,15 @@ use quorate_model::observation::{ExitKind, ExitReason};
 use quorate_model::primary::MemberProblemKind;
 use quorate_model::spec::RestartWhen;
 
+use super::follow_stage::{FollowedStage, describe_stage};
 use super::instances::is_healthy;
 use super::model::{ClusterView, InstanceState, InstanceView, OperationKindView, ServiceView};
 use crate::wording::format_count;
 
 /// A version counts as unable to run once an instance has failed this many times in a row.
 const MAX_FAILURES: u32 = 3;
+/// More services than this are counted instead of named.
+const MAX_NAMED: usize = 6;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ServiceProgress {
@@ -52,6 +55,7 @@ pub struct ServiceFollower {
     failed: BTreeSet<String>,
     /// The slots whose instance had yet to take new files when it last ran.
     updating: BTreeSet<String>,
+    stage: Option<FollowedStage>,
 }
 
 impl ServiceFollower {
@@ -64,7 +68,13 @@ impl ServiceFollower {
             failures: BTreeMap::new(),
             failed: BTreeSet::new(),
             updating: BTreeSet::new(),
+            stage: None,
         }
+    }
+
+    /// The stage in the latest view; `None` if no service was pending in it.
+    pub fn stage(&self) -> Option<&FollowedStage> {
+        self.stage.as_ref()
     }
 
     /// Processes a newer view. Returns the runs that failed since the previous view, and the overall progress.
@@ -72,6 +82,7 @@ impl ServiceFollower {
         let mut runs = Vec::new();
         let mut first_failure = None;
         let mut states = Vec::new();
+        let mut stages = Vec::new();
         for name in self.services.clone() {
             // A job starts nothing until a run is due, so there is nothing to wait for.
             if name.parse().is_ok_and(|name: ServiceName| view.jobs.contains_key(&name)) {
@@ -102,11 +113,18 @@ impl ServiceFollower {
             }
             first_failure = first_failure.or_else(|| explain_refused_files(service, &instances));
             let state = service_state(service, &instances);
-            if state.left.is_some() {
+            if let Some(left) = &state.left {
+                stages.push((describe_stage(view, service, &instances, left), left.clone()));
                 first_failure = first_failure.or_else(|| explain_failed_rollout(view, service, &instances));
             }
             states.push(state);
         }
+        let ready = match states.len() {
+            0 | 1 => String::new(),
+            all => format!("{} of {all} services ready; ", all - stages.len()),
+        };
+        let lead = stages.into_iter().min_by_key(|((rank, _), _)| *rank);
+        self.stage = lead.map(|((_, line), reason)| FollowedStage { line: format!("{ready}{line}"), reason });
         (runs, first_failure.unwrap_or_else(|| summarize(&states)))
     }
 
@@ -378,7 +396,7 @@ fn summarize(states: &[ServiceState]) -> ServiceProgress {
     let names = |of: &dyn Fn(&ServiceState) -> bool| {
         let names: Vec<&str> =
             states.iter().filter(|state| of(state)).map(|state| state.name.as_str()).collect();
-        names.join(", ")
+        if names.len() > MAX_NAMED { format!("{} services", names.len()) } else { names.join(", ") }
     };
     let parts = [
         (names(&|state| state.wanted > 0 && !state.finished), "healthy"),

@@ -36,6 +36,7 @@ pub mod login;
 mod logs;
 pub mod output_format;
 pub mod past;
+mod progress_line;
 mod prune;
 mod report;
 mod rollouts;

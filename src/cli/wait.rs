@@ -19,7 +19,8 @@ use quorate_view::{
 
 use crate::client::{ApiClient, write_call};
 use crate::fetch::fetch_selection;
-use crate::output_format::{OutputFormat, print_note};
+use crate::output_format::OutputFormat;
+use crate::progress_line::ProgressLine;
 use crate::table::format_duration;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -91,21 +92,21 @@ impl WaitGoal {
     }
 }
 
-/// Waits until the goal is reached, and prints every change.
+/// Waits until the goal is reached, and shows the present stage.
 pub(super) async fn wait_for_goal(
     client: &mut ApiClient,
     args: &WaitArgs,
     goal: WaitGoal,
     revision: u64,
 ) -> Result<(), ApiError> {
-    let output = client.output;
     let until = Instant::now() + Duration::from_millis(args.timeout.0);
-    let mut last_printed = String::new();
+    let mut line = ProgressLine::new(client.output);
     let mut follower = match &goal {
         WaitGoal::Services(names) => Some(ServiceFollower::new(names.clone(), Revision(revision))),
         _ => None,
     };
     loop {
+        let mut stage = None;
         let progress = match fetch_selection(client, false, goal.select_rows()).await {
             Ok(fetched) if fetched.view.revision.0 < revision => {
                 ServiceProgress::Doing("catching up".to_owned())
@@ -113,7 +114,8 @@ pub(super) async fn wait_for_goal(
             Ok(fetched) => match &mut follower {
                 Some(follower) => {
                     let (runs, progress) = follower.follow(&fetched.view);
-                    report_runs(client, runs, progress).await
+                    stage = follower.stage().cloned();
+                    report_runs(client, &mut line, runs, progress).await
                 }
                 None => goal_progress(&fetched.view, &goal, Revision(revision)),
             },
@@ -129,14 +131,17 @@ pub(super) async fn wait_for_goal(
         };
         match progress {
             ServiceProgress::Done(text) => {
-                print_change(output, &mut last_printed, &text);
+                line.print_lasting(&text);
                 return Ok(());
             }
             ServiceProgress::Failed { because, remedy } => {
                 return Err(ApiError::failed(because, remedy));
             }
             ServiceProgress::Doing(text) => {
-                print_change(output, &mut last_printed, &text);
+                match &stage {
+                    Some(stage) => line.show(&stage.line, &stage.reason),
+                    None => line.show(&text, &text),
+                }
                 if Instant::now() >= until {
                     return Err(ApiError::new(
                         ErrorCode::Unknown,
@@ -156,17 +161,11 @@ async fn has_left(client: &mut ApiClient, name: &str) -> bool {
     own.is_ok_and(|fetched| fetched.view.me.as_str() == name && has_left_cluster(&fetched.view))
 }
 
-fn print_change(output: OutputFormat, last_printed: &mut String, text: &str) {
-    if output == OutputFormat::Table && last_printed != text {
-        print_note(&format!("  {text}"));
-        text.clone_into(last_printed);
-    }
-}
-
 /// Reports how runs ended. The first run of each service and the run that caused a failure include their last lines of
 /// output. With JSON output, those lines are added to the error instead.
 async fn report_runs(
     client: &mut ApiClient,
+    line: &mut ProgressLine,
     runs: Vec<FollowedRun>,
     mut progress: ServiceProgress,
 ) -> ServiceProgress {
@@ -180,7 +179,7 @@ async fn report_runs(
         };
         let lines: String = lines.iter().map(|line| format!("\n    | {line}")).collect();
         match (output, &mut progress) {
-            (OutputFormat::Table, _) => print_note(&format!("  {}{lines}", run.sentence)),
+            (OutputFormat::Table, _) => line.print_lasting(&format!("{}{lines}", run.sentence)),
             (OutputFormat::Json, ServiceProgress::Failed { because, .. }) => because.push_str(&lines),
             (OutputFormat::Json, _) => {}
         }

@@ -150,3 +150,19 @@ fn a_rollout_that_failed_is_told_by_every_later_wait_until_there_is_a_newer_vers
     let said = reason(&s.follow(&mut after_deploy(&s)).1);
     assert!(said.contains("web/0 does not live") && said.contains("quorate why web"), "{said}");
 }
+
+#[test]
+fn wording_of_the_stage_of_many_services_names_the_one_that_is_starting() {
+    let mut s = Scene::new(&["n1"]);
+    let names: Vec<String> = (0..20).map(|number| format!("s{number}")).collect();
+    for name in &names {
+        s.deploy(name, "");
+    }
+    let mut follower = ServiceFollower::new(names, s.state.revision);
+    s.runs("s0/0", "n1", InstancePhase::Running, Health::Healthy);
+    s.runs("s7/0", "n1", InstancePhase::Running, Health::Starting);
+    s.follow(&mut follower);
+    let stage = follower.stage().unwrap();
+    assert_eq!(stage.line, "1 of 20 services ready; s7/0 runs on n1, and is not healthy yet");
+    assert!(stage.reason.starts_with("s7: ") && !stage.reason.contains("s8"), "{}", stage.reason);
+}
