@@ -46,6 +46,8 @@ impl PlanResponse {
 impl crate::ChooseDataRequest {
     /// The `action` that starts the instance on an older copy.
     pub const USE_COPY: &str = "use_copy";
+    /// The `action` that starts the instance on a backup.
+    pub const RESTORE: &str = "restore";
     /// The `action` that starts the instance without data.
     pub const START_EMPTY: &str = "empty";
     /// The `action` that accepts the data on which the instance runs.

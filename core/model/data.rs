@@ -21,6 +21,7 @@ use std::fmt;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::data_backup::WantedBackup;
 use crate::ids::{Epoch, OperationId, Revision, SlotId, Token};
 use crate::standby::StandbyReport;
 use crate::survey::CopyReport;
@@ -174,6 +175,8 @@ pub enum DataSource {
         /// The newest generation, if it is expected to be on this node.
         newest: Option<Token>,
     },
+    /// A backup, as an operator chose. The node downloads it first, and installs it in place of the empty folder.
+    Backup(WantedBackup),
 }
 
 /// What a node does with a slot's folders before it marks the one in place. Except for `KeepInPlace`, the folder
@@ -219,7 +222,7 @@ pub fn choose_preparation(
     let (step, base) = match source {
         DataSource::Generation(wanted) => take(wanted)?,
         DataSource::Copied { operation, generation } => (Preparation::InstallCopy(operation), generation),
-        DataSource::Empty => (Preparation::CreateEmpty, None),
+        DataSource::Empty | DataSource::Backup(_) => (Preparation::CreateEmpty, None),
         DataSource::Local { newest } => newest.and_then(take).unwrap_or(match in_place {
             Some(folder) => (Preparation::KeepInPlace, Some(folder.mark.generation)),
             None => (Preparation::CreateEmpty, None),

@@ -14,6 +14,7 @@ pub mod certificates;
 pub mod cluster_clock;
 pub mod config;
 pub mod data;
+pub mod data_backup;
 pub mod database;
 pub mod disk;
 pub mod document;

@@ -122,6 +122,12 @@ impl ServiceSpec {
         if !self.addresses.is_empty() {
             needs.push(HostNeed::Privilege("a floating address could take over the traffic of another host"));
         }
+        if self.state.backup.is_some() {
+            // Whoever controls a repository, of whatever kind, can have a set-user-id program restored.
+            needs.push(HostNeed::Privilege(
+                "for state.backup, restic and ssh would run as the node's own account, and restore files of any owner",
+            ));
+        }
         needs.extend(self.required_plugins().map(|(name, _)| HostNeed::Plugin(name)));
         needs
     }
@@ -309,6 +315,7 @@ mod tests {
         let process = |more: &str| format!("spec: {{command: [a], {more}}}");
         for (lines, words) in [
             (process("port: 80"), "without spec.user"),
+            (process("user: app") + "\nstate: {dir: data, backup: /srv/apps}", "state.backup"),
             (process("user: root"), "the account root is not allowed by operators.users: [1000, app]"),
             (process("user: app, working_dir: /srv/apps2"), "operators.paths"),
             (process("user: app, working_dir: /srv/apps/../../etc"), "operators.paths"),

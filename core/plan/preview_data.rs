@@ -104,7 +104,10 @@ impl<'a> ReportedFolders<'a> {
                     format!("the standby copy on {to}, which lacks {}", describe_lost_writes(takeover.loss))
                 }
                 (None, Some(_)) => format!("the copy on {to}{}", self.describe(used)),
-                (None, None) => format!("an empty folder on {to}"),
+                (None, None) => match pending.source {
+                    DataSource::Backup(wanted) => format!("{} on {to}", wanted.describe()),
+                    _ => format!("an empty folder on {to}"),
+                },
             };
             let contents = self.describe(newest);
             let fate = if from == to { "are put aside" } else { "stay" };
@@ -167,7 +170,7 @@ impl<'a> ReportedFolders<'a> {
                     return Vec::new();
                 };
                 let start = choice.copy.as_ref().map_or_else(
-                    || "an empty folder".to_owned(),
+                    || end.find_chosen_backup(slot).map_or("an empty folder".to_owned(), |it| it.describe()),
                     |(node, generation)| {
                         format!("the copy on {node}{}", self.describe(self.find(node, slot, *generation)))
                     },

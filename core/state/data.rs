@@ -86,7 +86,9 @@ impl State {
         operation: Option<OperationId>,
     ) -> Result<DataSource, &NodeId> {
         match self.data.get(slot).and_then(|data| data.choice.as_ref()).map(|choice| &choice.copy) {
-            Some(None) => return Ok(DataSource::Empty),
+            Some(None) => {
+                return Ok(self.find_chosen_backup(slot).map_or(DataSource::Empty, DataSource::Backup));
+            }
             Some(Some((chosen, generation))) if chosen == node => {
                 return Ok(DataSource::Generation(*generation));
             }

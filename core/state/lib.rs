@@ -17,6 +17,7 @@ mod assets;
 mod audit;
 mod clones;
 mod data;
+mod data_backups;
 mod delegated;
 mod fault_tolerance;
 mod file_canary;
@@ -86,7 +87,7 @@ pub use records::access::{SecretChange, TokenRecord};
 pub use records::clients::{ClientRecord, KvRecord, RememberedAnswers};
 pub use records::clones::{CloneRecord, CloneSign, SecondHost};
 pub use records::data::{
-    DataChoice, DataHome, DisplacedData, PendingData, SlotData, SlotStandbys, StandbyTakeover,
+    DataChoice, DataHome, DisplacedData, PendingData, SlotBackups, SlotData, SlotStandbys, StandbyTakeover,
 };
 pub use records::delegated::{DelegatedEnd, DelegatedRun, DelegatedSlot};
 pub use records::deleted_services::{FormerService, PurgeRecord};
@@ -177,6 +178,8 @@ pub struct State {
     pub data: RecordTable<SlotId, SlotData>,
     /// The nodes that keep standby copies of each slot's data.
     pub standbys: RecordTable<SlotId, SlotStandbys>,
+    /// The backups of each slot's data.
+    pub data_backups: RecordTable<SlotId, SlotBackups>,
     /// Orders to erase the data of deleted services, by service.
     pub purges: RecordTable<ServiceName, PurgeRecord>,
     /// The services that were deleted while a node had rules for operators.

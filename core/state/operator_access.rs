@@ -195,5 +195,5 @@ impl OperatorCheck<'_> {
 }
 
 fn uses_config(spec: &ServiceSpec, name: &AssetName) -> bool {
-    spec.assets.stored_configs().any(|config| config.name == *name)
+    spec.assets.stored_configs().any(|config| config.name == *name) || spec.has_backup_secret(name)
 }

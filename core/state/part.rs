@@ -155,6 +155,7 @@ impl PartSource {
         let mut part = State {
             nodes,
             standbys: whole.standbys.select(slots.iter().copied()),
+            data_backups: whole.data_backups.select(slots.iter().copied()),
             ports: whole.ports.select(slots.iter().copied()),
             slots: whole.slots.select(slots).into(),
             open_runs: whole.open_runs.select(runs),
@@ -196,6 +197,10 @@ impl PartSource {
             && let Ok(name) = LOGINS_SECRET.parse::<AssetName>()
         {
             configs.extend(whole.configs.find_version(&name, 0).map(|(number, _)| (name.clone(), number)));
+        }
+        for policy in part.services.values().filter_map(|service| service.spec.state.backup.as_ref()) {
+            let newest = whole.configs.find_version(&policy.secret, 0);
+            configs.extend(newest.map(|(number, _)| (policy.secret.clone(), number)));
         }
         part.configs = whole.configs.select(&configs);
         part.artifacts = whole.artifacts.select(&artifacts);

@@ -49,6 +49,8 @@ pub struct PartUpdate {
     #[serde(deserialize_with = "deserialize_trailing")]
     standbys: RowChanges<SlotId, super::SlotStandbys>,
     #[serde(deserialize_with = "deserialize_trailing")]
+    data_backups: RowChanges<SlotId, super::SlotBackups>,
+    #[serde(deserialize_with = "deserialize_trailing")]
     runs: RowChanges<SlotId, super::SlotRuns>,
 }
 
@@ -99,6 +101,7 @@ impl PartUpdate {
             ports: part.ports.changes_since(&sent.ports),
             data: part.data.changes_since(&sent.data),
             standbys: part.standbys.changes_since(&sent.standbys),
+            data_backups: part.data_backups.changes_since(&sent.data_backups),
             runs: part.runs.changes_since(&sent.runs),
             max_loss: Some(part.max_loss).filter(|max_loss| *max_loss != sent.max_loss),
         }
@@ -133,6 +136,7 @@ impl PartUpdate {
         part.ports.apply_changes(self.ports);
         part.data.apply_changes(self.data);
         part.standbys.apply_changes(self.standbys);
+        part.data_backups.apply_changes(self.data_backups);
         part.max_loss = self.max_loss.unwrap_or(part.max_loss);
     }
 }

@@ -100,6 +100,7 @@ sections! {
     53 clones Written::IfUsed,
     45 standbys Written::IfUsed,
     58 former_data Written::IfUsed,
+    63 data_backups Written::IfUsed,
 }
 
 impl State {

@@ -241,6 +241,7 @@ fn describe_action(action: &ChoiceAction) -> String {
         ChoiceAction::Fence { node } => format!("fence {node} now"),
         ChoiceAction::Attest { node } => format!("power {node} off, and attest"),
         ChoiceAction::UseCopy { node, .. } => format!("use the copy on {node}"),
+        ChoiceAction::RestoreBackup { .. } => "restore the newest backup".to_owned(),
         ChoiceAction::StartEmpty { .. } => "start empty".to_owned(),
         ChoiceAction::KeepData { .. } => "keep the current data".to_owned(),
         ChoiceAction::Uncordon { node } => format!("end the drain of {node}"),

@@ -15,6 +15,7 @@ pub fn find_for_action<'a>(view: &'a ClusterView, action: &ChoiceAction) -> Opti
     offering.or_else(|| match action {
         ChoiceAction::Fence { node } | ChoiceAction::Attest { node } => find_for_lost_node(view, node),
         ChoiceAction::UseCopy { slot, .. }
+        | ChoiceAction::RestoreBackup { slot, .. }
         | ChoiceAction::StartEmpty { slot }
         | ChoiceAction::KeepData { slot } => find_for_data(view, slot),
         ChoiceAction::RollBack { service } => {

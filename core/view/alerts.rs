@@ -126,6 +126,16 @@ pub fn find_alerts(view: &ClusterView) -> Vec<Alert> {
             add(&format!("plugin/{name}/{plugin}"), Severity::Warning, format!("on {name}, {why}"));
         }
     }
+    for data in view.data.values() {
+        if let Some(why) = data.backups.as_ref().and_then(|backups| backups.describe_trouble(view.at)) {
+            let instance = &data.instance;
+            add(
+                &format!("service/{instance}/backup"),
+                Severity::Warning,
+                format!("backup of {instance} {why}"),
+            );
+        }
+    }
     let services = view.services.values().map(|it| ("service", &it.spec, it.verdict.level, &it.why));
     let jobs = view.jobs.values().map(|it| ("job", &it.spec, it.verdict.level, &it.why));
     for (kind, spec, level, why) in

@@ -10,10 +10,11 @@ use quorate_model::observation::NodeData;
 use quorate_model::sorted::join_sorted;
 use quorate_state::changes::Changes;
 use quorate_state::plan_report::WaitCause;
-use quorate_state::{RecordTable, SlotData, SlotStandbys, slot_range};
+use quorate_state::{RecordTable, SlotBackups, SlotData, SlotStandbys, slot_range};
 
 use super::context::ViewContext;
 use super::copy_limits::{build_copy_limits, list_outdated_limits};
+use super::data_backups::build_backups;
 use super::data_model::{DataChoiceView, DataCopyKind, DataCopyView, DataView, DisplacedView};
 use super::standbys::{explain_missing_standbys, list_standby_copies, list_standbys};
 
@@ -27,6 +28,7 @@ pub(super) struct DataRowTracker {
     /// The cluster's `state.max_loss`, and whether State records data locations, as of the previous view.
     seen_rules: Option<(MaxLoss, bool)>,
     seen_standbys: RecordTable<SlotId, SlotStandbys>,
+    seen_backups: RecordTable<SlotId, SlotBackups>,
 }
 
 fn list_folders(report: Option<&Arc<NodeData>>) -> Option<&[DataFolder]> {
@@ -58,6 +60,8 @@ impl DataRowTracker {
         changes.slots.extend(list_outdated_limits(&before, reports, &nodes));
         changes.slots.extend(state.standbys.changed_keys(&self.seen_standbys).cloned());
         self.seen_standbys = state.standbys.clone();
+        changes.slots.extend(state.data_backups.changed_keys(&self.seen_backups).cloned());
+        self.seen_backups = state.data_backups.clone();
         let rules = Some((state.max_loss, state.records_data()));
         if std::mem::replace(&mut self.seen_rules, rules) != rules {
             changes
@@ -133,11 +137,13 @@ impl DataRowTracker {
             node: choice.copy.as_ref().map(|(node, _)| node.clone()),
             generation: choice.copy.as_ref().map(|(_, generation)| generation.to_string()),
             by: choice.by.clone(),
+            backup: state.find_chosen_backup(slot).map(|wanted| wanted.to_string()),
         });
         let takeover = state.standbys.get(slot).and_then(|standbys| standbys.takeover.as_ref());
         let limit = state.standby_policy(slot).and_then(|policy| policy.max_loss);
         let standbys = list_standbys(ctx, slot);
         let copy_limits = build_copy_limits(ctx, slot);
+        let replaced = state.data_backups.get(slot).and_then(|record| record.replaced);
         let displaced = data.into_iter().flat_map(|data| &data.displaced).map(|it| DisplacedView {
             node: it.home.node.clone(),
             generation: it.home.marked_generation().to_string(),
@@ -147,6 +153,7 @@ impl DataRowTracker {
             lost_ms: takeover
                 .filter(|takeover| takeover.replaces == it.home.generation)
                 .and_then(|takeover| takeover.loss),
+            backup_at: replaced.filter(|(generation, _)| *generation == it.home.generation).map(|(_, at)| at),
         });
         Some(DataView {
             instance: slot.to_string(),
@@ -162,6 +169,7 @@ impl DataRowTracker {
             standby_trouble: explain_missing_standbys(ctx, slot, &standbys, &copy_limits),
             standbys,
             copy_limits,
+            backups: build_backups(state, slot),
         })
     }
 

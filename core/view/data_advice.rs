@@ -36,6 +36,15 @@ pub fn list_ways_out(data: &DataView, now: WallMs) -> Vec<WayOut> {
     ways.extend(data.other_copies().map(|copy| {
         way(format!("it starts on {}", copy.describe(now)), &format!("--use-copy {}", copy.name()))
     }));
+    match data.list_backups().first() {
+        Some(newest) => {
+            ways.push(way(format!("it starts on {}", newest.describe()), &format!("--restore {}", newest.id)))
+        }
+        None if data.waits && data.backups.is_some() => {
+            ways.push(way("it starts on the newest backup, if there is one".to_owned(), "--restore latest"));
+        }
+        None => {}
+    }
     ways.push(way("it starts with an empty folder".to_owned(), "--empty"));
     ways
 }
@@ -84,6 +93,7 @@ pub fn describe_data(data: &DataView, now: WallMs) -> Vec<String> {
     lines.extend(data.standbys.iter().map(|standby| standby.describe(instance)));
     lines.extend(data.standby_trouble.clone().filter(|trouble| !lines.contains(trouble)));
     lines.extend(describe_copy_limits(data));
+    lines.extend(data.backups.iter().flat_map(|backups| backups.describe(instance)));
     lines
 }
 

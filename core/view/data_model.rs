@@ -1,12 +1,14 @@
 //! The data of instances as people and scripts see them. Scripts rely on the field names.
 
 use quorate_model::ids::{NodeId, ServiceName};
+use quorate_model::job::format_utc;
 use quorate_model::units::{Millis, WallMs};
 use quorate_state::describe_lost_writes;
 use quorate_state::plan_report::describe_contents;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::data_backups::{DataBackupView, DataBackupsView};
 use crate::wording::operator_name;
 
 /// The data of one instance of a service or job with a state folder, whether or not the instance runs.
@@ -39,6 +41,9 @@ pub struct DataView {
     /// What would keep the data from being copied to another node.
     #[serde(default, skip_serializing_if = "CopyLimitsView::is_empty")]
     pub copy_limits: CopyLimitsView,
+    /// The backups, if the service has `state.backup`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backups: Option<DataBackupsView>,
 }
 
 /// What would keep the newest data of an instance from being copied, as the nodes last measured it.
@@ -73,12 +78,15 @@ pub struct ObstacleView {
 /// An operator's decision to start an instance on data other than its newest.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct DataChoiceView {
-    /// The node with the chosen copy; absent for an empty folder.
+    /// The node with the chosen copy; absent for an empty folder or a backup.
     pub node: Option<NodeId>,
     /// The generation of the chosen copy.
     pub generation: Option<String>,
     /// Who decided.
     pub by: String,
+    /// The chosen backup: its id, or `latest`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backup: Option<String>,
 }
 
 /// Data that were the newest when an instance continued without them.
@@ -97,6 +105,9 @@ pub struct DisplacedView {
     /// After the latest failover to a standby copy: the longest span of writes that the copy lacked, if it is known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lost_ms: Option<Millis>,
+    /// After the latest restore: the time of the backup that took their place.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backup_at: Option<WallMs>,
 }
 
 /// One state folder on one node.
@@ -174,9 +185,10 @@ impl DataChoiceView {
     /// Such as `alice chose an empty folder`.
     pub fn describe(&self) -> String {
         let by = operator_name(&self.by);
-        match &self.node {
-            Some(node) => format!("{by} chose the copy on {node}"),
-            None => format!("{by} chose an empty folder"),
+        match (&self.node, &self.backup) {
+            (Some(node), _) => format!("{by} chose the copy on {node}"),
+            (None, Some(backup)) => format!("{by} chose a backup ({backup})"),
+            (None, None) => format!("{by} chose an empty folder"),
         }
     }
 }
@@ -191,6 +203,9 @@ impl DisplacedView {
     pub fn describe(&self) -> String {
         if self.is_from_recovery() {
             return format!("may have continued without its data on {}", self.node);
+        }
+        if let Some(at) = self.backup_at {
+            return format!("started on the backup of {}, without its data on {}", format_utc(at), self.node);
         }
         if self.lost_ms.is_some() {
             return format!(
@@ -213,6 +228,11 @@ impl DataView {
     /// The copies that an operator can choose instead, the most valuable first.
     pub fn other_copies(&self) -> impl Iterator<Item = &DataCopyView> {
         self.copies.iter().filter(|copy| copy.kind != DataCopyKind::Newest && !copy.missing)
+    }
+
+    /// The backups that an operator can choose, the most valuable first.
+    pub fn list_backups(&self) -> &[DataBackupView] {
+        self.backups.as_ref().map_or(&[], |backups| &backups.backups)
     }
 
     /// True if an operator has something to decide, or a decision is not carried out yet.

@@ -13,6 +13,7 @@ mod copy_limits;
 mod countdowns;
 mod data;
 mod data_advice;
+mod data_backups;
 mod data_model;
 mod decision_memo;
 mod deleted;
@@ -84,6 +85,7 @@ pub use alerts::{Alert, find_alerts};
 pub use assets::AssetView;
 pub use builder::ViewBuilder;
 pub use data_advice::{WayOut, describe_data, describe_data_wait, list_ways_out};
+pub use data_backups::{DataBackupView, DataBackupsView};
 pub use data_model::{
     CopyLimitsView, DataChoiceView, DataCopyKind, DataCopyView, DataView, DisplacedView, ObstacleView,
     StandbyView,

@@ -10,15 +10,19 @@ use quorate_view::{ClusterView, PrimaryPhase};
 use crate::lookup::find_slot;
 
 const USE_COPY: &str = ChooseDataRequest::USE_COPY;
+const RESTORE: &str = ChooseDataRequest::RESTORE;
 const START_EMPTY: &str = ChooseDataRequest::START_EMPTY;
 const KEEP_CURRENT: &str = ChooseDataRequest::KEEP_CURRENT;
 /// The values of a request's `action`.
-pub(super) const ACTIONS: [&str; 3] = [USE_COPY, START_EMPTY, KEEP_CURRENT];
+pub(super) const ACTIONS: [&str; 4] = [USE_COPY, START_EMPTY, KEEP_CURRENT, RESTORE];
 
 pub(super) fn data_command(state: &State, request: &ChooseDataRequest) -> Result<Command, ApiError> {
-    let ChooseDataRequest { slot, action, node, generation, options: _ } = request;
+    let ChooseDataRequest { slot, action, node, generation, backup, options: _ } = request;
     let usage_error = |message: String, remedy: &str| Err(ApiError::usage(message, remedy));
     let change = match action.as_str() {
+        USE_COPY | START_EMPTY | KEEP_CURRENT if !backup.is_empty() => {
+            return usage_error(format!("{action} takes no backup"), "remove it, or ask for restore");
+        }
         USE_COPY if node.is_empty() || generation.is_empty() => {
             return usage_error(
                 format!("{USE_COPY} needs a node and a generation"),
@@ -26,15 +30,19 @@ pub(super) fn data_command(state: &State, request: &ChooseDataRequest) -> Result
             );
         }
         USE_COPY => DataChange::UseCopy { node: node.parse()?, generation: generation.parse()? },
-        START_EMPTY | KEEP_CURRENT if !node.is_empty() || !generation.is_empty() => {
+        START_EMPTY | KEEP_CURRENT | RESTORE if !node.is_empty() || !generation.is_empty() => {
             return usage_error(
                 format!("{action} takes no node and no generation"),
                 "remove them, or ask for use_copy",
             );
         }
+        RESTORE => match backup.parse() {
+            Ok(wanted) => DataChange::Restore(wanted),
+            Err(why) => return usage_error(why, "take the id from the list of backups"),
+        },
         START_EMPTY => DataChange::StartEmpty,
         KEEP_CURRENT => DataChange::KeepCurrent,
-        _ => return usage_error(format!("{action:?} is no action"), "use use_copy, empty or keep"),
+        _ => return usage_error(format!("{action:?} is no action"), "use use_copy, restore, empty or keep"),
     };
     Ok(Command::ChangeData(find_slot(state, slot)?, change))
 }

@@ -1,12 +1,14 @@
-//! `quorate backups`: the status of each node's backups.
+//! `quorate backups`: the status of the backups of the cluster's state, by node, and of data, by instance.
 
 use quorate_model::backup::BackupStatus;
 use quorate_model::ids::NodeId;
+use quorate_model::job::format_utc;
 use quorate_model::level::FeatureLevel;
 use quorate_model::text::clean_line;
 use quorate_proto::ViewTable;
 use quorate_proto::error::ApiError;
-use quorate_view::ClusterView;
+use quorate_state::plan_report::format_bytes;
+use quorate_view::{ClusterView, DataBackupsView, DataView};
 use serde_json::{Value, json};
 
 use crate::client::ApiClient;
@@ -17,7 +19,7 @@ pub(super) async fn list_backups(client: &mut ApiClient, args: &ListArgs) -> Res
     print_list(
         client,
         args,
-        ListFormat { reads: &[ViewTable::Nodes], rows: backup_rows, table: backups_table },
+        ListFormat { reads: &[ViewTable::Nodes, ViewTable::Data], rows: backup_rows, table: backups_table },
     )
     .await
 }
@@ -36,10 +38,64 @@ fn backup_rows(view: &ClusterView) -> Vec<Value> {
             "missing": list_missing(view, node, it),
         })
     });
-    rows.collect()
+    let of_data = list_data_backups(view).map(|(data, it)| {
+        json!({
+            "instance": data.instance, "repository": it.repository, "schedule": it.schedule, "due_at": it.due_at,
+            "backups": it.backups, "trouble": it.describe_trouble(view.at), "pruning_failure": it.pruning_failure,
+        })
+    });
+    rows.chain(of_data).collect()
+}
+
+fn list_data_backups(view: &ClusterView) -> impl Iterator<Item = (&DataView, &DataBackupsView)> {
+    view.data.values().filter_map(|data| Some((&**data, data.backups.as_ref()?)))
 }
 
 fn backups_table(view: &ClusterView, filter: &str) -> String {
+    let of_nodes = node_backups_table(view, filter);
+    if list_data_backups(view).next().is_none() {
+        return of_nodes;
+    }
+    let mut table =
+        TextTable::new(["INSTANCE", "SCHEDULE", "AGE", "SIZE", "BACKUPS", "REPOSITORY", "TROUBLE"]);
+    for (data, it) in list_data_backups(view) {
+        let newest = it.backups.first();
+        let cells = [
+            data.instance.clone(),
+            it.schedule.clone(),
+            newest.map(|backup| format_duration(view.at.duration_since(backup.at).0)).unwrap_or_default(),
+            newest.map(|backup| format_bytes(backup.bytes)).unwrap_or_default(),
+            it.backups.len().to_string(),
+            it.repository.clone(),
+            it.describe_problem(view.at).unwrap_or_default(),
+        ];
+        table.add_match(filter, it, cells);
+    }
+    let of_data = table.render_matches(filter, "no instance has backups");
+    format!(
+        "the data of instances (`quorate state INSTANCE` lists each backup):\n{of_data}\nthe cluster's state:\n{of_nodes}"
+    )
+}
+
+/// The table of an instance's backups for `quorate state`, after an empty line. Empty without `state.backup`.
+pub(super) fn list_instance_backups(view: &ClusterView, data: &DataView) -> String {
+    if data.backups.is_none() {
+        return String::new();
+    }
+    let mut table = TextTable::new(["BACKUP", "TIME", "AGE", "SIZE", "MADE BY"]);
+    for backup in data.list_backups() {
+        table.add_row([
+            backup.id.to_string(),
+            format_utc(backup.at),
+            format_duration(view.at.duration_since(backup.at).0),
+            format_bytes(backup.bytes),
+            backup.other_cluster.as_ref().map_or("this cluster".to_owned(), |id| format!("cluster {id}")),
+        ]);
+    }
+    format!("\n{}", table.render("no backup is known yet"))
+}
+
+fn node_backups_table(view: &ClusterView, filter: &str) -> String {
     let mut table = TextTable::new(["NODE", "EVERY", "AGE", "REVISION", "FILE", "TROUBLE", "MISSING"]);
     for (node, it) in &view.cluster.backups {
         let newest = it.newest.as_ref().map(|saved| {

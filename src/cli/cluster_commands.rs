@@ -107,7 +107,7 @@ pub enum ClusterCommand {
     History(past::HistoryArgs),
     /// Save the nodes' recorded history to a file, for replay on any machine
     Bundle(bundle::BundleArgs),
-    /// List the newest backup of each node that makes backups
+    /// List the backups of instances' data and of the cluster's state
     Backups(ListArgs),
     /// List active alerts and who was notified
     Alerts(alerts::AlertsArgs),

@@ -4,6 +4,7 @@ use std::io::{IsTerminal, Write};
 
 use clap::{ArgGroup, Args};
 use quorate_formats::verdicts::without_referral;
+use quorate_model::data_backup::WantedBackup;
 use quorate_model::ids::{NodeId, ServiceName, SlotId, Token};
 use quorate_proto::error::ApiError;
 use quorate_proto::planned_change::Change;
@@ -14,6 +15,7 @@ use quorate_view::{
     ClusterView, DataCopyKind, DataCopyView, DataView, describe_data, describe_data_wait, list_ways_out,
 };
 
+use crate::backups::list_instance_backups;
 use crate::client::ApiClient;
 use crate::fetch::{fetch_any_selection, fetch_selection};
 use crate::output_format::{OutputFormat, print, print_json};
@@ -25,7 +27,7 @@ use crate::wait::{WaitArgs, WaitGoal};
 const MAX_NAMED: usize = 10;
 
 #[derive(Debug, Args)]
-#[command(group(ArgGroup::new("decision").args(["use_copy", "empty", "keep"]).requires("subject")))]
+#[command(group(ArgGroup::new("decision").args(["use_copy", "restore", "empty", "keep"]).requires("subject")))]
 #[command(
     after_help = "This command never erases data. A replaced folder is kept, and `quorate deleted` lists it.
 
@@ -33,6 +35,7 @@ Examples:
   quorate state                          show which nodes hold each instance's data
   quorate state db/0                     list all copies of the data, and your options
   quorate state db/0 --use-copy n2       start the instance with the copy on n2
+  quorate state db/0 --restore latest    start the instance with its newest backup
   quorate state db/0 --empty --confirm db/0
   quorate state db/0 --keep              keep the current data, and clear the alert"
 )]
@@ -42,13 +45,16 @@ pub struct StateArgs {
     /// Start the instance with the data stored on NODE, even if there is a newer copy
     #[arg(long, value_name = "NODE[@GENERATION]", value_parser = parse_copy)]
     use_copy: Option<(NodeId, Option<Token>)>,
+    /// Start the instance with this backup: an id that `quorate state INSTANCE` lists, or latest
+    #[arg(long, value_name = "BACKUP")]
+    restore: Option<WantedBackup>,
     /// Start the instance with an empty state folder
     #[arg(long)]
     empty: bool,
-    /// Accept the data now in use and clear the data loss alert, or let standbys copy an emptied folder; also cancels a pending --use-copy or --empty
+    /// Accept the data now in use and clear the data loss alert, or let standbys copy an emptied folder; also cancels a pending --use-copy, --restore or --empty
     #[arg(long)]
     keep: bool,
-    /// Skip the prompt of --use-copy or --empty by repeating the instance's name
+    /// Skip the prompt of --use-copy, --restore or --empty by repeating the instance's name
     #[arg(long, value_name = "INSTANCE", requires = "decision")]
     confirm: Option<String>,
     /// Print JSON, as -o json does
@@ -68,7 +74,7 @@ fn parse_copy(text: &str) -> Result<(NodeId, Option<Token>), String> {
 impl StateArgs {
     /// True if the command changes something instead of only showing data.
     pub(super) fn is_decision(&self) -> bool {
-        self.use_copy.is_some() || self.empty || self.keep
+        self.use_copy.is_some() || self.restore.is_some() || self.empty || self.keep
     }
 
     pub(super) fn choose_output(&self, global: OutputFormat) -> OutputFormat {
@@ -210,7 +216,8 @@ fn instance_text(view: &ClusterView, data: &DataView) -> String {
             path,
         ]);
     }
-    text += &format!("\n{}\nwhat you can do:\n", table.render("no folder yet"));
+    let backups = list_instance_backups(view, data);
+    text += &format!("\n{}{backups}\nwhat you can do:\n", table.render("no folder yet"));
     if let Some(lost) = data.newest_copy().filter(|copy| data.waits && !copy.reachable) {
         text += &format!("  wait\n      it starts with all its data when {} is back\n", lost.node);
     }
@@ -254,20 +261,45 @@ impl<'a> Decision<'a> {
                 return Err(ApiError::usage(message, format!("name one, such as {}", first.instance)));
             }
         };
-        let (change, start) = match &args.use_copy {
-            Some((node, generation)) => {
+        let (change, start) = match (&args.use_copy, args.restore) {
+            (Some((node, generation)), _) => {
                 let copy = find_copy(data, node, *generation)?;
                 let change = DataChange::UseCopy { node: node.clone(), generation: copy.generation.parse()? };
                 (change, Some(copy.describe(view.at)))
             }
-            None if args.empty => (DataChange::StartEmpty, Some("an empty folder".to_owned())),
-            None => (DataChange::KeepCurrent, None),
+            (None, Some(wanted)) => (DataChange::Restore(wanted), Some(describe_backup(data, wanted)?)),
+            (None, None) if args.empty => (DataChange::StartEmpty, Some("an empty folder".to_owned())),
+            (None, None) => (DataChange::KeepCurrent, None),
         };
         Ok(Self { data, change, start })
     }
 
     fn to_request(&self) -> ChooseDataRequest {
         quorate_cockpit::messages::data_request(self.data.instance.clone(), &self.change).unwrap_or_default()
+    }
+}
+
+/// Fails for an id that the instance's node has not reported.
+fn describe_backup(data: &DataView, wanted: WantedBackup) -> Result<String, ApiError> {
+    let instance = &data.instance;
+    if data.backups.is_none() {
+        return Err(ApiError::not_found(
+            format!("{} has no backups", data.service),
+            "add state.backup to its file",
+        ));
+    }
+    let backups = data.list_backups();
+    match (wanted, backups.first()) {
+        (WantedBackup::Latest, None) => Ok("the newest backup in its repository".to_owned()),
+        (WantedBackup::Latest, Some(newest)) => Ok(format!("{} or a newer one", newest.describe())),
+        (WantedBackup::Id(id), _) => {
+            backups.iter().find(|it| it.id == id).map(|it| it.describe()).ok_or_else(|| {
+                ApiError::not_found(
+                    format!("{instance} has no backup {id}"),
+                    format!("see `quorate state {instance}`"),
+                )
+            })
+        }
     }
 }
 

@@ -26,7 +26,7 @@ pub fn apply_view_change(
     (!change.partial).then(|| assembler.to_view()).transpose()
 }
 
-/// Returns the request for an operator's decision about data, or `None` for a change that only the planner makes.
+/// Returns the request for an operator's decision about data, or `None` for a change that only nodes make.
 pub fn data_request(slot: String, change: &DataChange) -> Option<ChooseDataRequest> {
     let mut request = ChooseDataRequest { slot, ..Default::default() };
     let action = match change {
@@ -35,9 +35,14 @@ pub fn data_request(slot: String, change: &DataChange) -> Option<ChooseDataReque
             request.generation = generation.to_string();
             ChooseDataRequest::USE_COPY
         }
+        DataChange::Restore(wanted) => {
+            request.backup = wanted.to_string();
+            ChooseDataRequest::RESTORE
+        }
         DataChange::StartEmpty => ChooseDataRequest::START_EMPTY,
         DataChange::KeepCurrent => ChooseDataRequest::KEEP_CURRENT,
         DataChange::Confirm { .. }
+        | DataChange::RecordBackups { .. }
         | DataChange::Discover { .. }
         | DataChange::Displace { .. }
         | DataChange::AssignStandbys(_)

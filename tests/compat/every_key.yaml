@@ -198,3 +198,8 @@ spec: {command: [echo, reported]}
 job: send
 workers: senders
 spec: {command: [send]}
+---
+name: archive
+replicas: 0
+state: {dir: data, backup: {repository: /mnt/backup, secret: restic, schedule: "@hourly", keep: 3}}
+spec: {command: [archive]}

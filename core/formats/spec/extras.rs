@@ -80,4 +80,5 @@ spec_extras! {
     keeper_data: Option<spec::KeeperData> = run.keeper_data, STACKS;
     image_pin: Option<Arc<quorate_model::image::ImagePin>> = image_pin, STACKS;
     certificate_port: Option<String> = health.certificate_port, STACKS;
+    backup: Option<Box<spec::DataBackupPolicy>> = state.backup, STACKS;
 }

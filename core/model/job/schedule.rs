@@ -239,6 +239,11 @@ impl Timetable {
         Self { schedules: schedules.collect(), delay: Millis(delay) }
     }
 
+    /// The timetable of one schedule that was validated in UTC.
+    pub fn of_schedule(text: &str) -> Self {
+        Self { schedules: Schedule::parse(text, "UTC").into_iter().collect(), delay: Millis(0) }
+    }
+
     pub fn next_after(&self, at: WallMs) -> Option<WallMs> {
         Some(self.schedules.iter().filter_map(|it| it.next_after(at - self.delay)).min()? + self.delay)
     }

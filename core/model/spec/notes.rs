@@ -122,7 +122,7 @@ fn commands_of(spec: &ServiceSpec) -> Vec<(&'static str, &[String])> {
     if let Some(HealthProbe::Exec { command }) = spec.health.check.as_ref().map(|health| &health.probe) {
         commands.push(("health.exec.command", command));
     }
-    let snapshot = spec.state.standby.as_ref().and_then(|policy| policy.snapshot.as_ref());
+    let snapshot = spec.state.capture().and_then(|(_, snapshot)| snapshot);
     commands.extend(snapshot.map(|hook| ("state.snapshot", &hook.command[..])));
     for (key, hooks) in spec.hooks.by_key() {
         commands.extend(hooks.iter().map(|hook| (key, &hook.command[..])));

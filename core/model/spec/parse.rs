@@ -165,8 +165,9 @@ pub(super) fn parse_service_document(
     let state =
         map.get("state").and_then(|field| state::parse_state(&field, workload.as_ref(), may_have_volumes));
     let mut state = state.unwrap_or_default();
-    if state.standby.is_some() && state::check_may_have_copies(&map, relations.every_node).is_none() {
-        state.standby = None;
+    if state.capture().is_some() && state::check_may_have_copies(&map, &state, relations.every_node).is_none()
+    {
+        (state.standby, state.backup) = (None, None);
     }
     let limits = workload.as_ref().map(Workload::default_resources).unwrap_or_default();
     let resources = resources::parse_resources(&map, limits);

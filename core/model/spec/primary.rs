@@ -83,6 +83,7 @@ impl ServiceSpec {
             (self.replicas > MAX_MEMBERS, &at_most, "lower replicas"),
             (may_lose, "never starts on older data", "remove state.max_loss"),
             (self.state.standby.is_some(), "has replicas instead of standby copies", "remove state.copies"),
+            (self.state.backup.is_some(), "is backed up by the tools of its database", "remove state.backup"),
             (may_overlap, "is always exclusive", "remove exclusive and on_isolation"),
             (self.starts_first, "has no spare instance", "remove update.order"),
             (

@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::backup::{DataBackupPolicy, parse_backup};
 use super::field_values::{MAX_PATH_BYTES, find_entry, normalize_absolute_path, normalize_relative_path};
 use super::hooks::parse_hook;
 use super::{Hook, UnitSource, UnitWorkload, Workload};
@@ -33,11 +34,20 @@ pub struct StatePolicy {
     pub standby: Option<StandbyPolicy>,
     /// Absolute paths that every node has, so that links to them do not keep the data from moving.
     pub shared_paths: Vec<String>,
+    /// How backups of the state folder are made, if any are.
+    pub backup: Option<Box<DataBackupPolicy>>,
     /// True if the image decides whether there is a state folder. `dir` is then `None` until a node has found a `VOLUME`.
     pub from_image: bool,
 }
 
 impl StatePolicy {
+    /// How a standby copy or a backup gets the folder at one moment: the longest freeze, or else the command that writes
+    /// a snapshot. `None` if the service has neither copies nor backups.
+    pub fn capture(&self) -> Option<(Millis, Option<&Hook>)> {
+        let of_standby = self.standby.as_ref().map(|policy| (policy.pause, policy.snapshot.as_ref()));
+        of_standby.or_else(|| self.backup.as_ref().map(|policy| (policy.pause, policy.snapshot.as_ref())))
+    }
+
     /// True if the file says more about the data than where they are.
     pub(super) fn has_rules(&self) -> bool {
         self.max_loss.is_some() || self.standby.is_some() || !self.shared_paths.is_empty()
@@ -76,10 +86,6 @@ impl StandbyPolicy {
         out.insert_if_some("max_loss", self.max_loss.map(yaml_unquoted));
         out.insert("copies", yaml_unquoted(self.copies));
         out.insert("every", yaml_unquoted(self.every));
-        match &self.snapshot {
-            Some(hook) => out.insert("snapshot", hook.to_yaml()),
-            None => out.insert("pause", yaml_unquoted(self.pause)),
-        }
     }
 }
 
@@ -91,9 +97,14 @@ pub(super) const KEYS: &[KeyDoc] = &[
     key("state.max_loss", "time or all", "the cluster's `state.max_loss`", "max_loss: all", "How much data a failover may lose. With 0s, the instance waits for the node that has its data. With a time such as 5m, it starts on a standby copy that lacks at most that span of writes. With all, it starts on another node even without data"),
     key("state.copies", "number", "0", "copies: 1", "How many other nodes keep a standby copy of each state folder, up to 4"),
     key("state.every", "time", "1m, or a quarter of `max_loss` if that is less", "every: 10s", "Time from one standby copy to the next"),
-    key("state.pause", "time", "200ms", "pause: 1s", "Longest time for which the instance is frozen for a standby copy, up to 10s. A copy that needs longer is dropped"),
+    key("state.pause", "time", "200ms", "pause: 1s", "Longest time for which the instance is frozen for a standby copy or a backup, up to 10s. A copy that needs longer is dropped"),
     key("state.snapshot", "command", "none", "snapshot: [./write-snapshot]", "Command that writes a consistent copy of the data to $QUORATE_SNAPSHOT_DIR, so that the instance is not frozen. It may take 1m, or write {command: [..], timeout: 5m}"),
     key("state.shared", "list", "none", "shared: [/mnt/nfs/mail]", "Absolute paths that every node has, such as a network file system. A link from the state folder to data anywhere else keeps the folder from being moved or copied"),
+    key("state.backup", "mapping or repository", "none", "backup: /mnt/backup", "Scheduled backups of each state folder, made by restic. An instance that has no data yet starts from its newest backup"),
+    key("state.backup.repository", "text", "required", "repository: /mnt/backup", "Where the backups go: s3:https://HOST/BUCKET, sftp:USER@HOST:/FOLDER, or a folder that every node has. Each instance gets a restic repository below it, such as db.0"),
+    key("state.backup.secret", "name", "`backup`", "secret: backup", "Secret with the variable RESTIC_PASSWORD, and for S3 with AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY"),
+    key("state.backup.schedule", "schedule", "`@daily`", "schedule: \"30 2 * * *\"", "When a backup is made, written like the schedule of a job. Times are in UTC, unless the schedule begins with CRON_TZ=ZONE"),
+    key("state.backup.keep", "number", "14", "keep: 30", "How many backups of each instance are kept, up to 500"),
 ];
 
 pub(super) fn parse_state(
@@ -106,7 +117,9 @@ pub(super) fn parse_state(
         return Some(StatePolicy { dir: Some(parse_state_dir(field, workload)?), ..StatePolicy::default() });
     }
     let map = field.parse_section()?;
-    let (max_loss, standby) = parse_loss_rules(&map).unwrap_or_default();
+    let rules = parse_loss_rules(&map);
+    let has_valid_rules = rules.is_some();
+    let (max_loss, standby) = rules.unwrap_or_default();
     if has_volumes && let Some(snapshot) = map.get("snapshot") {
         return snapshot.report_error(
             "a container with volumes does not see its state folder, so it has nowhere to write a snapshot",
@@ -134,7 +147,16 @@ pub(super) fn parse_state(
         None if has_volumes => DEFAULT_STATE_DIR.to_owned(),
         _ => parse_state_dir(&map.require("dir", "write dir: data")?, workload)?,
     };
-    Some(StatePolicy { dir: Some(dir), max_loss, standby, ..StatePolicy::default() })
+    let backup = map.get("backup").and_then(|field| {
+        // With standby copies, a mistake in these two keys has been reported already.
+        let (pause, snapshot) = match &standby {
+            Some(policy) => (policy.pause, policy.snapshot.clone()),
+            None if map.get("copies").is_some() && !has_valid_rules => (DEFAULT_PAUSE, None),
+            None => parse_capture(&map)?,
+        };
+        parse_backup(&field, pause, snapshot).map(Box::new)
+    });
+    Some(StatePolicy { dir: Some(dir), max_loss, standby, backup, ..StatePolicy::default() })
 }
 
 fn parse_state_dir(dir: &Field<'_>, workload: Option<&Workload>) -> Option<String> {
@@ -183,6 +205,12 @@ pub(super) fn state_yaml(state: &StatePolicy) -> Option<YamlValue> {
     if let Some(policy) = &state.standby {
         policy.insert_into(&mut out);
     }
+    match state.capture() {
+        Some((_, Some(hook))) => out.insert("snapshot", hook.to_yaml()),
+        Some((pause, None)) => out.insert("pause", yaml_unquoted(pause)),
+        None => {}
+    }
+    out.insert_if_some("backup", state.backup.as_ref().map(|policy| policy.to_yaml()));
     out.insert_texts("shared", &state.shared_paths);
     Some(out.into_value())
 }
@@ -201,8 +229,14 @@ fn parse_loss_rules(state: &Fields<'_>) -> Option<(Option<MaxLoss>, Option<Stand
             "add copies: 1, or write 0s to wait for the newest data, or all for a cache",
         );
     }
-    match ["every", "pause", "snapshot"].into_iter().find_map(|key| state.get(key)) {
-        Some(field) => field.report_error("this key applies only to standby copies", "add copies: 1"),
+    if let Some(field) = state.get("every") {
+        return field.report_error("this key applies only to standby copies", "add copies: 1");
+    }
+    match state.get("pause").or(state.get("snapshot")).filter(|_| state.get("backup").is_none()) {
+        Some(field) => field.report_error(
+            "this key applies only to standby copies and backups",
+            "add copies: 1, or state.backup",
+        ),
         None => Some((max_loss, None)),
     }
 }
@@ -230,6 +264,12 @@ fn parse_policy(state: &Fields<'_>, copies: u32, max_loss: Option<Millis>) -> Op
             format!("write every: {usual}, or raise max_loss"),
         );
     }
+    let (pause, snapshot) = parse_capture(state)?;
+    Some(StandbyPolicy { copies, every, pause, snapshot, max_loss })
+}
+
+/// `state.pause` and `state.snapshot`.
+fn parse_capture(state: &Fields<'_>) -> Option<(Millis, Option<Hook>)> {
     let snapshot = match (state.get("snapshot"), state.get("pause")) {
         (None, _) => None,
         (Some(_), Some(pause)) => {
@@ -247,20 +287,26 @@ fn parse_policy(state: &Fields<'_>, copies: u32, max_loss: Option<Millis>) -> Op
     let pause = state
         .get("pause")
         .map_or(Some(DEFAULT_PAUSE), |field| field.parse_duration(Millis(10)..=MAX_PAUSE))?;
-    Some(StandbyPolicy { copies, every, pause, snapshot, max_loss })
+    Some((pause, snapshot))
 }
 
-/// Refuses standby copies for instances that never fail over to one.
-pub(super) fn check_may_have_copies(service: &Fields<'_>, is_on_every_node: bool) -> Option<()> {
+/// Refuses standby copies and backups for instances that never fail over to a copy.
+pub(super) fn check_may_have_copies(
+    service: &Fields<'_>,
+    state: &StatePolicy,
+    is_on_every_node: bool,
+) -> Option<()> {
     let obstacles = [
         (service.get("job").is_some(), "a job"),
         (service.get("primary").is_some(), "a service with a primary, which replicates its data itself"),
         (is_on_every_node, "a service on every node, whose instances never move"),
     ];
     let Some((_, what)) = obstacles.into_iter().find(|(applies, _)| *applies) else { return Some(()) };
+    let (copies, key) =
+        if state.standby.is_some() { ("standby copies", "copies") } else { ("backups", "backup") };
     service
         .get("state")?
-        .report_error(format!("standby copies are not available for {what}"), "remove state.copies")
+        .report_error(format!("{copies} are not available for {what}"), format!("remove state.{key}"))
 }
 
 /// A warning if a failover would probably not use the service's copies.

@@ -1,9 +1,11 @@
-//! The decision about an instance whose newest data are out of reach: bring their node back, start on a copy, start
-//! empty, or wait. The members of a service with a primary are left to its election, and to the rebuild of replicas.
+//! The decision about an instance whose newest data are out of reach: bring their node back, start on a copy or
+//! a backup, start empty, or wait. The members of a service with a primary are left to its election, and to the rebuild
+//! of replicas.
 
 use std::cmp::Reverse;
 
 use quorate_model::data::find_generation;
+use quorate_model::data_backup::WantedBackup;
 use quorate_model::ids::{NodeId, SlotId, Token};
 use quorate_state::command::{Command, DataChange};
 use quorate_state::plan_report::{
@@ -62,6 +64,7 @@ fn decide(forecaster: &mut ChoiceForecaster<'_>, slot: &SlotId, node: &NodeId) -
         let change = DataChange::UseCopy { node: holder.clone(), generation };
         choices.extend(offer_other_data(forecaster, slot, action, change));
     }
+    choices.extend(offer_newest_backup(forecaster, slot));
     let action = ChoiceAction::StartEmpty { slot: slot.to_string() };
     choices.extend(offer_other_data(forecaster, slot, action, DataChange::StartEmpty));
     // While the node may return with every write, only the operator can weigh the outage against the loss.
@@ -72,6 +75,16 @@ fn decide(forecaster: &mut ChoiceForecaster<'_>, slot: &SlotId, node: &NodeId) -
     };
     let question = Question::MissingData { slot: slot.to_string(), node: node.clone() };
     forecaster.conclude(question, choices, wait, advised)
+}
+
+fn offer_newest_backup(forecaster: &mut ChoiceForecaster<'_>, slot: &SlotId) -> Option<Choice> {
+    let backup = forecaster.viewpoint.state.find_backups(slot)?.backups.first()?.clone();
+    let action = ChoiceAction::RestoreBackup { slot: slot.to_string(), backup: backup.id, at: backup.at };
+    let mut choice =
+        offer_other_data(forecaster, slot, action, DataChange::Restore(WantedBackup::Id(backup.id)))?;
+    // The rehearsal downloads nothing, so to it the folder looks empty.
+    choice.outcomes.first_mut()?.loss = WriteLoss::Since { at: backup.at };
+    Some(choice)
 }
 
 /// `None` if the instance would not start on those data, even once its old instance is proven stopped.

@@ -289,6 +289,9 @@ impl WorldFork {
             ChoiceAction::StartEmpty { slot } => {
                 Command::ChangeData(parse_slot(&slot)?, DataChange::StartEmpty)
             }
+            ChoiceAction::RestoreBackup { slot, .. } => {
+                return Err(format!("{slot} has no simulated backups"));
+            }
             ChoiceAction::KeepData { slot } => {
                 Command::ChangeData(parse_slot(&slot)?, DataChange::KeepCurrent)
             }

@@ -95,7 +95,7 @@ impl JudgedCase {
             ChoiceAction::BringBack { .. } => JudgedAction::BringBack,
             ChoiceAction::Fence { .. } => JudgedAction::Fence,
             ChoiceAction::Attest { .. } => JudgedAction::Attest,
-            ChoiceAction::UseCopy { .. } => JudgedAction::UseCopy,
+            ChoiceAction::UseCopy { .. } | ChoiceAction::RestoreBackup { .. } => JudgedAction::UseCopy,
             ChoiceAction::StartEmpty { .. } => JudgedAction::StartEmpty,
             ChoiceAction::KeepData { .. } => JudgedAction::KeepData,
             ChoiceAction::Uncordon { .. } => JudgedAction::Uncordon,

@@ -44,7 +44,7 @@ impl EntryApplier<'_> {
                 "name it",
             ));
         }
-        Ok(())
+        self.check_backup_secret(spec)
     }
 
     /// Replies with the version number, followed by the reply for each service that was deployed.
@@ -190,6 +190,12 @@ impl EntryApplier<'_> {
 
     fn delete_config(&mut self, name: &AssetName) -> CommandResult {
         self.state.configs.find_version(name, 0).ok_or_else(|| not_found("configuration", name))?;
+        if let Some(user) =
+            self.state.services.values().find(|it| !it.deleting && it.spec.has_backup_secret(name))
+        {
+            let because = format!("{} uses {name} for its backups", user.spec.name);
+            return Err(refused(because, "deploy it without state.backup, or delete it"));
+        }
         for (number, _) in self.state.configs.clone().versions_of(name) {
             self.state.configs.remove(&(name.clone(), number));
         }

@@ -2,6 +2,7 @@
 //! `state.max_loss` or an operator lets a slot continue without its newest data.
 
 use quorate_model::data::{DataSource, MaxLoss};
+use quorate_model::data_backup::WantedBackup;
 use quorate_model::ids::{NodeId, OperationId, ServiceName, SlotId, Token, Version};
 use quorate_model::level::FeatureLevel;
 
@@ -106,9 +107,16 @@ impl EntryApplier<'_> {
         self.check_member_data(slot, change)?;
         match change {
             DataChange::UseCopy { node, generation } => {
-                self.choose_data(slot, Some((node.clone(), *generation)))
+                self.choose_data(slot, Some((node.clone(), *generation)), None)
             }
-            DataChange::StartEmpty => self.choose_data(slot, None),
+            DataChange::StartEmpty => self.choose_data(slot, None, None),
+            DataChange::Restore(wanted) => {
+                self.check_wanted_backup(slot, *wanted)?;
+                self.choose_data(slot, None, Some(*wanted))
+            }
+            DataChange::RecordBackups { generation, repository, news } => {
+                self.record_backups(slot, *generation, repository, news)
+            }
             DataChange::KeepCurrent => self.keep_current_data(slot),
             DataChange::Confirm { generation, base } => self.confirm_data(slot, *generation, *base),
             DataChange::Discover { node, generation } => self.discover_data(slot, node, *generation),
@@ -133,7 +141,12 @@ impl EntryApplier<'_> {
         Err(not_found("data of instance", slot))
     }
 
-    fn choose_data(&mut self, slot: &SlotId, copy: Option<(NodeId, Token)>) -> CommandResult {
+    fn choose_data(
+        &mut self,
+        slot: &SlotId,
+        copy: Option<(NodeId, Token)>,
+        backup: Option<WantedBackup>,
+    ) -> CommandResult {
         let data = self.require_data(slot)?;
         if let Some((operation, _)) = self.migration_of(slot) {
             return Err(refused(
@@ -141,7 +154,9 @@ impl EntryApplier<'_> {
                 format!("wait for it, or cancel it first: quorate cancel {operation}"),
             ));
         }
-        if data.choice.as_ref().is_some_and(|choice| choice.copy == copy) {
+        if data.choice.as_ref().is_some_and(|choice| choice.copy == copy)
+            && self.state.find_chosen_backup(slot) == backup
+        {
             return Ok(Reply::Unchanged);
         }
         let text = match &copy {
@@ -157,13 +172,17 @@ impl EntryApplier<'_> {
                 }
                 format!("{slot} will start on the copy of its data on {node}, generation {generation}")
             }
-            None => format!("{slot} will start with an empty state folder"),
+            None => match backup {
+                Some(wanted) => format!("{slot} will start on {}", wanted.describe()),
+                None => format!("{slot} will start with an empty state folder"),
+            },
         };
         if copy.is_some() {
             self.state.primaries.update(&slot.service, |record| record.restored = Some(slot.clone()));
         }
         let choice = DataChoice { copy, token: self.state.current_token(), by: self.requester_name() };
         self.update_data(slot, |data| data.choice = Some(choice));
+        self.set_chosen_backup(slot, backup);
         self.emit_data_note(slot, Severity::Warning, text);
         Ok(Reply::Accepted)
     }
@@ -211,6 +230,8 @@ impl EntryApplier<'_> {
             return Err(refused(format!("{slot}@{generation} was told to stop"), "look again"));
         }
         let takeover = self.settle_takeover(slot, &pending);
+        self.resume_backups(slot, generation);
+        let is_restored = matches!(pending.source, DataSource::Backup(_));
         let holds = |home: &DataHome| {
             let is_reachable =
                 home.node == pending.node || matches!(pending.source, DataSource::Copied { .. });
@@ -233,11 +254,12 @@ impl EntryApplier<'_> {
                         format!("its standby copy, and loses {}", describe_lost_writes(takeover.loss))
                     }
                     (None, Some(_)) => "an older copy of its data".to_owned(),
+                    (None, None) if is_restored => "a backup".to_owned(),
                     (None, None) => "an empty folder".to_owned(),
                 };
                 let text =
                     format!("{slot} starts on {node} with {what}; its newest data were on {}", left.node);
-                let started_empty = base.is_none();
+                let started_empty = base.is_none() && !is_restored;
                 let chosen_by = pending.chosen_by.clone();
                 add_displaced(&mut data, DisplacedData { home: left, at: self.at, started_empty, chosen_by });
                 (Severity::Warning, text)
@@ -319,6 +341,7 @@ impl EntryApplier<'_> {
             let home = self.state.data_home(&slot).cloned();
             self.state.data.remove(&slot);
             self.state.standbys.remove(&slot);
+            self.state.data_backups.remove(&slot);
             if let Some(home) =
                 home.filter(|home| home.is_marked && self.state.level >= FeatureLevel::SHUTDOWNS)
             {

@@ -11,6 +11,7 @@ mod client_answers;
 mod clones;
 mod cluster;
 mod data;
+mod data_backups;
 mod data_moves;
 mod delegation;
 mod existing_data;

@@ -1,10 +1,11 @@
 //! Changes to what the cluster knows and has decided about the data of one slot.
 
+use quorate_model::data_backup::{BackupNews, WantedBackup};
 use quorate_model::ids::{NodeId, SlotId, Token};
 use quorate_model::level::FeatureLevel;
 use serde::{Deserialize, Serialize};
 
-/// One such change. The first three are decisions of an operator, the others are observations of the planner.
+/// One such change. The first three and `Restore` are decisions of an operator, the others are observations.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum DataChange {
     /// The next instance starts on this copy instead of the newest data.
@@ -38,6 +39,10 @@ pub enum DataChange {
     AssignStandbys(Vec<NodeId>),
     /// The node with the newest data is lost, and the slot may start on this standby copy.
     TakeStandby(crate::StandbyTakeover),
+    /// The next instance starts on a backup instead of the newest data.
+    Restore(WantedBackup),
+    /// The node that has or prepares this generation reports on the slot's repository.
+    RecordBackups { generation: Token, repository: String, news: BackupNews },
     /// The instance with this token has data in a `VOLUME` of its image. They become the slot's state folder where they are.
     AdoptImageVolumes(Token),
 }
@@ -53,6 +58,7 @@ impl DataChange {
     pub(super) fn required_level(&self) -> FeatureLevel {
         match self {
             Self::AssignStandbys(_) | Self::TakeStandby(_) => FeatureLevel::PRIMARIES,
+            Self::Restore(_) | Self::RecordBackups { .. } => FeatureLevel::STACKS,
             Self::AdoptImageVolumes(_) => FeatureLevel::STACKS,
             Self::UseCopy { .. }
             | Self::StartEmpty
@@ -71,7 +77,9 @@ impl DataChange {
             }
             Self::StartEmpty => Some(format!("state {slot} --empty")),
             Self::KeepCurrent => Some(format!("state {slot} --keep")),
+            Self::Restore(wanted) => Some(format!("state {slot} --restore {wanted}")),
             Self::Confirm { .. }
+            | Self::RecordBackups { .. }
             | Self::Discover { .. }
             | Self::Displace { .. }
             | Self::AssignStandbys(_)

@@ -3,6 +3,7 @@
 //!
 //! Times are counted from the moment of the view that carries them. Programs rely on the field names.
 
+use quorate_model::data_backup::BackupId;
 use quorate_model::ids::{NodeId, OperationId, ServiceName};
 use quorate_model::spec::Priority;
 use quorate_model::units::{Millis, WallMs};
@@ -81,6 +82,8 @@ pub enum ChoiceAction {
     RollBack { service: ServiceName },
     /// Promotes this member, although the election would wait.
     ForcePrimary { slot: String },
+    /// Starts the instance on this backup, which was made at this time.
+    RestoreBackup { slot: String, backup: BackupId, at: WallMs },
 }
 
 /// What a choice means for one instance. For a service with a primary, the outcome describes the primary role: it

@@ -1,6 +1,7 @@
-//! The records of where a slot's data and their standby copies are.
+//! The records of where a slot's data, their standby copies and their backups are.
 
 use quorate_model::data::{DataMark, DataSource, UNMARKED};
+use quorate_model::data_backup::{DataBackup, WantedBackup};
 use quorate_model::ids::{DiskId, NodeId, Revision, Token};
 use quorate_model::units::{Millis, WallMs};
 use serde::{Deserialize, Serialize};
@@ -59,7 +60,7 @@ pub struct PendingData {
 /// An operator's decision to start a slot on other data than its newest.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DataChoice {
-    /// The node and generation of the chosen copy; `None` for an empty folder.
+    /// The node and generation of the chosen copy; `None` for an empty folder or a backup.
     pub copy: Option<(NodeId, Token)>,
     /// Claims with a lower token stop for it.
     pub token: Token,
@@ -119,4 +120,28 @@ pub struct StandbyTakeover {
     pub replaces: Token,
     /// The longest span of writes that the copy can lack, if that is known.
     pub loss: Option<Millis>,
+}
+
+/// What the cluster knows about the backups of one slot. The repository has the truth, and the node with the data
+/// reads it before each backup and restore.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct SlotBackups {
+    /// The slot's repository, which the other fields describe.
+    pub repository: String,
+    /// This cluster's backups and then those of other clusters, each newest first.
+    pub backups: Vec<DataBackup>,
+    /// No backup was due before this time: the repository was first used then, or a stopped instance started again.
+    pub since: WallMs,
+    /// True if the instance has not run since its newest backup.
+    pub is_final: bool,
+    /// Why the latest attempt failed.
+    pub failure: Option<String>,
+    /// Since when, and why, old backups cannot be removed.
+    pub pruning_failure: Option<(WallMs, String)>,
+    /// The backup that an operator chose. It counts for as long as the slot's [`DataChoice`] has this token.
+    pub chosen: Option<(Token, WantedBackup)>,
+    /// The latest generation that was to begin with a backup, and that backup.
+    pub restored: Option<(Token, DataBackup)>,
+    /// The generation of the data that a backup last took the place of, and the time of that backup.
+    pub replaced: Option<(Token, WallMs)>,
 }

@@ -29,6 +29,8 @@ pub(crate) enum HostTopic {
     Link(LinkVerdictView),
     /// What is wrong with the backups that this node makes.
     Backup(NodeId, String),
+    /// What is wrong with the backups of this instance's data.
+    DataBackup(String, String),
     Plugin(NodeId, String),
     /// Why this cell cannot reach its parent.
     Parent(String),
@@ -88,6 +90,12 @@ pub(crate) fn list_other_topics(view: &ClusterView) -> Vec<(Severity, HostTopic)
         let backup = backup.filter(|_| !node.drained).map(|why| HostTopic::Backup(name(), why));
         topics.extend(parent.chain(plugins).chain(backup).map(|topic| (Severity::Warning, topic)));
     }
+    for data in view.data.values() {
+        let trouble = data.backups.as_ref().and_then(|backups| backups.describe_trouble(view.at));
+        topics.extend(
+            trouble.map(|why| (Severity::Warning, HostTopic::DataBackup(data.instance.clone(), why))),
+        );
+    }
     if is_critical
         && let Some(alarm) = view.events.iter().rev().find(|event| event.kind() == EventKind::Alarm)
     {
@@ -145,6 +153,22 @@ impl HostTopic {
                         "Backups are in trouble."
                     ],
                     forms!["Services run, but a restore may lack recent changes."],
+                    narrator.advise(&Remedy::ShowAlerts, "read the alert", "read it"),
+                )
+            }
+            Self::DataBackup(instance, why) => {
+                let why = quote_text(why);
+                narrator.lines(
+                    "DEGRADED",
+                    forms![
+                        "Backup of {instance} {why}.",
+                        "The backups of {instance} are in trouble.",
+                        "Backups are in trouble."
+                    ],
+                    forms![
+                        "No service is stopped by that, but a restore may lack recent writes.",
+                        "A restore may lack recent writes."
+                    ],
                     narrator.advise(&Remedy::ShowAlerts, "read the alert", "read it"),
                 )
             }

@@ -1,6 +1,7 @@
-//! The operator's options for an instance that waits for its data or has continued without them: another copy, an empty
-//! folder, or keeping the current data.
+//! The operator's options for an instance that waits for its data or has continued without them: another copy, a
+//! backup, an empty folder, or keeping the current data.
 
+use quorate_model::data_backup::WantedBackup;
 use quorate_model::units::WallMs;
 use quorate_paint::chord::Chord;
 use quorate_paint::theme::TextRole;
@@ -43,6 +44,7 @@ fn list_decisions(app: &App, data: &DataView) -> Vec<DataDecision> {
         instance: instance.clone(),
         change,
         is_best_of_node: true,
+        backup_at: None,
         label: label.to_owned(),
         level,
         what,
@@ -66,6 +68,16 @@ fn list_decisions(app: &App, data: &DataView) -> Vec<DataDecision> {
             is_best_of_node: data.other_copies().take(at).all(|better| better.node != copy.node),
             ..decision(change, level, &label, format!("start {instance} on the {label}"))
         })
+    }));
+    decisions.extend(data.list_backups().iter().map(|backup| {
+        let origin = if backup.other_cluster.is_some() { ", of another cluster" } else { "" };
+        let label =
+            format!("backup of {} ({}{origin})", app.clock.date_time(backup.at), format_bytes(backup.bytes));
+        let change = DataChange::Restore(WantedBackup::Id(backup.id));
+        DataDecision {
+            backup_at: Some(backup.at),
+            ..decision(change, Severity::Warning, &label, format!("start {instance} on the {label}"))
+        }
     }));
     let what = format!("start {instance} with an empty folder");
     decisions.push(decision(DataChange::StartEmpty, Severity::Critical, "empty folder", what));

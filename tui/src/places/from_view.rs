@@ -95,7 +95,20 @@ fn backup_rows(view: &ClusterView) -> Vec<PlaceRow> {
         ])
         .warn_if(trouble.is_some())
     });
-    rows.collect()
+    let of_data = view.data.values().filter_map(|data| {
+        let backups = data.backups.as_ref()?;
+        let newest = backups.backups.first().map_or_else(|| "never".into(), |backup| Time(backup.at));
+        let row = PlaceRow::new([
+            (&data.instance).into(),
+            newest,
+            (&backups.schedule).into(),
+            "".into(),
+            (&backups.repository).into(),
+            backups.describe_problem(view.at).unwrap_or_default().into(),
+        ]);
+        Some(row.warn_if(backups.describe_trouble(view.at).is_some()))
+    });
+    rows.chain(of_data).collect()
 }
 
 fn silence_rows(view: &ClusterView) -> Vec<PlaceRow> {

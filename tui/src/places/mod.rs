@@ -28,7 +28,7 @@ pub enum Place {
     /// The keys that encrypt gossip.
     Keyring,
     Groups,
-    /// The newest backup of each node.
+    /// The newest backup of each node and instance.
     Backups,
     Tokens,
     Audit,

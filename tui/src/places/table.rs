@@ -124,8 +124,15 @@ pub(crate) const PLACES: &[PlaceEntry] = &[
     PlaceEntry {
         place: Place::Backups,
         names: &["backups", "backup"],
-        help: "list the newest backup of each node",
-        columns: &[("NODE", 8), ("NEWEST", 20), ("EVERY", 6), ("REVISION", 8), ("FILE", 20), ("PROBLEM", 0)],
+        help: "list the backups of the cluster and of data",
+        columns: &[
+            ("OF", 8),
+            ("NEWEST", 20),
+            ("EVERY", 6),
+            ("REVISION", 8),
+            ("STORED IN", 20),
+            ("PROBLEM", 0),
+        ],
         empty: "No node makes backups. Add `backup: {dir: /mnt/backup}` to a node's file.",
         actions: &[],
     },

@@ -1,6 +1,8 @@
 //! The state of a list to pick from, and the lists of columns, versions, data, instances and nodes.
 
+use quorate_model::data_backup::WantedBackup;
 use quorate_model::ids::{NodeId, ServiceName, SlotId};
+use quorate_model::units::WallMs;
 use quorate_paint::clock::LocalClock;
 use quorate_paint::format;
 use quorate_state::command::DataChange;
@@ -54,6 +56,8 @@ pub(crate) struct DataDecision {
     pub change: DataChange,
     /// False for a copy whose node has a more valuable one. The planner's choices name only the node.
     pub is_best_of_node: bool,
+    /// The time of the backup that this decision restores.
+    pub backup_at: Option<WallMs>,
     /// A label short enough for a list row on an 80-column screen.
     pub label: String,
     pub level: Severity,
@@ -68,6 +72,9 @@ impl DataDecision {
         match &self.change {
             DataChange::KeepCurrent => Some(ChoiceAction::KeepData { slot }),
             DataChange::StartEmpty => Some(ChoiceAction::StartEmpty { slot }),
+            DataChange::Restore(WantedBackup::Id(backup)) => {
+                Some(ChoiceAction::RestoreBackup { slot, backup: *backup, at: self.backup_at? })
+            }
             DataChange::UseCopy { node, .. } if self.is_best_of_node => {
                 Some(ChoiceAction::UseCopy { slot, node: node.clone() })
             }

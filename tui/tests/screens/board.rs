@@ -101,6 +101,7 @@ fn after_a_death() -> ClusterView {
         standbys: Vec::new(),
         standby_trouble: None,
         copy_limits: Default::default(),
+        backups: None,
     };
     view.data.insert(data.instance.clone(), Arc::new(data));
     fixtures::edit_service(&mut view, "orders-db", |service| {

@@ -36,6 +36,7 @@ pub fn displaced() -> ClusterView {
         started_empty: true,
         chosen_by: None,
         lost_ms: None,
+        backup_at: None,
     };
     let data = DataView {
         instance: "orders-db/0".to_owned(),
@@ -45,6 +46,7 @@ pub fn displaced() -> ClusterView {
         standbys: Vec::new(),
         standby_trouble: None,
         copy_limits: Default::default(),
+        backups: None,
         waits: false,
         wait_reason: None,
         choice: None,
@@ -135,7 +137,7 @@ fn why_says_whether_a_blocked_service_waits_for_its_data() {
     let mut chosen = blocked(None, nothing);
     chosen.data = displaced().data;
     Arc::make_mut(chosen.data.get_mut("orders-db/0").unwrap()).choice =
-        Some(DataChoiceView { node: None, generation: None, by: "ada".to_owned() });
+        Some(DataChoiceView { node: None, generation: None, by: "ada".to_owned(), backup: None });
     for (view, text) in [
         (blocked(None, nothing), waits),
         (blocked(nothing, all), waits),

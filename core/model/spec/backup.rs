@@ -1,0 +1,183 @@
+//! The section `state.backup`: the restic repository that gets backups of each state folder, when, and how many stay.
+
+use serde::{Deserialize, Serialize};
+
+use super::field_values::{MAX_PATH_BYTES, normalize_absolute_path};
+use super::{Hook, ServiceSpec};
+use crate::document::{Field, YamlMapBuilder, YamlValue, yaml_text, yaml_unquoted};
+use crate::ids::{AssetName, SlotId};
+use crate::job::{Timetable, check_schedule};
+use crate::units::{Millis, WallMs};
+
+/// State lists the backups of each instance, so their number is limited.
+pub const MAX_KEPT_BACKUPS: u32 = 500;
+const DEFAULT_KEEP: u32 = 14;
+const DEFAULT_SCHEDULE: &str = "@daily";
+const DEFAULT_SECRET: &str = "backup";
+const REPOSITORY_REMEDY: &str = "write s3:https://HOST/BUCKET, sftp:USER@HOST:/FOLDER, or an absolute path";
+
+/// How the backups of a service's state folders are made.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct DataBackupPolicy {
+    /// Where the repositories of the instances are, in restic's notation.
+    pub repository: String,
+    /// The configuration whose variables hold the password and the keys.
+    pub secret: AssetName,
+    pub schedule: String,
+    /// How many backups of each instance stay.
+    pub keep: u32,
+    /// The longest time for which the instance is frozen for a backup.
+    pub pause: Millis,
+    /// A command that writes a consistent copy, so that the instance need not be frozen.
+    pub snapshot: Option<Hook>,
+}
+
+impl ServiceSpec {
+    /// True if this configuration holds the password of the service's backups.
+    pub fn has_backup_secret(&self, name: &AssetName) -> bool {
+        self.state.backup.as_ref().is_some_and(|policy| policy.secret == *name)
+    }
+}
+
+impl DataBackupPolicy {
+    /// Each instance has a repository of its own. Services that share a bucket then never wait for one another's locks,
+    /// never create the same repository at once, and cannot prune one another's backups.
+    pub fn repository_of(&self, slot: &SlotId) -> String {
+        format!("{}/{}.{}", self.repository, slot.service, slot.ordinal)
+    }
+
+    /// The first scheduled time after this one.
+    pub fn next_after(&self, at: WallMs) -> Option<WallMs> {
+        Timetable::of_schedule(&self.schedule).next_after(at)
+    }
+
+    pub(super) fn to_yaml(&self) -> YamlValue {
+        let mut out = YamlMapBuilder::default();
+        out.insert("repository", yaml_text(&self.repository));
+        out.insert("secret", yaml_text(&self.secret));
+        out.insert("schedule", yaml_text(&self.schedule));
+        out.insert("keep", yaml_unquoted(self.keep));
+        out.into_value()
+    }
+}
+
+/// A scalar is shorthand for `repository`. `pause` and `snapshot` are those of the section `state`.
+pub(super) fn parse_backup(
+    field: &Field<'_>,
+    pause: Millis,
+    snapshot: Option<Hook>,
+) -> Option<DataBackupPolicy> {
+    let map = if field.is_scalar() { None } else { Some(field.parse_section()?) };
+    let find = |key: &str| map.as_ref()?.get(key);
+    let repository = match &map {
+        Some(map) => map.require("repository", REPOSITORY_REMEDY),
+        None => Some(field.clone()),
+    };
+    let repository =
+        repository.and_then(|it| it.parse_with(MAX_PATH_BYTES, REPOSITORY_REMEDY, parse_repository));
+    let secret = match find("secret") {
+        Some(field) => {
+            field.parse_with(256, "name a secret that has RESTIC_PASSWORD", str::parse::<AssetName>)
+        }
+        None => DEFAULT_SECRET.parse().ok(),
+    };
+    let schedule = match find("schedule") {
+        Some(field) => {
+            field.parse_with(256, "write \"30 2 * * *\", \"@daily\" or \"@every 6h\"", parse_schedule)
+        }
+        None => Some(DEFAULT_SCHEDULE.to_owned()),
+    };
+    let keep = find("keep").map_or(Some(DEFAULT_KEEP), |field| field.parse_whole(1..=MAX_KEPT_BACKUPS));
+    Some(DataBackupPolicy {
+        repository: repository?,
+        secret: secret?,
+        schedule: schedule?,
+        keep: keep?,
+        pause,
+        snapshot,
+    })
+}
+
+fn parse_schedule(text: &str) -> Result<String, String> {
+    check_schedule(text, "UTC")?;
+    let timetable = Timetable::of_schedule(text);
+    if timetable.times_after(WallMs(0)).nth(1).is_none() {
+        return Err(format!("{text:?} comes only once, and backups have to recur"));
+    }
+    Ok(text.split_whitespace().collect::<Vec<_>>().join(" "))
+}
+
+/// The errors do not quote the text, because it may contain a password.
+fn parse_repository(text: &str) -> Result<String, String> {
+    if text.starts_with('/') {
+        return normalize_absolute_path(text);
+    }
+    let text = text.trim_end_matches('/');
+    let (kind, rest) = text.split_once(':').unwrap_or_default();
+    let place =
+        ["https://", "http://", "//"].iter().find_map(|scheme| rest.strip_prefix(scheme)).unwrap_or(rest);
+    let (authority, path) = match kind {
+        "sftp" if place == rest => place.split_once(':').unwrap_or_default(),
+        "s3" | "sftp" => place.split_once('/').unwrap_or_default(),
+        _ => return Err("this is neither an S3 bucket, an SFTP server nor a folder".to_owned()),
+    };
+    let (user, host) = authority.rsplit_once('@').unwrap_or(("", authority));
+    if user.contains(':') || (kind == "s3" && !user.is_empty()) {
+        return Err("everybody who reads the service would see these credentials; put them into the secret"
+            .to_owned());
+    }
+    // restic passes the host and the user to ssh, which would take a leading dash for an option.
+    let is_plain = !text.contains(|it: char| it.is_whitespace() || it.is_control() || "?#".contains(it));
+    if host.is_empty() || path.is_empty() || host.starts_with('-') || user.starts_with('-') || !is_plain {
+        return Err("this does not name a host and a bucket or folder on it".to_owned());
+    }
+    Ok(text.to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::spec::{ServiceSpec, SpecDefaults, parse_service};
+
+    fn parse(head: &str, keys: &str) -> Result<ServiceSpec, String> {
+        let text = format!("{{{head}, spec: {{command: [run]}}, state: {{dir: data, {keys}}}}}");
+        parse_service(&text, &SpecDefaults::default()).map_err(|errors| errors.to_string())
+    }
+
+    #[test]
+    fn the_written_form_reads_back_the_same_and_restarts_nothing() {
+        let plain = parse("name: db", "max_loss: 0s").unwrap();
+        for keys in [
+            "backup: /mnt/backup/",
+            "backup: 's3:https://s3.example.org/bucket', pause: 1s",
+            "backup: 'sftp://ann@host:2222//srv/restic', snapshot: [dump]",
+            "copies: 1, pause: 2s, backup: {repository: 'sftp:ann@host:/srv', secret: b, schedule: '@every 1h', keep: 3}",
+        ] {
+            let spec = parse("name: db", keys).unwrap();
+            assert!(
+                spec.state.backup.is_some() && spec.state.instance_part() == plain.state.instance_part(),
+                "{keys}"
+            );
+            assert_eq!(parse_service(&spec.to_yaml(), &SpecDefaults::default()).unwrap().state, spec.state);
+        }
+        let policy = parse("name: db", "backup: /mnt/backup/").unwrap().state.backup.unwrap();
+        assert_eq!(policy.repository_of(&"db/2".parse().unwrap()), "/mnt/backup/db.2");
+    }
+
+    #[test]
+    fn a_backup_that_cannot_work_is_refused_with_the_reason() {
+        for (head, keys, words) in [
+            ("name: db", "backup: backups", "neither an S3 bucket"),
+            ("name: db", "backup: 'rclone:remote:path'", "neither an S3 bucket"),
+            ("name: db", "backup: 's3:https://host'", "does not name a host and a bucket"),
+            ("name: db", "backup: 'sftp:-v:/srv'", "does not name a host"),
+            ("name: db", "backup: 's3:https://key:word@host/bucket'", "put them into the secret"),
+            ("name: db", "backup: {keep: 3}", "repository"),
+            ("name: db", "backup: {repository: /b, schedule: '@at 2030-01-01 09:00'}", "only once"),
+            ("job: db", "backup: /b", "not available for a job"),
+        ] {
+            let error = parse(head, keys).unwrap_err();
+            assert!(error.contains(words), "{keys}: {error}");
+        }
+    }
+}

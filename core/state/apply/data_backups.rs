@@ -1,0 +1,120 @@
+//! Records what nodes report about the backups of data, and an operator's choice of one.
+
+use quorate_model::data_backup::{BackupNews, WantedBackup};
+use quorate_model::ids::{SlotId, Token};
+use quorate_model::job::format_utc;
+use quorate_model::spec::ServiceSpec;
+
+use super::{CommandResult, EntryApplier, refused};
+use crate::event::{Event, Severity};
+use crate::{Rejection, Reply, SlotBackups};
+
+impl EntryApplier<'_> {
+    /// Refuses a service whose backups could never be made, because their secret is missing.
+    pub(super) fn check_backup_secret(&self, spec: &ServiceSpec) -> Result<(), Rejection> {
+        let Some(policy) = &spec.state.backup else { return Ok(()) };
+        let name = &policy.secret;
+        let found = self.state.configs.find_version(name, 0);
+        let problem = match found.map(|(_, version)| version.content.env_syntax.error()) {
+            None => "there is none",
+            Some(Some(error)) => error,
+            Some(None) => return Ok(()),
+        };
+        Err(refused(
+            format!("{} needs the secret {name} for its backups, and {problem}", spec.name),
+            format!(
+                "write RESTIC_PASSWORD=... into a file, and run: quorate config put {name} -f FILE --secret"
+            ),
+        ))
+    }
+
+    /// Refuses to restore a backup that is not known, because the instance would be stopped in vain.
+    pub(super) fn check_wanted_backup(&self, slot: &SlotId, wanted: WantedBackup) -> Result<(), Rejection> {
+        if self.state.backup_policy(slot).is_none() {
+            return Err(refused(format!("{} has no backups", slot.service), "add state.backup to its file"));
+        }
+        let known = self.state.find_backups(slot).map_or(&[][..], |record| record.backups.as_slice());
+        let remedy = format!("see `quorate state {slot}`");
+        match wanted {
+            WantedBackup::Id(id) if known.iter().all(|backup| backup.id != id) => {
+                Err(refused(format!("{slot} has no backup {id}"), remedy))
+            }
+            // If the data are lost, this State may be older than the first backup, and there is nothing to stop.
+            WantedBackup::Latest if known.is_empty() && self.runs_on_its_data(slot) => {
+                Err(refused(format!("{slot} has no backup yet"), remedy))
+            }
+            WantedBackup::Id(_) | WantedBackup::Latest => Ok(()),
+        }
+    }
+
+    fn runs_on_its_data(&self, slot: &SlotId) -> bool {
+        self.state.data_home(slot).is_some()
+            && self.pending_data(slot).is_none()
+            && !self.state.is_data_home_lost(slot)
+    }
+
+    /// Comes with each choice of data, so that no earlier choice of a backup is taken for it.
+    pub(super) fn set_chosen_backup(&mut self, slot: &SlotId, wanted: Option<WantedBackup>) {
+        if wanted.is_some() || self.state.data_backups.contains_key(slot) {
+            let mut record = self.state.data_backups.get(slot).cloned().unwrap_or_default();
+            record.chosen = wanted.map(|wanted| (self.state.current_token(), wanted));
+            self.state.data_backups.insert(slot.clone(), record);
+        }
+    }
+
+    /// Comes right before a generation becomes the newest. It will be written to, so it needs backups again.
+    pub(super) fn resume_backups(&mut self, slot: &SlotId, generation: Token) {
+        let at = self.at;
+        let restored = self.state.find_restored_backup(slot, generation).map(|backup| backup.at);
+        let replaced = self.state.data_home(slot).map(|home| home.generation).zip(restored);
+        if replaced.is_some() {
+            self.state.data_backups.update(slot, |record| record.replaced = replaced);
+        }
+        if self.state.data_backups.get(slot).is_some_and(|record| record.is_final) {
+            self.state.data_backups.update(slot, |record| (record.is_final, record.since) = (false, at));
+        }
+    }
+
+    pub(super) fn record_backups(
+        &mut self,
+        slot: &SlotId,
+        generation: Token,
+        repository: &str,
+        news: &BackupNews,
+    ) -> CommandResult {
+        let is_current = self.state.data_home(slot).is_some_and(|home| home.generation == generation)
+            || self.pending_data(slot).is_some_and(|pending| pending.generation == generation);
+        let is_named = self.state.backup_policy(slot).is_some_and(|it| it.repository_of(slot) == repository);
+        if !is_current || !is_named {
+            return Err(refused(format!("this report on the backups of {slot} is outdated"), "look again"));
+        }
+        let mut record = self.state.data_backups.get(slot).cloned().unwrap_or_default();
+        if record.repository != repository {
+            let repository = repository.to_owned();
+            record =
+                SlotBackups { repository, since: self.at, chosen: record.chosen, ..SlotBackups::default() };
+        }
+        match news {
+            BackupNews::Listed(backups) => {
+                record.backups.clone_from(backups);
+            }
+            BackupNews::Made { backups, is_final, pruning_failure } => {
+                let since = record.pruning_failure.as_ref().map_or(self.at, |(since, _)| *since);
+                record.backups.clone_from(backups);
+                record.is_final = *is_final && self.state.has_generation_ended(slot, generation);
+                record.failure = None;
+                record.pruning_failure = pruning_failure.clone().map(|why| (since, why));
+            }
+            BackupNews::Failed(why) => record.failure = Some(why.clone()),
+            BackupNews::Restoring(backup) => {
+                let origin = if backup.other_cluster.is_some() { ", which another cluster made" } else { "" };
+                let text =
+                    format!("{slot} gets the backup {} of {}{origin}", backup.id, format_utc(backup.at));
+                self.emit_event(Event::Noted { subject: slot.to_string(), level: Severity::Notice, text });
+                record.restored = Some((generation, backup.clone()));
+            }
+        }
+        self.state.data_backups.insert(slot.clone(), record);
+        Ok(Reply::Accepted)
+    }
+}

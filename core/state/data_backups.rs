@@ -1,0 +1,54 @@
+//! When the data of a slot are due for a backup, and which backup its next start is to get.
+
+use quorate_model::data_backup::{DataBackup, WantedBackup};
+use quorate_model::ids::{SlotId, Token};
+use quorate_model::spec::DataBackupPolicy;
+use quorate_model::units::WallMs;
+
+use crate::{SlotBackups, State};
+
+impl State {
+    /// How backups of this slot are made, if its service wants any.
+    pub fn backup_policy(&self, slot: &SlotId) -> Option<&DataBackupPolicy> {
+        self.services.get(&slot.service).filter(|service| !service.deleting)?.spec.state.backup.as_deref()
+    }
+
+    /// What is known about the repository that the slot's service names now.
+    pub fn find_backups(&self, slot: &SlotId) -> Option<&SlotBackups> {
+        let repository = self.backup_policy(slot)?.repository_of(slot);
+        self.data_backups.get(slot).filter(|record| record.repository == repository)
+    }
+
+    /// When the next backup is due, which may be in the past. The first one is due at once. `None` if the instance has
+    /// not run since the last one: further backups would be the same, and would only push the older ones out.
+    pub fn find_backup_time(&self, slot: &SlotId) -> Option<WallMs> {
+        let policy = self.backup_policy(slot)?;
+        let Some(record) = self.find_backups(slot) else { return Some(WallMs(0)) };
+        if record.is_final {
+            return None;
+        }
+        match record.backups.iter().find(|backup| backup.other_cluster.is_none()) {
+            Some(newest) => Some(policy.next_after(newest.at)?.max(record.since)),
+            None => Some(record.since),
+        }
+    }
+
+    /// The backup that an operator has chosen for the slot's next start.
+    pub fn find_chosen_backup(&self, slot: &SlotId) -> Option<WantedBackup> {
+        let choice = self.data.get(slot)?.choice.as_ref()?;
+        let (token, wanted) = self.data_backups.get(slot)?.chosen?;
+        (token == choice.token && choice.copy.is_none()).then_some(wanted)
+    }
+
+    /// The backup that this generation begins with, if its node has reported one.
+    pub fn find_restored_backup(&self, slot: &SlotId, generation: Token) -> Option<&DataBackup> {
+        let (restored, backup) = self.data_backups.get(slot)?.restored.as_ref()?;
+        (*restored == generation).then_some(backup)
+    }
+
+    /// False while the slot runs on a folder that began empty in place of its data, and no operator has accepted that.
+    /// Its backups may then be all that is left of those data.
+    pub fn may_prune_backups(&self, slot: &SlotId) -> bool {
+        self.data.get(slot).is_some_and(|data| data.displaced.iter().all(|left| !left.started_empty))
+    }
+}

@@ -1,0 +1,138 @@
+//! The backups of an instance's data as people and scripts see them. Scripts rely on the field names.
+
+use quorate_model::data_backup::{BackupId, DataBackup};
+use quorate_model::ids::SlotId;
+use quorate_model::job::format_utc;
+use quorate_model::units::{Millis, WallMs};
+use quorate_state::State;
+use quorate_state::plan_report::format_bytes;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+/// A backup may take until the next one is scheduled before it is overdue, within these bounds.
+const MIN_LATENESS: Millis = Millis(60_000);
+const MAX_LATENESS: Millis = Millis(6 * 3_600_000);
+/// restic removes the lock of a host that died only after 30 minutes, and until then nothing can be pruned.
+const PRUNING_PATIENCE: Millis = Millis(3_600_000);
+
+/// The backups of one instance, as its node last found them in the repository.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct DataBackupsView {
+    /// The instance's restic repository.
+    pub repository: String,
+    /// When backups are made.
+    pub schedule: String,
+    /// This cluster's backups and then those of other clusters, each newest first.
+    pub backups: Vec<DataBackupView>,
+    /// When the next backup is due; absent before the first attempt, and if the instance has not run since the last one.
+    pub due_at: Option<WallMs>,
+    /// When that backup counts as overdue.
+    pub overdue_at: Option<WallMs>,
+    /// Why the latest attempt failed.
+    pub failure: Option<String>,
+    /// Why old backups cannot be removed.
+    pub pruning_failure: Option<String>,
+    /// Since when they cannot.
+    pub pruning_fails_since: Option<WallMs>,
+    /// The backup that is being downloaded for the next start.
+    pub restoring: Option<DataBackupView>,
+}
+
+/// One backup.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct DataBackupView {
+    /// The short id of restic's snapshot.
+    pub id: BackupId,
+    /// The backup has every write that was made before this time.
+    pub at: WallMs,
+    /// The size of its files.
+    pub bytes: u64,
+    /// The id of the cluster that made it; absent if this one did.
+    pub other_cluster: Option<String>,
+}
+
+impl DataBackupView {
+    fn of_backup(backup: &DataBackup) -> Self {
+        Self {
+            id: backup.id,
+            at: backup.at,
+            bytes: backup.bytes,
+            other_cluster: backup.other_cluster.clone(),
+        }
+    }
+
+    /// Such as `the backup of 2027-01-31T02:30:00Z (42 MiB)`.
+    pub fn describe(&self) -> String {
+        let origin = if self.other_cluster.is_some() { ", made by another cluster" } else { "" };
+        format!("the backup of {} ({}{origin})", format_utc(self.at), format_bytes(self.bytes))
+    }
+}
+
+impl DataBackupsView {
+    /// What an alert says after `backup of db/0`, if one is due.
+    pub fn describe_trouble(&self, now: WallMs) -> Option<String> {
+        if let Some(why) = &self.failure {
+            return Some(format!("fails: {why}"));
+        }
+        if let Some(due_at) = self.due_at
+            && self.overdue_at.is_some_and(|at| at < now)
+        {
+            return Some(format!(
+                "is overdue: it was due at {}",
+                format_utc(WallMs(due_at.0 / 1_000 * 1_000))
+            ));
+        }
+        let is_lasting = self.pruning_fails_since.is_some_and(|since| since + PRUNING_PATIENCE < now);
+        self.describe_pruning_failure().filter(|_| is_lasting)
+    }
+
+    /// The trouble, or else a problem that is not worth an alert yet.
+    pub fn describe_problem(&self, now: WallMs) -> Option<String> {
+        self.describe_trouble(now).or_else(|| self.describe_pruning_failure())
+    }
+
+    fn describe_pruning_failure(&self) -> Option<String> {
+        Some(format!("works, but old backups cannot be removed: {}", self.pruning_failure.as_ref()?))
+    }
+
+    /// The reasons that `why` gives. They do not depend on the time, because the rows of steady instances are kept.
+    pub(super) fn describe(&self, instance: &str) -> Vec<String> {
+        let restoring =
+            self.restoring.iter().map(|it| format!("{instance} starts once {} is restored", it.describe()));
+        let trouble = self.failure.as_ref().map(|why| format!("the backup of {instance} fails: {why}"));
+        restoring
+            .chain([format!("the backups of {instance} are in {}", self.repository)])
+            .chain(trouble)
+            .collect()
+    }
+}
+
+/// Returns `None` if the slot's service has no backups.
+pub(super) fn build_backups(state: &State, slot: &SlotId) -> Option<DataBackupsView> {
+    let policy = state.backup_policy(slot)?;
+    let record = state.find_backups(slot);
+    let due_at = record.and_then(|_| state.find_backup_time(slot));
+    let overdue_at = due_at.map(|due_at| {
+        let interval = policy.next_after(due_at).map_or(MAX_LATENESS, |next| next.duration_since(due_at));
+        due_at + interval.clamp(MIN_LATENESS, MAX_LATENESS)
+    });
+    let pending = state.data.get(slot).and_then(|data| data.pending.as_ref());
+    let restoring = pending.and_then(|pending| state.find_restored_backup(slot, pending.generation));
+    let (pruning_fails_since, pruning_failure) =
+        record.and_then(|record| record.pruning_failure.clone()).unzip();
+    Some(DataBackupsView {
+        repository: policy.repository_of(slot),
+        schedule: policy.schedule.clone(),
+        backups: record
+            .into_iter()
+            .flat_map(|record| &record.backups)
+            .map(DataBackupView::of_backup)
+            .collect(),
+        due_at,
+        overdue_at,
+        failure: record.and_then(|record| record.failure.clone()),
+        pruning_failure,
+        pruning_fails_since,
+        restoring: restoring.map(DataBackupView::of_backup),
+    })
+}
