@@ -132,7 +132,8 @@ fn answer_habit(cli: &Command, habit: &Habit, typed: &str, rest: &[String]) -> H
         let words: Vec<String> = path.into_iter().chain([help.as_str()]).map(String::from).collect();
         return HabitAnswer::Run { note: format!("running {}", quote_line(&words)), words };
     }
-    let translation = habit.translate(cli, rest);
+    // Advice to read a help takes none of the typed words.
+    let translation = habit.translate(cli, if habit.line.ends_with("--help") { &[] } else { rest });
     if habit.kind == HabitKind::Missing {
         return HabitAnswer::Refuse(ApiError::usage(
             format!("`{typed}` has no counterpart: {}", habit.remark),

@@ -174,6 +174,7 @@ pub(super) const ADVICE: &[Row] = &[
     ("property set", "settings set NAME=VALUE", "`settings get` lists the names"),
     ("edit-config", "settings get", "`settings set` changes a setting"),
     ("backup|dump", "snapshot save FILE", "it holds the cluster's state, not the data of services"),
+    ("label", "join --label zone=a", "run it with sudo on that node's host"),
     ("restore", "snapshot restore --help", "for the data of a service, see `state`"),
     ("ssh|sh|bash|debug|enter", "exec INSTANCE ..", ""),
     ("container|alloc|service exec", "exec INSTANCE ..", ""),
@@ -215,11 +216,7 @@ pub(super) const MISSING: &[Row] = &[
         "change the service's file and deploy it",
     ),
     ("set image|env|resources", "versions SERVICE --show", "change the service's file and deploy it"),
-    (
-        "label|constraint|affinity",
-        "explain placement",
-        "labels and constraints are keys of node files and service files",
-    ),
+    ("constraint|affinity", "explain placement", "constraints are keys of service files"),
     ("images|image|pull|rmi", "artifacts", "each node's engine pulls and keeps its images"),
     (
         "build|push|tag|commit|save|load",
