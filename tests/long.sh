@@ -16,6 +16,8 @@
 #   tests/long.sh restarts [COUNT]            restarts of the unit on the host that has a floating address; 50
 #   tests/long.sh reboot [ROUNDS]             how long a reboot interrupts clients, beside a cut of the power; 9 rounds
 #   tests/long.sh tutorial                    the commands of docs/tutorial.md, from an account with sudo on three hosts
+#   tests/long.sh static [PROFILE]            the static program's demo in an empty chroot; built with the profile release
+#   tests/long.sh arm64 [PROFILE]             the same program for arm64, and its demo under qemu-user
 #   tests/long.sh upgrades [ROUNDS]           a cluster at work, changed from the released program to this one and back;
 #                                             10 rounds
 #   tests/long.sh deploys [COUNT]             what `deploy --wait` says, against the processes; 200 deployments
@@ -202,6 +204,9 @@ case "${1:-}" in
     source tests/parts/list.sh
     for part in netns systemd postgres tutorial; do "has_$part" || "install_$part"; done
     test=tutorial::the_tutorial_leads_from_empty_hosts_to_an_application_that_outlives_a_reboot
+    ;;
+  static | arm64)
+    QUORATE_PROFILE="${2:-release}" exec tests/packaged.sh "$1"
     ;;
   upgrades)
     export QUORATE_ROUNDS="${2:-10}"

@@ -43,6 +43,8 @@ declare -A TESTS_OF=(
   [patroni]=''
   # Only tests/long.sh follows the tutorial.
   [tutorial]=''
+  # Only tests/long.sh builds for arm64.
+  [arm64]=''
   # cargo-deny, for the step `lints`.
   [deny]=''
   # For the step `lints` too.
@@ -183,6 +185,10 @@ install_haproxy() { apt_install haproxy; }
 
 has_tutorial() { has sudo curl && [ -d /usr/lib/python3/dist-packages/psycopg2 ]; }
 install_tutorial() { apt_install sudo curl python3-psycopg2; }
+
+# Debian's compilers for arm64, and an emulator.
+has_arm64() { has aarch64-linux-gnu-gcc qemu-aarch64-static && tests/parts/arm64.sh --built >/dev/null 2>&1; }
+install_arm64() { apt_install rustc-web gcc-aarch64-linux-gnu libc6-dev-arm64-cross qemu-user-static && tests/parts/arm64.sh; }
 
 has_nginx() { [ -x /usr/sbin/nginx ]; }
 install_nginx() { apt_install nginx; }

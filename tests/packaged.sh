@@ -1,0 +1,123 @@
+#!/usr/bin/env bash
+# Runs the static programs that packaging/package.sh makes. tests/long.sh calls this, as root.
+#
+#   tests/packaged.sh static    this host's program, in a chroot that holds nothing else
+#   tests/packaged.sh arm64     the program for arm64, under qemu-user
+#
+# QUORATE_PROFILE names Cargo's profile, by default release. QUORATE_PROGRAM names a static program that is already built.
+set -euo pipefail
+cd "$(dirname "$0")/.."
+# shellcheck source=tests/parts/list.sh
+source tests/parts/list.sh
+
+fail() { echo "FAILED: $*" >&2; exit 1; }
+shows() { [[ $2 = *"$1"* ]] || fail "\"$1\" is not in: $2"; } # PART TEXT
+
+await() { # WHAT COMMAND..
+  local what=$1 deadline=$((SECONDS + 300))
+  shift
+  until "$@"; do
+    [ $SECONDS -lt $deadline ] || fail "it never happened that $what"
+    kill -0 "$demo" || fail "the demo ended before $what"
+    sleep 0.5
+  done
+  echo "ok: $what"
+}
+
+# The demo ends when its standard input closes.
+start_demo() {
+  mkfifo "$work/input"
+  quorate demo --headless --busy --profile wan <"$work/input" >"$work/ready" &
+  demo=$!
+  exec 7>"$work/input"
+  await "the demo is ready" test -s "$work/ready"
+}
+
+has_left_n2() { quorate instances | grep -E '^db/0 .* n[13] .*running' >/dev/null; }
+
+try_demo() {
+  shows "done" "$(quorate job run report --wait)"
+  shows quorate "$(quorate lock one -- "$inside" --version)"
+  quorate demo ctl kill n2
+  await "db runs on another node" has_left_n2
+}
+
+end_demo() {
+  exec 7>&-
+  wait "$demo" || fail "the demo ended with code $?"
+}
+
+in_empty_chroot() {
+  root=$work/root inside=/quorate
+  install -D "$program" "$root/quorate"
+  quorate() { env -i "$(command -v chroot)" "$root" /quorate "$@"; }
+  shows "/proc, /dev/null, /dev/urandom" "$(quorate demo --headless 2>&1 </dev/null || true)"
+  mkdir "$root"/{proc,dev}
+  mount -t proc proc "$root/proc"
+  mknod -m 666 "$root/dev/null" c 1 3
+  mknod -m 666 "$root/dev/urandom" c 1 9
+  start_demo
+  try_demo
+  shows "Asia/Kolkata" "$(echo "{job: zoned, schedule: '0 3 * * *', time_zone: Asia/Kolkata, spec: {command: [/quorate]}}" |
+    quorate deploy -f - >/dev/null && quorate jobs)"
+
+  # Each module crashes the process that loads it.
+  mkdir -p "$root"/{etc,lib}
+  echo '__attribute__((constructor)) static void crash(void) { __builtin_trap(); }' |
+    cc -shared -nostdlib -x c -o "$root/lib/libnss_sss.so.2" -
+  cp "$root/lib/libnss_sss.so.2" "$root/lib/libnss_systemd.so.2"
+  printf '%s: sss systemd files\n' passwd group hosts >"$root/etc/nsswitch.conf"
+  echo 'ann:x:4321:4321::/:/quorate' >"$root/etc/passwd"
+  echo '127.0.0.1 here.test' >"$root/etc/hosts"
+  shows "Connection refused" "$(quorate --endpoint here.test:1 status 2>&1 || true)"
+  echo '{name: named, spec: {command: [/quorate, workload], user: ann}}' | quorate deploy -f - --wait
+  pgrep --uid 4321 >/dev/null || fail "nothing runs as ann"
+  shows 'no account "bob"' "$(echo '{name: nameless, spec: {command: [/quorate, workload], user: bob}}' |
+    quorate deploy -f - --wait 2>&1 || true)"
+  end_demo
+}
+
+# The program starts itself again, so the kernel has to know the emulator. From Linux 6.7 on, a user namespace has a
+# table of its own for that, and the host's stays as it is.
+under_emulator() {
+  mount -t binfmt_misc none /proc/sys/fs/binfmt_misc
+  cat /usr/lib/binfmt.d/qemu-aarch64.conf >/proc/sys/fs/binfmt_misc/register
+  inside=$program
+  quorate() { env -i "HOME=$work" "$program" "$@"; }
+  start_demo
+  try_demo
+  end_demo
+}
+
+# The second half runs in namespaces, so that its mounts and processes end with it.
+if [ "${1:-}" = --inside ]; then
+  program=$3 work=$4
+  ip link set lo up
+  "$2"
+  echo "passed"
+  exit
+fi
+
+has_root || fail "this test needs root"
+has_netns || install_netns
+work=$(mktemp -d)
+trap 'rm -rf "$work"' EXIT
+namespaces=(--mount --net --pid --fork --kill-child --mount-proc)
+case "${1:-}" in
+  static) arch=$(dpkg --print-architecture) test=in_empty_chroot ;;
+  arm64)
+    arch=arm64 test=under_emulator
+    namespaces+=(--user --map-user=1000 --map-group=1000 --keep-caps)
+    has_arm64 || install_arm64
+    RUSTC=/usr/bin/rustc CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_RUSTFLAGS="--sysroot $(tests/parts/arm64.sh)"
+    # Another compiler would make Cargo build the macros in the usual folder again.
+    export RUSTC CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_RUSTFLAGS CARGO_TARGET_DIR=${CARGO_TARGET_DIR:-target}/debian
+    ;;
+  *) fail "name static or arm64" ;;
+esac
+if [ -z "${QUORATE_PROGRAM:-}" ]; then
+  packaging/package.sh --arch "$arch" --profile "${QUORATE_PROFILE:-release}" "$work/dist"
+  archives=("$work"/dist/*.tar.gz)
+  QUORATE_PROGRAM=${archives[0]%.tar.gz}
+fi
+unshare "${namespaces[@]}" tests/packaged.sh --inside "$test" "$(realpath "$QUORATE_PROGRAM")" "$work"
