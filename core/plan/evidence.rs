@@ -22,7 +22,9 @@ use quorate_model::ids::SlotId;
 use quorate_model::observation::{Observed, SlotReport, Verdicts};
 use quorate_model::units::Millis;
 use quorate_state::command::Command;
-use quorate_state::plan_report::{EvidenceItem, EvidenceStatus, UselessSilence};
+use quorate_state::plan_report::{
+    EvidenceItem, EvidenceStatus, RelationWait, Subject, UselessSilence, WaitCause,
+};
 use quorate_state::{Claim, Evidence, NodeRecord, State};
 
 use crate::capacity::ClaimedCapacity;
@@ -33,6 +35,10 @@ pub(super) fn end_proven_claims(ctx: &mut PlanContext<'_>) {
     for (slot, record) in ctx.open_records() {
         for claim in &record.claims {
             if let Some(evidence) = find_evidence(ctx, slot, claim) {
+                if let Some(cause) = explain_remaining_writer(ctx, slot, claim) {
+                    ctx.report_waiting(Subject::Slot(slot.clone()), cause, None);
+                    continue;
+                }
                 // Ending an old claim does not interrupt a slot that has another active claim.
                 let is_other_active = |other: &Claim| {
                     other.token != claim.token && other.stop.is_none() && !ctx.is_lost(&other.node)
@@ -45,6 +51,25 @@ pub(super) fn end_proven_claims(ctx: &mut PlanContext<'_>) {
             }
         }
     }
+}
+
+/// The loss of a standby copy is measured up to the end of the keeper's claim. On a lost node, that claim therefore lasts
+/// for as long as another container may still write to its volumes.
+fn explain_remaining_writer(ctx: &PlanContext<'_>, slot: &SlotId, claim: &Claim) -> Option<WaitCause> {
+    if ctx.state.standby_policy(slot).is_none() || !ctx.is_lost(&claim.node) {
+        return None;
+    }
+    let may_write = |writer: &&SlotId| {
+        let mut claims = ctx.slot_claims(writer).iter();
+        claims.any(|its| its.node == claim.node && find_evidence(ctx, writer, its).is_none())
+    };
+    let writer = ctx.state.list_volume_writers(&slot.service).into_iter().find(may_write)?;
+    let detail = RelationWait::StopUnproven {
+        dependant: writer.clone(),
+        service: slot.service.clone(),
+        node: claim.node.clone(),
+    };
+    Some(WaitCause::Relation { service: writer.service.clone(), detail: detail.into() })
 }
 
 fn find_evidence(ctx: &PlanContext<'_>, slot: &SlotId, claim: &Claim) -> Option<Evidence> {

@@ -25,7 +25,9 @@ mod forecast_copies;
 mod forecast_times;
 mod grants;
 mod holds;
+mod image_traits;
 mod job_attempts;
+mod joint_standbys;
 mod key_expiry;
 mod last_look;
 mod leadership;
@@ -130,6 +132,7 @@ impl SlotInterest for Planner {
     fn needs_attention(state: &State, observed: &Observed, slot: &SlotId) -> bool {
         ended_runs::has_unrecorded_end(state, observed, slot)
             || data::has_outdated_claim(state, slot)
+            || image_traits::has_unadopted_volume(state, observed, slot)
             || addresses::holds_address(state, slot)
             || state.primaries.contains_key(&slot.service)
             || relations::stop_order::has_broken_relation(state, slot)
@@ -146,6 +149,7 @@ fn run_pass(mut ctx: PlanContext<'_>) -> Plan {
     // Before the operations, so that none takes a replica down in the pass that begins a switchover.
     primaries::steps::drive_primaries(&mut ctx);
     data::discover_data(&mut ctx);
+    image_traits::adopt_image_volumes(&mut ctx);
     migration::drive_migrations(&mut ctx);
     // After the migrations, so that a folder is not confirmed in the pass that rolls its move back.
     data::follow_data(&mut ctx);

@@ -21,7 +21,8 @@ use super::rollback;
 use crate::context::PlanContext;
 use crate::fault_migrations::{choose_release_step, has_recovered, is_fault_move, may_release};
 use crate::holds::{explain_held_back, explain_held_move};
-use crate::relations::start_order::explain_unmet;
+use crate::image_traits::awaits_image_check;
+use crate::relations::start_order::{explain_step_wait, explain_unmet};
 use crate::relations::stop_order::stop_dependants;
 use crate::standby_nodes::choose_standby_target;
 use crate::supplies::{MissingSupply, explain_fetching, find_missing_supply};
@@ -370,7 +371,9 @@ fn drive_copying(ctx: &mut PlanContext<'_>, migration: &RunningMigration<'_>) {
     if migration.has_state() && migration.record.passes < PASS_RUNNING {
         return drive_first_pass(ctx, migration, target);
     }
-    if let Some(cause) = explain_unmet(ctx, &migration.service.spec, target) {
+    let name = &migration.slot().service;
+    let unprepared = ctx.state.find_unfinished_step(name).map(|step| explain_step_wait(ctx, name, &step));
+    if let Some(cause) = explain_unmet(ctx, &migration.service.spec, target).or(unprepared) {
         return migration.fail(ctx, format!("{} could not start again: {cause}", migration.slot()));
     }
     if ctx.check_may_interrupt(migration.slot()).is_ok()
@@ -584,7 +587,7 @@ pub(super) fn explain_failed_start(instance: &InstanceReport, spec: &ServiceSpec
         InstancePhase::Running if instance.health == Health::Unhealthy => {
             Some(format!("is unhealthy: {}", instance.last_probe()))
         }
-        InstancePhase::Running if instance.health.is_good() => None,
+        InstancePhase::Running if instance.health.is_good() || awaits_image_check(instance, spec) => None,
         InstancePhase::Running | InstancePhase::Starting => {
             let limit = spec.max_start_time().0.saturating_add(START_MARGIN_MS);
             (instance.phase_age.0 > limit).then(|| format!("did not become healthy in {} s", limit / 1_000))

@@ -10,6 +10,7 @@ use quorate_state::{Claim, OperationKind, RolloutRecord, RolloutStage, ServiceRe
 
 use super::ended_runs::ReportedEnd;
 use crate::context::PlanContext;
+use crate::image_traits::awaits_image_check;
 use crate::move_obstacles::{PlacedInstance, can_go_elsewhere};
 use crate::placement::{PlacementRequest, choose_node};
 
@@ -180,7 +181,10 @@ fn explain_dead_instance(
     if let Some(policy) = strict_policy(ctx, service) {
         let is_starting = instance.phase == InstancePhase::Starting
             || (instance.phase == InstancePhase::Running && instance.health == Health::Starting);
-        if is_starting && instance.phase_age > policy.deadline {
+        // A deadline that the file sets is meant. The default must not cut the start period of an image short.
+        let is_excused =
+            policy.deadline == UpdatePolicy::default().deadline && awaits_image_check(instance, spec);
+        if is_starting && instance.phase_age > policy.deadline && !is_excused {
             return Some(format!("is not healthy after {}", policy.deadline));
         }
         if let InstancePhase::StartFailed(why) = &instance.phase

@@ -18,6 +18,8 @@ use quorate_state::{ServiceRecord, StandbyTakeover, describe_lost_writes};
 
 use crate::context::PlanContext;
 use crate::data_placement::{check_fits, wait};
+use crate::joint_standbys::{count_companion_copies, find_root, list_companion_standbys};
+use crate::relations::node_filter::list_host_nodes;
 use crate::standby_nodes::is_awaited;
 use crate::{grants, preemption};
 
@@ -72,7 +74,24 @@ fn grant_takeover(
 pub(super) fn find_expected_standby(ctx: &PlanContext<'_>, slot: &SlotId) -> Option<NodeId> {
     let service = ctx.service_record(&slot.service)?;
     let mut nodes = list_takeovers(ctx, slot).into_iter().map(|(takeover, _)| takeover.node);
-    nodes.find(|node| check_fits(ctx, slot, service, node).is_ok())
+    nodes.find(|node| check_fits(ctx, slot, service, node).is_ok() || is_root_expected_on(ctx, slot, node))
+}
+
+/// True if the slot follows a service that has yet to fail over, and will probably do so to this node.
+fn is_root_expected_on(ctx: &PlanContext<'_>, slot: &SlotId, node: &NodeId) -> bool {
+    let Some(root) = find_root(ctx.state, &slot.service).filter(|root| root.spec.name != slot.service) else {
+        return false;
+    };
+    let name = &root.spec.name;
+    let first = SlotId { service: name.clone(), ordinal: 0 };
+    if !list_host_nodes(ctx, name).is_empty() {
+        return false;
+    }
+    if root.spec.state.dir.is_some() {
+        return find_expected_standby(ctx, &first).as_ref() == Some(node);
+    }
+    let mut standbys = list_companion_standbys(ctx, name).into_iter();
+    standbys.find(|standby| check_fits(ctx, &first, root, standby).is_ok()) == Some(node)
 }
 
 /// The failovers that `state.max_loss` allows so far, the newest copy first, each with whether it can be decided now.
@@ -82,7 +101,10 @@ fn list_takeovers(ctx: &PlanContext<'_>, slot: &SlotId) -> Vec<(StandbyTakeover,
     let usable =
         state.standby_nodes(slot).iter().filter_map(|node| Some((node, check_copy(ctx, slot, node).ok()?)));
     let mut usable: Vec<_> = usable.collect();
-    usable.sort_by_key(|(_, copy)| Reverse((copy.generation, copy.taken_at)));
+    // The companions follow the slot, and would wait on a node that lacks their copies.
+    usable.sort_by_cached_key(|(node, copy)| {
+        Reverse((count_companion_copies(ctx, &slot.service, node), copy.generation, copy.taken_at))
+    });
     let reported = usable.into_iter().map(|(node, copy)| {
         let has_ended = state.has_generation_ended(slot, copy.generation);
         let is_growing = matches!(copy.lag, CopyLag::Growing(_) | CopyLag::Held(_));

@@ -11,7 +11,8 @@ use quorate_state::command::{Command, DataChange};
 use quorate_state::{DataHome, slot_range};
 
 use crate::context::PlanContext;
-use crate::data_placement::is_briefly_away;
+use crate::data_placement::{check_fits, is_briefly_away};
+use crate::joint_standbys::{find_chooser, find_root};
 use crate::placement::{NodeRater, PlacementChoice, PlacementRequest, choose_node, sum_affinity};
 use crate::relations::node_filter::NodeFilter;
 use crate::siblings::{SiblingInstances, zone_of};
@@ -134,6 +135,8 @@ fn rate_nodes<'a>(
     let siblings = SiblingInstances::new(ctx, &slot.service);
     let rater = NodeRater::new(ctx, &request, &siblings);
     let filter = NodeFilter::new(ctx, &request);
+    let root = find_root(ctx.state, &slot.service).filter(|root| root.spec.name != slot.service);
+    let chooser = root.and_then(|root| find_chooser(ctx.state, root)).filter(|name| **name != slot.service);
     let home_zone = ctx.node_record(&home.node).and_then(zone_of);
     let limit = spec.state.standby.as_ref().map(|policy| policy.overdue_after()).unwrap_or_default();
     let is_recent = |copy: &StandbyCopy| {
@@ -142,10 +145,15 @@ fn rate_nodes<'a>(
     let rate = |node: &'a NodeId| {
         let record = ctx.node_record(node).filter(|record| !record.facts.is_cell())?;
         rater.check_eligible(node, record).ok()?;
-        let fits = match &spec.relations().with {
-            // A companion can only fail over to where its service does.
-            Some(host) => ctx.state.standbys.range(slot_range(host)).any(|(_, its)| its.nodes.contains(node)),
-            None => rater.judge_node(node, record, &filter).is_ok(),
+        // A companion can only fail over to where its root does.
+        let fits = match (chooser, root) {
+            (Some(chooser), _) => {
+                ctx.state.standbys.range(slot_range(chooser)).any(|(_, its)| its.nodes.contains(node))
+            }
+            (None, Some(root)) => {
+                check_fits(ctx, &SlotId { service: root.spec.name.clone(), ordinal: 0 }, root, node).is_ok()
+            }
+            (None, None) => rater.judge_node(node, record, &filter).is_ok(),
         };
         let is_assigned = ctx.state.standby_nodes(slot).contains(node);
         // The copy of an assigned node is part of its used space. That node reports a failure if the rest does not fit.

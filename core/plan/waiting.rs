@@ -13,6 +13,7 @@ use super::placement::{PlacementRequest, choose_node};
 use super::{data_placement, evidence};
 use crate::context::PlanContext;
 use crate::holds::explain_hold;
+use crate::relations::start_order::explain_step_wait;
 use crate::standby_failover::find_expected_standby;
 
 /// Explains every slot that is not as it should be.
@@ -119,6 +120,13 @@ fn explain_stuck_on_disk(
 
 /// Why the instance of a claim on a healthy node is not healthy, if it is not stopping.
 fn explain_instance(ctx: &mut PlanContext<'_>, slot: &SlotId, service: &ServiceRecord, claim: &Claim) {
+    if ctx.reported_instance(slot, claim).is_none()
+        && ctx.pending_data(slot).is_none()
+        && let Some(step) = ctx.state.find_awaited_step(slot, claim)
+    {
+        let cause = explain_step_wait(ctx, &slot.service, &step);
+        return report_slot_waiting(ctx, slot, cause, None);
+    }
     let node = claim.node.clone();
     let other = |reason| (WaitCause::Other(reason), None);
     let (cause, left) = match (ctx.last_contact(&node), ctx.reported_instance(slot, claim)) {

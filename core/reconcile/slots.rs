@@ -258,6 +258,7 @@ impl LocalSlot<'_> {
             }
             Some(instance) if instance.phase.may_run() => return None,
             Some(_) | None if !self.may_start_claim(claim) => return None,
+            Some(_) | None if self.state.find_awaited_step(self.slot, claim).is_some() => return None,
             Some(_) | None => 0,
         };
         let mut spec_to_run = attempt_spec.map_or_else(|| spec.clone(), Arc::new);
@@ -270,6 +271,11 @@ impl LocalSlot<'_> {
         // Only a service that may lose no data is tied to its generation; any other may lose its folder while it runs.
         if data_generation.is_some() && self.state.max_loss_of(&self.slot.service) == MaxLoss::Nothing {
             Arc::make_mut(&mut spec_to_run).run.data_generation = data_generation;
+        }
+        // No running container of the keeper vouches for the volumes of such a step, so State has to.
+        if let Some(keeper) = service.spec.find_unawaited_keeper() {
+            let data = self.state.find_keeper_data(keeper, &self.own.node)?;
+            Arc::make_mut(&mut spec_to_run).run.keeper_data = Some(data);
         }
         // If the folder is confirmed, the copy has already been moved into it.
         let takes_copy = data_generation.is_none() && (restart == 0 || self.all_starts_failed());

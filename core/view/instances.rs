@@ -273,7 +273,11 @@ fn explain_instance(
     let checked = checked.filter(|report| !report.last_probe().is_empty());
     because.extend(checked.map(|report| format!("its health check: {}", report.last_probe())));
     because.push(format!("it was placed on {node} with token {}{operation}{placed}", claim.token));
-    because.extend(report.into_iter().flat_map(|report| &report.notes).map(|note| match note {
+    // A container keeps the note that it was created with, also after its volumes have become its state folder.
+    let has_data = ctx.state.data_home(slot).is_some();
+    let notes = report.into_iter().flat_map(|report| &report.notes);
+    let notes = notes.filter(|note| !(has_data && matches!(note, InstanceNote::ImageVolume(_))));
+    because.extend(notes.map(|note| match note {
         InstanceNote::Unenforced(what) => format!("not enforced on {node}: {what}"),
         InstanceNote::StateFolder(trouble) => format!("ITS STATE FOLDER ON {node} {trouble}"),
         InstanceNote::OldConfig(_) => format!("{slot} {}", write_note(note)),

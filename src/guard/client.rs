@@ -1,7 +1,7 @@
 //! The node's client for the guard: finds or starts the guard, keeps one session, sends requests, and restarts the
 //! guard when it dies. An unanswered request returns an error with a remedy and is never retried automatically.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::os::fd::OwnedFd;
 use std::path::PathBuf;
 use std::process::Stdio;
@@ -91,6 +91,8 @@ pub struct GuardClient {
     last_renewal: AtomicU64,
     guard_renewal: watch::Receiver<u64>,
     layout: DataLayout,
+    /// The slots that belong to a joint freeze now.
+    pub(super) frozen_slots: watch::Sender<BTreeSet<SlotId>>,
 }
 
 impl GuardClient {
@@ -115,6 +117,7 @@ impl GuardClient {
             changes,
             last_renewal: AtomicU64::new(0),
             guard_renewal: renewed,
+            frozen_slots: watch::Sender::new(BTreeSet::new()),
             layout,
         }
     }

@@ -46,6 +46,7 @@ mod guard_log;
 mod handshake;
 mod hooks;
 mod instance_cgroup;
+mod joint_freeze;
 mod launch;
 mod launch_errors;
 mod left_data;
@@ -82,6 +83,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 pub use client::{GuardClient, GuardOptions, GuardStatus};
+pub use joint_freeze::JointFreeze;
 pub use left_data::take_up;
 use quorate_host::file_modes::{PASS_THROUGH, make_folder};
 

@@ -268,7 +268,7 @@ pub fn instance_variables(
     let defaults = [("HOST", Some(host.to_owned())), ("PORT", port.clone())];
     // A container that is found by name listens where its image says, and does not have the host's address.
     let options = start.spec.container_options();
-    let has_defaults = !options.joins_group && options.aliases.is_empty();
+    let has_defaults = !options.joins_group && options.aliases.is_empty() && !options.no_host_variables;
     for (name, value) in
         defaults.into_iter().filter_map(|(name, value)| Some((name, value.filter(|_| has_defaults)?)))
     {

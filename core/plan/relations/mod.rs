@@ -2,8 +2,8 @@
 //!
 //! None of these rules has a memory. A planned stop that waits for its dependants is decided again in every pass, and
 //! `PlanContext::leaving` keeps the dependants from being started again in the same pass. So a new leader has nothing
-//! to take over. Every planned stop first calls `stop_dependants`. Only the planner orders starts and stops, so nodes
-//! and agents need no rows of other services.
+//! to take over. Every planned stop first calls `stop_dependants`. Only the planner orders starts and stops, with one
+//! exception: a keeper is granted before the steps that prepare its volumes, and its node holds the start back.
 //!
 //! A companion has no migration of its own. It is stopped once its service is elsewhere, and is then placed like any
 //! free slot.

@@ -9,6 +9,7 @@ use quorate_state::plan_report::{Refusal, RelationConflict};
 use quorate_state::{NodeRecord, ServiceRecord, State, slot_range};
 
 use crate::context::PlanContext;
+use crate::joint_standbys::list_companion_standbys;
 use crate::placement::{NodeRater, PlacementChoice, PlacementRequest, check_capacity, choose_node};
 
 /// What relations demand of the node of one slot.
@@ -174,6 +175,13 @@ pub(crate) fn rejoin_companions(
         return None;
     }
     let mut tried = list_host_nodes(ctx, name);
+    let fits =
+        |node: &NodeId| choose_node(ctx, &PlacementRequest { required_node: Some(node), ..*request }).is_ok();
+    let mut standbys = list_companion_standbys(ctx, name).into_iter();
+    if let Some(node) = standbys.find(|node| !tried.contains(*node) && fits(node)) {
+        let because = format!("{node} has standby copies of the services that run with it");
+        return Some(PlacementChoice { node: node.clone(), because });
+    }
     companions.iter().flat_map(|other| ctx.slots_of(&other.spec.name)).find_map(|(other, record)| {
         let node = ctx.state.find_data_node(other).or_else(|| Some(&record.claims.last()?.node))?;
         if !tried.insert(node.clone())

@@ -36,6 +36,17 @@ pub(crate) fn explain_unmet(ctx: &PlanContext<'_>, spec: &ServiceSpec, node: &No
         .find_map(|other| explain_unready(ctx, spec, other, relations.is_with(other).then_some(node)))
 }
 
+/// Why a keeper waits for a step that has to finish first.
+pub(crate) fn explain_step_wait(ctx: &PlanContext<'_>, keeper: &ServiceName, step: &SlotId) -> WaitCause {
+    let other = step.service.clone();
+    let has_failed = ctx.state.finished_run(step).is_some();
+    let status = if has_failed { Unreadiness::Failed(other.clone()) } else { Unreadiness::Unfinished };
+    wait_for(
+        &step.service,
+        RelationWait::Unready { service: keeper.clone(), other, is_needed: false, status },
+    )
+}
+
 fn explain_unready(
     ctx: &PlanContext<'_>,
     spec: &ServiceSpec,
@@ -51,12 +62,17 @@ fn explain_unready(
     };
     let is_needed = spec.relations().needs.contains(name);
     let awaits_end = other.spec.is_step() && !is_needed;
+    let is_unawaited = spec.find_unawaited_keeper() == Some(name);
     // An instance that is being verified after a move may still be rolled back.
     let serves = |(slot, claim): (&SlotId, &Claim)| {
+        let is_ready = if is_unawaited {
+            ctx.is_alive(&claim.node) && ctx.state.find_keeper_data(name, &claim.node).is_some()
+        } else {
+            ctx.is_healthy(slot, claim) && ctx.is_available(slot)
+        };
         node.is_none_or(|node| claim.node == *node)
             && ctx.is_staying(slot, claim)
-            && ctx.is_healthy(slot, claim)
-            && ctx.is_available(slot)
+            && is_ready
             && (!other.spec.has_primary() || node.is_some() || ctx.state.is_primary(slot, claim))
             && !(is_needed && ctx.migration_since_switchover(slot).is_some())
     };

@@ -18,6 +18,7 @@ use crate::container::image_volumes::describe_local_volume;
 use crate::container::labels::{MEMORY_KILLS_LABEL, UNENFORCED_LABEL, run_labels};
 use crate::container::networks::{build_aliases, name_group_network};
 use crate::container::options::{set_propagation, translate_options};
+use crate::container::selinux::label_mounts;
 use crate::container::volumes::VolumeFolder;
 
 /// The instance folder's path inside the container.
@@ -57,6 +58,7 @@ pub(super) fn build_create_body(
     let network = name_group_network(&environment.owner, &start.spec).or_else(|| spec.network.clone());
     // See `volumes.rs` for why a container with volumes must not reach the folder above them.
     let state = environment.state_folder.as_deref().filter(|_| start.spec.mounts_whole_state());
+    let mounts = set_propagation(build_mounts(spec, state, volumes), &start.spec);
     ContainerCreateBody {
         hostname: start.spec.container_options().hostname.clone(),
         networking_config: network.as_ref().and_then(|network| build_aliases(network, &start.spec)),
@@ -88,10 +90,9 @@ pub(super) fn build_create_body(
                 maximum_retry_count: None,
             }),
             port_bindings: port_bindings(spec),
-            mounts: non_empty_list(&set_propagation(build_mounts(spec, state, volumes), &start.spec)),
             network_mode: network,
             log_config: Some(log_config(engine.engine)),
-            ..translate_options(&start.spec)
+            ..label_mounts(mounts, &start.spec, engine.has_selinux, translate_options(&start.spec))
         }),
         ..ContainerCreateBody::default()
     }

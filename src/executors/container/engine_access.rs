@@ -129,6 +129,8 @@ pub(super) struct ReachableEngine {
     /// For a rootless Podman on cgroup v2: the control groups that it creates, which this node reads.
     pub(super) podman_cgroups: Option<PodmanCgroups>,
     pub(super) enforced_limits: EnforcedLimits,
+    /// True if the engine confines containers with SELinux.
+    pub(super) has_selinux: bool,
     /// The directory where the engine stores the data that containers write.
     pub(super) data_root: PathBuf,
 }
@@ -296,6 +298,7 @@ async fn connect_engine(engine: ContainerEngine, socket: &Path) -> Result<Reacha
         rootless,
         podman_cgroups: cgroups.filter(|_| rootless.is_some()),
         enforced_limits,
+        has_selinux: info.security_options.iter().flatten().any(|one| one.contains("selinux")),
         data_root: PathBuf::from(info.docker_root_dir),
     })
 }

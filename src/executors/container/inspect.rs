@@ -9,10 +9,12 @@ use quorate_host::system::{ProcessStat, is_process_alive};
 use quorate_model::observation::Health;
 use quorate_model::spec::parse_signal;
 use serde::Deserialize;
+use tokio::sync::watch;
 
 use crate::container::engine_access::ReachableEngine;
+use crate::container::image_check::{EarlyProbes, ImageCheck};
 use crate::container::labels::{
-    FILLER_LABEL, MEMORY_KILLS_LABEL, UNENFORCED_LABEL, filter_by_owner, parse_run_labels,
+    FILLER_LABEL, MEMORY_KILLS_LABEL, OWN_CHECK_LABEL, UNENFORCED_LABEL, filter_by_owner, parse_run_labels,
 };
 use crate::container::raw_api::{RawApiError, escape_query};
 use crate::container::usage::{CpuReading, fill_usage};
@@ -52,6 +54,7 @@ pub(super) struct InspectedContainer {
 struct ContainerConfig {
     /// A signal name or number as a string. Some Podman releases send a JSON number instead.
     stop_signal: serde_json::Value,
+    healthcheck: Option<ImageCheck>,
 }
 
 impl InspectedContainer {
@@ -175,6 +178,8 @@ struct CachedContainer {
 pub(super) struct ContainerCache {
     containers: HashMap<String, CachedContainer>,
     cpu_readings: BTreeMap<RunId, CpuReading>,
+    /// For the runs whose engine has not decided on their health yet.
+    early_probes: BTreeMap<RunId, EarlyProbes>,
     /// The warnings that the engine returned when it created each run.
     pub(super) warnings: BTreeMap<RunId, Vec<String>>,
 }
@@ -195,10 +200,15 @@ pub(super) async fn list_containers(
     listed.map_err(RawApiError::into_message)
 }
 
+fn is_undecided(run: &EngineRun) -> bool {
+    matches!(run.stage, EngineRunStage::Running(_)) && matches!(run.health, Some((Health::Starting, _)))
+}
+
 pub(super) async fn list_runs(
     engine: &ReachableEngine,
     owner: &str,
     cache: &mut ContainerCache,
+    changes: &watch::Sender<u64>,
 ) -> Result<Vec<EngineRun>, String> {
     let listed = list_containers(engine, owner).await?;
     let mut runs = Vec::new();
@@ -232,6 +242,13 @@ pub(super) async fn list_runs(
         unenforced.extend(cache.warnings.get(&run).into_iter().flatten().cloned());
         let found =
             EngineRun { run, stage, health: inspected.state.reported_health(), usage: None, unenforced };
+        if is_undecided(&found)
+            && labels.get(OWN_CHECK_LABEL).is_none_or(String::is_empty)
+            && let Some(check) = inspected.config.healthcheck
+        {
+            let spawn = || EarlyProbes::spawn(engine.clone(), item.id.clone(), check, changes.clone());
+            cache.early_probes.entry(found.run.clone()).or_insert_with(spawn);
+        }
         let main = match found.stage {
             EngineRunStage::Running(pid) => ProcessStat::read(pid).map(|stat| (pid, stat.start_time)),
             EngineRunStage::Created | EngineRunStage::AwaitingRelease(_) | EngineRunStage::Exited(_) => None,
@@ -252,6 +269,12 @@ pub(super) async fn list_runs(
         }
     }
     cache.containers = still_cached;
+    cache.early_probes.retain(|run, _| runs.iter().any(|item| item.run == *run && is_undecided(item)));
+    for item in &mut runs {
+        if let Some(verdict) = cache.early_probes.get(&item.run).and_then(EarlyProbes::verdict) {
+            item.health = Some(verdict);
+        }
+    }
     cache.warnings.retain(|run, _| runs.iter().any(|item| item.run == *run));
     if engine.rootless.is_some() {
         fill_usage(&mut runs, &mut cache.cpu_readings);

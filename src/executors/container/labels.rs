@@ -21,6 +21,8 @@ pub(super) const MEMORY_KILLS_LABEL: &str = "quorate.memory_kills";
 pub(super) const NETWORK_LABEL: &str = "quorate.network";
 /// The `state.dir` of a run that has volumes of its own.
 pub(super) const VOLUMES_LABEL: &str = "quorate.volumes";
+/// Marks a run whose service has a health check, which takes the place of the image's.
+pub(super) const OWN_CHECK_LABEL: &str = "quorate.own_check";
 /// Marks a container that only serves to fill a volume.
 pub(super) const FILLER_LABEL: &str = "quorate.filler";
 
@@ -44,6 +46,7 @@ pub(super) fn run_labels(owner: &str, start: &StartInstance) -> HashMap<String, 
             VOLUMES_LABEL,
             start.spec.own_volumes().next().and(start.spec.state.dir.clone()).unwrap_or_default(),
         ),
+        (OWN_CHECK_LABEL, if start.spec.health.check.is_some() { "true" } else { "" }.to_owned()),
         (FILLER_LABEL, String::new()),
     ]
     .map(|(key, value)| (key.to_owned(), value))

@@ -11,6 +11,7 @@ mod errors;
 mod events;
 mod exec;
 mod fill_archive;
+mod image_check;
 mod image_owners;
 mod image_volumes;
 mod inspect;
@@ -24,6 +25,7 @@ mod podman_cgroups;
 mod preflight;
 mod pull;
 mod raw_api;
+mod selinux;
 mod state;
 mod usage;
 mod volume_fill;
@@ -161,6 +163,7 @@ impl ContainerShared {
         let reached = self.reachable_engine().await?;
         let spec = self.container_workload(start)?;
         preflight::check_host_resources(&reached, spec).await?;
+        preflight::check_external_volumes(&reached, spec, start.spec.container_options()).await?;
         pull::ensure_image(&reached, spec, &self.access.credential_files, report_progress).await
     }
 
@@ -337,7 +340,8 @@ impl Executor for ContainerExecutor {
         async move {
             let reached = self.shared.reachable_engine().await?;
             self.shared.sweeper.spawn_if_due(reached.clone(), owner);
-            inspect::list_runs(&reached, owner, &mut *self.shared.cache.lock().await).await
+            inspect::list_runs(&reached, owner, &mut *self.shared.cache.lock().await, &self.shared.changes)
+                .await
         }
         .boxed()
     }

@@ -4,7 +4,7 @@
 use std::net::{TcpListener, UdpSocket};
 use std::path::Path;
 
-use quorate_model::spec::{ContainerWorkload, PortMapping, Transport};
+use quorate_model::spec::{ContainerOptions, ContainerWorkload, PortMapping, Transport};
 use serde::de::IgnoredAny;
 
 use crate::container::engine_access::{ReachableEngine, engine_name};
@@ -29,6 +29,31 @@ pub(super) async fn check_host_resources(
     if spec.network.as_deref() != Some("host") {
         for (at, port) in spec.ports.iter().enumerate() {
             check_port_free(port).map_err(|why| format!("spec.ports[{at}]: {why}"))?;
+        }
+    }
+    Ok(())
+}
+
+/// Refuses a start for which the engine would create an external volume, and so run the container without its data.
+pub(super) async fn check_external_volumes(
+    reached: &ReachableEngine,
+    spec: &ContainerWorkload,
+    options: &ContainerOptions,
+) -> Result<(), String> {
+    for (at, mount) in spec.mounts.iter().enumerate().filter(|(_, mount)| options.options_of(mount).external)
+    {
+        let name = &mount.source;
+        let path = format!("/volumes/{}", escape_query(name));
+        match raw_api::get_json::<IgnoredAny>(&reached.socket, &path).await {
+            Ok(_) => {}
+            Err(RawApiError::NotFound) => {
+                let engine = engine_name(reached.engine);
+                return Err(format!(
+                    "spec.mounts[{at}].source: {engine} has no volume {name} on this node, and an external volume is never \
+                     created; correct the name (see `{engine} volume ls`), or run the service on the node that has it"
+                ));
+            }
+            Err(RawApiError::Other(why)) => return Err(why),
         }
     }
     Ok(())

@@ -20,7 +20,7 @@ use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt};
 use quorate_host::beneath::{OpenFolder, file_type};
 use quorate_host::ports::RunEnvironment;
-use quorate_model::spec::{ContainerEngine, ContainerWorkload};
+use quorate_model::spec::{ContainerEngine, ContainerWorkload, Relabel};
 use rustix::fs::FileType;
 use serde_json::{Value, json};
 use tokio::task::spawn_blocking;
@@ -33,6 +33,7 @@ use crate::container::fill_archive::{FillArchive, write_empty_folder};
 use crate::container::image_owners::ImageOwners;
 use crate::container::labels::{FILLER_LABEL, OWNER_LABEL};
 use crate::container::raw_api::exchange_json;
+use crate::container::selinux::format_bind;
 use crate::container::volumes::VolumeFolder;
 
 const COPY_TIMEOUT: Duration = Duration::from_secs(3_600);
@@ -97,12 +98,18 @@ async fn create_filler(
 ) -> anyhow::Result<String> {
     let labels = json!({OWNER_LABEL: owner, FILLER_LABEL: "true"});
     let state = state.display().to_string();
+    let mount = build_mount(state.clone(), STATE_DIR, false);
+    let host = match format_bind(&mount, Relabel::Shared).filter(|_| engine.has_selinux) {
+        Some(bind) => json!({"NetworkMode": "none", "Binds": [bind]}),
+        None => json!({"NetworkMode": "none", "Mounts": [mount]}),
+    };
+    let options = Vec::from_iter(engine.has_selinux.then_some(Relabel::Shared.letter()));
     let (path, body) = match engine.engine {
         ContainerEngine::Docker => (
             "/containers/create",
             json!({
                 "Image": image, "Entrypoint": ["/never-started"], "User": "0:0", "Labels": labels,
-                "HostConfig": {"NetworkMode": "none", "Mounts": [build_mount(state, STATE_DIR, false)]},
+                "HostConfig": host,
             }),
         ),
         // Until a container starts, Podman hides each VOLUME of its image behind an empty folder. Only Podman's own API
@@ -112,7 +119,7 @@ async fn create_filler(
             json!({
                 "image": image, "entrypoint": ["/never-started"], "user": "0:0", "labels": labels,
                 "netns": {"nsmode": "none"}, "image_volume_mode": "ignore",
-                "mounts": [{"type": "bind", "source": state, "destination": STATE_DIR}],
+                "mounts": [{"type": "bind", "source": state, "destination": STATE_DIR, "options": options}],
             }),
         ),
     };

@@ -2,23 +2,26 @@
 //!
 //! An engine resolves a mount's path as root, so no container may be able to replace a volume's folder with a link. A
 //! container with volumes of its own therefore never gets the state folder itself, and a shared volume is mounted only
-//! while its keeper runs as such a container. A link that an earlier version left there is refused.
+//! while its keeper runs, or is about to run, as such a container.
+//! A link that an earlier version left there is refused.
 
 use std::io::ErrorKind;
 use std::path::{Component, Path, PathBuf};
 
 use anyhow::{Context, ensure};
 use quorate_host::beneath::{OpenFolder, file_type};
+use quorate_host::data_folder::inspect;
 use quorate_host::instance_folder::{InstanceFolder, InstanceOwner};
 use quorate_host::layout::slot_dir_name;
 use quorate_host::ports::RunEnvironment;
 use quorate_model::ids::{ServiceName, SlotId};
-use quorate_model::spec::{DEFAULT_STATE_DIR, Mount, ServiceSpec, Volume};
+use quorate_model::spec::{DEFAULT_STATE_DIR, KeeperData, Mount, ServiceSpec, Volume};
 use rustix::fs::FileType;
 
 use crate::container::engine_access::ReachableEngine;
 use crate::container::inspect::list_containers;
 use crate::container::labels::{SLOT_LABEL, VOLUMES_LABEL};
+use crate::container::state::prepare_state_folder;
 
 /// A volume whose folder exists.
 pub(super) struct VolumeFolder<'a> {
@@ -70,7 +73,10 @@ async fn open_volume<'a>(
     volume: &'a Volume,
 ) -> anyhow::Result<VolumeFolder<'a>> {
     let (holder, dir) = match &volume.from {
-        Some(keeper) => find_keeper(engine, environment, keeper).await?,
+        Some(keeper) => match &spec.run.keeper_data {
+            Some(data) => check_keeper_data(engine, environment, keeper, data)?,
+            None => find_keeper(engine, environment, keeper).await?,
+        },
         None => (environment.instance_folder.clone(), spec.volumes_dir().to_owned()),
     };
     let state_path = holder.join(&dir);
@@ -92,6 +98,27 @@ async fn open_volume<'a>(
         state.remove_all(&fill_mark)?;
     }
     Ok(VolumeFolder { volume, state, state_path, fill_mark })
+}
+
+/// Like [`find_keeper`], for a step that starts before the keeper runs. It makes the check that the guard would make for the
+/// keeper.
+fn check_keeper_data(
+    engine: &ReachableEngine,
+    environment: &RunEnvironment,
+    keeper: &ServiceName,
+    data: &KeeperData,
+) -> anyhow::Result<(PathBuf, String)> {
+    let slot = SlotId { service: keeper.clone(), ordinal: 0 };
+    let holder = environment.instance_folder.with_file_name(slot_dir_name(&slot));
+    let is_current = inspect(&holder, &slot, None, Some(&data.dir)).is_some_and(|found| {
+        found.dir == data.dir && data.generation.is_none_or(|wanted| found.report.mark.generation == wanted)
+    });
+    ensure!(
+        is_current,
+        "the data of {keeper} are not in place on this node; quorate state {slot} lists their copies"
+    );
+    prepare_state_folder(&holder, &data.dir, engine.rootless)?;
+    Ok((holder, data.dir.clone()))
 }
 
 /// Returns the keeper's instance folder and its `state.dir`. A folder alone might be an outdated copy, but a keeper that

@@ -15,7 +15,7 @@ pub(crate) struct StandbyWork(Mutex<BTreeMap<SlotId, Arc<StandbySlot>>>);
 pub(crate) struct StandbySlot {
     pub(crate) store: StandbyStore,
     pub(crate) attempts: Mutex<CopyAttempts>,
-    /// On the node with the newest data: held during a freeze or a snapshot, since several standbys may ask at once.
+    /// On the node with the newest data: held during a snapshot, since several standbys may ask at once.
     pub(crate) source_turn: Mutex<()>,
 }
 

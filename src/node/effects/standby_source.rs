@@ -1,6 +1,6 @@
 //! Serves a standby copy from the node with the newest data, by a freeze or by the service's snapshot command.
 
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, ensure};
@@ -10,6 +10,7 @@ use quorate_copies::owners::IdMeaning;
 use quorate_copies::protocol::{CopyFormat, StandbyAnswer, StandbyRequest, StatePiece};
 use quorate_copies::reader::StateReader;
 use quorate_copies::standby_sender::{Freezer, SnapshotFolder, send_frozen_folder};
+use quorate_guard::JointFreeze;
 use quorate_host::beneath::OpenFolder;
 use quorate_host::file_owners::FileOwners;
 use quorate_host::lock::lock;
@@ -26,7 +27,6 @@ use super::live_migration::local_instances;
 use super::prepare_data::open_newest_data;
 use super::state_transfer::{next_request, open_staging, send_in_time, state_account};
 use crate::context::NodeContext;
-use crate::context::local_work::LocalWork;
 use crate::peers::client::encode_packet;
 
 /// A snapshot may take long, so the standby hears this often that the source is still at work.
@@ -110,15 +110,7 @@ fn send_copy(
         ensure!(policy.snapshot.is_none() || !may_run, "the instance is starting or stopping");
         open_staging(&work.layout)?;
         rules.check_links(&open()?)?;
-        let mut freezer = GuardFreezer {
-            work,
-            slot,
-            ticket: rand::random(),
-            pause: policy.pause,
-            turn: &standby.source_turn,
-            held_turn: None,
-            processes: Vec::new(),
-        };
+        let mut freezer = GuardFreezer::new(context, slot, policy.pause);
         send_frozen_folder(&reader, open, manifest, &work.layout.staging_root(), &mut freezer, send)?;
         // A link may be made or removed during the passes, so neither check alone covers the moment of the freeze.
         rules.check_links(&open()?)?;
@@ -127,33 +119,41 @@ fn send_copy(
     context.applied_state().find_copy_source(slot, id.token).map(drop).with_context(outdated)
 }
 
-struct GuardFreezer<'a> {
-    work: &'a LocalWork,
+/// Freezes a slot together with all that may write to its volumes.
+pub(crate) struct GuardFreezer<'a> {
+    context: &'a NodeContext,
     slot: &'a SlotId,
-    ticket: u64,
     pause: Millis,
-    turn: &'a Mutex<()>,
-    held_turn: Option<MutexGuard<'a, ()>>,
-    processes: Vec<u32>,
+    held: Option<JointFreeze>,
+}
+
+impl<'a> GuardFreezer<'a> {
+    pub(crate) fn new(context: &'a NodeContext, slot: &'a SlotId, pause: Millis) -> Self {
+        Self { context, slot, pause, held: None }
+    }
 }
 
 impl Freezer for GuardFreezer<'_> {
     fn freeze(&mut self) -> anyhow::Result<Option<BootMs>> {
-        self.held_turn = Some(lock(self.turn));
-        let frozen = self.work.guard.freeze_slot(self.slot.clone(), self.ticket, self.pause);
-        let (thaw_at, processes) =
-            self.work.runtime.block_on(frozen).context("cannot freeze the instance")?;
-        self.processes = processes;
-        Ok(thaw_at)
+        let work = &self.context.local_work;
+        let state = self.context.applied_state();
+        let slots =
+            state.list_volume_writers(&self.slot.service).into_iter().chain([self.slot]).cloned().collect();
+        let frozen = work.runtime.block_on(work.guard.freeze_together(slots, rand::random(), self.pause))?;
+        Ok(self.held.insert(frozen).thaw_at)
     }
 
     fn frozen_processes(&self) -> &[u32] {
-        &self.processes
+        self.held.as_ref().map_or(&[], |held| held.processes.as_slice())
     }
 
     fn thaw(&mut self) -> anyhow::Result<()> {
-        let thawed = self.work.runtime.block_on(self.work.guard.thaw_slot(self.slot.clone(), self.ticket));
-        self.held_turn = None;
-        thawed.context("the instance did not stay frozen")
+        let work = &self.context.local_work;
+        let held = self.held.take().context("the instance was not frozen")?;
+        // This node starts only what its State has, so a writer that was deployed during the freeze is listed by now.
+        let state = self.context.applied_state();
+        let added = state.list_volume_writers(&self.slot.service).into_iter().find(|slot| !held.covers(slot));
+        work.runtime.block_on(work.guard.thaw_together(held))?;
+        added.map_or(Ok(()), |slot| Err(anyhow!("{slot} may have started during the copy")))
     }
 }

@@ -1,0 +1,53 @@
+//! Keeps the standby copies of services that run together on the same nodes, and leads their failover to such a node.
+//!
+//! The services follow the *root* of their `placement.with` relations, which may have no data itself. The first of them
+//! that has copies chooses the standbys, and the others take the same.
+
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+
+use quorate_model::ids::{NodeId, ServiceName, SlotId};
+use quorate_state::{ServiceRecord, State, slot_range};
+
+use crate::context::PlanContext;
+use crate::relations::node_filter::list_companions;
+
+/// The service that this one follows, directly or through others; or else the service itself.
+pub(crate) fn find_root<'a>(state: &'a State, name: &ServiceName) -> Option<&'a ServiceRecord> {
+    let own = state.services.get(name);
+    std::iter::successors(own, |service| state.services.get(state.find_carrier(&service.spec.name)?)).last()
+}
+
+/// The service that chooses the standbys for the root and all its companions.
+pub(crate) fn find_chooser<'a>(state: &'a State, root: &'a ServiceRecord) -> Option<&'a ServiceName> {
+    let has_copies = |service: &&ServiceRecord| {
+        let mut data = state.data.range(slot_range(&service.spec.name));
+        service.spec.state.standby.is_some() && data.any(|(_, data)| data.home.is_some())
+    };
+    let mut members = std::iter::once(root).chain(list_companions(state, &root.spec.name));
+    members.find(has_copies).map(|service| &service.spec.name)
+}
+
+/// The slots of the service's companions that have standbys, and whose newest data are on a lost node.
+fn list_stranded_companions<'a>(state: &'a State, name: &ServiceName) -> Vec<&'a SlotId> {
+    let companions = list_companions(state, name).into_iter();
+    let slots = companions.flat_map(|other| state.standbys.range(slot_range(&other.spec.name)));
+    slots.map(|(slot, _)| slot).filter(|slot| state.is_data_home_lost(slot)).collect()
+}
+
+/// How many companions of the service have to fail over, and have a copy on this node.
+pub(crate) fn count_companion_copies(ctx: &PlanContext<'_>, name: &ServiceName, node: &NodeId) -> usize {
+    let stranded = list_stranded_companions(ctx.state, name).into_iter();
+    stranded.filter(|slot| ctx.standby_copy(node, slot).is_some()).count()
+}
+
+/// The standbys of the companions that have to fail over, the one with the most copies first. A new leader may not know
+/// of any copy yet, so a standby without one is listed too.
+pub(crate) fn list_companion_standbys<'a>(ctx: &PlanContext<'a>, name: &ServiceName) -> Vec<&'a NodeId> {
+    let state = ctx.state;
+    let stranded = list_stranded_companions(state, name).into_iter();
+    let nodes: BTreeSet<&NodeId> = stranded.flat_map(|slot| state.standby_nodes(slot)).collect();
+    let mut nodes: Vec<&NodeId> = nodes.into_iter().filter(|node| !ctx.is_lost(node)).collect();
+    nodes.sort_by_cached_key(|node| Reverse(count_companion_copies(ctx, name, node)));
+    nodes
+}
