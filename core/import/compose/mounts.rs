@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 use std::iter::successors;
 
 use quorate_model::asset::MAX_CONFIG_BYTES;
-use quorate_model::document::{Field, yaml_text};
+use quorate_model::document::{Field, YamlValue, yaml_text};
+use quorate_model::spec::{MountOptions, Relabel};
 
 use super::ComposeProject;
 use super::keys::{ComposeKeys, read_items, read_text};
@@ -41,6 +42,7 @@ struct ComposeMount<'a> {
     target: String,
     read_only: bool,
     no_copy: bool,
+    selinux: Option<Relabel>,
 }
 
 pub(super) struct HostMount {
@@ -50,6 +52,7 @@ pub(super) struct HostMount {
     read_only: bool,
     /// True if the path was written relative to the project.
     is_relative: bool,
+    options: MountOptions,
     origin: SourceKey,
 }
 
@@ -61,6 +64,8 @@ impl ComposeMount<'_> {
             target: self.target.clone(),
             read_only: self.read_only,
             is_relative,
+            // The only volumes that stay with the engine are the external ones.
+            options: MountOptions { external: self.kind == MountKind::Volume, selinux: self.selinux },
             origin: (&self.item).into(),
         }
     }
@@ -109,10 +114,7 @@ fn read_short_form<'a>(context: &ImportContext<'_>, item: Field<'a>) -> Option<C
     let options = Vec::from_iter(options.split(','));
     for option in &options {
         match *option {
-            "ro" | "rw" | "nocopy" | "rprivate" => {}
-            "z" | "Z" => {
-                context.note(&item, "the option z is dropped: with SELinux, label the files yourself");
-            }
+            "ro" | "rw" | "nocopy" | "rprivate" | "z" | "Z" => {}
             "cached" | "delegated" | "consistent" => {
                 context.note(&item, format!("{option} is dropped: it applies only to macOS"));
             }
@@ -126,6 +128,7 @@ fn read_short_form<'a>(context: &ImportContext<'_>, item: Field<'a>) -> Option<C
         target: target.to_owned(),
         read_only: options.contains(&"ro"),
         no_copy: options.contains(&"nocopy"),
+        selinux: options.iter().copied().find_map(Relabel::from_letter),
     })
 }
 
@@ -136,7 +139,13 @@ fn read_long_form<'a>(context: &'a ImportContext<'a>, item: Field<'a>) -> Option
     let target = keys.take_text("target").unwrap_or_default();
     let read_only = keys.take_bool("read_only") == Some(true);
     let no_copy = keys.take_section("volume").take_bool("nocopy") == Some(true);
-    keys.take_section("bind").take_default("propagation", "rprivate");
+    let mut bind = keys.take_section("bind");
+    bind.take_default("propagation", "rprivate");
+    let selinux = bind.take("selinux").and_then(|field| {
+        field.parse_with(32, "write z or Z", |text| {
+            Relabel::from_letter(text).ok_or("this is neither z nor Z")
+        })
+    });
     let kind = keys
         .take("type")
         .or_else(|| item.report_error("the mount has no type", "add type: bind or volume"))?;
@@ -148,7 +157,7 @@ fn read_long_form<'a>(context: &'a ImportContext<'a>, item: Field<'a>) -> Option
     if kind == MountKind::Bind && source.is_empty() {
         return item.report_error("the mount has no source", "add the path of the host");
     }
-    Some(ComposeMount { item, kind, source, target, read_only, no_copy })
+    Some(ComposeMount { item, kind, source, target, read_only, no_copy, selinux })
 }
 
 fn translate_bind(project: &ComposeProject<'_>, mount: &ComposeMount<'_>, service: &mut ComposeService) {
@@ -170,7 +179,7 @@ pub(super) fn write_host_mounts(project: &ComposeProject<'_>, services: &mut [Co
     for service in services {
         service.draft.set("spec.keep_image_volumes", yaml_plain(true), service.draft.origin());
         if service.volumes.is_empty() && service.host_mounts.iter().all(|mount| mount.read_only) {
-            let effect = "so only a VOLUME of its image survives a restart, and nothing moves with it to another node; list folders with data under volumes, by the name that `quorate why` gives if the container already has data";
+            let effect = "so only the data in a VOLUME of its image survive a restart or a move; list any other folder with data under volumes";
             project.context.note(service.draft.origin(), format!("the container has no volume, {effect}"));
         }
         if has_data {
@@ -215,14 +224,18 @@ fn store_file(
 }
 
 fn mount_from_host(mount: HostMount, service: &mut ComposeService) {
-    let HostMount { source, target, read_only, origin, .. } = mount;
-    let value = match source.contains(':') || target.contains(':') {
-        true => yaml_map([
+    let HostMount { source, target, read_only, options, origin, .. } = mount;
+    let value = if source.contains(':') || target.contains(':') || options != MountOptions::default() {
+        let mut pairs = vec![
             ("source", yaml_text(&source)),
             ("target", yaml_text(target)),
             ("read_only", yaml_plain(read_only)),
-        ]),
-        false => yaml_text(format!("{source}:{target}{}", if read_only { ":ro" } else { "" })),
+        ];
+        pairs.extend(options.external.then(|| ("external", yaml_plain(true))));
+        pairs.extend(options.selinux.map(|label| ("selinux", yaml_text(label.letter()))));
+        YamlValue::Map(pairs.into_iter().map(|(key, value)| (key.to_owned(), value)).collect())
+    } else {
+        yaml_text(format!("{source}:{target}{}", if read_only { ":ro" } else { "" }))
     };
     service.draft.push("spec.mounts", value, &origin);
     if !SYSTEM_PATHS.contains(&source.as_str()) {
@@ -240,10 +253,13 @@ fn translate_volume(project: &ComposeProject<'_>, mount: ComposeMount<'_>, servi
             return service.host_mounts.push(mount.to_host_mount(name));
         }
         keeper = keys.take_text("x-keeper");
+        let existing = keys.take_text("name").unwrap_or_else(|| format!("{}_{}", project.name, mount.source));
         project.context.note(
             &mount.item,
-            "the cluster keeps its own volume, which moves with the service; data in an existing Docker volume are \
-             not copied, and external: true would use that volume instead",
+            format!(
+                "the cluster keeps its own volume, which moves with the service; to use an existing Docker volume on one \
+                 host instead, declare it as {{external: true, name: {existing}}}"
+            ),
         );
     }
     let ComposeMount { item, source, target, read_only, no_copy, .. } = mount;

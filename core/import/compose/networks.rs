@@ -8,6 +8,7 @@ use super::ComposeProject;
 use super::keys::{ComposeKeys, read_items, read_pairs, read_text};
 use super::service::ComposeService;
 use crate::context::SourceKey;
+use crate::draft::yaml_plain;
 
 const MAX_NETWORKS: usize = 64;
 
@@ -78,6 +79,8 @@ pub(super) fn connect_services(project: &ComposeProject<'_>, services: &mut [Com
     for ComposeService { name, draft, networks, host_data, .. } in services {
         draft.set_text("spec.network", networks.mode.as_deref().or(external.as_deref()).unwrap_or("group"));
         if networks.mode.is_some() {
+            // A container with aliases gets neither HOST nor PORT anyway.
+            draft.set("spec.no_host_variables", yaml_plain(true), draft.origin());
             continue;
         }
         if all.len() > 1 {

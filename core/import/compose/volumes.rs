@@ -1,5 +1,5 @@
 //! Decides which service keeps each volume in its state folder. A service that uses another's volume runs beside that
-//! keeper and stops before it. So it can have only one keeper, which has to start first.
+//! keeper and stops before it. So it can have only one keeper. Only a step can start without waiting for that keeper.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -58,10 +58,13 @@ pub(super) fn assign_volumes(project: &ComposeProject<'_>, services: &mut [Compo
             keepers.insert(volume.name, keeper.clone());
         }
         for user in shared.users.into_iter().filter(|user| *user != at) {
+            order_step(project, services, user, at);
             let draft = &mut services[user].draft;
             draft.set("needs", yaml_text_list(&[project.qualify(&keeper)]), draft.origin());
             draft.set_text("placement.with", &project.qualify(&keeper));
             add_earlier(services, user, at);
+            // A keeper that waits for a step does not thereby wait for itself.
+            services[at].earlier.remove(&keeper);
         }
     }
     for service in services {
@@ -77,6 +80,21 @@ pub(super) fn assign_volumes(project: &ComposeProject<'_>, services: &mut [Compo
             let value = volume.to_yaml_value(from.map(|keeper| project.qualify(keeper)));
             service.draft.push("spec.volumes", value, &volume.origin);
         }
+    }
+}
+
+/// A step that does not depend on the keeper must not wait for it: the keeper may be unable to run until the step has
+/// prepared the volume.
+fn order_step(project: &ComposeProject<'_>, services: &mut [ComposeService], user: usize, keeper: usize) {
+    let name = services[user].name.clone();
+    if services[keeper].earlier.contains(&name) {
+        // Together with the step's `needs`, this would be a cycle.
+        services[keeper].draft.remove_item("after", &yaml_text(project.qualify(&name)));
+        services[user].draft.set_text("starts", "before_keeper");
+    } else if services[user].is_step()
+        && services[user].dependencies.iter().all(|it| it.service != services[keeper].name)
+    {
+        services[user].draft.set_text("starts", "with_keeper");
     }
 }
 
@@ -113,19 +131,28 @@ fn choose_keeper(
 ) -> Option<usize> {
     let can_keep = |at: &usize| {
         let service = &services[*at];
-        service.can_have_companions()
-            && shared.users.iter().all(|user| !service.earlier.contains(&services[*user].name))
-            && shared
-                .volumes
-                .iter()
-                .filter_map(|volume| volume.keeper.as_ref())
-                .all(|name| *name == service.name)
+        let mut chosen = shared.volumes.iter().filter_map(|volume| volume.keeper.as_ref());
+        service.can_have_companions() && chosen.all(|name| *name == service.name)
     };
-    shared.users.iter().copied().chain(0..services.len()).find(can_keep).or_else(|| {
+    let waits_for_user = |service: &ComposeService| {
+        shared.users.iter().any(|user| service.earlier.contains(&services[*user].name))
+    };
+    // A keeper gets its node before the steps run, so nothing else that it waits for can come after them.
+    let waits_only_for_steps = |keeper: &ComposeService| {
+        let mut earlier =
+            services.iter().enumerate().filter(|(_, other)| keeper.earlier.contains(&other.name));
+        earlier.all(
+            |(at, other)| if shared.users.contains(&at) { other.is_step() } else { !waits_for_user(other) },
+        )
+    };
+    let candidates = || shared.users.iter().copied().chain(0..services.len()).filter(can_keep);
+    // A keeper that starts first is preferred, because the projects that are deployed already have such a keeper.
+    let first = candidates().find(|at| !waits_for_user(&services[*at]));
+    first.or_else(|| candidates().find(|at| waits_only_for_steps(&services[*at]))).or_else(|| {
         let volume = &shared.volumes[0];
         let message = format!(
             "several containers share {}, so a service with one replica and restart: always has to keep it and start \
-             before them, but {} does",
+             before all of them except steps, but {} does",
             volume.name,
             volume.keeper.as_ref().map_or("none", |_| "no service that x-keeper names")
         );

@@ -48,7 +48,7 @@ fn a_project_does_not_replace_a_service_of_another() {
     let second = import_text("name: shop-api\nservices: {db: {image: a}}");
     assert_has(&second.compare_with(first.services.iter()).unwrap_err(), &["shop-api-db already exists"]);
     assert_has(&first.services[0].to_yaml(), &["on_failure: withdraw"]);
-    assert_has(&describe(&first.notes), &["nothing moves with it"]);
+    assert_has(&describe(&first.notes), &["the container has no volume"]);
 }
 
 #[test]
