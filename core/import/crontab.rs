@@ -16,9 +16,9 @@ const MAX_JOBS: usize = 1_000;
 /// Commands that only prepare for the one after which a job is named.
 const PREPARATIONS: [&str; 10] = ["if", "[", "[[", "test", "command", "cd", ".", "source", "sleep", "export"];
 /// Words that precede the program after which a job is named.
-const WRAPPERS: [&str; 13] = [
+const WRAPPERS: [&str; 15] = [
     "then", "exec", "env", "nice", "ionice", "timeout", "sh", "bash", "php", "perl", "python", "python3",
-    "node",
+    "node", "ruby", "bundle",
 ];
 
 fn split_word(text: &str) -> (&str, &str) {
@@ -168,6 +168,10 @@ impl<'a> CronTable<'a> {
         let context = self.context;
         context.count_bytes(at, self.assigned_bytes)?;
         let (fields, rest) = split_schedule(line);
+        if fields == ["@reboot"] {
+            context.note(at, "@reboot lines are dropped, because a cluster has no boot; keep them in the host's crontab, or deploy their commands as services");
+            return None;
+        }
         let (account, command) = match split_word(rest) {
             (account, command) if self.has_accounts => (Some(account), command),
             _ => (self.owner, rest),
@@ -236,6 +240,10 @@ impl<'a> CronTable<'a> {
                 }
                 _ => script.push(c),
             }
+        }
+        if ["docker exec", "docker compose", "docker-compose"].iter().any(|words| script.contains(words)) {
+            let message = "Docker does not know the containers of a cluster by their Compose names; to reach one of those, use `quorate exec`";
+            self.context.note(at, message);
         }
         if has_background_command(&script) {
             self.context

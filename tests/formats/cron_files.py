@@ -69,9 +69,9 @@ def compare_file(path: Path) -> int:
     command = [QUORATE, "import", "--from", "cron.d", "-"]
     for number, line in enumerate(lines, 1):
         if line.startswith("@reboot"):
-            refusal = subprocess.run(command, input="\n".join(lines), capture_output=True, text=True, check=False)
-            assert refusal.returncode == 2 and f"line {number}:" in refusal.stderr, refusal
-            print(f"{path.name}: @reboot on line {number} is refused")
+            alone = subprocess.run(command, input=f"{line}\n@daily root true", capture_output=True, text=True, check=True)
+            assert "line 1: @reboot" in alone.stderr and alone.stdout.count("schedule:") == 1, alone
+            print(f"{path.name}: @reboot on line {number} is dropped with a note")
             lines[number - 1] = ""
     written = [job for line in lines if (job := JOB.match(line))]
     if not written:

@@ -48,12 +48,9 @@ fn the_place_of_a_file_tells_whether_it_names_accounts() {
 
 #[test]
 fn a_line_that_would_do_something_else_is_refused() {
-    for (line, words) in [
-        ("@reboot a", "no boot"),
-        ("@daily date +%F", r"write \%"),
-        ("61 * * * * a", "0 to 59"),
-        ("* * * * *", "no command"),
-    ] {
+    for (line, words) in
+        [("@daily date +%F", r"write \%"), ("61 * * * * a", "0 to 59"), ("* * * * *", "no command")]
+    {
         assert_has(&refuse(&format!("@daily a\n{line}")), &["line 2: ", words]);
     }
     assert_has(&refuse(&"@daily a\n".repeat(1_001)), &["line 1001: "]);
