@@ -17,6 +17,9 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_perc
 use rustix::process::{Resource, Rlimit, setrlimit};
 use serde_json::Value;
 
+const MIN_STACK_BYTES: usize = 8 << 20;
+/// The stack that each byte of a template may need while it is parsed. Only the pages that are used take memory.
+const STACK_BYTES_PER_BYTE: usize = 8 << 10;
 /// The largest file that a template may produce.
 pub const MAX_RENDERED_BYTES: usize = 8 << 20;
 const MAX_MEMORY_BYTES: u64 = 512 << 20;
@@ -32,7 +35,15 @@ const ENCODED: &AsciiSet = &NON_ALPHANUMERIC
 
 /// Checks a template's syntax. The error names the line.
 pub fn check_syntax(source: &str) -> anyhow::Result<()> {
-    build_environment()?.template_from_str(source).map(drop).map_err(describe_error)
+    // The engine recurses once for each operator of an expression, and a template may be one long expression.
+    let thread =
+        std::thread::Builder::new().stack_size(MIN_STACK_BYTES + source.len() * STACK_BYTES_PER_BYTE);
+    let check = || -> anyhow::Result<()> {
+        build_environment()?.template_from_str(source).map(drop).map_err(describe_error)
+    };
+    std::thread::scope(|scope| {
+        thread.spawn_scoped(scope, check)?.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+    })
 }
 
 /// Renders a template. An undefined name is an error.

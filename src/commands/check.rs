@@ -8,13 +8,17 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use quorate_cli::import::{GivenFiles, TranslationArgs};
 use quorate_cli::output_format::{OutputFormat, print, print_json};
+use quorate_formats::stored::Stored;
 use quorate_host::local_discovery::{NodeLockFile, default_data_dir, is_node_dir};
 use quorate_identity::data_dir::{check_node_name, read_identity};
 use quorate_model::config::Config;
 use quorate_model::document::{ErrorCollector, Field, parse_documents};
 use quorate_model::job::describe_next_times;
+use quorate_model::settings::ClusterSettings;
 use quorate_model::spec::{EXECUTORS, ServiceSpec, notes_on, notes_on_names, notes_on_networks};
 use quorate_proto::error::ApiError;
+use quorate_state::codec;
+use quorate_state::limits::SPEC_BYTES;
 use serde::Serialize;
 
 /// Top-level keys that distinguish a node's file from a service file.
@@ -103,7 +107,9 @@ fn check_file(file: &Path) -> Result<FileReport, ApiError> {
         error
     })?;
     quorate_cli::deploy::check_templates(&specs)?;
+    check_sizes(&specs)?;
     notes.extend(specs.iter().flat_map(notes_on));
+    notes.extend(note_on_long_grace(&specs));
     notes.extend(notes_on_names(&specs.iter().collect::<Vec<_>>(), std::iter::empty()));
     notes.extend(notes_on_networks(&specs.iter().collect::<Vec<_>>()));
     if executor != EXECUTORS[0] {
@@ -113,6 +119,26 @@ fn check_file(file: &Path) -> Result<FileReport, ApiError> {
     }
     let means = specs.iter().map(describe_service).collect();
     Ok(FileReport { file: file.display().to_string(), kind: "service", means, notes })
+}
+
+/// Applies the limit that a cluster has for a stored service.
+fn check_sizes(specs: &[ServiceSpec]) -> Result<(), ApiError> {
+    match specs.iter().find(|spec| codec::encode(&Stored(*spec)).len() > SPEC_BYTES) {
+        Some(spec) => Err(ApiError::usage(
+            format!("{} has more than the {SPEC_BYTES} bytes that a cluster stores for a service", spec.name),
+            "store long texts with `quorate config put NAME -f FILE`, and name them under configs",
+        )),
+        None => Ok(()),
+    }
+}
+
+fn note_on_long_grace(specs: &[ServiceSpec]) -> Option<String> {
+    let default = ClusterSettings::default().max_grace;
+    let longest = specs.iter().max_by_key(|spec| spec.stop.grace).filter(|spec| spec.stop.grace > default)?;
+    Some(format!(
+        "{}: a cluster refuses a stop.grace above {default} by default; to allow it, run `quorate settings set stop.max_grace={}`",
+        longest.name, longest.stop.grace
+    ))
 }
 
 fn describe_service(spec: &ServiceSpec) -> String {
