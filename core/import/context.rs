@@ -151,6 +151,10 @@ impl<'a> ImportContext<'a> {
         self.files.borrow().iter().rfind(|file| file.lines_before < line).cloned().unwrap_or_default()
     }
 
+    pub fn find_path(&self, at: &SourceKey) -> String {
+        self.find_file(at.place.line).path
+    }
+
     pub fn note(&self, at: impl Into<SourceKey>, message: impl Into<String>) {
         self.add_note(at.into(), message.into(), None);
     }

@@ -46,6 +46,8 @@ pub trait ImportHost {
     fn read_file(&self, path: &str, max_bytes: usize) -> Result<Option<HostFile>, String>;
     /// True if it is certain that nothing exists at the path.
     fn is_missing(&self, path: &str) -> bool;
+    /// The names in a folder, in any order; none if the folder does not exist.
+    fn list_names(&self, folder: &str) -> Result<Vec<String>, String>;
     /// Returns the home folder of an account, if both exist.
     fn find_home(&self, account: &str) -> Option<String>;
 }

@@ -26,6 +26,8 @@ use self::draft::{ServiceDraft, write_drafts};
 pub use self::format::ForeignFormat;
 pub use self::input::{HostFile, ImportHost, ImportOptions, InputFile};
 
+const JOBS_PER_CHECK: usize = 20;
+
 #[derive(Debug)]
 pub struct Imported {
     pub text: String,
@@ -66,11 +68,15 @@ pub fn import_files(
         ForeignFormat::SystemCrontab => crontab::translate_crontabs(&context, files, true),
         ForeignFormat::Unit => unit::translate_units(&context, files),
     };
-    let written = write_drafts(&drafts);
     let mut services = Vec::new();
-    if context.errors.is_empty() {
+    // The jobs of a crontab do not refer to one another. Finding that a schedule never fires takes long, so the check
+    // stops after the first lines that have an error.
+    let is_crontab = matches!(format, ForeignFormat::Crontab | ForeignFormat::SystemCrontab);
+    let batch_size = if is_crontab { JOBS_PER_CHECK } else { drafts.len().max(1) };
+    for batch in drafts.chunks(batch_size).take_while(|_| context.errors.is_empty()) {
+        let written = write_drafts(batch);
         match parse_services(&written.text, &SpecDefaults::default()) {
-            Ok(parsed) => services = parsed,
+            Ok(parsed) => services.extend(parsed),
             Err(errors) => {
                 for error in errors.0 {
                     context.refuse(written.find_origin(error.line), error.message, error.remedy);
@@ -79,7 +85,7 @@ pub fn import_files(
         }
     }
     Ok(Imported {
-        text: written.text,
+        text: write_drafts(&drafts).text,
         services,
         configs: context.configs.take(),
         missing_folders: context.missing_folders.take(),

@@ -5,6 +5,19 @@ use std::collections::BTreeSet;
 /// Leaves room for a number within the 63 bytes of a name.
 const MAX_STEM_BYTES: usize = 58;
 
+const MAX_NAME_BYTES: usize = 63;
+
+/// Shortens a name that is too long. A hash of the whole name keeps it apart from others, whatever else is imported.
+pub(crate) fn shorten_name(name: String) -> String {
+    if name.len() <= MAX_NAME_BYTES {
+        return name;
+    }
+    // FNV-1a. Deployed services have these names, so the function must not change.
+    let hash =
+        name.bytes().fold(0x811c_9dc5_u32, |hash, byte| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193));
+    format!("{name:.54}-{hash:08x}")
+}
+
 /// Replaces whatever a name may not contain.
 pub(crate) fn make_name(text: &str) -> String {
     let words = text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_' && c != '.');

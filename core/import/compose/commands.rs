@@ -3,6 +3,7 @@
 use quorate_model::document::{Field, yaml_text_list};
 
 use super::keys::{ComposeKeys, read_items, read_text};
+use super::limits::{convert_duration, is_zero};
 use crate::context::ImportContext;
 use crate::draft::{ServiceDraft, yaml_plain};
 
@@ -108,8 +109,11 @@ pub(super) fn translate_health<'a>(
     };
     draft.set("health.exec.command", yaml_text_list(&command), &section);
     for (value, path, default) in timings {
-        match (value.filter(|(text, _)| text != "0" && text != "0s"), default) {
-            (Some((_, field)), _) => draft.set(path, field.to_yaml_value(), &field),
+        match (value.filter(|(text, _)| !is_zero(text)), default) {
+            (Some((_, field)), _) if path == "health.failures" => {
+                draft.set(path, field.to_yaml_value(), &field)
+            }
+            (Some((text, field)), _) => draft.set(path, convert_duration(&text), &field),
             (None, Some(default)) => draft.set_text(path, default),
             (None, None) => {}
         }

@@ -1,4 +1,4 @@
-//! Translates `environment`, `env_file`, `secrets` and `configs`.
+//! Translates `environment`, `env_file`, `label_file`, `secrets` and `configs`.
 
 use quorate_model::asset::MAX_CONFIG_BYTES;
 use quorate_model::document::{Field, YamlValue, yaml_text};
@@ -6,66 +6,108 @@ use quorate_model::env_file::Variables;
 
 use super::ComposeProject;
 use super::keys::{ComposeKeys, read_items, read_pairs, read_text};
-use super::merge::keep_last;
-use super::variables::parse_env_file;
+use super::merge::{keep_last, replace_in_place};
+use super::variables::{parse_env_file, parse_raw_file};
 use crate::configs::{MAX_VARIABLES, VariableFiles};
-use crate::context::SourceKey;
+use crate::context::{ImportContext, SourceKey};
 use crate::draft::{ServiceDraft, yaml_map};
-use crate::input::InputFile;
 use crate::names::{join_path, make_name};
 
 pub(super) fn translate_environment<'a>(
     project: &ComposeProject<'a>,
     keys: &mut ComposeKeys<'a>,
     draft: &mut ServiceDraft,
+    service: &str,
 ) {
     let context = project.context;
-    let written = read_pairs(keys.take("environment"), MAX_VARIABLES);
     let mut own = Variables::new();
-    for (name, field) in &written {
-        let value = if field.is_null() { project.variables.get(*name).cloned() } else { read_text(field) };
-        match value.filter(|value| context.count_bytes(&field.into(), value.len()).is_some()) {
-            Some(value) => {
-                draft.set_variable(name, &value, field);
-                own.insert((*name).to_owned(), value);
-            }
-            None => context.note(field, format!("${name} is not set, so it is not passed on")),
+    let mut secret = Variables::new();
+    let mut unset = Vec::new();
+    for (name, field) in read_pairs(keys.take("environment"), MAX_VARIABLES) {
+        let value = if field.is_null() { project.variables.get(name).cloned() } else { read_text(&field) };
+        let Some(value) = value.filter(|value| context.count_bytes(&(&field).into(), value.len()).is_some())
+        else {
+            unset.push((name, field));
+            continue;
+        };
+        if project.sources.list_secret_names(field.position()).is_empty() {
+            draft.set_variable(name, &value, &field);
+        } else {
+            secret.insert(name.to_owned(), value.clone());
         }
+        own.insert(name.to_owned(), value);
     }
-    let Some(list) = keys.take("env_file") else { return };
-    let mut files = VariableFiles::default();
-    for item in read_items(Some(list.clone())) {
-        if let Some((file, variables)) =
-            read_env_file(project, &item, &[&project.variables, &own, &files.wanted])
-        {
-            files.add_file(context, draft, &project.name, &file, variables);
-        }
+    let overridden = own.keys().filter(|name| !secret.contains_key(*name)).cloned().collect();
+    let mut files = VariableFiles::new(context, overridden);
+    let listed = read_items(keys.take("env_file")).into_iter().filter_map(|item| read_entry(project, &item));
+    // Compose compares the paths as they are written.
+    for entry in replace_in_place(listed.collect(), |entry| format!("{} {}", entry.written_path, entry.path))
+    {
+        let Some(file) = context.read_text(&entry.origin, &entry.path, entry.is_required) else {
+            context.note_about(&entry.origin, "optional files that do not exist are dropped", &entry.path);
+            continue;
+        };
+        let parse = if entry.is_raw { parse_raw_file } else { parse_env_file };
+        let Some(mut variables) = parse(context, &file, &[&project.variables, &own, &files.variables]) else {
+            continue;
+        };
+        // A name without a value under environment also removes what a file sets.
+        variables.retain(|name, _| unset.iter().all(|(other, _)| *other != name.as_str()));
+        files.add_file(draft, &project.name, &file, variables, &entry.origin);
     }
-    for (name, field) in &written {
-        files.wanted.remove(*name);
-        if !own.contains_key(*name) && files.stored.contains_key(*name) {
-            context.note(field, format!("{name} gets its value from env_file; Compose would leave it unset"));
-        }
+    for (name, field) in &unset {
+        context.note_about(field, "as in Compose, variables that are not set are not passed on", name);
     }
-    files.write_differences(context, draft, &(&list).into());
+    secret.retain(|name, value| files.variables.get(name) != Some(&*value));
+    let at = draft.origin();
+    files.add_values(
+        draft,
+        &format!("{}-environment", project.qualify(service)),
+        &context.find_path(&at),
+        secret,
+        &at,
+    );
 }
 
-fn read_env_file<'a>(
-    project: &ComposeProject<'a>,
-    item: &Field<'a>,
-    outer: &[&Variables],
-) -> Option<(InputFile, Variables)> {
-    let context = project.context;
-    let at = SourceKey::from(item);
-    let mut keys = ComposeKeys::of_item(context, item, "path");
+struct EnvFileEntry {
+    written_path: String,
+    path: String,
+    is_required: bool,
+    is_raw: bool,
+    origin: SourceKey,
+}
+
+fn read_entry<'a>(project: &ComposeProject<'a>, item: &Field<'a>) -> Option<EnvFileEntry> {
+    let origin = SourceKey::from(item);
+    let mut keys = ComposeKeys::of_item(project.context, item, "path");
     let is_required = keys.take_bool("required").unwrap_or(true);
-    let path = context.resolve_path(&at, &keys.take_text("path").unwrap_or_default())?;
-    let Some(file) = context.read_text(&at, &path, is_required) else {
-        context.note(item, format!("dropped, because {path} does not exist"));
-        return None;
-    };
-    let variables = parse_env_file(context, &file, outer)?;
-    Some((file, variables))
+    let is_raw =
+        keys.take_word("format").and_then(|(_, field)| field.parse_choice(&[("raw", true)])).is_some();
+    let written_path = keys.take_text("path").unwrap_or_default();
+    let path = project.context.resolve_path(&origin, &written_path)?;
+    Some(EnvFileEntry { written_path, path, is_required, is_raw, origin })
+}
+
+/// Has to run before `labels` are copied, because those take precedence.
+pub(super) fn translate_label_files(
+    context: &ImportContext<'_>,
+    keys: &mut ComposeKeys<'_>,
+    draft: &mut ServiceDraft,
+) {
+    let mut labels = Variables::new();
+    for item in read_items(keys.take("label_file")) {
+        let at = SourceKey::from(&item);
+        let path = read_text(&item).and_then(|path| context.resolve_path(&at, &path));
+        let file = path.and_then(|path| context.read_text(&at, &path, true));
+        let parsed = file.and_then(|file| parse_env_file(context, &file, &[&labels]));
+        for (name, value) in parsed.unwrap_or_default() {
+            if labels.len() > MAX_VARIABLES {
+                return context.refuse(at, "the files have too many labels", "remove some");
+            }
+            draft.set(&format!("spec.labels.{name}"), yaml_text(&value), &at);
+            labels.insert(name, value);
+        }
+    }
 }
 
 pub(super) fn translate_files<'a>(
@@ -101,14 +143,33 @@ fn describe_file(
     let describe = |name: &str| yaml_map([("name", yaml_text(name)), ("path", yaml_text(target))]);
     if let Some(name) = keys.take_external_name(source) {
         let flag = if is_secret { " --secret" } else { "" };
-        context.note(
-            item,
-            format!("this needs a stored configuration: quorate config put {name} -f FILE{flag}"),
-        );
+        let message =
+            format!("store each of the external {section} with `quorate config put NAME -f FILE{flag}`");
+        context.note_about(item, message, &name);
         return Some(describe(&name));
     }
-    if let Some(text) = keys.take_text("content") {
+    let store_secret = |text: &str, field: &Field<'_>| -> Option<YamlValue> {
+        if text.len() > MAX_CONFIG_BYTES {
+            return field
+                .report_error(format!("the value has more than {MAX_CONFIG_BYTES} bytes"), "shorten it");
+        }
+        let name = format!("{}-{source}", project.name);
+        Some(describe(&context.add_generated_secret(&name, &context.find_path(&field.into()), text)))
+    };
+    if let Some((variable, field)) = keys.take_word("environment") {
+        return match project.sources.declared_values.get(&field.position()) {
+            Some(value) => store_secret(value, &field),
+            None => {
+                field.report_error(format!("${variable} is not set"), "set it in .env or in the environment")
+            }
+        };
+    }
+    if let Some(field) = keys.take("content") {
+        let text = read_text(&field)?;
         context.count_bytes(&item.into(), text.len())?;
+        if !project.sources.list_secret_names(field.position()).is_empty() {
+            return store_secret(&text, &field);
+        }
         return Some(yaml_map([
             ("name", yaml_text(make_name(source))),
             ("path", yaml_text(target)),

@@ -31,22 +31,17 @@ const DROPPED: [(&str, &str); 17] = [
 ];
 
 /// Keys that a service would miss, and what to do about them.
-const REFUSED: [(&str, &str); 9] = [
-    (
-        "pid ipc uts cgroup cgroup_parent userns_mode",
-        "run the program with executor: process, or remove the key",
-    ),
+const REFUSED: [(&str, &str); 7] = [
+    ("ipc uts cgroup cgroup_parent userns_mode", "run the program with executor: process, or remove the key"),
     (
         "runtime gpus devices isolation",
         "only the engine's default runtime is used; pass hardware under the service's devices",
     ),
-    ("volumes_from", "list the volumes by their names"),
     ("ipv4_address ipv6_address link_local_ips mac_address", "remove it, and reach the service by its name"),
     ("external_links dns_search dns_opt domainname", "remove it, and use full names or extra_hosts"),
     ("post_start pre_stop", "run the command from the container's entry point"),
     ("driver driver_opts", "create it with Docker on the node, and declare it as external: true"),
     ("subpath", "use a separate volume for that folder"),
-    ("environment", "put the value into a file, and name that under file"),
 ];
 
 pub(super) fn read_text(field: &Field<'_>) -> Option<String> {

@@ -1,41 +1,72 @@
 //! Reads the files of a project into one tree: with variables replaced, and `extends` and `include` resolved.
 
-use quorate_model::document::{DocumentError, DocumentNode, DocumentValue, ErrorCollector, parse_documents};
+use quorate_model::document::{
+    DocumentError, DocumentNode, DocumentValue, ErrorCollector, TextPosition, parse_tagged_documents,
+};
 use quorate_model::env_file::Variables;
 
-use super::merge::{MergeTags, entries_mut, find_child, normalize_service, remove_child, scalar_text};
-use super::numbers::respell_variable;
-use super::variables::{Interpolation, parse_env_file};
+use super::merge::{
+    MergeTags, entries_mut, find_child, find_child_mut, list_entries, list_items, normalize_service,
+    remove_child, scalar_text, text_value,
+};
+use super::numbers::respell_service;
+use super::variable_sources::{VariableScope, VariableSources};
+use super::variables::{Interpolation, list_references, parse_env_file};
+use super::volumes_from::expand_volumes_from;
 use crate::context::{ImportContext, SourceKey};
 use crate::input::InputFile;
 use crate::names::{file_name, join_path, parent_folder};
 
 /// The longest chain of `extends` or `include`.
 const MAX_CHAIN: usize = 16;
+const RESET: &str = "!reset";
+const TAGS: &[&str] = &[RESET, "!override"];
 pub(super) const MAX_SERVICES: usize = 200;
 
 pub(super) struct LoadedProject {
     pub name: String,
     pub variables: Variables,
+    pub sources: VariableSources,
     pub root: DocumentNode,
 }
 
 struct ProjectLoader<'a> {
     context: &'a ImportContext<'a>,
     tags: MergeTags,
+    sources: VariableSources,
 }
 
 pub(super) fn load_project(context: &ImportContext<'_>, files: &[InputFile]) -> Option<LoadedProject> {
     let folder = parent_folder(&files.first()?.path);
-    let mut loader = ProjectLoader { context, tags: MergeTags::default() };
+    let mut loader =
+        ProjectLoader { context, tags: MergeTags::default(), sources: VariableSources::default() };
     let documents = Vec::from_iter(files.iter().flat_map(|file| loader.parse_file(file, folder)));
     context.errors.is_empty().then_some(())?;
-    let mut variables = loader.read_variables(folder, &context.options.env_files, &context.options.variables);
-    check_file_list(context, files, &variables);
-    let name = loader.choose_name(&documents, folder, &variables)?;
-    variables.insert("COMPOSE_PROJECT_NAME".to_owned(), name.clone());
-    let root = loader.merge_documents(documents, &variables, 0)?;
-    context.errors.is_empty().then_some(LoadedProject { name, variables, root })
+    let outer = VariableScope { values: context.options.variables.clone(), ..VariableScope::default() };
+    let mut scope = loader.read_variables(folder, list_env_files(context, folder), &outer);
+    check_file_list(context, files, &scope.values);
+    let name = loader.choose_name(&documents, folder, &scope.values)?;
+    scope.values.insert("COMPOSE_PROJECT_NAME".to_owned(), name.clone());
+    scope.files.remove("COMPOSE_PROJECT_NAME");
+    let mut root = loader.merge_documents(documents, &scope, 0)?;
+    expand_volumes_from(context, &mut root);
+    let mut sources = loader.sources;
+    sources.finish(context, &root, &scope);
+    context.errors.is_empty().then_some(LoadedProject { name, variables: scope.values, sources, root })
+}
+
+/// The files that replace `.env`, if the caller's options or environment say so.
+fn list_env_files(context: &ImportContext<'_>, folder: &str) -> Option<Vec<String>> {
+    let options = context.options;
+    let find = |name: &str| options.variables.get(name).map(String::as_str).filter(|text| !text.is_empty());
+    if !options.env_files.is_empty() {
+        return Some(options.env_files.clone());
+    }
+    if let Some(list) = find("COMPOSE_ENV_FILES") {
+        return Some(list.split(',').map(|path| join_path(find("PWD").unwrap_or(folder), path)).collect());
+    }
+    let is_disabled = find("COMPOSE_DISABLE_ENV_FILE").is_some_and(|text| text.starts_with(['1', 't', 'T']));
+    is_disabled.then(Vec::new)
 }
 
 /// Compose reads the files that `COMPOSE_FILE` lists. Without one of them, a different project would be deployed.
@@ -66,16 +97,39 @@ fn services_mut(document: &mut DocumentNode) -> Vec<&mut DocumentNode> {
     section.flat_map(|entry| entries_mut(&mut entry.node)).map(|entry| &mut entry.node).collect()
 }
 
+/// Replaces an indentation by tabs, which YAML forbids. A file that also indents by spaces keeps its tabs, because their
+/// width would be a guess.
+fn replace_tabs(text: &str) -> String {
+    let is_content = |line: &str| !matches!(line.trim_start().chars().next(), None | Some('#'));
+    if text.lines().any(|line| line.starts_with(' ') && is_content(line)) {
+        return text.to_owned();
+    }
+    let mut replaced = String::new();
+    for line in text.split_inclusive('\n') {
+        let rest = line.trim_start_matches('\t');
+        replaced.extend(["  ".repeat(line.len() - rest.len()).as_str(), rest]);
+    }
+    replaced
+}
+
+fn make_empty_document() -> DocumentNode {
+    DocumentNode { place: SourceKey::at_line(1, "").place, value: DocumentValue::Null }
+}
+
 impl ProjectLoader<'_> {
     fn parse_file(&mut self, file: &InputFile, folder: &str) -> Vec<DocumentNode> {
         let (first_line, text) = self.context.add_file(file, folder);
         let mut errors = ErrorCollector::default();
-        let mut documents = parse_documents(&text, &errors);
+        let (mut documents, mut tagged) = parse_tagged_documents(&text, TAGS, &errors);
         if !errors.is_empty() {
             errors = ErrorCollector::default();
-            documents = parse_documents(&self.remove_tags_and_tabs(&text, first_line), &errors);
+            (documents, tagged) = parse_tagged_documents(&replace_tabs(&text), TAGS, &errors);
         }
         let shift = first_line - 1;
+        for (place, tag) in tagged {
+            let places = if tag == RESET { &mut self.tags.resets } else { &mut self.tags.overrides };
+            places.insert(TextPosition { line: place.line + shift, ..place });
+        }
         for error in errors.into_sorted() {
             self.context.errors.push(DocumentError { line: error.line + shift, ..error });
         }
@@ -93,38 +147,32 @@ impl ProjectLoader<'_> {
         documents
     }
 
-    /// Removes what the YAML parser refuses: Compose's two tags, which are recorded, and indentation by tabs. A file
-    /// that also indents by spaces keeps its tabs, because their width would be a guess.
-    fn remove_tags_and_tabs(&mut self, text: &str, first_line: u32) -> String {
-        let is_content = |line: &str| !matches!(line.trim_start().chars().next(), None | Some('#'));
-        let has_spaces = text.lines().any(|line| line.starts_with(' ') && is_content(line));
-        let mut cleaned = String::new();
-        for (number, line) in (first_line..).zip(text.lines()) {
-            let rest = if has_spaces { line } else { line.trim_start_matches('\t') };
-            let tag = rest.split_once(':').and_then(|(_, value)| value.split_whitespace().next());
-            let tag = tag.filter(|tag| ["!reset", "!override"].contains(tag)).unwrap_or_default();
-            self.tags.resets.extend((tag == "!reset").then_some(number));
-            self.tags.overrides.extend((tag == "!override").then_some(number));
-            cleaned.extend([
-                "  ".repeat(line.len() - rest.len()),
-                rest.replacen(tag, "", 1),
-                "\n".to_owned(),
-            ]);
-        }
-        cleaned
-    }
-
     /// Reads the named files, or else the folder's `.env`. The variables in `outer` take precedence.
-    fn read_variables(&self, folder: &str, named: &[String], outer: &Variables) -> Variables {
+    fn read_variables(
+        &self,
+        folder: &str,
+        named: Option<Vec<String>>,
+        outer: &VariableScope,
+    ) -> VariableScope {
+        let is_required = named.is_some();
         let default = Vec::from_iter(self.context.host.map(|_| join_path(folder, ".env")));
-        let mut variables = Variables::new();
-        for path in if named.is_empty() { &default } else { named } {
-            let file = self.context.read_text(&SourceKey::at_line(1, ""), path, !named.is_empty());
-            let parsed = file.and_then(|file| parse_env_file(self.context, &file, &[outer, &variables]));
-            variables.extend(parsed.unwrap_or_default());
+        let mut scope = VariableScope::default();
+        for path in named.unwrap_or(default).into_iter().filter(|path| path != "/dev/null") {
+            let file = self.context.read_text(&SourceKey::at_line(1, ""), &path, is_required);
+            let parsed =
+                file.and_then(|file| parse_env_file(self.context, &file, &[&outer.values, &scope.values]));
+            for (name, value) in parsed.unwrap_or_default() {
+                scope.files.insert(name.clone(), path.clone());
+                scope.values.insert(name, value);
+            }
         }
-        variables.extend(outer.clone());
-        variables
+        // A shell that has read the file passes the same values.
+        scope.files.retain(|name, _| {
+            outer.values.get(name).is_none_or(|value| scope.values.get(name) == Some(value))
+        });
+        scope.files.extend(outer.files.clone());
+        scope.values.extend(outer.values.clone());
+        scope
     }
 
     fn choose_name(&self, documents: &[DocumentNode], folder: &str, variables: &Variables) -> Option<String> {
@@ -134,7 +182,9 @@ impl ProjectLoader<'_> {
         let given = context.options.name.as_ref().or(variables.get("COMPOSE_PROJECT_NAME"));
         let mut name = match (given.filter(|name| !name.is_empty()), written.and_then(scalar_text)) {
             (Some(name), _) => name.clone(),
-            (None, Some(text)) => Interpolation { context, at: &at, scopes: &[variables] }.expand(text)?,
+            (None, Some(text)) => {
+                Interpolation { context, at: &at, scopes: &[variables], is_secret: false }.expand(text)?
+            }
             (None, None) => file_name(folder).to_owned(),
         };
         name.retain(|c| c.is_ascii_alphanumeric() || c == '-' || c == '_');
@@ -145,32 +195,44 @@ impl ProjectLoader<'_> {
         }
     }
 
-    fn interpolate(&self, document: &mut DocumentNode, variables: &Variables) {
+    fn interpolate(&mut self, document: &mut DocumentNode, scope: &VariableScope) {
+        let context = self.context;
         visit_values(document, "", &mut |node, key| {
             if let Some(text) = scalar_text(node).filter(|text| text.contains('$')) {
+                self.sources.record(node.place, list_references(text), scope);
                 let at = SourceKey::at_line(node.place.line, key);
-                let text =
-                    Interpolation { context: self.context, at: &at, scopes: &[variables] }.expand(text);
-                node.value = DocumentValue::Scalar { text: text.unwrap_or_default(), plain: false };
-            } else if key == "environment" {
-                entries_mut(node).iter_mut().for_each(|variable| respell_variable(self.context, variable));
+                let text = Interpolation { context, at: &at, scopes: &[&scope.values], is_secret: false }
+                    .expand(text);
+                node.value = text_value(text.unwrap_or_default());
             }
         });
-        services_mut(document).into_iter().for_each(normalize_service);
+        self.sources.read_declarations(context, document, scope);
+        for service in services_mut(document) {
+            respell_service(context, service);
+            self.sources.pass_variables(context, service, scope);
+            normalize_service(service);
+        }
     }
 
     fn merge_documents(
         &mut self,
         documents: Vec<DocumentNode>,
-        variables: &Variables,
+        scope: &VariableScope,
         depth: usize,
     ) -> Option<DocumentNode> {
-        let mut root = DocumentNode { place: SourceKey::at_line(1, "").place, value: DocumentValue::Null };
-        for mut document in documents {
-            let at = SourceKey::at_line(document.place.line, "");
+        let mut root = make_empty_document();
+        for mut own in documents {
+            let at = SourceKey::at_line(own.place.line, "");
             // Each merge takes time in proportion to all that came before.
             self.count_copy(&at, &root)?;
-            self.interpolate(&mut document, variables);
+            self.interpolate(&mut own, scope);
+            let mut document = make_empty_document();
+            for item in list_items(remove_child(&mut own, "include").as_ref()) {
+                self.count_copy(&at, &document)?;
+                let included = self.read_include(item, scope, depth)?;
+                document = self.add_included(document, included);
+            }
+            self.tags.merge(&[], &mut document, own);
             let unextended = document.clone();
             let services = services_mut(&mut document);
             if services.len() > MAX_SERVICES {
@@ -181,66 +243,83 @@ impl ProjectLoader<'_> {
                 );
             }
             for service in services {
-                self.extend_service(service, &unextended, variables, 0)?;
+                self.extend_service(service, &unextended, scope, 0)?;
             }
-            let includes =
-                remove_child(&mut document, "include").map_or(Vec::new(), |node| match node.value {
-                    DocumentValue::List(items) => items,
-                    _ => vec![node],
-                });
-            for item in includes {
-                let included = self.read_include(&item, variables, depth)?;
-                self.tags.merge("", &mut root, included);
-            }
-            self.tags.merge("", &mut root, document);
+            self.tags.merge(&[], &mut root, document);
             self.tags.remove_resets(&mut root);
         }
         Some(root)
+    }
+
+    /// Where two included files define the same, the earlier one wins. Its services also stay first.
+    fn add_included(&self, earlier: DocumentNode, mut included: DocumentNode) -> DocumentNode {
+        let services = find_child(&earlier, "services").map(list_entries).unwrap_or_default();
+        let names = Vec::from_iter(services.iter().map(|service| service.key.clone()));
+        self.tags.merge(&[], &mut included, earlier);
+        if let Some(services) = find_child_mut(&mut included, "services") {
+            let find_rank = |key: &String| names.iter().position(|name| name == key).unwrap_or(names.len());
+            entries_mut(services).sort_by_cached_key(|service| find_rank(&service.key));
+        }
+        included
     }
 
     fn count_copy(&self, at: &SourceKey, node: &DocumentNode) -> Option<()> {
         self.context.count_bytes(at, 4 * node.to_yaml_value().to_inline_yaml().len())
     }
 
-    /// Parses a file that another one names. Also returns its folder.
-    fn parse_named_file(&mut self, at: &SourceKey, path: &str) -> Option<(Vec<DocumentNode>, String)> {
-        let file = self.context.read_text(at, &self.context.resolve_path(at, path)?, true)?;
-        let folder = parent_folder(&file.path);
-        Some((self.parse_file(&file, folder), folder.to_owned()))
+    /// Parses a file that another one names. Its paths begin in `folder`, or else in its own folder.
+    fn parse_named_file(
+        &mut self,
+        at: &SourceKey,
+        path: &str,
+        folder: Option<&str>,
+    ) -> Option<Vec<DocumentNode>> {
+        let file = self.context.read_text(at, path, true)?;
+        Some(self.parse_file(&file, folder.unwrap_or(parent_folder(path))))
     }
 
-    fn read_include(&mut self, item: &DocumentNode, outer: &Variables, depth: usize) -> Option<DocumentNode> {
+    fn read_include(
+        &mut self,
+        item: &DocumentNode,
+        outer: &VariableScope,
+        depth: usize,
+    ) -> Option<DocumentNode> {
+        let context = self.context;
         let at = SourceKey::at_line(item.place.line, "include");
-        let path = match &item.value {
-            DocumentValue::Map(entries) if entries.len() == 1 => {
-                find_child(item, "path").and_then(scalar_text)
-            }
-            _ => scalar_text(item),
+        let resolve = |node: Option<&DocumentNode>| -> Option<Vec<String>> {
+            let resolve_item = |path: &DocumentNode| match scalar_text(path) {
+                Some(text) => context.resolve_path(&at, text),
+                None => context.fail(&at, "this is not a path", "write include: [other.yaml]"),
+            };
+            list_items(node).iter().map(resolve_item).collect()
         };
-        let Some(path) = path else {
-            return self.context.fail(
-                at,
-                "only a path can be included",
-                "import the output of `docker compose config`",
-            );
-        };
-        if depth == MAX_CHAIN {
-            return self.context.fail(
-                at,
-                format!("{path} is in a cycle, or more than {MAX_CHAIN} files deep"),
-                "remove this line",
-            );
+        let is_known =
+            |key: &str| ["path", "project_directory", "env_file"].contains(&key) || key.starts_with("x-");
+        if let Some(other) = list_entries(item).iter().find(|entry| !is_known(&entry.key)) {
+            return context.fail(at, format!("{} is not a key of include", other.key), "remove it");
         }
-        let (documents, folder) = self.parse_named_file(&at, path)?;
-        let variables = self.read_variables(&folder, &[], outer);
-        self.merge_documents(documents, &variables, depth + 1)
+        let paths = resolve(find_child(item, "path").or(Some(item)))?;
+        let Some(first) = paths.first() else { return context.fail(at, "no file is named", "add a path") };
+        if depth == MAX_CHAIN {
+            let message = format!("{first} is in a cycle, or more than {MAX_CHAIN} files deep");
+            return context.fail(at, message, "remove this line");
+        }
+        let folder = resolve(find_child(item, "project_directory"))?.pop();
+        let folder = folder.as_deref().unwrap_or(parent_folder(first));
+        let env_files = Some(resolve(find_child(item, "env_file"))?).filter(|files| !files.is_empty());
+        let mut documents = Vec::new();
+        for path in &paths {
+            documents.extend(self.parse_named_file(&at, path, Some(folder))?);
+        }
+        let scope = self.read_variables(folder, env_files, outer);
+        self.merge_documents(documents, &scope, depth + 1)
     }
 
     fn extend_service(
         &mut self,
         service: &mut DocumentNode,
         document: &DocumentNode,
-        variables: &Variables,
+        scope: &VariableScope,
         depth: usize,
     ) -> Option<()> {
         let Some(extends) = remove_child(service, "extends") else { return Some(()) };
@@ -253,12 +332,17 @@ impl ProjectLoader<'_> {
                 "remove this key",
             );
         }
-        let mut others = match find_child(&extends, "file").and_then(scalar_text) {
-            Some(path) => self.parse_named_file(&at, path)?.0,
-            None => Vec::new(),
-        };
-        others.iter_mut().for_each(|other| self.interpolate(other, variables));
-        let document = others.first().unwrap_or(document);
+        let mut other = None;
+        if let Some(path) = find_child(&extends, "file").and_then(scalar_text) {
+            let path = self.context.resolve_path(&at, path)?;
+            for mut part in self.parse_named_file(&at, &path, None)? {
+                let merged = other.get_or_insert_with(make_empty_document);
+                self.count_copy(&at, merged)?;
+                self.interpolate(&mut part, scope);
+                self.tags.merge(&[], merged, part);
+            }
+        }
+        let document = other.as_ref().unwrap_or(document);
         let Some(mut base) = find_child(document, "services").and_then(|all| find_child(all, name)).cloned()
         else {
             return self.context.fail(
@@ -268,10 +352,11 @@ impl ProjectLoader<'_> {
             );
         };
         self.count_copy(&at, &base)?;
-        self.extend_service(&mut base, document, variables, depth + 1)?;
+        self.extend_service(&mut base, document, scope, depth + 1)?;
+        self.tags.remove_resets(&mut base);
         base.place = service.place;
         let own = std::mem::replace(service, base);
-        self.tags.merge("", service, own);
+        self.tags.merge(&["services", name], service, own);
         Some(())
     }
 }

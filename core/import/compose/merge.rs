@@ -1,21 +1,19 @@
-//! Compose's rules for laying one definition over another, as a later file and `extends` do.
+//! Compose's rules for laying one definition over another, as a later file, `include` and `extends` do.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_model::document::{DocumentNode, DocumentValue, MapEntry};
+use quorate_model::document::{DocumentNode, DocumentValue, MapEntry, TextPosition};
 
 /// Keys that may be a mapping or a list.
-const MAPPINGS: [&str; 5] = ["environment", "labels", "sysctls", "depends_on", "networks"];
+const MAPPINGS: [&str; 4] = ["environment", "labels", "sysctls", "networks"];
 /// Keys that may be a list or a single text.
-const LISTS: [&str; 3] = ["env_file", "dns", "tmpfs"];
-/// Lists that are replaced and not extended.
-const COMMANDS: [&str; 3] = ["command", "entrypoint", "test"];
+const LISTS: [&str; 4] = ["env_file", "label_file", "dns", "tmpfs"];
 
-/// The lines of the keys that are tagged.
+/// The positions of the keys that are tagged.
 #[derive(Default)]
 pub(super) struct MergeTags {
-    pub resets: BTreeSet<u32>,
-    pub overrides: BTreeSet<u32>,
+    pub resets: BTreeSet<TextPosition>,
+    pub overrides: BTreeSet<TextPosition>,
 }
 
 pub(super) fn entries_mut(node: &mut DocumentNode) -> &mut [MapEntry] {
@@ -25,9 +23,29 @@ pub(super) fn entries_mut(node: &mut DocumentNode) -> &mut [MapEntry] {
     }
 }
 
+pub(super) fn list_entries(node: &DocumentNode) -> &[MapEntry] {
+    match &node.value {
+        DocumentValue::Map(entries) => entries,
+        _ => &[],
+    }
+}
+
+/// The items of a list. A single value counts as a list of one.
+pub(super) fn list_items(node: Option<&DocumentNode>) -> &[DocumentNode] {
+    let Some(node) = node else { return &[] };
+    match &node.value {
+        DocumentValue::List(items) => items,
+        DocumentValue::Null => &[],
+        DocumentValue::Scalar { .. } | DocumentValue::Map(_) => std::slice::from_ref(node),
+    }
+}
+
 pub(super) fn find_child<'a>(node: &'a DocumentNode, key: &str) -> Option<&'a DocumentNode> {
-    let DocumentValue::Map(entries) = &node.value else { return None };
-    entries.iter().find(|entry| entry.key == key).map(|entry| &entry.node)
+    list_entries(node).iter().find(|entry| entry.key == key).map(|entry| &entry.node)
+}
+
+pub(super) fn find_child_mut<'a>(node: &'a mut DocumentNode, key: &str) -> Option<&'a mut DocumentNode> {
+    entries_mut(node).iter_mut().find(|entry| entry.key == key).map(|entry| &mut entry.node)
 }
 
 pub(super) fn remove_child(node: &mut DocumentNode, key: &str) -> Option<DocumentNode> {
@@ -42,6 +60,14 @@ pub(super) fn scalar_text(node: &DocumentNode) -> Option<&str> {
     }
 }
 
+pub(super) fn text_value(text: impl Into<String>) -> DocumentValue {
+    DocumentValue::Scalar { text: text.into(), plain: false }
+}
+
+pub(super) fn make_entry(key: &str, place: TextPosition, value: DocumentValue) -> MapEntry {
+    MapEntry { key: key.to_owned(), place, node: DocumentNode { place, value } }
+}
+
 /// Brings the keys of a service that have several forms into one.
 pub(super) fn normalize_service(service: &mut DocumentNode) {
     for MapEntry { key, node, .. } in entries_mut(service) {
@@ -50,12 +76,13 @@ pub(super) fn normalize_service(service: &mut DocumentNode) {
                 node.value = DocumentValue::List(vec![node.clone()]);
             }
             DocumentValue::Map(hosts) if key == "extra_hosts" => {
-                if let Some(items) = hosts.iter().map(join_entry).collect() {
-                    node.value = DocumentValue::List(items);
+                if let Some(items) = hosts.iter().map(join_host).collect::<Option<Vec<_>>>() {
+                    node.value = DocumentValue::List(items.concat());
                 }
             }
-            DocumentValue::List(items) if MAPPINGS.contains(&key.as_str()) => {
-                if let Some(entries) = items.iter().map(split_item).collect() {
+            DocumentValue::List(items) if key == "depends_on" || MAPPINGS.contains(&key.as_str()) => {
+                let convert = if key == "depends_on" { spell_out_dependency } else { split_item };
+                if let Some(entries) = items.iter().map(convert).collect() {
                     node.value = DocumentValue::Map(keep_last(entries, |entry| entry.key.clone()));
                 }
             }
@@ -64,17 +91,28 @@ pub(super) fn normalize_service(service: &mut DocumentNode) {
     }
 }
 
-fn join_entry(entry: &MapEntry) -> Option<DocumentNode> {
-    let text = format!("{}={}", entry.key, scalar_text(&entry.node)?);
-    Some(DocumentNode { place: entry.place, value: DocumentValue::Scalar { text, plain: false } })
+/// A host may have a list of addresses.
+fn join_host(host: &MapEntry) -> Option<Vec<DocumentNode>> {
+    let join = |address: &DocumentNode| {
+        let value = text_value(format!("{}={}", host.key, scalar_text(address)?));
+        Some(DocumentNode { place: host.place, value })
+    };
+    list_items(Some(&host.node)).iter().map(join).collect()
+}
+
+/// The defaults of the short form replace the condition of an earlier file.
+fn spell_out_dependency(item: &DocumentNode) -> Option<MapEntry> {
+    let defaults = [("condition", "service_started"), ("required", "true")];
+    let entries = defaults.map(|(key, text)| make_entry(key, item.place, text_value(text)));
+    Some(make_entry(scalar_text(item)?, item.place, DocumentValue::Map(entries.into())))
 }
 
 fn split_item(item: &DocumentNode) -> Option<MapEntry> {
     let text = scalar_text(item)?;
-    let (key, value) = text.split_once('=').map_or((text, DocumentValue::Null), |(key, text)| {
-        (key, DocumentValue::Scalar { text: text.to_owned(), plain: false })
-    });
-    Some(MapEntry { key: key.to_owned(), place: item.place, node: DocumentNode { place: item.place, value } })
+    Some(match text.split_once('=') {
+        Some((key, value)) => make_entry(key, item.place, text_value(value)),
+        None => make_entry(text, item.place, DocumentValue::Null),
+    })
 }
 
 /// Removes each item that a later one with the same key replaces.
@@ -85,31 +123,54 @@ pub(super) fn keep_last<T>(items: Vec<T>, key: impl Fn(&T) -> String) -> Vec<T> 
     kept
 }
 
+/// Like [`keep_last`], but the later item takes the place of the first one.
+pub(super) fn replace_in_place<T>(items: Vec<T>, key: impl Fn(&T) -> String) -> Vec<T> {
+    let mut places = BTreeMap::new();
+    let mut kept = Vec::new();
+    for item in items {
+        let at = *places.entry(key(&item)).or_insert(kept.len());
+        if at == kept.len() {
+            kept.push(item);
+        } else {
+            kept[at] = item;
+        }
+    }
+    kept
+}
+
+/// True if a later value replaces an earlier one as a whole, even if it is a list, a mapping or nothing.
+fn is_replaced(path: &[&str]) -> bool {
+    matches!(
+        path,
+        ["services", _, "command" | "entrypoint"]
+            | ["services", _, "healthcheck", "test"]
+            | ["services", _, "environment" | "labels" | "sysctls" | "ulimits", _]
+    )
+}
+
 impl MergeTags {
-    /// Lays `over` on `base`, which are both the value of `key`.
-    pub fn merge(&self, key: &str, base: &mut DocumentNode, over: DocumentNode) {
+    /// Lays `over` on `base`, which are both the value at `path`.
+    pub fn merge(&self, path: &[&str], base: &mut DocumentNode, over: DocumentNode) {
         match (&mut base.value, over.value) {
             (DocumentValue::Map(entries), DocumentValue::Map(later)) => {
-                self.merge_entries(key, entries, later);
+                self.merge_entries(path, entries, later)
             }
-            (DocumentValue::List(items), DocumentValue::List(later)) if !COMMANDS.contains(&key) => {
-                items.extend(later);
-            }
-            (_, DocumentValue::Null) if key != "command" && key != "entrypoint" => {}
+            (DocumentValue::List(items), DocumentValue::List(later)) => items.extend(later),
+            (_, DocumentValue::Null) => {}
             (_, value) => *base = DocumentNode { place: over.place, value },
         }
     }
 
-    fn merge_entries(&self, key: &str, entries: &mut Vec<MapEntry>, later: Vec<MapEntry>) {
+    fn merge_entries(&self, path: &[&str], entries: &mut Vec<MapEntry>, later: Vec<MapEntry>) {
         let places: BTreeMap<String, usize> =
             entries.iter().map(|entry| entry.key.clone()).zip(0..).collect();
         for entry in later {
-            let line = entry.place.line;
-            let replaces =
-                key == "environment" || self.overrides.contains(&line) || self.resets.contains(&line);
-            match places.get(&entry.key).copied() {
-                Some(at) if replaces => entries[at] = entry,
-                Some(at) => self.merge(&entry.key, &mut entries[at].node, entry.node),
+            let key = entry.key.clone();
+            let path = [path, &[key.as_str()][..]].concat();
+            let is_tagged = self.overrides.contains(&entry.place) || self.resets.contains(&entry.place);
+            match places.get(&key).copied() {
+                Some(at) if is_tagged || is_replaced(&path) => entries[at] = entry,
+                Some(at) => self.merge(&path, &mut entries[at].node, entry.node),
                 None => entries.push(entry),
             }
         }
@@ -117,7 +178,7 @@ impl MergeTags {
 
     pub fn remove_resets(&self, node: &mut DocumentNode) {
         if let DocumentValue::Map(entries) = &mut node.value {
-            entries.retain(|entry| !self.resets.contains(&entry.place.line));
+            entries.retain(|entry| !self.resets.contains(&entry.place));
             entries.iter_mut().for_each(|entry| self.remove_resets(&mut entry.node));
         }
     }

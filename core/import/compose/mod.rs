@@ -2,6 +2,7 @@
 
 mod commands;
 mod environment;
+mod host_options;
 mod keys;
 mod limits;
 mod load;
@@ -13,8 +14,10 @@ mod placement;
 mod ports;
 mod service;
 mod start_order;
+mod variable_sources;
 mod variables;
 mod volumes;
+mod volumes_from;
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -25,9 +28,11 @@ use quorate_model::env_file::Variables;
 use self::keys::{ComposeKeys, read_items, read_pairs, read_text};
 use self::load::{LoadedProject, MAX_SERVICES, load_project};
 use self::service::translate_service;
+use self::variable_sources::VariableSources;
 use crate::context::ImportContext;
 use crate::draft::ServiceDraft;
 use crate::input::InputFile;
+use crate::names::shorten_name;
 
 /// The top-level keys under which a project declares what its services refer to.
 const SECTIONS: [&str; 4] = ["volumes", "networks", "secrets", "configs"];
@@ -38,6 +43,7 @@ struct ComposeProject<'a> {
     context: &'a ImportContext<'a>,
     name: String,
     variables: Variables,
+    sources: VariableSources,
     /// By section and name. The flag is set once a service uses the declaration.
     declared: BTreeMap<(&'static str, String), (Field<'a>, Cell<bool>)>,
 }
@@ -45,7 +51,7 @@ struct ComposeProject<'a> {
 impl<'a> ComposeProject<'a> {
     /// The name in the cluster. It begins with the project's, because most projects have a `db`.
     fn qualify(&self, name: &str) -> String {
-        if name == self.name { name.to_owned() } else { format!("{}-{name}", self.name) }
+        if name == self.name { name.to_owned() } else { shorten_name(format!("{}-{name}", self.name)) }
     }
 
     fn open_declaration(&self, section: &'static str, name: &str, at: &Field<'_>) -> Option<ComposeKeys<'a>> {
@@ -72,20 +78,24 @@ impl<'a> ComposeProject<'a> {
         let is_own = |profile: &str| profile == "*" || own.iter().any(|it| it == profile);
         let is_active = own.is_empty() || active.split(',').map(str::trim).any(is_own);
         if !is_active {
-            self.context.note(service, format!("left out; to include it, use --profile {}", own[0]));
+            self.context.note_about(
+                service,
+                "left out; to include it, use --profile with its profile",
+                &own[0],
+            );
         }
         is_active
     }
 }
 
 pub(crate) fn translate_project(context: &ImportContext<'_>, files: &[InputFile]) -> Vec<ServiceDraft> {
-    let Some(LoadedProject { name, variables, root }) = load_project(context, files) else {
+    let Some(LoadedProject { name, variables, sources, root }) = load_project(context, files) else {
         return Vec::new();
     };
     let root = Field::root(&root, &context.errors);
     let mut keys = ComposeKeys::new(context, Some(root.clone()));
     keys.take("name");
-    let mut project = ComposeProject { context, name, variables, declared: BTreeMap::new() };
+    let mut project = ComposeProject { context, name, variables, sources, declared: BTreeMap::new() };
     for section in SECTIONS {
         for (name, field) in read_pairs(keys.take(section), MAX_DECLARATIONS) {
             project.declared.insert((section, name.to_owned()), (field, false.into()));

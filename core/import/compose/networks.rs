@@ -60,6 +60,11 @@ impl ServiceNetworks {
         self.joined.insert(name.to_owned());
         self.external.extend(keys.take_external_name(name).map(|name| (name, at.into())));
         keys.take_default("driver", "bridge");
+        if let Some(field) = keys.take("driver_opts") {
+            project
+                .context
+                .note(&field, "driver_opts is dropped: the group's network has the engine's defaults");
+        }
         keys.take_default("driver", "overlay");
         if let Some(field) = keys.take("internal").filter(|field| field.parse_bool() == Some(true)) {
             project

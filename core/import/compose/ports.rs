@@ -5,6 +5,7 @@ use std::ops::RangeInclusive;
 use quorate_model::document::{Field, yaml_text};
 
 use super::keys::{ComposeKeys, read_text};
+use super::merge::replace_in_place;
 use crate::context::ImportContext;
 use crate::draft::ServiceDraft;
 
@@ -12,10 +13,21 @@ const MAX_RANGE: usize = 256;
 /// What a port counts towards the limit for repeated values.
 const BYTES_PER_PORT: usize = 2_048;
 
-pub(super) fn translate_port<'a>(context: &'a ImportContext<'a>, item: &Field<'a>, draft: &mut ServiceDraft) {
-    let text = if item.is_scalar() { read_text(item) } else { Some(shorten_port(context, item)) };
-    for port in text.and_then(|text| expand_port(context, item, &text)).unwrap_or_default() {
-        draft.push_once("spec.ports", yaml_text(port), item);
+pub(super) fn translate_ports<'a>(
+    context: &'a ImportContext<'a>,
+    items: &[Field<'a>],
+    replicas: Option<u32>,
+    draft: &mut ServiceDraft,
+) {
+    let mut ports = Vec::new();
+    for item in items {
+        let text = if item.is_scalar() { read_text(item) } else { Some(shorten_port(context, item)) };
+        let expanded = text.and_then(|text| expand_port(context, item, &text, replicas));
+        ports.extend(expanded.unwrap_or_default().into_iter().map(|port| (port, item)));
+    }
+    // For Compose, a port without an address is the same entry as one on 0.0.0.0.
+    for (port, item) in replace_in_place(ports, |(port, _)| port.trim_start_matches("0.0.0.0:").to_owned()) {
+        draft.push("spec.ports", yaml_text(port), item);
     }
 }
 
@@ -29,7 +41,12 @@ fn shorten_port<'a>(context: &'a ImportContext<'a>, item: &Field<'a>) -> String 
     format!("{address}:{host}:{container}/{protocol}")
 }
 
-fn expand_port(context: &ImportContext<'_>, item: &Field<'_>, text: &str) -> Option<Vec<String>> {
+fn expand_port(
+    context: &ImportContext<'_>,
+    item: &Field<'_>,
+    text: &str,
+    replicas: Option<u32>,
+) -> Option<Vec<String>> {
     let (ports, protocol) = text.split_once('/').unwrap_or((text, ""));
     let suffix = match protocol.to_lowercase().as_str() {
         "" | "tcp" => String::new(),
@@ -42,6 +59,16 @@ fn expand_port(context: &ImportContext<'_>, item: &Field<'_>, text: &str) -> Opt
         None | Some("" | "0") => {
             context.note(item, "the cluster chooses the host port; `quorate catalogue` shows it");
             vec!["auto".to_owned(); inside.len()]
+        }
+        // Docker takes any free port of such a range.
+        Some(range) if inside.len() == 1 && range.contains('-') && replicas > Some(1) => {
+            context
+                .note(item, "the cluster chooses the host ports, from its own range and not from this one");
+            vec!["auto".to_owned()]
+        }
+        Some(range) if inside.len() == 1 && range.contains('-') => {
+            context.note(item, "the first port of the range is used, where Docker would take any free one");
+            vec![read_range(item, range.split('-').next()?)?.start().to_string()]
         }
         Some(range) => read_range(item, range)?.map(|port| port.to_string()).collect(),
     };

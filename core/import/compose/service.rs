@@ -10,13 +10,15 @@ use super::mounts::HostMount;
 use super::networks::ServiceNetworks;
 use super::start_order::Dependency;
 use super::volumes::VolumeUse;
-use super::{ComposeProject, commands, environment, limits, mounts, networks, ports, start_order};
+use super::{
+    ComposeProject, commands, environment, host_options, limits, mounts, networks, ports, start_order,
+};
 use crate::configs::MAX_VARIABLES;
 use crate::context::SourceKey;
 use crate::draft::{ServiceDraft, yaml_plain};
 
 /// Keys whose single value means the same here, with their place in a service file.
-const SAME_VALUES: [(&str, &str); 10] = [
+const SAME_VALUES: [(&str, &str); 9] = [
     ("image", "spec.image"),
     ("working_dir", "spec.working_dir"),
     ("user", "spec.user"),
@@ -26,11 +28,9 @@ const SAME_VALUES: [(&str, &str); 10] = [
     ("privileged", "spec.privileged"),
     ("shm_size", "spec.shm_size"),
     ("stop_signal", "stop.signal"),
-    ("stop_grace_period", "stop.grace"),
 ];
 /// Lists and mappings that have the same name and meaning under `spec`.
-const SAME_LISTS: [&str; 8] =
-    ["cap_add", "cap_drop", "tmpfs", "extra_hosts", "dns", "devices", "group_add", "security_opt"];
+const SAME_LISTS: [&str; 5] = ["cap_add", "cap_drop", "extra_hosts", "group_add", "security_opt"];
 const SAME_MAPPINGS: [&str; 3] = ["labels", "sysctls", "ulimits"];
 
 pub(super) struct ComposeService {
@@ -76,25 +76,31 @@ pub(super) fn translate_service<'a>(
     draft.set_text("group", &project.name);
     draft.set_text("executor", "docker");
     keys.take("profiles");
+    if !project.qualify(name).ends_with(name) {
+        let message =
+            "a name may have 63 characters, so these were shortened; containers still use the full names";
+        context.note_about(field, message, &project.qualify(name));
+    }
+    environment::translate_label_files(context, &mut keys, &mut draft);
     copy_same_keys(&mut keys, &mut draft);
+    host_options::translate_host_options(context, &mut keys, &mut draft);
     translate_image(project, &mut keys, &mut draft);
     commands::translate_commands(context, &mut keys, &mut draft);
     commands::translate_health(context, &mut keys, &mut draft);
-    environment::translate_environment(project, &mut keys, &mut draft);
-    limits::translate_limits(&mut keys, &mut deploy, &mut draft);
+    environment::translate_environment(project, &mut keys, &mut draft, name);
+    limits::translate_limits(context, &mut keys, &mut deploy, &mut draft);
     translate_constraints(&mut deploy, &mut draft);
+    let replicas = translate_replicas(&mut keys, &mut deploy, &mut draft);
     let networks = networks::read_networks(project, field, &mut keys);
     match (keys.take("ports"), networks.mode.as_deref()) {
         (Some(ports), Some("host" | "none")) => {
             context.note(&ports, "dropped: this network_mode publishes no ports");
         }
-        (ports, _) => {
-            read_items(ports).iter().for_each(|port| ports::translate_port(context, port, &mut draft));
-        }
+        (ports, _) => ports::translate_ports(context, &read_items(ports), replicas, &mut draft),
     }
     let mut service = ComposeService {
         name: name.to_owned(),
-        replicas: translate_replicas(&mut keys, &mut deploy, &mut draft),
+        replicas,
         restart: start_order::read_restart(context, &mut keys, &mut deploy),
         dependencies: start_order::read_dependencies(context, &mut keys),
         earlier: BTreeSet::new(),
@@ -114,6 +120,9 @@ fn copy_same_keys(keys: &mut ComposeKeys<'_>, draft: &mut ServiceDraft) {
         if let Some((_, field)) = keys.take_word(key) {
             draft.set(path, field.to_yaml_value(), &field);
         }
+    }
+    if let Some((text, field)) = keys.take_word("stop_grace_period") {
+        draft.set("stop.grace", limits::convert_duration(&text), &field);
     }
     for key in SAME_LISTS {
         for item in read_items(keys.take(key)) {

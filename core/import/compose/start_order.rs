@@ -104,6 +104,9 @@ pub(super) fn order_services(
     let context = project.context;
     remove_missing_dependencies(context, &mut services);
     let all = Vec::from_iter(services.iter().flat_map(|service| service.dependencies.clone()));
+    let is_failing_server =
+        |it: &ComposeService| it.restart == Some(RestartWhen::OnFailure) && it.draft.has("spec.ports");
+    let servers_restart_on_failure = services.iter().any(is_failing_server);
     let mut ordered: Vec<ComposeService> = Vec::new();
     let mut started = BTreeSet::new();
     while !services.is_empty() {
@@ -117,7 +120,7 @@ pub(super) fn order_services(
         let mut service = services.remove(next);
         let awaited =
             Vec::from_iter(all.iter().filter(|it| it.service == service.name).map(|it| it.condition));
-        choose_restart(context, &mut service, &awaited);
+        choose_restart(context, &mut service, &awaited, servers_restart_on_failure);
         write_after(project, &mut service, &ordered);
         started.insert(service.name.clone());
         ordered.push(service);
@@ -129,17 +132,28 @@ fn remove_missing_dependencies(context: &ImportContext<'_>, services: &mut [Comp
     let names = BTreeSet::from_iter(services.iter().map(|service| service.name.clone()));
     for service in services {
         for missing in service.dependencies.extract_if(.., |it| !names.contains(&it.service)) {
-            let message = format!("there is no active service {}", missing.service);
-            match missing.is_required {
-                true => context.refuse(missing.origin, message, "correct the name, or use --profile"),
-                false => context.note(missing.origin, format!("dropped, because {message}")),
+            if missing.is_required {
+                let message = format!("there is no active service {}", missing.service);
+                context.refuse(missing.origin, message, "correct the name, or use --profile");
+            } else {
+                context.note_about(
+                    missing.origin,
+                    "dropped for optional services that are not active",
+                    &missing.service,
+                );
             }
         }
     }
 }
 
 /// By default Compose restarts nothing, and does not tell servers from tasks. A cluster has to know which is which.
-fn choose_restart(context: &ImportContext<'_>, service: &mut ComposeService, awaited: &[StartCondition]) {
+/// `on-failure` usually marks a task, but it says nothing in a file that also uses it for a service with ports.
+fn choose_restart(
+    context: &ImportContext<'_>,
+    service: &mut ComposeService,
+    awaited: &[StartCondition],
+    servers_restart_on_failure: bool,
+) {
     let at = service.draft.origin();
     let is_server =
         !awaited.is_empty() || service.draft.has("spec.ports") || service.draft.has("health.exec");
@@ -147,6 +161,10 @@ fn choose_restart(context: &ImportContext<'_>, service: &mut ComposeService, awa
         given if awaited.contains(&StartCondition::Completed) => given.unwrap_or(RestartWhen::Never),
         Some(_) if awaited.contains(&StartCondition::Healthy) && service.is_step() => {
             context.note(at, "it gets restart: always, because another service waits for it to be healthy");
+            RestartWhen::Always
+        }
+        Some(RestartWhen::OnFailure) if servers_restart_on_failure && is_server && service.is_step() => {
+            context.note(at, "it is taken for a server and gets restart: always; if it should run only once, write restart: \"no\"");
             RestartWhen::Always
         }
         Some(given) => given,
@@ -180,7 +198,7 @@ fn write_after(project: &ComposeProject<'_>, service: &mut ComposeService, earli
         let Some(other) = earlier.iter().find(|other| other.name == *name) else { continue };
         match (*condition == StartCondition::Completed, other.is_step()) {
             _ if other.replicas == Some(0) => {
-                context.note(origin, format!("dropped, because {name} has no replicas"));
+                context.note_about(origin, "dropped for the services without replicas", name);
             }
             (true, false) => {
                 let remedy = format!("give {name} restart: \"no\" and no healthcheck");
@@ -191,12 +209,16 @@ fn write_after(project: &ComposeProject<'_>, service: &mut ComposeService, earli
                 );
             }
             (false, true) => {
-                let remedy = "give it restart: always, or wait for service_completed_successfully";
-                context.note(origin, format!("dropped, because {name} may be a server or a task; {remedy}"));
+                let message = "dropped for services that may be servers or tasks; give them restart: always, or wait for service_completed_successfully";
+                context.note_about(origin, message, name);
             }
             (true, true) | (false, false) => {
                 if *condition == StartCondition::Started && other.draft.has("health.exec") {
-                    context.note(origin, format!("unlike in Compose, this waits until {name} is healthy"));
+                    context.note_about(
+                        origin,
+                        "unlike in Compose, this waits until these services are healthy",
+                        name,
+                    );
                 }
                 service.draft.push_once("after", yaml_text(project.qualify(name)), origin);
                 service.earlier.extend(other.earlier.iter().chain([name]).cloned());

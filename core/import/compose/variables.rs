@@ -3,6 +3,7 @@
 
 use quorate_model::env_file::Variables;
 
+use crate::configs::is_storable_name;
 use crate::context::{ImportContext, SourceKey, USE_COMMAND_LINE};
 use crate::input::InputFile;
 
@@ -15,6 +16,15 @@ pub(super) struct Interpolation<'a> {
     pub at: &'a SourceKey,
     /// The first of these that has a variable decides.
     pub scopes: &'a [&'a Variables],
+    /// True for a value in a file of variables. What looks like a reference there may be part of a password, so no
+    /// remark quotes it.
+    pub is_secret: bool,
+}
+
+/// The names of the variables that a text refers to.
+pub(super) fn list_references(text: &str) -> impl Iterator<Item = &str> {
+    let references = text.split("$$").flat_map(|part| part.split('$').skip(1));
+    references.map(|rest| split_name(rest.trim_start_matches('{')).0)
 }
 
 fn split_name(text: &str) -> (&str, &str) {
@@ -23,14 +33,28 @@ fn split_name(text: &str) -> (&str, &str) {
     text.split_at(text.char_indices().find(is_end).map_or(text.len(), |it| it.0))
 }
 
-/// Splits the text after an opening brace at the brace that closes it.
+/// Splits the text after an opening brace at the brace that closes it. Compose does not look at the character after an
+/// opening brace, and takes the last closing brace of the line if its count does not come out even.
 fn split_braced(text: &str) -> Option<(&str, &str)> {
     let mut depth = 1;
-    let (end, _) = text.match_indices(['{', '}']).find(|(_, brace)| {
-        depth += if *brace == "{" { 1 } else { -1 };
-        depth == 0
-    })?;
-    Some((&text[..end], &text[end + 1..]))
+    let mut last = None;
+    let mut is_skipped = false;
+    for (at, c) in text.char_indices() {
+        match c {
+            '\n' if last.is_some() => break,
+            '}' => {
+                last = Some(at);
+                depth -= i32::from(!is_skipped);
+            }
+            '{' => depth += i32::from(!is_skipped),
+            _ => {}
+        }
+        if depth == 0 {
+            break;
+        }
+        is_skipped = c == '{' && !is_skipped;
+    }
+    last.map(|end| (&text[..end], &text[end + 1..]))
 }
 
 impl Interpolation<'_> {
@@ -71,7 +95,10 @@ impl Interpolation<'_> {
             let message = format!("the editor reads no .env file, so ${name} has no value");
             return self.context.fail(self.at, message, &format!("write the value; or {USE_COMMAND_LINE}"));
         }
-        if value.is_none() {
+        if value.is_none() && self.is_secret {
+            let message = "as in Compose, a $ in the value refers to a variable that is not set and so is empty; to keep the $, put the value in single quotes";
+            self.context.note(self.at, message);
+        } else if value.is_none() {
             self.context.note_about(self.at, "as in Compose, variables that are not set are empty", name);
         }
         Some(value.cloned().unwrap_or_default())
@@ -89,6 +116,11 @@ impl Interpolation<'_> {
                 self.expand_nested(other, depth + 1)
             }
             (Some(("+", _)), None) => Some(String::new()),
+            (Some(("?", _)), None) if self.is_secret => self.context.fail(
+                self.at,
+                "the value requires a variable that is not set",
+                "set it, or put the value in single quotes",
+            ),
             (Some(("?", reason)), None) => {
                 let message = format!("${name} needs a value: {reason}");
                 self.context.fail(
@@ -115,10 +147,34 @@ pub(super) fn parse_env_file(
         let at = SourceKey::at_line(line, "");
         let scopes = [outer, &[&variables]].concat();
         let (assignment, after) =
-            parse_statement(&Interpolation { context, at: &at, scopes: &scopes }, rest)?;
+            parse_statement(&Interpolation { context, at: &at, scopes: &scopes, is_secret: true }, rest)?;
         variables.extend(assignment);
         line += rest[..rest.len() - after.len()].matches('\n').count() as u32;
         rest = after;
+    }
+    Some(variables)
+}
+
+/// Parses a file with `format: raw`, in which everything after the `=` is the value.
+pub(super) fn parse_raw_file(
+    context: &ImportContext<'_>,
+    file: &InputFile,
+    outer: &[&Variables],
+) -> Option<Variables> {
+    let (first_line, text) = context.add_file(file, "");
+    let mut variables = Variables::new();
+    for (number, line) in (first_line..).zip(text.lines().map(str::trim_start)) {
+        let at = SourceKey::at_line(number, "");
+        let (name, value) = match line.split_once('=') {
+            _ if line.is_empty() || line.starts_with('#') => continue,
+            Some((name, value)) => (name, Some(value)),
+            None => (line, outer.iter().find_map(|scope| scope.get(line)).map(String::as_str)),
+        };
+        if !is_storable_name(name) {
+            return context.fail(at, "the line sets no variable", "write NAME=value");
+        }
+        context.count_bytes(&at, value.map_or(0, str::len))?;
+        variables.extend(value.map(|value| (name.to_owned(), value.to_owned())));
     }
     Some(variables)
 }
@@ -142,9 +198,11 @@ fn parse_statement<'t>(
     }
     let (left, right) = text.split_at(text.find(['=', ':', '\n']).unwrap_or(text.len()));
     let name = match Vec::from_iter(left.split_whitespace())[..] {
-        [name] | ["export", name] if name.chars().all(|c| c.is_alphanumeric() || "_.-[]".contains(c)) => name,
+        [name] | ["export", name] if is_storable_name(name) => name,
         _ => return values.context.fail(values.at, "the line sets no variable", "write NAME=value"),
     };
+    let at = SourceKey::at_line(values.at.place.line, name);
+    let values = &Interpolation { at: &at, ..*values };
     let (value, rest) = match right.strip_prefix(['=', ':']) {
         Some(value) => parse_value(values, skip_blanks(value)).map(|(value, rest)| (Some(value), rest))?,
         None => (values.expand(&format!("${{{name}-}}")).filter(|_| values.find(name).is_some()), right),
@@ -161,6 +219,11 @@ fn parse_value<'t>(values: &Interpolation<'_>, text: &'t str) -> Option<(String,
     let mut value = String::new();
     while let Some(c) = chars.next() {
         match c {
+            '\\' if quote == '"' && chars.as_str().starts_with('0') => {
+                let (text, rest) = read_octal_escape(&chars.as_str()[1..]);
+                value.push_str(&text);
+                chars = rest.chars();
+            }
             '\\' => value.extend(chars.next().map(|escaped| unescape(escaped, quote))),
             '"' if c == quote => return Some((values.expand(&value)?, chars.as_str())),
             '\'' if c == quote => return Some((value, chars.as_str())),
@@ -168,6 +231,15 @@ fn parse_value<'t>(values: &Interpolation<'_>, text: &'t str) -> Option<(String,
         }
     }
     values.context.fail(values.at, "a quote is not closed", "close it")
+}
+
+/// Reads what follows `\0`. Unless that is a byte in three octal digits, Compose drops only the zero.
+fn read_octal_escape(text: &str) -> (String, &str) {
+    let digits = text.get(..3).filter(|digits| digits.bytes().all(|byte| byte.is_ascii_digit()));
+    match digits.and_then(|digits| u8::from_str_radix(digits, 8).ok()) {
+        Some(byte) => (char::from(byte).to_string(), &text[3..]),
+        None => ("\\".to_owned(), text),
+    }
 }
 
 fn unescape(escaped: char, quote: char) -> String {

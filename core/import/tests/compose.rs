@@ -134,10 +134,7 @@ secrets: {key: {file: key.pem}}";
     ]);
     let configs = Vec::from_iter(imported.configs.iter().map(|it| (it.name.as_str(), it.is_secret)));
     assert_eq!(configs, [("shop-app.env", true), ("shop-key.pem", true), ("shop-a.conf", false)]);
-    assert_has(
-        &imported.text,
-        &["URL: db", "path: /run/secrets/key", "/srv/shop/b.conf:/b", "/srv/shop/run.sh:/r:ro"],
-    );
+    assert_has(&imported.text, &["path: /run/secrets/key", "/srv/shop/b.conf:/b", "/srv/shop/run.sh:/r:ro"]);
     assert!(!imported.text.contains("hunter2") && !describe(&imported.notes).contains("hunter2"));
     assert!(!imported.text_without(&["shop-app.env".to_owned()]).contains("app.env"));
 }
@@ -146,7 +143,7 @@ secrets: {key: {file: key.pem}}";
 fn what_cannot_be_translated_is_refused_at_its_line() {
     for (line, words) in [
         ("enviroment: {A: b}", "did you mean environment?"),
-        ("pid: host", "executor: process"),
+        ("ipc: host", "executor: process"),
         ("user: 'a b'", "services.a.user: \"a b\" is not an account"),
         ("deploy: {resources: {reservations: {devices: []}}}", "devices: this key is not supported"),
         ("networks: {default: {ipv4_address: 10.0.0.2}}", "by its name"),
@@ -178,7 +175,7 @@ fn a_note_names_the_file_that_has_the_key() {
     let imported = import(&[("compose.yaml", main), ("base.yaml", "services:\n  b: {image: b, tty: true}")]);
     assert_has(
         &describe(&imported.notes),
-        &["base.yaml, line 2: services.a.tty", "compose.yaml, line 4", "--profile debug"],
+        &["base.yaml, line 2: services.a.tty", "compose.yaml, line 4", "its profile: debug"],
     );
 }
 

@@ -20,6 +20,11 @@ impl ImportHost for ProjectFolder<'_> {
         matches!(self.read_file(path, 0), Ok(None))
     }
 
+    fn list_names(&self, folder: &str) -> Result<Vec<String>, String> {
+        let paths = self.0.iter().map(|(name, _)| format!("/srv/shop/{name}"));
+        Ok(paths.filter_map(|path| Some(path.strip_prefix(folder)?.to_owned())).collect())
+    }
+
     fn find_home(&self, account: &str) -> Option<String> {
         (account == "ann").then(|| "/home/ann".to_owned())
     }

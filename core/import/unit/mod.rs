@@ -1,6 +1,7 @@
 //! Translates a plain service unit of systemd into a native process.
 
 mod commands;
+mod shell_wrapper;
 mod syntax;
 mod unmapped;
 
@@ -136,6 +137,9 @@ impl UnitTranslation<'_> {
             self.context.note(group.origin, "Group is dropped: a process gets the groups of its account");
         }
         let (folder, at) = self.take("WorkingDirectory").unwrap_or(("/".to_owned(), self.draft.origin()));
+        if folder.starts_with('-') {
+            self.context.note(&at, "the prefix - is dropped: on a node without this folder, the start fails");
+        }
         let folder = match folder.trim_start_matches('-') {
             "~" => self.context.host.and_then(|host| host.find_home(account)),
             path => Some(path.to_owned()),
@@ -225,6 +229,11 @@ impl UnitTranslation<'_> {
         ];
         for (key, path) in limits {
             if let Some((value, at)) = self.take(key).filter(|(value, _)| value != "infinity") {
+                if value.ends_with('%') {
+                    let message = "a percentage would be another limit on each node";
+                    self.context.refuse(at, message, "write the amount that it stands for on this host");
+                    continue;
+                }
                 let is_bytes = key.starts_with("Memory") && value.parse::<u64>().is_ok();
                 self.draft.set(path, yaml_text(if is_bytes { format!("{value}b") } else { value }), at);
             }

@@ -102,27 +102,51 @@ fn read_escape(chars: &mut Chars<'_>) -> Result<String, String> {
     })
 }
 
-/// Replaces variables in a word of a command. `$NAME` counts only as a whole word, and may become several.
-pub(super) fn expand_variables(
-    word: &str,
-    mut find: impl FnMut(&str) -> String,
-) -> Result<Vec<String>, String> {
+/// A piece of a word of a command.
+pub(super) enum WordPart<'a> {
+    Text(&'a str),
+    /// `${NAME}`.
+    Value(&'a str),
+    /// `$NAME`, which counts only as a whole word, and may become several.
+    Words(&'a str),
+}
+
+pub(super) fn split_references(word: &str) -> Vec<WordPart<'_>> {
     if let Some(name) = word.strip_prefix('$').filter(|name| !name.starts_with(['{', '$'])) {
-        return split_words(&find(name));
+        return vec![WordPart::Words(name)];
     }
-    let mut expanded = String::new();
+    let mut parts = Vec::new();
     let mut rest = word;
     while let Some((before, after)) = rest.split_once('$') {
         let inner = after.strip_prefix('{').unwrap_or_default();
         let (name, end) = inner.split_at(inner.find(['}', ':', '$']).unwrap_or(0));
-        let (value, next) = match end.strip_prefix('}') {
-            Some(next) => (find(name), next),
-            None => ("$".to_owned(), after.strip_prefix('$').unwrap_or(after)),
+        let (part, next) = match end.strip_prefix('}') {
+            Some(next) => (WordPart::Value(name), next),
+            None => (WordPart::Text("$"), after.strip_prefix('$').unwrap_or(after)),
         };
-        expanded.extend([before, &value]);
+        parts.extend([WordPart::Text(before), part]);
         rest = next;
     }
-    Ok(vec![expanded + rest])
+    parts.push(WordPart::Text(rest));
+    parts
+}
+
+/// True if a file name matches a pattern with `*` and `?`.
+pub(super) fn matches_pattern(pattern: &str, name: &str) -> bool {
+    let name = Vec::from_iter(name.chars());
+    // For each length, whether that much of the name matches the pattern so far.
+    let mut matched = Vec::from_iter((0..=name.len()).map(|length| length == 0));
+    for wanted in pattern.chars() {
+        let mut next = vec![wanted == '*' && matched[0]];
+        for (at, c) in name.iter().enumerate() {
+            next.push(match wanted {
+                '*' => matched[at + 1] || next[at],
+                _ => matched[at] && (wanted == '?' || wanted == *c),
+            });
+        }
+        matched = next;
+    }
+    matched[name.len()] && (name.first() != Some(&'.') || pattern.starts_with('.'))
 }
 
 /// Parses an `EnvironmentFile`, which has no references, and comments only on lines of their own.
@@ -139,7 +163,8 @@ pub(super) fn parse_environment_file(text: &str) -> Variables {
         };
         let mut chars = rest[name.len() + 1..].chars();
         let value = read_file_value(&mut chars);
-        if name.trim().chars().all(|c| c.is_ascii_alphanumeric() || c == '_') {
+        let has_start = name.trim().starts_with(|c: char| !c.is_ascii_digit());
+        if has_start && name.trim().chars().all(|c| c.is_ascii_alphanumeric() || c == '_') {
             variables.insert(name.trim().to_owned(), value);
         }
         rest = chars.as_str();

@@ -29,7 +29,7 @@ const DROPPED: [(&str, &str); 9] = [
     ("NotifyAccess WatchdogSec", "add a health check in its place"),
     ("OnFailure SuccessExitStatus", "every exit code but 0 is a failure, and failures raise alerts"),
     (
-        "Nice OOMScoreAdjust IOSchedulingClass IOSchedulingPriority CPUSchedulingPolicy IgnoreSIGPIPE LimitNOFILE LimitNPROC LimitCORE",
+        "Nice OOMScoreAdjust IOSchedulingClass IOSchedulingPriority CPUSchedulingPolicy IgnoreSIGPIPE LimitNPROC LimitCORE",
         "the process inherits this from the node",
     ),
 ];

@@ -14,7 +14,7 @@ use quorate_proto::{
 use quorate_view::ClusterView;
 
 use super::host::find_local_node;
-use super::{ForeignFiles, print_notes};
+use super::{ForeignFiles, print_notes, shorten_path};
 use crate::client::{ApiClient, write_call};
 use crate::fetch::fetch_view;
 
@@ -191,13 +191,23 @@ impl ImportedDeploy {
                     "create it, and deploy again",
                 )
             })?;
-            print_notes(&[format!("created the empty folder {path}")]);
+        }
+        if !self.imported.missing_folders.is_empty() {
+            let paths = Vec::from_iter(self.imported.missing_folders.iter().map(String::as_str));
+            print_notes(&[format!("created empty folders: {}", paths.join(", "))]);
         }
         for config in &self.imported.configs {
             let options = client.write_options();
             write_call!(client, ConfigServiceClient::put_config, build_put(config, Some(options)))?;
-            let kind = if config.is_secret { "secret" } else { "configuration" };
-            print_notes(&[format!("{} is stored as the {kind} {}", config.path, config.name)]);
+        }
+        for (kind, is_secret) in [("configurations", false), ("encrypted secrets", true)] {
+            let stored = self.imported.configs.iter().filter(|config| config.is_secret == is_secret);
+            let names = Vec::from_iter(
+                stored.map(|config| format!("{} from {}", config.name, shorten_path(&config.path))),
+            );
+            if !names.is_empty() {
+                print_notes(&[format!("stored as {kind}: {}", names.join(", "))]);
+            }
         }
         Ok(self.imported.text)
     }

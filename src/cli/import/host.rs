@@ -32,6 +32,16 @@ impl ImportHost for LocalFiles {
         matches!(fs::exists(path), Ok(false))
     }
 
+    fn list_names(&self, folder: &str) -> Result<Vec<String>, String> {
+        let list = || -> io::Result<Vec<String>> {
+            fs::read_dir(folder)?.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect()
+        };
+        match list() {
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(Vec::new()),
+            listed => listed.map_err(|error| error.to_string()),
+        }
+    }
+
     fn find_home(&self, account: &str) -> Option<String> {
         Some(Account::find(account).ok()??.home).filter(|home| !self.is_missing(home))
     }

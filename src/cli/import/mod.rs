@@ -3,6 +3,7 @@
 pub(crate) mod deploy;
 mod host;
 
+use std::io::IsTerminal;
 use std::path::{Path, PathBuf};
 
 use clap::{Args, ValueEnum};
@@ -17,7 +18,7 @@ use serde_json::json;
 
 use self::host::{LocalFiles, find_local_node, make_absolute};
 use crate::GlobalArgs;
-use crate::output_format::{OutputFormat, print, print_json, print_note};
+use crate::output_format::{OutputFormat, print, print_bytes, print_json, print_note};
 use crate::service_files::{ServiceText, list_service_files, read_spec};
 
 /// Arguments of `quorate import`.
@@ -35,6 +36,9 @@ pub struct ImportArgs {
     /// Files of one format, or the folder of a Compose project; `-` reads stdin
     #[arg(value_name = "FILE", default_value = ".")]
     files: Vec<PathBuf>,
+    /// Print the content of this configuration instead of the service file, to pipe it into `config put`
+    #[arg(long, value_name = "NAME")]
+    print_config: Option<String>,
     #[command(flatten)]
     choices: TranslationArgs,
 }
@@ -217,7 +221,42 @@ fn describe_remark(remark: &Remark) -> String {
 fn describe_put(config: &ImportedConfig) -> String {
     let path = config.path.replace('\'', r"'\''");
     let secret = if config.is_secret { " --secret" } else { "" };
-    format!("before deploying the result, run: quorate config put {} -f '{path}'{secret}", config.name)
+    format!("quorate config put {} -f '{path}'{secret}", config.name)
+}
+
+/// Says how to store the configurations that a printed service file refers to.
+fn describe_puts(configs: &[ImportedConfig]) -> Vec<String> {
+    let puts = Vec::from_iter(configs.iter().filter(|config| !config.is_generated).map(describe_put));
+    let generated = Vec::from_iter(configs.iter().filter(|it| it.is_generated).map(|it| it.name.as_str()));
+    let mut notes = Vec::new();
+    if !puts.is_empty() {
+        notes.push(format!("before deploying the result, run: {}", puts.join(" && ")));
+    }
+    if !generated.is_empty() {
+        notes.push(format!(
+            "before deploying the result, repeat this command with --print-config NAME and pipe it into \
+             `quorate config put NAME -f - --secret`, for each of: {}",
+            generated.join(", ")
+        ));
+    }
+    notes
+}
+
+fn print_config(imported: &Imported, name: &str) -> Result<(), ApiError> {
+    let Some(config) = imported.configs.iter().find(|config| config.name == name) else {
+        let message = format!("the files have no configuration {name}");
+        return Err(ApiError::not_found(
+            message,
+            "the notes of the same command without --print-config name them",
+        ));
+    };
+    if std::io::stdout().is_terminal() {
+        return Err(ApiError::usage(
+            "the content may be secret, so it is not printed to a terminal",
+            "pipe it into another command",
+        ));
+    }
+    print_bytes(&config.bytes)
 }
 
 fn print_notes(notes: &[String]) {
@@ -233,18 +272,19 @@ pub fn print_import(args: &ImportArgs, global: &GlobalArgs) -> Result<(), ApiErr
         ));
     };
     let (imported, mut notes) = files.translate_here(global.data_dir.as_deref())?;
-    notes.extend(imported.configs.iter().map(describe_put));
-    notes.extend(
-        imported
-            .missing_folders
-            .iter()
-            .map(|path| format!("{path} does not exist here; create it on the node")),
-    );
+    if let Some(name) = &args.print_config {
+        return print_config(&imported, name);
+    }
+    notes.extend(describe_puts(&imported.configs));
+    if !imported.missing_folders.is_empty() {
+        let paths = Vec::from_iter(imported.missing_folders.iter().map(String::as_str)).join(", ");
+        notes.push(format!("create these folders on the node, since they do not exist here: {paths}"));
+    }
     if global.output == OutputFormat::Json {
         let configs = imported
             .configs
             .iter()
-            .map(|it| json!({"name": it.name, "file": it.path, "secret": it.is_secret}));
+            .map(|it| json!({"name": it.name, "file": it.path, "secret": it.is_secret, "generated": it.is_generated}));
         return print_json(
             &json!({"text": imported.text, "configs": Vec::from_iter(configs), "notes": notes}),
         );
