@@ -39,7 +39,8 @@
 #   tests/long.sh front [COUNT]               requests through HAProxy and a floating address, in rollouts and drains; 100,000
 #   tests/long.sh package [MEGABYTES]         an artifact on five nodes, with a kill and flipped bits; 300
 #   tests/long.sh formats                     archives, .env files and schedules beside other programs, on a new seed
-#   tests/long.sh compose FOLDER              imports the Compose files below an absolute path, beside `docker compose config`
+#   tests/long.sh compose FOLDER              imports the Compose files below an absolute path, beside `docker compose config`,
+#                                             and counts those that can fail over
 #   tests/long.sh crontabs FOLDER             imports the files of a cron.d, beside cron and cronsim
 #   tests/long.sh storage [FAULTS]            Raft's files under power losses, failed calls and damage; 10,000 faults
 #
@@ -73,7 +74,8 @@ case "${1:-}" in
     ;;
   compose | crontabs)
     tests/parts/foreign.sh imports
-    QUORATE_FILES="${2:?name a folder}" QUORATE_PERCENT=90 exec cargo test --test system -- --nocapture "formats::imports::$1"
+    QUORATE_FILES="${2:?name a folder}" QUORATE_PERCENT=90 QUORATE_FAILOVER_PERCENT=75 \
+      exec cargo test --test system -- --nocapture "formats::imports::$1"
     ;;
   storage)
     QUORATE_FAULTS="${2:-10000}" exec cargo test -p quorate-raft --lib -- --nocapture fault_tests::

@@ -18,7 +18,9 @@ fn build_comparison(script: &str, program: &str, samples: &str) -> Command {
 #[test]
 fn compose_files_have_the_images_commands_variables_and_ports_that_compose_reads() {
     let mut comparison = build_comparison("compose_files.py", "docker-compose", "compose");
-    println!("{}", run_to_success(comparison.arg(size_from("QUORATE_PERCENT", 100).to_string())));
+    comparison.arg(size_from("QUORATE_PERCENT", 100).to_string());
+    comparison.arg(size_from("QUORATE_FAILOVER_PERCENT", 25).to_string());
+    println!("{}", run_to_success(&mut comparison));
 }
 
 #[test]
