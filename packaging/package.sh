@@ -132,6 +132,7 @@ make_package() { # MACHINE PROGRAM
       echo "Depends: libc6 (>= ${glibc#GLIBC_}), libgcc-s1"
     fi
     cat <<CONTROL
+Recommends: restic
 Section: admin
 Priority: optional
 Description: A cluster node and the terminal cockpit over that cluster

@@ -41,6 +41,19 @@ pub fn write_state(
     write_pass(folder, name, owners, std::iter::from_fn(|| pieces.blocking_recv()))
 }
 
+/// Writes all passes of a copy that stays on this node. The caller has to know that the last pass was sent.
+pub fn write_passes(
+    folder: &OpenFolder,
+    name: &str,
+    owners: &FileOwners,
+    mut pieces: impl Iterator<Item = StatePiece>,
+) -> anyhow::Result<()> {
+    while let Some(first) = pieces.next() {
+        write_pass(folder, name, owners, std::iter::once(first).chain(&mut pieces))?;
+    }
+    Ok(())
+}
+
 /// Like [`write_state`]. Takes no piece beyond the end of the pass.
 pub(crate) fn write_pass(
     folder: &OpenFolder,

@@ -49,7 +49,8 @@ pub fn put_standby_aside(layout: &DataLayout, standby: &FoundFolder) -> anyhow::
 /// The data that a state folder gets.
 enum Incoming<'a> {
     Nothing,
-    Staged(OperationId),
+    /// A complete copy in a folder of the node: that of a migration, or a downloaded backup.
+    Staged(&'a Path),
     Aside(&'a Path, &'a str),
 }
 
@@ -84,13 +85,28 @@ impl<'a> SlotFolders<'a> {
     /// Prepares the state folder for a start. If the expected data are missing, it fails instead of starting empty.
     /// This node's standby copy counts as the first of the folders aside.
     pub fn prepare(&self, order: &PrepareData, standby: Option<FoundFolder>) -> anyhow::Result<()> {
+        self.prepare_with_backup(order, standby, None)
+    }
+
+    /// Like [`Self::prepare`], but if a backup was downloaded for this start, the instance gets the folder at that path.
+    pub fn prepare_with_backup(
+        &self,
+        order: &PrepareData,
+        standby: Option<FoundFolder>,
+        backup: Option<&Path>,
+    ) -> anyhow::Result<()> {
         let contents = self.read_contents(order.source)?;
         self.remove_links_to_holder()?;
         let mut found = Vec::from_iter(contents.to_found(&self.holder, self.slot, None));
         found.extend(standby);
         found.extend(list_folders_aside(self.layout, self.slot, self.dir)?);
         let reports: Vec<DataFolder> = found.iter().map(|folder| folder.report.clone()).collect();
-        let source = resume_source(&contents, &reports, order.source);
+        // A first start gets a backup only if the node has nothing to continue, though it may have an empty folder.
+        let source = if backup.is_some() {
+            DataSource::Empty
+        } else {
+            resume_source(&contents, &reports, order.source)
+        };
         // Without the expected data the start fails. An empty folder would become the newest generation.
         let Some((step, data)) = choose_preparation(&reports, order.generation, source) else {
             return Err(self.explain_missing(&contents));
@@ -103,12 +119,18 @@ impl<'a> SlotFolders<'a> {
         match step {
             Preparation::KeepInPlace if found[0].dir == self.dir => {}
             Preparation::KeepInPlace => self.follow_renamed_dir(&contents, &found[0], data)?,
-            Preparation::CreateEmpty => self.replace(&contents, data, &Incoming::Nothing)?,
+            Preparation::CreateEmpty => {
+                ensure!(
+                    backup.is_some() || !matches!(source, DataSource::Backup(_)),
+                    "the backup is not downloaded"
+                );
+                self.replace(&contents, data, &backup.map_or(Incoming::Nothing, Incoming::Staged))?;
+            }
             Preparation::InstallCopy(operation) => {
                 // Checked first, so that nothing is moved aside in vain.
                 let staged = self.layout.staging_dir(operation);
                 ensure!(staged.try_exists()?, "the copy of operation {operation} is gone");
-                self.replace(&contents, data, &Incoming::Staged(operation))?;
+                self.replace(&contents, data, &Incoming::Staged(&staged))?;
             }
             Preparation::TakeBack(index) => {
                 self.replace(&contents, data, &Incoming::Aside(&found[index].holder, &found[index].dir))?;
@@ -123,15 +145,16 @@ impl<'a> SlotFolders<'a> {
     pub fn replace_with_copy(&self, operation: OperationId, token: Token) -> anyhow::Result<()> {
         let contents = self.read_contents(DataSource::Copied { operation, generation: None })?;
         self.clear_place(&contents, token, None)?;
-        self.fill_place(DataMark::NONE, &Incoming::Staged(operation))?;
+        self.fill_place(DataMark::NONE, &Incoming::Staged(&self.layout.staging_dir(operation)))?;
         Ok(self.own.as_folder().remove_all(MARK_FILE)?)
     }
 
     /// Reads what the instance's folder has, and finishes an interrupted removal. Fails while the data are out of reach.
     fn read_contents(&self, source: DataSource) -> anyhow::Result<Contents> {
         let contents = Contents::read(&self.holder, Some(self.dir));
-        // An operator has given up the disk by choosing an empty folder, or the folder that is there now.
-        let is_given_up = matches!(source, DataSource::Empty | DataSource::Generation(UNMARKED));
+        // An operator has given up the disk by choosing an empty folder, a backup, or the folder that is there now.
+        let is_given_up =
+            matches!(source, DataSource::Empty | DataSource::Backup(_) | DataSource::Generation(UNMARKED));
         if let Some(doubt) = &contents.doubt {
             // What cannot be read cannot be put aside under its own mark, so not even an operator can give it up.
             if matches!(doubt, Doubt::Unreadable(_)) {
@@ -353,8 +376,9 @@ impl<'a> SlotFolders<'a> {
         self.write_own_mark(&Mark::new(data, self.dir))?;
         match incoming {
             Incoming::Nothing => drop(self.own.open_or_create_state(self.dir)?),
-            Incoming::Staged(operation) => {
-                self.own.install_state(self.dir, &self.open_staging()?, operation.to_string().as_ref())?;
+            Incoming::Staged(path) => {
+                let (staging, name) = open_staged_parent(path)?;
+                self.own.install_state(self.dir, &staging, name)?;
             }
             Incoming::Aside(holder, dir) => {
                 self.open_aside(holder)?.move_state(dir, &self.own, self.dir)?;
@@ -378,11 +402,10 @@ impl<'a> SlotFolders<'a> {
         );
         let (parent, name, source) = match incoming {
             Incoming::Nothing => return Ok(()),
-            Incoming::Staged(operation) => {
-                let staging = self.open_staging()?;
-                let name = operation.to_string();
-                let source = self.own.open_staged(&staging, name.as_ref())?;
-                (staging, name.into(), source)
+            Incoming::Staged(path) => {
+                let (staging, name) = open_staged_parent(path)?;
+                let source = self.own.open_staged(&staging, name)?;
+                (staging, name.to_owned(), source)
             }
             Incoming::Aside(holder, dir) => {
                 let aside = self.open_aside(holder)?;
@@ -457,14 +480,16 @@ impl<'a> SlotFolders<'a> {
         write_mark(self.own.as_folder(), mark).context("cannot write the generation of the state folder")
     }
 
-    fn open_staging(&self) -> anyhow::Result<OpenFolder> {
-        OpenFolder::open(&self.layout.staging_root()).context("cannot open the state copy")
-    }
-
     fn open_aside(&self, holder: &Path) -> anyhow::Result<InstanceFolder> {
         let aside = InstanceFolder::open_if_exists(holder, self.owner.clone())?;
         aside.with_context(|| format!("{} was erased just now", holder.display()))
     }
+}
+
+/// The folder that holds a staged copy, and the copy's name in it.
+fn open_staged_parent(path: &Path) -> anyhow::Result<(OpenFolder, &OsStr)> {
+    let (parent, name) = path.parent().zip(path.file_name()).context("the state copy has no name")?;
+    Ok((OpenFolder::open(parent).context("cannot open the state copy")?, name))
 }
 
 /// A change of `state.dir` that was interrupted has left the data aside, and their generation in the mark. A start that

@@ -474,6 +474,7 @@ fn start_host_loops(context: &Arc<NodeContext>, sampler: HostUsageSampler) {
     work.spawn(crate::disk::state_disk::watch_state_disk(context.clone()));
     work.spawn(deleted_data::tend_deleted_data(context.clone()));
     work.spawn(effects::standby_copies::tend_copies(context.clone()));
+    work.spawn(quorate_backups::tend_backups(context.clone()));
 }
 
 /// Returns the arguments for a new guard. A guard that is already running keeps its own.

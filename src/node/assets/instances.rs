@@ -15,7 +15,7 @@ use quorate_host::system::boot_now;
 use quorate_model::asset::Package;
 use quorate_model::effect::{Effect, StartInstance};
 use quorate_model::env_file::Variables;
-use quorate_model::ids::{SlotId, Token};
+use quorate_model::ids::{AssetName, SlotId, Token};
 use quorate_model::observation::{Health, InstancePhase, InstanceReport};
 use quorate_model::spec::{ConfigUse, OnChange, ServiceSpec};
 use quorate_model::units::Millis;
@@ -143,10 +143,18 @@ pub(super) async fn load_config(
     if let Some(text) = text {
         return Ok(text.clone().into_bytes());
     }
+    load_stored_config(context, name, *version).await
+}
+
+pub(crate) async fn load_stored_config(
+    context: &NodeContext,
+    name: &AssetName,
+    version: u64,
+) -> anyhow::Result<Vec<u8>> {
     let body = context
         .applied_state()
         .configs
-        .find_version(name, *version)
+        .find_version(name, version)
         .with_context(|| format!("configs: version {version} of {name} is gone"))?
         .1
         .content

@@ -14,7 +14,7 @@ use quorate_model::asset::Digest;
 
 pub(super) use self::copies::{keep_copies, list_keys};
 pub(super) use self::export::{ChunkReader, export_keys};
-pub(super) use self::instances::{prepare_start, remove_files, tend_instances};
+pub(super) use self::instances::{load_stored_config, prepare_start, remove_files, tend_instances};
 pub(super) use self::transfer::answer_peer;
 use super::context::NodeContext;
 

@@ -2,6 +2,7 @@
 //! progress is not started again. Its result shows in this node's next report.
 
 mod copy_checks;
+mod data_backups;
 pub(super) mod deleted_data;
 pub(super) mod fencing;
 pub(super) mod idle_slots;

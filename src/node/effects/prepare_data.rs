@@ -2,6 +2,7 @@
 //! once the leader has confirmed it. Also finds the folder with the newest data for a copy to another node.
 
 use std::io;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -28,6 +29,8 @@ use crate::context::replica::Replica;
 
 /// `reconcile` requests a preparation until State has confirmed it. The preparation is repeated at most this often.
 const REPEAT_INTERVAL: Duration = Duration::from_secs(1);
+/// The same after a failure to get a backup, since each attempt may download it again.
+const DOWNLOAD_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Shorter than the timeout of the node that requested the copy.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
@@ -38,14 +41,21 @@ pub(super) async fn prepare_data(
 ) -> Result<(), ExecutorError> {
     let mut changes = context.replica.table_changes.clone();
     announce_slot(context, &order).await?;
+    // A download takes long, so it is done before the lock on all folders is taken.
+    let (own_context, own_order) = (context.clone(), order.clone());
+    let fetched =
+        tokio::task::spawn_blocking(move || quorate_backups::fetch_backup(&*own_context, &own_order)).await;
+    let fetched = fetched.unwrap_or_else(|panic| Err(panic.into()));
+    let interval = if fetched.is_ok() { REPEAT_INTERVAL } else { DOWNLOAD_INTERVAL };
     let folder_guard = context.local_work.deleted.folder_turns.write().await;
     let own_context = context.clone();
     let own_order = order.clone();
     deleted_data::change_folders(context, move || {
         // State may have changed while this task waited for the lock.
         if is_pending(&own_context.applied_state(), &own_order) {
-            let failure =
-                prepare_folder(&own_context, &own_order).err().map(|error| describe_failure(&error));
+            let prepared =
+                fetched.and_then(|backup| prepare_folder(&own_context, &own_order, backup.as_deref()));
+            let failure = prepared.err().map(|error| describe_failure(&error));
             own_context.local_work.deleted.inventory.set_outcome(
                 &own_order.slot,
                 own_order.generation,
@@ -57,7 +67,7 @@ pub(super) async fn prepare_data(
     drop(folder_guard);
     let confirmed =
         async { while is_pending(&context.applied_state(), &order) && changes.changed().await.is_ok() {} };
-    let _repeated_after_timeout = tokio::time::timeout(REPEAT_INTERVAL, confirmed).await;
+    let _repeated_after_timeout = tokio::time::timeout(interval, confirmed).await;
     Ok(())
 }
 
@@ -82,7 +92,7 @@ async fn announce_slot(context: &NodeContext, order: &PrepareData) -> Result<(),
     instances.stop_instance(stop).await
 }
 
-fn prepare_folder(context: &NodeContext, order: &PrepareData) -> anyhow::Result<()> {
+fn prepare_folder(context: &NodeContext, order: &PrepareData, backup: Option<&Path>) -> anyhow::Result<()> {
     let layout = &context.local_work.layout;
     // A missing account is a fault of the service, not of its data. The start will fail, which a rollout notices.
     let owner =
@@ -97,8 +107,9 @@ fn prepare_folder(context: &NodeContext, order: &PrepareData) -> anyhow::Result<
     if let Some(copy) = &copy {
         copy.check_unchanged()?;
     }
-    let needs_own_data =
-        copy.is_none() && matches!(order.source, DataSource::Local { .. } | DataSource::Generation(_));
+    let needs_own_data = copy.is_none()
+        && backup.is_none()
+        && matches!(order.source, DataSource::Local { .. } | DataSource::Generation(_));
     if needs_own_data {
         if let Some(left) = take_up(layout, slot)? {
             tracing::info!(%slot, "continues with the data in {}", left.display());
@@ -114,7 +125,8 @@ fn prepare_folder(context: &NodeContext, order: &PrepareData) -> anyhow::Result<
     }
     let source = if is_left_by_purged_service(context, order) { DataSource::Empty } else { order.source };
     let folders = SlotFolders::open(layout, slot, &order.dir, owner)?;
-    folders.prepare(&PrepareData { source, ..order.clone() }, copy.as_ref().map(HeldCopy::to_found_folder))
+    let standby = copy.as_ref().map(HeldCopy::to_found_folder);
+    folders.prepare_with_backup(&PrepareData { source, ..order.clone() }, standby, backup)
 }
 
 /// True if a new service would begin on data that an operator has erased, because this node missed the deletion.

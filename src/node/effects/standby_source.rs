@@ -1,4 +1,4 @@
-//! Serves a standby copy from the node with the newest data, by a freeze or by the service's snapshot command.
+//! Reads the newest data on this node for a standby copy or a backup, by a freeze or by the service's snapshot command.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -65,7 +65,7 @@ pub(crate) async fn serve_copy(
     }))
 }
 
-fn send_copy(
+pub(super) fn send_copy(
     context: &NodeContext,
     id: &InstanceId,
     format: CopyFormat,
@@ -81,12 +81,9 @@ fn send_copy(
     // The snapshot command runs with the rights of the instance, so it has to come from that instance's version.
     let claim = state.claims_of(&slot.service).find(|(of, claim)| *of == slot && claim.token == id.token);
     let spec = claim.map_or(&service.spec, |(_, claim)| service.spec_of(claim.version));
-    let (policy, dir) = spec
-        .state
-        .standby
-        .as_ref()
-        .zip(spec.state.dir.as_ref())
-        .context("the version that runs has no state.copies")?;
+    let capture = spec.state.capture().zip(spec.state.dir.as_ref());
+    let ((pause, snapshot_command), dir) =
+        capture.context("the version that runs has neither state.copies nor state.backup")?;
     let (account, owner) = state_account(context, slot)?;
     let owners = FileOwners::load(&account);
     let reader =
@@ -95,7 +92,7 @@ fn send_copy(
     let rules = survey_rules(context, slot, account.clone())?;
     let instances = local_instances(work)?;
     let standby = work.standby_slot(slot);
-    if let Some((hook, (run, _))) = policy.snapshot.as_ref().zip(instances.current_run(id)) {
+    if let Some((hook, (run, _))) = snapshot_command.zip(instances.current_run(id)) {
         let _turn = lock(&standby.source_turn);
         let is_container = matches!(spec.workload, Workload::Container(_));
         let parent = if is_container { open()? } else { OpenFolder::open(&work.layout.instance_dir(slot))? };
@@ -107,10 +104,10 @@ fn send_copy(
         snapshot.send(&reader, manifest, send)?;
     } else {
         let may_run = instances.instance_phase(id)?.is_some_and(|phase| phase.may_run());
-        ensure!(policy.snapshot.is_none() || !may_run, "the instance is starting or stopping");
+        ensure!(snapshot_command.is_none() || !may_run, "the instance is starting or stopping");
         open_staging(&work.layout)?;
         rules.check_links(&open()?)?;
-        let mut freezer = GuardFreezer::new(context, slot, policy.pause);
+        let mut freezer = GuardFreezer::new(context, slot, pause);
         send_frozen_folder(&reader, open, manifest, &work.layout.staging_root(), &mut freezer, send)?;
         // A link may be made or removed during the passes, so neither check alone covers the moment of the freeze.
         rules.check_links(&open()?)?;

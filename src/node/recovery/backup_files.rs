@@ -11,6 +11,7 @@ use std::sync::Arc;
 use anyhow::{Context, ensure};
 use bytes::Bytes;
 use quorate_assets::chunk_store::ChunkStore;
+use quorate_backups::backup_folder::{ARTIFACTS, ENDING, save_chunk_list};
 use quorate_history::snapshot_extras::{
     ArtifactPlace, SnapshotExtras, SnapshotKeys, describe_missing_artifacts, describe_missing_secrets,
     list_artifact_chunks,
@@ -24,7 +25,6 @@ use quorate_model::units::WallMs;
 use quorate_state::State;
 use tokio::task::spawn_blocking;
 
-use super::backup_folder::{ARTIFACTS, ENDING, save_chunk_list};
 use super::restored_access::{AccessChoice, RestoredAccess};
 use super::restored_assets::{AssetSources, check_assets, is_intact};
 use super::trial_restore::try_restore;

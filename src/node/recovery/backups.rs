@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{anyhow, bail};
+use quorate_backups::backup_folder::remove_surplus;
 use quorate_host::subprocess::{ProgramCall, run_program};
 use quorate_host::system::wall_now;
 use quorate_model::backup::{BackupError, BackupStatus, SavedBackup};
@@ -17,7 +18,6 @@ use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
 use super::backup_files::{BackupFiles, write_backup};
-use super::backup_folder::remove_surplus;
 use crate::context::NodeContext;
 use crate::leader::proposals;
 

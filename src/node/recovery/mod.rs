@@ -2,7 +2,6 @@
 
 pub(super) mod audit_log;
 mod backup_files;
-mod backup_folder;
 pub(super) mod backups;
 pub(super) mod enter_epoch;
 pub(super) mod fence_without_quorum;

@@ -20,8 +20,8 @@ use quorate_host::file_modes::{OWNER_ONLY, make_folder, open_private};
 use quorate_model::asset::Digest;
 use quorate_model::backup::BackupGap;
 
-pub(super) const ENDING: &str = ".snapshot";
-pub(super) const ARTIFACTS: &str = "artifacts";
+pub const ENDING: &str = ".snapshot";
+pub const ARTIFACTS: &str = "artifacts";
 const LISTS: &str = "lists";
 
 /// Returns a backup's folder, its name, and the beginning that it shares with the node's other files.
@@ -32,7 +32,7 @@ fn split_path(backup: &Path) -> anyhow::Result<(&Path, &str, &str)> {
 }
 
 /// Records which chunks a backup needs. Must be durable before the backup appears.
-pub(super) fn save_chunk_list(backup: &Path, chunks: &BTreeSet<Digest>) -> anyhow::Result<()> {
+pub fn save_chunk_list(backup: &Path, chunks: &BTreeSet<Digest>) -> anyhow::Result<()> {
     let (folder, name, prefix) = split_path(backup)?;
     let lists = folder.join(format!("{prefix}{LISTS}"));
     let write = || {
@@ -48,7 +48,7 @@ pub(super) fn save_chunk_list(backup: &Path, chunks: &BTreeSet<Digest>) -> anyho
 
 /// Removes all but the newest `keep` backups, and the chunks that only they needed. Only files of the same cluster and
 /// node count. Incomplete backups never displace the last complete one.
-pub(super) fn remove_surplus(newest: &Path, keep: usize) -> anyhow::Result<()> {
+pub fn remove_surplus(newest: &Path, keep: usize) -> anyhow::Result<()> {
     let (folder, newest, prefix) = split_path(newest)?;
     let names = fs::read_dir(folder)?.flatten().filter_map(|entry| entry.file_name().into_string().ok());
     let mut names: Vec<String> =

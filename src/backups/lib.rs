@@ -1,0 +1,17 @@
+//! Backups of state folders. The node with an instance's data copies the folder to its own disk, as it would for a
+//! standby, and has restic store that copy (`saving`). So a slow or broken repository never prolongs a freeze. A restore
+//! is downloaded in full before the state folder is touched (`restoring`).
+//!
+//! `backup_folder` is about another kind of backup: the snapshots of the cluster's own state.
+
+pub mod backup_folder;
+mod catalog;
+mod node;
+mod restic;
+mod restoring;
+mod saving;
+mod work_folder;
+
+pub use node::BackupNode;
+pub use restoring::fetch_backup;
+pub use saving::tend_backups;

@@ -1,0 +1,33 @@
+//! What backups need of the node that they run in.
+
+use std::sync::Arc;
+
+use quorate_copies::protocol::StatePiece;
+use quorate_host::layout::DataLayout;
+use quorate_host::system::Account;
+use quorate_model::data_backup::BackupNews;
+use quorate_model::ids::{AssetName, InstanceId, NodeId, SlotId};
+use quorate_state::State;
+
+/// The methods may block, so they are called on threads for blocking work.
+pub trait BackupNode: Send + Sync + 'static {
+    fn name(&self) -> &NodeId;
+    fn layout(&self) -> &DataLayout;
+    fn state(&self) -> Arc<State>;
+    /// True if this State is as new as a live lease.
+    fn is_current(&self, state: &State) -> bool;
+    fn is_stopping(&self) -> bool;
+    fn is_healthy(&self, slot: &SlotId) -> bool;
+    /// The account that the slot's data belong to.
+    fn find_account(&self, slot: &SlotId) -> anyhow::Result<Account>;
+    /// The decrypted content of this version of a configuration.
+    fn read_config(&self, name: &AssetName, version: u64) -> anyhow::Result<Vec<u8>>;
+    /// Sends the state folder of this generation as it is at one moment.
+    fn send_state(
+        &self,
+        id: &InstanceId,
+        send: &mut dyn FnMut(StatePiece) -> anyhow::Result<()>,
+    ) -> anyhow::Result<()>;
+    /// Reports to the cluster, and waits until this node's State has the report. Returns false if that did not happen.
+    fn record_news(&self, id: &InstanceId, repository: &str, news: BackupNews) -> bool;
+}

@@ -1,0 +1,285 @@
+//! Calls restic for one instance's repository. The password and the keys reach it through its environment, which only
+//! the node's account can read.
+
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context, anyhow, bail, ensure};
+use quorate_host::file_modes::{OWNER_ONLY, make_folder};
+use quorate_host::layout::DEFAULT_PATH;
+use quorate_host::subprocess::{GroupEnd, ProgramCall, ProgramOutput, find_program, run_program};
+use quorate_host::system::Account;
+use quorate_model::env_file::Variables;
+use quorate_model::ids::SlotId;
+use quorate_model::job::format_utc;
+use quorate_model::spec::DataBackupPolicy;
+use quorate_model::text::clean_line;
+use quorate_model::units::WallMs;
+use quorate_state::State;
+use rustix::process::{Signal, set_parent_process_death_signal, setpriority_process};
+use tokio::runtime::Handle;
+
+use crate::BackupNode;
+use crate::catalog::{BackupCatalog, BackupMaker};
+use crate::work_folder::{CACHE, STATE, open_work_root, work_root};
+
+const PASSWORD: &str = "RESTIC_PASSWORD";
+const S3_KEYS: [&str; 2] = ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"];
+/// The other variables that restic gets from the secret. Some that it knows name a command or a file of the host.
+const OPTIONAL_VARIABLES: [&str; 3] = ["AWS_SESSION_TOKEN", "AWS_DEFAULT_REGION", "RESTIC_COMPRESSION"];
+/// What it gets from the node's own environment.
+const HOST_VARIABLES: [&str; 6] =
+    ["PATH", "SSL_CERT_FILE", "SSL_CERT_DIR", "HTTP_PROXY", "HTTPS_PROXY", "NO_PROXY"];
+
+/// The time for a call that moves no data.
+const SHORT_CALL: Duration = Duration::from_secs(120);
+/// A transfer gets this time, and as much more as it takes at the slowest rate.
+const TRANSFER_TIME: Duration = Duration::from_secs(15 * 60);
+const SLOWEST_BYTES_PER_SECOND: u64 = 128 * 1024;
+const CANCEL_INTERVAL: Duration = Duration::from_millis(100);
+const MAX_OUTPUT_BYTES: usize = 32 << 20;
+const MAX_REASON_CHARS: usize = 400;
+/// restic's exit code if it has made a snapshot that lacks some files.
+const INCOMPLETE: i32 = 3;
+/// Its exit code, from release 0.17 on, if there is no repository.
+const NO_REPOSITORY: i32 = 10;
+/// How earlier releases say that, for a folder, SFTP and S3.
+const ABSENCES: [&str; 4] =
+    ["no such file or directory", "file does not exist", "key does not exist", "bucket does not exist"];
+
+pub(crate) struct Restic<'a> {
+    /// The instance's repository.
+    pub(crate) repository: String,
+    program: PathBuf,
+    variables: Variables,
+    cache: PathBuf,
+    us: BackupMaker,
+    /// A call is killed once this returns false.
+    is_wanted: &'a dyn Fn() -> bool,
+}
+
+impl<'a> Restic<'a> {
+    pub(crate) fn open(
+        node: &dyn BackupNode,
+        state: &State,
+        (slot, policy): (&SlotId, &DataBackupPolicy),
+        is_wanted: &'a dyn Fn() -> bool,
+    ) -> anyhow::Result<Self> {
+        let name = node.name();
+        let program = find_program("restic").with_context(|| format!("restic is not installed on {name}"))?;
+        // restic would create the folder. If a mount is missing, the backups would then stay on this host's own disk.
+        let folder = Path::new(&policy.repository);
+        ensure!(
+            !folder.is_absolute() || folder.is_dir(),
+            "{name} has no folder {}; create or mount it",
+            folder.display()
+        );
+        open_work_root(node.layout())?;
+        let cache = work_root(node.layout()).join(CACHE);
+        make_folder(&cache, OWNER_ONLY).with_context(|| format!("cannot make {}", cache.display()))?;
+        let variables = read_variables(node, state, policy)?;
+        let us = BackupMaker::of_state(state);
+        Ok(Self { repository: policy.repository_of(slot), program, variables, cache, us, is_wanted })
+    }
+
+    pub(crate) fn empty_catalog(&self) -> BackupCatalog {
+        BackupCatalog::empty(self.us.clone())
+    }
+
+    /// Returns `None` only if the storage has answered that there is no repository. It takes no lock, so that it also
+    /// reads a repository that is full, locked or read-only.
+    pub(crate) fn list(&self) -> anyhow::Result<Option<BackupCatalog>> {
+        let output = self.run(&["snapshots", "--json", "--no-lock"], &self.cache, SHORT_CALL)?;
+        if is_absent(&output) {
+            return Ok(None);
+        }
+        BackupCatalog::parse(&require_success(output)?.stdout, self.us.clone()).map(Some)
+    }
+
+    pub(crate) fn create(&self) -> anyhow::Result<()> {
+        require_success(self.run(&["init"], &self.cache, SHORT_CALL)?).map(drop)
+    }
+
+    /// Stores the state folder in `parent`. If restic has made a snapshot without some files, returns its reason.
+    pub(crate) fn save(
+        &self,
+        parent: &Path,
+        tags: &str,
+        at: WallMs,
+        bytes: u64,
+    ) -> anyhow::Result<Option<String>> {
+        let time = format_utc(WallMs(at.0 / 1_000 * 1_000)).replace('T', " ").replace('Z', "");
+        // Each copy has new files, so their times say nothing about what has changed.
+        let arguments =
+            ["backup", "--quiet", "--force", "--host", "quorate", "--tag", tags, "--time", &time, STATE];
+        let output = self.run_locking(&arguments, parent, transfer_time(bytes))?;
+        if output.status.code() == Some(INCOMPLETE) {
+            return Ok(Some(explain_failure(&output)));
+        }
+        require_success(output).map(|_| None)
+    }
+
+    /// Removes these snapshots, and the data that only they need. `bytes` is the size of one backup.
+    pub(crate) fn forget(&self, snapshots: &[String], bytes: u64) -> anyhow::Result<()> {
+        assert!(!snapshots.is_empty(), "restic is never left to choose the snapshots");
+        let mut arguments = vec!["forget", "--quiet", "--prune", "--cleanup-cache"];
+        arguments.extend(snapshots.iter().map(String::as_str));
+        require_success(self.run_locking(&arguments, &self.cache, transfer_time(bytes))?).map(drop)
+    }
+
+    /// Writes a snapshot's state folder into `parent`.
+    pub(crate) fn restore(&self, snapshot: &str, parent: &Path, bytes: u64) -> anyhow::Result<()> {
+        let arguments = ["restore", "--quiet", "--no-lock", "--verify", "--target", ".", snapshot];
+        require_success(self.run(&arguments, parent, transfer_time(bytes))?).map(drop)
+    }
+
+    /// A node that died has left its lock. `restic unlock` removes only locks whose holder is gone.
+    fn run_locking(
+        &self,
+        arguments: &[&str],
+        folder: &Path,
+        limit: Duration,
+    ) -> anyhow::Result<ProgramOutput> {
+        let output = self.run(arguments, folder, limit)?;
+        if output.status.success() || !output.stderr.contains("already locked") {
+            return Ok(output);
+        }
+        if !self.run(&["unlock"], folder, SHORT_CALL)?.status.success() {
+            return Ok(output);
+        }
+        self.run(arguments, folder, limit)
+    }
+
+    fn run(&self, arguments: &[&str], folder: &Path, limit: Duration) -> anyhow::Result<ProgramOutput> {
+        let mut call = ProgramCall::new(&self.program).args(arguments);
+        call.max_output_bytes = MAX_OUTPUT_BYTES;
+        // ssh may leave a process that keeps the connection, and the pipes, open.
+        call.group_end = GroupEnd::AtExit;
+        let inherited = HOST_VARIABLES.iter().filter_map(|name| Some((name, std::env::var_os(name)?)));
+        call.command
+            .current_dir(folder)
+            .env_clear()
+            .env("PATH", DEFAULT_PATH)
+            .envs(inherited)
+            .envs(&self.variables);
+        call.command.env("RESTIC_REPOSITORY", &self.repository).env("RESTIC_CACHE_DIR", &self.cache);
+        call.command.env("TMPDIR", &self.cache).env("TZ", "UTC").env("LC_ALL", "C");
+        #[expect(unsafe_code, reason = "both settings are made between fork and exec")]
+        // SAFETY: the closure makes two system calls, which take no lock and allocate no memory.
+        unsafe {
+            call.command.pre_exec(|| {
+                let _services_merely_get_less_time = setpriority_process(None, 10);
+                // The next node process reuses the folder. A restic that still read it would store a mixture.
+                Ok(set_parent_process_death_signal(Some(Signal::KILL))?)
+            });
+        }
+        let cancelled = async {
+            while (self.is_wanted)() {
+                tokio::time::sleep(CANCEL_INTERVAL).await;
+            }
+        };
+        Handle::current().block_on(async {
+            tokio::select! {
+                output = run_program(call, limit) => output.map_err(anyhow::Error::from),
+                () = cancelled => Err(anyhow!("it is no longer wanted")),
+            }
+        })
+    }
+}
+
+fn read_variables(
+    node: &dyn BackupNode,
+    state: &State,
+    policy: &DataBackupPolicy,
+) -> anyhow::Result<Variables> {
+    let name = &policy.secret;
+    let (version, secret) =
+        state.configs.find_version(name, 0).with_context(|| format!("there is no secret {name}"))?;
+    let parsed = secret.content.env_syntax.parse(&node.read_config(name, version)?);
+    let mut variables =
+        parsed.map_err(|why| anyhow!("the secret {name} is not a list of variables: {why}"))?;
+    let keys: &[&str] = if policy.repository.starts_with("s3:") { &S3_KEYS } else { &[] };
+    for &required in keys.iter().chain([&PASSWORD]) {
+        ensure!(
+            variables.get(required).is_some_and(|value| !value.is_empty()),
+            "the secret {name} has no {required}"
+        );
+    }
+    variables
+        .retain(|name, _| [&[PASSWORD][..], keys, &OPTIONAL_VARIABLES[..]].concat().contains(&name.as_str()));
+    // ssh finds its keys there.
+    variables
+        .insert("HOME".to_owned(), Account::current().context("cannot look up the node's account")?.home);
+    Ok(variables)
+}
+
+fn transfer_time(bytes: u64) -> Duration {
+    TRANSFER_TIME + Duration::from_secs(bytes / SLOWEST_BYTES_PER_SECOND)
+}
+
+/// Every other failure to open a repository must not pass for this one, or an instance would start empty.
+fn is_absent(output: &ProgramOutput) -> bool {
+    let says_so = |line: &str| {
+        line.contains("unable to open config file")
+            && !line.contains("dial ")
+            && ABSENCES.iter().any(|words| line.trim_end_matches('.').ends_with(words))
+    };
+    output.status.code() == Some(NO_REPOSITORY)
+        || (!output.status.success() && output.stderr.lines().any(says_so))
+}
+
+fn require_success(output: ProgramOutput) -> anyhow::Result<ProgramOutput> {
+    if !output.status.success() {
+        bail!("{}", explain_failure(&output));
+    }
+    Ok(output)
+}
+
+/// restic's own words: its first complaint, which often has the cause, and its verdict.
+fn explain_failure(output: &ProgramOutput) -> String {
+    let lines: Vec<&str> = output.stderr.lines().map(str::trim).filter(|line| !line.is_empty()).collect();
+    let Some(&first) = lines.first() else { return format!("restic ended with {}", output.status) };
+    let verdict = lines.iter().rev().find_map(|line| line.strip_prefix("Fatal: "));
+    let text = match verdict {
+        Some(verdict) if first.ends_with(verdict) => verdict.to_owned(),
+        Some(verdict) => format!("{verdict} ({first})"),
+        None => first.to_owned(),
+    };
+    format!("restic: {}", clean_line(&text).chars().take(MAX_REASON_CHARS).collect::<String>())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::process::ExitStatusExt;
+    use std::process::ExitStatus;
+
+    use super::*;
+
+    fn failure(cause: &str) -> ProgramOutput {
+        let stderr = format!(
+            "Fatal: unable to open config file: {cause}\nIs there a repository at the following location?\n"
+        );
+        ProgramOutput { status: ExitStatus::from_raw(1 << 8), stdout: String::new(), stderr }
+    }
+
+    #[test]
+    fn only_an_answer_of_the_storage_shows_that_there_is_no_repository() {
+        for cause in
+            ["stat /b/db.0/config: no such file or directory", "Stat: The specified key does not exist."]
+        {
+            assert!(is_absent(&failure(cause)), "{cause}");
+        }
+        for cause in [
+            "Stat: Access Denied.",
+            "Stat: dial tcp: lookup s3: no such host",
+            "stat /b/config: permission denied",
+        ] {
+            assert!(!is_absent(&failure(cause)), "{cause}");
+            assert_eq!(
+                explain_failure(&failure(cause)),
+                format!("restic: unable to open config file: {cause}")
+            );
+        }
+    }
+}

@@ -1,0 +1,128 @@
+//! Downloads the backup that a state folder is to get: the one that an operator chose, or the newest one for an instance
+//! that has no data yet.
+//!
+//! # Safety
+//!
+//! An interrupted restore must never count. So restic writes into a draft, which gets its final name only after restic
+//! has verified it and it is synced. Only then does the node put the old folder aside and move the new one into place.
+//!
+//! An instance must not start empty beside its backups. So a first start waits until the repository has answered.
+
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, anyhow};
+use quorate_copies::room::measure_room;
+use quorate_host::data_folder::{FoundFolder, list_slot_folders};
+use quorate_host::file_modes::OWNER_ONLY;
+use quorate_host::layout::LeftData;
+use quorate_host::local_copy::LOST_AND_FOUND;
+use quorate_model::data::{DataSource, UNMARKED};
+use quorate_model::data_backup::BackupNews;
+use quorate_model::effect::PrepareData;
+use quorate_model::ids::InstanceId;
+use quorate_model::room::DiskAmount;
+use quorate_state::{PendingData, State};
+use rustix::fs::{fsync, syncfs};
+
+use crate::BackupNode;
+use crate::restic::Restic;
+use crate::work_folder::{STATE, name_for_restoring, open_work_root, work_root};
+
+const DRAFT: &str = "draft";
+
+/// Returns the folder that takes the place of an empty one in this preparation, or `None` if it needs no backup. Blocks
+/// for the whole download, and is safe to repeat.
+pub fn fetch_backup(node: &dyn BackupNode, order: &PrepareData) -> anyhow::Result<Option<PathBuf>> {
+    if !needs_backup(node, &node.state(), order) {
+        return Ok(None);
+    }
+    let folder = work_root(node.layout()).join(name_for_restoring(&order.slot, order.generation));
+    let complete = folder.join(STATE);
+    if complete.try_exists()? {
+        return Ok(Some(complete));
+    }
+    let what = match order.source {
+        DataSource::Backup(wanted) => format!("{} cannot be restored", wanted.describe()),
+        _ => "it does not start empty while it may have backups".to_owned(),
+    };
+    Ok(download(node, order, &folder).context(what)?.then_some(complete))
+}
+
+fn find_pending<'a>(state: &'a State, order: &PrepareData) -> Option<&'a PendingData> {
+    state.data.get(&order.slot)?.pending.as_ref().filter(|pending| pending.generation == order.generation)
+}
+
+fn needs_backup(node: &dyn BackupNode, state: &State, order: &PrepareData) -> bool {
+    let slot = &order.slot;
+    let Some(pending) = find_pending(state, order) else { return false };
+    let is_first_start =
+        state.backup_policy(slot).is_some() && state.data_home(slot).is_none() && pending.chosen_by.is_none();
+    let may_need = match order.source {
+        DataSource::Backup(_) => true,
+        DataSource::Empty | DataSource::Local { .. } => is_first_start,
+        DataSource::Generation(_) | DataSource::Copied { .. } => false,
+    };
+    if !may_need {
+        return false;
+    }
+    let folders = list_slot_folders(node.layout(), slot, &order.dir);
+    let is_prepared = |it: &FoundFolder| !it.report.is_aside && it.report.mark.generation == order.generation;
+    // What a deleted service of the same name has left here is newer than its backups.
+    let is_continued = |it: &FoundFolder| {
+        let left = it.holder.file_name().and_then(|name| LeftData::parse_folder_name(name.to_str()?));
+        let generation = it.report.mark.generation;
+        matches!(order.source, DataSource::Local { .. })
+            && left.is_none_or(|left| !left.superseded)
+            && (generation == UNMARKED || !state.is_purged(slot, generation))
+            && has_entries(Path::new(&it.report.path))
+    };
+    !folders.iter().any(|folder| is_prepared(folder) || is_continued(folder))
+}
+
+/// A new disk that is mounted on the state folder has none, apart from `lost+found`.
+fn has_entries(folder: &Path) -> bool {
+    std::fs::read_dir(folder)
+        .is_ok_and(|entries| entries.flatten().any(|entry| entry.file_name() != LOST_AND_FOUND))
+}
+
+/// Returns false if there is nothing to restore.
+fn download(node: &dyn BackupNode, order: &PrepareData, folder: &Path) -> anyhow::Result<bool> {
+    let slot = &order.slot;
+    let state = node.state();
+    let policy = state.backup_policy(slot).context("the service no longer has state.backup")?;
+    let is_wanted = || !node.is_stopping() && find_pending(&node.state(), order).is_some();
+    let restic = Restic::open(node, &state, (slot, policy), &is_wanted)?;
+    let id = InstanceId { slot: slot.clone(), token: order.generation };
+    let catalog = restic.list()?.unwrap_or_else(|| restic.empty_catalog());
+    let backups = catalog.list_backups();
+    // An empty list would hide from the next backup that the repository is gone.
+    if !backups.is_empty() && state.find_backups(slot).is_none_or(|record| record.backups != backups) {
+        node.record_news(&id, &restic.repository, BackupNews::Listed(backups));
+    }
+    let entry = match order.source {
+        DataSource::Backup(wanted) => Some(catalog.find_wanted(wanted)?),
+        _ => catalog.choose_for_first_start(slot, |generation| state.is_purged(slot, generation))?,
+    };
+    let Some(entry) = entry else { return Ok(false) };
+    if state.find_restored_backup(slot, order.generation) != Some(&entry.backup) {
+        node.record_news(&id, &restic.repository, BackupNews::Restoring(entry.backup.clone()));
+    }
+
+    let root = open_work_root(node.layout())?;
+    let name = name_for_restoring(slot, order.generation);
+    root.remove_all(&name)?;
+    let needed = DiskAmount { bytes: entry.backup.bytes, inodes: 0 };
+    let room = measure_room(node.layout(), &work_root(node.layout()), DiskAmount::default());
+    room.check(needed, DiskAmount::default()).map_err(|shortage| anyhow!("{shortage}"))?;
+    let parent = root.create_folder(&name, OWNER_ONLY)?;
+    let draft = parent.create_folder(DRAFT, OWNER_ONLY)?;
+    if let Err(error) = restic.restore(&entry.snapshot, &folder.join(DRAFT), entry.backup.bytes) {
+        // The part must not take up the disk until the next attempt.
+        let _else_removed_by_the_next_attempt = root.remove_all(&name);
+        return Err(error);
+    }
+    syncfs(draft.open_folder(STATE).context("the snapshot has no state folder")?)?;
+    draft.rename(STATE, &parent, STATE)?;
+    fsync(&parent)?;
+    Ok(true)
+}

@@ -1,0 +1,323 @@
+//! Makes the backups that are due for the data on this node, and prunes old ones.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, mpsc};
+use std::time::Duration;
+
+use anyhow::{Context, anyhow, bail, ensure};
+use quorate_copies::protocol::StatePiece;
+use quorate_copies::writer::write_passes;
+use quorate_host::beneath::OpenFolder;
+use quorate_host::cluster_time::cluster_now;
+use quorate_host::file_modes::OWNER_ONLY;
+use quorate_host::file_owners::FileOwners;
+use quorate_host::lock::lock;
+use quorate_host::system::boot_now;
+use quorate_host::ticks::next_tick;
+use quorate_model::data_backup::{BackupNews, DataBackup};
+use quorate_model::ids::{InstanceId, SlotId};
+use quorate_model::spec::DataBackupPolicy;
+use quorate_model::text::clean_line;
+use quorate_model::units::{BootMs, Millis, WallMs};
+use quorate_state::State;
+use tokio::task::spawn_blocking;
+use tokio::time::sleep_until;
+
+use crate::BackupNode;
+use crate::catalog::BackupCatalog;
+use crate::restic::Restic;
+use crate::work_folder::{CACHE, STATE, name_for_restoring, name_for_saving, open_work_root, work_root};
+
+const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+/// Each backup in progress takes the space of a copy.
+const MAX_RUNNING: usize = 3;
+/// A backup waits so long for an instance to become healthy, because a new one has yet to create its files.
+const START_PATIENCE: Millis = Millis(30_000);
+/// The delay after a failure. It doubles with each further one, since each attempt may freeze the instance.
+const FIRST_RETRY: Millis = Millis(1_000);
+const LAST_RETRY: Millis = Millis(5 * 60_000);
+/// An attempt may fail just because the instance is starting or stopping, so the first failure is not reported.
+const REPORTED_FAILURES: u32 = 2;
+const MAX_FAILURE_CHARS: usize = 600;
+/// A backup that is dated further ahead was made under a wrong clock, and must not put the next one off.
+const MAX_CLOCK_ERROR: Millis = Millis(10 * 60_000);
+
+/// The attempts at a backup that is due.
+struct BackupAttempts {
+    due_since: BootMs,
+    is_running: bool,
+    failures: u32,
+    retry_at: BootMs,
+    /// The policy and the version of the secret. An operator who changes either has probably mended the cause.
+    tried_with: (DataBackupPolicy, Option<u64>),
+}
+
+type AttemptTable = Mutex<BTreeMap<SlotId, BackupAttempts>>;
+
+/// Runs until the node ends.
+pub async fn tend_backups(node: Arc<dyn BackupNode>) {
+    let attempts = Arc::new(AttemptTable::default());
+    while !node.is_stopping() {
+        let (own_node, own_attempts) = (node.clone(), attempts.clone());
+        let look = spawn_blocking(move || {
+            remove_leftovers(&*own_node, &own_attempts);
+            start_due_backups(&own_node, &own_attempts);
+        });
+        let _repeated_after_a_panic = look.await;
+        sleep_until(next_tick(LOOK_INTERVAL)).await;
+    }
+}
+
+/// True if the newest data are on this node, and nothing is about to replace them.
+fn is_source(node: &dyn BackupNode, state: &State, id: &InstanceId) -> bool {
+    state.find_copy_source(&id.slot, id.token).is_some_and(|home| home.node == *node.name())
+        && state.data.get(&id.slot).is_some_and(|data| data.choice.is_none())
+}
+
+fn is_misdated(backup: &DataBackup, now: WallMs) -> bool {
+    backup.other_cluster.is_none() && backup.at > now + MAX_CLOCK_ERROR
+}
+
+fn list_due<'a>(
+    node: &dyn BackupNode,
+    state: &'a State,
+) -> BTreeMap<&'a SlotId, (InstanceId, &'a DataBackupPolicy)> {
+    let now = cluster_now();
+    let due = state.data.iter().filter_map(|(slot, data)| {
+        let home = data.home.as_ref().filter(|home| home.node == *node.name())?;
+        let policy = state.backup_policy(slot)?;
+        let id = InstanceId { slot: slot.clone(), token: home.generation };
+        let newest = state.find_backups(slot).and_then(|record| record.backups.first());
+        let is_due = state.find_backup_time(slot)? <= now || newest.is_some_and(|it| is_misdated(it, now));
+        (is_due && is_source(node, state, &id)).then_some((slot, (id, policy)))
+    });
+    due.collect()
+}
+
+fn start_due_backups(node: &Arc<dyn BackupNode>, table: &Arc<AttemptTable>) {
+    let state = node.state();
+    if !node.is_current(&state) {
+        return;
+    }
+    let due = list_due(&**node, &state);
+    let now = boot_now();
+    let mut all = lock(table);
+    all.retain(|slot, attempts| attempts.is_running || due.contains_key(slot));
+    let mut running = all.values().filter(|attempts| attempts.is_running).count();
+    // The longest wait goes first, or a few frequent backups could keep all others waiting.
+    let mut due: Vec<_> = due.into_iter().collect();
+    due.sort_by_key(|(slot, _)| all.get(*slot).map_or(now, |attempts| attempts.retry_at));
+    for (slot, (id, policy)) in due {
+        let tried_with =
+            (policy.clone(), state.configs.find_version(&policy.secret, 0).map(|(version, _)| version));
+        let attempts = all.entry(slot.clone()).or_insert_with(|| BackupAttempts {
+            due_since: now,
+            is_running: false,
+            failures: 0,
+            retry_at: now,
+            tried_with: tried_with.clone(),
+        });
+        let is_starting = now < attempts.due_since + START_PATIENCE
+            && !state.has_generation_ended(slot, id.token)
+            && !node.is_healthy(slot);
+        let may_try = attempts.retry_at <= now || attempts.tried_with != tried_with;
+        if attempts.is_running || is_starting || !may_try || running >= MAX_RUNNING {
+            continue;
+        }
+        running += 1;
+        attempts.is_running = true;
+        attempts.tried_with = tried_with;
+        let (node, table, policy) = (node.clone(), table.clone(), policy.clone());
+        spawn_blocking(move || attempt_backup(&*node, &table, &id, &policy));
+    }
+}
+
+fn attempt_backup(node: &dyn BackupNode, table: &AttemptTable, id: &InstanceId, policy: &DataBackupPolicy) {
+    let slot = &id.slot;
+    let outcome = make_backup(node, id, policy);
+    let failures = lock(table).get(slot).map_or(1, |attempts| attempts.failures.saturating_add(1));
+    if let Err(error) = &outcome {
+        let why: String = clean_line(&format!("{error:#}")).chars().take(MAX_FAILURE_CHARS).collect();
+        let state = node.state();
+        if state.find_backups(slot).and_then(|record| record.failure.as_ref()) != Some(&why) {
+            tracing::warn!(%slot, "cannot make a backup: {why}");
+            if failures >= REPORTED_FAILURES && !node.is_stopping() {
+                node.record_news(id, &policy.repository_of(slot), BackupNews::Failed(why));
+            }
+        }
+    }
+    let mut all = lock(table);
+    if outcome.is_ok() {
+        all.remove(slot);
+    } else if let Some(attempts) = all.get_mut(slot) {
+        let now = cluster_now();
+        let until_next = policy.next_after(now).map_or(LAST_RETRY, |next| next.duration_since(now));
+        let delay =
+            Millis(FIRST_RETRY.0 << (failures - 1).min(16)).min(until_next.clamp(FIRST_RETRY, LAST_RETRY));
+        (attempts.is_running, attempts.failures, attempts.retry_at) = (false, failures, boot_now() + delay);
+    }
+}
+
+fn make_backup(node: &dyn BackupNode, id: &InstanceId, policy: &DataBackupPolicy) -> anyhow::Result<()> {
+    let slot = &id.slot;
+    // A copy stays a true one when the instance moves away, so its upload is finished.
+    let is_wanted = || {
+        !node.is_stopping()
+            && node.state().backup_policy(slot).is_some_and(|now| now.repository == policy.repository)
+    };
+    let state = node.state();
+    let restic = Restic::open(node, &state, (slot, policy), &is_wanted)?;
+    let record = |news| node.record_news(id, &restic.repository, news);
+    let known = state.find_backups(slot).map(|record| record.backups.as_slice());
+
+    // The repository is read first, so that the instance is not frozen in vain.
+    let mut catalog = match restic.list()? {
+        Some(catalog) => catalog,
+        None => create_repository(node, id, policy, known.unwrap_or_default())?,
+    };
+    let now = cluster_now();
+    let is_recent = |newest: &DataBackup| {
+        !is_misdated(newest, now) && policy.next_after(newest.at).is_some_and(|next| now < next)
+    };
+    // The node that had the instance before may have finished this backup after the move.
+    let (is_final, pruning_failure) = if catalog.newest_own().is_some_and(is_recent) {
+        (false, None)
+    } else {
+        if known != Some(catalog.list_backups().as_slice()) {
+            record(BackupNews::Listed(catalog.list_backups()));
+        }
+        let is_final = node.state().has_generation_ended(slot, id.token);
+        catalog = save_state(node, id, &restic, &catalog)?;
+        (is_final, prune(node, id, &restic, &mut catalog).err().map(|error| format!("{error:#}")))
+    };
+    let is_recorded = record(BackupNews::Made { backups: catalog.list_backups(), is_final, pruning_failure });
+    ensure!(is_recorded, "the backup was made, but the cluster has not recorded it");
+    Ok(())
+}
+
+fn create_repository(
+    node: &dyn BackupNode,
+    id: &InstanceId,
+    policy: &DataBackupPolicy,
+    known: &[DataBackup],
+) -> anyhow::Result<BackupCatalog> {
+    // A new one would hide that all backups are gone.
+    ensure!(
+        known.is_empty(),
+        "the repository {} is gone; bring it back, or begin a new one there with `restic init`",
+        policy.repository_of(&id.slot)
+    );
+    // If two nodes created it at once, the key of one would not fit the configuration of the other.
+    let is_wanted = || !node.is_stopping() && is_source(node, &node.state(), id);
+    let restic = Restic::open(node, &node.state(), (&id.slot, policy), &is_wanted)?;
+    restic.create()?;
+    Ok(restic.empty_catalog())
+}
+
+/// Returns the catalog with the new backup.
+fn save_state(
+    node: &dyn BackupNode,
+    id: &InstanceId,
+    restic: &Restic<'_>,
+    before: &BackupCatalog,
+) -> anyhow::Result<BackupCatalog> {
+    let root = open_work_root(node.layout())?;
+    let name = name_for_saving(&id.slot);
+    root.remove_all(&name)?;
+    let at = cluster_now();
+    let saved = copy_state(node, id, &root.create_folder(&name, OWNER_ONLY)?).and_then(|bytes| {
+        let tags = before.build_tags(id.token, bytes);
+        restic.save(&work_root(node.layout()).join(&name), &tags, at, bytes)
+    });
+    let _else_removed_as_a_leftover = root.remove_all(&name);
+    let gap = saved?;
+    let catalog = restic.list()?.context("the repository is gone")?;
+    let made =
+        catalog.find_made(id.token, before.next_number()).context("restic does not list the new snapshot")?;
+    if let Some(why) = gap {
+        restic
+            .forget(&[made.to_owned()], 0)
+            .with_context(|| format!("the snapshot {made} lacks files, remove it"))?;
+        bail!("{why}");
+    }
+    Ok(catalog)
+}
+
+/// Writes the state folder, as it is at one moment, into `parent`. Returns the size of its files.
+fn copy_state(node: &dyn BackupNode, id: &InstanceId, parent: &OpenFolder) -> anyhow::Result<u64> {
+    let owners = FileOwners::load(&node.find_account(&id.slot)?);
+    let (pieces, received) = mpsc::sync_channel(8);
+    let mut size = 0;
+    let mut has_writer_ended = false;
+    let (sent, written) = std::thread::scope(|scope| {
+        let writer = scope.spawn(|| write_passes(parent, STATE, &owners, received.into_iter()));
+        let sent = node.send_state(id, &mut |piece| {
+            ensure!(!node.is_stopping(), "the node is stopping");
+            if let StatePiece::Total { bytes, .. } = &piece {
+                size = *bytes;
+            }
+            has_writer_ended = pieces.send(piece).is_err();
+            ensure!(!has_writer_ended, "the copy cannot be written");
+            Ok(())
+        });
+        drop(pieces);
+        (sent, writer.join().unwrap_or_else(|_| Err(anyhow!("the writer has crashed"))))
+    });
+    // Each side fails if the other does, and the one that failed first knows the reason.
+    if !has_writer_ended {
+        sent?;
+    }
+    written.with_context(|| format!("cannot copy the state folder on {}", node.name()))?;
+    ensure!(!has_writer_ended, "the copy is incomplete");
+    Ok(size)
+}
+
+fn prune(
+    node: &dyn BackupNode,
+    id: &InstanceId,
+    restic: &Restic<'_>,
+    catalog: &mut BackupCatalog,
+) -> anyhow::Result<()> {
+    // The upload may have taken hours, in which an operator may have raised `keep` or chosen the oldest backup.
+    let state = node.state();
+    let Some(policy) = state.backup_policy(&id.slot) else { return Ok(()) };
+    let surplus = catalog.list_surplus(policy.keep);
+    if surplus.is_empty() || !node.is_current(&state) || !is_source(node, &state, id) {
+        return Ok(());
+    }
+    ensure!(
+        state.may_prune_backups(&id.slot),
+        "the instance started empty, so all are kept until you choose its data with `quorate state {}`",
+        id.slot
+    );
+    let forgotten = restic.forget(&surplus, catalog.newest_own().map_or(0, |newest| newest.bytes));
+    if forgotten.is_ok() {
+        catalog.remove(&surplus);
+    } else if let Ok(Some(listed)) = restic.list() {
+        // restic removes the snapshots before their data, so they may be gone all the same.
+        *catalog = listed;
+    }
+    forgotten
+}
+
+/// Removes the copies that a crash or a withdrawn choice has left.
+fn remove_leftovers(node: &dyn BackupNode, table: &AttemptTable) {
+    let Ok(root) = OpenFolder::open(&work_root(node.layout())) else { return };
+    // The names are read before State, so that a folder which is made meanwhile is not taken for a leftover.
+    let mut names = root.read_names().unwrap_or_default();
+    names.retain(|name| name != CACHE);
+    if names.is_empty() {
+        return;
+    }
+    let state = node.state();
+    let pending =
+        state.data.iter().filter_map(|(slot, data)| Some((slot, data.pending.as_ref()?.generation)));
+    let mut used: BTreeSet<String> =
+        pending.map(|(slot, generation)| name_for_restoring(slot, generation)).collect();
+    used.extend(lock(table).iter().filter(|(_, it)| it.is_running).map(|(slot, _)| name_for_saving(slot)));
+    for name in names.iter().filter(|name| name.to_str().is_none_or(|name| !used.contains(name))) {
+        if let Err(error) = root.remove_all(name) {
+            tracing::debug!(%error, "cannot remove what a backup has left");
+        }
+    }
+}

@@ -1,0 +1,87 @@
+//! Gives the backups of state folders what they need of this node.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_backups::BackupNode;
+use quorate_copies::protocol::{CopyFormat, StatePiece};
+use quorate_host::cluster_time::cluster_now;
+use quorate_host::layout::DataLayout;
+use quorate_host::system::{Account, boot_now};
+use quorate_model::data_backup::BackupNews;
+use quorate_model::ids::{AssetName, InstanceId, NodeId, SlotId};
+use quorate_state::State;
+use quorate_state::command::{Actor, Command, DataChange, Proposal};
+use tokio::time::{sleep, timeout};
+
+use crate::context::NodeContext;
+use crate::leader::proposals;
+
+const CLUSTER_TIMEOUT: Duration = Duration::from_secs(10);
+
+impl BackupNode for NodeContext {
+    fn name(&self) -> &NodeId {
+        self.node_id()
+    }
+
+    fn layout(&self) -> &DataLayout {
+        &self.local_work.layout
+    }
+
+    fn state(&self) -> Arc<State> {
+        self.applied_state()
+    }
+
+    fn is_current(&self, state: &State) -> bool {
+        self.leases
+            .current()
+            .is_some_and(|lease| lease.is_live(boot_now()) && state.revision >= lease.revision)
+    }
+
+    fn is_stopping(&self) -> bool {
+        *self.wakeups.stopping.borrow()
+    }
+
+    fn is_healthy(&self, slot: &SlotId) -> bool {
+        let report = self.local_work.instances.as_ref().and_then(|all| all.list_slots().remove(slot));
+        report.and_then(|report| report.instance).is_some_and(|instance| instance.is_healthy())
+    }
+
+    fn find_account(&self, slot: &SlotId) -> anyhow::Result<Account> {
+        Ok(super::state_transfer::state_account(self, slot)?.0)
+    }
+
+    fn read_config(&self, name: &AssetName, version: u64) -> anyhow::Result<Vec<u8>> {
+        self.local_work.runtime.block_on(crate::assets::load_stored_config(self, name, version))
+    }
+
+    fn send_state(
+        &self,
+        id: &InstanceId,
+        send: &mut dyn FnMut(StatePiece) -> anyhow::Result<()>,
+    ) -> anyhow::Result<()> {
+        super::standby_source::send_copy(self, id, CopyFormat::Steps, &[], send)
+    }
+
+    fn record_news(&self, id: &InstanceId, repository: &str, news: BackupNews) -> bool {
+        if matches!(news, BackupNews::Restoring(_)) {
+            // The download may take hours, and an earlier failure must not be shown for all that time.
+            self.local_work.deleted.inventory.set_outcome(&id.slot, id.token, None);
+        }
+        let change =
+            DataChange::RecordBackups { generation: id.token, repository: repository.to_owned(), news };
+        let command = Command::ChangeData(id.slot.clone(), change);
+        let proposal = Proposal::new(Actor::Node(self.node_id().clone()), cluster_now(), command);
+        let recorded = async {
+            let answer = proposals::submit(self, &proposal, CLUSTER_TIMEOUT).await.ok()?;
+            answer.result.ok()?;
+            while self.applied_state().revision < answer.revision {
+                sleep(Duration::from_millis(20)).await;
+            }
+            Some(())
+        };
+        self.local_work
+            .runtime
+            .block_on(async { matches!(timeout(CLUSTER_TIMEOUT, recorded).await, Ok(Some(()))) })
+    }
+}
