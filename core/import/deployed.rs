@@ -6,10 +6,20 @@ use std::collections::{BTreeMap, BTreeSet};
 use quorate_model::spec::{ServiceSpec, Workload};
 
 use crate::Imported;
+use crate::compose::is_system_path;
 
-fn find_pinned_node(spec: &ServiceSpec) -> Option<String> {
+pub(crate) fn find_pinned_node(spec: &ServiceSpec) -> Option<String> {
     let mut constraints = spec.placement.constraints.iter().map(ToString::to_string);
     constraints.find_map(|text| Some(text.strip_prefix("node == ")?.to_owned()))
+}
+
+/// False for a container that could write to no path of its host, except to those that are now shipped with it.
+fn may_leave_data(old: &ServiceSpec, new: &ServiceSpec) -> bool {
+    let Workload::Container(container) = &old.workload else { return true };
+    container.mounts.iter().any(|mount| {
+        let is_shipped = new.assets.configs.iter().any(|config| config.path.as_ref() == Some(&mount.target));
+        !mount.read_only && !is_system_path(&mount.source) && !is_shipped
+    })
 }
 
 impl Imported {
@@ -50,7 +60,7 @@ Some(new) => self.check_node(old, new)?,
                  copy the files and use --node {now}",
                 old.name
             )),
-            (Some(before), None) if !self.has_chosen_nodes => Err(format!(
+            (Some(before), None) if !self.has_chosen_nodes && may_leave_data(old, new) => Err(format!(
                 "{} would no longer stay on {before}, and the host's files would not move with it; deploy with --node {before} \
                  or --any-node",
                 old.name

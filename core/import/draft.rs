@@ -62,10 +62,37 @@ impl ServiceDraft {
         path.splitn(3, '.').fold(&mut self.0, |key, name| key.enter(name, origin))
     }
 
+    fn find(&self, path: &str) -> Option<&DraftKey> {
+        path.splitn(3, '.').try_fold(&self.0, |key, name| key.keys.iter().find(|it| it.name == name))
+    }
+
     pub fn has(&self, path: &str) -> bool {
-        path.splitn(3, '.')
-            .try_fold(&self.0, |key, name| key.keys.iter().find(|it| it.name == name))
-            .is_some()
+        self.find(path).is_some()
+    }
+
+    pub fn find_value(&self, path: &str) -> Option<&YamlValue> {
+        self.find(path)?.value.as_ref()
+    }
+
+    pub fn count_items(&self, path: &str) -> usize {
+        self.find(path).map_or(0, |key| key.items.len())
+    }
+
+    /// The items of a list that are texts.
+    pub fn list_texts(&self, path: &str) -> Vec<(String, SourceKey)> {
+        let items = self.find(path).into_iter().flat_map(|key| &key.items);
+        let texts = items.filter_map(|(item, origin)| match item {
+            YamlValue::Text(text) | YamlValue::Unquoted(text) => Some((text.clone(), origin.clone())),
+            YamlValue::List(_) | YamlValue::Map(_) => None,
+        });
+        texts.collect()
+    }
+
+    pub fn move_item_first(&mut self, path: &str, index: usize) {
+        let origin = self.origin();
+        if let Some(items) = self.enter(path, &origin).items.get_mut(..=index) {
+            items.rotate_right(1);
+        }
     }
 
     pub fn set(&mut self, path: &str, value: YamlValue, at: impl Into<SourceKey>) {

@@ -1,6 +1,7 @@
 //! What a translation is given: files, options, and answers about the host on which the files were used.
 
 use quorate_model::env_file::Variables;
+use quorate_model::spec::ServiceSpec;
 
 #[derive(Debug, Clone, Default)]
 pub struct InputFile {
@@ -30,6 +31,8 @@ pub struct ImportOptions {
     pub user: Option<String>,
     /// The time zone of a crontab that sets none.
     pub time_zone: Option<String>,
+    /// The services of the cluster, if one was asked. A translation keeps their choices where the files leave one open.
+    pub deployed: Vec<ServiceSpec>,
 }
 
 /// A regular file that an imported file refers to.
@@ -44,6 +47,8 @@ pub struct HostFile {
 pub trait ImportHost {
     /// Reads a regular file of at most `max_bytes`. Returns `None` if nothing exists at the path.
     fn read_file(&self, path: &str, max_bytes: usize) -> Result<Option<HostFile>, String>;
+    /// Packs a small folder as the content of a configuration. Returns `None` if there is no folder at the path.
+    fn pack_folder(&self, path: &str) -> Result<Option<Vec<u8>>, String>;
     /// True if it is certain that nothing exists at the path.
     fn is_missing(&self, path: &str) -> bool;
     /// The names in a folder, in any order; none if the folder does not exist.

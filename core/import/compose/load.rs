@@ -5,6 +5,7 @@ use quorate_model::document::{
 };
 use quorate_model::env_file::Variables;
 
+use super::extension::EXTENSION;
 use super::merge::{
     MergeTags, entries_mut, find_child, find_child_mut, list_entries, list_items, normalize_service,
     remove_child, scalar_text, text_value,
@@ -312,7 +313,12 @@ impl ProjectLoader<'_> {
             documents.extend(self.parse_named_file(&at, path, Some(folder))?);
         }
         let scope = self.read_variables(folder, env_files, outer);
-        self.merge_documents(documents, &scope, depth + 1)
+        let mut included = self.merge_documents(documents, &scope, depth + 1)?;
+        if let Some(node) = remove_child(&mut included, EXTENSION) {
+            let message = "ignored: as in Compose, the top-level extensions of an included file do not apply";
+            context.note(SourceKey::at_line(node.place.line, EXTENSION), message);
+        }
+        Some(included)
     }
 
     fn extend_service(

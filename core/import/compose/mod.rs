@@ -2,7 +2,9 @@
 
 mod commands;
 mod environment;
+mod extension;
 mod host_options;
+mod host_ties;
 mod keys;
 mod limits;
 mod load;
@@ -12,7 +14,9 @@ mod networks;
 mod numbers;
 mod placement;
 mod ports;
+mod published_ports;
 mod service;
+mod shipping;
 mod start_order;
 mod variable_sources;
 mod variables;
@@ -25,8 +29,10 @@ use std::collections::BTreeMap;
 use quorate_model::document::Field;
 use quorate_model::env_file::Variables;
 
+use self::extension::ProjectExtension;
 use self::keys::{ComposeKeys, read_items, read_pairs, read_text};
 use self::load::{LoadedProject, MAX_SERVICES, load_project};
+pub(crate) use self::mounts::is_system_path;
 use self::service::translate_service;
 use self::variable_sources::VariableSources;
 use crate::context::ImportContext;
@@ -46,6 +52,7 @@ struct ComposeProject<'a> {
     sources: VariableSources,
     /// By section and name. The flag is set once a service uses the declaration.
     declared: BTreeMap<(&'static str, String), (Field<'a>, Cell<bool>)>,
+    extension: ProjectExtension<'a>,
 }
 
 impl<'a> ComposeProject<'a> {
@@ -95,7 +102,14 @@ pub(crate) fn translate_project(context: &ImportContext<'_>, files: &[InputFile]
     let root = Field::root(&root, &context.errors);
     let mut keys = ComposeKeys::new(context, Some(root.clone()));
     keys.take("name");
-    let mut project = ComposeProject { context, name, variables, sources, declared: BTreeMap::new() };
+    let mut project = ComposeProject {
+        context,
+        name,
+        variables,
+        sources,
+        declared: BTreeMap::new(),
+        extension: ProjectExtension::default(),
+    };
     for section in SECTIONS {
         for (name, field) in read_pairs(keys.take(section), MAX_DECLARATIONS) {
             project.declared.insert((section, name.to_owned()), (field, false.into()));
@@ -105,6 +119,7 @@ pub(crate) fn translate_project(context: &ImportContext<'_>, files: &[InputFile]
         .into_iter()
         .partition(|(_, field)| project.is_active(field));
     context.inactive_services.borrow_mut().extend(inactive.iter().map(|(name, _)| project.qualify(name)));
+    project.extension = ProjectExtension::read(context, &root, &written);
     if written.is_empty() {
         context.refuse(
             &root,
@@ -118,9 +133,12 @@ pub(crate) fn translate_project(context: &ImportContext<'_>, files: &[InputFile]
         context.note(field, "dropped, because no service uses it");
     }
     let Some(mut services) = start_order::order_services(&project, services) else { return Vec::new() };
-    mounts::write_host_mounts(&project, &mut services);
     networks::connect_services(&project, &mut services);
+    extension::write_access_keys(&project, &mut services);
+    host_ties::add_key_ties(&project, &mut services);
+    mounts::write_host_mounts(&project, &mut services);
     volumes::assign_volumes(&project, &mut services);
+    extension::write_data_keys(&project, &mut services);
     placement::place_services(&project, &mut services);
     services.into_iter().map(|service| service.draft).collect()
 }

@@ -11,6 +11,7 @@ use super::ComposeProject;
 use super::keys::{ComposeKeys, read_items, read_text};
 use super::merge::keep_last;
 use super::service::ComposeService;
+use super::shipping::ShippingPlan;
 use super::volumes::VolumeUse;
 use crate::context::{ImportContext, SourceKey};
 use crate::draft::{yaml_map, yaml_plain};
@@ -41,19 +42,26 @@ struct ComposeMount<'a> {
     source: String,
     target: String,
     read_only: bool,
+    /// True if the file says `rw`, rather than nothing.
+    is_declared_writable: bool,
     no_copy: bool,
     selinux: Option<Relabel>,
 }
 
 pub(super) struct HostMount {
     /// An absolute path, or the name of a volume of the engine.
-    source: String,
-    target: String,
-    read_only: bool,
+    pub source: String,
+    pub target: String,
+    pub read_only: bool,
+    pub is_declared_writable: bool,
     /// True if the path was written relative to the project.
-    is_relative: bool,
+    pub is_relative: bool,
     options: MountOptions,
-    origin: SourceKey,
+    pub origin: SourceKey,
+}
+
+pub(crate) fn is_system_path(path: &str) -> bool {
+    SYSTEM_PATHS.contains(&path)
 }
 
 impl ComposeMount<'_> {
@@ -63,6 +71,7 @@ impl ComposeMount<'_> {
             source,
             target: self.target.clone(),
             read_only: self.read_only,
+            is_declared_writable: self.is_declared_writable,
             is_relative,
             // The only volumes that stay with the engine are the external ones.
             options: MountOptions { external: self.kind == MountKind::Volume, selinux: self.selinux },
@@ -127,6 +136,7 @@ fn read_short_form<'a>(context: &ImportContext<'_>, item: Field<'a>) -> Option<C
         source: source.to_owned(),
         target: target.to_owned(),
         read_only: options.contains(&"ro"),
+        is_declared_writable: text.split(':').count() == 3 && options.contains(&"rw"),
         no_copy: options.contains(&"nocopy"),
         selinux: options.iter().copied().find_map(Relabel::from_letter),
     })
@@ -137,7 +147,9 @@ fn read_long_form<'a>(context: &'a ImportContext<'a>, item: Field<'a>) -> Option
     let source =
         keys.take_text("source").or(keys.take_section("tmpfs").take_text("size")).unwrap_or_default();
     let target = keys.take_text("target").unwrap_or_default();
-    let read_only = keys.take_bool("read_only") == Some(true);
+    let declared_read_only = keys.take_bool("read_only");
+    let read_only = declared_read_only == Some(true);
+    let is_declared_writable = declared_read_only == Some(false);
     let no_copy = keys.take_section("volume").take_bool("nocopy") == Some(true);
     let mut bind = keys.take_section("bind");
     bind.take_default("propagation", "rprivate");
@@ -157,15 +169,14 @@ fn read_long_form<'a>(context: &'a ImportContext<'a>, item: Field<'a>) -> Option
     if kind == MountKind::Bind && source.is_empty() {
         return item.report_error("the mount has no source", "add the path of the host");
     }
-    Some(ComposeMount { item, kind, source, target, read_only, no_copy, selinux })
+    Some(ComposeMount { item, kind, source, target, read_only, is_declared_writable, no_copy, selinux })
 }
 
 fn translate_bind(project: &ComposeProject<'_>, mount: &ComposeMount<'_>, service: &mut ComposeService) {
     let context = project.context;
     let Some(path) = context.resolve_path(&(&mount.item).into(), &mount.source) else { return };
     // Compose creates a folder only for the short form. A shared path that is missing is probably not mounted.
-    let may_create =
-        mount.item.is_scalar() && !context.options.allows_any_node && !SYSTEM_PATHS.contains(&path.as_str());
+    let may_create = mount.item.is_scalar() && !context.options.allows_any_node && !is_system_path(&path);
     if may_create && context.host.is_some_and(|host| host.is_missing(&path)) {
         context.missing_folders.borrow_mut().insert(path.clone());
     }
@@ -176,6 +187,7 @@ pub(super) fn write_host_mounts(project: &ComposeProject<'_>, services: &mut [Co
     let writable = services.iter().flat_map(|service| &service.host_mounts).filter(|mount| !mount.read_only);
     let writable = BTreeSet::from_iter(writable.map(|mount| mount.source.clone()));
     let has_data = !writable.is_empty() || services.iter().any(|service| !service.volumes.is_empty());
+    let shipping = ShippingPlan::new(project, services);
     for service in services {
         service.draft.set("spec.keep_image_volumes", yaml_plain(true), service.draft.origin());
         if service.volumes.is_empty() && service.host_mounts.iter().all(|mount| mount.read_only) {
@@ -188,19 +200,21 @@ pub(super) fn write_host_mounts(project: &ComposeProject<'_>, services: &mut [Co
             service.draft.set_text("update.healthy_for", "1s");
         }
         for mount in std::mem::take(&mut service.host_mounts) {
-            match store_file(project, &mount, &writable) {
-                Some(name) => {
-                    let config = yaml_map([("name", yaml_text(name)), ("path", yaml_text(&mount.target))]);
-                    service.draft.push("configs", config, mount.origin);
-                }
-                None => mount_from_host(mount, service),
+            let stored = store_file(project, &mount, &writable)
+                .map(|name| yaml_map([("name", yaml_text(name)), ("path", yaml_text(&mount.target))]));
+            if let Some(config) = stored.or_else(|| shipping.ship(project, &mount)) {
+                service.draft.push("configs", config, mount.origin);
+                continue;
             }
+            if !is_system_path(&mount.source) {
+                service.host_ties.push((shipping.tie_of(&mount.source), mount.origin.clone()));
+            }
+            mount_from_host(mount, service);
         }
     }
 }
 
-/// Stores a file of the project as a configuration. That keeps neither the writes of any container nor the right to
-/// execute, so a file that may need either stays on the host.
+/// Stores a plain file that no container can write as a configuration, even in a project that stays on one host.
 fn store_file(
     project: &ComposeProject<'_>,
     mount: &HostMount,
@@ -211,12 +225,6 @@ fn store_file(
     let host = context.host.filter(|_| mount.is_relative)?;
     let file = host.read_file(path, MAX_CONFIG_BYTES).ok()?.filter(|file| file.mode & 0o111 == 0)?;
     context.count_bytes(&mount.origin, file.bytes.len())?;
-    if !mount.read_only {
-        context.note(
-            &mount.origin,
-            "if the container only reads this file, add :ro; the cluster then copies it to any node",
-        );
-    }
     let is_written =
         successors(Some(path), |path| Some(path.rsplit_once('/')?.0)).any(|path| writable.contains(path));
     let is_private = file.mode & 0o004 == 0;
@@ -238,9 +246,6 @@ fn mount_from_host(mount: HostMount, service: &mut ComposeService) {
         yaml_text(format!("{source}:{target}{}", if read_only { ":ro" } else { "" }))
     };
     service.draft.push("spec.mounts", value, &origin);
-    if !SYSTEM_PATHS.contains(&source.as_str()) {
-        service.host_data.get_or_insert((source, origin));
-    }
 }
 
 fn translate_volume(project: &ComposeProject<'_>, mount: ComposeMount<'_>, service: &mut ComposeService) {

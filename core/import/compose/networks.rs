@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use quorate_model::document::{Field, yaml_text};
 
 use super::ComposeProject;
+use super::host_ties::HostTie;
 use super::keys::{ComposeKeys, read_items, read_pairs, read_text};
 use super::service::ComposeService;
 use crate::context::SourceKey;
@@ -59,6 +60,12 @@ impl ServiceNetworks {
         let Some(mut keys) = project.open_declaration("networks", name, at) else { return };
         self.joined.insert(name.to_owned());
         self.external.extend(keys.take_external_name(name).map(|name| (name, at.into())));
+        if let Some((shared, field)) = keys.take_word("name") {
+            let remedy = "to share it on one node, create it with Docker, declare it as external: true, and put all \
+                          services on it; to share a proxy on any node, write host under x-quorate";
+            let fact = format!("the network is not called {shared} here, and other projects cannot join it");
+            project.context.note(&field, format!("{fact}; {remedy}"));
+        }
         keys.take_default("driver", "bridge");
         if let Some(field) = keys.take("driver_opts") {
             project
@@ -81,12 +88,19 @@ pub(super) fn connect_services(project: &ComposeProject<'_>, services: &mut [Com
     );
     let external = find_common_network(services);
     let all = BTreeSet::from_iter(services.iter().flat_map(|service| service.networks.joined.clone()));
-    for ComposeService { name, draft, networks, host_data, .. } in services {
+    let has_placed_member =
+        services.iter().any(|service| service.replicas.is_some() && service.networks.mode.is_none());
+    for ComposeService { name, draft, networks, host_ties, replicas, .. } in services {
         draft.set_text("spec.network", networks.mode.as_deref().or(external.as_deref()).unwrap_or("group"));
         if networks.mode.is_some() {
             // A container with aliases gets neither HOST nor PORT anyway.
             draft.set("spec.no_host_variables", yaml_plain(true), draft.origin());
             continue;
+        }
+        if replicas.is_none() && has_placed_member {
+            let message = "the project's network does not span nodes, so these global services find the others by name \
+                           only on the project's node, and need a published port and an address under x-quorate elsewhere";
+            context.note_about(draft.origin(), message, name);
         }
         if all.len() > 1 {
             context.note(
@@ -96,10 +110,11 @@ pub(super) fn connect_services(project: &ComposeProject<'_>, services: &mut [Com
         }
         for (network, at) in &networks.external {
             if external.as_ref() == Some(network) {
-                host_data.get_or_insert((format!("the network {network}"), at.clone()));
+                host_ties.push((HostTie::Network(network.clone()), at.clone()));
             } else {
-                let remedy = "put all services on it, or reach this one by a published port";
-                context.note(at, format!("the external network {network} is dropped, because a container has only one; {remedy}"));
+                let fact = "a container has only one network, so a proxy or another project there will not reach this one";
+                let remedy = "put all services on it, or publish a port and write host under x-quorate";
+                context.note(at, format!("the external network {network} is dropped: {fact}; {remedy}"));
             }
         }
         let linked = links.iter().filter(|link| link.service == *name);

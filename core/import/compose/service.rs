@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use quorate_model::document::{Field, yaml_text};
 use quorate_model::spec::{MAX_REPLICAS, RestartWhen};
 
+use super::host_ties::HostTie;
 use super::keys::{ComposeKeys, read_items, read_pairs, read_text};
 use super::mounts::HostMount;
 use super::networks::ServiceNetworks;
@@ -47,8 +48,8 @@ pub(super) struct ComposeService {
     pub volumes: Vec<VolumeUse>,
     /// The paths of the host and the external volumes that it mounts.
     pub host_mounts: Vec<HostMount>,
-    /// The first thing that it uses of one particular host.
-    pub host_data: Option<(String, SourceKey)>,
+    /// What it uses of one particular host.
+    pub host_ties: Vec<(HostTie, SourceKey)>,
 }
 
 impl ComposeService {
@@ -107,7 +108,7 @@ pub(super) fn translate_service<'a>(
         networks,
         volumes: Vec::new(),
         host_mounts: Vec::new(),
-        host_data: None,
+        host_ties: Vec::new(),
         draft,
     };
     mounts::translate_mounts(project, &mut keys, &mut service);

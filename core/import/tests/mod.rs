@@ -2,6 +2,7 @@
 
 mod compose;
 mod crontab;
+mod failover;
 mod unit;
 
 use crate::{ForeignFormat, HostFile, ImportHost, ImportOptions, Imported, InputFile, Remark, import_files};
@@ -16,8 +17,15 @@ impl ImportHost for ProjectFolder<'_> {
         Ok(found.map(|(_, text)| HostFile { bytes: text.as_bytes().into(), mode }))
     }
 
+    fn pack_folder(&self, path: &str) -> Result<Option<Vec<u8>>, String> {
+        let inside =
+            self.0.iter().filter(|(name, _)| format!("/srv/shop/{name}").starts_with(&format!("{path}/")));
+        let packed = String::from_iter(inside.map(|(name, text)| format!("{name}={text}")));
+        Ok((!packed.is_empty()).then(|| packed.into_bytes()))
+    }
+
     fn is_missing(&self, path: &str) -> bool {
-        matches!(self.read_file(path, 0), Ok(None))
+        matches!(self.read_file(path, 0), Ok(None)) && matches!(self.pack_folder(path), Ok(None))
     }
 
     fn list_names(&self, folder: &str) -> Result<Vec<String>, String> {

@@ -87,7 +87,7 @@ impl ImportedDeploy {
     /// Translates the files, prints the notes, and asks for a plan. Changes nothing.
     pub(crate) async fn check(
         client: &mut ApiClient,
-        files: ForeignFiles,
+        mut files: ForeignFiles,
         keep_replicas: bool,
         prune: bool,
     ) -> Result<Self, ApiError> {
@@ -97,6 +97,8 @@ impl ImportedDeploy {
             return Err(ApiError::not_found(format!("no node {node}"), "see `quorate nodes`"));
         }
         let is_here = find_local_node(client.data_dir.as_deref()).as_ref() == Some(&node);
+        files.options.deployed =
+            fetched.view.list_specs().filter(|spec| spec.group.is_some()).cloned().collect();
         let (mut imported, mut notes) = files.translate(node.clone())?;
         if !is_here && imported.assumes_local_node() {
             return Err(ApiError::usage(

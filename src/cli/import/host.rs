@@ -5,6 +5,7 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Component, Path, PathBuf};
 
+use quorate_assets::archive::pack_small_folder;
 use quorate_host::bounded_read::{read_at_most, read_small_text};
 use quorate_host::local_discovery::{NodeLockFile, default_data_dir};
 use quorate_host::system::Account;
@@ -26,6 +27,11 @@ impl ImportHost for LocalFiles {
             Err(_) if path.ends_with("/.env") && Path::new(path).is_dir() => Ok(None),
             Err(error) => Err(error.to_string()),
         }
+    }
+
+    fn pack_folder(&self, path: &str) -> Result<Option<Vec<u8>>, String> {
+        let folder = Path::new(path);
+        folder.is_dir().then(|| pack_small_folder(folder)).transpose().map_err(|error| format!("{error:#}"))
     }
 
     fn is_missing(&self, path: &str) -> bool {

@@ -174,6 +174,7 @@ impl TranslationArgs {
             allows_any_node: self.any_node,
             user: self.user.clone().or_else(|| Some(system::Account::current().ok()?.name)),
             time_zone: host::find_time_zone(),
+            deployed: Vec::new(),
         })
     }
 }

@@ -1,0 +1,266 @@
+//! `x-quorate`: what a project or one of its services asks of the cluster. Compose ignores the key, so the file still works
+//! there. Most values are passed on as they are, and the parser of service files checks them.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+use quorate_model::document::{Field, YamlValue, nearest_word, yaml_text};
+use quorate_model::spec::RestartWhen;
+
+use super::ComposeProject;
+use super::keys::read_text;
+use super::published_ports::{PublishedPort, list_published_ports};
+use super::service::ComposeService;
+use crate::context::{ImportContext, SourceKey};
+use crate::draft::yaml_plain;
+
+pub(super) const EXTENSION: &str = "x-quorate";
+const KEYS: [&str; 8] = ["copies", "max_loss", "every", "pause", "backup", "address", "host", "port"];
+/// The keys that go under `state`.
+const DATA_KEYS: [&str; 5] = ["copies", "max_loss", "every", "pause", "backup"];
+const MAX_HOSTS: usize = 16;
+
+type ExtensionKeys<'a> = BTreeMap<&'static str, Field<'a>>;
+
+/// The keys under `x-quorate` in the whole project.
+#[derive(Default)]
+pub(super) struct ProjectExtension<'a> {
+    top: ExtensionKeys<'a>,
+    services: BTreeMap<String, ExtensionKeys<'a>>,
+    /// The ports that each service lists under `expose`.
+    exposed: BTreeMap<String, Vec<u16>>,
+}
+
+impl<'a> ProjectExtension<'a> {
+    pub fn read(context: &ImportContext<'_>, root: &Field<'a>, services: &[(&'a str, Field<'a>)]) -> Self {
+        let mut extension = Self { top: read_extension(context, root), ..Self::default() };
+        for (name, field) in services {
+            extension.services.insert((*name).to_owned(), read_extension(context, field));
+            let exposed = field.entries().into_iter().filter(|(key, _)| *key == "expose");
+            let texts = exposed.flat_map(|(_, ports)| list_scalars(&ports.to_yaml_value()));
+            let ports = texts.filter_map(|text| text.trim_end_matches("/tcp").parse::<u16>().ok());
+            extension.exposed.insert((*name).to_owned(), ports.collect());
+        }
+        extension
+    }
+
+    fn find_own(&self, service: &ComposeService, key: &str) -> Option<&Field<'a>> {
+        self.services.get(&service.name)?.get(key)
+    }
+
+    fn list_values(&self, key: &str) -> Vec<&Field<'a>> {
+        [&self.top].into_iter().chain(self.services.values()).filter_map(|keys| keys.get(key)).collect()
+    }
+
+    /// The first key that asks for standby copies.
+    pub fn find_copies(&self) -> Option<SourceKey> {
+        self.list_values("copies").into_iter().find(|field| !is_zero(field)).map(SourceKey::from)
+    }
+
+    /// True if the project is meant to run on any node, even if that changes what is deployed.
+    pub fn asks_for_failover(&self) -> bool {
+        self.find_copies().is_some() || !self.list_values("address").is_empty()
+    }
+}
+
+fn read_extension<'a>(context: &ImportContext<'_>, owner: &Field<'a>) -> ExtensionKeys<'a> {
+    let mut keys = ExtensionKeys::new();
+    for (name, field) in owner.entries() {
+        if name != EXTENSION {
+            if name.starts_with("x-") && nearest_word(name, &[EXTENSION]).is_some() {
+                context.note(&field, format!("ignored, like every extension; did you mean {EXTENSION}?"));
+            }
+        } else if !field.is_null()
+            && let Some(fields) = field.parse_fields(&KEYS)
+        {
+            keys.extend(KEYS.into_iter().filter_map(|key| Some((key, fields.get(key)?))));
+        }
+    }
+    // An unset variable leaves an empty text.
+    keys.retain(|_, field| !field.is_scalar() || list_scalars(&field.to_yaml_value()) != [""]);
+    keys
+}
+
+fn list_scalars(value: &YamlValue) -> Vec<String> {
+    match value {
+        YamlValue::Text(text) | YamlValue::Unquoted(text) => vec![text.clone()],
+        YamlValue::List(items) => items.iter().flat_map(list_scalars).collect(),
+        YamlValue::Map(pairs) => pairs.iter().flat_map(|(_, value)| list_scalars(value)).collect(),
+    }
+}
+
+fn is_zero(field: &Field<'_>) -> bool {
+    list_scalars(&field.to_yaml_value()) == ["0"]
+}
+
+/// The IP addresses in any form of the key `address`.
+pub(super) fn list_addresses(value: &YamlValue) -> Vec<IpAddr> {
+    let texts = list_scalars(value);
+    texts.iter().filter_map(|text| text.split('/').next()?.parse().ok()).collect()
+}
+
+/// Writes `address` and `host`.
+pub(super) fn write_access_keys(project: &ComposeProject<'_>, services: &mut [ComposeService]) {
+    let extension = &project.extension;
+    let holder = extension.top.get("address").and_then(|field| choose_holder(project, services, field));
+    let routed = extension.top.get("host").and_then(|field| find_only_publisher(services, field));
+    if let Some(port) = extension.top.get("port").filter(|_| !extension.top.contains_key("host")) {
+        refuse_lone_port(project.context, port);
+    }
+    for (at, service) in services.iter_mut().enumerate() {
+        let find = |key: &str, chosen: Option<usize>| {
+            extension.find_own(service, key).or(extension.top.get(key).filter(|_| chosen == Some(at)))
+        };
+        let address = find("address", holder);
+        let host = find("host", routed);
+        let port = find("port", routed);
+        if let Some(field) = address {
+            service.draft.set("address", field.to_yaml_value(), field);
+        }
+        match (host, port) {
+            (Some(host), port) => _ = write_host(project, service, host, port),
+            (None, Some(port)) => refuse_lone_port(project.context, port),
+            (None, None) => {}
+        }
+    }
+}
+
+fn refuse_lone_port(context: &ImportContext<'_>, port: &Field<'_>) {
+    context.refuse(port, "port says where requests for a host name go", "add host, or remove port");
+}
+
+/// The services share a node, so the address reaches the published ports of all of them. It goes to the one that clients
+/// most probably use, because adding it restarts that service, and a restart of that service removes it for a moment.
+fn choose_holder(
+    project: &ComposeProject<'_>,
+    services: &[ComposeService],
+    field: &Field<'_>,
+) -> Option<usize> {
+    let addresses = list_addresses(&field.to_yaml_value());
+    let rank = |(at, service): (usize, &ComposeService)| {
+        let mut ports = list_published_ports(&service.draft);
+        ports.retain(|port| port.address.is_none_or(|address| addresses.contains(&address)));
+        if ports.is_empty() && service.networks.mode.as_deref() != Some("host") {
+            return None;
+        }
+        let merits = [
+            ports.iter().any(|port| port.address.is_some()),
+            project.find_deployed(&service.name).is_some_and(|spec| !spec.addresses.is_empty()),
+            service.can_have_companions(),
+            ports.iter().any(|port| matches!(port.host, Some(80 | 443))),
+        ];
+        Some((Reverse(service.replicas == Some(0)), merits, at))
+    };
+    let best = services.iter().enumerate().filter_map(rank).max();
+    best.map(|(_, _, at)| at).or_else(|| {
+        field.report_error(
+            "no service publishes a port that this address would reach",
+            "add ports such as \"80:8080\" to a service, without an address such as 127.0.0.1",
+        )
+    })
+}
+
+fn find_only_publisher(services: &[ComposeService], field: &Field<'_>) -> Option<usize> {
+    let publishers = Vec::from_iter((0..services.len()).filter(|at| services[*at].draft.has("spec.ports")));
+    match publishers[..] {
+        [only] => Some(only),
+        [] if services.len() == 1 => Some(0),
+        _ => field.report_error(
+            format!(
+                "{} services publish ports, so it is not clear which one has this name",
+                publishers.len()
+            ),
+            format!("move host to {EXTENSION} of that service"),
+        ),
+    }
+}
+
+/// A front sends requests to a service's first port, so the port that is meant is published and listed first.
+fn write_host(
+    project: &ComposeProject<'_>,
+    service: &mut ComposeService,
+    host: &Field<'_>,
+    port: Option<&Field<'_>>,
+) -> Option<()> {
+    let names = Vec::from_iter(host.parse_list(MAX_HOSTS)?.iter().filter_map(read_text)).join(", ");
+    if !names.chars().all(|c| c.is_ascii_alphanumeric() || ".-_*, ".contains(c)) {
+        return host.report_error(
+            "this is not a host name",
+            "write it without a scheme, port or path, as in shop.example",
+        );
+    }
+    if matches!(service.networks.mode.as_deref(), Some("host" | "none")) {
+        return host.report_error(
+            "a front needs a published port, and this network_mode has none",
+            "remove network_mode",
+        );
+    }
+    let mut published = list_published_ports(&service.draft);
+    published.retain(|port| port.is_tcp);
+    let exposed = project.extension.exposed.get(&service.name).cloned().unwrap_or_default();
+    let wanted = match port {
+        Some(field) => field.parse_whole(1..=u16::MAX)?,
+        None => guess_http_port(&published, exposed).or_else(|| {
+            host.report_error(
+                "it is not clear which port of the container serves this name",
+                "name it beside host, such as port: 8080",
+            )
+        })?,
+    };
+    let is_reachable = |port: &&PublishedPort| {
+        port.container == wanted && port.address.is_none_or(|address| !address.is_loopback())
+    };
+    let index = published.iter().find(is_reachable).map(|port| port.index).unwrap_or_else(|| {
+        service.draft.push("spec.ports", yaml_text(format!("auto:{wanted}")), host);
+        service.draft.count_items("spec.ports") - 1
+    });
+    service.draft.move_item_first("spec.ports", index);
+    service.draft.set("labels.host", yaml_text(names), host);
+    Some(())
+}
+
+fn guess_http_port(published: &[PublishedPort], exposed: Vec<u16>) -> Option<u16> {
+    let mut ports =
+        if published.is_empty() { exposed } else { published.iter().map(|port| port.container).collect() };
+    ports.dedup();
+    match ports[..] {
+        [only] => Some(only),
+        _ => ports.contains(&80).then_some(80),
+    }
+}
+
+/// Writes the keys of `state`. None of them replaces an instance.
+pub(super) fn write_data_keys(project: &ComposeProject<'_>, services: &mut [ComposeService]) {
+    let extension = &project.extension;
+    for service in services {
+        let has_volumes = service.draft.has("state.dir");
+        let runs_once = service.is_step() && service.restart == Some(RestartWhen::Never);
+        let declines_copies = extension.find_own(service, "copies").is_some_and(is_zero);
+        // A service on every node can have neither copies nor backups.
+        let may_have_data = service.replicas.is_some() && (has_volumes || !runs_once);
+        let inherits = |key: &str| may_have_data && (!declines_copies || key == "backup");
+        let fields = DATA_KEYS
+            .map(|key| extension.find_own(service, key).or(extension.top.get(key).filter(|_| inherits(key))));
+        for (key, field) in DATA_KEYS.into_iter().zip(fields) {
+            // `backup: false` turns the project's backup off for one service.
+            let is_off =
+                |field: &&Field<'_>| key == "backup" && list_scalars(&field.to_yaml_value()) == ["false"];
+            let Some(field) = field.filter(|field| !is_off(field)) else { continue };
+            service.draft.set(&format!("state.{key}"), field.to_yaml_value(), field);
+            if !has_volumes {
+                // Only a node knows whether the image has a VOLUME.
+                service.draft.set("state.from_image", yaml_plain(true), field);
+            }
+        }
+        if let [Some(copies), None, ..] = fields
+            && !is_zero(copies)
+        {
+            service.draft.set_text("state.max_loss", "0s");
+            let remedy = "to fail over by itself, add how much it may lose, such as max_loss: 5m";
+            project
+                .context
+                .note(copies, format!("without max_loss, the project waits for a dead node; {remedy}"));
+        }
+    }
+}

@@ -1,0 +1,215 @@
+//! Decides which folders, scripts and writable files beside a Compose file become configurations, so that the project can run
+//! on any node. A configuration is mounted read-only, so a container that does write to one gets an error, and nothing that
+//! it wrote can be lost. They are shipped only if that frees the project: on one host, Compose's own mounts serve better.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quorate_model::asset::MAX_CONFIG_BYTES;
+use quorate_model::document::{YamlValue, yaml_text};
+use quorate_model::spec::Workload;
+
+use super::ComposeProject;
+use super::host_ties::HostTie;
+use super::mounts::{HostMount, is_system_path};
+use super::service::ComposeService;
+use crate::draft::yaml_plain;
+use crate::names::file_name;
+
+/// The most configurations that a service may have.
+const MAX_CONFIGS: usize = 32;
+/// Folders that well-known images only read. The folders of [`INIT_PREFIX`] count too.
+const READ_FOLDERS: [&str; 11] = [
+    "/custom-cont-init.d",
+    "/etc/alertmanager",
+    "/etc/cont-init.d",
+    "/etc/grafana/provisioning",
+    "/etc/loki",
+    "/etc/mysql/conf.d",
+    "/etc/nginx/templates",
+    "/etc/prometheus",
+    "/etc/promtail",
+    "/etc/temporal/config",
+    "/usr/share/logstash/pipeline",
+];
+const INIT_PREFIX: &str = "/docker-entrypoint";
+const SCRIPT_AND_CONFIG_ENDINGS: [&str; 8] =
+    ["sh", "js", "py", "lua", "conf", "cnf", "template", "Caddyfile"];
+/// Applications also save their settings in these formats, so such a file counts only in a folder `etc`.
+const SETTINGS_ENDINGS: [&str; 7] = ["yml", "yaml", "toml", "ini", "cfg", "xml", "properties"];
+
+/// The content of a path that can be shipped.
+struct Shipment {
+    bytes: Vec<u8>,
+    is_folder: bool,
+    is_executable: bool,
+    is_private: bool,
+}
+
+/// What becomes of the mounted paths of a project.
+#[derive(Default)]
+pub(super) struct ShippingPlan {
+    shipments: BTreeMap<String, Shipment>,
+    /// The paths that stay on the host, with the reason if the user can act on it.
+    obstacles: BTreeMap<String, Option<String>>,
+}
+
+/// True if `path` is `folder` or lies in it.
+fn is_within(path: &str, folder: &str) -> bool {
+    path.strip_prefix(folder.trim_end_matches('/'))
+        .is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+}
+
+impl ShippingPlan {
+    pub fn new(project: &ComposeProject<'_>, services: &[ComposeService]) -> Self {
+        let options = project.context.options;
+        let mut plan = Self::default();
+        if options.node.is_some() {
+            return plan;
+        }
+        for service in services {
+            let mounts = service.host_mounts.iter().filter(|mount| !is_system_path(&mount.source));
+            for mount in mounts {
+                if !plan.obstacles.contains_key(&mount.source)
+                    && let Err(reason) = plan.add_mount(project, service, mount)
+                {
+                    plan.obstacles.insert(mount.source.clone(), reason);
+                }
+            }
+        }
+        let mounts = services.iter().flat_map(|service| &service.host_mounts);
+        // If only some mounts of a path have `:ro`, the others probably write to it.
+        let read =
+            BTreeSet::from_iter(mounts.clone().filter(|mount| mount.read_only).map(|mount| &mount.source));
+        let written = mounts.filter(|mount| {
+            !mount.read_only && (plan.obstacles.contains_key(&mount.source) || read.contains(&mount.source))
+        });
+        let written = Vec::from_iter(written.map(|mount| mount.source.clone()));
+        for path in plan.shipments.keys() {
+            if written.iter().any(|other| is_within(path, other) || is_within(other, path)) {
+                plan.obstacles.entry(path.clone()).or_insert(Some("a container may write there".to_owned()));
+            }
+        }
+        let is_tied = |service: &ComposeService| {
+            !service.host_ties.is_empty()
+                || service.host_mounts.iter().any(|mount| plan.obstacles.contains_key(&mount.source))
+        };
+        let is_pinned = !options.allows_any_node
+            && services.iter().filter(|service| service.replicas.is_some()).any(is_tied);
+        let Self { mut shipments, obstacles } = plan;
+        shipments.retain(|path, _| !is_pinned && !obstacles.contains_key(path));
+        Self { shipments, obstacles }
+    }
+
+    fn add_mount(
+        &mut self,
+        project: &ComposeProject<'_>,
+        service: &ComposeService,
+        mount: &HostMount,
+    ) -> Result<(), Option<String>> {
+        if !mount.is_relative || mount.is_declared_writable {
+            return Err(None);
+        }
+        if !self.shipments.contains_key(&mount.source) {
+            self.shipments.insert(mount.source.clone(), read_shipment(project, mount)?);
+        }
+        let shipment = &self.shipments[&mount.source];
+        if !mount.read_only && !is_plainly_configuration(mount, shipment) {
+            return Err(Some("add :ro if it is only read".to_owned()));
+        }
+        // An engine cannot create a mount point in a read-only folder.
+        let targets = service.host_mounts.iter().map(|other| &other.target);
+        let mut targets = targets.chain(service.volumes.iter().map(|volume| &volume.target));
+        if !mount.read_only
+            && targets.any(|target| *target != mount.target && is_within(target, &mount.target))
+        {
+            return Err(Some("something else is mounted in it".to_owned()));
+        }
+        if service.draft.count_items("configs") + service.host_mounts.len() > MAX_CONFIGS {
+            return Err(Some(format!("the service has more than {MAX_CONFIGS} files")));
+        }
+        if is_deployed_as_mount(project, service, mount) {
+            return Err(Some("shipped once x-quorate asks for copies or an address".to_owned()));
+        }
+        Ok(())
+    }
+
+    /// The tie of a path that is mounted from the host.
+    pub fn tie_of(&self, path: &str) -> HostTie {
+        match self.obstacles.get(path) {
+            Some(reason) => HostTie::Mount(path.to_owned(), reason.clone()),
+            None => HostTie::ShippablePath(path.to_owned()),
+        }
+    }
+
+    /// Stores the mounted path, and returns its entry for `configs`.
+    pub fn ship(&self, project: &ComposeProject<'_>, mount: &HostMount) -> Option<YamlValue> {
+        let context = project.context;
+        let shipment = self.shipments.get(&mount.source)?;
+        let name = context.add_config(&project.name, &mount.source, &shipment.bytes, shipment.is_private);
+        let message = match mount.read_only {
+            true => "copied to every node, so an edit takes effect at the next deploy",
+            false => "copied to every node and mounted read-only; add :rw to one that a container writes",
+        };
+        context.note_about(&mount.origin, message, file_name(&mount.source));
+        let mut pairs = vec![("name", yaml_text(name)), ("path", yaml_text(&mount.target))];
+        pairs.extend(shipment.is_folder.then(|| ("as", yaml_text("folder"))));
+        pairs.extend(shipment.is_executable.then(|| ("executable", yaml_plain(true))));
+        Some(YamlValue::Map(pairs.into_iter().map(|(key, value)| (key.to_owned(), value)).collect()))
+    }
+}
+
+fn read_shipment(project: &ComposeProject<'_>, mount: &HostMount) -> Result<Shipment, Option<String>> {
+    let context = project.context;
+    let Some(host) = context.host else { return Err(None) };
+    // A limit is worth naming only for what is not data anyway.
+    let explain = |why: String| mount.read_only.then_some(why);
+    let shipment = match host.pack_folder(&mount.source).map_err(explain)? {
+        // Nobody has looked at each file, so a folder is always encrypted.
+        Some(bytes) => Shipment { bytes, is_folder: true, is_executable: false, is_private: true },
+        None => {
+            let Some(file) = host.read_file(&mount.source, MAX_CONFIG_BYTES).map_err(explain)? else {
+                return Err(explain("it does not exist".to_owned()));
+            };
+            let is_executable = file.mode & 0o111 != 0;
+            Shipment {
+                bytes: file.bytes,
+                is_folder: false,
+                is_executable,
+                is_private: file.mode & 0o004 == 0,
+            }
+        }
+    };
+    match context.count_bytes(&mount.origin, shipment.bytes.len()) {
+        Some(()) => Ok(shipment),
+        None => Err(None),
+    }
+}
+
+/// Judges a mount without `:ro`. An empty file is there to be written, as Traefik's `acme.json` is.
+fn is_plainly_configuration(mount: &HostMount, shipment: &Shipment) -> bool {
+    let target = mount.target.as_str();
+    let is_read =
+        target.starts_with(INIT_PREFIX) || READ_FOLDERS.iter().any(|folder| is_within(target, folder));
+    if shipment.is_folder || shipment.bytes.is_empty() {
+        return shipment.is_folder && is_read;
+    }
+    let ending = file_name(target).rsplit('.').next().unwrap_or_default();
+    is_read
+        || shipment.bytes.starts_with(b"#!")
+        || SCRIPT_AND_CONFIG_ENDINGS.contains(&ending)
+        || (SETTINGS_ENDINGS.contains(&ending) && target.contains("/etc/"))
+}
+
+/// True if the service runs with this very mount, and nothing asks for a change. An unchanged file must restart nothing.
+fn is_deployed_as_mount(project: &ComposeProject<'_>, service: &ComposeService, mount: &HostMount) -> bool {
+    let is_unpinned = project.context.options.allows_any_node && project.find_deployed_pin().is_some();
+    if project.extension.asks_for_failover() || is_unpinned {
+        return false;
+    }
+    project.find_deployed(&service.name).is_some_and(|spec| match &spec.workload {
+        Workload::Container(container) => {
+            container.mounts.iter().any(|old| old.source == mount.source && old.read_only == mount.read_only)
+        }
+        Workload::Process(_) | Workload::Unit(_) | Workload::Machine(_) => false,
+    })
+}

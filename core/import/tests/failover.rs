@@ -1,0 +1,163 @@
+//! Tests what lets a Compose project fail over: `x-quorate`, shipped files, and the ties to one host.
+
+use quorate_model::spec::ServiceSpec;
+
+use super::{assert_has, default_options, describe, import, refuse, try_import};
+use crate::{ImportOptions, Imported};
+
+const SHOP: &str = "services:
+  db: {image: db, restart: always, volumes: ['rows:/rows'], ports: ['5432:5432']}
+  web: {image: web, depends_on: [db], ports: ['2222:22', '80:80']}
+volumes: {rows: }
+";
+
+#[track_caller]
+fn import_text(text: &str) -> Imported {
+    import(&[("compose.yaml", text)])
+}
+
+#[track_caller]
+fn import_again(files: &[(&str, &str)], deployed: &[ServiceSpec]) -> Imported {
+    let options = ImportOptions { deployed: deployed.to_vec(), ..default_options() };
+    let imported = try_import(files, &options).unwrap();
+    imported.compare_with(deployed.iter()).unwrap();
+    imported
+}
+
+#[track_caller]
+fn find_spec<'a>(imported: &'a Imported, name: &str) -> &'a ServiceSpec {
+    imported.services.iter().find(|spec| spec.name.as_str() == format!("shop-{name}")).unwrap()
+}
+
+fn is_pinned(imported: &Imported) -> bool {
+    imported.text.contains("node ==")
+}
+
+#[test]
+fn one_line_adds_copies_and_an_address_and_restarts_only_the_holder() {
+    let plain = import_text(SHOP);
+    let asked = import_text(&format!("x-quorate: {{copies: 1, max_loss: 5m, address: 10.0.0.50}}\n{SHOP}"));
+    let db = find_spec(&asked, "db");
+    assert_eq!(db.state.standby.as_ref().map(|policy| policy.copies), Some(1));
+    assert!(db.addresses.is_empty() && db.instance_part() == find_spec(&plain, "db").instance_part());
+    assert_eq!(find_spec(&asked, "web").addresses[0].ip.to_string(), "10.0.0.50");
+}
+
+#[test]
+fn a_service_overrides_the_project_and_a_later_document_the_earlier() {
+    let text = format!(
+        "x-quorate: {{copies: 1, max_loss: 5m}}\n{SHOP}---\nx-quorate: {{copies: 2}}\nservices: {{web: {{x-quorate: {{copies: 0}}}}}}"
+    );
+    let imported = import_text(&text);
+    let policy = find_spec(&imported, "db").state.standby.clone().unwrap();
+    assert_eq!((policy.copies, policy.max_loss.map(|loss| loss.0)), (2, Some(300_000)));
+    assert_eq!(find_spec(&imported, "web").state.standby, None);
+}
+
+#[test]
+fn a_host_name_gets_the_port_that_it_means() {
+    for (keys, port) in [
+        ("ports: ['2222:22', '8080:80'], x-quorate: {host: a.example}", (8080, 80)),
+        ("expose: [3000], x-quorate: {host: a.example}", (0, 3000)),
+        ("ports: ['2222:22'], x-quorate: {host: a.example, port: 3000}", (0, 3000)),
+    ] {
+        let spec = import_text(&format!("services: {{web: {{image: web, {keys}}}}}")).services.remove(0);
+        let (_, main) = spec.list_host_ports(&[]).remove(0);
+        assert_eq!(
+            (spec.labels["host"].as_str(), (main.host, main.container)),
+            ("a.example", port),
+            "{keys}"
+        );
+    }
+}
+
+#[test]
+fn a_wrong_key_is_refused_at_its_line() {
+    for (keys, words) in [
+        ("{copys: 1}", "did you mean copies?"),
+        ("{max_loss: 5m}", "add copies: 1"),
+        ("{address: nowhere}", "not an IP address"),
+        ("{host: a.example}", "2 services publish ports"),
+        ("{port: 80}", "add host"),
+    ] {
+        assert_has(&refuse(&format!("{SHOP}x-quorate: {keys}")), &["line 5: ", words]);
+    }
+}
+
+#[test]
+fn what_belongs_to_one_host_pins_the_project_with_one_note() {
+    let text = "services: {a: {image: a, ports: ['127.0.0.1:80:80'], devices: [/dev/dri, /dev/net/tun],
+      extra_hosts: ['up:host-gateway'], volumes: ['/srv/a:/a']}}";
+    let imported = import_text(text);
+    assert!(is_pinned(&imported));
+    assert_has(
+        &describe(&imported.notes),
+        &["a port on 127.0.0.1, the device /dev/dri, host-gateway, /srv/a of"],
+    );
+    assert_has(&refuse(&format!("{text}\nx-quorate: {{copies: 1, max_loss: 5m}}")), &["only on n1"]);
+    let floating = "services: {a: {image: a, ports: ['10.0.0.50:80:80']}}\nx-quorate: {address: 10.0.0.50}";
+    assert!(!is_pinned(&import_text(floating)));
+}
+
+#[test]
+fn folders_scripts_and_plain_configurations_are_shipped_but_data_are_not() {
+    let beside =
+        [("conf/a", "a"), ("init/a.sql", "a"), ("run.sh", "#!/bin/sh"), ("a.conf", "a"), ("acme.json", "{}")];
+    for (mount, shipped) in [
+        ("./conf:/conf:ro", Some("as: folder")),
+        ("./init:/docker-entrypoint-initdb.d", Some("as: folder")),
+        ("./run.sh:/run.sh", Some("executable: true")),
+        ("./a.conf:/a.conf", Some("path: /a.conf")),
+        ("./a.conf:/a.conf:rw", None),
+        ("./conf:/conf", None),
+        ("./acme.json:/etc/acme.json", None),
+        ("./conf:/conf:ro', './conf/a:/a", None),
+    ] {
+        let text = format!("services: {{a: {{image: a, volumes: ['{mount}']}}}}");
+        let imported = import(&[&[("compose.yaml", text.as_str())][..], &beside[..]].concat());
+        assert_eq!(is_pinned(&imported), shipped.is_none(), "{mount}");
+        assert_has(&imported.text, &[shipped.unwrap_or("mounts:")]);
+    }
+}
+
+#[test]
+fn a_deployed_mount_is_shipped_only_once_the_file_asks_for_a_failover() {
+    let text = "services: {a: {image: a, ports: ['80:80'], volumes: ['./conf:/conf:ro']}}";
+    let files = [("compose.yaml", text), ("conf/a", "a")];
+    let pinned = try_import(&files, &ImportOptions { node: Some("n1".into()), ..default_options() }).unwrap();
+    assert_eq!(import_again(&files, &pinned.services).services, pinned.services);
+    let asked = format!("{text}\nx-quorate: {{address: 10.0.0.50}}");
+    assert!(!is_pinned(&import_again(&[("compose.yaml", &asked), files[1]], &pinned.services)));
+}
+
+#[test]
+fn a_deployed_project_keeps_its_root_and_its_node() {
+    let first = import_text(SHOP);
+    let grown =
+        SHOP.replace("services:", "services:\n  new: {image: a, restart: always, volumes: ['/data']}");
+    let second = import_again(&[("compose.yaml", &grown)], &first.services);
+    assert!(find_spec(&second, "new").relations().is_with(&find_spec(&first, "db").name));
+
+    let two_steps = import_text("services: {a: {image: a}, b: {image: b}}");
+    let shrunk = import_again(&[("compose.yaml", "services: {a: {image: a}}")], &two_steps.services);
+    assert_eq!(shrunk.services[0], two_steps.services[0]);
+
+    let files = [("compose.yaml", "services: {a: {image: a, ports: ['127.0.0.1:80:80']}}")];
+    let free = try_import(&files, &ImportOptions { allows_any_node: true, ..default_options() }).unwrap();
+    assert_eq!(import_again(&files, &free.services).services, free.services);
+}
+
+#[test]
+fn what_needs_a_network_between_nodes_or_projects_is_named() {
+    let text = "services:
+  db: {image: db, restart: always, networks: [proxy]}
+  agent: {image: a, deploy: {mode: global}}
+networks: {proxy: {name: proxy}}";
+    assert_has(
+        &describe(&import_text(text).notes),
+        &["does not span nodes", "other projects cannot join it"],
+    );
+    let replicas =
+        "services:\n  db: {image: db, restart: always}\n  web: {image: a, scale: 2, ports: ['80:80']}";
+    assert_has(&refuse(replicas), &["line 3: ", "2 replicas cannot share this port"]);
+}
