@@ -10,7 +10,9 @@ use crate::{SlotBackups, State};
 impl State {
     /// How backups of this slot are made, if its service wants any.
     pub fn backup_policy(&self, slot: &SlotId) -> Option<&DataBackupPolicy> {
-        self.services.get(&slot.service).filter(|service| !service.deleting)?.spec.state.backup.as_deref()
+        let policy = &self.services.get(&slot.service).filter(|service| !service.deleting)?.spec.state;
+        // With `from_image`, there is no folder until a node has found a `VOLUME`.
+        policy.backup.as_deref().filter(|_| policy.dir.is_some())
     }
 
     /// What is known about the repository that the slot's service names now.

@@ -50,7 +50,10 @@ impl StatePolicy {
 
     /// True if the file says more about the data than where they are.
     pub(super) fn has_rules(&self) -> bool {
-        self.max_loss.is_some() || self.standby.is_some() || !self.shared_paths.is_empty()
+        self.max_loss.is_some()
+            || self.standby.is_some()
+            || self.backup.is_some()
+            || !self.shared_paths.is_empty()
     }
 
     /// Only the values that affect a running instance. The volumes of an image are in the same place with and without a
@@ -126,6 +129,15 @@ pub(super) fn parse_state(
             "remove this key, and raise state.pause if the volumes are large",
         );
     }
+    let backup = map.get("backup").and_then(|field| {
+        // With standby copies, a mistake in these two keys has been reported already.
+        let (pause, snapshot) = match &standby {
+            Some(policy) => (policy.pause, policy.snapshot.clone()),
+            None if map.get("copies").is_some() && !has_valid_rules => (DEFAULT_PAUSE, None),
+            None => parse_capture(&map)?,
+        };
+        parse_backup(&field, pause, snapshot).map(Box::new)
+    });
     if let Some(field) = map.get("from_image")
         && field.parse_bool()?
     {
@@ -141,21 +153,12 @@ pub(super) fn parse_state(
                 "add spec.keep_image_volumes: true",
             );
         }
-        return Some(StatePolicy { max_loss, standby, from_image: true, ..StatePolicy::default() });
+        return Some(StatePolicy { max_loss, standby, backup, from_image: true, ..StatePolicy::default() });
     }
     let dir = match map.get("dir") {
         None if has_volumes => DEFAULT_STATE_DIR.to_owned(),
         _ => parse_state_dir(&map.require("dir", "write dir: data")?, workload)?,
     };
-    let backup = map.get("backup").and_then(|field| {
-        // With standby copies, a mistake in these two keys has been reported already.
-        let (pause, snapshot) = match &standby {
-            Some(policy) => (policy.pause, policy.snapshot.clone()),
-            None if map.get("copies").is_some() && !has_valid_rules => (DEFAULT_PAUSE, None),
-            None => parse_capture(&map)?,
-        };
-        parse_backup(&field, pause, snapshot).map(Box::new)
-    });
     Some(StatePolicy { dir: Some(dir), max_loss, standby, backup, ..StatePolicy::default() })
 }
 
