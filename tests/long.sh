@@ -37,6 +37,7 @@
 #   tests/long.sh elections [CHANGES]         programs that are killed, frozen and cut off, beside etcdctl; 500 changes
 #   tests/long.sh requests [COUNT]            calls by DNS and SDK during rollouts; 100,000
 #   tests/long.sh front [COUNT]               requests through HAProxy and a floating address, in rollouts and drains; 100,000
+#   tests/long.sh https                       Caddy with Pebble through a renewal, rollouts, a failover and a renewal that fails
 #   tests/long.sh package [MEGABYTES]         an artifact on five nodes, with a kill and flipped bits; 300
 #   tests/long.sh formats                     archives, .env files and schedules beside other programs, on a new seed
 #   tests/long.sh compose FOLDER              imports the Compose files below an absolute path, beside `docker compose config`,
@@ -136,6 +137,10 @@ case "${1:-}" in
   front)
     export QUORATE_REQUESTS="${2:-100000}"
     test=front::no_request_fails_behind_haproxy_through_rollouts_and_drains
+    ;;
+  https)
+    export QUORATE_RENEWAL=1
+    test=https::caddy_keeps_its_certificates_through_rollouts_and_a_failover
     ;;
   package)
     export QUORATE_MEGABYTES="${2:-300}"

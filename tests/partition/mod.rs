@@ -10,6 +10,7 @@ pub mod floating;
 mod front;
 mod front_changes;
 mod hosts;
+mod https;
 pub mod lab;
 mod leaders;
 pub mod postgres;

@@ -37,6 +37,7 @@ declare -A TESTS_OF=(
   # A test that needs one of these two has the program's name in its own, or is named here.
   [haproxy]='^hosts::|^(cluster|partition)::.*haproxy'
   [nginx]='^(cluster|partition)::.*nginx|^partition::floating::'
+  [caddy]='^partition::https::'
   # Only `quorate bench` and tests/long.sh compare with etcd.
   [etcd]=''
   # Only tests/long.sh compares with Patroni.
@@ -182,6 +183,9 @@ install_collector() { tests/parts/foreign.sh collector; }
 
 has_haproxy() { [ -x /usr/sbin/haproxy ]; }
 install_haproxy() { apt_install haproxy; }
+
+has_caddy() { has caddy pebble pebble-challtestsrv openssl curl python3; }
+install_caddy() { apt_install caddy pebble openssl curl python3; }
 
 has_tutorial() { has sudo curl && [ -d /usr/lib/python3/dist-packages/psycopg2 ]; }
 install_tutorial() { apt_install sudo curl python3-psycopg2; }

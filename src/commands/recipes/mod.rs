@@ -1,6 +1,8 @@
 //! `quorate recipe`: prints service files for well-known programs. Each recipe is a variant of [`Recipe`] and a file in
 //! this folder, whose `@WORDS@` are replaced by the options.
 
+mod caddy;
+
 use std::net::IpAddr;
 
 use clap::{Args, Subcommand};
@@ -10,6 +12,11 @@ use quorate_proto::error::ApiError;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum Recipe {
+    /// Run Caddy with automatic HTTPS, and route requests to services by their label `host`
+    #[command(after_help = "Examples:
+  quorate recipe caddy --address 10.0.0.50 | quorate deploy -f - --wait
+  quorate recipe caddy --acme-ca https://ca.example/acme/directory --email ops@shop.example > front.yaml")]
+    Caddy(caddy::CaddyArgs),
     /// Run HAProxy on every node, and route requests to services by their label `host`
     #[command(after_help = "Examples:
   quorate recipe haproxy --address 10.0.0.50 > front.yaml
@@ -62,6 +69,7 @@ pub(super) struct HaproxyArgs {
 
 pub(super) fn print_recipe(recipe: &Recipe, output: OutputFormat) -> Result<(), ApiError> {
     let text = match recipe {
+        Recipe::Caddy(args) => caddy::fill_caddy(args),
         Recipe::Haproxy(args) => fill_haproxy(args),
         Recipe::Postgres(args) => fill_database(include_str!("postgres.yaml"), args),
         Recipe::Redis(args) => fill_database(include_str!("redis.yaml"), args),
