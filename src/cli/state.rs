@@ -267,7 +267,13 @@ impl<'a> Decision<'a> {
                 let change = DataChange::UseCopy { node: node.clone(), generation: copy.generation.parse()? };
                 (change, Some(copy.describe(view.at)))
             }
-            (None, Some(wanted)) => (DataChange::Restore(wanted), Some(describe_backup(data, wanted)?)),
+            (None, Some(wanted)) => {
+                // While the instance has its data, its node may be backing up the very damage that is to be undone.
+                let newest =
+                    data.list_backups().first().filter(|_| wanted == WantedBackup::Latest && !data.waits);
+                let wanted = newest.map_or(wanted, |backup| WantedBackup::Id(backup.id));
+                (DataChange::Restore(wanted), Some(describe_backup(data, wanted)?))
+            }
             (None, None) if args.empty => (DataChange::StartEmpty, Some("an empty folder".to_owned())),
             (None, None) => (DataChange::KeepCurrent, None),
         };

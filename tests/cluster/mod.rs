@@ -15,6 +15,7 @@ mod container;
 mod cut_off;
 mod damaged_files;
 mod data;
+mod data_backups;
 mod deleted_data;
 mod deploy_wait;
 mod deploys;

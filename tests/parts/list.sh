@@ -32,6 +32,7 @@ declare -A TESTS_OF=(
   [testers]='^cluster::rest::drawn_requests'
   [formats]='^(formats::|cluster::brought_files::archives)'
   [imports]='^formats::imports::'
+  [restic]='^cluster::data_backups::'
   [prometheus]='^cluster::(monitoring::the_rules_rest|tls_clients::prometheus)'
   [collector]='^cluster::monitoring::a_collector'
   # A test that needs one of these two has the program's name in its own, or is named here.
@@ -40,6 +41,8 @@ declare -A TESTS_OF=(
   [caddy]='^partition::https::'
   # Only `quorate bench` and tests/long.sh compare with etcd.
   [etcd]=''
+  # Only tests/long.sh makes backups to S3.
+  [minio]=''
   # Only tests/long.sh compares with Patroni.
   [patroni]=''
   # Only tests/long.sh follows the tutorial.
@@ -180,6 +183,11 @@ has_prometheus() { tests/parts/foreign.sh prometheus --built >/dev/null; }
 install_prometheus() { tests/parts/foreign.sh prometheus; }
 has_collector() { tests/parts/foreign.sh collector --built >/dev/null; }
 install_collector() { tests/parts/foreign.sh collector; }
+
+has_restic() { has restic; }
+install_restic() { apt_install restic; }
+has_minio() { tests/parts/foreign.sh minio --built >/dev/null; }
+install_minio() { tests/parts/foreign.sh minio; }
 
 has_haproxy() { [ -x /usr/sbin/haproxy ]; }
 install_haproxy() { apt_install haproxy; }

@@ -1,0 +1,119 @@
+//! Backups of state folders on real nodes, with the real restic. `tests/long.sh backups` runs the tests of `long`, which
+//! the lanes leave out.
+
+mod long;
+
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+
+use quorate_host::subprocess::find_program;
+use quorate_rig::parts::require;
+use quorate_rig::wait::await_some;
+use serde_json::{Value, json};
+
+use crate::cluster::rig::Cluster;
+
+const SECRET: [(&str, &str); 3] = [
+    ("RESTIC_PASSWORD", "correct-horse"),
+    ("AWS_ACCESS_KEY_ID", "quorate"),
+    ("AWS_SECRET_ACCESS_KEY", "battery-staple"),
+];
+const PUT_SECRET: &str = "config put backup -f backup.env --secret";
+
+/// Writes down what it finds at each start, so that a start on an empty folder would show.
+const NOTES: &str = r#"cd "$QUORATE_STATE_DIR"; echo "found $(cat note)" >> starts; exec sleep 999"#;
+
+fn put_secret(cluster: &Cluster) {
+    require("restic", find_program("restic").is_some());
+    cluster.write_text("backup.env", &SECRET.map(|(name, value)| format!("{name}={value}\n")).concat());
+    cluster.await_success(PUT_SECRET);
+}
+
+fn restic_command(repository: &str, arguments: &[&str]) -> Command {
+    let mut command = Command::new("restic");
+    command.envs(SECRET).args(["--no-cache", "--repo", repository]).args(arguments);
+    command
+}
+
+/// Runs restic as somebody without Quorate would. It takes no lock, which would hold up the nodes.
+#[track_caller]
+fn run_restic(repository: &str, arguments: &[&str]) -> String {
+    let output = restic_command(repository, arguments).arg("--no-lock").output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    String::from_utf8(output.stdout).unwrap()
+}
+
+/// The ids of the instance's backups that this cluster has made, or else of those that others have made.
+fn list_backups(cluster: &Cluster, instance: &str, are_own: bool) -> Result<Vec<String>, String> {
+    let state = cluster.json(0, &["state", instance])?;
+    let all = state["items"][0]["backups"]["backups"].as_array().ok_or_else(|| state.to_string())?;
+    let listed = all.iter().filter(|backup| backup["other_cluster"].is_null() == are_own);
+    Ok(listed.map(|backup| backup["id"].as_str().unwrap().to_owned()).collect())
+}
+
+/// Waits for so many backups that are not listed yet, and returns the newest.
+#[track_caller]
+fn await_backups(cluster: &Cluster, instance: &str, count: usize) -> String {
+    let mut known = await_some("backups are listed", || list_backups(cluster, instance, true));
+    let mut newest = String::new();
+    for _ in 0..count {
+        known = await_some("a backup is made", || {
+            let listed = list_backups(cluster, instance, true)?;
+            let is_new = listed.first().is_some_and(|id| !known.contains(id));
+            if is_new { Ok(listed) } else { Err(format!("{:?}", cluster.json(0, &["backups"]))) }
+        });
+        newest.clone_from(&known[0]);
+    }
+    newest
+}
+
+fn deploy_notes(cluster: &Cluster, name: &str, backup: &Value) {
+    let state = json!({"dir": "data", "pause": "5s", "backup": backup});
+    let spec = json!({"command": ["sh", "-c", NOTES]});
+    cluster.deploy(
+        0,
+        &json!({"name": name, "state": state, "spec": spec, "stop": {"grace": "200ms"}}).to_string(),
+    );
+}
+
+#[track_caller]
+fn await_file(path: &Path, wanted: &str) {
+    await_some(&format!("{} is {wanted:?}", path.display()), || {
+        let text = fs::read_to_string(path).unwrap_or_default();
+        if text == wanted { Ok(()) } else { Err(text) }
+    });
+}
+
+#[test]
+fn a_backup_undoes_a_mistake_and_a_new_cluster_starts_from_it_without_pruning_it() {
+    let storage = tempfile::tempdir().unwrap();
+    let repository = format!("{}/db.0", storage.path().display());
+    let backup = |schedule: &str| json!({"repository": storage.path(), "schedule": schedule, "keep": 1});
+    let lost = Cluster::formed(1);
+    let folder = lost.data(0).join("instances/db.0/data");
+    put_secret(&lost);
+    deploy_notes(&lost, "db", &Value::Null);
+    await_file(&folder.join("starts"), "found \n");
+    fs::write(folder.join("note"), "precious").unwrap();
+    deploy_notes(&lost, "db", &backup("@yearly"));
+    let id = await_backups(&lost, "db/0", 1);
+    assert_eq!(run_restic(&repository, &["dump", &id, "/state/note"]), "precious");
+
+    fs::write(folder.join("note"), "mistake").unwrap();
+    lost.await_success("state db/0 --restore latest --confirm db/0 --wait");
+    await_file(&folder.join("starts"), "found \nfound precious\n");
+    let state = lost.json(0, &["state", "db/0"]).unwrap();
+    let left =
+        state["items"][0]["copies"].as_array().unwrap().iter().find(|copy| copy["kind"] == "left_behind");
+    await_file(&Path::new(left.unwrap()["path"].as_str().unwrap()).join("note"), "mistake");
+    drop(lost);
+
+    let new = Cluster::formed(1);
+    put_secret(&new);
+    deploy_notes(&new, "db", &backup("@every 1s"));
+    await_file(&new.data(0).join("instances/db.0/data/starts"), "found \nfound precious\n");
+    await_backups(&new, "db/0", 2);
+    assert_eq!(list_backups(&new, "db/0", true).unwrap().len(), 1);
+    assert_eq!(list_backups(&new, "db/0", false).unwrap(), [id]);
+}
