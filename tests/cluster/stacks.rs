@@ -1,11 +1,14 @@
 //! A stack of containers with volumes, one of them shared, moves to another node as a whole.
 
 use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::process::Command;
 
 use quorate_rig::wait::await_some;
 
 use crate::cluster::container::require_engine;
-use crate::cluster::rig::Cluster;
+use crate::cluster::foreign::run_to_success;
+use crate::cluster::rig::{Cluster, free_ports, http_get};
 use crate::cluster::state_folders::Image;
 
 /// `worker` requests a page from `db` by name, and logs each answer to the shared volume and then to its own.
@@ -79,8 +82,7 @@ fn a_stack_keeps_every_write_to_its_volumes_through_a_move() {
     for at in [source, target] {
         let label = format!("label=quorate.owner={}", quorate_host::layout::guard_name(&cluster.data(at)));
         await_some("the group's network is removed", || {
-            let listed =
-                std::process::Command::new("docker").args(["network", "ls", "-qf", &label]).output().unwrap();
+            let listed = Command::new("docker").args(["network", "ls", "-qf", &label]).output().unwrap();
             if listed.status.success() && listed.stdout.is_empty() {
                 Ok(())
             } else {
@@ -88,4 +90,63 @@ fn a_stack_keeps_every_write_to_its_volumes_through_a_move() {
             }
         });
     }
+}
+
+const COMPOSE_FILE: &str = "services:
+  web:
+    image: IMAGE
+    command: [/serve.sh]
+    init: true
+    ports: ['PORT:80']
+    volumes: ['site:/www', './pages:/pages:ro', './serve.sh:/serve.sh']
+volumes: {site: }
+";
+
+#[test]
+fn a_compose_project_ships_its_files_and_says_what_a_death_would_mean() {
+    require_engine();
+    let mut cluster = Cluster::prepared(3);
+    for at in 0..3 {
+        cluster.members[at].timing = "heartbeat: {interval: 1s, timeout: 10s}\n\
+            timing: {raft_heartbeat: 250ms, election_min: 2s, election_max: 3s}\nservice: {min_uptime: 0s}\n";
+        cluster = cluster.also(at, "");
+    }
+    let cluster = cluster.form();
+    let folder = cluster.dir.path().join("site");
+    fs::create_dir_all(folder.join("pages")).unwrap();
+    fs::write(folder.join("pages/index.html"), "shipped").unwrap();
+    fs::write(folder.join("serve.sh"), "#!/sh\ncp /pages/* /www; exec httpd -f -h /www\n").unwrap();
+    fs::set_permissions(folder.join("serve.sh"), fs::Permissions::from_mode(0o755)).unwrap();
+    fs::copy("/bin/busybox", folder.join("sh")).unwrap();
+    let image = Image(format!("localhost/quorate-test/shell:{}", std::process::id()));
+    let script = r#"tar -c sh | docker import - "$0""#;
+    run_to_success(Command::new("sh").current_dir(&folder).args(["-c", script, &image.0]));
+    let port = free_ports(1)[0];
+    let deploy = |more: &str| {
+        let text = COMPOSE_FILE.replace("IMAGE", &image.0).replace("PORT", &port.to_string());
+        fs::write(folder.join("compose.yaml"), text + more).unwrap();
+        let output = cluster.run(0, &["deploy", "-f", folder.to_str().unwrap(), "--wait"]);
+        assert!(output.status.success(), "{output:?}");
+        String::from_utf8(output.stderr).unwrap()
+    };
+    let await_page = || {
+        await_some("the shipped page", || match http_get(port, "/") {
+            Ok(page) if page.contains("shipped") => Ok(()),
+            other => Err(format!("{other:?}")),
+        });
+    };
+
+    let said = deploy("");
+    assert!(said.contains(&format!(":{port}")) && said.contains("x-quorate: {copies: 1"), "{said}");
+    await_page();
+    let before = cluster.running(0, "site-web", 1).remove(0);
+    let said = deploy("x-quorate: {copies: 1, max_loss: 5m}\n");
+    assert!(said.contains("standby copy"), "{said}");
+    assert_eq!(cluster.running(0, "site-web", 1)[0]["id"], before["id"]);
+
+    fs::remove_dir_all(folder.join("pages")).unwrap();
+    cluster.done(0, &["migrate", "site-web", "--wait"]);
+    assert_ne!(cluster.running(0, "site-web", 1)[0]["node"], before["node"]);
+    await_page();
+    cluster.done(0, &["stop", "site-web", "--wait"]);
 }
