@@ -188,7 +188,7 @@ fn check_migration(ctx: &PlanContext<'_>, mover: PlacedInstance<'_>) -> Result<(
         return Err(Busy);
     }
     if ctx.is_held_back(slot, claim) {
-        let reason = crate::migration::explain_held_back(ctx, slot, claim, service);
+        let reason = crate::holds::explain_held_back(ctx.state, slot, claim, service);
         return Err(Lasting(StayReason::MoveWaits(WaitCause::Operator(reason).into())));
     }
     if let Some(why) = ctx.explain_immovable_data(slot) {
