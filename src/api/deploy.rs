@@ -90,11 +90,14 @@ pub(super) async fn deploy_text(
     node_api: &dyn NodeApi,
     text: &str,
     keep_replicas: bool,
+    pull: bool,
     data: Option<ExistingData>,
     options: WriteOptions,
 ) -> Result<WriteResponse, ApiError> {
-    deploy_services(node_api, options, data, |state| read_services(node_api, state, text, keep_replicas))
-        .await
+    deploy_services(node_api, options, data, Some(pull), |state| {
+        read_services(node_api, state, text, keep_replicas)
+    })
+    .await
 }
 
 /// Starts a stopped service with its saved spec.
@@ -103,7 +106,7 @@ pub(super) async fn start_service(
     name: &ServiceName,
     options: WriteOptions,
 ) -> Result<WriteResponse, ApiError> {
-    deploy_services(node_api, options, None, |state| Ok(vec![spec_to_start(state, name)?])).await
+    deploy_services(node_api, options, None, None, |state| Ok(vec![spec_to_start(state, name)?])).await
 }
 
 pub(super) fn spec_to_start(state: &State, name: &ServiceName) -> Result<Arc<ServiceSpec>, ApiError> {
@@ -145,11 +148,13 @@ pub(super) fn deploy_commands(
 }
 
 /// Deploys the specs that `read` derives from State. The write is bound to that State's revision, and is prepared again
-/// if someone else changes one of the services first. The response therefore lists exactly what changed.
+/// if someone else changes one of the services first. The response therefore lists exactly what changed. `pull` is
+/// `None` if the specs come from State, and so have their images recorded already.
 async fn deploy_services(
     node_api: &dyn NodeApi,
     options: WriteOptions,
     data: Option<ExistingData>,
+    pull: Option<bool>,
     read: impl Fn(&State) -> Result<Vec<Arc<ServiceSpec>>, ApiError> + Send + Sync,
 ) -> Result<WriteResponse, ApiError> {
     let bound_by_caller = options.expected_revision;
@@ -157,6 +162,10 @@ async fn deploy_services(
     loop {
         let state = node_api.read_linearizable(read::READ_TIMEOUT).await?;
         let specs = read(&state)?;
+        let (specs, image_notes) = match pull {
+            Some(pull) => node_api.assets().pin_images(&state, specs, pull).await,
+            None => (specs, Vec::new()),
+        };
         check_new_addresses(node_api, &state, &specs).await?;
         let mut options = write::bind_to_state(Some(options.clone()), &state);
         if !options.expected_plan.is_empty() {
@@ -181,6 +190,7 @@ async fn deploy_services(
             }
             outcome => {
                 let mut response = describe_deploy(&state, &specs, &outcome?);
+                response.notes.extend(image_notes);
                 response.notes.extend(env_notes::notes_on_deploy(node_api, &state, &specs).await);
                 if specs.iter().any(|spec| spec.job.is_some() && spec.group.is_some())
                     && let Ok(after) = node_api.read_linearizable(read::READ_TIMEOUT).await

@@ -50,21 +50,23 @@ impl ServiceService for ServicesApi {
 
     async fn deploy_service(&self, request: Request<DeployServiceRequest>) -> WriteResult {
         let data = crate::data::parse_existing_data(request.get_ref())?;
-        let DeployServiceRequest { spec, options, keep_replicas, .. } = request.into_inner();
+        let DeployServiceRequest { spec, options, keep_replicas, pull, .. } = request.into_inner();
         let options = options.unwrap_or_default();
-        Ok(Response::new(deploy::deploy_text(&*self.0, &spec, keep_replicas, data, options).await?))
+        Ok(Response::new(deploy::deploy_text(&*self.0, &spec, keep_replicas, pull, data, options).await?))
     }
 
     async fn plan_service(&self, request: Request<DeployServiceRequest>) -> CallResult<PlanResponse> {
         let data = crate::data::parse_existing_data(request.get_ref())?;
-        let DeployServiceRequest { spec, keep_replicas, .. } = request.into_inner();
+        let DeployServiceRequest { spec, keep_replicas, pull, .. } = request.into_inner();
         let state = self.0.applied_state();
         let specs = deploy::read_services(&*self.0, &state, &spec, keep_replicas)?;
+        let (specs, image_notes) = self.0.assets().pin_images(&state, specs, pull).await;
         deploy::check_new_addresses(&*self.0, &state, &specs).await?;
         let changes = specs.iter().flat_map(|spec| deploy::list_changes(&state, spec)).collect();
         let deploy::DeployNotes { all: mut notes, informing } = deploy::list_notes(&state, &specs);
         let commands = deploy::deploy_commands(&state, &specs, data.as_ref());
         let preview = self.preview_commands(commands).await?;
+        notes.extend(image_notes);
         notes.extend(crate::env_notes::notes_on_deploy(&*self.0, &state, &specs).await);
         let mut plan = PlanResponse { changes, notes, ..read::plan_to_proto(preview) };
         plan.meaning.get_or_insert_default().informing_notes = informing;

@@ -188,6 +188,39 @@ impl<'a> InstanceFiles<'a> {
         Ok(fs::remove_dir(closed)?)
     }
 
+    /// Where [`Self::stage_artifact`] leaves the copy.
+    fn locate_staged(&self, folder: &Path) -> PathBuf {
+        folder.join(self.copy_dir.file_name().unwrap_or_default())
+    }
+
+    /// True if a start would find its artifact unpacked, in place or in `folder`.
+    pub fn is_staged(&self, folder: &Path) -> bool {
+        self.locate_staged(folder).exists() || self.is_unpacked()
+    }
+
+    /// Unpacks the artifact in `folder`, and leaves the slot's files to the instance that still uses them.
+    pub fn stage_artifact(self, folder: &Path, archive: impl Read) -> anyhow::Result<()> {
+        make_folder(folder, OWNER_ONLY)?;
+        // An attempt that was called off may still be writing.
+        let work = tempfile::tempdir_in(folder)?;
+        let staged = Self { copy_dir: self.locate_staged(folder), slot_dir: work.path().to_owned(), ..self };
+        match staged.unpack_artifact(archive) {
+            Err(_) if staged.is_unpacked() => Ok(()),
+            outcome => outcome,
+        }
+    }
+
+    /// Moves the copy in `folder` into place, if there is one.
+    pub fn take_staged(&self, folder: &Path) -> io::Result<()> {
+        if self.is_unpacked() {
+            return Ok(());
+        }
+        match fs::rename(self.locate_staged(folder), &self.copy_dir) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            outcome => outcome,
+        }
+    }
+
     fn give_to_account(&self, file: impl std::os::fd::AsFd) -> io::Result<()> {
         if self.account.uid == rustix::process::geteuid().as_raw() {
             Ok(())

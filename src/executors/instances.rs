@@ -9,7 +9,9 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use quorate_host::layout::{CgroupNames, DataLayout, guard_name};
 use quorate_host::lock::lock;
-use quorate_host::ports::{Executor, ExecutorError, Guard, InstanceLogChunk, InstanceLogQuery, RunId};
+use quorate_host::ports::{
+    Executor, ExecutorError, Guard, ImageStore, InstanceLogChunk, InstanceLogQuery, RunId,
+};
 use quorate_host::system::{ProcessStat, boot_now};
 use quorate_host::ticks::aligned_interval;
 use quorate_model::effect::{StartInstance, StopInstance};
@@ -17,7 +19,9 @@ use quorate_model::file_trials::FilesReport;
 use quorate_model::ids::{InstanceId, NodeId, SlotId};
 use quorate_model::observation::{ExecutorFact, InstancePhase, InstanceReport, SlotReport, Unavailable};
 use quorate_model::primary::MemberOrder;
-use quorate_model::spec::{ExecutorKind, HealthCheck, RestartWhen, UnitSource, UnitWorkload, Workload};
+use quorate_model::spec::{
+    ContainerEngine, ExecutorKind, HealthCheck, RestartWhen, UnitSource, UnitWorkload, Workload,
+};
 use quorate_model::units::{BootMs, Millis};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
@@ -216,6 +220,16 @@ impl Instances {
         drop(inventory);
         let engines = self.shared.engines.iter().map(TrackedEngine::executor_fact);
         std::iter::once(process).chain(engines).collect()
+    }
+
+    /// Returns the images of a container engine, and whether that engine is usable now.
+    pub fn find_image_store(&self, engine: ContainerEngine) -> Option<(&dyn ImageStore, bool)> {
+        let kind = match engine {
+            ContainerEngine::Docker => ExecutorKind::Docker,
+            ContainerEngine::Podman => ExecutorKind::Podman,
+        };
+        let tracked = self.shared.engines.iter().find(|tracked| tracked.kind() == kind)?;
+        Some((tracked.executor.image_store()?, tracked.check_usable().is_ok()))
     }
 
     /// Subscribes to a counter that increases whenever the inventory or the executor facts change. Changes in resource

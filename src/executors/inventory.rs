@@ -166,6 +166,10 @@ impl InstanceInventory {
         instance.notes.extend(observed.attach_notes.values().flatten().cloned());
         instance.notes.extend(observed.old_config.clone().map(InstanceNote::OldConfig));
         instance.files = observed.files;
+        // The guard counts from its admission of the run. A pull since then must not use up the time to become healthy.
+        if instance.phase == InstancePhase::Running {
+            instance.phase_age = instance.phase_age.min(now.duration_since(observed.begun));
+        }
         instance.certificates.clone_from(&observed.certificates);
         if let Some(task) = &observed.check {
             instance.health = task.tracker.health();

@@ -203,6 +203,7 @@ impl Bulk for BulkCallServer {
     type LogsStream = PacketStream;
     type MachineStream = PacketStream;
     type DoorStream = PacketStream;
+    type ImageStream = PacketStream;
 
     async fn state_folder(&self, request: Request<Packet>) -> CallResult<PacketStream> {
         self.0.peers.epoch.check_caller(request.metadata())?;
@@ -225,6 +226,14 @@ impl Bulk for BulkCallServer {
     async fn chunks(&self, request: Request<Packet>) -> CallResult<Packet> {
         let answer = super::assets::answer_peer(&self.0, decode_packet(request.get_ref())?).await;
         answer.map(Response::new).map_err(|error| Status::failed_precondition(format!("{error:#}")))
+    }
+
+    async fn find_image(&self, request: Request<Packet>) -> CallResult<Packet> {
+        quorate_supplies::answer_question(&*self.0, request.get_ref()).await.map(Response::new)
+    }
+
+    async fn image(&self, request: Request<Packet>) -> CallResult<PacketStream> {
+        quorate_supplies::serve_archive(&*self.0, request.get_ref()).await.map(Response::new)
     }
 
     async fn old_secret(&self, _: Request<Packet>) -> CallResult<Packet> {

@@ -459,6 +459,9 @@ fn start_member_loops(context: &Arc<NodeContext>) {
 fn start_host_loops(context: &Arc<NodeContext>, sampler: HostUsageSampler) {
     let work = &context.local_work.runtime;
     let control = context.replica.raft.runtime();
+    let supplied: Arc<dyn quorate_supplies::SupplyNode> = context.clone();
+    quorate_supplies::connect_image_stores(&supplied);
+    work.spawn(quorate_supplies::keep_supplies(supplied, context.replica.table_changes.clone()));
     control.spawn(effects::forward_renewals(context.clone()));
     control.spawn(control_loop::run(context.clone()));
     control.spawn(crate::disk::watch::watch_disk(context.clone()));

@@ -8,6 +8,7 @@ use futures::stream::BoxStream;
 use quorate_history::snapshot_extras::SnapshotKeys;
 use quorate_model::asset::{ConfigBody, Digest, Package};
 use quorate_model::ids::{AssetName, NodeId};
+use quorate_model::spec::ServiceSpec;
 use quorate_state::State;
 use serde::{Deserialize, Serialize};
 
@@ -24,6 +25,9 @@ pub struct HeldChunks {
     pub damaged: u64,
 }
 
+/// Services with their images recorded, and notes for the operator.
+pub type PinnedSpecs = (Vec<Arc<ServiceSpec>>, Vec<String>);
+
 /// A node's chunk store, and its access to the stores of other nodes.
 pub trait AssetApi: Send + Sync {
     /// Stores a chunk of an artifact that is about to be published.
@@ -35,6 +39,14 @@ pub trait AssetApi: Send + Sync {
     fn assemble_package(&self, chunks: Vec<Digest>) -> BoxFuture<'_, anyhow::Result<(Package, Vec<NodeId>)>>;
     /// Asks every node that may hold the package which of its chunks it has.
     fn survey_copies(&self, package: Arc<Package>) -> BoxFuture<'_, Vec<(NodeId, HeldChunks)>>;
+    /// Records in each container's spec which image its tag names, and returns notes about those that it cannot
+    /// resolve. With `pull`, the tags of deployed services are resolved again.
+    fn pin_images<'a>(
+        &'a self,
+        state: &'a State,
+        specs: Vec<Arc<ServiceSpec>>,
+        pull: bool,
+    ) -> BoxFuture<'a, PinnedSpecs>;
     /// Encrypts a secret. Returns the digest of the chunk that holds the key, and the ciphertext.
     fn seal_config(&self, name: AssetName, text: Bytes) -> BoxFuture<'_, anyhow::Result<(Digest, Vec<u8>)>>;
     /// Returns the content of a configuration, decrypted if it is a secret. It must not reach a client.

@@ -5,7 +5,7 @@ mod gossip;
 mod logs;
 mod node;
 
-pub use assets::{AssetApi, HeldChunks};
+pub use assets::{AssetApi, HeldChunks, PinnedSpecs};
 pub use gossip::{LocalMember, name_gossip_event};
 pub use logs::{InstanceLogPart, InstanceLogSelection, InstanceLogStream};
 pub use node::{

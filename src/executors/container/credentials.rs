@@ -57,7 +57,7 @@ fn normalize_host(host: &str) -> &str {
 }
 
 /// An image's whole name without tag and digest, such as `docker.io/library/nginx`.
-fn full_repository(image: &str) -> String {
+pub(super) fn full_repository(image: &str) -> String {
     let (registry, path) = split_registry(image);
     let path = path.split_once('@').map_or(path, |(path, _)| path);
     let path = match path.rsplit_once(':') {
@@ -106,6 +106,13 @@ pub(super) async fn find_credentials(files: &[PathBuf], image: &str) -> Result<D
     }
     let files = Vec::from_iter(files.iter().map(|path| path.display().to_string()));
     Err(problem.unwrap_or_else(|| format!("there is none in {}", files.join(" or "))))
+}
+
+/// Returns the login for an image from the text of the cluster's secret. A credential helper that it names is never
+/// run, because whoever may store a secret need not be allowed to run programs on the hosts.
+pub(super) fn find_in_secret(text: &[u8], image: &str) -> Result<Option<DockerCredentials>, String> {
+    let file = parse_file(&String::from_utf8_lossy(text)).map_err(|error| error.to_string())?;
+    Ok(find_inline_login(&file, image))
 }
 
 /// The parser's own message could quote a secret, so an error names only the line.

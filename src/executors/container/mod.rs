@@ -14,6 +14,7 @@ mod fill_archive;
 mod image_check;
 mod image_owners;
 mod image_volumes;
+mod images;
 mod inspect;
 mod labels;
 mod leftovers;
@@ -31,7 +32,8 @@ mod usage;
 mod volume_fill;
 mod volumes;
 
-use std::sync::{Arc, Mutex, OnceLock};
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::time::Duration;
 
 use bollard::query_parameters::{
@@ -44,10 +46,11 @@ use futures::{FutureExt, StreamExt};
 use quorate_host::layout::run_name;
 use quorate_host::lock::lock;
 use quorate_host::ports::{
-    EngineFact, EngineLogPiece, EngineRun, EngineRunStage, ExecCommand, Executor, PrepareProgress,
-    RunEnvironment, RunId, RunningExec,
+    EngineFact, EngineLogPiece, EngineRun, EngineRunStage, ExecCommand, Executor, ImageSources, ImageStore,
+    PrepareProgress, RunEnvironment, RunId, RunningExec,
 };
 use quorate_model::effect::StartInstance;
+use quorate_model::image::WantedImage;
 use quorate_model::observation::Unavailable;
 use quorate_model::spec::{ContainerEngine, ContainerWorkload, ExecutorKind, Workload};
 use tokio::sync::watch;
@@ -78,6 +81,9 @@ struct ContainerShared {
     sweeper: leftovers::LeftoverSweeper,
     /// Fills take turns, so that services which share a volume do not both fill it.
     fill_turn: tokio::sync::Mutex<()>,
+    sources: OnceLock<Arc<dyn ImageSources>>,
+    /// By the references of each image that is being fetched.
+    fetch_turns: Mutex<BTreeMap<Vec<String>, Weak<tokio::sync::Mutex<()>>>>,
 }
 
 impl ContainerExecutor {
@@ -91,6 +97,8 @@ impl ContainerExecutor {
             changes: watch::Sender::new(0),
             sweeper: leftovers::LeftoverSweeper::default(),
             fill_turn: tokio::sync::Mutex::default(),
+            sources: OnceLock::new(),
+            fetch_turns: Mutex::default(),
         };
         Self { shared: Arc::new(shared), event_watcher: OnceLock::new() }
     }
@@ -164,7 +172,25 @@ impl ContainerShared {
         let spec = self.container_workload(start)?;
         preflight::check_host_resources(&reached, spec).await?;
         preflight::check_external_volumes(&reached, spec, start.spec.container_options()).await?;
-        pull::ensure_image(&reached, spec, &self.access.credential_files, report_progress).await
+        let Some(image) = WantedImage::of_service(&start.spec) else { return Ok(()) };
+        self.ensure_image(&reached, &image, report_progress).await
+    }
+
+    /// Returns the workload with the reference under which this engine has the version's image.
+    async fn locate_workload(
+        &self,
+        reached: &ReachableEngine,
+        start: &StartInstance,
+    ) -> Result<ContainerWorkload, String> {
+        let mut workload = self.container_workload(start)?.clone();
+        let image =
+            WantedImage::of_service(&start.spec).filter(|it| it.pin.is_some() || it.digest().is_some());
+        if let Some(image) = image {
+            let found = images::locate_image(reached, &image).await?;
+            let gone = || format!("spec.image: {} was removed from the engine during the start", image.name);
+            workload.image = found.ok_or_else(gone)?.0;
+        }
+        Ok(workload)
     }
 
     async fn prepare_storage(
@@ -174,7 +200,7 @@ impl ContainerShared {
         report_progress: PrepareProgress<'_>,
     ) -> Result<(), String> {
         let reached = self.reachable_engine().await?;
-        let spec = self.container_workload(start)?;
+        let spec = &self.locate_workload(&reached, start).await?;
         let of_image = image_volumes::list_image_volumes(&reached, &start.spec, spec).await?;
         if start.spec.state.dir.is_some() || !of_image.is_empty() {
             state::prepare_state_folder(
@@ -213,7 +239,7 @@ impl ContainerShared {
         environment: &RunEnvironment,
     ) -> Result<Option<u32>, String> {
         let reached = self.reachable_engine().await?;
-        let spec = self.container_workload(start)?;
+        let spec = &self.locate_workload(&reached, start).await?;
         let run = RunId::of_start(start);
         let name = run_name(&environment.owner, &run);
         let of_image = image_volumes::list_image_volumes(&reached, &start.spec, spec).await?;
@@ -415,6 +441,10 @@ impl Executor for ContainerExecutor {
             }
         };
         Some(stream::once(opening).flatten().boxed())
+    }
+
+    fn image_store(&self) -> Option<&dyn ImageStore> {
+        Some(&*self.shared)
     }
 
     fn run_account(&self) -> Option<u32> {

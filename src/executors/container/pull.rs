@@ -1,44 +1,31 @@
 //! Pulls an image, and reports the progress.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
 
+use bollard::auth::DockerCredentials;
 use bollard::models::CreateImageInfo;
 use bollard::query_parameters::CreateImageOptions;
 use futures::StreamExt;
 use quorate_host::ports::PrepareProgress;
-use quorate_model::spec::{ContainerEngine, ContainerWorkload, PullPolicy};
+use quorate_model::image::LOGINS_SECRET;
+use quorate_model::spec::ContainerEngine;
 
 use super::credentials;
-use crate::container::engine_access::{ReachableEngine, engine_name};
+use crate::container::engine_access::ReachableEngine;
 use crate::container::errors;
 
-/// Pulls the image, unless the engine has it.
-pub(super) async fn ensure_image(
+/// Pulls `reference`. Messages call it `image`, as the service file does. A public image needs no login, so the reason
+/// for a missing one matters only if the pull fails.
+pub(super) async fn pull_image(
     reached: &ReachableEngine,
-    spec: &ContainerWorkload,
-    files: &[PathBuf],
+    image: &str,
+    reference: &str,
+    login: Result<DockerCredentials, String>,
     report_progress: PrepareProgress<'_>,
 ) -> Result<(), String> {
-    let engine = engine_name(reached.engine);
-    let image = &spec.image;
-    if spec.pull != PullPolicy::Always {
-        match reached.docker.inspect_image(image).await {
-            Ok(_) => return Ok(()),
-            Err(error) if errors::http_status(&error) == Some(404) => {}
-            Err(error) => return Err(errors::describe_error(&error)),
-        }
-        if spec.pull == PullPolicy::Never {
-            return Err(format!(
-                "spec.image: {engine} has no image {image} and pull is never; run `{engine} pull {image}` on this node, or set pull: missing"
-            ));
-        }
-    }
-    report_progress(format!("pulling {image}"));
+    report_progress(format!("pulls {image}"));
     let options =
-        CreateImageOptions { from_image: Some(with_default_tag(image)), ..CreateImageOptions::default() };
-    // A public image needs no login, so a missing one matters only if the pull fails.
-    let login = credentials::find_credentials(files, image).await;
+        CreateImageOptions { from_image: Some(reference.to_owned()), ..CreateImageOptions::default() };
     let describe_failure =
         |why: &str| describe_pull_failure(image, why, login.as_ref().err().map(String::as_str));
     let mut events = reached.docker.create_image(Some(options), None, login.clone().ok());
@@ -59,7 +46,7 @@ pub(super) async fn ensure_image(
     // An engine may end its response without reporting an error, so check that the image now exists.
     reached
         .docker
-        .inspect_image(image)
+        .inspect_image(reference)
         .await
         .map_err(|error| describe_failure(&errors::describe_error(&error)))?;
     Ok(())
@@ -72,10 +59,12 @@ fn describe_pull_failure(image: &str, why: &str, missing_login: Option<&str>) ->
         ["denied", "unauthorized", "authentication", "auth credentials", "forbidden", "failed to authorize"];
     let denied = words.iter().any(|word| why.to_lowercase().contains(word));
     let remedy = if let Some(cause) = missing_login.filter(|_| denied) {
-        format!("no login was sent: {cause}; log in to {registry} as the node's account")
+        format!(
+            "no login was sent: {cause}; log in to {registry} as the node's account, or store a login in the secret {LOGINS_SECRET}"
+        )
     } else if denied {
         format!(
-            "the node's login was refused; log in to {registry} again as the node's account, or check the image's name"
+            "the node's login was refused; log in to {registry} again as the node's account, update the secret {LOGINS_SECRET} if it has that login, or check the image's name"
         )
     } else {
         format!(
@@ -86,7 +75,7 @@ fn describe_pull_failure(image: &str, why: &str, missing_login: Option<&str>) ->
 }
 
 /// Adds `:latest` if there is no tag or digest. Otherwise an engine would pull every tag.
-fn with_default_tag(image: &str) -> String {
+pub(super) fn with_default_tag(image: &str) -> String {
     let last = image.rsplit('/').next().unwrap_or(image);
     if last.contains([':', '@']) { image.to_owned() } else { format!("{image}:latest") }
 }
@@ -151,7 +140,7 @@ impl PullProgress {
 
     fn describe_pull(&self, image: &str) -> String {
         if self.layers.is_empty() {
-            return format!("pulling {image}");
+            return format!("pulls {image}");
         }
         let all = self.layers.len();
         let done = self.layers.values().filter(|layer| layer.done).count();
@@ -161,7 +150,7 @@ impl PullProgress {
         let current = bytes(|layer| layer.current);
         let total = bytes(|layer| layer.total);
         let at = (done + 1).min(all);
-        format!("pulling {image}: layer {at} of {all}, {current:.1} of {total:.1} MiB")
+        format!("pulls {image}: layer {at} of {all}, {current:.1} of {total:.1} MiB")
     }
 }
 
@@ -185,16 +174,16 @@ mod tests {
     fn progress_counts_layers_and_their_bytes() {
         let mut progress = PullProgress::new(ContainerEngine::Docker);
         progress.record_layer(&news("1", "Pulling from library/busybox", None));
-        assert_eq!(progress.describe_pull("busybox:1"), "pulling busybox:1");
+        assert_eq!(progress.describe_pull("busybox:1"), "pulls busybox:1");
         for id in ["a", "b", "c"] {
             progress.record_layer(&news(id, "Pulling fs layer", None));
         }
         progress.record_layer(&news("a", "Downloading", Some((4 << 20, 8 << 20))));
         progress.record_layer(&news("b", "Downloading", Some((1 << 19, 1 << 20))));
-        assert_eq!(progress.describe_pull("busybox:1"), "pulling busybox:1: layer 1 of 3, 4.5 of 9.0 MiB");
+        assert_eq!(progress.describe_pull("busybox:1"), "pulls busybox:1: layer 1 of 3, 4.5 of 9.0 MiB");
         progress.record_layer(&news("a", "Pull complete", None));
         progress.record_layer(&news("c", "Already exists", None));
-        assert_eq!(progress.describe_pull("busybox:1"), "pulling busybox:1: layer 3 of 3, 8.5 of 9.0 MiB");
+        assert_eq!(progress.describe_pull("busybox:1"), "pulls busybox:1: layer 3 of 3, 8.5 of 9.0 MiB");
     }
 
     #[test]
@@ -205,10 +194,10 @@ mod tests {
         }
         progress.record_layer(&news("a", "Downloading", Some((1 << 20, 1 << 20))));
         progress.record_layer(&news("a", "Download complete", None));
-        assert_eq!(progress.describe_pull("busybox:1"), "pulling busybox:1: layer 2 of 2, 1.0 of 1.0 MiB");
+        assert_eq!(progress.describe_pull("busybox:1"), "pulls busybox:1: layer 2 of 2, 1.0 of 1.0 MiB");
         progress.record_layer(&news("b", "Download complete", None));
         progress.record_layer(&news("0123456789ab", "Download complete", None));
-        assert_eq!(progress.describe_pull("busybox:1"), "pulling busybox:1: layer 2 of 2, 1.0 of 1.0 MiB");
+        assert_eq!(progress.describe_pull("busybox:1"), "pulls busybox:1: layer 2 of 2, 1.0 of 1.0 MiB");
         assert!(progress.layers.values().all(|layer| layer.done));
     }
 

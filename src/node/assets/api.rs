@@ -7,12 +7,13 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::stream::{self, BoxStream};
 use futures::{FutureExt, StreamExt};
-use quorate_api::ports::{AssetApi, HeldChunks};
+use quorate_api::ports::{AssetApi, HeldChunks, PinnedSpecs};
 use quorate_assets::chunk_store::ChunkStore;
 use quorate_assets::{archive, sealing};
 use quorate_history::snapshot_extras::SnapshotKeys;
 use quorate_model::asset::{ConfigBody, Digest, Package};
 use quorate_model::ids::{AssetName, NodeId};
+use quorate_model::spec::ServiceSpec;
 use quorate_state::State;
 
 use super::{ChunkReader, copies, export_keys, load_key, transfer, with_store};
@@ -51,6 +52,15 @@ impl AssetApi for NodeHandle {
             transfer::survey_nodes(&self.0, hosts, &package.chunks).await
         }
         .boxed()
+    }
+
+    fn pin_images<'a>(
+        &'a self,
+        state: &'a State,
+        specs: Vec<Arc<ServiceSpec>>,
+        pull: bool,
+    ) -> BoxFuture<'a, PinnedSpecs> {
+        quorate_supplies::pin_images(&*self.0, state, specs, pull).boxed()
     }
 
     fn seal_config(&self, name: AssetName, text: Bytes) -> BoxFuture<'_, anyhow::Result<(Digest, Vec<u8>)>> {

@@ -1,6 +1,7 @@
 //! Places an instance's artifact and configurations before it starts, and updates its files while it runs.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,6 +12,7 @@ use quorate_assets::sealing::open_config;
 use quorate_executors::explain_foreign_holder;
 use quorate_formats::spec::RunDigest;
 use quorate_host::lock::lock;
+use quorate_host::ports::PrepareProgress;
 use quorate_host::system::boot_now;
 use quorate_model::asset::Package;
 use quorate_model::effect::{Effect, StartInstance};
@@ -20,7 +22,8 @@ use quorate_model::observation::{Health, InstancePhase, InstanceReport};
 use quorate_model::spec::{ConfigUse, OnChange, ServiceSpec};
 use quorate_model::units::Millis;
 use quorate_reconcile::reconcile;
-use quorate_state::{State, codec};
+use quorate_state::{State, Supply, codec};
+use quorate_supplies::locate_staging;
 
 use super::file_follower::Followers;
 use super::transfer::fetch_chunks;
@@ -101,6 +104,9 @@ pub(crate) async fn prepare_start(
         require_wanted()?;
         return Some((start, None));
     }
+    let key = Supply::Artifact(start.id.slot.clone(), start.spec.clone()).key();
+    let shown =
+        describe_unpacking(&start.spec).map(|words| context.local_work.supplies.show_start(key, words));
     let loaded = LoadedAssets::load(context, &start).await;
     let turn = SlotTurn::wait_for(context, &start.id.slot).await;
     require_wanted()?;
@@ -111,12 +117,47 @@ pub(crate) async fn prepare_start(
             Err(_) => LoadedAssets::load(context, &start).await?.place_all(context, &start).await,
             placed => placed,
         }?;
+        drop(shown);
         rendered::place_first(context, &start, &spec, &|| require_wanted().is_some()).await?;
         anyhow::Ok(spec)
     };
     let spec = placed.await.unwrap_or_else(|error| fail(format!("{error:#}")));
     require_wanted()?;
     Some((StartInstance { spec: Arc::new(spec), ..start }, Some(turn)))
+}
+
+fn describe_unpacking(spec: &ServiceSpec) -> Option<String> {
+    spec.assets.artifact.as_ref().map(|(name, version)| format!("unpacks {name}@{version}"))
+}
+
+/// Unpacks an artifact ahead of the start that needs it.
+pub(super) async fn stage_artifact(
+    context: Arc<NodeContext>,
+    slot: SlotId,
+    spec: Arc<ServiceSpec>,
+    folder: PathBuf,
+    report_progress: PrepareProgress<'_>,
+) -> anyhow::Result<()> {
+    let Some(package) = find_package(&context.applied_state(), &spec)? else { return Ok(()) };
+    let own = (context.clone(), slot.clone(), spec.clone(), folder.clone());
+    if with_store(&context, move |_| Ok(open_files(&own.0, &own.1, &own.2)?.is_staged(&own.3))).await? {
+        return Ok(());
+    }
+    report_progress(describe_unpacking(&spec).unwrap_or_default());
+    let stage = || async {
+        fetch_chunks(&context, &package.chunks, Some(&package.origin)).await?;
+        let (node, slot, spec, folder, package) =
+            (context.clone(), slot.clone(), spec.clone(), folder.clone(), package.clone());
+        with_store(&context, move |store| {
+            store.check_room(package.unpacked_bytes)?;
+            open_files(&node, &slot, &spec)?
+                .stage_artifact(&folder, store.join_chunks(&package.chunks))
+                .inspect_err(|_| package.chunks.iter().for_each(|digest| drop(store.read_chunk(digest))))
+        })
+        .await
+    };
+    // Reading a damaged chunk has discarded it, so a second attempt fetches it from another node.
+    if stage().await.is_ok() { Ok(()) } else { stage().await }
 }
 
 /// Removes a slot's artifact and configurations. Call it only when nothing runs in the slot.
@@ -237,6 +278,10 @@ impl LoadedAssets {
             files
                 .clear_slot(&node.local_work.layout, &id.slot)
                 .context("the files of its last version cannot be removed")?;
+            if self.package.is_some() {
+                let key = Supply::Artifact(id.slot.clone(), spec.clone()).key();
+                files.take_staged(&locate_staging(&node.local_work.layout, key)).context("artifact")?;
+            }
             if let Some(package) = self.package.filter(|_| !files.is_unpacked()) {
                 store.check_room(package.unpacked_bytes).context("artifact")?;
                 files

@@ -6,6 +6,7 @@ mod export;
 mod file_follower;
 mod instances;
 mod rendered;
+mod supplies;
 mod template_values;
 mod transfer;
 

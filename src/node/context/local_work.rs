@@ -46,6 +46,7 @@ pub(crate) struct LocalWork {
     /// The data of deleted services that this node still keeps.
     pub(crate) deleted: DeletedDataStore,
     pub(crate) standbys: StandbyWork,
+    pub(crate) supplies: quorate_supplies::SupplyBoard,
     pub(crate) usage: Mutex<NodeUsage>,
     pub(crate) transfers: Mutex<BTreeMap<OperationId, TransferReport>>,
     pub(crate) staged_manifests: StagedManifests,
@@ -76,6 +77,7 @@ impl LocalWork {
             shutdown_phase: Mutex::default(),
             deleted,
             standbys: StandbyWork::default(),
+            supplies: Default::default(),
             usage: Mutex::default(),
             transfers: Mutex::new(leftover_transfers),
             staged_manifests: Mutex::default(),
@@ -123,6 +125,7 @@ impl LocalWork {
             slots: self.list_slots().into(),
             transfers: lock(&self.transfers).values().cloned().collect(),
             fencing: lock(&self.fencing).clone(),
+            supplies: self.instances.as_ref().map(|_| self.supplies.list_reports()),
             ..NodeReport::new(node, boot)
         }
     }

@@ -1,0 +1,321 @@
+//! Provides the one image that a version means: from the engine, from its registry, or from another node's engine.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bollard::auth::DockerCredentials;
+use bollard::query_parameters::{ImportImageOptions, TagImageOptions};
+use futures::future::BoxFuture;
+use futures::{FutureExt, StreamExt, TryStreamExt};
+use quorate_host::lock::lock;
+use quorate_host::ports::{
+    HeldImage, ImageArchive, ImageSources, ImageStore, PrepareProgress, RegistryLogins,
+};
+use quorate_model::ids::NodeId;
+use quorate_model::image::{LOGINS_SECRET, WantedImage};
+use quorate_model::spec::{ContainerEngine, PullPolicy};
+
+use super::engine_access::{ReachableEngine, engine_name};
+use super::errors::{describe_error, http_status};
+use super::{ContainerShared, credentials, pull};
+
+/// An engine answers a load only after the last byte, and may pack a whole image before it sends the first.
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(6 * 3_600);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
+/// A loaded image has lost its digest, so it gets a tag in this repository that spells the digest.
+const COPIES_REPOSITORY: &str = "localhost/quorate-copy";
+const MAX_TAG_BYTES: usize = 128;
+
+/// The reference under which a registry has the image; `None` if it was built on a host.
+fn name_in_registry(image: &WantedImage) -> Option<String> {
+    match (image.digest(), image.id()) {
+        (Some(digest), _) => Some(format!("{}@{digest}", image.repository())),
+        (None, Some(_)) => None,
+        (None, None) => Some(pull::with_default_tag(&image.name)),
+    }
+}
+
+/// The tag by which a copy from another node is found again, if its ID is not known beforehand.
+fn name_copy(image: &WantedImage) -> Option<String> {
+    match image.digest() {
+        Some(digest) => {
+            let tag: String = digest.replace(':', "-").chars().take(MAX_TAG_BYTES).collect();
+            Some(format!("{COPIES_REPOSITORY}:{tag}"))
+        }
+        None => name_in_registry(image),
+    }
+}
+
+/// The references that may name the image in an engine. A recorded image is never looked up by its tag.
+fn list_references(image: &WantedImage) -> Vec<String> {
+    if image.pin.is_none() && image.digest().is_none() {
+        return vec![image.name.clone()];
+    }
+    name_in_registry(image).into_iter().chain(image.id().map(str::to_owned)).chain(name_copy(image)).collect()
+}
+
+/// Returns the image if the engine has it, with the reference that names it there.
+pub(super) async fn locate_image(
+    reached: &ReachableEngine,
+    image: &WantedImage,
+) -> Result<Option<(String, HeldImage)>, String> {
+    for reference in list_references(image) {
+        let found = match reached.docker.inspect_image(&reference).await {
+            Ok(found) => found,
+            Err(error) if http_status(&error) == Some(404) => continue,
+            Err(error) => return Err(describe_error(&error)),
+        };
+        let repository = credentials::full_repository(&image.name);
+        let digests = found.repo_digests.unwrap_or_default();
+        let own = digests.iter().find(|known| credentials::full_repository(known) == repository);
+        let created = found.created.and_then(|at| at.parse::<jiff::Timestamp>().ok());
+        let held = HeldImage {
+            id: found.id.unwrap_or_default(),
+            digest: own.and_then(|known| known.split_once('@')).map(|(_, digest)| digest.to_owned()),
+            created: created.map_or(0, jiff::Timestamp::as_second),
+        };
+        return Ok(Some((reference, held)));
+    }
+    Ok(None)
+}
+
+impl ContainerShared {
+    /// Provides the image for a start. Only a tag that no deploy has resolved is pulled again for `pull: always`.
+    pub(super) async fn ensure_image(
+        &self,
+        reached: &ReachableEngine,
+        image: &WantedImage,
+        report_progress: PrepareProgress<'_>,
+    ) -> Result<(), String> {
+        if image.pull == PullPolicy::Always && image.pin.is_none() {
+            return self.pull_image(reached, image, report_progress).await;
+        }
+        self.fetch_missing(reached, image, report_progress).await
+    }
+
+    async fn fetch_missing(
+        &self,
+        reached: &ReachableEngine,
+        image: &WantedImage,
+        report_progress: PrepareProgress<'_>,
+    ) -> Result<(), String> {
+        if locate_image(reached, image).await?.is_some() {
+            return Ok(());
+        }
+        let can_pull = image.pull != PullPolicy::Never && name_in_registry(image).is_some();
+        report_progress(format!("{} {}", if can_pull { "pulls" } else { "copies" }, image.name));
+        let turn = self.find_fetch_turn(image);
+        let _turn = turn.lock().await;
+        if locate_image(reached, image).await?.is_some() {
+            return Ok(());
+        }
+        let engine = engine_name(reached.engine);
+        let name = &image.name;
+        let mut why = if can_pull {
+            let Err(why) = self.pull_image(reached, image, report_progress).await else { return Ok(()) };
+            why
+        } else if let Some(pin) = image.pin.as_ref().filter(|pin| pin.digest.is_none()) {
+            format!(
+                "spec.image: {name} ({}) is from no registry, and no node that answers can provide it; build it again on a node, and deploy with --pull",
+                pin.format_short()
+            )
+        } else {
+            format!(
+                "spec.image: {engine} has no image {name} and pull is never; run `{engine} pull {name}` on this node, or set pull: missing"
+            )
+        };
+        let Some(sources) = self.sources.get() else { return Err(why) };
+        let mut failure = None;
+        for (node, held) in sources.find_holders(image).await {
+            match copy_image(reached, sources.as_ref(), &node, image, &held.id, report_progress).await {
+                Ok(()) => return Ok(()),
+                Err(error) => failure = Some(format!("; {node} has it, but the copy failed: {error}")),
+            }
+        }
+        why.extend(failure);
+        Err(why)
+    }
+
+    /// Fetches of one image take turns, so that several instances do not copy it at once.
+    fn find_fetch_turn(&self, image: &WantedImage) -> Arc<tokio::sync::Mutex<()>> {
+        let mut turns = lock(&self.fetch_turns);
+        turns.retain(|_, turn| turn.strong_count() > 0);
+        let known = turns.entry(list_references(image)).or_default();
+        let turn = known.upgrade().unwrap_or_default();
+        *known = Arc::downgrade(&turn);
+        turn
+    }
+
+    async fn pull_image(
+        &self,
+        reached: &ReachableEngine,
+        image: &WantedImage,
+        report_progress: PrepareProgress<'_>,
+    ) -> Result<(), String> {
+        let reference = name_in_registry(image).unwrap_or_else(|| image.name.clone());
+        let login = self.find_login(&image.name, RegistryLogins::All).await;
+        pull::pull_image(reached, &image.name, &reference, login, report_progress).await
+    }
+
+    /// Returns the login for the image's registry, the cluster's before this node's own, or why there is none.
+    async fn find_login(&self, name: &str, logins: RegistryLogins) -> Result<DockerCredentials, String> {
+        let secret = match self.sources.get() {
+            Some(sources) => sources.read_logins().await,
+            None => Ok(None),
+        };
+        let of_cluster =
+            secret.and_then(|text| text.map(|text| credentials::find_in_secret(&text, name)).transpose());
+        let problem = match of_cluster {
+            Ok(Some(Some(login))) => return Ok(login),
+            Ok(Some(None)) => Some(format!("the secret {LOGINS_SECRET} has none for this registry")),
+            Ok(None) => None,
+            Err(why) => Some(format!("the secret {LOGINS_SECRET} cannot be read: {why}")),
+        };
+        if logins == RegistryLogins::OfCluster {
+            return Err(problem.unwrap_or_else(|| format!("there is no secret {LOGINS_SECRET}")));
+        }
+        let own = credentials::find_credentials(&self.access.credential_files, name).await;
+        own.map_err(|why| match problem {
+            Some(problem) => format!("{problem}, and {why}"),
+            None => why,
+        })
+    }
+
+    async fn read_digest(&self, image: &WantedImage, logins: RegistryLogins) -> Result<String, String> {
+        let reached = self.reachable_engine().await?;
+        let reference = name_in_registry(image).ok_or("it is from no registry")?;
+        let login = self.find_login(&image.name, logins).await;
+        let digest = match reached.engine {
+            ContainerEngine::Docker => {
+                let found = reached.docker.inspect_registry_image(&reference, login.ok()).await;
+                found.map_err(|error| describe_error(&error))?.descriptor.digest
+            }
+            // Podman's API tells a digest only after a pull. That pull continues if the caller stops waiting.
+            ContainerEngine::Podman => {
+                let image = image.clone();
+                let pull = tokio::spawn(async move {
+                    pull::pull_image(&reached, &image.name, &reference, login, &|_| {}).await?;
+                    locate_image(&reached, &image).await
+                });
+                pull.await.map_err(|error| error.to_string())??.and_then(|(_, held)| held.digest)
+            }
+        };
+        digest.ok_or_else(|| "the registry named no digest".to_owned())
+    }
+}
+
+/// Streams an image from another node's engine into this one. An ID is a hash of an image's content, so the copy is
+/// whole if the engine has that ID afterwards.
+async fn copy_image(
+    reached: &ReachableEngine,
+    sources: &dyn ImageSources,
+    node: &NodeId,
+    image: &WantedImage,
+    id: &str,
+    report_progress: PrepareProgress<'_>,
+) -> Result<(), String> {
+    let words = format!("copies {} from {node}", image.name);
+    report_progress(words.clone());
+    let (received, total) = tokio::sync::watch::channel(0_usize);
+    let archive = sources.open_archive(node, image, id).await?;
+    let archive = archive.inspect_ok(move |bytes| received.send_modify(|sum| *sum += bytes.len()));
+    let docker = reached.docker.clone().with_timeout(TRANSFER_TIMEOUT);
+    let options = ImportImageOptions { quiet: true, platform: None };
+    let body = bollard::body_try_stream(archive.map_err(std::io::Error::other));
+    let mut events = docker.import_image(options, body, None).boxed();
+    let mut ticks = tokio::time::interval(PROGRESS_INTERVAL);
+    loop {
+        tokio::select! {
+            event = events.next() => match event {
+                Some(Ok(_)) => {}
+                Some(Err(error)) => return Err(describe_error(&error)),
+                None => break,
+            },
+            _ = ticks.tick() => {
+                let mebibytes = *total.borrow() >> 20;
+                report_progress(format!("{words}: {mebibytes} MiB"));
+            }
+        }
+    }
+    let loaded = docker.inspect_image(id).await;
+    loaded
+        .map_err(|error| format!("the loaded image does not have the ID {id}: {}", describe_error(&error)))?;
+    let name = name_copy(image).filter(|_| image.id() != Some(id));
+    if let Some((repository, tag)) = name.as_deref().and_then(|name| name.rsplit_once(':')) {
+        let options = TagImageOptions { repo: Some(repository.to_owned()), tag: Some(tag.to_owned()) };
+        docker.tag_image(id, Some(options)).await.map_err(|error| describe_error(&error))?;
+    }
+    Ok(())
+}
+
+impl ImageStore for ContainerShared {
+    fn connect_sources(&self, sources: Arc<dyn ImageSources>) {
+        self.sources.get_or_init(|| sources);
+    }
+
+    fn find_image<'a>(&'a self, image: &'a WantedImage) -> BoxFuture<'a, Result<Option<HeldImage>, String>> {
+        async move { Ok(locate_image(&*self.reachable_engine().await?, image).await?.map(|(_, held)| held)) }
+            .boxed()
+    }
+
+    fn ask_registry<'a>(
+        &'a self,
+        image: &'a WantedImage,
+        logins: RegistryLogins,
+    ) -> BoxFuture<'a, Result<String, String>> {
+        self.read_digest(image, logins).boxed()
+    }
+
+    fn fetch_image<'a>(
+        &'a self,
+        image: &'a WantedImage,
+        report_progress: PrepareProgress<'a>,
+    ) -> BoxFuture<'a, Result<(), String>> {
+        async move { self.fetch_missing(&*self.reachable_engine().await?, image, report_progress).await }
+            .boxed()
+    }
+
+    fn export_image<'a>(&'a self, id: &'a str) -> BoxFuture<'a, Result<ImageArchive, String>> {
+        async move {
+            // The ID becomes part of a path. An archive that is made by ID has no tags, so it replaces none.
+            let digits = id.strip_prefix("sha256:").unwrap_or(id);
+            if digits.is_empty() || !digits.bytes().all(|digit| digit.is_ascii_hexdigit()) {
+                return Err("this is not the ID of an image".to_owned());
+            }
+            let docker = self.reachable_engine().await?.docker.clone().with_timeout(TRANSFER_TIMEOUT);
+            Ok(docker.export_image(id).map_err(|error| describe_error(&error)).boxed())
+        }
+        .boxed()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_model::image::ImagePin;
+
+    use super::*;
+
+    fn list(name: &str, digest: Option<&str>, id: Option<&str>) -> Vec<String> {
+        let pin =
+            ImagePin { digest: digest.map(str::to_owned), id: id.map(str::to_owned), is_pullable: false };
+        let pin = digest.or(id).map(|_| pin);
+        let name = name.to_owned();
+        list_references(&WantedImage {
+            engine: ContainerEngine::Docker,
+            name,
+            pull: PullPolicy::Missing,
+            pin,
+        })
+    }
+
+    #[test]
+    fn a_recorded_image_is_never_looked_up_by_its_tag() {
+        assert_eq!(list("here:5000/web", None, None), ["here:5000/web"]);
+        assert_eq!(list("web:1", None, Some("sha256:b")), ["sha256:b"]);
+        assert_eq!(
+            list("here:5000/web:1", Some("sha256:a"), Some("sha256:b")),
+            ["here:5000/web@sha256:a", "sha256:b", "localhost/quorate-copy:sha256-a"]
+        );
+        assert_eq!(list("web:1@sha256:a", None, None), ["web@sha256:a", "localhost/quorate-copy:sha256-a"]);
+    }
+}

@@ -1,0 +1,15 @@
+//! Supplies are what a start would otherwise wait for: images, and unpacked artifacts. This crate records at a deploy
+//! which image a tag names, fetches what State lists for this node, and passes images between nodes. It decides neither
+//! what is needed nor where anything runs.
+
+mod board;
+mod keeper;
+mod node;
+mod peers;
+mod pinning;
+
+pub use board::SupplyBoard;
+pub use keeper::{keep_supplies, locate_staging};
+pub use node::SupplyNode;
+pub use peers::{answer_question, connect_image_stores, serve_archive};
+pub use pinning::pin_images;
