@@ -31,6 +31,7 @@ use crate::wait::{WaitArgs, WaitGoal, wait_for_goal};
   quorate deploy web.yaml db.yaml
   quorate deploy shop/ --prune     also delete the rest of the group
   quorate deploy -f docker-compose.yml
+  quorate deploy web.yaml --pull   also take a newer image of the same tag
   cat web.yaml | quorate deploy -f -
 
 Either all services in the files are accepted, or none. With --wait, the command exits with 0 when
@@ -66,11 +67,19 @@ pub(super) struct FileArgs {
     /// Keep the current number of instances of existing services, ignoring the file
     #[arg(long)]
     keep_replicas: bool,
+    /// Resolve the tags of images again, and roll out the services whose image has changed
+    #[arg(long)]
+    pull: bool,
     #[command(flatten)]
     choices: Box<TranslationArgs>,
 }
 
 impl FileArgs {
+    /// A request with the flags, and no text yet.
+    fn begin_request(&self) -> DeployServiceRequest {
+        DeployServiceRequest { keep_replicas: self.keep_replicas, pull: self.pull, ..Default::default() }
+    }
+
     fn read_files(&self) -> Result<GivenFiles, ApiError> {
         self.choices.read_files(&[&self.file[..], &self.paths[..]].concat())
     }
@@ -78,7 +87,6 @@ impl FileArgs {
 
 pub(super) async fn deploy_services(client: &mut ApiClient, args: DeployArgs) -> Result<(), ApiError> {
     let DeployArgs { file: args, wait } = args;
-    let keep_replicas = args.keep_replicas;
     let given = args.read_files()?;
     let is_compose = matches!(&given, GivenFiles::Foreign(files) if files.is_compose());
     let (text, leftovers) = match given {
@@ -97,8 +105,7 @@ pub(super) async fn deploy_services(client: &mut ApiClient, args: DeployArgs) ->
     let mut names: Vec<String> = guessed.iter().map(|service| service.name.to_string()).collect();
     deleted::tell_left_data(client, &names).await?;
     let options = Some(client.write_options());
-    let request =
-        DeployServiceRequest { spec: text.text.clone(), options, keep_replicas, ..Default::default() };
+    let request = DeployServiceRequest { spec: text.text.clone(), options, ..args.begin_request() };
     let mut answer = write_call!(client, ServiceServiceClient::deploy_service, request)
         .map_err(|error| text.locate_error(error))?;
     // A node of release 0.1 does not name the services.
@@ -142,7 +149,7 @@ async fn check_import(
     files: ForeignFiles,
     args: &FileArgs,
 ) -> Result<(ImportedDeploy, UnlistedServices), ApiError> {
-    let checked = ImportedDeploy::check(client, files, args.keep_replicas, args.prune).await?;
+    let checked = ImportedDeploy::check(client, files, args.begin_request(), args.prune).await?;
     if !args.prune {
         return Ok((checked, UnlistedServices::none()));
     }
@@ -165,7 +172,7 @@ async fn find_leftovers(
         Ok((described, _)) => UnlistedServices::find(client, &described, &BTreeSet::new(), args.prune).await,
         Err(error) if args.prune => {
             // The node knows the default executor, so its error is the more exact one.
-            request_plan(client, text, args.keep_replicas).await?;
+            request_plan(client, text, args).await?;
             Err(error)
         }
         Err(_) => Ok(UnlistedServices::none()),
@@ -197,9 +204,9 @@ fn guess_services(text: &ServiceText) -> Vec<ServiceSpec> {
 async fn request_plan(
     client: &mut ApiClient,
     text: &ServiceText,
-    keep_replicas: bool,
+    args: &FileArgs,
 ) -> Result<PlanResponse, ApiError> {
-    let request = DeployServiceRequest { spec: text.text.clone(), keep_replicas, ..Default::default() };
+    let request = DeployServiceRequest { spec: text.text.clone(), ..args.begin_request() };
     write_call!(client, ServiceServiceClient::plan_service, request).map_err(|error| text.locate_error(error))
 }
 
@@ -207,7 +214,7 @@ pub(super) async fn plan_deploy(client: &mut ApiClient, args: FileArgs) -> Resul
     let (mut plan, has_changes, leftovers) = match args.read_files()? {
         GivenFiles::Own(text) => {
             check_templates(&guess_services(&text))?;
-            let plan = request_plan(client, &text, args.keep_replicas).await?;
+            let plan = request_plan(client, &text, &args).await?;
             let has_changes = !plan.changes.is_empty();
             (plan, has_changes, find_leftovers(client, &text, &args).await?)
         }

@@ -88,7 +88,7 @@ impl ImportedDeploy {
     pub(crate) async fn check(
         client: &mut ApiClient,
         mut files: ForeignFiles,
-        keep_replicas: bool,
+        flags: DeployServiceRequest,
         prune: bool,
     ) -> Result<Self, ApiError> {
         let fetched = fetch_view(client, false).await?;
@@ -120,11 +120,7 @@ impl ImportedDeploy {
         check_config_users(&imported, &stored, &fetched.view)?;
         let names = imported.configs.iter().map(|config| config.name.clone());
         let new_configs = Vec::from_iter(names.filter(|name| stored.iter().all(|it| it.name != *name)));
-        let request = DeployServiceRequest {
-            spec: imported.text_without(&new_configs),
-            keep_replicas,
-            ..Default::default()
-        };
+        let request = DeployServiceRequest { spec: imported.text_without(&new_configs), ..flags };
         let plan =
             write_call!(client, ServiceServiceClient::plan_service, request).map_err(|mut error| {
                 if error.names_line() {
