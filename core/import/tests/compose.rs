@@ -187,3 +187,42 @@ fn variables_cannot_grow_without_a_limit() {
     let nested = format!("services: {{a: {{image: '{}{}'}}}}", "${A:-".repeat(10_000), "}".repeat(10_000));
     assert_has(&refuse(&nested), &["nested"]);
 }
+
+#[test]
+fn notes_of_one_kind_are_one_line() {
+    let variables = Vec::from_iter((10..40).map(|number| format!("A{number}, 'B{number}=$C{number}'")));
+    let imported =
+        import_text(&format!("services: {{a: {{image: a, environment: [{}]}}}}", variables.join(", ")));
+    let notes = describe(&imported.notes);
+    assert_eq!(notes.matches("not set").count(), 2, "{notes}");
+    assert_has(&notes, &["A10, A11", "C17 and 22 more"]);
+}
+
+#[test]
+fn services_share_the_resolved_values_of_a_file() {
+    let text = "services: {a: {image: a, env_file: app.env}, b: {image: b, env_file: app.env}}";
+    let imported = import(&[("compose.yaml", text), ("app.env", "TZ\nA: it's\nB=$A")]);
+    let [config] = &imported.configs[..] else { panic!("{:?}", imported.configs) };
+    assert!(config.is_secret && config.is_generated);
+    assert_eq!(config.bytes, b"A=\"it's\"\nB=\"it's\"\n");
+}
+
+#[test]
+fn a_later_list_of_dependencies_replaces_their_conditions() {
+    let text = "services:
+  a: {image: a, depends_on: {b: {condition: service_completed_successfully}}}
+  b: {image: b}
+---
+services: {a: {depends_on: [b]}}";
+    assert_has(find_document(&import_text(text), "b"), &["restart: always"]);
+}
+
+#[test]
+fn on_failure_marks_a_task_unless_a_server_has_it_too() {
+    for (policy, expected) in [("always", "restart: on_failure"), ("on-failure", "restart: always")] {
+        let text = format!(
+            "services:\n  web: {{image: a, restart: {policy}, ports: ['80:80'], depends_on: [b]}}\n  b: {{image: b, restart: on-failure}}"
+        );
+        assert_has(find_document(&import_text(&text), "b"), &[expected]);
+    }
+}
