@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use quorate_model::document::{YamlValue, yaml_text};
 use quorate_model::env_file::Variables;
 use quorate_model::job::CrontabLine;
+use quorate_model::spec::{ServiceSpec, Workload};
 
 use crate::configs::MAX_VARIABLES;
 use crate::context::{ImportContext, SourceKey};
@@ -77,28 +78,59 @@ pub(crate) fn translate_crontabs(
     files: &[InputFile],
     has_accounts: bool,
 ) -> Vec<ServiceDraft> {
-    let mut drafts = Vec::new();
-    let mut names = BTreeSet::new();
+    let mut jobs = Vec::new();
     for file in files {
         let (first_line, text) = context.add_file(file, "");
         let mut table = CronTable::new(context, &file.path, has_accounts);
         for (number, line) in (first_line..).zip(text.lines().map(str::trim)).filter(|it| !is_comment(it.1)) {
             let at = SourceKey::at_line(number, "");
-            if drafts.len() == MAX_JOBS || table.variables.len() > MAX_VARIABLES {
+            if jobs.len() == MAX_JOBS || table.variables.len() > MAX_VARIABLES {
                 let message = format!("there are more than {MAX_JOBS} jobs or {MAX_VARIABLES} variables");
                 context.refuse(at, message, "split the file");
                 return Vec::new();
             }
             match split_assignment(line) {
                 Some((name, value)) => table.assign(SourceKey::at_line(number, name), value),
-                None => drafts.extend(table.translate_line(&at, line, &mut names)),
+                None => jobs.extend(table.translate_line(&at, line)),
             }
         }
     }
-    if drafts.is_empty() && context.errors.is_empty() {
+    if jobs.is_empty() && context.errors.is_empty() {
         context.refuse(SourceKey::at_line(1, ""), "the crontab has no job", "");
     }
-    drafts
+    name_jobs(&context.options.deployed, jobs)
+}
+
+/// A job that has no name yet.
+struct CronJob {
+    draft: ServiceDraft,
+    group: String,
+    script: String,
+    wanted_name: String,
+}
+
+impl CronJob {
+    fn is_deployed_as(&self, spec: &ServiceSpec) -> bool {
+        spec.job.is_some()
+            && spec.group.as_ref().is_some_and(|group| group.as_str() == self.group)
+            && matches!(&spec.workload, Workload::Process(process) if process.command.last() == Some(&self.script))
+    }
+}
+
+/// Jobs of the same program are numbered. A deployed job keeps its name, so that removing a line renames no other.
+fn name_jobs(deployed: &[ServiceSpec], jobs: Vec<CronJob>) -> Vec<ServiceDraft> {
+    let mut taken = BTreeSet::new();
+    let mut kept_names = Vec::new();
+    for job in &jobs {
+        let mut names =
+            deployed.iter().filter(|spec| job.is_deployed_as(spec)).map(|spec| spec.name.to_string());
+        kept_names.push(names.find(|name| taken.insert(name.clone())));
+    }
+    let named = jobs.into_iter().zip(kept_names).map(|(mut job, kept)| {
+        job.draft.set_text("job", &kept.unwrap_or_else(|| take_free_name(&job.wanted_name, &mut taken)));
+        job.draft
+    });
+    named.collect()
 }
 
 /// What the earlier lines of a crontab have set.
@@ -159,12 +191,7 @@ impl<'a> CronTable<'a> {
         self.context.note(at, note);
     }
 
-    fn translate_line(
-        &self,
-        at: &SourceKey,
-        line: &str,
-        names: &mut BTreeSet<String>,
-    ) -> Option<ServiceDraft> {
+    fn translate_line(&self, at: &SourceKey, line: &str) -> Option<CronJob> {
         let context = self.context;
         context.count_bytes(at, self.assigned_bytes)?;
         let (fields, rest) = split_schedule(line);
@@ -187,11 +214,10 @@ impl<'a> CronTable<'a> {
         let mut draft = ServiceDraft::new(at);
         let shell = self.variables.get("SHELL").map_or("/bin/sh", String::as_str);
         let script = self.read_command(at, command)?;
-        let name = match find_program(&blank_quoted(command)) {
+        let wanted_name = match find_program(&blank_quoted(command)) {
             program if program.starts_with(&self.group) => program.to_owned(),
             program => format!("{}-{program}", self.group),
         };
-        draft.set_text("job", &take_free_name(&name, names));
         draft.set_text("group", &self.group);
         draft.set_text("schedule", &write_schedule(&fields));
         draft.set_text("executor", "process");
@@ -212,7 +238,7 @@ impl<'a> CronTable<'a> {
                 context.note(at, "the jobs may run on any node; if they need the files of one, use --node");
             }
         }
-        Some(draft)
+        Some(CronJob { draft, group: self.group.clone(), script, wanted_name })
     }
 
     /// Returns the text that cron passes to the shell.

@@ -1,6 +1,18 @@
 //! The names, accounts and settings of imported jobs.
 
-use super::{assert_has, describe, import, refuse};
+use super::{assert_has, default_options, describe, import, refuse, try_import};
+use crate::ImportOptions;
+
+#[test]
+fn a_deployed_job_keeps_its_name() {
+    let before = import(&[("night", "@daily backup a\n@daily backup b")]);
+    let options = ImportOptions { deployed: before.services, ..default_options() };
+    let after =
+        try_import(&[("night", "@reboot a\n@daily backup b\n@daily ruby mail.rb")], &options).unwrap();
+    let names = Vec::from_iter(after.services.iter().map(|spec| spec.name.as_str()));
+    assert_eq!(names, ["night-backup-2", "night-mail"]);
+    assert_has(&describe(&after.notes), &["line 1: @reboot"]);
+}
 
 #[test]
 fn removing_a_line_does_not_leave_its_neighbour_running_twice() {
