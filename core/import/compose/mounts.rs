@@ -9,6 +9,7 @@ use quorate_model::spec::{MountOptions, Relabel};
 
 use super::ComposeProject;
 use super::keys::{ComposeKeys, read_items, read_text};
+use super::limits::read_bytes;
 use super::merge::keep_last;
 use super::service::ComposeService;
 use super::shipping::ShippingPlan;
@@ -28,6 +29,9 @@ const SYSTEM_PATHS: [&str; 7] = [
     "/var/run/docker.sock",
 ];
 
+/// The kinds of propagation other than Docker's default.
+const PROPAGATIONS: [&str; 5] = ["private", "slave", "rslave", "shared", "rshared"];
+
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum MountKind {
     Bind,
@@ -38,7 +42,7 @@ enum MountKind {
 struct ComposeMount<'a> {
     item: Field<'a>,
     kind: MountKind,
-    /// Empty for an anonymous volume. For a tmpfs, its size.
+    /// Empty for an anonymous volume. For a tmpfs, its options, each after a comma.
     source: String,
     target: String,
     read_only: bool,
@@ -46,6 +50,7 @@ struct ComposeMount<'a> {
     is_declared_writable: bool,
     no_copy: bool,
     selinux: Option<Relabel>,
+    propagation: Option<String>,
 }
 
 pub(super) struct HostMount {
@@ -57,6 +62,7 @@ pub(super) struct HostMount {
     /// True if the path was written relative to the project.
     pub is_relative: bool,
     options: MountOptions,
+    propagation: Option<String>,
     pub origin: SourceKey,
 }
 
@@ -75,6 +81,7 @@ impl ComposeMount<'_> {
             is_relative,
             // The only volumes that stay with the engine are the external ones.
             options: MountOptions { external: self.kind == MountKind::Volume, selinux: self.selinux },
+            propagation: self.propagation.clone().filter(|_| self.kind == MountKind::Bind),
             origin: (&self.item).into(),
         }
     }
@@ -94,12 +101,10 @@ pub(super) fn translate_mounts<'a>(
             MountKind::Bind => translate_bind(project, &mount, service),
             MountKind::Volume => translate_volume(project, mount, service),
             MountKind::Tmpfs => {
-                let size =
-                    if mount.source.is_empty() { String::new() } else { format!(",size={}", mount.source) };
                 let access = if mount.read_only { "ro" } else { "rw" };
                 service.draft.push(
                     "spec.tmpfs",
-                    yaml_text(format!("{}:{access}{size}", mount.target)),
+                    yaml_text(format!("{}:{access}{}", mount.target, mount.source)),
                     &mount.item,
                 );
             }
@@ -125,9 +130,10 @@ fn read_short_form<'a>(context: &ImportContext<'_>, item: Field<'a>) -> Option<C
         match *option {
             "ro" | "rw" | "nocopy" | "rprivate" | "z" | "Z" => {}
             "cached" | "delegated" | "consistent" => {
-                context.note(&item, format!("{option} is dropped: it applies only to macOS"));
+                context.note_about(&item, "options that apply only to macOS are dropped", option);
             }
-            _ => context.refuse(&item, format!("the option {option:?} is not supported"), "remove it"),
+            _ if PROPAGATIONS.contains(option) => {}
+            _ => context.note_about(&item, "as in Compose, unknown options are ignored", option),
         }
     }
     Some(ComposeMount {
@@ -135,24 +141,24 @@ fn read_short_form<'a>(context: &ImportContext<'_>, item: Field<'a>) -> Option<C
         kind: if source.starts_with(['.', '/', '~']) { MountKind::Bind } else { MountKind::Volume },
         source: source.to_owned(),
         target: target.to_owned(),
-        read_only: options.contains(&"ro"),
+        read_only: options.iter().rfind(|option| matches!(**option, "ro" | "rw")) == Some(&"ro"),
         is_declared_writable: text.split(':').count() == 3 && options.contains(&"rw"),
         no_copy: options.contains(&"nocopy"),
         selinux: options.iter().copied().find_map(Relabel::from_letter),
+        propagation: options.iter().copied().rfind(|option| PROPAGATIONS.contains(option)).map(str::to_owned),
     })
 }
 
 fn read_long_form<'a>(context: &'a ImportContext<'a>, item: Field<'a>) -> Option<ComposeMount<'a>> {
     let mut keys = ComposeKeys::new(context, Some(item.clone()));
-    let source =
-        keys.take_text("source").or(keys.take_section("tmpfs").take_text("size")).unwrap_or_default();
+    let source = keys.take_text("source").unwrap_or(read_tmpfs_options(keys.take_section("tmpfs")));
     let target = keys.take_text("target").unwrap_or_default();
     let declared_read_only = keys.take_bool("read_only");
     let read_only = declared_read_only == Some(true);
     let is_declared_writable = declared_read_only == Some(false);
     let no_copy = keys.take_section("volume").take_bool("nocopy") == Some(true);
     let mut bind = keys.take_section("bind");
-    bind.take_default("propagation", "rprivate");
+    let propagation = bind.take_text("propagation").filter(|mode| mode != "rprivate");
     let selinux = bind.take("selinux").and_then(|field| {
         field.parse_with(32, "write z or Z", |text| {
             Relabel::from_letter(text).ok_or("this is neither z nor Z")
@@ -169,7 +175,36 @@ fn read_long_form<'a>(context: &'a ImportContext<'a>, item: Field<'a>) -> Option
     if kind == MountKind::Bind && source.is_empty() {
         return item.report_error("the mount has no source", "add the path of the host");
     }
-    Some(ComposeMount { item, kind, source, target, read_only, is_declared_writable, no_copy, selinux })
+    Some(ComposeMount {
+        item,
+        kind,
+        source,
+        target,
+        read_only,
+        is_declared_writable,
+        no_copy,
+        selinux,
+        propagation,
+    })
+}
+
+fn read_tmpfs_options(mut keys: ComposeKeys<'_>) -> String {
+    let size = keys.take_word("size").map(|(text, field)| {
+        let number = text.strip_suffix(['k', 'K', 'm', 'M', 'g', 'G']).unwrap_or(&text);
+        if number.parse::<u64>().is_ok() {
+            format!(",size={text}")
+        } else {
+            format!(",size={}", read_bytes(&field))
+        }
+    });
+    // As in Compose, only a number with a leading zero is octal.
+    let read_mode = |text: &str| match text.strip_prefix('0') {
+        Some(_) => u32::from_str_radix(text.trim_start_matches("0o"), 8),
+        None => text.parse(),
+    };
+    let mode =
+        keys.take("mode").and_then(|field| field.parse_with(16, "write a mode such as 01777", read_mode));
+    size.into_iter().chain(mode.map(|bits| format!(",mode={bits:o}"))).collect()
 }
 
 fn translate_bind(project: &ComposeProject<'_>, mount: &ComposeMount<'_>, service: &mut ComposeService) {
@@ -232,7 +267,10 @@ fn store_file(
 }
 
 fn mount_from_host(mount: HostMount, service: &mut ComposeService) {
-    let HostMount { source, target, read_only, options, origin, .. } = mount;
+    let HostMount { source, target, read_only, options, propagation, origin, .. } = mount;
+    if let Some(mode) = propagation {
+        service.draft.set(&format!("spec.propagation.{target}"), yaml_text(mode), &origin);
+    }
     let value = if source.contains(':') || target.contains(':') || options != MountOptions::default() {
         let mut pairs = vec![
             ("source", yaml_text(&source)),
@@ -259,13 +297,8 @@ fn translate_volume(project: &ComposeProject<'_>, mount: ComposeMount<'_>, servi
         }
         keeper = keys.take_text("x-keeper");
         let existing = keys.take_text("name").unwrap_or_else(|| format!("{}_{}", project.name, mount.source));
-        project.context.note(
-            &mount.item,
-            format!(
-                "the cluster keeps its own volume, which moves with the service; to use an existing Docker volume on one \
-                 host instead, declare it as {{external: true, name: {existing}}}"
-            ),
-        );
+        let message = "the cluster keeps its own volumes, which move with the services; to use an existing Docker volume on one host instead, declare it as";
+        project.context.note_about(&mount.item, message, &format!("{{external: true, name: {existing}}}"));
     }
     let ComposeMount { item, source, target, read_only, no_copy, .. } = mount;
     let name = if is_anonymous { make_name(&format!("{}-{target}", service.name)) } else { source };

@@ -53,8 +53,12 @@ pub(super) fn assign_volumes(project: &ComposeProject<'_>, services: &mut [Compo
                     &volume.origin,
                 );
             }
-            let effect = "so the other services that use it stop whenever that one stops";
-            project.context.note(volume.origin, format!("{} is kept by {keeper}, {effect}", volume.name));
+            let message = "the services that share a volume stop whenever its keeper stops";
+            project.context.note_about(
+                volume.origin,
+                message,
+                &format!("{} is kept by {keeper}", volume.name),
+            );
             keepers.insert(volume.name, keeper.clone());
         }
         for user in shared.users.into_iter().filter(|user| *user != at) {
