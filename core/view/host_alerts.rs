@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use quorate_model::host_trouble::HostTrouble;
 use quorate_model::ids::{Endpoint, NodeId};
-use quorate_model::observation::{ExecutorFact, Unavailable};
+use quorate_model::observation::{ExecutorFact, NodeReport, SupplyStage, Unavailable};
 use quorate_model::reach::LinkFault;
 use quorate_model::spec::ExecutorKind;
 use quorate_model::units::Millis;
@@ -30,15 +30,31 @@ pub(super) fn list_host_alerts(ctx: &ViewContext<'_>, node: &NodeId, record: &No
     let troubles = ctx.input.observed.host_troubles.iter().filter(|(troubled, _)| troubled == node);
     let troubles = troubles.map(|(_, trouble)| describe_trouble(node, *trouble));
     let executors = list_failed_executors(ctx, node).map(|(fact, why)| describe_executor(node, fact, why));
-    clone.into_iter().chain(describe_stranger(ctx, node, record)).chain(executors).chain(troubles).collect()
+    let alerts =
+        clone.into_iter().chain(describe_stranger(ctx, node, record)).chain(executors).chain(troubles);
+    let report = ctx.input.observed.nodes.get(node).filter(|_| !record.is_lost()).map(|it| &it.report);
+    let missing = report.and_then(find_failed_supply).map(|why| {
+        let text = format!("{node} cannot get ready for an instance that may have to start there: {why}");
+        HostAlert::new("missing_image", Severity::Warning, text)
+    });
+    alerts.chain(missing).collect()
+}
+
+/// Without this alert, the first sign that a standby lacks an image would be a failover that does not happen.
+fn find_failed_supply(report: &NodeReport) -> Option<&String> {
+    report.supplies.iter().flatten().find_map(|supply| match &supply.stage {
+        SupplyStage::Failed(why) => Some(why),
+        SupplyStage::Fetching(_) | SupplyStage::Ready => None,
+    })
 }
 
 /// Returns the alerts that the headline shows.
 pub(super) fn list_for_headline(ctx: &ViewContext<'_>) -> Vec<HostAlert> {
     let cloned = ctx.state.clones.keys();
     let troubled = ctx.input.observed.host_troubles.iter().map(|(node, _)| node);
-    let lacking =
-        ctx.input.observed.nodes.iter().filter(|(_, it)| it.report.executors.iter().any(has_stopped));
+    let lacking = ctx.input.observed.nodes.iter().filter(|(_, it)| {
+        it.report.executors.iter().any(has_stopped) || find_failed_supply(&it.report).is_some()
+    });
     let lacking = lacking.map(|(node, _)| node);
     let nodes: BTreeSet<&NodeId> =
         cloned.chain(troubled).chain(list_denying_nodes(ctx)).chain(lacking).collect();

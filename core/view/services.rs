@@ -426,6 +426,7 @@ fn explain_service(
         describe_rollout(ctx.state, record)
             .or_else(|| Some(rollout_view(ctx.state, name)?.rollback?.sentence)),
     );
+    because.extend(describe_image(&record.spec));
     because.push(describe_isolation(record));
     because.push(format!(
         "{name} is {}",
@@ -451,6 +452,13 @@ fn explain_service(
         evidence,
         next,
     }
+}
+
+fn describe_image(spec: &quorate_model::spec::ServiceSpec) -> Option<String> {
+    let image = quorate_model::image::WantedImage::of_service(spec)?;
+    let pin = image.pin?;
+    let copies = if pin.is_pullable { "" } else { ", and nodes copy it from one another" };
+    Some(format!("its image {} is {} on every node{copies}", image.name, pin.format_short()))
 }
 
 /// Returns the step that starts a service that was stopped or scaled to zero.

@@ -188,6 +188,15 @@ fn list_versions(view: &ClusterView, service: &ServiceSpec, versions: &[VersionV
         if summary.len() > MAX_CHANGES_WIDTH {
             summary = changes.iter().map(|change| change.path.as_str()).collect::<Vec<_>>().join(", ");
         }
+        let pin = spec_of(service, it).image_pin.as_deref();
+        // A new tag or a first version shows no digest among its changes.
+        let is_new_pin = before.is_none_or(|before| before.image_pin.as_deref() != pin);
+        if let Some(pin) =
+            pin.filter(|_| is_new_pin && changes.iter().all(|it| it.path != "spec.image_digest"))
+        {
+            let separator = if summary.is_empty() { "" } else { ", " };
+            summary = format!("{summary}{separator}image_digest {}", pin.format_short());
+        }
         table.add_row([
             it.version.to_string(),
             instances.to_string(),
@@ -202,6 +211,7 @@ fn list_versions(view: &ClusterView, service: &ServiceSpec, versions: &[VersionV
             "at": it.at,
             "by": it.by,
             "cause": it.cause.to_string(),
+            "image": pin,
             "changes": changes_json(&changes),
         }));
     }

@@ -28,6 +28,8 @@ const FIRST_RETRY: Duration = Duration::from_secs(5);
 const LAST_RETRY: Duration = Duration::from_secs(300);
 /// An unpacked artifact is no longer listed between the end of the old instance and the start that takes it.
 const STAGING_GRACE: Duration = Duration::from_secs(120);
+/// A failure stays reported for this long into the next attempt, so that its alert does not come and go.
+const FAILURE_HOLD: Duration = Duration::from_secs(10);
 const MAX_FAILURE_CHARACTERS: usize = 600;
 
 /// The folder in which an instance's artifact waits for its start. It is on the file system of the instances' copies.
@@ -128,13 +130,19 @@ async fn keep_supply(node: Arc<dyn SupplyNode>, supply: Supply, mut since: watch
     let key = supply.key();
     let mut tried_at = node.read_state().revision;
     let mut retry = FIRST_RETRY;
+    let mut is_repetition = false;
     loop {
         let post = |stage: SupplyStage| {
             if node.board().post(SupplyReport { key, tried_at, stage }) {
                 node.report_now();
             }
         };
-        let report_progress = |words: String| post(SupplyStage::Fetching(words));
+        let began = Instant::now();
+        let report_progress = |words: String| {
+            if !is_repetition || began.elapsed() >= FAILURE_HOLD {
+                post(SupplyStage::Fetching(words));
+            }
+        };
         let outcome = match &supply {
             Supply::Image(image) => match node.image_store(image.engine) {
                 Some(store) => store.fetch_image(image, &report_progress).await,
@@ -145,6 +153,7 @@ async fn keep_supply(node: Arc<dyn SupplyNode>, supply: Supply, mut since: watch
                 node.clone().stage_artifact(slot.clone(), spec.clone(), folder, &report_progress).await
             }
         };
+        let has_failed = outcome.is_err();
         let pause = match outcome {
             Ok(()) => {
                 post(SupplyStage::Ready);
@@ -161,10 +170,10 @@ async fn keep_supply(node: Arc<dyn SupplyNode>, supply: Supply, mut since: watch
         let last_try = tried_at;
         let is_asked_again = async { since.wait_for(|since| *since > last_try).await.is_ok() };
         match tokio::time::timeout(pause, is_asked_again).await {
-            Ok(true) => tried_at = node.read_state().revision,
+            Ok(true) => (tried_at, is_repetition) = (node.read_state().revision, false),
             Ok(false) => return,
             // A routine look keeps its revision, so that an unchanged outcome is no news for the leader.
-            Err(_) => {}
+            Err(_) => is_repetition = has_failed,
         }
     }
 }
