@@ -40,6 +40,7 @@ mod health;
 mod holders;
 mod hostile;
 mod hosts;
+mod images;
 mod imports;
 mod install;
 mod jobs;

@@ -38,6 +38,7 @@ mod room;
 mod sessions;
 mod shutdowns;
 mod standbys;
+mod supplies;
 mod what_if;
 mod wording;
 mod workloads;

@@ -1,0 +1,61 @@
+//! A version keeps its image when the tag changes, until a deploy asks for the new one.
+
+use std::process::Command;
+
+use crate::cluster::container::require_engine;
+use crate::cluster::foreign::run_to_success;
+use crate::cluster::rig::Cluster;
+use crate::cluster::state_folders::Image;
+
+const SERVICE: &str = "name: web
+executor: docker
+spec:
+  image: IMAGE
+  pull: never
+  network: none
+  init: true
+  mounts: ['/bin/busybox:/sh:ro']
+  command: [/sh, -c, 'echo \"edition $EDITION on $QUORATE_NODE\"; exec sleep 1000']
+";
+
+#[test]
+fn a_move_keeps_the_image_of_the_version_and_only_pull_takes_the_new_one() {
+    require_engine();
+    let mut cluster = Cluster::prepared(2);
+    for at in 0..2 {
+        cluster.members[at].timing =
+            "heartbeat: {interval: 250ms, timeout: 30s}\nservice: {min_uptime: 0s}\n";
+        cluster = cluster.also(at, "");
+    }
+    cluster.start(0, &[]);
+    cluster.ready(0);
+    cluster.join(1);
+    cluster.ready(1);
+    let image = Image(format!("localhost/quorate-test/editions:{}", std::process::id()));
+    let tar = cluster.write_text("nothing.tar", &"\0".repeat(1_024));
+    let build = |edition: &str| {
+        let variable = format!("ENV EDITION={edition}");
+        run_to_success(Command::new("docker").args(["import", "-c", &variable]).arg(&tar).arg(&image.0));
+    };
+    build("one");
+    let file = cluster.write_text("web.yaml", &SERVICE.replace("IMAGE", &image.0));
+    let file = file.to_str().unwrap();
+    cluster.done(0, &["deploy", file, "--wait"]);
+    let target = format!("n{}", 2 - cluster.place(&cluster.running(0, "web", 1)[0]["node"]));
+
+    // The second tag lets the test remove the first image.
+    let first = Image(format!("{}-first", image.0));
+    run_to_success(Command::new("docker").args(["tag", &image.0, &first.0]));
+    build("two");
+    assert_eq!(cluster.json(1, &["deploy", file]).unwrap()["changed"], false);
+    cluster.done(0, &["migrate", "web", "--to", &target, "--wait"]);
+    cluster.await_text("logs web/0", &format!("edition one on {target}"));
+
+    cluster.done(0, &["deploy", file, "--pull", "--wait"]);
+    cluster.await_text("logs web/0", "edition two");
+    assert_eq!(cluster.json(0, &["deploy", file, "--pull"]).unwrap()["changed"], false);
+    let versions = cluster.json(0, &["versions", "web"]).unwrap();
+    let digests = Vec::from_iter(versions["items"].as_array().unwrap().iter().map(|it| &it["image"]["id"]));
+    assert!(matches!(digests[..], [new, old] if new != old && old.is_string()), "{versions}");
+    cluster.done(0, &["stop", "web", "--wait"]);
+}
