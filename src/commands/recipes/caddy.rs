@@ -1,4 +1,4 @@
-//! The options of `quorate recipe caddy`. They end up in YAML, a template and a Caddyfile at once, so they are limited
+//! The options of `quorate recipe caddy`. Most end up in YAML, a template and a Caddyfile at once, so they are limited
 //! to characters that mean nothing in any of the three.
 
 use std::net::IpAddr;
@@ -30,6 +30,9 @@ pub(in crate::commands) struct CaddyArgs {
     /// A PEM file with the root certificate of that directory's server, if the hosts do not trust it
     #[arg(long, value_name = "FILE", requires = "acme_ca", value_parser = read_root_file)]
     acme_ca_root: Option<String>,
+    /// Back the certificates up to this restic repository, with the secret `backup`
+    #[arg(long, value_name = "REPOSITORY")]
+    backup: Option<String>,
 }
 
 fn has_only(text: &str, punctuation: &str) -> bool {
@@ -74,7 +77,8 @@ fn indent_lines(text: &str, width: usize) -> String {
     text.lines().flat_map(|line| [" ".repeat(width), line.to_owned(), "\n".to_owned()]).collect()
 }
 
-pub(super) fn fill_caddy(CaddyArgs { name, address, email, acme_ca, acme_ca_root }: &CaddyArgs) -> String {
+pub(super) fn fill_caddy(args: &CaddyArgs) -> String {
+    let CaddyArgs { name, address, email, acme_ca, acme_ca_root, backup } = args;
     let issuer = [
         Some(acme_ca.as_ref().map_or_else(
             || "# Let's Encrypt. For another authority, add: dir URL".to_owned(),
@@ -88,9 +92,19 @@ pub(super) fn fill_caddy(CaddyArgs { name, address, email, acme_ca, acme_ca_root
         .as_ref()
         .map(|pem| format!("  - name: {ROOT_FILE}\n    text: |\n{}", indent_lines(pem, 6)))
         .unwrap_or_default();
+    let backup = match backup {
+        Some(repository) => {
+            format!(
+                "backup: {{repository: {}, schedule: \"@hourly\", keep: 24}}",
+                serde_json::json!(repository)
+            )
+        }
+        None => "# For backups, add backup: REPOSITORY".to_owned(),
+    };
     include_str!("caddy.yaml")
         .replace("@NAME@", name.as_str())
         .replace("@ADDRESS@", &format_address_line(address, "the front"))
+        .replace("@BACKUP@", &backup)
         .replace("@ROOT_CONFIG@\n", &root_config)
         .replace("@ISSUER@\n", &indent_lines(&issuer.join("\n"), 12))
 }
@@ -113,6 +127,7 @@ mod tests {
             email: Some("ops@shop.example".to_owned()),
             acme_ca: Some("https://ca.example/dir".to_owned()),
             acme_ca_root: Some(root),
+            backup: Some("s3:https://s3.example.org/shop".to_owned()),
         });
         let spec = parse_service(&text, &SpecDefaults::default()).unwrap();
         let file = |at: usize| spec.assets.configs[at].text.clone().unwrap();

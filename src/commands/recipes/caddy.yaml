@@ -4,7 +4,12 @@ name: "@NAME@"
 @ADDRESS@
 priority: high
 # The certificates and the account's key. A copy of any age will do, because Caddy orders what it lacks.
-state: {dir: certificates, copies: 1, every: 15s, max_loss: all}
+state:
+  dir: certificates
+  copies: 1
+  every: 15s
+  max_loss: all
+  @BACKUP@
 before_start:
   # Two Caddys of one account would share port 80 without an error, and each would get half of the requests.
   - command:
