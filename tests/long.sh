@@ -214,11 +214,10 @@ case "${1:-}" in
     ;;
   tutorial)
     export QUORATE_TUTORIAL=1
-    folder=hosts
     # shellcheck source=tests/parts/list.sh
     source tests/parts/list.sh
-    for part in netns systemd postgres tutorial; do "has_$part" || "install_$part"; done
-    test=tutorial::the_tutorial_leads_from_empty_hosts_to_an_application_that_outlives_a_reboot
+    for part in netns systemd postgres tutorial docker caddy restic; do "has_$part" || "install_$part"; done
+    exec cargo test --workspace --test system -- --nocapture --test-threads 1 hosts::tutorial::
     ;;
   static | arm64)
     QUORATE_PROFILE="${2:-release}" exec tests/packaged.sh "$1"

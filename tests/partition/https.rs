@@ -7,25 +7,20 @@ use std::fs::{self, Permissions};
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 use std::os::unix::fs::PermissionsExt;
-use std::process::{Child, Command, Stdio};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use quorate_rig::parts::require;
 use quorate_rig::wait::await_some;
-use serde_json::json;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName};
 use tokio_rustls::rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 
-use crate::partition::lab::address;
+use crate::partition::authority::{
+    ADDRESS, OUTSIDE, UNKNOWN_SITE, directory_url, run_outside, start_authority,
+};
 use crate::partition::rig::{Cluster, quorate, setting};
 
-const ADDRESS: &str = "10.61.1.50";
-/// The host of the authority and the clients.
-const OUTSIDE: usize = 3;
 const SITES: [&str; 2] = ["shop.example", "admin.example"];
-const UNKNOWN_SITE: &str = "typo.example";
 const SHORT_LIFETIME: Duration = Duration::from_secs(90);
 
 const SERVICES: &str = r#"
@@ -45,65 +40,11 @@ update: {order: start_first, healthy_for: 1s}
 stop: {linger: 4s}
 "#;
 
-/// Pebble and its name server, which the lab kills with their host.
-struct Authority {
-    pebble: Child,
-    names: Child,
-    /// Trusts only the certificates that Pebble issues.
-    client: Arc<ClientConfig>,
-}
-
-impl Drop for Authority {
-    fn drop(&mut self) {
-        for child in [&mut self.pebble, &mut self.names] {
-            let _ = child.kill();
-            let _ = child.wait();
-        }
-    }
-}
-
-fn outside_command(cluster: &Cluster, line: &str) -> Command {
-    let mut command = Command::new("sh");
-    command.args(["-c", &format!("exec {line}")]).current_dir(cluster.dir.path());
-    command
-}
-
-fn run_outside(cluster: &Cluster, line: &str) -> Result<String, String> {
-    let mut command = outside_command(cluster, line);
-    let output = cluster.lab.within(OUTSIDE, || command.output()).unwrap();
-    let text = String::from_utf8_lossy(&output.stdout).into_owned();
-    if output.status.success() { Ok(text) } else { Err(format!("{output:?}")) }
-}
-
-fn start_authority(cluster: &Cluster, lifetime: Duration) -> Authority {
-    let key = "-newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout pebble.key";
-    let name = format!("-subj /CN=pebble -addext subjectAltName=IP:{}", address(OUTSIDE, 0));
-    run_outside(cluster, &format!("openssl req -x509 {key} {name} -out pebble.pem")).unwrap();
-    let config = json!({"pebble": {
-        "listenAddress": "0.0.0.0:14000", "managementListenAddress": "0.0.0.0:15000",
-        "certificate": "pebble.pem", "privateKey": "pebble.key",
-        "httpPort": 80, "tlsPort": 443, "certificateValidityPeriod": lifetime.as_secs(),
-    }});
-    fs::write(cluster.dir.path().join("pebble.json"), config.to_string()).unwrap();
-    let spawn = |line: &str| {
-        let mut command = outside_command(cluster, line);
-        // By default, Pebble delays validations and refuses some requests at random.
-        command.envs([("PEBBLE_VA_NOSLEEP", "1"), ("PEBBLE_WFE_NONCEREJECT", "0")]);
-        command.stdout(Stdio::null()).stderr(Stdio::null());
-        cluster.lab.within(OUTSIDE, || command.spawn()).unwrap()
-    };
-    let only_dns = "-defaultIPv6 '' -http01 '' -https01 '' -tlsalpn01 ''";
-    let names = spawn(&format!("pebble-challtestsrv -defaultIPv4 {ADDRESS} {only_dns}"));
-    let pebble = spawn("pebble -config pebble.json -dnsserver 127.0.0.1:8053");
-    let curl = "curl -sSf --noproxy '*'";
-    let break_name = format!(r#"{curl} -d '{{"host": "{UNKNOWN_SITE}"}}' 127.0.0.1:8055/set-servfail"#);
-    await_some("the name server answers", || run_outside(cluster, &break_name));
-    let get_root = format!("{curl} --cacert pebble.pem https://{}:15000/roots/0", address(OUTSIDE, 0));
-    let root = await_some("Pebble answers", || run_outside(cluster, &get_root));
+fn trust_only(root: &str) -> Arc<ClientConfig> {
     let mut roots = RootCertStore::empty();
     roots.add(CertificateDer::from_pem_slice(root.as_bytes()).unwrap()).unwrap();
     let builder = quorate_host::host_tls::config_builder().unwrap();
-    Authority { pebble, names, client: Arc::new(builder.with_root_certificates(roots).with_no_client_auth()) }
+    Arc::new(builder.with_root_certificates(roots).with_no_client_auth())
 }
 
 type KeptConnection = Option<BufReader<StreamOwned<ClientConnection, TcpStream>>>;
@@ -185,7 +126,7 @@ fn deploy_text(cluster: &Cluster, text: &str) {
 
 /// The recipe, with copies and looks at the expiry as frequent as a test needs them.
 fn print_front(cluster: &Cluster) -> String {
-    let directory = format!("https://{}:14000/dir", address(OUTSIDE, 0));
+    let directory = directory_url();
     let mut recipe = quorate();
     recipe.args(["recipe", "caddy", "--address", ADDRESS, "--email", "ops@shop.example"]);
     recipe.args(["--acme-ca", &directory, "--acme-ca-root"]).arg(cluster.dir.path().join("pebble.pem"));
@@ -249,7 +190,6 @@ fn await_new_copy(cluster: &Cluster) -> usize {
 
 #[test]
 fn caddy_keeps_its_certificates_through_rollouts_and_a_failover() {
-    require("caddy", ["/usr/bin/caddy", "/usr/bin/pebble"].iter().all(|path| fs::exists(path).unwrap()));
     let renews = setting("QUORATE_RENEWAL").is_some();
     let mut cluster = Cluster::prepared(OUTSIDE + 1);
     fs::set_permissions(cluster.dir.path(), Permissions::from_mode(0o711)).unwrap();
@@ -263,8 +203,12 @@ fn caddy_keeps_its_certificates_through_rollouts_and_a_failover() {
         });
     }
     cluster.form_of(&[0, 1, 2]);
-    let authority = start_authority(&cluster, if renews { SHORT_LIFETIME } else { SHORT_LIFETIME * 1_000 });
-    let client = authority.client.clone();
+    let authority = start_authority(
+        &cluster.lab,
+        cluster.dir.path(),
+        if renews { SHORT_LIFETIME } else { SHORT_LIFETIME * 1_000 },
+    );
+    let client = trust_only(&authority.root);
     let typo =
         |host: &str| format!("name: typo\nreplicas: 0\nlabels: {{host: {host}}}\nspec: {{command: [a]}}\n");
     deploy_text(&cluster, &format!("{SERVICES}---\n{}", print_front(&cluster)));
@@ -272,7 +216,7 @@ fn caddy_keeps_its_certificates_through_rollouts_and_a_failover() {
     await_sites(&cluster);
     let redirect =
         format!("curl -sS --noproxy '*' -w '%{{redirect_url}}' -H 'Host: shop.example' {ADDRESS}/a");
-    assert_eq!(run_outside(&cluster, &redirect).unwrap(), "https://shop.example/a");
+    assert_eq!(run_outside(&cluster.lab, cluster.dir.path(), &redirect).unwrap(), "https://shop.example/a");
 
     deploy_text(&cluster, &typo(UNKNOWN_SITE));
     let has_reason = |text: &str| text.contains(UNKNOWN_SITE) && text.contains("urn:ietf:params:acme:error");

@@ -1,6 +1,7 @@
 //! Real nodes on separate hosts, with real network faults: by direction, by segment and at random. The results are
 //! checked independently of the product, from the records of workloads and clients.
 
+pub mod authority;
 mod cells;
 mod clock;
 mod data_faults;
