@@ -53,6 +53,7 @@ can_build() { # MACHINE
   flags=$(variable_for "$1" RUSTFLAGS)
   read -ra flags <<<"${!flags:-}"
   library=$("${RUSTC:-rustc}" "${flags[@]}" --print target-libdir --target "$1-unknown-linux-gnu")
+  [ "$1" != aarch64 ] || has ld.lld || return 1
   has "$(tool_for "$1" gcc)" && compgen -G "$library/libstd-*.rlib" >/dev/null
 }
 
@@ -74,6 +75,16 @@ build() { # MACHINE FILE [OPTION OF RUSTC..]: the options reach only the last cr
   size=$(stat -c %s "$file")
   [ "$profile" != release ] || [ "$size" -le "$most_bytes" ] ||
     fail "the program has $size bytes, more than the $most_bytes that it may have"
+}
+
+build_static() { # MACHINE FILE
+  local options=(-C target-feature=+crt-static)
+  # On arm64, glibc's static code reaches only the first 4,096 entries of the global offset table, and this program has
+  # more. lld fills the table in the order in which it meets the symbols, so glibc is named before the crates.
+  [ "$1" != aarch64 ] || options+=(-l static:-bundle=m -l static:-bundle=c
+    -C link-arg=-fuse-ld=lld -C "link-arg=-B$(dirname "$(realpath "$(command -v ld.lld)")")")
+  build "$1" "$2" "${options[@]}"
+  is_static "$2" || fail "the program for $1 did not come out statically linked"
 }
 
 emulator_for() { command -v "qemu-$1-static" || command -v "qemu-$1"; }
@@ -169,8 +180,7 @@ for machine in "${machines[@]}"; do
     archived=$packaged
   else
     can_build "$machine" || fail "the toolchain for $machine is not here; see CONTRIBUTING.md"
-    build "$machine" "$archived" -C target-feature=+crt-static
-    is_static "$archived" || fail "the program for $machine did not come out statically linked"
+    build_static "$machine" "$archived"
     build "$machine" "$packaged"
   fi
   [ -d "$share" ] || make_share "$machine" "$archived"

@@ -199,8 +199,8 @@ has_tutorial() { has sudo curl && [ -d /usr/lib/python3/dist-packages/psycopg2 ]
 install_tutorial() { apt_install sudo curl python3-psycopg2; }
 
 # Debian's compilers for arm64, and an emulator.
-has_arm64() { has aarch64-linux-gnu-gcc qemu-aarch64-static && tests/parts/arm64.sh --built >/dev/null 2>&1; }
-install_arm64() { apt_install rustc-web gcc-aarch64-linux-gnu libc6-dev-arm64-cross qemu-user-static && tests/parts/arm64.sh; }
+has_arm64() { has aarch64-linux-gnu-gcc ld.lld qemu-aarch64-static && tests/parts/arm64.sh --built >/dev/null 2>&1; }
+install_arm64() { apt_install rustc-web gcc-aarch64-linux-gnu libc6-dev-arm64-cross lld qemu-user-static && tests/parts/arm64.sh; }
 
 has_nginx() { [ -x /usr/sbin/nginx ]; }
 install_nginx() { apt_install nginx; }
