@@ -1,9 +1,12 @@
-//! A stack of containers with volumes, one of them shared, moves to another node as a whole.
+//! A stack of containers with volumes, one of them shared, moves to another node as a whole, and is copied at one moment.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
 use std::process::Command;
 
+use quorate_copies::standby_store::StandbyStore;
+use quorate_host::layout::DataLayout;
 use quorate_rig::wait::await_some;
 
 use crate::cluster::container::require_engine;
@@ -33,8 +36,78 @@ spec:
     echo $page from $QUORATE_NODE | tee -a /shared/log >> /own/log; done']
 ";
 
+/// `app` runs only once `fix` has prepared its volume, and has further data in the `VOLUME` of its image, as has `cache`.
+/// `worker` writes each number to `a` and then to `b`.
+const PROJECT: &str =
+    "x-common: &common {image: IMAGE, pull_policy: never, init: true, stop_grace_period: 1s}
+services:
+  fix: {<<: *common, volumes: ['files:/files'], command: touch /files/prepared, healthcheck: {disable: true}}
+  app:
+    <<: *common
+    restart: always
+    depends_on: {fix: {condition: service_completed_successfully}}
+    volumes: ['files:/files']
+    command: sh -c 'test -e /files/prepared || touch /files/too-early; touch /ready; exec sleep 1000'
+    x-quorate: {copies: 1, max_loss: 1m, every: 1s, pause: 2s}
+  worker:
+    <<: *common
+    restart: always
+    volumes: ['files:/files']
+    command: sh -c 'touch /ready; while sleep 0.01; do echo >> /files/a; echo >> /files/b; done'
+  cache:
+    <<: *common
+    restart: always
+    command: sh -c 'echo $$QUORATE_NODE >> /data/visits; touch /ready; exec sleep 1000'
+volumes: {files: }
+";
+
+/// Makes an image of busybox with a `VOLUME`, and a `HEALTHCHECK` that the engine runs only after ten minutes.
+fn make_slowly_checked_image(folder: &Path) -> Image {
+    let image = Image(format!("localhost/quorate-test/checked:{}", std::process::id()));
+    let script = "mkdir -p root/bin && cp /bin/busybox root/bin/ && \
+                  for name in sh sleep touch; do ln -s busybox root/bin/$name; done && tar -C root -c . | \
+                  docker import -c 'ENV PATH=/bin' -c 'VOLUME /data' -c 'HEALTHCHECK --interval=10m CMD test -e /ready' - $0";
+    run_to_success(Command::new("sh").current_dir(folder).args(["-c", script, &image.0]));
+    image
+}
+
 #[test]
-fn a_stack_keeps_every_write_to_its_volumes_through_a_move() {
+fn a_project_with_an_init_container_and_two_writers_is_copied_and_drained_with_the_volumes_of_its_image() {
+    let cluster = form_pair();
+    let image = make_slowly_checked_image(cluster.dir.path());
+    let project = cluster.dir.path().join("shop");
+    fs::create_dir(&project).unwrap();
+    fs::write(project.join("compose.yaml"), PROJECT.replace("IMAGE", &image.0)).unwrap();
+    cluster.done(0, &["deploy", "-f", project.to_str().unwrap(), "--wait"]);
+    let source = cluster.place(&cluster.running(0, "shop-app", 1)[0]["node"]);
+    let target = 1 - source;
+    let standby = StandbyStore::new(&DataLayout::new(cluster.data(target)), "shop-app/0".parse().unwrap());
+    await_some("a standby copy has the writes of the worker", || {
+        let copy = standby.read_copy().map_err(|error| error.to_string())?.ok_or("no copy")?;
+        let files = Path::new(&copy.to_found_folder().report.path).join("files");
+        let count =
+            |name| fs::metadata(files.join(name)).map(|file| file.len()).map_err(|error| error.to_string());
+        let counts = (count("a")?, count("b")?);
+        if counts.1 > 10 && counts.0 - counts.1 <= 1 { Ok(()) } else { Err(format!("{counts:?}")) }
+    });
+
+    let drained = cluster.run(0, &["drain", &format!("n{}", source + 1), "--wait"]);
+    assert!(drained.status.success(), "{drained:?}");
+    let instances = cluster.data(target).join("instances");
+    await_some("the cache has its data on the other node", || {
+        let visits =
+            fs::read_to_string(instances.join("shop-cache.0/volumes/image-data/visits")).unwrap_or_default();
+        if visits == format!("n{}\nn{}\n", source + 1, target + 1) { Ok(()) } else { Err(visits) }
+    });
+    let files = instances.join("shop-app.0/volumes/files");
+    assert!(files.join("prepared").exists() && !files.join("too-early").exists());
+    for service in ["shop-worker", "shop-cache", "shop-app"] {
+        cluster.done(0, &["stop", service, "--wait"]);
+    }
+    await_networks_removed(&cluster);
+}
+
+fn form_pair() -> Cluster {
     require_engine();
     let mut cluster = Cluster::prepared(2);
     for at in 0..2 {
@@ -47,6 +120,12 @@ fn a_stack_keeps_every_write_to_its_volumes_through_a_move() {
     cluster.ready(0);
     cluster.join(1);
     cluster.ready(1);
+    cluster
+}
+
+#[test]
+fn a_stack_keeps_every_write_to_its_volumes_through_a_move() {
+    let cluster = form_pair();
     let image = Image::of_nothing(cluster.dir.path());
     let stack = STACK.replace("IMAGE", &image.0);
     cluster.deploy(0, &stack);
@@ -79,7 +158,11 @@ fn a_stack_keeps_every_write_to_its_volumes_through_a_move() {
     assert_eq!(shared, read(target, "worker.0/volumes/own/log"));
 
     cluster.done(0, &["stop", "db", "--wait"]);
-    for at in [source, target] {
+    await_networks_removed(&cluster);
+}
+
+fn await_networks_removed(cluster: &Cluster) {
+    for at in 0..2 {
         let label = format!("label=quorate.owner={}", quorate_host::layout::guard_name(&cluster.data(at)));
         await_some("the group's network is removed", || {
             let listed = Command::new("docker").args(["network", "ls", "-qf", &label]).output().unwrap();

@@ -163,6 +163,21 @@ spec:
   privileged: true
   volumes: [{name: pages, target: /pages, from: wiki, read_only: true}]
 ---
+name: wiki-setup
+executor: docker
+needs: [wiki]
+starts: with_keeper
+placement: {with: wiki}
+restart: on_failure
+state: {from_image: true, max_loss: all}
+spec:
+  image: localhost/setup
+  pull: never
+  keep_image_volumes: true
+  no_host_variables: true
+  mounts: [{source: archive, target: /archive, external: true, selinux: z}]
+  volumes: [{name: pages, target: /pages, from: wiki}]
+---
 name: mail
 after: gate
 executor: systemd

@@ -4,6 +4,7 @@ mod compose;
 mod crontab;
 mod failover;
 mod unit;
+mod volumes;
 
 use crate::{ForeignFormat, HostFile, ImportHost, ImportOptions, Imported, InputFile, Remark, import_files};
 

@@ -119,3 +119,41 @@ fn an_operator_needs_a_rule_for_each_key_that_reaches_the_host() {
         assert!(judge(keys).contains(words), "{keys}: {}", judge(keys));
     }
 }
+
+#[test]
+fn the_options_of_mounts_read_back_the_same_and_replace_no_instance() {
+    let plain = one(&container("mounts: ['/a:/a:ro', 'rows:/rows']"));
+    let keys =
+        "mounts: ['/a:/a:ro,Z', {source: rows, target: /rows, external: true}], no_host_variables: true";
+    let spec = one(&container(keys));
+    let options = &spec.container_options().mount_options;
+    assert_eq!((options["/a"].selinux, options["/rows"].external), (Some(Relabel::Private), true));
+    assert_eq!(one(&spec.to_yaml()), spec);
+    assert_eq!(spec.instance_part(), plain.instance_part());
+    assert!(
+        refusal(&container("mounts: [{source: /a, target: /a, external: true}]")).contains("only a volume")
+    );
+}
+
+#[test]
+fn the_state_folder_of_an_image_changes_neither_the_file_nor_the_instances() {
+    let plain = one(&container("keep_image_volumes: true"));
+    let text = format!("{}state: {{from_image: true, copies: 1}}", container("keep_image_volumes: true"));
+    for spec in [plain.clone(), one(&text)] {
+        let adopted = spec.with_image_state();
+        assert!(spec.may_adopt_image_volumes() && !adopted.mounts_whole_state());
+        assert_eq!(one(&adopted.to_yaml()), spec);
+        assert_eq!(adopted.instance_part(), plain.instance_part());
+    }
+}
+
+#[test]
+fn only_a_step_starts_without_waiting_for_its_keeper() {
+    let step = format!("{KEEPER}---\n{USER}{TIES}restart: never\nstarts: before_keeper\n");
+    let specs = parse_services(&step, &SpecDefaults::default()).unwrap();
+    assert!(specs[1].starts_before(&specs[0].name));
+    assert_eq!(one(&specs[1].to_yaml()), specs[1]);
+    assert!(refusal(&step.replace("restart: never\n", "")).contains("only a step"));
+    let cache = "after: [cache]\n---\nname: cache\nafter: [app]\nspec: {command: [run]}";
+    assert!(refusal(&format!("{step}{cache}")).contains("it waits for cache, which waits for app"));
+}

@@ -45,6 +45,7 @@ contract! {
         stacks::a_volume_of_the_image_outlives_its_container_if_asked_to
         stacks::a_group_has_a_network_with_its_names_while_it_runs
         stacks::the_options_of_compose_take_effect
+        stacks::an_external_volume_is_never_created_and_a_labeled_mount_is_accepted
         life::one_starts_knows_who_it_is_and_stops
         life::its_state_stays_with_the_owners_that_it_gave_it
         life::ends_are_told_apart
@@ -69,6 +70,7 @@ contract! {
         stacks::a_volume_of_the_image_outlives_its_container_if_asked_to
         stacks::a_group_has_a_network_with_its_names_while_it_runs
         stacks::the_options_of_compose_take_effect
+        stacks::an_external_volume_is_never_created_and_a_labeled_mount_is_accepted
         life::one_starts_knows_who_it_is_and_stops
         life::its_state_stays_with_the_owners_that_it_gave_it
         life::ends_are_told_apart

@@ -128,3 +128,20 @@ pub async fn the_options_of_compose_take_effect(kind: Kind) {
         assert!(said.contains(words), "{words}: {said}");
     }
 }
+
+pub async fn an_external_volume_is_never_created_and_a_labeled_mount_is_accepted(kind: Kind) {
+    let bed = Bed::with_long_lease(kind).await;
+    let name = format!("{}absent", run_name_prefix(&bed.owner));
+    let external = json!({"mounts": [{"source": name, "target": "/rows", "external": true}]});
+    // The second start would find the volume if the first had created it.
+    for token in ["1.3", "1.4"] {
+        let why = bed.refused(bed.start(&describe(&bed, "db", token, "true", external.clone())).await);
+        assert!(why.contains(&format!("has no volume {name} on this node")), "{why}");
+    }
+    let folder = tempfile::tempdir().unwrap();
+    std::fs::write(folder.path().join("page"), "labeled\n").unwrap();
+    let keys =
+        json!({"mounts": [format!("{}:/given:ro,z", folder.path().display())], "no_host_variables": true});
+    let said = run(&bed, "web", "1.5", "echo -n $HOST; cat /given/page; touch /given/new 2>&1", keys).await;
+    assert!(said.starts_with("labeled\n") && said.contains("Read-only"), "{said}");
+}

@@ -39,6 +39,7 @@ mod sessions;
 mod shutdowns;
 mod standbys;
 mod supplies;
+mod volumes;
 mod what_if;
 mod wording;
 mod workloads;

@@ -1,0 +1,155 @@
+//! The volumes and checks of containers: those of an image, shared volumes with standby copies, and steps that prepare one.
+
+use std::sync::Arc;
+
+use quorate_formats::spec::RunDigest;
+use quorate_model::data::MaxLoss;
+use quorate_model::level::FeatureLevel;
+use quorate_model::observation::{Health, InstanceNote};
+use quorate_model::spec::ExecutorKind;
+use quorate_model::standby::{CopyLag, StandbyCopy, StandbyReport};
+use quorate_model::units::{Millis, WallMs};
+use quorate_state::command::Command;
+use quorate_state::plan_report::WaitCause;
+use quorate_state::{MigrationPhase, Reply};
+
+use super::world::{World, node, slot};
+
+const NODES: [&str; 4] = ["n1", "n2", "n3", "n4"];
+const ON_N2: &str = "placement: {affinity: [node == n2]}";
+const COPIES: &str = "state: {copies: 1, max_loss: 1m}";
+const SHARER: &str = "volumes: [{name: files, target: /files, from: app}]";
+const TIES: &str = "needs: [app]\nplacement: {with: app}";
+
+fn docker_world() -> World {
+    let mut world = World::of_this_release(&NODES);
+    world.ask(Command::RaiseLevel { to: FeatureLevel::STACKS });
+    world.ask(Command::SetMaxLoss(MaxLoss::Nothing));
+    for name in NODES {
+        world.executor(name, ExecutorKind::Docker, None);
+    }
+    world
+}
+
+fn describe(name: &str, keys: &str, more: &str) -> String {
+    format!("name: {name}\nexecutor: docker\nspec: {{image: a, {keys}}}\n{more}")
+}
+
+fn deploy(world: &mut World, name: &str, keys: &str, more: &str) {
+    world.ask(world.deploy_whole(&describe(name, keys, more)));
+    world.settle();
+}
+
+/// Kills n2, and lets enough time pass for its silence to end all of its claims.
+fn lose_n2(world: &mut World) {
+    world.lose("n2");
+    world.settle();
+    world.pass(60_000);
+    world.settle();
+}
+
+#[test]
+fn a_volume_of_an_image_ties_its_instance_to_the_data_and_an_image_without_one_fails_over() {
+    let mut world = docker_world();
+    for name in ["redis", "nginx"] {
+        deploy(&mut world, name, "keep_image_volumes: true", ON_N2);
+    }
+    let service = slot("redis/0").service;
+    let digest = |world: &World| world.state.services.get(&service).unwrap().spec.run_digest();
+    let before = (world.claim("redis/0").clone(), digest(&world));
+    world.instance_on("n2", "redis/0", |it| it.notes.push(InstanceNote::ImageVolume("/data".to_owned())));
+    world.settle();
+    assert_eq!(world.state.data_home(&slot("redis/0")).unwrap().node, node("n2"));
+    assert_eq!((world.claim("redis/0").clone(), digest(&world)), before);
+    let again = world.deploy_whole(&describe("redis", "keep_image_volumes: true", ON_N2));
+    assert_eq!(world.ask(again).result, Ok(Reply::Unchanged));
+
+    lose_n2(&mut world);
+    assert!(!["", "n2"].contains(&world.at("nginx/0").as_str()));
+    assert_eq!(world.at("redis/0"), "");
+    assert!(world.waits("redis/0").iter().any(|cause| matches!(cause, WaitCause::Data { .. })));
+}
+
+#[test]
+fn a_move_waits_for_the_check_of_an_image_until_the_node_gives_its_verdict() {
+    let mut world = docker_world();
+    deploy(&mut world, "web", "init: true", ON_N2);
+    world.ask(Command::Migrate { slot: slot("web/0"), to: Some(node("n3")), parent: None });
+    for _ in 0..20 {
+        world.obey();
+        if world.at("web/0") == "n3" {
+            break;
+        }
+        world.step();
+    }
+    world.instance_on("n3", "web/0", |it| (it.health, it.phase_age) = (Health::Starting, Millis(600_000)));
+    world.settle();
+    assert_eq!(world.migration(1).phase, MigrationPhase::Verifying);
+    world.instance_on("n3", "web/0", |it| it.health = Health::Unhealthy);
+    world.settle();
+    assert_eq!(world.at("web/0"), "n2");
+}
+
+#[test]
+fn the_keepers_behind_a_service_without_data_share_a_standby_and_fail_over_to_it() {
+    let mut world = docker_world();
+    deploy(&mut world, "front", "init: true", ON_N2);
+    for name in ["app", "db"] {
+        deploy(
+            &mut world,
+            name,
+            "volumes: ['files:/files']",
+            &format!("{COPIES}\nplacement: {{with: front}}"),
+        );
+    }
+    deploy(&mut world, "worker", SHARER, TIES);
+    let standbys = world.state.standby_nodes(&slot("app/0")).to_vec();
+    assert_eq!((standbys.len(), world.state.standby_nodes(&slot("db/0"))), (1, &standbys[..]));
+    assert_eq!(world.state.list_volume_writers(&slot("app/0").service), [&slot("worker/0")]);
+
+    let report = |name: &str| {
+        let generation = world.state.data_home(&slot(name)).unwrap().generation;
+        let lag = CopyLag::Final(Millis(20_000));
+        let copy = Some(StandbyCopy { generation, taken_at: WallMs(0), bytes: 1, path: String::new(), lag });
+        StandbyReport { slot: slot(name), copy, failure: None }
+    };
+    let reports = vec![report("app/0"), report("db/0")];
+    let stored = Arc::make_mut(world.observed.deleted_data.get_mut(&standbys[0]).unwrap());
+    stored.state_folders.as_mut().unwrap().standbys = reports;
+    lose_n2(&mut world);
+    for name in ["front/0", "app/0", "db/0"] {
+        assert_eq!(world.at(name), standbys[0].as_str(), "{name}");
+    }
+}
+
+#[test]
+fn the_claim_of_a_keeper_with_copies_lasts_as_long_as_a_writer_may_run() {
+    let mut world = docker_world();
+    deploy(
+        &mut world,
+        "app",
+        "volumes: ['files:/files']",
+        &format!("{COPIES}\n{ON_N2}\nstop: {{grace: 1s}}"),
+    );
+    deploy(&mut world, "worker", SHARER, &format!("{TIES}\nstop: {{grace: 30s}}"));
+    let generation = world.claim("app/0").token;
+    world.lose("n2");
+    world.pass(15_000);
+    world.settle();
+    assert!(!world.state.has_generation_ended(&slot("app/0"), generation));
+    world.pass(30_000);
+    world.settle();
+    assert!(world.state.has_generation_ended(&slot("app/0"), generation));
+}
+
+#[test]
+fn only_a_step_that_says_so_starts_beside_a_keeper_that_is_not_healthy() {
+    let mut world = docker_world();
+    world.sick.extend(NODES.map(node));
+    let stays = "restart: {move_after: never}";
+    deploy(&mut world, "app", "volumes: ['files:/files']", &format!("{ON_N2}\n{stays}"));
+    deploy(&mut world, "late", SHARER, &format!("{TIES}\nrestart: never"));
+    deploy(&mut world, "chown", SHARER, &format!("{TIES}\nrestart: never\nstarts: before_keeper"));
+    assert_eq!((world.at("late/0").as_str(), world.at("chown/0").as_str()), ("", "n2"));
+    assert_eq!(world.state.find_awaited_step(&slot("app/0"), world.claim("app/0")), Some(slot("chown/0")));
+}
