@@ -12,6 +12,7 @@ use quorate_model::document::{
 use crate::configs::ImportedConfig;
 use crate::input::{HostFile, ImportHost, ImportOptions, InputFile};
 use crate::names::join_path;
+use crate::origins::ComposeOrigins;
 
 /// The limit for all that is read or repeated: files, the values of variables, and extended services.
 const MAX_EXPANDED_BYTES: usize = 8 * MAX_DOCUMENT_BYTES;
@@ -113,6 +114,7 @@ pub(crate) struct ImportContext<'a> {
     pub configs: RefCell<Vec<ImportedConfig>>,
     pub missing_folders: RefCell<BTreeSet<String>>,
     pub inactive_services: RefCell<BTreeSet<String>>,
+    pub origins: RefCell<ComposeOrigins>,
     /// By message, so that the notes of one kind become one line.
     notes: RefCell<BTreeMap<String, FoldedNote>>,
     files: RefCell<Vec<NumberedFile>>,
@@ -129,6 +131,7 @@ impl<'a> ImportContext<'a> {
             configs: RefCell::default(),
             missing_folders: RefCell::default(),
             inactive_services: RefCell::default(),
+            origins: RefCell::default(),
             notes: RefCell::default(),
             files: RefCell::default(),
             line_count: Cell::new(0),

@@ -5,20 +5,25 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_model::spec::{ServiceSpec, Workload};
 
-use crate::Imported;
 use crate::compose::is_system_path;
+use crate::{ComposeOrigins, Imported, VolumeSource};
 
-pub(crate) fn find_pinned_node(spec: &ServiceSpec) -> Option<String> {
+/// The only node that an imported service may run on.
+pub fn find_pinned_node(spec: &ServiceSpec) -> Option<String> {
     let mut constraints = spec.placement.constraints.iter().map(ToString::to_string);
     constraints.find_map(|text| Some(text.strip_prefix("node == ")?.to_owned()))
 }
 
-/// False for a container that could write to no path of its host, except to those that are now shipped with it.
-fn may_leave_data(old: &ServiceSpec, new: &ServiceSpec) -> bool {
+/// False for a container that could write to no path of its host, except to those that are now shipped with it or
+/// copied into its volumes.
+fn may_leave_data(old: &ServiceSpec, new: &ServiceSpec, origins: &ComposeOrigins) -> bool {
     let Workload::Container(container) = &old.workload else { return true };
     container.mounts.iter().any(|mount| {
         let is_shipped = new.assets.configs.iter().any(|config| config.path.as_ref() == Some(&mount.target));
-        !mount.read_only && !is_system_path(&mount.source) && !is_shipped
+        let folder = VolumeSource::Folder(mount.source.clone());
+        let is_copied =
+            new.container_options().volumes.iter().any(|it| origins.volumes.get(&it.name) == Some(&folder));
+        !mount.read_only && !is_system_path(&mount.source) && !is_shipped && !is_copied
     })
 }
 
@@ -60,11 +65,13 @@ Some(new) => self.check_node(old, new)?,
                  copy the files and use --node {now}",
                 old.name
             )),
-            (Some(before), None) if !self.has_chosen_nodes && may_leave_data(old, new) => Err(format!(
-                "{} would no longer stay on {before}, and the host's files would not move with it; deploy with --node {before} \
+            (Some(before), None) if !self.has_chosen_nodes && may_leave_data(old, new, &self.origins) => {
+                Err(format!(
+                    "{} would no longer stay on {before}, and the host's files would not move with it; deploy with --node {before} \
                  or --any-node",
-                old.name
-            )),
+                    old.name
+                ))
+            }
             _ => Ok(()),
         }
     }

@@ -27,6 +27,8 @@ pub struct ImportOptions {
     pub local_node: String,
     /// True if every node has the same files, so that nothing has to stay on one.
     pub allows_any_node: bool,
+    /// True if the folders beside a Compose file that containers write to become volumes.
+    pub folders_as_volumes: bool,
     /// The owner of a crontab that has no account column.
     pub user: Option<String>,
     /// The time zone of a crontab that sets none.

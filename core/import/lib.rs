@@ -11,6 +11,7 @@ mod draft;
 mod format;
 mod input;
 mod names;
+mod origins;
 #[cfg(test)]
 mod tests;
 mod unit;
@@ -22,9 +23,11 @@ use quorate_model::spec::{ServiceSpec, SpecDefaults, parse_services};
 pub use self::configs::ImportedConfig;
 use self::context::ImportContext;
 pub use self::context::Remark;
+pub use self::deployed::find_pinned_node;
 use self::draft::{ServiceDraft, write_drafts};
 pub use self::format::ForeignFormat;
 pub use self::input::{HostFile, ImportHost, ImportOptions, InputFile};
+pub use self::origins::{ComposeOrigins, VolumeSource};
 
 const JOBS_PER_CHECK: usize = 20;
 
@@ -40,6 +43,7 @@ pub struct Imported {
     pub missing_folders: BTreeSet<String>,
     /// The names in the cluster of the services that the files define in profiles that are not active.
     pub inactive_services: BTreeSet<String>,
+    pub origins: ComposeOrigins,
     has_chosen_nodes: bool,
     drafts: Vec<ServiceDraft>,
 }
@@ -90,6 +94,7 @@ pub fn import_files(
         configs: context.configs.take(),
         missing_folders: context.missing_folders.take(),
         inactive_services: context.inactive_services.take(),
+        origins: context.origins.take(),
         has_chosen_nodes: options.node.is_some() || options.allows_any_node,
         notes: context.finish()?,
         drafts,

@@ -16,6 +16,7 @@ use crate::client::{ApiClient, write_call};
 use crate::deleted;
 use crate::deploy_summary::{AcceptedDeploy, print_summary};
 use crate::import::deploy::ImportedDeploy;
+use crate::import::existing_data::DataIntake;
 use crate::import::{ForeignFiles, GivenFiles, TranslationArgs};
 use crate::output_format::{OutputFormat, print};
 use crate::prune::UnlistedServices;
@@ -70,6 +71,9 @@ pub(super) struct FileArgs {
     /// Resolve the tags of images again, and roll out the services whose image has changed
     #[arg(long)]
     pull: bool,
+    /// Deploy a Compose file without copying in the volumes and folders that Compose has on this host
+    #[arg(long)]
+    ignore_existing_data: bool,
     #[command(flatten)]
     choices: Box<TranslationArgs>,
 }
@@ -89,14 +93,15 @@ pub(super) async fn deploy_services(client: &mut ApiClient, args: DeployArgs) ->
     let DeployArgs { file: args, wait } = args;
     let given = args.read_files()?;
     let is_compose = matches!(&given, GivenFiles::Foreign(files) if files.is_compose());
-    let (text, leftovers) = match given {
+    let (text, leftovers, intake) = match given {
         GivenFiles::Own(text) => {
             let leftovers = find_leftovers(client, &text, &args).await?;
-            (text, leftovers)
+            (text, leftovers, DataIntake::default())
         }
         GivenFiles::Foreign(files) => {
             let (checked, leftovers) = check_import(client, files, &args).await?;
-            (ServiceText::from(checked.store_files(client).await?), leftovers)
+            let (text, intake) = checked.store_files(client).await?;
+            (ServiceText::from(text), leftovers, intake)
         }
     };
     client.expected_plan = leftovers.check_digest(&client.expected_plan)?;
@@ -105,9 +110,14 @@ pub(super) async fn deploy_services(client: &mut ApiClient, args: DeployArgs) ->
     let mut names: Vec<String> = guessed.iter().map(|service| service.name.to_string()).collect();
     deleted::tell_left_data(client, &names).await?;
     let options = Some(client.write_options());
-    let request = DeployServiceRequest { spec: text.text.clone(), options, ..args.begin_request() };
+    let request = DeployServiceRequest {
+        spec: text.text.clone(),
+        options,
+        ..intake.add_to_request(args.begin_request())
+    };
     let mut answer = write_call!(client, ServiceServiceClient::deploy_service, request)
         .map_err(|error| text.locate_error(error))?;
+    drop(intake);
     // A node of release 0.1 does not name the services.
     if !answer.services.is_empty() {
         names = answer.services.iter().map(|service| service.name.clone()).collect();
@@ -149,7 +159,9 @@ async fn check_import(
     files: ForeignFiles,
     args: &FileArgs,
 ) -> Result<(ImportedDeploy, UnlistedServices), ApiError> {
-    let checked = ImportedDeploy::check(client, files, args.begin_request(), args.prune).await?;
+    let checked =
+        ImportedDeploy::check(client, files, args.begin_request(), args.prune, args.ignore_existing_data)
+            .await?;
     if !args.prune {
         return Ok((checked, UnlistedServices::none()));
     }

@@ -16,7 +16,9 @@ use crate::context::{ImportContext, SourceKey};
 use crate::draft::yaml_plain;
 
 pub(super) const EXTENSION: &str = "x-quorate";
-const KEYS: [&str; 8] = ["copies", "max_loss", "every", "pause", "backup", "address", "host", "port"];
+const FOLDERS_KEY: &str = "folders_as_volumes";
+const KEYS: [&str; 9] =
+    ["copies", "max_loss", "every", "pause", "backup", "address", "host", "port", FOLDERS_KEY];
 /// The keys that go under `state`.
 const DATA_KEYS: [&str; 5] = ["copies", "max_loss", "every", "pause", "backup"];
 const MAX_HOSTS: usize = 16;
@@ -37,6 +39,14 @@ impl<'a> ProjectExtension<'a> {
         let mut extension = Self { top: read_extension(context, root), ..Self::default() };
         for (name, field) in services {
             extension.services.insert((*name).to_owned(), read_extension(context, field));
+            if let Some(misplaced) = extension.services.get(*name).and_then(|keys| keys.get(FOLDERS_KEY)) {
+                let remedy = format!("move it to {EXTENSION} at the top of the file");
+                context.refuse(
+                    misplaced,
+                    "services may share a folder, so this key applies to the whole project",
+                    remedy,
+                );
+            }
             let exposed = field.entries().into_iter().filter(|(key, _)| *key == "expose");
             let texts = exposed.flat_map(|(_, ports)| list_scalars(&ports.to_yaml_value()));
             let ports = texts.filter_map(|text| text.trim_end_matches("/tcp").parse::<u16>().ok());
@@ -58,9 +68,15 @@ impl<'a> ProjectExtension<'a> {
         self.list_values("copies").into_iter().find(|field| !is_zero(field)).map(SourceKey::from)
     }
 
+    pub fn wants_folders_as_volumes(&self) -> bool {
+        self.top.get(FOLDERS_KEY).and_then(|field| field.parse_bool()) == Some(true)
+    }
+
     /// True if the project is meant to run on any node, even if that changes what is deployed.
     pub fn asks_for_failover(&self) -> bool {
-        self.find_copies().is_some() || !self.list_values("address").is_empty()
+        self.find_copies().is_some()
+            || !self.list_values("address").is_empty()
+            || self.wants_folders_as_volumes()
     }
 }
 

@@ -44,7 +44,9 @@ impl HostTie {
 
     pub fn remedy(&self) -> &'static str {
         match self {
-            Self::Mount(..) | Self::ShippablePath(_) => "keep data in named volumes",
+            Self::Mount(..) | Self::ShippablePath(_) => {
+                "keep data in named volumes, or use --folders-as-volumes"
+            }
             Self::Network(_) => "replace the shared network by host under x-quorate",
             Self::Address(_) => "publish ports without an address",
             Self::Device(_) => "remove the device",

@@ -3,6 +3,7 @@
 mod commands;
 mod environment;
 mod extension;
+mod folder_volumes;
 mod host_options;
 mod host_ties;
 mod keys;
@@ -133,6 +134,8 @@ pub(crate) fn translate_project(context: &ImportContext<'_>, files: &[InputFile]
         context.note(field, "dropped, because no service uses it");
     }
     let Some(mut services) = start_order::order_services(&project, services) else { return Vec::new() };
+    let names = services.iter().map(|service| (project.qualify(&service.name), service.name.clone()));
+    context.origins.borrow_mut().services.extend(names);
     networks::connect_services(&project, &mut services);
     extension::write_access_keys(&project, &mut services);
     host_ties::add_key_ties(&project, &mut services);

@@ -8,6 +8,7 @@ use quorate_model::document::{Field, YamlValue, yaml_text};
 use quorate_model::spec::{MountOptions, Relabel};
 
 use super::ComposeProject;
+use super::folder_volumes::convert_folders;
 use super::keys::{ComposeKeys, read_items, read_text};
 use super::limits::read_bytes;
 use super::merge::keep_last;
@@ -17,6 +18,7 @@ use super::volumes::VolumeUse;
 use crate::context::{ImportContext, SourceKey};
 use crate::draft::{yaml_map, yaml_plain};
 use crate::names::{join_path, make_name};
+use crate::origins::VolumeSource;
 
 /// Paths that every host has, and that hold no data of a service.
 const SYSTEM_PATHS: [&str; 7] = [
@@ -219,6 +221,7 @@ fn translate_bind(project: &ComposeProject<'_>, mount: &ComposeMount<'_>, servic
 }
 
 pub(super) fn write_host_mounts(project: &ComposeProject<'_>, services: &mut [ComposeService]) {
+    convert_folders(project, services);
     let writable = services.iter().flat_map(|service| &service.host_mounts).filter(|mount| !mount.read_only);
     let writable = BTreeSet::from_iter(writable.map(|mount| mount.source.clone()));
     let has_data = !writable.is_empty() || services.iter().any(|service| !service.volumes.is_empty());
@@ -296,9 +299,11 @@ fn translate_volume(project: &ComposeProject<'_>, mount: ComposeMount<'_>, servi
             return service.host_mounts.push(mount.to_host_mount(name));
         }
         keeper = keys.take_text("x-keeper");
-        let existing = keys.take_text("name").unwrap_or_else(|| format!("{}_{}", project.name, mount.source));
-        let message = "the cluster keeps its own volumes, which move with the services; to use an existing Docker volume on one host instead, declare it as";
-        project.context.note_about(&mount.item, message, &format!("{{external: true, name: {existing}}}"));
+        let source = VolumeSource::Declared { name: keys.take_text("name") };
+        project.context.origins.borrow_mut().volumes.insert(mount.source.clone(), source);
+        let message = "kept by the cluster and moved with the services; the first deploy copies in what Compose has in \
+                       these volumes on this host";
+        project.context.note_about(&mount.item, message, &mount.source);
     }
     let ComposeMount { item, source, target, read_only, no_copy, .. } = mount;
     let name = if is_anonymous { make_name(&format!("{}-{target}", service.name)) } else { source };

@@ -54,7 +54,7 @@ pub(super) struct ShippingPlan {
 }
 
 /// True if `path` is `folder` or lies in it.
-fn is_within(path: &str, folder: &str) -> bool {
+pub(super) fn is_within(path: &str, folder: &str) -> bool {
     path.strip_prefix(folder.trim_end_matches('/'))
         .is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }
@@ -185,11 +185,15 @@ fn read_shipment(project: &ComposeProject<'_>, mount: &HostMount) -> Result<Ship
     }
 }
 
+/// True if well-known images only read what is mounted at this path.
+pub(super) fn is_read_folder(target: &str) -> bool {
+    target.starts_with(INIT_PREFIX) || READ_FOLDERS.iter().any(|folder| is_within(target, folder))
+}
+
 /// Judges a mount without `:ro`. An empty file is there to be written, as Traefik's `acme.json` is.
 fn is_plainly_configuration(mount: &HostMount, shipment: &Shipment) -> bool {
     let target = mount.target.as_str();
-    let is_read =
-        target.starts_with(INIT_PREFIX) || READ_FOLDERS.iter().any(|folder| is_within(target, folder));
+    let is_read = is_read_folder(target);
     if shipment.is_folder || shipment.bytes.is_empty() {
         return shipment.is_folder && is_read;
     }
@@ -203,7 +207,7 @@ fn is_plainly_configuration(mount: &HostMount, shipment: &Shipment) -> bool {
 /// True if the service runs with this very mount, and nothing asks for a change. An unchanged file must restart nothing.
 fn is_deployed_as_mount(project: &ComposeProject<'_>, service: &ComposeService, mount: &HostMount) -> bool {
     let is_unpinned = project.context.options.allows_any_node && project.find_deployed_pin().is_some();
-    if project.extension.asks_for_failover() || is_unpinned {
+    if project.extension.asks_for_failover() || project.context.options.folders_as_volumes || is_unpinned {
         return false;
     }
     project.find_deployed(&service.name).is_some_and(|spec| match &spec.workload {

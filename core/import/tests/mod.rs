@@ -3,6 +3,7 @@
 mod compose;
 mod crontab;
 mod failover;
+mod folder_volumes;
 mod unit;
 mod volumes;
 

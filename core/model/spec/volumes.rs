@@ -21,6 +21,20 @@ pub struct KeeperData {
     pub generation: Option<Token>,
 }
 
+impl Volume {
+    /// The volume for a `VOLUME` of an image. The image chooses the path, so the name contains no separator, and no two
+    /// paths have the same name.
+    pub fn of_image(target: &str) -> Self {
+        let escape = |byte: u8| match byte {
+            b'/' => "-".to_owned(),
+            _ if byte.is_ascii_alphanumeric() => char::from(byte).to_string(),
+            _ => format!("_{byte:02x}"),
+        };
+        let name = format!("image{}", target.bytes().map(escape).collect::<String>());
+        Self { name, target: Some(target.to_owned()), ..Self::default() }
+    }
+}
+
 impl ServiceSpec {
     /// The folder that holds the service's own volumes. It is a state folder unless all of them come from the image.
     pub fn volumes_dir(&self) -> &str {

@@ -22,6 +22,16 @@ impl EntryApplier<'_> {
         data: &ExistingData,
     ) -> CommandResult {
         let node = &data.node;
+        // The data of a service without volumes are those of a `VOLUME` of its image.
+        let add_state_folder = |spec: &Arc<ServiceSpec>| {
+            let has_data = data.slots.iter().any(|slot| slot.service == spec.name);
+            if has_data && spec.may_adopt_image_volumes() {
+                Arc::new(spec.with_image_state())
+            } else {
+                spec.clone()
+            }
+        };
+        let specs = &Vec::from_iter(specs.iter().map(add_state_folder));
         self.require_node(node)?;
         for slot in &data.slots {
             check_has_state_folder(specs, slot)?;

@@ -1,6 +1,7 @@
 //! Prepares the deploy of translated files: compares them with the cluster, and stores the files that they refer to.
 
 use std::collections::BTreeSet;
+use std::path::Path;
 
 use quorate_import::{Imported, ImportedConfig};
 use quorate_model::ids::GroupName;
@@ -13,6 +14,7 @@ use quorate_proto::{
 };
 use quorate_view::ClusterView;
 
+use super::existing_data::DataIntake;
 use super::host::find_local_node;
 use super::{ForeignFiles, print_notes, shorten_path};
 use crate::client::{ApiClient, write_call};
@@ -24,6 +26,7 @@ pub(crate) struct ImportedDeploy {
     plan: PlanResponse,
     /// The configurations that the cluster does not have yet.
     new_configs: Vec<String>,
+    intake: DataIntake,
 }
 
 fn build_put(config: &ImportedConfig, options: Option<WriteOptions>) -> PutConfigRequest {
@@ -90,6 +93,7 @@ impl ImportedDeploy {
         mut files: ForeignFiles,
         flags: DeployServiceRequest,
         prune: bool,
+        ignores_data: bool,
     ) -> Result<Self, ApiError> {
         let fetched = fetch_view(client, false).await?;
         let node = files.options.node.clone().unwrap_or_else(|| fetched.asked_node().to_string());
@@ -99,6 +103,10 @@ impl ImportedDeploy {
         let is_here = find_local_node(client.data_dir.as_deref()).as_ref() == Some(&node);
         files.options.deployed =
             fetched.view.list_specs().filter(|spec| spec.group.is_some()).cloned().collect();
+        let first_file = files.files.first().filter(|_| files.is_compose());
+        let project_folder = first_file
+            .and_then(|file| file.path.rsplit_once('/'))
+            .map(|(folder, _)| Path::new(folder).to_owned());
         let (mut imported, mut notes) = files.translate(node.clone())?;
         if !is_here && imported.assumes_local_node() {
             return Err(ApiError::usage(
@@ -115,12 +123,21 @@ impl ImportedDeploy {
         if !prune {
             notes.extend(staying);
         }
+        let mut intake = DataIntake::default();
+        if let Some(folder) = project_folder {
+            let data_dir = client.data_dir.as_deref();
+            intake =
+                DataIntake::survey(&imported, &folder, &fetched, data_dir, ignores_data, &mut notes).await?;
+        }
         print_notes(&notes);
         let stored = write_call!(client, ConfigServiceClient::list_configs, ConfigName::default())?.items;
         check_config_users(&imported, &stored, &fetched.view)?;
         let names = imported.configs.iter().map(|config| config.name.clone());
         let new_configs = Vec::from_iter(names.filter(|name| stored.iter().all(|it| it.name != *name)));
-        let request = DeployServiceRequest { spec: imported.text_without(&new_configs), ..flags };
+        let request = DeployServiceRequest {
+            spec: imported.text_without(&new_configs),
+            ..intake.add_to_request(flags)
+        };
         let plan =
             write_call!(client, ServiceServiceClient::plan_service, request).map_err(|mut error| {
                 if error.names_line() {
@@ -128,7 +145,7 @@ impl ImportedDeploy {
                 }
                 error
             })?;
-        Ok(Self { imported, plan, new_configs })
+        Ok(Self { imported, plan, new_configs, intake })
     }
 
     pub(crate) fn imported(&self) -> &Imported {
@@ -140,6 +157,7 @@ impl ImportedDeploy {
         let mut steps = Vec::from_iter(
             self.imported.missing_folders.iter().map(|path| format!("create the folder {path}")),
         );
+        steps.extend(self.intake.list_steps());
         for config in &self.imported.configs {
             let ImportedConfig { name, path, .. } = config;
             if self.new_configs.contains(name) {
@@ -171,17 +189,22 @@ impl ImportedDeploy {
         Ok((self.plan, has_changes))
     }
 
-    /// Stores the configurations, and creates missing folders as Compose does. Returns the service file.
-    pub(crate) async fn store_files(self, client: &mut ApiClient) -> Result<String, ApiError> {
+    /// Copies existing data in, stores the configurations, and creates missing folders as Compose does. Returns the service
+    /// file, and the copies that the deploy has to name.
+    pub(crate) async fn store_files(
+        mut self,
+        client: &mut ApiClient,
+    ) -> Result<(String, DataIntake), ApiError> {
         if !client.write_options().expected_plan.is_empty() {
             return match self.list_file_changes(client).await?.first() {
                 Some(step) => Err(ApiError::rejected(
                     format!("the deploy would also {step}, which --expect cannot cover; nothing was changed"),
                     "deploy without --expect",
                 )),
-                None => Ok(self.imported.text),
+                None => Ok((self.imported.text, self.intake)),
             };
         }
+        self.intake.copy_in().await?;
         for path in &self.imported.missing_folders {
             std::fs::create_dir_all(path).map_err(|error| {
                 ApiError::failed(
@@ -207,6 +230,6 @@ impl ImportedDeploy {
                 print_notes(&[format!("stored as {kind}: {}", names.join(", "))]);
             }
         }
-        Ok(self.imported.text)
+        Ok((self.imported.text, self.intake))
     }
 }

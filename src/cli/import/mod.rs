@@ -1,6 +1,9 @@
 //! `quorate import`, and the same translation for `deploy`, `plan` and `check`.
 
+mod compose_engine;
+mod copy_in;
 pub(crate) mod deploy;
+pub(crate) mod existing_data;
 mod host;
 
 use std::io::IsTerminal;
@@ -75,6 +78,9 @@ pub struct TranslationArgs {
     /// Let everything run on any node, because all nodes have the same files
     #[arg(long, conflicts_with = "node", help_heading = HEADING)]
     any_node: bool,
+    /// Turn the folders beside a Compose file that containers write to, such as ./data, into volumes
+    #[arg(long, help_heading = HEADING)]
+    folders_as_volumes: bool,
     /// Run the jobs of a crontab as this account instead of yours
     #[arg(long, value_name = "ACCOUNT", help_heading = HEADING)]
     user: Option<String>,
@@ -172,6 +178,7 @@ impl TranslationArgs {
             node: self.node.clone(),
             local_node: String::new(),
             allows_any_node: self.any_node,
+            folders_as_volumes: self.folders_as_volumes,
             user: self.user.clone().or_else(|| Some(system::Account::current().ok()?.name)),
             time_zone: host::find_time_zone(),
             deployed: Vec::new(),

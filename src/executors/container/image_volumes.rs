@@ -31,21 +31,7 @@ pub(super) async fn list_image_volumes(
     for target in mounts.chain(volumes).chain(in_memory) {
         paths.remove(Path::new(target));
     }
-    let to_volume = |path: PathBuf| {
-        let target = path.display().to_string();
-        Volume { name: name_folder(&target), target: Some(target), ..Volume::default() }
-    };
-    Ok(paths.into_iter().map(to_volume).collect())
-}
-
-/// The image chooses the path, so the name contains no separator, and no two paths have the same name.
-fn name_folder(target: &str) -> String {
-    let escape = |byte: u8| match byte {
-        b'/' => "-".to_owned(),
-        _ if byte.is_ascii_alphanumeric() => char::from(byte).to_string(),
-        _ => format!("_{byte:02x}"),
-    };
-    format!("image{}", target.bytes().map(escape).collect::<String>())
+    Ok(paths.into_iter().map(|path| Volume::of_image(&path.display().to_string())).collect())
 }
 
 /// The note for an instance without a state folder, whose data do not follow it. It has no comma, since commas separate
@@ -65,7 +51,7 @@ mod tests {
     #[test]
     fn similar_paths_get_different_plain_names() {
         assert_eq!(
-            ["/a/b", "/a-b", "/a_2db", "/../é"].map(super::name_folder),
+            ["/a/b", "/a-b", "/a_2db", "/../é"].map(|path| super::Volume::of_image(path).name),
             ["image-a-b", "image-a_2db", "image-a_5f2db", "image-_2e_2e-_c3_a9"]
         );
     }
