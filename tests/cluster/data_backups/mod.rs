@@ -69,7 +69,8 @@ fn await_backups(cluster: &Cluster, instance: &str, count: usize) -> String {
 }
 
 fn deploy_notes(cluster: &Cluster, name: &str, backup: &Value) {
-    let state = json!({"dir": "data", "pause": "5s", "backup": backup});
+    let pause = (!backup.is_null()).then_some("5s");
+    let state = json!({"dir": "data", "pause": pause, "backup": backup});
     let spec = json!({"command": ["sh", "-c", NOTES]});
     cluster.deploy(
         0,
