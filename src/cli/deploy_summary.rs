@@ -153,15 +153,15 @@ fn describe_access(view: &ClusterView, service: &ServiceView, is_running: bool) 
     };
     let is_open = ports.first().is_none_or(is_on_all_addresses);
     let is_udp = ports.first().is_some_and(|port| port.transport == Transport::Udp);
-    let nodes = Vec::from_iter(service.nodes.iter().map(NodeId::as_str));
     let place = match floating {
         Some(ip) if main > 0 && is_open => format!("at {}", format_address(&ip, main)),
         _ if is_running && service.endpoints.len() > MAX_SHOWN => {
             format!("at {} and {} more", service.endpoints[0], service.endpoints.len() - 1)
         }
-        _ if is_running && !service.endpoints.is_empty() => {
-            format!("at {} on {}", service.endpoints.join(", "), nodes.join(", "))
-        }
+        _ if is_running && !service.endpoints.is_empty() => match &service.nodes[..] {
+            [node] => format!("at {} on {node}", service.endpoints.join(", ")),
+            _ => format!("at {}", service.endpoints.join(", ")),
+        },
         _ if main > 0 => format!("on port {main} of its node"),
         _ => format!("on a port that `quorate catalogue {name}` shows"),
     };

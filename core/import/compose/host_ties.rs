@@ -19,7 +19,7 @@ const GATEWAY: &str = "host-gateway";
 pub(super) enum HostTie {
     /// A path or an external volume, with the reason why it is not shipped if that is worth saying.
     Mount(String, Option<String>),
-    /// A path that would be shipped if the project had no other tie.
+    /// A path that would be shipped if the project had no other tie, and were not deployed with this mount.
     ShippablePath(String),
     Network(String),
     /// Ports that are published on only this address.
@@ -44,9 +44,14 @@ impl HostTie {
 
     pub fn remedy(&self) -> &'static str {
         match self {
-            Self::Mount(..) | Self::ShippablePath(_) => {
-                "keep data in named volumes, or use --folders-as-volumes"
+            Self::Mount(path, None) if path.starts_with('/') => {
+                "keep data in named volumes, or in relative folders with --folders-as-volumes"
             }
+            Self::Mount(_, None) => "declare the volume without external",
+            Self::Mount(_, Some(_)) => {
+                "remove the obstacles in brackets, or use --folders-as-volumes for data"
+            }
+            Self::ShippablePath(_) => "add copies or an address under x-quorate, which ships the files",
             Self::Network(_) => "replace the shared network by host under x-quorate",
             Self::Address(_) => "publish ports without an address",
             Self::Device(_) => "remove the device",

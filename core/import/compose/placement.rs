@@ -76,8 +76,8 @@ fn choose_pin(
     }
     if let Some((_, at)) = ties.first().filter(|_| !options.allows_any_node) {
         let (causes, remedy) = describe_ties(&ties);
-        let reason = format!("it uses {causes} of that host");
-        let remedy = format!("{remedy}, or use --any-node if every node has the same");
+        let reason = format!("it depends on that host for {causes}");
+        let remedy = format!("{remedy}; if every node has the same, use --any-node");
         report_pin(project, at, &options.local_node, &reason, &remedy);
         return Some(options.local_node.clone());
     }
@@ -120,8 +120,8 @@ fn describe_ties(ties: &[&(HostTie, SourceKey)]) -> (String, String) {
     }
     let more = causes.len().saturating_sub(MAX_NAMED_TIES);
     causes.truncate(MAX_NAMED_TIES);
-    let more = if more > 0 { format!(" and {more} more things") } else { String::new() };
-    (causes.join(", ") + &more, remedies.join(" and "))
+    let more = if more > 0 { format!(" and {more} more") } else { String::new() };
+    (causes.join(", ") + &more, remedies.join(", and "))
 }
 
 /// No other node could keep a standby copy for a pinned project, so a file that asks for one is refused.

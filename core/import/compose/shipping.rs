@@ -51,6 +51,8 @@ pub(super) struct ShippingPlan {
     shipments: BTreeMap<String, Shipment>,
     /// The paths that stay on the host, with the reason if the user can act on it.
     obstacles: BTreeMap<String, Option<String>>,
+    /// Those of them that stay only because the project is deployed that way.
+    deployed: BTreeSet<String>,
 }
 
 /// True if `path` is `folder` or lies in it.
@@ -95,9 +97,9 @@ impl ShippingPlan {
         };
         let is_pinned = !options.allows_any_node
             && services.iter().filter(|service| service.replicas.is_some()).any(is_tied);
-        let Self { mut shipments, obstacles } = plan;
+        let Self { mut shipments, obstacles, deployed } = plan;
         shipments.retain(|path, _| !is_pinned && !obstacles.contains_key(path));
-        Self { shipments, obstacles }
+        Self { shipments, obstacles, deployed }
     }
 
     fn add_mount(
@@ -128,14 +130,15 @@ impl ShippingPlan {
             return Err(Some(format!("the service has more than {MAX_CONFIGS} files")));
         }
         if is_deployed_as_mount(project, service, mount) {
-            return Err(Some("shipped once x-quorate asks for copies or an address".to_owned()));
+            self.deployed.insert(mount.source.clone());
+            return Err(None);
         }
         Ok(())
     }
 
     /// The tie of a path that is mounted from the host.
     pub fn tie_of(&self, path: &str) -> HostTie {
-        match self.obstacles.get(path) {
+        match self.obstacles.get(path).filter(|_| !self.deployed.contains(path)) {
             Some(reason) => HostTie::Mount(path.to_owned(), reason.clone()),
             None => HostTie::ShippablePath(path.to_owned()),
         }

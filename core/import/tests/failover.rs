@@ -74,7 +74,7 @@ fn a_host_name_gets_the_port_that_it_means() {
 #[test]
 fn a_wrong_key_is_refused_at_its_line() {
     for (keys, words) in [
-        ("{copys: 1}", "did you mean copies?"),
+        ("{copise: 1}", "did you mean copies?"),
         ("{max_loss: 5m}", "add copies: 1"),
         ("{address: nowhere}", "not an IP address"),
         ("{host: a.example}", "2 services publish ports"),
@@ -92,7 +92,7 @@ fn what_belongs_to_one_host_pins_the_project_with_one_note() {
     assert!(is_pinned(&imported));
     assert_has(
         &describe(&imported.notes),
-        &["a port on 127.0.0.1, the device /dev/dri, host-gateway, /srv/a of"],
+        &["a port on 127.0.0.1, the device /dev/dri, host-gateway, /srv/a;"],
     );
     assert_has(&refuse(&format!("{text}\nx-quorate: {{copies: 1, max_loss: 5m}}")), &["only on n1"]);
     let floating = "services: {a: {image: a, ports: ['10.0.0.50:80:80']}}\nx-quorate: {address: 10.0.0.50}";

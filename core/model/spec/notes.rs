@@ -92,8 +92,14 @@ pub fn notes_on_networks(specs: &[&ServiceSpec]) -> Vec<String> {
             continue;
         }
         let name = &root.name;
-        let first = *first_roots.entry(group).or_insert(name);
-        if first != name {
+        let first_root = *first_roots.entry(group).or_insert(root);
+        let first = &first_root.name;
+        let shares_pin = root.placement.constraints.iter().any(|constraint| {
+            constraint.attribute == "node"
+                && constraint.equal
+                && first_root.placement.constraints.contains(constraint)
+        });
+        if first != name && !shares_pin {
             notes.entry(group).or_insert(format!(
                 "{name}: names on the network of {group} resolve only within a node; to keep {name} on the node of \
                  {first}, write placement: {{with: {first}}}"
