@@ -18,6 +18,7 @@
 #   tests/long.sh tutorial                    the commands of docs/tutorial.md, from an account with sudo on three hosts
 #   tests/long.sh static [PROFILE]            the static program's demo in an empty chroot; built with the profile release
 #   tests/long.sh arm64 [PROFILE]             the same program for arm64, and its demo under qemu-user
+#   tests/long.sh stack                       a Compose stack with its data on three engines, through a drain, a reboot and a death
 #   tests/long.sh upgrades [ROUNDS]           a cluster at work, changed from the released program to this one and back;
 #                                             10 rounds
 #   tests/long.sh deploys [COUNT]             what `deploy --wait` says, against the processes; 200 deployments
@@ -221,6 +222,13 @@ case "${1:-}" in
     ;;
   static | arm64)
     QUORATE_PROFILE="${2:-release}" exec tests/packaged.sh "$1"
+    ;;
+  stack)
+    folder=hosts
+    # shellcheck source=tests/parts/list.sh
+    source tests/parts/list.sh
+    for part in netns systemd postgres docker registry imports; do "has_$part" || "install_$part"; done
+    test=shop::a_compose_stack_brings_its_data_and_survives_a_drain_a_reboot_and_a_dead_host
     ;;
   upgrades)
     export QUORATE_ROUNDS="${2:-10}"

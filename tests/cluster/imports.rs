@@ -94,7 +94,7 @@ fn a_compose_file_answers_and_keeps_its_data_through_a_move() {
     assert!(run_command(&cluster, &["configs"]).contains("no configurations"));
 
     let deployed = run_command(&cluster, &["deploy", "-f", &file, "--wait"]);
-    assert!(deployed.contains("moves with the service") && !deployed.contains("sesame"), "{deployed}");
+    assert!(deployed.contains("kept by the cluster") && !deployed.contains("sesame"), "{deployed}");
     book.await_page("Guests: []");
     book.sign("ann");
     book.await_page("[ANN]");

@@ -29,6 +29,7 @@ mod elections;
 mod encryption;
 mod ended_work;
 mod exec;
+mod existing_data;
 mod fencing;
 mod files;
 pub mod foreign;

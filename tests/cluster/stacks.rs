@@ -107,7 +107,7 @@ fn a_project_with_an_init_container_and_two_writers_is_copied_and_drained_with_t
     await_networks_removed(&cluster);
 }
 
-fn form_pair() -> Cluster {
+pub fn form_pair() -> Cluster {
     require_engine();
     let mut cluster = Cluster::prepared(2);
     for at in 0..2 {
@@ -161,7 +161,7 @@ fn a_stack_keeps_every_write_to_its_volumes_through_a_move() {
     await_networks_removed(&cluster);
 }
 
-fn await_networks_removed(cluster: &Cluster) {
+pub fn await_networks_removed(cluster: &Cluster) {
     for at in 0..2 {
         let label = format!("label=quorate.owner={}", quorate_host::layout::guard_name(&cluster.data(at)));
         await_some("the group's network is removed", || {

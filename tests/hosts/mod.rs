@@ -5,6 +5,7 @@ mod benchmark;
 mod fleet;
 mod host;
 mod records;
+mod shop;
 mod shutdowns;
 mod sickness;
 mod stack;

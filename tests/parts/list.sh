@@ -17,7 +17,7 @@ declare -A TESTS_OF=(
   [keepalived]='^partition::floating::benchmark::'
   [faketime]='^(partition::clock::|cluster::disk_images::faketime_|cluster::elections::timed_never_two)'
   [fencing]='^cluster::fencing::(a_bmc_that|a_node_is_powered_off_through|when_no_level)'
-  [docker]='^(contract::(docker|faults|refusals)::|partition::engines::container::|updates::an_updated_node|cluster::(stacks::|imports::a_compose|configs::a_container|fencing::a_node_in_a_container|state_folders::what_a_container))'
+  [docker]='^(contract::(docker|faults|refusals)::|partition::engines::container::|updates::an_updated_node|cluster::(stacks::|existing_data::|imports::a_compose|configs::a_container|fencing::a_node_in_a_container|state_folders::what_a_container))'
   [postgres]='^hosts::|^cluster::imports::a_compose|^partition::(data_faults::|front::|primaries::.*postgres)'
   [pgbackrest]='^partition::primaries::(faults|backups)::postgres'
   [postgres-new]='^partition::primaries::.*newest_postgres'
@@ -47,6 +47,8 @@ declare -A TESTS_OF=(
   [patroni]=''
   # Only tests/long.sh follows the tutorial.
   [tutorial]=''
+  # Only tests/long.sh pulls from a real registry.
+  [registry]=''
   # Only tests/long.sh builds for arm64.
   [arm64]=''
   # cargo-deny, for the step `lints`.
@@ -194,6 +196,9 @@ install_haproxy() { apt_install haproxy; }
 
 has_caddy() { has caddy pebble pebble-challtestsrv openssl curl python3; }
 install_caddy() { apt_install caddy pebble openssl curl python3; }
+
+has_registry() { has docker-registry; }
+install_registry() { apt_install docker-registry; }
 
 has_tutorial() { has sudo curl && [ -d /usr/lib/python3/dist-packages/psycopg2 ]; }
 install_tutorial() { apt_install sudo curl python3-psycopg2; }

@@ -37,7 +37,7 @@ const RECEIPTS: &str = "copied-in";
 
 /// A summary of a tree that changes whenever something in the tree does.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub(super) struct TreeSummary {
+pub(super) struct TreeStamp {
     pub(super) entries: u64,
     /// The space that the entries take on the disk.
     pub(super) bytes: u64,
@@ -45,7 +45,7 @@ pub(super) struct TreeSummary {
     changed: i128,
 }
 
-impl TreeSummary {
+impl TreeStamp {
     pub(super) fn measure(path: &Path) -> anyhow::Result<Self> {
         let read_change =
             |stat: &Stat| i128::from(stat.st_ctime) * 1_000_000_000 + i128::from(stat.st_ctime_nsec);
@@ -83,13 +83,13 @@ pub(super) struct VolumeCopy {
     pub(super) original: PathBuf,
     /// The original as the operator knows it, such as `the Docker volume shop_rows`.
     pub(super) title: String,
-    pub(super) summary: TreeSummary,
+    pub(super) summary: TreeStamp,
     pub(super) place: VolumePlace,
 }
 
 #[derive(Serialize, Deserialize)]
 struct CopyReceipt {
-    original: TreeSummary,
+    original: TreeStamp,
     /// The generation of the state folder at the time of the copy.
     generation: Option<Token>,
 }
@@ -121,7 +121,7 @@ impl NodeFolders {
     }
 
     /// What the original was like when it was last copied to this place.
-    pub(super) fn find_copied(&self, place: &VolumePlace) -> Option<TreeSummary> {
+    pub(super) fn find_copied(&self, place: &VolumePlace) -> Option<TreeStamp> {
         self.read_receipt(place).map(|receipt| receipt.original)
     }
 
@@ -178,7 +178,7 @@ impl NodeFolders {
         // What an earlier attempt has left is removed first.
         let unused = copies.iter().filter(|copy| self.has_unused_copy(&copy.place));
         for left in unused.map(|copy| self.locate_volume(&copy.place)).chain([root.join(INCOMING)]) {
-            room += TreeSummary::measure(&left).map_or(0, |summary| summary.bytes);
+            room += TreeStamp::measure(&left).map_or(0, |summary| summary.bytes);
         }
         let needed: u64 = copies.iter().map(|copy| copy.summary.bytes).sum();
         ensure!(
@@ -267,7 +267,7 @@ fn write_drafts(copies: &[VolumeCopy], incoming: &OpenFolder) -> anyhow::Result<
     }
     // Checked after the last copy, so that all volumes show the same moment.
     for copy in copies {
-        let is_unchanged = TreeSummary::measure(&copy.original)? == copy.summary;
+        let is_unchanged = TreeStamp::measure(&copy.original)? == copy.summary;
         ensure!(is_unchanged, "something wrote to {} during the copy", copy.title);
     }
     Ok(())
@@ -289,7 +289,7 @@ mod tests {
         let place = VolumePlace { slot: "db/0".parse().unwrap(), dir: "volumes".into(), name: "rows".into() };
         let write = |name: &str| {
             fs::write(original.path().join(name), name).unwrap();
-            let summary = TreeSummary::measure(original.path()).unwrap();
+            let summary = TreeStamp::measure(original.path()).unwrap();
             [VolumeCopy {
                 original: original.path().into(),
                 title: "rows".into(),

@@ -15,7 +15,7 @@ use quorate_state::plan_report::format_bytes;
 use quorate_view::{ClusterView, left_data};
 
 use super::compose_engine::{DockerVolume, EngineContents};
-use super::copy_in::{NodeFolders, TreeSummary, VolumeCopy, VolumePlace};
+use super::copy_in::{NodeFolders, TreeStamp, VolumeCopy, VolumePlace};
 use super::{print_notes, shorten_path};
 use crate::fetch::FetchedView;
 
@@ -359,7 +359,7 @@ impl IntakeSurvey<'_> {
         let FoundData { title, place, .. } = data;
         let VolumePlace { slot, name, .. } = place;
         let service = &slot.service;
-        let summary = TreeSummary::measure(&data.path);
+        let summary = TreeStamp::measure(&data.path);
         let is_empty = data.is_plain && summary.as_ref().is_ok_and(|summary| summary.entries == 0);
         let copied = self.folders().and_then(|folders| folders.find_copied(place));
         let is_copied = copied.is_some() && copied.as_ref() == summary.as_ref().ok();
@@ -402,7 +402,7 @@ impl IntakeSurvey<'_> {
     fn check_copy(
         &self,
         data: &FoundData,
-        summary: anyhow::Result<TreeSummary>,
+        summary: anyhow::Result<TreeStamp>,
         engine: &EngineContents,
     ) -> Result<VolumeCopy, (String, String)> {
         let obstacle = |why: &str, remedy: &str| Err((why.to_owned(), remedy.to_owned()));
