@@ -125,7 +125,7 @@ fn every_backup_of_sqlite_is_whole_through_moves_and_failovers() {
             cluster.kill(home);
             await_some("db fails over", || {
                 let rows = cluster.instances(0, "db")?;
-                let is_there = rows.len() == 1 && cluster.place(&rows[0]["node"]) == other;
+                let is_there = rows.len() == 1 && rows[0]["node"] == cluster.members[other].name.as_str();
                 if is_there { Ok(()) } else { Err(format!("{rows:?}")) }
             });
             cluster.start(home, &[]);
