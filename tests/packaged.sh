@@ -18,16 +18,16 @@ await() { # WHAT COMMAND..
   shift
   until "$@"; do
     [ $SECONDS -lt $deadline ] || fail "it never happened that $what"
-    kill -0 "$demo" || fail "the demo ended before $what"
+    kill -0 "$demo" 2>/dev/null || fail "the demo ended before $what"
     sleep 0.5
   done
   echo "ok: $what"
 }
 
 # The demo ends when its standard input closes.
-start_demo() {
+start_demo() { # OPTION..
   mkfifo "$work/input"
-  quorate demo --headless --busy --profile wan <"$work/input" >"$work/ready" &
+  quorate demo --headless --profile wan "$@" <"$work/input" >"$work/ready" &
   demo=$!
   exec 7>"$work/input"
   await "the demo is ready" test -s "$work/ready"
@@ -36,7 +36,6 @@ start_demo() {
 has_left_n2() { quorate instances | grep -E '^db/0 .* n[13] .*running' >/dev/null; }
 
 try_demo() {
-  shows "done" "$(quorate job run report --wait)"
   shows quorate "$(quorate lock one -- "$inside" --version)"
   quorate demo ctl kill n2
   await "db runs on another node" has_left_n2
@@ -51,12 +50,14 @@ in_empty_chroot() {
   root=$work/root inside=/quorate
   install -D "$program" "$root/quorate"
   quorate() { env -i "$(command -v chroot)" "$root" /quorate "$@"; }
-  shows "/proc, /dev/null, /dev/urandom" "$(quorate demo --headless 2>&1 </dev/null || true)"
+  shows "/proc, /dev/null, /dev/random, /dev/urandom" "$(quorate demo --headless 2>&1 </dev/null || true)"
   mkdir "$root"/{proc,dev}
   mount -t proc proc "$root/proc"
   mknod -m 666 "$root/dev/null" c 1 3
+  mknod -m 666 "$root/dev/random" c 1 8
   mknod -m 666 "$root/dev/urandom" c 1 9
-  start_demo
+  start_demo --busy
+  shows "done" "$(quorate job run report --wait)"
   try_demo
   shows "Asia/Kolkata" "$(echo "{job: zoned, schedule: '0 3 * * *', time_zone: Asia/Kolkata, spec: {command: [/quorate]}}" |
     quorate deploy -f - >/dev/null && quorate jobs)"
@@ -83,7 +84,7 @@ under_emulator() {
   mount -t binfmt_misc none /proc/sys/fs/binfmt_misc
   cat /usr/lib/binfmt.d/qemu-aarch64.conf >/proc/sys/fs/binfmt_misc/register
   inside=$program
-  quorate() { env -i "HOME=$work" "$program" "$@"; }
+  quorate() { env -i "QUORATE_DATA_DIR=$work/demo" "$program" "$@"; }
   start_demo
   try_demo
   end_demo
@@ -107,7 +108,7 @@ case "${1:-}" in
   static) arch=$(dpkg --print-architecture) test=in_empty_chroot ;;
   arm64)
     arch=arm64 test=under_emulator
-    namespaces+=(--user --map-user=1000 --map-group=1000 --keep-caps)
+    namespaces+=(--user --map-root-user)
     has_arm64 || install_arm64
     RUSTC=/usr/bin/rustc CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_RUSTFLAGS="--sysroot $(tests/parts/arm64.sh)"
     # Another compiler would make Cargo build the macros in the usual folder again.

@@ -3,9 +3,10 @@
 use std::path::Path;
 
 /// What a demo needs beside this program: a path that shows it, its name, and the command that provides it.
-const NEEDS: [(&str, &str, &str); 3] = [
+const NEEDS: [(&str, &str, &str); 4] = [
     ("/proc/self/exe", "/proc", "mount -t proc proc ROOT/proc"),
     ("/dev/null", "/dev/null", "mknod -m 666 ROOT/dev/null c 1 3"),
+    ("/dev/random", "/dev/random", "mknod -m 666 ROOT/dev/random c 1 8"),
     ("/dev/urandom", "/dev/urandom", "mknod -m 666 ROOT/dev/urandom c 1 9"),
 ];
 
