@@ -19,7 +19,7 @@ from dotenv import dotenv_values
 
 QUORATE, COMPOSE, FOLDER, PERCENT, FAILOVER_PERCENT = sys.argv[1:]
 Mapping = dict[str, Any]
-SAME_KEYS = ["image", "command", "entrypoint", "user", "working_dir", "hostname", "init", "read_only", "privileged", "pid"]
+SAME_KEYS = ["image", "command", "entrypoint", "user", "working_dir", "hostname", "pid"]
 SAME_SETS = ["cap_add", "cap_drop", "dns", "group_add", "security_opt", "extra_hosts"]
 # The samples put this word into every value that must not leave its env_file.
 SECRET = "hunter2"
@@ -34,6 +34,7 @@ def run(*words: object, text: str = "") -> subprocess.CompletedProcess[str]:
 def describe_common(keys: Mapping) -> Mapping:
     """Describes the keys that have the same name in both files."""
     described = {key: keys.get(key) or None for key in SAME_KEYS}
+    described |= {key: str(keys.get(key)).lower() == "true" for key in ["init", "read_only", "privileged"]}
     described |= {key: {str(item).replace("=", ":") for item in keys.get(key, [])} for key in SAME_SETS}
     for key in ["labels", "sysctls"]:
         described[key] = {name: str("" if it is None else it).lower() for name, it in keys.get(key, {}).items()}
@@ -46,7 +47,8 @@ def describe_common(keys: Mapping) -> Mapping:
 def describe_theirs(service: Mapping, project: Mapping) -> Mapping:
     ports = [] if service.get("network_mode") == "host" else service.get("ports", [])
     mounts = [it for name in service.get("volumes_from", []) for it in project["services"][name.split(":")[0]].get("volumes", [])]
-    targets = [it["target"] for it in mounts + service.get("volumes", [])] + [it.split(":")[0] for it in service.get("tmpfs", [])]
+    mounts = [it for it in mounts if it["type"] != "tmpfs"] + service.get("volumes", [])
+    targets = [it["target"] for it in mounts] + [it.split(":")[0] for it in service.get("tmpfs", [])]
     for section, folder in [("secrets", "/run/secrets"), ("configs", "/")]:
         targets += [Path(folder, it.get("target", it["source"])) for it in service.get(section, [])]
     check = service.get("healthcheck", {})
