@@ -29,7 +29,7 @@ pub use self::format::ForeignFormat;
 pub use self::input::{HostFile, ImportHost, ImportOptions, InputFile};
 pub use self::origins::{ComposeOrigins, VolumeSource};
 
-const JOBS_PER_CHECK: usize = 20;
+const JOBS_PER_CHECK: usize = 5;
 
 #[derive(Debug)]
 pub struct Imported {

@@ -47,10 +47,13 @@ pub(super) fn translate_environment<'a>(
             context.note_about(&entry.origin, "optional files that do not exist are dropped", &entry.path);
             continue;
         };
-        let parse = if entry.is_raw { parse_raw_file } else { parse_env_file };
-        let Some(mut variables) = parse(context, &file, &[&project.variables, &own, &files.variables]) else {
-            continue;
+        let outer = [&project.variables, &own];
+        let parsed = if entry.is_raw {
+            parse_raw_file(context, &file, &outer)
+        } else {
+            parse_env_file(context, &file, &outer, &files.variables)
         };
+        let Some(mut variables) = parsed else { continue };
         // A name without a value under environment also removes what a file sets.
         variables.retain(|name, _| unset.iter().all(|(other, _)| *other != name.as_str()));
         files.add_file(draft, &project.name, &file, variables, &entry.origin);
@@ -99,7 +102,7 @@ pub(super) fn translate_label_files(
         let at = SourceKey::from(&item);
         let path = read_text(&item).and_then(|path| context.resolve_path(&at, &path));
         let file = path.and_then(|path| context.read_text(&at, &path, true));
-        let parsed = file.and_then(|file| parse_env_file(context, &file, &[&labels]));
+        let parsed = file.and_then(|file| parse_env_file(context, &file, &[&labels], &Variables::new()));
         for (name, value) in parsed.unwrap_or_default() {
             if labels.len() > MAX_VARIABLES {
                 return context.refuse(at, "the files have too many labels", "remove some");

@@ -161,7 +161,7 @@ impl ProjectLoader<'_> {
         for path in named.unwrap_or(default).into_iter().filter(|path| path != "/dev/null") {
             let file = self.context.read_text(&SourceKey::at_line(1, ""), &path, is_required);
             let parsed =
-                file.and_then(|file| parse_env_file(self.context, &file, &[&outer.values, &scope.values]));
+                file.and_then(|file| parse_env_file(self.context, &file, &[&outer.values], &scope.values));
             for (name, value) in parsed.unwrap_or_default() {
                 scope.files.insert(name.clone(), path.clone());
                 scope.values.insert(name, value);

@@ -134,18 +134,19 @@ impl Interpolation<'_> {
     }
 }
 
-/// Parses a `.env` file. Its references use `outer` first, and then its own earlier lines.
+/// Parses a `.env` file. Its references use `outer` first, then its own earlier lines, and then `earlier` files.
 pub(super) fn parse_env_file(
     context: &ImportContext<'_>,
     file: &InputFile,
     outer: &[&Variables],
+    earlier: &Variables,
 ) -> Option<Variables> {
     let (mut line, text) = context.add_file(file, "");
     let mut variables = Variables::new();
     let mut rest = text.as_str();
     while !rest.is_empty() {
         let at = SourceKey::at_line(line, "");
-        let scopes = [outer, &[&variables]].concat();
+        let scopes = [outer, &[&variables, earlier]].concat();
         let (assignment, after) =
             parse_statement(&Interpolation { context, at: &at, scopes: &scopes, is_secret: true }, rest)?;
         variables.extend(assignment);
