@@ -13,6 +13,9 @@ use crate::network::{InterfaceAddress, list_interface_addresses};
 /// An address reserved for documentation, used to look up the default route.
 const ELSEWHERE: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)), 9);
 
+/// How the bridges of Docker, Podman and libvirt are named. Every host has the same address on them.
+const ENGINE_BRIDGES: [&str; 5] = ["docker", "br-", "podman", "cni-", "virbr"];
+
 /// Returns this host's own address on the route to `target`.
 pub fn address_towards(target: SocketAddr) -> Option<IpAddr> {
     let any = if target.is_ipv4() { IpAddr::V4(Ipv4Addr::UNSPECIFIED) } else { Ipv6Addr::UNSPECIFIED.into() };
@@ -57,7 +60,15 @@ fn choose_address<'a>(candidates: impl Iterator<Item = &'a InterfaceAddress>) ->
     let lasting = candidates.filter(|one| !one.is_transient);
     let best = lasting.min_by_key(|&one| {
         let has_no_subnet = one.prefix_length >= if one.address.is_ipv4() { 32 } else { 128 };
-        (one.address.is_ipv6(), has_no_subnet, one.alias.is_some(), &one.interface, one.added_at)
+        let is_of_engine = ENGINE_BRIDGES.iter().any(|prefix| one.interface.starts_with(prefix));
+        (
+            is_of_engine,
+            one.address.is_ipv6(),
+            has_no_subnet,
+            one.alias.is_some(),
+            &one.interface,
+            one.added_at,
+        )
     });
     best.map(|one| one.address)
 }
@@ -110,6 +121,12 @@ mod tests {
         ] {
             assert_eq!(choose_address([&floating, &own].into_iter()), Some(own.address), "{floating:?}");
         }
+    }
+
+    #[test]
+    fn the_bridge_of_an_engine_is_the_last_choice() {
+        let all = [address("docker0", "172.17.0.1/16", 1), address("eth0", "10.0.0.9/24", 5)];
+        assert_eq!(choose_address(all.iter()), Some(all[1].address));
     }
 
     #[test]
