@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use quorate_model::certificates::list_host_names;
 use quorate_model::ids::{NodeId, ServiceName};
 use quorate_model::spec::{MaxLoss, PortMapping, ServiceSpec, Transport, Workload};
 use quorate_model::units::Millis;
@@ -177,7 +178,10 @@ fn describe_access(view: &ClusterView, service: &ServiceView, is_running: bool) 
     if others.len() > MAX_SHOWN {
         line.push_str(&format!(" and {} more", others.len() - MAX_SHOWN));
     }
-    if let Some(host) = spec.labels.get("host") {
+    let front = view.list_specs().find(|other| other.health.certificate_port.is_some());
+    if let Some((front, host)) = front.zip(list_host_names(&spec.labels).pop_first()) {
+        line.push_str(&format!("; {} routes https://{host} to it", front.name));
+    } else if let Some(host) = spec.labels.get("host") {
         line.push_str(&format!("; a front would route {host} to it"));
     }
     Some(line + ".")
