@@ -150,8 +150,8 @@ fn the_tutorial_leads_from_empty_hosts_to_an_application_that_outlives_a_reboot(
     }
 }
 
-/// Cuts the power of the stack's host, and checks that the page stays the same.
-fn outlive_host(fleet: &mut Fleet, curl: &str) {
+/// Cuts the power of the stack's host, and checks that the page stays the same. Returns that host.
+fn outlive_host(fleet: &mut Fleet, curl: &str) -> usize {
     let page = type_line(&fleet.hosts[0], curl).unwrap();
     let now = wall_now().0;
     let home = await_some("every folder has a new standby copy", || {
@@ -169,6 +169,7 @@ fn outlive_host(fleet: &mut Fleet, curl: &str) {
         began.elapsed(),
         fleet.hosts[home].name
     );
+    home
 }
 
 #[test]
@@ -192,5 +193,16 @@ fn the_tutorial_leads_from_empty_hosts_to_a_compose_stack_in_twelve_lines() {
         host.done(&["sh", "-ec", PREPARE_FOR_COMPOSE, SHARED]);
     }
     follow(&mut fleet, &lines);
-    outlive_host(&mut fleet, lines[first_look].command);
+    let dead = outlive_host(&mut fleet, lines[first_look].command);
+
+    // A reader who has left Debian's own Caddy switched on learns the remedy.
+    let alive = [1, 2].map(|step| &fleet.hosts[(dead + step) % HOSTS]);
+    for host in alive {
+        host.done(&["systemctl", "enable", "--now", "caddy"]);
+    }
+    alive[0].done(&["quorate", "restart", "front"]);
+    await_some("the front names the unit", || {
+        let why = alive[0].run(&["quorate", "why", "front"])?;
+        if why.contains("systemctl disable --now caddy") { Ok(()) } else { Err(why) }
+    });
 }
