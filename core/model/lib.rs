@@ -22,7 +22,6 @@ pub mod effect;
 pub mod env_file;
 pub mod event_kinds;
 pub mod evidence;
-pub mod exit_advice;
 pub mod facts;
 pub mod fencing;
 pub mod file_trials;

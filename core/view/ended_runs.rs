@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use quorate_model::exit_advice::{AdvisedRun, advise_on_end, advise_on_report};
 use quorate_model::ids::SlotId;
 use quorate_model::observation::{ExitKind, ExitReason, InstanceReport, RunEnd};
 use quorate_model::units::Millis;
@@ -12,6 +11,7 @@ use quorate_state::{ServiceRecord, SlotRuns};
 use super::model::{ExitView, Explanation, FinishedView, InstanceState, InstanceView, NextStepView};
 use super::wording::{format_ago, join_with_and};
 use crate::context::ViewContext;
+use crate::exit_advice::{AdvisedRun, advise_on_end, advise_on_report};
 
 pub(super) fn finished_view(run: &SlotRuns) -> FinishedView {
     FinishedView {

@@ -23,6 +23,7 @@ mod drains;
 mod encryption;
 mod ended_runs;
 mod evidence;
+mod exit_advice;
 mod explanation;
 mod fence_terms;
 mod fencing;

@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use anyhow::{Context, bail};
+use quorate_assets::node_assets::NodeAssets;
 use quorate_executors::{Instances, create_executors};
 use quorate_guard::{GuardClient, GuardOptions};
 use quorate_host::layout::DataLayout;
@@ -30,7 +31,6 @@ use crate::context::leader_queue::new_leader_queue;
 use crate::context::leadership::{CellLeadership, Leadership};
 use crate::context::leases::Leases;
 use crate::context::local_work::LocalWork;
-use crate::context::node_assets::NodeAssets;
 use crate::context::peers::Peers;
 use crate::context::raft_access::RaftAccess;
 use crate::context::replica::Replica;

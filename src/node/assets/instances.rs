@@ -8,6 +8,7 @@ use std::time::Duration;
 use anyhow::Context;
 use quorate_assets::file_histories::remove_histories;
 use quorate_assets::instance_files::{InstanceFiles, read_known_versions, remove_slot_files};
+use quorate_assets::node_assets::NodeAssets;
 use quorate_assets::sealing::open_config;
 use quorate_executors::explain_foreign_holder;
 use quorate_formats::spec::RunDigest;
@@ -29,7 +30,6 @@ use super::file_follower::Followers;
 use super::transfer::fetch_chunks;
 use super::{load_key, rendered, with_store};
 use crate::context::NodeContext;
-use crate::context::node_assets::NodeAssets;
 
 const SIGNAL_SETUP_TIME: Millis = Millis(10_000);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);

@@ -8,6 +8,7 @@ use std::time::Duration;
 use anyhow::{Context, anyhow, ensure};
 use quorate_assets::file_histories::{read_history, write_history};
 use quorate_assets::instance_files::InstanceFiles;
+use quorate_assets::node_assets::FileKey;
 use quorate_assets::template::MAX_RENDERED_BYTES;
 use quorate_executors::run_as_instance;
 use quorate_formats::spec::RunDigest;
@@ -26,7 +27,6 @@ use super::instances::{find_instance, load_config, open_files, send_signal};
 use super::template_values::TemplateValues;
 use super::with_store;
 use crate::context::NodeContext;
-use crate::context::node_assets::FileKey;
 
 /// The limit for rendering a file, and for checking it.
 const STEP_TIMEOUT: Duration = Duration::from_secs(10);

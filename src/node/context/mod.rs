@@ -18,7 +18,6 @@ pub(super) mod leases;
 pub(super) mod listings;
 pub(super) mod local_work;
 pub(super) mod loss_forecasts;
-pub(super) mod node_assets;
 pub(super) mod node_reports;
 pub(super) mod onlookers;
 pub(super) mod peers;
@@ -35,6 +34,7 @@ pub(super) mod wakeups;
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 
+use quorate_assets::node_assets::NodeAssets;
 use quorate_host::lock::lock;
 use quorate_host::system::boot_now;
 use quorate_model::ids::{NodeId, RaftId, ServiceName};
@@ -72,7 +72,7 @@ pub(super) struct NodeContext {
     pub(super) span_exporter: Option<SpanExporter>,
     pub(super) node_reports: Mutex<NodeReports>,
     pub(super) local_work: LocalWork,
-    pub(super) assets: Arc<node_assets::NodeAssets>,
+    pub(super) assets: Arc<NodeAssets>,
 }
 
 impl NodeContext {

@@ -2,9 +2,9 @@
 //! last lines of output, and each comes with a remedy. If no cause matches there is no advice, because an unhelpful
 //! guess is worse than none.
 
-use crate::observation::{ExitKind, InstancePhase, InstanceReport, RunEnd};
-use crate::spec::{ServiceSpec, Workload, notes_on_unread_syntax};
-use crate::units::Millis;
+use quorate_model::observation::{ExitKind, InstancePhase, InstanceReport, RunEnd};
+use quorate_model::spec::{ServiceSpec, Workload, notes_on_unread_syntax};
+use quorate_model::units::Millis;
 
 /// A program that exits successfully sooner than this is assumed not to have run as a server.
 const MOMENTS: Millis = Millis(30_000);
@@ -299,8 +299,8 @@ fn first_word(text: &str) -> &str {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::observation::ExitReason;
-    use crate::spec::{SpecDefaults, parse_services};
+    use quorate_model::observation::ExitReason;
+    use quorate_model::spec::{SpecDefaults, parse_services};
 
     fn spec(process: &str) -> ServiceSpec {
         let text = format!("name: web\nexecutor: process\nspec: {process}\n");
