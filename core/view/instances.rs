@@ -7,11 +7,11 @@ use quorate_formats::events::describe_placement;
 use quorate_formats::report::{write_detail, write_note};
 use quorate_model::ids::{InstanceId, NodeId, SlotId};
 use quorate_model::observation::{
-    Health, InstanceDetail, InstanceNote, InstancePhase, InstanceReport, InstanceUsage,
+    Health, InstanceDetail, InstanceNote, InstancePhase, InstanceReport, InstanceUsage, SupplyStage,
 };
 use quorate_model::spec::{Priority, RestartWhen, ServiceSpec};
 use quorate_state::plan_report::{WaitCause, Waiting};
-use quorate_state::{Claim, ServiceRecord, SlotRecord};
+use quorate_state::{Claim, ServiceRecord, SlotRecord, Supply};
 
 use super::ended_runs;
 use super::model::{Explanation, InstanceState, InstanceView};
@@ -346,6 +346,19 @@ fn explain_missing_executor(ctx: &ViewContext<'_>, slot: &SlotId, claim: &Claim)
     Some(format!("{kind} is unavailable there: {}", unavailable.why))
 }
 
+/// What the node does before the instance can run, such as `pulls nginx:1.27`.
+fn find_start_progress(ctx: &ViewContext<'_>, slot: &SlotId, claim: &Claim) -> Option<String> {
+    let supplies = ctx.last_report(&claim.node)?.report.supplies.as_ref()?;
+    if let Some(report) = ctx.instance_report(slot, claim) {
+        return Some(report.last_probe().to_owned()).filter(|progress| !progress.is_empty());
+    }
+    let key = Supply::Artifact(slot.clone(), ctx.service_of(slot)?.spec_of(claim.version).clone()).key();
+    match &supplies.iter().find(|supply| supply.key == key)?.stage {
+        SupplyStage::Fetching(progress) => Some(progress.clone()),
+        SupplyStage::Ready | SupplyStage::Failed(_) => None,
+    }
+}
+
 fn describe_present_state(
     ctx: &ViewContext<'_>,
     slot: &SlotId,
@@ -367,7 +380,10 @@ fn describe_present_state(
                 Some(detail) if is_cell && *detail != InstanceDetail::NONE => {
                     format!("{slot} starts on {node}: {}", write_detail(detail))
                 }
-                _ => format!("{slot} starts on {node}"),
+                _ => match find_start_progress(ctx, slot, claim) {
+                    Some(progress) => format!("{slot} starts on {node}: {progress}"),
+                    None => format!("{slot} starts on {node}"),
+                },
             }
         }
         InstanceState::Running => {

@@ -426,7 +426,7 @@ fn explain_service(
         describe_rollout(ctx.state, record)
             .or_else(|| Some(rollout_view(ctx.state, name)?.rollback?.sentence)),
     );
-    because.extend(describe_image(&record.spec));
+    because.extend(describe_image(record));
     because.push(describe_isolation(record));
     because.push(format!(
         "{name} is {}",
@@ -454,11 +454,15 @@ fn explain_service(
     }
 }
 
-fn describe_image(spec: &quorate_model::spec::ServiceSpec) -> Option<String> {
+fn describe_image(ServiceRecord { spec, version, .. }: &ServiceRecord) -> Option<String> {
     let image = quorate_model::image::WantedImage::of_service(spec)?;
     let pin = image.pin?;
-    let copies = if pin.is_pullable { "" } else { ", and nodes copy it from one another" };
-    Some(format!("its image {} is {} on every node{copies}", image.name, pin.format_short()))
+    let copies = if pin.is_pullable { "" } else { "; nodes copy it from one another" };
+    Some(format!(
+        "version {version} runs the image {} that {} named at its deploy{copies}",
+        pin.format_short(),
+        image.name
+    ))
 }
 
 /// Returns the step that starts a service that was stopped or scaled to zero.

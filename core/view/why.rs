@@ -4,7 +4,10 @@ use std::sync::Arc;
 
 use quorate_model::ids::{NodeId, OperationId, ServiceName};
 
-use super::model::{ClusterView, Explanation, NextStepView, NoteView, OperationKindView, OperationView};
+use super::model::{
+    ClusterView, Explanation, InstanceState, InstanceView, NextStepView, NoteView, OperationKindView,
+    OperationView,
+};
 
 /// The most steps of an operation that an answer lists.
 const MAX_HISTORY_STEPS: usize = 6;
@@ -52,7 +55,34 @@ fn find_node_explanation(view: &ClusterView, name: &str) -> Option<Arc<Explanati
 }
 
 fn find_service_explanation(view: &ClusterView, name: &str) -> Option<Arc<Explanation>> {
-    view.services.get(&name.parse::<ServiceName>().ok()?).map(|service| service.why.clone())
+    let service = view.services.get(&name.parse::<ServiceName>().ok()?)?;
+    Some(add_move_waits(view, &service.why, |slot| slot.split_once('/').is_some_and(|(own, _)| own == name)))
+}
+
+/// Adds what the moves of these slots wait for before they stop anything, such as a pull. The rows of healthy instances
+/// cannot say that, because they are not built again while only an operation makes progress.
+fn add_move_waits(
+    view: &ClusterView,
+    why: &Arc<Explanation>,
+    is_own: impl Fn(&str) -> bool,
+) -> Arc<Explanation> {
+    let mut why = why.clone();
+    let moves = view.operations.values().filter(|operation| {
+        operation.kind == OperationKindView::Migration
+            && operation.ended_at.is_none()
+            && is_own(&operation.target)
+    });
+    for operation in moves {
+        let is_running = |instance: &&Arc<InstanceView>| instance.state == InstanceState::Running;
+        let mut rows = view.instances.values().filter(is_running);
+        if rows.any(|instance| instance.slot == operation.target && instance.waiting.is_empty()) {
+            let title = operation_title(operation);
+            for blocked in &operation.blocked {
+                Arc::make_mut(&mut why).because.push(format!("{title} waits: {}", blocked.why));
+            }
+        }
+    }
+    why
 }
 
 /// Explains an instance by its full id, or else a slot by its last row, or else the slot's idle data.
@@ -65,7 +95,9 @@ fn find_instance_explanation(view: &ClusterView, name: &str) -> Option<Arc<Expla
     };
     let of_data =
         || view.data.get(name).map(|data| Arc::new(super::data_advice::explain_idle_data(data, view.at)));
-    whole.or_else(of_slot).map(|instance| instance.why.clone()).or_else(of_data)
+    let explain =
+        |instance: &Arc<InstanceView>| add_move_waits(view, &instance.why, |slot| slot == instance.slot);
+    whole.or_else(of_slot).map(explain).or_else(of_data)
 }
 
 fn explain_operation(view: &ClusterView, name: &str) -> Option<Arc<Explanation>> {

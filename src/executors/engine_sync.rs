@@ -248,7 +248,7 @@ struct StartInProgress<'a> {
 
 impl<'a> StartInProgress<'a> {
     fn register(shared: &'a Arc<InstancesShared>, run: &RunId) -> Self {
-        shared.lock_inventory().starts_in_progress.insert(run.clone(), "waits for the guard".to_owned());
+        shared.lock_inventory().starts_in_progress.insert(run.clone(), String::new());
         Self { shared, run: run.clone() }
     }
 }
