@@ -146,7 +146,7 @@ def find_failover_obstacle(paths: list[Path]) -> str:
         print("services: {}\nx-quorate: {copies: 1, max_loss: 5m}", file=extension, flush=True)
         own = run(QUORATE, "import", "-o", "json", "--folders-as-volumes", *paths, extension.name)
     if own.returncode != 0:
-        return own.stderr
+        return str(json.loads(own.stderr)["error"]["message"])
     imported = json.loads(own.stdout)
     checked = run(QUORATE, "check", "-", text=imported["text"])
     if checked.returncode != 0:

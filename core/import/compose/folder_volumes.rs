@@ -1,4 +1,4 @@
-//! Turns the folders beside a Compose file that containers write to, such as `./data`, into volumes.
+//! Turns the folders of a project that containers write to, such as `./data` or `/srv/shop/db`, into volumes.
 //!
 //! A deploy copies such a folder only once, so the folder is outdated from the first start. A folder that is deployed as a
 //! volume therefore stays one, whether or not a later deploy asks for that.
@@ -7,15 +7,17 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::ComposeProject;
 use super::mounts::HostMount;
+use super::own_paths::is_own_path;
 use super::service::ComposeService;
 use super::shipping::{is_read_folder, is_within};
 use super::volumes::VolumeUse;
 use crate::context::SourceKey;
-use crate::names::{make_name, parent_folder};
+use crate::names::{make_name, parent_folder, shorten_name};
 use crate::origins::VolumeSource;
 
 pub(super) fn convert_folders(project: &ComposeProject<'_>, services: &mut [ComposeService]) {
-    let names = choose_folders(project, services);
+    let absolute = adopt_absolute_paths(project, services);
+    let names = choose_folders(project, services, &absolute);
     for service in services {
         for mount in std::mem::take(&mut service.host_mounts) {
             let Some(name) = names.get(&mount.source) else {
@@ -36,8 +38,41 @@ pub(super) fn convert_folders(project: &ComposeProject<'_>, services: &mut [Comp
     }
 }
 
+/// Marks the absolute paths that are to be treated like paths beside the file, and returns them.
+fn adopt_absolute_paths(project: &ComposeProject<'_>, services: &mut [ComposeService]) -> BTreeSet<String> {
+    let context = project.context;
+    let mut adopted = BTreeSet::new();
+    let Some(root) = context.host.and_then(|_| context.resolve_path(&SourceKey::at_line(1, ""), ".")) else {
+        return adopted;
+    };
+    let mounts = services.iter_mut().flat_map(|service| &mut service.host_mounts);
+    let mounts = Vec::from_iter(mounts.filter(|mount| !mount.is_relative && mount.source.starts_with('/')));
+    let is_deployed = |path: &str| is_deployed_volume(project, &name_absolute_folder(path));
+    // With --any-node, an absolute path is storage that the nodes share.
+    let is_asked = (project.extension.wants_folders_as_volumes() || context.options.folders_as_volumes)
+        && !context.options.allows_any_node;
+    let is_wanted = is_asked || mounts.iter().any(|mount| is_deployed(&mount.source));
+    for mount in mounts {
+        // The absolute path of a deployed `./data` asks for the folder itself, in place of its volume.
+        let is_reverted = is_deployed_volume(project, &name_folder(&root, &mount.source).1);
+        if is_deployed(&mount.source) || (is_wanted && !is_reverted && is_own_path(project, &mount.source)) {
+            mount.is_relative = true;
+            adopted.insert(mount.source.clone());
+        }
+    }
+    adopted
+}
+
+fn name_absolute_folder(path: &str) -> String {
+    shorten_name(make_name(&format!("path{path}")))
+}
+
 /// Returns the name of the volume for each path that becomes one.
-fn choose_folders(project: &ComposeProject<'_>, services: &[ComposeService]) -> BTreeMap<String, String> {
+fn choose_folders(
+    project: &ComposeProject<'_>,
+    services: &[ComposeService],
+    absolute: &BTreeSet<String>,
+) -> BTreeMap<String, String> {
     let context = project.context;
     let mut names = BTreeMap::new();
     let Some(host) = context.host else { return names };
@@ -51,7 +86,11 @@ fn choose_folders(project: &ComposeProject<'_>, services: &[ComposeService]) -> 
         if !mount.is_relative {
             continue;
         }
-        let (shown, name) = name_folder(&root, path);
+        let (shown, name) = if absolute.contains(path) {
+            (path.clone(), name_absolute_folder(path))
+        } else {
+            name_folder(&root, path)
+        };
         let is_deployed = is_deployed_volume(project, &name);
         if !(may_be_written || is_deployed) || !seen.insert(path) {
             continue;
@@ -72,7 +111,7 @@ fn choose_folders(project: &ComposeProject<'_>, services: &[ComposeService]) -> 
             Some(why) if is_deployed && !is_taken => context.refuse(
                 &mount.origin,
                 format!("{shown} is deployed as a volume and the folder is outdated, but it cannot stay a volume, because {why}"),
-                "undo that change, or write the folder's absolute path to use the folder anyway",
+                if absolute.contains(path) { "undo that change" } else { "undo that change, or write the folder's absolute path to use the folder anyway" },
             ),
             Some(why) => context.note_about(&mount.origin, format!("stays a folder of this host, because {why}"), &shown),
             None => {

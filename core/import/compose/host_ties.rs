@@ -45,7 +45,7 @@ impl HostTie {
     pub fn remedy(&self) -> &'static str {
         match self {
             Self::Mount(path, None) if path.starts_with('/') => {
-                "keep data in named volumes, or in relative folders with --folders-as-volumes"
+                "keep data in named volumes, or in the project's own folders with --folders-as-volumes"
             }
             Self::Mount(_, None) => "declare the volume without external",
             Self::Mount(_, Some(_)) => {

@@ -13,6 +13,7 @@ mod merge;
 mod mounts;
 mod networks;
 mod numbers;
+mod own_paths;
 mod placement;
 mod ports;
 mod published_ports;

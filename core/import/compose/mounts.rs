@@ -61,7 +61,7 @@ pub(super) struct HostMount {
     pub target: String,
     pub read_only: bool,
     pub is_declared_writable: bool,
-    /// True if the path was written relative to the project.
+    /// True if the path was written relative to the project, or is treated like such a path.
     pub is_relative: bool,
     options: MountOptions,
     propagation: Option<String>,

@@ -226,3 +226,23 @@ fn on_failure_marks_a_task_unless_a_server_has_it_too() {
         assert_has(find_document(&import_text(&text), "b"), &[expected]);
     }
 }
+
+#[test]
+fn only_the_projects_own_absolute_folders_become_volumes() {
+    let asked = ImportOptions { folders_as_volumes: true, ..default_options() };
+    for (path, is_own) in [
+        ("/data/shop-db", true),
+        ("/mnt/user/appdata/db", true),
+        ("/mnt/user/appdata", false),
+        ("/mnt/media", false),
+        ("/var/log/shop", false),
+    ] {
+        let text = format!("services: {{db: {{image: a, restart: always, volumes: ['{path}:/data']}}}}");
+        let files = [("compose.yaml", text.as_str())];
+        assert_has(&import(&files).text, &["node == n1"]);
+        let first = try_import(&files, &asked).unwrap();
+        assert_eq!(first.services[0].own_volumes().count(), usize::from(is_own), "{path}");
+        let again = ImportOptions { deployed: first.services.clone(), ..default_options() };
+        assert_eq!(try_import(&files, &again).unwrap().services, first.services, "{path}");
+    }
+}
