@@ -31,16 +31,24 @@ pub fn list_changed_slots(now: &State, without: &State, with: &State) -> Vec<Slo
         let [before, after] = [without, with].map(|state| state.data.get(slot).map(|data| &data.displaced));
         before.zip(after).is_some_and(|(before, after)| before != after)
     };
+    let is_restored = |slot: &SlotId| {
+        let [before, after] = [without, with].map(|state| state.data_backups.get(slot)?.chosen);
+        after.is_some() && before != after
+    };
     let changes = with.slots.changed_keys(&without.slots).filter_map(|slot| {
         let from = find_place(without, slot);
         let to = find_place(with, slot);
         let is_left_waiting = to.is_none() && with.is_slot_wanted(slot) && !without.is_slot_wanted(slot);
         (from != to || is_left_waiting).then(|| SlotChange {
             slot: slot.clone(),
-            copies_state: from.as_ref().zip(to.as_ref()).is_some_and(|(from, to)| {
-                from.0 != to.0 && with.nodes.get(&from.0).is_none_or(|node| !node.is_lost())
-            }) && !is_chosen(slot)
-                && with.services.get(&slot.service).is_some_and(|service| service.spec.state.dir.is_some()),
+            copies_state: is_restored(slot)
+                || (from.as_ref().zip(to.as_ref()).is_some_and(|(from, to)| {
+                    from.0 != to.0 && with.nodes.get(&from.0).is_none_or(|node| !node.is_lost())
+                }) && !is_chosen(slot)
+                    && with
+                        .services
+                        .get(&slot.service)
+                        .is_some_and(|service| service.spec.state.dir.is_some())),
             run_digest: to.as_ref().map(|(.., digest)| *digest),
             from: from.map(|(node, ..)| node),
             to: to.map(|(node, ..)| node),

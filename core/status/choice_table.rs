@@ -260,6 +260,9 @@ pub fn describe_comeback(comeback: &Comeback, action: &ChoiceAction, age_ms: u64
         (Comeback::Restarts { node, in_ms }, ChoiceAction::Wait) => {
             format!("{}, on {node}", format_countdown(in_ms.0, age_ms))
         }
+        (Comeback::Restarts { node, .. }, ChoiceAction::RestoreBackup { .. }) => {
+            format!("once restored, on {node}")
+        }
         (Comeback::Restarts { node, in_ms: Millis(0) }, _) => format!("at once, on {node}"),
         (Comeback::Restarts { node, in_ms }, _) => format!("in about {}, on {node}", format_span(*in_ms)),
         (Comeback::Down { until }, _) => match until {

@@ -1,7 +1,6 @@
 //! What an operator can do about a situation, and how each client asks for it: the cockpit names a key, and a shell
 //! names a command.
 
-use quorate_model::data_backup::BackupId;
 use quorate_model::ids::{NodeId, ServiceName};
 use quorate_model::units::WallMs;
 use quorate_state::plan_report::ChoiceAction;
@@ -17,7 +16,8 @@ pub enum Remedy {
     ChooseData(String),
     /// Starts an instance on the copy that this node has.
     UseCopy(String, NodeId),
-    RestoreBackup(String, BackupId),
+    /// Starts an instance on the newest backup in its repository.
+    RestoreBackup(String),
     StartEmpty(String),
     KeepData(String),
     Uncordon(NodeId),
@@ -113,7 +113,7 @@ impl Remedy {
             ChoiceAction::Fence { node } => Self::Fence(node),
             ChoiceAction::Attest { node } => Self::Attest(node),
             ChoiceAction::UseCopy { slot, node } => Self::UseCopy(slot, node),
-            ChoiceAction::RestoreBackup { slot, backup, .. } => Self::RestoreBackup(slot, backup),
+            ChoiceAction::RestoreBackup { slot, .. } => Self::RestoreBackup(slot),
             ChoiceAction::StartEmpty { slot } => Self::StartEmpty(slot),
             ChoiceAction::KeepData { slot } => Self::KeepData(slot),
             ChoiceAction::Uncordon { node } => Self::Uncordon(node),
@@ -131,7 +131,7 @@ impl Remedy {
             Self::Attest(node) => format!("attest {node} --dead --reason WHY"),
             Self::ChooseData(slot) => format!("state {slot}"),
             Self::UseCopy(slot, node) => format!("state {slot} --use-copy {node}"),
-            Self::RestoreBackup(slot, backup) => format!("state {slot} --restore {backup}"),
+            Self::RestoreBackup(slot) => format!("state {slot} --restore latest"),
             Self::StartEmpty(slot) => format!("state {slot} --empty"),
             Self::KeepData(slot) => format!("state {slot} --keep"),
             Self::Uncordon(node) => format!("uncordon {node}"),

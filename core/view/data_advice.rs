@@ -37,6 +37,9 @@ pub fn list_ways_out(data: &DataView, now: WallMs) -> Vec<WayOut> {
         way(format!("it starts on {}", copy.describe(now)), &format!("--use-copy {}", copy.name()))
     }));
     match data.list_backups().first() {
+        Some(newest) if data.may_have_newer_backups() => {
+            ways.push(way(format!("it starts on {} or a newer one", newest.describe()), "--restore latest"));
+        }
         Some(newest) => {
             ways.push(way(format!("it starts on {}", newest.describe()), &format!("--restore {}", newest.id)))
         }

@@ -235,6 +235,11 @@ impl DataView {
         self.backups.as_ref().map_or(&[], |backups| &backups.backups)
     }
 
+    /// True if the repository may have newer backups than are listed, because no node has the data and reports on it.
+    pub fn may_have_newer_backups(&self) -> bool {
+        self.waits || self.newest_copy().is_none_or(|copy| !copy.reachable)
+    }
+
     /// True if an operator has something to decide, or a decision is not carried out yet.
     pub fn is_unsettled(&self) -> bool {
         self.waits || self.choice.is_some() || !self.displaced.is_empty()

@@ -23,7 +23,7 @@ const MORE_LISTED: usize = 100;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct BackupMaker {
     cluster: String,
-    /// The epoch, and the time of the recovery that began it. Two restores of one snapshot have the same epoch.
+    /// The epoch, and the time of the recovery that began it. Two nodes that each force a quorum have the same epoch.
     era: (Epoch, u64),
 }
 
@@ -62,7 +62,7 @@ impl CatalogEntry {
             |text: &&str| text.len() <= 64 && text.bytes().all(|it| it.is_ascii_alphanumeric() || it == b'-');
         let cluster = tag("cluster").filter(is_plain)?.to_owned();
         let era = (Epoch(tag("epoch")?.parse().ok()?), tag("recovered")?.parse().ok()?);
-        // A later era of the same cluster is a copy that was restored elsewhere.
+        // A later era of the same cluster belongs to nodes that have forced a quorum without us.
         let is_own = cluster == us.cluster && era <= us.era;
         let snapshot =
             Some(json.id.as_str()).filter(|id| id.bytes().all(|it| it.is_ascii_hexdigit()))?.to_owned();

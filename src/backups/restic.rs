@@ -9,7 +9,6 @@ use anyhow::{Context, anyhow, bail, ensure};
 use quorate_host::file_modes::{OWNER_ONLY, make_folder};
 use quorate_host::layout::DEFAULT_PATH;
 use quorate_host::subprocess::{GroupEnd, ProgramCall, ProgramOutput, find_program, run_program};
-use quorate_host::system::Account;
 use quorate_model::env_file::Variables;
 use quorate_model::ids::SlotId;
 use quorate_model::job::format_utc;
@@ -208,9 +207,6 @@ fn read_variables(
     }
     variables
         .retain(|name, _| [&[PASSWORD][..], keys, &OPTIONAL_VARIABLES[..]].concat().contains(&name.as_str()));
-    // ssh finds its keys there.
-    variables
-        .insert("HOME".to_owned(), Account::current().context("cannot look up the node's account")?.home);
     Ok(variables)
 }
 

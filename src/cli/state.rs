@@ -269,8 +269,10 @@ impl<'a> Decision<'a> {
             }
             (None, Some(wanted)) => {
                 // While the instance has its data, its node may be backing up the very damage that is to be undone.
-                let newest =
-                    data.list_backups().first().filter(|_| wanted == WantedBackup::Latest && !data.waits);
+                let newest = data
+                    .list_backups()
+                    .first()
+                    .filter(|_| wanted == WantedBackup::Latest && !data.may_have_newer_backups());
                 let wanted = newest.map_or(wanted, |backup| WantedBackup::Id(backup.id));
                 (DataChange::Restore(wanted), Some(describe_backup(data, wanted)?))
             }

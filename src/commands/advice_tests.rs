@@ -178,8 +178,8 @@ fn the_command_line_of_every_remedy_parses() {
     let node: NodeId = "n2".parse().unwrap();
     let service: ServiceName = "db".parse().unwrap();
     let of_node = [Remedy::Fence, Remedy::Attest, Remedy::Uncordon].map(|remedy| remedy(node.clone()));
-    let of_slot =
-        [Remedy::ChooseData, Remedy::StartEmpty, Remedy::KeepData].map(|remedy| remedy("db/0".to_owned()));
+    let of_slot = [Remedy::ChooseData, Remedy::RestoreBackup, Remedy::StartEmpty, Remedy::KeepData]
+        .map(|remedy| remedy("db/0".to_owned()));
     let of_service = [
         Remedy::StopService,
         Remedy::RollBack,

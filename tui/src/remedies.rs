@@ -113,7 +113,7 @@ impl App {
             Remedy::Attest(name) => (UiCommand::Attest, node(name)),
             Remedy::ChooseData(slot)
             | Remedy::UseCopy(slot, _)
-            | Remedy::RestoreBackup(slot, _)
+            | Remedy::RestoreBackup(slot)
             | Remedy::StartEmpty(slot)
             | Remedy::KeepData(slot) => (UiCommand::ChooseData, parse_subject(slot, view)),
             Remedy::Uncordon(name) => (UiCommand::Uncordon, node(name)),

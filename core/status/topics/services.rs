@@ -272,6 +272,9 @@ fn word_displaced_data(narrator: &Narrator<'_>, data: &DataView) -> StatusLines 
     let (how, what) = match left.map(|left| (left.lost_ms, left.started_empty)) {
         Some((Some(span), _)) => ("on a standby copy", format!("Up to {} of its writes", format_span(span))),
         Some((None, true)) => ("without its data", "Its earlier data".to_owned()),
+        Some((None, false)) if left.is_some_and(|left| left.backup_at.is_some()) => {
+            ("on a backup", "Its newest writes".to_owned())
+        }
         Some((None, false)) | None => ("on an older copy", "Its newest writes".to_owned()),
     };
     let remedy = Remedy::ChooseData(data.instance.clone());

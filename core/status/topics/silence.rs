@@ -293,7 +293,7 @@ impl SilentNodes {
 
         let [repair, plain_repair] = self.word_repair(std::slice::from_ref(node));
         let remedy = Remedy::ChooseData(slot.to_owned());
-        let how = if has_other_copy(narrator, slot, node) { "on an older copy" } else { "empty" };
+        let how = word_other_data(narrator, slot, node).unwrap_or("empty");
         let offer = narrator.offer(&remedy, &format!("start {name} {how}"));
         let plain_offer = narrator.offer(&remedy, &format!("start it {how}"));
         let runbook = narrator.quote_runbook(slot);
@@ -536,6 +536,14 @@ fn advise_during_fence(narrator: &Narrator<'_>, node: &NodeId) -> FittedText {
     }
 }
 
+/// Says on what else than an empty folder the instance could start.
+fn word_other_data(narrator: &Narrator<'_>, slot: &str, node: &NodeId) -> Option<&'static str> {
+    if has_other_copy(narrator, slot, node) {
+        return Some("on an older copy");
+    }
+    narrator.view.data.get(slot)?.list_backups().first().map(|_| "on a backup")
+}
+
 fn has_other_copy(narrator: &Narrator<'_>, slot: &str, node: &NodeId) -> bool {
     match narrator.find_decision(&Question::MissingData { slot: slot.to_owned(), node: node.clone() }) {
         Some(decision) => decision.choices.iter().any(|it| matches!(it.action, ChoiceAction::UseCopy { .. })),
@@ -547,7 +555,7 @@ fn has_other_copy(narrator: &Narrator<'_>, slot: &str, node: &NodeId) -> bool {
 
 fn word_data_wait(narrator: &Narrator<'_>, slot: &str, node: &NodeId) -> FittedText {
     let name = narrator.name_slot(slot);
-    let which = if has_other_copy(narrator, slot, node) { "newest" } else { "only" };
+    let which = if word_other_data(narrator, slot, node).is_some() { "newest" } else { "only" };
     forms![
         "{name} is down: its {which} data are on {node}.",
         "{name} is down: its {which} data are there.",

@@ -44,7 +44,7 @@ fn list_decisions(app: &App, data: &DataView) -> Vec<DataDecision> {
         instance: instance.clone(),
         change,
         is_best_of_node: true,
-        backup_at: None,
+        backup: None,
         label: label.to_owned(),
         level,
         what,
@@ -69,14 +69,19 @@ fn list_decisions(app: &App, data: &DataView) -> Vec<DataDecision> {
             ..decision(change, level, &label, format!("start {instance} on the {label}"))
         })
     }));
-    decisions.extend(data.list_backups().iter().map(|backup| {
+    decisions.extend(data.list_backups().iter().enumerate().map(|(index, backup)| {
         let origin = if backup.other_cluster.is_some() { ", of another cluster" } else { "" };
-        let label =
-            format!("backup of {} ({}{origin})", app.clock.date_time(backup.at), format_bytes(backup.bytes));
-        let change = DataChange::Restore(WantedBackup::Id(backup.id));
+        let (wanted, newer) = if index == 0 && data.may_have_newer_backups() {
+            (WantedBackup::Latest, " or a newer one")
+        } else {
+            (WantedBackup::Id(backup.id), "")
+        };
+        let (time, size) = (app.clock.date_time(backup.at), format_bytes(backup.bytes));
+        let label = format!("backup of {time} ({size}{origin}){newer}");
+        let what = format!("start {instance} on the {label}");
         DataDecision {
-            backup_at: Some(backup.at),
-            ..decision(change, Severity::Warning, &label, format!("start {instance} on the {label}"))
+            backup: Some((backup.id, backup.at)),
+            ..decision(DataChange::Restore(wanted), Severity::Warning, &label, what)
         }
     }));
     let what = format!("start {instance} with an empty folder");

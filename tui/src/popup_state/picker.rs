@@ -1,6 +1,6 @@
 //! The state of a list to pick from, and the lists of columns, versions, data, instances and nodes.
 
-use quorate_model::data_backup::WantedBackup;
+use quorate_model::data_backup::BackupId;
 use quorate_model::ids::{NodeId, ServiceName, SlotId};
 use quorate_model::units::WallMs;
 use quorate_paint::clock::LocalClock;
@@ -56,8 +56,8 @@ pub(crate) struct DataDecision {
     pub change: DataChange,
     /// False for a copy whose node has a more valuable one. The planner's choices name only the node.
     pub is_best_of_node: bool,
-    /// The time of the backup that this decision restores.
-    pub backup_at: Option<WallMs>,
+    /// The backup that this decision restores, and its time.
+    pub backup: Option<(BackupId, WallMs)>,
     /// A label short enough for a list row on an 80-column screen.
     pub label: String,
     pub level: Severity,
@@ -72,8 +72,8 @@ impl DataDecision {
         match &self.change {
             DataChange::KeepCurrent => Some(ChoiceAction::KeepData { slot }),
             DataChange::StartEmpty => Some(ChoiceAction::StartEmpty { slot }),
-            DataChange::Restore(WantedBackup::Id(backup)) => {
-                Some(ChoiceAction::RestoreBackup { slot, backup: *backup, at: self.backup_at? })
+            DataChange::Restore(_) => {
+                self.backup.map(|(backup, at)| ChoiceAction::RestoreBackup { slot, backup, at })
             }
             DataChange::UseCopy { node, .. } if self.is_best_of_node => {
                 Some(ChoiceAction::UseCopy { slot, node: node.clone() })
