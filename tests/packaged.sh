@@ -85,7 +85,7 @@ under_emulator() {
   cat /usr/lib/binfmt.d/qemu-aarch64.conf >/proc/sys/fs/binfmt_misc/register
   inside=$program
   quorate() { env -i "QUORATE_DATA_DIR=$work/demo" "$program" "$@"; }
-  start_demo
+  start_demo --dir "$work/demo"
   try_demo
   end_demo
 }
