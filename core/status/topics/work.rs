@@ -13,6 +13,7 @@ use quorate_view::{
 
 use super::calm::word_safety;
 use super::services::{find_failing_instance, word_failure, word_health};
+use crate::choice_table::find_lead_outcome;
 use crate::damage::Damage;
 use crate::fitted_text::{FittedText, NARROWEST_LINE, cut_to_width, forms};
 use crate::narrator::{Narrator, StatusLines};
@@ -207,8 +208,13 @@ fn word_stuck_drain(
     operation: Option<&OperationView>,
 ) -> StatusLines {
     let decision = narrator.find_decision(&Question::StuckDrain { node: node.clone(), operation: id });
-    let outcome = decision.and_then(|decision| decision.find_choice(&ChoiceAction::Wait)?.outcomes.first());
     let blockers = || operation.into_iter().flat_map(|operation| &operation.blocked);
+    // The outcomes also list instances on other nodes that a choice would affect.
+    let outcome = decision.and_then(|decision| {
+        let outcomes = &decision.find_choice(&ChoiceAction::Wait)?.outcomes;
+        let blocked = outcomes.iter().find(|it| blockers().any(|blocker| blocker.what == it.slot));
+        blocked.or_else(|| outcomes.get(find_lead_outcome(decision)))
+    });
     let slot = outcome.map(|outcome| outcome.slot.as_str());
     let name = slot.map_or("an instance", |slot| narrator.name_slot(slot));
     let blocker =
@@ -218,7 +224,11 @@ fn word_stuck_drain(
     });
     let brief = blocker.map(|it| {
         let why = quote_text(it.main_refusal.as_ref().unwrap_or(&it.why));
-        let brief = format!("{name} cannot leave {node}: {why}.");
+        let brief = if it.what == node.as_str() {
+            format!("The drain is stuck: {why}.")
+        } else {
+            format!("{} cannot leave {node}: {why}.", narrator.name_slot(&it.what))
+        };
         let cut = cut_to_width(&brief, NARROWEST_LINE);
         FittedText::new([brief, cut])
     });
