@@ -52,6 +52,7 @@ pub mod table;
 mod terminal;
 mod version;
 mod wait;
+mod wait_stages;
 mod what_if;
 mod why;
 

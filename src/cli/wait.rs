@@ -22,6 +22,7 @@ use crate::fetch::fetch_selection;
 use crate::output_format::OutputFormat;
 use crate::progress_line::ProgressLine;
 use crate::table::format_duration;
+use crate::wait_stages::{describe_drain, describe_switchover};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The number of output lines shown for a failed run.
@@ -107,6 +108,7 @@ pub(super) async fn wait_for_goal(
     };
     loop {
         let mut stage = None;
+        let mut brief = None;
         let progress = match fetch_selection(client, false, goal.select_rows()).await {
             Ok(fetched) if fetched.view.revision.0 < revision => {
                 ServiceProgress::Doing("catching up".to_owned())
@@ -117,7 +119,14 @@ pub(super) async fn wait_for_goal(
                     stage = follower.stage().cloned();
                     report_runs(client, &mut line, runs, progress).await
                 }
-                None => goal_progress(&fetched.view, &goal, Revision(revision)),
+                None => {
+                    brief = match &goal {
+                        WaitGoal::Operation(id) => describe_drain(&fetched.view, *id),
+                        WaitGoal::SwitchedOver(name, _) => describe_switchover(&fetched.view, name),
+                        _ => None,
+                    };
+                    goal_progress(&fetched.view, &goal, Revision(revision))
+                }
             },
             // A leader change is no reason to give up before the deadline.
             Err(error) if matches!(error.code, ErrorCode::NoQuorum | ErrorCode::Unreachable) => match &goal {
@@ -140,7 +149,7 @@ pub(super) async fn wait_for_goal(
             ServiceProgress::Doing(text) => {
                 match &stage {
                     Some(stage) => line.show(&stage.line, &stage.reason),
-                    None => line.show(&text, &text),
+                    None => line.show(brief.as_ref().unwrap_or(&text), &text),
                 }
                 if Instant::now() >= until {
                     return Err(ApiError::new(
