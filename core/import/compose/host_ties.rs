@@ -47,10 +47,8 @@ impl HostTie {
             Self::Mount(path, None) if path.starts_with('/') => {
                 "keep data in named volumes, or in the project's own folders with --folders-as-volumes"
             }
-            Self::Mount(_, None) => "declare the volume without external",
-            Self::Mount(_, Some(_)) => {
-                "remove the obstacles in brackets, or use --folders-as-volumes for data"
-            }
+            Self::Mount(_, None) => "replace external: true by name: VOLUME",
+            Self::Mount(_, Some(_)) => "resolve what the brackets say (for data, see --folders-as-volumes)",
             Self::ShippablePath(_) => "add copies or an address under x-quorate, which ships the files",
             Self::Network(_) => "replace the shared network by host under x-quorate",
             Self::Address(_) => "publish ports without an address",

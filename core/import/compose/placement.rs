@@ -121,7 +121,7 @@ fn describe_ties(ties: &[&(HostTie, SourceKey)]) -> (String, String) {
     let more = causes.len().saturating_sub(MAX_NAMED_TIES);
     causes.truncate(MAX_NAMED_TIES);
     let more = if more > 0 { format!(" and {more} more") } else { String::new() };
-    (causes.join(", ") + &more, remedies.join(", and "))
+    (causes.join(", ") + &more, remedies.join(", "))
 }
 
 /// No other node could keep a standby copy for a pinned project, so a file that asks for one is refused.
