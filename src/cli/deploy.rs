@@ -135,7 +135,7 @@ pub(super) async fn deploy_services(client: &mut ApiClient, args: DeployArgs) ->
         answer.changed |= deletions.changed;
         what = format!("{what}; deleting {}", pruned.join(", "));
     }
-    answer.notes.extend(leftovers.list_notes());
+    answer.notes.extend(leftovers.word_note());
     let mut report = WriteReport::of_services(&what, &answer);
     if args.prune {
         report.json.push(("pruned", json!(pruned)));

@@ -88,12 +88,17 @@ impl UnlistedServices {
         Ok(Self { pruned: ServiceBatch::new(BatchVerb::Delete, names, left), kept: Vec::new() })
     }
 
-    pub(super) fn list_notes(&self) -> impl Iterator<Item = String> {
-        self.kept.iter().map(|name| {
-            format!(
+    pub(super) fn word_note(&self) -> Option<String> {
+        Some(match self.kept.as_slice() {
+            [] => return None,
+            [name] => format!(
                 "{name} is in the same group but in none of the files, and stays deployed; `quorate delete {name}` or \
                  --prune deletes it"
-            )
+            ),
+            names => format!(
+                "{} are in the same group but in none of the files, and stay deployed; --prune deletes them",
+                names.join(", ")
+            ),
         })
     }
 
@@ -119,7 +124,7 @@ impl UnlistedServices {
             }
             plan.actions.push(text);
         }
-        plan.notes.extend(self.list_notes());
+        plan.notes.extend(self.word_note());
         if !plan.digest.is_empty() {
             plan.digest.push_str(&self.digest_ending());
         }

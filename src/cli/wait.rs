@@ -31,6 +31,8 @@ const OUTPUT_LINES: u32 = 5;
 const OUTPUT_TIMEOUT: Duration = Duration::from_secs(3);
 /// The number of waiting reasons shown for one operation.
 const MAX_REASONS: usize = 3;
+/// More stopped or deleted services than this are counted instead of named.
+const MAX_NAMED: usize = 6;
 
 #[derive(Debug, Clone, Args)]
 pub struct WaitArgs {
@@ -249,7 +251,13 @@ fn goal_progress(view: &ClusterView, goal: &WaitGoal, since: Revision) -> Servic
                     pending => return pending,
                 }
             }
-            ServiceProgress::Done(done.join(", "))
+            ServiceProgress::Done(match goals.first() {
+                Some(WaitGoal::Gone(_)) if goals.len() > MAX_NAMED => format!("all {} are gone", goals.len()),
+                Some(WaitGoal::Stopped(_)) if goals.len() > MAX_NAMED => {
+                    format!("all {} are stopped", goals.len())
+                }
+                _ => done.join(", "),
+            })
         }
         WaitGoal::Rebalanced => rebalance_progress(view, since),
         WaitGoal::Left(name) => leave_progress(view, name),
