@@ -48,7 +48,10 @@ fn may_lack_data(viewpoint: Viewpoint<'_>, slot: &SlotId) -> bool {
         let report = viewpoint.data_report(&pending.node);
         report.is_some_and(|report| report.find_failure(slot, pending.generation).is_some())
     });
+    // Before a first start, only the repository has data. A rehearsal would find that an empty folder loses nothing.
+    let awaits_repository = data.home.is_none() && state.backup_policy(slot).is_some();
     (has_failed || state.is_data_home_lost(slot))
+        && !awaits_repository
         && data.choice.is_none()
         && !state.primaries.contains_key(&slot.service)
 }
