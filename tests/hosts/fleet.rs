@@ -30,9 +30,13 @@ pub struct Fleet {
 impl Fleet {
     /// Boots the hosts, and puts the package into the shared folder.
     pub fn with_empty_hosts() -> Self {
+        Self::boot_in(&folder())
+    }
+
+    fn boot_in(parent: &Path) -> Self {
         let lab = Lab::new(HOSTS + 2);
         let prefix = format!("{PREFIX}{}-", std::process::id());
-        let dir = tempfile::Builder::new().prefix(&prefix).tempdir_in(folder()).unwrap();
+        let dir = tempfile::Builder::new().prefix(&prefix).tempdir_in(parent).unwrap();
         let shared = dir.path().join("shared");
         fs::create_dir(&shared).unwrap();
         let hosts = (0..HOSTS).map(|at| Host::new(at, dir.path(), &shared)).collect();
@@ -44,7 +48,12 @@ impl Fleet {
 
     /// Boots the hosts and installs the package, without starting a node.
     pub fn with_package() -> Self {
-        let fleet = Self::with_empty_hosts();
+        Self::with_package_in(&folder())
+    }
+
+    /// The same with the hosts' disks below `parent`, for a test that needs another file system than one in memory.
+    pub fn with_package_in(parent: &Path) -> Self {
+        let fleet = Self::boot_in(parent);
         std::thread::scope(|scope| {
             for host in &fleet.hosts {
                 scope.spawn(|| install_package(host));
@@ -191,7 +200,7 @@ impl Drop for Fleet {
         if std::env::var_os("QUORATE_KEEP").is_some() {
             self.hosts.clear();
             // The lab's cleanup never removes a folder with this name.
-            let kept = folder().join(format!("kept-{PREFIX}{}", std::process::id()));
+            let kept = self.dir.path().with_file_name(format!("kept-{PREFIX}{}", std::process::id()));
             let _ = fs::rename(self.dir.path(), &kept);
             eprintln!("kept: {}", kept.display());
         }

@@ -17,6 +17,7 @@ use quorate_view::{ClusterView, left_data};
 use super::compose_engine::{DockerVolume, EngineContents};
 use super::copy_in::{NodeFolders, TreeStamp, VolumeCopy, VolumePlace};
 use super::{print_notes, shorten_path};
+use crate::discovery::is_beside_root_node;
 use crate::fetch::FetchedView;
 
 /// Where Docker keeps its volumes unless it is configured otherwise.
@@ -174,6 +175,7 @@ impl DataIntake {
         let found = find_data(imported, &engine, folder);
         survey.check_replaced_mounts(&found)?;
         survey.check_outdated_folders()?;
+        notes.extend(survey.describe_missing_folders(&found));
         let mut copies = Vec::new();
         for data in &found {
             copies.extend(survey.decide(data, &engine, notes)?);
@@ -326,6 +328,25 @@ impl IntakeSurvey<'_> {
         Ok(())
     }
 
+    /// The folders may exist on another host, where this command cannot look.
+    fn describe_missing_folders(&self, found: &[FoundData]) -> Option<String> {
+        let mut missing = Vec::new();
+        for spec in &self.imported.services {
+            for volume in spec.own_volumes() {
+                let place = place_volume(spec, 0, &volume.name);
+                if let Some(VolumeSource::Folder(path)) = self.imported.origins.volumes.get(&volume.name)
+                    && !self.is_deployed(&place)
+                    && found.iter().all(|data| data.place != place)
+                {
+                    missing.push(shorten_path(path));
+                }
+            }
+        }
+        (!missing.is_empty()).then(|| {
+            format!("nothing is copied from folders that this host does not have: {}", missing.join(", "))
+        })
+    }
+
     /// A deleted service's folder may have been a volume. The translation knows that only of deployed services.
     fn check_outdated_folders(&self) -> Result<(), ApiError> {
         let Some(folders) = self.folders() else { return Ok(()) };
@@ -409,9 +430,15 @@ impl IntakeSurvey<'_> {
         let slot = &data.place.slot;
         let service = &slot.service;
         let Some(node) = &self.node else {
+            if is_beside_root_node() {
+                return obstacle(
+                    "only root can copy into the node on this host",
+                    "run the command with sudo",
+                );
+            }
             return obstacle(
                 "no node of this cluster that runs services was found on this host",
-                "add this host with `quorate join`, and deploy with sudo, or with the node's --data-dir",
+                "add this host with `quorate join`, or name its node with --data-dir",
             );
         };
         let name = &node.name;

@@ -88,7 +88,8 @@ fn await_standbys(fleet: &Fleet, viewer: usize) {
 
 #[test]
 fn a_compose_stack_brings_its_data_and_survives_a_drain_a_reboot_and_a_dead_host() {
-    let mut fleet = Fleet::with_package();
+    // In memory, every standby copy would have to read the whole database while it is frozen.
+    let mut fleet = Fleet::with_package_in(Path::new("/var/tmp"));
     install_engines(&fleet);
     let _registry = ShopRegistry::start(&fleet);
     fleet.hosts[0].done(&[&fleet.share("images.sh", include_str!("images.sh")), FAST]);
