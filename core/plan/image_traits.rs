@@ -5,6 +5,7 @@ use quorate_model::ids::SlotId;
 use quorate_model::observation::{Health, InstanceNote, InstancePhase, InstanceReport, Observed};
 use quorate_model::spec::{ServiceSpec, Workload};
 use quorate_state::command::{Command, DataChange};
+use quorate_state::plan_report::SlotChange;
 use quorate_state::{Claim, State};
 
 use crate::context::PlanContext;
@@ -45,7 +46,19 @@ fn has_image_volume(instance: &InstanceReport) -> bool {
 pub(super) fn awaits_image_check(instance: &InstanceReport, spec: &ServiceSpec) -> bool {
     instance.phase == InstancePhase::Running
         && instance.health == Health::Starting
-        && matches!(spec.workload, Workload::Container(_))
+        && is_checked_by_image(spec)
+}
+
+/// True if one of the changes starts a container whose image alone says how long that start may take.
+pub(super) fn has_open_ended_start(state: &State, changes: &[SlotChange]) -> bool {
+    let started = changes.iter().filter(|change| change.to.is_some());
+    started
+        .filter_map(|change| state.services.get(&change.slot.service))
+        .any(|service| is_checked_by_image(&service.spec))
+}
+
+fn is_checked_by_image(spec: &ServiceSpec) -> bool {
+    matches!(spec.workload, Workload::Container(_))
         && spec.health.check.is_none()
         && !spec.container_options().no_healthcheck
 }

@@ -123,6 +123,9 @@ pub fn preview_commands(
             .map(|line| line.to_step(Millis(0)));
         preview.steps.extend(truncate_lines(untouched, closing_step));
         preview.slots = list_changed_slots(state, without, with);
+        if crate::image_traits::has_open_ended_start(with, &preview.slots) {
+            preview.worst_case = None;
+        }
         preview.digest = digest_changes(commands, &preview.slots);
         if options.checks_losses && !with_commands.cut_short {
             let change = find_tolerance_change(state, without, with, observed, verdicts);

@@ -373,6 +373,15 @@ fn describe_present_state(
         InstanceState::Starting if messages::waits_for_data(&ctx.current_slot_waits(slot)) => {
             format!("{slot} waits for its data on {node}")
         }
+        InstanceState::Starting
+            if ctx
+                .current_slot_waits(slot)
+                .iter()
+                .any(|it| matches!(it.cause, WaitCause::Relation { .. }))
+                && ctx.state.find_awaited_step(slot, claim).is_some() =>
+        {
+            format!("{slot} waits on {node} until a step has prepared its volumes")
+        }
         InstanceState::Starting => {
             let is_cell = ctx.state.nodes.get(node).is_some_and(|record| record.facts.is_cell());
             match ctx.instance_report(slot, claim).map(|report| &report.detail) {

@@ -5,7 +5,7 @@ use std::mem::discriminant;
 
 use quorate_model::ids::{NodeId, OperationId, SlotId};
 use quorate_model::observation::{TransferOutcome, TransferReport};
-use quorate_model::spec::{ExecutorKind, ServiceSpec};
+use quorate_model::spec::{ExecutorKind, ServiceSpec, Workload};
 use quorate_model::units::{Millis, WallMs};
 use quorate_state::command::OperationStep;
 use quorate_state::plan_report::{Refusal, Subject, WaitCause, Waiting, format_bytes};
@@ -331,13 +331,19 @@ fn fence_row(
 }
 
 /// True if timeouts bound the move of this slot. None bounds a copy of data or memory, or a wait for room or an operator.
+/// Only the node knows how long the check of an image may take.
 fn has_time_limit(ctx: &ViewContext<'_>, slot: &SlotId) -> bool {
     let copies = |spec: &ServiceSpec| {
         spec.state.dir.is_some() || spec.workload.executor_kind() == ExecutorKind::Libvirt
     };
+    let is_checked_by_image = |spec: &ServiceSpec| {
+        matches!(spec.workload, Workload::Container(_))
+            && spec.health.check.is_none()
+            && !spec.container_options().no_healthcheck
+    };
     let is_open_ended =
         |waiting: &Waiting| matches!(waiting.cause, WaitCause::NoNodeFits { .. } | WaitCause::Operator(_));
-    ctx.service_of(slot).is_some_and(|service| !copies(&service.spec))
+    ctx.service_of(slot).is_some_and(|service| !copies(&service.spec) && !is_checked_by_image(&service.spec))
         && !ctx.current_slot_waits(slot).iter().any(is_open_ended)
 }
 

@@ -58,7 +58,7 @@ services:
     <<: *common
     restart: always
     command: sh -c 'echo $$QUORATE_NODE >> /data/visits; touch /ready; exec sleep 1000'
-volumes: {files: }
+volumes: {files: {x-keeper: app}}
 ";
 
 /// Makes an image of busybox with a `VOLUME`, and a `HEALTHCHECK` that the engine runs only after ten minutes.
