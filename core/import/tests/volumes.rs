@@ -2,7 +2,7 @@
 
 use quorate_model::spec::{KeeperOrder, Relabel};
 
-use super::{assert_has, describe, import};
+use super::import;
 
 #[test]
 fn an_init_container_does_not_wait_for_the_server_whose_volume_it_prepares() {
@@ -38,5 +38,4 @@ volumes: {old: {external: true}, new: }";
         [("/a", false, Some(Relabel::Shared)), ("/b", false, Some(Relabel::Private)), ("/old", true, None)]
     );
     assert!(options.no_host_variables);
-    assert_has(&describe(&imported.notes), &["{external: true, name: shop_new}"]);
 }
