@@ -38,8 +38,8 @@ def describe_common(keys: Mapping) -> Mapping:
     described |= {key: {str(item).replace("=", ":") for item in keys.get(key, [])} for key in SAME_SETS}
     for key in ["labels", "sysctls"]:
         described[key] = {name: str("" if it is None else it).lower() for name, it in keys.get(key, {}).items()}
-    limits = keys.get("ulimits", {}).items()
-    described["ulimits"] = {name: (it.get("soft", 0), it.get("hard", 0)) if isinstance(it, dict) else (it, it) for name, it in limits}
+    limits = {name: it if isinstance(it, dict) else {"soft": it, "hard": it} for name, it in keys.get("ulimits", {}).items()}
+    described["ulimits"] = {name: (it.get("soft", 0), it.get("hard", 0)) for name, it in limits.items()}
     described["user"] = str(described["user"])
     return described
 
