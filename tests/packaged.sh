@@ -33,12 +33,12 @@ start_demo() { # OPTION..
   await "the demo is ready" test -s "$work/ready"
 }
 
-has_left_n2() { quorate instances | grep -E '^db/0 .* n[13] .*running' >/dev/null; }
+runs_on() { quorate instances | grep -E "^db/0 .* $1 .*running" >/dev/null; } # NODE, as a pattern
 
-try_demo() {
-  shows quorate "$(quorate lock one -- "$inside" --version)"
+fail_over() {
+  runs_on n2 || fail "db does not run on n2"
   quorate demo ctl kill n2
-  await "db runs on another node" has_left_n2
+  await "db runs on another node" runs_on 'n[13]'
 }
 
 end_demo() {
@@ -47,7 +47,7 @@ end_demo() {
 }
 
 in_empty_chroot() {
-  root=$work/root inside=/quorate
+  root=$work/root
   install -D "$program" "$root/quorate"
   quorate() { env -i "$(command -v chroot)" "$root" /quorate "$@"; }
   shows "/proc, /dev/null, /dev/random, /dev/urandom" "$(quorate demo --headless 2>&1 </dev/null || true)"
@@ -58,7 +58,8 @@ in_empty_chroot() {
   mknod -m 666 "$root/dev/urandom" c 1 9
   start_demo --busy
   shows "done" "$(quorate job run report --wait)"
-  try_demo
+  shows quorate "$(quorate lock one -- /quorate --version)"
+  fail_over
   shows "Asia/Kolkata" "$(echo "{job: zoned, schedule: '0 3 * * *', time_zone: Asia/Kolkata, spec: {command: [/quorate]}}" |
     quorate deploy -f - >/dev/null && quorate jobs)"
 
@@ -83,10 +84,18 @@ in_empty_chroot() {
 under_emulator() {
   mount -t binfmt_misc none /proc/sys/fs/binfmt_misc
   cat /usr/lib/binfmt.d/qemu-aarch64.conf >/proc/sys/fs/binfmt_misc/register
-  inside=$program
   quorate() { env -i "QUORATE_DATA_DIR=$work/demo" "$program" "$@"; }
-  start_demo --dir "$work/demo"
-  try_demo
+  # The sample services probe their health by starting the program, which takes an emulator longer than they allow.
+  start_demo --dir "$work/demo" --direct --without-services
+  quorate deploy -f - --wait <<SERVICE
+name: db
+exclusive: true
+spec: {command: ["$program", workload, --http, "127.0.0.1:8080"]}
+state: {dir: data, max_loss: all}
+placement: {affinity: [node == n2]}
+health: {http: {port: 8080, path: /healthz}}
+SERVICE
+  fail_over
   end_demo
 }
 
