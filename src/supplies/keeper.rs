@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use quorate_host::beneath::OpenFolder;
 use quorate_host::layout::DataLayout;
-use quorate_model::ids::Revision;
+use quorate_model::ids::{Revision, ServiceName};
 use quorate_model::observation::{SupplyKey, SupplyReport, SupplyStage};
 use quorate_state::{State, Supply, WantedSupply};
 use tokio::sync::watch;
@@ -54,7 +54,7 @@ struct SupplyTask {
 pub async fn keep_supplies(node: Arc<dyn SupplyNode>, mut changes: watch::Receiver<u64>) {
     let mut tasks: BTreeMap<SupplyKey, SupplyTask> = BTreeMap::new();
     // When each unpacked artifact was last wanted. `None` until those of an earlier process have been removed.
-    let mut staged: Option<BTreeMap<SupplyKey, Instant>> = None;
+    let mut staged: Option<BTreeMap<SupplyKey, (ServiceName, Instant)>> = None;
     loop {
         let state = node.read_state();
         let is_current = node.is_current(&state);
@@ -62,7 +62,7 @@ pub async fn keep_supplies(node: Arc<dyn SupplyNode>, mut changes: watch::Receiv
             let wanted = list_wanted(node.as_ref(), &state);
             tasks.retain(|key, _| wanted.contains_key(key));
             node.board().retain(|key| wanted.contains_key(key));
-            remove_unused_staging(node.layout(), &wanted, &mut staged).await;
+            remove_unused_staging(node.layout(), &state, &wanted, &mut staged).await;
             for (key, WantedSupply { supply, since }) in wanted {
                 let task = tasks.entry(key).or_insert_with(|| {
                     let (since, watched) = watch::channel(since);
@@ -96,15 +96,21 @@ fn list_wanted(node: &dyn SupplyNode, state: &State) -> BTreeMap<SupplyKey, Want
 
 async fn remove_unused_staging(
     layout: &DataLayout,
+    state: &State,
     wanted: &BTreeMap<SupplyKey, WantedSupply>,
-    staged: &mut Option<BTreeMap<SupplyKey, Instant>>,
+    staged: &mut Option<BTreeMap<SupplyKey, (ServiceName, Instant)>>,
 ) {
     let is_first = staged.is_none();
     let staged = staged.get_or_insert_default();
-    let artifacts = wanted.iter().filter(|(_, wanted)| matches!(wanted.supply, Supply::Artifact(..)));
-    staged.extend(artifacts.map(|(key, _)| (*key, Instant::now())));
+    for (key, wanted) in wanted {
+        if let Supply::Artifact(slot, _) = &wanted.supply {
+            staged.insert(*key, (slot.service.clone(), Instant::now()));
+        }
+    }
     let before = staged.len();
-    staged.retain(|_, last_wanted| last_wanted.elapsed() < STAGING_GRACE);
+    staged.retain(|_, (service, last_wanted)| {
+        last_wanted.elapsed() < STAGING_GRACE && state.services.contains_key(service)
+    });
     if !is_first && staged.len() == before {
         return;
     }
@@ -119,7 +125,8 @@ async fn remove_unused_staging(
             .read_names()?
             .iter()
             .filter(|name| !kept.contains(name))
-            .try_for_each(|name| folder.remove_all(name))
+            .try_for_each(|name| folder.remove_all(name))?;
+        if kept.is_empty() { std::fs::remove_dir(&root) } else { Ok(()) }
     };
     if let Ok(Err(error)) = tokio::task::spawn_blocking(remove).await {
         tracing::warn!(%error, "an unpacked artifact that no instance took cannot be removed");
