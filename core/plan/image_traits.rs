@@ -28,7 +28,8 @@ pub(super) fn adopt_image_volumes(ctx: &mut PlanContext<'_>) {
 /// because the slot is not examined again when that reason ends.
 pub(super) fn has_unadopted_volume(state: &State, observed: &Observed, slot: &SlotId) -> bool {
     let Some(spec) = state.services.get(&slot.service).map(|service| &service.spec) else { return false };
-    if !spec.may_adopt_image_volumes() && !(spec.state.from_image && state.data_home(slot).is_none()) {
+    let lacks_home = spec.state.from_image && state.data_home(slot).is_none();
+    if !spec.may_adopt_image_volumes() && !lacks_home {
         return false;
     }
     state.slots.get(slot).into_iter().flat_map(|record| &record.claims).any(|claim| {

@@ -41,7 +41,8 @@ pub fn list_ways_out(data: &DataView, now: WallMs) -> Vec<WayOut> {
             ways.push(way(format!("it starts on {} or a newer one", newest.describe()), "--restore latest"));
         }
         Some(newest) => {
-            ways.push(way(format!("it starts on {}", newest.describe()), &format!("--restore {}", newest.id)))
+            let option = format!("--restore {}", newest.id);
+            ways.push(way(format!("it starts on {}", newest.describe()), &option));
         }
         None if data.waits && data.backups.is_some() => {
             ways.push(way("it starts on the newest backup, if there is one".to_owned(), "--restore latest"));

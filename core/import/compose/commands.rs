@@ -111,7 +111,7 @@ pub(super) fn translate_health<'a>(
     for (value, path, default) in timings {
         match (value.filter(|(text, _)| !is_zero(text)), default) {
             (Some((_, field)), _) if path == "health.failures" => {
-                draft.set(path, field.to_yaml_value(), &field)
+                draft.set(path, field.to_yaml_value(), &field);
             }
             (Some((text, field)), _) => draft.set(path, convert_duration(&text), &field),
             (None, Some(default)) => draft.set_text(path, default),

@@ -153,7 +153,7 @@ impl MergeTags {
     pub fn merge(&self, path: &[&str], base: &mut DocumentNode, over: DocumentNode) {
         match (&mut base.value, over.value) {
             (DocumentValue::Map(entries), DocumentValue::Map(later)) => {
-                self.merge_entries(path, entries, later)
+                self.merge_entries(path, entries, later);
             }
             (DocumentValue::List(items), DocumentValue::List(later)) => items.extend(later),
             (_, DocumentValue::Null) => {}

@@ -27,7 +27,7 @@ fn respell_values(context: &ImportContext<'_>, key: &str, node: &mut DocumentNod
         }
         DocumentValue::List(items) => items.iter_mut().for_each(|item| respell_values(context, key, item)),
         DocumentValue::Map(entries) => {
-            entries.iter_mut().for_each(|it| respell_values(context, &it.key, &mut it.node))
+            entries.iter_mut().for_each(|it| respell_values(context, &it.key, &mut it.node));
         }
         DocumentValue::Scalar { .. } | DocumentValue::Null => {}
     }

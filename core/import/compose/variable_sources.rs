@@ -108,10 +108,10 @@ impl VariableSources {
         }
         match &node.value {
             DocumentValue::List(items) => {
-                items.iter().for_each(|item| self.note_insertions(context, key, item))
+                items.iter().for_each(|item| self.note_insertions(context, key, item));
             }
             DocumentValue::Map(entries) => {
-                entries.iter().for_each(|entry| self.note_insertions(context, key, &entry.node))
+                entries.iter().for_each(|entry| self.note_insertions(context, key, &entry.node));
             }
             DocumentValue::Null | DocumentValue::Scalar { .. } => {}
         }

@@ -135,7 +135,7 @@ fn workload_yaml(workload: &Workload, names: &NamedPorts, options: &ContainerOpt
     match workload {
         Workload::Process(process) => process::insert_process(&mut out, process),
         Workload::Container(container) => {
-            container::insert_container(&mut out, container, &names.published, options)
+            container::insert_container(&mut out, container, &names.published, options);
         }
         Workload::Unit(unit) => unit::insert_unit(&mut out, unit),
         Workload::Machine(machine) => machine::insert_machine(&mut out, machine),

@@ -201,7 +201,7 @@ fn no_dialog_opens_for_a_shell_that_the_node_would_refuse() {
     assert_shows(Keys::over(healthy(), 80, 24).press("$"), &["SHELL IN"]);
     let mut view = healthy();
     for name in view.nodes.keys().cloned().collect::<Vec<_>>() {
-        std::sync::Arc::make_mut(view.nodes.get_mut(&name).unwrap()).refuses_exec = true;
+        Arc::make_mut(view.nodes.get_mut(&name).unwrap()).refuses_exec = true;
     }
     let screen = Keys::over(view, 80, 24).press("$").screen();
     assert!(screen.contains("--allow-exec admin") && !screen.contains("SHELL IN"), "{screen}");
