@@ -58,6 +58,7 @@ pub(super) async fn exec_command(
         Some(126 | 127) if said.contains("not found") => {
             Err(format!("the container has no program {program}: name one of its image under health.exec"))
         }
+        Some(code) if said.is_empty() => Err(format!("{program} ended with {code}")),
         Some(code) => Err(format!("{program} ended with {code}: {said}")),
         None => Err(format!("{program} did not end: {said}")),
     }
