@@ -99,6 +99,29 @@ Some(new) => self.check_node(old, new)?,
             && self.services.iter().any(|spec| has_mounts(spec) && find_pinned_node(spec).is_some())
     }
 
+    /// The missing paths that are named like files. Compose would create folders there, which no program can read as a file.
+    pub fn list_missing_files(&self) -> Vec<&str> {
+        const ENDINGS: [&str; 15] = [
+            ".cfg",
+            ".cnf",
+            ".conf",
+            ".crt",
+            ".ini",
+            ".json",
+            ".key",
+            ".pem",
+            ".properties",
+            ".sh",
+            ".toml",
+            ".xml",
+            ".yaml",
+            ".yml",
+            "/Caddyfile",
+        ];
+        let paths = self.missing_folders.iter().map(String::as_str);
+        paths.filter(|path| ENDINGS.iter().any(|ending| path.ends_with(*ending))).collect()
+    }
+
     fn check_keeper(&self, old: &ServiceSpec) -> Result<(), String> {
         for volume in old.own_volumes() {
             let keeper = self.services.iter().find(|new| new.own_volumes().any(|it| it.name == volume.name));

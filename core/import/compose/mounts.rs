@@ -13,7 +13,7 @@ use super::keys::{ComposeKeys, read_items, read_text};
 use super::limits::read_bytes;
 use super::merge::keep_last;
 use super::service::ComposeService;
-use super::shipping::ShippingPlan;
+use super::shipping::{ShippingPlan, check_shipped_source};
 use super::volumes::VolumeUse;
 use crate::context::{ImportContext, SourceKey};
 use crate::draft::{yaml_map, yaml_plain};
@@ -217,7 +217,9 @@ fn translate_bind(project: &ComposeProject<'_>, mount: &ComposeMount<'_>, servic
     if may_create && context.host.is_some_and(|host| host.is_missing(&path)) {
         context.missing_folders.borrow_mut().insert(path.clone());
     }
-    service.host_mounts.push(mount.to_host_mount(path));
+    let mount = mount.to_host_mount(path);
+    check_shipped_source(project, &service.name, &mount);
+    service.host_mounts.push(mount);
 }
 
 pub(super) fn write_host_mounts(project: &ComposeProject<'_>, services: &mut [ComposeService]) {

@@ -220,3 +220,19 @@ fn is_deployed_as_mount(project: &ComposeProject<'_>, service: &ComposeService, 
         Workload::Process(_) | Workload::Unit(_) | Workload::Machine(_) => false,
     })
 }
+
+/// Refuses a path that the deployed service has as a configuration, and that has disappeared. It would become a mount of
+/// an empty folder or of nothing, and the rollout would stop a service that works.
+pub(super) fn check_shipped_source(project: &ComposeProject<'_>, service: &str, mount: &HostMount) {
+    let context = project.context;
+    let is_shipped = project.find_deployed(service).is_some_and(|spec| {
+        spec.assets.configs.iter().any(|config| config.path.as_ref() == Some(&mount.target))
+    });
+    if is_shipped && mount.is_relative && context.host.is_some_and(|host| host.is_missing(&mount.source)) {
+        context.refuse(
+            &mount.origin,
+            format!("{} does not exist, and the deployed service would lose {}", mount.source, mount.target),
+            "create it, or remove the mount",
+        );
+    }
+}

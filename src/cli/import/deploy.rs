@@ -109,6 +109,8 @@ impl ImportedDeploy {
             .map(|(folder, _)| Path::new(folder).to_owned());
         let (mut imported, mut notes) = files.translate(node.clone())?;
         if !is_here && imported.assumes_local_node() {
+            // One of the notes names the paths, and says why each of them is not shipped.
+            print_notes(&notes);
             return Err(ApiError::usage(
                 format!(
                     "the containers mount paths or volumes of a host, and {node} is not known to run on this one"
@@ -118,6 +120,13 @@ impl ImportedDeploy {
         }
         notes.extend(list_unused_data(&imported, &fetched.view));
         imported.missing_folders.retain(|_| is_here);
+        let missing_files = imported.list_missing_files().join(", ");
+        if !missing_files.is_empty() {
+            return Err(ApiError::rejected(
+                format!("the containers mount files that do not exist: {missing_files}"),
+                "create them, or remove the mounts; if a folder is meant, create that folder",
+            ));
+        }
         let staying =
             imported.compare_with(fetched.view.list_specs()).map_err(|why| ApiError::rejected(why, ""))?;
         if !prune {
