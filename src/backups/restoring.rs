@@ -6,11 +6,12 @@
 //! An interrupted restore must never count. So restic writes into a draft, which gets its final name only after restic
 //! has verified it and it is synced. Only then does the node put the old folder aside and move the new one into place.
 //!
-//! An instance must not start empty beside its backups. So a first start waits until the repository has answered.
+//! An instance must not start empty beside its backups, nor on copied data that may be older than they are. So a first
+//! start waits until the repository has answered.
 
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, anyhow};
+use anyhow::{Context, anyhow, ensure};
 use quorate_copies::room::measure_room;
 use quorate_host::data_folder::{FoundFolder, list_slot_folders};
 use quorate_host::file_modes::OWNER_ONLY;
@@ -25,6 +26,7 @@ use quorate_state::{PendingData, State};
 use rustix::fs::{fsync, syncfs};
 
 use crate::BackupNode;
+use crate::catalog::BackupCatalog;
 use crate::restic::Restic;
 use crate::work_folder::{STATE, name_for_restoring, open_work_root, work_root};
 
@@ -33,7 +35,9 @@ const DRAFT: &str = "draft";
 /// Returns the folder that takes the place of an empty one in this preparation, or `None` if it needs no backup. Blocks
 /// for the whole download, and is safe to repeat.
 pub fn fetch_backup(node: &dyn BackupNode, order: &PrepareData) -> anyhow::Result<Option<PathBuf>> {
-    if !needs_backup(node, &node.state(), order) {
+    let state = node.state();
+    check_existing_data(node, &state, order)?;
+    if !needs_backup(node, &state, order) {
         return Ok(None);
     }
     let folder = work_root(node.layout()).join(name_for_restoring(&order.slot, order.generation));
@@ -50,6 +54,45 @@ pub fn fetch_backup(node: &dyn BackupNode, order: &PrepareData) -> anyhow::Resul
 
 fn find_pending<'a>(state: &'a State, order: &PrepareData) -> Option<&'a PendingData> {
     state.data.get(&order.slot)?.pending.as_ref().filter(|pending| pending.generation == order.generation)
+}
+
+/// Refuses the first start on data from outside the cluster while there are backups. After the loss of all hosts, the
+/// folders beside a Compose file are empty or outdated, and a deploy copies them in all the same.
+fn check_existing_data(node: &dyn BackupNode, state: &State, order: &PrepareData) -> anyhow::Result<()> {
+    let slot = &order.slot;
+    // An operator can choose no backup while a migration waits for its copy.
+    let is_first_start = state.data_home(slot).is_some_and(|home| home.generation == UNMARKED)
+        && find_pending(state, order).is_some_and(|pending| pending.chosen_by.is_none())
+        && !matches!(order.source, DataSource::Copied { .. });
+    let Some(policy) = state.backup_policy(slot).filter(|_| is_first_start) else { return Ok(()) };
+    let is_wanted = || !node.is_stopping() && find_pending(&node.state(), order).is_some();
+    let catalog = Restic::open(node, state, (slot, policy), &is_wanted)
+        .and_then(|restic| read_catalog(node, state, order, &restic))
+        .context("it does not start on the existing data while it may have newer backups")?;
+    let chosen = catalog.choose_for_first_start(slot, |generation| state.is_purged(slot, generation));
+    ensure!(
+        matches!(chosen, Ok(None)),
+        "its backups may be newer than the existing data that it was deployed with. To start on the newest backup, \
+         run `quorate state {slot} --restore latest`; to start on the existing data, deploy once without the key backup"
+    );
+    Ok(())
+}
+
+/// Lists the repository, and reports its backups so that an operator can choose one.
+fn read_catalog(
+    node: &dyn BackupNode,
+    state: &State,
+    order: &PrepareData,
+    restic: &Restic<'_>,
+) -> anyhow::Result<BackupCatalog> {
+    let catalog = restic.list()?.unwrap_or_else(|| restic.empty_catalog());
+    let backups = catalog.list_backups();
+    // An empty list would hide from the next backup that the repository is gone.
+    if !backups.is_empty() && state.find_backups(&order.slot).is_none_or(|record| record.backups != backups) {
+        let id = InstanceId { slot: order.slot.clone(), token: order.generation };
+        node.record_news(&id, &restic.repository, BackupNews::Listed(backups));
+    }
+    Ok(catalog)
 }
 
 fn needs_backup(node: &dyn BackupNode, state: &State, order: &PrepareData) -> bool {
@@ -93,12 +136,7 @@ fn download(node: &dyn BackupNode, order: &PrepareData, folder: &Path) -> anyhow
     let is_wanted = || !node.is_stopping() && find_pending(&node.state(), order).is_some();
     let restic = Restic::open(node, &state, (slot, policy), &is_wanted)?;
     let id = InstanceId { slot: slot.clone(), token: order.generation };
-    let catalog = restic.list()?.unwrap_or_else(|| restic.empty_catalog());
-    let backups = catalog.list_backups();
-    // An empty list would hide from the next backup that the repository is gone.
-    if !backups.is_empty() && state.find_backups(slot).is_none_or(|record| record.backups != backups) {
-        node.record_news(&id, &restic.repository, BackupNews::Listed(backups));
-    }
+    let catalog = read_catalog(node, &state, order, &restic)?;
     let entry = match order.source {
         DataSource::Backup(wanted) => Some(catalog.find_wanted(wanted)?),
         _ => catalog.choose_for_first_start(slot, |generation| state.is_purged(slot, generation))?,

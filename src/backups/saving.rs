@@ -14,6 +14,7 @@ use quorate_host::file_owners::FileOwners;
 use quorate_host::lock::lock;
 use quorate_host::system::boot_now;
 use quorate_host::ticks::next_tick;
+use quorate_model::data::UNMARKED;
 use quorate_model::data_backup::{BackupNews, DataBackup};
 use quorate_model::ids::{InstanceId, SlotId};
 use quorate_model::spec::DataBackupPolicy;
@@ -84,7 +85,9 @@ fn list_due<'a>(
 ) -> BTreeMap<&'a SlotId, (InstanceId, &'a DataBackupPolicy)> {
     let now = cluster_now();
     let due = state.data.iter().filter_map(|(slot, data)| {
-        let home = data.home.as_ref().filter(|home| home.node == *node.name())?;
+        // Data that were copied in may be older than the backups, so they get none before the first start.
+        let home =
+            data.home.as_ref().filter(|home| home.node == *node.name() && home.generation != UNMARKED)?;
         let policy = state.backup_policy(slot)?;
         let id = InstanceId { slot: slot.clone(), token: home.generation };
         let newest = state.find_backups(slot).and_then(|record| record.backups.first());
@@ -186,12 +189,29 @@ fn make_backup(node: &dyn BackupNode, id: &InstanceId, policy: &DataBackupPolicy
         if known != Some(catalog.list_backups().as_slice()) {
             record(BackupNews::Listed(catalog.list_backups()));
         }
+        check_image_volumes(&state, slot, &catalog)?;
         let is_final = node.state().has_generation_ended(slot, id.token);
         catalog = save_state(node, id, &restic, &catalog)?;
         (is_final, prune(node, id, &restic, &mut catalog).err().map(|error| format!("{error:#}")))
     };
     let is_recorded = record(BackupNews::Made { backups: catalog.list_backups(), is_final, pruning_failure });
     ensure!(is_recorded, "the backup was made, but the cluster has not recorded it");
+    Ok(())
+}
+
+/// Only a first start shows that an image has a `VOLUME`, so that start cannot get a backup. A backup of what it has
+/// begun with would count as the newest, and nothing would tell the operator that the data are missing.
+fn check_image_volumes(state: &State, slot: &SlotId, catalog: &BackupCatalog) -> anyhow::Result<()> {
+    let service = &slot.service;
+    let is_first_start = state.services.get(service).is_some_and(|record| record.spec.state.from_image)
+        && state.data_home(slot).is_some_and(|home| !home.is_marked);
+    if is_first_start && catalog.newest_own().is_none() && !catalog.list_backups().is_empty() {
+        bail!(
+            "another cluster has made backups, but the instance started without them, because only its image names \
+             its volume. To start on the newest, run `quorate state {slot} --restore latest`; to keep the current \
+             data, run `quorate restart {service}`"
+        );
+    }
     Ok(())
 }
 
