@@ -103,6 +103,10 @@ fn choose_source(state: &State, file: &[Arc<ServiceSpec>], spec: &ServiceSpec, p
     let Some(image) = WantedImage::of_service(spec).filter(|image| image.digest().is_none()) else {
         return PinSource::Keep(None);
     };
+    // Such a job asks for the newest image at each run, and nothing would ever roll a record forward.
+    if spec.job.is_some() && image.pull == PullPolicy::Always {
+        return PinSource::Keep(None);
+    }
     let find_deployed = |spec: &ServiceSpec| {
         let deployed = &state.services.get(&spec.name)?.spec;
         let old = WantedImage::of_service(deployed)?;
