@@ -110,6 +110,10 @@ fn is_zero(field: &Field<'_>) -> bool {
     list_scalars(&field.to_yaml_value()) == ["0"]
 }
 
+fn is_false(field: &Field<'_>) -> bool {
+    list_scalars(&field.to_yaml_value()) == ["false"]
+}
+
 /// The IP addresses in any form of the key `address`.
 pub(super) fn list_addresses(value: &YamlValue) -> Vec<IpAddr> {
     let texts = list_scalars(value);
@@ -250,6 +254,7 @@ fn guess_http_port(published: &[PublishedPort], exposed: Vec<u16>) -> Option<u16
 pub(super) fn write_data_keys(project: &ComposeProject<'_>, services: &mut [ComposeService]) {
     let extension = &project.extension;
     for service in services {
+        check_keys_of_sharer(project, service);
         let has_volumes = service.draft.has("state.dir");
         let runs_once = service.is_step() && service.restart == Some(RestartWhen::Never);
         let declines_copies = extension.find_own(service, "copies").is_some_and(is_zero);
@@ -260,8 +265,7 @@ pub(super) fn write_data_keys(project: &ComposeProject<'_>, services: &mut [Comp
             .map(|key| extension.find_own(service, key).or(extension.top.get(key).filter(|_| inherits(key))));
         for (key, field) in DATA_KEYS.into_iter().zip(fields) {
             // `backup: false` turns the project's backup off for one service.
-            let is_off =
-                |field: &&Field<'_>| key == "backup" && list_scalars(&field.to_yaml_value()) == ["false"];
+            let is_off = |field: &&Field<'_>| key == "backup" && is_false(field);
             let Some(field) = field.filter(|field| !is_off(field)) else { continue };
             service.draft.set(&format!("state.{key}"), field.to_yaml_value(), field);
             if !has_volumes {
@@ -277,6 +281,33 @@ pub(super) fn write_data_keys(project: &ComposeProject<'_>, services: &mut [Comp
             project
                 .context
                 .note(copies, format!("without max_loss, the project waits for a dead node; {remedy}"));
+        }
+    }
+}
+
+/// A shared volume is copied and backed up only as its keeper's keys say, whichever service the file has them in.
+fn check_keys_of_sharer(project: &ComposeProject<'_>, service: &ComposeService) {
+    let Some(keeper) = &service.keeper else { return };
+    let extension = &project.extension;
+    for key in DATA_KEYS {
+        let Some(own) = extension.find_own(service, key) else { continue };
+        let of_keeper = extension.services.get(keeper).and_then(|keys| keys.get(key));
+        let applied = of_keeper.or(extension.top.get(key));
+        let asks_for_protection = matches!(key, "copies" | "backup") && !is_zero(own) && !is_false(own);
+        let values = list_scalars(&own.to_yaml_value());
+        if applied.is_none() && asks_for_protection {
+            project.context.refuse(
+                own,
+                format!(
+                    "{} shares a volume that {keeper} keeps, and this key would not cover that volume",
+                    service.name
+                ),
+                format!("set {key} under {EXTENSION} of {keeper}, or at the top of the file"),
+            );
+        } else if applied.is_none_or(|field| list_scalars(&field.to_yaml_value()) != values) {
+            project
+                .context
+                .note(own, format!("the volumes that {keeper} keeps follow the keys of {keeper} instead"));
         }
     }
 }

@@ -63,6 +63,7 @@ pub(super) fn assign_volumes(project: &ComposeProject<'_>, services: &mut [Compo
         }
         for user in shared.users.into_iter().filter(|user| *user != at) {
             order_step(project, services, user, at);
+            services[user].keeper = Some(keeper.clone());
             let draft = &mut services[user].draft;
             draft.set("needs", yaml_text_list(&[project.qualify(&keeper)]), draft.origin());
             draft.set_text("placement.with", &project.qualify(&keeper));

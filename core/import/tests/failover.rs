@@ -55,6 +55,19 @@ fn a_service_overrides_the_project_and_a_later_document_the_earlier() {
 }
 
 #[test]
+fn copies_of_a_shared_volume_have_to_be_asked_of_its_keeper() {
+    let text = "services:
+  db: {image: db, restart: always, volumes: ['files:/files']}
+  web: {image: web, restart: always, volumes: ['files:/files'], x-quorate: {copies: 2}}
+volumes: {files: {x-keeper: db}}
+";
+    assert_has(&refuse(text), &["line 3: ", "set copies under x-quorate of db"]);
+    let imported = import_text(&format!("{text}x-quorate: {{copies: 1}}"));
+    assert!(find_spec(&imported, "db").state.standby.is_some());
+    assert_has(&describe(&imported.notes), &["follow the keys of db"]);
+}
+
+#[test]
 fn a_host_name_gets_the_port_that_it_means() {
     for (keys, port) in [
         ("ports: ['2222:22', '8080:80'], x-quorate: {host: a.example}", (8080, 80)),
