@@ -19,7 +19,7 @@ use quorate_state::{Claim, Rejection, State};
 use super::consequences::{
     ToleranceChange, digest_changes, find_tolerance_change, list_changed_slots, max_step_time,
 };
-use super::preview_data::{ReportedFolders, explain_passed_over_nodes};
+use super::preview_data::{ReportedFolders, describe_needed_mounts, explain_passed_over_nodes};
 use super::preview_lines::{ForeseenLine, describe_command, describe_unforeseen};
 use super::preview_nodes::{list_command_nodes, list_wait_nodes};
 use super::{Planner, check_attestation, check_leaving};
@@ -355,7 +355,8 @@ impl Forecast {
                     }
                     line
                 });
-                let lines = action.into_iter().chain(data);
+                let lines =
+                    action.into_iter().chain(data).chain(describe_needed_mounts(&before, &state, command));
                 lines
                     .map(|line| ForeseenLine { nodes: list_command_nodes(&state, command), ..line })
                     .collect()

@@ -101,6 +101,24 @@ fn a_companions_missing_image_fails_the_move_before_anything_stops_and_a_preview
 }
 
 #[test]
+fn a_preview_names_the_mounts_that_the_target_must_have() {
+    let mut world = World::of_this_release(&["n1", "n2"]);
+    for name in ["n1", "n2"] {
+        world.executor(name, ExecutorKind::Docker, None);
+    }
+    let mounts = "['/srv/a:/a', 'cache:/cache', {source: old, target: /old, external: true}]";
+    let command =
+        world.deploy_whole(&format!("name: db\nexecutor: docker\nspec: {{image: db, mounts: {mounts}}}\n"));
+    world.ask(command);
+    world.settle();
+    let lines = world.preview(migrate_db()).actions;
+    assert!(
+        lines.iter().any(|line| line.contains("needs the path /srv/a and the volume old on n2")),
+        "{lines:?}"
+    );
+}
+
+#[test]
 fn a_rollout_keeps_the_old_instance_until_the_new_image_is_there() {
     for (stage, runs) in
         [(SupplyStage::Ready, "cache:2"), (SupplyStage::Failed("denied".to_owned()), "cache:1")]
