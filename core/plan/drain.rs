@@ -16,6 +16,7 @@ use super::placement::{PlacementRequest, choose_node};
 use crate::context::{PlanContext, is_failing};
 use crate::holds::{explain_held_back, explain_held_move};
 use crate::relations::drain_order::{drain_without_move, explain_later_move, stop_for_drain};
+use crate::waiting::find_stop_purpose;
 
 /// A drain gives up on a slot after this many failed migrations.
 const MAX_MOVE_FAILURES: usize = 3;
@@ -109,7 +110,7 @@ fn move_claim(
     if ctx.is_stopping(slot, claim) || ctx.is_lost(node) || !ctx.is_wanted(slot) {
         progress.busy = true;
         let because =
-            if ctx.is_lost(node) { StopPurpose::NodeLost(node.clone()) } else { StopPurpose::Awaited };
+            if ctx.is_lost(node) { StopPurpose::NodeLost(node.clone()) } else { find_stop_purpose(claim) };
         return ctx.report_operation_waiting(
             id,
             slot,

@@ -23,6 +23,7 @@ use crate::placement::{PlacementRequest, choose_node};
 use crate::relations::start_order::explain_unmet;
 use crate::relations::stop_order::stop_dependants;
 use crate::supplies::{MissingSupply, explain_unsupplied_version, find_missing_for_replacement};
+use crate::waiting::find_stop_purpose;
 
 /// Starts the rollouts whose maintenance window is open. Separate from the planner, which has no wall clock.
 pub fn plan_window_openings(state: &State, now: WallMs) -> Vec<Command> {
@@ -385,7 +386,7 @@ fn replace_claim(ctx: &mut PlanContext<'_>, rollout: &RunningRollout<'_>, slot: 
     }
     if claim.stop.is_some() || ctx.is_lost(&node) || !ctx.is_wanted(slot) {
         let because =
-            if ctx.is_lost(&node) { StopPurpose::NodeLost(node.clone()) } else { StopPurpose::Awaited };
+            if ctx.is_lost(&node) { StopPurpose::NodeLost(node.clone()) } else { find_stop_purpose(claim) };
         return ctx.report_waiting(subject, WaitCause::Stopping { node, because }, None);
     }
     // This pass already stops the instance or ends its claim.

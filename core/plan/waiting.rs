@@ -16,6 +16,11 @@ use crate::holds::explain_hold;
 use crate::relations::start_order::explain_step_wait;
 use crate::standby_failover::find_expected_standby;
 
+/// Why a claim ends, in the words of its stop. Without a recorded stop, the sentence gives no reason.
+pub(super) fn find_stop_purpose(claim: &Claim) -> StopPurpose {
+    StopPurpose::Ordered(claim.stop.as_ref().map(|stop| stop.because.clone()).unwrap_or_default())
+}
+
 /// Explains every slot that is not as it should be.
 pub(super) fn explain_waiting_slots(ctx: &mut PlanContext<'_>) {
     for slot in ctx.open_slots() {
@@ -194,8 +199,8 @@ fn phase_wait_cause(
             (WaitCause::Health { node, detail: instance.last_probe().to_owned() }, None)
         }
         InstancePhase::Stopping => {
-            let because = StopPurpose::Reported(node.clone());
-            (WaitCause::Stopping { node, because }, None)
+            // The node does not report why.
+            (WaitCause::Stopping { node, because: StopPurpose::Ordered(String::new()) }, None)
         }
         InstancePhase::Exited(end) => exit_wait_cause(node, spec, instance, end, end.to_string(), age),
         InstancePhase::StartFailed(why) => {
