@@ -57,7 +57,12 @@ pub(super) fn read_services(
         spec.replicas = known.get(&spec.name).copied().unwrap_or(spec.replicas);
     }
     let is_admin = Caller::current().is_none_or(|caller| caller.is_admin());
-    specs.iter_mut().for_each(|spec| state.mark_restricted(spec, is_admin));
+    for spec in &mut specs {
+        // A file never has the recorded image, and must not count as changed for that.
+        spec.image_pin = state.services.get(&spec.name).and_then(|record| record.spec.image_pin.clone());
+        state.mark_restricted(spec, is_admin);
+        spec.image_pin = None;
+    }
     Ok(specs.into_iter().map(Arc::new).collect())
 }
 
