@@ -2,8 +2,10 @@
 
 use quorate_host::cluster_time::cluster_now;
 use quorate_host::ports::Caller;
+use quorate_model::image::LOGINS_SECRET;
+use quorate_model::spec::ServiceSpec;
 use quorate_proto::error::ApiError;
-use quorate_state::command::Command;
+use quorate_state::command::{AssetChange, Command};
 use quorate_state::{OperatorDenial, State};
 
 use crate::ports::NodeApi;
@@ -26,7 +28,9 @@ pub(super) async fn check_commands(node_api: &dyn NodeApi, commands: &[Command])
         return Ok(());
     }
     let state = node_api.read_linearizable(read::READ_TIMEOUT).await?;
-    let checked = commands.iter().try_for_each(|command| state.check_operator_command(command));
+    let checked = commands.iter().try_for_each(|command| {
+        state.check_operator_command(command).and_then(|()| check_registry_logins(command))
+    });
     checked.and_then(|()| check_reused_names(node_api, &state, commands)).map_err(|denial| {
         node_api.record_denial(
             &format!("token {}", caller.token),
@@ -34,6 +38,29 @@ pub(super) async fn check_commands(node_api: &dyn NodeApi, commands: &[Command])
             &denial.because,
         );
         ApiError::denied_because(&denial.because, denial.remedy)
+    })
+}
+
+/// The nodes pull the images of admins' services with these logins, although no spec names the secret.
+fn check_registry_logins(command: &Command) -> Result<(), OperatorDenial> {
+    let reads_logins =
+        |spec: &ServiceSpec| spec.assets.stored_configs().any(|it| it.name.as_str() == LOGINS_SECRET);
+    let is_reserved = match command {
+        Command::Deploy { spec } => reads_logins(spec),
+        Command::DeployServices { specs } | Command::DeployWithData { specs, .. } => {
+            specs.iter().any(|spec| reads_logins(spec))
+        }
+        Command::ChangeAsset(name, AssetChange::PutConfig { .. } | AssetChange::DeleteConfig) => {
+            name.as_str() == LOGINS_SECRET
+        }
+        _ => false,
+    };
+    if !is_reserved {
+        return Ok(());
+    }
+    Err(OperatorDenial {
+        because: format!("the secret {LOGINS_SECRET} holds the logins with which the nodes pull all images"),
+        remedy: "this takes the role admin",
     })
 }
 
@@ -49,4 +76,16 @@ fn check_reused_names(
     let reported = node_api.list_reported_data(state);
     let now = cluster_now();
     names.into_iter().try_for_each(|name| state.check_name_reuse(name, &reported, now))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_admin_changes_the_registry_logins() {
+        let delete = |name: &str| Command::ChangeAsset(name.parse().unwrap(), AssetChange::DeleteConfig);
+        assert!(check_registry_logins(&delete(LOGINS_SECRET)).is_err());
+        assert!(check_registry_logins(&delete("site")).is_ok());
+    }
 }
