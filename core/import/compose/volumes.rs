@@ -161,6 +161,12 @@ fn choose_keeper(
             volume.name,
             volume.keeper.as_ref().map_or("none", |_| "no service that x-keeper names")
         );
-        project.context.fail(&volume.origin, message, "declare the volume as external: true, which keeps the project on one node")
+        // An external volume is neither moved nor backed up, so it is the advice only if nothing simpler helps.
+        let remedy = if shared.users.iter().all(|at| services[*at].is_step()) {
+            "add restart: always to one of them that keeps running"
+        } else {
+            "declare the volume as external: true, which keeps the project on one node and the volume out of backups"
+        };
+        project.context.fail(&volume.origin, message, remedy)
     })
 }

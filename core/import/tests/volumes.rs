@@ -2,7 +2,7 @@
 
 use quorate_model::spec::{KeeperOrder, Relabel};
 
-use super::import;
+use super::{assert_has, import, refuse};
 
 #[test]
 fn an_init_container_does_not_wait_for_the_server_whose_volume_it_prepares() {
@@ -19,6 +19,15 @@ volumes: {{store: }}"
         assert!(fix.is_tied_to(&db.name) && db.relations().after.is_empty(), "{}", imported.text);
         assert_eq!(fix.relations().starts, order);
     }
+}
+
+#[test]
+fn containers_that_share_a_volume_without_a_restart_policy_are_advised_to_add_one() {
+    let text = "services:
+  app: {image: a, volumes: ['site:/site']}
+  web: {image: b, volumes: ['site:/site']}
+volumes: {site: }";
+    assert_has(&refuse(text), &["several containers share site", "add restart: always to one of them"]);
 }
 
 #[test]
