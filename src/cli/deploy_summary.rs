@@ -319,7 +319,8 @@ impl DeployedStack<'_> {
             )];
         }
         let mut lines = vec![forecast_instance(instance, node)];
-        if instance.data == Some(DataFate::Waits) {
+        // The members of a service with a primary are protected by its replicas, not by standby copies.
+        if instance.data == Some(DataFate::Waits) && !spec.has_primary() {
             let data = self.view.data.get(slot);
             lines.push(match data.and_then(|data| data.standby_trouble.as_ref()) {
                 Some(trouble) => format!("It is not protected: {trouble}."),
