@@ -168,7 +168,10 @@ pub(super) fn advise_on_own_node(endpoints: &[String], data_dir: Option<&Path>) 
     if (is_own || endpoints.is_empty()) && data_dir.is_none() && is_beside_root_node() {
         return Some(USE_SUDO);
     }
-    None
+    (is_own && file.exists()).then_some(
+        "if this host's node is stopped, `quorate join` with the same data directory starts it; or name another node \
+         with --endpoint HOST:PORT",
+    )
 }
 
 /// A cluster saved by `quorate login`.

@@ -17,7 +17,7 @@ use quorate_identity::data_dir::{read_identity, set_membership_aside};
 use quorate_model::ids::NodeId;
 use quorate_model::text::clean_line;
 use quorate_node::background::{
-    NewNode, change_bind_host, config_file, find_running_node, write_config_file,
+    NewNode, change_bind_host, config_file, default_node_name, find_running_node, write_config_file,
 };
 use quorate_node::{TokenSource, find_config_path, read_config};
 use quorate_proto::error::{ApiError, ErrorCode};
@@ -102,7 +102,7 @@ pub(super) struct JoinArgs {
 impl NewNodeArgs {
     fn choose_host(&self, detect: impl FnOnce() -> anyhow::Result<IpAddr>) -> anyhow::Result<IpAddr> {
         match (self.address, &self.interface) {
-            (Some(address), _) => Ok(address),
+            (Some(address), _) => check_own_address(address).map(|()| address),
             (None, Some(interface)) => interface_address(interface),
             (None, None) => detect(),
         }
@@ -181,6 +181,25 @@ impl NewNodeArgs {
     /// True if `--address` or `--interface` was given.
     fn names_host(&self) -> bool {
         self.address.is_some() || self.interface.is_some()
+    }
+}
+
+/// Runs before the node's file is written, which would otherwise keep ports that were chosen for a wrong address.
+fn check_own_address(address: IpAddr) -> anyhow::Result<()> {
+    TcpListener::bind((address, 0)).map(drop).with_context(|| {
+        format!(
+            "cannot listen on {address}; --address takes one of the addresses that `ip address` lists here"
+        )
+    })
+}
+
+/// A node keeps the name of an earlier attempt to join, which surprises a user who has renamed the host since.
+fn mention_earlier_name(dir: &Path) {
+    let file = config_file(dir);
+    if let Ok(config) = read_config(&file)
+        && default_node_name().is_ok_and(|name| name != config.node)
+    {
+        print_note(&format!("note: {} names this node {}; --name changes that", file.display(), config.node));
     }
 }
 
@@ -308,6 +327,9 @@ pub(super) fn join_cluster(
         // An earlier join is still waiting for its cluster.
         Some(running) => stop_own_node(&dir, running.pid).map_err(|error| start_error(&error))?,
         None => {}
+    }
+    if args.node.name.is_none() && !is_node_dir(&dir) {
+        mention_earlier_name(&dir);
     }
     let started = (|| {
         let members: Vec<SocketAddr> = join_token

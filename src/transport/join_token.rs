@@ -18,9 +18,7 @@ pub struct JoinToken {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum TokenError {
     /// The text does not have the format of a join token.
-    #[error(
-        "the join token is not of the form q1/CLUSTER/SECRET/ADDRESSES/CHECK; copy it whole from `quorate join-token`"
-    )]
+    #[error("the join token is incomplete, or is not a join token; copy it whole from `quorate join-token`")]
     WrongForm,
     /// The checksum does not match: the token was truncated or altered.
     #[error("the join token is damaged; copy it whole from `quorate join-token`")]

@@ -111,6 +111,9 @@ fn three_hosts_become_a_cluster_by_init_and_join_and_outlive_the_loss_of_one() {
     let opened = hosts.json(1, &["init"]).unwrap();
     assert_eq!(opened["address"], "10.99.0.1:7000", "{opened}");
     let token = opened["token"].as_str().unwrap();
+    let refused = hosts.json(2, &["join", token, "--address", "10.99.0.99"]).unwrap_err();
+    assert!(refused.contains("--address takes one of the addresses"), "{refused}");
+    assert!(!hosts.data(2).join("node.yaml").exists());
     // A user who runs `init` on every host has a separate cluster on this host before joining.
     hosts.json(3, &["init", "--name", "n3"]).unwrap();
     for at in [2, 3] {
