@@ -11,7 +11,7 @@ impl State {
     /// How backups of this slot are made, if its service wants any.
     pub fn backup_policy(&self, slot: &SlotId) -> Option<&DataBackupPolicy> {
         let policy = &self.services.get(&slot.service).filter(|service| !service.deleting)?.spec.state;
-        // With `from_image`, there is no folder until a node has found a `VOLUME`.
+        // With `from_image`, there may be no folder until a node has found a `VOLUME`.
         policy.backup.as_deref().filter(|_| policy.dir.is_some())
     }
 

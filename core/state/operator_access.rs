@@ -36,7 +36,7 @@ impl State {
 
     /// Sets the mark of a spec that is about to be deployed. A non-admin who deploys a file unchanged changes nothing.
     pub fn mark_restricted(&self, spec: &mut ServiceSpec, is_admin: bool) {
-        let is_deployed = self.services.get(&spec.name).is_some_and(|record| *record.spec == *spec);
+        let is_deployed = self.services.get(&spec.name).is_some_and(|record| record.is_deployed_as(spec));
         spec.origin.restricted = !is_admin && !is_deployed && self.has_operator_rules();
     }
 
@@ -85,7 +85,7 @@ impl OperatorCheck<'_> {
 
     fn check_deploy(&self, spec: &ServiceSpec) -> Result<(), OperatorDenial> {
         let known = self.state.services.get(&spec.name);
-        if known.is_some_and(|record| *record.spec == *spec && !record.stopped) {
+        if known.is_some_and(|record| record.is_deployed_as(spec) && !record.stopped) {
             return Ok(());
         }
         self.check_service(&spec.name)?;

@@ -2,7 +2,7 @@
 //! `VOLUME` of an image becomes a state folder.
 //!
 //! Only a node that has the image knows whether it declares a `VOLUME`. So a service has no state folder until a node
-//! reports one, and a service without data stays free to start anywhere.
+//! reports one, and a service without data stays free to start anywhere. A new service with backups is the exception.
 
 use std::sync::Arc;
 
@@ -14,7 +14,21 @@ use crate::{
     Claim, DataReadiness, MigrationPhase, OperationKind, ServiceRecord, SlotRuns, State, slot_range,
 };
 
+/// A first start gets its backup only through a state folder, so a new service with backups has one from the beginning.
+pub(crate) fn add_folder_for_backups(new: &Arc<ServiceSpec>) -> Arc<ServiceSpec> {
+    if new.state.backup.is_some() && new.may_adopt_image_volumes() {
+        Arc::new(new.with_image_state())
+    } else {
+        new.clone()
+    }
+}
+
 impl ServiceRecord {
+    /// True if a deploy of this spec would store the spec that the service has.
+    pub(crate) fn is_deployed_as(&self, spec: &ServiceSpec) -> bool {
+        self.spec == self.keep_image_state(&Arc::new(spec.clone()))
+    }
+
     /// A file does not name the state folder that was adopted from its image, and deploying it must not remove the folder.
     pub(crate) fn keep_image_state(&self, new: &Arc<ServiceSpec>) -> Arc<ServiceSpec> {
         let has_adopted = self.spec.state.from_image && self.spec.state.dir.is_some();

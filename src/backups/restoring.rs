@@ -60,10 +60,9 @@ fn find_pending<'a>(state: &'a State, order: &PrepareData) -> Option<&'a Pending
 /// folders beside a Compose file are empty or outdated, and a deploy copies them in all the same.
 fn check_existing_data(node: &dyn BackupNode, state: &State, order: &PrepareData) -> anyhow::Result<()> {
     let slot = &order.slot;
-    // An operator can choose no backup while a migration waits for its copy.
+    // A move is checked too, because the data get a generation with it and no longer look new afterwards.
     let is_first_start = state.data_home(slot).is_some_and(|home| home.generation == UNMARKED)
-        && find_pending(state, order).is_some_and(|pending| pending.chosen_by.is_none())
-        && !matches!(order.source, DataSource::Copied { .. });
+        && find_pending(state, order).is_some_and(|pending| pending.chosen_by.is_none());
     let Some(policy) = state.backup_policy(slot).filter(|_| is_first_start) else { return Ok(()) };
     let is_wanted = || !node.is_stopping() && find_pending(&node.state(), order).is_some();
     let catalog = Restic::open(node, state, (slot, policy), &is_wanted)

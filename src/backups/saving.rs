@@ -1,6 +1,7 @@
 //! Makes the backups that are due for the data on this node, and prunes old ones.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
 use std::sync::{Arc, Mutex, mpsc};
 use std::time::Duration;
 
@@ -16,7 +17,7 @@ use quorate_host::system::boot_now;
 use quorate_host::ticks::next_tick;
 use quorate_model::data::UNMARKED;
 use quorate_model::data_backup::{BackupNews, DataBackup};
-use quorate_model::ids::{InstanceId, SlotId};
+use quorate_model::ids::{InstanceId, SlotId, Token};
 use quorate_model::spec::DataBackupPolicy;
 use quorate_model::text::clean_line;
 use quorate_model::units::{BootMs, Millis, WallMs};
@@ -178,6 +179,7 @@ fn make_backup(node: &dyn BackupNode, id: &InstanceId, policy: &DataBackupPolicy
         Some(catalog) => catalog,
         None => create_repository(node, id, policy, known.unwrap_or_default())?,
     };
+    forget_incomplete(node, slot, &restic, &mut catalog)?;
     let now = cluster_now();
     let is_recent = |newest: &DataBackup| {
         !is_misdated(newest, now) && policy.next_after(newest.at).is_some_and(|next| now < next)
@@ -199,8 +201,39 @@ fn make_backup(node: &dyn BackupNode, id: &InstanceId, policy: &DataBackupPolicy
     Ok(())
 }
 
-/// Only a first start shows that an image has a `VOLUME`, so that start cannot get a backup. A backup of what it has
-/// begun with would count as the newest, and nothing would tell the operator that the data are missing.
+/// The file that names a snapshot which lacks files, until that is removed. Nothing in the repository marks it.
+fn incomplete_note(node: &dyn BackupNode, slot: &SlotId) -> PathBuf {
+    work_root(node.layout()).join(CACHE).join(format!("{}.incomplete", name_for_saving(slot)))
+}
+
+/// Removes the incomplete snapshot that an earlier attempt has left, so that it is never recorded as a backup.
+fn forget_incomplete(
+    node: &dyn BackupNode,
+    slot: &SlotId,
+    restic: &Restic<'_>,
+    catalog: &mut BackupCatalog,
+) -> anyhow::Result<()> {
+    let path = incomplete_note(node, slot);
+    if !path.try_exists()? {
+        return Ok(());
+    }
+    let note = std::fs::read_to_string(&path)?;
+    let noted = serde_json::from_str::<(String, Token, u64)>(&note).ok();
+    if let Some((repository, generation, number)) = noted
+        && repository == restic.repository
+        && let Some(made) = catalog.find_made(generation, number)
+    {
+        let snapshots = [made.to_owned()];
+        restic
+            .forget(&snapshots, 0)
+            .with_context(|| format!("the snapshot {made} lacks files, remove it"))?;
+        catalog.remove(&snapshots);
+    }
+    std::fs::remove_file(&path).with_context(|| format!("cannot remove {}", path.display()))
+}
+
+/// A service that was first deployed without backups has started without them. A backup of what it has begun with
+/// would count as the newest, and nothing would tell the operator that the data are missing.
 fn check_image_volumes(state: &State, slot: &SlotId, catalog: &BackupCatalog) -> anyhow::Result<()> {
     let service = &slot.service;
     let is_first_start = state.services.get(service).is_some_and(|record| record.spec.state.from_image)
@@ -251,6 +284,12 @@ fn save_state(
     });
     let _else_removed_as_a_leftover = root.remove_all(&name);
     let gap = saved?;
+    if gap.is_some() {
+        let note = serde_json::to_string(&(&restic.repository, id.token, before.next_number()))?;
+        if let Err(error) = std::fs::write(incomplete_note(node, &id.slot), note) {
+            tracing::warn!(%error, "cannot note that a snapshot lacks files");
+        }
+    }
     let catalog = restic.list()?.context("the repository is gone")?;
     let made =
         catalog.find_made(id.token, before.next_number()).context("restic does not list the new snapshot")?;

@@ -2,14 +2,16 @@
 
 use std::sync::Arc;
 
+use quorate_model::asset::ConfigBody;
 use quorate_model::config;
+use quorate_model::env_file::EnvSyntax;
 use quorate_model::level::FeatureLevel;
 use quorate_model::spec::{ServiceSpec, SpecDefaults, parse_service};
 use quorate_model::units::WallMs;
 
-use super::testkit::{Cluster, facts, service};
-use crate::ReportedData;
-use crate::command::Command;
+use super::testkit::{Cluster, facts, service, slot};
+use crate::command::{AssetChange, Command};
+use crate::{Reply, ReportedData};
 
 fn allow(cluster: &mut Cluster, node: &str, users: &str) {
     let file = config::parse(&format!("node_id: {node}\noperators: {{users: [{users}]}}")).unwrap();
@@ -83,4 +85,31 @@ fn the_name_of_an_admins_deleted_service_is_reserved_while_its_data_may_exist() 
     assert!(may(&cluster, &gone, later));
     cluster.ok(purge);
     assert!(may(&cluster, &unknown, 1_000), "an admin has erased the data");
+}
+
+#[test]
+fn a_new_container_with_backups_has_a_state_folder_and_its_file_stays_unchanged() {
+    let mut cluster = Cluster::of(&["n1"]);
+    allow(&mut cluster, "n1", "app");
+    let bytes = b"RESTIC_PASSWORD=a".to_vec();
+    let body = Arc::new(ConfigBody { bytes, sealed_by: None, env_syntax: EnvSyntax::Literal });
+    let put = AssetChange::PutConfig { body, replaces: None, is_held: false };
+    cluster.ok(Command::ChangeAsset("backup".parse().unwrap(), put));
+    let container = |name: &str, more: &str| -> ServiceSpec {
+        let text =
+            format!("name: {name}\nexecutor: docker\nspec: {{image: a, keep_image_volumes: true}}\n{more}");
+        parse_service(&text, &SpecDefaults::default()).unwrap()
+    };
+    cluster.ok(Command::Deploy { spec: Arc::new(container("web", "")) });
+    assert!(cluster.state.services.get(&service("web")).unwrap().spec.state.dir.is_none());
+
+    let mut db = container("db", "state: {from_image: true, backup: {repository: /b}}");
+    cluster.ok(Command::Deploy { spec: Arc::new(db.clone()) });
+    assert!(cluster.state.backup_policy(&slot("db/0")).is_some(), "its first start looks for a backup");
+
+    cluster.state.mark_restricted(&mut db, false);
+    assert!(!db.origin.restricted);
+    let again = Command::Deploy { spec: Arc::new(db) };
+    assert_eq!(cluster.state.check_operator_command(&again), Ok(()));
+    assert!(matches!(cluster.ok(again), Reply::Unchanged));
 }

@@ -13,6 +13,7 @@ use quorate_model::spec::ServiceSpec;
 use super::addresses::keep_address_holder;
 use super::{CommandResult, EntryApplier, limits, not_found, refused};
 use crate::event::Event;
+use crate::volumes::add_folder_for_backups;
 use crate::{
     Operation, OperationKind, OperationResult, PurgeRecord, Rejection, Reply, RolloutRecord, ServiceRecord,
     SlotRecord, State, VersionRecord, codec,
@@ -38,7 +39,8 @@ impl EntryApplier<'_> {
             Some(_) => Some(self.require_live_service(&spec.name)?),
         };
         let spec = &old.as_ref().map_or_else(|| spec.clone(), |old| keep_address_holder(spec.clone(), old));
-        let spec = &old.as_ref().map_or_else(|| spec.clone(), |old| old.keep_image_state(spec));
+        let spec =
+            &old.as_ref().map_or_else(|| add_folder_for_backups(spec), |old| old.keep_image_state(spec));
         let stored = old.as_ref().map(|record| record.exclusive);
         let exclusive = spec.exclusive.or(stored).unwrap_or(spec.replicas <= 1 && !spec.is_on_every_node());
         self.check_spec(spec, exclusive)?;

@@ -76,9 +76,7 @@ worded! {
     /// Why the end of an instance is waited for.
     pub enum StopPurpose {
         Ordered(because: String) => "{because}";
-        Awaited => "its stop";
         NodeLost(node: NodeId) => "{node} is lost";
-        Reported(node: NodeId) => "{node} is stopping it";
         Move(target: NodeId) => "it moves to {target}";
         StartElsewhere => "it ends before it starts elsewhere";
         StartAgain => "it stops before it starts again";
