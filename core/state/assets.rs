@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use quorate_model::asset::{AssetVersion, Package};
 use quorate_model::ids::{AssetName, NodeId, ServiceName};
+use quorate_model::level::FeatureLevel;
 use quorate_model::spec::ServiceAssets;
 use serde::Serialize;
 
@@ -75,7 +76,13 @@ impl State {
                     ),
                     None => refuse(
                         format!("needs the configuration {name}, and there is none"),
-                        format!("quorate config put {name} -f FILE"),
+                        // Answers are stored, so the advice of earlier levels has to stay as it is.
+                        match self.level >= FeatureLevel::STACKS {
+                            true => format!(
+                                "run `quorate config put {name} -f FILE`, with --secret if it holds a password or a key"
+                            ),
+                            false => format!("quorate config put {name} -f FILE"),
+                        },
                     ),
                 }
             })?;
