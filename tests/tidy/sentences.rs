@@ -10,11 +10,14 @@ const SEARCHES: &str = "contains starts_with ends_with strip_prefix strip_suffix
                         trim_matches trim_start_matches trim_end_matches replace replacen";
 
 /// The files that search for a phrase that is not ours.
-const EXCEPTIONS: [(&str, &str); 2] = [
+const EXCEPTIONS: [(&str, &str); 4] = [
     // The operator types this command.
     ("tui/src/typed_command.rs", "rollout undo"),
     // Tokio words this error, and tonic passes on only its text.
     ("src/cli/client.rs", "deadline has elapsed"),
+    // The runtimes of users' programs print these.
+    ("core/view/exit_advice.rs", "already in use"),
+    ("core/view/exit_advice.rs", "not found"),
 ];
 
 /// Lists the literals of two or more words that the code searches for, also those that it formats first.

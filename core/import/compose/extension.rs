@@ -1,9 +1,9 @@
 //! `x-quorate`: what a project or one of its services asks of the cluster. Compose ignores the key, so the file still works
 //! there. Most values are passed on as they are, and the parser of service files checks them.
 
+use core::net::IpAddr;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
-use std::net::IpAddr;
 
 use quorate_model::document::{Field, YamlValue, nearest_word, yaml_text};
 use quorate_model::spec::RestartWhen;

@@ -1,6 +1,6 @@
 //! Finds what ties a service to one particular host: its files, networks and devices, and ports that only it can offer.
 
-use std::net::IpAddr;
+use core::net::IpAddr;
 
 use quorate_model::spec::{ServiceSpec, Workload};
 

@@ -1,6 +1,6 @@
 //! The ports that a translated service publishes, for the decisions about the whole project.
 
-use std::net::IpAddr;
+use core::net::IpAddr;
 
 use crate::context::SourceKey;
 use crate::draft::ServiceDraft;

@@ -93,6 +93,7 @@ fn check_has_state_folder(specs: &[Arc<ServiceSpec>], slot: &SlotId) -> Result<(
 #[cfg(test)]
 mod tests {
     use quorate_model::data::DataSource;
+    use quorate_model::level::FeatureLevel;
 
     use super::super::testkit::{Cluster, node, slot, spec};
     use super::*;
@@ -107,6 +108,7 @@ mod tests {
     fn existing_data_are_the_only_start_and_never_replace_others() {
         const STATE: &str = "state: {dir: data, max_loss: 0s}";
         let mut c = Cluster::of(&["n1", "n2"]);
+        c.ok(Command::RaiseLevel { to: FeatureLevel::STACKS });
         c.refused(deploy("", "n2"));
         assert!(c.state.services.is_empty());
         c.ok(deploy(STATE, "n2"));

@@ -51,6 +51,8 @@ mod runs;
 mod secret_change;
 #[cfg(test)]
 mod service_file_tests;
+#[cfg(test)]
+mod service_tests;
 mod services;
 mod sessions;
 mod standbys;

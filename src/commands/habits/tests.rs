@@ -127,7 +127,7 @@ fn a_change_or_an_uncertain_question_is_answered_with_the_line_to_type() {
         ("ps -q", "type `instances`"),
         ("cat", "type `versions SERVICE --show`"),
         ("cp a b", "the nearest is `exec --help`"),
-        ("label n1 a=b", "type `join --label zone=a`"),
+        ("label n1 a=b", "type `join --label 'zone=a'`"),
         ("edit web", "the nearest is `versions web --show`"),
         ("job run backup --wiat", "clap"),
         ("scale web many", "clap"),

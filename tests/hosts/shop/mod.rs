@@ -31,8 +31,8 @@ const KEEPERS: [&str; 2] = ["shop-db/0", "shop-web/0"];
 
 /// Puts Docker's Compose plugin where the client finds it, and the project where an administrator would.
 const PREPARE_PROJECT: &str = r#"
-mkdir -p /root/.docker/cli-plugins "$1"
-ln -s "$0/docker-compose" /root/.docker/cli-plugins/
+mkdir -p ~root/.docker/cli-plugins "$1"
+ln -s "$0/docker-compose" ~root/.docker/cli-plugins/
 cp "$0/compose.yaml" "$1/"
 "#;
 const DIGEST_VOLUMES: &str =
