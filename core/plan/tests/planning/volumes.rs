@@ -27,6 +27,8 @@ fn docker_world() -> World {
     world.ask(Command::SetMaxLoss(MaxLoss::Nothing));
     for name in NODES {
         world.executor(name, ExecutorKind::Docker, None);
+        // Silence ends a claim only if the guard of its node is armed.
+        world.facts(name, |facts| facts.armed = true);
     }
     world
 }
