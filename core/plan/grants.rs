@@ -8,14 +8,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use quorate_formats::events::SPARE_INSTANCE;
 use quorate_model::ids::{NodeId, OperationId, ServiceName, SlotId};
 use quorate_model::observation::KeptFolder;
-use quorate_state::command::Command;
+use quorate_state::command::{Command, OperationStep};
 use quorate_state::plan_report::{Subject, WaitCause, WaitReason};
 use quorate_state::{Claim, EndedClaim, OperationKind, ServiceRecord, slot_range};
 
 use crate::address_handover::explain_taken_address;
 use crate::context::PlanContext;
+use crate::joint_standbys::rejoin_companions;
 use crate::placement::{PlacementChoice, PlacementRequest, choose_node};
-use crate::relations::node_filter::{list_companions, rejoin_companions};
+use crate::relations::node_filter::list_companions;
 use crate::relations::start_order::{explain_unmet, explain_unplaced};
 use crate::{data_placement, preemption, recovery};
 
@@ -94,7 +95,7 @@ fn grant_service<'a>(ctx: &mut PlanContext<'a>, service: &'a ServiceRecord, kept
     // Slots that are tied to no node are interchangeable, so the next slot can reuse the refusals of the last.
     let mut last_refusals = None;
     for slot in ctx.open_slots().range(slot_range(name)) {
-        if !can_grant_slot(ctx, slot, service) || crate::rollout::is_spare_of_ending_rollout(ctx, slot) {
+        if !can_grant_slot(ctx, slot, service) || is_spare_of_ending_rollout(ctx, slot) {
             continue;
         }
         if let Some(reason) = duplicates.clone() {
@@ -116,6 +117,15 @@ fn grant_service<'a>(ctx: &mut PlanContext<'a>, service: &'a ServiceRecord, kept
             last_refusals = ctx.refusals.get(slot).filter(|_| is_interchangeable).cloned();
         }
     }
+}
+
+/// True if this pass may complete the slot's rollout, after which a grant of its spare would be refused.
+fn is_spare_of_ending_rollout(ctx: &PlanContext<'_>, slot: &SlotId) -> bool {
+    ctx.state.is_wanted_spare(slot)
+        && ctx.plan.commands.iter().any(|command| {
+            matches!(command, Command::Advance { operation, step: OperationStep::Finish | OperationStep::Promote, .. }
+                if Some(*operation) == ctx.state.running_rollout(&slot.service))
+        })
 }
 
 /// True if the slot may get a new claim now. An exclusive slot must have no claim at all, because any claim may have a

@@ -10,7 +10,8 @@ use quorate_model::ids::{NodeId, ServiceName, SlotId};
 use quorate_state::{ServiceRecord, State, slot_range};
 
 use crate::context::PlanContext;
-use crate::relations::node_filter::list_companions;
+use crate::placement::{PlacementChoice, PlacementRequest, choose_node};
+use crate::relations::node_filter::{list_companions, list_host_nodes};
 
 /// The service that this one follows, directly or through others; or else the service itself.
 pub(crate) fn find_root<'a>(state: &'a State, name: &ServiceName) -> Option<&'a ServiceRecord> {
@@ -50,4 +51,42 @@ pub(crate) fn list_companion_standbys<'a>(ctx: &PlanContext<'a>, name: &ServiceN
     let mut nodes: Vec<&NodeId> = nodes.into_iter().filter(|node| !ctx.is_lost(node)).collect();
     nodes.sort_by_cached_key(|node| Reverse(count_companion_copies(ctx, name, node)));
     nodes
+}
+
+/// Chooses a node on which a companion of the slot is left alone or has its data, so that the companion need not move.
+pub(crate) fn rejoin_companions(
+    ctx: &PlanContext<'_>,
+    request: &PlacementRequest<'_>,
+) -> Option<PlacementChoice> {
+    let name = &request.slot.service;
+    let companions = list_companions(ctx.state, name);
+    if companions.is_empty()
+        || request.spec.is_on_every_node()
+        || (request.keeps_data() && request.previous_node.is_some())
+    {
+        return None;
+    }
+    let mut tried = list_host_nodes(ctx, name);
+    let fits =
+        |node: &NodeId| choose_node(ctx, &PlacementRequest { required_node: Some(node), ..*request }).is_ok();
+    let mut standbys = list_companion_standbys(ctx, name).into_iter();
+    if let Some(node) = standbys.find(|node| !tried.contains(*node) && fits(node)) {
+        let because = format!("{node} has standby copies of the services that run with it");
+        return Some(PlacementChoice { node: node.clone(), because });
+    }
+    companions.iter().flat_map(|other| ctx.slots_of(&other.spec.name)).find_map(|(other, record)| {
+        let node = ctx.state.find_data_node(other).or_else(|| Some(&record.claims.last()?.node))?;
+        if !tried.insert(node.clone())
+            || ctx.is_lost(node)
+            || !ctx.is_wanted(other)
+            || ctx.is_avoided(request.slot, node)
+        {
+            return None;
+        }
+        choose_node(ctx, &PlacementRequest { required_node: Some(node), ..*request }).ok()?;
+        Some(PlacementChoice {
+            node: node.clone(),
+            because: format!("{other} runs with it, and was last on {node}"),
+        })
+    })
 }

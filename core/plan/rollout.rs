@@ -436,12 +436,3 @@ fn check_spare(ctx: &PlanContext<'_>, slot: &SlotId) -> Result<(), Throttle> {
         Err(Throttle::SpareUnhealthy(spare))
     }
 }
-
-/// True if this pass may complete the slot's rollout, after which a grant of its spare would be refused.
-pub(super) fn is_spare_of_ending_rollout(ctx: &PlanContext<'_>, slot: &SlotId) -> bool {
-    ctx.state.is_wanted_spare(slot)
-        && ctx.plan.commands.iter().any(|command| {
-            matches!(command, Command::Advance { operation, step: OperationStep::Finish | OperationStep::Promote, .. }
-                if Some(*operation) == ctx.state.running_rollout(&slot.service))
-        })
-}

@@ -9,8 +9,7 @@ use quorate_state::plan_report::{Refusal, RelationConflict};
 use quorate_state::{NodeRecord, ServiceRecord, State, slot_range};
 
 use crate::context::PlanContext;
-use crate::joint_standbys::list_companion_standbys;
-use crate::placement::{NodeRater, PlacementChoice, PlacementRequest, check_capacity, choose_node};
+use crate::placement::{NodeRater, PlacementRequest, check_capacity, choose_node};
 
 /// What relations demand of the node of one slot.
 #[derive(Default)]
@@ -159,44 +158,6 @@ impl<'a> NodeFilter<'a> {
             self.excluded.values().next().map(|other| format!("it stays apart from {other}"))
         }
     }
-}
-
-/// Chooses a node on which a companion of the slot is left alone or has its data, so that the companion need not move.
-pub(crate) fn rejoin_companions(
-    ctx: &PlanContext<'_>,
-    request: &PlacementRequest<'_>,
-) -> Option<PlacementChoice> {
-    let name = &request.slot.service;
-    let companions = list_companions(ctx.state, name);
-    if companions.is_empty()
-        || request.spec.is_on_every_node()
-        || (request.keeps_data() && request.previous_node.is_some())
-    {
-        return None;
-    }
-    let mut tried = list_host_nodes(ctx, name);
-    let fits =
-        |node: &NodeId| choose_node(ctx, &PlacementRequest { required_node: Some(node), ..*request }).is_ok();
-    let mut standbys = list_companion_standbys(ctx, name).into_iter();
-    if let Some(node) = standbys.find(|node| !tried.contains(*node) && fits(node)) {
-        let because = format!("{node} has standby copies of the services that run with it");
-        return Some(PlacementChoice { node: node.clone(), because });
-    }
-    companions.iter().flat_map(|other| ctx.slots_of(&other.spec.name)).find_map(|(other, record)| {
-        let node = ctx.state.find_data_node(other).or_else(|| Some(&record.claims.last()?.node))?;
-        if !tried.insert(node.clone())
-            || ctx.is_lost(node)
-            || !ctx.is_wanted(other)
-            || ctx.is_avoided(request.slot, node)
-        {
-            return None;
-        }
-        choose_node(ctx, &PlacementRequest { required_node: Some(node), ..*request }).ok()?;
-        Some(PlacementChoice {
-            node: node.clone(),
-            because: format!("{other} runs with it, and was last on {node}"),
-        })
-    })
 }
 
 /// True if the slot is bound to a node that refuses it and has never run it. The other instances do not wait for such a
