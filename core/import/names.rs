@@ -58,3 +58,9 @@ pub(crate) fn join_path(folder: &str, path: &str) -> String {
     }
     format!("/{}", parts.join("/"))
 }
+
+/// True if `path` is `folder` or lies in it.
+pub(crate) fn is_within(path: &str, folder: &str) -> bool {
+    path.strip_prefix(folder.trim_end_matches('/'))
+        .is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+}

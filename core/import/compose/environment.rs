@@ -4,9 +4,9 @@ use quorate_model::asset::MAX_CONFIG_BYTES;
 use quorate_model::document::{Field, YamlValue, yaml_text};
 use quorate_model::env_file::Variables;
 
-use super::ComposeProject;
 use super::keys::{ComposeKeys, read_items, read_pairs, read_text};
 use super::merge::{keep_last, replace_in_place};
+use super::project::ComposeProject;
 use super::variables::{parse_env_file, parse_raw_file};
 use crate::configs::{MAX_VARIABLES, VariableFiles};
 use crate::context::{ImportContext, SourceKey};

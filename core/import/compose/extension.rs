@@ -1,124 +1,22 @@
 //! `x-quorate`: what a project or one of its services asks of the cluster. Compose ignores the key, so the file still works
 //! there. Most values are passed on as they are, and the parser of service files checks them.
 
-use core::net::IpAddr;
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
 
-use quorate_model::document::{Field, YamlValue, nearest_word, yaml_text};
+use quorate_model::document::{Field, yaml_text};
 use quorate_model::spec::RestartWhen;
 
-use super::ComposeProject;
+use super::extension_keys::{EXTENSION, is_false, is_zero, list_addresses, list_scalars};
 use super::keys::read_text;
+use super::project::ComposeProject;
 use super::published_ports::{PublishedPort, list_published_ports};
 use super::service::ComposeService;
-use crate::context::{ImportContext, SourceKey};
+use crate::context::ImportContext;
 use crate::draft::yaml_plain;
 
-pub(super) const EXTENSION: &str = "x-quorate";
-const FOLDERS_KEY: &str = "folders_as_volumes";
-const KEYS: [&str; 9] =
-    ["copies", "max_loss", "every", "pause", "backup", "address", "host", "port", FOLDERS_KEY];
 /// The keys that go under `state`.
 const DATA_KEYS: [&str; 5] = ["copies", "max_loss", "every", "pause", "backup"];
 const MAX_HOSTS: usize = 16;
-
-type ExtensionKeys<'a> = BTreeMap<&'static str, Field<'a>>;
-
-/// The keys under `x-quorate` in the whole project.
-#[derive(Default)]
-pub(super) struct ProjectExtension<'a> {
-    top: ExtensionKeys<'a>,
-    services: BTreeMap<String, ExtensionKeys<'a>>,
-    /// The ports that each service lists under `expose`.
-    exposed: BTreeMap<String, Vec<u16>>,
-}
-
-impl<'a> ProjectExtension<'a> {
-    pub fn read(context: &ImportContext<'_>, root: &Field<'a>, services: &[(&'a str, Field<'a>)]) -> Self {
-        let mut extension = Self { top: read_extension(context, root), ..Self::default() };
-        for (name, field) in services {
-            extension.services.insert((*name).to_owned(), read_extension(context, field));
-            if let Some(misplaced) = extension.services.get(*name).and_then(|keys| keys.get(FOLDERS_KEY)) {
-                let remedy = format!("move it to {EXTENSION} at the top of the file");
-                context.refuse(
-                    misplaced,
-                    "services may share a folder, so this key applies to the whole project",
-                    remedy,
-                );
-            }
-            let exposed = field.entries().into_iter().filter(|(key, _)| *key == "expose");
-            let texts = exposed.flat_map(|(_, ports)| list_scalars(&ports.to_yaml_value()));
-            let ports = texts.filter_map(|text| text.trim_end_matches("/tcp").parse::<u16>().ok());
-            extension.exposed.insert((*name).to_owned(), ports.collect());
-        }
-        extension
-    }
-
-    fn find_own(&self, service: &ComposeService, key: &str) -> Option<&Field<'a>> {
-        self.services.get(&service.name)?.get(key)
-    }
-
-    fn list_values(&self, key: &str) -> Vec<&Field<'a>> {
-        [&self.top].into_iter().chain(self.services.values()).filter_map(|keys| keys.get(key)).collect()
-    }
-
-    /// The first key that asks for standby copies.
-    pub fn find_copies(&self) -> Option<SourceKey> {
-        self.list_values("copies").into_iter().find(|field| !is_zero(field)).map(SourceKey::from)
-    }
-
-    pub fn wants_folders_as_volumes(&self) -> bool {
-        self.top.get(FOLDERS_KEY).and_then(|field| field.parse_bool()) == Some(true)
-    }
-
-    /// True if the project is meant to run on any node, even if that changes what is deployed.
-    pub fn asks_for_failover(&self) -> bool {
-        self.find_copies().is_some()
-            || !self.list_values("address").is_empty()
-            || self.wants_folders_as_volumes()
-    }
-}
-
-fn read_extension<'a>(context: &ImportContext<'_>, owner: &Field<'a>) -> ExtensionKeys<'a> {
-    let mut keys = ExtensionKeys::new();
-    for (name, field) in owner.entries() {
-        if name != EXTENSION {
-            if name.starts_with("x-") && nearest_word(name, &[EXTENSION]).is_some() {
-                context.note(&field, format!("ignored, like every extension; did you mean {EXTENSION}?"));
-            }
-        } else if !field.is_null()
-            && let Some(fields) = field.parse_fields(&KEYS)
-        {
-            keys.extend(KEYS.into_iter().filter_map(|key| Some((key, fields.get(key)?))));
-        }
-    }
-    // An unset variable leaves an empty text.
-    keys.retain(|_, field| !field.is_scalar() || list_scalars(&field.to_yaml_value()) != [""]);
-    keys
-}
-
-fn list_scalars(value: &YamlValue) -> Vec<String> {
-    match value {
-        YamlValue::Text(text) | YamlValue::Unquoted(text) => vec![text.clone()],
-        YamlValue::List(items) => items.iter().flat_map(list_scalars).collect(),
-        YamlValue::Map(pairs) => pairs.iter().flat_map(|(_, value)| list_scalars(value)).collect(),
-    }
-}
-
-fn is_zero(field: &Field<'_>) -> bool {
-    list_scalars(&field.to_yaml_value()) == ["0"]
-}
-
-fn is_false(field: &Field<'_>) -> bool {
-    list_scalars(&field.to_yaml_value()) == ["false"]
-}
-
-/// The IP addresses in any form of the key `address`.
-pub(super) fn list_addresses(value: &YamlValue) -> Vec<IpAddr> {
-    let texts = list_scalars(value);
-    texts.iter().filter_map(|text| text.split('/').next()?.parse().ok()).collect()
-}
 
 /// Writes `address` and `host`.
 pub(super) fn write_access_keys(project: &ComposeProject<'_>, services: &mut [ComposeService]) {
@@ -130,7 +28,7 @@ pub(super) fn write_access_keys(project: &ComposeProject<'_>, services: &mut [Co
     }
     for (at, service) in services.iter_mut().enumerate() {
         let find = |key: &str, chosen: Option<usize>| {
-            extension.find_own(service, key).or(extension.top.get(key).filter(|_| chosen == Some(at)))
+            extension.find_own(&service.name, key).or(extension.top.get(key).filter(|_| chosen == Some(at)))
         };
         let address = find("address", holder);
         let host = find("host", routed);
@@ -257,12 +155,13 @@ pub(super) fn write_data_keys(project: &ComposeProject<'_>, services: &mut [Comp
         check_keys_of_sharer(project, service);
         let has_volumes = service.draft.has("state.dir");
         let runs_once = service.is_step() && service.restart == Some(RestartWhen::Never);
-        let declines_copies = extension.find_own(service, "copies").is_some_and(is_zero);
+        let declines_copies = extension.find_own(&service.name, "copies").is_some_and(is_zero);
         // A service on every node can have neither copies nor backups.
         let may_have_data = service.replicas.is_some() && (has_volumes || !runs_once);
         let inherits = |key: &str| may_have_data && (!declines_copies || key == "backup");
-        let fields = DATA_KEYS
-            .map(|key| extension.find_own(service, key).or(extension.top.get(key).filter(|_| inherits(key))));
+        let fields = DATA_KEYS.map(|key| {
+            extension.find_own(&service.name, key).or(extension.top.get(key).filter(|_| inherits(key)))
+        });
         for (key, field) in DATA_KEYS.into_iter().zip(fields) {
             // `backup: false` turns the project's backup off for one service.
             let is_off = |field: &&Field<'_>| key == "backup" && is_false(field);
@@ -290,7 +189,7 @@ fn check_keys_of_sharer(project: &ComposeProject<'_>, service: &ComposeService) 
     let Some(keeper) = &service.keeper else { return };
     let extension = &project.extension;
     for key in DATA_KEYS {
-        let Some(own) = extension.find_own(service, key) else { continue };
+        let Some(own) = extension.find_own(&service.name, key) else { continue };
         let of_keeper = extension.services.get(keeper).and_then(|keys| keys.get(key));
         let applied = of_keeper.or(extension.top.get(key));
         let asks_for_protection = matches!(key, "copies" | "backup") && !is_zero(own) && !is_false(own);

@@ -5,14 +5,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::ComposeProject;
 use super::mounts::HostMount;
 use super::own_paths::is_own_path;
+use super::project::ComposeProject;
 use super::service::ComposeService;
-use super::shipping::{is_read_folder, is_within};
+use super::shipping::is_read_folder;
 use super::volumes::VolumeUse;
 use crate::context::SourceKey;
-use crate::names::{make_name, parent_folder, shorten_name};
+use crate::names::{is_within, make_name, parent_folder, shorten_name};
 use crate::origins::VolumeSource;
 
 pub(super) fn convert_folders(project: &ComposeProject<'_>, services: &mut [ComposeService]) {

@@ -4,9 +4,9 @@ use core::net::IpAddr;
 
 use quorate_model::spec::{ServiceSpec, Workload};
 
-use super::ComposeProject;
-use super::extension::list_addresses;
+use super::extension_keys::list_addresses;
 use super::mounts::is_system_path;
+use super::project::ComposeProject;
 use super::published_ports::list_published_ports;
 use super::service::ComposeService;
 

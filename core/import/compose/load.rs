@@ -5,7 +5,7 @@ use quorate_model::document::{
 };
 use quorate_model::env_file::Variables;
 
-use super::extension::EXTENSION;
+use super::extension_keys::EXTENSION;
 use super::merge::{
     MergeTags, entries_mut, find_child, find_child_mut, list_entries, list_items, normalize_service,
     remove_child, scalar_text, text_value,

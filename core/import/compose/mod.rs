@@ -3,6 +3,7 @@
 mod commands;
 mod environment;
 mod extension;
+mod extension_keys;
 mod folder_volumes;
 mod host_options;
 mod host_ties;
@@ -16,6 +17,7 @@ mod numbers;
 mod own_paths;
 mod placement;
 mod ports;
+mod project;
 mod published_ports;
 mod service;
 mod shipping;
@@ -25,77 +27,23 @@ mod variables;
 mod volumes;
 mod volumes_from;
 
-use std::cell::Cell;
 use std::collections::BTreeMap;
 
 use quorate_model::document::Field;
-use quorate_model::env_file::Variables;
 
-use self::extension::ProjectExtension;
-use self::keys::{ComposeKeys, read_items, read_pairs, read_text};
+use self::extension_keys::ProjectExtension;
+use self::keys::{ComposeKeys, read_pairs};
 use self::load::{LoadedProject, MAX_SERVICES, load_project};
 pub(crate) use self::mounts::is_system_path;
+use self::project::ComposeProject;
 use self::service::translate_service;
-use self::variable_sources::VariableSources;
 use crate::context::ImportContext;
 use crate::draft::ServiceDraft;
 use crate::input::InputFile;
-use crate::names::shorten_name;
 
 /// The top-level keys under which a project declares what its services refer to.
 const SECTIONS: [&str; 4] = ["volumes", "networks", "secrets", "configs"];
 const MAX_DECLARATIONS: usize = 1_000;
-
-/// What all services of a project share.
-struct ComposeProject<'a> {
-    context: &'a ImportContext<'a>,
-    name: String,
-    variables: Variables,
-    sources: VariableSources,
-    /// By section and name. The flag is set once a service uses the declaration.
-    declared: BTreeMap<(&'static str, String), (Field<'a>, Cell<bool>)>,
-    extension: ProjectExtension<'a>,
-}
-
-impl<'a> ComposeProject<'a> {
-    /// The name in the cluster. It begins with the project's, because most projects have a `db`.
-    fn qualify(&self, name: &str) -> String {
-        if name == self.name { name.to_owned() } else { shorten_name(format!("{}-{name}", self.name)) }
-    }
-
-    fn open_declaration(&self, section: &'static str, name: &str, at: &Field<'_>) -> Option<ComposeKeys<'a>> {
-        match self.declared.get(&(section, name.to_owned())) {
-            Some((field, is_used)) => {
-                is_used.set(true);
-                Some(ComposeKeys::new(self.context, Some(field.clone())))
-            }
-            None if (section, name) == ("networks", "default") => Some(ComposeKeys::new(self.context, None)),
-            None => at.report_error(
-                format!("{name:?} is not declared"),
-                format!("add it under the top-level key {section}"),
-            ),
-        }
-    }
-
-    fn is_active(&self, service: &Field<'_>) -> bool {
-        let field = service.entries().into_iter().find(|(key, field)| *key == "profiles" && !field.is_null());
-        let own = Vec::from_iter(read_items(field.map(|it| it.1)).iter().filter_map(read_text));
-        let active = match &self.context.options.profiles[..] {
-            [] => self.variables.get("COMPOSE_PROFILES").cloned().unwrap_or_default(),
-            given => given.join(","),
-        };
-        let is_own = |profile: &str| profile == "*" || own.iter().any(|it| it == profile);
-        let is_active = own.is_empty() || active.split(',').map(str::trim).any(is_own);
-        if !is_active {
-            self.context.note_about(
-                service,
-                "left out; to include it, use --profile with its profile",
-                &own[0],
-            );
-        }
-        is_active
-    }
-}
 
 pub(crate) fn translate_project(context: &ImportContext<'_>, files: &[InputFile]) -> Vec<ServiceDraft> {
     let Some(LoadedProject { name, variables, sources, root }) = load_project(context, files) else {

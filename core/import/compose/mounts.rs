@@ -7,11 +7,11 @@ use quorate_model::asset::MAX_CONFIG_BYTES;
 use quorate_model::document::{Field, YamlValue, yaml_text};
 use quorate_model::spec::{MountOptions, Relabel};
 
-use super::ComposeProject;
 use super::folder_volumes::convert_folders;
 use super::keys::{ComposeKeys, read_items, read_text};
 use super::limits::read_bytes;
 use super::merge::keep_last;
+use super::project::ComposeProject;
 use super::service::ComposeService;
 use super::shipping::{ShippingPlan, check_shipped_source};
 use super::volumes::VolumeUse;

@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 
 use quorate_model::document::{Field, yaml_text};
 
-use super::ComposeProject;
 use super::host_ties::HostTie;
 use super::keys::{ComposeKeys, read_items, read_pairs, read_text};
+use super::project::ComposeProject;
 use super::service::ComposeService;
 use crate::context::SourceKey;
 use crate::draft::yaml_plain;

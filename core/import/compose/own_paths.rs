@@ -3,8 +3,8 @@
 
 use quorate_model::spec::Workload;
 
-use super::ComposeProject;
-use super::shipping::is_within;
+use super::project::ComposeProject;
+use crate::names::is_within;
 
 /// What these folders hold belongs to the host's own programs, whatever it is called.
 const HOST_FOLDERS: [&str; 13] = [

@@ -3,8 +3,8 @@
 
 use quorate_model::spec::ServiceSpec;
 
-use super::ComposeProject;
 use super::host_ties::{HostTie, list_deployed_ties};
+use super::project::ComposeProject;
 use super::published_ports::list_published_ports;
 use super::service::ComposeService;
 use crate::context::SourceKey;

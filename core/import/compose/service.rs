@@ -9,11 +9,10 @@ use super::host_ties::HostTie;
 use super::keys::{ComposeKeys, read_items, read_pairs, read_text};
 use super::mounts::HostMount;
 use super::networks::ServiceNetworks;
+use super::project::ComposeProject;
 use super::start_order::Dependency;
 use super::volumes::VolumeUse;
-use super::{
-    ComposeProject, commands, environment, host_options, limits, mounts, networks, ports, start_order,
-};
+use super::{commands, environment, host_options, limits, mounts, networks, ports, start_order};
 use crate::configs::MAX_VARIABLES;
 use crate::context::SourceKey;
 use crate::draft::{ServiceDraft, yaml_plain};

@@ -8,12 +8,12 @@ use quorate_model::asset::MAX_CONFIG_BYTES;
 use quorate_model::document::{YamlValue, yaml_text};
 use quorate_model::spec::Workload;
 
-use super::ComposeProject;
 use super::host_ties::HostTie;
 use super::mounts::{HostMount, is_system_path};
+use super::project::ComposeProject;
 use super::service::ComposeService;
 use crate::draft::yaml_plain;
-use crate::names::file_name;
+use crate::names::{file_name, is_within};
 
 /// The most configurations that a service may have.
 const MAX_CONFIGS: usize = 32;
@@ -53,12 +53,6 @@ pub(super) struct ShippingPlan {
     obstacles: BTreeMap<String, Option<String>>,
     /// Those of them that stay only because the project is deployed that way.
     deployed: BTreeSet<String>,
-}
-
-/// True if `path` is `folder` or lies in it.
-pub(super) fn is_within(path: &str, folder: &str) -> bool {
-    path.strip_prefix(folder.trim_end_matches('/'))
-        .is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }
 
 impl ShippingPlan {

@@ -6,9 +6,9 @@ use std::collections::BTreeSet;
 use quorate_model::document::yaml_text;
 use quorate_model::spec::RestartWhen;
 
-use super::ComposeProject;
 use super::keys::{ComposeKeys, read_items, read_pairs, read_text};
 use super::load::MAX_SERVICES;
+use super::project::ComposeProject;
 use super::service::ComposeService;
 use crate::context::{ImportContext, SourceKey};
 

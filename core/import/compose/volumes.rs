@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_model::document::{YamlValue, yaml_text, yaml_text_list};
 
-use super::ComposeProject;
+use super::project::ComposeProject;
 use super::service::ComposeService;
 use super::start_order::add_earlier;
 use crate::context::SourceKey;

@@ -1,0 +1,110 @@
+//! Reads the keys under `x-quorate`, at the top of a project and in its services.
+
+use core::net::IpAddr;
+use std::collections::BTreeMap;
+
+use quorate_model::document::{Field, YamlValue, nearest_word};
+
+use crate::context::{ImportContext, SourceKey};
+
+pub(super) const EXTENSION: &str = "x-quorate";
+const FOLDERS_KEY: &str = "folders_as_volumes";
+const KEYS: [&str; 9] =
+    ["copies", "max_loss", "every", "pause", "backup", "address", "host", "port", FOLDERS_KEY];
+
+type ExtensionKeys<'a> = BTreeMap<&'static str, Field<'a>>;
+
+/// The keys under `x-quorate` in the whole project.
+#[derive(Default)]
+pub(super) struct ProjectExtension<'a> {
+    pub top: ExtensionKeys<'a>,
+    pub services: BTreeMap<String, ExtensionKeys<'a>>,
+    /// The ports that each service lists under `expose`.
+    pub exposed: BTreeMap<String, Vec<u16>>,
+}
+
+impl<'a> ProjectExtension<'a> {
+    pub fn read(context: &ImportContext<'_>, root: &Field<'a>, services: &[(&'a str, Field<'a>)]) -> Self {
+        let mut extension = Self { top: read_extension(context, root), ..Self::default() };
+        for (name, field) in services {
+            extension.services.insert((*name).to_owned(), read_extension(context, field));
+            if let Some(misplaced) = extension.services.get(*name).and_then(|keys| keys.get(FOLDERS_KEY)) {
+                let remedy = format!("move it to {EXTENSION} at the top of the file");
+                context.refuse(
+                    misplaced,
+                    "services may share a folder, so this key applies to the whole project",
+                    remedy,
+                );
+            }
+            let exposed = field.entries().into_iter().filter(|(key, _)| *key == "expose");
+            let texts = exposed.flat_map(|(_, ports)| list_scalars(&ports.to_yaml_value()));
+            let ports = texts.filter_map(|text| text.trim_end_matches("/tcp").parse::<u16>().ok());
+            extension.exposed.insert((*name).to_owned(), ports.collect());
+        }
+        extension
+    }
+
+    pub fn find_own(&self, service: &str, key: &str) -> Option<&Field<'a>> {
+        self.services.get(service)?.get(key)
+    }
+
+    fn list_values(&self, key: &str) -> Vec<&Field<'a>> {
+        [&self.top].into_iter().chain(self.services.values()).filter_map(|keys| keys.get(key)).collect()
+    }
+
+    /// The first key that asks for standby copies.
+    pub fn find_copies(&self) -> Option<SourceKey> {
+        self.list_values("copies").into_iter().find(|field| !is_zero(field)).map(SourceKey::from)
+    }
+
+    pub fn wants_folders_as_volumes(&self) -> bool {
+        self.top.get(FOLDERS_KEY).and_then(|field| field.parse_bool()) == Some(true)
+    }
+
+    /// True if the project is meant to run on any node, even if that changes what is deployed.
+    pub fn asks_for_failover(&self) -> bool {
+        self.find_copies().is_some()
+            || !self.list_values("address").is_empty()
+            || self.wants_folders_as_volumes()
+    }
+}
+
+fn read_extension<'a>(context: &ImportContext<'_>, owner: &Field<'a>) -> ExtensionKeys<'a> {
+    let mut keys = ExtensionKeys::new();
+    for (name, field) in owner.entries() {
+        if name != EXTENSION {
+            if name.starts_with("x-") && nearest_word(name, &[EXTENSION]).is_some() {
+                context.note(&field, format!("ignored, like every extension; did you mean {EXTENSION}?"));
+            }
+        } else if !field.is_null()
+            && let Some(fields) = field.parse_fields(&KEYS)
+        {
+            keys.extend(KEYS.into_iter().filter_map(|key| Some((key, fields.get(key)?))));
+        }
+    }
+    // An unset variable leaves an empty text.
+    keys.retain(|_, field| !field.is_scalar() || list_scalars(&field.to_yaml_value()) != [""]);
+    keys
+}
+
+pub(super) fn list_scalars(value: &YamlValue) -> Vec<String> {
+    match value {
+        YamlValue::Text(text) | YamlValue::Unquoted(text) => vec![text.clone()],
+        YamlValue::List(items) => items.iter().flat_map(list_scalars).collect(),
+        YamlValue::Map(pairs) => pairs.iter().flat_map(|(_, value)| list_scalars(value)).collect(),
+    }
+}
+
+pub(super) fn is_zero(field: &Field<'_>) -> bool {
+    list_scalars(&field.to_yaml_value()) == ["0"]
+}
+
+pub(super) fn is_false(field: &Field<'_>) -> bool {
+    list_scalars(&field.to_yaml_value()) == ["false"]
+}
+
+/// The IP addresses in any form of the key `address`.
+pub(super) fn list_addresses(value: &YamlValue) -> Vec<IpAddr> {
+    let texts = list_scalars(value);
+    texts.iter().filter_map(|text| text.split('/').next()?.parse().ok()).collect()
+}
