@@ -2,8 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::Hook;
 use super::field_values::{MAX_PATH_BYTES, normalize_absolute_path};
-use super::{Hook, ServiceSpec};
 use crate::document::{Field, YamlMapBuilder, YamlValue, yaml_text, yaml_unquoted};
 use crate::ids::{AssetName, SlotId};
 use crate::job::{Timetable, check_schedule};
@@ -31,13 +31,6 @@ pub struct DataBackupPolicy {
     pub pause: Millis,
     /// A command that writes a consistent copy, so that the instance need not be frozen.
     pub snapshot: Option<Hook>,
-}
-
-impl ServiceSpec {
-    /// True if this configuration holds the password of the service's backups.
-    pub fn has_backup_secret(&self, name: &AssetName) -> bool {
-        self.state.backup.as_ref().is_some_and(|policy| policy.secret == *name)
-    }
 }
 
 impl DataBackupPolicy {

@@ -19,7 +19,7 @@ use crate::database::DatabaseSpec;
 use crate::document::{
     Field, Fields, KeyDoc, TextPair, YamlMapBuilder, key, yaml_text, yaml_text_map, yaml_unquoted,
 };
-use crate::ids::{GroupName, ServiceName, Token};
+use crate::ids::{AssetName, GroupName, ServiceName, Token};
 use crate::image::ImagePin;
 
 /// Marks a service from which keys were left out for an older client. A file with this label is refused, so that editing
@@ -170,6 +170,11 @@ impl ServiceSpec {
             run: RunNotes { source_digest: self.run.source_digest, ..RunNotes::default() },
             ..Self::new(self.name.clone(), self.workload.clone())
         }
+    }
+
+    /// True if this configuration holds the password of the service's backups.
+    pub fn has_backup_secret(&self, name: &AssetName) -> bool {
+        self.state.backup.as_ref().is_some_and(|policy| policy.secret == *name)
     }
 }
 

@@ -220,7 +220,7 @@ fn wrong_ports_are_refused_where_they_stand() {
         ("':80:80'", "spec.ports[0]", "not an address", form),
         ("'1:1', '80:80', '80:81'", "spec.ports[2]", "same port of the host as 80:80/tcp", "another port"),
         ("'127.0.0.1:80:80', '0.0.0.0:80:81'", "spec.ports[1]", "same port", "another port"),
-        ("'[::]:80:80', '10.0.0.1:80:81'", "spec.ports[1]", "same port", "another port"),
+        ("'[::]:80:80', '[fd00::1]:80:81'", "spec.ports[1]", "same port", "another port"),
         (
             "'[::1]:80:80', {host: 80, container: 81, address: '0::1'}",
             "spec.ports[1]",
@@ -242,7 +242,10 @@ fn wrong_ports_are_refused_where_they_stand() {
     let lines = "name: a\nexecutor: docker\nspec:\n  image: a\n  ports:\n    - 80:80\n    - 80:81\n";
     let error = error(lines);
     assert_eq!((error.line, error.column, error.field.as_str()), (7, 7, "spec.ports[1]"));
-    for fine in ["'80:80', '80:80/udp'", "'127.0.0.1:80:80', '127.0.0.2:80:80'", "'80:80', '81:80'"] {
+    // Docker and Podman bind `[::]` for IPv6 only.
+    let families = "'[::]:80:80', '10.0.0.1:80:81'";
+    for fine in [families, "'80:80', '80:80/udp'", "'127.0.0.1:80:80', '127.0.0.2:80:80'", "'80:80', '81:80'"]
+    {
         assert_eq!(container(&format!("image: a, ports: [{fine}]")).ports.len(), 2);
     }
 }

@@ -176,6 +176,7 @@ fn taken_keys() -> BTreeSet<String> {
         format!("{RUN}placement: {{affinity: [{{constraint: a == b}}]}}\nupdate: {{canary: 1}}"),
         format!("{RUN}before_start: {{command: [a]}}\nafter_stop: {{command: [a]}}"),
         "job: a\nspec: {command: [a]}\nconfigs: [{name: a}]".to_owned(),
+        format!("{RUN}state: {{dir: a, backup: {{repository: /b}}}}"),
         "name: a\ndatabase: {kind: postgres}".to_owned(),
         format!("{RUN}address: {{ip: 10.0.0.50}}"),
         format!("{RUN}replicas: 3\nstate: {{dir: a}}\nprimary: {{hooks: [./hooks]}}"),
@@ -269,6 +270,13 @@ fn an_error_lists_the_keys_of_its_mapping_by_their_rank() {
 #[test]
 fn the_examples_of_the_keys_are_taken() {
     for doc in SERVICE_KEYS.keys.iter().filter(|doc| doc.parent().is_empty() && doc.name() != "executor") {
+        if doc.name() == "starts" {
+            // Only a step that mounts the volume of another service may have this key.
+            let step = "name: a\nexecutor: docker\nrestart: never\nneeds: [b]\nplacement: {with: b}\n\
+                        spec: {image: a, volumes: [{name: v, target: /v, from: b}]}";
+            one(&format!("{step}\n{}", doc.example));
+            continue;
+        }
         let needed =
             [if job::is_job_key(doc.name()) { "job: a" } else { "name: a" }, "spec: {command: [/a]}"]
                 .into_iter()
