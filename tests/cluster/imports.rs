@@ -93,7 +93,8 @@ fn a_compose_file_answers_and_keeps_its_data_through_a_move() {
     }
     assert!(run_command(&cluster, &["configs"]).contains("no configurations"));
 
-    let deployed = run_command(&cluster, &["deploy", "-f", &file, "--wait"]);
+    // The port on the loopback address would keep the project on one node. Later deploys keep this choice.
+    let deployed = run_command(&cluster, &["deploy", "-f", &file, "--any-node", "--wait"]);
     assert!(deployed.contains("kept by the cluster") && !deployed.contains("sesame"), "{deployed}");
     book.await_page("Guests: []");
     book.sign("ann");
