@@ -24,7 +24,7 @@ placement: {with: disk}
 artifact: files
 sgrid_variables: true
 configs:
-  - {name: colour, version: 1, as: file, path: conf/colour, on_change: signal, signal: SIGUSR2, executable: true}
+  - {name: colour, version: 1, as: file, path: conf/colour, on_change: signal, signal: SIGUSR2}
   - {name: greeting, text: hello, template: true, check: ["true"], on_change: rewrite}
 spec: {command: [sleep, "1000"], ports: {http: auto}}
 ---
@@ -217,4 +217,5 @@ spec: {command: [send]}
 name: archive
 replicas: 0
 state: {dir: data, backup: {repository: /mnt/backup, secret: restic, schedule: "@hourly", keep: 3}}
+configs: [{name: colour, as: file, path: archive, executable: true}]
 spec: {command: [archive]}
