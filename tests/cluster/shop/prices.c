@@ -10,8 +10,10 @@ int main(void) {
     own.sin_addr.s_addr = inet_addr(getenv("SGRID_TARGET_HOST"));
     FILE *file = fopen("greeting", "r");
     int server = socket(AF_INET, SOCK_STREAM, 0);
-    if (!file || !fgets(greeting, sizeof greeting, file) || bind(server, (struct sockaddr *)&own, sizeof own) || listen(server, 16))
+    if (!file || !fgets(greeting, sizeof greeting, file) || bind(server, (struct sockaddr *)&own, sizeof own) || listen(server, 16)) {
+        perror("prices");
         return 1;
+    }
     for (;;) {
         int caller = accept(server, NULL, NULL);
         if (read(caller, request, sizeof request) > 0)
