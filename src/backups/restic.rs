@@ -67,11 +67,6 @@ impl<'a> Restic<'a> {
     ) -> anyhow::Result<Self> {
         let name = node.name();
         let program = find_program("restic").with_context(|| format!("restic is not installed on {name}"))?;
-        ensure!(
-            !may_name_ssh_option(&policy.repository),
-            "ssh would take the host of {} for an option",
-            policy.repository
-        );
         // restic would create the folder. If a mount is missing, the backups would then stay on this host's own disk.
         let folder = Path::new(&policy.repository);
         ensure!(
@@ -215,11 +210,6 @@ fn read_variables(
     Ok(variables)
 }
 
-/// restic removes the brackets around a host, and does not always split the address at its last `@`.
-fn may_name_ssh_option(repository: &str) -> bool {
-    repository.starts_with("sftp:") && (repository.contains("[-") || repository.contains("@-"))
-}
-
 fn transfer_time(bytes: u64) -> Duration {
     TRANSFER_TIME + Duration::from_secs(bytes / SLOWEST_BYTES_PER_SECOND)
 }
@@ -267,13 +257,6 @@ mod tests {
             "Fatal: unable to open config file: {cause}\nIs there a repository at the following location?\n"
         );
         ProgramOutput { status: ExitStatus::from_raw(1 << 8), stdout: String::new(), stderr }
-    }
-
-    #[test]
-    fn no_host_can_begin_with_a_dash() {
-        assert!(may_name_ssh_option("sftp://[-v]/srv"));
-        assert!(may_name_ssh_option("sftp:ann@example@-v@host:/srv"));
-        assert!(!may_name_ssh_option("sftp://ann@[::1]:22//srv/my-shop"));
     }
 
     #[test]

@@ -120,9 +120,9 @@ fn parse_repository(text: &str) -> Result<String, String> {
         return Err("everybody who reads the service would see these credentials; put them into the secret"
             .to_owned());
     }
-    // restic passes the host and the user to ssh, which would take a leading dash for an option.
+    // ssh would take a leading dash for an option. restic removes brackets, and may split the address at any `@`.
     let is_plain = !text.contains(|it: char| it.is_whitespace() || it.is_control() || "?#".contains(it));
-    if host.is_empty() || path.is_empty() || host.starts_with('-') || user.starts_with('-') || !is_plain {
+    if [host, path].contains(&"") || !is_plain || place.split(['@', '[']).any(|it| it.starts_with('-')) {
         return Err("this does not name a host and a bucket or folder on it".to_owned());
     }
     Ok(text.to_owned())
@@ -144,6 +144,7 @@ mod tests {
             "backup: /mnt/backup/",
             "backup: 's3:https://s3.example.org/bucket', pause: 1s",
             "backup: 'sftp://ann@host:2222//srv/restic', snapshot: [dump]",
+            "backup: 'sftp://ann@[::1]:22//srv/my-shop'",
             "copies: 1, pause: 2s, backup: {repository: 'sftp:ann@host:/srv', secret: b, schedule: '@every 1h', keep: 3}",
         ] {
             let spec = parse("name: db", keys).unwrap();
@@ -164,6 +165,8 @@ mod tests {
             ("name: db", "backup: 'rclone:remote:path'", "neither an S3 bucket"),
             ("name: db", "backup: 's3:https://host'", "does not name a host and a bucket"),
             ("name: db", "backup: 'sftp:-v:/srv'", "does not name a host"),
+            ("name: db", "backup: 'sftp://[-v]/srv'", "does not name a host"),
+            ("name: db", "backup: 'sftp:ann@example@-v@host:/srv'", "does not name a host"),
             ("name: db", "backup: 's3:https://key:word@host/bucket'", "put them into the secret"),
             ("name: db", "backup: {keep: 3}", "repository"),
             ("name: db", "backup: {repository: /b, schedule: '@at 2030-01-01 09:00'}", "only once"),
