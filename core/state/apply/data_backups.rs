@@ -90,9 +90,10 @@ impl EntryApplier<'_> {
         }
         let mut record = self.state.data_backups.get(slot).cloned().unwrap_or_default();
         if record.repository != repository {
+            // These two are about the slot's data, so they hold for any repository.
+            let SlotBackups { chosen, replaced, .. } = record;
             let repository = repository.to_owned();
-            record =
-                SlotBackups { repository, since: self.at, chosen: record.chosen, ..SlotBackups::default() };
+            record = SlotBackups { repository, since: self.at, chosen, replaced, ..SlotBackups::default() };
         }
         match news {
             BackupNews::Listed(backups) => {

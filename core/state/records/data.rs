@@ -126,7 +126,7 @@ pub struct StandbyTakeover {
 /// reads it before each backup and restore.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct SlotBackups {
-    /// The slot's repository, which the other fields describe.
+    /// The slot's repository, which the other fields describe, apart from `chosen` and `replaced`.
     pub repository: String,
     /// This cluster's backups and then those of other clusters, each newest first.
     pub backups: Vec<DataBackup>,
