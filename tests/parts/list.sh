@@ -43,6 +43,8 @@ declare -A TESTS_OF=(
   [etcd]=''
   # Only tests/long.sh makes backups to S3.
   [minio]=''
+  # Only tests/long.sh makes backups by SFTP.
+  [sshd]=''
   # Only tests/long.sh compares with Patroni.
   [patroni]=''
   # Only tests/long.sh follows the tutorial.
@@ -190,6 +192,8 @@ has_restic() { has restic; }
 install_restic() { apt_install restic; }
 has_minio() { tests/parts/foreign.sh minio --built >/dev/null; }
 install_minio() { tests/parts/foreign.sh minio; }
+has_sshd() { has_root && has ssh ssh-keygen && [ -x "$parts_folder/sshd/usr/sbin/sshd" ]; }
+install_sshd() { { has ssh ssh-keygen || apt_install openssh-client; } && apt_install libwrap0 && tests/parts/sshd.sh; }
 
 has_haproxy() { [ -x /usr/sbin/haproxy ]; }
 install_haproxy() { apt_install haproxy; }
