@@ -16,7 +16,7 @@ impl State {
             }
             [(one, _), (other, _)] => Some(format!(
                 "{one} and {other} cannot survive a loss: only one of two votes, and without it nothing fails \
-                 over; let a third node join, if only as a witness (split_brain.role: witness)"
+                 over; let a third node join, if only as a witness (`join --witness`)"
             )),
             [..] => None,
         }
