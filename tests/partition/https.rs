@@ -10,7 +10,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use quorate_rig::wait::await_some;
+use quorate_rig::wait::{await_some, await_within};
 use tokio_rustls::rustls::client::Resumption;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName};
@@ -241,14 +241,16 @@ fn caddy_keeps_its_certificates_through_rollouts_and_a_failover() {
 
     if renews {
         let survivor = (home + 1) % OUTSIDE;
-        let began = Instant::now();
         // The certificate that is reported first expires soonest. The alert has to come while the sites still work.
         let names_site = |text: &str| text.contains(".example") && text.contains("connection refused");
-        while !find_alert(&cluster, survivor).is_ok_and(|alert| alert.as_deref().is_some_and(names_site)) {
-            assert!(began.elapsed() < SHORT_LIFETIME, "no alert about the failing renewal");
-            std::thread::sleep(Duration::from_millis(500));
-        }
-        println!("{:?}", find_alert(&cluster, survivor));
+        let alert =
+            await_within(SHORT_LIFETIME, "an alert names the failing renewal", || {
+                match find_alert(&cluster, survivor)? {
+                    Some(text) if names_site(&text) => Ok(text),
+                    other => Err(format!("{other:?}")),
+                }
+            });
+        println!("{alert}");
         assert!(await_sites(&cluster) == before);
     }
 }
