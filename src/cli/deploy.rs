@@ -15,6 +15,7 @@ use serde_json::json;
 use crate::client::{ApiClient, write_call};
 use crate::deleted;
 use crate::deploy_summary::{AcceptedDeploy, print_summary};
+use crate::host_labels::note_on_hosts;
 use crate::import::deploy::ImportedDeploy;
 use crate::import::existing_data::DataIntake;
 use crate::import::{ForeignFiles, GivenFiles, TranslationArgs};
@@ -135,6 +136,7 @@ pub(super) async fn deploy_services(client: &mut ApiClient, args: DeployArgs) ->
         answer.changed |= deletions.changed;
         what = format!("{what}; deleting {}", pruned.join(", "));
     }
+    answer.notes.extend(guessed.iter().filter_map(note_on_hosts));
     answer.notes.extend(leftovers.word_note());
     let mut report = WriteReport::of_services(&what, &answer);
     if args.prune {
@@ -225,14 +227,18 @@ async fn request_plan(
 pub(super) async fn plan_deploy(client: &mut ApiClient, args: FileArgs) -> Result<(), ApiError> {
     let (mut plan, has_changes, leftovers) = match args.read_files()? {
         GivenFiles::Own(text) => {
-            check_templates(&guess_services(&text))?;
-            let plan = request_plan(client, &text, &args).await?;
+            let guessed = guess_services(&text);
+            check_templates(&guessed)?;
+            let mut plan = request_plan(client, &text, &args).await?;
+            plan.notes.extend(guessed.iter().filter_map(note_on_hosts));
             let has_changes = !plan.changes.is_empty();
             (plan, has_changes, find_leftovers(client, &text, &args).await?)
         }
         GivenFiles::Foreign(files) => {
             let (checked, leftovers) = check_import(client, files, &args).await?;
-            let (plan, has_changes) = checked.complete_plan(client).await?;
+            let notes = Vec::from_iter(checked.imported().services.iter().filter_map(note_on_hosts));
+            let (mut plan, has_changes) = checked.complete_plan(client).await?;
+            plan.notes.extend(notes);
             (plan, has_changes, leftovers)
         }
     };

@@ -1,14 +1,12 @@
 //! The last lines of a deploy: where its services answer, and what the death of their node would mean.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::net::Ipv4Addr;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use quorate_model::certificates::list_host_names;
 use quorate_model::ids::{NodeId, ServiceName};
 use quorate_model::spec::{MaxLoss, PortMapping, ServiceSpec, Transport, Workload};
-use quorate_model::text::clean_line;
 use quorate_model::units::Millis;
 use quorate_proto::error::ApiError;
 use quorate_proto::view_service_client::ViewServiceClient;
@@ -22,6 +20,7 @@ use quorate_view::{
 
 use crate::client::{ApiClient, write_call};
 use crate::fetch::{fetch_selection, parse_answer};
+use crate::host_labels::split_hosts;
 use crate::output_format::{OutputFormat, print_note};
 
 /// The most services, endpoints of one service, and nodes that the summary looks at.
@@ -73,7 +72,6 @@ async fn build_summary(client: &mut ApiClient, deploy: &AcceptedDeploy) -> Resul
         lines.truncate(MAX_SHOWN);
         lines.push(format!("`quorate catalogue` lists {more} more."));
     }
-    lines.extend(services.iter().filter_map(|service| describe_bad_hosts(&service.spec)).take(MAX_SHOWN));
     let movable = Vec::from_iter(services.into_iter().filter(|service| !service.spec.is_on_every_node()));
     let stack = DeployedStack { view: &view, services: movable, is_compose: deploy.is_compose };
     if !is_running {
@@ -190,31 +188,6 @@ fn describe_access(view: &ClusterView, service: &ServiceView, is_running: bool) 
         line.push_str(&format!("; a front would route {host} to it"));
     }
     Some(line + ".")
-}
-
-/// Returns the words of the label `host` that a front can serve, and the others.
-fn split_hosts(labels: &BTreeMap<String, String>) -> (Vec<&str>, Vec<&str>) {
-    let label = labels.get("host").map_or("", String::as_str);
-    label.split([',', ' ']).filter(|word| !word.is_empty()).partition(|word| is_servable(word))
-}
-
-fn is_servable(word: &str) -> bool {
-    let alone = BTreeMap::from([("host".to_owned(), word.to_owned())]);
-    word == "*" || word.parse::<Ipv4Addr>().is_ok() || !list_host_names(&alone).is_empty()
-}
-
-/// A front orders no certificate for such a word, so no alert would ever mention it.
-fn describe_bad_hosts(spec: &ServiceSpec) -> Option<String> {
-    let (_, bad) = split_hosts(&spec.labels);
-    if bad.is_empty() {
-        return None;
-    }
-    Some(format!(
-        "A front cannot serve this part of the label host of {}: {}. Write each name without a scheme, port, wildcard \
-         or final dot, and an international name in its xn-- form.",
-        spec.name,
-        clean_line(&bad.join(", "))
-    ))
 }
 
 fn is_pinned(spec: &ServiceSpec) -> bool {
@@ -371,18 +344,4 @@ fn describe_joint_start(node: &NodeId, instances: &[LostInstance]) -> String {
         time.unwrap_or_default(),
         loss.unwrap_or_default()
     )
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_words_of_a_host_label_that_no_front_serves_are_told_apart() {
-        let label = "Shop.example,10.0.0.1, * https://a.example b.example:8443, *.c.example, d.example.";
-        let labels = BTreeMap::from([("host".to_owned(), label.to_owned())]);
-        let (good, bad) = split_hosts(&labels);
-        assert_eq!(good, ["Shop.example", "10.0.0.1", "*"]);
-        assert_eq!(bad, ["https://a.example", "b.example:8443", "*.c.example", "d.example."]);
-    }
 }

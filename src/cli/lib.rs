@@ -25,6 +25,7 @@ pub mod explain;
 mod fence;
 pub mod fetch;
 mod groups;
+pub mod host_labels;
 pub mod import;
 mod jobs;
 mod kv;

@@ -6,6 +6,7 @@ use std::net::{IpAddr, TcpListener};
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use quorate_cli::host_labels::note_on_hosts;
 use quorate_cli::import::{GivenFiles, TranslationArgs};
 use quorate_cli::output_format::{OutputFormat, print, print_json};
 use quorate_formats::stored::Stored;
@@ -109,6 +110,7 @@ fn check_file(file: &Path) -> Result<FileReport, ApiError> {
     quorate_cli::deploy::check_templates(&specs)?;
     check_sizes(&specs)?;
     notes.extend(specs.iter().flat_map(notes_on));
+    notes.extend(specs.iter().filter_map(note_on_hosts));
     notes.extend(note_on_long_grace(&specs));
     notes.extend(notes_on_names(&specs.iter().collect::<Vec<_>>(), std::iter::empty()));
     notes.extend(notes_on_networks(&specs.iter().collect::<Vec<_>>()));
