@@ -15,7 +15,8 @@
 #   tests/long.sh hosts [OPERATIONS]          hosts with systemd through reboots, power-offs, restarts and upgrades; 100
 #   tests/long.sh restarts [COUNT]            restarts of the unit on the host that has a floating address; 50
 #   tests/long.sh reboot [ROUNDS]             how long a reboot interrupts clients, beside a cut of the power; 9 rounds
-#   tests/long.sh tutorial                    the commands of docs/tutorial.md, from an account with sudo on three hosts
+#   tests/long.sh tutorial                    the commands of docs/tutorial.md, from an account with sudo on three hosts,
+#                                             and those of docs/backups.md after all three are wiped
 #   tests/long.sh static [PROFILE]            the static program's demo in an empty chroot; built with the profile release
 #   tests/long.sh arm64 [PROFILE]             the same program for arm64, and its demo under qemu-user
 #   tests/long.sh stack                       a Compose stack with its data on three engines, through a drain, a reboot and a death

@@ -14,7 +14,7 @@ use crate::partition::lab::{Lab, PREFIX, address, folder};
 
 pub const HOSTS: usize = 3;
 
-const DATA_DIR: &str = "/var/lib/quorate/node";
+pub const DATA_DIR: &str = "/var/lib/quorate/node";
 
 /// Runs a command as from a login shell: in a unit of the host, whose end leaves background processes alone.
 const AS_FROM_SHELL: [&str; 8] =
@@ -126,6 +126,12 @@ impl Fleet {
 
     pub fn cut_power(&mut self, at: usize) {
         self.hosts[at].cut_power(&self.lab);
+    }
+
+    /// Replaces all hosts with empty ones. Only the shared folder stays.
+    pub fn wipe(&mut self) {
+        self.hosts.iter_mut().for_each(|host| host.wipe(&self.lab));
+        self.boot(&[0, 1, 2]);
     }
 
     pub fn restart_unit(&self, at: usize) {

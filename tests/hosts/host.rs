@@ -127,6 +127,13 @@ impl Host {
         self.end_boot();
     }
 
+    /// Cuts the power and empties the disk, so that the next boot is that of a newly installed host.
+    pub fn wipe(&mut self, lab: &Lab) {
+        self.cut_power(lab);
+        fs::remove_dir_all(&self.disk).unwrap();
+        fs::create_dir(&self.disk).unwrap();
+    }
+
     fn end_boot(&mut self) {
         let Some(mut boot) = self.boot.take() else { return };
         let _ = boot.outer.kill();

@@ -1,5 +1,6 @@
 //! Follows docs/tutorial.md as its reader does, from an ordinary account that has sudo. The short form only reads the
-//! page, and QUORATE_TUTORIAL=1 also types its commands on the hosts.
+//! page, and QUORATE_TUTORIAL=1 also types its commands on the hosts. The Compose stack then loses all its hosts, and
+//! comes back by one section of docs/backups.md.
 //!
 //! The first line of a block of commands names its hosts, and a comment after a command is what that command prints.
 
@@ -10,7 +11,7 @@ use quorate_host::system::wall_now;
 use quorate_rig::parts::require;
 use quorate_rig::wait::await_some;
 
-use super::fleet::{Fleet, HOSTS};
+use super::fleet::{DATA_DIR, Fleet, HOSTS};
 use super::host::{Host, SHARED};
 use crate::partition::authority::{directory_url, start_authority};
 use crate::partition::postgres::PROGRAMS;
@@ -18,6 +19,8 @@ use crate::partition::rig::setting;
 
 const PAGE: &str = include_str!("../../docs/tutorial.md");
 const COMPOSE_PART: &str = "\n## A Compose stack";
+const BACKUPS_PAGE: &str = include_str!("../../docs/backups.md");
+const RECOVERY_PART: &str = "\n## After all hosts are lost\n";
 const REBOOT: &str = "sudo systemctl reboot";
 
 /// Makes the reader's account, and what Debian's installer and the package of sudo would have written.
@@ -88,12 +91,22 @@ fn prepare_hosts(files: &[(&str, &str)]) -> Fleet {
     let needed = ["/usr/bin/sudo", "/usr/bin/curl", "/usr/lib/python3/dist-packages/psycopg2"];
     require("tutorial", needed.iter().all(|path| Path::new(path).exists()));
     let fleet = Fleet::with_empty_hosts();
+    add_reader(&fleet, files);
+    fleet
+}
+
+fn add_reader(fleet: &Fleet, files: &[(&str, &str)]) {
     let paths = Vec::from_iter(files.iter().map(|(name, text)| fleet.share(name, text)));
     let paths = Vec::from_iter(paths.iter().map(String::as_str));
     for host in &fleet.hosts {
         host.done(&[&["sh", "-ec", PREPARE_HOST, SHARED][..], &paths].concat());
     }
-    fleet
+}
+
+fn prepare_for_compose(fleet: &Fleet) {
+    for host in &fleet.hosts {
+        host.done(&["sh", "-ec", PREPARE_FOR_COMPOSE, SHARED]);
+    }
 }
 
 fn follow(fleet: &mut Fleet, lines: &[TypedLine<'_>]) {
@@ -172,15 +185,70 @@ fn outlive_host(fleet: &mut Fleet, curl: &str) -> usize {
     home
 }
 
-#[test]
-fn the_tutorial_leads_from_empty_hosts_to_a_compose_stack_in_twelve_lines() {
-    let page = PAGE.split_once(COMPOSE_PART).unwrap().1.replace("10.0.0.", "10.61.1.");
-    let page = page.replace("s3:https://s3.example.org/shop", &format!("{SHARED}/backups"));
+/// Returns the rest of a page after this heading, with the lab's address, repository and authority.
+fn adapt_to_lab(page: &str, heading: &str) -> String {
+    let part = page.split_once(heading).unwrap().1.replace("10.0.0.", "10.61.1.");
+    let part = part.replace("s3:https://s3.example.org/shop", &format!("{SHARED}/backups"));
+    part.replace("recipe caddy", &format!("recipe caddy --acme-ca {}", directory_url()))
+}
+
+/// The test can wait neither a minute for a standby copy, nor an hour or a day for a backup.
+fn shorten_intervals(page: &str) -> String {
     let page = page.replace("  copies: 1\n", "  copies: 1\n  every: 5s\n");
-    let page = page.replace("recipe caddy", &format!("recipe caddy --acme-ca {}", directory_url()));
+    let backup = format!("backup: {{repository: {SHARED}/backups, schedule: '@every 15s'}}");
+    let page = page.replace(&format!("backup: {SHARED}/backups"), &backup);
+    page.replace("| sudo quorate deploy", "| sed 's/@hourly/@every 15s/' | sudo quorate deploy")
+}
+
+/// Adds rows to the page in the stack's volume, and waits until they and the certificate are in backups.
+fn add_rows_and_await_backups(fleet: &Fleet, at: usize) {
+    let file = format!("{DATA_DIR}/instances/shop-web.0/volumes/pages/index.html");
+    let home = await_some("the stack has a host", || {
+        let state = fleet.json(at, &["state", "shop-web/0"])?;
+        state["items"][0]["node"]
+            .as_str()
+            .and_then(|name| fleet.find_host(name))
+            .ok_or_else(|| state.to_string())
+    });
+    fleet.hosts[home].done(&["sh", "-c", r#"seq -f 'order %g' 1000 >>"$0""#, &file]);
+    let now = wall_now().0;
+    for instance in ["shop-web/0", "front/0"] {
+        await_some(&format!("{instance} has a new backup"), || {
+            let state = fleet.json(at, &["state", instance])?;
+            let newest = state["items"][0]["backups"]["backups"][0]["at"].as_u64();
+            if newest > Some(now) { Ok(()) } else { Err(state.to_string()) }
+        });
+    }
+}
+
+/// Returns the serial number and the fingerprint of the certificate that a client gets.
+fn read_certificate(host: &Host) -> String {
+    let line =
+        "openssl s_client -connect shop.example:443 </dev/null | openssl x509 -noout -serial -fingerprint";
+    type_line(host, line).unwrap()
+}
+
+/// A reader who has left Debian's own Caddy switched on learns the remedy.
+fn provoke_port_conflict(fleet: &Fleet) {
+    for host in &fleet.hosts {
+        host.done(&["systemctl", "enable", "--now", "caddy"]);
+    }
+    fleet.hosts[0].done(&["quorate", "restart", "front"]);
+    await_some("the front names the unit", || {
+        let why = fleet.hosts[0].run(&["quorate", "why", "front"])?;
+        if why.contains("systemctl disable --now caddy") { Ok(()) } else { Err(why) }
+    });
+}
+
+#[test]
+fn twelve_lines_lead_to_a_compose_stack_and_bring_it_back_after_all_hosts_are_wiped() {
+    let page = shorten_intervals(&adapt_to_lab(PAGE, COMPOSE_PART));
     let lines = list_lines(&page);
     let first_look = lines.iter().position(|line| line.command.starts_with("curl ")).unwrap();
     assert_eq!(first_look, 12);
+    let recovery = adapt_to_lab(BACKUPS_PAGE, RECOVERY_PART);
+    let recovery = list_lines(recovery.split("\n## ").next().unwrap());
+    assert_eq!(recovery.len(), 12);
     if setting("QUORATE_TUTORIAL").is_none() {
         return;
     }
@@ -189,20 +257,33 @@ fn the_tutorial_leads_from_empty_hosts_to_a_compose_stack_in_twelve_lines() {
     let mut fleet = prepare_hosts(&files);
     let authority = start_authority(&fleet.lab, &fleet.shared(""), Duration::from_secs(86_400));
     fleet.share("root.pem", &authority.root);
-    for host in &fleet.hosts {
-        host.done(&["sh", "-ec", PREPARE_FOR_COMPOSE, SHARED]);
-    }
+    prepare_for_compose(&fleet);
     follow(&mut fleet, &lines);
-    let dead = outlive_host(&mut fleet, lines[first_look].command);
+    let curl = lines[first_look].command;
+    let alive = (outlive_host(&mut fleet, curl) + 1) % HOSTS;
 
-    // A reader who has left Debian's own Caddy switched on learns the remedy.
-    let alive = [1, 2].map(|step| &fleet.hosts[(dead + step) % HOSTS]);
-    for host in alive {
-        host.done(&["systemctl", "enable", "--now", "caddy"]);
-    }
-    alive[0].done(&["quorate", "restart", "front"]);
-    await_some("the front names the unit", || {
-        let why = alive[0].run(&["quorate", "why", "front"])?;
-        if why.contains("systemctl disable --now caddy") { Ok(()) } else { Err(why) }
+    add_rows_and_await_backups(&fleet, alive);
+    let rows = type_line(&fleet.hosts[alive], curl).unwrap();
+    assert!(rows.ends_with("order 1000\n"), "{rows}");
+    let certificate = read_certificate(&fleet.hosts[alive]);
+    let orders = authority.count_orders();
+    assert!(orders > 0, "Pebble's log shows no order");
+
+    // The reader has kept the two files, and the repository is outside of the hosts.
+    fleet.wipe();
+    add_reader(&fleet, &files);
+    prepare_for_compose(&fleet);
+    let began = Instant::now();
+    follow(&mut fleet, &recovery);
+    assert_eq!(type_line(&fleet.hosts[0], curl).unwrap(), rows);
+    println!("the rows were back after {:.1?}, with\n{certificate}", began.elapsed());
+    assert_eq!(read_certificate(&fleet.hosts[0]), certificate);
+    fleet.await_nodes();
+    await_some("the new cluster needs no operator", || {
+        let alerts = fleet.list(0, "alerts")?;
+        if alerts.is_empty() { Ok(()) } else { Err(format!("{alerts:?}")) }
     });
+    assert_eq!(authority.count_orders(), orders);
+
+    provoke_port_conflict(&fleet);
 }

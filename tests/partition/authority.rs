@@ -1,7 +1,7 @@
 //! Debian's Pebble as the certificate authority of a lab, with a name server that leads every name to the front.
 
-use std::fs;
-use std::path::Path;
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
@@ -22,8 +22,16 @@ pub const UNKNOWN_SITE: &str = "typo.example";
 pub struct Authority {
     pebble: Child,
     names: Child,
+    log: PathBuf,
     /// The root of the certificates that Pebble issues, as PEM.
     pub root: String,
+}
+
+impl Authority {
+    /// How many certificates have been ordered, whether or not they were issued.
+    pub fn count_orders(&self) -> usize {
+        fs::read_to_string(&self.log).unwrap().matches("Added order").count()
+    }
 }
 
 impl Drop for Authority {
@@ -64,20 +72,22 @@ pub fn start_authority(lab: &Lab, folder: &Path, lifetime: Duration) -> Authorit
         "httpPort": 80, "tlsPort": 443, "certificateValidityPeriod": lifetime.as_secs(),
     }});
     fs::write(folder.join("pebble.json"), config.to_string()).unwrap();
-    let spawn = |line: &str| {
+    let spawn = |line: &str, output: Stdio| {
         let mut command = build_command(folder, line);
         // By default, Pebble delays validations and refuses some requests at random.
         command.envs([("PEBBLE_VA_NOSLEEP", "1"), ("PEBBLE_WFE_NONCEREJECT", "0")]);
-        command.stdout(Stdio::null()).stderr(Stdio::null());
+        command.stdout(output).stderr(Stdio::null());
         lab.within(OUTSIDE, || command.spawn()).unwrap()
     };
     let only_dns = "-defaultIPv6 '' -http01 '' -https01 '' -tlsalpn01 ''";
-    let names = spawn(&format!("pebble-challtestsrv -defaultIPv4 {ADDRESS} {only_dns}"));
-    let pebble = spawn("pebble -config pebble.json -dnsserver 127.0.0.1:8053");
+    let names = spawn(&format!("pebble-challtestsrv -defaultIPv4 {ADDRESS} {only_dns}"), Stdio::null());
+    let log = folder.join("pebble.log");
+    let pebble =
+        spawn("pebble -config pebble.json -dnsserver 127.0.0.1:8053", File::create(&log).unwrap().into());
     let curl = "curl -sSf --noproxy '*'";
     let break_name = format!(r#"{curl} -d '{{"host": "{UNKNOWN_SITE}"}}' 127.0.0.1:8055/set-servfail"#);
     await_some("the name server answers", || run_outside(lab, folder, &break_name));
     let get_root = format!("{curl} --cacert pebble.pem https://{}:15000/roots/0", address(OUTSIDE, 0));
     let root = await_some("Pebble answers", || run_outside(lab, folder, &get_root));
-    Authority { pebble, names, root }
+    Authority { pebble, names, log, root }
 }

@@ -232,7 +232,7 @@ volumes: {rows: {}, uploads: {}}
 #[test]
 fn the_commands_of_the_manual_bring_a_compose_project_back_after_all_hosts_are_lost() {
     const DEPLOY: &str = "deploy -f compose.yaml --wait";
-    assert!(MANUAL.contains(&format!("    quorate {PUT_SECRET}\n    quorate {DEPLOY}\n")));
+    assert!([PUT_SECRET, DEPLOY].iter().all(|line| MANUAL.contains(&format!("\nsudo quorate {line}\n"))));
     require_engine();
     let server = S3Server::new();
     let image = Image::of_nothing(server.folder.path());

@@ -19,7 +19,7 @@ const SECRET: [(&str, &str); 3] = [
     ("AWS_ACCESS_KEY_ID", "quorate"),
     ("AWS_SECRET_ACCESS_KEY", "battery-staple"),
 ];
-const PUT_SECRET: &str = "config put backup -f backup.env --secret";
+const PUT_SECRET: &str = "config put backup --secret -f backup.env";
 
 /// Writes down what it finds at each start, so that a start on an empty folder would show.
 const NOTES: &str = r#"cd "$QUORATE_STATE_DIR"; echo "found $(cat note)" >> starts; exec sleep 999"#;
