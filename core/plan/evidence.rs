@@ -29,6 +29,7 @@ use quorate_state::{Claim, Evidence, NodeRecord, State};
 
 use crate::capacity::ClaimedCapacity;
 use crate::context::{PlanContext, PlanScope};
+use crate::holds::explain_hold;
 
 /// Ends every claim for which there is evidence.
 pub(super) fn end_proven_claims(ctx: &mut PlanContext<'_>) {
@@ -53,17 +54,23 @@ pub(super) fn end_proven_claims(ctx: &mut PlanContext<'_>) {
     }
 }
 
-/// The loss of a standby copy is measured up to the end of the keeper's claim. On a lost node, that claim therefore lasts
-/// for as long as another container may still write to its volumes.
+/// A keeper's data count as unused once its claim has ended: they may then be moved or replaced, and the loss of a standby
+/// copy is measured up to that moment. So the claim lasts for as long as another container may write to its volumes.
+/// Planned stops end the writers first anyway. Others do not, such as a stop for a restore or at the end of a lease.
 fn explain_remaining_writer(ctx: &PlanContext<'_>, slot: &SlotId, claim: &Claim) -> Option<WaitCause> {
-    if ctx.state.standby_policy(slot).is_none() || !ctx.is_lost(&claim.node) {
-        return None;
-    }
+    // A version without the volume need not be tied to the keeper, so nothing might ever stop it.
+    let mounts_volume = |writer: &SlotId, its: &Claim| {
+        let service = ctx.service_record(&writer.service);
+        service.is_some_and(|service| service.spec_of(its.version).writes_to_volumes_of(&slot.service))
+    };
     let may_write = |writer: &&SlotId| {
-        let mut claims = ctx.slot_claims(writer).iter();
-        claims.any(|its| its.node == claim.node && find_evidence(ctx, writer, its).is_none())
+        let mut claims = ctx.slot_claims(writer).iter().filter(|its| its.node == claim.node);
+        claims.any(|its| mounts_volume(writer, its) && find_evidence(ctx, writer, its).is_none())
     };
     let writer = ctx.state.list_volume_writers(&slot.service).into_iter().find(may_write)?;
+    if let Some(hold) = explain_hold(ctx.state, &writer.service).filter(|_| !ctx.is_lost(&claim.node)) {
+        return Some(hold);
+    }
     let detail = RelationWait::StopUnproven {
         dependant: writer.clone(),
         service: slot.service.clone(),
