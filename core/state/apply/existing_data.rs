@@ -11,9 +11,9 @@ use quorate_model::ids::{NodeId, SlotId};
 use quorate_model::spec::ServiceSpec;
 
 use super::{CommandResult, EntryApplier, refused};
-use crate::Rejection;
 use crate::command::ExistingData;
 use crate::event::Severity;
+use crate::{DataChoice, Rejection};
 
 impl EntryApplier<'_> {
     pub(super) fn deploy_with_data(
@@ -42,6 +42,8 @@ impl EntryApplier<'_> {
             // A stopped service whose folder has got a further volume keeps its generation.
             if self.state.data_home(slot).is_none() {
                 self.record_found_data(slot, node, UNMARKED);
+            } else {
+                self.rule_out_standby_copies(slot);
             }
             self.emit_data_note(
                 slot,
@@ -50,6 +52,21 @@ impl EntryApplier<'_> {
             );
         }
         Ok(reply)
+    }
+
+    /// The standby copies of a stopped service count as complete, but lack the volume that was just added. So the next
+    /// start is tied to the folder itself, as if the operator had chosen it.
+    fn rule_out_standby_copies(&mut self, slot: &SlotId) {
+        // A choice would let data that have never been used bypass the check against the backups.
+        let Some(home) = self.state.data_home(slot).filter(|home| home.generation != UNMARKED) else {
+            return;
+        };
+        if self.state.standby_nodes(slot).is_empty() {
+            return;
+        }
+        let copy = Some((home.node.clone(), home.marked_generation()));
+        let choice = DataChoice { copy, token: self.state.current_token(), by: self.requester_name() };
+        self.state.data.update(slot, |data| data.choice = Some(choice));
     }
 
     /// The client has checked this too, but its copy may have taken hours.
