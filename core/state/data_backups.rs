@@ -1,11 +1,23 @@
 //! When the data of a slot are due for a backup, and which backup its next start is to get.
 
+use quorate_model::data::{DataSource, UNMARKED};
 use quorate_model::data_backup::{DataBackup, WantedBackup};
 use quorate_model::ids::{SlotId, Token};
 use quorate_model::spec::DataBackupPolicy;
 use quorate_model::units::WallMs;
 
 use crate::{SlotBackups, State};
+
+/// Why a node has to read a slot's repository before it prepares the folder.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum BackupNeed {
+    /// The folder gets the backup that an operator chose.
+    Chosen(WantedBackup),
+    /// The slot has never had data in this cluster, so the folder gets the newest backup if there is one.
+    FirstStart,
+    /// The data came from outside the cluster, and are used only if there is no backup that may be newer.
+    ExistingData,
+}
 
 impl State {
     /// How backups of this slot are made, if its service wants any.
@@ -40,6 +52,23 @@ impl State {
         let choice = self.data.get(slot)?.choice.as_ref()?;
         let (token, wanted) = self.data_backups.get(slot)?.chosen?;
         (token == choice.token && choice.copy.is_none()).then_some(wanted)
+    }
+
+    /// What the preparation of this generation needs from the repository. `None` if it needs nothing, or is not due.
+    pub fn find_backup_need(&self, slot: &SlotId, generation: Token) -> Option<BackupNeed> {
+        let pending = self.data.get(slot)?.pending.as_ref().filter(|it| it.generation == generation)?;
+        if let DataSource::Backup(wanted) = pending.source {
+            return Some(BackupNeed::Chosen(wanted));
+        }
+        if self.backup_policy(slot).is_none() || pending.chosen_by.is_some() {
+            return None;
+        }
+        match self.data_home(slot) {
+            None => Some(BackupNeed::FirstStart),
+            // A move counts too, because the data get a generation with it and no longer look new afterwards.
+            Some(home) if home.generation == UNMARKED => Some(BackupNeed::ExistingData),
+            Some(_) => None,
+        }
     }
 
     /// The backup that this generation begins with, if its node has reported one.

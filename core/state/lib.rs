@@ -60,6 +60,7 @@ pub use apply::{AppliedEntry, KvChange, limits};
 pub use audit::AuditRecord;
 pub use clones::HostMarks;
 pub use data::DataReadiness;
+pub use data_backups::BackupNeed;
 pub use delegated::delegated_name;
 pub use file_canary::FileTurn;
 pub use former_services::ReportedData;

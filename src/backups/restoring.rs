@@ -22,7 +22,7 @@ use quorate_model::data_backup::BackupNews;
 use quorate_model::effect::PrepareData;
 use quorate_model::ids::InstanceId;
 use quorate_model::room::DiskAmount;
-use quorate_state::{PendingData, State};
+use quorate_state::{BackupNeed, PendingData, State};
 use rustix::fs::{fsync, syncfs};
 
 use crate::BackupNode;
@@ -60,10 +60,8 @@ fn find_pending<'a>(state: &'a State, order: &PrepareData) -> Option<&'a Pending
 /// folders beside a Compose file are empty or outdated, and a deploy copies them in all the same.
 fn check_existing_data(node: &dyn BackupNode, state: &State, order: &PrepareData) -> anyhow::Result<()> {
     let slot = &order.slot;
-    // A move is checked too, because the data get a generation with it and no longer look new afterwards.
-    let is_first_start = state.data_home(slot).is_some_and(|home| home.generation == UNMARKED)
-        && find_pending(state, order).is_some_and(|pending| pending.chosen_by.is_none());
-    let Some(policy) = state.backup_policy(slot).filter(|_| is_first_start) else { return Ok(()) };
+    let is_due = state.find_backup_need(slot, order.generation) == Some(BackupNeed::ExistingData);
+    let Some(policy) = state.backup_policy(slot).filter(|_| is_due) else { return Ok(()) };
     let is_wanted = || !node.is_stopping() && find_pending(&node.state(), order).is_some();
     let catalog = Restic::open(node, state, (slot, policy), &is_wanted)
         .and_then(|restic| read_catalog(node, state, order, &restic))
@@ -96,15 +94,8 @@ fn read_catalog(
 
 fn needs_backup(node: &dyn BackupNode, state: &State, order: &PrepareData) -> bool {
     let slot = &order.slot;
-    let Some(pending) = find_pending(state, order) else { return false };
-    let is_first_start =
-        state.backup_policy(slot).is_some() && state.data_home(slot).is_none() && pending.chosen_by.is_none();
-    let may_need = match order.source {
-        DataSource::Backup(_) => true,
-        DataSource::Empty | DataSource::Local { .. } => is_first_start,
-        DataSource::Generation(_) | DataSource::Copied { .. } => false,
-    };
-    if !may_need {
+    let need = state.find_backup_need(slot, order.generation);
+    if !matches!(need, Some(BackupNeed::Chosen(_) | BackupNeed::FirstStart)) {
         return false;
     }
     let folders = list_slot_folders(node.layout(), slot, &order.dir);
