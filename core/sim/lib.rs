@@ -54,6 +54,8 @@ mod seed_tests;
 mod shrink;
 mod shutdowns;
 mod sick_hosts;
+#[cfg(test)]
+mod stack_tests;
 mod standbys;
 #[cfg(test)]
 mod tests;

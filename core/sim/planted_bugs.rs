@@ -218,6 +218,16 @@ pub(super) enum BugKind {
     PrepareAnyFolder,
     /// A node erases folders that it has put aside without checking State.
     EraseKeptData,
+    /// State forgets where the existing data of a deploy are.
+    ForgetExistingData,
+    /// A node takes a repository that it cannot read for an empty one.
+    UnreadableIsEmpty,
+    /// State forgets that an operator's choice is one of a backup.
+    ForgetChosenBackup,
+    /// A restore erases the folder that it replaces.
+    RestoreOverwrites,
+    /// The planner overlooks who writes to the volumes of a keeper.
+    ForgetWriters,
     /// A standby changes its copy in place, so that half a copy counts.
     HalfCopyCounts,
     /// A former home sends whatever it has, and a standby takes that.

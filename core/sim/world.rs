@@ -92,6 +92,7 @@ impl SimWorld {
             cell_setup: None,
             has_cell: false,
             members: BTreeMap::new(),
+            repository: crate::host::backups::SimRepository::default(),
             outbox: Vec::new(),
         };
         let heal_us = options.faults_ms * 1_000;

@@ -1,5 +1,9 @@
 //! The effects of switched-off rules and planted bugs. Each function does the normal thing unless a test breaks it.
 
+use std::borrow::Cow;
+use std::sync::Arc;
+
+use quorate_model::data::UNMARKED;
 use quorate_model::ids::{LeaseEpoch, NodeId, OperationId, Revision, SlotId, Token};
 use quorate_model::lease::{Lease, LeaseHolder, LeaseStanding};
 use quorate_model::level::FeatureLevel;
@@ -77,6 +81,19 @@ pub(crate) fn corrupt_state(ctx: &SimContext, host: usize, state: &mut State) {
     crate::primaries::corrupt_rules(ctx, state);
     crate::host::cell::forget_stop_times(ctx, state);
     crate::relations::forget_relations(ctx, state);
+    if ctx.has_bug(BugKind::ForgetExistingData) {
+        for slot in state.data.clone().keys() {
+            state.data.update(slot, |data| {
+                data.home.take_if(|home| home.generation == UNMARKED);
+                data.choice = None;
+            });
+        }
+    }
+    if ctx.has_bug(BugKind::ForgetChosenBackup) {
+        for slot in state.data_backups.clone().keys() {
+            state.data_backups.update(slot, |record| record.chosen = None);
+        }
+    }
     if ctx.has_bug(BugKind::UnequalApply) && host == 1 && state.revision.0 > 60 {
         state.cluster.kv_bytes += 1;
     }
@@ -183,6 +200,23 @@ pub(crate) fn distort_observed(
             observed.raft.leading_since.map(|own| since.map_or(own, |at| own.min(at)));
     }
     observed
+}
+
+/// Returns State as the planner sees it. With the planted bug, every volume seems to be mounted for reading only.
+pub(crate) fn forget_writers<'a>(ctx: &SimContext, mut state: Cow<'a, State>) -> Cow<'a, State> {
+    if !ctx.has_bug(BugKind::ForgetWriters) {
+        return state;
+    }
+    for name in state.services.clone().keys() {
+        state.to_mut().services.update(name, |service| {
+            for known in &mut service.versions {
+                if let Some(options) = &mut Arc::make_mut(&mut known.spec).container {
+                    Arc::make_mut(options).volumes.iter_mut().for_each(|volume| volume.read_only = true);
+                }
+            }
+        });
+    }
+    state
 }
 
 /// Applies planted bugs to the leader's plan.

@@ -81,6 +81,7 @@ pub(crate) struct SimContext {
     /// Messages for the paired world (cell or parent), each with the sending host.
     pub(crate) outbox: Vec<(usize, SimMessage)>,
     pub(crate) members: super::members::SimMembers,
+    pub(crate) repository: super::backups::SimRepository,
 }
 
 impl SimContext {

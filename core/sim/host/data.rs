@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::task::Poll;
 
 use quorate_model::data::{
     DataFailure, DataMark, DataReport, DataSource, Preparation, UNMARKED, choose_preparation,
@@ -60,7 +61,9 @@ impl SimNode {
             let stop = StopInstance { slot, token: *generation, signal: 15, grace: Millis(0), because };
             guard::receive_call(host, ctx, GuardCall::Stop(stop));
         }
-        let failure = prepare_folder(host, ctx, order).err().map(|why| DataFailure {
+        let Poll::Ready(backup) = self.fetch_backup(host, ctx, order) else { return };
+        let prepared = backup.and_then(|backup| prepare_folder(host, ctx, order, backup));
+        let failure = prepared.err().map(|why| DataFailure {
             slot: slot.clone(),
             generation: *generation,
             why: why.to_owned(),
@@ -158,7 +161,12 @@ impl SimNode {
 }
 
 /// Puts the right data in place and marks them, or says why that is not possible.
-fn prepare_folder(host: &mut SimHost, ctx: &mut SimContext, order: &PrepareData) -> Result<(), &'static str> {
+fn prepare_folder(
+    host: &mut SimHost,
+    ctx: &mut SimContext,
+    order: &PrepareData,
+    backup: Option<Writes>,
+) -> Result<(), &'static str> {
     let PrepareData { slot, generation, source, .. } = order;
     if host.disk.is_full(ctx.now_us) {
         ctx.count_event(CoverageEvent::WritesRefused);
@@ -191,8 +199,12 @@ fn prepare_folder(host: &mut SimHost, ctx: &mut SimContext, order: &PrepareData)
             ctx.record_installed_state(host.index, &id, operation, content.last);
             content
         }
-        Preparation::CreateEmpty => Writes::default(),
+        Preparation::CreateEmpty => backup.unwrap_or_default(),
     };
+    let overwrites = backup.is_some() && ctx.has_bug(BugKind::RestoreOverwrites);
+    if overwrites && let Some(folder) = folders.in_place.remove(slot) {
+        ctx.true_events.push(TrueEvent::FolderErased { host: host.index, slot: slot.clone(), folder });
+    }
     if step != Preparation::KeepInPlace {
         // Without a mark it could not be told from other unmarked folders.
         if let Some(folder) = folders.in_place.get_mut(slot).filter(|folder| folder.mark == DataMark::NONE) {

@@ -351,7 +351,7 @@ impl SimNode {
         memory.wall_clocks.record_reading(&host.name, host.wall_clock_at(ctx.now_us), now);
         let steps = memory.scheduler.next_steps(&self.state, &observed, &memory.wall_clocks);
         let mut plan = memory.planner.next_plan(
-            &crate::shutdowns::forget_shutdowns(ctx, &steps.state),
+            &bug_effects::forget_writers(ctx, crate::shutdowns::forget_shutdowns(ctx, &steps.state)),
             &observed,
             &verdicts,
         );

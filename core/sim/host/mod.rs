@@ -5,6 +5,7 @@
 
 pub(super) mod addresses;
 pub(super) mod agent;
+pub(super) mod backups;
 pub(super) mod bug_effects;
 pub(super) mod cell;
 pub(super) mod clone_record;

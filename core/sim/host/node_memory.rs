@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use imbl::OrdMap;
 use quorate_model::data::DataFailure;
-use quorate_model::ids::{LeaseEpoch, NodeId, RaftId, Segment, SlotId};
+use quorate_model::ids::{LeaseEpoch, NodeId, RaftId, Segment, SlotId, Token};
 use quorate_model::job::WallClocks;
 use quorate_model::lease::{LeaseHolder, LeaseIssuer};
 use quorate_model::level::FeatureLevel;
@@ -44,6 +44,8 @@ pub(crate) struct SimNode {
     pub(crate) has_heard_guard: bool,
     pub(crate) transfers: Vec<TransferReport>,
     pub(crate) data_failures: Vec<DataFailure>,
+    /// When the download of a backup for each generation began, in true microseconds.
+    pub(crate) downloads: BTreeMap<(SlotId, Token), u64>,
     pub(crate) arriving_copies: BTreeMap<SlotId, crate::host::folders::SimStandby>,
     pub(crate) fencing: Vec<FenceAttemptReport>,
     pub(crate) leader_memory: Option<LeaderMemory>,
@@ -101,6 +103,7 @@ impl SimNode {
             has_heard_guard: false,
             transfers: Vec::new(),
             data_failures: Vec::new(),
+            downloads: BTreeMap::new(),
             arriving_copies: BTreeMap::new(),
             fencing: Vec::new(),
             leader_memory: None,

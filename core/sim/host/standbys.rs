@@ -26,8 +26,7 @@ impl SimFolders {
     /// below its generation.
     pub(crate) fn put_standby_aside(&mut self, slot: &SlotId, is_taken: bool, now_us: u64) {
         if let Some(SimStandby { record, halves: [Some(half), _], .. }) = self.standbys.remove(slot) {
-            let mut generation = record.generation;
-            generation.revision.0 -= u64::from(!is_taken);
+            let generation = if is_taken { record.generation } else { record.generation.preceding() };
             let folder = SimFolder { mark: DataMark { generation, base: None }, ..half };
             self.aside.push(AsideFolder {
                 slot: slot.clone(),

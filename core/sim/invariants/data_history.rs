@@ -1,12 +1,12 @@
 //! Follows which writes of each slot are the newest, and which entries of the log let the slot go on without them. The
-//! two invariants about data judge by it.
+//! invariants about data judge by it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_model::data::MaxLoss;
+use quorate_model::data::{MaxLoss, UNMARKED};
 use quorate_model::ids::{SlotId, Token};
 use quorate_model::units::Millis;
-use quorate_state::command::{Command, DataChange};
+use quorate_state::command::{Command, DataChange, ExistingData};
 use quorate_state::event::Event;
 use quorate_state::{PendingData, State};
 
@@ -38,6 +38,10 @@ pub(super) struct SlotDataHistory {
     pub(super) given_up: BTreeSet<Token>,
     /// For each failover to a standby copy: the generation that it replaces, and the span of writes that it may lose.
     pub(super) bounded_losses: BTreeMap<Token, (Token, Millis)>,
+    /// The generations that were granted while an operator's choice of a backup was open.
+    pub(super) restores: BTreeSet<Token>,
+    /// The entries in which an operator asked for a backup.
+    restore_requests: BTreeSet<Token>,
     /// For each generation that was to begin: did `state.max_loss` or an operator let it begin on other data?
     may_lose: BTreeMap<Token, bool>,
 }
@@ -96,9 +100,20 @@ impl DataHistory {
                         _ => {}
                     }
                 }
+                // A deploy of existing data that is refused, or only repeated, leaves no note.
+                let has_note = events.iter().any(|it| matches!(it.event, Event::Noted { .. }));
                 for proposal in entry.proposals() {
-                    if let Command::ChangeData(slot, DataChange::KeepCurrent) = &proposal.command {
-                        self.slots.entry(slot.clone()).or_default().given_up.insert(now);
+                    match &proposal.command {
+                        Command::ChangeData(slot, DataChange::KeepCurrent) => {
+                            self.slots.entry(slot.clone()).or_default().given_up.insert(now);
+                        }
+                        Command::ChangeData(slot, DataChange::Restore(_)) => {
+                            self.slots.entry(slot.clone()).or_default().restore_requests.insert(now);
+                        }
+                        Command::DeployWithData { data, .. } if has_note => {
+                            self.observe_existing_data(data, hosts);
+                        }
+                        _ => {}
                     }
                 }
                 self.observe_generations(state);
@@ -106,6 +121,18 @@ impl DataHistory {
                 self.state = Some((**state).clone());
             }
             _ => {}
+        }
+    }
+
+    /// What the client has put into a folder counts as the newest writes.
+    fn observe_existing_data(&mut self, data: &ExistingData, hosts: &[SimHost]) {
+        let Some(host) = hosts.iter().find(|host| host.name == data.node) else { return };
+        for slot in &data.slots {
+            let writes = host.disk.folders.writes_in_place(slot);
+            let history = self.slots.entry(slot.clone()).or_default();
+            let token = history.newest.as_ref().map_or(UNMARKED, |newest| newest.token);
+            history.newest =
+                Some(NewestWrites { host: host.index, token, writes, has_outlived_claim: false });
         }
     }
 
@@ -128,6 +155,10 @@ impl DataHistory {
                 let bounded = find_bounded_loss(state, slot, pending).filter(|_| !may_lose);
                 history.bounded_losses.extend(bounded.map(|bounded| (pending.generation, bounded)));
                 *history.may_lose.entry(pending.generation).or_default() |= may_lose || bounded.is_some();
+                if data.choice.as_ref().is_some_and(|choice| history.restore_requests.contains(&choice.token))
+                {
+                    history.restores.insert(pending.generation);
+                }
                 // Choosing data that the slot had left behind settles the matter: what it wrote since is given up.
                 let chosen = data.choice.as_ref().and_then(|choice| choice.copy.clone());
                 let mut left = data.displaced.iter().map(|displaced| &displaced.home);
@@ -147,8 +178,12 @@ impl DataHistory {
     /// service, or if a generation is granted while their node cannot report them: it is lost, unknown or wiped.
     fn observe_recovery(&mut self, state: &State, hosts: &[SimHost]) {
         let now = state.current_token();
+        // Existing data have the lowest epoch even if there has been no recovery.
+        let is_from_before = |newest: &&NewestWrites| {
+            newest.token.epoch < now.epoch && (newest.token != UNMARKED || state.cluster.recovery.is_some())
+        };
         for (slot, history) in &mut self.slots {
-            let Some(newest) = history.newest.as_ref().filter(|it| it.token.epoch < now.epoch) else {
+            let Some(newest) = history.newest.as_ref().filter(is_from_before) else {
                 continue;
             };
             let host = &hosts[newest.host];

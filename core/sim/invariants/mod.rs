@@ -4,6 +4,7 @@
 
 mod acknowledged;
 mod agreement;
+mod backups;
 mod capacity;
 pub(crate) mod choice_advice;
 pub(crate) mod choice_effect;
@@ -50,6 +51,7 @@ mod view_health;
 mod view_quorum;
 mod view_stops;
 mod views;
+mod volume_writers;
 
 use quorate_model::ids::{Revision, Token};
 
@@ -234,6 +236,8 @@ impl InvariantCheckers {
         } else {
             let ended = self.evidence.check_commit(*revision, events, hosts, &excused);
             self.name_breach("no_claim_ends_while_its_instance_runs", ended)?;
+            let outlasted = volume_writers::check_commit(events, hosts, &excused);
+            self.name_breach("a_keeper_outlasts_its_writers", outlasted)?;
         }
         if let Some(state) = state {
             self.critical.observe_inventories(at, events, state);
@@ -293,6 +297,8 @@ impl InvariantCheckers {
         self.name_breach("a_migration_loses_no_state", whole)?;
         let bounded = standby_copies::check_loss(&self.data, &hosts[host], process);
         self.name_breach("a_failover_stays_within_max_loss", bounded)?;
+        let restored = backups::check_start(&self.data, &ctx.repository, &hosts[host], process);
+        self.name_breach("nothing_starts_without_its_backup", restored)?;
         let newest = newest_data::check_start(&self.data, host, process, hosts, ctx);
         self.name_breach("nothing_starts_without_its_newest_data", newest)
     }

@@ -111,7 +111,7 @@ pub(crate) fn describe_request(command: &Command) -> String {
             format!("deploy {} with a runbook", spec.name)
         }
         Command::Deploy { spec } => format!("deploy {}", spec.name),
-        Command::DeployServices { specs } => {
+        Command::DeployServices { specs } | Command::DeployWithData { specs, .. } => {
             let names: Vec<&str> = specs.iter().map(|spec| spec.name.as_str()).collect();
             format!("deploy {}", names.join(", "))
         }

@@ -1,0 +1,32 @@
+//! Checks that a slot with a backup begins with that backup, both at its first start and after an operator has asked for
+//! a restore.
+
+use quorate_model::data::UNMARKED;
+
+use crate::ground_truth::CheckResult;
+use crate::host::SimHost;
+use crate::host::backups::SimRepository;
+use crate::host::process::SimProcess;
+use crate::invariants::data_history::DataHistory;
+
+pub(super) fn check_start(
+    history: &DataHistory,
+    repository: &SimRepository,
+    host: &SimHost,
+    process: &SimProcess,
+) -> CheckResult {
+    let SimProcess { slot, token, found_writes, .. } = process;
+    let Some((backup, history)) = repository.backups.get(slot).zip(history.slots.get(slot)) else {
+        return Ok(());
+    };
+    let last_run = history.newest.as_ref().map_or(UNMARKED, |newest| newest.token);
+    let is_first_start = last_run == UNMARKED && history.losses_allowed.range(..=*token).next().is_none();
+    let is_restore = last_run < *token && history.restores.contains(token);
+    if (is_first_start || is_restore) && found_writes != backup {
+        return Err(format!(
+            "{slot}@{token} starts on {} with {found_writes}; its backup has {backup}",
+            host.name
+        ));
+    }
+    Ok(())
+}

@@ -1,0 +1,21 @@
+//! Checks that the claim of a keeper does not end while another container can still write to its volumes. Its data may
+//! be moved, replaced or failed over as soon as it has.
+
+use std::sync::Arc;
+
+use quorate_state::event::{Event, EventRecord};
+
+use crate::ground_truth::CheckResult;
+use crate::host::SimHost;
+
+pub(super) fn check_commit(events: &[Arc<EventRecord>], hosts: &[SimHost], excused: &[usize]) -> CheckResult {
+    for record in events {
+        let Event::ClaimEnded { slot, node, token, .. } = &record.event else { continue };
+        let judged = hosts.iter().filter(|host| host.name == *node && !excused.contains(&host.index));
+        let mut processes = judged.flat_map(|host| &host.processes);
+        if let Some(writer) = processes.find(|process| process.spec.writes_to_volumes_of(&slot.service)) {
+            return Err(format!("{slot}@{token} ends while {} writes to its volume on {node}", writer.slot));
+        }
+    }
+    Ok(())
+}
