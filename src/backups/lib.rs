@@ -8,6 +8,7 @@ pub mod backup_folder;
 mod catalog;
 mod node;
 mod restic;
+mod restic_run;
 mod restoring;
 mod saving;
 mod work_folder;

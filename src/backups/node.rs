@@ -28,6 +28,8 @@ pub trait BackupNode: Send + Sync + 'static {
         id: &InstanceId,
         send: &mut dyn FnMut(StatePiece) -> anyhow::Result<()>,
     ) -> anyhow::Result<()>;
+    /// Sets the reason that `why` gives for an instance that waits for this generation's folder.
+    fn explain_wait(&self, id: &InstanceId, why: Option<String>);
     /// Reports to the cluster, and waits until this node's State has the report. Returns false if that did not happen.
     fn record_news(&self, id: &InstanceId, repository: &str, news: BackupNews) -> bool;
 }

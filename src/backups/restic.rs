@@ -1,26 +1,24 @@
 //! Calls restic for one instance's repository. The password and the keys reach it through its environment, which only
 //! the node's account can read.
 
-use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail, ensure};
 use quorate_host::file_modes::{OWNER_ONLY, make_folder};
 use quorate_host::layout::DEFAULT_PATH;
-use quorate_host::subprocess::{GroupEnd, ProgramCall, ProgramOutput, find_program, run_program};
+use quorate_host::subprocess::{ProgramCall, ProgramOutput, find_program};
 use quorate_model::env_file::Variables;
 use quorate_model::ids::SlotId;
 use quorate_model::job::format_utc;
 use quorate_model::spec::DataBackupPolicy;
-use quorate_model::text::clean_line;
 use quorate_model::units::WallMs;
 use quorate_state::State;
-use rustix::process::{Signal, set_parent_process_death_signal, setpriority_process};
-use tokio::runtime::Handle;
 
 use crate::BackupNode;
 use crate::catalog::{BackupCatalog, BackupMaker};
+use crate::restic_run::{ResticCaller, TimeLimits, explain_failure, run_watched};
 use crate::work_folder::{CACHE, STATE, open_work_root, work_root};
 
 const PASSWORD: &str = "RESTIC_PASSWORD";
@@ -32,13 +30,12 @@ const HOST_VARIABLES: [&str; 6] =
     ["PATH", "SSL_CERT_FILE", "SSL_CERT_DIR", "HTTP_PROXY", "HTTPS_PROXY", "NO_PROXY"];
 
 /// The time for a call that moves no data.
-const SHORT_CALL: Duration = Duration::from_secs(120);
+const SHORT_CALL: TimeLimits =
+    TimeLimits { usual: Duration::from_secs(30), longest: Duration::from_secs(120) };
 /// A transfer gets this time, and as much more as it takes at the slowest rate.
 const TRANSFER_TIME: Duration = Duration::from_secs(15 * 60);
 const SLOWEST_BYTES_PER_SECOND: u64 = 128 * 1024;
-const CANCEL_INTERVAL: Duration = Duration::from_millis(100);
 const MAX_OUTPUT_BYTES: usize = 32 << 20;
-const MAX_REASON_CHARS: usize = 400;
 /// restic's exit code if it has made a snapshot that lacks some files.
 const INCOMPLETE: i32 = 3;
 /// Its exit code, from release 0.17 on, if there is no repository.
@@ -54,8 +51,7 @@ pub(crate) struct Restic<'a> {
     variables: Variables,
     cache: PathBuf,
     us: BackupMaker,
-    /// A call is killed once this returns false.
-    is_wanted: &'a dyn Fn() -> bool,
+    caller: ResticCaller<'a>,
 }
 
 impl<'a> Restic<'a> {
@@ -63,7 +59,7 @@ impl<'a> Restic<'a> {
         node: &dyn BackupNode,
         state: &State,
         (slot, policy): (&SlotId, &DataBackupPolicy),
-        is_wanted: &'a dyn Fn() -> bool,
+        caller: ResticCaller<'a>,
     ) -> anyhow::Result<Self> {
         let name = node.name();
         let program = find_program("restic").with_context(|| format!("restic is not installed on {name}"))?;
@@ -79,7 +75,7 @@ impl<'a> Restic<'a> {
         make_folder(&cache, OWNER_ONLY).with_context(|| format!("cannot make {}", cache.display()))?;
         let variables = read_variables(node, state, policy)?;
         let us = BackupMaker::of_state(state);
-        Ok(Self { repository: policy.repository_of(slot), program, variables, cache, us, is_wanted })
+        Ok(Self { repository: policy.repository_of(slot), program, variables, cache, us, caller })
     }
 
     pub(crate) fn empty_catalog(&self) -> BackupCatalog {
@@ -138,7 +134,7 @@ impl<'a> Restic<'a> {
         &self,
         arguments: &[&str],
         folder: &Path,
-        limit: Duration,
+        limit: TimeLimits,
     ) -> anyhow::Result<ProgramOutput> {
         let output = self.run(arguments, folder, limit)?;
         if output.status.success() || !output.stderr.contains("already locked") {
@@ -150,40 +146,23 @@ impl<'a> Restic<'a> {
         self.run(arguments, folder, limit)
     }
 
-    fn run(&self, arguments: &[&str], folder: &Path, limit: Duration) -> anyhow::Result<ProgramOutput> {
-        let mut call = ProgramCall::new(&self.program).args(arguments);
-        call.max_output_bytes = MAX_OUTPUT_BYTES;
-        // ssh may leave a process that keeps the connection, and the pipes, open.
-        call.group_end = GroupEnd::AtExit;
+    fn run(&self, arguments: &[&str], folder: &Path, limit: TimeLimits) -> anyhow::Result<ProgramOutput> {
+        let command = self.build_command(arguments, folder);
+        run_watched(command, limit, self.caller, &mut |stdout| stdout.truncate(MAX_OUTPUT_BYTES))
+    }
+
+    fn build_command(&self, arguments: &[&str], folder: &Path) -> Command {
+        let mut command = ProgramCall::new(&self.program).args(arguments).command;
         let inherited = HOST_VARIABLES.iter().filter_map(|name| Some((name, std::env::var_os(name)?)));
-        call.command
+        command
             .current_dir(folder)
             .env_clear()
             .env("PATH", DEFAULT_PATH)
             .envs(inherited)
             .envs(&self.variables);
-        call.command.env("RESTIC_REPOSITORY", &self.repository).env("RESTIC_CACHE_DIR", &self.cache);
-        call.command.env("TMPDIR", &self.cache).env("TZ", "UTC").env("LC_ALL", "C");
-        #[expect(unsafe_code, reason = "both settings are made between fork and exec")]
-        // SAFETY: the closure makes two system calls, which take no lock and allocate no memory.
-        unsafe {
-            call.command.pre_exec(|| {
-                let _services_merely_get_less_time = setpriority_process(None, 10);
-                // The next node process reuses the folder. A restic that still read it would store a mixture.
-                Ok(set_parent_process_death_signal(Some(Signal::KILL))?)
-            });
-        }
-        let cancelled = async {
-            while (self.is_wanted)() {
-                tokio::time::sleep(CANCEL_INTERVAL).await;
-            }
-        };
-        Handle::current().block_on(async {
-            tokio::select! {
-                output = run_program(call, limit) => output.map_err(anyhow::Error::from),
-                () = cancelled => Err(anyhow!("it is no longer wanted")),
-            }
-        })
+        command.env("RESTIC_REPOSITORY", &self.repository).env("RESTIC_CACHE_DIR", &self.cache);
+        command.env("TMPDIR", &self.cache).env("TZ", "UTC").env("LC_ALL", "C");
+        command
     }
 }
 
@@ -210,8 +189,10 @@ fn read_variables(
     Ok(variables)
 }
 
-fn transfer_time(bytes: u64) -> Duration {
-    TRANSFER_TIME + Duration::from_secs(bytes / SLOWEST_BYTES_PER_SECOND)
+fn transfer_time(bytes: u64) -> TimeLimits {
+    let longest = TRANSFER_TIME + Duration::from_secs(bytes / SLOWEST_BYTES_PER_SECOND);
+    // Silence says nothing here, because restic is also silent while it works.
+    TimeLimits { usual: Duration::MAX, longest }
 }
 
 /// Every other failure to open a repository must not pass for this one, or an instance would start empty.
@@ -230,19 +211,6 @@ fn require_success(output: ProgramOutput) -> anyhow::Result<ProgramOutput> {
         bail!("{}", explain_failure(&output));
     }
     Ok(output)
-}
-
-/// restic's own words: its first complaint, which often has the cause, and its verdict.
-fn explain_failure(output: &ProgramOutput) -> String {
-    let lines: Vec<&str> = output.stderr.lines().map(str::trim).filter(|line| !line.is_empty()).collect();
-    let Some(&first) = lines.first() else { return format!("restic ended with {}", output.status) };
-    let verdict = lines.iter().rev().find_map(|line| line.strip_prefix("Fatal: "));
-    let text = match verdict {
-        Some(verdict) if first.ends_with(verdict) => verdict.to_owned(),
-        Some(verdict) => format!("{verdict} ({first})"),
-        None => first.to_owned(),
-    };
-    format!("restic: {}", clean_line(&text).chars().take(MAX_REASON_CHARS).collect::<String>())
 }
 
 #[cfg(test)]

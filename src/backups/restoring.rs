@@ -28,6 +28,7 @@ use rustix::fs::{fsync, syncfs};
 use crate::BackupNode;
 use crate::catalog::BackupCatalog;
 use crate::restic::Restic;
+use crate::restic_run::ResticCaller;
 use crate::work_folder::{STATE, name_for_restoring, open_work_root, work_root};
 
 const DRAFT: &str = "draft";
@@ -45,11 +46,19 @@ pub fn fetch_backup(node: &dyn BackupNode, order: &PrepareData) -> anyhow::Resul
     if complete.try_exists()? {
         return Ok(Some(complete));
     }
-    let what = match order.source {
+    Ok(download(node, order, &folder).context(describe_wait(order))?.then_some(complete))
+}
+
+/// What stands before the reason why a backup cannot be fetched.
+fn describe_wait(order: &PrepareData) -> String {
+    match order.source {
         DataSource::Backup(wanted) => format!("{} cannot be restored", wanted.describe()),
         _ => "it does not start empty while it may have backups".to_owned(),
-    };
-    Ok(download(node, order, &folder).context(what)?.then_some(complete))
+    }
+}
+
+fn name_generation(order: &PrepareData) -> InstanceId {
+    InstanceId { slot: order.slot.clone(), token: order.generation }
 }
 
 fn find_pending<'a>(state: &'a State, order: &PrepareData) -> Option<&'a PendingData> {
@@ -63,9 +72,12 @@ fn check_existing_data(node: &dyn BackupNode, state: &State, order: &PrepareData
     let is_due = state.find_backup_need(slot, order.generation) == Some(BackupNeed::ExistingData);
     let Some(policy) = state.backup_policy(slot).filter(|_| is_due) else { return Ok(()) };
     let is_wanted = || !node.is_stopping() && find_pending(&node.state(), order).is_some();
-    let catalog = Restic::open(node, state, (slot, policy), &is_wanted)
+    let wait = "it does not start on the existing data while it may have newer backups";
+    let report_delay = |why| node.explain_wait(&name_generation(order), Some(format!("{wait}: {why}")));
+    let caller = ResticCaller { is_wanted: &is_wanted, report_delay: &report_delay };
+    let catalog = Restic::open(node, state, (slot, policy), caller)
         .and_then(|restic| read_catalog(node, state, order, &restic))
-        .context("it does not start on the existing data while it may have newer backups")?;
+        .context(wait)?;
     let chosen = catalog.choose_for_first_start(slot, |generation| state.is_purged(slot, generation));
     ensure!(
         matches!(chosen, Ok(None)),
@@ -86,8 +98,7 @@ fn read_catalog(
     let backups = catalog.list_backups();
     // An empty list would hide from the next backup that the repository is gone.
     if !backups.is_empty() && state.find_backups(&order.slot).is_none_or(|record| record.backups != backups) {
-        let id = InstanceId { slot: order.slot.clone(), token: order.generation };
-        node.record_news(&id, &restic.repository, BackupNews::Listed(backups));
+        node.record_news(&name_generation(order), &restic.repository, BackupNews::Listed(backups));
     }
     Ok(catalog)
 }
@@ -124,8 +135,10 @@ fn download(node: &dyn BackupNode, order: &PrepareData, folder: &Path) -> anyhow
     let state = node.state();
     let policy = state.backup_policy(slot).context("the service no longer has state.backup")?;
     let is_wanted = || !node.is_stopping() && find_pending(&node.state(), order).is_some();
-    let restic = Restic::open(node, &state, (slot, policy), &is_wanted)?;
-    let id = InstanceId { slot: slot.clone(), token: order.generation };
+    let id = name_generation(order);
+    let report_delay = |why| node.explain_wait(&id, Some(format!("{}: {why}", describe_wait(order))));
+    let caller = ResticCaller { is_wanted: &is_wanted, report_delay: &report_delay };
+    let restic = Restic::open(node, &state, (slot, policy), caller)?;
     let catalog = read_catalog(node, &state, order, &restic)?;
     let entry = match order.source {
         DataSource::Backup(wanted) => Some(catalog.find_wanted(wanted)?),
@@ -133,6 +146,8 @@ fn download(node: &dyn BackupNode, order: &PrepareData, folder: &Path) -> anyhow
     };
     let Some(entry) = entry else { return Ok(false) };
     if state.find_restored_backup(slot, order.generation) != Some(&entry.backup) {
+        // The download may take hours, and an earlier failure must not be shown for all that time.
+        node.explain_wait(&id, None);
         node.record_news(&id, &restic.repository, BackupNews::Restoring(entry.backup.clone()));
     }
 

@@ -28,6 +28,7 @@ use tokio::time::sleep_until;
 use crate::BackupNode;
 use crate::catalog::BackupCatalog;
 use crate::restic::Restic;
+use crate::restic_run::ResticCaller;
 use crate::work_folder::{CACHE, STATE, name_for_restoring, name_for_saving, open_work_root, work_root};
 
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
@@ -141,13 +142,12 @@ fn attempt_backup(node: &dyn BackupNode, table: &AttemptTable, id: &InstanceId, 
     let outcome = make_backup(node, id, policy);
     let failures = lock(table).get(slot).map_or(1, |attempts| attempts.failures.saturating_add(1));
     if let Err(error) = &outcome {
-        let why: String = clean_line(&format!("{error:#}")).chars().take(MAX_FAILURE_CHARS).collect();
-        let state = node.state();
-        if state.find_backups(slot).and_then(|record| record.failure.as_ref()) != Some(&why) {
-            tracing::warn!(%slot, "cannot make a backup: {why}");
-            if failures >= REPORTED_FAILURES && !node.is_stopping() {
-                node.record_news(id, &policy.repository_of(slot), BackupNews::Failed(why));
-            }
+        // A report that restic is still trying must not outlast the attempt.
+        let is_failing = node.state().find_backups(slot).is_some_and(|record| record.failure.is_some());
+        if failures >= REPORTED_FAILURES || is_failing {
+            report_failure(node, id, policy, &format!("{error:#}"));
+        } else {
+            tracing::warn!(%slot, "cannot make a backup, and will try again: {error:#}");
         }
     }
     let mut all = lock(table);
@@ -162,6 +162,17 @@ fn attempt_backup(node: &dyn BackupNode, table: &AttemptTable, id: &InstanceId, 
     }
 }
 
+fn report_failure(node: &dyn BackupNode, id: &InstanceId, policy: &DataBackupPolicy, why: &str) {
+    let slot = &id.slot;
+    let why: String = clean_line(why).chars().take(MAX_FAILURE_CHARS).collect();
+    let is_known =
+        node.state().find_backups(slot).is_some_and(|record| record.failure.as_ref() == Some(&why));
+    if !is_known && !node.is_stopping() {
+        tracing::warn!(%slot, "cannot make a backup: {why}");
+        node.record_news(id, &policy.repository_of(slot), BackupNews::Failed(why));
+    }
+}
+
 fn make_backup(node: &dyn BackupNode, id: &InstanceId, policy: &DataBackupPolicy) -> anyhow::Result<()> {
     let slot = &id.slot;
     // A copy stays a true one when the instance moves away, so its upload is finished.
@@ -170,7 +181,9 @@ fn make_backup(node: &dyn BackupNode, id: &InstanceId, policy: &DataBackupPolicy
             && node.state().backup_policy(slot).is_some_and(|now| now.repository == policy.repository)
     };
     let state = node.state();
-    let restic = Restic::open(node, &state, (slot, policy), &is_wanted)?;
+    let report_delay = |why: String| report_failure(node, id, policy, &why);
+    let caller = ResticCaller { is_wanted: &is_wanted, report_delay: &report_delay };
+    let restic = Restic::open(node, &state, (slot, policy), caller)?;
     let record = |news| node.record_news(id, &restic.repository, news);
     let known = state.find_backups(slot).map(|record| record.backups.as_slice());
 
@@ -262,7 +275,9 @@ fn create_repository(
     );
     // If two nodes created it at once, the key of one would not fit the configuration of the other.
     let is_wanted = || !node.is_stopping() && is_source(node, &node.state(), id);
-    let restic = Restic::open(node, &node.state(), (&id.slot, policy), &is_wanted)?;
+    let report_delay = |why: String| report_failure(node, id, policy, &why);
+    let caller = ResticCaller { is_wanted: &is_wanted, report_delay: &report_delay };
+    let restic = Restic::open(node, &node.state(), (&id.slot, policy), caller)?;
     restic.create()?;
     Ok(restic.empty_catalog())
 }

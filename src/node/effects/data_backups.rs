@@ -63,11 +63,11 @@ impl BackupNode for NodeContext {
         super::standby_source::send_copy(self, id, CopyFormat::Steps, &[], send)
     }
 
+    fn explain_wait(&self, id: &InstanceId, why: Option<String>) {
+        self.local_work.deleted.inventory.set_outcome(&id.slot, id.token, why);
+    }
+
     fn record_news(&self, id: &InstanceId, repository: &str, news: BackupNews) -> bool {
-        if matches!(news, BackupNews::Restoring(_)) {
-            // The download may take hours, and an earlier failure must not be shown for all that time.
-            self.local_work.deleted.inventory.set_outcome(&id.slot, id.token, None);
-        }
         let change =
             DataChange::RecordBackups { generation: id.token, repository: repository.to_owned(), news };
         let command = Command::ChangeData(id.slot.clone(), change);

@@ -1,0 +1,192 @@
+//! Watches one restic process, and passes on what it complains of. restic retries a storage that fails for up to 15
+//! minutes and waits in silence for one that does not answer, so its exit alone would tell an operator too late.
+
+use std::os::unix::process::CommandExt;
+use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, bail, ensure};
+use quorate_host::subprocess::{BlockingRun, ProgramOutput};
+use quorate_model::text::clean_line;
+use rustix::process::{Signal, set_parent_process_death_signal, setpriority_process, setsid};
+
+/// Complaints are reported once they have kept coming for this long. A single retry is no trouble.
+const RETRY_PATIENCE: Duration = Duration::from_secs(5);
+/// restic never waits longer between two tries, so a later complaint is about something new.
+const LONGEST_RETRY_DELAY: Duration = Duration::from_secs(90);
+const MAX_COMPLAINT_BYTES: usize = 64 << 10;
+const MAX_REASON_CHARS: usize = 400;
+const SILENCE: &str = "the storage probably does not answer";
+
+/// How long a call may take.
+#[derive(Clone, Copy)]
+pub(crate) struct TimeLimits {
+    /// After this time, the call is reported as slow.
+    pub(crate) usual: Duration,
+    /// After this time, restic is killed.
+    pub(crate) longest: Duration,
+}
+
+/// The one for whom restic works.
+#[derive(Clone, Copy)]
+pub(crate) struct ResticCaller<'a> {
+    /// A call is killed once this returns false.
+    pub(crate) is_wanted: &'a dyn Fn() -> bool,
+    /// Gets the reason why a call that is still running makes no progress, at most once in each call.
+    pub(crate) report_delay: &'a dyn Fn(String),
+}
+
+/// When restic has complained, since its last long pause.
+#[derive(Default)]
+struct ComplaintTimes(Option<(Duration, Duration)>);
+
+impl ComplaintTimes {
+    fn add(&mut self, at: Duration) {
+        let earlier = self.0.filter(|(_, last)| at <= *last + LONGEST_RETRY_DELAY);
+        self.0 = Some((earlier.map_or(at, |(first, _)| first), at));
+    }
+
+    fn are_lasting(&self) -> bool {
+        self.0.is_some_and(|(first, last)| first + RETRY_PATIENCE <= last)
+    }
+}
+
+/// Runs restic to its end. `read_output` is called whenever stdout may have grown, and has to keep it bounded.
+pub(crate) fn run_watched(
+    command: Command,
+    limits: TimeLimits,
+    caller: ResticCaller<'_>,
+    read_output: &mut dyn FnMut(&mut Vec<u8>),
+) -> anyhow::Result<ProgramOutput> {
+    let mut run = BlockingRun::start(command, spawn).context("restic cannot be started")?;
+    let began = Instant::now();
+    let mut complaints = ComplaintTimes::default();
+    let mut known_bytes = 0;
+    let mut is_reported = false;
+    while run.wait_briefly(limits.longest, None) && (caller.is_wanted)() {
+        let [stdout, stderr] = &mut run.output;
+        read_output(stdout);
+        if stderr.len() > known_bytes && stderr.ends_with(b"\n") {
+            complaints.add(began.elapsed());
+            known_bytes = stderr.len();
+        }
+        if stderr.len() > MAX_COMPLAINT_BYTES {
+            // The first complaint often has the cause, and the last one has the verdict.
+            stderr.drain(MAX_COMPLAINT_BYTES / 4..stderr.len() - MAX_COMPLAINT_BYTES / 4);
+            known_bytes = stderr.len();
+        }
+        if !is_reported && (complaints.are_lasting() || began.elapsed() > limits.usual) {
+            is_reported = true;
+            let stderr = String::from_utf8_lossy(stderr);
+            (caller.report_delay)(match find_last_complaint(&stderr) {
+                Some(complaint) => format!("restic is still trying: {complaint}"),
+                None => format!("restic is still waiting after {} s; {SILENCE}", limits.usual.as_secs()),
+            });
+        }
+    }
+    // This also ends an ssh that restic has left behind.
+    let status = run.finish().context("restic cannot be waited for")?;
+    read_output(&mut run.output[0]);
+    let [stdout, stderr] = run.output.each_ref().map(|bytes| String::from_utf8_lossy(bytes).into_owned());
+    if !run.has_exited {
+        ensure!((caller.is_wanted)(), "it is no longer wanted");
+        let seconds = limits.longest.as_secs();
+        match find_last_complaint(&stderr) {
+            Some(complaint) => bail!("restic was stopped after {seconds} s: {complaint}"),
+            None => bail!("restic was stopped after {seconds} s; {SILENCE}"),
+        }
+    }
+    Ok(ProgramOutput { status, stdout, stderr })
+}
+
+fn spawn(mut command: Command) -> anyhow::Result<std::process::Child> {
+    #[expect(unsafe_code, reason = "the settings are made between fork and exec")]
+    // SAFETY: the closure makes three system calls, which take no lock and allocate no memory.
+    unsafe {
+        command.pre_exec(|| {
+            // In a session of its own, ssh cannot ask a question on the terminal that the node was started from.
+            setsid()?;
+            let _services_merely_get_less_time = setpriority_process(None, 10);
+            // The next node process reuses the folder. A restic that still read it would store a mixture.
+            Ok(set_parent_process_death_signal(Some(Signal::KILL))?)
+        });
+    }
+    Ok(command.stdin(Stdio::null()).spawn()?)
+}
+
+fn list_complaints(stderr: &str) -> impl DoubleEndedIterator<Item = &str> {
+    stderr.lines().map(str::trim).filter(|line| !line.is_empty())
+}
+
+fn find_last_complaint(stderr: &str) -> Option<String> {
+    list_complaints(stderr).next_back().map(|line| shorten(&without_retry_delay(line)))
+}
+
+/// The delay is drawn at random, and would make each report of the same trouble a new one.
+fn without_retry_delay(line: &str) -> String {
+    let Some((request, rest)) = line.split_once(" returned error, retrying after ") else {
+        return line.to_owned();
+    };
+    format!("{request}: {}", rest.split_once(": ").map_or(rest, |(_, cause)| cause))
+}
+
+fn shorten(text: &str) -> String {
+    clean_line(text).chars().take(MAX_REASON_CHARS).collect()
+}
+
+/// restic's own words: its first complaint, which often has the cause, and its verdict.
+pub(crate) fn explain_failure(output: &ProgramOutput) -> String {
+    let Some(first) = list_complaints(&output.stderr).next().map(without_retry_delay) else {
+        return format!("restic ended with {}", output.status);
+    };
+    let verdict = list_complaints(&output.stderr).rev().find_map(|line| line.strip_prefix("Fatal: "));
+    let text = match verdict {
+        Some(verdict) if first.ends_with(verdict) => verdict.to_owned(),
+        Some(verdict) => format!("{verdict} ({first})"),
+        None => first,
+    };
+    format!("restic: {}", shorten(&text))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::RefCell;
+
+    use super::*;
+
+    /// Runs a script in restic's place until its time limit. Returns what was reported meanwhile, and the error.
+    fn run_until_killed(script: &str) -> (Vec<String>, String) {
+        let reports = RefCell::new(Vec::new());
+        let caller =
+            ResticCaller { is_wanted: &|| true, report_delay: &|why| reports.borrow_mut().push(why) };
+        let limits = TimeLimits { usual: Duration::from_secs(2), longest: Duration::from_secs(4) };
+        let mut command = Command::new("/bin/sh");
+        command.args(["-c", script]);
+        let error = run_watched(command, limits, caller, &mut Vec::clear).err().unwrap();
+        (reports.into_inner(), error.to_string())
+    }
+
+    #[test]
+    fn a_call_that_does_not_end_is_reported_with_its_complaint_before_and_after_it_is_killed() {
+        let complaint = "Stat(<config/>) returned error, retrying after 1.4s: connect: connection refused";
+        let (reports, error) = run_until_killed(&format!("echo '{complaint}' >&2; sleep 99"));
+        assert_eq!(reports, ["restic is still trying: Stat(<config/>): connect: connection refused"]);
+        assert_eq!(error, "restic was stopped after 4 s: Stat(<config/>): connect: connection refused");
+    }
+
+    #[test]
+    fn a_call_that_hangs_in_silence_is_reported_too() {
+        let (reports, error) = run_until_killed("sleep 99");
+        assert_eq!(reports, [format!("restic is still waiting after 2 s; {SILENCE}")]);
+        assert_eq!(error, format!("restic was stopped after 4 s; {SILENCE}"));
+    }
+
+    #[test]
+    fn rare_retries_in_a_long_upload_are_no_trouble() {
+        let mut times = ComplaintTimes::default();
+        for (second, is_lasting) in [(0, false), (1, false), (600, false), (602, false), (607, true)] {
+            times.add(Duration::from_secs(second));
+            assert_eq!(times.are_lasting(), is_lasting, "{second}");
+        }
+    }
+}
