@@ -5,6 +5,10 @@
 //! A cluster prunes only what it has made itself since its last recovery. So neither a new cluster that started empty
 //! nor one that was restored for a drill can push out the backups of another. Snapshots without our tags are ignored.
 //! Own backups are ordered by generation and by a counter, so that a wrong clock never makes a new one look old.
+//!
+//! restic also writes a snapshot if it could not read some files, and nothing in the repository marks it. So the tags
+//! say how many entries the folder had, and a snapshot with fewer is never restored. That holds on every cluster, and
+//! whatever happened to the node that made it.
 
 use std::cmp::Reverse;
 
@@ -41,6 +45,17 @@ struct SnapshotJson {
     time: String,
     #[serde(default)]
     tags: Option<Vec<String>>,
+    /// The snapshot that somebody has made this one from, as `restic rewrite` does.
+    #[serde(default)]
+    original: Option<String>,
+}
+
+/// How much a state folder holds.
+#[derive(Clone, Copy)]
+pub(crate) struct FolderSize {
+    pub(crate) bytes: u64,
+    /// The entries that restic stores: the folder itself, and everything in it but sockets.
+    pub(crate) entries: u64,
 }
 
 /// A snapshot that a cluster has made.
@@ -51,7 +66,10 @@ pub(crate) struct CatalogEntry {
     pub(crate) backup: DataBackup,
     /// Counts the backups in the repository.
     pub(crate) number: u64,
+    /// How many entries the snapshot has if it is complete.
+    pub(crate) entries: u64,
     maker: BackupMaker,
+    is_edited: bool,
 }
 
 impl CatalogEntry {
@@ -77,7 +95,9 @@ impl CatalogEntry {
             snapshot,
             backup,
             number: tag("number")?.parse().ok()?,
+            entries: tag("entries")?.parse().ok()?,
             maker: BackupMaker { cluster, era },
+            is_edited: json.original.is_some(),
         })
     }
 }
@@ -121,20 +141,28 @@ impl BackupCatalog {
     }
 
     /// The tags of a new backup, as the value of `--tag`.
-    pub(crate) fn build_tags(&self, generation: Token, bytes: u64) -> String {
+    pub(crate) fn build_tags(&self, generation: Token, FolderSize { bytes, entries }: FolderSize) -> String {
         let BackupMaker { cluster, era: (Epoch(epoch), recovered_at) } = &self.us;
         let number = self.next_number();
         format!(
-            "cluster={cluster},epoch={epoch},recovered={recovered_at},generation={generation},number={number},bytes={bytes}"
+            "cluster={cluster},epoch={epoch},recovered={recovered_at},generation={generation},number={number},\
+             bytes={bytes},entries={entries}"
         )
     }
 
     /// The snapshot that this cluster has made with these tags.
-    pub(crate) fn find_made(&self, generation: Token, number: u64) -> Option<&str> {
+    pub(crate) fn find_made(&self, generation: Token, number: u64) -> Option<&CatalogEntry> {
         let is_it = |it: &&CatalogEntry| {
             it.maker == self.us && (it.backup.generation, it.number) == (generation, number)
         };
-        self.own.iter().find(is_it).map(|entry| entry.snapshot.as_str())
+        self.own.iter().find(is_it)
+    }
+
+    /// The newest snapshots that this cluster has made, as far as they are not among the backups that it has recorded.
+    pub(crate) fn list_unrecorded(&self, recorded: &[DataBackup]) -> impl Iterator<Item = &CatalogEntry> {
+        self.own
+            .iter()
+            .take_while(|it| it.maker == self.us && !it.is_edited && !recorded.contains(&it.backup))
     }
 
     /// The snapshots that may go if `keep` backups are to stay.
@@ -146,13 +174,14 @@ impl BackupCatalog {
 
     pub(crate) fn remove(&mut self, snapshots: &[String]) {
         self.own.retain(|entry| !snapshots.contains(&entry.snapshot));
+        self.others.retain(|entry| !snapshots.contains(&entry.snapshot));
     }
 
     /// The backup that an operator has asked for.
     pub(crate) fn find_wanted(&self, wanted: WantedBackup) -> anyhow::Result<&CatalogEntry> {
         let mut all = self.own.iter().chain(&self.others);
         let id: BackupId = match wanted {
-            WantedBackup::Latest => return all.next().context("the repository has no backup"),
+            WantedBackup::Latest => return all.next().context("the repository has no complete backup"),
             WantedBackup::Id(id) => id,
         };
         let mut named = all.filter(|entry| entry.backup.id == id);
@@ -197,7 +226,8 @@ mod tests {
     /// Each row has the maker, the generation, the number, which is also the id, and the day.
     fn catalog(us: BackupMaker, rows: &[(BackupMaker, &str, u64, u32)]) -> BackupCatalog {
         let snapshots = rows.iter().map(|(maker, generation, number, day)| {
-            let tags = BackupCatalog::empty(maker.clone()).build_tags(generation.parse().unwrap(), 7);
+            let size = FolderSize { bytes: 7, entries: 2 };
+            let tags = BackupCatalog::empty(maker.clone()).build_tags(generation.parse().unwrap(), size);
             let tags = tags.replace("number=1", &format!("number={number}"));
             let tags: Vec<&str> = tags.split(',').collect();
             json!({"id": format!("{number:08}"), "time": format!("2027-01-{day:02}T02:30:00+01:00"), "tags": tags})

@@ -9,15 +9,18 @@ use anyhow::{Context, anyhow, bail, ensure};
 use quorate_host::file_modes::{OWNER_ONLY, make_folder};
 use quorate_host::layout::DEFAULT_PATH;
 use quorate_host::subprocess::{ProgramCall, ProgramOutput, find_program};
+use quorate_model::data_backup::DataBackup;
 use quorate_model::env_file::Variables;
 use quorate_model::ids::SlotId;
 use quorate_model::job::format_utc;
 use quorate_model::spec::DataBackupPolicy;
 use quorate_model::units::WallMs;
 use quorate_state::State;
+use serde::Deserialize;
+use serde::de::IgnoredAny;
 
 use crate::BackupNode;
-use crate::catalog::{BackupCatalog, BackupMaker};
+use crate::catalog::{BackupCatalog, BackupMaker, CatalogEntry};
 use crate::restic_run::{ResticCaller, TimeLimits, explain_failure, run_watched};
 use crate::work_folder::{CACHE, STATE, open_work_root, work_root};
 
@@ -43,6 +46,13 @@ const NO_REPOSITORY: i32 = 10;
 /// How earlier releases say that, for a folder, SFTP and S3.
 const ABSENCES: [&str; 4] =
     ["no such file or directory", "file does not exist", "key does not exist", "bucket does not exist"];
+
+/// A line of `restic ls --json`.
+#[derive(Deserialize)]
+struct ListedLine {
+    /// Only the lines about entries have one.
+    path: Option<IgnoredAny>,
+}
 
 pub(crate) struct Restic<'a> {
     /// The instance's repository.
@@ -113,6 +123,40 @@ impl<'a> Restic<'a> {
             return Ok(Some(explain_failure(&output)));
         }
         require_success(output).map(|_| None)
+    }
+
+    /// True if the snapshot has every entry that its folder had. restic leaves out a file that it cannot read to the end.
+    pub(crate) fn is_complete(&self, entry: &CatalogEntry) -> anyhow::Result<bool> {
+        let command = self.build_command(&["ls", "--json", "--no-lock", &entry.snapshot], &self.cache);
+        let is_entry =
+            |line: &&[u8]| serde_json::from_slice::<ListedLine>(line).is_ok_and(|it| it.path.is_some());
+        let mut count = 0;
+        // The list of a large folder would not fit into memory.
+        let mut count_entries = |stdout: &mut Vec<u8>| {
+            let end = stdout.iter().rposition(|&byte| byte == b'\n').map_or(0, |last| last + 1);
+            count += stdout[..end].split(|&byte| byte == b'\n').filter(is_entry).count() as u64;
+            stdout.drain(..end);
+        };
+        let limit = transfer_time(entry.backup.bytes);
+        require_success(run_watched(command, limit, self.caller, &mut count_entries)?)?;
+        Ok(count >= entry.entries)
+    }
+
+    /// The snapshots without some files that this cluster has made since its last complete one. Those in `recorded` were
+    /// checked when they were made.
+    pub(crate) fn list_incomplete(
+        &self,
+        catalog: &BackupCatalog,
+        recorded: &[DataBackup],
+    ) -> anyhow::Result<Vec<String>> {
+        let mut incomplete = Vec::new();
+        for entry in catalog.list_unrecorded(recorded) {
+            if self.is_complete(entry)? {
+                break;
+            }
+            incomplete.push(entry.snapshot.clone());
+        }
+        Ok(incomplete)
     }
 
     /// Removes these snapshots, and the data that only they need. `bytes` is the size of one backup.

@@ -18,7 +18,7 @@ use quorate_host::file_modes::OWNER_ONLY;
 use quorate_host::layout::LeftData;
 use quorate_host::local_copy::LOST_AND_FOUND;
 use quorate_model::data::{DataSource, UNMARKED};
-use quorate_model::data_backup::BackupNews;
+use quorate_model::data_backup::{BackupNews, WantedBackup};
 use quorate_model::effect::PrepareData;
 use quorate_model::ids::InstanceId;
 use quorate_model::room::DiskAmount;
@@ -26,7 +26,7 @@ use quorate_state::{BackupNeed, PendingData, State};
 use rustix::fs::{fsync, syncfs};
 
 use crate::BackupNode;
-use crate::catalog::BackupCatalog;
+use crate::catalog::{BackupCatalog, CatalogEntry};
 use crate::restic::Restic;
 use crate::restic_run::ResticCaller;
 use crate::work_folder::{STATE, name_for_restoring, open_work_root, work_root};
@@ -95,9 +95,12 @@ fn read_catalog(
     restic: &Restic<'_>,
 ) -> anyhow::Result<BackupCatalog> {
     let catalog = restic.list()?.unwrap_or_else(|| restic.empty_catalog());
-    let backups = catalog.list_backups();
+    let recorded = state.find_backups(&order.slot).map_or(&[][..], |record| record.backups.as_slice());
+    let mut offered = catalog.clone();
+    offered.remove(&restic.list_incomplete(&catalog, recorded)?);
+    let backups = offered.list_backups();
     // An empty list would hide from the next backup that the repository is gone.
-    if !backups.is_empty() && state.find_backups(&order.slot).is_none_or(|record| record.backups != backups) {
+    if !backups.is_empty() && backups != recorded {
         node.record_news(&name_generation(order), &restic.repository, BackupNews::Listed(backups));
     }
     Ok(catalog)
@@ -129,6 +132,40 @@ fn has_entries(folder: &Path) -> bool {
         .is_ok_and(|entries| entries.flatten().any(|entry| entry.file_name() != LOST_AND_FOUND))
 }
 
+/// Returns the backup for this preparation, or `None` if the instance starts empty. Passes over snapshots that lack files.
+fn choose_complete_backup(
+    state: &State,
+    order: &PrepareData,
+    restic: &Restic<'_>,
+    mut catalog: BackupCatalog,
+) -> anyhow::Result<Option<CatalogEntry>> {
+    let slot = &order.slot;
+    let mut passed_over = None;
+    loop {
+        let chosen = match order.source {
+            DataSource::Backup(wanted) => Some(catalog.find_wanted(wanted)?),
+            _ => catalog.choose_for_first_start(slot, |generation| state.is_purged(slot, generation))?,
+        };
+        let Some(entry) = chosen.cloned() else {
+            // The instance has had data, even if no backup has all of them.
+            return passed_over.map_or(Ok(None), |id| {
+                Err(anyhow!("the snapshot {id} lacks files, and there is no older one"))
+            });
+        };
+        if restic.is_complete(&entry)? {
+            return Ok(Some(entry));
+        }
+        let id = entry.backup.id;
+        ensure!(
+            order.source != DataSource::Backup(WantedBackup::Id(id)),
+            "that snapshot lacks files, so choose another from `quorate state {slot}`"
+        );
+        tracing::warn!(%slot, "the snapshot {id} lacks files, so it is not restored");
+        catalog.remove(&[entry.snapshot]);
+        passed_over = Some(id);
+    }
+}
+
 /// Returns false if there is nothing to restore.
 fn download(node: &dyn BackupNode, order: &PrepareData, folder: &Path) -> anyhow::Result<bool> {
     let slot = &order.slot;
@@ -140,11 +177,7 @@ fn download(node: &dyn BackupNode, order: &PrepareData, folder: &Path) -> anyhow
     let caller = ResticCaller { is_wanted: &is_wanted, report_delay: &report_delay };
     let restic = Restic::open(node, &state, (slot, policy), caller)?;
     let catalog = read_catalog(node, &state, order, &restic)?;
-    let entry = match order.source {
-        DataSource::Backup(wanted) => Some(catalog.find_wanted(wanted)?),
-        _ => catalog.choose_for_first_start(slot, |generation| state.is_purged(slot, generation))?,
-    };
-    let Some(entry) = entry else { return Ok(false) };
+    let Some(entry) = choose_complete_backup(&state, order, &restic, catalog)? else { return Ok(false) };
     if state.find_restored_backup(slot, order.generation) != Some(&entry.backup) {
         // The download may take hours, and an earlier failure must not be shown for all that time.
         node.explain_wait(&id, None);

@@ -1,14 +1,13 @@
 //! Makes the backups that are due for the data on this node, and prunes old ones.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::PathBuf;
 use std::sync::{Arc, Mutex, mpsc};
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail, ensure};
 use quorate_copies::protocol::StatePiece;
 use quorate_copies::writer::write_passes;
-use quorate_host::beneath::OpenFolder;
+use quorate_host::beneath::{OpenFolder, file_type};
 use quorate_host::cluster_time::cluster_now;
 use quorate_host::file_modes::OWNER_ONLY;
 use quorate_host::file_owners::FileOwners;
@@ -17,16 +16,17 @@ use quorate_host::system::boot_now;
 use quorate_host::ticks::next_tick;
 use quorate_model::data::UNMARKED;
 use quorate_model::data_backup::{BackupNews, DataBackup};
-use quorate_model::ids::{InstanceId, SlotId, Token};
+use quorate_model::ids::{InstanceId, SlotId};
 use quorate_model::spec::DataBackupPolicy;
 use quorate_model::text::clean_line;
 use quorate_model::units::{BootMs, Millis, WallMs};
 use quorate_state::State;
+use rustix::fs::FileType;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep_until;
 
 use crate::BackupNode;
-use crate::catalog::BackupCatalog;
+use crate::catalog::{BackupCatalog, FolderSize};
 use crate::restic::Restic;
 use crate::restic_run::ResticCaller;
 use crate::work_folder::{CACHE, STATE, name_for_restoring, name_for_saving, open_work_root, work_root};
@@ -192,7 +192,10 @@ fn make_backup(node: &dyn BackupNode, id: &InstanceId, policy: &DataBackupPolicy
         Some(catalog) => catalog,
         None => create_repository(node, id, policy, known.unwrap_or_default())?,
     };
-    forget_incomplete(node, slot, &restic, &mut catalog)?;
+    // An earlier attempt, on any node, may have ended before it had removed its snapshot.
+    let incomplete = restic.list_incomplete(&catalog, known.unwrap_or_default())?;
+    forget_incomplete(&restic, &incomplete)?;
+    catalog.remove(&incomplete);
     let now = cluster_now();
     let is_recent = |newest: &DataBackup| {
         !is_misdated(newest, now) && policy.next_after(newest.at).is_some_and(|next| now < next)
@@ -214,35 +217,12 @@ fn make_backup(node: &dyn BackupNode, id: &InstanceId, policy: &DataBackupPolicy
     Ok(())
 }
 
-/// The file that names a snapshot which lacks files, until that is removed. Nothing in the repository marks it.
-fn incomplete_note(node: &dyn BackupNode, slot: &SlotId) -> PathBuf {
-    work_root(node.layout()).join(CACHE).join(format!("{}.incomplete", name_for_saving(slot)))
-}
-
-/// Removes the incomplete snapshot that an earlier attempt has left, so that it is never recorded as a backup.
-fn forget_incomplete(
-    node: &dyn BackupNode,
-    slot: &SlotId,
-    restic: &Restic<'_>,
-    catalog: &mut BackupCatalog,
-) -> anyhow::Result<()> {
-    let path = incomplete_note(node, slot);
-    if !path.try_exists()? {
-        return Ok(());
-    }
-    let note = std::fs::read_to_string(&path)?;
-    let noted = serde_json::from_str::<(String, Token, u64)>(&note).ok();
-    if let Some((repository, generation, number)) = noted
-        && repository == restic.repository
-        && let Some(made) = catalog.find_made(generation, number)
-    {
-        let snapshots = [made.to_owned()];
-        restic
-            .forget(&snapshots, 0)
-            .with_context(|| format!("the snapshot {made} lacks files, remove it"))?;
-        catalog.remove(&snapshots);
-    }
-    std::fs::remove_file(&path).with_context(|| format!("cannot remove {}", path.display()))
+/// Removes snapshots that lack files, which plain restic would take for backups.
+fn forget_incomplete(restic: &Restic<'_>, snapshots: &[String]) -> anyhow::Result<()> {
+    let Some(newest) = snapshots.first() else { return Ok(()) };
+    restic
+        .forget(snapshots, 0)
+        .with_context(|| format!("the snapshot {newest:.8} lacks files and cannot be removed"))
 }
 
 /// A service that was first deployed without backups has started without them. A backup of what it has begun with
@@ -293,28 +273,35 @@ fn save_state(
     let name = name_for_saving(&id.slot);
     root.remove_all(&name)?;
     let at = cluster_now();
-    let saved = copy_state(node, id, &root.create_folder(&name, OWNER_ONLY)?).and_then(|bytes| {
-        let tags = before.build_tags(id.token, bytes);
+    let copy = root.create_folder(&name, OWNER_ONLY)?;
+    let saved = copy_state(node, id, &copy).and_then(|bytes| {
+        let tags = before.build_tags(id.token, FolderSize { bytes, entries: count_entries(&copy)? });
         restic.save(&work_root(node.layout()).join(&name), &tags, at, bytes)
     });
     let _else_removed_as_a_leftover = root.remove_all(&name);
-    let gap = saved?;
-    if gap.is_some() {
-        let note = serde_json::to_string(&(&restic.repository, id.token, before.next_number()))?;
-        if let Err(error) = std::fs::write(incomplete_note(node, &id.slot), note) {
-            tracing::warn!(%error, "cannot note that a snapshot lacks files");
-        }
-    }
+    let mut gap = saved?;
     let catalog = restic.list()?.context("the repository is gone")?;
     let made =
         catalog.find_made(id.token, before.next_number()).context("restic does not list the new snapshot")?;
+    // A restore makes the same check, and that would be too late to learn that it fails.
+    if gap.is_none() && !restic.is_complete(made)? {
+        gap = Some("restic has left files out, without saying why".to_owned());
+    }
     if let Some(why) = gap {
-        restic
-            .forget(&[made.to_owned()], 0)
-            .with_context(|| format!("the snapshot {made} lacks files, remove it"))?;
+        forget_incomplete(restic, std::slice::from_ref(&made.snapshot)).with_context(|| why.clone())?;
         bail!("{why}");
     }
     Ok(catalog)
+}
+
+/// Counts the entries below `parent` that restic is to store.
+fn count_entries(parent: &OpenFolder) -> anyhow::Result<u64> {
+    let mut count = 0;
+    parent.visit_tree(|_, _, stat| {
+        count += u64::from(file_type(stat) != FileType::Socket);
+        Ok(())
+    })?;
+    Ok(count)
 }
 
 /// Writes the state folder, as it is at one moment, into `parent`. Returns the size of its files.
