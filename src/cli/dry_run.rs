@@ -44,6 +44,7 @@ fn build_change(command: &ClusterCommand) -> Result<Option<Change>, ApiError> {
 
 pub(super) async fn print_dry_run(client: &mut ApiClient, command: ClusterCommand) -> Result<(), ApiError> {
     let output = client.output;
+    let mut notes = Vec::new();
     let (change, output) = match command {
         ClusterCommand::Deploy(args) => return plan_deploy(client, args.file).await,
         ClusterCommand::Start(args) => return stop_or_start(client, BatchVerb::Start, &args, true).await,
@@ -55,7 +56,9 @@ pub(super) async fn print_dry_run(client: &mut ApiClient, command: ClusterComman
         ClusterCommand::Fence(args) => return fence::print_fence_plan(client, args.node).await,
         ClusterCommand::Action(command) => (Some(build_action(client, command).await?.0), output),
         ClusterCommand::State(args) => {
-            (Some(Change::ChooseData(state::build_request(client, &args).await?)), args.choose_output(output))
+            let (request, note) = state::build_request(client, &args).await?;
+            notes.extend(note);
+            (Some(Change::ChooseData(request)), args.choose_output(output))
         }
         other => (build_change(&other)?, output),
     };
@@ -69,6 +72,7 @@ pub(super) async fn print_dry_run(client: &mut ApiClient, command: ClusterComman
         _ => Vec::new(),
     };
     let request = proto::PlanChangesRequest { changes: vec![proto::PlannedChange { change }] };
-    let plan = write_call!(client, ServiceServiceClient::plan_changes, request)?;
+    let mut plan = write_call!(client, ServiceServiceClient::plan_changes, request)?;
+    plan.notes.extend(notes);
     print_plan_with_choices(output, &plan, plan.actions.is_empty().then_some(NO_ACTIONS), &decisions)
 }

@@ -340,12 +340,16 @@ fn find_copy<'a>(
     })
 }
 
-/// Builds the request for a dry run.
+/// Builds the request for a dry run, and a note that names the backup. The plan has no line about it before a first start.
 pub(super) async fn build_request(
     client: &mut ApiClient,
     args: &StateArgs,
-) -> Result<ChooseDataRequest, ApiError> {
-    Ok(Decision::read(&fetch_selection(client, false, select_subject(args)).await?.view, args)?.to_request())
+) -> Result<(ChooseDataRequest, Option<String>), ApiError> {
+    let view = fetch_selection(client, false, select_subject(args)).await?.view;
+    let decision = Decision::read(&view, args)?;
+    let backup = args.restore.and(decision.start.as_ref());
+    let note = backup.map(|backup| format!("{} would start on {backup}", decision.data.instance));
+    Ok((decision.to_request(), note))
 }
 
 async fn decide(client: &mut ApiClient, args: &StateArgs) -> Result<(), ApiError> {
