@@ -31,7 +31,7 @@
 #   tests/long.sh migrations [ROUNDS]         migrations whose source, target or leader is killed; 200 rounds
 #   tests/long.sh copies [COUNT]              standby copies of SQLite and a mapped file, while nodes are killed; 500
 #   tests/long.sh backups [COUNT]             backups of SQLite to S3 through moves and failovers, broken repositories,
-#                                             and the loss of all hosts; 50 backups
+#                                             SFTP, and the loss of all hosts; 50 backups
 #   tests/long.sh trees [CASES]               copies of drawn trees that change and fail meanwhile, beside rsync; 10,000
 #   tests/long.sh drain [INSTANCES]           a drain under load, held to its dry run; 200 instances
 #   tests/long.sh incidents [ROUNDS]          kills, freezes, cuts and crashes, with one notification each; 20 rounds
@@ -101,7 +101,7 @@ case "${1:-}" in
   backups)
     # shellcheck source=tests/parts/list.sh
     source tests/parts/list.sh
-    for part in restic minio docker; do "has_$part" || "install_$part"; done
+    for part in restic minio sshd docker; do "has_$part" || "install_$part"; done
     QUORATE_BACKUPS="${2:-50}" exec cargo test --workspace --test system -- --nocapture --test-threads 1 cluster::data_backups::long::
     ;;
   drain)

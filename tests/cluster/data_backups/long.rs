@@ -1,8 +1,8 @@
-//! Backups to a real S3 server through moves and failovers, repositories that fail, and a Compose project whose hosts are
-//! all lost. `QUORATE_BACKUPS` sets how many backups the first test checks.
+//! Backups to a real S3 server through moves and failovers, repositories that fail, a real SSH server, and a Compose
+//! project whose hosts are all lost. `QUORATE_BACKUPS` sets how many backups the first test checks.
 
 use std::fs;
-use std::net::TcpStream;
+use std::net::{TcpListener, TcpStream};
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 
@@ -16,6 +16,7 @@ use super::{
     run_restic,
 };
 use crate::cluster::container::require_engine;
+use crate::cluster::foreign::run_to_success;
 use crate::cluster::rig::{Cluster, free_ports, send};
 use crate::cluster::state_folders::Image;
 
@@ -30,6 +31,13 @@ impl Drop for Helper {
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
+}
+
+fn require_program(part: &str, path: &str) -> PathBuf {
+    let parts = std::env::var_os("QUORATE_PARTS").map_or("/var/tmp/quorate-test-parts".into(), PathBuf::from);
+    let program = parts.join(part).join(path);
+    require(part, program.exists());
+    program
 }
 
 /// MinIO on loopback.
@@ -48,11 +56,7 @@ impl S3Server {
     }
 
     fn start(&mut self) {
-        let parts =
-            std::env::var_os("QUORATE_PARTS").map_or("/var/tmp/quorate-test-parts".into(), PathBuf::from);
-        let program = parts.join("minio/bin/minio");
-        require("minio", program.exists());
-        let mut command = Command::new(program);
+        let mut command = Command::new(require_program("minio", "bin/minio"));
         command.args(["server", "--quiet", "--address", &self.address]).arg(self.folder.path());
         command.env("MINIO_ROOT_USER", SECRET[1].1).env("MINIO_ROOT_PASSWORD", SECRET[2].1);
         command.env("MINIO_UPDATE", "off").env("MINIO_BROWSER", "off").stdout(Stdio::null());
@@ -176,6 +180,13 @@ fn a_repository_that_is_full_unreachable_or_locked_harms_no_service_and_is_named
     let pids = list_pids();
 
     assert!(fs::write(disk.0.path().join("filler"), vec![1_u8; 8 << 20]).is_err());
+    // restic gives up at once if it cannot begin, but retries for minutes if the server goes away during an upload.
+    let large = fs::File::create(cluster.data(0).join("instances/away.0/data/large")).unwrap();
+    run_to_success(Command::new("head").args(["-c", "50M", "/dev/urandom"]).stdout(large));
+    let locks = server.folder.path().join("shop/away.0/locks");
+    await_some("an upload is in progress", || {
+        fs::read_dir(&locks).into_iter().flatten().next().map(drop).ok_or_else(|| "no lock".to_owned())
+    });
     server.process = None;
     // `restic check` locks a repository exclusively, and keeps the lock while it is stopped.
     let repository = storage.path().join("locked.0");
@@ -192,7 +203,7 @@ fn a_repository_that_is_full_unreachable_or_locked_harms_no_service_and_is_named
         let has_kept_it = fs::read_dir(repository.join("locks")).unwrap().next().is_some();
         if has_kept_it { Ok(holder) } else { Err("the check has ended".to_owned()) }
     });
-    cluster.await_text("alerts", "backup of away/0 fails: restic: unable to open config file");
+    cluster.await_text("alerts", "backup of away/0 fails: restic");
     cluster.await_text("alerts", "connection refused");
     cluster.await_text("alerts", "repository is already locked exclusively");
     cluster.await_text("alerts", "no space left on device");
@@ -208,6 +219,74 @@ fn a_repository_that_is_full_unreachable_or_locked_harms_no_service_and_is_named
     let backups = cluster.json(0, &["backups"]).unwrap();
     assert!(backups["items"].as_array().unwrap().iter().all(|row| row["trouble"].is_null()), "{backups}");
     assert_eq!(list_pids(), pids);
+}
+
+#[test]
+fn a_server_that_accepts_and_never_answers_is_named_before_restic_is_stopped() {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let backup = json!(format!("s3:http://{}/shop", listener.local_addr().unwrap()));
+    let cluster = form_with_lease(1, "60s");
+    put_secret(&cluster);
+    deploy_notes(&cluster, "old", &json!(null));
+    cluster.running(0, "old", 1);
+    deploy_notes(&cluster, "old", &backup);
+    deploy_notes(&cluster, "new", &backup);
+    cluster.await_text("alerts", "backup of old/0 fails: restic is still waiting after 30 s");
+    cluster.await_text("why new", "may have backups: restic is still waiting after 30 s");
+}
+
+/// Makes the keys and accounts of an SSH server and its client in the current folder. `$0` is the server's port.
+const SSH_FILES: &str = r#"
+chmod 755 . && mkdir -p home/.ssh vault && chown 65534 vault
+ssh-keygen -q -t ed25519 -N '' -f host_key && ssh-keygen -q -t ed25519 -N '' -f home/.ssh/id_ed25519
+echo "[127.0.0.1]:$0 $(cat host_key.pub)" > known_hosts
+printf '%s\n' "root:*:0:0::$PWD/home:/bin/sh" 'sshd:*:65533:65533::/:/bin/false' 'ann:*:65534:65534::/:/bin/sh' > passwd
+printf '%s\n' "ListenAddress 127.0.0.1:$0" "HostKey $PWD/host_key" "AuthorizedKeysFile $PWD/authorized_keys" \
+  'StrictModes no' 'PidFile none' 'Subsystem sftp internal-sftp' > sshd_config
+"#;
+/// Runs a program that sees those accounts instead of the host's, so that `~/.ssh` is the test's. `$0` is their folder.
+const WITH_ACCOUNTS: &str = r#"mount --bind "$0/passwd" /etc/passwd; exec "$@""#;
+const SSHD: &str = r#"mount -t tmpfs tmpfs /run; mkdir -m 755 /run/sshd; exec "$0" -D -e -f sshd_config"#;
+
+#[test]
+fn a_repository_on_an_ssh_server_names_what_it_lacks_and_then_serves_a_new_cluster() {
+    require_root();
+    let sshd = require_program("sshd", "usr/sbin/sshd");
+    let files = tempfile::tempdir().unwrap();
+    let folder = files.path();
+    let port = free_ports(1)[0];
+    run_to_success(Command::new("sh").current_dir(folder).args(["-ec", SSH_FILES, &port.to_string()]));
+    let wrapper = ["unshare", "--mount", "sh", "-ec", WITH_ACCOUNTS, folder.to_str().unwrap()];
+    let repository = format!("sftp://ann@127.0.0.1:{port}/{}/vault/shop", folder.display());
+    let start = || {
+        let mut cluster = Cluster::prepared(1);
+        cluster.members[0].wrapper = wrapper.map(str::to_owned).into();
+        let cluster = cluster.form();
+        cluster.done(0, &["settings", "set", "heartbeat.timeout=60s"]);
+        put_secret(&cluster);
+        deploy_notes(&cluster, "db", &json!({"repository": repository, "schedule": "@every 1s", "keep": 1}));
+        cluster
+    };
+
+    let lost = start();
+    lost.await_text("why db", "Connection refused");
+    let mut server = Command::new(wrapper[0]);
+    server.args(&wrapper[1..]).args(["sh", "-ec", SSHD]).arg(sshd).current_dir(folder);
+    let _server = Helper(server.stderr(Stdio::null()).spawn().unwrap());
+    lost.await_text("why db", "Host key verification failed");
+    fs::copy(folder.join("known_hosts"), folder.join("home/.ssh/known_hosts")).unwrap();
+    lost.await_text("why db", "Permission denied");
+    fs::copy(folder.join("home/.ssh/id_ed25519.pub"), folder.join("authorized_keys")).unwrap();
+    let data = lost.data(0).join("instances/db.0/data");
+    await_file(&data.join("starts"), "found \n");
+    fs::write(data.join("note"), "precious").unwrap();
+    await_backups(&lost, "db/0", 2);
+    assert_eq!(list_backups(&lost, "db/0", true).unwrap().len(), 1);
+    drop(lost);
+
+    let new = start();
+    await_file(&new.data(0).join("instances/db.0/data/starts"), "found \nfound precious\n");
+    await_backups(&new, "db/0", 1);
 }
 
 /// Each service writes down what it finds at each start.

@@ -1,9 +1,12 @@
 //! Backups of state folders on real nodes, with the real restic. `tests/long.sh backups` runs the tests of `long`, which
 //! the lanes leave out.
 
+mod containers;
 mod long;
 
 use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::os::unix::net::UnixListener;
 use std::path::Path;
 use std::process::Command;
 
@@ -97,6 +100,8 @@ fn a_backup_undoes_a_mistake_and_a_new_cluster_starts_from_it_without_pruning_it
     deploy_notes(&lost, "db", &Value::Null);
     await_file(&folder.join("starts"), "found \n");
     fs::write(folder.join("note"), "precious").unwrap();
+    // restic leaves a socket out, which does not make the backup incomplete.
+    UnixListener::bind(folder.join("socket")).unwrap();
     deploy_notes(&lost, "db", &backup("@yearly"));
     let id = await_backups(&lost, "db/0", 1);
     assert_eq!(run_restic(&repository, &["dump", &id, "/state/note"]), "precious");
@@ -108,6 +113,12 @@ fn a_backup_undoes_a_mistake_and_a_new_cluster_starts_from_it_without_pruning_it
     let left =
         state["items"][0]["copies"].as_array().unwrap().iter().find(|copy| copy["kind"] == "left_behind");
     await_file(&Path::new(left.unwrap()["path"].as_str().unwrap()).join("note"), "mistake");
+
+    let elsewhere = tempfile::tempdir().unwrap();
+    deploy_notes(&lost, "db", &json!({"repository": elsewhere.path().join("missing")}));
+    lost.await_text("alerts", "create or mount it");
+    let state = lost.json(0, &["state", "db/0"]).unwrap();
+    assert!(state["items"][0]["displaced"][0]["backup_at"].is_u64(), "{state}");
     drop(lost);
 
     let new = Cluster::formed(1);
@@ -117,4 +128,45 @@ fn a_backup_undoes_a_mistake_and_a_new_cluster_starts_from_it_without_pruning_it
     await_backups(&new, "db/0", 2);
     assert_eq!(list_backups(&new, "db/0", true).unwrap().len(), 1);
     assert_eq!(list_backups(&new, "db/0", false).unwrap(), [id]);
+}
+
+/// Once the file `broken` is beside it, this restic cannot read `note`, and cannot remove a snapshot.
+const FAILING_RESTIC: &str = r#"#!/bin/sh
+[ -e "${0%/*}/broken" ] && case $1 in
+  backup) RESTIC "$@" --exclude note; echo 'error: read state/note: input/output error' >&2; exit 3 ;;
+  forget) echo 'Fatal: Access Denied' >&2; exit 1 ;;
+esac
+exec RESTIC "$@"
+"#;
+
+#[test]
+fn a_snapshot_that_lacks_files_is_not_restored_even_if_it_could_not_be_removed() {
+    require("restic", find_program("restic").is_some());
+    let storage = tempfile::tempdir().unwrap();
+    let backup = |schedule: &str| json!({"repository": storage.path(), "schedule": schedule});
+    let mut lost = Cluster::prepared(1);
+    let script = FAILING_RESTIC.replace("RESTIC", find_program("restic").unwrap().to_str().unwrap());
+    let program = lost.write_text("bin/restic", &script);
+    fs::set_permissions(&program, PermissionsExt::from_mode(0o755)).unwrap();
+    let path = format!("PATH={}:{}", program.parent().unwrap().display(), std::env::var("PATH").unwrap());
+    lost.members[0].wrapper = vec!["env".to_owned(), path];
+    let lost = lost.form();
+    let folder = lost.data(0).join("instances/db.0/data");
+    put_secret(&lost);
+    deploy_notes(&lost, "db", &Value::Null);
+    await_file(&folder.join("starts"), "found \n");
+    fs::write(folder.join("note"), "precious").unwrap();
+    deploy_notes(&lost, "db", &backup("@yearly"));
+    let whole = await_backups(&lost, "db/0", 1);
+
+    lost.write_text("bin/broken", "");
+    deploy_notes(&lost, "db", &backup("@every 1s"));
+    lost.await_text("alerts", "lacks files and cannot be removed: restic: Access Denied");
+    assert_eq!(list_backups(&lost, "db/0", true).unwrap(), [whole]);
+    drop(lost);
+
+    let new = Cluster::formed(1);
+    put_secret(&new);
+    deploy_notes(&new, "db", &backup("@yearly"));
+    await_file(&new.data(0).join("instances/db.0/data/starts"), "found \nfound precious\n");
 }

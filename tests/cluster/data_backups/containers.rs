@@ -1,0 +1,81 @@
+//! Containers whose data a new cluster could overlook: those in an image's own `VOLUME`, and those of a folder that also
+//! lies, outdated, beside the Compose file.
+
+use std::path::Path;
+use std::process::Command;
+
+use super::{await_backups, await_file, put_secret};
+use crate::cluster::container::require_engine;
+use crate::cluster::foreign::run_to_success;
+use crate::cluster::rig::Cluster;
+use crate::cluster::state_folders::Image;
+
+/// The container is healthy once it has noted its start, and the first backup waits for that.
+const PROJECT: &str = r#"name: shop
+x-quorate: {pause: 5s, folders_as_volumes: true, backup: {repository: "STORAGE", schedule: "@yearly"}}
+services:
+  db:
+    image: IMAGE
+    pull_policy: never
+    init: true
+    network_mode: none
+    volumes: VOLUMES
+    command: sh -c 'echo started >> /data/log; echo > /ready; exec sleep 999'
+    healthcheck: {test: [CMD-SHELL, 'test -e /ready'], interval: 300ms, retries: 200}
+"#;
+
+fn make_image(folder: &Path, tag: &str) -> Image {
+    require_engine();
+    let image = Image(format!("localhost/quorate-test/{tag}:{}", std::process::id()));
+    let script = "mkdir -p root/bin && cp /bin/busybox root/bin/ && \
+                  for name in sh sleep; do ln -s busybox root/bin/$name; done && \
+                  tar -C root -c . | docker import -c 'ENV PATH=/bin' -c 'VOLUME /data' - $0";
+    run_to_success(Command::new("sh").current_dir(folder).args(["-c", script, &image.0]));
+    image
+}
+
+/// Forms a cluster and deploys the project, from a folder in which `data` is as it was before the first deploy.
+fn deploy_project(storage: &Path, image: &Image, volumes: &str) -> Cluster {
+    let cluster = Cluster::formed(1);
+    // A busy engine can keep the host from answering for seconds.
+    cluster.done(0, &["settings", "set", "heartbeat.timeout=60s"]);
+    put_secret(&cluster);
+    let project = PROJECT.replace("IMAGE", &image.0).replace("VOLUMES", volumes);
+    cluster.write_text("compose.yaml", &project.replace("STORAGE", storage.to_str().unwrap()));
+    cluster.write_text("data/log", "outdated\n");
+    cluster.await_success("deploy -f compose.yaml");
+    cluster
+}
+
+#[track_caller]
+fn await_log(cluster: &Cluster, volume: &str, wanted: &str) {
+    await_file(&cluster.data(0).join(format!("instances/shop-db.0/volumes/{volume}/log")), wanted);
+}
+
+#[test]
+fn a_new_cluster_restores_the_volume_that_only_the_image_names() {
+    let storage = tempfile::tempdir().unwrap();
+    let image = make_image(storage.path(), "own-volume");
+    let lost = deploy_project(storage.path(), &image, "[]");
+    await_backups(&lost, "shop-db/0", 1);
+    drop(lost);
+
+    let new = deploy_project(storage.path(), &image, "[]");
+    await_log(&new, "image-data", "started\nstarted\n");
+}
+
+#[test]
+fn a_new_cluster_does_not_start_on_the_outdated_folder_beside_the_compose_file() {
+    let storage = tempfile::tempdir().unwrap();
+    let image = make_image(storage.path(), "outdated-folder");
+    let lost = deploy_project(storage.path(), &image, "['./data:/data']");
+    await_backups(&lost, "shop-db/0", 1);
+    drop(lost);
+
+    let new = deploy_project(storage.path(), &image, "['./data:/data']");
+    new.await_text("why shop-db", "run `quorate state shop-db/0 --restore latest`");
+    await_log(&new, "folder-data", "outdated\n");
+    new.expect_text("state shop-db/0 --restore latest --dry-run", "shop-db/0 would start on the backup of");
+    new.await_success("state shop-db/0 --restore latest --confirm shop-db/0");
+    await_log(&new, "folder-data", "outdated\nstarted\nstarted\n");
+}
