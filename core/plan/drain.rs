@@ -19,7 +19,7 @@ use crate::relations::drain_order::{drain_without_move, explain_later_move, stop
 use crate::waiting::find_stop_purpose;
 
 /// A drain gives up on a slot after this many failed migrations.
-const MAX_MOVE_FAILURES: usize = 3;
+pub(super) const MAX_MOVE_FAILURES: usize = 3;
 
 pub(super) fn drive_drains(ctx: &mut PlanContext<'_>) {
     for (id, operation) in ctx.running_operations() {

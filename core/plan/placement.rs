@@ -9,13 +9,14 @@ use quorate_model::ids::{NodeId, SlotId};
 use quorate_model::observation::ReceivedReport;
 use quorate_model::spec::{Constraint, Resources, RestartWhen, ServiceSpec, Spread};
 use quorate_state::plan_report::{CellObstacle, NodeDoubt, NodeUnfitness, Refusal};
-use quorate_state::{NodeRecord, State};
+use quorate_state::{NodeRecord, State, Supply};
 
 use crate::context::PlanContext;
 use crate::primaries::shutdown::is_needed_for_election;
 use crate::relations::node_filter::NodeFilter;
 use crate::room::Cargo;
 use crate::siblings::{SiblingInstances, zone_of};
+use crate::supply_reports::check_prerequisites;
 
 /// A slot to be placed, and the conditions.
 pub(super) struct PlacementRequest<'a> {
@@ -58,6 +59,12 @@ impl<'a> PlacementRequest<'a> {
         Self { copies_data, ..Self::anywhere(slot, spec) }
     }
 
+    /// True if the slot or its data could also stay where they are. A start of a slot that is down is worth a try even on a
+    /// node that lacks a prerequisite, because that node's report may be some seconds old.
+    pub fn is_move(&self) -> bool {
+        self.excluded_node.is_some() || self.copies_data
+    }
+
     fn has_conditions(&self) -> bool {
         self.required_node.is_some()
             || self.excluded_node.is_some()
@@ -79,6 +86,8 @@ pub(super) struct Score<'a> {
     pub is_avoided: Reverse<bool>,
     /// The node has the slot's data.
     pub has_state: bool,
+    /// The node is not known to lack a path, a port or another prerequisite of the container.
+    pub has_prerequisites: bool,
     /// Fewest failed attempts to move the slot's data to the node, so that each attempt tries another node.
     pub failed_moves: Reverse<usize>,
     /// The node's disk is not full.
@@ -213,6 +222,7 @@ pub(super) struct NodeRater<'r, 'a> {
     /// Set if the request copies data.
     cargo: Option<Cargo<'a>>,
     failed_moves: BTreeMap<&'a NodeId, usize>,
+    prerequisites: Vec<Supply>,
 }
 
 impl<'r, 'a> NodeRater<'r, 'a> {
@@ -238,7 +248,8 @@ impl<'r, 'a> NodeRater<'r, 'a> {
         let has_own_data = request.copies_data && request.spec.state.dir.is_some();
         let failed_moves =
             if has_own_data { ctx.room.count_failed_moves(request.slot) } else { BTreeMap::new() };
-        Self { ctx, request, siblings, avoided, cargo, failed_moves }
+        let prerequisites = ctx.state.list_prerequisites(request.spec);
+        Self { ctx, request, siblings, avoided, cargo, failed_moves, prerequisites }
     }
 
     /// The nodes that may score differently for this slot than for a new slot of the same service.
@@ -340,6 +351,11 @@ impl<'r, 'a> NodeRater<'r, 'a> {
         if let Some(refusal) = reserved.find_collision(slot, spec) {
             return Err(refusal);
         }
+        // After the collisions, which name the instance that holds a port.
+        let has_prerequisites = match check_prerequisites(self.ctx.observed, node, &self.prerequisites) {
+            Err(refusal) if self.request.is_move() => return Err(refusal),
+            checked => checked.is_ok(),
+        };
         // Checked last, so that `preemption` knows that a node refused for capacity passes every other filter.
         check_capacity(self.request, reserved.resources, record.facts.capacity)?;
         let ran_before = self.request.previous_node == Some(node);
@@ -347,6 +363,7 @@ impl<'r, 'a> NodeRater<'r, 'a> {
             is_avoided: Reverse(self.avoided.contains(&node)),
             has_state: ran_before
                 && (self.request.keeps_data() || self.request.spec.container_options().keep_image_volumes),
+            has_prerequisites,
             failed_moves: Reverse(self.failed_moves.get(node).copied().unwrap_or(0)),
             has_room: self.ctx.observed.disks.get(node).is_none_or(|trouble| {
                 if spec.state.dir.is_some() { !trouble.prevents_state() } else { !trouble.is_serious() }

@@ -19,7 +19,8 @@ use quorate_state::{Claim, Rejection, State};
 use super::consequences::{
     ToleranceChange, digest_changes, find_tolerance_change, list_changed_slots, max_step_time,
 };
-use super::preview_data::{ReportedFolders, describe_needed_mounts, explain_passed_over_nodes};
+use super::preview_containers::{Arrival, TargetChoice, list_container_notes};
+use super::preview_data::{ReportedFolders, explain_passed_over_nodes, find_chosen_target};
 use super::preview_lines::{ForeseenLine, describe_command, describe_unforeseen};
 use super::preview_nodes::{list_command_nodes, list_wait_nodes};
 use super::{Planner, check_attestation, check_leaving};
@@ -123,6 +124,8 @@ pub fn preview_commands(
             .map(|line| line.to_step(Millis(0)));
         preview.steps.extend(truncate_lines(untouched, closing_step));
         preview.slots = list_changed_slots(state, without, with);
+        preview.notes =
+            list_container_notes(state, with, observed, &with_commands.list_arrivals(state, &baseline));
         if crate::image_traits::has_open_ended_start(with, &preview.slots) {
             preview.worst_case = None;
         }
@@ -280,6 +283,8 @@ struct Forecast {
     waiting: Vec<ForeseenLine>,
     /// Where each slot starts first, and why there.
     starts: BTreeMap<SlotId, (NodeId, String)>,
+    /// The slots for which a migration chooses a target.
+    migrations: BTreeMap<SlotId, TargetChoice>,
     /// Why a slot still waits at the end.
     wait_reasons: BTreeMap<SlotId, String>,
     /// True if the forecast ran out of passes before the work was done.
@@ -355,13 +360,19 @@ impl Forecast {
                     }
                     line
                 });
-                let lines =
-                    action.into_iter().chain(data).chain(describe_needed_mounts(&before, &state, command));
+                let lines = action.into_iter().chain(data);
                 lines
                     .map(|line| ForeseenLine { nodes: list_command_nodes(&state, command), ..line })
                     .collect()
             };
             let descriptions: Vec<Vec<ForeseenLine>> = next.commands.iter().map(describe).collect();
+            for (migration, _) in next.commands.iter().filter_map(|it| find_chosen_target(&state, it)) {
+                let choice = match migration.wanted_target {
+                    Some(_) => TargetChoice::ByOperator,
+                    None => TargetChoice::ByPlanner,
+                };
+                forecast.migrations.insert(migration.slot.clone(), choice);
+            }
             let results = apply_commands(&mut state, &Actor::Planner, at, &next.commands);
             for ((command, description), results) in next.commands.iter().zip(descriptions).zip(&results) {
                 if results.is_err() {
@@ -380,6 +391,21 @@ impl Forecast {
         }
         forecast.end = Some(state);
         forecast
+    }
+
+    /// The instances that leave their node of `now`, except those that go the same way in the `baseline`.
+    fn list_arrivals(&self, now: &State, baseline: &Self) -> Vec<Arrival<'_>> {
+        let mut arrivals = Vec::new();
+        for (slot, (node, _)) in &self.starts {
+            let is_elsewhere = now
+                .slots
+                .get(slot)
+                .is_some_and(|record| record.claims.iter().any(|claim| claim.node != *node));
+            if is_elsewhere && baseline.starts.get(slot).is_none_or(|(anyway, _)| anyway != node) {
+                arrivals.push(Arrival { slot, node, migration: self.migrations.get(slot).copied() });
+            }
+        }
+        arrivals
     }
 
     fn record_waiting(&mut self, state: &State, plan: &Plan, describe_newest: impl Fn(&SlotId) -> String) {

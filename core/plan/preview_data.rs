@@ -3,7 +3,6 @@
 use quorate_model::data::{DataFolder, DataSource, find_generation};
 use quorate_model::ids::{NodeId, SlotId, Token};
 use quorate_model::observation::Observed;
-use quorate_model::spec::{Mount, Workload};
 use quorate_model::units::WallMs;
 use quorate_state::command::{Command, DataChange, OperationStep};
 use quorate_state::plan_report::{StepKind, describe_contents};
@@ -15,7 +14,7 @@ use crate::room::{RoomLedger, describe_shortages};
 const WITHOUT_NEWEST_DATA: &str = "WITHOUT its newest data";
 
 /// The migration whose target this command chooses, and that target.
-fn find_chosen_target<'a>(
+pub(super) fn find_chosen_target<'a>(
     state: &'a State,
     command: &'a Command,
 ) -> Option<(&'a MigrationRecord, &'a NodeId)> {
@@ -44,33 +43,6 @@ pub(super) fn explain_passed_over_nodes(
         ledger.book_move(&other.slot, target);
     }
     describe_shortages(&ledger.list_shortages(&ledger.find_cargo(&migration.slot)))
-}
-
-/// For a command that starts a container on another node: the mounts that have to exist there. Nodes report neither
-/// their paths nor their engines' volumes, so a forecast cannot tell whether they do. `now` is the real State.
-pub(super) fn describe_needed_mounts(now: &State, state: &State, command: &Command) -> Option<ForeseenLine> {
-    let Command::Grant { slot, node, version, .. } = command else { return None };
-    if now.slots.get(slot)?.claims.iter().all(|claim| claim.node == *node) {
-        return None;
-    }
-    let spec = state.services.get(&slot.service)?.spec_of(*version);
-    let Workload::Container(container) = &spec.workload else { return None };
-    let describe = |mount: &Mount| {
-        if mount.source.starts_with('/') {
-            Some(format!("the path {}", mount.source))
-        } else {
-            spec.container_options()
-                .options_of(mount)
-                .external
-                .then(|| format!("the volume {}", mount.source))
-        }
-    };
-    let needed: Vec<String> = container.mounts.iter().filter_map(describe).collect();
-    if needed.is_empty() {
-        return None;
-    }
-    let words = format!("needs {} on {node}, which Quorate neither creates nor copies", needed.join(" and "));
-    Some(ForeseenLine::of_slot(StepKind::Other, slot, words))
 }
 
 /// The folders as the nodes report them now. A forecast changes its own copy of the reports, and measures nothing.

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_model::ids::{NodeId, ServiceName, SlotId};
 use quorate_model::spec::ServiceSpec;
-use quorate_state::NodeRecord;
+use quorate_state::{NodeRecord, Prerequisite};
 
 use crate::context::PlanContext;
 use crate::placement::{NodeRater, PlacementRequest, Score, find_cell_obstacle};
@@ -41,7 +41,8 @@ struct NodeRanking<'a> {
 
 /// True if both specs rank the nodes the same way, apart from where their own instances run.
 fn has_same_needs(one: &ServiceSpec, other: &ServiceSpec) -> bool {
-    let takes_from_host = |spec: &ServiceSpec| spec.needs_exclusive_resource();
+    let takes_from_host =
+        |spec: &ServiceSpec| spec.needs_exclusive_resource() || !Prerequisite::list_for(spec).is_empty();
     one.resources == other.resources
         && one.placement == other.placement
         && one.addresses == other.addresses

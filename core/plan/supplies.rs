@@ -1,13 +1,14 @@
-//! Keeps an instance running until the node of its successor has the images and the unpacked artifact. A slow pull then
-//! costs no downtime, and an image that cannot be had stops nothing.
+//! Keeps an instance running until the node of its successor has the images and the unpacked artifact, and has found
+//! the prerequisites of its containers. A slow pull then costs no downtime, and something that cannot be had stops nothing.
 
 use quorate_model::ids::{NodeId, Revision, SlotId};
 use quorate_model::observation::{InstanceDetail, InstancePhase, Observed, SupplyReport, SupplyStage};
-use quorate_state::plan_report::{WaitCause, WaitReason};
+use quorate_state::plan_report::{NodeUnfitness, Refusal, WaitCause, WaitReason};
 use quorate_state::{Claim, ServiceRecord, State, Supply};
 
 use crate::context::PlanContext;
 use crate::placement::{PlacementRequest, choose_node};
+use crate::supply_reports::find_report;
 
 /// Why a node is not ready for an instance.
 pub(super) enum MissingSupply {
@@ -33,20 +34,20 @@ pub(super) fn find_missing_supply(
                 let reason = WaitReason::SupplyFailed { node, supply: supply.describe(), why: why.clone() };
                 return Some(MissingSupply::Failed(reason));
             }
+            Some((SupplyStage::Absent, true)) => {
+                let Supply::Prerequisite(_, prerequisite) = supply else { continue };
+                let refusal = Refusal::Executor(NodeUnfitness::Lacks(prerequisite.clone().into()));
+                return Some(MissingSupply::Failed(WaitReason::TargetNotReady(node, refusal)));
+            }
             Some((SupplyStage::Fetching(progress), _)) => {
                 fetching.get_or_insert(WaitReason::FetchingSupply { node, progress: progress.clone() });
             }
-            Some((SupplyStage::Ready | SupplyStage::Failed(_), false)) | None => {
+            Some((SupplyStage::Ready | SupplyStage::Failed(_) | SupplyStage::Absent, false)) | None => {
                 unchecked.get_or_insert(WaitReason::CheckingSupply { node, supply: supply.describe() });
             }
         }
     }
     fetching.or(unchecked).map(MissingSupply::Pending)
-}
-
-fn find_report<'a>(reports: &'a [SupplyReport], supply: &Supply) -> Option<&'a SupplyReport> {
-    let key = supply.key();
-    reports.iter().find(|report| report.key == key)
 }
 
 /// Returns what the node of an outdated instance lacks for the newest version.
@@ -113,22 +114,24 @@ pub(super) fn explain_fetching(ctx: &PlanContext<'_>, slot: &SlotId, claim: &Cla
     )
 }
 
-/// Forecasts that nodes get whatever they need, except what they have already failed to get.
+/// Forecasts that nodes get whatever they need, except what they have already failed to get or to find.
 pub(super) fn complete_supplies(state: &State, observed: &mut Observed) {
     let reporting = observed.nodes.iter().filter(|(_, received)| received.report.supplies.is_some());
     let reporting: Vec<NodeId> = reporting.map(|(node, _)| node.clone()).collect();
     for node in reporting {
         let Some(received) = observed.nodes.get_mut(&node) else { continue };
         let mut reports = received.report.supplies.take().unwrap_or_default();
-        reports.retain(|report| matches!(report.stage, SupplyStage::Failed(_)));
+        reports.retain(|report| matches!(report.stage, SupplyStage::Failed(_) | SupplyStage::Absent));
         if reports.is_empty() {
             continue;
         }
-        reports.iter_mut().for_each(|report| report.tried_at = state.revision);
         for wanted in state.list_awaited_supplies(&node) {
-            if find_report(&reports, &wanted.supply).is_none() {
-                let key = wanted.supply.key();
-                reports.push(SupplyReport { key, tried_at: state.revision, stage: SupplyStage::Ready });
+            let key = wanted.supply.key();
+            match reports.iter_mut().find(|report| report.key == key) {
+                Some(report) => report.tried_at = state.revision,
+                None => {
+                    reports.push(SupplyReport { key, tried_at: state.revision, stage: SupplyStage::Ready });
+                }
             }
         }
         received.report.supplies = Some(reports);

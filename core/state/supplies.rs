@@ -1,23 +1,31 @@
-//! Which images and artifacts each node has to get ready before an instance needs them. Nodes fetch what is listed here,
-//! and the planner waits for the same list, so the two cannot disagree.
+//! Which images and artifacts each node has to get ready before an instance needs them, and what it has to look for.
+//! Nodes work through what is listed here, and the planner waits for the same list, so the two cannot disagree.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use quorate_formats::spec::RunDigest;
 use quorate_model::ids::{NodeId, Revision, ServiceName, SlotId};
 use quorate_model::image::WantedImage;
 use quorate_model::observation::SupplyKey;
-use quorate_model::spec::ServiceSpec;
+use quorate_model::spec::{ContainerEngine, ServiceSpec};
 
 use crate::table::hash_of;
-use crate::{MigrationPhase, MigrationRecord, OperationKind, ServiceRecord, State};
+use crate::{MigrationPhase, MigrationRecord, OperationKind, Prerequisite, ServiceRecord, State};
 
-/// Something that a start would otherwise have to wait for.
+/// Limits the size of a heartbeat. What is beyond it is looked for only when a move has chosen the node.
+const MAX_STANDING_CHECKS: usize = 128;
+
+/// Something that a start would otherwise have to wait for, or would fail without.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Supply {
     Image(WantedImage),
     /// The unpacked artifact of this spec. Each instance has a copy of its own.
     Artifact(SlotId, Arc<ServiceSpec>),
+    /// The node only looks whether it meets this.
+    Prerequisite(ContainerEngine, Prerequisite),
+    /// The node only looks whether it has this image, so that a preview can say who has to fetch it.
+    HeldImage(WantedImage),
 }
 
 impl Supply {
@@ -25,13 +33,16 @@ impl Supply {
         SupplyKey(match self {
             Self::Image(image) => hash_of(image),
             Self::Artifact(slot, spec) => hash_of(&(slot, spec.run_digest())),
+            Self::Prerequisite(engine, prerequisite) => hash_of(&("prerequisite", engine, prerequisite)),
+            Self::HeldImage(image) => hash_of(&("held", image)),
         })
     }
 
     /// Such as `the image nginx:1.27`.
     pub fn describe(&self) -> String {
         match self {
-            Self::Image(image) => format!("the image {}", image.name),
+            Self::Image(image) | Self::HeldImage(image) => format!("the image {}", image.name),
+            Self::Prerequisite(_, prerequisite) => prerequisite.describe(),
             Self::Artifact(_, spec) => match &spec.assets.artifact {
                 Some((name, version)) => format!("the artifact {name}@{version}"),
                 None => "the artifact".to_owned(),
@@ -39,7 +50,7 @@ impl Supply {
         }
     }
 
-    /// What an instance of this spec needs.
+    /// What a node has to fetch for an instance of this spec.
     pub fn list_for(slot: &SlotId, spec: &Arc<ServiceSpec>) -> Vec<Self> {
         let artifact = spec.assets.artifact.as_ref().map(|_| Self::Artifact(slot.clone(), spec.clone()));
         WantedImage::of_service(spec).map(Self::Image).into_iter().chain(artifact).collect()
@@ -80,13 +91,51 @@ impl State {
     pub fn list_project_supplies(&self, slot: &SlotId) -> Vec<Supply> {
         let Some(service) = self.service_to_start(slot) else { return Vec::new() };
         let mut supplies = Supply::list_for(slot, &service.spec);
+        supplies.extend(self.list_prerequisites(&service.spec));
         for follower in self.list_followers(&slot.service) {
             let first = SlotId { service: follower.spec.name.clone(), ordinal: 0 };
             // A job's copy of an artifact is made for each attempt.
             let is_needed = |supply: &Supply| !follower.is_job() || matches!(supply, Supply::Image(_));
             supplies.extend(Supply::list_for(&first, &follower.spec).into_iter().filter(is_needed));
+            supplies.extend(self.list_follower_prerequisites(follower));
         }
         supplies
+    }
+
+    /// Empty for a follower that does not start with the move: a job, or a step that has finished.
+    pub fn list_follower_prerequisites(&self, follower: &ServiceRecord) -> Vec<Supply> {
+        let first = SlotId { service: follower.spec.name.clone(), ordinal: 0 };
+        if follower.is_job() || self.finished_run(&first).is_some() {
+            return Vec::new();
+        }
+        self.list_prerequisites(&follower.spec)
+    }
+
+    /// What this node keeps looking for on behalf of the containers that could come to it, so that placement and previews
+    /// know it beforehand. An agent does not know those containers.
+    pub fn list_standing_checks(&self, node: &NodeId) -> Vec<Supply> {
+        let Some(record) = self.nodes.get(node).filter(|_| self.scope.is_none()) else { return Vec::new() };
+        let mut checks = BTreeMap::new();
+        for service in self.services.values().filter(|service| is_in_use(service) && !service.is_job()) {
+            let spec = &service.spec;
+            let Some(image) = WantedImage::of_service(spec) else { continue };
+            if !spec.placement.constraints.iter().all(|rule| rule.is_met(node.as_str(), &record.facts.labels))
+            {
+                continue;
+            }
+            let mut supplies = self.list_prerequisites(spec);
+            // The service's own instance holds its ports here.
+            if self.claims_of(&spec.name).any(|(_, claim)| claim.node == *node) {
+                supplies.retain(|it| !matches!(it, Supply::Prerequisite(_, Prerequisite::Port { .. })));
+            }
+            for supply in std::iter::once(Supply::HeldImage(image)).chain(supplies) {
+                if checks.len() == MAX_STANDING_CHECKS {
+                    return checks.into_values().collect();
+                }
+                checks.insert(supply.key(), supply);
+            }
+        }
+        checks.into_values().collect()
     }
 
     /// What the target of a migration needs, until the instance runs there.
@@ -127,7 +176,7 @@ impl State {
         let mut images: Vec<WantedImage> = of_standbys
             .filter_map(|supply| match supply {
                 Supply::Image(image) => Some(image),
-                Supply::Artifact(..) => None,
+                Supply::Artifact(..) | Supply::Prerequisite(..) | Supply::HeldImage(_) => None,
             })
             .collect();
         for service in self.services.values().filter(|service| is_in_use(service)) {

@@ -44,7 +44,7 @@ pub(super) fn list_host_alerts(ctx: &ViewContext<'_>, node: &NodeId, record: &No
 fn find_failed_supply(report: &NodeReport) -> Option<&String> {
     report.supplies.iter().flatten().find_map(|supply| match &supply.stage {
         SupplyStage::Failed(why) => Some(why),
-        SupplyStage::Fetching(_) | SupplyStage::Ready => None,
+        SupplyStage::Fetching(_) | SupplyStage::Ready | SupplyStage::Absent => None,
     })
 }
 

@@ -355,7 +355,7 @@ fn find_start_progress(ctx: &ViewContext<'_>, slot: &SlotId, claim: &Claim) -> O
     let key = Supply::Artifact(slot.clone(), ctx.service_of(slot)?.spec_of(claim.version).clone()).key();
     match &supplies.iter().find(|supply| supply.key == key)?.stage {
         SupplyStage::Fetching(progress) => Some(progress.clone()),
-        SupplyStage::Ready | SupplyStage::Failed(_) => None,
+        SupplyStage::Ready | SupplyStage::Failed(_) | SupplyStage::Absent => None,
     }
 }
 

@@ -281,6 +281,7 @@ pub(super) fn plan_to_proto(preview: Preview) -> proto::PlanResponse {
         steps,
         lowers_tolerance,
         loses_quorum,
+        notes,
         rejected: _,
     } = preview;
     let slots = slots.into_iter().map(|change| proto::SlotChange {
@@ -329,9 +330,9 @@ pub(super) fn plan_to_proto(preview: Preview) -> proto::PlanResponse {
         meaning: Some(proto::PlanMeaning {
             steps: steps.collect(),
             lowers_tolerance,
-            informing_notes: Vec::new(),
+            informing_notes: notes.clone(),
         }),
-        notes: Vec::new(),
+        notes,
     }
 }
 

@@ -68,8 +68,9 @@ impl ServiceService for ServicesApi {
         let preview = self.preview_commands(commands).await?;
         notes.extend(image_notes);
         notes.extend(crate::env_notes::notes_on_deploy(&*self.0, &state, &specs).await);
-        let mut plan = PlanResponse { changes, notes, ..read::plan_to_proto(preview) };
-        plan.meaning.get_or_insert_default().informing_notes = informing;
+        let mut plan = PlanResponse { changes, ..read::plan_to_proto(preview) };
+        plan.notes.extend(notes);
+        plan.meaning.get_or_insert_default().informing_notes.extend(informing);
         Ok(Response::new(plan))
     }
 

@@ -38,6 +38,10 @@ impl SupplyBoard {
         lock(&self.reports).insert(report.key, report).as_ref().map(standing) != Some(new)
     }
 
+    pub(crate) fn is_absent(&self, key: &SupplyKey) -> bool {
+        lock(&self.reports).get(key).is_some_and(|report| report.stage == SupplyStage::Absent)
+    }
+
     pub(crate) fn retain(&self, is_kept: impl Fn(&SupplyKey) -> bool) {
         lock(&self.reports).retain(|key, _| is_kept(key));
     }

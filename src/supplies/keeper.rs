@@ -1,4 +1,5 @@
-//! Fetches the supplies that State lists for this node, each in a task of its own, and reports how far they are.
+//! Fetches or looks for the supplies that State lists for this node, each in a task of its own, and reports how far they
+//! are.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -8,6 +9,7 @@ use std::time::Duration;
 
 use quorate_host::beneath::OpenFolder;
 use quorate_host::layout::DataLayout;
+use quorate_host::ports::PrepareProgress;
 use quorate_model::ids::{Revision, ServiceName};
 use quorate_model::observation::{SupplyKey, SupplyReport, SupplyStage};
 use quorate_state::{State, Supply, WantedSupply};
@@ -16,6 +18,7 @@ use tokio::time::{Instant, sleep};
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::node::SupplyNode;
+use crate::prerequisites::is_met;
 
 /// Limits how often a busy State is scanned.
 const SCAN_PAUSE: Duration = Duration::from_millis(50);
@@ -24,6 +27,13 @@ const CATCH_UP_INTERVAL: Duration = Duration::from_secs(1);
 const SCAN_INTERVAL: Duration = Duration::from_secs(15);
 /// `docker image prune` removes an image that no container uses, so a fetched one is looked for again.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(60);
+/// How often the node looks again for something that it does not fetch.
+const LOOK_INTERVAL: Duration = Duration::from_secs(15);
+/// The same for a missing prerequisite. A drain may be waiting while an operator provides it.
+const LACK_INTERVAL: Duration = Duration::from_secs(2);
+/// An agent learns of a prerequisite only while it is the target of a move. If it then forgot what it lacks, that move
+/// would choose it again at once.
+const LACK_MEMORY: Duration = Duration::from_secs(600);
 const FIRST_RETRY: Duration = Duration::from_secs(5);
 const LAST_RETRY: Duration = Duration::from_secs(300);
 /// An unpacked artifact is no longer listed between the end of the old instance and the start that takes it.
@@ -47,6 +57,8 @@ fn name_staging(key: SupplyKey) -> OsString {
 
 struct SupplyTask {
     since: watch::Sender<Revision>,
+    /// When a prerequisite was last listed. `None` for other supplies.
+    last_listed: Option<Instant>,
     _task: AbortOnDropHandle<()>,
 }
 
@@ -60,15 +72,21 @@ pub async fn keep_supplies(node: Arc<dyn SupplyNode>, mut changes: watch::Receiv
         let is_current = node.is_current(&state);
         if is_current {
             let wanted = list_wanted(node.as_ref(), &state);
-            tasks.retain(|key, _| wanted.contains_key(key));
-            node.board().retain(|key| wanted.contains_key(key));
+            tasks.retain(|key, task| {
+                let is_recent = task.last_listed.is_some_and(|at| at.elapsed() < LACK_MEMORY);
+                wanted.contains_key(key)
+                    || (is_recent && state.scope.is_some() && node.board().is_absent(key))
+            });
+            node.board().retain(|key| tasks.contains_key(key));
             remove_unused_staging(node.layout(), &state, &wanted, &mut staged).await;
             for (key, WantedSupply { supply, since }) in wanted {
+                let last_listed = matches!(supply, Supply::Prerequisite(..)).then(Instant::now);
                 let task = tasks.entry(key).or_insert_with(|| {
                     let (since, watched) = watch::channel(since);
                     let task = tokio::spawn(keep_supply(node.clone(), supply, watched));
-                    SupplyTask { since, _task: AbortOnDropHandle::new(task) }
+                    SupplyTask { since, last_listed, _task: AbortOnDropHandle::new(task) }
                 });
+                task.last_listed = last_listed;
                 task.since.send_if_modified(|known| std::mem::replace(known, since) < since);
             }
         }
@@ -82,12 +100,15 @@ pub async fn keep_supplies(node: Arc<dyn SupplyNode>, mut changes: watch::Receiv
 }
 
 fn list_wanted(node: &dyn SupplyNode, state: &State) -> BTreeMap<SupplyKey, WantedSupply> {
-    let mut images = state.list_failover_images(node.own_name());
-    images.retain(|image| node.is_engine_usable(image.engine));
-    let mut all: Vec<WantedSupply> = images
-        .into_iter()
-        .map(|image| WantedSupply { supply: Supply::Image(image), since: Revision(0) })
-        .collect();
+    let mut standing = state.list_standing_checks(node.own_name());
+    standing.extend(state.list_failover_images(node.own_name()).into_iter().map(Supply::Image));
+    standing.retain(|supply| match supply {
+        Supply::Image(image) | Supply::HeldImage(image) => node.is_engine_usable(image.engine),
+        Supply::Prerequisite(engine, _) => node.is_engine_usable(*engine),
+        Supply::Artifact(..) => true,
+    });
+    let mut all: Vec<WantedSupply> =
+        standing.into_iter().map(|supply| WantedSupply { supply, since: Revision(0) }).collect();
     all.extend(state.list_awaited_supplies(node.own_name()));
     // Of several entries for one supply, the map keeps the last.
     all.sort_by_key(|wanted| wanted.since);
@@ -150,30 +171,16 @@ async fn keep_supply(node: Arc<dyn SupplyNode>, supply: Supply, mut since: watch
                 post(SupplyStage::Fetching(words));
             }
         };
-        let outcome = match &supply {
-            Supply::Image(image) => match node.image_store(image.engine) {
-                Some(store) => store.fetch_image(image, &report_progress).await,
-                None => Err("it runs no containers".to_owned()),
-            },
-            Supply::Artifact(slot, spec) => {
-                let folder = locate_staging(node.layout(), key);
-                node.clone().stage_artifact(slot.clone(), spec.clone(), folder, &report_progress).await
-            }
+        let stage = attempt_supply(&node, &supply, &report_progress).await;
+        let has_failed = matches!(stage, SupplyStage::Failed(_));
+        retry = if has_failed { (retry * 2).min(LAST_RETRY) } else { FIRST_RETRY };
+        let pause = match (&supply, &stage) {
+            (_, SupplyStage::Failed(_)) => retry,
+            (Supply::Image(_) | Supply::Artifact(..), _) => RECHECK_INTERVAL,
+            (Supply::Prerequisite(..), SupplyStage::Ready) | (Supply::HeldImage(_), _) => LOOK_INTERVAL,
+            (Supply::Prerequisite(..), _) => LACK_INTERVAL,
         };
-        let has_failed = outcome.is_err();
-        let pause = match outcome {
-            Ok(()) => {
-                post(SupplyStage::Ready);
-                retry = FIRST_RETRY;
-                RECHECK_INTERVAL
-            }
-            Err(why) => {
-                tracing::warn!(%why, "{} is not ready", supply.describe());
-                post(SupplyStage::Failed(why.chars().take(MAX_FAILURE_CHARACTERS).collect()));
-                retry = (retry * 2).min(LAST_RETRY);
-                retry
-            }
-        };
+        post(stage);
         let last_try = tried_at;
         let is_asked_again = async { since.wait_for(|since| *since > last_try).await.is_ok() };
         match tokio::time::timeout(pause, is_asked_again).await {
@@ -181,6 +188,47 @@ async fn keep_supply(node: Arc<dyn SupplyNode>, supply: Supply, mut since: watch
             Ok(false) => return,
             // A routine look keeps its revision, so that an unchanged outcome is no news for the leader.
             Err(_) => is_repetition = has_failed,
+        }
+    }
+}
+
+async fn attempt_supply(
+    node: &Arc<dyn SupplyNode>,
+    supply: &Supply,
+    report_progress: PrepareProgress<'_>,
+) -> SupplyStage {
+    let find_store = |engine| node.image_store(engine).ok_or_else(|| "it runs no containers".to_owned());
+    let attempt = async {
+        match supply {
+            Supply::Image(image) => {
+                find_store(image.engine)?.fetch_image(image, report_progress).await.map(|()| true)
+            }
+            Supply::Artifact(slot, spec) => {
+                let folder = locate_staging(node.layout(), supply.key());
+                let staging =
+                    node.clone().stage_artifact(slot.clone(), spec.clone(), folder, report_progress);
+                staging.await.map(|()| true)
+            }
+            Supply::Prerequisite(engine, prerequisite) => is_met(find_store(*engine)?, prerequisite).await,
+            Supply::HeldImage(image) => {
+                find_store(image.engine)?.find_image(image).await.map(|held| held.is_some())
+            }
+        }
+    };
+    let outcome: Result<bool, String> = attempt.await;
+    let why: String = match outcome {
+        Ok(true) => return SupplyStage::Ready,
+        Ok(false) => return SupplyStage::Absent,
+        Err(why) => why.chars().take(MAX_FAILURE_CHARACTERS).collect(),
+    };
+    match supply {
+        Supply::Image(_) | Supply::Artifact(..) => {
+            tracing::warn!(%why, "{} is not ready", supply.describe());
+            SupplyStage::Failed(why)
+        }
+        // An engine that does not answer proves nothing, so a move waits for the next look.
+        Supply::Prerequisite(..) | Supply::HeldImage(_) => {
+            SupplyStage::Fetching(format!("cannot look for {} yet: {why}", supply.describe()))
         }
     }
 }

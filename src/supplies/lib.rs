@@ -1,12 +1,13 @@
 //! Supplies are what a start would otherwise wait for: images, and unpacked artifacts. This crate records at a deploy
-//! which image a tag names, fetches what State lists for this node, and passes images between nodes. It decides neither
-//! what is needed nor where anything runs.
+//! which image a tag names, fetches what State lists for this node, looks for what containers need of this host, and
+//! passes images between nodes. It decides neither what is needed nor where anything runs.
 
 mod board;
 mod keeper;
 mod node;
 mod peers;
 mod pinning;
+mod prerequisites;
 
 pub use board::SupplyBoard;
 pub use keeper::{keep_supplies, locate_staging};

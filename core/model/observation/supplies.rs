@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::ids::Revision;
 
-/// Identifies an image, or one instance's copy of an artifact.
+/// Identifies an image, one instance's copy of an artifact, or a prerequisite of a container.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct SupplyKey(pub u64);
 
@@ -24,4 +24,6 @@ pub enum SupplyStage {
     Ready,
     /// The node tries again later.
     Failed(String),
+    /// The node has only looked, and lacks it. That is no fault of the node.
+    Absent,
 }

@@ -78,6 +78,9 @@ pub struct Preview {
     pub lowers_tolerance: bool,
     /// True if `quorum` says that too few voters are left.
     pub loses_quorum: bool,
+    /// What the forecast cannot know, and what would follow. These lines inform, and warn of nothing.
+    #[serde(skip)]
+    pub notes: Vec<String>,
 }
 
 /// The change to one slot. If `from` equals `to`, the instance is replaced in place. If both are `None`, it waits.

@@ -10,6 +10,7 @@ use quorate_model::spec::ExecutorKind;
 
 use super::Refusal;
 use super::macros::{sent_as_sentence, worded};
+use crate::Prerequisite;
 
 sent_as_sentence!(NodeDoubt, NodeUnfitness, RelationConflict);
 
@@ -40,6 +41,7 @@ worded! {
             "{kind} is unavailable: {}; {}", cause.why, cause.remedy;
         CannotWrite(node: NodeId, trouble: Box<DiskTrouble>) => "{}", trouble.describe_with_remedy(node);
         NoRoom(shortage: RoomShortage) => "no room for its data: {shortage}";
+        Lacks(prerequisite: Box<Prerequisite>) => "{}", prerequisite.describe_lack();
         NoCatalogue => "an agent has no catalogue to render templates from";
         Cell(obstacle: CellObstacle) => "a cell takes {obstacle}";
         UnpinnedData(cell: NodeId) =>

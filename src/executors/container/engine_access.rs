@@ -133,6 +133,7 @@ pub(super) struct ReachableEngine {
     pub(super) has_selinux: bool,
     /// The directory where the engine stores the data that containers write.
     pub(super) data_root: PathBuf,
+    pub(super) processors: Option<u32>,
 }
 
 type SocketIdentity = (u64, u64, i64, i64);
@@ -153,6 +154,8 @@ struct EngineInfo {
     memory_limit: bool,
     pids_limit: bool,
     cpu_cfs_quota: bool,
+    #[serde(rename = "NCPU")]
+    processors: u32,
 }
 
 pub(super) fn engine_name(engine: ContainerEngine) -> &'static str {
@@ -300,6 +303,7 @@ async fn connect_engine(engine: ContainerEngine, socket: &Path) -> Result<Reacha
         enforced_limits,
         has_selinux: info.security_options.iter().flatten().any(|one| one.contains("selinux")),
         data_root: PathBuf::from(info.docker_root_dir),
+        processors: Some(info.processors).filter(|count| *count > 0),
     })
 }
 

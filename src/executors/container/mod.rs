@@ -11,6 +11,7 @@ mod errors;
 mod events;
 mod exec;
 mod fill_archive;
+mod holdings;
 mod image_check;
 mod image_owners;
 mod image_volumes;

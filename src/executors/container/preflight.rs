@@ -43,17 +43,12 @@ pub(super) async fn check_external_volumes(
     for (at, mount) in spec.mounts.iter().enumerate().filter(|(_, mount)| options.options_of(mount).external)
     {
         let name = &mount.source;
-        let path = format!("/volumes/{}", escape_query(name));
-        match raw_api::get_json::<IgnoredAny>(&reached.socket, &path).await {
-            Ok(_) => {}
-            Err(RawApiError::NotFound) => {
-                let engine = engine_name(reached.engine);
-                return Err(format!(
-                    "spec.mounts[{at}].source: {engine} has no volume {name} on this node, and an external volume is never \
-                     created; correct the name (see `{engine} volume ls`), or run the service on the node that has it"
-                ));
-            }
-            Err(RawApiError::Other(why)) => return Err(why),
+        if !has_volume(reached, name).await? {
+            let engine = engine_name(reached.engine);
+            return Err(format!(
+                "spec.mounts[{at}].source: {engine} has no volume {name} on this node, and an external volume is never \
+                 created; correct the name (see `{engine} volume ls`), or run the service on the node that has it"
+            ));
         }
     }
     Ok(())
@@ -61,18 +56,28 @@ pub(super) async fn check_external_volumes(
 
 async fn check_network(reached: &ReachableEngine, spec: &ContainerWorkload) -> Result<(), String> {
     let Some(network) = spec.network.as_deref() else { return Ok(()) };
-    if BUILTIN_NETWORKS.contains(&network) {
+    if has_network(reached, network).await? {
         return Ok(());
     }
-    let path = format!("/networks/{}", escape_query(network));
+    let engine = engine_name(reached.engine);
+    Err(format!(
+        "spec.network: {engine} has no network {network}; make it on this node: {engine} network create {network}"
+    ))
+}
+
+pub(super) async fn has_volume(reached: &ReachableEngine, name: &str) -> Result<bool, String> {
+    has_object(reached, "volumes", name).await
+}
+
+pub(super) async fn has_network(reached: &ReachableEngine, name: &str) -> Result<bool, String> {
+    Ok(BUILTIN_NETWORKS.contains(&name) || has_object(reached, "networks", name).await?)
+}
+
+async fn has_object(reached: &ReachableEngine, kind: &str, name: &str) -> Result<bool, String> {
+    let path = format!("/{kind}/{}", escape_query(name));
     match raw_api::get_json::<IgnoredAny>(&reached.socket, &path).await {
-        Ok(_) => Ok(()),
-        Err(RawApiError::NotFound) => {
-            let engine = engine_name(reached.engine);
-            Err(format!(
-                "spec.network: {engine} has no network {network}; make it on this node: {engine} network create {network}"
-            ))
-        }
+        Ok(_) => Ok(true),
+        Err(RawApiError::NotFound) => Ok(false),
         Err(RawApiError::Other(why)) => Err(why),
     }
 }

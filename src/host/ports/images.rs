@@ -7,6 +7,7 @@ use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use quorate_model::ids::NodeId;
 use quorate_model::image::WantedImage;
+use quorate_model::spec::Transport;
 use serde::{Deserialize, Serialize};
 
 use super::PrepareProgress;
@@ -33,8 +34,22 @@ pub enum RegistryLogins {
     All,
 }
 
+/// What an engine has besides its images.
+pub trait EngineHoldings: Send + Sync {
+    fn has_volume<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<bool, String>>;
+    fn has_network<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<bool, String>>;
+    /// True if a container that a node has started publishes this port of the host.
+    fn is_published_by_instance(
+        &self,
+        port: u16,
+        transport: Transport,
+    ) -> BoxFuture<'_, Result<bool, String>>;
+    /// `None` if the engine does not say.
+    fn count_processors(&self) -> BoxFuture<'_, Result<Option<u32>, String>>;
+}
+
 /// The images of one engine.
-pub trait ImageStore: Send + Sync {
+pub trait ImageStore: EngineHoldings {
     /// Gives the store its access to the cluster. Until then it has only registries and this node's own logins.
     fn connect_sources(&self, sources: Arc<dyn ImageSources>);
     /// Looks in the engine alone.

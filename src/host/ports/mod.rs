@@ -14,7 +14,7 @@ pub use executor::{
     AdmittedRun, CgroupPlacement, EngineFact, EngineLogPiece, EngineRun, EngineRunEnd, EngineRunExit,
     EngineRunStage, Executor, ExecutorError, Guard, PrepareProgress, RunEnvironment, RunId,
 };
-pub use images::{HeldImage, ImageArchive, ImageSources, ImageStore, RegistryLogins};
+pub use images::{EngineHoldings, HeldImage, ImageArchive, ImageSources, ImageStore, RegistryLogins};
 pub use instance_logs::{InstanceLogChunk, InstanceLogQuery, InstanceLogStart, LogNote, RunStart};
 pub use raft::{
     InboxError, PeerCall, PeerError, PeerInbox, PeerNetwork, PeerSender, RaftRole, SnapshotJob, StateMachine,

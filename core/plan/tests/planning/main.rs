@@ -27,6 +27,7 @@ mod membership;
 mod operations;
 mod outlook;
 mod preemption;
+mod prerequisites;
 mod previews;
 mod proxied;
 mod random;

@@ -14,7 +14,7 @@ use crate::large::{draw_cluster, draw_service};
 use crate::random::Random;
 use crate::world::{World, node, slot};
 
-fn forecast(planner: &mut Planner, world: &World, name: &str) -> NodeLoss {
+pub fn forecast(planner: &mut Planner, world: &World, name: &str) -> NodeLoss {
     planner
         .forecast_loss(&world.state, &world.observed, &detect(&world.observed, &world.state), &node(name))
         .unwrap()

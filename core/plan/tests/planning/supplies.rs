@@ -54,7 +54,7 @@ fn migrate_db() -> Command {
     Command::Migrate { slot: slot("db/0"), to: Some(node("n2")), parent: None }
 }
 
-fn has_stopped_anything(world: &World) -> bool {
+pub fn has_stopped_anything(world: &World) -> bool {
     world.state.slots.values().flat_map(|record| &record.claims).any(|claim| claim.stop.is_some())
         || world.log.iter().any(|command| matches!(command, Command::StopClaim { .. }))
 }
@@ -98,24 +98,6 @@ fn a_companions_missing_image_fails_the_move_before_anything_stops_and_a_preview
     world.ask(migrate_db());
     world.settle();
     assert_eq!(world.result(2), None);
-}
-
-#[test]
-fn a_preview_names_the_mounts_that_the_target_must_have() {
-    let mut world = World::of_this_release(&["n1", "n2"]);
-    for name in ["n1", "n2"] {
-        world.executor(name, ExecutorKind::Docker, None);
-    }
-    let mounts = "['/srv/a:/a', 'cache:/cache', {source: old, target: /old, external: true}]";
-    let command =
-        world.deploy_whole(&format!("name: db\nexecutor: docker\nspec: {{image: db, mounts: {mounts}}}\n"));
-    world.ask(command);
-    world.settle();
-    let lines = world.preview(migrate_db()).actions;
-    assert!(
-        lines.iter().any(|line| line.contains("needs the path /srv/a and the volume old on n2")),
-        "{lines:?}"
-    );
 }
 
 #[test]

@@ -1,0 +1,126 @@
+//! What a container needs of its host, and Quorate cannot provide. Nodes look for these things before a container comes
+//! to them, so that no move stops a container that could not start again.
+
+use core::net::IpAddr;
+
+use quorate_model::spec::{ContainerEngine, ServiceSpec, Transport, Workload};
+use quorate_model::units::CpuMillis;
+use serde::Serialize;
+
+use crate::{State, Supply};
+
+/// The networks that every engine has.
+const COMMON_NETWORKS: [&str; 4] = ["bridge", "default", "host", "none"];
+/// How far a chain of `placement.with` is followed.
+const MAX_CARRIERS: usize = 16;
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub enum Prerequisite {
+    Path(String),
+    Device(String),
+    /// An external volume of the engine.
+    Volume(String),
+    Network(String),
+    /// An address of the host, on which a port is published.
+    Address(IpAddr),
+    /// A port that no other program may hold. The planner itself keeps instances from colliding.
+    Port {
+        address: Option<IpAddr>,
+        number: u16,
+        transport: Transport,
+    },
+    /// Docker refuses a `cpu_limit` above the processors of its host.
+    Processors(CpuMillis),
+}
+
+impl Prerequisite {
+    /// Empty if the service is no container.
+    pub fn list_for(spec: &ServiceSpec) -> Vec<Self> {
+        let Workload::Container(container) = &spec.workload else { return Vec::new() };
+        let options = spec.container_options();
+        let mut all = Vec::new();
+        for mount in &container.mounts {
+            if mount.source.starts_with('/') {
+                all.push(Self::Path(mount.source.clone()));
+            } else if options.options_of(mount).external {
+                all.push(Self::Volume(mount.source.clone()));
+            }
+        }
+        // A privileged container gets whatever devices its host has.
+        let devices = options.devices.iter().filter(|_| !options.privileged);
+        all.extend(devices.filter_map(|text| Some(Self::Device(text.split(':').next()?.to_owned()))));
+        let network = container.network.as_deref();
+        if let Some(name) = network.filter(|name| !COMMON_NETWORKS.contains(name)) {
+            all.push(Self::Network(name.to_owned()));
+        }
+        for port in container.ports.iter().filter(|_| network != Some("host")) {
+            let address: Option<IpAddr> =
+                port.address.as_deref().and_then(|text| text.trim_matches(['[', ']']).parse().ok());
+            if let Some(own) = address.filter(|ip| !ip.is_unspecified() && !ip.is_loopback()) {
+                all.push(Self::Address(own));
+            }
+            // An automatic port has no number until the instance is granted.
+            if port.host != 0 {
+                all.push(Self::Port { address, number: port.host, transport: port.transport });
+            }
+        }
+        let is_docker = container.engine == ContainerEngine::Docker;
+        all.extend(container.limits.cpu.filter(|cpu| is_docker && cpu.0 > 1_000).map(Self::Processors));
+        all
+    }
+
+    /// Such as `the path /srv/site`.
+    pub fn describe(&self) -> String {
+        match self {
+            Self::Path(path) => format!("the path {path}"),
+            Self::Device(path) => format!("the device {path}"),
+            Self::Volume(name) => format!("the volume {name}"),
+            Self::Network(name) => format!("the network {name}"),
+            Self::Address(ip) => format!("the address {ip}"),
+            Self::Port { number, transport, .. } => format!("port {number}/{transport}"),
+            Self::Processors(cpu) => format!("{cpu} processors for cpu_limit"),
+        }
+    }
+
+    /// Says what is wrong with a node that does not meet the prerequisite.
+    pub fn describe_lack(&self) -> String {
+        match self {
+            Self::Port { .. } => format!("another program uses {} there", self.describe()),
+            Self::Processors(cpu) => format!("cpu_limit is {cpu}, and there are fewer processors"),
+            Self::Path(_) | Self::Device(_) | Self::Volume(_) | Self::Network(_) | Self::Address(_) => {
+                format!("{} is missing there", self.describe())
+            }
+        }
+    }
+}
+
+impl State {
+    /// The prerequisites that a node has to meet before the service comes to it. This omits those that may appear only
+    /// with the service, such as a path on a disk that its carrier mounts, or its own floating address.
+    pub fn list_prerequisites(&self, spec: &ServiceSpec) -> Vec<Supply> {
+        let Workload::Container(container) = &spec.workload else { return Vec::new() };
+        let mut all = Prerequisite::list_for(spec);
+        if !all.is_empty() && self.may_prepare_host(spec) {
+            all.retain(|it| matches!(it, Prerequisite::Port { .. } | Prerequisite::Processors(_)));
+        }
+        if spec.holds_addresses() {
+            all.retain(|it| !matches!(it, Prerequisite::Address(_)));
+        }
+        all.into_iter().map(|it| Supply::Prerequisite(container.engine, it)).collect()
+    }
+
+    /// True if a hook or a carrier of the container runs on the host itself before the container starts.
+    fn may_prepare_host(&self, spec: &ServiceSpec) -> bool {
+        let mut member = spec;
+        for _ in 0..MAX_CARRIERS {
+            if !member.hooks.before_start.is_empty() || !matches!(member.workload, Workload::Container(_)) {
+                return true;
+            }
+            match member.relations().with.as_ref().and_then(|name| self.services.get(name)) {
+                Some(carrier) => member = &carrier.spec,
+                None => break,
+            }
+        }
+        false
+    }
+}

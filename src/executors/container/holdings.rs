@@ -1,0 +1,58 @@
+//! Answers what an engine has besides its images, for the checks that a node makes before a container comes to it.
+
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use quorate_host::ports::EngineHoldings;
+use quorate_model::spec::Transport;
+use serde::Deserialize;
+
+use super::ContainerShared;
+use super::labels::SLOT_LABEL;
+use super::preflight::{has_network, has_volume};
+use super::raw_api::{RawApiError, escape_query, get_json};
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct PublishingContainer {
+    ports: Option<Vec<PublishedPort>>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct PublishedPort {
+    public_port: Option<u16>,
+    #[serde(rename = "Type")]
+    transport: Option<String>,
+}
+
+impl EngineHoldings for ContainerShared {
+    fn has_volume<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<bool, String>> {
+        async move { has_volume(&*self.reachable_engine().await?, name).await }.boxed()
+    }
+
+    fn has_network<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<bool, String>> {
+        async move { has_network(&*self.reachable_engine().await?, name).await }.boxed()
+    }
+
+    fn is_published_by_instance(
+        &self,
+        port: u16,
+        transport: Transport,
+    ) -> BoxFuture<'_, Result<bool, String>> {
+        async move {
+            let reached = self.reachable_engine().await?;
+            let filters = serde_json::json!({"label": [SLOT_LABEL]}).to_string();
+            let path = format!("/containers/json?filters={}", escape_query(&filters));
+            let running: Vec<PublishingContainer> =
+                get_json(&reached.socket, &path).await.map_err(RawApiError::into_message)?;
+            let transport = Some(transport.to_string());
+            let mut published = running.iter().flat_map(|container| container.ports.iter().flatten());
+            Ok(published.any(|it| it.public_port == Some(port) && it.transport == transport))
+        }
+        .boxed()
+    }
+
+    fn count_processors(&self) -> BoxFuture<'_, Result<Option<u32>, String>> {
+        async move { Ok(self.reachable_engine().await?.processors) }.boxed()
+    }
+}
