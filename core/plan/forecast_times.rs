@@ -3,6 +3,7 @@
 
 use quorate_model::fencing::{FenceDevice, FenceMethod};
 use quorate_model::observation::{NodeVerdict, Observed, Verdicts};
+use quorate_model::spec::{DEFAULT_MIN_UPTIME, ServiceSpec};
 use quorate_model::units::Millis;
 use quorate_state::{NodeRecord, State};
 
@@ -52,4 +53,10 @@ pub(super) fn find_longest_fence_time(record: &NodeRecord) -> Millis {
 /// The usual time from a grant or a promotion until the node has acted on it.
 pub(super) fn estimate_start_time(state: &State) -> Millis {
     state.cluster.settings.terms.heartbeat
+}
+
+/// The usual time from the start of an instance until it counts as healthy. The leader knows neither how long a check
+/// takes to pass nor the `service.min_uptime` of other nodes.
+pub(super) fn estimate_warm_up_time(spec: &ServiceSpec) -> Millis {
+    spec.health.min_uptime.unwrap_or(DEFAULT_MIN_UPTIME)
 }

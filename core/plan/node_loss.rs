@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_formats::spec::RunDigest;
 use quorate_model::data::MaxLoss;
-use quorate_model::ids::{NodeId, SlotId};
+use quorate_model::ids::{NodeId, ServiceName, SlotId};
 use quorate_model::observation::{NodeVerdict, Observed, Verdicts};
 use quorate_model::standby::CopyLag;
 use quorate_model::units::{Millis, WallMs};
@@ -26,7 +26,9 @@ use super::forecast::{
     as_leader, change_growing_lags, complete_node_work, complete_preparations, list_slots_with_work,
     settle_standby_losses,
 };
-use super::forecast_times::{estimate_fence_time, estimate_start_time, has_usable_device};
+use super::forecast_times::{
+    estimate_fence_time, estimate_start_time, estimate_warm_up_time, has_usable_device,
+};
 use super::preview::apply_commands;
 use super::preview_data::ReportedFolders;
 use super::primaries::forecast::find_member_fate;
@@ -319,8 +321,8 @@ fn find_restart_wait(
     }
 }
 
-/// The time from the node's death until the instance is started again, after the services that it requires. `None` if
-/// one of them takes an operator.
+/// The time from the node's death until the instance is started again, after the services that it requires have
+/// started and, for `needs` and `after`, become healthy. `None` if one of them takes an operator.
 fn find_restart_time(
     state: &State,
     stopped: &BTreeMap<SlotId, RestartWait>,
@@ -329,12 +331,19 @@ fn find_restart_time(
 ) -> Option<Millis> {
     let mut time = stopped.get(slot)?.time?;
     let service = state.services.get(&slot.service).filter(|_| depth < MAX_RELATION_DEPTH);
+    let awaits_health = |name: &ServiceName| {
+        service.is_some_and(|service| {
+            service.spec.relations().prerequisites().any(|other| other == name)
+                && service.spec.find_unawaited_keeper() != Some(name)
+        })
+    };
     for name in service.into_iter().flat_map(|service| service.spec.relations().required()) {
         if state.claims_of(name).map(|(other, _)| stopped.contains_key(other)).min() == Some(true) {
             let others = state.claims_of(name);
             let first =
                 others.filter_map(|(other, _)| find_restart_time(state, stopped, other, depth + 1)).min();
-            time = time.max(first?);
+            let awaited = state.services.get(name).filter(|_| awaits_health(name));
+            time = time.max(first? + awaited.map_or(Millis(0), |other| estimate_warm_up_time(&other.spec)));
         }
     }
     Some(time + estimate_start_time(state))

@@ -127,6 +127,23 @@ fn a_forecast_names_the_evidence_that_comes_first_and_its_time() {
 }
 
 #[test]
+fn an_instance_is_back_only_after_the_services_before_it_have_become_healthy() {
+    let mut world = World::of_this_release(&["n1", "n2", "n3"]);
+    world.deploy("name: db\nexclusive: true\nplacement: {affinity: [node == n2]}\n");
+    world.deploy("name: web\nneeds: [db]\nplacement: {with: db}\nhealth: {min_uptime: 2s}\n");
+    world.deploy("name: worker\nafter: [web]\nplacement: {with: db}\n");
+    world.deploy("name: beside\nplacement: {with: db}\n");
+    world.settle();
+    world.facts("n2", |facts| facts.armed = true);
+    let loss = forecast(&mut Planner::default(), &world, "n2");
+    let time_of =
+        |name: &str| loss.instances.iter().find(|it| it.slot == name).unwrap().back_in_ms.unwrap().0;
+    let after_db = ["beside/0", "web/0", "worker/0"].map(|name| time_of(name) - time_of("db/0"));
+    // Each start takes a second. `db` has the default uptime of 5 s.
+    assert_eq!(after_db, [1_000, 6_000, 9_000]);
+}
+
+#[test]
 fn voters_that_do_not_reach_each_other_elect_nobody() {
     let mut world = with_db_on_n2("");
     crate::leadership::tell(&mut world, &[("n1", &["n2", "n3"]), ("n2", &["n1"]), ("n3", &["n1"])], 9_000);
