@@ -12,6 +12,7 @@ mod catalogue;
 mod cells;
 mod configs;
 mod container;
+mod container_drains;
 mod cut_off;
 mod damaged_files;
 mod data;
