@@ -96,7 +96,16 @@ pub(crate) fn run_watched(
             None => bail!("restic was stopped after {seconds} s; {SILENCE}"),
         }
     }
-    Ok(ProgramOutput { status, stdout, stderr })
+    Ok(ProgramOutput { status, stdout, stderr: unwrap_messages(&stderr) })
+}
+
+/// With `--json`, restic 0.18 wraps its verdict in JSON too.
+fn unwrap_messages(stderr: &str) -> String {
+    let lines = stderr.lines().map(|line| {
+        let wrapped = serde_json::from_str::<serde_json::Value>(line).unwrap_or_default();
+        format!("{}\n", wrapped["message"].as_str().unwrap_or(line))
+    });
+    lines.collect::<Vec<_>>().concat()
 }
 
 fn spawn(mut command: Command) -> anyhow::Result<std::process::Child> {
@@ -179,6 +188,16 @@ mod tests {
         let (reports, error) = run_until_killed("sleep 99");
         assert_eq!(reports, [format!("restic is still waiting after 2 s; {SILENCE}")]);
         assert_eq!(error, format!("restic was stopped after 4 s; {SILENCE}"));
+    }
+
+    #[test]
+    fn a_verdict_in_json_is_read_as_text() {
+        let line =
+            r#"{"message_type":"exit_error","code":12,"message":"Fatal: wrong password or no key found"}"#;
+        assert_eq!(
+            unwrap_messages(&format!("first\n{line}\n")),
+            "first\nFatal: wrong password or no key found\n"
+        );
     }
 
     #[test]
