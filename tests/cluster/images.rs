@@ -2,9 +2,8 @@
 
 use std::process::Command;
 
-use crate::cluster::container::require_engine;
 use crate::cluster::foreign::run_to_success;
-use crate::cluster::rig::Cluster;
+use crate::cluster::stacks::form_pair;
 use crate::cluster::state_folders::Image;
 
 const SERVICE: &str = "name: web
@@ -20,17 +19,7 @@ spec:
 
 #[test]
 fn a_move_keeps_the_image_of_the_version_and_only_pull_takes_the_new_one() {
-    require_engine();
-    let mut cluster = Cluster::prepared(2);
-    for at in 0..2 {
-        cluster.members[at].timing =
-            "heartbeat: {interval: 250ms, timeout: 30s}\nservice: {min_uptime: 0s}\n";
-        cluster = cluster.also(at, "");
-    }
-    cluster.start(0, &[]);
-    cluster.ready(0);
-    cluster.join(1);
-    cluster.ready(1);
+    let cluster = form_pair();
     let image = Image(format!("localhost/quorate-test/editions:{}", std::process::id()));
     let tar = cluster.write_text("nothing.tar", &"\0".repeat(1_024));
     let build = |edition: &str| {

@@ -10,6 +10,7 @@ use quorate_rig::wait::await_some;
 use crate::cluster::container::require_engine;
 use crate::cluster::foreign::{project_file, run_to_success};
 use crate::cluster::rig::{Cluster, free_ports, http_get, quorate};
+use crate::cluster::stacks::form_three;
 
 /// Runs a command that has to succeed, and returns both of its streams.
 #[track_caller]
@@ -74,14 +75,7 @@ fn a_compose_file_answers_and_keeps_its_data_through_a_move() {
     require("postgres", Path::new("/usr/lib/postgresql/15/bin/postgres").exists());
     let scratch = tempfile::tempdir().unwrap();
     let book = Guestbook::create(scratch.path());
-    let mut cluster = Cluster::prepared(3);
-    for at in 0..3 {
-        // PostgreSQL's first start keeps the disk and the processors busy.
-        cluster.members[at].timing = "heartbeat: {interval: 1s, timeout: 10s}\n\
-            timing: {raft_heartbeat: 250ms, election_min: 2s, election_max: 3s}\nservice: {min_uptime: 0s}\n";
-        cluster = cluster.also(at, "");
-    }
-    let cluster = cluster.form();
+    let cluster = form_three();
     let file = book.folder.join("docker-compose.yml").display().to_string();
     book.set_title("Guests");
     let plan = run_command(&cluster, &["plan", "-f", &file]);

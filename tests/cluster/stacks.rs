@@ -123,6 +123,18 @@ pub fn form_pair() -> Cluster {
     cluster
 }
 
+pub fn form_three() -> Cluster {
+    require_engine();
+    let mut cluster = Cluster::prepared(3);
+    for at in 0..3 {
+        // The first start of a stack keeps the disk and the processors busy.
+        cluster.members[at].timing = "heartbeat: {interval: 1s, timeout: 10s}\n\
+            timing: {raft_heartbeat: 250ms, election_min: 2s, election_max: 3s}\nservice: {min_uptime: 0s}\n";
+        cluster = cluster.also(at, "");
+    }
+    cluster.form()
+}
+
 #[test]
 fn a_stack_keeps_every_write_to_its_volumes_through_a_move() {
     let cluster = form_pair();
@@ -187,14 +199,7 @@ volumes: {site: }
 
 #[test]
 fn a_compose_project_ships_its_files_and_says_what_a_death_would_mean() {
-    require_engine();
-    let mut cluster = Cluster::prepared(3);
-    for at in 0..3 {
-        cluster.members[at].timing = "heartbeat: {interval: 1s, timeout: 10s}\n\
-            timing: {raft_heartbeat: 250ms, election_min: 2s, election_max: 3s}\nservice: {min_uptime: 0s}\n";
-        cluster = cluster.also(at, "");
-    }
-    let cluster = cluster.form();
+    let cluster = form_three();
     let folder = cluster.dir.path().join("site");
     fs::create_dir_all(folder.join("pages")).unwrap();
     fs::write(folder.join("pages/index.html"), "shipped").unwrap();
