@@ -20,6 +20,7 @@
 #   tests/long.sh static [PROFILE]            the static program's demo in an empty chroot; built with the profile release
 #   tests/long.sh arm64 [PROFILE]             the same program for arm64, and its demo under qemu-user
 #   tests/long.sh stack                       a Compose stack with its data on three engines, through a drain, a reboot and a death
+#   tests/long.sh registry                    pulls from a real registry that asks for a login, which is a secret of the cluster
 #   tests/long.sh upgrades [ROUNDS]           a cluster at work, changed from the released program to this one and back;
 #                                             10 rounds
 #   tests/long.sh deploys [COUNT]             what `deploy --wait` says, against the processes; 200 deployments
@@ -230,6 +231,13 @@ case "${1:-}" in
     source tests/parts/list.sh
     for part in netns systemd postgres docker registry imports; do "has_$part" || "install_$part"; done
     test=shop::a_compose_stack_brings_its_data_and_survives_a_drain_a_reboot_and_a_dead_host
+    ;;
+  registry)
+    folder=cluster
+    # shellcheck source=tests/parts/list.sh
+    source tests/parts/list.sh
+    for part in docker registry; do "has_$part" || "install_$part"; done
+    test=private_registry::nodes_pull_with_the_newest_login_in_the_secret_and_say_when_it_is_missing_or_refused
     ;;
   upgrades)
     export QUORATE_ROUNDS="${2:-10}"

@@ -62,6 +62,7 @@ mod packages;
 mod plans;
 mod plugins;
 mod primaries;
+mod private_registry;
 mod programs;
 mod proxies;
 mod puts;
