@@ -63,6 +63,10 @@ impl NodeProcessTree {
         left
     }
 
+    pub(super) fn data_dir(&self) -> &Path {
+        &self.data_dir
+    }
+
     pub(super) fn guard_pid(&self) -> Option<u32> {
         self.live_processes().into_iter().find(|(_, role)| *role == ProcessRole::Guard).map(|(pid, _)| pid)
     }

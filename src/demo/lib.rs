@@ -12,6 +12,7 @@ mod control_actions;
 mod control_commands;
 mod control_socket;
 mod demo_dir;
+mod docker_leftovers;
 mod end_signal;
 mod fence_agent;
 mod host_needs;

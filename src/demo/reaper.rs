@@ -9,12 +9,14 @@ use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
+use futures::future::join_all;
 use rustix::event::{PollFd, PollFlags, poll};
 use rustix::io::Errno;
 use tokio::process::{Child, Command};
 
 use crate::cleanup::{NodeProcessTree, kill_all_nodes};
 use crate::demo_dir::DemoDir;
+use crate::docker_leftovers::remove_docker_leftovers;
 
 /// How long nodes and guards may take to exit on their own. All processes should be gone within 5 s of the demo's end.
 const SELF_EXIT_TIMEOUT: Duration = Duration::from_millis(1_500);
@@ -75,6 +77,9 @@ pub(super) fn run_reaper(dir: &Path) -> anyhow::Result<()> {
     // A killed demo cannot remove these files itself.
     let _ = std::fs::remove_file(crate::demo_dir::demo_file(dir));
     let _ = std::fs::remove_file(crate::demo_dir::socket_file(dir));
+    let nodes = node_process_trees(dir);
+    let removals = nodes.iter().map(|node| remove_docker_leftovers(node.data_dir()));
+    tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(join_all(removals));
     Ok(())
 }
 
