@@ -9,6 +9,7 @@ pub mod departures;
 pub mod fates;
 mod fitted_text;
 mod narrator;
+mod notable_nodes;
 mod outcomes;
 mod phrases;
 pub mod relation_text;

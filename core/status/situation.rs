@@ -8,12 +8,13 @@ use std::sync::Arc;
 use quorate_model::ids::ServiceName;
 use quorate_model::units::WallMs;
 use quorate_state::plan_report::{Decision, Question};
-use quorate_view::{ClusterView, Outlook, Severity, VerdictWord};
+use quorate_view::{ClusterView, NodeView, Outlook, Severity, VerdictWord};
 
 use crate::damage::Damage;
 use crate::decisions::find_for_service;
 use crate::fitted_text::{FittedText, forms};
 use crate::narrator::{Narrator, StatusLines};
+use crate::notable_nodes::list_notable_nodes;
 use crate::phrases::count_noun;
 use crate::remedy::{Remedy, RemedyInput, Voice};
 use crate::service_index::ServiceIndex;
@@ -95,8 +96,9 @@ impl Situation {
         let mut index = self.index.clone();
         index.follow_view(view);
         let troubles = fold_troubles(view, &index);
-        let mut topics = list_topics(view, &troubles).into_iter();
-        let (level, topic) = topics.next().unwrap_or_else(|| match find_notice(view, &index) {
+        let nodes = list_notable_nodes(view);
+        let mut topics = list_topics(view, &nodes, &troubles).into_iter();
+        let (level, topic) = topics.next().unwrap_or_else(|| match find_notice(view, &nodes, &index) {
             Some(work) => (Severity::Notice, StatusTopic::Work(work)),
             None => (Severity::Ok, StatusTopic::Calm(index.totals)),
         });
@@ -191,19 +193,23 @@ fn list_slots(decision: &Decision) -> impl Iterator<Item = &str> {
 }
 
 /// Lists the topics, the worst first. Among equals, a cause comes before what it causes.
-fn list_topics(view: &ClusterView, troubles: &[Trouble]) -> Vec<(Severity, StatusTopic)> {
+fn list_topics(
+    view: &ClusterView,
+    nodes: &[&NodeView],
+    troubles: &[Trouble],
+) -> Vec<(Severity, StatusTopic)> {
     let of_host = |(level, topic): (Severity, HostTopic)| (level, StatusTopic::Host(topic));
     let mut topics: Vec<(Severity, StatusTopic)> = Vec::new();
     // Without a quorum, nothing is certain but the disks.
     if let Some(quorum) = QuorumTopic::find(view) {
-        topics.extend(list_disk_topics(view).map(of_host));
+        topics.extend(list_disk_topics(nodes).map(of_host));
         topics.sort_by_key(|(level, _)| Reverse(*level));
         if view.verdict.word != VerdictWord::CannotWrite || topics.is_empty() {
             topics.insert(0, (quorum.level(), StatusTopic::Quorum(Box::new(quorum))));
         }
         return topics;
     }
-    let silence = SilentNodes::find(view, troubles);
+    let silence = SilentNodes::find(view, nodes, troubles);
     let needs_operator = silence.as_ref().is_some_and(SilentNodes::needs_operator);
     let down = troubles.iter().flat_map(|trouble| &trouble.services[..trouble.down]);
     let electing: Vec<&ServiceName> =
@@ -216,9 +222,11 @@ fn list_topics(view: &ClusterView, troubles: &[Trouble]) -> Vec<(Severity, Statu
     // An election names the nodes that it waits for, and so says more than their loss does.
     let position = usize::from(needs_operator);
     topics.splice(position..position, elections);
-    topics.extend(list_disk_topics(view).chain(list_engine_topics(view, troubles)).map(of_host));
+    topics.extend(list_disk_topics(nodes).chain(list_engine_topics(view, nodes, troubles)).map(of_host));
     topics.extend(
-        list_shutdowns(view, troubles).into_iter().map(|(level, topic)| (level, StatusTopic::Work(topic))),
+        list_shutdowns(view, nodes, troubles)
+            .into_iter()
+            .map(|(level, topic)| (level, StatusTopic::Work(topic))),
     );
     let failed_rollouts = find_failed_rollouts(view);
     for (name, operation) in &failed_rollouts {
@@ -235,7 +243,7 @@ fn list_topics(view: &ClusterView, troubles: &[Trouble]) -> Vec<(Severity, Statu
             find_service_topic(view, trouble).map(|topic| (trouble.level, StatusTopic::Service(topic))),
         );
     }
-    topics.extend(list_other_topics(view).into_iter().map(of_host));
+    topics.extend(list_other_topics(view, nodes).into_iter().map(of_host));
     let jobs = view.jobs.values().filter(|job| job.verdict.level >= Severity::Warning);
     topics.extend(
         jobs.map(|job| (job.verdict.level, StatusTopic::Service(ServiceTopic::Job(job.name.clone())))),

@@ -37,15 +37,19 @@ pub(crate) enum HostTopic {
 }
 
 /// Lists the problems of disks. They are known without a quorum too, and may be the reason for its loss.
-pub(crate) fn list_disk_topics(view: &ClusterView) -> impl Iterator<Item = (Severity, HostTopic)> {
-    view.nodes.values().filter(|node| !node.drained).filter_map(|node| {
+pub(crate) fn list_disk_topics(nodes: &[&NodeView]) -> impl Iterator<Item = (Severity, HostTopic)> {
+    nodes.iter().filter(|node| !node.drained).filter_map(|node| {
         let trouble = node.disk.as_ref()?;
         Some((disk_severity(trouble), HostTopic::Disk(node.name.clone(), trouble.clone())))
     })
 }
 
 /// Lists the engines that have stopped, whether or not a service suffers.
-pub(crate) fn list_engine_topics(view: &ClusterView, troubles: &[Trouble]) -> Vec<(Severity, HostTopic)> {
+pub(crate) fn list_engine_topics(
+    view: &ClusterView,
+    nodes: &[&NodeView],
+    troubles: &[Trouble],
+) -> Vec<(Severity, HostTopic)> {
     let mut topics = Vec::new();
     let mut listed = Vec::new();
     for trouble in troubles {
@@ -55,7 +59,7 @@ pub(crate) fn list_engine_topics(view: &ClusterView, troubles: &[Trouble]) -> Ve
             listed.push((node, *engine));
         }
     }
-    for node in view.nodes.values() {
+    for node in nodes {
         let engines = node.host_alerts.iter().filter_map(find_engine);
         for engine in engines.filter(|engine| !listed.contains(&(&node.name, *engine))) {
             topics.push((Severity::Warning, HostTopic::Engine(node.name.clone(), engine, Damage::default())));
@@ -69,11 +73,11 @@ fn find_engine(alert: &HostAlert) -> Option<ExecutorKind> {
 }
 
 /// Lists the problems that are no cause of a service's trouble.
-pub(crate) fn list_other_topics(view: &ClusterView) -> Vec<(Severity, HostTopic)> {
+pub(crate) fn list_other_topics(view: &ClusterView, nodes: &[&NodeView]) -> Vec<(Severity, HostTopic)> {
     let mut topics = Vec::new();
     // An alarm and a divergence both make the verdict critical, so a calm view is not searched for them.
     let is_critical = view.verdict.level == Severity::Critical;
-    for node in view.nodes.values() {
+    for node in nodes {
         let name = || node.name.clone();
         let alerts = node.host_alerts.iter().filter(|alert| find_engine(alert).is_none());
         topics.extend(alerts.map(|alert| (alert.level, HostTopic::Alert(name(), alert.clone()))));

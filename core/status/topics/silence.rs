@@ -48,7 +48,7 @@ pub(crate) struct SilentNodes {
 }
 
 impl SilentNodes {
-    pub fn find(view: &ClusterView, troubles: &[Trouble]) -> Option<Self> {
+    pub fn find(view: &ClusterView, nodes: &[&NodeView], troubles: &[Trouble]) -> Option<Self> {
         let cuts =
             view.links.verdicts.iter().filter(|verdict| verdict.kind == LinkVerdictKind::CleanPartition);
         let far_sides = cuts.clone().flat_map(|cut| &cut.sides).filter(|side| !side.contains(&view.me));
@@ -57,10 +57,9 @@ impl SilentNodes {
         let is_planned = |node: &NodeView| {
             node.shutdown == Some(ShutdownView::Complete) || (node.drained && !missed.contains(&node.name))
         };
-        let silent: Vec<&NodeView> = view
-            .nodes
-            .values()
-            .map(|node| &**node)
+        let silent: Vec<&NodeView> = nodes
+            .iter()
+            .copied()
             .filter(|node| {
                 (node.state != NodeState::Alive || cut_off.contains(&node.name)) && !is_planned(node)
             })

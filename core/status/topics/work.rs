@@ -95,7 +95,11 @@ pub(crate) fn list_stuck_drains(view: &ClusterView) -> Vec<WorkTopic> {
     stuck
 }
 
-pub(crate) fn list_shutdowns(view: &ClusterView, troubles: &[Trouble]) -> Vec<(Severity, WorkTopic)> {
+pub(crate) fn list_shutdowns(
+    view: &ClusterView,
+    nodes: &[&NodeView],
+    troubles: &[Trouble],
+) -> Vec<(Severity, WorkTopic)> {
     let shutdown = |node: &NodeView| {
         let cause = TroubleCause::SilentNode(node.name.clone());
         let is_off = node.shutdown == Some(ShutdownView::Complete);
@@ -110,11 +114,15 @@ pub(crate) fn list_shutdowns(view: &ClusterView, troubles: &[Trouble]) -> Vec<(S
         let left = left.take(named).map(|instance| instance.slot.clone()).collect();
         (level, WorkTopic::Shutdown(node.name.clone(), Damage::of(view, trouble), left))
     };
-    view.nodes.values().map(|node| &**node).filter(|node| node.shutdown.is_some()).map(shutdown).collect()
+    nodes.iter().copied().filter(|node| node.shutdown.is_some()).map(shutdown).collect()
 }
 
 /// Returns the planned work that is most worth a notice. Whatever lasts for long comes last.
-pub(crate) fn find_notice(view: &ClusterView, index: &ServiceIndex) -> Option<WorkTopic> {
+pub(crate) fn find_notice(
+    view: &ClusterView,
+    nodes: &[&NodeView],
+    index: &ServiceIndex,
+) -> Option<WorkTopic> {
     let mut running = list_running(view).filter(|operation| operation.kind != OperationKindView::Fence);
     if let Some(operation) = running.next() {
         return Some(WorkTopic::Operation(operation.id, running.count()));
@@ -145,13 +153,12 @@ pub(crate) fn find_notice(view: &ClusterView, index: &ServiceIndex) -> Option<Wo
                 && node.shutdown.is_none())
     };
     let cordoned: Vec<NodeId> =
-        view.nodes.values().filter(|node| is_closed(node)).map(|node| node.name.clone()).collect();
+        nodes.iter().filter(|node| is_closed(node)).map(|node| node.name.clone()).collect();
     if !cordoned.is_empty() {
         return Some(WorkTopic::Cordoned(cordoned));
     }
-    let mut releases = view.nodes.values().map(|node| &node.release);
-    let first = releases.next()?;
-    let upgrade = releases.any(|release| release != first).then(|| upgrade_status(view))?;
+    let first = view.nodes.values().next()?;
+    let upgrade = nodes.iter().any(|node| node.release != first.release).then(|| upgrade_status(view))?;
     upgrade.mixed.then_some(WorkTopic::Upgrade(upgrade.behind, upgrade.newest))
 }
 
