@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use quorate_model::ids::{NodeId, ServiceName};
+use quorate_view::delta::changed_rows;
 use quorate_view::{ClusterView, InstanceState, ServiceView};
 
 use crate::damage::Damage;
@@ -31,7 +32,7 @@ impl Aftermath {
             return Self::default();
         }
         let mut departures = Departures::default();
-        departures.follow_view(None, view);
+        departures.follow_view(&changed_rows(None, &view.nodes), view);
         let departed: Vec<&ServiceView> =
             departures.list_services().filter_map(|name| view.services.get(name)).map(|it| &**it).collect();
         // A synchronous replica has every confirmed write, but only while no second node is gone.

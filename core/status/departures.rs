@@ -6,8 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use quorate_formats::events::mentions;
 use quorate_model::event_kinds::{EventKind, EventSubject};
 use quorate_model::ids::{NodeId, Revision, ServiceName};
-use quorate_view::delta::changed_rows;
-use quorate_view::{ClusterView, NodeState};
+use quorate_view::{ClusterView, NodeState, NodeView};
 
 /// The events are searched for this many lost nodes at most.
 const MAX_SEARCHED_NODES: usize = 16;
@@ -24,9 +23,9 @@ pub struct Departures {
 }
 
 impl Departures {
-    pub fn follow_view(&mut self, old: Option<&ClusterView>, new: &ClusterView) {
+    pub fn follow_view(&mut self, changed_nodes: &[(&NodeId, Option<&NodeView>)], new: &ClusterView) {
         let mut has_changed = false;
-        for (name, node) in changed_rows(old.map(|old| &old.nodes), &new.nodes) {
+        for &(name, node) in changed_nodes {
             // A host that has shut down has handed its work over, which is no loss.
             let is_lost = node.is_some_and(|node| node.state >= NodeState::Lost && node.shutdown.is_none());
             has_changed |=

@@ -85,12 +85,13 @@ impl BoardColumn {
 impl Board {
     /// Invalidates the cached columns and cells that a new view changes.
     pub fn follow_view(&mut self, old: Option<&ClusterView>, new: &ClusterView) {
-        for (name, node) in changed_rows(old.map(|old| &old.nodes), &new.nodes) {
+        let changed_nodes = changed_rows(old.map(|old| &old.nodes), &new.nodes);
+        for &(name, node) in &changed_nodes {
             if old.and_then(|old| old.nodes.get(name)).map(|node| zone_of(node)) != node.map(zone_of) {
                 self.made_for = None;
             }
         }
-        self.departures.follow_view(old, new);
+        self.departures.follow_view(&changed_nodes, new);
         for (name, service) in changed_rows(old.map(|old| &old.services), &new.services) {
             if service.is_some_and(is_switching) {
                 self.switching.insert(name.clone());
