@@ -9,7 +9,7 @@ use quorate_model::text::is_unsafe_in_terminal;
 use quorate_model::units::{Millis, WallMs};
 use quorate_state::plan_report::{ChoiceAction, Question};
 use quorate_view::{
-    ClusterView, DataFate, ExitView, FailoverTrigger, LostInstance, NodeLoss, Outlook, Severity,
+    ClusterView, DataFate, ExitView, FailoverTrigger, LostInstance, NodeLoss, NodeState, Outlook, Severity,
 };
 use unicode_width::UnicodeWidthStr;
 
@@ -70,6 +70,22 @@ fn wording_of_a_split_and_of_a_lost_quorum() {
     assert_eq!(read_narrow_lines(scenes::lose_quorum)[0], "NO QUORUM");
     let [word, _, _, advice] = read_narrow_lines(scenes::lose_leader);
     assert_eq!([word, advice], ["ELECTING", "Wait: an election usually takes a few seconds."]);
+}
+
+#[test]
+fn a_silence_that_is_said_of_several_nodes_is_true_of_all() {
+    let mut view = build_view(scenes::split_as_majority);
+    let later = scenes::edit_node(&mut view, 3);
+    later.state = NodeState::Suspect;
+    later.heard_ms = Some(6_000);
+    let [_, with_quorum, ..] = read_lines(&view, 200, 0);
+    assert!(with_quorum.contains("n3") && with_quorum.contains("for 0:06"), "{with_quorum}");
+
+    scenes::lose_quorum(&mut view);
+    view.links.sides[0].nodes.pop();
+    view.links.sides[0].voters = 2;
+    let [_, without, ..] = read_lines(&view, 200, 0);
+    assert!(without.starts_with("n3, n4 and n5 have been silent for 0:06."), "{without}");
 }
 
 #[test]

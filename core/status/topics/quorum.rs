@@ -7,6 +7,7 @@ use quorate_model::ids::{NodeId, ServiceName};
 use quorate_state::plan_report::{ChoiceAction, Comeback, Decision, Question};
 use quorate_view::{ClusterView, LinkVerdictKind, NodeState, NodeView, Severity, SideView, VerdictWord};
 
+use super::silence::measure_common_silence;
 use crate::choice_table::{find_lead_outcome, find_worst_loss};
 use crate::fitted_text::{FittedText, forms};
 use crate::narrator::{Narrator, StatusLines};
@@ -151,9 +152,6 @@ impl Shortfall {
             .iter()
             .filter(|side| !side.mine)
             .filter_map(|side| side.leader.as_ref().filter(|leader| side.nodes.contains(leader)));
-        let side_heard_ms =
-            view.links.sides.iter().filter(|side| !side.mine).filter_map(|side| side.heard_ms).min();
-        let node_heard_ms = silent.iter().filter_map(|node| node.heard_ms).min();
         let alive = silent.iter().filter(|node| node.state <= NodeState::Suspect).map(|node| &node.name);
         let with_log: Vec<&str> =
             here.iter().filter(|it| !it.agent && !it.cell).map(|it| it.name.as_str()).collect();
@@ -164,7 +162,7 @@ impl Shortfall {
         Self {
             silent_voters: silent.iter().filter(|node| node.voter).count(),
             voters: own_side.map_or(view.standing.voters_heard, |side| side.voters),
-            since_ms: cut.map(|cut| cut.since_ms).or(side_heard_ms).or(node_heard_ms),
+            since_ms: measure_common_silence(view, &silent),
             is_split: cut.is_some_and(|cut| cut.kind == LinkVerdictKind::CleanPartition),
             contact: far_leaders.chain(alive).next().cloned(),
             survivors: with_log.join(","),

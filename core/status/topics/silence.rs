@@ -1,7 +1,7 @@
 //! The status lines of a side that has a quorum while other nodes are suspect, lost, cut off or fenced. A fence is advised
 //! only if the planner advises it, or, on an older node, if an instance waits for nothing else.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_model::ids::{NodeId, ServiceName};
 use quorate_state::plan_report::{Choice, ChoiceAction, Comeback, Decision, DownCause, Question, WriteLoss};
@@ -51,7 +51,7 @@ impl SilentNodes {
     pub fn find(view: &ClusterView, nodes: &[&NodeView], troubles: &[Trouble]) -> Option<Self> {
         let cuts =
             view.links.verdicts.iter().filter(|verdict| verdict.kind == LinkVerdictKind::CleanPartition);
-        let far_sides = cuts.clone().flat_map(|cut| &cut.sides).filter(|side| !side.contains(&view.me));
+        let far_sides = cuts.flat_map(|cut| &cut.sides).filter(|side| !side.contains(&view.me));
         let cut_off: BTreeSet<&NodeId> = far_sides.flatten().collect();
         let missed: BTreeSet<&NodeId> = troubles.iter().filter_map(find_silent_cause).collect();
         let is_planned = |node: &NodeView| {
@@ -79,12 +79,11 @@ impl SilentNodes {
             None => (&silent, NodeState::Fenced),
         };
         let is_split = unsettled.iter().any(|node| cut_off.contains(&node.name));
-        let split_ms = cuts.map(|cut| cut.since_ms).min().filter(|_| is_split);
         Some(Self {
             nodes: shown.iter().map(|node| node.name.clone()).collect(),
             state,
             is_split,
-            since_ms: split_ms.or_else(|| shown.iter().filter_map(|node| node.heard_ms).min()),
+            since_ms: measure_common_silence(view, shown),
             instances: shown.iter().map(|node| node.instances as usize).sum(),
             aftermath: Aftermath::of(view, &damage, silent.len()),
             many_waits: ManyDataWaits::find(view, &damage, &names),
@@ -571,4 +570,19 @@ fn word_next_restart(narrator: &Narrator<'_>, decision: &Decision) -> Option<Str
             word_loss(narrator, outcome.loss).map(|[loss, ..]| format!(" and {loss}")).unwrap_or_default();
         Some(format!("{name} is back {}{loss}.", narrator.count_down(in_ms.0)))
     })
+}
+
+/// Returns the time for which all of these nodes have been silent. A cut dates the silence only of the nodes behind it.
+pub(super) fn measure_common_silence(view: &ClusterView, nodes: &[&NodeView]) -> Option<u64> {
+    let mut dated: BTreeMap<&NodeId, u64> = BTreeMap::new();
+    for side in view.links.sides.iter().filter(|side| !side.mine) {
+        dated.extend(side.nodes.iter().filter_map(|node| Some((node, side.heard_ms?))));
+    }
+    for cut in &view.links.verdicts {
+        if matches!(cut.kind, LinkVerdictKind::CleanPartition | LinkVerdictKind::SelfIsolated) {
+            let far_sides = cut.sides.iter().filter(|side| !side.contains(&view.me));
+            dated.extend(far_sides.flatten().map(|node| (node, cut.since_ms)));
+        }
+    }
+    nodes.iter().filter_map(|node| dated.get(&node.name).copied().or(node.heard_ms)).min()
 }
