@@ -93,9 +93,15 @@ fn explain_silence(
     let mut because = Vec::new();
     if unheard >= suspect_after {
         let never = if observed.nodes.contains_key(node) { "has not heard" } else { "has never heard" };
+        // The last reports may have confirmed no new answer. That silence is then longer, and reaches the limit first.
+        let (verb, silence) = if unheard < limit && unanswered >= limit {
+            ("has had no two-way contact with", unanswered)
+        } else {
+            (never, unheard)
+        };
         because.push(format!(
-            "{me} {never} {node} for {} (lost after {limit})",
-            messages::format_seconds(unheard)
+            "{me} {verb} {node} for {} (lost after {limit})",
+            messages::format_seconds(silence)
         ));
     }
     if unanswered >= suspect_after && unheard < suspect_after {

@@ -63,6 +63,18 @@ fn a_node_whom_answers_do_not_reach_is_lost_however_loudly_it_speaks() {
 }
 
 #[test]
+fn the_reason_for_a_loss_names_the_silence_that_has_reached_the_limit() {
+    let mut world = world();
+    world.pass(200);
+    world.kill("n3");
+    world.pass(4_800);
+    change(&mut world.observed, "n3", |heard| heard.answer_advanced_at = BootMs(100_000));
+    let lost = verdict(&world, "n3");
+    assert!(matches!(lost, NodeVerdict::Lost { .. }));
+    assert_eq!(because(&lost), "n1 has had no two-way contact with n3 for 5.0 s (lost after 5s)");
+}
+
+#[test]
 fn a_new_leader_and_a_new_node_are_given_a_whole_lease() {
     let mut world = world();
     world.kill("n3");
