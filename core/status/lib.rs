@@ -26,7 +26,7 @@ mod trouble;
 pub use choice_table::{ChoiceRow, ChoiceTable, describe_comeback, describe_loss};
 pub use fitted_text::{FittedText, NARROWEST_LINE, cut_to_width};
 pub use narrator::StatusLines;
-pub use phrases::format_time_taken;
+pub use phrases::{format_time_taken, name_engine};
 pub use remedy::{Remedy, RemedyInput, RemedySubject, ShellVoice, Voice};
 pub use situation::Situation;
 pub use tolerance::{describe_lost_quorum, describe_tolerance};

@@ -2,6 +2,7 @@
 
 use std::fmt::Display;
 
+use quorate_model::spec::ExecutorKind;
 use quorate_model::text::clean_line;
 use quorate_model::units::Millis;
 
@@ -69,6 +70,14 @@ pub(crate) fn name_some<T: Display>(names: &[T], conjunction: &str) -> String {
     match named.split_last() {
         Some((last, others @ [_, ..])) => format!("{} {conjunction} {last}", others.join(", ")),
         _ => named.concat(),
+    }
+}
+
+/// The name of an engine as its makers write it.
+pub fn name_engine(engine: ExecutorKind) -> String {
+    match engine {
+        ExecutorKind::Docker | ExecutorKind::Podman => capitalize(engine.name()),
+        _ => engine.to_string(),
     }
 }
 

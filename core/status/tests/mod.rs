@@ -107,6 +107,15 @@ fn wording_of_a_lost_node_with_and_without_the_only_data() {
 }
 
 #[test]
+fn an_election_asks_only_for_the_nodes_that_it_needs() {
+    let mut view = build_view(scenes::lose_two_members);
+    let advice = |view: &ClusterView| read_lines(view, NARROWEST_LINE, 0)[3].clone();
+    assert!(advice(&view).starts_with("Bring n4 or n5 back."), "{}", advice(&view));
+    Arc::make_mut(&mut view.decisions[0]).choices.clear();
+    assert!(advice(&view).starts_with("Bring n4 and n5 back."), "{}", advice(&view));
+}
+
+#[test]
 fn only_the_remedies_that_help_are_named() {
     let calm = build_cluster(0, 0);
     let remedies = |fault: fn(&mut ClusterView)| Situation::of(&build_view(fault)).remedies().to_vec();

@@ -22,8 +22,8 @@ use quorate_state::plan_report::{
 use quorate_state::{ClusterSettings, Reply, State};
 use quorate_view::{
     ClusterKind, ClusterView, HostAlert, InstanceState, LinkVerdictKind, LinkVerdictView, NodeState,
-    NodeView, PrimaryPhase, PrimaryView, RollbackView, RolloutView, ServiceView, Severity, ShutdownView,
-    SideView, VerdictWord, ViewInput,
+    NodeView, PrimaryPhase, PrimaryView, RollbackView, RolloutView, ServiceMemberView, ServiceView, Severity,
+    ShutdownView, SideView, VerdictWord, ViewInput,
 };
 
 const NOW: BootMs = BootMs(100_000);
@@ -369,6 +369,29 @@ pub fn lose_primary(view: &mut ClusterView) {
     let choices = vec![choose(view, force, &[(DB, restart(view, 2_000), WriteLoss::Unknown)])];
     let question = Question::Election { service: service(view, DB) };
     decide(view, question, choices, ChoiceAction::Wait);
+}
+
+/// Two members of `db` are silent, and the return of either gives it a primary.
+pub fn lose_two_members(view: &mut ClusterView) {
+    lose_primary(view);
+    let mut choices = Vec::new();
+    for number in [4, 5] {
+        edit_node(view, number).state = NodeState::Lost;
+        let host = node(view, number);
+        let member = ServiceMemberView {
+            instance: slot(view, DB),
+            node: Some(host.clone()),
+            role: "replica".to_owned(),
+            ready: false,
+            lag: None,
+            detail: String::new(),
+            problems: Vec::new(),
+        };
+        edit_service(view, DB).primary.as_mut().unwrap().members.push(member);
+        let back = [(DB, restart(view, 1_000), WriteLoss::Nothing)];
+        choices.push(choose(view, ChoiceAction::BringBack { node: host }, &back));
+    }
+    Arc::make_mut(&mut view.decisions[0]).choices = choices;
 }
 
 pub fn stop_engine(view: &mut ClusterView) {

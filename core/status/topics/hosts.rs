@@ -12,7 +12,7 @@ use quorate_view::{
 use crate::damage::Damage;
 use crate::fitted_text::{FittedText, forms};
 use crate::narrator::{Narrator, StatusLines};
-use crate::phrases::{capitalize, count_noun, name_some, quote_text};
+use crate::phrases::{capitalize, count_noun, name_engine, name_some, quote_text};
 use crate::remedy::{Remedy, RemedySubject};
 use crate::trouble::{Trouble, TroubleCause};
 
@@ -277,10 +277,7 @@ fn word_engine(
     let name = &node.name;
     let fault =
         node.executors.iter().find(|fact| fact.kind == engine).and_then(|fact| fact.unavailable.as_ref());
-    let product = match engine {
-        ExecutorKind::Docker | ExecutorKind::Podman => capitalize(engine.name()),
-        _ => engine.to_string(),
-    };
+    let product = name_engine(engine);
     let (stopped, plain, repair) = match engine {
         ExecutorKind::Process => (
             format!("{name} cannot start processes"),
@@ -293,7 +290,7 @@ fn word_engine(
             format!("Start {product} on {name} again"),
         ),
     };
-    let explained = FittedText::new(fault.map(|fault| format!("{stopped}: {}.", quote_text(&fault.why))));
+    let explained = FittedText::new(fault.map(|fault| format!("{stopped} ({}).", quote_text(&fault.why))));
     narrator.lines(
         "ENGINE DOWN",
         explained.or(forms!["{stopped}.", "{plain}."]),

@@ -2,7 +2,7 @@
 
 use quorate_model::ids::{NodeId, ServiceName};
 use quorate_model::observation::ExitKind;
-use quorate_state::plan_report::{ChoiceAction, Question};
+use quorate_state::plan_report::{Choice, ChoiceAction, Comeback, Decision, Question};
 use quorate_view::{
     ClusterView, DataView, Health, InstanceState, InstanceView, NodeState, ServiceView, Severity, VerdictWord,
 };
@@ -135,8 +135,12 @@ fn word_election(narrator: &Narrator<'_>, service: &ServiceView) -> StatusLines 
             decision.choices.iter().find(|it| matches!(it.action, ChoiceAction::ForcePrimary { .. }))?;
         Some(word_choice_loss(narrator, choice, find_lead_outcome(decision)))
     });
+    let sufficient = decision.map(list_sufficient_returns).unwrap_or_default();
     let (repair, plain_repair) = match silent.len() {
         0 => ("Wait".to_owned(), "Wait"),
+        2.. if !sufficient.is_empty() => {
+            (format!("Bring {} back", name_some(&sufficient, "or")), "Bring a node back")
+        }
         count => (format!("Bring {names} back"), pick(count, "Bring the node back", "Bring the nodes back")),
     };
     let advice = match forced {
@@ -161,6 +165,17 @@ fn word_election(narrator: &Narrator<'_>, service: &ServiceView) -> StatusLines 
         None => forms!["{repair}.", "{plain_repair}."].followed_by(&narrator.ask_about_service(name)),
     };
     narrator.lines("NO PRIMARY", happened, cost, advice.followed_by(&narrator.quote_runbook(name.as_str())))
+}
+
+/// Lists the nodes of which each would end an election by its return alone.
+fn list_sufficient_returns(decision: &Decision) -> Vec<&NodeId> {
+    let helps =
+        |choice: &&Choice| !choice.outcomes.iter().any(|it| matches!(it.comeback, Comeback::Down { .. }));
+    let returns = decision.choices.iter().filter(helps).filter_map(|choice| match &choice.action {
+        ChoiceAction::BringBack { node } => Some(node),
+        _ => None,
+    });
+    returns.collect()
 }
 
 /// Returns the instance of a service that has failed or is unhealthy.

@@ -226,20 +226,21 @@ fn word_stuck_drain(
     let name = slot.map_or("an instance", |slot| narrator.name_slot(slot));
     let blocker =
         blockers().find(|blocker| Some(blocker.what.as_str()) == slot).or_else(|| blockers().next());
-    let reason = blocker.map(|it| {
-        format!("The drain of {node} cannot finish. {}: {}.", quote_text(&it.what), quote_text(&it.why))
-    });
-    let brief = blocker.map(|it| {
+    let explained = blocker.map(|it| {
         let why = quote_text(it.main_refusal.as_ref().unwrap_or(&it.why));
-        let brief = if it.what == node.as_str() {
-            format!("The drain is stuck: {why}.")
+        let name = narrator.name_slot(&it.what);
+        let [full, brief] = if it.what == node.as_str() {
+            [format!("The drain of {node} cannot finish: {why}."), format!("The drain is stuck: {why}.")]
         } else {
-            format!("{} cannot leave {node}: {why}.", narrator.name_slot(&it.what))
+            [
+                format!("The drain of {node} cannot finish, because {name} cannot leave: {why}."),
+                format!("{name} cannot leave {node}: {why}."),
+            ]
         };
         let cut = cut_to_width(&brief, NARROWEST_LINE);
-        FittedText::new([brief, cut])
+        FittedText::new([full, brief, cut])
     });
-    let happened = FittedText::new(reason).or(brief.unwrap_or_default()).or(forms![
+    let happened = explained.unwrap_or_default().or(forms![
         "The drain of {node} cannot finish: {name} cannot move away.",
         "The drain of {node} cannot finish.",
         "A drain cannot finish.",

@@ -231,7 +231,7 @@ pub(super) async fn find_engine(
     Err(first_error.unwrap_or_else(|| {
         let sockets: Vec<String> = access.sockets.iter().map(|one| one.display().to_string()).collect();
         Unavailable {
-            why: format!("no {kind} here: there is no {}", sockets.join(", no ")),
+            why: format!("there is no {kind} socket at {}", sockets.join(" or ")),
             remedy: match engine {
                 ContainerEngine::Docker => "install and start docker on this host".to_owned(),
                 ContainerEngine::Podman => {
