@@ -265,11 +265,19 @@ fn describe_deployment(
 }
 
 fn describe_places(places: &BTreeMap<&SlotId, &NodeId>) -> String {
-    match places.len() {
-        0 => String::new(),
-        1..=MAX_NAMED => join_with_and(places.iter().map(|(slot, node)| format!("{slot} to {node}"))),
-        count => format!("{count} instances placed"),
+    if places.len() > MAX_NAMED {
+        return format!("{} instances placed", places.len());
     }
+    let mut groups: Vec<(&NodeId, Vec<&SlotId>)> = Vec::new();
+    for (&slot, &node) in places {
+        match groups.iter_mut().find(|(other, _)| *other == node) {
+            Some((_, slots)) => slots.push(slot),
+            None => groups.push((node, vec![slot])),
+        }
+    }
+    let moves: Vec<String> =
+        groups.into_iter().map(|(node, slots)| format!("{} to {node}", join_with_and(slots))).collect();
+    if moves.len() > 1 && moves.len() == places.len() { join_with_and(moves) } else { moves.join(", ") }
 }
 
 impl ChangeView {
@@ -282,6 +290,7 @@ impl ChangeView {
             None => ("in progress".to_owned(), Severity::Notice),
             Some(OperationResult::Done) => (if_done, Severity::Ok),
             Some(OperationResult::Released(why)) => (format!("stopped: {why}"), Severity::Notice),
+            Some(result @ OperationResult::Cancelled) => (result.describe(), Severity::Notice),
             Some(result) => (result.describe(), Severity::Warning),
         };
         if let Some(end) = &operation.ended {
@@ -293,16 +302,17 @@ impl ChangeView {
     /// operation that is no longer in State.
     fn add_operation(&mut self, state: &State, id: OperationId) -> Option<()> {
         let operation = state.operations.get(&id)?;
-        let ending = if operation.ended.as_ref().is_some_and(|end| end.result == OperationResult::Done) {
-            "ed"
-        } else {
-            "ing"
+        // An operation that has ended unfinished is neither going on nor done, so it gets a noun.
+        let [draining, moving, fencing] = match operation.ended.as_ref().map(|end| &end.result) {
+            None => ["draining", "moving", "fencing"],
+            Some(OperationResult::Done) => ["drained", "moved", "fenced"],
+            Some(_) => ["drain of", "move of", "fencing of"],
         };
         let (what, if_done) = match &operation.kind {
             OperationKind::Rollout(_) => return None,
             OperationKind::Drain(drain) => {
                 self.subject = format!("node {}", drain.node);
-                (format!("drain{ending} {}", drain.node), super::drains::describe_outcome(state, id, drain))
+                (format!("{draining} {}", drain.node), super::drains::describe_outcome(state, id, drain))
             }
             OperationKind::Migration(migration) => {
                 let to = migration.target.as_ref().map(|to| format!(" to {to}")).unwrap_or_default();
@@ -315,12 +325,12 @@ impl ChangeView {
                 let copied = (mib > 0).then(|| format!("{mib} MiB copied"));
                 let data = if migration.moves_only_data() { "the data of " } else { "" };
                 (
-                    format!("mov{ending} {data}{} from {}{to}", migration.slot, migration.source),
+                    format!("{moving} {data}{} from {}{to}", migration.slot, migration.source),
                     copied.unwrap_or_default(),
                 )
             }
             OperationKind::Fence(fence) => {
-                (format!("fenc{ending} {}: {}", fence.node, operation.reason), "proven off".to_owned())
+                (format!("{fencing} {}: {}", fence.node, operation.reason), "proven off".to_owned())
             }
         };
         self.what = what;

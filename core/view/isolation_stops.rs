@@ -167,27 +167,23 @@ fn isolation_outcome(
         (true, _) => "lease has ended",
         (false, _) => "lease ends",
     };
+    let length = grace.format_rounded();
+    let [coming, running, ended] = if grace == Millis(0) {
+        ["; no grace period"; 3].map(str::to_owned)
+    } else {
+        [format!(", then grace {length}"), format!(", grace {length}"), format!(", {length} grace is over")]
+    };
     match (over, low) {
         (false, true) => of(Some(expiry), false, "IS KILLED".to_owned(), format!("{lease}; low priority")),
-        (false, false) => of(
-            Some(expiry),
-            false,
-            "STOPS".to_owned(),
-            format!("{lease}, then grace {}", grace.format_rounded()),
-        ),
+        (false, false) => of(Some(expiry), false, "STOPS".to_owned(), format!("{lease}{coming}")),
         (true, true) if observed => {
             of(Some(killed), false, "IS KILLED".to_owned(), format!("{lease}; low priority"))
         }
         (true, true) => of(None, true, "KILLED".to_owned(), format!("{lease}; low priority")),
-        (true, false) if observed || killed > Millis(0) => of(
-            Some(killed),
-            false,
-            "STOPPING".to_owned(),
-            format!("{lease}, grace {}", grace.format_rounded()),
-        ),
-        (true, false) => {
-            of(None, true, "STOPPED".to_owned(), format!("{lease}, {} grace is over", grace.format_rounded()))
+        (true, false) if observed || killed > Millis(0) => {
+            of(Some(killed), false, "STOPPING".to_owned(), format!("{lease}{running}"))
         }
+        (true, false) => of(None, true, "STOPPED".to_owned(), format!("{lease}{ended}")),
     }
 }
 
