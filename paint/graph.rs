@@ -154,6 +154,11 @@ impl LoadGraph {
         }
     }
 
+    /// Ends the graph with a gap, so that its last sample does not pass for the current load.
+    pub fn end_samples(&mut self) {
+        self.values.push(None);
+    }
+
     fn newest_value(&self) -> Option<u64> {
         self.values.last().copied().flatten()
     }

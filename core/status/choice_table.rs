@@ -120,6 +120,14 @@ pub(crate) fn find_lead_outcome(decision: &Decision) -> usize {
     advised.into_iter().chain(from_keyboard).find_map(first_difference).unwrap_or(0)
 }
 
+/// Returns the instance whose state the title of a decision's table describes.
+pub fn find_titled_slot(decision: &Decision) -> Option<&str> {
+    match &decision.question {
+        Question::MissingData { slot, .. } | Question::DisplacedData { slot, .. } => Some(slot.as_str()),
+        _ => None,
+    }
+}
+
 fn word_title(decision: &Decision, lead: usize, lead_slot: Option<&str>) -> FittedText {
     match &decision.question {
         Question::LostNode { node } if decision.is_inferred => {

@@ -2,12 +2,45 @@
 
 use std::fmt::Display;
 
-use quorate_model::ids::NodeId;
+use quorate_model::ids::{NodeId, ServiceName};
 use quorate_model::job::format_utc;
+use quorate_model::spec::ExecutorKind;
 use quorate_model::units::{Millis, WallMs};
-use quorate_view::{DataFate, FailoverTrigger, LostInstance, MemberFate, describe_lost_writes};
+use quorate_view::{
+    ClusterView, DataFate, FailoverTrigger, LostInstance, MemberFate, NodeView, describe_lost_writes,
+};
 
-use crate::phrases::{format_span, format_time_taken};
+use crate::phrases::{format_span, format_time_taken, name_engine, service_of};
+
+/// The length in bytes up to which a reason is kept in a short forecast.
+const MAX_BRIEF_REASON: usize = 32;
+
+/// Returns the instance with reasons of a few words. The planner's own reasons name every node or member.
+pub fn shorten_reasons(instance: &LostInstance, dead: &NodeId, view: &ClusterView) -> LostInstance {
+    let mut brief = instance.clone();
+    if let Some(MemberFate::NoPrimary { because }) = &mut brief.member
+        && because.len() > MAX_BRIEF_REASON
+    {
+        because.clear();
+    }
+    if brief.obstacle.len() > MAX_BRIEF_REASON {
+        brief.obstacle = match find_missing_engine(instance, dead, view) {
+            Some(engine) => format!("no other node has {}", name_engine(engine)),
+            None => "no other node can start it".to_owned(),
+        };
+    }
+    brief
+}
+
+/// Returns the engine of an instance if no other node has it.
+fn find_missing_engine(instance: &LostInstance, dead: &NodeId, view: &ClusterView) -> Option<ExecutorKind> {
+    let service: ServiceName = service_of(&instance.slot).parse().ok()?;
+    let engine = view.services.get(&service)?.executor;
+    let has_engine =
+        |node: &NodeView| node.executors.iter().any(|fact| fact.kind == engine && fact.unavailable.is_none());
+    let is_elsewhere = view.nodes.values().any(|node| node.name != *dead && has_engine(node));
+    (engine != ExecutorKind::Process && !is_elsewhere).then_some(engine)
+}
 
 /// What becomes of one instance, without its name.
 pub fn describe_fate(instance: &LostInstance, dead: impl Display) -> String {
@@ -113,6 +146,9 @@ fn describe_member_fate(fate: &MemberFate, when: &str) -> String {
             format!("passes the role of primary to {by} on {node} {when}; {loss}")
         }
         MemberFate::WritesWait => "stops, and too few replicas are left to confirm a write".to_owned(),
+        MemberFate::NoPrimary { because } if because.is_empty() => {
+            "stops, and there is no primary".to_owned()
+        }
         MemberFate::NoPrimary { because } => format!("stops, and there is no primary: {because}"),
     }
 }

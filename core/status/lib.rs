@@ -23,7 +23,7 @@ mod tolerance;
 mod topics;
 mod trouble;
 
-pub use choice_table::{ChoiceRow, ChoiceTable, describe_comeback, describe_loss};
+pub use choice_table::{ChoiceRow, ChoiceTable, describe_comeback, describe_loss, find_titled_slot};
 pub use fitted_text::{FittedText, NARROWEST_LINE, cut_to_width};
 pub use narrator::StatusLines;
 pub use phrases::{format_time_taken, name_engine};

@@ -6,8 +6,8 @@ use std::collections::BTreeSet;
 use quorate_model::ids::NodeId;
 use quorate_model::units::Millis;
 use quorate_paint::theme::{Glyphs, TextRole};
-use quorate_status::fates::describe_fate;
-use quorate_view::{DataFate, LostInstance, MemberFate, NodeLoss, Outlook};
+use quorate_status::fates::{describe_fate, shorten_reasons};
+use quorate_view::{ClusterView, DataFate, LostInstance, MemberFate, NodeLoss, Outlook};
 
 /// The width from which a cell says `back in` before the time. It depends on no node, so that all cells read alike.
 const WORDY_CELL_WIDTH: u16 = 14;
@@ -102,9 +102,25 @@ pub(crate) fn fate_role(instance: &LostInstance) -> TextRole {
 
 /// Returns a line for each instance of the node; empty if there is no forecast.
 pub(crate) fn describe_loss(outlook: &Outlook, node: &NodeId) -> Vec<(String, TextRole)> {
-    let line = |instance: &LostInstance| {
-        (format!("{} {}", instance.slot, describe_fate(instance, node)), fate_role(instance))
-    };
+    list_fates(outlook, node, |instance| describe_fate(instance, node))
+}
+
+/// Like `describe_loss`, without long reasons.
+pub(crate) fn describe_loss_briefly(
+    outlook: &Outlook,
+    node: &NodeId,
+    view: &ClusterView,
+) -> Vec<(String, TextRole)> {
+    list_fates(outlook, node, |instance| describe_fate(&shorten_reasons(instance, node, view), node))
+}
+
+fn list_fates(
+    outlook: &Outlook,
+    node: &NodeId,
+    word: impl Fn(&LostInstance) -> String,
+) -> Vec<(String, TextRole)> {
+    let line =
+        |instance: &LostInstance| (format!("{} {}", instance.slot, word(instance)), fate_role(instance));
     match outlook.losses.get(node) {
         _ if is_outdated(outlook, node) => vec![("being worked out".to_owned(), TextRole::Inferred)],
         None => Vec::new(),

@@ -3,11 +3,13 @@
 use std::cmp::Reverse;
 
 use quorate_model::ids::NodeId;
+use quorate_model::spec::ExecutorKind;
 use quorate_paint::format;
 use quorate_paint::theme::TextRole;
-use quorate_status::TroubleCause;
-use quorate_status::fates::forecast_instance;
+use quorate_state::plan_report::Question;
+use quorate_status::fates::{forecast_instance, shorten_reasons};
 use quorate_status::rollouts::is_new_version;
+use quorate_status::{TroubleCause, find_titled_slot, name_engine};
 use quorate_view::{
     DataFate, InstanceState, InstanceView, NodeState, NodeView, PrimaryView, ServiceView, Severity,
 };
@@ -34,10 +36,16 @@ pub(crate) fn title_service(service: &ServiceView, subject: &RowSubject, shown: 
         (RowSubject::Instance(_), [one]) => one.slot.as_str(),
         _ => service.name.as_str(),
     };
+    let workload = match service.executor {
+        ExecutorKind::Process => "process",
+        ExecutorKind::Docker | ExecutorKind::Podman => "container",
+        ExecutorKind::Systemd => "systemd unit",
+        ExecutorKind::Libvirt => "virtual machine",
+    };
     let kind = match &service.spec.database {
         Some(database) => database.kind.to_string(),
-        None if service.exclusive => format!("exclusive {}", service.executor),
-        None => service.executor.to_string(),
+        None if service.exclusive => format!("exclusive {workload}"),
+        None => workload.to_owned(),
     };
     let address = service.addresses.first().map(|it| format!(" at {}", it.ip)).unwrap_or_default();
     format::clean(&format!("{name}: {kind}{address}, version {}", service.version))
@@ -65,7 +73,15 @@ pub(crate) fn describe_instances(
         shown.iter().copied().partition(|instance| is_ordinary(instance));
     notable.sort_by_key(|it| Reverse((is_new_version(ctx.view, it), instances::alert_level(it))));
     let mut sentences = Sentences::new();
-    sentences.extend(describe_service_state(service, shown.is_empty(), ctx));
+    // The home screen shows the table of choices too, whose title is not repeated.
+    let decision = app.situation.leading_decision().filter(|_| app.is_home());
+    let is_titled = decision.is_some_and(
+        |it| matches!(&it.question, Question::Election { service: name } if *name == service.name),
+    );
+    let titled_slot = decision.and_then(find_titled_slot);
+    let has_notable = !notable.is_empty();
+    notable.retain(|instance| Some(instance.slot.as_str()) != titled_slot);
+    sentences.extend(describe_service_state(service, shown.is_empty(), ctx).filter(|_| !is_titled));
     for (at, instance) in notable.iter().take(MAX_DESCRIBED).enumerate() {
         sentences.push(describe_notable(app, instance, ctx));
         if at == 0 {
@@ -84,18 +100,21 @@ pub(crate) fn describe_instances(
     sentences
         .extend(placement.map(|text| (text, if ctx.certain { TextRole::Base } else { TextRole::Inferred })));
     let counts = service.replicas;
-    if counts.healthy < counts.wanted && counts.wanted > 1 {
+    let is_each_described = notable.len() <= MAX_DESCRIBED
+        && shown.len() >= counts.wanted as usize
+        && ordinary.len() == counts.healthy as usize;
+    if counts.healthy < counts.wanted && counts.wanted > 1 && !is_each_described {
         let verb = if counts.healthy == 1 { "is" } else { "are" };
         let text = format!("{} of {} instances {verb} healthy.", counts.healthy, counts.wanted);
         sentences.push((text, TextRole::Base));
-    } else if notable.is_empty() && service.verdict.level >= Severity::Warning {
+    } else if !has_notable && service.verdict.level >= Severity::Warning {
         let key = app.keymap.name_key(UiCommand::Why);
         sentences
             .push((format!("Press {key} to see why {} needs attention.", service.name), TextRole::Warning));
     }
     if ctx.certain {
         let at_risk = holder.map_or_else(|| shown.to_vec(), |holder| vec![holder]);
-        sentences.extend(forecast_worst_loss(app, &at_risk));
+        sentences.extend(forecast_worst_loss(app, &at_risk, ctx));
     }
     sentences
 }
@@ -132,7 +151,7 @@ fn describe_condition(app: &App, instance: &InstanceView, ctx: &CellContext<'_>)
         _ => None,
     });
     if let Some(engine) = stopped_engine {
-        return format!("is on {node}, where {engine} is unavailable");
+        return format!("is on {node}, where {} is unavailable", name_engine(*engine));
     }
     if let Some(home) =
         ctx.view.data.get(&instance.slot).filter(|it| it.waits).and_then(|it| it.node.as_ref())
@@ -253,7 +272,7 @@ fn describe_several(
 }
 
 /// Says what happens to the instance that the death of its node would hit hardest.
-fn forecast_worst_loss(app: &App, at_risk: &[&InstanceView]) -> Sentences {
+fn forecast_worst_loss(app: &App, at_risk: &[&InstanceView], ctx: &CellContext<'_>) -> Sentences {
     let mut forecasts = Vec::new();
     for instance in at_risk.iter().take(MAX_FORECASTS) {
         let Some(node) = instance.node.as_ref().and_then(|name| app.find_node(name)) else { continue };
@@ -283,16 +302,28 @@ fn forecast_worst_loss(app: &App, at_risk: &[&InstanceView]) -> Sentences {
             ),
             format!("It may then lose about {} of writes.", loss_text::format_span(span)),
         ],
-        _ => vec![forecast_instance(lost, &node.name)],
+        _ => vec![forecast_instance(&shorten_reasons(lost, &node.name, ctx.view), &node.name)],
     };
     texts.into_iter().map(|text| (text, loss_text::fate_role(lost))).collect()
+}
+
+/// Returns in full those forecasts of a subject's instances that the panes shorten.
+pub(crate) fn explain_forecasts(app: &App, subject: &RowSubject) -> Sentences {
+    let Some(view) = app.view.as_deref().filter(|view| app.is_certain(view)) else { return Vec::new() };
+    let explain = |instance: &InstanceView| {
+        let node = instance.node.as_ref().filter(|node| !loss_text::is_outdated(&app.outlook, node))?;
+        let loss = app.outlook.losses.get(node).filter(|loss| !loss.costs_quorum)?;
+        let lost = loss.instances.iter().find(|lost| lost.slot == instance.slot)?;
+        (shorten_reasons(lost, node, view) != *lost).then(|| (forecast_instance(lost, node), TextRole::Base))
+    };
+    app.instances_under(subject).into_iter().take(MAX_FORECASTS).filter_map(explain).collect()
 }
 
 /// Says what the death of a node would do to each of its instances.
 pub(crate) fn forecast_node(app: &App, node: &NodeView, ctx: &CellContext<'_>) -> Sentences {
     let mut sentences = Vec::new();
     if ctx.certain && node.state < NodeState::Lost {
-        sentences = loss_text::describe_loss(&app.outlook, &node.name);
+        sentences = loss_text::describe_loss_briefly(&app.outlook, &node.name, ctx.view);
     }
     if !sentences.is_empty() {
         sentences.insert(0, (format!("If {} dies:", node.name), TextRole::Dim));
@@ -332,8 +363,9 @@ pub(crate) fn describe_fold(app: &App, fold: &ServiceFold) -> (String, Sentences
         FoldReason::Group(name) => (format!("group {name}: {services} without trouble"), "list"),
         FoldReason::Trouble { is_open, .. } => {
             let worst = fold.services.first();
-            let runbook = worst.and_then(|service| Some((&service.name, quote_runbook(service)?)));
-            sentences.extend(runbook.map(|(name, (text, role))| (format!("{name}: {text}"), role)));
+            let runbook =
+                worst.and_then(|it| Some(format!("Runbook of {}: {}", it.name, it.runbook.as_ref()?)));
+            sentences.extend(runbook.map(|text| (text, TextRole::Accent)));
             (format!("{services} with one cause"), if *is_open { "fold" } else { "list" })
         }
     };

@@ -7,7 +7,7 @@ use quorate_paint::program_style::styled_parts;
 use quorate_paint::surface::{indent_area, split_bottom, split_left, split_top};
 use quorate_paint::theme::TextRole;
 use quorate_paint::yaml_colours::colour_yaml;
-use quorate_view::{InstanceView, NodeView, ServiceView, Severity};
+use quorate_view::{InstanceState, InstanceView, NodeView, ServiceView, Severity};
 use ratatui::layout::Rect;
 use ratatui::text::{Line, Span};
 
@@ -185,7 +185,14 @@ pub(crate) fn instance_graphs(app: &App, service: &ServiceView, shown: &[&Instan
     let series: Vec<_> = slots.iter().filter_map(|slot| app.outlook.instance_loads.get(*slot)).collect();
     let asked = service.spec.resources;
     [(LoadKind::Cpu, u64::from(asked.cpu.0)), (LoadKind::Memory, asked.memory.0)].map(|(kind, each)| {
-        LoadGraph::of_series(&app.outlook, kind, &series, each.saturating_mul(slots.len() as u64))
+        let mut graph =
+            LoadGraph::of_series(&app.outlook, kind, &series, each.saturating_mul(slots.len() as u64));
+        if shown.iter().all(|it| {
+            matches!(it.state, InstanceState::Waiting | InstanceState::Stopped | InstanceState::Failed)
+        }) {
+            graph.end_samples();
+        }
+        graph
     })
 }
 

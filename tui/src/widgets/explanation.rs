@@ -9,6 +9,7 @@ use ratatui::text::{Line, Span};
 use crate::app::App;
 use crate::loss_text;
 use crate::rows::{RowSubject, operations};
+use crate::selection_text::explain_forecasts;
 use crate::target::list_data;
 
 /// Renders the explanation as lines, or a note if the subject does not exist.
@@ -41,11 +42,18 @@ fn render_answer(app: &App, subject: &RowSubject, width: usize, is_brief: bool) 
         lines.insert(0, Line::styled(format!("  {text}"), app.theme.style_for(TextRole::Warning)));
     }
     if let RowSubject::Node(node) = subject
-        && app.view.as_ref().is_some_and(|view| view.standing.quorum)
+        && let Some(view) = app.view.as_deref().filter(|view| view.standing.quorum)
     {
-        let mut loss = loss_text::describe_loss(&app.outlook, node);
+        let mut loss = if is_brief {
+            loss_text::describe_loss_briefly(&app.outlook, node, view)
+        } else {
+            loss_text::describe_loss(&app.outlook, node)
+        };
         loss.extend(app.queries.outlook_error.iter().map(|why| (format!("not known: {why}"), TextRole::Dim)));
         push_section(&mut lines, &app.theme, width, "IF IT DIED NOW", &loss);
+    }
+    if !is_brief {
+        push_section(&mut lines, &app.theme, width, "FORECAST", &explain_forecasts(app, subject));
     }
     lines
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use quorate_model::ids::Revision;
-use quorate_model::spec::Priority;
+use quorate_model::spec::{ExecutorKind, Priority};
 use quorate_tui::{CockpitRequest, LogLine, LogRequest, Msg, PlanPreview, PreviewLine};
 use quorate_view::{ClusterView, FailoverTrigger, OutlookQuery, Severity};
 
@@ -64,6 +64,22 @@ fn a_death_that_is_not_survived_or_not_checked_is_never_called_safe() {
         FailoverTrigger::Operator;
     cockpit.take(Msg::Outlook(Ok(Arc::new(outlook))));
     assert_shows(&cockpit, &["Do not lose n2", "! orders-db down", "only after you fence n2"]);
+}
+
+#[test]
+fn a_long_reason_of_a_forecast_is_shown_only_on_request() {
+    let mut view = healthy();
+    fixtures::edit_service(&mut view, "orders-db", |it| it.executor = ExecutorKind::Libvirt);
+    let mut outlook = fixtures::outlook(&view, &OutlookQuery::default());
+    for lost in &mut Arc::make_mut(outlook.losses.get_mut(&node_id("n2")).unwrap()).instances {
+        lost.to = None;
+        lost.obstacle = "no other node fits: n1, n3 (libvirt is unavailable: it does not answer)".into();
+    }
+    let mut cockpit = Keys::over(view, 120, 40);
+    cockpit.take(Msg::Outlook(Ok(Arc::new(outlook))));
+    assert_shows(&cockpit, &["If n2 dies, orders-db/0 stays down: no other node has libvirt."]);
+    assert!(!cockpit.screen().contains("is unavailable"));
+    assert_shows(cockpit.press("w"), &["n1, n3 (libvirt is unavailable"]);
 }
 
 #[test]
