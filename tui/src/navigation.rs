@@ -4,6 +4,7 @@ use crate::app::{App, can_focus};
 use crate::location::{Location, Pane, ScreenId};
 use crate::msg::{CockpitRequest, LogRequest};
 use crate::rows::RowSubject;
+use crate::rows::instances::is_failing;
 use crate::screens;
 use crate::table_model::{TableId, TableModel};
 use crate::target::name_run_output;
@@ -172,7 +173,7 @@ pub(crate) fn count_text_lines(app: &App) -> usize {
 pub(crate) fn show_logs(app: &mut App) -> Vec<CockpitRequest> {
     let slot = match app.current_subject() {
         RowSubject::Instance(key) => app.find_instance(&key).map(|i| i.slot.clone()),
-        RowSubject::Service(name) => Some(name.to_string()),
+        RowSubject::Service(name) => find_sole_failure(app).or_else(|| Some(name.to_string())),
         RowSubject::Job(name, run) => name_run_output(app, &name, run),
         RowSubject::Node(_) | RowSubject::Operation(_) | RowSubject::Nothing => None,
     };
@@ -182,6 +183,15 @@ pub(crate) fn show_logs(app: &mut App) -> Vec<CockpitRequest> {
         go_to_screen(app, ScreenId::Logs);
         requests
     })
+}
+
+/// Returns the one failing instance of the service under the board's cursor, whose output the others would bury. A
+/// service that the operator has named is meant as a whole.
+fn find_sole_failure(app: &App) -> Option<String> {
+    let instances = app.instances_under(&app.current_subject());
+    let failing: Vec<_> = instances.iter().filter(|instance| is_failing(instance)).collect();
+    let is_narrowed = app.is_on_board() && app.named_subject.is_none() && instances.len() > 1;
+    (is_narrowed && failing.len() == 1).then(|| failing[0].slot.clone())
 }
 
 /// The number of existing lines requested when a log is opened.

@@ -18,7 +18,7 @@ use crate::msg::{CockpitRequest, LogLine, LogRequest, Program};
 use crate::places::from_view::find_builder;
 use crate::places::{Place, PlaceRow};
 use crate::popup_state::Popup;
-use crate::rows::instances::service_instances;
+use crate::rows::instances::{is_failing, service_instances};
 use crate::rows::{RowSubject, TableRow};
 use crate::table_model::TableId;
 
@@ -166,13 +166,16 @@ impl App {
         }
     }
 
-    /// Returns the instance whose output is shown for a subject: the primary if there is one, or else the first.
+    /// Returns the instance whose output is shown for a subject: one that fails, the primary, or else the first.
     pub(crate) fn find_logged_instance(&self, subject: &RowSubject) -> Option<&InstanceView> {
         let instances = self.instances_under(subject);
         let service = self.find_service(&instances.first()?.service);
         let primary = service.and_then(|service| service.primary.as_ref()?.instance.as_ref());
         let is_running = |instance: &InstanceView| instance.observed && instance.pid.is_some();
-        instances.into_iter().min_by_key(|it| (!is_running(it), Some(&it.slot) != primary))
+        // An instance in a crash loop stays chosen while it briefly runs, because it has the output of its last run.
+        instances.into_iter().min_by_key(|it| {
+            (!is_failing(it), !is_running(it), Some(&it.slot) != primary, it.output.is_empty())
+        })
     }
 
     /// Lists the services whose last hour the board shows. A group needs all of its services.

@@ -49,6 +49,12 @@ fn is_finished(i: &InstanceView) -> bool {
     i.finished.as_ref().is_some_and(|finished| finished.well)
 }
 
+/// True if the instance has failed, or is unhealthy, or is starting again after a run that left its last output.
+pub(crate) fn is_failing(i: &InstanceView) -> bool {
+    let is_restarting = i.state == InstanceState::Starting && !i.output.is_empty();
+    i.observed && (i.state == InstanceState::Failed || i.health == Health::Unhealthy || is_restarting)
+}
+
 pub(crate) fn alert_level(i: &InstanceView) -> Severity {
     match i.state {
         InstanceState::Stopped if is_finished(i) => Severity::Ok,

@@ -94,7 +94,7 @@ fn draw_card(canvas: &mut Canvas<'_>, area: Rect, app: &App, node: &NodeView, ct
         .take(usize::from(area.width / 5))
         .filter_map(|key| app.find_instance(key))
     {
-        let (text, role) = board_cells::instance_label(&instance.slot, instance, ctx);
+        let (text, role) = board_cells::instance_label(&instance.slot, " ", instance, ctx);
         if spans.iter().map(Span::width).sum::<usize>() + text.len() + 4 > usize::from(area.width) {
             spans.push(canvas.styled_span(format!(" {}", canvas.glyphs().cut), TextRole::Dim));
             break;

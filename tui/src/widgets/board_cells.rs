@@ -52,9 +52,10 @@ fn measure_labels(labels: &[CellLabel]) -> usize {
 }
 
 /// Returns an instance's name after a glyph unless it is healthy, and with its version if a rollout has just brought
-/// that.
+/// that. `gap` separates the glyph from the name.
 pub(crate) fn instance_label(
     name: &str,
+    gap: &str,
     instance: &InstanceView,
     ctx: &CellContext<'_>,
 ) -> (String, TextRole) {
@@ -62,12 +63,12 @@ pub(crate) fn instance_label(
     let name = if is_new { format!("{name} v{}", instance.version) } else { name.to_owned() };
     match instances::alert_level(instance) {
         Severity::Ok if is_new && instance.restarts > 0 => {
-            (format!("{}{name}", ctx.glyphs.warning), TextRole::Warning)
+            (format!("{}{gap}{name}", ctx.glyphs.warning), TextRole::Warning)
         }
         Severity::Ok if is_new && instance.observed && ctx.certain => (name, TextRole::Accent),
         Severity::Ok if instance.observed && ctx.certain => (name, TextRole::Ok),
         Severity::Ok => (format!("{name}?"), TextRole::Inferred),
-        level => (format!("{}{name}", level_glyph(level, ctx.glyphs)), level_role(level)),
+        level => (format!("{}{gap}{name}", level_glyph(level, ctx.glyphs)), level_role(level)),
     }
 }
 
@@ -188,7 +189,7 @@ impl<'a> RowCells<'a> {
             let doubt = if may_run && !gap.is_empty() { "?" } else { "" };
             return CellLabel { signs, text: format!("({name}){doubt}"), role };
         }
-        let (text, role) = instance_label(&name, instance, self.ctx);
+        let (text, role) = instance_label(&name, gap, instance, self.ctx);
         let is_recent =
             instance.started_at.is_none_or(|at| self.ctx.view.at.duration_since(at).0 < ARRIVAL_MS);
         let source = self.stranded.iter().find(|(slot, _)| is_recent && *slot == instance.slot);

@@ -133,7 +133,7 @@ fn draw_node(canvas: &mut Canvas<'_>, area: Rect, app: &App, node: &NodeView, ct
     let inner = indent_area(canvas.draw_rule(rest, "INSTANCES", &node.instances.to_string(), false), 2);
     let instances = app.board.keys_on(&node.name).filter_map(|key| app.find_instance(key));
     for (row, instance) in (0..inner.height).zip(instances) {
-        let (name, role) = instance_label(&instance.slot, instance, ctx);
+        let (name, role) = instance_label(&instance.slot, " ", instance, ctx);
         let mut spans =
             vec![canvas.styled_span(pad_text(&name, inner.width / 2, false, ctx.glyphs.cut), role)];
         if instance.observed && instance.pid.is_some() {

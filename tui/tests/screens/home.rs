@@ -5,7 +5,7 @@ use std::sync::Arc;
 use quorate_model::ids::Revision;
 use quorate_model::spec::{ExecutorKind, Priority};
 use quorate_tui::{CockpitRequest, LogLine, LogRequest, Msg, PlanPreview, PreviewLine};
-use quorate_view::{ClusterView, FailoverTrigger, OutlookQuery, Severity};
+use quorate_view::{ClusterView, FailoverTrigger, InstanceState, OutlookQuery, Severity};
 
 use crate::fixtures::{self, healthy, node_id};
 use crate::hands::{assert_shows, submitted_lines};
@@ -109,6 +109,16 @@ fn the_board_follows_an_instance_and_shows_its_last_output() {
     let screen = cockpit.screen();
     let row = screen.lines().find(|line| line.contains("›orders-db/0")).unwrap();
     assert_eq!(row.matches("orders-db/0").count(), 1);
+}
+
+#[test]
+fn the_output_of_the_failing_instance_is_shown_instead_of_a_healthy_one() {
+    let mut view = healthy();
+    Arc::make_mut(view.instances.get_mut("web/2@1.102").unwrap()).state = InstanceState::Failed;
+    let mut cockpit = Keys::over(view, 200, 50);
+    assert_shows(cockpit.press("j"), &["LOG of web/2"]);
+    let opens_it = |request: &CockpitRequest| matches!(request, CockpitRequest::Logs(LogRequest::Open { target, .. }) if target == "web/2");
+    assert!(cockpit.press("l").outs.iter().any(opens_it));
 }
 
 #[test]
