@@ -29,6 +29,7 @@ use crate::popup_state::Popup;
 use crate::popup_state::picker::Picker;
 use crate::preferences::Preferences;
 use crate::queries::QueryState;
+use crate::rows::cells::STALE_DATA_MS;
 use crate::rows::{CellContext, RowSubject};
 use crate::side_fates::{FateCounts, count_fates};
 use crate::split::{Side, is_split, list_sides};
@@ -171,8 +172,6 @@ const NOTICE_MS: u64 = 8_000;
 const READ_NOTICE_MS: u64 = 1_000;
 /// The screen height from which the picture of a split has the services below it.
 pub(crate) const ROOMY_HEIGHT: u16 = 34;
-/// Data older than this no longer count as current.
-const STALE_DATA_MS: u64 = 5_000;
 
 impl App {
     /// Creates a cockpit that has not received a live view yet.

@@ -116,7 +116,7 @@ fn overview_lines(app: &App, help: &Help) -> Vec<Line<'static>> {
         (g.copy.to_owned(), TextRole::Title, "a copy, with its age"),
         ("+".to_owned(), TextRole::Title, "several services in one row"),
         ("(a/0)".to_owned(), TextRole::Title, "ran on this lost node"),
-        (g.left_arrow.to_owned(), TextRole::Title, "has just come from a lost node"),
+        (g.left_arrow.to_owned(), TextRole::Title, "just came from a lost node"),
         (format!("{} ~", g.steady), TextRole::Title, "last hour: well; planned work"),
     ];
     out.extend(column_lines(app, 2, 7, signs.into()));

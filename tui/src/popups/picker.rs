@@ -149,7 +149,8 @@ pub(crate) fn draw(canvas: &mut Canvas<'_>, area: Rect, app: &App, picker: &Pick
     let width =
         shown().map(|(_, choice)| names + choice.text.len() + 9).max().unwrap_or(0).clamp(72, 120) as u16;
     let width = if table.is_empty() { width } else { width.max(table_width) };
-    let title = format!("{}   enter or a number picks, esc cancels", picker.title);
+    let keys = if picker.selected < picker.choices.len() { "enter or a number" } else { "a number" };
+    let title = format!("{}   {keys} picks, esc cancels", picker.title);
     let height = (table.len() + rows + 2) as u16;
     let inner = canvas.draw_box(place_box(area, width, height), &title, TextRole::Accent);
     let (top, list) = split_top(inner, table.len() as u16);

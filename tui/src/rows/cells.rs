@@ -4,6 +4,9 @@ use quorate_paint::clock::LocalClock;
 use quorate_paint::theme::{Glyphs, TextRole};
 use quorate_view::{ClusterView, Severity};
 
+/// Data older than this no longer count as current.
+pub(crate) const STALE_DATA_MS: u64 = 5_000;
+
 /// The context that a cell needs in addition to its record.
 #[derive(Debug, Clone)]
 pub(crate) struct CellContext<'a> {

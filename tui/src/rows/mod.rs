@@ -1,7 +1,7 @@
 //! The content of tables: rows that share the view's records, and the columns of each kind of row. Defines the text of
 //! cells and the order of rows, but not the layout.
 
-mod cells;
+pub(crate) mod cells;
 pub(crate) mod changes;
 pub(crate) mod countdowns;
 pub(crate) mod events;

@@ -203,10 +203,13 @@ pub(crate) fn note_text(o: &OperationView, clock: &LocalClock) -> String {
         let copied = (o.bytes > 0).then(|| format!("{} transferred", format::byte_size(o.bytes)));
         return o.end_reason().map(str::to_owned).or(copied).unwrap_or_default();
     }
-    match o.blocked.first() {
-        Some(b) if o.blocked.len() > 1 => format!("{}: {} (and {} more)", b.what, b.why, o.blocked.len() - 1),
-        Some(b) if b.what == o.target => b.why.clone(),
-        Some(b) => format!("{}: {}", b.what, b.why),
+    // The full reason lists every node, and would be cut off before its point.
+    match o.blocked.first().map(|b| (&b.what, b.main_refusal.as_ref().unwrap_or(&b.why))) {
+        Some((what, why)) if o.blocked.len() > 1 => {
+            format!("{what}: {why} (and {} more)", o.blocked.len() - 1)
+        }
+        Some((what, why)) if *what == o.target => why.clone(),
+        Some((what, why)) => format!("{what}: {why}"),
         None => o.worst_case_end.map_or_else(String::new, |at| format!("ends by {}", clock.clock_time(at))),
     }
 }

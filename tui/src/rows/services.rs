@@ -10,8 +10,8 @@ use quorate_view::{ServiceView, Severity, VerdictWord};
 
 use crate::folds::{FoldReason, ServiceFold};
 use crate::rows::cells::{
-    Cell, CellContext, Column, ascending_key, descending_key, level_cell, number_column, text_column,
-    text_key,
+    Cell, CellContext, Column, STALE_DATA_MS, ascending_key, descending_key, level_cell, number_column,
+    text_column, text_key,
 };
 
 pub(crate) const COLUMNS: &[Column<ServiceView>] = &[
@@ -46,7 +46,18 @@ pub(crate) fn priority_cell(priority: Priority) -> Cell {
     Cell::new(priority.to_string(), TextRole::for_priority(priority))
 }
 
-fn state_cell(s: &ServiceView, ctx: &CellContext<'_>) -> Cell {
+/// True if the service's state is unknown only for lack of a quorum: all its instances are healthy on the viewing node.
+pub(crate) fn is_seen_running(s: &ServiceView, ctx: &CellContext<'_>) -> bool {
+    s.verdict.word == VerdictWord::Unknown
+        && ctx.age_ms < STALE_DATA_MS
+        && s.nodes == std::slice::from_ref(&ctx.view.me)
+        && s.replicas.healthy >= s.replicas.wanted.max(1)
+}
+
+pub(crate) fn state_cell(s: &ServiceView, ctx: &CellContext<'_>) -> Cell {
+    if is_seen_running(s, ctx) {
+        return level_cell("running", alert_level(s), true, ctx);
+    }
     level_cell(s.verdict.word.as_str(), alert_level(s), ctx.certain, ctx)
 }
 

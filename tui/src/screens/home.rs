@@ -171,6 +171,11 @@ fn request_rows(
     let row_height = table::row_height(RowKind::Countdowns, width);
     let countdowns = if app.has_outage { app.count_rows(TableId::Countdowns) } else { 0 };
     let running = app.count_rows(TableId::Running) + app.board.switching.len().min(MAX_SWITCHOVERS) as u16;
+    let operations = if is_tall && app.count_rows(TableId::Running) > 0 {
+        PaneRows::for_table(running, 3, 8)
+    } else {
+        PaneRows::for_plain_table(running, if is_tall { 3 } else { 2 }, 8)
+    };
     let changes = app.count_rows(TableId::Changes);
     let events = if has_focus(app, LowerPane::Events) { app.count_rows(TableId::Timeline).max(1) } else { 0 };
     vec![
@@ -178,7 +183,7 @@ fn request_rows(
         (LowerPane::Countdowns, PaneRows::for_table(countdowns * row_height, 2, 6 * row_height)),
         (LowerPane::Selection, selection),
         (LowerPane::FailedDeploy, PaneRows::exactly(banner_rows)),
-        (LowerPane::Running, PaneRows::for_plain_table(running, if is_tall { 3 } else { 2 }, 8)),
+        (LowerPane::Running, operations),
         (LowerPane::Changes, PaneRows::for_plain_table(changes, 2, u16::MAX)),
         (LowerPane::Events, PaneRows::for_plain_table(events, 3, 3)),
     ]

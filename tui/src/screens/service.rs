@@ -12,7 +12,7 @@ use ratatui::text::{Line, Span};
 use crate::app::App;
 use crate::canvas::Canvas;
 use crate::location::Pane;
-use crate::rows::{CellContext, level_cell, level_role, services};
+use crate::rows::{CellContext, level_role, services};
 use crate::screens::{draw_table_pane, draw_table_with_details};
 use crate::spec_changes::describe_rollback;
 use crate::table_model::TableId;
@@ -76,7 +76,7 @@ fn summary_lines(
     width: usize,
 ) -> Vec<Line<'static>> {
     let level = services::alert_level(s);
-    let state = level_cell(s.verdict.word.as_str(), level, ctx.certain, ctx);
+    let state = services::state_cell(s, ctx);
     let priority = services::priority_cell(s.priority);
     let once = if s.exclusive { "exclusive" } else { "not exclusive" };
     let mut out = vec![Line::from(vec![

@@ -227,6 +227,7 @@ impl BoardGrid<'_> {
         if level > Severity::Ok || service.replicas.running == 0 {
             let word = match &service.verdict.word {
                 VerdictWord::Healthy if explain_failed_deploy(self.ctx.view, service).is_some() => "reverted",
+                _ if services::is_seen_running(service, self.ctx) => "running",
                 word => word.as_str(),
             };
             return (word.to_owned(), level_role(level.max(Severity::Notice)));

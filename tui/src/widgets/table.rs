@@ -16,6 +16,8 @@ use crate::table_model::{TableId, TableModel};
 const TWO_LINE_BELOW_WIDTH: u16 = 110;
 /// The width from which a countdown's consequence keeps a quarter of the row.
 const WIDE_COUNTDOWN_WIDTH: u16 = 170;
+/// The width from which columns are two spaces apart, if the last column can spare that.
+const AIRY_WIDTH: u16 = 130;
 const MAX_COLUMN_WIDTH: usize = 60;
 /// The width of the cursor and mark glyphs.
 const GUTTER: u16 = 2;
@@ -83,17 +85,18 @@ pub(crate) fn draw(
     let tall = row_height(table.id.row_kind(), area.width).min(area.height);
     // On the home screen these rows are plain without their titles, so a small pane spends no row on those.
     let is_plain = matches!(table.id, TableId::Changes | TableId::Timeline | TableId::Running);
-    let has_header = area.height > if is_plain { 3 } else { tall };
+    let has_spare_row = table.id == TableId::Running && usize::from(area.height) > table.rows.len();
+    let has_header = has_spare_row || area.height > if is_plain { 3 } else { tall };
     let (top, body) = split_top(area, u16::from(has_header));
     let visible = table.visible_rows(usize::from(body.height / tall));
     let columns = table.id.row_kind().column_headers().len();
     let cells_of = |row: &TableRow| (0..columns).map(|column| row.cell(column, ctx)).collect();
     let cells: Vec<Vec<Cell>> = table.rows[visible.clone()].iter().map(cells_of).collect();
-    let (heads, shown) = lay_out_columns(table, &cells, area.width);
-    draw_header(canvas, top, &heads, &shown, table);
+    let layout = lay_out_columns(table, &cells, area.width);
+    draw_header(canvas, top, &layout, table);
     for (row, at) in visible.clone().enumerate() {
         canvas.rows_built += 1;
-        let line = row_line(canvas, table, at, &heads, &shown, &cells[row], focused);
+        let line = row_line(canvas, table, at, &layout, &cells[row], focused);
         let target = ClickTarget::Row { table: table.id, at, top: visible.start };
         canvas.on_click(Rect { y: body.y + row as u16 * tall, height: tall, ..body }, target);
         let row = row as u16 * tall;
@@ -110,12 +113,16 @@ pub(crate) fn draw(
     }
 }
 
-/// Returns the column headers, and the index and width of each shown column. Columns grow to fit their visible cells.
-fn lay_out_columns(
-    table: &TableModel,
-    cells: &[Vec<Cell>],
-    width: u16,
-) -> (Vec<ColumnHeader>, Vec<(usize, u16)>) {
+struct ColumnLayout {
+    heads: Vec<ColumnHeader>,
+    /// The index and width of each shown column.
+    shown: Vec<(usize, u16)>,
+    /// The spaces between two columns.
+    gap: u16,
+}
+
+/// Chooses the columns, which grow to fit their visible cells.
+fn lay_out_columns(table: &TableModel, cells: &[Vec<Cell>], width: u16) -> ColumnLayout {
     let kind = table.id.row_kind();
     let room = width.saturating_sub(GUTTER);
     let mut heads = kind.column_headers();
@@ -158,11 +165,12 @@ fn lay_out_columns(
     // While everything is healthy, the last column is empty and needs no room.
     // The list of all instances is for comparing their loads, and explains the selection below.
     // On the home screen, the explanation matters more than the details that the other screens show.
-    let least_rest = match table.id {
+    let mut least_rest = match table.id {
         TableId::Instances => 0,
         TableId::Countdowns if width >= WIDE_COUNTDOWN_WIDTH => (width / 4).min(needed(last)),
         TableId::TopServices if width >= 100 => (width / 2).min(needed(last)),
         // The note of an operation changes from second to second, and must not take other columns with it.
+        TableId::Running if width >= AIRY_WIDTH => width / 3,
         TableId::Running if width >= 100 => width / 4,
         TableId::Running | TableId::Operations => min_rest_width(kind),
         TableId::Timeline => width - width / 4,
@@ -177,23 +185,28 @@ fn lay_out_columns(
     }
     let mut shown: Vec<(usize, u16)> =
         fit(&heads).into_iter().map(|(column, width)| (column + hidden, width)).collect();
+    let mut gap = 1;
     if let Some(((_, rest), others)) = shown.split_last_mut().filter(|((column, _), _)| *column == last) {
+        let gaps = others.len() as u16;
+        if width >= AIRY_WIDTH && *rest >= gaps + min_rest_width(kind).min(needed(last)) {
+            gap = 2;
+            *rest -= gaps;
+            // The last column pays for the gaps, unless it has reserved exactly what its text needs.
+            if least_rest != needed(last) {
+                least_rest = least_rest.saturating_sub(gaps);
+            }
+        }
         for (column, width) in others {
             let more = needed(*column).saturating_sub(*width).min(rest.saturating_sub(least_rest));
             (*width, *rest) = (*width + more, *rest - more);
         }
     }
     shown.retain(|(column, width)| *column != last || (needed(last) > 0 && *width >= needed(last).min(12)));
-    (heads, shown)
+    ColumnLayout { heads, shown, gap }
 }
 
-fn draw_header(
-    canvas: &mut Canvas<'_>,
-    area: Rect,
-    heads: &[ColumnHeader],
-    shown: &[(usize, u16)],
-    table: &TableModel,
-) {
+fn draw_header(canvas: &mut Canvas<'_>, area: Rect, layout: &ColumnLayout, table: &TableModel) {
+    let ColumnLayout { heads, shown, gap } = layout;
     let glyphs = canvas.glyphs();
     let mut x = area.x + GUTTER;
     let mut spans =
@@ -208,11 +221,12 @@ fn draw_header(
             pad_text(&format!("{}{arrow}", head.title), width + 1, head.align_right, glyphs.cut),
             role,
         ));
+        spans.push(Span::raw(&"  "[..usize::from(gap - 1)]));
         canvas.on_click(
             Rect { x, width: *width, ..area }.intersection(area),
             ClickTarget::Column(table.id, *column),
         );
-        x += width + 1;
+        x += width + gap;
     }
     canvas.draw_line(area, 0, &Line::from(spans));
 }
@@ -221,11 +235,11 @@ fn row_line(
     canvas: &Canvas<'_>,
     table: &TableModel,
     at: usize,
-    heads: &[ColumnHeader],
-    shown: &[(usize, u16)],
+    layout: &ColumnLayout,
     cells: &[Cell],
     focused: bool,
 ) -> Line<'static> {
+    let ColumnLayout { heads, shown, gap } = layout;
     let row = &table.rows[at];
     let g = canvas.glyphs();
     let cursor = if focused && at == table.cursor { g.cursor } else { " " };
@@ -239,7 +253,7 @@ fn row_line(
         let later = &shown[index + 1..];
         // A change without a duration or an outcome may use their room.
         if table.id == TableId::Changes && later.iter().all(|(column, _)| cells[*column].text.is_empty()) {
-            let room = later.iter().fold(*width, |room, (_, width)| room + width + 1);
+            let room = later.iter().fold(*width, |room, (_, width)| room + width + gap);
             let text = pad_text(&format::clean(&cell.text), room, heads[*column].align_right, g.cut);
             spans.push(canvas.styled_span(text, cell.role));
             break;
@@ -248,7 +262,7 @@ fn row_line(
             pad_text(&format::clean(&cell.text), *width, heads[*column].align_right, g.cut),
             cell.role,
         ));
-        spans.push(Span::raw(" "));
+        spans.push(Span::raw(&"  "[..usize::from(*gap)]));
     }
     Line::from(spans)
 }

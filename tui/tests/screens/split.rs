@@ -156,3 +156,11 @@ fn the_cursor_follows_the_worst_service_until_a_key_is_pressed() {
     cockpit.press("k").take(Msg::View(with_worst("web").into()));
     assert!(is_on_billing(&cockpit), "{}", cockpit.screen());
 }
+
+#[test]
+fn a_service_that_runs_on_this_node_is_not_unknown_without_a_quorum() {
+    let mut view = fixtures::split();
+    fixtures::edit_service(&mut view, "orders-db", |service| service.nodes = vec![fixtures::node_id("n4")]);
+    let screen = Keys::over(view, 120, 40).press("3").screen();
+    assert!(screen.contains("! running   orders-db") && screen.contains("! unknown?  web"), "{screen}");
+}
