@@ -54,6 +54,14 @@ const ROLE_COUNT: usize = 20;
 /// of an alarm.
 const GRAPH_STOPS: [u32; 3] = [30, 75, 95];
 
+/// The colours of bars on a light background. Those of text have to be dark there, and their blends look muddy.
+const LIGHT_BARS: [(TextRole, Color); 4] = [
+    (TextRole::Ok, Color::Rgb(0x34, 0xc7, 0x7b)),
+    (TextRole::Notice, Color::Rgb(0x4a, 0x9e, 0xff)),
+    (TextRole::Warning, Color::Rgb(0xff, 0xc4, 0x2e)),
+    (TextRole::Critical, Color::Rgb(0xf9, 0x55, 0x55)),
+];
+
 impl TextRole {
     pub fn for_priority(priority: Priority) -> TextRole {
         match priority {
@@ -299,10 +307,24 @@ impl Theme {
             (TextRole::Warning, TextRole::Critical, warning_at, alarm_at)
         };
         let share = (percent.clamp(start, end) - start) * 100 / (end - start);
-        let [from, to] = [from, to].map(|role| self.style_for(role).fg);
-        let step = if share < 100 { from } else { to };
-        let colour = from.zip(to).and_then(|(from, to)| blend_colours(from, to, share)).or(step);
+        let blend = |from, to, share| blend_colours(self.bar_colour(from)?, self.bar_colour(to)?, share);
+        // Blue and yellow would blend into grey, so the way between them leads through green.
+        let blended = match from {
+            TextRole::Notice if share < 50 => blend(from, TextRole::Ok, 2 * share),
+            TextRole::Notice => blend(TextRole::Ok, to, 2 * share - 100),
+            _ => blend(from, to, share),
+        };
+        let colour = blended.or_else(|| self.bar_colour(if share < 100 { from } else { to }));
         colour.map_or_else(Style::new, |colour| Style::new().fg(colour))
+    }
+
+    fn bar_colour(&self, role: TextRole) -> Option<Color> {
+        let bright = LIGHT_BARS.into_iter().find(|(bar, _)| self.light && *bar == role);
+        match (bright, self.depth) {
+            (Some((_, colour)), ColorDepth::TrueColor) => Some(colour),
+            (Some((_, colour)), ColorDepth::Indexed) => Some(nearest_indexed(ThemeColor(colour)).0),
+            _ => self.style_for(role).fg,
+        }
     }
 }
 
