@@ -13,6 +13,7 @@ use quorate_state::plan_report::WaitReason;
 use quorate_state::{Claim, DataReadiness, PendingData, State};
 
 use crate::context::PlanContext;
+use crate::relations::stop_order::stop_in_order;
 
 impl<'a> PlanContext<'a> {
     /// What a node has reported of its state folders.
@@ -65,6 +66,11 @@ pub(super) fn follow_data(ctx: &mut PlanContext<'_>) {
                 continue;
             }
             if let Some(because) = explain_outdated_claim(ctx.state, slot, claim) {
+                // A service that is being stopped anyway has no reason to overtake its dependants.
+                if !ctx.is_wanted(slot) {
+                    stop_in_order(ctx, slot, claim, because);
+                    continue;
+                }
                 ctx.reserve_token(slot);
                 ctx.interrupted.insert(slot.clone());
                 ctx.push_command(Command::StopClaim {
