@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use quorate_model::ids::NodeId;
+use quorate_model::observation::Health;
 use quorate_model::text::clean_line;
 use quorate_proto::ViewTable;
 use quorate_proto::error::ApiError;
@@ -129,7 +130,10 @@ fn instances_table(view: &ClusterView, filter: &str) -> String {
     let mut table =
         TextTable::new(["INSTANCE", "NODE", "STATE", "HEALTH", "TOKEN", "PID", "RESTARTS", "WAITS FOR"]);
     for instance in view.instances.values() {
-        table.add_match(filter, instance, instance_cells(instance));
+        let [slot, node, state, health, token, pid, restarts, waits] = instance_cells(instance);
+        // A database's members are checked by their role, so "unchecked" would be untrue of them.
+        let health = if instance.health == Health::Unchecked { "-".to_owned() } else { health };
+        table.add_match(filter, instance, [slot, node, state, health, token, pid, restarts, waits]);
     }
     table.render_matches(filter, "no instances: nothing is deployed")
 }
