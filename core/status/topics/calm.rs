@@ -87,7 +87,7 @@ pub(crate) fn word_verdict(narrator: &Narrator<'_>) -> StatusLines {
     narrator.lines(
         "DEGRADED",
         forms!["{sentence}.", "Something needs attention."],
-        forms!["What it costs is not known."],
+        forms!["No service is known to be affected."],
         narrator.advise(&Remedy::ShowAlerts, "list the alerts", "list them"),
     )
 }
