@@ -95,9 +95,9 @@ pub struct RestoreArgs {
 /// Arguments of `quorate raft recover`.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
-  quorate raft recover --survivors n1,n2 --data-dir /var/lib/quorate
+  quorate raft recover --survivors n1,n2
       preview each survivor's log position and the possible data loss
-  quorate raft recover --survivors n1,n2 --data-dir /var/lib/quorate --confirm prod --reason 'rack 3 burnt'
+  quorate raft recover --survivors n1,n2 --confirm prod --reason 'rack 3 burnt'
       recover; the other survivors follow automatically
 
 Use this command only if a majority of the voters is permanently lost. Run it on the host of the
