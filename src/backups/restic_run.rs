@@ -145,10 +145,14 @@ fn shorten(text: &str) -> String {
 
 /// restic's own words: its first complaint, which often has the cause, and its verdict.
 pub(crate) fn explain_failure(output: &ProgramOutput) -> String {
-    let Some(first) = list_complaints(&output.stderr).next().map(without_retry_delay) else {
+    let (of_ssh, own): (Vec<&str>, Vec<&str>) =
+        list_complaints(&output.stderr).partition(|line| line.starts_with("subprocess ssh:"));
+    // ssh prints warnings and the server's banner before its reason.
+    let cause = own.first().filter(|line| !line.starts_with("Fatal: ")).or(of_ssh.last()).or(own.first());
+    let Some(first) = cause.map(|line| without_retry_delay(line)) else {
         return format!("restic ended with {}", output.status);
     };
-    let verdict = list_complaints(&output.stderr).rev().find_map(|line| line.strip_prefix("Fatal: "));
+    let verdict = own.iter().rev().find_map(|line| line.strip_prefix("Fatal: "));
     let text = match verdict {
         Some(verdict) if first.ends_with(verdict) => verdict.to_owned(),
         Some(verdict) => format!("{verdict} ({first})"),

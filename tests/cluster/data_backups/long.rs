@@ -240,9 +240,10 @@ const SSH_FILES: &str = r#"
 chmod 755 . && mkdir -p home/.ssh vault && chown 65534 vault
 ssh-keygen -q -t ed25519 -N '' -f host_key && ssh-keygen -q -t ed25519 -N '' -f home/.ssh/id_ed25519
 echo "[127.0.0.1]:$0 $(cat host_key.pub)" > known_hosts
+echo 'This greeting must not hide the reason of a failure.' > banner
 printf '%s\n' "root:*:0:0::$PWD/home:/bin/sh" 'sshd:*:65533:65533::/:/bin/false' 'ann:*:65534:65534::/:/bin/sh' > passwd
 printf '%s\n' "ListenAddress 127.0.0.1:$0" "HostKey $PWD/host_key" "AuthorizedKeysFile $PWD/authorized_keys" \
-  'StrictModes no' 'PidFile none' 'Subsystem sftp internal-sftp' > sshd_config
+  "Banner $PWD/banner" 'StrictModes no' 'PidFile none' 'Subsystem sftp internal-sftp' > sshd_config
 "#;
 /// Runs a program that sees those accounts instead of the host's, so that `~/.ssh` is the test's. `$0` is their folder.
 const WITH_ACCOUNTS: &str = r#"mount --bind "$0/passwd" /etc/passwd; exec "$@""#;
