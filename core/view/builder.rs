@@ -13,7 +13,7 @@ use quorate_model::session::{SessionId, SessionRecord};
 use quorate_model::settings::ClusterSettings;
 use quorate_state::changes::{ChangeTracker, Changes, SlotInterest};
 use quorate_state::event::{EventRecord, Severity};
-use quorate_state::plan_report::{Decision, Subject};
+use quorate_state::plan_report::{Decision, Subject, WaitCause};
 use quorate_state::{Operation, OperationKind, RecordTable, RolloutProgress, State, slot_range};
 
 use crate::change_log::list_changes;
@@ -169,7 +169,11 @@ impl ViewBuilder {
             rows.update_slot(&ctx, slot);
             changes.services.insert(slot.service.clone());
         }
-        changes.services.extend(std::mem::take(&mut rows.always_built));
+        // The slot of a move that finds no node is steady, but its service says why it waits. So that row is built now,
+        // and once more after the wait has ended.
+        let stuck: Vec<ServiceName> = list_services_without_node(&ctx).cloned().collect();
+        changes.services.extend(stuck.iter().cloned());
+        changes.services.extend(std::mem::replace(&mut rows.always_built, stuck));
         changes.services.iter().for_each(|name| rows.update_service(&ctx, name, &quorum_status));
         let mut outdated = rows.take_outdated_nodes(&ctx, changes, &quorum_status);
         outdated.extend(rows.take_nodes_to_age(state, *aged_node_rows));
@@ -180,6 +184,13 @@ impl ViewBuilder {
         }
         complete_view(&ctx, quorum_status, rows)
     }
+}
+
+fn list_services_without_node<'a>(ctx: &ViewContext<'a>) -> impl Iterator<Item = &'a ServiceName> + use<'a> {
+    ctx.input.waiting.iter().filter_map(|(subject, lines)| {
+        let Subject::Slot(slot) = subject else { return None };
+        lines.iter().any(|line| matches!(line.cause, WaitCause::NoNodeFits { .. })).then_some(&slot.service)
+    })
 }
 
 impl ViewRows {

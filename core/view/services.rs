@@ -10,7 +10,7 @@ use quorate_model::ids::{NodeId, ServiceName, SlotId};
 use quorate_model::observation::InstanceNote;
 use quorate_model::spec::Priority;
 use quorate_state::event::Severity;
-use quorate_state::plan_report::WaitCause;
+use quorate_state::plan_report::{Subject, WaitCause};
 use quorate_state::{ServiceRecord, find_address, format_address};
 
 use super::gaps::{self, ServiceGaps, find_gaps};
@@ -418,6 +418,7 @@ fn explain_service(
     let mut healthy: Vec<_> = instances.iter().filter(|instance| is_healthy(instance)).collect();
     healthy.sort_by_key(|instance| Reverse(instance.version));
     let is_mixed = instances.iter().any(|instance| instance.version != record.version);
+    because.extend(list_stuck_moves(ctx, name, &healthy));
     because.extend(healthy.into_iter().take(5).map(|instance| match is_mixed {
         true => format!("{} ({})", instance.why.verdict, describe_version(record, instance.version)),
         false => instance.why.verdict.clone(),
@@ -452,6 +453,24 @@ fn explain_service(
         evidence,
         next,
     }
+}
+
+/// A drain or a move that finds no node leaves its instance healthy, so the row of that instance does not say why.
+fn list_stuck_moves(
+    ctx: &ViewContext<'_>,
+    name: &ServiceName,
+    healthy: &[&Arc<InstanceView>],
+) -> Vec<String> {
+    let subject_of = |ordinal| Subject::Slot(SlotId { service: name.clone(), ordinal });
+    let waits = ctx.input.waiting.range(subject_of(0)..=subject_of(u32::MAX));
+    let stuck = waits.filter_map(|(subject, lines)| {
+        let Subject::Slot(slot) = subject else { return None };
+        let line = lines.iter().find(|line| matches!(line.cause, WaitCause::NoNodeFits { .. }))?;
+        let is_placed = ctx.state.slots.get(slot).is_some_and(|record| !record.claims.is_empty());
+        is_placed.then(|| (slot.to_string(), &line.cause))
+    });
+    let of_healthy = stuck.take(5).filter(|(slot, _)| healthy.iter().any(|instance| instance.slot == *slot));
+    of_healthy.map(|(slot, cause)| format!("{slot} cannot move: {cause}")).collect()
 }
 
 fn describe_image(ServiceRecord { spec, version, .. }: &ServiceRecord) -> Option<String> {
