@@ -95,7 +95,8 @@ impl<'a> Restic<'a> {
     /// Returns `None` only if the storage has answered that there is no repository. It takes no lock, so that it also
     /// reads a repository that is full, locked or read-only.
     pub(crate) fn list(&self) -> anyhow::Result<Option<BackupCatalog>> {
-        let output = self.run(&["snapshots", "--json", "--no-lock"], &self.cache, SHORT_CALL)?;
+        let command = self.build_command(&["snapshots", "--json", "--no-lock"], &self.cache);
+        let output = run_watched(command, SHORT_CALL, self.caller, &mut limit_output, lacks_bucket)?;
         if is_absent(&output) {
             return Ok(None);
         }
@@ -138,7 +139,7 @@ impl<'a> Restic<'a> {
             stdout.drain(..end);
         };
         let limit = transfer_time(entry.backup.bytes);
-        require_success(run_watched(command, limit, self.caller, &mut count_entries)?)?;
+        require_success(run_watched(command, limit, self.caller, &mut count_entries, |_| false)?)?;
         Ok(count >= entry.entries)
     }
 
@@ -192,7 +193,7 @@ impl<'a> Restic<'a> {
 
     fn run(&self, arguments: &[&str], folder: &Path, limit: TimeLimits) -> anyhow::Result<ProgramOutput> {
         let command = self.build_command(arguments, folder);
-        run_watched(command, limit, self.caller, &mut |stdout| stdout.truncate(MAX_OUTPUT_BYTES))
+        run_watched(command, limit, self.caller, &mut limit_output, |_| false)
     }
 
     fn build_command(&self, arguments: &[&str], folder: &Path) -> Command {
@@ -239,6 +240,16 @@ fn transfer_time(bytes: u64) -> TimeLimits {
     TimeLimits { usual: Duration::MAX, longest }
 }
 
+fn limit_output(stdout: &mut Vec<u8>) {
+    stdout.truncate(MAX_OUTPUT_BYTES);
+}
+
+/// restic 0.18 does not take a missing bucket for an answer, and would ask again for 15 minutes.
+fn lacks_bucket(line: &str) -> bool {
+    line.starts_with("Stat(<config/>) returned error")
+        && line.trim_end_matches('.').ends_with("The specified bucket does not exist")
+}
+
 /// Every other failure to open a repository must not pass for this one, or an instance would start empty.
 fn is_absent(output: &ProgramOutput) -> bool {
     let says_so = |line: &str| {
@@ -247,7 +258,7 @@ fn is_absent(output: &ProgramOutput) -> bool {
             && ABSENCES.iter().any(|words| line.trim_end_matches('.').ends_with(words))
     };
     output.status.code() == Some(NO_REPOSITORY)
-        || (!output.status.success() && output.stderr.lines().any(says_so))
+        || (!output.status.success() && output.stderr.lines().any(|line| says_so(line) || lacks_bucket(line)))
 }
 
 fn require_success(output: ProgramOutput) -> anyhow::Result<ProgramOutput> {
@@ -269,6 +280,17 @@ mod tests {
             "Fatal: unable to open config file: {cause}\nIs there a repository at the following location?\n"
         );
         ProgramOutput { status: ExitStatus::from_raw(1 << 8), stdout: String::new(), stderr }
+    }
+
+    #[test]
+    fn of_all_that_restic_retries_only_a_missing_bucket_shows_that_there_is_no_repository() {
+        let killed_after = |cause: &str| ProgramOutput {
+            status: ExitStatus::from_raw(9),
+            stdout: String::new(),
+            stderr: format!("Stat(<config/>) returned error, retrying after 1.04s: Stat: {cause}\n"),
+        };
+        assert!(is_absent(&killed_after("The specified bucket does not exist")));
+        assert!(!is_absent(&killed_after("The Access Key Id you provided does not exist in our records.")));
     }
 
     #[test]

@@ -52,22 +52,26 @@ impl ComplaintTimes {
 }
 
 /// Runs restic to its end. `read_output` is called whenever stdout may have grown, and has to keep it bounded.
+/// restic is ended early if a line of its stderr is one for which `is_answer` returns true.
 pub(crate) fn run_watched(
     command: Command,
     limits: TimeLimits,
     caller: ResticCaller<'_>,
     read_output: &mut dyn FnMut(&mut Vec<u8>),
+    is_answer: fn(&str) -> bool,
 ) -> anyhow::Result<ProgramOutput> {
     let mut run = BlockingRun::start(command, spawn).context("restic cannot be started")?;
     let began = Instant::now();
     let mut complaints = ComplaintTimes::default();
     let mut known_bytes = 0;
     let mut is_reported = false;
-    while run.wait_briefly(limits.longest, None) && (caller.is_wanted)() {
+    let mut has_answer = false;
+    while !has_answer && run.wait_briefly(limits.longest, None) && (caller.is_wanted)() {
         let [stdout, stderr] = &mut run.output;
         read_output(stdout);
         if stderr.len() > known_bytes && stderr.ends_with(b"\n") {
             complaints.add(began.elapsed());
+            has_answer = String::from_utf8_lossy(stderr).lines().any(is_answer);
             known_bytes = stderr.len();
         }
         if stderr.len() > MAX_COMPLAINT_BYTES {
@@ -88,7 +92,7 @@ pub(crate) fn run_watched(
     let status = run.finish().context("restic cannot be waited for")?;
     read_output(&mut run.output[0]);
     let [stdout, stderr] = run.output.each_ref().map(|bytes| String::from_utf8_lossy(bytes).into_owned());
-    if !run.has_exited {
+    if !run.has_exited && !has_answer {
         ensure!((caller.is_wanted)(), "it is no longer wanted");
         let seconds = limits.longest.as_secs();
         match find_last_complaint(&stderr) {
@@ -175,7 +179,7 @@ mod tests {
         let limits = TimeLimits { usual: Duration::from_secs(2), longest: Duration::from_secs(4) };
         let mut command = Command::new("/bin/sh");
         command.args(["-c", script]);
-        let error = run_watched(command, limits, caller, &mut Vec::clear).err().unwrap();
+        let error = run_watched(command, limits, caller, &mut Vec::clear, |_| false).err().unwrap();
         (reports.into_inner(), error.to_string())
     }
 
