@@ -322,6 +322,10 @@ impl EventRecord {
             Event::Silenced { key, span } => format!("{key} is silenced for {span}"),
             Event::SettingsChanged(changes) => format!("settings changed: {}", changes.join(", ")),
             Event::NodeAdmitted(node) => format!("{node} was admitted"),
+            // After a restore or a rejoin, only the log is new, and not the disk that holds it.
+            Event::NodeReplaced(node) if !is_logged => {
+                format!("{node} joined anew with a new log, which replaces its earlier membership")
+            }
             Event::NodeReplaced(node) => {
                 format!("{node} came with a new disk: it joins as a new voter, the old one is removed")
             }
