@@ -143,6 +143,7 @@ mod tests {
             is_advised: choice == ChoiceAction::Wait,
             choice,
             remedy: None,
+            on_host: None,
             input: key.map(|key| RemedyInput::Key(key.to_owned())),
             action,
             comeback: format!("in about 5 s, on {node}"),

@@ -4,10 +4,10 @@ use quorate_model::units::Millis;
 use quorate_state::plan_report::{
     Choice, ChoiceAction, ChoiceOutcome, Comeback, Decision, DownCause, Question, WriteLoss,
 };
-use quorate_view::{ClusterView, LinkVerdictKind};
+use quorate_view::{ClusterView, LinkVerdictKind, RecoveryView};
 
 use crate::fitted_text::{FittedText, forms};
-use crate::phrases::{count_noun, format_countdown, format_rough_countdown, format_span, name_some};
+use crate::phrases::{count_noun, format_countdown, format_rough_countdown, format_span, name_some, pick};
 use crate::remedy::{Remedy, RemedyInput, Voice};
 
 /// An instance that is back within this time, whatever is chosen, has no bearing on the choice.
@@ -33,6 +33,8 @@ pub struct ChoiceRow {
     pub remedy: Option<Remedy>,
     /// The key or the command of the remedy.
     pub input: Option<RemedyInput>,
+    /// What to run on another host, for a choice that has no key or command here.
+    pub on_host: Option<String>,
     /// Such as `fence n1 now`.
     pub action: String,
     /// Such as `in about 5 s, on n3`.
@@ -68,9 +70,10 @@ impl ChoiceTable {
         }
     }
 
-    /// Words the return of a node as a repair of the network, if the view shows that the node is cut off.
+    /// Words the return of a node as a repair of the network, if the view shows that the node is cut off, and as a
+    /// rejoin after a recovery.
     #[must_use]
-    pub fn reword_for_split(mut self, view: &ClusterView) -> Self {
+    pub fn reword_return(mut self, view: &ClusterView) -> Self {
         let cuts = view.links.verdicts.iter().filter(|it| it.kind == LinkVerdictKind::CleanPartition);
         let far_sides = cuts.flat_map(|cut| &cut.sides).filter(|side| !side.contains(&view.me));
         for row in &mut self.rows {
@@ -78,6 +81,24 @@ impl ChoiceTable {
                 && far_sides.clone().any(|side| side.contains(node))
             {
                 REPAIR_NETWORK.clone_into(&mut row.action);
+            }
+        }
+        self.reword_for_recovery(view.cluster.recovery.as_ref())
+    }
+
+    /// Words the return of a node as a rejoin, if a recovery has left the node behind. The forecast is that of one
+    /// node's return, but an instance waits until all of them are accounted for.
+    #[must_use]
+    pub fn reword_for_recovery(mut self, recovery: Option<&RecoveryView>) -> Self {
+        let Some(recovery) = recovery else { return self };
+        for row in &mut self.rows {
+            if let ChoiceAction::BringBack { node } = &row.choice
+                && recovery.left_behind.contains(node)
+            {
+                let are = pick(recovery.unheard.len(), "is", "are");
+                row.action = format!("rejoin {node}");
+                row.comeback = format!("once {} {are} back", name_some(&recovery.unheard, "and"));
+                row.on_host = Some(format!("on {node}: sudo quorate join --rejoin"));
             }
         }
         self
@@ -193,6 +214,7 @@ fn build_row(decision: &Decision, choice: &Choice, lead: usize, age_ms: u64, voi
         loss = format!("{loss} ({})", other.slot);
     }
     ChoiceRow {
+        on_host: None,
         choice: choice.action.clone(),
         input: remedy.as_ref().and_then(|remedy| voice.find_input(remedy)),
         remedy,

@@ -439,6 +439,12 @@ fn complete_view(ctx: &ViewContext<'_>, quorum_status: QuorumStatus, rows: &View
                 reason: recovery.reason.clone(),
                 open: recovery.open,
                 unheard: state.unsettled_nodes().map(|(node, _)| node.clone()).collect(),
+                left_behind: state
+                    .unsettled_nodes()
+                    // A cell rejoins by itself.
+                    .filter(|(_, record)| state.is_left_behind(record) && !record.facts.is_cell())
+                    .map(|(node, _)| node.clone())
+                    .collect(),
             }),
             kind: input.kind,
             level: state.level,

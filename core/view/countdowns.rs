@@ -6,7 +6,7 @@ use quorate_state::plan_report::{Subject, WaitCause, Waiting};
 
 use super::model::{Countdown, QuorumStatus};
 use crate::context::ViewContext;
-use crate::wording::{format_all_are, format_count};
+use crate::wording::format_count;
 use crate::{fencing, isolation_stops, messages};
 
 /// No screen shows more countdowns than this.
@@ -186,7 +186,10 @@ fn describe_wait(
         WaitCause::Recovery { unheard, .. } => line(
             "stays unplaced".to_owned(),
             waiting.cause.to_string(),
-            format!("starts once {} heard, fenced or attested dead", format_all_are(unheard.len())),
+            format!(
+                "starts once {} has rejoined, or is fenced or attested dead",
+                if unheard.len() == 1 { "that node" } else { "each of them" }
+            ),
         ),
         cause if timed => line("continues".to_owned(), cause.to_string(), String::new()),
         WaitCause::Stopping { .. }

@@ -101,7 +101,7 @@ fn step_after_wait(ctx: &ViewContext<'_>, waiting: &Waiting) -> Option<NextStepV
         }
         WaitCause::Recovery { .. } => step(
             "it starts".to_owned(),
-            Some("each of them is heard, or proven dead: quorate attest NODE --dead --reason WHY"),
+            Some("each of them has rejoined, or is proven dead: quorate attest NODE --dead --reason WHY"),
         ),
         WaitCause::Health { .. }
         | WaitCause::Copying { .. }

@@ -143,6 +143,9 @@ pub struct RecoveryView {
     pub open: bool,
     /// The nodes whose running instances are not known yet.
     pub unheard: Vec<NodeId>,
+    /// Those of them that are no members any more, and return only by `quorate join --rejoin`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub left_behind: Vec<NodeId>,
 }
 
 /// The kind of cluster, shown so that a demo or simulation is never mistaken for production.

@@ -5,9 +5,10 @@ use std::sync::Arc;
 use quorate_model::ids::{NodeId, OperationId, ServiceName};
 
 use super::model::{
-    ClusterView, Explanation, InstanceState, InstanceView, NextStepView, NoteView, OperationKindView,
-    OperationView,
+    ClusterView, Countdown, Explanation, InstanceState, InstanceView, NextStepView, NoteView,
+    OperationKindView, OperationView,
 };
+use crate::wording::join_with_and;
 
 /// The most steps of an operation that an answer lists.
 const MAX_HISTORY_STEPS: usize = 6;
@@ -147,12 +148,29 @@ fn operation_title(operation: &OperationView) -> String {
     }
 }
 
+/// A countdown has a reason and no condition. Clients print the time after the step, so a reason before it is an aside.
+fn countdown_step(countdown: &Countdown) -> NextStepView {
+    let Countdown { subject, action, why, in_ms, .. } = countdown;
+    let what = match in_ms {
+        _ if why.is_empty() => format!("{subject} {action}"),
+        Some(_) => format!("{subject} {action} ({why})"),
+        None => format!("{subject} {action}: {why}"),
+    };
+    NextStepView { what, when_ms: *in_ms, condition: None }
+}
+
 fn explain_cluster(view: &ClusterView) -> Explanation {
-    let next = view.countdowns.iter().map(|countdown| NextStepView {
-        what: format!("{} {}", countdown.subject, countdown.action),
-        when_ms: countdown.in_ms,
-        condition: (!countdown.why.is_empty()).then(|| countdown.why.clone()),
+    let left_behind = view.cluster.recovery.iter().filter(|recovery| !recovery.left_behind.is_empty());
+    let rejoins = left_behind.map(|recovery| NextStepView {
+        what: format!(
+            "rejoin {}: get a token from `quorate join-token`, and run `sudo quorate join --rejoin` on each such \
+             host. For a host that is gone for good: quorate attest NODE --dead --reason WHY",
+            join_with_and(&recovery.left_behind)
+        ),
+        when_ms: None,
+        condition: None,
     });
+    let next = rejoins.chain(view.countdowns.iter().map(countdown_step));
     Explanation {
         subject: "cluster".to_owned(),
         verdict: view.verdict.sentence.clone(),

@@ -39,11 +39,6 @@ pub fn format_count(number: usize, one: &str, many: &str) -> String {
     if number == 1 { format!("1 {one}") } else { format!("{number} {many}") }
 }
 
-/// `it is`, `all 3 are`.
-pub(super) fn format_all_are(number: usize) -> String {
-    if number == 1 { "it is".to_owned() } else { format!("all {number} are") }
-}
-
 /// `a, b or c`.
 pub(super) fn join_with_or<T: ToString>(items: impl IntoIterator<Item = T>) -> String {
     join_words(items, "or")

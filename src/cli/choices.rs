@@ -6,7 +6,7 @@ use quorate_model::event_kinds::EventSubject;
 use quorate_model::ids::SlotId;
 use quorate_proto::ViewSelection;
 use quorate_status::{ChoiceTable, ShellVoice};
-use quorate_view::{Decision, Question};
+use quorate_view::{Decision, Question, RecoveryView};
 use serde_json::{Value, json};
 
 use crate::client::ApiClient;
@@ -21,10 +21,20 @@ pub(super) async fn fetch_decisions(
     client: &mut ApiClient,
     is_wanted: impl Fn(&Decision) -> bool,
 ) -> Vec<Arc<Decision>> {
-    let fetched = fetch_selection(client, true, ViewSelection::default()).await;
-    let mut decisions = fetched.map(|fetched| fetched.view.decisions).unwrap_or_default();
+    fetch_decisions_and_recovery(client, is_wanted).await.0
+}
+
+/// Like [`fetch_decisions`], but also returns the last recovery, on which the words of a choice depend.
+pub(super) async fn fetch_decisions_and_recovery(
+    client: &mut ApiClient,
+    is_wanted: impl Fn(&Decision) -> bool,
+) -> (Vec<Arc<Decision>>, Option<RecoveryView>) {
+    let Ok(fetched) = fetch_selection(client, true, ViewSelection::default()).await else {
+        return (Vec::new(), None);
+    };
+    let mut decisions = fetched.view.decisions;
     decisions.retain(|decision| is_wanted(decision));
-    decisions
+    (decisions, fetched.view.cluster.recovery)
 }
 
 /// True if the decision is about the loss of this node.
@@ -76,22 +86,22 @@ pub(super) fn add_decisions(object: &mut Value, decisions: &[Arc<Decision>]) {
 }
 
 /// Formats each decision as a table, with an empty line after it.
-pub(super) fn format_decisions(decisions: &[Arc<Decision>]) -> String {
+pub(super) fn format_decisions(decisions: &[Arc<Decision>], recovery: Option<&RecoveryView>) -> String {
     let tables: String =
-        decisions.iter().take(MAX_TABLES).map(|decision| format_decision(decision)).collect();
+        decisions.iter().take(MAX_TABLES).map(|decision| format_decision(decision, recovery)).collect();
     match decisions.len().saturating_sub(MAX_TABLES) {
         0 => tables,
         more => format!("{tables}and {more} more, which -o json lists\n\n"),
     }
 }
 
-fn format_decision(decision: &Decision) -> String {
-    let table = ChoiceTable::of(decision, 0, &ShellVoice);
+fn format_decision(decision: &Decision, recovery: Option<&RecoveryView>) -> String {
+    let table = ChoiceTable::of(decision, 0, &ShellVoice).reword_for_recovery(recovery);
     let heading = ["choice", table.comeback_head.as_str(), table.loss_head, "command"];
     let mut grid = Grid::new(heading.map(str::to_owned).to_vec());
     for row in table.rows {
         let action = if row.is_advised { format!("{} (advised)", row.action) } else { row.action };
-        let command = row.input.map(|input| input.as_str().to_owned()).unwrap_or_default();
+        let command = row.input.map(|input| input.as_str().to_owned()).or(row.on_host).unwrap_or_default();
         grid.add_row(vec![action, row.comeback, row.loss, command]);
     }
     let mut text = format!("{}:\n", table.title.richest());
@@ -144,7 +154,7 @@ mod tests {
 
     #[test]
     fn wording_the_advised_choice_is_marked_and_has_its_command() {
-        let text = format_decisions(&[Arc::new(lost_node())]);
+        let text = format_decisions(&[Arc::new(lost_node())], None);
         let advised: Vec<&str> = text.lines().filter(|line| line.contains("(advised)")).collect();
         assert!(matches!(advised[..], [line] if line.contains("quorate fence n1")), "{text}");
         assert!(text.contains("do nothing"), "{text}");

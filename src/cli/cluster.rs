@@ -15,6 +15,7 @@ use serde_json::{Value, json};
 
 use crate::args::{parse_assignments, parse_count};
 use crate::client::{ApiClient, write_call};
+use crate::fetch::fetch_selection;
 use crate::output_format::{OutputFormat, print, print_json, print_note};
 use crate::table::{TextTable, format_duration};
 
@@ -210,6 +211,7 @@ pub(super) async fn create_join_token(client: &mut ApiClient, args: &JoinTokenAr
                 crate::discovery::sudo_prefix(),
                 clean_line(&command)
             ));
+            mention_rejoin(client).await;
             if JoinToken::parse(&answer.token).is_ok_and(|token| token.is_for_one_host()) {
                 print_note(
                     "\nno other host reaches this cluster yet: `quorate init` on this one opens it to them",
@@ -218,6 +220,19 @@ pub(super) async fn create_join_token(client: &mut ApiClient, args: &JoinTokenAr
             Ok(())
         }
     }
+}
+
+/// Names the hosts that need `--rejoin` after a recovery. This only adds to the token, so a failure means none.
+async fn mention_rejoin(client: &mut ApiClient) {
+    let fetched = fetch_selection(client, true, proto::ViewSelection::default()).await;
+    let recovery = fetched.ok().and_then(|fetched| fetched.view.cluster.recovery);
+    let Some(recovery) = recovery.filter(|recovery| !recovery.left_behind.is_empty()) else { return };
+    let hosts: Vec<String> = recovery.left_behind.iter().map(ToString::to_string).collect();
+    print_note(&format!(
+        "\nthe cluster was recovered; on the hosts of its earlier nodes ({}), run this instead:\n  {}quorate join --rejoin",
+        hosts.join(", "),
+        crate::discovery::sudo_prefix()
+    ));
 }
 
 pub(super) fn settings_change(assignments: &[String]) -> Result<Change, ApiError> {

@@ -71,9 +71,9 @@ pub struct SnapshotInput {
       restore; then start this node and rejoin the other nodes
 
 Stop every node of the old cluster first. The node's data_dir does not have to be empty: the old
-Raft log is kept beside the new one, and instances running on this host continue. No exclusive
-instance will start until every node in the snapshot has reported its instances, has been fenced,
-or has been declared dead with `quorate attest`.")]
+Raft log is kept beside the new one. Plan for an outage: most instances stop when the lease of their
+stopped node expires. No exclusive instance will start until every node in the snapshot has rejoined,
+has been fenced, or has been declared dead with `quorate attest`.")]
 pub struct RestoreArgs {
     /// The snapshot.
     #[command(flatten)]

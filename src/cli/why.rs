@@ -11,10 +11,10 @@ use quorate_proto::ListMembersRequest;
 use quorate_proto::error::ApiError;
 use quorate_proto::gossip_service_client::GossipServiceClient;
 use quorate_proto::service_service_client::ServiceServiceClient;
-use quorate_view::{Decision, Explanation, explain_subjects};
+use quorate_view::{Decision, Explanation, RecoveryView, explain_subjects};
 use serde_json::json;
 
-use crate::choices::{add_decisions, concerns_subject, fetch_decisions, format_decisions};
+use crate::choices::{add_decisions, concerns_subject, fetch_decisions_and_recovery, format_decisions};
 use crate::client::{ApiClient, write_call};
 use crate::fetch::fetch_view;
 use crate::output_format::{OutputFormat, print, print_json};
@@ -38,7 +38,7 @@ pub struct WhyArgs {
 
 pub(super) async fn show_why(client: &mut ApiClient, args: &WhyArgs) -> Result<(), ApiError> {
     let subject = &args.subject;
-    let (mut others, decisions) = fetch_answer(client, subject).await?;
+    let (mut others, decisions, recovery) = fetch_answer(client, subject).await?;
     if others.is_empty() {
         return Err(ApiError::not_found(
             format!("there was no node, service, instance or operation {subject:?} then"),
@@ -59,28 +59,30 @@ pub(super) async fn show_why(client: &mut ApiClient, args: &WhyArgs) -> Result<(
         OutputFormat::Table => {
             let mut texts: Vec<String> = std::iter::once(&first).chain(&others).map(why_text).collect();
             if !decisions.is_empty() {
-                texts.push(format!("{}\n", format_decisions(&decisions).trim_end()));
+                texts.push(format!("{}\n", format_decisions(&decisions, recovery.as_ref()).trim_end()));
             }
             print(&texts.join("\n"))
         }
     }
 }
 
-/// Returns the explanation of everything that has this name, and the decisions that concern any of it.
+/// Returns the explanation of everything that has this name, the decisions that concern any of it, and the last
+/// recovery.
 async fn fetch_answer(
     client: &mut ApiClient,
     subject: &str,
-) -> Result<(Vec<Explanation>, Vec<Arc<Decision>>), ApiError> {
+) -> Result<(Vec<Explanation>, Vec<Arc<Decision>>, Option<RecoveryView>), ApiError> {
     if client.past.is_asked() {
         let view = fetch_view(client, true).await?.view;
         let all: Vec<_> =
             explain_subjects(&view, subject).iter().map(|why| Explanation::clone(why)).collect();
         let decisions = view.decisions.into_iter().filter(|decision| concerns_any(decision, &all)).collect();
-        return Ok((all, decisions));
+        return Ok((all, decisions, view.cluster.recovery));
     }
     let all = fetch_explanations(client, subject).await?;
-    let decisions = fetch_decisions(client, |decision| concerns_any(decision, &all)).await;
-    Ok((all, decisions))
+    let (decisions, recovery) =
+        fetch_decisions_and_recovery(client, |decision| concerns_any(decision, &all)).await;
+    Ok((all, decisions, recovery))
 }
 
 fn concerns_any(decision: &Decision, explanations: &[Explanation]) -> bool {

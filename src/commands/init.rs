@@ -331,6 +331,9 @@ pub(super) fn join_cluster(
     if args.node.name.is_none() && !is_node_dir(&dir) {
         mention_earlier_name(&dir);
     }
+    if text.is_none() && is_node_dir(&dir) && global.output == OutputFormat::Table {
+        print_note("note: this starts the node as it was; if its cluster was restored since, add --rejoin");
+    }
     let started = (|| {
         let members: Vec<SocketAddr> = join_token
             .iter()

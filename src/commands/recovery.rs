@@ -17,12 +17,12 @@ use quorate_node::recovery::offline_recovery;
 use quorate_node::recovery::offline_recovery::Recovered;
 use quorate_node::recovery::restored_access::{AccessChoice, RestoredAccess};
 use quorate_node::recovery::restored_assets::{FoundAssets, check_assets, copy_assets};
-use quorate_node::shell_word;
 use quorate_proto::error::ApiError;
 use quorate_state::command::Actor;
 use serde_json::{Value, json};
 
 use crate::commands::recovery_losses::{UNKNOWN_NODES_WARNING, awaited_nodes};
+use crate::commands::rejoin::command_to_start;
 use crate::commands::snapshot_contents::{advise_on_assets, asset_sources, describe_access, join_missing};
 
 /// The step before every recovery: see [`UNKNOWN_NODES_WARNING`].
@@ -70,7 +70,7 @@ impl RecoveryReport {
                     recovered.epoch, recovered.revision
                 ));
                 if let Some(old_log) = &recovered.old_log {
-                    text.push_str(&format!("the old log is kept in {}\n", old_log.display()));
+                    text.push_str(&format!("the old log is kept in {}\n", resolve(old_log).display()));
                 }
                 text.push_str("\nnext:\n");
             }
@@ -80,10 +80,14 @@ impl RecoveryReport {
     }
 }
 
+/// Follows links, so that one folder is not shown under two names.
+fn resolve(path: &Path) -> PathBuf {
+    path.canonicalize().unwrap_or_else(|_| path.to_owned())
+}
+
 /// Says how to start the node that was restored into `dir`. A node takes its data directory from its file alone.
 fn advise_start(config: &Path, configured_dir: &Path, dir: &Path) -> String {
-    let start = format!("start this node: quorate node --config {}", shell_word(config));
-    let resolve = |path: &Path| path.canonicalize().unwrap_or_else(|_| path.to_owned());
+    let start = format!("start this node: {}", command_to_start(config));
     if resolve(configured_dir) == resolve(dir) {
         return start;
     }
@@ -144,7 +148,7 @@ pub(super) fn restore_snapshot(global: &GlobalArgs, args: &RestoreArgs) -> Resul
             describe_snapshot(&header),
             format_time(header.saved_at.0),
             header.node,
-            dir.display(),
+            resolve(&dir).display(),
             describe_access(&access)
         ),
         details: json!({

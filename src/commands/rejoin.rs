@@ -182,7 +182,8 @@ pub(super) fn is_generated(dir: &Path, file: &Path) -> bool {
     config_file(dir).canonicalize().is_ok_and(|own| file.canonicalize().is_ok_and(|file| file == own))
 }
 
-fn command_to_start(file: &Path) -> String {
+/// Returns the command that starts the node of this file: by its unit, if it has one.
+pub(super) fn command_to_start(file: &Path) -> String {
     match is_started_by_unit(file) {
         true => format!("{}systemctl start quorate", sudo_prefix()),
         false => format!("quorate node --config {}", shell_word(file)),

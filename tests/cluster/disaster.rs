@@ -248,6 +248,11 @@ fn a_restored_cluster_adopts_what_runs_and_waits_for_every_node_it_knew() {
             .any(|cause| cause["kind"] == "recovery" && cause["reason"].as_str().unwrap().contains("n2"));
         if waits { Ok(()) } else { Err(format!("{rows:?}")) }
     });
+    for asked in [&["status"][..], &["why", "cluster"], &["join-token"]] {
+        let output = cluster.run(0, asked);
+        let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+        assert!(text.contains("quorate join --rejoin"), "{asked:?} does not name the remedy: {text}");
+    }
     // A node with its old data does not belong to the restored cluster.
     cluster.start(2, &[]);
     await_some("the old node is alone", || {

@@ -229,6 +229,17 @@ fn wording_any_node_may_die_only_if_every_forecast_is_current_and_harmless() {
 }
 
 #[test]
+fn wording_only_a_node_that_a_recovery_left_behind_is_told_to_rejoin() {
+    let view = build_view(scenes::restore_snapshot);
+    let [word, _, _, advice] = read_lines(&view, NARROWEST_LINE, 0);
+    assert_eq!([word, advice], ["RECOVERING", "Run `sudo quorate join --rejoin` on n5."]);
+    let table = ChoiceTable::of(&view.decisions[0], 0, &ShellVoice).reword_return(&view);
+    let actions: Vec<&str> = table.rows.iter().map(|row| row.action.as_str()).collect();
+    assert_eq!(actions, ["bring n4 back", "rejoin n5"]);
+    assert_eq!(table.rows[1].comeback, "once n4 and n5 are back");
+}
+
+#[test]
 fn the_lines_always_fit_are_safe_to_print_and_are_never_calm_without_a_quorum() {
     let clusters = [build_cluster(0, 4), build_cluster(63, 0)];
     let voices: [&dyn Voice; 3] =

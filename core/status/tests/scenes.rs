@@ -22,8 +22,8 @@ use quorate_state::plan_report::{
 use quorate_state::{ClusterSettings, Reply, State};
 use quorate_view::{
     ClusterKind, ClusterView, HostAlert, InstanceState, LinkVerdictKind, LinkVerdictView, NodeState,
-    NodeView, PrimaryPhase, PrimaryView, RollbackView, RolloutView, ServiceMemberView, ServiceView, Severity,
-    ShutdownView, SideView, VerdictWord, ViewInput,
+    NodeView, PrimaryPhase, PrimaryView, RecoveryView, RollbackView, RolloutView, ServiceMemberView,
+    ServiceView, Severity, ShutdownView, SideView, VerdictWord, ViewInput,
 };
 
 const NOW: BootMs = BootMs(100_000);
@@ -417,6 +417,22 @@ pub fn fill_disk(view: &mut ClusterView) {
     edit_node(view, 2).disk = Some(trouble);
 }
 
+/// A restore has left n5 behind, and n4 has not followed yet.
+pub fn restore_snapshot(view: &mut ClusterView) {
+    lose_two_members(view);
+    view.cluster.recovery = Some(RecoveryView {
+        what: "restored from a snapshot".to_owned(),
+        epoch: view.cluster.epoch,
+        last_revision: view.revision,
+        at: AT,
+        by: HOSTILE.to_owned(),
+        reason: HOSTILE.to_owned(),
+        open: true,
+        unheard: vec![node(view, 4), node(view, 5)],
+        left_behind: vec![node(view, 5)],
+    });
+}
+
 pub const FAULTS: &[fn(&mut ClusterView)] = &[
     lose_node,
     lose_stateless_node,
@@ -433,6 +449,7 @@ pub const FAULTS: &[fn(&mut ClusterView)] = &[
     stop_engine,
     silence_guard,
     fill_disk,
+    restore_snapshot,
     |view| view.decisions.clear(),
     |view| view.verdict.word = VerdictWord::Left,
     |view| view.verdict.level = Severity::Critical,

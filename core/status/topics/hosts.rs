@@ -217,8 +217,19 @@ fn word_recovery(narrator: &Narrator<'_>) -> Option<StatusLines> {
         "Nothing exclusive starts until it is known what runs there. Writes after revision {revision} may be lost.",
         "Nothing exclusive starts, and the last writes may be lost.",
     ];
-    let advice = match recovery.unheard.first() {
-        Some(node) => {
+    let advice = match (recovery.left_behind.first(), recovery.unheard.first()) {
+        // Starting such a node does not bring it back, because the cluster refuses its old data.
+        (Some(node), _) => {
+            let hosts = name_some(&recovery.left_behind, "and");
+            let attest = narrator.offer(&Remedy::Attest(node.clone()), "attest it");
+            forms!["Run `sudo quorate join --rejoin` on {hosts}, with a token from `quorate join-token`."]
+                .followed_by(&forms!["If {node} is gone for good, power it off and {attest}."])
+                .or(forms![
+                    "Run `sudo quorate join --rejoin` on {hosts}.",
+                    "Run `sudo quorate join --rejoin` on the other hosts.",
+                ])
+        }
+        (None, Some(node)) => {
             let attest = narrator.offer(&Remedy::Attest(node.clone()), "attest it");
             forms![
                 "Bring {node} back, or power it off and {attest}.",
@@ -226,7 +237,7 @@ fn word_recovery(narrator: &Narrator<'_>) -> Option<StatusLines> {
                 "Bring the node back, or power it off and attest it.",
             ]
         }
-        None => forms!["Wait: the recovery is about to end."],
+        (None, None) => forms!["Wait: the recovery is about to end."],
     };
     Some(narrator.lines("RECOVERING", happened, cost, advice))
 }

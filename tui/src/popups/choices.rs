@@ -16,7 +16,7 @@ use crate::widgets::explanation::push_wrapped;
 pub(super) fn word_table(app: &App, decision: &Decision) -> ChoiceTable {
     let table = ChoiceTable::of(decision, app.view_age_ms(), &app.voice());
     match app.view.as_deref() {
-        Some(view) => table.reword_for_split(view),
+        Some(view) => table.reword_return(view),
         None => table,
     }
 }

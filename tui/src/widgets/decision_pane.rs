@@ -20,7 +20,7 @@ impl DecisionPane {
     /// Returns `None` if there is nothing to decide, or if the node is too old to say.
     pub fn of(app: &App, view: &ClusterView) -> Option<DecisionPane> {
         let table = ChoiceTable::of(app.situation.leading_decision()?, app.view_age_ms(), &app.voice());
-        Some(DecisionPane { table: table.reword_for_split(view), others: app.situation.more_decisions() })
+        Some(DecisionPane { table: table.reword_return(view), others: app.situation.more_decisions() })
     }
 
     pub fn height(&self, width: u16) -> u16 {
