@@ -284,12 +284,18 @@ fn word_displaced_data(narrator: &Narrator<'_>, data: &DataView) -> StatusLines 
     let name = narrator.name_slot(&data.instance);
     let left = data.displaced.last();
     let place = left.map(|left| format!("on {}", left.node)).unwrap_or_default();
+    // A restore is deliberate, and what it replaced is often on the node where the instance runs.
+    if left.is_some_and(|left| left.backup_at.is_some() && left.lost_ms.is_none() && !left.started_empty) {
+        return narrator.lines(
+            "DISPLACED",
+            forms!["{name} runs on a restored backup.", "An instance runs on a restored backup."],
+            forms!["The data that it replaced are kept {place}.", "The data that it replaced are kept."],
+            narrator.advise(&Remedy::KeepData(data.instance.clone()), "accept the restore", "accept it"),
+        );
+    }
     let (how, what) = match left.map(|left| (left.lost_ms, left.started_empty)) {
         Some((Some(span), _)) => ("on a standby copy", format!("Up to {} of its writes", format_span(span))),
         Some((None, true)) => ("without its data", "Its earlier data".to_owned()),
-        Some((None, false)) if left.is_some_and(|left| left.backup_at.is_some()) => {
-            ("on a backup", "Its newest writes".to_owned())
-        }
         Some((None, false)) | None => ("on an older copy", "Its newest writes".to_owned()),
     };
     let remedy = Remedy::ChooseData(data.instance.clone());

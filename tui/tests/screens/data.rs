@@ -7,7 +7,7 @@ use quorate_model::units::WallMs;
 use quorate_tui::Msg;
 use quorate_view::{
     ClusterView, DataChoiceView, DataCopyKind, DataCopyView, DataFate, DataView, DisplacedView, OutlookQuery,
-    StandbyView,
+    Severity, StandbyView, VerdictWord,
 };
 
 use crate::fixtures::{self, healthy, node_id, service_name};
@@ -148,4 +148,17 @@ fn why_says_whether_a_blocked_service_waits_for_its_data() {
     ] {
         assert_shows(Keys::over(view, 80, 24).all(&["3", "w"]), &[text]);
     }
+}
+
+#[test]
+fn wording_a_restore_is_not_told_as_writes_that_stayed_behind() {
+    let mut view = displaced();
+    let left = &mut Arc::make_mut(view.data.get_mut("orders-db/0").unwrap()).displaced[0];
+    (left.started_empty, left.backup_at) = (false, Some(WallMs(1_000)));
+    let verdict = &mut Arc::make_mut(view.services.get_mut(&service_name("orders-db")).unwrap()).verdict;
+    (verdict.level, verdict.word) = (Severity::Warning, VerdictWord::Displaced);
+    assert_shows(
+        &Keys::over(view, 120, 40),
+        &["runs on a restored backup", "The data that it replaced are kept on n1", "accept the restore"],
+    );
 }
