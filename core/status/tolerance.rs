@@ -8,6 +8,9 @@ use quorate_view::{ClusterView, DataFate, FailoverTrigger, LostInstance, MemberF
 use crate::fitted_text::{FittedText, forms};
 use crate::phrases::{count_noun, format_span, name_some, service_of};
 
+/// If more nodes than this must not die, one of them serves as an example.
+const MAX_EXPLAINED: usize = 3;
+
 /// Returns `None` for a cluster of one node, or if there is no forecast.
 pub fn describe_tolerance(outlook: &Outlook, view: &ClusterView) -> Option<FittedText> {
     let all = view.nodes.len();
@@ -30,8 +33,8 @@ pub fn describe_tolerance(outlook: &Outlook, view: &ClusterView) -> Option<Fitte
             }
         }
     }
-    if let Some(first) = fatal.first() {
-        return Some(word_fatal_losses(&fatal, outlook.losses.get(*first)?));
+    if !fatal.is_empty() {
+        return Some(word_fatal_losses(&fatal, outlook));
     }
     if !outlook.outdated_losses.is_empty() {
         let safe = all.saturating_sub(outlook.outdated_losses.len());
@@ -79,11 +82,31 @@ fn may_lose_writes(instance: &LostInstance) -> bool {
     instance.leaves_data || matches!(instance.member, Some(MemberFate::Succeeded { may_lose: true, .. }))
 }
 
-/// `loss` is the forecast for the first of the nodes.
-fn word_fatal_losses(nodes: &[&NodeId], loss: &NodeLoss) -> FittedText {
+/// Says what the loss of each node would cost, or gives one example if that is too long.
+fn word_fatal_losses(nodes: &[&NodeId], outlook: &Outlook) -> FittedText {
     let names = name_some(nodes, "or");
     let counted = count_noun(nodes.len(), "node");
-    let harm = match loss.instances.first().filter(|_| !loss.costs_quorum) {
+    let harm_of = |node: &&NodeId| Some(((*node).clone(), describe_harm(outlook.losses.get(*node)?)));
+    let harms: Vec<(NodeId, String)> = nodes.iter().take(MAX_EXPLAINED).filter_map(harm_of).collect();
+    let is_complete = harms.len() == nodes.len();
+    let explained = match harms.as_slice() {
+        [] => FittedText::default(),
+        [(_, harm)] => forms!["Do not lose {names}: {harm}."],
+        [(_, harm), others @ ..] if is_complete && others.iter().all(|(_, other)| other == harm) => {
+            forms!["Do not lose {names}. Without any one of them, {harm}.", "Do not lose {names}: {harm}."]
+        }
+        [(first, harm), ..] => {
+            let each = harms.iter().map(|(node, harm)| format!("Without {node}, {harm}."));
+            let each = each.collect::<Vec<_>>().join(" ");
+            FittedText::new(is_complete.then(|| format!("Do not lose {names}. {each}")))
+                .or(forms!["Do not lose {names}. Without {first}, for example, {harm}."])
+        }
+    };
+    explained.or(forms!["Do not lose {names}.", "{counted} must not die."])
+}
+
+fn describe_harm(loss: &NodeLoss) -> String {
+    match loss.instances.first().filter(|_| !loss.costs_quorum) {
         None => "the quorum would be lost".to_owned(),
         Some(worst) => {
             let slot = &worst.slot;
@@ -99,12 +122,7 @@ fn word_fatal_losses(nodes: &[&NodeId], loss: &NodeLoss) -> FittedText {
                 _ => format!("{slot} would wait for a fence by hand"),
             }
         }
-    };
-    let explained = match nodes {
-        [first, _, ..] => forms!["Do not lose {names}. Without {first}, {harm}.", "Do not lose {names}."],
-        _ => forms!["Do not lose {names}: {harm}.", "Do not lose {names}."],
-    };
-    explained.or(forms!["{counted} must not die."])
+    }
 }
 
 /// Warns that the fencing of a node would cost the quorum.

@@ -226,6 +226,16 @@ fn wording_any_node_may_die_only_if_every_forecast_is_current_and_harmless() {
     assert!(judge(&outlook).starts_with("Checking"));
     outlook.losses.insert(node(&view, 5), forecast(DataFate::Waits));
     assert_eq!(judge(&outlook), "Do not lose n5: files/0 would wait for its data.");
+    outlook.losses.insert(node(&view, 3), forecast(DataFate::Waits));
+    assert_eq!(
+        judge(&outlook),
+        "Do not lose n3 or n5. Without any one of them, files/0 would wait for its data."
+    );
+    outlook.losses.insert(node(&view, 3), Arc::new(NodeLoss { costs_quorum: true, ..NodeLoss::default() }));
+    assert_eq!(
+        judge(&outlook),
+        "Do not lose n3 or n5. Without n3, the quorum would be lost. Without n5, files/0 would wait for its data."
+    );
 }
 
 #[test]
