@@ -80,4 +80,7 @@ pub struct WaitingView {
     pub reason: String,
     /// Milliseconds until the wait ends, if it depends only on time.
     pub until_ms: Option<u64>,
+    /// True if no node fits because other instances of the same service hold its fixed port.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub own_port_taken: bool,
 }

@@ -54,7 +54,7 @@ fn claim_view(
         token: Some(claim.token.to_string()),
         version: claim.version,
         observed: ctx.is_seen(&claim.node),
-        waiting: messages::waiting_views(waiting),
+        waiting: messages::waiting_views(ctx, slot, waiting),
         why: Arc::new(explain_instance(ctx, slot, claim, state, waiting)),
         ..blank_view(slot, service)
     };
@@ -173,7 +173,7 @@ fn waiting_slot_view(
         next: messages::next_slot_steps(ctx, slot, waiting),
     };
     InstanceView {
-        waiting: messages::waiting_views(waiting),
+        waiting: messages::waiting_views(ctx, slot, waiting),
         observed: ctx.is_leader_report_fresh(),
         why: Arc::new(why),
         ..blank_view(slot, service)

@@ -1,7 +1,7 @@
 //! Describes each cause of waiting, and what happens next, in sentences for an operator on call.
 
 use quorate_model::ids::{NodeId, SlotId};
-use quorate_state::plan_report::{WaitCause, Waiting};
+use quorate_state::plan_report::{Refusal, WaitCause, Waiting};
 
 use crate::context::ViewContext;
 use crate::model::{EvidenceView, NextStepView, WaitingView};
@@ -39,8 +39,31 @@ pub(super) fn next_slot_steps(
             when_ms: Some(restart.left.0),
             condition: Some(format!("{lost} stays silent")),
         }],
+        None if ctx.quorum_advice.is_none() && waiting.iter().any(|it| is_own_port_taken(ctx, slot, it)) => {
+            vec![NextStepView {
+                what: "it starts".to_owned(),
+                when_ms: None,
+                condition: Some(
+                    "you set `port: auto` or add a node; otherwise ask for fewer replicas, because a fixed port \
+                     allows one on each node"
+                        .to_owned(),
+                ),
+            }]
+        }
         None => next_steps(ctx, waiting),
     }
+}
+
+/// True if the service has more replicas than its fixed port allows. While a node is away or cordoned, the remedy is
+/// that node's return instead.
+fn is_own_port_taken(ctx: &ViewContext<'_>, slot: &SlotId, waiting: &Waiting) -> bool {
+    let WaitCause::NoNodeFits { refusals } = &waiting.cause else { return false };
+    let refusals = || refusals.iter().map(|(_, refusal)| refusal);
+    // A unit of the host is refused in the same way as a port.
+    let has_no_unit = ctx.service_of(slot).is_some_and(|service| service.spec.workload.host_unit().is_none());
+    has_no_unit
+        && refusals().any(|it| matches!(it, Refusal::Taken(_, holder) if holder.service == slot.service))
+        && !refusals().any(|it| matches!(it, Refusal::NotAlive(_) | Refusal::Cordoned))
 }
 
 /// If this is a wait for evidence that ends by itself, returns the node that it is about and the restart that follows.
@@ -129,11 +152,12 @@ pub(super) fn evidence_checklist(waiting: &[Waiting]) -> Vec<EvidenceView> {
         .collect()
 }
 
-pub(super) fn waiting_views(waiting: &[Waiting]) -> Vec<WaitingView> {
+pub(super) fn waiting_views(ctx: &ViewContext<'_>, slot: &SlotId, waiting: &[Waiting]) -> Vec<WaitingView> {
     let row = |waiting: &Waiting| WaitingView {
         kind: waiting.cause.kind().to_owned(),
         reason: waiting.cause.to_string(),
         until_ms: waiting.left.map(|left| left.0),
+        own_port_taken: is_own_port_taken(ctx, slot, waiting),
     };
     waiting.iter().map(row).collect()
 }

@@ -7,6 +7,7 @@ mod data;
 mod data_previews;
 mod decisions;
 mod disks;
+mod fixed_ports;
 mod follow;
 mod incidents;
 mod other_releases;

@@ -71,12 +71,20 @@ impl ServiceTopic {
                 let counted = count_noun(count, "service");
                 let whom = if count == 1 { worst.to_string() } else { counted.clone() };
                 let why = Remedy::Why(RemedySubject::Service(worst.clone()));
+                let mut waits = list_ailing_instances(narrator.view, worst).flat_map(|it| &it.waiting);
+                let advice = if waits.any(|wait| wait.own_port_taken) {
+                    forms![
+                        "A fixed port allows one instance on each node: ask for fewer replicas, set `port: auto`, or add a node.",
+                        "Ask for fewer replicas, set `port: auto`, or add a node.",
+                    ]
+                } else {
+                    forms!["Make room, or add a node."]
+                };
                 narrator.lines(
                     "STUCK",
                     forms!["No node fits an instance of {whom}.", "No node fits an instance of {counted}."],
                     damage.word(),
-                    forms!["Make room, or add a node."]
-                        .followed_by(&narrator.point_to(&why, "see what each lacks")),
+                    advice.followed_by(&narrator.point_to(&why, "see what each lacks")),
                 )
             }
             Self::Restarting(damage) => {

@@ -23,7 +23,12 @@ fn seen_by_the_majority() -> ClusterView {
     let database =
         std::sync::Arc::make_mut(view.instances.get_mut("orders-db/0@1.110").expect("the database"));
     (database.node, database.state) = (Some(fixtures::node_id("n4")), InstanceState::RunningUnconfirmed);
-    database.waiting = vec![WaitingView { kind: "evidence".into(), reason: String::new(), until_ms: None }];
+    database.waiting = vec![WaitingView {
+        kind: "evidence".into(),
+        reason: String::new(),
+        until_ms: None,
+        own_port_taken: false,
+    }];
     fixtures::edit_service(&mut view, "orders-db", |service| service.verdict.level = Severity::Critical);
     fixtures::edit_node(&mut view, "n2", |node| node.instances -= 1);
     fixtures::edit_node(&mut view, "n4", |node| (node.state, node.instances) = (NodeState::Lost, 1));
