@@ -95,7 +95,8 @@ impl CatalogEntry {
             snapshot,
             backup,
             number: tag("number")?.parse().ok()?,
-            entries: tag("entries")?.parse().ok()?,
+            // A snapshot that was passed over for this tag alone could let its instance start empty.
+            entries: tag("entries").and_then(|count| count.parse().ok()).unwrap_or(0),
             maker: BackupMaker { cluster, era },
             is_edited: json.original.is_some(),
         })
