@@ -32,8 +32,8 @@ pub(crate) struct TimeLimits {
 pub(crate) struct ResticCaller<'a> {
     /// A call is killed once this returns false.
     pub(crate) is_wanted: &'a dyn Fn() -> bool,
-    /// Gets the reason why a call that is still running makes no progress, at most once in each call.
-    pub(crate) report_delay: &'a dyn Fn(String),
+    /// Gets the reason why a call that is still running makes no progress, and `None` when its complaints have ended.
+    pub(crate) report_delay: &'a dyn Fn(Option<String>),
 }
 
 /// When restic has complained, since its last long pause.
@@ -46,8 +46,9 @@ impl ComplaintTimes {
         self.0 = Some((earlier.map_or(at, |(first, _)| first), at));
     }
 
-    fn are_lasting(&self) -> bool {
-        self.0.is_some_and(|(first, last)| first + RETRY_PATIENCE <= last)
+    fn are_lasting(&self, now: Duration) -> bool {
+        self.0
+            .is_some_and(|(first, last)| first + RETRY_PATIENCE <= last && now <= last + LONGEST_RETRY_DELAY)
     }
 }
 
@@ -79,13 +80,14 @@ pub(crate) fn run_watched(
             stderr.drain(MAX_COMPLAINT_BYTES / 4..stderr.len() - MAX_COMPLAINT_BYTES / 4);
             known_bytes = stderr.len();
         }
-        if !is_reported && (complaints.are_lasting() || began.elapsed() > limits.usual) {
-            is_reported = true;
+        let is_delayed = complaints.are_lasting(began.elapsed()) || began.elapsed() > limits.usual;
+        if is_delayed != is_reported {
+            is_reported = is_delayed;
             let stderr = String::from_utf8_lossy(stderr);
-            (caller.report_delay)(match find_last_complaint(&stderr) {
+            (caller.report_delay)(is_delayed.then(|| match find_last_complaint(&stderr) {
                 Some(complaint) => format!("restic is still trying: {complaint}"),
                 None => format!("restic is still waiting after {} s; {SILENCE}", limits.usual.as_secs()),
-            });
+            }));
         }
     }
     // This also ends an ssh that restic has left behind.
@@ -175,7 +177,7 @@ mod tests {
     fn run_until_killed(script: &str) -> (Vec<String>, String) {
         let reports = RefCell::new(Vec::new());
         let caller =
-            ResticCaller { is_wanted: &|| true, report_delay: &|why| reports.borrow_mut().push(why) };
+            ResticCaller { is_wanted: &|| true, report_delay: &|why| reports.borrow_mut().extend(why) };
         let limits = TimeLimits { usual: Duration::from_secs(2), longest: Duration::from_secs(4) };
         let mut command = Command::new("/bin/sh");
         command.args(["-c", script]);
@@ -213,7 +215,8 @@ mod tests {
         let mut times = ComplaintTimes::default();
         for (second, is_lasting) in [(0, false), (1, false), (600, false), (602, false), (607, true)] {
             times.add(Duration::from_secs(second));
-            assert_eq!(times.are_lasting(), is_lasting, "{second}");
+            assert_eq!(times.are_lasting(Duration::from_secs(second)), is_lasting, "{second}");
         }
+        assert!(!times.are_lasting(Duration::from_secs(700)), "the storage has answered since");
     }
 }

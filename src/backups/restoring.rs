@@ -73,7 +73,9 @@ fn check_existing_data(node: &dyn BackupNode, state: &State, order: &PrepareData
     let Some(policy) = state.backup_policy(slot).filter(|_| is_due) else { return Ok(()) };
     let is_wanted = || !node.is_stopping() && find_pending(&node.state(), order).is_some();
     let wait = "it does not start on the existing data while it may have newer backups";
-    let report_delay = |why| node.explain_wait(&name_generation(order), Some(format!("{wait}: {why}")));
+    let report_delay = |why: Option<String>| {
+        node.explain_wait(&name_generation(order), why.map(|why| format!("{wait}: {why}")));
+    };
     let caller = ResticCaller { is_wanted: &is_wanted, report_delay: &report_delay };
     let catalog = Restic::open(node, state, (slot, policy), caller)
         .and_then(|restic| read_catalog(node, state, order, &restic))
@@ -173,7 +175,9 @@ fn download(node: &dyn BackupNode, order: &PrepareData, folder: &Path) -> anyhow
     let policy = state.backup_policy(slot).context("the service no longer has state.backup")?;
     let is_wanted = || !node.is_stopping() && find_pending(&node.state(), order).is_some();
     let id = name_generation(order);
-    let report_delay = |why| node.explain_wait(&id, Some(format!("{}: {why}", describe_wait(order))));
+    let report_delay = |why: Option<String>| {
+        node.explain_wait(&id, why.map(|why| format!("{}: {why}", describe_wait(order))));
+    };
     let caller = ResticCaller { is_wanted: &is_wanted, report_delay: &report_delay };
     let restic = Restic::open(node, &state, (slot, policy), caller)?;
     let catalog = read_catalog(node, &state, order, &restic)?;

@@ -181,7 +181,7 @@ fn make_backup(node: &dyn BackupNode, id: &InstanceId, policy: &DataBackupPolicy
             && node.state().backup_policy(slot).is_some_and(|now| now.repository == policy.repository)
     };
     let state = node.state();
-    let report_delay = |why: String| report_failure(node, id, policy, &why);
+    let report_delay = |why| report_delay(node, id, policy, why);
     let caller = ResticCaller { is_wanted: &is_wanted, report_delay: &report_delay };
     let restic = Restic::open(node, &state, (slot, policy), caller)?;
     let record = |news| node.record_news(id, &restic.repository, news);
@@ -255,11 +255,18 @@ fn create_repository(
     );
     // If two nodes created it at once, the key of one would not fit the configuration of the other.
     let is_wanted = || !node.is_stopping() && is_source(node, &node.state(), id);
-    let report_delay = |why: String| report_failure(node, id, policy, &why);
+    let report_delay = |why| report_delay(node, id, policy, why);
     let caller = ResticCaller { is_wanted: &is_wanted, report_delay: &report_delay };
     let restic = Restic::open(node, &node.state(), (&id.slot, policy), caller)?;
     restic.create()?;
     Ok(restic.empty_catalog())
+}
+
+/// The report stays when restic's complaints end, because only a finished backup shows that the trouble is over.
+fn report_delay(node: &dyn BackupNode, id: &InstanceId, policy: &DataBackupPolicy, why: Option<String>) {
+    if let Some(why) = why {
+        report_failure(node, id, policy, &why);
+    }
 }
 
 /// Returns the catalog with the new backup.
