@@ -155,3 +155,19 @@ fn only_a_step_that_says_so_starts_beside_a_keeper_that_is_not_healthy() {
     assert_eq!((world.at("late/0").as_str(), world.at("chown/0").as_str()), ("", "n2"));
     assert_eq!(world.state.find_awaited_step(&slot("app/0"), world.claim("app/0")), Some(slot("chown/0")));
 }
+
+/// A keeper's claim waits for its writers, and only their relations make the planner stop them.
+#[test]
+fn a_running_writer_keeps_its_ties_so_that_an_update_of_its_keeper_stops_it() {
+    let mut world = docker_world();
+    deploy(&mut world, "app", "volumes: ['files:/files']", ON_N2);
+    deploy(&mut world, "worker", SHARER, TIES);
+    for loose in ["after: [app]", ""] {
+        let untie = world.deploy_whole(&describe("worker", "init: true", loose));
+        assert!(world.try_ask(untie).result.unwrap_err().to_string().contains("still mounts the volume"));
+    }
+    let before = ["app/0", "worker/0"].map(|name| world.claim(name).version);
+    world.ask(world.deploy_whole(&describe("app", "init: true, volumes: ['files:/files']", ON_N2)));
+    deploy(&mut world, "worker", "init: true", TIES);
+    assert!(world.claim("app/0").version > before[0] && world.claim("worker/0").version > before[1]);
+}
