@@ -87,7 +87,8 @@ impl Prerequisite {
         match self {
             Self::Port { .. } => format!("another program uses {} there", self.describe()),
             Self::Processors(cpu) => format!("cpu_limit is {cpu}, and there are fewer processors"),
-            Self::Path(_) | Self::Device(_) | Self::Volume(_) | Self::Network(_) | Self::Address(_) => {
+            Self::Path(_) | Self::Device(_) => format!("{} is missing or unreachable there", self.describe()),
+            Self::Volume(_) | Self::Network(_) | Self::Address(_) => {
                 format!("{} is missing there", self.describe())
             }
         }

@@ -1,26 +1,43 @@
 //! Looks whether this host meets a container's prerequisites. It changes nothing on the host.
 
+use std::collections::BTreeMap;
 use std::io::{ErrorKind, Result as IoResult};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
-use std::path::PathBuf;
+use std::path::Path;
+use std::sync::Mutex;
 use std::time::Duration;
 
+use quorate_host::lock::lock;
 use quorate_host::ports::ImageStore;
 use quorate_model::spec::Transport;
 use quorate_state::Prerequisite;
 use tokio::net::TcpSocket;
-use tokio::task::spawn_blocking;
-use tokio::time::sleep;
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
 
 /// A container that starts or stops holds its port for a moment in which its engine does not list that port.
 const SECOND_LOOK_PAUSE: Duration = Duration::from_secs(1);
+const PATH_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The paths whose file system has yet to answer.
+static OPEN_LOOKS: Mutex<BTreeMap<String, watch::Receiver<PathAnswer>>> = Mutex::new(BTreeMap::new());
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum PathAnswer {
+    Exists,
+    Missing,
+    Error,
+    Silence,
+}
 
 /// Fails if the node cannot tell.
 pub(crate) async fn is_met(engine: &dyn ImageStore, prerequisite: &Prerequisite) -> Result<bool, String> {
     match prerequisite {
         // A start refuses a path that the node may not look at, but it leaves devices to the engine.
-        Prerequisite::Path(path) => Ok(look_for_path(path).await?.unwrap_or(false)),
-        Prerequisite::Device(path) => Ok(look_for_path(path).await?.unwrap_or(true)),
+        Prerequisite::Path(path) => Ok(look_for_path(path, Path::try_exists).await? == PathAnswer::Exists),
+        Prerequisite::Device(path) => {
+            Ok(matches!(look_for_path(path, Path::try_exists).await?, PathAnswer::Exists | PathAnswer::Error))
+        }
         Prerequisite::Volume(name) => engine.has_volume(name).await,
         Prerequisite::Network(name) => engine.has_network(name).await,
         Prerequisite::Address(ip) => {
@@ -41,10 +58,38 @@ pub(crate) async fn is_met(engine: &dyn ImageStore, prerequisite: &Prerequisite)
     }
 }
 
-/// A path on a network file system may take long to answer.
-async fn look_for_path(path: &str) -> Result<IoResult<bool>, String> {
-    let path = PathBuf::from(path);
-    spawn_blocking(move || path.try_exists()).await.map_err(|error| error.to_string())
+async fn look_for_path(
+    path: &str,
+    exists: impl FnOnce(&Path) -> IoResult<bool> + Send + 'static,
+) -> Result<PathAnswer, String> {
+    let mut answer = join_look(path, exists).map_err(|error| error.to_string())?;
+    let has_answered = matches!(timeout(PATH_TIMEOUT, answer.changed()).await, Ok(Ok(())));
+    Ok(if has_answered { *answer.borrow() } else { PathAnswer::Silence })
+}
+
+/// A dead network file system never answers, and the call cannot be cancelled. So a path gets one thread at a time, and
+/// not one of the few that the node needs for its own files.
+fn join_look(
+    path: &str,
+    exists: impl FnOnce(&Path) -> IoResult<bool> + Send + 'static,
+) -> IoResult<watch::Receiver<PathAnswer>> {
+    let mut open = lock(&OPEN_LOOKS);
+    if let Some(answer) = open.get(path) {
+        return Ok(answer.clone());
+    }
+    let (sender, answer) = watch::channel(PathAnswer::Silence);
+    let owned = path.to_owned();
+    std::thread::Builder::new().name("path-look".to_owned()).spawn(move || {
+        let found = match exists(Path::new(&owned)) {
+            Ok(true) => PathAnswer::Exists,
+            Ok(false) => PathAnswer::Missing,
+            Err(_) => PathAnswer::Error,
+        };
+        lock(&OPEN_LOOKS).remove(&owned);
+        sender.send_replace(found);
+    })?;
+    open.insert(path.to_owned(), answer.clone());
+    Ok(answer)
 }
 
 /// An instance is no stranger: the planner knows when it leaves, and it may be the very container that is to come, if
@@ -69,4 +114,23 @@ fn fails_to_bind(address: SocketAddr, transport: Transport, kind: ErrorKind) -> 
         Transport::Udp => UdpSocket::bind(address).map(drop),
     };
     bind().is_err_and(|error| error.kind() == kind)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_path_that_does_not_answer_is_given_up_and_holds_only_one_thread() {
+        let (revive, revived) = std::sync::mpsc::channel::<()>();
+        let hang = move |_: &Path| Ok(revived.recv().is_ok());
+        assert_eq!(look_for_path("/dead", hang).await, Ok(PathAnswer::Silence));
+        assert_eq!(look_for_path("/other", |_| Ok(true)).await, Ok(PathAnswer::Exists));
+
+        let mut joined = join_look("/dead", |_| Ok(false)).unwrap();
+        revive.send(()).unwrap();
+        joined.changed().await.unwrap();
+        assert_eq!(*joined.borrow(), PathAnswer::Exists);
+        assert_eq!(look_for_path("/dead", |_| Ok(false)).await, Ok(PathAnswer::Missing));
+    }
 }

@@ -112,14 +112,17 @@ fn a_drain_waits_or_fails_only_for_what_the_wording_of_its_dry_run_names() {
     fs::rename(&site, folder.join("away")).unwrap();
     fs::remove_file(&device).unwrap();
     // The target has seen all of these, but it looks again before the container stops.
-    cluster.expect_failure("migrate web --to n1 --wait", "is missing there");
+    cluster.expect_failure("migrate web --to n1 --wait", "is missing");
 
-    let no_site = format!("n1 (the path {} is missing there)", site.display());
+    let no_site = format!("n1 (the path {} is missing or unreachable there)", site.display());
     cluster.await_text("drain n2 --dry-run", &no_site);
     cluster.expect_text("drain n2", "");
     cluster.await_text("why web", &no_site);
     fs::create_dir(&site).unwrap();
-    cluster.await_text("why web", &format!("n1 (the device {} is missing there)", device.display()));
+    cluster.await_text(
+        "why web",
+        &format!("n1 (the device {} is missing or unreachable there)", device.display()),
+    );
     symlink("/dev/null", &device).unwrap();
     cluster.await_text("why web", &format!("n1 (the network {} is missing there)", network.0));
     network.create();
