@@ -3,11 +3,11 @@
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader};
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::IpAddr;
 use std::sync::Mutex;
 
 use quorate_host::lock::lock;
-use quorate_host::system::{ProcessStat, process_ids, read_text};
+use quorate_host::system::{ProcessStat, parse_proc_address, process_ids, read_text};
 
 /// The LISTEN state in /proc/net/tcp.
 const LISTENING: &str = "0A";
@@ -40,7 +40,7 @@ fn find_listeners(port: u16) -> io::Result<Vec<Listener>> {
             if state != LISTENING && state != OPENING {
                 break;
             }
-            if let Some((address, at)) = parse_address(local)
+            if let Some((address, at)) = parse_proc_address(local)
                 && (state, at) == (LISTENING, port)
             {
                 found.push(Listener { address, inode: inode.parse().unwrap_or(0) });
@@ -56,21 +56,6 @@ pub(super) fn is_port_free_at(host: &str, port: u16) -> bool {
     known.is_some_and(|(host, listeners)| {
         listeners.iter().all(|listener| listener.address != host && !listener.address.is_unspecified())
     })
-}
-
-/// Parses an address from /proc/net/tcp, which prints it as 32-bit words in host byte order. On a little-endian
-/// machine, `0100007F:1F90` is 127.0.0.1:8080.
-fn parse_address(text: &str) -> Option<(IpAddr, u16)> {
-    let (address, port) = text.split_once(':')?;
-    let word =
-        |at: usize| u32::from_str_radix(address.get(at * 8..at * 8 + 8)?, 16).ok().map(u32::to_ne_bytes);
-    let address = if address.len() == 8 {
-        IpAddr::from(Ipv4Addr::from(word(0)?))
-    } else {
-        let words = [word(0)?, word(1)?, word(2)?, word(3)?];
-        IpAddr::from(Ipv6Addr::from(<[u8; 16]>::try_from(words.concat()).ok()?)).to_canonical()
-    };
-    Some((address, u16::from_str_radix(port, 16).ok()?))
 }
 
 /// The criteria that identify an instance's processes.
@@ -219,8 +204,8 @@ fn held_sockets(pid: u32, listeners: &[Listener]) -> io::Result<Vec<u64>> {
 
 /// Returns the addresses at which this host can reach the sockets, loopback first.
 fn reachable_addresses(listeners: &[Listener]) -> Vec<IpAddr> {
-    let local = IpAddr::from(Ipv4Addr::LOCALHOST);
-    let local6 = IpAddr::from(Ipv6Addr::LOCALHOST);
+    let local = IpAddr::from(std::net::Ipv4Addr::LOCALHOST);
+    let local6 = IpAddr::from(std::net::Ipv6Addr::LOCALHOST);
     let mut all: Vec<IpAddr> = Vec::new();
     for listener in listeners {
         match listener.address {

@@ -2,7 +2,7 @@
 
 use std::ffi::{CStr, CString};
 use std::io;
-use std::net::{Ipv4Addr, SocketAddrV4};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddrV4};
 use std::os::fd::OwnedFd;
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::ffi::OsStrExt;
@@ -413,6 +413,21 @@ pub const MIN_CPU_INTERVAL: Millis = Millis(500);
 pub fn mean_cpu_use(used_us: u64, passed: Millis) -> CpuMillis {
     // Microseconds of use in a millisecond are thousandths of one core.
     CpuMillis(u32::try_from(used_us / passed.0.max(1)).unwrap_or(u32::MAX))
+}
+
+/// Parses an address from /proc/net/tcp or udp, which prints it as 32-bit words in host byte order. On a little-endian
+/// machine, `0100007F:1F90` is 127.0.0.1:8080.
+pub fn parse_proc_address(text: &str) -> Option<(IpAddr, u16)> {
+    let (address, port) = text.split_once(':')?;
+    let word =
+        |at: usize| u32::from_str_radix(address.get(at * 8..at * 8 + 8)?, 16).ok().map(u32::to_ne_bytes);
+    let address = if address.len() == 8 {
+        IpAddr::from(Ipv4Addr::from(word(0)?))
+    } else {
+        let words = [word(0)?, word(1)?, word(2)?, word(3)?];
+        IpAddr::from(Ipv6Addr::from(<[u8; 16]>::try_from(words.concat()).ok()?)).to_canonical()
+    };
+    Some((address, u16::from_str_radix(port, 16).ok()?))
 }
 
 #[cfg(test)]

@@ -2,13 +2,14 @@
 
 use std::collections::BTreeMap;
 use std::io::{ErrorKind, Result as IoResult};
-use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::Path;
 use std::sync::Mutex;
 use std::time::Duration;
 
 use quorate_host::lock::lock;
 use quorate_host::ports::ImageStore;
+use quorate_host::system::parse_proc_address;
 use quorate_model::spec::Transport;
 use quorate_state::Prerequisite;
 use tokio::net::TcpSocket;
@@ -40,9 +41,7 @@ pub(crate) async fn is_met(engine: &dyn ImageStore, prerequisite: &Prerequisite)
         }
         Prerequisite::Volume(name) => engine.has_volume(name).await,
         Prerequisite::Network(name) => engine.has_network(name).await,
-        Prerequisite::Address(ip) => {
-            Ok(!fails_to_bind(SocketAddr::new(*ip, 0), Transport::Tcp, ErrorKind::AddrNotAvailable))
-        }
+        Prerequisite::Address(ip) => Ok(!fails_to_bind(SocketAddr::new(*ip, 0), ErrorKind::AddrNotAvailable)),
         Prerequisite::Port { address, number, transport } => {
             let address = SocketAddr::new(address.unwrap_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED)), *number);
             if !is_held_by_stranger(engine, address, *transport).await? {
@@ -99,26 +98,64 @@ async fn is_held_by_stranger(
     address: SocketAddr,
     transport: Transport,
 ) -> Result<bool, String> {
-    Ok(fails_to_bind(address, transport, ErrorKind::AddrInUse)
-        && !engine.is_published_by_instance(address.port(), transport).await?)
+    let is_held = match transport {
+        Transport::Tcp => fails_to_bind(address, ErrorKind::AddrInUse),
+        Transport::Udp => is_udp_port_held(address).await.map_err(|error| error.to_string())?,
+    };
+    Ok(is_held && !engine.is_published_by_instance(address.port(), transport).await?)
 }
 
-/// The TCP socket never listens, so it takes no connection, and a server that starts at this moment can still bind.
-fn fails_to_bind(address: SocketAddr, transport: Transport, kind: ErrorKind) -> bool {
-    let bind = || match transport {
-        Transport::Tcp => {
-            let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
-            socket.set_reuseaddr(true)?;
-            socket.bind(address)
-        }
-        Transport::Udp => UdpSocket::bind(address).map(drop),
+/// The socket never listens, so it takes no connection. A server that starts at this moment can still bind if it sets
+/// `SO_REUSEADDR`, as servers usually do.
+fn fails_to_bind(address: SocketAddr, kind: ErrorKind) -> bool {
+    let bind = || {
+        let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+        socket.set_reuseaddr(true)?;
+        socket.bind(address)
     };
     bind().is_err_and(|error| error.kind() == kind)
+}
+
+/// Reads the kernel's tables, because a bound UDP socket would take the port from a container that starts at this moment.
+async fn is_udp_port_held(wanted: SocketAddr) -> IoResult<bool> {
+    for file in ["/proc/net/udp", "/proc/net/udp6"] {
+        let table = match tokio::fs::read_to_string(file).await {
+            Ok(table) => table,
+            // A kernel without IPv6 has no such file.
+            Err(error) if error.kind() == ErrorKind::NotFound && file.ends_with('6') => continue,
+            Err(error) => return Err(error),
+        };
+        let mut held = table
+            .lines()
+            .skip(1)
+            .filter_map(|line| parse_proc_address(line.split_ascii_whitespace().nth(1)?));
+        if held.any(|(ip, port)| port == wanted.port() && does_overlap(ip, wanted.ip())) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// The tables do not say whether a socket on `::` also takes IPv4. By default it does.
+fn does_overlap(held: IpAddr, wanted: IpAddr) -> bool {
+    let has_wildcard = held.is_unspecified() || wanted.is_unspecified();
+    held == wanted || held == Ipv6Addr::UNSPECIFIED || (has_wildcard && held.is_ipv4() == wanted.is_ipv4())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn a_udp_port_is_held_only_at_the_addresses_that_overlap() {
+        let socket = std::net::UdpSocket::bind("127.0.0.77:0").unwrap();
+        let port = socket.local_addr().unwrap().port();
+        let is_held = |ip: [u8; 4]| is_udp_port_held(SocketAddr::from((ip, port)));
+        assert!(is_held([127, 0, 0, 77]).await.unwrap() && is_held([0, 0, 0, 0]).await.unwrap());
+        assert!(!is_held([127, 0, 0, 78]).await.unwrap());
+        drop(socket);
+        assert!(!is_held([127, 0, 0, 77]).await.unwrap());
+    }
 
     #[tokio::test]
     async fn a_path_that_does_not_answer_is_given_up_and_holds_only_one_thread() {
