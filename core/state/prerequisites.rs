@@ -3,6 +3,7 @@
 
 use core::net::IpAddr;
 
+use quorate_model::ids::ServiceName;
 use quorate_model::spec::{ContainerEngine, ServiceSpec, Transport, Workload};
 use quorate_model::units::CpuMillis;
 use serde::Serialize;
@@ -97,31 +98,56 @@ impl Prerequisite {
 
 impl State {
     /// The prerequisites that a node has to meet before the service comes to it. This omits those that may appear only
-    /// with the service, such as a path on a disk that its carrier mounts, or its own floating address.
+    /// with the service, such as a path on a disk that its carrier mounts, or a floating address.
     pub fn list_prerequisites(&self, spec: &ServiceSpec) -> Vec<Supply> {
         let Workload::Container(container) = &spec.workload else { return Vec::new() };
         let mut all = Prerequisite::list_for(spec);
-        if !all.is_empty() && self.may_prepare_host(spec) {
-            all.retain(|it| matches!(it, Prerequisite::Port { .. } | Prerequisite::Processors(_)));
+        if all.is_empty() {
+            return Vec::new();
         }
-        if spec.holds_addresses() {
-            all.retain(|it| !matches!(it, Prerequisite::Address(_)));
+        for member in self.list_forerunners(spec) {
+            if may_prepare_host(member) {
+                all.retain(|it| matches!(it, Prerequisite::Port { .. } | Prerequisite::Processors(_)));
+            }
+            for address in member.held_addresses() {
+                all.retain(|it| *it != Prerequisite::Address(address.ip));
+            }
         }
         all.into_iter().map(|it| Supply::Prerequisite(container.engine, it)).collect()
     }
 
-    /// True if a hook or a carrier of the container runs on the host itself before the container starts.
-    fn may_prepare_host(&self, spec: &ServiceSpec) -> bool {
+    /// The service itself, and those that move with it and come to the new node first.
+    fn list_forerunners<'a>(&'a self, spec: &'a ServiceSpec) -> Vec<&'a ServiceSpec> {
+        let root = self.find_last_carrier(spec);
+        let mut members = vec![spec];
+        let mut open = vec![spec];
+        while let Some(member) = open.pop() {
+            for other in member.relations().required().filter_map(|name| self.services.get(name)) {
+                let other = &*other.spec;
+                let is_known = members.iter().any(|known| known.name == other.name);
+                if !is_known && self.find_last_carrier(other) == root {
+                    members.push(other);
+                    open.push(other);
+                }
+            }
+        }
+        members
+    }
+
+    /// The service at the end of the chain of `placement.with`.
+    fn find_last_carrier<'a>(&'a self, spec: &'a ServiceSpec) -> &'a ServiceName {
         let mut member = spec;
         for _ in 0..MAX_CARRIERS {
-            if !member.hooks.before_start.is_empty() || !matches!(member.workload, Workload::Container(_)) {
-                return true;
-            }
             match member.relations().with.as_ref().and_then(|name| self.services.get(name)) {
                 Some(carrier) => member = &carrier.spec,
                 None => break,
             }
         }
-        false
+        &member.name
     }
+}
+
+/// True if the service or its hook runs on the host itself.
+fn may_prepare_host(spec: &ServiceSpec) -> bool {
+    !spec.hooks.before_start.is_empty() || !matches!(spec.workload, Workload::Container(_))
 }

@@ -8,7 +8,7 @@ use quorate_state::{OperationResult, Prerequisite, Supply};
 
 use crate::relations::{drain, migrate};
 use crate::supplies::has_stopped_anything;
-use crate::world::{World, node, refusal_of};
+use crate::world::{World, node, refusal_of, slot};
 
 const NODES: [&str; 3] = ["n1", "n2", "n3"];
 const DB: &str = "name: db
@@ -145,6 +145,34 @@ fn a_path_that_a_carrier_may_provide_is_not_required_beforehand() {
     world.ask(drain("n1"));
     settle_with(&mut world, &path, &path);
     assert_eq!(world.result(1), Some(&OperationResult::Done));
+}
+
+#[test]
+fn what_arrives_with_the_move_is_not_required_beforehand() {
+    let mut world = World::of_this_release(&NODES);
+    let proxy = |relations: &str| {
+        let spec = "{image: 'proxy:1', mounts: ['/srv/site:/site'], ports: ['10.0.0.50:80:80']}";
+        format!("name: proxy\nexecutor: docker\nspec: {spec}\n{relations}")
+    };
+    for file in [
+        "name: front\nexecutor: docker\naddress: 10.0.0.50\nspec: {image: 'front:1'}",
+        "name: disk\nplacement: {with: front}\nspec: {command: [mount-disk]}",
+        "name: remote\nspec: {command: [run]}",
+    ] {
+        world.ask(world.deploy_whole(file));
+    }
+    let (path, address, port) = ("the path /srv/site", "the address 10.0.0.50", "port 80/tcp");
+    for (relations, required) in [
+        ("after: [front, disk]", &[path, address, port][..]),
+        ("placement: {with: front}\nafter: [remote]", &[path, port][..]),
+        ("placement: {with: front}\nafter: [disk]", &[port][..]),
+        ("placement: {with: front}\nneeds: [disk]", &[port][..]),
+    ] {
+        world.ask(world.deploy_whole(&proxy(relations)));
+        let spec = &world.state.services.get(&slot("proxy/0").service).unwrap().spec;
+        let listed: Vec<String> = world.state.list_prerequisites(spec).iter().map(Supply::describe).collect();
+        assert_eq!(listed, required, "{relations}");
+    }
 }
 
 #[test]
