@@ -1,6 +1,7 @@
 //! Chooses the node for a slot. Filters reject unsuitable nodes, each with a reason, and a `Score` ranks the rest. The
 //! field order of `Score` is the placement policy.
 
+use std::cell::OnceCell;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,14 +10,14 @@ use quorate_model::ids::{NodeId, SlotId};
 use quorate_model::observation::ReceivedReport;
 use quorate_model::spec::{Constraint, Resources, RestartWhen, ServiceSpec, Spread};
 use quorate_state::plan_report::{CellObstacle, NodeDoubt, NodeUnfitness, Refusal};
-use quorate_state::{NodeRecord, State, Supply};
+use quorate_state::{NodeRecord, State};
 
 use crate::context::PlanContext;
 use crate::primaries::shutdown::is_needed_for_election;
 use crate::relations::node_filter::NodeFilter;
 use crate::room::Cargo;
 use crate::siblings::{SiblingInstances, zone_of};
-use crate::supply_reports::check_prerequisites;
+use crate::supply_reports::KeyedPrerequisites;
 
 /// A slot to be placed, and the conditions.
 pub(super) struct PlacementRequest<'a> {
@@ -222,7 +223,8 @@ pub(super) struct NodeRater<'r, 'a> {
     /// Set if the request copies data.
     cargo: Option<Cargo<'a>>,
     failed_moves: BTreeMap<&'a NodeId, usize>,
-    prerequisites: Vec<Supply>,
+    /// Listed on demand, because the rater of a companion is made for each node and never needs them.
+    prerequisites: OnceCell<KeyedPrerequisites>,
 }
 
 impl<'r, 'a> NodeRater<'r, 'a> {
@@ -248,8 +250,12 @@ impl<'r, 'a> NodeRater<'r, 'a> {
         let has_own_data = request.copies_data && request.spec.state.dir.is_some();
         let failed_moves =
             if has_own_data { ctx.room.count_failed_moves(request.slot) } else { BTreeMap::new() };
-        let prerequisites = ctx.state.list_prerequisites(request.spec);
-        Self { ctx, request, siblings, avoided, cargo, failed_moves, prerequisites }
+        Self { ctx, request, siblings, avoided, cargo, failed_moves, prerequisites: OnceCell::new() }
+    }
+
+    pub fn prerequisites(&self) -> &KeyedPrerequisites {
+        self.prerequisites
+            .get_or_init(|| KeyedPrerequisites::new(&self.ctx.state.list_prerequisites(self.request.spec)))
     }
 
     /// The nodes that may score differently for this slot than for a new slot of the same service.
@@ -352,7 +358,7 @@ impl<'r, 'a> NodeRater<'r, 'a> {
             return Err(refusal);
         }
         // After the collisions, which name the instance that holds a port.
-        let has_prerequisites = match check_prerequisites(self.ctx.observed, node, &self.prerequisites) {
+        let has_prerequisites = match self.prerequisites().check_node(self.ctx.observed, node) {
             Err(refusal) if self.request.is_move() => return Err(refusal),
             checked => checked.is_ok(),
         };

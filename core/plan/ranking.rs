@@ -6,12 +6,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_model::ids::{NodeId, ServiceName, SlotId};
 use quorate_model::spec::ServiceSpec;
-use quorate_state::{NodeRecord, Prerequisite};
+use quorate_state::NodeRecord;
 
 use crate::context::PlanContext;
 use crate::placement::{NodeRater, PlacementRequest, Score, find_cell_obstacle};
 use crate::relations::node_filter::NodeFilter;
 use crate::siblings::{SiblingInstances, zone_of};
+use crate::supply_reports::KeyedPrerequisites;
 
 /// The maximum number of rankings kept in one pass. A service that shares no ranking costs one scan of all nodes.
 const MAX_RANKINGS: usize = 16;
@@ -28,6 +29,7 @@ pub(super) struct NodeRankings<'a> {
 struct NodeRanking<'a> {
     /// The spec that the ranking was built for.
     spec: &'a ServiceSpec,
+    prerequisites: KeyedPrerequisites,
     /// The eligible nodes, with a score for each one on which the slot fits.
     eligible: BTreeMap<&'a NodeId, (&'a NodeRecord, Option<Score<'a>>)>,
     /// Scores by zone. `instances_in_zone` is the same for all nodes of a zone, so these scores leave it at zero.
@@ -39,10 +41,8 @@ struct NodeRanking<'a> {
     reservations: usize,
 }
 
-/// True if both specs rank the nodes the same way, apart from where their own instances run.
+/// True if both specs rank the nodes the same way, apart from their prerequisites and where their own instances run.
 fn has_same_needs(one: &ServiceSpec, other: &ServiceSpec) -> bool {
-    let takes_from_host =
-        |spec: &ServiceSpec| spec.needs_exclusive_resource() || !Prerequisite::list_for(spec).is_empty();
     one.resources == other.resources
         && one.placement == other.placement
         && one.addresses == other.addresses
@@ -53,7 +53,7 @@ fn has_same_needs(one: &ServiceSpec, other: &ServiceSpec) -> bool {
         && one.required_plugins().eq(other.required_plugins())
         && one.origin.restricted == other.origin.restricted
         && (!one.origin.restricted || one.host_needs() == other.host_needs())
-        && (one.name == other.name || !(takes_from_host(one) || takes_from_host(other)))
+        && (one.name == other.name || !(one.needs_exclusive_resource() || other.needs_exclusive_resource()))
 }
 
 impl<'a> NodeRankings<'a> {
@@ -80,7 +80,10 @@ impl<'a> NodeRankings<'a> {
         let new_slot = SlotId { service: service.clone(), ordinal: u32::MAX };
         let new_request = PlacementRequest::anywhere(&new_slot, spec);
         let rater = NodeRater::new(ctx, &new_request, siblings);
-        let mut ranking = match self.rankings.iter().rposition(|ranking| has_same_needs(ranking.spec, spec)) {
+        let is_shared = |ranking: &NodeRanking<'a>| {
+            has_same_needs(ranking.spec, spec) && ranking.prerequisites == *rater.prerequisites()
+        };
+        let mut ranking = match self.rankings.iter().rposition(is_shared) {
             Some(at) => self.rankings.remove(at),
             None => NodeRanking::new(&rater, spec),
         };
@@ -100,6 +103,7 @@ impl<'a> NodeRanking<'a> {
         let eligible = nodes.iter().filter(|(node, record)| rater.check_eligible(node, record).is_ok());
         let mut ranking = Self {
             spec,
+            prerequisites: rater.prerequisites().clone(),
             eligible: eligible.map(|(node, record)| (node, (record, None))).collect(),
             by_zone: BTreeMap::new(),
             service: rater.siblings.service.clone(),

@@ -6,11 +6,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use quorate_model::ids::{NodeId, ServiceName, SlotId};
 use quorate_model::spec::Spread;
 use quorate_state::plan_report::{Refusal, RelationConflict};
-use quorate_state::{NodeRecord, ServiceRecord, State, Supply, slot_range};
+use quorate_state::{NodeRecord, ServiceRecord, State, slot_range};
 
 use crate::context::PlanContext;
 use crate::placement::{NodeRater, PlacementRequest, check_capacity, choose_node};
-use crate::supply_reports::check_prerequisites;
+use crate::supply_reports::KeyedPrerequisites;
 
 /// What relations demand of the node of one slot.
 #[derive(Default)]
@@ -29,7 +29,7 @@ pub(crate) struct Companion<'a> {
     /// How many of its instances go with one instance of the slot's service.
     share: u32,
     excluded: BTreeMap<NodeId, &'a ServiceName>,
-    prerequisites: Vec<Supply>,
+    prerequisites: KeyedPrerequisites,
 }
 
 /// The nodes that run a service, or to which this pass grants it.
@@ -84,7 +84,7 @@ impl<'a> NodeFilter<'a> {
             let spec = &service.spec;
             let is_alone = spec.placement.spread == Spread::Require || spec.needs_exclusive_resource();
             let share = if is_alone { 1 } else { spec.replicas.div_ceil(request.spec.replicas.max(1)) };
-            let prerequisites = ctx.state.list_follower_prerequisites(service);
+            let prerequisites = KeyedPrerequisites::new(&ctx.state.list_follower_prerequisites(service));
             Companion { service, share, excluded: list_excluded(ctx, &spec.name), prerequisites }
         });
         Self {
@@ -134,7 +134,7 @@ impl<'a> NodeFilter<'a> {
                     .check_eligible(node, record)
                     .and_then(|()| check_apart(excluded, &spec.name, node))
                     .and_then(|()| reserved.find_collision(&slot, spec).map_or(Ok(()), Err))
-                    .and_then(|()| check_prerequisites(ctx.observed, node, prerequisites))
+                    .and_then(|()| prerequisites.check_node(ctx.observed, node))
                     .and_then(|()| check_capacity(&request, taken, record.facts.capacity))
                     .map_err(|why| {
                         Refusal::Relation(RelationConflict::CompanionRefused {

@@ -175,6 +175,19 @@ fn what_arrives_with_the_move_is_not_required_beforehand() {
     }
 }
 
+/// The world compares each plan with that of a full pass, which uses no ranking.
+#[test]
+fn services_that_are_placed_in_one_pass_each_go_where_their_own_path_is() {
+    let mut world = start_services(&[DB]);
+    for (name, path) in [("a", "/x"), ("b", "/x"), ("c", "/y"), ("d", "/x")] {
+        let file = format!("name: {name}\nexecutor: docker\nspec: {{image: i, mounts: ['{path}:/in']}}");
+        world.ask(world.deploy_whole(&file));
+    }
+    look(&mut world, "n1", &["the path /x", "the path /y"]);
+    settle_with(&mut world, &["the path /y"], &["the path /x"]);
+    assert_eq!(["a/0", "b/0", "c/0", "d/0"].map(|name| world.at(name)), ["n2", "n2", "n3", "n2"]);
+}
+
 #[test]
 fn the_wording_of_a_preview_has_one_note_for_each_kind_of_open_question() {
     let mut world = start_services(&[DB, WEB]);
