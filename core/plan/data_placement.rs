@@ -15,6 +15,7 @@ use crate::data_move::explain_stuck_data;
 use crate::place_faults::{DUE, MoveTime, PlaceFault, find_outage};
 use crate::placement::{PlacementRequest, choose_node};
 use crate::standby_failover::{explain_unused_standbys, fail_over_to_standby, find_expected_standby};
+use crate::supply_reports::KeyedPrerequisites;
 use crate::{grants, preemption};
 
 /// Grants the slot, begins to move its data, or reports why it waits. False if its data do not tie it to a node.
@@ -179,7 +180,12 @@ fn move_data_away(
     refusal: &Refusal,
 ) -> bool {
     let may_lose = ctx.state.max_loss_of(&slot.service) == MaxLoss::All;
-    let fits_without_data = || choose_node(ctx, &PlacementRequest::anywhere(slot, &service.spec)).is_ok();
+    // A node that lacks a prerequisite could not start the slot either, so its data would be given up for nothing.
+    let fits_without_data = || {
+        let prerequisites = KeyedPrerequisites::new(&ctx.state.list_prerequisites(&service.spec));
+        choose_node(ctx, &PlacementRequest::anywhere(slot, &service.spec))
+            .is_ok_and(|choice| prerequisites.check_node(ctx.observed, &choice.node).is_ok())
+    };
     let target = match choose_node(ctx, &PlacementRequest::moving(ctx.state, slot, &service.spec)) {
         Ok(choice) => choice.node,
         // A cache starts without its data rather than not at all, and is marked for that.

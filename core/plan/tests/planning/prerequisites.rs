@@ -1,8 +1,10 @@
 //! Tests that a container moves only to a node that has what it needs of its host, and what a preview says about that.
 
+use quorate_model::data::MaxLoss;
 use quorate_model::observation::{SupplyReport, SupplyStage};
 use quorate_model::spec::ExecutorKind;
 use quorate_plan::Planner;
+use quorate_state::command::Command;
 use quorate_state::plan_report::{NodeUnfitness, Refusal, StepKind, WaitCause, WaitReason};
 use quorate_state::{OperationResult, Prerequisite, Supply};
 
@@ -186,6 +188,27 @@ fn services_that_are_placed_in_one_pass_each_go_where_their_own_path_is() {
     look(&mut world, "n1", &["the path /x", "the path /y"]);
     settle_with(&mut world, &["the path /y"], &["the path /x"]);
     assert_eq!(["a/0", "b/0", "c/0", "d/0"].map(|name| world.at(name)), ["n2", "n2", "n3", "n2"]);
+}
+
+#[test]
+fn a_cache_does_not_give_up_its_data_for_a_node_that_lacks_a_path() {
+    let cache = "name: db\nexecutor: docker\nstate: {dir: data}\nspec: {image: i, mounts: ['/srv/a:/a']}";
+    let mut world = start_services(&[cache]);
+    let service = slot("db/0").service;
+    world.ask(Command::SetMaxLoss(MaxLoss::All));
+    world.ask(Command::StopService { service: service.clone() });
+    world.settle();
+    world.ask(Command::Cordon { node: node("n1"), on: true });
+    world.ask(Command::Restart { service });
+    let path = ["the path /srv/a"];
+    settle_with(&mut world, &path, &path);
+    assert_eq!(world.at("db/0"), "");
+    world.assert_waits(|cause| {
+        matches!(refusal_of(cause, "n2"), Some(Refusal::Executor(NodeUnfitness::Lacks(_))))
+    });
+    settle_with(&mut world, &path, &[]);
+    assert_eq!(world.at("db/0"), "n3");
+    assert!(world.state.data.get(&slot("db/0")).unwrap().displaced.is_empty());
 }
 
 #[test]
