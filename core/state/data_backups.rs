@@ -60,7 +60,10 @@ impl State {
         if let DataSource::Backup(wanted) = pending.source {
             return Some(BackupNeed::Chosen(wanted));
         }
-        if self.backup_policy(slot).is_none() || pending.chosen_by.is_some() {
+        // An operator cannot choose the data that are the newest anyway. A deploy does, only to rule out the standby copies.
+        let is_of_home = pending.source == DataSource::Generation(UNMARKED)
+            && self.data_home(slot).is_some_and(|home| home.node == pending.node);
+        if self.backup_policy(slot).is_none() || (pending.chosen_by.is_some() && !is_of_home) {
             return None;
         }
         match self.data_home(slot) {

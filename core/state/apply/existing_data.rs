@@ -57,10 +57,7 @@ impl EntryApplier<'_> {
     /// The standby copies of a stopped service count as complete, but lack the volume that was just added. So the next
     /// start is tied to the folder itself, as if the operator had chosen it.
     fn rule_out_standby_copies(&mut self, slot: &SlotId) {
-        // A choice would let data that have never been used bypass the check against the backups.
-        let Some(home) = self.state.data_home(slot).filter(|home| home.generation != UNMARKED) else {
-            return;
-        };
+        let Some(home) = self.state.data_home(slot) else { return };
         if self.state.standby_nodes(slot).is_empty() {
             return;
         }

@@ -15,7 +15,7 @@ fn change_app(change: AssetChange) -> Command {
     Command::ChangeAsset("app".parse().unwrap(), change)
 }
 
-fn put_config(byte: u8, env_error: Option<String>) -> Command {
+pub fn put_config(byte: u8, env_error: Option<String>) -> Command {
     change_app(AssetChange::PutConfig {
         body: ConfigBody {
             bytes: vec![byte],

@@ -2,12 +2,14 @@
 
 use std::sync::Arc;
 
+use quorate_model::level::FeatureLevel;
 use quorate_model::standby::{CopyLag, StandbyCopy, StandbyReport};
 use quorate_model::units::{Millis, WallMs};
-use quorate_state::StandbyTakeover;
-use quorate_state::command::{Command, DataChange};
+use quorate_state::command::{Command, DataChange, ExistingData};
 use quorate_state::plan_report::{DataWait, UnusedStandby, WaitCause, WaitReason};
+use quorate_state::{BackupNeed, StandbyTakeover};
 
+use super::assets::put_config;
 use super::data::world_with;
 use super::world::{World, node, slot};
 
@@ -83,4 +85,25 @@ fn the_log_refuses_a_takeover_beyond_the_limit_or_beside_live_data() {
     assert!(!is_accepted(&mut world, newest, None));
     assert!(!is_accepted(&mut world, Default::default(), Some(1)));
     assert!(is_accepted(&mut world, newest, Some(60_000)));
+}
+
+#[test]
+fn a_volume_that_is_added_before_the_first_start_rules_out_the_copies_but_not_the_check_of_the_backups() {
+    let mut world = World::of_this_release(&["n1", "n2", "n3"]);
+    world.ask(Command::RaiseLevel { to: FeatureLevel::STACKS });
+    world.ask(put_config(1, None));
+    let file = "name: db\nspec: {command: [run]}\n\
+                state: {dir: data, copies: 1, max_loss: 1m, backup: {repository: /b, secret: app}}";
+    let Command::Deploy { spec } = world.deploy_whole(file) else { panic!("a file is one deploy") };
+    let data = ExistingData { node: node("n2"), slots: vec![slot("db/0")] };
+    let deploy = Command::DeployWithData { specs: vec![spec], data };
+    world.ask(deploy.clone());
+    world.ask(Command::ChangeData(slot("db/0"), DataChange::AssignStandbys(vec![node("n1")])));
+    world.ask(deploy);
+
+    let choice = world.state.data.get(&slot("db/0")).unwrap().choice.clone().unwrap();
+    assert_eq!(choice.copy.unwrap().0, node("n2"));
+    world.step();
+    let need = world.state.find_backup_need(&slot("db/0"), world.claim("db/0").token);
+    assert_eq!(need, Some(BackupNeed::ExistingData));
 }
