@@ -320,6 +320,19 @@ fn is_first_start(report: &SlotReport) -> bool {
     })
 }
 
+/// Makes a start that is not reported yet, or still in progress, look like one that has already failed once.
+pub(super) fn doubt_first_start(state: &State, slot: &SlotId, claim: &Claim, report: &mut NodeReport) {
+    let is_first =
+        report.slots.get(slot).is_none_or(|it| it.highest_token < claim.token || is_first_start(it));
+    if is_first && claim.stop.is_none() && state.data_readiness(slot, claim) != DataReadiness::Pending {
+        let instance =
+            InstanceReport { health: Health::Starting, restarts: 1, ..running_instance(slot, claim) };
+        report
+            .slots
+            .insert(slot.clone(), SlotReport { highest_token: claim.token, instance: Some(instance) });
+    }
+}
+
 /// True if another service waits for the end of this one. The forecast assumes that its first run succeeds.
 fn is_awaited_step(state: &State, slot: &SlotId) -> bool {
     state.referrers_of(&slot.service).any(|other| other.spec.relations().after.contains(&slot.service))

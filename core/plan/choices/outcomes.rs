@@ -109,7 +109,7 @@ fn read_comeback(viewpoint: Viewpoint<'_>, end: &Rehearsal, slot: &SlotId) -> Co
     };
     match end.granted_at.get(slot) {
         _ if cause == Some(DownCause::Data) => Comeback::Down { until: DownCause::Data },
-        Some(_) if viewpoint.has_version_failed(&slot.service, claim.version) => {
+        _ if viewpoint.has_version_failed(&slot.service, claim.version) => {
             Comeback::Down { until: DownCause::Service }
         }
         Some(at) => restart_on(viewpoint, &claim.node, *at),

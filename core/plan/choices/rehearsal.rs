@@ -22,8 +22,8 @@ use crate::context::{measure_silence, was_heard_recently};
 use crate::evidence::find_silence_wait;
 use crate::fencing::is_likely_to_fail;
 use crate::forecast::{
-    advance_time, change_growing_lags, complete_node_work, complete_preparations, forecast_verdicts,
-    list_slots_with_work, settle_standby_losses,
+    advance_time, change_growing_lags, complete_node_work, complete_preparations, doubt_first_start,
+    forecast_verdicts, list_slots_with_work, settle_standby_losses,
 };
 use crate::forecast_copies::complete_copies;
 use crate::forecast_times::{
@@ -105,8 +105,19 @@ impl Rehearsal {
         start.plan = planner.next_plan(&start.state, &start.observed, &start.verdicts);
         start.plan.commands.clear();
         complete_preparations(&start.state, None, &mut start.observed);
+        start.doubt_failed_versions(viewpoint);
         start.complete_work(planner.tracker.unsteady_slots().iter());
         start
+    }
+
+    /// A first start is assumed to become healthy, but not that of a version whose rollout has failed.
+    fn doubt_failed_versions(&mut self, viewpoint: Viewpoint<'_>) {
+        for (name, version) in viewpoint.list_failed_versions() {
+            for (slot, claim) in viewpoint.state.claims_of(name).filter(|(_, it)| it.version == version) {
+                let Some(received) = self.observed.nodes.get_mut(&claim.node) else { continue };
+                doubt_first_start(viewpoint.state, slot, claim, &mut received.report);
+            }
+        }
     }
 
     /// Applies an operator's command. Returns false if it is refused.

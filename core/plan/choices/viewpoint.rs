@@ -2,11 +2,11 @@
 //! without a quorum has only those from before the split, and estimates the rest from the time of its last lease.
 
 use quorate_model::data::DataReport;
-use quorate_model::ids::{NodeId, ServiceName, SlotId, Version};
+use quorate_model::ids::{NodeId, ServiceName, Version};
 use quorate_model::observation::{NodeVerdict, Observed, Verdicts};
 use quorate_model::reach::{PartitionSide, Reachability};
 use quorate_model::units::{BootMs, Millis};
-use quorate_state::{Claim, NodeRecord, Operation, OperationKind, OperationResult, State};
+use quorate_state::{NodeRecord, OperationKind, OperationResult, State};
 
 use crate::forecast::{as_leader, hear_alive_nodes};
 
@@ -58,20 +58,30 @@ impl<'a> Viewpoint<'a> {
 
     /// True if the rollout of this version has failed, and no instance of it was healthy at its last report.
     pub fn has_version_failed(self, name: &ServiceName, version: Version) -> bool {
-        let shows_health = |(slot, claim): (&SlotId, &Claim)| {
+        self.list_failed_rollouts().any(|failed| failed == (name, version))
+            && !self.shows_health(name, version)
+    }
+
+    /// The versions of which `has_version_failed` is true.
+    pub fn list_failed_versions(self) -> impl Iterator<Item = (&'a ServiceName, Version)> {
+        self.list_failed_rollouts().filter(move |(name, version)| !self.shows_health(name, *version))
+    }
+
+    fn list_failed_rollouts(self) -> impl Iterator<Item = (&'a ServiceName, Version)> {
+        self.state.operations.values().filter_map(|operation| {
+            let OperationKind::Rollout(rollout) = &operation.kind else { return None };
+            matches!(operation.ended.as_ref()?.result, OperationResult::Failed(_))
+                .then_some((&rollout.service, rollout.version))
+        })
+    }
+
+    fn shows_health(self, name: &ServiceName, version: Version) -> bool {
+        self.state.claims_of(name).any(|(slot, claim)| {
             let report = self.observed.nodes.get(&claim.node).and_then(|it| it.report.slots.get(slot));
             let instance = report.and_then(|report| report.instance.as_ref());
             claim.version == version
                 && instance.is_some_and(|it| it.id.token == claim.token && it.is_healthy())
-        };
-        let is_failed_rollout = |operation: &Operation| {
-            matches!(&operation.kind, OperationKind::Rollout(it) if it.service == *name && it.version == version)
-                && operation
-                    .ended
-                    .as_ref()
-                    .is_some_and(|end| matches!(end.result, OperationResult::Failed(_)))
-        };
-        !self.state.claims_of(name).any(shows_health) && self.state.operations.values().any(is_failed_rollout)
+        })
     }
 
     /// What the leader observes now. For a minority, it is what the other side observed at the moment of the split,

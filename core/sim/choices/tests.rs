@@ -89,6 +89,14 @@ fn a_seed_gives_the_same_report_twice() {
     assert_eq!(try_choices(1), try_choices(1));
 }
 
+/// In these worlds, a lost node sends an instance of the failed version to another node just before the question.
+#[test]
+fn a_failed_version_that_is_just_starting_is_not_foretold_to_run() {
+    for report in [10_217_239, 9_930_316].map(try_choices) {
+        assert!(report.violations.is_empty(), "{}", report.format_text());
+    }
+}
+
 #[test]
 fn the_choices_of_every_question_come_true() {
     let mut report = ChoicesReport::default();
