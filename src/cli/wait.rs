@@ -108,8 +108,10 @@ pub(super) async fn wait_for_goal(
         WaitGoal::Services(names) => Some(ServiceFollower::new(names.clone(), Revision(revision))),
         _ => None,
     };
+    let mut has_advised = false;
     loop {
         let mut stage = None;
+        let mut advice = None;
         let mut brief = None;
         let progress = match fetch_selection(client, false, goal.select_rows()).await {
             Ok(fetched) if fetched.view.revision.0 < revision => {
@@ -119,6 +121,7 @@ pub(super) async fn wait_for_goal(
                 Some(follower) => {
                     let (runs, progress) = follower.follow(&fetched.view);
                     stage = follower.stage().cloned();
+                    advice = advise_on_unplaced(&fetched.view, &goal, args.timeout);
                     report_runs(client, &mut line, runs, progress).await
                 }
                 None => {
@@ -153,6 +156,10 @@ pub(super) async fn wait_for_goal(
                     Some(stage) => line.show(&stage.line, &stage.reason),
                     None => line.show(brief.as_ref().unwrap_or(&text), &text),
                 }
+                if let Some(advice) = advice.filter(|_| !has_advised) {
+                    has_advised = true;
+                    line.print_lasting(&advice);
+                }
                 if Instant::now() >= until {
                     return Err(ApiError::new(
                         ErrorCode::Unknown,
@@ -164,6 +171,21 @@ pub(super) async fn wait_for_goal(
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
+}
+
+/// An instance that fits nowhere usually waits for its operator, who would otherwise sit through the whole timeout.
+fn advise_on_unplaced(view: &ClusterView, goal: &WaitGoal, timeout: Millis) -> Option<String> {
+    let WaitGoal::Services(names) = goal else { return None };
+    let (instance, wait) = view.instances.values().find_map(|instance| {
+        let wait = instance.waiting.iter().find(|wait| wait.kind == "no_node_fits")?;
+        names.iter().any(|name| name == instance.service.as_str()).then_some((instance, wait))
+    })?;
+    let remedy = if wait.own_port_taken {
+        "Ask for fewer replicas, or set `port: auto` and listen on $PORT.".to_owned()
+    } else {
+        format!("`quorate why {}` says what would help.", instance.service)
+    };
+    Some(format!("Waiting up to {timeout} for a node that fits {}. {remedy}", instance.slot))
 }
 
 /// True if the connected node is the one that is leaving, and it has left the cluster.
