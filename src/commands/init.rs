@@ -519,7 +519,8 @@ fn summarize_with_file(file: &Path, NodeAtBoot { node, advice, .. }: &NodeAtBoot
         node.node,
         node.bind,
         node.pid,
-        file.display()
+        // The default directory of root is a link, and the manual names where it leads.
+        file.canonicalize().as_deref().unwrap_or(file).display()
     )
 }
 
