@@ -11,6 +11,7 @@ use crate::cluster::rig::Cluster;
 pub fn require_engine() {
     let answers = Command::new("docker").args(["version", "--format", "{{.Server.Version}}"]).output();
     require("docker", answers.is_ok_and(|output| output.status.success()));
+    super::engine_leftovers::note_use_of_engine();
 }
 
 /// A container that runs a node once the cluster starts that node. Dropping it removes the container and its image.

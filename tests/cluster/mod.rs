@@ -29,6 +29,7 @@ mod drain;
 mod elections;
 mod encryption;
 mod ended_work;
+mod engine_leftovers;
 mod exec;
 mod existing_data;
 mod fencing;

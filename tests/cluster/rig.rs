@@ -447,6 +447,8 @@ impl Drop for Cluster {
                 let _ = child.wait();
             }
         }
+        (0..self.members.len())
+            .for_each(|at| super::engine_leftovers::remove_engine_leftovers(&self.data(at)));
     }
 }
 
