@@ -83,10 +83,13 @@ impl EntryApplier<'_> {
         let former = self.state.former_data.get(slot).filter(|home| home.generation != UNMARKED);
         let has_former = former.is_some_and(|home| !self.state.is_purged(slot, home.generation));
         if is_undecided || is_elsewhere || has_former {
-            return Err(refused(
-                format!("{slot} already has other data"),
-                format!("if they are not needed, erase them with `quorate delete {service} --purge`"),
-            ));
+            // An open choice may be that of an earlier deploy, whose data are needed.
+            let remedy = if is_elsewhere || has_former {
+                format!("if they are not needed, erase them with `quorate delete {service} --purge`")
+            } else {
+                format!("let it start on them first; `quorate state {slot}` shows which they are")
+            };
+            return Err(refused(format!("{slot} already has other data"), remedy));
         }
         Ok(())
     }
