@@ -84,10 +84,15 @@ pub(crate) fn word_safety(narrator: &Narrator<'_>) -> FittedText {
 /// The last resort, for a verdict whose cause has no topic, such as one from a later release.
 pub(crate) fn word_verdict(narrator: &Narrator<'_>) -> StatusLines {
     let sentence = quote_text(&narrator.view.verdict.sentence);
+    // A topic whose subject has left the view ends here too, and its services may be down.
+    let has_trouble =
+        narrator.view.services.values().any(|service| service.verdict.level >= Severity::Warning);
+    let cost =
+        if has_trouble { "Some services need attention." } else { "No service is known to be affected." };
     narrator.lines(
         "DEGRADED",
         forms!["{sentence}.", "Something needs attention."],
-        forms!["No service is known to be affected."],
+        forms!["{cost}"],
         narrator.advise(&Remedy::ShowAlerts, "list the alerts", "list them"),
     )
 }
