@@ -14,12 +14,12 @@ use super::raw_api::{RawApiError, escape_query, get_json};
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
 struct PublishingContainer {
-    ports: Option<Vec<PublishedPort>>,
+    ports: Option<Vec<ListedPort>>,
 }
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct PublishedPort {
+struct ListedPort {
     public_port: Option<u16>,
     #[serde(rename = "Type")]
     transport: Option<String>,
