@@ -194,7 +194,7 @@ fn find_instance_cause(
         return instance
             .waiting
             .iter()
-            .any(|wait| wait.kind == "no_node_fits")
+            .any(quorate_view::WaitingView::fits_nowhere)
             .then_some(TroubleCause::NoRoom);
     };
     let name = node.name.clone();

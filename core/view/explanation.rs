@@ -84,3 +84,10 @@ pub struct WaitingView {
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub own_port_taken: bool,
 }
+
+impl WaitingView {
+    /// True if no node can take the instance.
+    pub fn fits_nowhere(&self) -> bool {
+        self.kind == "no_node_fits"
+    }
+}

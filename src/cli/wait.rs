@@ -177,7 +177,7 @@ pub(super) async fn wait_for_goal(
 fn advise_on_unplaced(view: &ClusterView, goal: &WaitGoal, timeout: Millis) -> Option<String> {
     let WaitGoal::Services(names) = goal else { return None };
     let (instance, wait) = view.instances.values().find_map(|instance| {
-        let wait = instance.waiting.iter().find(|wait| wait.kind == "no_node_fits")?;
+        let wait = instance.waiting.iter().find(|wait| wait.fits_nowhere())?;
         names.iter().any(|name| name == instance.service.as_str()).then_some((instance, wait))
     })?;
     let remedy = if wait.own_port_taken {
