@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 pub struct FeatureLevel(pub u8);
 
 /// Each level with the first release that knows it, in order.
-const LEVEL_RELEASES: [(FeatureLevel, (u32, u32)); 11] = [
+const LEVEL_RELEASES: [(FeatureLevel, (u32, u32)); 12] = [
     (FeatureLevel::FIRST, (0, 1)),
     (FeatureLevel::RUN_ENDS, (0, 2)),
     (FeatureLevel::TOKENS, (0, 3)),
@@ -23,6 +23,7 @@ const LEVEL_RELEASES: [(FeatureLevel, (u32, u32)); 11] = [
     (FeatureLevel::SHUTDOWNS, (0, 9)),
     (FeatureLevel::FAULT_MOVES, (0, 10)),
     (FeatureLevel::STACKS, (0, 11)),
+    (FeatureLevel::PATIENCE, (0, 12)),
 ];
 
 impl FeatureLevel {
@@ -48,6 +49,8 @@ impl FeatureLevel {
     pub const FAULT_MOVES: Self = Self(12);
     /// The level of release 0.11: a version names its image, and services back up their data.
     pub const STACKS: Self = Self(13);
+    /// The level of release 0.12: a node without a lease stops only what could run twice.
+    pub const PATIENCE: Self = Self(14);
     /// The highest one that this release knows.
     pub const NEWEST: Self = LEVEL_RELEASES[LEVEL_RELEASES.len() - 1].0;
 
@@ -111,7 +114,7 @@ mod tests {
     fn a_release_knows_what_came_with_it_and_before_it() {
         let level = |release| FeatureLevel::of_release(release).0;
         assert_eq!(["0.1.0", "0.1.9", "", "main"].map(level), [3; 4]);
-        assert_eq!(["0.2.0", "0.2.0-rc1", "0.3.1", "1.0.0"].map(level), [4, 4, 5, 13]);
+        assert_eq!(["0.2.0", "0.2.0-rc1", "0.3.1", "1.0.0"].map(level), [4, 4, 5, 14]);
         assert_eq!(FeatureLevel::RUN_ENDS.first_release(), "0.2");
         assert_eq!(FeatureLevel::of_release(env!("CARGO_PKG_VERSION")), FeatureLevel::NEWEST);
     }
