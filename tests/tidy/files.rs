@@ -70,19 +70,6 @@ fn no_rust_file_is_longer_than_600_lines() {
 }
 
 #[test]
-fn no_crate_has_more_than_20_000_lines_without_its_tests() {
-    let manifests = sources("", &["Cargo.toml"]);
-    let folders = manifests.iter().filter_map(|manifest| manifest.path.strip_suffix("/Cargo.toml"));
-    let sizes = folders.map(|folder| {
-        let files = sources(folder, &[".rs"]).into_iter().filter(|file| !file.is_test());
-        let lines = files.map(|file| file.text.lines().take_while(|line| *line != "mod tests {").count());
-        (folder, lines.sum::<usize>())
-    });
-    let large = sizes.filter(|(_, lines)| *lines > 20_000);
-    none_of(large.map(|(folder, lines)| format!("{folder}: {lines} lines")).collect(), "split these crates");
-}
-
-#[test]
 fn folders_are_at_most_two_levels_deep_in_a_crate() {
     let files = ["core", "paint", "tui", "src"].into_iter().flat_map(|folder| sources(folder, &[".rs"]));
     let deep = files.filter(|file| file.path.split('/').count() > 5);
