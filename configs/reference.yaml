@@ -76,7 +76,8 @@ split_brain:
   weight: 1                      # the heaviest healthy voter leads
   arbiters: []                   # what should always answer this node: [{name: gateway, tcp: 10.0.0.1:22}]; a refusal
                                  # counts as an answer; an arbiter never votes; this node only
-  autonomous_shutdown: on        # does a node that is cut off stop its services by itself? cluster setting
+  autonomous_shutdown: on        # on: a node that is cut off stops all but critical services; off: none. Without this line,
+                                 # it stops only what could run twice; cluster setting
 parent:                          # with a name and a token, this cluster is a cell: one node of another cluster
   name:                          # such as site-a
   token_file:                    # holds what `quorate join-token` prints in the parent

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::data::DataSource;
 use crate::fencing::FenceMethod;
 use crate::ids::{InstanceId, NodeId, OperationId, SlotId, Token, Version};
+use crate::patience::{PatienceTable, PatienceVersion};
 use crate::spec::ServiceSpec;
 use crate::units::{BootMs, Millis};
 
@@ -49,6 +50,8 @@ pub enum Effect {
     PrepareData(PrepareData),
     /// Give a member of a service with a primary its next duty. Done when the instance reports that duty.
     OrderMember(crate::primary::MemberOrder),
+    /// Replace the table of patience that guard and twin hold. Done when the node reports this version.
+    HoldPatience(PatienceVersion, PatienceTable),
 }
 
 /// Prepares a state folder, as [`crate::data::choose_preparation`] decides.

@@ -15,6 +15,7 @@
 
 use crate::effect::{Isolation, StartInstance};
 use crate::ids::Token;
+use crate::patience::Patience;
 use crate::units::{BootMs, Millis};
 
 /// How long a guard may take to kill an instance whose lease has expired.
@@ -108,6 +109,7 @@ pub enum StartRefusal {
 pub fn admit_start(
     slot: &GuardedSlot,
     start: &StartInstance,
+    patience: Patience,
     lease_end: Option<BootMs>,
     now: BootMs,
     rules: GuardRules,
@@ -127,7 +129,8 @@ pub fn admit_start(
     if slot.ended.is_some_and(|old| old.token == token && start.restart <= old.restart) {
         return Ok(Admission::AlreadyDone);
     }
-    check_lease(start.isolation, slot.has_run_before(start), lease_end, now, rules).map(|()| Admission::Start)
+    let isolation = patience.apply_to(start.isolation);
+    check_lease(isolation, slot.has_run_before(start), lease_end, now, rules).map(|()| Admission::Start)
 }
 
 /// The lease check of [`admit_start`]. It is repeated right before the program runs, because a slow disk or engine may
@@ -180,7 +183,7 @@ mod tests {
     }
 
     fn judge(slot: &GuardedSlot, start: &StartInstance, now: u64) -> Result<Admission, StartRefusal> {
-        admit_start(slot, start, LEASE, BootMs(now), GuardRules::ALL)
+        admit_start(slot, start, Patience::NONE, LEASE, BootMs(now), GuardRules::ALL)
     }
 
     #[test]
@@ -193,7 +196,10 @@ mod tests {
         assert_eq!(judge(&stopped, &by("1.7"), 50), Err(StartRefusal::StaleToken));
         assert_eq!(judge(&stopped, &by("2.1"), 50), Ok(Admission::Start));
         let off = GuardRules { current_token: false, ..GuardRules::ALL };
-        assert_eq!(admit_start(&stopped, &by("1.6"), LEASE, BootMs(50), off), Ok(Admission::Start));
+        assert_eq!(
+            admit_start(&stopped, &by("1.6"), Patience::NONE, LEASE, BootMs(50), off),
+            Ok(Admission::Start)
+        );
     }
 
     #[test]
@@ -211,7 +217,7 @@ mod tests {
         let other = start("1.8", 1, Isolation::Keep);
         assert_eq!(judge(&slot(true), &other, 100), Err(StartRefusal::NoLease));
         assert_eq!(
-            admit_start(&slot(true), &other, None, BootMs(0), GuardRules::ALL),
+            admit_start(&slot(true), &other, Patience::NONE, None, BootMs(0), GuardRules::ALL),
             Err(StartRefusal::NoLease)
         );
     }

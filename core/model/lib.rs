@@ -35,6 +35,7 @@ pub mod lease;
 pub mod level;
 pub mod observation;
 pub mod operator_rules;
+pub mod patience;
 pub mod plugin;
 pub mod primary;
 pub mod reach;

@@ -204,7 +204,7 @@ pub(super) fn evidence_items(ctx: &PlanContext<'_>, slot: &SlotId, claim: &Claim
         stop_item(ctx, slot, claim),
         fenced_item(ctx, claim, record),
         reboot_item(ctx, slot, claim, record),
-        silence_item(ctx, claim, record),
+        silence_item(ctx, slot, claim, record),
         attest_item(ctx, claim, record),
     ]
 }
@@ -259,13 +259,18 @@ fn reboot_item(ctx: &PlanContext<'_>, slot: &SlotId, claim: &Claim, record: &Nod
     new_evidence_item("rebooted", holds, detail)
 }
 
-fn silence_item(ctx: &PlanContext<'_>, claim: &Claim, record: &NodeRecord) -> EvidenceItem {
+fn silence_item(ctx: &PlanContext<'_>, slot: &SlotId, claim: &Claim, record: &NodeRecord) -> EvidenceItem {
     let node = claim.node.clone();
     let wait = silence_wait(ctx.state, claim, record);
     let (holds, left, detail) =
         match (silence_evidence(ctx, claim, record), explain_useless_silence(ctx.state, claim, record)) {
             (Some(Ok(_)), _) => (true, None, EvidenceStatus::SilentLongEnough(node, wait)),
             (Some(Err(left)), _) => (false, Some(left), EvidenceStatus::SilenceAwaited(node, wait)),
+            (None, Some(UselessSilence::Critical)) if ctx.state.patience_record(slot, claim).is_some() => {
+                let reason = ctx.state.find_keep_reason(slot, claim);
+                let why = reason.map_or(UselessSilence::DeadlineUnconfirmed, UselessSilence::Kept);
+                (false, None, EvidenceStatus::SilenceUseless(why))
+            }
             (None, Some(why)) => (false, None, EvidenceStatus::SilenceUseless(why)),
             (None, None) if !record.is_lost() => (false, None, EvidenceStatus::NotLost(node)),
             (None, None) => (false, None, EvidenceStatus::NotLeading),

@@ -48,6 +48,7 @@ impl<'a> PlanContext<'a> {
             && !tried
             && self.state.cluster.settings.fencing_auto
             && !record.facts.fencing.is_empty()
+            && find_fence_reason(self, node).is_some()
     }
 
     /// The fencing attempt in progress against this node, and the node that makes the attempt. The target cannot rejoin
@@ -117,7 +118,7 @@ fn fence_automatically(ctx: &mut PlanContext<'_>, node: &NodeId) {
     if ctx.heard_recently(node) || !ctx.will_fence_automatically(node) {
         return;
     }
-    let Some(slot) = exclusive_slot_on(ctx, node) else { return };
+    let Some(slot) = find_fence_reason(ctx, node) else { return };
     let lost_for = ctx.silent_for(node) - ctx.state.cluster.settings.terms.lease;
     let delay = ctx.state.cluster.settings.fencing_delay;
     if lost_for < delay {
@@ -128,6 +129,12 @@ fn fence_automatically(ctx: &mut PlanContext<'_>, node: &NodeId) {
     }
     let reason = format!("{node} is lost and holds {slot}, which is exclusive");
     ctx.push_command(Command::Fence { node: node.clone(), reason });
+}
+
+/// A slot that could fail over once the node is fenced.
+fn find_fence_reason<'a>(ctx: &PlanContext<'a>, node: &NodeId) -> Option<&'a SlotId> {
+    let mut claims = ctx.state.claims_on_node(node);
+    claims.find(|(slot, claim)| ctx.state.calls_for_fence(slot, claim)).map(|(slot, _)| slot)
 }
 
 fn exclusive_slot_on<'a>(ctx: &PlanContext<'a>, node: &NodeId) -> Option<&'a SlotId> {

@@ -37,6 +37,7 @@ mod migration;
 mod move_obstacles;
 mod node_loss;
 mod nodes;
+mod patience;
 mod place_faults;
 mod placement;
 mod preemption;
@@ -79,6 +80,7 @@ use quorate_model::ids::SlotId;
 use quorate_model::observation::{Observed, SlotReport, Verdicts};
 use quorate_state::State;
 use quorate_state::changes::{ChangeTracker, SlotInterest};
+use quorate_state::command::Command;
 use quorate_state::plan_report::Plan;
 pub use rollout::plan_window_openings;
 pub use scheduler::{ScheduledSteps, Scheduler};
@@ -105,6 +107,7 @@ pub struct Planner {
     claimed: ClaimedCapacity,
     rebalance_clock: rebalance::RebalanceClock,
     displaced: choices::displaced_slots::DisplacedSlots,
+    patience: patience::PatienceTracker,
 }
 
 impl Planner {
@@ -118,6 +121,11 @@ impl Planner {
             PlanScope::Unsteady(&self.tracker),
             &self.claimed,
         ))
+    }
+
+    /// The command that brings the patience of instances up to date, if one is due. The leader adds it to each plan.
+    pub fn next_patience_change(&mut self, state: &State, observed: &Observed) -> Option<Command> {
+        self.patience.next_command(state, observed)
     }
 
     fn update_indexes(&mut self, state: &State, observed: &Observed, verdicts: &Verdicts) {

@@ -259,7 +259,7 @@ fn find_fence_time(
     let settings = &state.cluster.settings;
     let begins_after = settings.terms.lease + settings.fencing_delay;
     let is_still_held = |(slot, claim): (&SlotId, &Claim)| {
-        state.services.get(&slot.service).is_some_and(|service| service.exclusive)
+        state.calls_for_fence(slot, claim)
             && find_silence_wait(state, claim, record).is_none_or(|wait| wait >= begins_after)
     };
     let is_fenced = settings.fencing_auto

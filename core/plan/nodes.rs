@@ -119,6 +119,9 @@ fn explain_not_ready(
     if let Some((operation, by)) = ctx.running_fence_attempt(node) {
         return Some(WaitReason::FenceAttempt { node: node.clone(), by: by.clone(), operation });
     }
+    if ctx.state.must_drop_patience(report) {
+        return Some(WaitReason::GuardUnheard(node.clone()));
+    }
     if report.revision < record.changed {
         return Some(WaitReason::CatchingUp {
             node: node.clone(),

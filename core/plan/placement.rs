@@ -459,7 +459,7 @@ fn node_attribute(rule: &Constraint, node: &NodeId, record: &NodeRecord) -> Opti
     }
 }
 
-fn is_constraint_met(rule: &Constraint, node: &NodeId, record: &NodeRecord) -> bool {
+pub(super) fn is_constraint_met(rule: &Constraint, node: &NodeId, record: &NodeRecord) -> bool {
     rule.is_met(node.as_str(), &record.facts.labels)
 }
 

@@ -345,10 +345,17 @@ fn list_unproven(ctx: &PlanContext<'_>, rollout: &RunningRollout<'_>) -> Vec<Unp
 
 /// Claims of older versions, unhealthy ones first and a primary last.
 fn outdated_claims<'a>(ctx: &PlanContext<'a>, rollout: &RunningRollout<'_>) -> Vec<(&'a SlotId, &'a Claim)> {
+    // No silence ends such a claim. Its slot is granted again regardless, and its node stops it before it rejoins.
+    let is_left_behind = |claim: &Claim| {
+        claim.critical
+            && claim.stop.is_some()
+            && ctx.is_lost(&claim.node)
+            && ctx.service_record(&rollout.record.service).is_some_and(|service| !service.exclusive)
+    };
     let mut old: Vec<(&SlotId, &Claim)> = ctx
         .slots_of(&rollout.record.service)
         .flat_map(|(slot, record)| record.claims.iter().map(move |claim| (slot, claim)))
-        .filter(|(_, claim)| claim.version < rollout.record.version)
+        .filter(|(_, claim)| claim.version < rollout.record.version && !is_left_behind(claim))
         .collect();
     old.sort_by_cached_key(|(slot, claim)| (ctx.state.is_primary(slot, claim), ctx.is_healthy(slot, claim)));
     old

@@ -111,8 +111,13 @@ fn stop_duplicates(ctx: &mut PlanContext<'_>, slot: &SlotId, record: &SlotRecord
     let mut active_claims: Vec<&Claim> =
         record.claims.iter().filter(|claim| claim.stop.is_none() && is_node_settled(ctx, claim)).collect();
     let stays = |node| ctx.node_record(node).is_some_and(|record| !record.cordoned);
-    active_claims
-        .sort_by_key(|claim| (ctx.is_healthy(slot, claim), stays(&claim.node), claim.version, claim.token));
+    // An instance that served throughout the cut keeps its clients and its place, and its replacement stops.
+    let first = active_claims.first().filter(|claim| ctx.state.find_keep_reason(slot, claim).is_some());
+    let survivor = first.map(|claim| claim.token).filter(|_| !ctx.state.data.contains_key(slot));
+    active_claims.sort_by_key(|claim| {
+        let has_survived = survivor == Some(claim.token);
+        (ctx.is_healthy(slot, claim), stays(&claim.node), claim.version, has_survived, claim.token)
+    });
     let Some(keep) = active_claims.pop() else { return };
     for claim in active_claims {
         stop_claim(ctx, slot, claim, format!("{slot} runs on {} too", keep.node));

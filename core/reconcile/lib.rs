@@ -6,6 +6,7 @@ pub mod cell;
 mod data;
 mod members;
 mod operations;
+mod patience;
 mod shutdown;
 mod slots;
 mod standby;
@@ -26,6 +27,7 @@ pub use standby::{StandbyRules, StandbyStep};
 pub fn reconcile(state: &State, own: &NodeReport, lease: Option<&Lease>, now: BootMs) -> Vec<Effect> {
     let mut slot_effects = slots::stops_and_starts(state, own, lease, now);
     let mut effects = std::mem::take(&mut slot_effects.stops);
+    effects.extend(patience::patience_to_hold(state, own, lease, now));
     effects.extend(operations::states_to_fetch(state, own, lease, now));
     effects.extend(operations::transfers_to_cancel(state, own));
     effects.extend(operations::nodes_to_fence(state, own));

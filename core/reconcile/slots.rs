@@ -250,7 +250,9 @@ impl LocalSlot<'_> {
                     return None;
                 }
                 let crashed = find_due_restart(instance, spec)?;
-                let in_place = crashed && spec.may_run_without_lease() && self.knows_its_claims();
+                let is_kept =
+                    spec.may_run_without_lease() || self.state.find_keep_reason(self.slot, claim).is_some();
+                let in_place = crashed && is_kept && self.knows_its_claims();
                 if !in_place && !self.may_start_claim(claim) || self.is_moving_away(claim, instance) {
                     return None;
                 }

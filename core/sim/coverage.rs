@@ -60,6 +60,8 @@ pub enum CoverageEvent {
     Cuts,
     OneWayCuts,
     Isolations,
+    /// Instances that kept running by their patience after their lease had expired.
+    LeasesOutlived,
     Adoptions,
     LeaderChanges,
     LeadershipsLost,

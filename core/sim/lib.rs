@@ -29,6 +29,9 @@ mod join;
 mod network;
 mod operator;
 mod options;
+mod patience;
+#[cfg(test)]
+mod patience_tests;
 mod planted_bugs;
 mod playback;
 mod pre_vote;

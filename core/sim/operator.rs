@@ -48,6 +48,8 @@ pub(super) struct SimOperator {
     data_random: Option<SimRandom>,
     /// Draws holds and requests to rebalance. Set only in worlds with related services.
     pub(super) relation_random: Option<SimRandom>,
+    /// Draws the changes that patience follows from. Set only in some worlds.
+    pub(super) patience_random: Option<SimRandom>,
     /// The host that gets every request. Without one, each attempt draws a host.
     pub(super) attached_to: Option<usize>,
 }
@@ -70,6 +72,7 @@ impl SimOperator {
             rollout_random,
             data_random,
             relation_random: None,
+            patience_random: None,
             attached_to: None,
         }
     }
@@ -141,6 +144,12 @@ impl SimOperator {
         {
             self.add_request(ctx, command, None);
         }
+        let random = self.patience_random.as_mut().filter(|_| state.level >= FeatureLevel::PATIENCE);
+        if let Some(command) =
+            random.and_then(|random| super::patience::draw_command(random, &self.services, state))
+        {
+            self.add_request(ctx, command, None);
+        }
         let random = self.data_random.as_mut();
         if let Some(command) =
             random.and_then(|random| data_choices::draw_command(random, &self.services, state, hosts))
@@ -162,6 +171,9 @@ impl SimOperator {
         let mut last_requests = super::jobs::list_last_requests(state, hosts, ctx.now_us);
         last_requests.extend(data_choices::list_last_requests(hosts, ctx));
         last_requests.extend(relations::list_releases(state));
+        if self.patience_random.is_some() {
+            last_requests.extend(super::patience::list_unpinnings(&self.services, state));
+        }
         last_requests.retain(|command| !is_open(command));
         for command in rollouts::list_approvals(state).into_iter().chain(last_requests) {
             self.add_request(ctx, command, None);

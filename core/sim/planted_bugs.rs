@@ -90,6 +90,8 @@ pub(super) enum SafetyRule {
     StricterTerms,
     /// New terms count once the guard holds them.
     TermsHeldByGuard,
+    /// A shorter patience counts once the guard holds it.
+    PatienceHeldByGuard,
     /// New terms take effect only with a renewal, never on an expired lease.
     TermsByRenewal,
     /// A wiped disk is a new voter.
@@ -172,6 +174,8 @@ pub(super) enum BugKind {
     SecondFence,
     /// The guard ends critical instances too when the lease runs out.
     KillCritical,
+    /// The guard confirms a table of patience, and does not use it.
+    IgnorePatience,
     /// A rollout replaces all instances of a service at once.
     HastyRollout,
     /// A rollout with `start_first` stops an old instance as soon as its spare is granted.

@@ -123,6 +123,8 @@ impl SimWorld {
         };
         super::jobs::set_up_jobs(seed, options, &mut world.hosts, &mut world.ctx);
         world.operator.relation_random = relation_random;
+        world.operator.patience_random =
+            super::patience::draw_stream(seed).filter(|_| options.script.is_none());
         world.start_world();
         world
     }

@@ -27,6 +27,7 @@ pub struct ChangeTracker {
     rollouts: RecordTable<ServiceName, crate::RolloutProgress>,
     runs: RecordTable<SlotId, SlotRuns>,
     data: RecordTable<SlotId, SlotData>,
+    patience: RecordTable<SlotId, crate::SlotPatience>,
     open_runs: RecordTable<RunKey, JobRun>,
     node_slots: RecordTable<ServiceName, crate::NodeSlots>,
     reports: BTreeMap<NodeId, SlotReports>,
@@ -119,6 +120,8 @@ impl ChangeTracker {
         changes.slots.extend(state.runs.changed_keys(&self.runs).cloned());
         changes.slots.extend(state.data.changed_keys(&self.data).cloned());
         self.data = state.data.clone();
+        changes.slots.extend(state.patience.changed_keys(&self.patience).cloned());
+        self.patience = state.patience.clone();
         self.services = state.services.clone();
         self.slots = RecordTable::clone(&state.slots);
         self.runs = state.runs.clone();

@@ -32,6 +32,7 @@ mod node_slots;
 mod operator_access;
 mod part;
 mod part_update;
+mod patience;
 mod ports;
 mod prerequisites;
 mod purges;
@@ -82,6 +83,7 @@ use quorate_model::ids::{
 use quorate_model::job::{JobRun, RunKey};
 use quorate_model::level::FeatureLevel;
 use quorate_model::observation::{ExitKind, InstancePhase};
+use quorate_model::patience::IsolationDefault;
 use quorate_model::session::{SessionId, SessionRecord};
 pub use quorate_model::settings::{ClusterSettings, RaftTiming, SettingChange, SettingsError, TimingProfile};
 use quorate_model::spec::{MaxLoss, OnFailure};
@@ -101,6 +103,7 @@ pub use records::operations::{
     OperationKind, OperationNote, OperationResult, PASS_BACK, PASS_RUNNING, PASS_STOPPED, RolloutRecord,
 };
 pub use records::part_scope::PartScope;
+pub use records::patience::{PatienceChange, PatienceRecord, SlotPatience};
 pub use records::placement::{Hold, NodeSlots, SlotPorts};
 pub use records::recovery::RecoveryRecord;
 pub use records::rollouts::{RolloutProgress, RolloutStage};
@@ -133,6 +136,8 @@ pub struct State {
     pub on_failure: OnFailure,
     /// The default for how much data an instance may lose.
     pub max_loss: MaxLoss,
+    /// The default for what a node without a lease does with its instances.
+    pub on_isolation: IsolationDefault,
     /// Set where this is only an agent's part, which is never stored.
     pub scope: Option<Arc<PartScope>>,
 
@@ -169,6 +174,8 @@ pub struct State {
     pub node_slots: RecordTable<ServiceName, NodeSlots>,
     /// The automatic ports of the claims that have any.
     pub ports: RecordTable<SlotId, SlotPorts>,
+    /// How long instances keep running without a lease.
+    pub patience: RecordTable<SlotId, SlotPatience>,
     /// The run that ended last in each slot.
     pub runs: RecordTable<SlotId, SlotRuns>,
     /// The role of each service that has a primary.

@@ -37,7 +37,8 @@ impl State {
             .chain(self.primaries.changed_keys(&earlier.primaries))
             .map(super::slot_range);
         let of_services = of_services.flat_map(|range| self.slots.range(range).map(|(slot, _)| slot));
-        for slot in self.slots.changed_keys(&earlier.slots).chain(of_services) {
+        let of_patience = self.patience.changed_keys(&earlier.patience);
+        for slot in self.slots.changed_keys(&earlier.slots).chain(of_services).chain(of_patience) {
             let records = [self.slots.get(slot), earlier.slots.get(slot)].into_iter().flatten();
             nodes.extend(records.flat_map(|record| &record.claims).map(|claim| claim.node.clone()));
         }
@@ -157,6 +158,7 @@ impl PartSource {
             standbys: whole.standbys.select(slots.iter().copied()),
             data_backups: whole.data_backups.select(slots.iter().copied()),
             ports: whole.ports.select(slots.iter().copied()),
+            patience: whole.patience.select(slots.iter().copied()),
             slots: whole.slots.select(slots).into(),
             open_runs: whole.open_runs.select(runs),
             runs: whole.runs.select(&steps),

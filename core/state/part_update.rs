@@ -52,6 +52,8 @@ pub struct PartUpdate {
     data_backups: RowChanges<SlotId, super::SlotBackups>,
     #[serde(deserialize_with = "deserialize_trailing")]
     runs: RowChanges<SlotId, super::SlotRuns>,
+    #[serde(deserialize_with = "deserialize_trailing")]
+    patience: RowChanges<SlotId, super::SlotPatience>,
 }
 
 fn deserialize_trailing<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>(
@@ -99,6 +101,7 @@ impl PartUpdate {
             configs: part.configs.changes_since(&sent.configs),
             artifacts: part.artifacts.changes_since(&sent.artifacts),
             ports: part.ports.changes_since(&sent.ports),
+            patience: part.patience.changes_since(&sent.patience),
             data: part.data.changes_since(&sent.data),
             standbys: part.standbys.changes_since(&sent.standbys),
             data_backups: part.data_backups.changes_since(&sent.data_backups),
@@ -134,6 +137,7 @@ impl PartUpdate {
         part.configs.apply_changes(self.configs);
         part.artifacts.apply_changes(self.artifacts);
         part.ports.apply_changes(self.ports);
+        part.patience.apply_changes(self.patience);
         part.data.apply_changes(self.data);
         part.standbys.apply_changes(self.standbys);
         part.data_backups.apply_changes(self.data_backups);

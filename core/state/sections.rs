@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use quorate_model::data::MaxLoss;
 use quorate_model::level::FeatureLevel;
+use quorate_model::patience::IsolationDefault;
 use quorate_model::spec::OnFailure;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -101,6 +102,8 @@ sections! {
     45 standbys Written::IfUsed,
     58 former_data Written::IfUsed,
     63 data_backups Written::IfUsed,
+    47 on_isolation Written::IfUsed,
+    48 patience Written::IfUsed,
 }
 
 impl State {
@@ -154,6 +157,7 @@ section_hashes! {
     Option<Arc<Incident>>: |incident| incident.as_ref().map_or(0, |incident| incident.step),
     bool: |is_on| u64::from(*is_on),
     OnFailure: |choice| u64::from(*choice == OnFailure::RollBack),
+    IsolationDefault: |value| u64::from(*value == IsolationDefault::Auto),
     MaxLoss: |max_loss| u64::from(*max_loss == MaxLoss::Nothing),
 }
 

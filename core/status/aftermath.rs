@@ -28,7 +28,9 @@ pub(crate) struct Aftermath {
 impl Aftermath {
     pub fn of(view: &ClusterView, damage: &Damage, silent_nodes: usize) -> Self {
         let mut ailing = damage.degraded.iter().flat_map(|name| list_ailing_instances(view, name));
-        if !damage.down.is_empty() || ailing.any(|it| it.state == InstanceState::RunningUnconfirmed) {
+        if !damage.down.is_empty()
+            || ailing.any(|it| it.state == InstanceState::RunningUnconfirmed && !it.outlives_lease)
+        {
             return Self::default();
         }
         let mut departures = Departures::default();

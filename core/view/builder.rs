@@ -449,6 +449,7 @@ fn complete_view(ctx: &ViewContext<'_>, quorum_status: QuorumStatus, rows: &View
             kind: input.kind,
             level: state.level,
             max_loss: Some(state.max_loss),
+            has_patience: !state.patience.is_empty(),
             incident: state
                 .incident
                 .clone()

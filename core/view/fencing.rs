@@ -76,7 +76,7 @@ fn holds_claim_until_fence(ctx: &ViewContext<'_>, node: &NodeId, record: &NodeRe
         let is_freed = does_silence_prove_end(ctx, claim)
             && !ctx.state.may_not_know_its_deadlines(record)
             && record.silence_wait(settings.terms, claim) < fenced_after;
-        !is_freed && ctx.service_of(slot).is_some_and(|service| service.exclusive)
+        !is_freed && ctx.state.calls_for_fence(slot, claim)
     })
 }
 

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use quorate_model::ids::{NodeId, ServiceName};
+use quorate_model::patience::Patience;
 use quorate_model::reach::LinkVerdictKind;
 use quorate_model::units::Millis;
 use quorate_state::event::{Event, EventAudience, Severity};
@@ -179,6 +180,17 @@ fn recover_command(ctx: &ViewContext<'_>) -> String {
 pub(super) fn describe_lease_end(ctx: &ViewContext<'_>, keep: &str, stop: &str) -> String {
     if ctx.state.are_deadlines_lifted(ctx.me()) {
         return format!("probably {keep} its instances running (split_brain.autonomous_shutdown is off)");
+    }
+    let claims = || ctx.state.claims_on_node(ctx.me());
+    if claims().any(|(slot, claim)| ctx.state.patience_of(slot, claim) != Patience::NONE) {
+        let kept = claims().filter(|(_, claim)| claim.critical).count();
+        return match (kept, claims().count() - kept) {
+            (_, 0) => format!("{keep} its instances running"),
+            (0, _) => format!("{stop} each of its instances at its deadline"),
+            (_, stopped) => {
+                format!("{keep} {kept} of its instances running and {stop} {stopped}, each at its deadline")
+            }
+        };
     }
     let mut own = ctx.state.slots.claimed_by(ctx.me()).filter_map(|slot| ctx.service_of(slot));
     let kept =

@@ -53,6 +53,7 @@ fn claim_view(
         state,
         token: Some(claim.token.to_string()),
         version: claim.version,
+        outlives_lease: ctx.state.find_keep_reason(slot, claim).is_some(),
         observed: ctx.is_seen(&claim.node),
         waiting: messages::waiting_views(ctx, slot, waiting),
         why: Arc::new(explain_instance(ctx, slot, claim, state, waiting)),
@@ -191,6 +192,7 @@ fn blank_view(slot: &SlotId, service: &ServiceRecord) -> InstanceView {
         health: Health::Unchecked,
         health_detail: String::new(),
         armed: false,
+        outlives_lease: false,
         token: None,
         pid: None,
         started_at: None,
@@ -427,6 +429,11 @@ fn describe_present_state(
                 (_, _) if messages::waits_for_data(&waiting) => {
                     "it waits for its data, which are on that node"
                 }
+                (true, _)
+                    if !ctx.state.calls_for_fence(slot, claim) && !ctx.state.data.contains_key(slot) =>
+                {
+                    "it cannot start elsewhere, and keeps running there if that node is only cut off"
+                }
                 (false, _) => "replaced elsewhere meanwhile",
                 (true, _) if follows_fence => "free to start elsewhere once that node has been fenced",
                 (true, true) => "free to start elsewhere once that node's guard must have stopped it",
@@ -449,6 +456,9 @@ fn describe_present_state(
             Some(InstancePhase::StartFailed(why)) => format!("{slot} could not be started on {node}: {why}"),
             _ => format!("{slot} failed on {node}"),
         },
+        InstanceState::Unknown if !ctx.is_guard_answering(node) && claim.critical => {
+            format!("the guard of {node} does not answer: {slot} ran there, and probably still does")
+        }
         InstanceState::Unknown if !ctx.is_guard_answering(node) => format!(
             "the guard of {node} does not answer: {slot} ran there, and is ended at its deadline unless that answers"
         ),
@@ -492,6 +502,7 @@ fn unclaimed_view(
         health: report.health,
         health_detail: String::new(),
         armed: false,
+        outlives_lease: false,
         token: Some(report.id.token.to_string()),
         pid: report.pid,
         started_at: None,

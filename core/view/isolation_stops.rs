@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_model::ids::{NodeId, SlotId};
 use quorate_model::observation::{ExitKind, InstancePhase, InstanceReport};
+use quorate_model::patience::KeepReason;
 use quorate_model::spec::{Priority, ServiceSpec};
 use quorate_model::units::{BootMs, Millis};
 use quorate_state::{Claim, ServiceRecord};
@@ -102,14 +103,17 @@ fn isolation_outcome(
     let now = ctx.input.observed.now;
     let spec = service.spec_of(claim.version);
     let lease_end = ctx.lease_end(&claim.node).unwrap_or_default();
-    let expiry = now.duration_until(lease_end);
-    let killed = now.duration_until(lease_end + spec.isolation_grace());
-    let (then, then_ms) = describe_replacement(ctx, claim, service, spec, lease_end);
+    let patience = ctx.state.patience_of(slot, claim).span().unwrap_or_default();
+    let keep_reason = ctx.state.find_keep_reason(slot, claim).map(|reason| reason.to_string());
+    let expiry = now.duration_until(lease_end + patience);
+    let deadline = lease_end + patience + spec.isolation_grace();
+    let killed = now.duration_until(deadline);
+    let (then, then_ms) = describe_replacement(ctx, slot, claim, service, spec, lease_end);
     // The guard lifts its deadlines only with a renewal, which may not have come since the setting changed. That it has
     // is known once the instance has outlived its deadline.
     let is_lift_unproven = !spec.may_run_without_lease()
         && ctx.state.are_deadlines_lifted(&claim.node)
-        && now < lease_end + spec.isolation_grace() + ctx.state.cluster.settings.terms.kill_margin;
+        && now < deadline + ctx.state.cluster.settings.terms.kill_margin;
     // Likewise, deadlines that were lifted before the last change of the settings return only with a renewal.
     let is_own = claim.node == *ctx.me();
     let is_lease_outdated =
@@ -120,7 +124,12 @@ fn isolation_outcome(
             || ctx.state.nodes.get(&claim.node).is_some_and(|node| {
                 ctx.state.may_not_know_its_deadlines(node) || (is_lease_outdated && !node.facts.armed)
             }));
-    let observed = is_own && !is_lift_unproven && !is_return_unproven;
+    let is_patience_held = spec.may_run_without_lease()
+        || ctx.last_report(&claim.node).is_some_and(|heard| {
+            ctx.state.is_patience_held(slot, claim, &heard.report)
+                && !ctx.state.has_unknown_patience(&heard.report)
+        });
+    let observed = is_own && !is_lift_unproven && !is_return_unproven && is_patience_held;
     let of = |in_ms: Option<Millis>, done: bool, action: String, why: String| {
         let service = service.spec.name.to_string();
         let in_ms = in_ms.map(|left| left.0);
@@ -134,13 +143,17 @@ fn isolation_outcome(
     if is_own
         && !ctx
             .instance_report(slot, claim)
-            .is_some_and(|it| it.phase.may_run() || spec.may_run_without_lease())
+            .is_some_and(|it| it.phase.may_run() || spec.may_run_without_lease() || keep_reason.is_some())
     {
         return None;
     }
     let kept_because = match spec.priority {
         Priority::Critical => Some("critical"),
         _ if spec.may_run_without_lease() => Some("on_isolation: keep"),
+        _ if keep_reason.is_some() => keep_reason.as_deref(),
+        _ if !is_patience_held && ctx.state.is_patience_unconfirmed(slot, claim) && claim.critical => {
+            Some("its guard may not know of its deadline")
+        }
         // Any setting may have changed, so the view cannot name the cause.
         _ if is_lease_outdated && is_return_unproven && killed == Millis(0) => {
             Some("its deadline has passed, but no stop was reported")
@@ -163,9 +176,11 @@ fn isolation_outcome(
     let grace = spec.isolation_grace();
     let over = expiry == Millis(0);
     let low = spec.priority == Priority::Low && grace == Millis(0);
-    let lease = match (over, observed) {
-        (true, _) => "lease has ended",
-        (false, _) => "lease ends",
+    let lease = match (patience, over) {
+        (Millis(0), true) => "lease has ended".to_owned(),
+        (Millis(0), false) => "lease ends".to_owned(),
+        (_, true) => format!("no lease for {}", patience.format_rounded()),
+        (_, false) => format!("after {} without a lease", patience.format_rounded()),
     };
     let length = grace.format_rounded();
     let [coming, running, ended] = if grace == Millis(0) {
@@ -190,6 +205,7 @@ fn isolation_outcome(
 /// Describes what the other side does about an instance if that side can have a quorum, and after how long.
 fn describe_replacement(
     ctx: &ViewContext<'_>,
+    slot: &SlotId,
     claim: &Claim,
     service: &ServiceRecord,
     spec: &ServiceSpec,
@@ -205,8 +221,11 @@ fn describe_replacement(
         }
     };
     let blocked = format!("blocked elsewhere until {} is fenced or back", claim.node);
+    if ctx.state.find_keep_reason(slot, claim).is_some_and(|reason| reason != KeepReason::NotExclusive) {
+        return (format!("{others} wait for {}", claim.node), None);
+    }
     if !service.exclusive {
-        let runs_on = spec.may_run_without_lease() || ctx.state.are_deadlines_lifted(&claim.node);
+        let runs_on = claim.critical || ctx.state.are_deadlines_lifted(&claim.node);
         let anyway = if runs_on { " all the same" } else { "" };
         return (format!("{others} replace it{anyway}"), Some(expiry));
     }
@@ -255,7 +274,7 @@ fn describe_past_end(
                 };
                 // While an instance is allowed to run, it may be restarted in place, so its exit is not final.
                 let has_lease = ctx.lease_end(&claim.node).is_some_and(|end| ctx.input.observed.now < end);
-                let stays = ((has_lease || spec.may_run_without_lease()) && word == "ENDED")
+                let stays = ((has_lease || claim.critical) && word == "ENDED")
                     || (has_lease && end.kind == ExitKind::LeaseExpired);
                 let how = match end.kind {
                     ExitKind::LeaseExpired => "lease ran out".to_owned(),

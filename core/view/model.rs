@@ -107,6 +107,9 @@ pub struct ClusterSummary {
     /// The cluster's `state.max_loss`. A node of a release before 0.6 omits it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_loss: Option<MaxLoss>,
+    /// True if the leader lets any instance keep running after its node's lease has expired.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_patience: bool,
     /// The groups that have a quota or windows.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub groups: BTreeMap<GroupName, GroupRules>,
@@ -445,6 +448,9 @@ pub struct InstanceView {
     pub health_detail: String,
     /// True if the guard and its twin can each kill the instance at its deadline.
     pub armed: bool,
+    /// True if the leader lets the instance keep running when its node has no lease.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub outlives_lease: bool,
     /// Its fencing token.
     pub token: Option<String>,
     /// Its main process.

@@ -8,6 +8,7 @@ use quorate_formats::report::write_note;
 use quorate_model::data::MaxLoss;
 use quorate_model::ids::{NodeId, ServiceName, SlotId};
 use quorate_model::observation::InstanceNote;
+use quorate_model::patience::Patience;
 use quorate_model::spec::Priority;
 use quorate_state::event::Severity;
 use quorate_state::plan_report::{Subject, WaitCause};
@@ -428,7 +429,7 @@ fn explain_service(
             .or_else(|| Some(rollout_view(ctx.state, name)?.rollback?.sentence)),
     );
     because.extend(describe_image(record));
-    because.push(describe_isolation(record));
+    because.push(describe_isolation(ctx, record));
     because.push(format!(
         "{name} is {}",
         if record.exclusive {
@@ -495,7 +496,21 @@ fn describe_way_back(name: &ServiceName, record: &ServiceRecord) -> Option<NextS
     Some(NextStepView { what: "it runs again".to_owned(), when_ms: None, condition: Some(way) })
 }
 
-fn describe_isolation(record: &ServiceRecord) -> String {
+fn describe_isolation(ctx: &ViewContext<'_>, record: &ServiceRecord) -> String {
+    let name = &record.spec.name;
+    let patience = ctx.state.claims_of(name).map(|(slot, claim)| ctx.state.patience_of(slot, claim)).max();
+    match patience.filter(|patience| *patience != Patience::NONE) {
+        Some(Patience::Unlimited(reason)) => {
+            return format!("{name} keeps running on a node that is cut off, because {reason}");
+        }
+        Some(Patience::For(span)) => {
+            return format!(
+                "a node that is cut off stops {name} after {} without a lease (on_isolation)",
+                span.format_rounded()
+            );
+        }
+        None => {}
+    }
     let fate = match record.spec.priority {
         Priority::Critical => "keeps its instances running",
         _ if record.spec.keep_on_isolation => "keeps its instances running (on_isolation: keep)",

@@ -72,6 +72,7 @@ pub fn effect_span(state: &State, effect: &Effect, now: WallMs) -> Option<TraceS
         | Effect::DeleteFolder { .. }
         | Effect::CancelTransfer { .. }
         | Effect::OrderMember(_)
+        | Effect::HoldPatience(..)
         | Effect::PrepareData(_)
         | Effect::DropStaging { .. } => return None,
     };

@@ -28,10 +28,11 @@ pub(super) fn has_probably_stopped(ctx: &ViewContext<'_>, slot: &SlotId, claim: 
     let Some(spec) = ctx.service_of(slot).map(|service| service.spec_of(claim.version)) else { return false };
     !ctx.is_seen(&claim.node)
         && has_lease_ended(ctx, &claim.node)
-        && !spec.may_run_without_lease()
+        && !claim.critical
         && !ctx.state.are_deadlines_lifted(&claim.node)
         && ctx
             .lease_end(&claim.node)
+            .and_then(|end| ctx.state.patience_of(slot, claim).stop_time(end))
             .is_some_and(|end| end + spec.isolation_grace() <= ctx.input.observed.now)
 }
 
@@ -83,6 +84,10 @@ pub(super) fn describe_what_is_left(ctx: &ViewContext<'_>, countdowns: &[Countdo
         || !has_lease_ended(ctx, ctx.me())
         || !countdowns.iter().any(|it| it.done)
     {
+        return None;
+    }
+    // "Everything" would be wrong while some instances still use up their patience.
+    if countdowns.iter().any(|countdown| countdown.in_ms.is_some()) && !ctx.state.patience.is_empty() {
         return None;
     }
     let kept = countdowns.iter().filter(|countdown| countdown.action == KEEPS_RUNNING);

@@ -58,6 +58,10 @@ pub(super) fn read_services(
     }
     let is_admin = Caller::current().is_none_or(|caller| caller.is_admin());
     for spec in &mut specs {
+        // Earlier releases write `by_priority` into every file. It is all that their clusters do, so it needs no level.
+        if state.level < FeatureLevel::PATIENCE {
+            spec.patience = spec.patience.filter(|span| span.0 > 0);
+        }
         // A file never has the recorded image, and must not count as changed for that.
         spec.image_pin = state.services.get(&spec.name).and_then(|record| record.spec.image_pin.clone());
         state.mark_restricted(spec, is_admin);

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use quorate_model::patience::IsolationDefault;
 use quorate_model::settings::{SettingChange, explain_oversized_values, normalize_setting};
 use quorate_proto::error::ApiError;
 use quorate_proto::{SetGroupRequest, SetSettingsRequest};
@@ -18,6 +19,7 @@ pub(super) fn list_settings(state: &State) -> impl Iterator<Item = (String, Stri
         (ENCRYPTION_SETTING, if state.requires_encryption { "on" } else { "off" }),
         (ON_FAILURE_SETTING, state.on_failure.name()),
         (MAX_LOSS_SETTING, state.max_loss.name()),
+        (IsolationDefault::SETTING, state.on_isolation.name()),
     ];
     let all = state
         .cluster
@@ -31,9 +33,10 @@ pub(super) fn list_settings(state: &State) -> impl Iterator<Item = (String, Stri
 pub(super) fn settings_command(request: &SetSettingsRequest) -> Result<Command, ApiError> {
     let values: BTreeMap<&str, &str> =
         request.values.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
-    let Some((&name, &value)) = [ENCRYPTION_SETTING, ON_FAILURE_SETTING, MAX_LOSS_SETTING]
-        .iter()
-        .find_map(|name| values.get_key_value(name))
+    let Some((&name, &value)) =
+        [ENCRYPTION_SETTING, ON_FAILURE_SETTING, MAX_LOSS_SETTING, IsolationDefault::SETTING]
+            .iter()
+            .find_map(|name| values.get_key_value(name))
     else {
         let change = |(name, value): (&str, &str)| SettingChange {
             value: normalize_setting(name, value),
@@ -61,6 +64,9 @@ pub(super) fn settings_command(request: &SetSettingsRequest) -> Result<Command, 
             value.parse().map(Command::SetOnFailure).map_err(|_| invalid("use roll_back or hold"))
         }
         (MAX_LOSS_SETTING, _) => value.parse().map(Command::SetMaxLoss).map_err(|_| invalid("use 0s or all")),
+        (IsolationDefault::SETTING, _) => {
+            value.parse().map(Command::SetIsolationDefault).map_err(|_| invalid("use auto or by_priority"))
+        }
         (_, switch @ ("on" | "off")) => Ok(Command::RequireEncryption { on: switch == "on" }),
         _ => Err(invalid("use on or off")),
     }

@@ -171,6 +171,8 @@ fn build_change(command: &Command) -> Option<Change> {
         | Command::SetGroupLimits { .. }
         | Command::SetGroupRules { .. }
         | Command::SetMaxLoss { .. }
+        | Command::SetIsolationDefault(_)
+        | Command::ChangePatience(_)
         | Command::SetOnFailure { .. }
         | Command::Silence { .. }
         | Command::SteerJob { .. }

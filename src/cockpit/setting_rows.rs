@@ -5,8 +5,14 @@ use quorate_tui::PlaceRow;
 
 /// The settings that no file can set, which the table of a node's keys therefore lacks. Each has its name, default,
 /// allowed values and meaning.
-const COMMAND_ONLY_SETTINGS: [[&str; 4]; 3] = [
+const COMMAND_ONLY_SETTINGS: [[&str; 4]; 4] = [
     ["encryption.required", "off", "on or off", "Whether other hosts must use TLS"],
+    [
+        "split_brain.on_isolation",
+        "auto",
+        "auto or by_priority",
+        "What a node without a lease stops, of services that do not set on_isolation: only what could run twice (auto), or all but critical ones",
+    ],
     [
         "state.max_loss",
         "0s",

@@ -19,12 +19,14 @@ use quorate_host::state_disk::{list_former_roots, list_misplaced_instances};
 use quorate_host::system::wall_now;
 use quorate_model::ids::NodeId;
 use quorate_model::observation::NodeUsage;
+use quorate_model::patience::IsolationDefault;
 use quorate_model::units::MemoryMib;
 use quorate_node::background::find_running_node;
 use quorate_node::find_state_disk_trouble;
-use quorate_proto::ListTokensRequest;
 use quorate_proto::access_service_client::AccessServiceClient;
+use quorate_proto::cluster_service_client::ClusterServiceClient;
 use quorate_proto::error::{ApiError, ErrorCode};
+use quorate_proto::{GetSettingsRequest, ListTokensRequest};
 use quorate_view::{ClusterView, DiskCondition, FenceMethodView, NodeView};
 use rustix::process::{PidfdFlags, getpid, pidfd_open};
 use serde::Serialize;
@@ -249,11 +251,25 @@ async fn examine_node(client: &mut ApiClient) -> Result<Vec<Finding>, ApiError> 
     );
     if view.standing.quorum {
         findings.extend(check_operators(client).await);
+        findings.extend(check_isolation(client).await);
     }
     let others = view.nodes.values().filter(|node| node.name != *own_name && !node.agent);
     let checks = others.map(|node| examine_other(node));
     findings.extend(join_all(checks).await.into_iter().flatten());
     Ok(findings)
+}
+
+async fn check_isolation(client: &mut ApiClient) -> Option<Finding> {
+    let settings = write_call!(client, ClusterServiceClient::get_settings, GetSettingsRequest {}).ok()?;
+    let value: IsolationDefault = settings.values.get(IsolationDefault::SETTING)?.parse().ok()?;
+    (value == IsolationDefault::ByPriority).then(|| {
+        let text = "a node that is cut off stops even the services that could safely keep running";
+        let remedy = format!(
+            "stop only what could run twice: quorate settings set {}=auto",
+            IsolationDefault::SETTING
+        );
+        found(Level::Note, "isolation", text, remedy)
+    })
 }
 
 /// Says nothing while no operator has a token.

@@ -42,7 +42,10 @@ pub fn attach_to_local_node(dir: &Path) -> Result<(), ApiError> {
     match show_cockpit(run(options))? {
         CockpitExit::StopNode => {
             stop_own_node(dir, lock.pid).map_err(failed)?;
-            println!("node {} is stopped; its instances keep running until the lease expires", lock.node);
+            println!(
+                "node {} is stopped; its instances keep running until their deadlines, if they have any",
+                lock.node
+            );
         }
         CockpitExit::Left
         | CockpitExit::Stopped

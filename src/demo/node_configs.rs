@@ -125,7 +125,8 @@ pub(super) fn node_yaml(
         writeln!(text, "  - {{segment: {segment}, host: {host}, port: {port}}}")?;
     }
     match join {
-        None => text.push_str("bootstrap: true\n"),
+        // The demo shows what each of the four priorities does on a node that is cut off.
+        None => text.push_str("bootstrap: true\nsplit_brain: {autonomous_shutdown: true}\n"),
         Some((address, token)) => {
             writeln!(text, "join: {{addresses: [\"{address}\"], token: {}}}", serde_json::to_string(token)?)?;
         }

@@ -18,6 +18,7 @@ use quorate_model::address::{AddressRenewal, FloatingAddress, renew_address, ren
 use quorate_model::effect::StartInstance;
 use quorate_model::ids::SlotId;
 use quorate_model::observation::InstanceNote;
+use quorate_model::patience::PatienceTable;
 use quorate_model::units::{BootMs, Millis};
 
 use crate::guard_log::GuardLog;
@@ -98,7 +99,7 @@ impl Supervisor {
         let Some(run) = run.filter(|run| run.record.start.spec.holds_addresses()) else { return Ok(()) };
         // A start that fails must not remove an address of the same form that another program has added.
         run.addresses = AddressUpkeep::default();
-        hold_addresses(run, self.lease, &read_interfaces(&[]), &mut self.announcer, &self.log)
+        hold_addresses(run, self.lease, &self.patience, &read_interfaces(&[]), &mut self.announcer, &self.log)
     }
 
     /// Sets the lifetimes of all addresses by the current lease. This also brings back an address that a network manager has
@@ -113,7 +114,9 @@ impl Supervisor {
                 continue;
             }
             let interfaces = interfaces.get_or_insert_with(|| read_interfaces(&adopted));
-            let error = hold_addresses(run, self.lease, interfaces, &mut self.announcer, &self.log).err();
+            let error =
+                hold_addresses(run, self.lease, &self.patience, interfaces, &mut self.announcer, &self.log)
+                    .err();
             log_new_error(&self.log, run, error);
         }
     }
@@ -152,11 +155,12 @@ fn log_new_error(log: &GuardLog, run: &mut InstanceRun, error: Option<String>) {
 fn hold_addresses(
     run: &mut InstanceRun,
     lease: Option<HeldLease>,
+    patience: &PatienceTable,
     interfaces: &Result<HostInterfaces, String>,
     announcer: &mut Announcer,
     log: &GuardLog,
 ) -> Result<(), String> {
-    let lease = lease.unwrap_or_default();
+    let lease = lease.unwrap_or_default().extended_for(&run.record.start.id, patience);
     let limit = renewal_limit(lease.valid_until, run.record.start.isolation)
         .filter(|_| !lease.are_deadlines_lifted());
     let upkeep = &mut run.addresses;

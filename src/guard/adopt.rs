@@ -77,6 +77,8 @@ impl Supervisor {
         let runs = RunStore::open(&runs_folder(&layout, &name), &boot)?;
         let mut supervisor = Self {
             lease: runs.load_lease(),
+            patience: runs.load_patience(),
+            patience_replies: Vec::new(),
             background_io: BackgroundIo::spawn(slots, layout.clone(), log.clone())?,
             layout,
             boot,

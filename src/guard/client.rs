@@ -23,6 +23,7 @@ use quorate_model::effect::{StartInstance, StopInstance};
 use quorate_model::guard::KillMargin;
 use quorate_model::ids::{NodeId, SlotId};
 use quorate_model::observation::{ExecutorFact, GuardReport, SlotReport, Unavailable};
+use quorate_model::patience::{PatienceTable, PatienceVersion};
 use quorate_model::primary::MemberOrder;
 use quorate_model::units::{BootMs, Millis};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -78,6 +79,8 @@ pub struct GuardStatus {
     pub lease_held_until: BootMs,
     /// True if that lease had its deadlines lifted, so that instances keep running after it expires.
     pub deadlines_lifted: bool,
+    /// True if the guard held the patience of any instance when the session began.
+    pub has_patience: bool,
     /// Set while the guard has too few descriptors to start an instance.
     pub shortage: Option<Unavailable>,
 }
@@ -89,6 +92,8 @@ pub struct GuardClient {
     status: watch::Receiver<GuardStatus>,
     changes: watch::Receiver<u64>,
     last_renewal: AtomicU64,
+    /// The table of patience that was confirmed last, and how many sessions had been lost by then.
+    patience: watch::Sender<Option<(u64, PatienceVersion)>>,
     guard_renewal: watch::Receiver<u64>,
     layout: DataLayout,
     /// The slots that belong to a joint freeze now.
@@ -116,6 +121,7 @@ impl GuardClient {
             status,
             changes,
             last_renewal: AtomicU64::new(0),
+            patience: watch::Sender::new(None),
             guard_renewal: renewed,
             frozen_slots: watch::Sender::new(BTreeSet::new()),
             layout,
@@ -178,6 +184,25 @@ impl GuardClient {
         let number = self.last_renewal.fetch_max(held, Ordering::SeqCst).max(held) + 1;
         self.last_renewal.fetch_max(number, Ordering::SeqCst);
         self.expect_done(GuardRequest::Renew { number, valid_until, kill_margin }).await
+    }
+
+    /// Returns once guard and twin hold this table. Calls must not overlap.
+    pub async fn hold_patience(
+        &self,
+        version: PatienceVersion,
+        table: PatienceTable,
+    ) -> Result<(), ExecutorError> {
+        let session = self.status.borrow().lost_sessions;
+        self.expect_done(GuardRequest::HoldPatience(table)).await?;
+        self.patience.send_replace(Some((session, version)));
+        Ok(())
+    }
+
+    /// The version of the table that guard and twin hold, if any. The guard of a new session may have any table.
+    pub fn held_patience(&self) -> Option<PatienceVersion> {
+        let status = self.status.borrow();
+        let confirmed = self.patience.borrow().filter(|(session, _)| *session == status.lost_sessions);
+        confirmed.map(|(_, version)| version).or(status.has_patience.then(PatienceVersion::default))
     }
 
     async fn send_request(&self, request: GuardRequest) -> Result<GuardReply, ExecutorError> {
@@ -440,6 +465,7 @@ impl GuardClientTask {
                 watchdog_delay: status.watchdog_delay,
                 lease_held_until: welcome.valid_until,
                 deadlines_lifted: welcome.deadlines_lifted,
+                has_patience: welcome.has_patience,
                 shortage: None,
             };
         });

@@ -127,7 +127,8 @@ impl Supervisor {
         let run = self.slots.get_mut(id).and_then(|slot| slot.run.as_mut());
         // The group of a start that came too late has to stay frozen.
         let Some(run) = run.filter(|run| run.has_started() && run.can_freeze()) else { return };
-        let deadline = self.lease.unwrap_or_default().kill_deadline(run.record.start.isolation);
+        let lease = self.lease.unwrap_or_default().extended_for(&run.record.start.id, &self.patience);
+        let deadline = lease.kill_deadline(run.record.start.isolation);
         if deadline.is_some_and(|deadline| deadline <= boot_now()) {
             run.kill();
         }

@@ -4,6 +4,7 @@ use std::path::Path;
 
 use anyhow::{Context, bail};
 use quorate_model::ids::NodeId;
+use quorate_model::patience::PatienceTable;
 use rustix::event::{PollFd, PollFlags, poll};
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 use rustix::time::Timespec;
@@ -12,7 +13,8 @@ use tokio::net::UnixStream;
 
 use super::client::REPLY_TIMEOUT;
 use super::protocol::{
-    GuardMessage, PROTOCOL_VERSION, Welcome, decode_body, encode_hello, parse_other_version,
+    GuardMessage, GuardReply, GuardRequest, NumberedRequest, PROTOCOL_VERSION, Welcome, decode_body,
+    encode_frame, encode_hello, parse_other_version,
 };
 use crate::socket_path::SocketPath;
 
@@ -27,14 +29,7 @@ pub(super) async fn introduce_node(
     node: &NodeId,
 ) -> anyhow::Result<Option<Welcome>> {
     stream.write_all(&encode_hello(node)).await?;
-    let mut length = [0_u8; 4];
-    stream.read_exact(&mut length).await?;
-    let length = u32::from_le_bytes(length) as usize;
-    if length > 64 * 1024 {
-        bail!("what answers at the guard's socket is no guard");
-    }
-    let mut body = vec![0; length];
-    stream.read_exact(&mut body).await?;
+    let body = read_small_frame(stream).await?;
     if let Some(version) = parse_other_version(&body) {
         tracing::info!(version, own = PROTOCOL_VERSION, "the guard is of another release and is replaced");
         return Ok(None);
@@ -46,6 +41,37 @@ pub(super) async fn introduce_node(
             bail!("the guard did not greet")
         }
     }
+}
+
+async fn read_small_frame(stream: &mut UnixStream) -> anyhow::Result<Vec<u8>> {
+    let mut length = [0_u8; 4];
+    stream.read_exact(&mut length).await?;
+    let length = u32::from_le_bytes(length) as usize;
+    if length > 64 * 1024 {
+        bail!("what answers at the guard's socket is no guard");
+    }
+    let mut body = vec![0; length];
+    stream.read_exact(&mut body).await?;
+    Ok(body)
+}
+
+/// Lets the instances of a node that will not return stop with its lease. Does nothing if no guard of this release runs.
+pub async fn withdraw_patience(socket: &Path) -> anyhow::Result<()> {
+    let Ok(mut stream) = connect_guard(socket).await else { return Ok(()) };
+    let withdraw = async {
+        if introduce_node(&mut stream, &"uninstall".parse()?).await?.is_none() {
+            return Ok(());
+        }
+        let request = GuardRequest::HoldPatience(PatienceTable::default());
+        stream.write_all(&encode_frame(&NumberedRequest { number: 1, request })?).await?;
+        loop {
+            if let GuardMessage::Reply { reply, .. } = decode_body(&read_small_frame(&mut stream).await?)? {
+                let GuardReply::Refused(error) = *reply else { return Ok(()) };
+                bail!("{error}");
+            }
+        }
+    };
+    tokio::time::timeout(REPLY_TIMEOUT, withdraw).await.context("the guard does not answer")?
 }
 
 /// Kills the guard at the other end of the connection. This is as safe as a crash: the twin holds all deadlines until

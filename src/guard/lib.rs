@@ -6,7 +6,7 @@
 //! When a node stays silent past its deadline, the cluster may start its exclusive instances elsewhere. By then the old
 //! instances must be dead, whatever happened to the node process. Yet restarting the node must not stop them.
 //! - The node freezes or dies: renewals stop, and the guard stops or kills the instances when the lease expires.
-//!   Critical instances and those with `on_isolation: keep` have no deadline.
+//!   The leader may give an instance a patience that postpones its deadline, or lifts it.
 //! - The node restarts: the instances do not belong to it, so they keep running while the lease lasts.
 //! - The guard freezes or dies: its twin, a second process, reads the same stored deadlines and kills on its own. Each
 //!   starts the other when it is missing.
@@ -55,6 +55,7 @@ mod log_writer;
 mod member_call;
 mod members;
 mod output_pipe;
+mod patience;
 mod protocol;
 mod quiet_logs;
 mod records;
@@ -83,6 +84,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 pub use client::{GuardClient, GuardOptions, GuardStatus};
+pub use handshake::withdraw_patience;
 pub use joint_freeze::JointFreeze;
 pub use left_data::take_up;
 use quorate_host::file_modes::{PASS_THROUGH, make_folder};

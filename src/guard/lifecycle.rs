@@ -50,6 +50,7 @@ impl Supervisor {
         self.enforce_lease(now);
         self.reset_host_if_overdue(now);
         self.advance_freezes(now);
+        self.answer_patience(now);
         let slots = &self.slots;
         self.twin.expire_disarms(
             |id| slots.get(id).is_some_and(|slot| slot.run.is_some() || slot.pending_action.is_some()),
@@ -105,7 +106,7 @@ impl Supervisor {
             }
             if !run.lease_end_handled
                 && run.record.start.isolation != Isolation::Keep
-                && let Some(expiry) = self.lease_expiry()
+                && let Some(expiry) = self.lease_of(&run.record.start).expiry()
             {
                 wake_by(expiry);
             }
@@ -114,12 +115,6 @@ impl Supervisor {
             wake_by(now + KILL_INTERVAL);
         }
         due
-    }
-
-    /// Returns when the lease expires, or `None` if deadlines are lifted. An unknown lease counts as expired.
-    fn lease_expiry(&self) -> Option<BootMs> {
-        let lease = self.lease.unwrap_or_default();
-        (!lease.are_deadlines_lifted()).then_some(lease.valid_until)
     }
 
     /// Reaps all exited children, including adopted orphans. While a launch is in progress, reaps only known main
@@ -150,9 +145,14 @@ impl Supervisor {
     /// Once the lease has expired, begins to stop every run that may not outlive it. The grace period counts from the
     /// expiry, not from now, so a guard that acts late does not extend the deadline.
     fn enforce_lease(&mut self, now: BootMs) {
-        let Some(expiry) = self.lease_expiry().filter(|expiry| now >= *expiry) else { return };
+        let lease = self.lease.unwrap_or_default();
+        if now < lease.valid_until {
+            return;
+        }
         for slot in self.slots.values_mut() {
             let Some(run) = slot.run.as_mut() else { continue };
+            let expiry = lease.extended_for(&run.record.start.id, &self.patience).expiry();
+            let Some(expiry) = expiry.filter(|expiry| now >= *expiry) else { continue };
             let grace = match run.record.start.isolation {
                 Isolation::Keep => continue,
                 Isolation::Kill => Millis(0),
@@ -181,7 +181,7 @@ impl Supervisor {
     fn reset_host_if_overdue(&mut self, now: BootMs) {
         let Some(lease) = self.lease.filter(|_| self.reset_host) else { return };
         let overdue = |run: &&InstanceRun| {
-            let due = lease.kill_deadline(run.record.start.isolation);
+            let due = self.lease_of(&run.record.start).kill_deadline(run.record.start.isolation);
             due.and_then(|due| lease.host_reset_at(due)).is_some_and(|reset_at| now >= reset_at)
                 && !run.list_processes().is_empty()
         };

@@ -9,13 +9,14 @@ use quorate_model::effect::{StartInstance, StopInstance};
 use quorate_model::guard::KillMargin;
 use quorate_model::ids::{NodeId, SlotId};
 use quorate_model::observation::{ExecutorFact, SlotReport, Unavailable};
+use quorate_model::patience::PatienceTable;
 use quorate_model::units::{BootMs, Millis};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 /// Raised whenever the messages below or their meaning change. Node and guard come from one binary, but a running guard
 /// outlives an upgrade.
-pub const PROTOCOL_VERSION: u16 = 15;
+pub const PROTOCOL_VERSION: u16 = 16;
 
 /// The longest frame; an inventory of thousands of instances stays well below.
 pub const MAX_FRAME: usize = 16 << 20;
@@ -96,6 +97,8 @@ pub enum GuardRequest {
     Thaw(SlotId, u64),
     /// End the run with this token, and leave the slot's highest token as it is.
     Halt(StopInstance),
+    /// Replace the table of patience. Answered once the twin holds it too.
+    HoldPatience(PatienceTable),
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -136,6 +139,8 @@ pub enum TwinRequest {
     },
     /// Exit: the guard does not accept this twin.
     End,
+    /// Read the table of patience again. The reply to the next `Reload` confirms it.
+    ReloadPatience,
 }
 
 /// A twin's confirmation that it holds every deadline that was stored when the request was sent.
@@ -160,6 +165,8 @@ pub struct Welcome {
     pub valid_until: BootMs,
     /// True if instances keep running when that lease expires.
     pub deadlines_lifted: bool,
+    /// True if the guard holds the patience of any instance.
+    pub has_patience: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -307,6 +314,7 @@ mod tests {
             renewal: 2,
             valid_until: BootMs(3),
             deadlines_lifted: false,
+            has_patience: false,
         });
         assert_eq!(parse_other_version(&encode_frame(&welcome).unwrap()[4..]), None);
         assert!(parse_hello(b"GET / HTTP/1.1", PROTOCOL_VERSION).is_err());

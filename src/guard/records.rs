@@ -17,6 +17,7 @@ use quorate_model::effect::{Isolation, StartInstance};
 use quorate_model::guard::{KillMargin, kill_deadline};
 use quorate_model::ids::{BootId, InstanceId, NodeId, OperationId, SlotId, Token};
 use quorate_model::observation::{ExitKind, ExitReason};
+use quorate_model::patience::PatienceTable;
 use quorate_model::units::{BootMs, Millis, WallMs};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -27,6 +28,8 @@ const MAGIC: &[u8; 4] = b"QGR2";
 
 /// The lease's file in the folder of each boot.
 const LEASE_FILE: &str = "lease";
+
+const PATIENCE_FILE: &str = "patience";
 
 /// Three 64-bit words and their checksum.
 const LEASE_BYTES: usize = 32;
@@ -106,6 +109,20 @@ pub struct HeldLease {
 }
 
 impl HeldLease {
+    /// The lease from which this instance's deadline counts. It allows no start.
+    #[must_use]
+    pub fn extended_for(self, id: &InstanceId, table: &PatienceTable) -> Self {
+        match table.patience_of(&id.slot, id.token).stop_time(self.valid_until) {
+            Some(valid_until) => Self { valid_until, ..self },
+            None => Self { kill_margin: KillMargin::DeadlinesLifted, ..self },
+        }
+    }
+
+    /// Returns when the lease expires, or `None` if deadlines are lifted.
+    pub fn expiry(&self) -> Option<BootMs> {
+        (!self.are_deadlines_lifted()).then_some(self.valid_until)
+    }
+
     /// Returns when an instance must be killed, or `None` if it may keep running.
     pub fn kill_deadline(&self, isolation: Isolation) -> Option<BootMs> {
         if self.are_deadlines_lifted() { None } else { kill_deadline(self.valid_until, isolation) }
@@ -258,6 +275,15 @@ impl RunStore {
             std::thread::yield_now();
         }
         Some(HeldLease::default())
+    }
+
+    pub fn save_patience(&self, table: &PatienceTable) -> anyhow::Result<()> {
+        write_record(&self.folder.join(PATIENCE_FILE), table, Durability::Unsynced)
+    }
+
+    /// A table that is missing or damaged gives no instance any patience.
+    pub fn load_patience(&self) -> PatienceTable {
+        read_record(&self.folder.join(PATIENCE_FILE)).unwrap_or_default()
     }
 
     /// Removes all records of this boot. Called when nothing runs and the guard exits.

@@ -400,6 +400,7 @@ impl GuardServer {
                             renewal,
                             valid_until,
                             deadlines_lifted,
+                            has_patience: !self.supervisor.patience.0.is_empty(),
                         })
                     }
                     Err(error) => {

@@ -17,13 +17,14 @@ use quorate_model::guard::{
 };
 use quorate_model::ids::{BootId, NodeId, SlotId, Token};
 use quorate_model::observation::ExitKind;
+use quorate_model::patience::PatienceTable;
 use quorate_model::units::{BootMs, Millis};
 
 use crate::background_io::{BackgroundIo, DiskJob};
 use crate::cgroup_trees::CgroupTrees;
 use crate::guard_log::GuardLog;
 use crate::instance_cgroup::InstanceCgroup;
-use crate::protocol::{GuardReply, GuardRequest};
+use crate::protocol::{GuardReply, GuardRequest, TwinRequest};
 use crate::records::{HeldLease, RunEnding, RunStore, SlotHistory};
 use crate::run::InstanceRun;
 use crate::twin_monitor::TwinMonitor;
@@ -108,6 +109,9 @@ pub struct Supervisor {
     pub(super) log: GuardLog,
     pub(super) log_retention: LogRetention,
     pub(super) lease: Option<HeldLease>,
+    pub(super) patience: PatienceTable,
+    /// The answers that wait until the twin has confirmed a table of patience, each with the number of that request.
+    pub(super) patience_replies: Vec<(u64, ReplyTo)>,
     pub(super) slots: BTreeMap<SlotId, SupervisedSlot>,
     /// Idle slots that are not reported. Any request for such a slot restores it first, so its token still applies.
     pub(super) hidden_slots: BTreeMap<SlotId, SlotHistory>,
@@ -172,6 +176,7 @@ impl Supervisor {
             GuardRequest::Renew { number, valid_until, kill_margin } => {
                 self.renew_lease(HeldLease { renewal: number, valid_until, kill_margin })
             }
+            GuardRequest::HoldPatience(table) => return self.hold_patience(to, table),
             GuardRequest::OrderMember(order) => {
                 self.order_member(order).map_or_else(GuardReply::Refused, |()| GuardReply::Done)
             }
@@ -230,6 +235,8 @@ impl Supervisor {
     /// Registers a newly connected twin and asks it to load every current run.
     pub fn note_twin_connected(&mut self, pid: u32, now: BootMs) {
         let slots = self.list_runs().map(|run| run.record.start.id.slot.clone()).collect();
+        // The table may have changed since the twin started.
+        self.twin.outgoing.push(TwinRequest::ReloadPatience);
         self.twin.note_connected(pid, slots, now);
     }
 
@@ -372,8 +379,10 @@ impl Supervisor {
     ) -> Result<Admission, ExecutorError> {
         let Some(slot) = self.slots.get(id) else { return Err(ExecutorError::NoLease { slot: id.clone() }) };
         let guarded_slot = slot.to_guarded_slot(&self.boot);
-        let admission = admit_start(&guarded_slot, start, self.lease_valid_until(), now, GuardRules::ALL)
-            .map_err(|refusal| convert_refusal(refusal, slot, start))?;
+        let patience = self.patience.patience_of(id, start.id.token);
+        let admission =
+            admit_start(&guarded_slot, start, patience, self.lease_valid_until(), now, GuardRules::ALL)
+                .map_err(|refusal| convert_refusal(refusal, slot, start))?;
         if admission == Admission::Start
             && let Some(operation) = start.state_from
             && slot.history.state_from != start.state_from
@@ -394,7 +403,8 @@ impl Supervisor {
         now: BootMs,
     ) -> Result<(), ExecutorError> {
         let ran_before = slot.to_guarded_slot(&self.boot).has_run_before(start);
-        check_lease(start.isolation, ran_before, self.lease_valid_until(), now, GuardRules::ALL)
+        let isolation = self.patience.patience_of(&start.id.slot, start.id.token).apply_to(start.isolation);
+        check_lease(isolation, ran_before, self.lease_valid_until(), now, GuardRules::ALL)
             .map_err(|refusal| convert_refusal(refusal, slot, start))
     }
 

@@ -6,7 +6,7 @@
 //! start that arrives late cannot run. If the twin cannot guarantee a kill, it reports that to the guard, and the node
 //! is no longer armed.
 //!
-//! The twin starts no instances, and does not know about tokens, nodes or services.
+//! The twin starts no instances, and does not know about nodes or services.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -19,7 +19,8 @@ use quorate_host::layout::{DataLayout, guard_name};
 use quorate_host::signal;
 use quorate_host::system::{boot_id, boot_now, is_process_alive};
 use quorate_model::effect::Isolation;
-use quorate_model::ids::SlotId;
+use quorate_model::ids::{InstanceId, SlotId};
+use quorate_model::patience::PatienceTable;
 use quorate_model::units::{BootMs, Millis};
 use rustix::event::{PollFd, PollFlags, poll};
 use rustix::io::Errno;
@@ -62,6 +63,7 @@ const MOST_NAMED: usize = 16;
 const FINAL_KILL_TIMEOUT: Millis = Millis(5_000);
 
 struct HeldDeadline {
+    id: InstanceId,
     group: InstanceCgroup,
     isolation: Isolation,
     addresses: Vec<std::net::IpAddr>,
@@ -84,6 +86,7 @@ struct Twin {
     log: GuardLog,
     socket: PathBuf,
     lease: Option<HeldLease>,
+    patience: PatienceTable,
     deadlines: BTreeMap<SlotId, HeldDeadline>,
     /// Slots whose record cannot be read, with the error. A deadline that was read earlier is still held.
     unreadable: BTreeMap<SlotId, String>,
@@ -130,6 +133,7 @@ pub fn run_twin(args: &GuardArgs, signals: ExitSignals) -> anyhow::Result<()> {
         log: GuardLog::open(layout.guard_dir().join("twin.log")),
         socket: args.socket.clone().unwrap_or_else(|| layout.guard_socket()),
         lease: None,
+        patience: PatienceTable::default(),
         deadlines: BTreeMap::new(),
         unreadable: BTreeMap::new(),
         guard_connection: None,
@@ -192,6 +196,7 @@ impl Twin {
         // If the folder cannot be listed, the current deadlines are kept. So is the deadline of an unreadable record.
         let (records, broken) = self.runs.load_all()?;
         self.lease = self.runs.load_lease();
+        self.patience = self.runs.load_patience();
         self.deadlines.retain(|slot, _| broken.contains_key(slot));
         broken.values().for_each(|error| self.log.write_line(error));
         self.unreadable = broken;
@@ -209,6 +214,7 @@ impl Twin {
         let may_leave_group = record.placement.no_cgroup_reason.is_some();
         let frozen = self.deadlines.get(&slot).is_some_and(|held| held.frozen);
         let mut held = HeldDeadline {
+            id: record.start.id.clone(),
             group,
             isolation: record.start.isolation,
             addresses: list_addresses(&record.start),
@@ -252,7 +258,7 @@ impl Twin {
     fn set_watchdog(&mut self, now: BootMs) -> Option<BootMs> {
         let lease = self.lease.unwrap_or_default();
         let limits = self.deadlines.values().filter_map(|held| {
-            let due = lease.kill_deadline(held.isolation)?;
+            let due = self.kill_deadline(held)?;
             if now < due || !held.is_empty() { lease.host_reset_at(due) } else { None }
         });
         let limit = limits.min();
@@ -262,7 +268,7 @@ impl Twin {
 
     /// Returns when an instance must be killed. An unknown lease counts as expired.
     fn kill_deadline(&self, held: &HeldDeadline) -> Option<BootMs> {
-        self.lease.unwrap_or_default().kill_deadline(held.isolation)
+        self.lease.unwrap_or_default().extended_for(&held.id, &self.patience).kill_deadline(held.isolation)
     }
 
     /// Kills instances that are past their deadline. Each call repeats the kill until no process is left.
@@ -274,7 +280,8 @@ impl Twin {
         let lease = self.lease.unwrap_or_default();
         let mut overdue_addresses = Vec::new();
         for (slot, held) in &mut self.deadlines {
-            let Some(due) = lease.kill_deadline(held.isolation).filter(|due| *due <= now) else {
+            let due = lease.extended_for(&held.id, &self.patience).kill_deadline(held.isolation);
+            let Some(due) = due.filter(|due| *due <= now) else {
                 if !held.ending && std::mem::take(&mut held.frozen) {
                     held.group.set_frozen(false);
                 }
@@ -394,6 +401,7 @@ impl Twin {
         for frame in frames {
             match decode_body::<TwinRequest>(&frame) {
                 Ok(TwinRequest::Reload { number, slots }) => self.reload_and_reply(number, &slots),
+                Ok(TwinRequest::ReloadPatience) => self.patience = self.runs.load_patience(),
                 // A guard of another release does not use this twin, and starts its own.
                 Ok(TwinRequest::End) | Err(_) => return false,
             }

@@ -110,6 +110,14 @@ impl TwinMonitor {
         self.last_request
     }
 
+    /// As [`Self::request_reload`], after the table of patience has changed.
+    pub fn request_patience_reload(&mut self, now: BootMs) -> u64 {
+        if self.pid > 0 {
+            self.outgoing.push(TwinRequest::ReloadPatience);
+        }
+        self.request_reload(now)
+    }
+
     /// Checks that the twin answers, unless a reply is already outstanding.
     pub fn ping(&mut self, now: BootMs) {
         if self.reply_owed_since.is_none() {

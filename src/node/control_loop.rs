@@ -288,6 +288,7 @@ impl ControlLoop {
             let steps = scheduler.next_steps(&input.state, &input.observed, &clocks);
             let mut plan = planner.next_plan(&steps.state, &input.observed, &input.verdicts);
             plan.commands.extend(planner.next_automatic_move(&steps.state, &input.observed, &input.verdicts));
+            plan.commands.extend(planner.next_patience_change(&input.state, &input.observed));
             steps.prepend_to(&mut plan);
             host_watch::add_clone_records(&context, &input.state, &mut plan.commands);
             if let Some(reached) = host_watch::survey_hosts(&context, &input.state) {

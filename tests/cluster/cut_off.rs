@@ -1,11 +1,12 @@
-//! `split_brain.autonomous_shutdown: off` on real nodes: a node that is cut off stops nothing, and its exclusive
-//! instances therefore do not start elsewhere. With the setting on again, the node stops them when its lease expires.
+//! What real nodes stop when they are cut off: by default only what could run twice, and nothing with
+//! `split_brain.autonomous_shutdown: off`.
 
 use std::time::{Duration, Instant};
 
 use quorate_rig::wait::await_some;
+use rustix::process::Signal;
 
-use crate::cluster::rig::{Cluster, never_twice, runs, workload};
+use crate::cluster::rig::{Cluster, never_twice, runs, send, workload};
 
 fn pid_of(cluster: &Cluster, at: usize, service: &str) -> u64 {
     cluster.running(at, service, 1)[0]["pid"].as_u64().unwrap()
@@ -79,4 +80,54 @@ fn a_node_that_is_cut_off_stops_nothing_where_that_is_switched_off() {
     cluster.net().heal();
     cluster.running(0, "solo", 1);
     never_twice(&record);
+}
+
+#[test]
+fn a_node_that_is_cut_off_stops_only_what_could_run_twice() {
+    let cluster = Cluster::prepared(3).apart(&["a"]).form();
+    let preferred = "placement: {affinity: [node == n3]}";
+    let services = [
+        ("web", format!("exclusive: false\n{preferred}")),
+        ("store", format!("state: data\n{preferred}")),
+        ("pinned", "placement: {constraints: [node == n3]}".to_owned()),
+        ("plain", preferred.to_owned()),
+    ];
+    let record = |name: &str| cluster.dir.path().join(name);
+    let [web, store, pinned, plain] = services.map(|(name, keys)| {
+        cluster.deploy(0, &workload(name, &keys, &record(name)));
+        pid_of(&cluster, 2, name)
+    });
+
+    cluster.net().cut_off(&[2]);
+    await_some(
+        "the one that may fail over stops",
+        || if runs(plain) { Err(plain.to_string()) } else { Ok(()) },
+    );
+    await_some("the one that is not exclusive is replaced", || {
+        let rows = cluster.instances(0, "web")?;
+        let is_replaced = rows.iter().any(|row| row["node"] != "n3" && row["state"] == "running");
+        if is_replaced { Ok(()) } else { Err(format!("{rows:?}")) }
+    });
+    assert_eq!([web, store, pinned].map(runs), [true; 3]);
+    let alone = cluster.json(2, &["status", "--local"]).unwrap();
+    assert_eq!(alone["countdowns"].to_string().matches("KEEPS RUNNING").count(), 3, "{alone}");
+    send(u32::try_from(pinned).unwrap(), Signal::KILL);
+    await_some("a crashed one restarts without a lease", || {
+        let lines = crate::cluster::rig::record(&record("pinned"));
+        if lines.iter().any(|line| u64::from(line.pid) != pinned) {
+            Ok(())
+        } else {
+            Err(format!("{lines:?}"))
+        }
+    });
+
+    cluster.net().heal();
+    for (name, pid) in [("web", web), ("store", store)] {
+        await_some("only the first process is left", || {
+            let rows = cluster.instances(0, name)?;
+            let is_same = rows.len() == 1 && rows[0]["state"] == "running" && rows[0]["pid"] == pid;
+            if is_same { Ok(()) } else { Err(format!("{rows:?}")) }
+        });
+    }
+    never_twice(&record("plain"));
 }

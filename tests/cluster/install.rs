@@ -86,4 +86,8 @@ fn an_installed_node_is_restarted_by_systemd_and_its_services_notice_nothing() {
 
     run(&["uninstall"]);
     assert!(!unit(), "nothing is left of it");
+    await_some("its services stop, although they would outlive a mere stop of the node", || {
+        let exists = host.command().args(["test", "-d", &format!("/proc/{before}")]).status().unwrap();
+        if exists.success() { Err(format!("process {before} runs")) } else { Ok(()) }
+    });
 }

@@ -216,6 +216,7 @@ spec: {command: [send]}
 ---
 name: archive
 replicas: 0
+on_isolation: 30s
 state: {dir: data, backup: {repository: /mnt/backup, secret: restic, schedule: "@hourly", keep: 3}}
 configs: [{name: colour, as: file, path: archive, executable: true}]
 spec: {command: [archive]}

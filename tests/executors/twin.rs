@@ -11,6 +11,7 @@ use quorate_host::ports::Guard;
 use quorate_host::system::boot_now;
 use quorate_model::effect::Isolation;
 use quorate_model::observation::{ExitKind, InstancePhase};
+use quorate_model::patience::{KeepReason, Patience, PatienceTable, PatienceVersion};
 use quorate_model::units::{BootMs, Millis};
 use quorate_rig::parts::require;
 use rustix::process::Signal;
@@ -119,6 +120,33 @@ async fn timed_the_twin_ends_what_is_past_its_deadline_with_the_guard_frozen_or_
         assert_eq!(rig.running("critical").await, critical);
         if signal == Signal::STOP {
             assert_eq!(rig.exited("low").await.kind, ExitKind::LeaseExpired);
+        }
+    }
+}
+
+#[tokio::test]
+async fn timed_guard_and_twin_each_follow_the_newest_patience() {
+    let unlimited = Patience::Unlimited(KeepReason::OnlyData);
+    let table = |of_low| {
+        let rows = [("low/0", of_low), ("normal/0", unlimited)];
+        let token = "1.5".parse().unwrap();
+        PatienceTable(rows.map(|(slot, patience)| (slot.parse().unwrap(), [(token, patience)].into())).into())
+    };
+    for (is_guard, signal) in [(true, Signal::STOP), (true, Signal::KILL), (false, Signal::STOP)] {
+        let mut rig = armed(&[]).await;
+        let [low, normal, _] = one_of_each(&rig).await;
+        for patience in [unlimited, Patience::For(Millis(1_500))] {
+            rig.guard().hold_patience(PatienceVersion::default(), table(patience)).await.unwrap();
+        }
+        let holder =
+            if is_guard { rig.guard_pid() } else { rig.guard().subscribe_status().borrow().twin_pid };
+        let expiry = rig.renew_for(300).await;
+        rig.node_goes().await;
+        signal_process(holder, signal);
+        gone_at("the patient one", low, expiry + Millis(1_500)).await;
+        assert!(alive(normal), "an instance without a deadline was ended");
+        if signal == Signal::STOP {
+            signal_process(holder, Signal::CONT);
         }
     }
 }

@@ -180,7 +180,10 @@ async fn update() {
     let old = node.release("old");
     node.begin(&old);
     for (name, spec) in &services {
-        let text = format!("name: {name}\nexecutor: {name}\nspec: {spec}\nstop: {{grace: {GRACE}ms}}\n");
+        // On a single node, an instance would otherwise have no deadline.
+        let text = format!(
+            "name: {name}\nexecutor: {name}\non_isolation: by_priority\nspec: {spec}\nstop: {{grace: {GRACE}ms}}\n"
+        );
         let file = node.file("service.yaml", &text);
         until("it is deployed", async || node.ask(&["deploy", "-f", &file])).await;
     }

@@ -128,6 +128,11 @@ fn inflict(
         }
         Fault::EmptyStart => {
             cluster.power_off(home);
+            // An instance with its only data has no deadline, so silence does not free it.
+            await_some("the attestation is accepted", || {
+                cluster
+                    .json(other, &["attest", cluster.name(home), "--dead", "--reason", "its power was cut"])
+            });
             let rows = database
                 .expect_rows(0, || cluster.done(other, &["state", "pg/0", "--empty", "--confirm", "pg/0"]));
             assert_ne!(database.await_write(), home);

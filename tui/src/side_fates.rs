@@ -45,7 +45,9 @@ impl SideFate {
         let is_stopped_by_guard = || {
             let node = instance.node.as_ref().and_then(|name| view.nodes.get(name));
             let service = view.services.get(&instance.service);
-            node.is_some_and(|node| node.armed) && service.is_some_and(|it| !it.spec.may_run_without_lease())
+            node.is_some_and(|node| node.armed)
+                && !instance.outlives_lease
+                && service.is_some_and(|it| !it.spec.may_run_without_lease())
         };
         match (side.is_mine, side.has_quorum) {
             (true, true) if instance.observed && level == Severity::Ok => Self::Well(state),

@@ -36,6 +36,7 @@ macro_rules! report_extras {
 
 // A new field of `NodeReport` is one line here, `name: Type;`. Its default has to mean that the node does not report it.
 report_extras! {
+    patience: Option<quorate_model::patience::PatienceVersion>;
     supplies: Option<Vec<quorate_model::observation::SupplyReport>>;
 }
 

@@ -81,4 +81,5 @@ spec_extras! {
     image_pin: Option<Arc<quorate_model::image::ImagePin>> = image_pin, STACKS;
     certificate_port: Option<String> = health.certificate_port, STACKS;
     backup: Option<Box<spec::DataBackupPolicy>> = state.backup, STACKS;
+    patience: Option<Millis> = patience, PATIENCE;
 }

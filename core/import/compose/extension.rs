@@ -184,6 +184,17 @@ pub(super) fn write_data_keys(project: &ComposeProject<'_>, services: &mut [Comp
     }
 }
 
+/// Writes `on_isolation`. The project's value applies to every service that has none of its own.
+pub(super) fn write_isolation_key(project: &ComposeProject<'_>, services: &mut [ComposeService]) {
+    const KEY: &str = "on_isolation";
+    let extension = &project.extension;
+    for service in services {
+        if let Some(field) = extension.find_own(&service.name, KEY).or(extension.top.get(KEY)) {
+            service.draft.set(KEY, field.to_yaml_value(), field);
+        }
+    }
+}
+
 /// A shared volume is copied and backed up only as its keeper's keys say, whichever service the file has them in.
 fn check_keys_of_sharer(project: &ComposeProject<'_>, service: &ComposeService) {
     let Some(keeper) = &service.keeper else { return };

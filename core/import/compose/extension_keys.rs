@@ -9,8 +9,18 @@ use crate::context::{ImportContext, SourceKey};
 
 pub(super) const EXTENSION: &str = "x-quorate";
 const FOLDERS_KEY: &str = "folders_as_volumes";
-const KEYS: [&str; 9] =
-    ["copies", "max_loss", "every", "pause", "backup", "address", "host", "port", FOLDERS_KEY];
+const KEYS: [&str; 10] = [
+    "copies",
+    "max_loss",
+    "every",
+    "pause",
+    "backup",
+    "address",
+    "host",
+    "port",
+    "on_isolation",
+    FOLDERS_KEY,
+];
 
 type ExtensionKeys<'a> = BTreeMap<&'static str, Field<'a>>;
 

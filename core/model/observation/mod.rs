@@ -28,6 +28,7 @@ use crate::disk::DiskTrouble;
 use crate::fencing::FenceTool;
 use crate::host_trouble::HostTrouble;
 use crate::ids::{BootId, LeaseEpoch, NodeId, OperationId, RaftId, Revision, SlotId, Token};
+use crate::patience::PatienceVersion;
 use crate::reach::{LinkVerdict, PartitionSide, Reachability};
 use crate::spec::ExecutorKind;
 use crate::units::{BootMs, CpuMillis, MemoryMib, Millis, WallMs};
@@ -51,6 +52,8 @@ pub struct NodeReport {
     /// The process id of the node.
     pub pid: u32,
     pub guard: GuardReport,
+    /// The table of patience that guard and twin hold, if any.
+    pub patience: Option<PatienceVersion>,
     pub usage: NodeUsage,
     pub executors: Vec<ExecutorFact>,
     /// `None` if the node may not add addresses. Networks stay out of the log, because a container bridge gains and loses
@@ -80,6 +83,7 @@ impl NodeReport {
             revision: Revision(0),
             pid: 0,
             guard: GuardReport::default(),
+            patience: None,
             usage: NodeUsage::default(),
             executors: Vec::new(),
             networks: None,
@@ -111,6 +115,7 @@ impl NodeReport {
             revision,
             pid,
             guard,
+            patience,
             executors,
             networks,
             neighbours,
@@ -123,7 +128,7 @@ impl NodeReport {
             usage: _,
         } = self;
         (node, boot, lease_epoch, wants_rejoin) == (&other.node, &other.boot, &other.lease_epoch, &other.wants_rejoin)
-            && (pid, guard, executors) == (&other.pid, &other.guard, &other.executors)
+            && (pid, guard, patience, executors) == (&other.pid, &other.guard, &other.patience, &other.executors)
             && (networks, neighbours) == (&other.networks, &other.neighbours)
             && (transfers, fencing, supplies) == (&other.transfers, &other.fencing, &other.supplies)
             // A rejoin waits until the node reports a certain revision, so the revision matters then.

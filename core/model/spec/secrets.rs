@@ -39,7 +39,8 @@ macro_rules! visibility {
 // follows its own row. So a new section belongs under `filtered`, even if it has no secret yet.
 visibility! {
     ServiceSpec {
-        shown: name group labels runbook image_pin replicas exclusive priority keep_on_isolation starts_first origin run;
+        shown: name group labels runbook image_pin replicas exclusive priority keep_on_isolation patience starts_first
+            origin run;
         filtered: workload container ports addresses assets hooks state job primary database resources placement
             relations health stop restart update
     }

@@ -21,6 +21,7 @@ use crate::document::{
 };
 use crate::ids::{AssetName, GroupName, ServiceName, Token};
 use crate::image::ImagePin;
+use crate::units::Millis;
 
 /// Marks a service from which keys were left out for an older client. A file with this label is refused, so that editing
 /// such a service cannot remove those keys by accident. Nodes of all releases refuse it, because it has spaces.
@@ -28,6 +29,7 @@ pub const INCOMPLETE_LABEL: &str = "keys not shown";
 const MAX_LABELS: usize = 64;
 const MAX_LABEL_BYTES: usize = 256;
 const MAX_RUNBOOK_BYTES: usize = 1_000;
+const MAX_PATIENCE: Millis = Millis(3_600_000);
 
 /// The desired state of a service. Users write all of it except [`Self::image_pin`], [`Self::origin`] and [`Self::run`].
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -68,6 +70,8 @@ pub struct ServiceSpec {
     pub priority: Priority,
     /// True to keep running on a node without a lease. Only for services that are not exclusive.
     pub keep_on_isolation: bool,
+    /// How long an instance keeps running without a lease before it stops. With `None`, the cluster decides.
+    pub patience: Option<Millis>,
     /// What placement reserves on the node.
     pub resources: Resources,
     pub placement: Placement,
@@ -131,6 +135,7 @@ impl ServiceSpec {
             exclusive: None,
             priority: Priority::Normal,
             keep_on_isolation: false,
+            patience: None,
             resources: Resources::default(),
             placement: Placement::default(),
             relations: Relations::default(),
@@ -207,7 +212,7 @@ pub(super) const KEYS: &[&[KeyDoc]] = &[
     ],
     relations::ORDER_KEYS,
     &[
-        key("on_isolation", "by_priority or keep", "`by_priority`", "on_isolation: keep", "Whether a node that is cut off from the cluster stops the instances (by_priority) or leaves them running (keep). Exclusive services cannot use keep").rank(21),
+        key("on_isolation", "auto, by_priority, keep or a time", "`auto`", "on_isolation: 30s", "What a node does with the instances when it is cut off and its lease expires: stop them only if they could run twice (auto), stop them at once (by_priority) or after this time, or leave them running (keep). Exclusive services cannot use keep").rank(21),
         key("labels", "mapping", "none", "labels: {team: shop}", "Labels for your own use").rank(9),
     ],
     state::KEYS,
@@ -242,9 +247,10 @@ pub(super) fn parse_plain_keys(
     let priority = parse_priority(map, label_priority, default_priority);
     let replicas = map.get("replicas").map_or(Some(default_replicas), |field| parse_replicas(&field));
     let exclusive = map.get("exclusive").and_then(|field| field.parse_bool());
-    let keep_on_isolation = parse_keep_on_isolation(map, exclusive);
+    let on_isolation = parse_on_isolation(map, exclusive, priority);
     let runbook = parse_optional(map.get("runbook"), |field| field.parse_text(MAX_RUNBOOK_BYTES));
     let group = map.get("group").and_then(|field| parse_group(&field));
+    let (keep_on_isolation, patience) = on_isolation?;
     Some(ServiceSpec {
         group,
         labels: labels?,
@@ -252,7 +258,8 @@ pub(super) fn parse_plain_keys(
         replicas: replicas?,
         exclusive,
         priority: priority?,
-        keep_on_isolation: keep_on_isolation?,
+        keep_on_isolation,
+        patience,
         ..ServiceSpec::new(name?, workload?)
     })
 }
@@ -269,7 +276,13 @@ pub(super) fn plain_keys_yaml(spec: &ServiceSpec, sections: YamlMapBuilder) -> Y
     out.insert_if_some("exclusive", spec.exclusive.map(yaml_unquoted));
     out.insert("labels", yaml_text_map(&spec.labels));
     out.0.extend(sections.0);
-    out.insert("on_isolation", yaml_text(if spec.keep_on_isolation { "keep" } else { "by_priority" }));
+    // The default is left out, so that a node of an earlier release reads the file too.
+    let on_isolation = match spec.patience {
+        _ if spec.keep_on_isolation => Some(yaml_text("keep")),
+        Some(Millis(0)) => Some(yaml_text("by_priority")),
+        span => span.map(yaml_unquoted),
+    };
+    out.insert_if_some("on_isolation", on_isolation);
     out.insert_if_some("runbook", spec.runbook.as_ref().map(yaml_text));
     out
 }
@@ -350,14 +363,31 @@ fn parse_priority(map: &Fields<'_>, label: Option<TextPair<'_>>, default: Priori
     }
 }
 
-fn parse_keep_on_isolation(map: &Fields<'_>, exclusive: Option<bool>) -> Option<bool> {
-    let Some(field) = map.get("on_isolation") else { return Some(false) };
-    let keep = field.parse_choice(&[("by_priority", false), ("keep", true)])?;
+/// Returns whether instances keep running, and their patience.
+fn parse_on_isolation(
+    map: &Fields<'_>,
+    exclusive: Option<bool>,
+    priority: Option<Priority>,
+) -> Option<(bool, Option<Millis>)> {
+    let Some(field) = map.get("on_isolation") else { return Some((false, None)) };
+    if field.parse_text(256)?.trim_start().starts_with(|first: char| first.is_ascii_digit()) {
+        let span = field.parse_duration(Millis(0)..=MAX_PATIENCE)?;
+        if priority == Some(Priority::Critical) {
+            return field.report_error(
+                "a critical service is never stopped on a node that is cut off",
+                "remove on_isolation, or set priority: high",
+            );
+        }
+        return Some((false, Some(span)));
+    }
+    let choices =
+        [("auto", (false, None)), ("by_priority", (false, Some(Millis(0)))), ("keep", (true, None))];
+    let (keep, patience) = field.parse_choice(&choices)?;
     if keep && exclusive == Some(true) {
         return field.report_error(
             "an exclusive service cannot keep running without a lease: it could run twice",
             "remove on_isolation, or set exclusive: false, or priority: critical",
         );
     }
-    Some(keep)
+    Some((keep, patience))
 }

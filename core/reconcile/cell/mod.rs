@@ -316,6 +316,7 @@ impl ParentLink {
                 | Effect::CancelTransfer { .. }
                 | Effect::Fence(_)
                 | Effect::OrderMember(_)
+                | Effect::HoldPatience(..)
                 | Effect::PrepareData(_) => continue,
             };
             let record = cell.delegated.get(&slot);

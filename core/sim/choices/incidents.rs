@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use quorate_model::patience::IsolationDefault;
 use quorate_model::settings::SettingChange;
 use quorate_model::spec::{OnFailure, ServiceSpec, SpecDefaults, UpdatePolicy, parse_service};
 use quorate_model::units::Millis;
@@ -18,6 +19,7 @@ const STREAM: u64 = 0x6368_6f69_6365_735f;
 /// The service at which the first fault is aimed.
 const AIMED_SERVICE: &str = "aimed";
 const LONGEST_GRACE_S: u64 = 6;
+const LONGEST_PATIENCE_S: u64 = 3;
 /// Covers the lease and the steps from a timer's end to a start.
 const SETTLING_US: u64 = 3_000_000;
 /// Every replica has reported its position by then.
@@ -152,6 +154,9 @@ impl DrawnIncident {
         ];
         let changes = changes.map(|(name, value)| SettingChange { name: name.to_owned(), value });
         fork.ask_leader(Command::ChangeSettings(changes.into()))?;
+        if crate::patience::draw_stream(self.seed).is_some() {
+            fork.ask_leader(Command::SetIsolationDefault(IsolationDefault::Auto))?;
+        }
         let specs = self.files.iter().map(|file| parse_file(file).map(Arc::new));
         fork.ask_leader(Command::DeployServices { specs: specs.collect::<Result<_, _>>()? })?;
         fork.run_until_rest(fork.now_us() + SETTLING_US);
@@ -232,7 +237,9 @@ impl DrawnIncident {
     pub(crate) fn find_watch_time(&self, fork: &WorldFork) -> u64 {
         let is_whole = (0..self.shape.hosts).all(|host| fork.is_reachable(host));
         let delay_ms = if self.fences_automatically { self.fencing_delay.0 } else { 0 };
-        SETTLING_US + if is_whole { 0 } else { delay_ms.max(LONGEST_GRACE_S * 1_000) * 1_000 }
+        let patience_s =
+            if crate::patience::draw_stream(self.seed).is_some() { LONGEST_PATIENCE_S } else { 0 };
+        SETTLING_US + if is_whole { 0 } else { delay_ms.max((patience_s + LONGEST_GRACE_S) * 1_000) * 1_000 }
     }
 }
 

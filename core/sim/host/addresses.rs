@@ -62,7 +62,9 @@ pub(crate) fn update_addresses(host: &mut SimHost, ctx: &SimContext) {
     kernel.held.retain(|ip, (slot, gone_at)| {
         let run =
             state.registry.get(slot).filter(|run| run.spec.held_addresses().iter().any(|it| it.ip == *ip));
-        let deadline = run.and_then(|run| kill_deadline(lease_end?, run.isolation));
+        let deadline = run.and_then(|run| {
+            kill_deadline(state.patience.patience_of(slot, run.token).stop_time(lease_end?)?, run.isolation)
+        });
         let by_guard = guard_acts && !ctx.has_bug(BugKind::StopLeavesAddress);
         let by_twin = are_deadlines_held && deadline.is_some_and(|deadline| now >= deadline);
         let is_removed = run.is_none_or(|run| !run.phase.may_run()) && (by_guard || by_twin);
@@ -91,7 +93,8 @@ pub(crate) fn update_addresses(host: &mut SimHost, ctx: &SimContext) {
                 kernel.held.insert(address.ip, (slot.clone(), gone_at));
                 Ok::<(), Infallible>(())
             };
-            let limit = lease_end.and_then(|end| renewal_limit(end, run.isolation));
+            let patience = state.patience.patience_of(slot, run.token);
+            let limit = lease_end.and_then(|end| renewal_limit(patience.stop_time(end)?, run.isolation));
             if renew_address(limit, || std::mem::replace(&mut reading, later_reading), set)
                 == Ok(AddressRenewal::TooLate)
             {

@@ -414,3 +414,15 @@ pub(crate) fn misuse_lease(ctx: &mut SimContext, node: &mut SimNode, host: &mut 
         }
     }
 }
+
+/// The leader assumes that every guard holds the newest patience.
+pub(crate) fn assume_patience_held(ctx: &SimContext, state: &State, mut observed: Observed) -> Observed {
+    if ctx.is_rule_off(SafetyRule::PatienceHeldByGuard) {
+        for node in state.nodes.keys() {
+            if let Some(received) = observed.nodes.get_mut(node) {
+                received.report.patience = Some(state.patience_version());
+            }
+        }
+    }
+    observed
+}

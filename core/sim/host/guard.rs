@@ -12,6 +12,7 @@ use quorate_model::guard::{
 };
 use quorate_model::ids::{InstanceId, OperationId, SlotId, Token};
 use quorate_model::observation::{ExitKind, ExitReason, Health, InstancePhase, InstanceReport, SlotReport};
+use quorate_model::patience::{Patience, PatienceVersion};
 use quorate_model::spec::Workload;
 use quorate_model::units::{BootMs, Millis, WallMs};
 
@@ -40,6 +41,20 @@ pub(crate) fn receive_call(host: &mut SimHost, ctx: &mut SimContext, call: Guard
                     host.deadlines_back_at_us = ctx.now_us;
                 }
                 host.guard_state.deadlines_lifted = lifted;
+                update_addresses(host, ctx);
+            }
+        }
+        GuardCall::HoldPatience { session, version, table } => {
+            // A real guard has one ordered session, so it never gets a late or repeated call.
+            let order = |(session, version): (u64, PatienceVersion)| {
+                (session, version.recovery_epoch, version.revision)
+            };
+            if host.guard_state.patience_source.map(order) < Some(order((session, version))) {
+                host.guard_state.patience_source = Some((session, version));
+                if !ctx.has_bug(BugKind::IgnorePatience) {
+                    host.guard_state.patience = table;
+                }
+                host.deadlines_back_at_us = ctx.now_us;
                 update_addresses(host, ctx);
             }
         }
@@ -90,7 +105,8 @@ fn accept_start(host: &mut SimHost, ctx: &mut SimContext, start: &StartInstance)
     let now = host.clock_at(ctx.now_us);
     let InstanceId { slot, token } = start.id.clone();
     let known = guarded_slot(host, &slot);
-    match admit_start(&known, start, host.guard_state.valid_until, now, guard_rules(ctx)) {
+    let patience = host.guard_state.patience.patience_of(&slot, token);
+    match admit_start(&known, start, patience, host.guard_state.valid_until, now, guard_rules(ctx)) {
         Ok(Admission::Start) => {}
         Ok(Admission::AlreadyDone) | Err(StartRefusal::StillRunning) => return,
         // The old run ends first; a later call starts the new one.
@@ -184,8 +200,10 @@ pub(crate) fn spawn_process(host: &mut SimHost, ctx: &mut SimContext, slot: &Slo
         return;
     }
     // A start past its deadline finds its cgroup frozen by the guard or its twin.
+    let held_isolation = host.guard_state.patience.patience_of(slot, token).apply_to(isolation);
     let late =
-        check_lease(isolation, known.has_run, host.guard_state.valid_until, now, guard_rules(ctx)).is_err();
+        check_lease(held_isolation, known.has_run, host.guard_state.valid_until, now, guard_rules(ctx))
+            .is_err();
     let dead = host.are_deadlines_held(ctx) && late;
     if known.end_reason.is_some() || dead {
         ctx.count_event(CoverageEvent::LateStartsRefused);
@@ -393,7 +411,7 @@ pub(crate) fn tick_guard(host: &mut SimHost, ctx: &mut SimContext) {
             // The twin kills every instance that is past its deadline, regardless of what the guard has done.
             let over = held
                 && !forgets
-                && instance_deadline(host, known.isolation, spares_critical).is_some_and(|end| now >= end);
+                && instance_deadline(host, slot, known, spares_critical).is_some_and(|end| now >= end);
             let kind = asked.or_else(|| over.then_some(ExitKind::LeaseExpired))?;
             (known.phase != InstancePhase::Starting).then(|| (known.serial, kind, slot.clone()))
         })
@@ -408,10 +426,16 @@ pub(crate) fn tick_guard(host: &mut SimHost, ctx: &mut SimContext) {
     }
 }
 
-/// The time by which an instance with this isolation policy must be killed, if any.
-fn instance_deadline(host: &SimHost, isolation: Isolation, spares_critical: bool) -> Option<BootMs> {
+/// The time by which an instance must be killed, if any.
+fn instance_deadline(
+    host: &SimHost,
+    slot: &SlotId,
+    run: &RegisteredRun,
+    spares_critical: bool,
+) -> Option<BootMs> {
     let end = host.guard_state.valid_until.filter(|_| !host.guard_state.deadlines_lifted)?;
-    kill_deadline(end, isolation).or_else(|| (!spares_critical).then_some(end))
+    let end = host.guard_state.patience.patience_of(slot, run.token).stop_time(end)?;
+    kill_deadline(end, run.isolation).or_else(|| (!spares_critical).then_some(end))
 }
 
 fn enforce_deadlines(host: &mut SimHost, ctx: &mut SimContext, now: BootMs) {
@@ -420,35 +444,36 @@ fn enforce_deadlines(host: &mut SimHost, ctx: &mut SimContext, now: BootMs) {
     if host.guard_state.reported_lease_end.replace(end) != Some(end) {
         tell_lease_end(host, ctx, now.duration_since(end));
     }
-    let over: Vec<(SlotId, Millis)> = host
+    let over: Vec<(SlotId, BootMs)> = host
         .guard_state
         .registry
         .iter()
         .filter(|(_, known)| known.phase.may_run() && known.phase != InstancePhase::Starting)
-        .filter_map(|(slot, known)| match known.isolation {
-            Isolation::Keep => None,
-            Isolation::Kill => Some((slot.clone(), Millis(0))),
-            Isolation::Stop { grace } => Some((slot.clone(), grace)),
+        .filter_map(|(slot, known)| {
+            let patience = host.guard_state.patience.patience_of(slot, known.token);
+            let stop_at = patience.stop_time(end).filter(|at| now >= *at)?;
+            Some((slot.clone(), kill_deadline(stop_at, known.isolation)?))
         })
         .collect();
     // An instance that is still starting when the lease expires never runs, even if a new lease arrives before the
     // engine completes the start.
     let gate = !ctx.is_rule_off(SafetyRule::StartGate) && !ctx.has_bug(BugKind::StartWithoutLease);
-    let pending =
-        host.guard_state.registry.values_mut().filter(|known| known.phase == InstancePhase::Starting);
-    for known in pending.filter(|known| gate && known.isolation != Isolation::Keep) {
-        known.end_reason.get_or_insert(ExitKind::LeaseExpired);
+    for (slot, known) in &mut host.guard_state.registry {
+        let isolation = host.guard_state.patience.patience_of(slot, known.token).apply_to(known.isolation);
+        if gate && known.phase == InstancePhase::Starting && isolation != Isolation::Keep {
+            known.end_reason.get_or_insert(ExitKind::LeaseExpired);
+        }
     }
-    for (slot, grace) in over {
+    for (slot, kill_at) in over {
         let Some(known) = host.guard_state.registry.get_mut(&slot) else { continue };
-        let deadline = (end + grace, ExitKind::LeaseExpired);
+        let deadline = (kill_at, ExitKind::LeaseExpired);
         match known.kill_at {
             // A stop in progress must not outlast the deadline.
             Some((at, _)) if at <= deadline.0 => {}
             Some(_) => known.kill_at = Some(deadline),
             None => {
                 ctx.count_event(CoverageEvent::LeaseStops);
-                stop_instance(host, ctx, &slot, ExitKind::LeaseExpired, now, now.duration_until(end + grace));
+                stop_instance(host, ctx, &slot, ExitKind::LeaseExpired, now, now.duration_until(kill_at));
             }
         }
     }
@@ -460,12 +485,18 @@ fn tell_lease_end(host: &SimHost, ctx: &mut SimContext, ago: Millis) {
         return;
     }
     let running = host.guard_state.registry.iter().filter(|(_, known)| known.phase.may_run());
-    let fate = |(slot, known): (&SlotId, &RegisteredRun)| match known.isolation {
-        _ if known.phase == InstancePhase::Starting => format!("{slot} is not to start any more"),
-        Isolation::Keep => format!("{slot} keeps running"),
-        Isolation::Kill => format!("{slot} is killed"),
-        Isolation::Stop { grace } if grace <= ago => format!("{slot} is killed, its grace is over too"),
-        Isolation::Stop { grace } => format!("{slot} stops within {grace}"),
+    let fate = |(slot, known): (&SlotId, &RegisteredRun)| {
+        let patience = host.guard_state.patience.patience_of(slot, known.token);
+        match patience.apply_to(known.isolation) {
+            _ if known.phase == InstancePhase::Starting => format!("{slot} is not to start any more"),
+            Isolation::Keep => format!("{slot} keeps running"),
+            _ if patience > Patience::For(ago) => {
+                format!("{slot} keeps running for {}", patience.span().unwrap_or_default())
+            }
+            Isolation::Kill => format!("{slot} is killed"),
+            Isolation::Stop { grace } if grace <= ago => format!("{slot} is killed, its grace is over too"),
+            Isolation::Stop { grace } => format!("{slot} stops within {grace}"),
+        }
     };
     let fates: Vec<String> = running.map(fate).collect();
     let fates = if fates.is_empty() { "nothing runs here".to_owned() } else { fates.join(", ") };

@@ -363,6 +363,8 @@ impl SimNode {
         memory.planned_at = Some(now);
         memory.has_news = false;
         plan.commands.extend(for_parent.commands);
+        let believed = bug_effects::assume_patience_held(ctx, &self.state, observed);
+        plan.commands.extend(memory.planner.next_patience_change(&self.state, &believed));
         plan.commands.extend(plan_key_expiry(&self.state, &mut memory.ttl_clock, now));
         let clone_records = memory.boot_watch.plan_records(&self.state, now);
         if self.state.check_level(FeatureLevel::SHUTDOWNS).is_ok() {

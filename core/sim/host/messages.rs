@@ -9,6 +9,7 @@ use quorate_model::ids::{NodeId, OperationId, RaftId, SlotId, Token};
 use quorate_model::lease::LeaseAnswer;
 use quorate_model::level::FeatureLevel;
 use quorate_model::observation::{ExitKind, NodeData, NodeReport, ReceivedReport, StateHash};
+use quorate_model::patience::{PatienceTable, PatienceVersion};
 use quorate_model::units::{BootMs, Millis, WallMs};
 use quorate_state::command::Proposal;
 use quorate_state::plan_report::{Subject, Waiting};
@@ -151,6 +152,7 @@ pub(crate) enum GuardCall {
     Start(StartInstance),
     Stop(StopInstance),
     Halt(StopInstance),
+    HoldPatience { session: u64, version: PatienceVersion, table: PatienceTable },
     Forget(SlotId),
     OrderMember(quorate_model::primary::MemberOrder),
 }

@@ -191,6 +191,7 @@ impl SimNode {
                 armed: host.is_armed() && !self.lifts_deadlines(host),
                 unarmed: None,
             },
+            patience: host.guard_state.report_patience(self.session),
             executors: super::addresses::report_executors(host, ctx.now_us),
             networks: super::addresses::report_networks(host, ctx.now_us),
             slots: self.inventory.clone().unwrap_or_default().into(),
@@ -265,6 +266,9 @@ impl SimNode {
             Effect::Start(start) => ctx.call_guard(host, GuardCall::Start(start)),
             Effect::Stop(stop) => ctx.call_guard(host, GuardCall::Stop(stop)),
             Effect::OrderMember(order) => ctx.call_guard(host, GuardCall::OrderMember(order)),
+            Effect::HoldPatience(version, table) => {
+                ctx.call_guard(host, GuardCall::HoldPatience { session: self.session, version, table });
+            }
             Effect::RenewLease { .. } => {}
             Effect::PrepareData(order) => self.prepare_data(host, ctx, &order),
             Effect::DeleteFolder { slot } => {

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use quorate_model::effect::Isolation;
 use quorate_model::ids::{OperationId, SlotId, Token};
 use quorate_model::observation::{ExitKind, ExitReason, InstancePhase};
+use quorate_model::patience::{Patience, PatienceTable, PatienceVersion};
 use quorate_model::spec::{ServiceSpec, Workload};
 use quorate_model::units::{BootMs, Millis};
 
@@ -115,6 +116,9 @@ pub(crate) struct GuardBootState {
     pub(crate) terms_number: u64,
     /// True if all instances keep running when the lease expires.
     pub(crate) deadlines_lifted: bool,
+    pub(crate) patience: PatienceTable,
+    /// The node session that sent the table, and its version.
+    pub(crate) patience_source: Option<(u64, PatienceVersion)>,
     /// Node session and number of the newest renewal.
     pub(crate) newest_renewal: (u64, u64),
     /// The lease expiry that the story has already reported.
@@ -124,6 +128,16 @@ pub(crate) struct GuardBootState {
 }
 
 impl GuardBootState {
+    pub(crate) fn patience_of(&self, process: &SimProcess) -> Patience {
+        self.patience.patience_of(&process.slot, process.token)
+    }
+
+    /// What a node process knows of the table. It knows only the version of one that it has sent itself.
+    pub(crate) fn report_patience(&self, session: u64) -> Option<PatienceVersion> {
+        let own = self.patience_source.filter(|(sender, _)| *sender == session).map(|(_, version)| version);
+        own.or((!self.patience.0.is_empty()).then(PatienceVersion::default))
+    }
+
     /// Marks every running instance as exited for an unknown reason.
     pub(super) fn all_are_gone(&mut self, now: BootMs) {
         self.arrived_machines.clear();

@@ -27,7 +27,8 @@ pub(super) fn check_deadlines(host: &SimHost, valid_until: Option<BootMs>, ctx: 
             Isolation::Kill => Millis(0),
             Isolation::Stop { grace } => grace,
         };
-        let deadline = valid_until + grace + KILL_MARGIN;
+        let Some(stop_at) = host.guard_state.patience_of(process).stop_time(valid_until) else { continue };
+        let deadline = stop_at + grace + KILL_MARGIN;
         if now > deadline {
             return Err(format!(
                 "{}@{} runs on host {} at {}, {} after its deadline",

@@ -157,7 +157,7 @@ impl LeaseTracker {
         }
         let known = &self.0[host];
         let in_place = process.restart > 0
-            && process.isolation == Isolation::Keep
+            && hosts[host].guard_state.patience_of(process).apply_to(process.isolation) == Isolation::Keep
             && known.started_slots.get(&process.slot) == Some(&process.token);
         if in_place {
             ctx.count_event(CoverageEvent::RestartsWithoutLease);

@@ -29,6 +29,7 @@ mod liveness;
 mod look;
 pub(crate) mod loss_trigger;
 mod migration;
+mod needless_stops;
 mod newest_data;
 mod no_livelock;
 mod one_address;
@@ -78,6 +79,7 @@ pub(super) struct InvariantCheckers {
     minimum: healthy_minimum::MinimumChecker,
     fence_attempts: one_fence::FenceAttemptChecker,
     critical: critical::CriticalChecker,
+    needless_stops: needless_stops::NeedlessStopChecker,
     finished_work: finished_work::FinishedWorkChecker,
     jobs: jobs::JobChecker,
     writes: primaries::WriteHistory,
@@ -314,11 +316,13 @@ impl InvariantCheckers {
 
     /// Checks one host against the others; called at short intervals.
     pub(super) fn check_among_hosts(
-        &self,
+        &mut self,
         host: usize,
         hosts: &[SimHost],
-        ctx: &SimContext,
+        ctx: &mut SimContext,
     ) -> Result<(), InvariantBreach> {
+        let needed = self.needless_stops.check_host(host, hosts, ctx);
+        self.name_breach("only_what_could_run_twice_stops_without_a_lease", needed)?;
         let alone = one_address::check_addresses(&hosts[host], hosts, ctx.now_us);
         self.name_breach("no_address_is_on_two_hosts", alone)?;
         let left = sick_hosts::check_left(&hosts[host], hosts, ctx);

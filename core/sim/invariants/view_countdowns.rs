@@ -1,10 +1,11 @@
 //! Checks what a node without a quorum foretells of its own instances: those that "keep running" have no deadline, and
 //! those that stop are gone when their countdown and their grace period are over.
 //!
-//! A forecast is void once the lease is renewed, or the guard fails. Countdowns that are marked as inferred are not
+//! A forecast is void once the lease is renewed, the patience changes, or the guard fails. Countdowns that are marked as inferred are not
 //! judged.
 
 use quorate_model::effect::Isolation;
+use quorate_model::patience::Patience;
 use quorate_model::units::{BootMs, Millis};
 use quorate_view::Countdown;
 
@@ -23,6 +24,7 @@ struct ForetoldStop {
     due: BootMs,
     /// The end of the lease that the guard held at the time.
     lease_end: Option<BootMs>,
+    patience: Patience,
     words: String,
 }
 
@@ -38,7 +40,9 @@ impl CountdownChecker {
             host.guard_state.valid_until == stop.lease_end
                 && were_deadlines_held(host, look.ctx.now_us)
                 && !look.excused.contains(&stop.host)
-                && host.find_process(stop.serial).is_some()
+                && host
+                    .find_process(stop.serial)
+                    .is_some_and(|it| host.guard_state.patience_of(it) == stop.patience)
         });
         let now_us = look.ctx.now_us;
         if let Some(stop) =
@@ -83,7 +87,8 @@ impl CountdownChecker {
             Isolation::Keep | Isolation::Kill => Millis(0),
         };
         if countdown.in_ms.is_none() && !countdown.done {
-            let has_deadline = process.isolation != Isolation::Keep && !viewer.guard_state.deadlines_lifted;
+            let isolation = viewer.guard_state.patience_of(process).apply_to(process.isolation);
+            let has_deadline = isolation != Isolation::Keep && !viewer.guard_state.deadlines_lifted;
             // A guard that has only just been thawed has not acted on an overdue deadline yet.
             return if has_deadline && were_deadlines_held(viewer, look.ctx.now_us) {
                 Err(format!("it says {words}, but the guard will stop it"))
@@ -97,6 +102,7 @@ impl CountdownChecker {
             serial: process.serial,
             due: viewer.clock_at(look.ctx.now_us) + left + KILL_MARGIN,
             lease_end: viewer.guard_state.valid_until,
+            patience: viewer.guard_state.patience_of(process),
             words,
         });
         Ok(())

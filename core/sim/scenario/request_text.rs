@@ -2,6 +2,7 @@
 
 use quorate_model::ids::{NodeId, OperationId, ServiceName, SlotId};
 use quorate_model::level::FeatureLevel;
+use quorate_model::patience::IsolationDefault;
 use quorate_model::settings::SettingChange;
 use quorate_model::spec::{SpecDefaults, parse_service};
 use quorate_state::command::{Command, DataChange};
@@ -78,6 +79,9 @@ pub(super) fn parse_request(text: &str, hosts: usize) -> Result<Command, LineErr
         ["set", "state.max_loss", value] => {
             Command::SetMaxLoss(value.parse().map_err(|error| (error, "write 0s or all".to_owned()))?)
         }
+        ["set", IsolationDefault::SETTING, value] => Command::SetIsolationDefault(
+            value.parse().map_err(|error| (error, "write one of them".to_owned()))?,
+        ),
         ["fence", name] => Command::Fence { node: node(name)?, reason: REASON.to_owned() },
         ["attest", name] => Command::AttestDead { node: node(name)?, reason: REASON.to_owned() },
         ["leave", name] => Command::Leave { node: node(name)? },
@@ -116,6 +120,7 @@ pub(crate) fn describe_request(command: &Command) -> String {
             format!("deploy {}", names.join(", "))
         }
         Command::RaiseLevel { .. } => "finish-upgrade".to_owned(),
+        Command::SetIsolationDefault(value) => format!("set {} {}", IsolationDefault::SETTING, value.name()),
         Command::SetMaxLoss(max_loss) => format!("set state.max_loss {max_loss}"),
         Command::ChangeData(slot, change) => change.to_command_line(slot).unwrap_or_default(),
         Command::Scale { service, replicas } => format!("scale {service} {replicas}"),

@@ -356,6 +356,7 @@ impl EntryApplier<'_> {
             record.changed = revision;
         });
         self.state.release_ports(slot);
+        self.forget_ended_patience(slot);
     }
 
     /// True if the claim's version has a state folder. Uses the current spec if the claim has ended.

@@ -36,6 +36,7 @@ mod operation_steps;
 mod operations;
 #[cfg(test)]
 mod operator_tests;
+mod patience;
 mod primaries;
 #[cfg(test)]
 mod purge_tests;
@@ -277,6 +278,8 @@ impl EntryApplier<'_> {
             Command::DeployWithData { specs, data } => self.deploy_with_data(specs, data),
             Command::ChangeData(slot, change) => self.change_data(slot, change),
             Command::SetMaxLoss(max_loss) => self.set_max_loss(*max_loss),
+            Command::SetIsolationDefault(value) => self.set_isolation_default(*value),
+            Command::ChangePatience(changes) => self.change_patience(changes),
         }
     }
 
@@ -317,10 +320,12 @@ impl EntryApplier<'_> {
             | Command::ChangeSession(_)
             | Command::ChangeAsset(..)
             | Command::ChangeDelegation(_)
+            | Command::ChangePatience(_)
             | Command::RecordBackup { .. } => None,
             Command::ChangeSettings(_)
             | Command::SetOnFailure(_)
             | Command::SetMaxLoss(_)
+            | Command::SetIsolationDefault(_)
             | Command::SetGroupRules { .. }
             | Command::SetGroupLimits(..) => Some(("settings".to_owned(), state.cluster.settings_changed)),
             Command::AdmitNode(admission) | Command::AdmitByToken { admission, .. } => {

@@ -285,6 +285,9 @@ impl EntryApplier<'_> {
             ));
         }
         let raft_id = record.raft_id;
+        // A proof settles a node without its inventory.
+        let may_follow_recovery =
+            self.state.cluster.recovery.is_some() && (!record.is_settled() || record.proof().is_some());
         let epoch = LeaseEpoch(epoch.0 + 1);
         let terms = self.state.cluster.settings.terms;
         self.change_node(id, |record| {
@@ -297,6 +300,9 @@ impl EntryApplier<'_> {
             record.lease_epoch = epoch;
         });
         self.carry_claims_over(id, raft_id, boot, epoch);
+        if may_follow_recovery {
+            self.doubt_patience(id);
+        }
         self.release_fences(id, &format!("{id} answered again"));
         self.settle_node(id);
         self.emit_event(Event::NodeRejoined { node: id.clone(), adopted: holds.len() as u32 });

@@ -32,11 +32,12 @@ use quorate_model::evidence::Evidence;
 pub use quorate_model::facts::NodeFacts;
 use quorate_model::group::GroupRules;
 use quorate_model::ids::{
-    AssetName, BootId, ClusterId, GroupName, LeaseEpoch, NodeId, OperationId, Revision, ServiceName, SlotId,
-    Token, TokenName, Version,
+    AssetName, BootId, ClusterId, GroupName, InstanceId, LeaseEpoch, NodeId, OperationId, Revision,
+    ServiceName, SlotId, Token, TokenName, Version,
 };
 use quorate_model::level::FeatureLevel;
 use quorate_model::observation::RunEnd;
+use quorate_model::patience::IsolationDefault;
 use quorate_model::settings::{ClusterSettings, SettingChange};
 use quorate_model::spec::{MaxLoss, OnFailure, ServiceSpec};
 use quorate_model::units::{Millis, WallMs};
@@ -48,6 +49,7 @@ pub(crate) use table::Influence;
 
 use crate::incident::Incident;
 pub use crate::primaries::SwitchRequest;
+use crate::records::patience::PatienceChange;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Command {
@@ -367,6 +369,10 @@ pub enum Command {
         specs: Vec<Arc<ServiceSpec>>,
         data: ExistingData,
     },
+    /// Sets the default for what a node without a lease does, for services that do not set their own.
+    SetIsolationDefault(IsolationDefault),
+    /// Changes how long instances keep running without a lease.
+    ChangePatience(Vec<(InstanceId, PatienceChange)>),
 }
 
 /// How many instances a drain moves at a time, unless the operator chooses another number.

@@ -8,6 +8,7 @@ use quorate_formats::spec::required_level;
 use quorate_model::access::{Role, TokenPurpose};
 use quorate_model::ids::{AssetName, OperationId, ServiceName, Version};
 use quorate_model::level::FeatureLevel;
+use quorate_model::patience::IsolationDefault;
 use quorate_model::spec::ServiceSpec;
 
 use super::{
@@ -89,6 +90,11 @@ impl Command {
             Self::SetMaxLoss(max_loss) => {
                 asked(Level::DATA, Nothing, format!("settings set state.max_loss={max_loss}"))
             }
+            Self::SetIsolationDefault(value) => asked(
+                Level::PATIENCE,
+                Nothing,
+                format!("settings set {}={}", IsolationDefault::SETTING, value.name()),
+            ),
             Self::RequireEncryption { on } => {
                 let value = if *on { "on" } else { "off" };
                 asked(Level::TOKENS, Nothing, format!("settings set encryption.required={value}"))
@@ -242,6 +248,7 @@ impl Command {
             Self::Silence { key, span, reason } => {
                 asked(Level::ROLLOUTS, Nothing, with_reason(format!("silence {key} --for {span}"), reason))
             }
+            Self::ChangePatience(_) => recorded(Level::PATIENCE),
             Self::RecordIncident(_) | Self::RecordBackup { .. } => recorded(Level::ROLLOUTS),
         }
     }

@@ -5,6 +5,7 @@ use quorate_formats::sentences::describe_fencing_delay;
 use quorate_model::evidence::NodeProof;
 use quorate_model::facts::UnarmedReason;
 use quorate_model::ids::{Epoch, NodeId, OperationId, Revision};
+use quorate_model::patience::KeepReason;
 use quorate_model::units::Millis;
 
 use super::macros::{sent_as_sentence, worded};
@@ -51,6 +52,8 @@ worded! {
     pub enum UselessSilence {
         Recovered => "since the recovery only its own report, a fence or an attestation counts";
         Critical => "a critical service keeps running without a lease";
+        Kept(reason: KeepReason) => "the instance keeps running without a lease, because {reason}";
+        DeadlineUnconfirmed => "the node has not confirmed that it will stop the instance when its lease expires";
         ShutdownIsOff => "split_brain.autonomous_shutdown is off: nodes do not stop by themselves";
         ShutdownWasOff =>
             "split_brain.autonomous_shutdown was off when it was last heard, so it stops nothing by itself";

@@ -12,6 +12,7 @@ pub(crate) mod jobs;
 pub(crate) mod nodes;
 pub(crate) mod operations;
 pub(crate) mod part_scope;
+pub(crate) mod patience;
 pub(crate) mod placement;
 pub(crate) mod primaries;
 pub(crate) mod recovery;

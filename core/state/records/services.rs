@@ -110,7 +110,7 @@ pub struct Claim {
     /// The revision of the grant or, after a recovery, of the inventory that found the instance.
     pub since: Revision,
     pub stop: Option<StopOrder>,
-    /// The longest stop grace that the node may still apply. Evidence from silence waits for it.
+    /// The longest patience and stop grace that the node may still apply. Evidence from silence waits for their sum.
     pub grace: Millis,
     /// True if the instance may keep running without a lease, so that silence is no evidence against this claim.
     pub critical: bool,

@@ -50,6 +50,8 @@ pub(crate) struct Shortfall {
     kept: Vec<String>,
     next_stop_ms: Option<u64>,
     has_stopped: bool,
+    /// The services that have stopped, and those that will, if the cluster stops only what could run twice.
+    stops: Option<(Vec<String>, Vec<String>)>,
 }
 
 impl QuorumTopic {
@@ -159,6 +161,11 @@ impl Shortfall {
         let countdowns = || view.countdowns.iter().filter(|countdown| countdown.priority.is_some());
         let kept = countdowns().filter(|countdown| !countdown.done && countdown.in_ms.is_none());
         let kept: BTreeSet<&str> = kept.map(|countdown| service_of(&countdown.subject)).collect();
+        let list_services = |is_done: bool| {
+            let chosen = countdowns().filter(|it| it.done == is_done && (is_done || it.in_ms.is_some()));
+            let names: BTreeSet<&str> = chosen.map(|countdown| service_of(&countdown.subject)).collect();
+            names.into_iter().map(str::to_owned).collect()
+        };
         Self {
             silent_voters: silent.iter().filter(|node| node.voter).count(),
             voters: own_side.map_or(view.standing.voters_heard, |side| side.voters),
@@ -170,6 +177,7 @@ impl Shortfall {
             kept: kept.into_iter().map(str::to_owned).collect(),
             next_stop_ms: countdowns().filter_map(|countdown| countdown.in_ms).min(),
             has_stopped: countdowns().any(|countdown| countdown.done),
+            stops: view.cluster.has_patience.then(|| (list_services(true), list_services(false))),
             here: here.iter().map(|node| node.name.clone()).collect(),
             silent: silent.iter().map(|node| node.name.clone()).collect(),
         }
@@ -181,10 +189,21 @@ impl Shortfall {
         // The countdowns of a side that still has a quorum are the leader's plans, which it will not carry out.
         if status.quorum {
             let when = narrator.count_down(status.lease_left_ms);
+            if self.stops.is_some() {
+                return forms![
+                    "This node's lease ends {when}. Services that could run twice then stop.",
+                    "Some services here may stop."
+                ];
+            }
             return forms![
                 "This node's lease ends {when}. Most services then stop.",
                 "Most services here will stop."
             ];
+        }
+        if let Some((stopped, stopping)) = &self.stops
+            && !(stopped.is_empty() && stopping.is_empty())
+        {
+            return self.word_each_fate(narrator, stopped, stopping);
         }
         let kept = name_some(&self.kept, "and");
         let counted = count_noun(self.kept.len(), "service");
@@ -207,6 +226,25 @@ impl Shortfall {
             forms!["{everything} but {kept} {fate}.", "{everything} but {counted} {fate}."]
         };
         stops.followed_by(&forms!["No changes are accepted."]).or(forms!["Services stop without a quorum."])
+    }
+
+    /// Names the services that stop, because they are the exception, and do not all stop at one time.
+    fn word_each_fate(&self, narrator: &Narrator<'_>, stopped: &[String], stopping: &[String]) -> FittedText {
+        let when = narrator.count_down(self.next_stop_ms.unwrap_or_default());
+        let fates = [
+            (stopped, format!("{} probably stopped", pick(stopped.len(), "has", "have"))),
+            (stopping, format!("{} {when}", pick(stopping.len(), "stops", "will stop, the first"))),
+            (&self.kept[..], format!("{} running", pick(self.kept.len(), "keeps", "keep"))),
+        ];
+        let word = |subject: fn(&[String]) -> String| {
+            let present = fates.iter().filter(|(names, _)| !names.is_empty());
+            present.map(|(names, fate)| format!("{} {fate}.", subject(names))).collect::<Vec<_>>().join(" ")
+        };
+        let named = word(|names| name_some(names, "and"));
+        let counted = word(|names| count_noun(names.len(), "service"));
+        forms!["{named}", "{counted}"]
+            .followed_by(&forms!["No changes are accepted."])
+            .or(forms!["Some services stop without a quorum."])
     }
 
     fn word_election(&self, narrator: &Narrator<'_>) -> StatusLines {
@@ -270,7 +308,12 @@ impl Shortfall {
                 ]
             }
             (None, Some(node)) => {
-                forms!["Repair the network, or act from {node}, which probably has quorum."]
+                if self.is_split {
+                    forms!["Repair the network, or act from {node}, which probably has quorum."]
+                } else {
+                    // A node that hears nobody cannot tell whether the others hear one another.
+                    forms!["Repair the network, or act from {node} if it has quorum."]
+                }
             }
             (None, None) => FittedText::default(),
         };

@@ -306,6 +306,15 @@ pub(super) fn uninstall_unit(global: &GlobalArgs) -> Result<(), ApiError> {
     }
     carry_out(&list_removal_steps(), global)?;
     let dir = node_dir(global);
+    if !global.dry_run {
+        let socket = quorate_host::layout::DataLayout::new(&dir).guard_socket();
+        quorate_cli::block_on(async {
+            let withdrawn = quorate_guard::withdraw_patience(&socket).await;
+            withdrawn
+                .context("the unit is removed, but the node's services may keep running")
+                .map_err(|error| ApiError::from_error(&error))
+        })?;
+    }
     print(&format!("\nits services stop when its lease ends; its data stay in {}\n", dir.display()))
 }
 

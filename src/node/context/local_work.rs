@@ -118,6 +118,7 @@ impl LocalWork {
             self.instances.as_ref().map(Instances::report_networks).unwrap_or_default();
         NodeReport {
             guard,
+            patience: self.guard.held_patience(),
             usage: *lock(&self.usage),
             executors,
             networks,

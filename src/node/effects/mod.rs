@@ -108,6 +108,8 @@ fn effect_key(effect: &Effect) -> String {
         Effect::Start(start) => format!("start {} {}", start.id, start.restart),
         Effect::Stop(stop) => format!("stop {} {}", stop.slot, stop.token),
         Effect::OrderMember(order) => format!("order {}", order.id),
+        // One at a time, so that an older table cannot overtake a newer one.
+        Effect::HoldPatience(..) => "hold patience".to_owned(),
         Effect::RenewLease { number, .. } => format!("renew {number}"),
         Effect::DeleteFolder { slot } => format!("forget {slot}"),
         Effect::Fetch(fetch) => format!("fetch {} {}", fetch.operation, fetch.pass),
@@ -150,6 +152,7 @@ async fn execute_effect(context: &Arc<NodeContext>, effect: Effect) -> Result<()
             instances()?.stop_instance(stop).await
         }
         Effect::OrderMember(order) => instances()?.order_member(order).await,
+        Effect::HoldPatience(version, table) => local_work.guard.hold_patience(version, table).await,
         Effect::RenewLease { valid_until, .. } => {
             let margin = context.applied_state().cluster.settings.terms.kill_margin;
             local_work.guard.renew_lease(valid_until, Some(margin)).await

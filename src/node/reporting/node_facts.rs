@@ -15,6 +15,7 @@ use quorate_model::facts::GuardName;
 use quorate_model::ids::{RaftId, Revision};
 use quorate_model::level::FeatureLevel;
 use quorate_model::observation::NodeReport;
+use quorate_model::patience::IsolationDefault;
 use quorate_model::plugin::PluginStatus;
 use quorate_model::spec::{MaxLoss, OnFailure, Resources};
 use quorate_state::command::{Actor, Command, NodeAdmission, NodeFacts, Proposal};
@@ -88,6 +89,12 @@ impl NodeFactsSync {
             return is_founding.then_some(Command::Bootstrap { cluster, name, settings });
         }
         let facts = current_facts(context, state, own);
+        // A file that asks for autonomous shutdown, as those of pulsar do, expects the plain table of priorities.
+        let config = &context.options.config;
+        let asks_for_shutdown = config.settings.autonomous_shutdown
+            && config.given_settings.contains("split_brain.autonomous_shutdown");
+        let on_isolation =
+            if asks_for_shutdown { IsolationDefault::ByPriority } else { IsolationDefault::Auto };
         match state.nodes.get(context.node_id()) {
             // A new cluster has no older release to go back to, so it enables all features before any node joins.
             None if is_founding && state.nodes.is_empty() && state.level < FeatureLevel::NEWEST => {
@@ -98,6 +105,9 @@ impl NodeFactsSync {
             }
             None if is_founding && state.nodes.is_empty() && state.max_loss == MaxLoss::All => {
                 Some(Command::SetMaxLoss(MaxLoss::Nothing))
+            }
+            None if is_founding && state.nodes.is_empty() && state.on_isolation != on_isolation => {
+                Some(Command::SetIsolationDefault(on_isolation))
             }
             None if is_founding => Some(Command::AdmitNode(build_admission(context, facts))),
             None => None,

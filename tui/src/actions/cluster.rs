@@ -76,7 +76,7 @@ pub(crate) fn ask_quit(app: &mut App, by: Chord) {
         "all nodes and services of the demo end, nothing is left".to_owned()
     } else {
         format!(
-            "on {}: {} will keep running until the lease expires; to move them, drain the node first",
+            "on {}: {} will keep running, some only until the lease expires; to move them, drain the node first",
             app.first_node.as_ref().map_or("this node", NodeId::as_str),
             format::count_noun(here, "instance")
         )
