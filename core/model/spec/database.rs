@@ -38,8 +38,8 @@ const DERIVED_KEYS: [&[&str]; 5] = [
 
 #[rustfmt::skip]
 pub(super) const KEYS: &[KeyDoc] = &[
-    key("database", "postgres, redis or mapping", "none", "database: postgres", "Runs PostgreSQL or Redis with a primary, replicas and automatic failover. The file then needs neither spec.command nor primary.hooks").rank(18),
-    key("database.kind", "postgres or redis", "required", "kind: postgres", "The database server, which has to be installed on each host"),
+    key("database", "postgres, redis, valkey or mapping", "none", "database: postgres", "Runs PostgreSQL or Redis with a primary, replicas and automatic failover. The file then needs neither spec.command nor primary.hooks").rank(18),
+    key("database.kind", "postgres, redis or valkey", "required", "kind: postgres", "The database server, which has to be installed on each host"),
     key("database.password", "name", "`NAME-password`", "password: db-password", "Secret whose first line is the password of the user postgres, or of Redis's user default"),
     key("database.tls", "name", "none", "tls: db-tls", "Secret with the server's private key and certificates, as PEM. Clients and replicas then have to use TLS"),
     key("database.parameters", "mapping", "none", "parameters: {max_connections: 200}", "Parameters of the server. A change reloads PostgreSQL if that suffices, and otherwise restarts the members one by one"),
@@ -54,7 +54,7 @@ fn build_command(kind: DatabaseKind, action: &str) -> Vec<String> {
 }
 
 /// The keys that `database` implies. The file may override them, except for [`DERIVED_KEYS`].
-fn write_defaults(kind: DatabaseKind, is_new: bool) -> String {
+fn write_defaults(kind: DatabaseKind, account: &str, is_new: bool) -> String {
     // SIGINT is PostgreSQL's fast shutdown. Redis ignores SIGHUP, which lets its position be recorded first.
     let (port, signal, grace) = match kind {
         DatabaseKind::Postgres => (5432, "SIGINT", "1m"),
@@ -64,7 +64,7 @@ fn write_defaults(kind: DatabaseKind, is_new: bool) -> String {
     let program = format!("/proc/self/exe, {MEMBER_ARGUMENT}, {name}");
     format!(
         "{replicas}\nexecutor: process\npriority: high\nstate: {{dir: data}}\nprimary: {{hooks: [{program}]}}\n\
-         spec: {{command: [{program}, run], user: {name}, port: {port}}}\nhealth: {{min_uptime: 1s}}\n\
+         spec: {{command: [{program}, run], user: {account}, port: {port}}}\nhealth: {{min_uptime: 1s}}\n\
          restart: {{backoff: 200ms..10s}}\nstop: {{signal: {signal}, grace: {grace}, isolated_grace: 0s}}\n"
     )
 }
@@ -73,11 +73,13 @@ fn find_field<'a>(root: &Field<'a>, path: &[&str]) -> Option<Field<'a>> {
     path.iter().try_fold(root.clone(), |field, key| find_entry(&field, key))
 }
 
-fn parse_kind(database: &Field<'_>) -> Option<DatabaseKind> {
+/// Returns the kind, and the account that the server's package creates. Valkey differs from Redis only in that.
+fn parse_kind(database: &Field<'_>) -> Option<(DatabaseKind, &'static str)> {
     let names = [
-        ("postgres", DatabaseKind::Postgres),
-        ("redis", DatabaseKind::Redis),
-        ("postgresql", DatabaseKind::Postgres),
+        ("postgres", (DatabaseKind::Postgres, "postgres")),
+        ("redis", (DatabaseKind::Redis, "redis")),
+        ("valkey", (DatabaseKind::Redis, "valkey")),
+        ("postgresql", (DatabaseKind::Postgres, "postgres")),
     ];
     match find_field(database, &["kind"]) {
         Some(kind) => kind.parse_choice(&names),
@@ -94,7 +96,7 @@ pub(super) fn add_implied_keys<'a>(
 ) -> Option<Cow<'a, DocumentNode>> {
     let root = Field::root(document, errors);
     let Some(database) = find_field(&root, &["database"]) else { return Some(Cow::Borrowed(document)) };
-    let kind = parse_kind(&database)?;
+    let (kind, account) = parse_kind(&database)?;
     if let Some(field) = DERIVED_KEYS.iter().find_map(|path| find_field(&root, path)) {
         return field.report_error(
             format!("with database, Quorate starts {kind} itself"),
@@ -103,7 +105,7 @@ pub(super) fn add_implied_keys<'a>(
     }
     let name = find_field(&root, &["name"]).map(|name| name.to_yaml_value());
     let is_new = !deployed.keys().any(|known| name == Some(yaml_text(known)));
-    let implied = parse_documents(&write_defaults(kind, is_new), errors).pop()?;
+    let implied = parse_documents(&write_defaults(kind, account, is_new), errors).pop()?;
     let mut document = document.clone();
     merge_below(&mut document, implied, database.position());
     Some(Cow::Owned(document))
@@ -174,7 +176,7 @@ fn is_member_file(config: &ConfigUse) -> bool {
 }
 
 fn parse_database(field: &Field<'_>, service: &ServiceName) -> Option<DatabaseSpec> {
-    let kind = parse_kind(field)?;
+    let (kind, _) = parse_kind(field)?;
 
     let map = if field.is_scalar() { None } else { Some(field.parse_section()?) };
     let get = |key| map.as_ref()?.get(key);
@@ -246,7 +248,12 @@ fn parse_parameters(field: &Field<'_>, kind: DatabaseKind) -> Option<BTreeMap<St
     let mut is_valid = true;
     for TextPair { name, field, text } in field.parse_text_pairs(MAX_PARAMETERS, MAX_VALUE_BYTES)? {
         let name = name.to_ascii_lowercase();
-        let value = text.unwrap_or_default().trim().to_owned();
+        let text = text.unwrap_or_default();
+        let value = match kind {
+            // Spaces can matter, as in log_line_prefix. Only the line break of a block of YAML is dropped.
+            DatabaseKind::Postgres => text.trim_matches(char::is_control).to_owned(),
+            DatabaseKind::Redis => text.trim().to_owned(),
+        };
         let is_repeated =
             parameters.contains_key(&name).then(|| (format!("{name} is set twice"), "keep one"));
         if let Some((why, remedy)) = find_parameter_error(kind, &name, &value).or(is_repeated) {
@@ -271,7 +278,7 @@ fn find_parameter_error(kind: DatabaseKind, name: &str, value: &str) -> Option<(
         _ if kind.owns_parameter(name) => {
             (format!("Quorate sets {name} itself, because failover depends on it"), "remove it")
         }
-        "wal_level" if value.eq_ignore_ascii_case("minimal") => {
+        "wal_level" if value.trim().eq_ignore_ascii_case("minimal") => {
             ("replicas need more WAL than this".to_owned(), "write replica or logical")
         }
         _ => return None,
@@ -359,7 +366,14 @@ mod tests {
             before_start: [[b]]\ndatabase: {kind: postgres, tls: key, adopt: 'n1:/a:b', parameters: {TimeZone: UTC},\n  \
             access: ['host a,b all all reject']}");
         assert_eq!(chosen.workload.host_user(), Some("postgres"));
-        for spec in [spec, chosen, one("name: cache\ndatabase: redis")] {
+        let valkey = one("name: cache\ndatabase: valkey");
+        assert_eq!(
+            (valkey.workload.host_user(), valkey.workload.listen_port()),
+            (Some("valkey"), Some(6379))
+        );
+        let spaced = with("parameters: {log_line_prefix: '%m [%p] '}");
+        assert_eq!(spaced.database.as_ref().unwrap().parameters["log_line_prefix"], "%m [%p] ");
+        for spec in [spec, chosen, valkey, spaced, one("name: cache\ndatabase: redis")] {
             assert_eq!(one(&spec.to_yaml()), spec);
             assert!(!spec.to_yaml().contains(MEMBER_ARGUMENT), "{}", spec.to_yaml());
         }
