@@ -12,6 +12,9 @@ use crate::units::Millis;
 /// The prefix of the variables that are set only while a primary serves.
 pub const PRIMARY_VARIABLES: &str = "QUORATE_PRIMARY_";
 
+/// Each recovery skips to a multiple of this, so that no term of the lost log is used again.
+pub const TERMS_PER_EPOCH: u64 = 1_000_000;
+
 /// How far a member's data reach. The term decides first: a longer log of an older term ends in writes that were never
 /// acknowledged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -115,6 +118,16 @@ pub struct MemberCondition {
     pub settings: Option<u64>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub problems: Vec<MemberProblem>,
+    /// In an election: true if the host has rebooted since the member last served or followed.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_rebooted: bool,
+    /// In an election: the end of the log on disk, for a server that forgets its offset when it restarts. It has a unit of
+    /// its own, and says that the member has every write that it has acknowledged.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub log_end: Option<ReplicationPosition>,
+    /// True if a forecast has assumed the answer, whose offset then proves nothing.
+    #[serde(skip)]
+    pub is_forecast: bool,
 }
 
 impl MemberCondition {

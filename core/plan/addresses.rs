@@ -48,6 +48,18 @@ pub(super) fn explain_unfit_network(
             Ok(network) => {
                 return Some(NodeUnfitness::NoLink { interface: network.interface.clone(), ip: address.ip });
             }
+            Err(_)
+                if networks.find_own(address.ip).is_none()
+                    && ctx
+                        .observed
+                        .outages
+                        .network_failed_at(node, std::slice::from_ref(address))
+                        .is_some() =>
+            {
+                let why =
+                    format!("the interface for {} has gone, or has lost the host's own address", address.ip);
+                return Some(NodeUnfitness::NoNetwork(why));
+            }
             Err(why) => return Some(NodeUnfitness::NoNetwork(why)),
         }
     }

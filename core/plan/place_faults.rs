@@ -116,7 +116,7 @@ pub(super) fn find_outage<'a>(
     find_link_fault(ctx, spec, move_after, node).or_else(|| find_executor_fault(ctx, spec, move_after, node))
 }
 
-fn find_link_fault<'a>(
+pub(super) fn find_link_fault<'a>(
     ctx: &PlanContext<'a>,
     spec: &ServiceSpec,
     move_after: Option<MoveAfter>,

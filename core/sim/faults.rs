@@ -192,6 +192,11 @@ pub enum SimFault {
         host: usize,
         ms: u64,
     },
+    /// The host reboots, and its member of a database has lost the second half of its log without knowing it.
+    LoseTail {
+        host: usize,
+        ms: u64,
+    },
     /// Writes to the host's disk fail.
     DiskFull {
         host: usize,

@@ -43,6 +43,10 @@ pub(super) fn inject_fault(hosts: &mut [SimHost], ctx: &mut SimContext, fault: S
             }
         }
         SimFault::Reboot { host, ms } => reboot_host(&mut hosts[host], ctx, ms),
+        SimFault::LoseTail { host, ms } => {
+            crate::host::members::lose_tail(&hosts[host], ctx);
+            reboot_host(&mut hosts[host], ctx, ms);
+        }
         SimFault::ShutDown { host, ms } => hosts[host].begin_shutdown(ctx, ms),
         SimFault::SignalAll { host, ms } => {
             if hosts[host].is_running() {

@@ -252,6 +252,8 @@ pub(super) enum BugKind {
     ElectByOffset,
     /// A member that has lost its data reports a position.
     EmptyMemberCounts,
+    /// An election believes a member whose host has rebooted like one that has kept running.
+    RebootIsBelieved,
     /// A view takes the last acknowledgement of a quorum as current, however old it is.
     ViewKeepsQuorum,
     /// A view takes the last report of each node as current, however old it is.

@@ -141,6 +141,37 @@ mod tests {
         assert_only_the_bug_loses_writes(script, BugKind::ElectByOffset);
     }
 
+    /// All hosts lose power while one replica lags, and each stays off for its own time.
+    fn with_lost_tail(damaged: usize, off_ms: [u64; 3]) -> Script {
+        let mut script = with_lagging_replica(6_000);
+        for (host, ms) in off_ms.into_iter().enumerate() {
+            let fault =
+                if host == damaged { SimFault::LoseTail { host, ms } } else { SimFault::Reboot { host, ms } };
+            script = script.with_fault(8_000, fault);
+        }
+        script
+    }
+
+    #[test]
+    fn an_election_that_believes_a_member_with_a_lost_tail_is_found() {
+        assert_only_the_bug_loses_writes(with_lost_tail(0, [1_000, 7_000, 1_000]), BugKind::RebootIsBelieved);
+        assert_only_the_bug_loses_writes(with_lost_tail(1, [7_000, 1_000, 1_000]), BugKind::RebootIsBelieved);
+    }
+
+    #[test]
+    fn a_lost_tail_costs_no_write_in_whatever_order_the_hosts_return() {
+        for seed in 0..12 {
+            let mut random = SimRandom::new(seed);
+            let script =
+                with_lost_tail(seed as usize % 3, [(); 3].map(|()| random.draw_between(100, 12_000)));
+            let options =
+                SimOptions { script: Some(Arc::new(script)), faults_ms: 21_000, ..SimOptions::default() };
+            let outcome = run(seed, &options);
+            assert_eq!(outcome.violations, [], "seed {seed}");
+            assert!(outcome.counts[&CoverageEvent::Promotions] >= 2, "seed {seed}");
+        }
+    }
+
     #[test]
     fn drawn_worlds_change_their_primary_and_keep_all_invariants() {
         let mut promotions = 0;

@@ -239,6 +239,7 @@ impl SimFault {
             | SimFault::CopyDisk { ms, .. }
             | SimFault::CloneHost { ms, .. }
             | SimFault::RevertLog { ms, .. }
+            | SimFault::LoseTail { ms, .. }
             | SimFault::DiskFull { ms, .. }
             | SimFault::EngineFails { ms, .. }
             | SimFault::EngineHangs { ms, .. }

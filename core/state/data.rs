@@ -174,6 +174,13 @@ impl State {
 
     /// The slots whose newest data are on this node and will be needed at their next start, with or without an instance.
     pub fn list_needed_data<'a>(&'a self, node: &NodeId) -> Vec<&'a SlotId> {
+        let mut slots = self.list_movable_data(node);
+        slots.retain(|slot| !self.is_removed_member(slot));
+        slots
+    }
+
+    /// The same with the members that a database has removed. The stored size of a drain counts those too.
+    pub(crate) fn list_movable_data<'a>(&'a self, node: &NodeId) -> Vec<&'a SlotId> {
         let is_needed = |slot: &SlotId, data: &SlotData| {
             let service = self.services.get(&slot.service);
             data.home.as_ref().is_some_and(|home| home.node == *node)

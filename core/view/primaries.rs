@@ -275,6 +275,12 @@ fn list_next_steps(set: &MemberSet<'_>) -> Vec<NextStepView> {
         );
     }
     if set.holder().is_some_and(|holder| holder.is_ready) {
+        if !set.can_acknowledge(set.wanted_rule) && set.members.iter().any(|member| !member.is_heard) {
+            add(
+                "the primary takes writes alone, and they are lost if its disk fails".to_owned(),
+                "you deploy the file with primary: {sync: 0}".to_owned(),
+            );
+        }
         for member in set.within(set.wanted_rule).filter(|member| !member.is_heard) {
             let Some(node) = member.node else { continue };
             let condition =

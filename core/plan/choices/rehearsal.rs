@@ -30,6 +30,7 @@ use crate::forecast_times::{
     estimate_attempt_time, estimate_fence_time, find_longest_fence_time, has_usable_device,
 };
 use crate::preview::apply_commands;
+use crate::primaries::forecast::{age_electing_members, list_election_waits};
 
 /// Enough passes at one moment for each priority to preempt the next lower one, and for data to be prepared.
 const MAX_PASSES: usize = 24;
@@ -326,6 +327,7 @@ impl Rehearsal {
         }
         let together = silences.len().div_ceil(moments_left);
         deadlines.extend(silences.into_iter().take(together).max());
+        deadlines.extend(list_election_waits(&self.state, &self.observed, |node| self.is_alive(node)));
         deadlines.extend(self.proofs_due.values().map(|due| self.observed.now.duration_until(*due)));
         for line in self.plan.waiting.values().flatten() {
             if matches!(line.cause, WaitCause::Fencing { .. } | WaitCause::Suspect { .. }) {
@@ -338,6 +340,7 @@ impl Rehearsal {
     /// Advances the clock. Live nodes and those in `heard` continue to report.
     fn let_time_pass(&mut self, time: Millis, heard: &[NodeId]) {
         self.observed = advance_time(&self.observed, &self.verdicts, time);
+        age_electing_members(&self.state, &mut self.observed, time);
         for node in heard {
             if let Some(received) = self.observed.nodes.get_mut(node) {
                 received.received_at = received.received_at + time;

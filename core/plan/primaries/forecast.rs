@@ -3,6 +3,7 @@
 use quorate_model::ids::{NodeId, SlotId};
 use quorate_model::observation::{InstancePhase, NodeReport, Observed};
 use quorate_model::primary::{DutyProgress, MemberData, MemberDuty, MemberReport, ReplicationPosition};
+use quorate_model::units::Millis;
 use quorate_state::State;
 use quorate_state::plan_report::MemberFate;
 use quorate_state::primaries::{MemberSet, PrimaryRecord};
@@ -22,12 +23,36 @@ pub(crate) fn complete_duties(state: &State, node: &NodeId, report: &mut NodeRep
         if earlier.is_some_and(is_answered) {
             continue;
         }
-        let answer = MemberReport {
+        let mut answer = MemberReport {
             progress: DutyProgress::Done,
             data: Some(forecast_data(record, duty, earlier)),
             ..MemberReport::pending(record.round, duty)
         };
+        answer.condition.is_forecast = true;
         instance.member = Some(Box::new(answer));
+    }
+}
+
+/// The time for which each election will still wait for one more answer.
+pub(crate) fn list_election_waits(
+    state: &State,
+    observed: &Observed,
+    is_alive: impl Fn(&NodeId) -> bool,
+) -> Vec<Millis> {
+    let sets = state.primaries.keys().filter_map(|name| MemberSet::read(state, observed, name, &is_alive));
+    sets.filter_map(|set| Some(set.find_awaited_witness()?.left)).collect()
+}
+
+/// Adds `time` to the age of the members that are in an election, which measures its waits by that.
+pub(crate) fn age_electing_members(state: &State, observed: &mut Observed, time: Millis) {
+    let electing = state.primaries.iter().filter(|(_, record)| record.holder.is_none());
+    for (slot, claim) in electing.flat_map(|(name, _)| state.claims_of(name)) {
+        let received = observed.nodes.get_mut(&claim.node);
+        if let Some(instance) =
+            received.and_then(|received| received.report.slots.get_mut(slot)?.instance.as_mut())
+        {
+            instance.phase_age = instance.phase_age + time;
+        }
     }
 }
 

@@ -13,6 +13,7 @@ use quorate_state::primaries::{Candidate, Handover, MemberSet, MemberStanding, R
 use super::shutdown::are_successors_ready;
 use super::{describe_failed_holder, is_behind, rebuild};
 use crate::context::PlanContext;
+use crate::place_faults::{DUE, find_link_fault};
 use crate::surplus_claims::stop_claim;
 
 pub(crate) fn drive_primaries(ctx: &mut PlanContext<'_>) {
@@ -164,6 +165,9 @@ fn drive_serving(ctx: &mut PlanContext<'_>, set: &MemberSet<'_>, holder: &RoleHo
             )
         }
         None if ctx.is_shutting_down(&holder.node) && !are_successors_ready(ctx, set.name) => return,
+        None if !ctx.is_shutting_down(&holder.node) && is_link_fault_tolerated(ctx, set, &holder.node) => {
+            return;
+        }
         None => match explain_useless_node(ctx, set, &holder.node) {
             Some(why) => format!("the primary has to leave {}: {why}", holder.node),
             None => return,
@@ -184,6 +188,15 @@ fn choose_next_rule(set: &MemberSet<'_>) -> SyncRule {
     let has_caught_up =
         set.within(set.wanted_rule).skip(current.members as usize).all(|member| member.is_ready);
     if has_caught_up && set.can_acknowledge(set.wanted_rule) { set.wanted_rule } else { current }
+}
+
+/// A switchover ends every session, so a primary bears a fault of its link for as long as any service with data does.
+fn is_link_fault_tolerated(ctx: &PlanContext<'_>, set: &MemberSet<'_>, node: &NodeId) -> bool {
+    let Some(address) = set.name.address_holder().ok().and_then(|name| ctx.service_record(&name)) else {
+        return false;
+    };
+    let move_after = ctx.service_record(set.name).and_then(|service| service.spec.restart.move_after);
+    find_link_fault(ctx, &address.spec, move_after, node).is_some_and(|fault| fault.time != DUE)
 }
 
 /// Explains why clients could not reach a primary on this node through the service's address, or not for long.

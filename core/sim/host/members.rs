@@ -34,6 +34,10 @@ pub(crate) struct SimMember {
     /// The host from which the member receives.
     source: Option<String>,
     stalled_until_us: u64,
+    /// The boot of its host in which the member last served, or received from a primary.
+    boot: u64,
+    /// True if the next process will find only the first half of this log.
+    loses_tail: bool,
     /// For a primary: how much each replica has confirmed, by ordinal.
     confirmed: BTreeMap<u32, usize>,
 }
@@ -61,9 +65,20 @@ impl SimMember {
 /// Starts a member as a detached replica, on the data in its folder.
 pub(crate) fn start_member(ctx: &mut SimContext, process: &SimProcess) {
     if process.spec.has_primary() {
-        let earlier = ctx.members.get(&process.found_writes.writer);
-        let (log, is_complete) = earlier.map(|it| (it.log.clone(), it.is_complete)).unwrap_or_default();
-        ctx.members.insert(process.serial, SimMember { log, is_complete, ..SimMember::default() });
+        let earlier = ctx.members.get(&process.found_writes.writer).cloned().unwrap_or_default();
+        let SimMember { mut log, is_complete, boot, loses_tail, .. } = earlier;
+        if loses_tail {
+            log.truncate(log.len() / 2);
+        }
+        ctx.members.insert(process.serial, SimMember { log, is_complete, boot, ..SimMember::default() });
+    }
+}
+
+pub(crate) fn lose_tail(host: &SimHost, ctx: &mut SimContext) {
+    for process in &host.processes {
+        if let Some(member) = ctx.members.get_mut(&process.serial) {
+            member.loses_tail = true;
+        }
     }
 }
 
@@ -93,7 +108,7 @@ pub(crate) fn tick_members(hosts: &[SimHost], host: &SimHost, ctx: &mut SimConte
             Some(term) => take_writes(process, &mut member, term, ctx),
             // A written world makes a replica lag with this fault.
             None if ctx.now_us < host.engine_fails_until => {}
-            None => receive_writes(hosts, process, &mut member, ctx),
+            None => receive_writes(hosts, host.boots, process, &mut member, ctx),
         }
         ctx.members.insert(process.serial, member);
     }
@@ -127,8 +142,16 @@ fn call_hook(host: &SimHost, process: &SimProcess, member: &mut SimMember, ctx: 
         (MemberDuty::Follow, _) => member.source = member.variables.get("QUORATE_PRIMARY_HOST").cloned(),
         (MemberDuty::Position | MemberDuty::Lead | MemberDuty::Restart, _) => {}
     }
-    member.report =
-        Some(MemberReport { progress: DutyProgress::Done, data: Some(member.describe_data(ctx)), ..report });
+    if report.duty == MemberDuty::Lead {
+        member.boot = host.boots;
+    }
+    let mut answer =
+        MemberReport { progress: DutyProgress::Done, data: Some(member.describe_data(ctx)), ..report };
+    // Only built-in databases report reboots. Worlds with damage stand for those, and the others for a user's own hooks.
+    answer.condition.has_rebooted = member.boot != host.boots
+        && ctx.members.values().any(|other| other.loses_tail)
+        && !ctx.has_bug(BugKind::RebootIsBelieved);
+    member.report = Some(answer);
 }
 
 fn take_writes(process: &SimProcess, primary: &mut SimMember, term: u64, ctx: &mut SimContext) {
@@ -148,7 +171,13 @@ fn take_writes(process: &SimProcess, primary: &mut SimMember, term: u64, ctx: &m
     }
 }
 
-fn receive_writes(hosts: &[SimHost], process: &SimProcess, replica: &mut SimMember, ctx: &mut SimContext) {
+fn receive_writes(
+    hosts: &[SimHost],
+    boot: u64,
+    process: &SimProcess,
+    replica: &mut SimMember,
+    ctx: &mut SimContext,
+) {
     if ctx.may_fail_randomly() && ctx.now_us >= replica.stalled_until_us && ctx.random.has_chance(2) {
         replica.stalled_until_us = ctx.now_us + ctx.random.draw_between(100, 2_500) * 1_000;
     }
@@ -167,6 +196,7 @@ fn receive_writes(hosts: &[SimHost], process: &SimProcess, replica: &mut SimMemb
         replica.is_complete = false;
     }
     replica.log.extend(primary.log[replica.log.len()..].iter().take(step));
+    replica.boot = boot;
     replica.is_complete |= replica.log.len() == primary.log.len();
     if !replica.log.is_empty() {
         primary.confirmed.insert(process.slot.ordinal, replica.log.len());

@@ -80,6 +80,7 @@ const FAULT_FORMS: &[FaultForm] = &[
     ("wipe NODE for TIME", |v| SimFault::Wipe { host: v.node(0), ms: v.ms(0) }),
     ("clone NODE for TIME", |v| clone_host(v, false)),
     ("clone-on-other-hardware NODE for TIME", |v| clone_host(v, true)),
+    ("lose-tail NODE for TIME", |v| SimFault::LoseTail { host: v.node(0), ms: v.ms(0) }),
     ("revert-log NODE for TIME", |v| SimFault::RevertLog { host: v.node(0), ms: v.ms(0) }),
     ("wipe-running NODE", |v| SimFault::WipeRunning { host: v.node(0) }),
     ("copy-disk NODE to NODE for TIME", |v| SimFault::CopyDisk {
@@ -386,6 +387,10 @@ pub(crate) fn describe_fault(fault: &SimFault) -> (String, String) {
                 t(ms)
             ),
             format!("a clone of {} runs beside it for {}", n(host), t(ms)),
+        ),
+        SimFault::LoseTail { host, ms } => (
+            format!("lose-tail {} for {}", n(host), t(ms)),
+            format!("{} is off for {}, and its database loses the end of its log", n(host), t(ms)),
         ),
         SimFault::RevertLog { host, ms } => (
             format!("revert-log {} for {}", n(host), t(ms)),

@@ -157,7 +157,7 @@ impl EntryApplier<'_> {
         let is_unclaimed = |slot: &&SlotId| {
             self.state.slots.get(slot).is_none_or(|it| it.claims.iter().all(|claim| claim.node != *node))
         };
-        let idle_data = self.state.list_needed_data(node).into_iter().filter(is_unclaimed).count();
+        let idle_data = self.state.list_movable_data(node).into_iter().filter(is_unclaimed).count();
         let drain = DrainRecord {
             node: node.clone(),
             max_in_flight,

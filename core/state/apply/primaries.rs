@@ -4,7 +4,7 @@
 use quorate_formats::events::describe_declined_switchover;
 use quorate_model::ids::{ServiceName, SlotId};
 use quorate_model::level::FeatureLevel;
-use quorate_model::primary::MemberDuty;
+use quorate_model::primary::{MemberDuty, TERMS_PER_EPOCH};
 use quorate_model::spec::ServiceSpec;
 
 use super::{CommandResult, EntryApplier, limits, refused, truncate_text};
@@ -12,9 +12,6 @@ use crate::command::{DataChange, PrimaryChange, PrimaryStep};
 use crate::event::Severity;
 use crate::primaries::{BY_REBUILD, Candidate, PrimaryRecord, RoleHolder, SwitchRequest, SyncRule};
 use crate::{Claim, DataChoice, Rejection, Reply, find_address};
-
-/// Each recovery skips to a multiple of this, so that no term of the lost log is used again.
-const TERMS_PER_EPOCH: u64 = 1_000_000;
 
 impl EntryApplier<'_> {
     pub(super) fn check_primary(&self, spec: &ServiceSpec) -> Result<(), Rejection> {

@@ -11,6 +11,7 @@
 //! With n members and `sync` k, an acknowledged write is on k + 1 members, so any n - k members include one that has it.
 //! The furthest of them has it too, because each primary begins with all acknowledged writes and records its term before
 //! it takes a new one. A member that may have lost writes reports no position, and does not count.
+//! `witnesses` deals with a member that has lost writes without knowing it.
 //!
 //! A member stops receiving before it answers. So even if the evidence against the old primary was wrong, that primary has
 //! fewer than k replicas left, and acknowledges nothing more.
@@ -25,8 +26,14 @@ use std::cmp::Reverse;
 use quorate_formats::events::LOSS_ACCEPTED;
 use quorate_model::ids::SlotId;
 use quorate_model::primary::{MemberData, MemberDuty, ReplicationPosition};
+use quorate_model::units::Millis;
 
 use super::{Candidate, MemberSet, MemberStanding, RoleHolder, SwitchRequest, SyncRule};
+
+/// This many promotions may fail in a row before the next one is delayed.
+const UNDELAYED_FAILURES: u64 = 2;
+const FIRST_RETRY_DELAY: Millis = Millis(5_000);
+const LONGEST_RETRY_DELAY: Millis = Millis(30_000);
 
 impl<'a> MemberSet<'a> {
     /// Returns the member to promote, or what the election waits for.
@@ -65,6 +72,13 @@ impl<'a> MemberSet<'a> {
             // Without that proof, only `max_lag` allows a promotion. Otherwise the election waits for the proof.
             Err(why) => self.accept_lag(best).ok_or(why)?,
         };
+        // The proof holds only if every answer is right, so it is checked against a member that can still answer.
+        if !candidate.may_lose
+            && let Some(awaited) = self.find_awaited_witness()
+        {
+            return Err(awaited.describe());
+        }
+        self.check_retry_delay(best)?;
         // The last primary may take its role again without an operator, because that is no failover.
         if self.needs_operator() && !self.was_primary(best) {
             return Err(format!(
@@ -75,6 +89,32 @@ impl<'a> MemberSet<'a> {
         Ok(candidate)
     }
 
+    /// Keeps promotions that fail, as on a full disk, from following one another at once. Each failure restarts its member,
+    /// so the age of the run is the time since that member was last tried.
+    fn check_retry_delay(&self, best: &MemberStanding<'_>) -> Result<(), String> {
+        let record = self.record;
+        let was_unfinished =
+            record.previous.as_ref().is_some_and(|previous| previous.duty != MemberDuty::Lead);
+        if !was_unfinished || !record.has_failed || record.request.is_some() {
+            return Ok(());
+        }
+        let failures = match &record.last_served {
+            Some((_, term)) => record.term.saturating_sub(*term),
+            // State does not know how many of the terms have served.
+            None => record.term.min(UNDELAYED_FAILURES + 1),
+        };
+        let Some(doublings) = failures.checked_sub(UNDELAYED_FAILURES + 1) else { return Ok(()) };
+        let delay = Millis(FIRST_RETRY_DELAY.0 << doublings.min(8)).min(LONGEST_RETRY_DELAY);
+        if best.instance.is_some_and(|instance| instance.phase_age < delay) {
+            return Err(format!(
+                "the last promotion has failed, and {} will be tried once it has run for {delay}; see quorate logs {}",
+                best.name(),
+                self.name
+            ));
+        }
+        Ok(())
+    }
+
     /// True if the furthest member that has answered may lack acknowledged writes.
     pub fn risks_loss(&self) -> bool {
         if !self.may_have_writes() {
@@ -82,6 +122,7 @@ impl<'a> MemberSet<'a> {
         }
         let Some(best) = self.find_furthest() else { return false };
         self.check_complete(best).is_err()
+            || self.find_awaited_witness().is_some_and(|awaited| awaited.doubted.has_rebooted())
     }
 
     /// True if a primary has served, or if the members have data from before State knew the service.
@@ -123,7 +164,7 @@ impl<'a> MemberSet<'a> {
     }
 
     /// The newest rule that includes this member.
-    fn find_rule(&self, member: &MemberStanding<'_>) -> Option<SyncRule> {
+    pub(super) fn find_rule(&self, member: &MemberStanding<'_>) -> Option<SyncRule> {
         let ordinal = member.slot.ordinal;
         // The rule of a handover is that of the next term, so it is newer than all that are recorded.
         if let Some(handover) = &self.record.handover
@@ -168,7 +209,7 @@ impl<'a> MemberSet<'a> {
             return self.nominate(best, "no member has data yet".to_owned());
         }
         // A primary has every acknowledged write, so its answer is enough.
-        if self.has_answer_of_last_primary() {
+        if self.find_answering_primary().is_some() {
             return self.nominate(best, "it has all writes of the last primary".to_owned());
         }
         // A write may have been acknowledged under any of these rules, so each of them needs enough answers.
@@ -188,24 +229,22 @@ impl<'a> MemberSet<'a> {
         Err(format!("{when} every member has to answer: {}", descriptions.join(", ")))
     }
 
-    /// True if the last primary that served, or the last that was chosen, has answered and still has its data.
-    fn has_answer_of_last_primary(&self) -> bool {
+    /// The last primary that served, or the last that was chosen, if it has answered and still has its data.
+    pub(super) fn find_answering_primary(&self) -> Option<&MemberStanding<'a>> {
         // Replicas follow only a primary whose promotion is complete, so none has confirmed a write of a later one.
         if let Some((slot, term)) = &self.record.last_served
-            && self.has_reached_term(slot, *term)
+            && let Some(member) = self.find_in_term(slot, *term)
         {
-            return true;
+            return Some(member);
         }
         // The last one that was chosen began with all acknowledged writes, even if it never came to serve.
-        let Some(previous) = &self.record.previous else { return false };
-        self.has_reached_term(&previous.slot, self.record.term)
+        self.find_in_term(&self.record.previous.as_ref()?.slot, self.record.term)
     }
 
-    /// True if the member reports a position in this term or a later one. An earlier term says nothing of its writes.
-    fn has_reached_term(&self, slot: &SlotId, term: u64) -> bool {
-        let Some(member) = self.find(slot) else { return false };
-        let Some(position) = member.position() else { return false };
-        position.term >= term
+    /// The member, if it reports a position in this term or a later one. An earlier term says nothing of its writes.
+    fn find_in_term(&self, slot: &SlotId, term: u64) -> Option<&MemberStanding<'a>> {
+        let member = self.find(slot).filter(|member| self.is_witness(member))?;
+        (member.position()?.term >= term).then_some(member)
     }
 
     /// Requires so many positions that every write acknowledged under this rule is on a member that has reported one.
@@ -214,8 +253,10 @@ impl<'a> MemberSet<'a> {
         // A write is on `sync + 1` members, so at most `sync` may be left out. Without writes, any one member will do.
         let needed = if self.may_have_writes() { members.saturating_sub(sync) as usize } else { 1 };
         // A member that answers `empty` or `unknown` may have lost what it confirmed, so it does not count.
-        let known = self.within(rule).filter(|member| member.position().is_some()).count();
-        if known < needed {
+        let known = self.within(rule).filter(|member| self.is_witness(member)).count();
+        // Once every member has a position, no wait can bring a further one.
+        let answered = self.within(rule).filter(|member| member.position().is_some()).count();
+        if known < needed && answered < members as usize {
             return Err(self.list_missing(&format!(
                 "a safe choice needs the positions of {needed} of {members} members, and has {known}"
             )));
@@ -239,7 +280,7 @@ impl<'a> MemberSet<'a> {
         let previous = self.record.previous.as_ref()?;
         // A loss that cannot be measured may be of any size, so both positions have to be known.
         let primary_position = self.find_last_led_position(previous)?;
-        let own_position = best.position()?;
+        let own_position = best.report.as_ref()?.data?.position()?;
         // Offsets can be compared only within one term, and a report of an earlier term misses the newest writes.
         if primary_position.term != self.record.term || own_position.term != self.record.term {
             return None;
@@ -328,7 +369,10 @@ impl<'a> MemberSet<'a> {
 
     fn list_missing(&self, summary: &str) -> String {
         let missing = self.members.iter().filter(|member| member.position().is_none());
-        let descriptions: Vec<String> = missing.map(MemberStanding::describe).collect();
+        let mut descriptions: Vec<String> = missing.map(MemberStanding::describe).collect();
+        if let Some(damaged) = self.members.iter().find(|member| self.is_proven_damaged(member)) {
+            descriptions.push(format!("{} has lost writes that it took as the primary", damaged.name()));
+        }
         format!("{summary}: {}", descriptions.join(", "))
     }
 }

@@ -3,7 +3,7 @@
 use quorate_model::ids::{NodeId, ServiceName, SlotId};
 use quorate_model::observation::{InstancePhase, InstanceReport, Observed};
 use quorate_model::primary::{
-    DutyProgress, MemberData, MemberDuty, MemberProblem, MemberReport, ReplicationPosition,
+    DutyProgress, MemberCondition, MemberData, MemberDuty, MemberProblem, MemberReport, ReplicationPosition,
 };
 use quorate_model::spec::PrimaryPolicy;
 
@@ -24,6 +24,8 @@ pub struct MemberStanding<'a> {
     pub report: Option<MemberReport>,
     /// True for a serving primary, and for a replica that follows it and has its term.
     pub is_ready: bool,
+    /// The end of its log, if the election compares that in place of its offset.
+    log_end: Option<ReplicationPosition>,
 }
 
 /// The members of one service, by ordinal.
@@ -89,7 +91,7 @@ impl<'a> MemberSet<'a> {
             let run = claim.zip(instance);
             let report = run.and_then(|(claim, instance)| state.find_member_report(claim, instance));
             let is_ready = run.is_some_and(|(claim, instance)| state.is_member_ready(claim, instance));
-            MemberStanding { slot, node, is_heard, claim, instance, report, is_ready }
+            MemberStanding { slot, node, is_heard, claim, instance, report, is_ready, log_end: None }
         });
         Some(Self {
             state,
@@ -98,7 +100,7 @@ impl<'a> MemberSet<'a> {
             record,
             policy: service.spec.primary.as_ref()?,
             wanted_rule: SyncRule::of_spec(&service.spec),
-            members: members.collect(),
+            members: compare_by_log_ends(members.collect()),
         })
     }
 
@@ -132,9 +134,28 @@ impl<'a> MemberSet<'a> {
     }
 }
 
+/// Puts the ends of logs in place of offsets. The two have different units, so within a term all positions change or none.
+fn compare_by_log_ends(mut members: Vec<MemberStanding<'_>>) -> Vec<MemberStanding<'_>> {
+    let read_end = |member: &MemberStanding<'_>| member.condition()?.log_end;
+    let without_end = members.iter().filter(|member| read_end(member).is_none());
+    let terms_by_offset: Vec<u64> = without_end.filter_map(|member| Some(member.position()?.term)).collect();
+    for member in &mut members {
+        member.log_end = read_end(member).filter(|end| !terms_by_offset.contains(&end.term));
+    }
+    members
+}
+
 impl MemberStanding<'_> {
+    pub(super) fn condition(&self) -> Option<&MemberCondition> {
+        self.report.as_ref().map(|report| &report.condition)
+    }
+
+    pub(super) fn has_rebooted(&self) -> bool {
+        self.condition().is_some_and(|condition| condition.has_rebooted)
+    }
+
     pub fn data(&self) -> Option<MemberData> {
-        self.report.as_ref()?.data
+        self.log_end.map(MemberData::At).or(self.report.as_ref()?.data)
     }
 
     pub fn position(&self) -> Option<ReplicationPosition> {
@@ -176,7 +197,7 @@ impl MemberStanding<'_> {
         if let Some(stage) = self.stage() {
             return stage.to_owned();
         }
-        let activity = match (report.duty, report.data) {
+        let activity = match (report.duty, self.data()) {
             _ if report.progress == DutyProgress::NeedsRestart => "needs a restart to repair its data",
             (MemberDuty::Init, _) => "is creating the first data",
             (MemberDuty::Promote, _) => "is being promoted",

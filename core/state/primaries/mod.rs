@@ -17,6 +17,7 @@
 
 mod election;
 mod members;
+mod witnesses;
 
 pub use members::{MemberSet, MemberStanding};
 use quorate_model::ids::{NodeId, ServiceName, SlotId};
@@ -85,6 +86,13 @@ impl State {
     pub(crate) fn count_voting_members(&self, name: &ServiceName) -> u32 {
         let rules = self.primaries.get(name).into_iter().flat_map(|record| &record.rules);
         rules.map(|rule| rule.members).max().unwrap_or(0)
+    }
+
+    /// True for a member that scaling down has removed, once the others have all its writes.
+    pub(crate) fn is_removed_member(&self, slot: &SlotId) -> bool {
+        let Some(service) = self.services.get(&slot.service) else { return false };
+        self.primaries.get(&slot.service).is_some_and(|record| record.has_served)
+            && slot.ordinal >= service.spec.replicas.max(self.count_voting_members(&slot.service))
     }
 
     /// The number of wanted slots. After scaling down, surplus members stay until the others have all their writes.

@@ -363,7 +363,7 @@ fn a_failed_version_that_is_held_is_advised_to_be_rolled_back() {
 }
 
 /// Lets the members of `db` carry out their duties until the role is at rest.
-fn answer_duties(world: &mut World) {
+pub fn answer_duties(world: &mut World) {
     for _ in 0..8 {
         world.settle();
         let state = world.state.clone();

@@ -29,6 +29,7 @@ mod outlook;
 mod preemption;
 mod prerequisites;
 mod previews;
+mod primaries;
 mod proxied;
 mod random;
 mod rebalance;
