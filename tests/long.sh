@@ -7,6 +7,8 @@
 #   tests/long.sh postgres [FAULTS]           PostgreSQL on three hosts through reboots, cuts, kills and moves; 100 faults
 #   tests/long.sh primary [FAULTS]            PostgreSQL with pgBackRest through faults and an administrator's changes; 200 faults
 #   tests/long.sh redis [FAILOVERS]           Redis through the same faults; 100 failovers
+#   tests/long.sh damaged-postgres [CASES]    power losses with drawn damage to one member's files, then a restore; 100 cases
+#   tests/long.sh damaged-redis [CASES]       the same damage to Redis; 50 cases
 #   tests/long.sh patroni [ROUNDS]            the failover time of PostgreSQL, beside Patroni with etcd; 9 rounds
 #   tests/long.sh address [FAULTS]            nginx with a floating address through cuts, freezes, kills and moves; 300 faults
 #   tests/long.sh keepalived [ROUNDS]         the failover time of an address, beside keepalived; 15 rounds
@@ -180,6 +182,17 @@ case "${1:-}" in
   redis)
     export QUORATE_FAULTS="${2:-100}"
     test=primaries::faults::redis_keeps_every_write_that_wait_confirmed
+    ;;
+  damaged-postgres)
+    export QUORATE_FAULTS="${2:-100}"
+    # shellcheck source=tests/parts/list.sh
+    source tests/parts/list.sh
+    has_pgbackrest || install_pgbackrest
+    test=primaries::damage::postgres_prefers_intact_data_and_its_archive_can_be_restored
+    ;;
+  damaged-redis)
+    export QUORATE_FAULTS="${2:-50}"
+    test=primaries::damage::redis_prefers_intact_data
     ;;
   patroni)
     export QUORATE_ROUNDS="${2:-9}" QUORATE_PATRONI=1

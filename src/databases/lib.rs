@@ -5,11 +5,13 @@
 //! The actions are those of any `primary.hooks`, and two more: `prepare` precedes each start, and `run` is the server's
 //! parent. Each hook is a new process, so an upgrade of Quorate changes the hooks of a running database.
 
+mod aside;
 mod interruption;
 mod marks;
 mod member;
 mod parent;
 mod postgres;
+mod reached;
 mod redis;
 
 use std::io::Write;
@@ -77,6 +79,7 @@ fn report_outcome(member: &DatabaseMember, outcome: anyhow::Result<HookAnswer>) 
         }
         Err(Err(error)) => return Err(error),
     };
+    answer.condition.problems.splice(0..0, aside::list_aside_problems(&member.state));
     // The guard reads only the end of a long output, and would take the rest for a failure.
     while serde_json::to_string(&answer)?.len() > MAX_ANSWER_BYTES
         && answer.condition.problems.pop().is_some()

@@ -16,6 +16,12 @@ pub struct Marks {
     is_durable: bool,
 }
 
+/// The room on a file system, in bytes.
+pub struct DiskRoom {
+    pub free: u64,
+    pub total: u64,
+}
+
 impl Marks {
     pub fn durable(folder: PathBuf) -> Self {
         Self { folder, is_durable: true }
@@ -111,6 +117,11 @@ impl Marks {
         fs::create_dir_all(&self.folder)
             .with_context(|| format!("cannot create {}", self.folder.display()))?;
         self.list()?.iter().try_for_each(|name| self.remove(name))
+    }
+
+    pub fn measure_room(&self) -> anyhow::Result<DiskRoom> {
+        let disk = rustix::fs::statvfs(&self.folder)?;
+        Ok(DiskRoom { free: disk.f_bavail * disk.f_frsize, total: disk.f_blocks * disk.f_frsize })
     }
 
     fn sync(&self) -> std::io::Result<()> {

@@ -14,7 +14,9 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::{Pid, PidfdFlags, Signal, kill_process, pidfd_open};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 
+use crate::aside::keep_erasing;
 use crate::member::{DatabaseMember, read_uptime};
+use crate::reached::keep_saving;
 
 /// The file in the state folder that holds the host's uptime, in seconds, when the newest write began.
 const PROBE: &str = "probe";
@@ -44,6 +46,10 @@ impl Parent {
                 std::thread::sleep(PROBE_INTERVAL);
             }
         })?;
+        let own = member.clone();
+        std::thread::Builder::new().name("reached".to_owned()).spawn(move || keep_saving(&own))?;
+        let state = member.state.clone();
+        std::thread::Builder::new().name("aside".to_owned()).spawn(move || keep_erasing(&state))?;
         Ok(Self { is_stopping })
     }
 

@@ -1,6 +1,7 @@
-//! Keeps a WAL archive usable across failovers. Both steps ask the archive through the user's `restore_command`.
+//! Keeps a WAL archive usable across failovers. It asks the archive through the user's `restore_command`.
 //!
 //! - A new timeline must not get the number of one that is already in the archive, or its files could never be archived.
+//!   The number follows from the term, so only the timelines of another cluster depend on the archive's answer.
 //! - A replica regards all that it receives as archived. What the former primary had not archived yet would be missing for
 //!   good, and no restore could get past it.
 
@@ -10,6 +11,7 @@ use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process_group};
 
+use super::damage::is_readable;
 use super::files::{ARCHIVE_GAP, CLONE_LABEL, Postgres, UNARCHIVED};
 use super::wal::{History, WalSegment, name_history_file};
 use crate::member::log;
@@ -28,10 +30,14 @@ fn fill_command(command: &str, name: &str, path: &str) -> String {
 
 /// True if the archive is known to have this file.
 fn is_archived(pg: &Postgres, name: &str, patience: Duration) -> anyhow::Result<bool> {
+    Ok(fetch(pg, name, patience)?.is_some())
+}
+
+fn fetch(pg: &Postgres, name: &str, patience: Duration) -> anyhow::Result<Option<Vec<u8>>> {
     // PostgreSQL fetches files under this name too, so it removes a leftover, and backups leave it out.
     const FETCHED: &str = "pg_wal/RECOVERYHISTORY";
     let settings = pg.settings()?;
-    let Some(command) = settings.restore_command() else { return Ok(false) };
+    let Some(command) = settings.restore_command() else { return Ok(None) };
     let mut shell = Command::new("/bin/sh");
     shell.args(["-c", &fill_command(command, name, FETCHED)]).current_dir(pg.data.folder()).process_group(0);
     let mut child = shell.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn()?;
@@ -41,14 +47,23 @@ fn is_archived(pg: &Postgres, name: &str, patience: Duration) -> anyhow::Result<
         let _already_gone = kill_process_group(Pid::from_child(&child), Signal::KILL);
     }
     let was_fetched = status.is_some_and(|status| status.success()) && pg.data.has(FETCHED);
+    let content = was_fetched.then(|| std::fs::read(pg.data.path(FETCHED))).transpose();
     pg.data.remove(FETCHED)?;
-    Ok(was_fetched)
+    Ok(content?)
 }
 
-/// Makes the coming promotion skip the timelines that only the archive knows.
-pub fn skip_archived_timelines(pg: &Postgres) -> anyhow::Result<()> {
+/// Makes the coming promotion skip the timelines that another member may have begun, and those that the archive has.
+pub fn skip_used_timelines(pg: &Postgres) -> anyhow::Result<()> {
     let wal = pg.wal();
-    let mut timeline = wal.read_newest_history()?.timeline + 1;
+    let history = wal.read_newest_history()?;
+    let mut timeline = history.timeline + 1;
+    // A restore stops at a number that the archive lacks, and only restore_command can tell which to fill in.
+    if !pg.parameters()?.archives() || pg.settings()?.restore_command().is_some() {
+        while timeline < history.choose_timeline(pg.member.term) {
+            wal.skip_timeline(timeline)?;
+            timeline += 1;
+        }
+    }
     let began = Instant::now();
     // An archive that has answered once works, but even so a command that always succeeds must not hold up the failover.
     while began.elapsed() < PROMOTION_PATIENCE * 4
@@ -84,20 +99,63 @@ fn name_first_due(first: WalSegment, history: &History, size: u64) -> Option<Str
     Some(WalSegment { timeline, ..first }.name(size))
 }
 
-/// True if the archive lacks this file. A `restore_command` also fails while the archive is down, so a failure counts only
-/// between two successes with `proof`. Waits for as long as that takes.
-fn is_missing(pg: &Postgres, name: &str, proof: &str) -> anyhow::Result<bool> {
+/// The archive's copy of a file, or `None` if it has none. A `restore_command` also fails while the archive is down, so a
+/// failure counts only between two successes with `proof`. Waits for as long as that takes.
+fn look_up(pg: &Postgres, name: &str, proof: &str) -> anyhow::Result<Option<Vec<u8>>> {
     loop {
         if is_archived(pg, proof, CATCH_UP_PATIENCE)? {
-            if is_archived(pg, name, CATCH_UP_PATIENCE)? {
-                return Ok(false);
+            if let Some(content) = fetch(pg, name, CATCH_UP_PATIENCE)? {
+                return Ok(Some(content));
             }
             if is_archived(pg, proof, CATCH_UP_PATIENCE)? {
-                return Ok(true);
+                return Ok(None);
             }
         }
         std::thread::sleep(CATCH_UP_RETRY_DELAY);
     }
+}
+
+/// Before a promotion: leaves what this member had not archived in an earlier term to [`archive_missed_files`]. The archive
+/// may have got those files meanwhile, and they may have been damaged here.
+pub fn note_unarchived_files(pg: &Postgres) -> anyhow::Result<()> {
+    if pg.settings()?.restore_command().is_none() {
+        return Ok(());
+    }
+    let statuses = pg.wal().files().below("archive_status");
+    for status in statuses.list()? {
+        let Some(name) = status.strip_suffix(".ready") else { continue };
+        if name.ends_with(".history") {
+            statuses.remove(&status)?;
+        } else if name.len() == 24 && !pg.data.has(UNARCHIVED) {
+            pg.data.write_text(UNARCHIVED, name)?;
+        }
+    }
+    Ok(())
+}
+
+fn note_gap(pg: &Postgres, name: &str, why: &str) -> anyhow::Result<()> {
+    log(format_args!("a restore will end at {name}: {why}"));
+    // A new backup has to begin after the last gap.
+    let last = pg.data.read_text(ARCHIVE_GAP)?.unwrap_or_default();
+    pg.data.write_text(ARCHIVE_GAP, name.max(&last)).map(drop)
+}
+
+/// The server reads only the WAL since its last checkpoint, so it would archive an earlier bad block without noticing.
+fn check_own_copy(pg: &Postgres, segment: WalSegment, end: u64, size: u64) -> anyhow::Result<()> {
+    let name = segment.name(size);
+    if end > segment.start
+        && !is_readable(pg, segment.timeline, segment.start, Some(end), size)?
+        && pg.wal().files().has(&name)
+    {
+        note_gap(pg, &name, "this member's copy is damaged")?;
+    }
+    Ok(())
+}
+
+/// True if two copies of a file have the same WAL. A replica may not have received the zeros that end a file after a switch.
+fn has_same_wal(archived: &[u8], own: &[u8]) -> bool {
+    let length = archived.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
+    archived.len() == own.len() && own.starts_with(&archived[..length])
 }
 
 /// On a new primary: hands the archiver the files that the former primary may not have archived.
@@ -112,29 +170,49 @@ pub fn archive_missed_files(pg: &Postgres) -> anyhow::Result<()> {
     let proof = name_history_file(history.timeline);
     let statuses = wal.files().below("archive_status");
     let first = pg.data.read_text(UNARCHIVED)?.and_then(|name| WalSegment::parse(&name, size));
+    if let Some((_, fork)) = history.list_forks().last() {
+        check_own_copy(pg, WalSegment::containing(history.timeline, fork, size), fork, size)?;
+    }
     // A file has no status at all if a primary died before it had written one, or had sent the end of the file.
     for name in wal.files().list()? {
         let (ready, done) = (format!("{name}.ready"), format!("{name}.done"));
         let from = first.or((!statuses.has(&done)).then_some(WalSegment { timeline: 1, start: 0 }));
+        let is_history = name.ends_with(".history");
+        // The history of an earlier timeline is due whenever it has no status, however new the mark is.
+        let from = if is_history && !statuses.has(&done) {
+            Some(WalSegment { timeline: 1, start: 0 })
+        } else {
+            from
+        };
+        if !from.is_some_and(|from| is_due(&name, from, &history, size)) {
+            continue;
+        }
+        if let Some(segment) = WalSegment::parse(&name, size) {
+            check_own_copy(pg, segment, segment.start + size, size)?;
+        }
+        if statuses.has(&ready) {
+            continue;
+        }
         // Many commands refuse to archive a file twice, and the archiver would then never get past it.
-        if from.is_some_and(|from| is_due(&name, from, &history, size))
-            && !statuses.has(&ready)
-            && !wal.is_placeholder(&name)?
-            && is_missing(pg, &name, &proof)?
-            && wal.files().has(&name)
-        {
-            log(format_args!("archiving {name}, which the former primary had not archived"));
-            statuses.remove(&done)?;
-            statuses.write_text(&ready, "")?;
+        let archived = look_up(pg, &name, &proof)?;
+        let Ok(own) = std::fs::read(wal.files().path(&name)) else { continue };
+        match archived {
+            None => {
+                log(format_args!("archiving {name}, which the former primary had not archived"));
+                statuses.remove(&done)?;
+                statuses.write_text(&ready, "")?;
+            }
+            // A history file may have been archived before it got its stamp.
+            Some(archived) if is_history || has_same_wal(&archived, &own) => {}
+            Some(_) => note_gap(pg, &name, "the archive has other WAL under that name")?,
         }
     }
     // The mark may be a few seconds old, so the first files are probably in the archive.
     let later = |it: &WalSegment| Some(WalSegment { start: it.start + size, ..*it });
     let due = std::iter::successors(first, later).map_while(|it| name_first_due(it, &history, size));
-    for name in due.take_while(|name| !wal.files().has(name)) {
-        if is_missing(pg, &name, &proof)? {
-            log(format_args!("neither this member nor the archive has {name}"));
-            pg.member.state.write_text(ARCHIVE_GAP, &name)?;
+    for name in due.filter(|name| !wal.files().has(name)) {
+        if look_up(pg, &name, &proof)?.is_none() {
+            note_gap(pg, &name, "neither this member nor the archive has it")?;
             break;
         }
     }
@@ -143,11 +221,18 @@ pub fn archive_missed_files(pg: &Postgres) -> anyhow::Result<()> {
 
 /// Names the file that the archive lacks for good, until a backup has been taken that does not need it.
 pub fn find_archive_gap(pg: &Postgres) -> anyhow::Result<Option<String>> {
-    let Some(gap) = pg.member.state.read_text(ARCHIVE_GAP)? else { return Ok(None) };
+    // Release 0.11 kept the mark in the state folder.
+    if pg.member.state.has(ARCHIVE_GAP) {
+        std::fs::rename(pg.member.state.path(ARCHIVE_GAP), pg.data.path(ARCHIVE_GAP))?;
+    }
+    if !pg.parameters()?.archives() {
+        return Ok(None);
+    }
+    let Some(gap) = pg.data.read_text(ARCHIVE_GAP)? else { return Ok(None) };
     let wal = pg.wal();
     for name in wal.files().list()?.iter().filter(|name| name.ends_with(".backup") && **name > gap) {
         if wal.files().read_text(name)?.is_some_and(|text| !text.contains(CLONE_LABEL)) {
-            return pg.member.state.remove(ARCHIVE_GAP).map(|()| None);
+            return pg.data.remove(ARCHIVE_GAP).map(|()| None);
         }
     }
     Ok(Some(gap))

@@ -6,22 +6,25 @@ use std::time::Duration;
 
 use anyhow::{bail, ensure};
 use quorate_model::database::FirstData;
-use quorate_model::primary::{HookAnswer, MemberCondition, MemberData};
+use quorate_model::primary::{HookAnswer, MemberCondition, MemberData, MemberProblemKind};
 use rustix::process::Signal;
 use serde::Deserialize;
 
 use super::access::keep_access;
-use super::archive::skip_archived_timelines;
+use super::archive::{note_unarchived_files, skip_used_timelines};
+use super::damage::explain_lost_wal;
 use super::files::{
-    DataRequest, HISTORY, LOCKED_OUT, PROMOTED, PROMOTING, Postgres, REPAIR, REQUEST, RESTART_AS_PRIMARY,
-    REWOUND, ServerPhase, ServerRole, WAS_DEMOTED, name_standby,
+    DataRequest, HISTORY, KEEP_AS, LOCKED_OUT, PROMOTED, PROMOTING, Postgres, REPAIR, REQUEST,
+    RESTART_AS_PRIMARY, REWOUND, START_DAMAGE, ServerPhase, ServerRole, WAS_DEMOTED, Work, name_standby,
 };
 use super::limits::Limits;
+use super::room::explain_full_disk;
 use super::server::is_adopting;
 use super::session::PsqlSession;
 use super::settings::{Settings, clean_altered};
 use crate::interruption::{in_progress, unfit};
-use crate::member::{DatabaseMember, await_true, log};
+use crate::member::{DatabaseMember, await_true, log, problem};
+use crate::reached::has_rebooted;
 
 /// How long a hook waits for the server before it reports, and is called again.
 pub const STEP_PATIENCE: Duration = Duration::from_secs(2);
@@ -96,12 +99,15 @@ pub fn detach(pg: &Postgres, session: &mut PsqlSession) -> anyhow::Result<()> {
 }
 
 pub fn report_position(pg: &Postgres) -> anyhow::Result<HookAnswer> {
-    let answer = |data| Ok(HookAnswer { data: Some(data), condition: MemberCondition::default() });
+    let mut condition =
+        MemberCondition { has_rebooted: has_rebooted(&pg.member), ..MemberCondition::default() };
+    condition.problems.extend(explain_full_disk(pg));
+    await_start(pg)?;
     if !pg.await_parent()? {
         return match (is_adopting(pg, &Settings::read_wanted(&pg.member)?.0), pg.read_failure()?) {
             (true, Some(failure)) => bail!(failure.why),
             (true, None) => in_progress("is starting"),
-            (false, _) => answer(MemberData::Empty),
+            (false, _) => Ok(HookAnswer { data: Some(MemberData::Empty), condition }),
         };
     }
     if pg.member.state.has(REWOUND) && pg.read_server_phase()? != ServerPhase::Ready {
@@ -109,15 +115,45 @@ pub fn report_position(pg: &Postgres) -> anyhow::Result<HookAnswer> {
         pg.reload()?;
         bail!("the data were rewound, and are not consistent yet");
     }
-    ensure!(
-        pg.read_server_phase()? == ServerPhase::Ready || !pg.lacks_wal()?,
-        "files are missing from pg_wal"
-    );
+    if let Some(damage) = explain_stuck_start(pg)? {
+        return Ok(answer_damaged(condition, format!("cannot start: {damage}")));
+    }
     let mut session = pg.connect()?;
     detach(pg, &mut session)?;
     pg.member.state.remove(REWOUND)?;
     let identity = session.identify()?;
-    answer(MemberData::At(pg.find_position(identity.timeline, identity.lsn)?))
+    let position = pg.find_position(identity.timeline, identity.lsn)?;
+    if let Some(damage) = explain_lost_wal(pg, position) {
+        return Ok(answer_damaged(condition, damage));
+    }
+    condition.applied = Some(position.offset.min(session.select("pg_last_wal_replay_lsn() - '0/0'")?));
+    Ok(HookAnswer { data: Some(MemberData::At(position)), condition })
+}
+
+fn answer_damaged(mut condition: MemberCondition, damage: String) -> HookAnswer {
+    condition.problems.push(problem(MemberProblemKind::Durability, damage));
+    HookAnswer { data: Some(MemberData::Unknown), condition }
+}
+
+/// Waits briefly for a server that is starting, because the guard would call the hook again only after a pause.
+pub fn await_start(pg: &Postgres) -> anyhow::Result<()> {
+    let is_over = || match pg.read_work()? {
+        _ if !pg.has_data() || pg.member.state.has(REWOUND) => Ok(true),
+        Work::Serving => Ok(pg.read_server_phase()? == ServerPhase::Ready),
+        Work::Busy(_) | Work::Waiting => Ok(false),
+    };
+    await_true(STEP_PATIENCE, is_over).map(drop)
+}
+
+/// Names the damage for which a running server will never become ready.
+pub fn explain_stuck_start(pg: &Postgres) -> anyhow::Result<Option<String>> {
+    if pg.read_server_phase()? == ServerPhase::Ready {
+        return Ok(None);
+    }
+    if pg.lacks_wal()? {
+        return Ok(Some("files are missing from pg_wal".to_owned()));
+    }
+    pg.member.run.read_text(START_DAMAGE)
 }
 
 pub fn init(pg: &Postgres) -> anyhow::Result<()> {
@@ -159,8 +195,9 @@ pub fn promote(pg: &Postgres) -> anyhow::Result<()> {
         || Ok(session.select::<String>("current_setting('synchronous_standby_names')")? == standbys);
     ensure!(await_true(STEP_PATIENCE, has_rule)?, "PostgreSQL does not reload its configuration");
     if !run.has(PROMOTING) {
-        [REPAIR, REWOUND, WAS_DEMOTED].into_iter().try_for_each(|mark| member.state.remove(mark))?;
-        skip_archived_timelines(pg)?;
+        [REPAIR, KEEP_AS, REWOUND, WAS_DEMOTED].into_iter().try_for_each(|mark| member.state.remove(mark))?;
+        note_unarchived_files(pg)?;
+        skip_used_timelines(pg)?;
         run.write_text(PROMOTING, "")?;
     }
     if session.select("pg_is_in_recovery()")? {

@@ -26,8 +26,8 @@ pub const WAS_DEMOTED: &str = "demoted";
 pub const LAST_ALTERED: &str = "started.auto.conf";
 /// What `ALTER SYSTEM` had set when the server last failed to start with it.
 pub const UNSTARTABLE: &str = "unstartable.auto.conf";
-/// On a primary: a WAL file that the archive lacks, and that this member never had.
-pub const ARCHIVE_GAP: &str = "archive-gap";
+/// Why the next clone has to keep the data until an operator removes them.
+pub const KEEP_AS: &str = "keep-as";
 /// A data directory that is being made.
 pub const NEW_DATA: &str = "new";
 /// The data directory that is being replaced.
@@ -36,6 +36,10 @@ pub const OLD_DATA: &str = "old";
 /// The first WAL file that the primary had not archived when this replica last asked. A new primary keeps the mark until
 /// it has caught up on those files. It lies in the data directory, where the replicas can read it.
 pub const UNARCHIVED: &str = "quorate.unarchived";
+
+/// A WAL file that the archive lacks, or has with the wrong content. This mark lies in the data directory too, so that the
+/// replicas take it over and a switchover does not end the alert.
+pub const ARCHIVE_GAP: &str = "archive-gap";
 
 /// The label of a base backup that was only a clone.
 pub const CLONE_LABEL: &str = "clone of a Quorate member";
@@ -54,6 +58,10 @@ pub const RESTART_AS_PRIMARY: &str = "restart-as-primary";
 pub const KEEPS_LIMITS: &str = "keeps-limits";
 /// Present once the promotion is complete.
 pub const PROMOTED: &str = "promoted";
+/// While a new primary checks the archive: the host's uptime when it began.
+pub const CHECKING_ARCHIVE: &str = "checking-archive";
+/// Names the damage for which the server does not become ready.
+pub const START_DAMAGE: &str = "start-damage";
 /// The roles that `pg_hba.conf` rejects.
 pub const LOCKED_OUT: &str = "locked-out";
 

@@ -4,7 +4,6 @@
 //! Only after that do they become the member's data, so an interrupted attempt leaves nothing that could win an election.
 
 use std::fs::File;
-use std::path::Path;
 use std::process::{Child, Command};
 use std::time::Duration;
 
@@ -13,26 +12,16 @@ use quorate_model::database::FirstData;
 use rustix::process::Signal;
 
 use super::access::{note_password_applied, set_up_role};
-use super::files::{NEW_DATA, Postgres, ServerPhase, UNARCHIVED, quote_setting, read_pid_file};
+use super::files::{ARCHIVE_GAP, NEW_DATA, Postgres, ServerPhase, UNARCHIVED, read_pid_file};
+use super::inherited::inherit_settings;
 use super::programs::{Programs, find_cause, run_logged};
 use super::repair::install_new_data;
 use super::session::PsqlSession;
-use super::settings::{INHERITED, Parameters, Settings, clean_altered, parse_setting};
+use super::settings::{Parameters, Settings, clean_altered};
 use super::wal::WalFolder;
 use crate::marks::Marks;
 use crate::member::log;
 use crate::parent::{await_exit, signal_child};
-
-/// What `initdb` derives from the locale and the host. The results of queries depend on these.
-const INHERITED_PARAMETERS: [&str; 7] = [
-    "datestyle",
-    "default_text_search_config",
-    "lc_monetary",
-    "lc_numeric",
-    "lc_time",
-    "log_timezone",
-    "timezone",
-];
 
 pub fn make_first_data(pg: &Postgres, settings: &Settings) -> anyhow::Result<()> {
     let new = pg.member.state.below(NEW_DATA);
@@ -106,35 +95,14 @@ fn copy_stopped_database(pg: &Postgres, path: &str, new: &Marks) -> anyhow::Resu
     require_stopped()
 }
 
-/// Keeps what the data's own configuration file says about locale and time zone. Debian has that file elsewhere, and names
-/// it on the server's command line.
-fn inherit_defaults(new: &Marks) -> anyhow::Result<()> {
-    if new.has(INHERITED) {
-        return Ok(());
-    }
-    let options = new.read_text("postmaster.opts")?.unwrap_or_default();
-    let named = options.split('"').find_map(|word| word.strip_prefix("config_file="));
-    let text = named
-        .map(Path::new)
-        .into_iter()
-        .chain([&*new.path("postgresql.conf")])
-        .find_map(|path| std::fs::read(path).ok());
-    let text = String::from_utf8_lossy(text.as_deref().unwrap_or_default()).into_owned();
-    let inherited = text
-        .lines()
-        .filter_map(parse_setting)
-        .filter(|(name, _)| INHERITED_PARAMETERS.contains(&name.as_str()));
-    let lines: String =
-        inherited.map(|(name, value)| format!("{name} = {}\n", quote_setting(&value))).collect();
-    new.write_text(INHERITED, &lines).map(drop)
-}
-
 fn finish_data(pg: &Postgres, settings: &Settings, new: &Marks) -> anyhow::Result<()> {
     const LOG: &str = "first-start.log";
     let run = &pg.member.run;
     let programs = Programs::find(new)?;
-    inherit_defaults(new)?;
-    ["standby.signal", "postmaster.pid", UNARCHIVED].into_iter().try_for_each(|name| new.remove(name))?;
+    inherit_settings(&settings.spec.first_data, new)?;
+    ["standby.signal", "postmaster.pid", UNARCHIVED, ARCHIVE_GAP]
+        .into_iter()
+        .try_for_each(|name| new.remove(name))?;
     settings.write_files(pg, new)?;
     let parameters = Parameters::read(settings, new)?;
     let mut command = programs.build_server_command(pg, run.folder(), parameters.limits());

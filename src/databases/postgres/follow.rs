@@ -6,15 +6,18 @@ use anyhow::{bail, ensure};
 
 use super::access::write_password_file;
 use super::archive::forget_unarchived_files;
-use super::election::{STEP_PATIENCE, detach};
+use super::damage::explain_lost_wal;
+use super::election::{STEP_PATIENCE, await_start, detach, explain_stuck_start};
 use super::files::{
-    DataRequest, HISTORY, Postgres, REPAIR, REQUEST, REWOUND, ServerPhase, ServerRole, WAS_DEMOTED,
+    DataRequest, HISTORY, KEEP_AS, Postgres, REPAIR, REQUEST, REWOUND, ServerPhase, ServerRole, WAS_DEMOTED,
 };
 use super::repair::{Comparison, OwnWal, Repair, compare_wal, inspect_primary};
 use super::session::PsqlSession;
 use super::slots::{SELECT_SLOTS, Slot, drop_leftover_slots, tend_member_slot};
+use crate::aside::Aside;
 use crate::interruption::{in_progress, unfit};
 use crate::member::{Primary, await_true, read_uptime};
+use crate::reached::Reached;
 
 /// A clone is hard work for the primary, so a failed one is not repeated at once.
 const CLONE_RETRY_DELAY: Duration = Duration::from_secs(10);
@@ -24,6 +27,7 @@ pub fn follow(pg: &Postgres) -> anyhow::Result<()> {
     let state = &pg.member.state;
     let primary = pg.member.require_primary()?;
     write_password_file(pg)?;
+    await_start(pg)?;
     if !pg.await_parent()? {
         check_may_clone(pg, primary)?;
         inspect_primary(pg, primary)?;
@@ -41,9 +45,9 @@ pub fn follow(pg: &Postgres) -> anyhow::Result<()> {
         pg.reload()?;
         return in_progress("is catching up after a rewind");
     }
-    if pg.read_server_phase()? != ServerPhase::Ready && pg.lacks_wal()? {
+    if let Some(damage) = explain_stuck_start(pg)? {
         inspect_primary(pg, primary)?;
-        return ask_for_repair(pg, primary, Repair::Clone, "files are missing from pg_wal");
+        return ask_for_repair(pg, primary, Repair::Clone, &damage);
     }
     let mut session = pg.connect()?;
     state.remove(REWOUND)?;
@@ -70,7 +74,31 @@ fn attach(pg: &Postgres, session: &mut PsqlSession, primary: &Primary) -> anyhow
         newest_history: pg.wal().read_newest_history()?,
     };
     let (mut of_primary, theirs) = inspect_primary(pg, primary)?;
-    match compare_wal(&own, &theirs) {
+    let comparison = compare_wal(&own, &theirs);
+    let end = pg.find_position(own.timeline, own.replayed)?;
+    if own.system == theirs.system {
+        let safe = Reached::read(&pg.member).and_then(|reached| reached.find_last_safe_write(end));
+        if safe.is_some_and(|safe| !theirs.history.has_position(safe)) {
+            return ask_to_keep(
+                pg,
+                primary,
+                Aside::LostWrites,
+                "the primary lacks commits that were confirmed",
+            );
+        }
+        // The tables may be ahead of what is left of the WAL, so neither a rewind nor more WAL is sure to mend them.
+        if let Some(damage) = explain_lost_wal(pg, end) {
+            return ask_for_repair(pg, primary, Repair::Clone, &format!("this member {damage}"));
+        }
+    } else if comparison != Comparison::OtherDatabase && pg.member.state.has(HISTORY) {
+        return ask_to_keep(
+            pg,
+            primary,
+            Aside::OtherDatabase,
+            "somebody has replaced this member's database",
+        );
+    }
+    match comparison {
         Comparison::Prefix => {}
         Comparison::Needs(repair, why) => return ask_for_repair(pg, primary, repair, why),
         Comparison::OtherDatabase => {
@@ -86,6 +114,7 @@ fn attach(pg: &Postgres, session: &mut PsqlSession, primary: &Primary) -> anyhow
     // From here on the member may confirm commits of this term, so it has to know the term first.
     pg.member.state.write(HISTORY, &theirs.history)?;
     pg.member.state.remove(REPAIR)?;
+    pg.member.state.remove(KEEP_AS)?;
     // Commits may be waiting for this replica, so it attaches even without a slot. `status` reports the cause.
     let slots: Vec<Slot> = session.select(SELECT_SLOTS)?;
     let slot = tend_member_slot(&mut of_primary, pg.member.ordinal, own.replayed, &slots).unwrap_or_default();
@@ -102,6 +131,12 @@ fn check_may_clone(pg: &Postgres, primary: &Primary) -> anyhow::Result<()> {
         }
         _ => Ok(()),
     }
+}
+
+fn ask_to_keep(pg: &Postgres, primary: &Primary, aside: Aside, why: &str) -> anyhow::Result<()> {
+    aside.check_free(&pg.member.state)?;
+    pg.member.state.write(KEEP_AS, &aside)?;
+    ask_for_repair(pg, primary, Repair::Clone, why)
 }
 
 fn ask_for_repair(pg: &Postgres, primary: &Primary, repair: Repair, why: &str) -> anyhow::Result<()> {

@@ -6,13 +6,16 @@
 
 mod access;
 mod archive;
+mod damage;
 mod election;
 mod files;
 mod first_data;
 mod follow;
+mod inherited;
 mod limits;
 mod programs;
 mod repair;
+mod room;
 mod server;
 mod session;
 mod settings;

@@ -96,7 +96,7 @@ impl Programs {
         let output =
             self.command(pg, "pg_controldata").arg(data).output().context("cannot run pg_controldata")?;
         ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr).trim());
-        Ok(ControlData::parse(&String::from_utf8_lossy(&output.stdout)))
+        Ok(ControlData::parse(&String::from_utf8_lossy(&[output.stdout, output.stderr].concat())))
     }
 }
 
@@ -131,11 +131,20 @@ impl ControlData {
         number.with_context(|| format!("pg_controldata does not print {label:?}"))
     }
 
+    pub fn read_lsn(&self, label: &str) -> Option<u64> {
+        parse_lsn(self.0.get(label)?)
+    }
+
+    /// True if the file does not match its checksum.
+    pub fn is_untrustworthy(&self) -> bool {
+        // Up to PostgreSQL 16, the warning has the first label.
+        self.0.contains_key("WARNING") || self.0.contains_key("pg_controldata")
+    }
+
     /// The first and the last position that replay has to reach before the server answers.
     pub fn find_needed_wal(&self) -> Option<(u64, u64)> {
-        let read = |label| self.0.get(label).and_then(|value| parse_lsn(value));
-        let first = read("Latest checkpoint's REDO location")?;
-        Some((first, read("Minimum recovery ending location")?.saturating_sub(1).max(first)))
+        let first = self.read_lsn("Latest checkpoint's REDO location")?;
+        Some((first, self.read_lsn("Minimum recovery ending location")?.saturating_sub(1).max(first)))
     }
 
     /// True once a primary has written its shutdown checkpoint.

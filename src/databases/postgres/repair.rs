@@ -6,13 +6,16 @@ use anyhow::{Context, ensure};
 use quorate_model::database::POSTGRES_FOLDER;
 
 use super::files::{
-    CLONE_LABEL, HISTORY, NEW_DATA, OLD_DATA, Postgres, REPAIR, REPLAYED, REWOUND, describe_connection,
+    CLONE_LABEL, HISTORY, KEEP_AS, NEW_DATA, OLD_DATA, Postgres, REPAIR, REPLAYED, REWOUND,
+    describe_connection,
 };
 use super::programs::run_logged;
 use super::session::PsqlSession;
 use super::slots::{name_member_slot, reserve_wal};
 use super::wal::{History, WalSegment};
+use crate::aside::Aside;
 use crate::member::{Primary, await_true, log};
+use crate::reached::Reached;
 
 /// What a member needs before it can follow.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -99,7 +102,7 @@ pub fn inspect_primary(pg: &Postgres, primary: &Primary) -> anyhow::Result<(Psql
     inspect().with_context(|| format!("the primary of term {} does not answer", primary.term))
 }
 
-/// Puts a complete data directory in place. The old data stay until then.
+/// Puts a complete data directory in place. The old data stay until then, and are put aside afterwards.
 pub fn install_new_data(pg: &Postgres) -> anyhow::Result<()> {
     let state = &pg.member.state;
     // These marks describe the old data.
@@ -108,7 +111,35 @@ pub fn install_new_data(pg: &Postgres) -> anyhow::Result<()> {
         state.rename(POSTGRES_FOLDER, OLD_DATA)?;
     }
     state.rename(NEW_DATA, POSTGRES_FOLDER)?;
-    [REPAIR, REWOUND, OLD_DATA].into_iter().try_for_each(|mark| state.remove(mark))
+    Reached::forget(&pg.member)?;
+    put_old_data_aside(pg)?;
+    [REPAIR, REWOUND, KEEP_AS].into_iter().try_for_each(|mark| state.remove(mark))
+}
+
+fn put_old_data_aside(pg: &Postgres) -> anyhow::Result<()> {
+    let state = &pg.member.state;
+    if !state.has(OLD_DATA) {
+        return Ok(());
+    }
+    state.read(KEEP_AS)?.unwrap_or(Aside::Replaced).take(state, OLD_DATA)?;
+    state.remove(KEEP_AS)
+}
+
+/// Copies the WAL that a rewind to this history will undo.
+fn keep_diverged_wal(pg: &Postgres, primary: &PrimaryWal) -> anyhow::Result<()> {
+    let (wal, size) = (pg.wal(), primary.segment_size);
+    let timeline = wal.read_newest_history()?.timeline;
+    let fork = primary.history.find_fork(timeline).context("the primary does not know the timeline")?;
+    let copies = pg.member.state.below(NEW_DATA);
+    copies.clear()?;
+    let mut segment = WalSegment::containing(timeline, fork, size);
+    while wal.has_begun(segment, size) {
+        let name = segment.name(size);
+        std::fs::copy(wal.files().path(&name), copies.path(&name))?;
+        std::fs::File::open(copies.path(&name))?.sync_all()?;
+        segment.start += size;
+    }
+    Aside::RewoundWal.take(&pg.member.state, NEW_DATA)
 }
 
 /// Undoes what an interrupted clone or rewind has left.
@@ -117,7 +148,8 @@ pub fn remove_unfinished_data(pg: &Postgres) -> anyhow::Result<()> {
     if !state.has(POSTGRES_FOLDER) && state.has(OLD_DATA) {
         state.rename(OLD_DATA, POSTGRES_FOLDER)?;
     }
-    [OLD_DATA, NEW_DATA].into_iter().try_for_each(|mark| state.remove(mark))
+    put_old_data_aside(pg)?;
+    state.remove(NEW_DATA)
 }
 
 /// Reads the percentage from a line of `pg_basebackup --progress`, such as `120/400 kB (30%), 0/1 tablespace`.
@@ -131,6 +163,11 @@ pub fn clone_primary(pg: &Postgres, primary: &Primary) -> anyhow::Result<()> {
     pg.note_stage("is cloning the primary")?;
     log(format_args!("cloning the primary at {}", primary.host));
     let (mut session, wal) = inspect_primary(pg, primary)?;
+    if pg.member.state.has(POSTGRES_FOLDER) {
+        // The data that this clone replaces will take that place, and three copies might not fit.
+        pg.member.state.remove(Aside::Replaced.folder())?;
+    }
+    pg.member.state.remove(NEW_DATA)?;
     let mut command = pg.programs()?.command(pg, "pg_basebackup");
     command.args([
         "-w",
@@ -176,10 +213,12 @@ fn rewind(pg: &Postgres, primary: &Primary) -> anyhow::Result<bool> {
         return Ok(false);
     }
     drop(session);
+    keep_diverged_wal(pg, &wal)?;
     // Half-rewound data are useless, so they are out of the server's sight meanwhile.
     let state = &pg.member.state;
     state.rename(POSTGRES_FOLDER, NEW_DATA)?;
     [REPLAYED, HISTORY].into_iter().try_for_each(|mark| state.remove(mark))?;
+    Reached::forget(&pg.member)?;
     state.write_text(REWOUND, &format!("{}\n", primary.term))?;
     let mut command = pg.programs()?.command(pg, "pg_rewind");
     command.arg("--no-ensure-shutdown").arg("-D").arg(state.path(NEW_DATA));

@@ -5,24 +5,28 @@ use std::os::unix::fs::PermissionsExt;
 use std::process::{Child, ExitCode, ExitStatus};
 use std::time::{Duration, Instant};
 
-use anyhow::Context;
+use anyhow::{Context, bail};
 use quorate_model::database::FirstData;
 use rustix::process::Signal;
 
 use super::access::write_password_file;
 use super::archive::archive_missed_files;
+use super::damage::find_start_damage;
 use super::files::{
-    DataRequest, KEEPS_LIMITS, LAST_ALTERED, LOCKED_OUT, PROMOTED, PROMOTING, Postgres, REQUEST,
-    RESTART_AS_PRIMARY, ServerPhase, ServerRole, UNSTARTABLE, Work,
+    CHECKING_ARCHIVE, DataRequest, KEEPS_LIMITS, LAST_ALTERED, LOCKED_OUT, PROMOTED, PROMOTING, Postgres,
+    REPAIR, REQUEST, RESTART_AS_PRIMARY, START_DAMAGE, ServerPhase, ServerRole, UNSTARTABLE, Work,
 };
 use super::first_data::make_first_data;
 use super::limits::Limits;
-use super::repair::{clone_primary, remove_unfinished_data, repair_at_start};
+use super::repair::{Repair, clone_primary, remove_unfinished_data, repair_at_start};
 use super::settings::{ALTERED, Settings, clean_altered};
 use crate::member::{log, read_uptime};
 use crate::parent::{Parent, await_exit, check_disk, pass_on_exit, signal_child};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// After this long, a server that is not ready has its WAL checked.
+const START_PATIENCE: Duration = Duration::from_secs(3);
+const ARCHIVE_RETRY_DELAY: Duration = Duration::from_secs(10);
 const ADOPTION_RETRY_DELAY: Duration = Duration::from_secs(5);
 /// How long a shutdown waits for the archive once all else is done. The next primary archives what is left.
 const ARCHIVE_PATIENCE: Duration = Duration::from_secs(2);
@@ -47,18 +51,32 @@ pub fn run(pg: &Postgres, parent: &Parent) -> anyhow::Result<ExitCode> {
         while !own.member.run.has(PROMOTED) {
             std::thread::sleep(Duration::from_millis(500));
         }
-        if let Err(error) = archive_missed_files(&own) {
+        let _ = own.member.run.write(CHECKING_ARCHIVE, &read_uptime());
+        while let Err(error) =
+            archive_missed_files(&own).and_then(|()| own.member.run.remove(CHECKING_ARCHIVE))
+        {
             log(format_args!("the archive may lack WAL of the former primary: {error:#}"));
+            std::thread::sleep(ARCHIVE_RETRY_DELAY);
         }
     })?;
     while !parent.is_stopping() {
-        let mut server = Server::start(pg)?;
+        let mut server = Server::start(pg).or_else(|error| fail_if_damaged(pg).and(Err(error)))?;
         let status = server.await_end(pg, parent)?;
         if !parent.is_stopping() && !server.prepare_restart(pg)? {
+            if !server.was_ready {
+                fail_if_damaged(pg)?;
+            }
             return Ok(pass_on_exit(status));
         }
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// After a start has failed: if the data are the cause, has them replaced at the next start that finds a primary.
+fn fail_if_damaged(pg: &Postgres) -> anyhow::Result<()> {
+    let Ok(Some(damage)) = find_start_damage(pg) else { return Ok(()) };
+    pg.member.state.write_text(REPAIR, Repair::Clone.name())?;
+    bail!("{damage}; this member will be cloned once there is a primary")
 }
 
 /// Waits until the member has data, or is told to stop.
@@ -144,6 +162,7 @@ impl Server {
     }
 
     fn await_end(&mut self, pg: &Postgres, parent: &Parent) -> anyhow::Result<ExitStatus> {
+        let mut check_at = Some(Instant::now() + START_PATIENCE);
         while !parent.is_stopping() {
             let interval = if self.was_ready { Duration::from_secs(1) } else { POLL_INTERVAL };
             if let Some(status) = await_exit(&mut self.child, interval)? {
@@ -156,6 +175,12 @@ impl Server {
                 if pg.member.state.read_text(UNSTARTABLE).is_ok_and(|it| it.as_ref() == Some(&self.altered)) {
                     let _ = pg.member.state.remove(UNSTARTABLE);
                 }
+            }
+            if !self.was_ready
+                && check_at.take_if(|at| *at <= Instant::now()).is_some()
+                && let Ok(Some(damage)) = find_start_damage(pg)
+            {
+                pg.member.run.write_text(START_DAMAGE, damage)?;
             }
         }
         self.shut_down(pg)

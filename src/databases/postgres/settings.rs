@@ -20,6 +20,7 @@ use tokio_rustls::rustls::{self, InconsistentKeys};
 use super::files::{LOCKED_OUT, Postgres, quote_setting};
 use super::limits::Limits;
 use super::programs::Programs;
+use super::room::{ROOM_FILE, write_wal_limits};
 use super::session::PsqlSession;
 use crate::marks::Marks;
 use crate::member::{DatabaseMember, log, problem};
@@ -35,12 +36,8 @@ const ACCEPTED: &str = "settings";
 /// Settings that this run has rejected, with the reason.
 const REJECTED: &str = "rejected";
 
-const DEFAULTS: [(&str, &str); 9] = [
+pub const DEFAULTS: [(&str, &str); 7] = [
     ("listen_addresses", "*"),
-    // A replica that falls further behind than this is cloned again.
-    ("wal_keep_size", "1GB"),
-    // A slot that nobody reads must not fill the disk.
-    ("max_slot_wal_keep_size", "8GB"),
     ("max_replication_slots", "32"),
     ("max_wal_senders", "32"),
     // A shutdown may wait this long for a client that connected and then fell silent, as when the address moves.
@@ -103,7 +100,7 @@ impl Settings {
         let inherited = quote_setting(&data.path(INHERITED).to_string_lossy());
         let parameters =
             self.render_parameters(&pg.member.host, &pg.member.run.path(TLS_FILE).to_string_lossy());
-        format!("include_if_exists {inherited}\n{parameters}include 'role.conf'\n")
+        format!("include '{ROOM_FILE}'\ninclude_if_exists {inherited}\n{parameters}include 'role.conf'\n")
     }
 
     /// Writes the files for a server on these data.
@@ -112,6 +109,7 @@ impl Settings {
         if let Some(tls) = &self.tls {
             run.write_text(TLS_FILE, tls)?;
         }
+        write_wal_limits(pg, data)?;
         run.write_text("pg_hba.conf", &self.render_access(&pg.member.account))?;
         run.write_text("postgresql.conf", &self.render_file(pg, data)).map(drop)
     }
@@ -237,21 +235,30 @@ pub fn clean_altered(data: &Marks) -> anyhow::Result<bool> {
     data.write_text(ALTERED, &kept)
 }
 
-/// The parameters of the service file, and those of `ALTER SYSTEM`, which override them.
+/// The parameters of the first data, of the service file and of `ALTER SYSTEM`. Each overrides those before it.
 pub struct Parameters {
+    pub inherited: BTreeMap<String, String>,
     pub written: BTreeMap<String, String>,
     pub altered: BTreeMap<String, String>,
 }
 
 impl Parameters {
     pub fn read(settings: &Settings, data: &Marks) -> anyhow::Result<Self> {
-        let altered =
-            data.read_text(ALTERED)?.unwrap_or_default().lines().filter_map(parse_setting).collect();
-        Ok(Self { written: settings.spec.parameters.clone(), altered })
+        let read = |name| {
+            anyhow::Ok(data.read_text(name)?.unwrap_or_default().lines().filter_map(parse_setting).collect())
+        };
+        Ok(Self {
+            inherited: read(INHERITED)?,
+            written: settings.spec.parameters.clone(),
+            altered: read(ALTERED)?,
+        })
     }
 
     pub fn find(&self, name: &str) -> Option<&str> {
-        self.altered.get(name).or_else(|| self.written.get(name)).map(String::as_str)
+        [&self.altered, &self.written, &self.inherited]
+            .into_iter()
+            .find_map(|values| values.get(name))
+            .map(String::as_str)
     }
 
     /// True if a primary sends its WAL somewhere. A command that merely succeeds is a common placeholder.
@@ -355,7 +362,8 @@ impl Postgres {
                 .problems
                 .push(problem(MemberProblemKind::Settings, format!("keeps its earlier settings: {why}")));
         }
-        if clean_altered(&self.data)? {
+        let has_new_limits = write_wal_limits(self, &self.data)?;
+        if clean_altered(&self.data)? || has_new_limits {
             self.reload()?;
         }
         self.member.state.write(ACCEPTED, &self.settings()?)

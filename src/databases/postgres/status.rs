@@ -8,20 +8,26 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use quorate_model::primary::{
-    HookAnswer, MemberCondition, MemberData, MemberProblem, MemberProblemKind as Kind,
+    HookAnswer, MemberCondition, MemberData, MemberProblem, MemberProblemKind as Kind, ReplicationPosition,
 };
 use serde::{Deserialize, Serialize};
 
 use super::access::{keep_access, note_password_applied, write_password_file};
 use super::archive::find_archive_gap;
+use super::damage::is_end_of_record;
 use super::election::restart_for_limits;
-use super::files::{KEEPS_LIMITS, LAST_ALTERED, Postgres, ServerPhase, ServerRole, UNARCHIVED, UNSTARTABLE};
+use super::files::{
+    ARCHIVE_GAP, CHECKING_ARCHIVE, KEEPS_LIMITS, LAST_ALTERED, Postgres, ServerPhase, ServerRole, UNARCHIVED,
+    UNSTARTABLE,
+};
 use super::limits::Limits;
-use super::session::PsqlSession;
+use super::room::explain_full_disk;
+use super::session::{PsqlSession, SystemIdentity};
 use super::settings::{ALTERED, Parameters, parse_setting, store_altered};
 use super::slots::{SELECT_SLOTS, Slot, list_slot_problems, list_synchronized_slots, tend_member_slot};
 use crate::interruption::{Interruption, unfit};
 use crate::member::{DatabaseMember, problem, read_uptime};
+use crate::reached::Reached;
 
 /// For this run: the [`ReplicaChecks`].
 const CHECKS: &str = "checks";
@@ -29,6 +35,7 @@ const CHECKS: &str = "checks";
 const LOGIN_INTERVAL: Duration = Duration::from_secs(3);
 /// Twice the time for which a query may hold up replay by default.
 const MAX_REPLAY_DELAY: Duration = Duration::from_secs(60);
+const ARCHIVE_CHECK_PATIENCE: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Deserialize)]
 struct ServerFacts {
@@ -36,6 +43,8 @@ struct ServerFacts {
     is_connected: bool,
     is_paused: bool,
     replayed: Option<u64>,
+    /// How far each replica whose confirmations count has replayed, the furthest first.
+    confirmed: Vec<u64>,
     limits: Limits,
     /// The server never clears its own flag after a change that was taken back, so such parameters are left out.
     pending_restart: BTreeSet<String>,
@@ -54,6 +63,8 @@ fn read_facts(session: &mut PsqlSession) -> anyhow::Result<ServerFacts> {
         'is_connected', exists (select from pg_stat_wal_receiver where status <> 'starting'),
         'is_paused', case when pg_is_in_recovery() then pg_is_wal_replay_paused() else false end,
         'replayed', pg_last_wal_replay_lsn() - '0/0',
+        'confirmed', array(select replay_lsn - '0/0' from pg_stat_replication
+            where sync_state = 'quorum' and replay_lsn is not null order by 1 desc),
         'limits', {},
         'pending_restart', array(select name from pg_settings
             where pending_restart and (source <> 'default' or name in (select lower(name) from pg_file_settings))),
@@ -117,7 +128,9 @@ fn check_member(pg: &Postgres, answer: &mut HookAnswer) -> anyhow::Result<()> {
         return unfit("the server does not have the role that it was given; was pg_promote called by hand?");
     }
     answer.data = Some(MemberData::At(pg.find_position(identity.timeline, identity.lsn)?));
+    note_reached(pg, identity, &facts)?;
     let condition = &mut answer.condition;
+    condition.problems.extend(explain_full_disk(pg));
     write_password_file(pg)?;
     pg.update_settings(&mut session, condition)?;
     if member.is_primary {
@@ -127,6 +140,24 @@ fn check_member(pg: &Postgres, answer: &mut HookAnswer) -> anyhow::Result<()> {
     }
     condition.problems.extend(list_slot_problems(&facts.slots, member.is_primary));
     condition.problems.extend(explain_pending_restart(pg, &facts)?);
+    Ok(())
+}
+
+fn note_reached(pg: &Postgres, identity: SystemIdentity, facts: &ServerFacts) -> anyhow::Result<()> {
+    let member = &pg.member;
+    let end = if facts.is_standby {
+        facts.replayed
+    } else {
+        Some(identity.lsn).filter(|lsn| is_end_of_record(*lsn))
+    };
+    let Some(end) = end else { return Ok(()) };
+    let position = pg.find_position(identity.timeline, end)?;
+    let history = pg.wal().read_history(identity.timeline)?;
+    let beginning = history.list_forks().last().map_or(0, |(_, fork)| fork);
+    let confirmed = member.sync.checked_sub(1).and_then(|index| facts.confirmed.get(index as usize));
+    let confirmed =
+        confirmed.filter(|lsn| **lsn > beginning).map(|lsn| ReplicationPosition { offset: *lsn, ..position });
+    Reached::new(member, position, confirmed).note(member);
     Ok(())
 }
 
@@ -155,7 +186,13 @@ fn check_primary(
     let parameters = pg.parameters()?;
     if let Some(name) = find_archive_gap(pg)? {
         let text =
-            format!("never had {name}, which the archive lacks, so a restore ends there; take a new backup");
+            format!("has no sound copy of {name} in its archive, so a restore ends there; take a new backup");
+        condition.problems.push(problem(Kind::Archive, text));
+    }
+    let checking_since = pg.member.run.read::<Duration>(CHECKING_ARCHIVE)?;
+    if checking_since.is_some_and(|since| read_uptime() > since + ARCHIVE_CHECK_PATIENCE) {
+        let text =
+            "cannot tell yet whether its archive has the WAL of the former primary; check restore_command";
         condition.problems.push(problem(Kind::Archive, text));
     }
     if parameters.archives() && pg.settings()?.restore_command().is_none() {
@@ -294,13 +331,16 @@ fn visit_primary(pg: &Postgres, received: u64, slots: &[Slot]) -> anyhow::Result
         "jsonb_build_array(convert_from(pg_read_binary_file('{ALTERED}', 0, 1000000, true), 'UTF8'),
         (select least(convert_from(pg_read_binary_file('{UNARCHIVED}', 0, 24, true), 'UTF8'), min(left(name, 24)),
             pg_walfile_name(pg_current_wal_lsn())) from pg_ls_archive_statusdir()
-            where name ~ '^[0-9A-F]{{24}}[.]ready$' having current_setting('archive_mode') = 'on'))"
+            where name ~ '^[0-9A-F]{{24}}[.]ready$' having current_setting('archive_mode') = 'on'),
+        convert_from(pg_read_binary_file('{ARCHIVE_GAP}', 0, 24, true), 'UTF8'))"
     );
-    let (altered, unarchived): (Option<String>, Option<String>) =
+    let (altered, unarchived, gap): (Option<String>, Option<String>, Option<String>) =
         session.select(&read).context("cannot read the settings of the primary")?;
-    match unarchived {
-        Some(name) => drop(pg.data.write_text(UNARCHIVED, &name)?),
-        None => pg.data.remove(UNARCHIVED)?,
+    for (mark, name) in [(ARCHIVE_GAP, gap), (UNARCHIVED, unarchived)] {
+        match name {
+            Some(name) => drop(pg.data.write_text(mark, &name)?),
+            None => pg.data.remove(mark)?,
+        }
     }
     let mut has_changed = store_altered(&pg.data, &altered.unwrap_or_default())?;
     let slot = tend_member_slot(&mut session, member.ordinal, received, slots);
@@ -338,6 +378,7 @@ mod tests {
     fn a_setting_that_breaks_the_promise_or_overrides_the_file_is_named() {
         let pair = |name: &str, value: &str| (name.to_owned(), value.to_owned());
         let parameters = Parameters {
+            inherited: BTreeMap::new(),
             written: [pair("work_mem", "8MB"), pair("fsync", "on")].into(),
             altered: [pair("synchronous_commit", "Local"), pair("work_mem", "1GB"), pair("fsync", "on")]
                 .into(),

@@ -10,7 +10,7 @@ use std::fs::File;
 use std::os::unix::fs::FileExt;
 
 use anyhow::Context;
-use quorate_model::primary::ReplicationPosition;
+use quorate_model::primary::{ReplicationPosition, TERMS_PER_EPOCH};
 use serde::{Deserialize, Serialize};
 
 use super::files::{HISTORY, Postgres, REPLAYED};
@@ -23,6 +23,10 @@ const PLACEHOLDER: &str = "# taken\n";
 pub fn parse_lsn(text: &str) -> Option<u64> {
     let (high, low) = text.trim().split_once('/')?;
     Some(u64::from(u32::from_str_radix(high, 16).ok()?) << 32 | u64::from(u32::from_str_radix(low, 16).ok()?))
+}
+
+pub fn format_lsn(lsn: u64) -> String {
+    format!("{:X}/{:X}", lsn >> 32, lsn % (1 << 32))
 }
 
 /// One file of the WAL.
@@ -80,12 +84,49 @@ impl History {
         self.find_position(self.timeline, 0, false).term
     }
 
+    /// Each earlier timeline, with the position at which this history leaves it.
+    pub fn list_forks(&self) -> impl Iterator<Item = (u32, u64)> {
+        self.lines().filter_map(|line| match line {
+            HistoryLine::Fork(left, at) => Some((left, at)),
+            HistoryLine::Term(_) => None,
+        })
+    }
+
     /// Where this history leaves an earlier timeline.
     pub fn find_fork(&self, timeline: u32) -> Option<u64> {
-        self.lines().find_map(|line| match line {
-            HistoryLine::Fork(left, at) if left == timeline => Some(at),
-            _ => None,
-        })
+        self.list_forks().find(|(left, _)| *left == timeline).map(|(_, at)| at)
+    }
+
+    /// The timeline that has the stamp of this term.
+    fn find_timeline(&self, term: u64) -> Option<u32> {
+        let mut found = None;
+        let mut is_stamped = false;
+        for line in self.lines() {
+            match line {
+                HistoryLine::Term(stamped) => is_stamped = stamped == term,
+                HistoryLine::Fork(left, _) if is_stamped => (found, is_stamped) = (Some(left), false),
+                HistoryLine::Fork(..) => {}
+            }
+        }
+        if is_stamped { Some(self.timeline) } else { found }
+    }
+
+    /// True if this history has all that was written up to a position.
+    pub fn has_position(&self, position: ReplicationPosition) -> bool {
+        let Some(timeline) = self.find_timeline(position.term) else { return false };
+        self.find_fork(timeline).is_none_or(|fork| position.offset <= fork)
+    }
+
+    /// The lowest timeline that a promotion in this term may take. Every term since the last in this history may have begun a
+    /// timeline on another member, so each uses up one number.
+    pub fn choose_timeline(&self, term: u64) -> u32 {
+        // After a recovery of the cluster, nobody knows how many terms the lost log had.
+        const LOST_TERMS: u64 = 32;
+        let last = self.term();
+        let is_same_epoch = term / TERMS_PER_EPOCH == last / TERMS_PER_EPOCH;
+        let steps =
+            if is_same_epoch { term.saturating_sub(last) } else { LOST_TERMS + term % TERMS_PER_EPOCH };
+        self.find_timeline(last).unwrap_or(1).saturating_add(steps as u32)
     }
 
     /// The position of a member that has reached `lsn` on a timeline of this history.
@@ -130,7 +171,7 @@ impl WalFolder {
         &self.0
     }
 
-    fn read_history(&self, timeline: u32) -> anyhow::Result<History> {
+    pub fn read_history(&self, timeline: u32) -> anyhow::Result<History> {
         Ok(History { timeline, text: self.0.read_text(&name_history_file(timeline))?.unwrap_or_default() })
     }
 
@@ -150,13 +191,17 @@ impl WalFolder {
         Ok(History { timeline: 1, text: String::new() })
     }
 
+    /// False for a file that is missing, or only waits to be used. The header of each page has the page's position.
+    pub fn has_begun(&self, segment: WalSegment, size: u64) -> bool {
+        let mut position = [0; 8];
+        let read = File::open(self.0.path(&segment.name(size)))
+            .and_then(|file| file.read_exact_at(&mut position, 8));
+        read.is_ok() && u64::from_ne_bytes(position) == segment.start
+    }
+
     /// Makes the next promotion skip this timeline.
     pub fn skip_timeline(&self, timeline: u32) -> anyhow::Result<()> {
         self.0.write_text(&name_history_file(timeline), PLACEHOLDER).map(drop)
-    }
-
-    pub fn is_placeholder(&self, name: &str) -> anyhow::Result<bool> {
-        Ok(name.ends_with(".history") && self.0.read_text(name)?.is_some_and(|text| text == PLACEHOLDER))
     }
 
     /// Removes the placeholders that no real timeline has followed. A server would take the last for the one to recover.
@@ -210,7 +255,12 @@ impl Postgres {
     /// The position of this member, whose server has reached `lsn` on this timeline.
     pub fn find_position(&self, timeline: u32, lsn: u64) -> anyhow::Result<ReplicationPosition> {
         let of_server = self.wal().read_history(timeline)?;
-        let own = self.member.state.read::<History>(HISTORY)?.filter(|own| own.includes(&of_server));
+        let own = self
+            .member
+            .state
+            .read::<History>(HISTORY)
+            .unwrap_or_default()
+            .filter(|own| own.includes(&of_server));
         Ok(own.unwrap_or(of_server).find_position(timeline, lsn, self.member.sync > 0))
     }
 
@@ -230,7 +280,12 @@ impl Postgres {
             return Ok(());
         }
         let mut beginning = vec![0; bytes.parse().context("the mark `replayed` is damaged")?];
-        File::open(wal.path(name))?.read_exact_at(&mut beginning, 0)?;
+        let file = File::open(wal.path(name))?;
+        // A file that has been cut short mends nothing, and the member's position will show whether it is missed.
+        if file.metadata()?.len() < beginning.len() as u64 {
+            return Ok(());
+        }
+        file.read_exact_at(&mut beginning, 0)?;
         for later in
             wal.list()?.iter().filter(|later| later.get(8..) == name.get(8..) && later.as_str() > name)
         {
@@ -260,6 +315,16 @@ mod tests {
             (terms, all.term(), all.find_fork(2), all.find_fork(3)),
             ([0, 1, 7], 7, Some(0x200), None)
         );
+    }
+
+    #[test]
+    fn each_term_has_a_timeline_of_its_own_and_ends_at_its_fork() {
+        let all =
+            history(6, "1\t0/100\tx\n# term 1 a\n2\t0/200\tx\n# term 3 b\n4\t0/300\tx\n# unfinished c\n");
+        assert_eq!([6, 9, 1_000_001, 1_000_002].map(|term| all.choose_timeline(term)), [7, 10, 37, 38]);
+        assert_eq!([1, 3].map(|term| history(1, "").choose_timeline(term)), [2, 4]);
+        let has = |(term, offset)| all.has_position(ReplicationPosition { term, offset });
+        assert_eq!([(1, 0x200), (1, 0x201), (2, 0x200), (3, 0x300)].map(has), [true, false, false, true]);
     }
 
     #[test]

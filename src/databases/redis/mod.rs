@@ -1,6 +1,8 @@
 //! One member of a replicated Redis. Every start is as a replica of a port on which nothing can listen.
 
 mod client;
+mod damage;
+mod log_end;
 mod position;
 
 use std::fs::File;
@@ -15,13 +17,23 @@ use quorate_model::primary::{
 use rustix::process::Signal;
 
 use self::client::{ErrorReply, Info, RedisConnection};
+use self::damage::{
+    has_lost_writes, keep_unshared_writes, note_if_unloadable, note_reached, publish_beginning,
+    put_unusable_files_aside, read_beginning,
+};
+use self::log_end::{LOG_FOLDER, MANIFEST, read_log_end, write_stamp};
 use self::position::{Following, WHOLE_TERM, format_position};
 use crate::interruption::{Interruption, in_progress, unfit};
 use crate::member::{Database, DatabaseMember, await_true, digest_secret, log, problem};
 use crate::parent::{Parent, await_exit, check_disk, pass_on_exit, signal_child};
+use crate::reached::{Reached, has_rebooted};
 
 /// In the state folder: what the data on disk are sure to include; `unknown` while a primary may replace them.
 const POSITION: &str = "position";
+/// In the state folder: a term in which this replica syncs each write to its log before it confirms it.
+const LOGGED_TERM: &str = "logged-term";
+/// The file that takes the writes after a full copy, until the copy itself is on disk.
+const INTERIM_LOG: &str = "appendonlydir/temp-appendonly.aof.incr";
 const FOLLOWING: &str = "following";
 const PROGRAM: &str = "program";
 const SOCKET: &str = "redis.sock";
@@ -35,8 +47,13 @@ fn answer(data: MemberData) -> HookAnswer {
     HookAnswer { data: Some(data), condition: MemberCondition::default() }
 }
 
-fn find_program() -> anyhow::Result<&'static str> {
-    for program in ["redis-server", "valkey-server"] {
+fn find_program(account: &str) -> anyhow::Result<&'static str> {
+    let programs = if account == "valkey" {
+        ["valkey-server", "redis-server"]
+    } else {
+        ["redis-server", "valkey-server"]
+    };
+    for program in programs {
         let Ok(output) = Command::new(program).arg("--version").output() else { continue };
         let text = String::from_utf8_lossy(&output.stdout);
         let version =
@@ -47,7 +64,7 @@ fn find_program() -> anyhow::Result<&'static str> {
         );
         return Ok(program);
     }
-    bail!("Redis is not installed; run: apt install redis-server")
+    bail!("the server is not installed; run: apt install {}", programs[0])
 }
 
 /// Adds the node's address to a value of `bind`. The member would otherwise look fine until it is promoted, and no replica
@@ -104,16 +121,60 @@ impl Redis {
 
     fn read_recorded_position(&self) -> anyhow::Result<MemberData> {
         let text = self.member.state.read_text(POSITION)?;
-        text.map_or(Ok(MemberData::Empty), |text| text.parse().map_err(anyhow::Error::msg))
+        Ok(text.map_or(MemberData::Empty, |text| text.parse().unwrap_or(MemberData::Unknown)))
     }
 
     fn record_position(&self, data: MemberData) -> anyhow::Result<()> {
         self.member.state.write_text(POSITION, &format_position(data)).map(drop)
     }
 
+    /// From now on, the files on disk may lack writes that the member has confirmed.
+    fn distrust_files(&self) -> anyhow::Result<()> {
+        self.member.state.remove(LOGGED_TERM)?;
+        self.record_position(MemberData::Unknown)
+    }
+
+    /// Checks the position of a detached member against its log.
+    fn answer_election(&self, data: MemberData, info: &Info) -> anyhow::Result<HookAnswer> {
+        let member = &self.member;
+        let mut answer = answer(data);
+        answer.condition.has_rebooted = has_rebooted(member);
+        if data == MemberData::Empty || !self.is_on_disk(info) {
+            return Ok(answer);
+        }
+        let end = read_log_end(&member.state).map(|end| end.position);
+        if has_lost_writes(member, end) {
+            answer
+                .condition
+                .problems
+                .push(problem(Kind::Durability, "has a damaged append-only file, which was longer before"));
+            return Ok(answer);
+        }
+        let logged_term = member.state.read::<u64>(LOGGED_TERM).unwrap_or_default();
+        let term = data.position().map(|position| position.term).or(logged_term);
+        answer.condition.log_end = end.filter(|end| Some(end.term) == term);
+        Ok(answer)
+    }
+
+    /// Writes a stamp, and returns its position if enough replicas confirm it at once.
+    fn stamp_log(&self) -> anyhow::Result<Option<ReplicationPosition>> {
+        let mut redis = self.connect()?;
+        let stamp = write_stamp(&self.member, &mut redis)?;
+        let sync = self.member.sync;
+        let copies: u32 = redis.call(&["WAIT", &sync.to_string(), "300"])?.concat().parse()?;
+        Ok((sync > 0 && copies >= sync).then_some(stamp))
+    }
+
     fn find_replica_position(&self, info: &Info) -> anyhow::Result<MemberData> {
         match self.member.run.read::<Following>(FOLLOWING)? {
             Some(following) => following.find_position(info),
+            None if has_lost_writes(
+                &self.member,
+                read_log_end(&self.member.state).map(|end| end.position),
+            ) =>
+            {
+                Ok(MemberData::Unknown)
+            }
             None => self.read_recorded_position(),
         }
     }
@@ -121,7 +182,7 @@ impl Redis {
     /// After a full copy, the data are only in memory until Redis has written a new append-only file.
     fn is_on_disk(&self, info: &Info) -> bool {
         (info.text("aof_enabled"), info.text("aof_rewrite_scheduled")) == ("1", "0")
-            && !self.member.state.has("appendonlydir/temp-appendonly.aof.incr")
+            && !self.member.state.has(INTERIM_LOG)
     }
 
     /// `REPLICAOF NO ONE` would make a primary.
@@ -186,7 +247,9 @@ impl Redis {
         let replicas = redis.call(&["CLIENT", "LIST", "TYPE", "replica"])?.concat();
         answer.condition.problems.extend(find_outsider(&replicas, &self.name_replica_user()));
         answer.condition.problems.extend(check_durability(&mut redis)?);
-        Ok(())
+        // Without enough replicas Redis refuses the stamp, like any write.
+        let confirmed = self.stamp_log().unwrap_or_default();
+        note_reached(&self.member, &mut redis, confirmed)
     }
 
     fn check_replica(&self) -> anyhow::Result<HookAnswer> {
@@ -197,11 +260,12 @@ impl Redis {
         }
         if info.is_primary() {
             // It may have taken writes of its own, so nothing is known of its data any more.
-            self.record_position(MemberData::Unknown)?;
+            self.distrust_files()?;
             self.member.run.remove(FOLLOWING)?;
             return unfit("a client has made this replica a primary");
         }
         if info.text("master_sync_in_progress") == "1" {
+            self.distrust_files()?;
             return in_progress("is copying the data of the primary");
         }
         ensure!(info.text("master_link_status") == "up", "this member is not connected to the primary");
@@ -220,6 +284,12 @@ impl Redis {
         // During a full copy, Redis switches its append-only file off and on again.
         if self.is_on_disk(&info) {
             answer.condition.problems.extend(check_durability(&mut redis)?);
+        }
+        if self.is_on_disk(&info) && !answer.condition.has_problem(Kind::Durability) {
+            self.member.state.write(LOGGED_TERM, &self.member.term)?;
+            note_reached(&self.member, &mut redis, None)?;
+        } else {
+            self.distrust_files()?;
         }
         Ok(answer)
     }
@@ -251,17 +321,23 @@ fn check_durability(redis: &mut RedisConnection) -> anyhow::Result<Option<Member
 impl Database for Redis {
     fn prepare(&self) -> anyhow::Result<()> {
         let DatabaseMember { state, run, home, .. } = &self.member;
-        run.write_text(PROGRAM, find_program()?)?;
+        run.write_text(PROGRAM, find_program(&self.member.account)?)?;
         home.remove(SOCKET)?;
-        for folder in [state, &state.below("appendonlydir")] {
+        if state.has(INTERIM_LOG) {
+            state.remove(LOGGED_TERM)?;
+        }
+        for folder in [state, &state.below(LOG_FOLDER)] {
             folder
                 .list()?
                 .iter()
                 .filter(|name| name.starts_with("temp-"))
                 .try_for_each(|name| folder.remove(name))?;
         }
+        put_unusable_files_aside(&self.member)?;
         // A position says nothing once the data have been removed.
-        if !state.has("appendonlydir/appendonly.aof.manifest") {
+        if !state.has(MANIFEST) {
+            Reached::forget(&self.member)?;
+            state.remove(LOGGED_TERM)?;
             state.remove(POSITION)?;
         }
         run.write_text("redis.conf", &self.render_configuration(&self.member.read_spec()?.0)?).map(drop)
@@ -269,11 +345,15 @@ impl Database for Redis {
 
     fn run(&self, parent: &Parent) -> anyhow::Result<ExitCode> {
         let run = &self.member.run;
-        let mut command = Command::new(run.read_text(PROGRAM)?.context("the start was not prepared")?);
+        let program = run.read_text(PROGRAM)?.context("the start was not prepared")?;
+        let mut command = Command::new(&program);
         let mut server =
             command.arg(run.path("redis.conf")).stdin(Stdio::null()).spawn().context("cannot run Redis")?;
         while !parent.is_stopping() {
             if let Some(status) = await_exit(&mut server, Duration::from_secs(1))? {
+                if status.code() == Some(1) {
+                    note_if_unloadable(&self.member, &program)?;
+                }
                 return Ok(pass_on_exit(status));
             }
         }
@@ -286,8 +366,12 @@ impl Database for Redis {
     }
 
     fn position(&self) -> anyhow::Result<HookAnswer> {
+        // The guard would call again only after a pause.
+        await_true(Duration::from_secs(1), || Ok(self.member.home.has(SOCKET)))?;
         let _lock = self.lock()?;
-        self.detach_and_record(&mut self.connect()?).map(answer)
+        let mut redis = self.connect()?;
+        let data = self.detach_and_record(&mut redis)?;
+        self.answer_election(data, &redis.read_info()?)
     }
 
     fn init(&self) -> anyhow::Result<HookAnswer> {
@@ -310,7 +394,7 @@ impl Database for Redis {
             "appendfsync",
             "always",
             "min-replicas-to-write",
-            &sync,
+            "0",
         ])?;
         let is_on_disk = await_true(Duration::from_secs(2), || Ok(self.is_on_disk(&redis.read_info()?)))?;
         ensure!(is_on_disk, "Redis is still writing its append-only file");
@@ -319,7 +403,11 @@ impl Database for Redis {
             term: self.member.term,
             offset: WHOLE_TERM,
         }))?;
+        publish_beginning(&self.member, &mut redis, &self.name_replica_user())?;
         redis.call(&["REPLICAOF", "NO", "ONE"])?;
+        // No replica can log in yet, so every safe write of the term comes after this stamp.
+        write_stamp(&self.member, &mut redis)?;
+        redis.call(&["CONFIG", "SET", "min-replicas-to-write", &sync])?;
         redis.call(&[
             "ACL",
             "SETUSER",
@@ -347,8 +435,11 @@ impl Database for Redis {
         let user = self.name_replica_user();
         let secret = digest_secret(&format!("{user} {password}"));
         let cannot_ask = || format!("the primary at {} does not serve this replica", primary.host);
-        RedisConnection::open_remote(primary, "default", &password)
-            .and_then(|mut primary| primary.call(&["ACL", "SETUSER", &user, &format!(">{secret}")]))
+        let beginning = RedisConnection::open_remote(primary, "default", &password)
+            .and_then(|mut primary| {
+                primary.call(&["ACL", "SETUSER", &user, &format!(">{secret}")])?;
+                read_beginning(&mut primary, &user)
+            })
             .with_context(cannot_ask)?;
         if self
             .member
@@ -360,6 +451,7 @@ impl Database for Redis {
                 RedisConnection::open_remote(primary, &user, &secret).and_then(|mut it| it.read_info());
             let second_offset = theirs.with_context(cannot_ask)?.number("second_repl_offset").unwrap_or(0);
             let own = self.detach(&mut redis)?;
+            keep_unshared_writes(&self.member, &mut redis, beginning)?;
             let following = Following {
                 term: primary.term,
                 first_offset: second_offset.saturating_sub(1),
@@ -368,7 +460,7 @@ impl Database for Redis {
             };
             self.member.run.write(FOLLOWING, &following)?;
         }
-        self.record_position(MemberData::Unknown)?;
+        self.distrust_files()?;
         redis.call(&[
             "CONFIG",
             "SET",

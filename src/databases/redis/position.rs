@@ -8,7 +8,8 @@ use serde::{Deserialize, Serialize};
 
 use super::client::Info;
 
-/// A primary syncs each write before it replies, so after a crash it has all confirmed writes of its term.
+/// A primary syncs each write before it replies, so after a crash it has all confirmed writes of its term, unless its
+/// files are damaged. The election therefore prefers the end of the log, wherever the members can tell that.
 pub const WHOLE_TERM: u64 = i64::MAX as u64;
 
 /// Written before a replica first attaches to the primary of a term.

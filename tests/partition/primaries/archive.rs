@@ -88,6 +88,22 @@ impl ReplicaSet {
         self.exec("db", &["pgbackrest", "--stanza=db", "check"]);
     }
 
+    /// Restores the newest backup with all WAL since, as a second service, and looks for every confirmed write in it.
+    pub fn check_archive(&self, archive: &Archive, primary: usize) {
+        let confirmed = self.clients.confirmed_numbers();
+        self.await_archived(primary);
+        let mut copy = archive.describe_restore(&[]);
+        copy.as_object_mut().unwrap().remove("address");
+        (copy["name"], copy["replicas"], copy["primary"]) = ("copy".into(), 1.into(), json!({"sync": 0}));
+        copy["spec"]["port"] = 5433.into();
+        copy["database"]["password"] = "db-password".into();
+        copy["database"]["parameters"]["archive_mode"] = "off".into();
+        self.deploy(&copy);
+        let missing = confirmed.difference(&self.read_numbers_of("copy")).count();
+        let log = || self.site.0.run(0, &["logs", "copy/0", "--tail", "80"]).stdout;
+        assert_eq!(missing, 0, "the archive lacks writes:\n{}", String::from_utf8_lossy(&log()));
+    }
+
     pub fn find_folder(&self, host: usize) -> PathBuf {
         let slot = self.find_member(host)["slot"].as_str().unwrap().replace('/', ".");
         self.site.0.data(host).join("instances").join(slot)

@@ -3,6 +3,8 @@
 use std::fs;
 use std::process::Command;
 
+use quorate_rig::parts::require;
+use quorate_rig::unit_host::parts;
 use serde_json::json;
 
 use super::archive::{Archive, ArchiveHealth};
@@ -79,6 +81,7 @@ fn a_postgres_that_debian_created_is_adopted_once_its_server_has_stopped() {
     };
     run("pg_createcluster 15 main -d $PWD/main -l $PWD/log -s $PWD -p 5499 --locale C.UTF-8 \
            -o timezone=Asia/Tokyo -o dynamic_shared_memory_type=mmap -o external_pid_file=$PWD/pid -- --wal-segsize=1
+         printf 'work_mem = 7MB\nmax_connections = 33\n' >etc/15/main/conf.d/tuning.conf
          pg_ctlcluster --skip-systemctl-redirect 15 main start
          runuser -u postgres -- psql -h $PWD -p 5499 -c 'create table adopted as select generate_series(1, 1000) n'");
     let set = ReplicaSet::form(site, Dbms::Postgres);
@@ -103,5 +106,39 @@ fn a_postgres_that_debian_created_is_adopted_once_its_server_has_stopped() {
             "500500|Asia/Tokyo",
         );
     }
+    set.await_answer(2, "select current_setting('work_mem'), current_setting('max_connections');", "7MB|33");
     assert!(data.join("PG_VERSION").exists(), "the original stays");
+}
+
+#[test]
+fn a_database_is_upgraded_to_the_newest_postgres_by_the_commands_of_the_manual() {
+    let programs = parts().join("postgres-new/bin");
+    require("postgres-new", programs.join("postgres").exists());
+    let set = ReplicaSet::form(prepare_hosts(Dbms::Postgres), Dbms::Postgres);
+    let mut file = describe_postgres();
+    file["database"].as_object_mut().unwrap().remove("initdb");
+    set.deploy(&file);
+    let primary = set.await_whole();
+    let old = set.exec("db", &["printenv", "PGDATA"]);
+    set.site.0.done(0, &["stop", "db", "--wait"]);
+
+    let manual = include_str!("../../../docs/postgresql.md").lines();
+    let commands =
+        manual.skip_while(|line| !line.contains("$BIN/initdb")).take_while(|line| !line.is_empty());
+    let folder = share_folder(&set.site, "upgrade");
+    let mut shell = Command::new("runuser");
+    shell.args(["-u", "postgres", "--", "sh", "-ec", &Vec::from_iter(commands).join("\n")]);
+    shell.current_dir(&folder).env("OLD", old).env("NEW", folder.join("new")).env("BIN", &programs);
+    let output = set.site.0.lab.within(primary, || shell.output()).unwrap();
+    assert!(output.status.success(), "{output:?}");
+
+    set.site.0.done(0, &["delete", "db", "--yes", "--wait"]);
+    file["name"] = "db18".into();
+    file["spec"] = json!({"environment": {"PATH": format!("{}:/usr/bin:/bin", programs.display())}});
+    file["database"]["password"] = "db-password".into();
+    file["database"]["adopt"] = format!("{}:{}/new", set.site.0.name(primary), folder.display()).into();
+    set.deploy(&file);
+    set.await_answer((primary + 1) % 3, "select current_setting('server_version_num')::int >= 180000;", "t");
+    set.clients.await_write();
+    assert_eq!(set.clients.confirmed_numbers().difference(&set.read_numbers_of("db18")).count(), 0);
 }

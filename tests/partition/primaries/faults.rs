@@ -5,7 +5,6 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::process::Command;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
@@ -13,7 +12,6 @@ use quorate_rig::wait::{SOON, await_some};
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 use rustix::process::{Pid, Signal};
-use serde_json::json;
 
 use super::archive::{Archive, ArchiveHealth};
 use super::clients::CLIENT_HOST;
@@ -279,23 +277,15 @@ impl FaultRun {
     /// Withholds confirmed writes from a replica, forces an election, and checks that the replica does not win.
     fn fail_over_without(&mut self, replica: usize, damage: impl FnOnce(&mut Self)) {
         let began = Instant::now();
-        let rule = format!("ip saddr {} tcp sport {} drop", address(self.primary, 0), self.set.dbms.port());
-        self.run_nft(
-            replica,
-            &format!("table inet lag {{ chain c {{ type filter hook input priority 0; {rule}; }}; }}"),
-        );
+        let rule = format!("ip saddr {} tcp sport {}", address(self.primary, 0), self.set.dbms.port());
+        self.set.drop_packets(replica, &rule);
         damage(self);
         self.set.clients.await_write();
         self.kill_primary_process();
         self.set.clients.await_write();
         self.set.clients.await_primary(|_| true);
         assert!(!self.set.clients.primaries_since(began).contains(&replica));
-        self.run_nft(replica, "delete table inet lag");
-    }
-
-    fn run_nft(&self, host: usize, rules: &str) {
-        let output = self.set.site.0.lab.within(host, || Command::new("nft").arg(rules).output()).unwrap();
-        assert!(output.status.success(), "{output:?}");
+        self.set.pass_packets(replica);
     }
 
     fn kill_within_promote(&mut self) {
@@ -324,22 +314,6 @@ impl FaultRun {
         self.set.site.boot_host(chosen);
     }
 
-    /// Restores the first backup with all WAL since, as a second service, and looks for every confirmed write in it.
-    fn check_archive(&self, archive: &Archive) {
-        let confirmed = self.set.clients.confirmed_numbers();
-        self.set.await_archived(self.primary);
-        let mut copy = archive.describe_restore(&[]);
-        copy.as_object_mut().unwrap().remove("address");
-        (copy["name"], copy["replicas"], copy["primary"]) = ("copy".into(), 1.into(), json!({"sync": 0}));
-        copy["spec"]["port"] = 5433.into();
-        copy["database"]["password"] = "db-password".into();
-        copy["database"]["parameters"]["archive_mode"] = "off".into();
-        self.set.deploy(&copy);
-        let missing = confirmed.difference(&self.set.read_numbers_of("copy")).count();
-        let log = || self.set.site.0.run(0, &["logs", "copy/0", "--tail", "80"]).stdout;
-        assert_eq!(missing, 0, "the archive lacks writes:\n{}", String::from_utf8_lossy(&log()));
-    }
-
     /// Prints the result. Then promotes a replica behind Quorate's back, to show that the probes would notice.
     fn finish(self, promotion: &str) {
         let Self { set, done, changes, failovers, .. } = &self;
@@ -361,7 +335,7 @@ fn postgres_keeps_every_acknowledged_commit() {
     for _ in 0..setting("QUORATE_FAULTS").unwrap_or(5) {
         run.survive_next_fault();
     }
-    run.check_archive(run.archive.as_ref().unwrap());
+    run.set.check_archive(run.archive.as_ref().unwrap(), run.primary);
     run.finish("select pg_promote();");
 }
 

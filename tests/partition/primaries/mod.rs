@@ -8,6 +8,7 @@ mod benchmark;
 pub mod clients;
 pub mod connection;
 mod conversion;
+mod damage;
 mod disks;
 mod faults;
 mod patroni;

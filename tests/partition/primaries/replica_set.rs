@@ -3,7 +3,7 @@
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
-use std::process::Output;
+use std::process::{Command, Output};
 use std::time::Duration;
 
 use quorate_rig::parts::require;
@@ -207,6 +207,23 @@ impl ReplicaSet {
                 .find(|it| it["service"] == "db" && it["node"] == cluster.name(host) && is_alive(it));
             found.cloned().ok_or_else(|| format!("{rows:?}"))
         })
+    }
+
+    /// Drops the packets to a host that match a rule of nftables.
+    pub fn drop_packets(&self, host: usize, rule: &str) {
+        self.run_nft(
+            host,
+            &format!("table inet lag {{ chain c {{ type filter hook input priority 0; {rule} drop; }}; }}"),
+        );
+    }
+
+    pub fn pass_packets(&self, host: usize) {
+        self.run_nft(host, "delete table inet lag");
+    }
+
+    fn run_nft(&self, host: usize, rules: &str) {
+        let output = self.site.0.lab.within(host, || Command::new("nft").arg(rules).output()).unwrap();
+        assert!(output.status.success(), "{output:?}");
     }
 
     /// Switches over to the member on a host.
