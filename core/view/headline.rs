@@ -80,6 +80,7 @@ pub(super) fn build_headline(
         plugins_part(view),
         Some(services_part(view, totals)),
         jobs_part(view, troubled_jobs),
+        backups_part(view),
     ];
     let of_hosts = host_alerts::list_for_headline(ctx)
         .into_iter()
@@ -265,6 +266,27 @@ fn plugins_part(view: &ClusterView) -> Option<HeadlinePart> {
     let (node, why) =
         alive.find_map(|node| Some((node, node.plugins.values().find_map(|it| it.trouble.as_ref())?)))?;
     Some(HeadlinePart::new(Severity::Warning, format!("On {}, {why}", node.name)))
+}
+
+fn backups_part(view: &ClusterView) -> Option<HeadlinePart> {
+    let of_data = view
+        .data
+        .values()
+        .filter_map(|data| Some((data.instance.as_str(), data.backups.as_ref()?.describe_trouble(view.at)?)));
+    let of_nodes = view.cluster.backups.iter().filter_map(|(name, status)| {
+        view.nodes.get(name).filter(|node| node.state == NodeState::Alive && !node.drained)?;
+        Some((name.as_str(), status.describe_trouble(view.at)?))
+    });
+    let mut troubles = of_data.chain(of_nodes);
+    let (name, why) = troubles.next()?;
+    let more = match troubles.count() {
+        0 => String::new(),
+        more => format!(
+            ". {}",
+            format_count(more, "other backup needs attention", "other backups need attention")
+        ),
+    };
+    Some(HeadlinePart::new(Severity::Warning, format!("The backup of {name} {why}{more}")))
 }
 
 /// Reports a node whose State differs from that of the other nodes.

@@ -117,6 +117,8 @@ fn a_backup_undoes_a_mistake_and_a_new_cluster_starts_from_it_without_pruning_it
     let elsewhere = tempfile::tempdir().unwrap();
     deploy_notes(&lost, "db", &json!({"repository": elsewhere.path().join("missing")}));
     lost.await_text("alerts", "create or mount it");
+    let verdict = lost.json(0, &["status"]).unwrap()["verdict"].take();
+    assert!(verdict["sentence"].as_str().unwrap().contains("The backup of db/0 fails"), "{verdict}");
     let state = lost.json(0, &["state", "db/0"]).unwrap();
     assert!(state["items"][0]["displaced"][0]["backup_at"].is_u64(), "{state}");
     drop(lost);
