@@ -36,6 +36,28 @@ fn list_stranded_companions<'a>(state: &'a State, name: &ServiceName) -> Vec<&'a
     slots.map(|(slot, _)| slot).filter(|slot| state.is_data_home_lost(slot)).collect()
 }
 
+/// The instances that run together with this one and have their data on the same node, unless an operator has chosen
+/// other data for them.
+pub(crate) fn list_stranded_partners<'a>(ctx: &PlanContext<'a>, slot: &SlotId) -> Vec<&'a SlotId> {
+    let state = ctx.state;
+    let Some((root, home)) = find_root(state, &slot.service).zip(state.data_home(slot)) else {
+        return Vec::new();
+    };
+    std::iter::once(root)
+        .chain(list_companions(state, &root.spec.name))
+        .map(|service| &service.spec)
+        .filter(|spec| spec.name != slot.service && spec.state.dir.is_some())
+        // These neither wait for the lost node nor keep the others from working.
+        .filter(|spec| !spec.has_primary() && !spec.is_on_every_node() && spec.job.is_none())
+        .flat_map(|spec| state.data.range(slot_range(&spec.name)))
+        .filter(|(_, data)| {
+            data.choice.is_none() && data.home.as_ref().is_some_and(|its| its.node == home.node)
+        })
+        .map(|(partner, _)| partner)
+        .filter(|partner| ctx.is_wanted(partner) && state.finished_run(partner).is_none())
+        .collect()
+}
+
 /// How many companions of the service have to fail over, and have a copy on this node.
 pub(crate) fn count_companion_copies(ctx: &PlanContext<'_>, name: &ServiceName, node: &NodeId) -> usize {
     let stranded = list_stranded_companions(ctx.state, name).into_iter();

@@ -18,7 +18,9 @@ use quorate_state::{ServiceRecord, StandbyTakeover, describe_lost_writes};
 
 use crate::context::PlanContext;
 use crate::data_placement::{check_fits, wait};
-use crate::joint_standbys::{count_companion_copies, find_root, list_companion_standbys};
+use crate::joint_standbys::{
+    count_companion_copies, find_root, list_companion_standbys, list_stranded_partners,
+};
 use crate::relations::node_filter::list_host_nodes;
 use crate::standby_nodes::is_awaited;
 use crate::{grants, preemption};
@@ -98,8 +100,10 @@ fn is_root_expected_on(ctx: &PlanContext<'_>, slot: &SlotId, node: &NodeId) -> b
 fn list_takeovers(ctx: &PlanContext<'_>, slot: &SlotId) -> Vec<(StandbyTakeover, bool)> {
     let state = ctx.state;
     let Some(home) = state.data_home(slot) else { return Vec::new() };
-    let usable =
-        state.standby_nodes(slot).iter().filter_map(|node| Some((node, check_copy(ctx, slot, node).ok()?)));
+    let usable = state
+        .standby_nodes(slot)
+        .iter()
+        .filter_map(|node| Some((node, check_joint_copies(ctx, slot, node).ok()?)));
     let mut usable: Vec<_> = usable.collect();
     // The companions follow the slot, and would wait on a node that lacks their copies.
     usable.sort_by_cached_key(|(node, copy)| {
@@ -120,6 +124,30 @@ fn list_takeovers(ctx: &PlanContext<'_>, slot: &SlotId) -> Vec<(StandbyTakeover,
         folders.and_then(|folders| find_generation(folders, takeover.copied)).is_some()
     });
     interrupted.map(|takeover| (takeover.clone(), true)).into_iter().chain(reported).collect()
+}
+
+/// Like [`check_copy`], but all that run together have to be able to start. Otherwise the slot would give up writes, and
+/// the stack would be down all the same.
+fn check_joint_copies<'a>(
+    ctx: &PlanContext<'a>,
+    slot: &SlotId,
+    node: &NodeId,
+) -> Result<&'a StandbyCopy, UnusedStandby> {
+    let state = ctx.state;
+    let copy = check_copy(ctx, slot, node)?;
+    // Without its copy, such a slot would start empty.
+    if state.max_loss_of(&slot.service) == MaxLoss::All {
+        return Ok(copy);
+    }
+    let would_wait = |partner: &&SlotId| {
+        state.max_loss_of(&partner.service) != MaxLoss::All
+            && state.open_takeover(partner).is_none()
+            && check_copy(ctx, partner, node).is_err()
+    };
+    match list_stranded_partners(ctx, slot).into_iter().find(would_wait) {
+        Some(partner) => Err(UnusedStandby::PartnerWaits { node: node.clone(), partner: partner.clone() }),
+        None => Ok(copy),
+    }
 }
 
 /// The node's copy, or why the slot will not start on it without an operator.
@@ -150,7 +178,7 @@ fn check_copy<'a>(
 
 pub(super) fn explain_unused_standbys(ctx: &PlanContext<'_>, slot: &SlotId) -> Vec<UnusedStandby> {
     let explain = |node: &NodeId| {
-        check_copy(ctx, slot, node).err().or_else(|| {
+        check_joint_copies(ctx, slot, node).err().or_else(|| {
             let refusal = check_fits(ctx, slot, ctx.service_record(&slot.service)?, node).err()?;
             Some(UnusedStandby::Refuses(node.clone(), refusal))
         })

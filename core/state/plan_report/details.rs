@@ -115,6 +115,8 @@ worded! {
         Lost(node: NodeId) => "Its standby {node} is lost too";
         NoCopy(node: NodeId) => "Its standby {node} reports no complete copy";
         Refuses(node: NodeId, refusal: Refusal) => "Its standby {node} cannot take it: {refusal}";
+        PartnerWaits { node: NodeId, partner: SlotId } =>
+            "The standby copy on {node} is not used, because {partner} runs with it and has no usable copy there";
         NoLossAllowed(node: NodeId) => "The standby copy on {node} is not used, because state.max_loss is 0s";
         Outdated(node: NodeId) => "The standby copy on {node} is from before the instance was last placed";
         UnknownAge(node: NodeId) =>

@@ -9,7 +9,7 @@ use quorate_model::observation::{Health, InstanceNote};
 use quorate_model::spec::ExecutorKind;
 use quorate_model::standby::{CopyLag, StandbyCopy, StandbyReport};
 use quorate_model::units::{Millis, WallMs};
-use quorate_state::command::Command;
+use quorate_state::command::{Command, DataChange};
 use quorate_state::plan_report::WaitCause;
 use quorate_state::{MigrationPhase, Reply};
 
@@ -92,6 +92,36 @@ fn a_move_waits_for_the_check_of_an_image_until_the_node_gives_its_verdict() {
     assert_eq!(world.at("web/0"), "n2");
 }
 
+/// Has the common standby of these instances report a recent copy of each.
+fn report_copies(world: &mut World, names: &[&str]) {
+    let report = |name: &&str| {
+        let generation = world.state.data_home(&slot(name)).unwrap().generation;
+        let lag = CopyLag::Final(Millis(20_000));
+        let copy = Some(StandbyCopy { generation, taken_at: WallMs(0), bytes: 1, path: String::new(), lag });
+        StandbyReport { slot: slot(name), copy, failure: None }
+    };
+    let reports = names.iter().map(report).collect();
+    let standby = &world.state.standby_nodes(&slot(names[0]))[0];
+    let stored = Arc::make_mut(world.observed.deleted_data.get_mut(standby).unwrap());
+    stored.state_folders.as_mut().unwrap().standbys = reports;
+}
+
+#[test]
+fn services_that_run_together_give_up_writes_only_once_all_can_start() {
+    let mut world = docker_world();
+    deploy(&mut world, "db", "volumes: ['files:/files']", &format!("{COPIES}\n{ON_N2}"));
+    deploy(&mut world, "app", "volumes: ['files:/files']", &format!("{COPIES}\nplacement: {{with: db}}"));
+    let standby = world.state.standby_nodes(&slot("db/0"))[0].clone();
+    report_copies(&mut world, &["db/0"]);
+    lose_n2(&mut world);
+    assert_eq!(world.at("db/0"), "");
+    assert!(world.waits("db/0").iter().any(|cause| matches!(cause, WaitCause::Data { .. })));
+
+    world.ask(Command::ChangeData(slot("app/0"), DataChange::StartEmpty));
+    world.settle();
+    assert_eq!(world.at("db/0"), standby.as_str());
+}
+
 #[test]
 fn the_keepers_behind_a_service_without_data_share_a_standby_and_fail_over_to_it() {
     let mut world = docker_world();
@@ -109,15 +139,7 @@ fn the_keepers_behind_a_service_without_data_share_a_standby_and_fail_over_to_it
     assert_eq!((standbys.len(), world.state.standby_nodes(&slot("db/0"))), (1, &standbys[..]));
     assert_eq!(world.state.list_volume_writers(&slot("app/0").service), [&slot("worker/0")]);
 
-    let report = |name: &str| {
-        let generation = world.state.data_home(&slot(name)).unwrap().generation;
-        let lag = CopyLag::Final(Millis(20_000));
-        let copy = Some(StandbyCopy { generation, taken_at: WallMs(0), bytes: 1, path: String::new(), lag });
-        StandbyReport { slot: slot(name), copy, failure: None }
-    };
-    let reports = vec![report("app/0"), report("db/0")];
-    let stored = Arc::make_mut(world.observed.deleted_data.get_mut(&standbys[0]).unwrap());
-    stored.state_folders.as_mut().unwrap().standbys = reports;
+    report_copies(&mut world, &["app/0", "db/0"]);
     lose_n2(&mut world);
     for name in ["front/0", "app/0", "db/0"] {
         assert_eq!(world.at(name), standbys[0].as_str(), "{name}");
