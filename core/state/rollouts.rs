@@ -10,6 +10,7 @@ use std::sync::Arc;
 use quorate_model::event_kinds::DeployCause;
 use quorate_model::group::GroupRules;
 use quorate_model::ids::{OperationId, ServiceName, SlotId, Version};
+use quorate_model::level::FeatureLevel;
 use quorate_model::spec::ServiceSpec;
 
 use super::{OperationKind, Rejection, RolloutStage, ServiceRecord, State, slot_range};
@@ -99,7 +100,11 @@ impl State {
             .services
             .get(name)
             .ok_or_else(|| Rejection::NotFound { what: "service".to_owned(), name: name.to_string() })?;
-        let is_other = |spec: &ServiceSpec| service.spec.rolled_back_to(spec) != *service.spec;
+        let roll_back = |spec: &ServiceSpec| {
+            let earlier = service.spec.rolled_back_to(spec);
+            if self.level >= FeatureLevel::PATIENCE { service.spec.protect_data_of(earlier) } else { earlier }
+        };
+        let is_other = |spec: &ServiceSpec| roll_back(spec) != *service.spec;
         let is_rolled_back = service
             .versions
             .iter()
@@ -111,17 +116,15 @@ impl State {
             Some(version) => known.version == version,
             None => !is_rolled_back && is_other(&known.spec),
         });
-        found.map(|known| Arc::new(service.spec.rolled_back_to(&known.spec))).ok_or_else(|| {
-            Rejection::Refused {
-                because: match to {
-                    Some(version) => format!("version {version} of {name} is not remembered"),
-                    None if is_rolled_back => {
-                        format!("{name} was rolled back already, so a version has to be named by --to")
-                    }
-                    None => format!("{name} has no earlier version to go back to"),
-                },
-                remedy: format!("see `quorate versions {name}`"),
-            }
+        found.map(|known| Arc::new(roll_back(&known.spec))).ok_or_else(|| Rejection::Refused {
+            because: match to {
+                Some(version) => format!("version {version} of {name} is not remembered"),
+                None if is_rolled_back => {
+                    format!("{name} was rolled back already, so a version has to be named by --to")
+                }
+                None => format!("{name} has no earlier version to go back to"),
+            },
+            remedy: format!("see `quorate versions {name}`"),
         })
     }
 }

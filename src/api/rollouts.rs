@@ -13,6 +13,16 @@ use super::deploy;
 pub(super) fn rollback_command(state: &State, request: &RollBackServiceRequest) -> Result<Command, ApiError> {
     let service = request.service.parse()?;
     let to = request.to.map(Version);
+    // Until the upgrade is finished, `apply` would also roll back the protection of data.
+    if state.level < FeatureLevel::PATIENCE
+        && let Ok(earlier) = state.spec_for_rollback(&service, to)
+        && let Some(record) = state.services.get(&service)
+    {
+        let protected = record.spec.protect_data_of((*earlier).clone());
+        if protected != *earlier {
+            return Ok(Command::Deploy { spec: protected.into() });
+        }
+    }
     if state.level >= FeatureLevel::ROLLOUTS {
         return Ok(Command::RollBack { service, to });
     }

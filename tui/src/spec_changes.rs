@@ -47,7 +47,10 @@ pub(crate) fn describe_changes(specs: &[ServiceSpec], view: Option<&ClusterView>
 /// Returns the spec that a rollback to a version would deploy, or `None` if that equals the current spec.
 pub(crate) fn restored_spec(service: &ServiceView, version: &VersionView) -> Option<ServiceSpec> {
     let then = version.spec.as_deref()?;
-    [service.spec.rolled_back_to(then), then.clone()].into_iter().find(|spec| *spec != *service.spec)
+    [service.spec.rolled_back_to(then), then.clone()]
+        .into_iter()
+        .map(|spec| service.spec.protect_data_of(spec))
+        .find(|spec| *spec != *service.spec)
 }
 
 /// Returns the versions that differ from the current one, newest first.
@@ -79,10 +82,13 @@ pub(crate) fn describe_cancelled_rollout(service: &ServiceView) -> Vec<(String, 
     let Some(before) = service.versions.iter().find(is_meant) else {
         return Vec::new();
     };
-    let restored = before
-        .spec
-        .as_deref()
-        .map(|spec| if last_good.is_some() { service.spec.rolled_back_to(spec) } else { spec.clone() });
+    let restored = before.spec.as_deref().map(|spec| {
+        if last_good.is_some() {
+            service.spec.protect_data_of(service.spec.rolled_back_to(spec))
+        } else {
+            spec.clone()
+        }
+    });
     let changes = restored.iter().flat_map(|spec| describe_difference(&service.spec, spec));
     [(format!("the spec of version {}, under a new number", before.version), TextRole::Base)]
         .into_iter()

@@ -32,6 +32,7 @@ mod ports;
 mod primary;
 mod process;
 mod properties;
+mod protection;
 mod relation_rules;
 mod relations;
 mod resources;

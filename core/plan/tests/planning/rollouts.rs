@@ -182,6 +182,19 @@ fn rollbacks_need_no_canary_and_keep_the_number_of_instances() {
     assert_eq!(releases(&world, "web"), [3; 2]);
 }
 
+#[test]
+fn a_rollback_returns_to_the_earlier_program_and_keeps_the_copies_that_were_added_since() {
+    let mut world = rolling_world(BY_HAND);
+    for (release, state) in [(1, "state: data"), (2, "state: data"), (2, "state: {dir: data, copies: 1}")] {
+        world.ask(deployment(&file("db", release, state)));
+    }
+    let service: quorate_model::ids::ServiceName = "db".parse().unwrap();
+    world.ask(Command::RollBack { service: service.clone(), to: None });
+    let record = world.state.services.get(&service).unwrap();
+    assert!(record.spec.has_same_instance_spec(record.spec_of(Version(1))));
+    assert!(record.spec.state.standby.is_some());
+}
+
 fn shop(release: u32, of_web: &str) -> Command {
     deployment(
         &[

@@ -1,0 +1,74 @@
+//! What a rollback leaves of the protection of data. An earlier `keep` would erase backups for good, and a version from
+//! before the first copies and backups would end them.
+
+use super::{MaxLoss, ServiceSpec};
+
+impl ServiceSpec {
+    /// `earlier` with this spec's backups, standby copies and allowed loss. What this spec has given up of them returns.
+    #[must_use]
+    pub fn protect_data_of(&self, mut earlier: Self) -> Self {
+        let now = &self.state;
+        let then = earlier.state.clone();
+        let is_same_kind =
+            self.has_primary() == earlier.has_primary() && self.job.is_some() == earlier.job.is_some();
+        if now.dir.is_none() || then.dir.is_none() || !is_same_kind {
+            return earlier;
+        }
+        let state = &mut earlier.state;
+        let has_given_up =
+            now.max_loss == Some(MaxLoss::All) || (now.max_loss.is_none() && now.standby.is_none());
+        if !has_given_up || then.max_loss == Some(MaxLoss::All) {
+            state.max_loss = now.max_loss;
+            state.standby.clone_from(&now.standby);
+        }
+        state.standby = state.standby.take().or_else(|| now.standby.clone());
+        if state.shared_paths.is_empty() {
+            state.shared_paths.clone_from(&now.shared_paths);
+        }
+        // A node with rules would refuse to run an operator's version with an admin's repository.
+        if (self.origin.restricted || !earlier.origin.restricted) && now.backup.is_some() {
+            state.backup.clone_from(&now.backup);
+        }
+        // A snapshot command belongs to the program that it was deployed with.
+        let capture = match (now.capture(), then.capture()) {
+            (Some((_, new)), Some((pause, old))) if new != old => Some((pause, old)),
+            (new, old) => new.or(old),
+        };
+        let Some((pause, snapshot)) = capture else { return earlier };
+        if let Some(standby) = &mut state.standby {
+            let both = now.standby.iter().chain(&then.standby);
+            standby.copies = both.map(|policy| policy.copies).fold(0, u32::max);
+            standby.pause = pause;
+            standby.snapshot = snapshot.cloned();
+        }
+        if let Some(backup) = &mut state.backup {
+            backup.keep = backup.keep.max(then.backup.as_ref().map_or(0, |policy| policy.keep));
+            backup.pause = pause;
+            backup.snapshot = snapshot.cloned();
+        }
+        earlier
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::tests::one;
+
+    #[test]
+    fn a_rollback_keeps_the_protection_that_was_added_and_brings_back_what_was_removed() {
+        let with =
+            |keys: &str| one(&format!("{{name: db, spec: {{command: [a]}}, state: {{dir: data, {keys}}}}}"));
+        let full = "copies: 2, max_loss: 5m, pause: 1s, backup: {repository: /b, keep: 100}";
+        for (now, then, wanted) in [
+            (full, "", full),
+            ("", full, full),
+            ("max_loss: all", full, full),
+            (full, "copies: 1, max_loss: all, backup: {repository: /old, keep: 2}", full),
+            ("backup: {repository: /b, keep: 2}", "backup: /b", "backup: /b"),
+            ("", "max_loss: all", ""),
+            ("backup: /b, snapshot: [new]", "backup: /a, snapshot: [old]", "backup: /b, snapshot: [old]"),
+        ] {
+            assert_eq!(with(now).protect_data_of(with(then)), with(wanted), "from {now} to {then}");
+        }
+    }
+}
