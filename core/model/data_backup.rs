@@ -9,6 +9,11 @@ use serde::{Deserialize, Serialize};
 use crate::ids::Token;
 use crate::units::WallMs;
 
+pub const PASSWORD: &str = "RESTIC_PASSWORD";
+pub const S3_KEYS: [&str; 2] = ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"];
+/// The other variables that restic gets from the secret. Some that it knows name a command or a file of the host.
+pub const OPTIONAL_VARIABLES: [&str; 3] = ["AWS_SESSION_TOKEN", "AWS_DEFAULT_REGION", "RESTIC_COMPRESSION"];
+
 /// The first eight hexadecimal digits of a snapshot's id, as restic lists them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(try_from = "String", into = "String")]

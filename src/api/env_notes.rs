@@ -44,7 +44,20 @@ pub(super) async fn notes_on_put(node_api: &dyn NodeApi, state: &State, name: &A
     let users = list_users(false);
     let newest = state.configs.find_version(name, 0).map(|(version, _)| (name, version));
     let newest = newest.filter(|_| !users.is_empty() || list_users(true).is_empty());
-    collect_notes(node_api, state, &users, newest).await
+    let mut notes = collect_notes(node_api, state, &users, newest).await;
+    if users.is_empty() {
+        notes.extend(notes_on_password(node_api, state, name).await.unwrap_or_default());
+    }
+    notes
+}
+
+async fn notes_on_password(node_api: &dyn NodeApi, state: &State, name: &AssetName) -> Option<Vec<String>> {
+    let (version, found) = state.configs.find_version(name, 0)?;
+    let opened = node_api.assets().open_config(name.clone(), found.content.clone());
+    let text = timeout_at(Instant::now() + KEY_TIMEOUT, opened).await.ok()?.ok()?;
+    let variables = found.content.env_syntax.parse(&text).unwrap_or_default();
+    let notes = crate::password_notes::list_notes(&String::from_utf8_lossy(&text), &variables);
+    Some(notes.iter().map(|note| format!("{name}@{version}: {note}")).collect())
 }
 
 async fn collect_notes(

@@ -29,6 +29,7 @@ mod member_patterns;
 mod metrics;
 mod nodes;
 mod operator_access;
+mod password_notes;
 mod put_batcher;
 mod read;
 mod rollouts;

@@ -9,7 +9,7 @@ use anyhow::{Context, anyhow, bail, ensure};
 use quorate_host::file_modes::{OWNER_ONLY, make_folder};
 use quorate_host::layout::DEFAULT_PATH;
 use quorate_host::subprocess::{ProgramCall, ProgramOutput, find_program};
-use quorate_model::data_backup::DataBackup;
+use quorate_model::data_backup::{DataBackup, OPTIONAL_VARIABLES, PASSWORD, S3_KEYS};
 use quorate_model::env_file::Variables;
 use quorate_model::ids::SlotId;
 use quorate_model::job::format_utc;
@@ -24,10 +24,6 @@ use crate::catalog::{BackupCatalog, BackupMaker, CatalogEntry};
 use crate::restic_run::{ResticCaller, TimeLimits, explain_failure, run_watched};
 use crate::work_folder::{CACHE, STATE, open_work_root, work_root};
 
-const PASSWORD: &str = "RESTIC_PASSWORD";
-const S3_KEYS: [&str; 2] = ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"];
-/// The other variables that restic gets from the secret. Some that it knows name a command or a file of the host.
-const OPTIONAL_VARIABLES: [&str; 3] = ["AWS_SESSION_TOKEN", "AWS_DEFAULT_REGION", "RESTIC_COMPRESSION"];
 /// What it gets from the node's own environment.
 const HOST_VARIABLES: [&str; 6] =
     ["PATH", "SSL_CERT_FILE", "SSL_CERT_DIR", "HTTP_PROXY", "HTTPS_PROXY", "NO_PROXY"];

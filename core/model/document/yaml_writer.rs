@@ -175,8 +175,8 @@ fn quote_if_needed(text: &str) -> String {
             '\\' => out.push_str("\\\\"),
             '\n' => out.push_str("\\n"),
             '\t' => out.push_str("\\t"),
-            // YAML allows the other line separators and a byte-order mark unescaped, but parsers disagree on them.
-            c if c.is_control() || ('\u{2028}'..='\u{2029}').contains(&c) || c == '\u{feff}' => {
+            // Parsers disagree on some of these, and output to a terminal would replace all of them.
+            c if crate::text::is_unsafe_in_terminal(c) => {
                 out.push_str(&format!("\\u{:04x}", u32::from(c)));
             }
             c => out.push(c),

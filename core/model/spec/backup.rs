@@ -116,13 +116,23 @@ fn parse_repository(text: &str) -> Result<String, String> {
         _ => return Err("this is neither an S3 bucket, an SFTP server nor a folder".to_owned()),
     };
     let (user, host) = authority.rsplit_once('@').unwrap_or(("", authority));
-    if user.contains(':') || (kind == "s3" && !user.is_empty()) {
+    let port = host.rsplit_once(':').filter(|_| !host.ends_with(']')).map(|(_, port)| port);
+    let has_bad_port = port.is_some_and(|port| port.parse::<u16>().is_err());
+    // A slash in a secret key ends the authority early.
+    if user.contains(':') || (kind == "s3" && !user.is_empty()) || (has_bad_port && path.contains('@')) {
         return Err("everybody who reads the service would see these credentials; put them into the secret"
             .to_owned());
     }
+    if text.starts_with("s3://") && !host.contains(['.', ':']) {
+        return Err("restic would take the name after s3:// for the server, not for the bucket".to_owned());
+    }
     // ssh would take a leading dash for an option. restic removes brackets, and may split the address at any `@`.
     let is_plain = !text.contains(|it: char| it.is_whitespace() || it.is_control() || "?#".contains(it));
-    if [host, path].contains(&"") || !is_plain || place.split(['@', '[']).any(|it| it.starts_with('-')) {
+    if [host, path].contains(&"")
+        || has_bad_port
+        || !is_plain
+        || place.split(['@', '[']).any(|it| it.starts_with('-'))
+    {
         return Err("this does not name a host and a bucket or folder on it".to_owned());
     }
     Ok(text.to_owned())
@@ -168,6 +178,9 @@ mod tests {
             ("name: db", "backup: 'sftp://[-v]/srv'", "does not name a host"),
             ("name: db", "backup: 'sftp:ann@example@-v@host:/srv'", "does not name a host"),
             ("name: db", "backup: 's3:https://key:word@host/bucket'", "put them into the secret"),
+            ("name: db", "backup: 's3:https://key:ab/cd@host/bucket'", "put them into the secret"),
+            ("name: db", "backup: 's3://my-bucket/shop'", "for the server"),
+            ("name: db", "backup: 's3:https:/host/bucket'", "does not name a host"),
             ("name: db", "backup: {keep: 3}", "repository"),
             ("name: db", "backup: {repository: /b, schedule: '@at 2030-01-01 09:00'}", "only once"),
             ("job: db", "backup: /b", "not available for a job"),

@@ -254,3 +254,9 @@ fn a_file_from_which_an_older_program_left_out_keys_is_refused_with_the_advice_t
     let refusal = parse_service(&text, &SpecDefaults::default()).unwrap_err().to_string();
     assert!(refusal.contains("upgrade that program") && !refusal.contains("rename"), "{refusal}");
 }
+
+#[test]
+fn invisible_characters_survive_the_way_through_a_terminal() {
+    let spec = one(r#"{name: web, spec: {command: [echo, "a\u200cb\u200dc\u202e"]}}"#);
+    assert_eq!(one(&crate::text::clean_lines(&spec.to_yaml())), spec);
+}
