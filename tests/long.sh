@@ -35,6 +35,7 @@
 #   tests/long.sh copies [COUNT]              standby copies of SQLite and a mapped file, while nodes are killed; 500
 #   tests/long.sh backups [COUNT]             backups of SQLite to S3 through moves and failovers, broken repositories,
 #                                             SFTP, and the loss of all hosts; 50 backups
+#   tests/long.sh s3                          each kind of request to S3 fails in four ways, under three releases of restic
 #   tests/long.sh trees [CASES]               copies of drawn trees that change and fail meanwhile, beside rsync; 10,000
 #   tests/long.sh drain [INSTANCES]           a drain under load, held to its dry run; 200 instances
 #   tests/long.sh incidents [ROUNDS]          kills, freezes, cuts and crashes, with one notification each; 20 rounds
@@ -106,6 +107,17 @@ case "${1:-}" in
     source tests/parts/list.sh
     for part in restic minio sshd docker; do "has_$part" || "install_$part"; done
     QUORATE_BACKUPS="${2:-50}" exec cargo test --workspace --test system -- --nocapture --test-threads 1 cluster::data_backups::long::
+    ;;
+  s3)
+    # shellcheck source=tests/parts/list.sh
+    source tests/parts/list.sh
+    for part in restic restic-new minio; do "has_$part" || "install_$part"; done
+    for programs in "" "$parts_folder"/restic-new/{bin,sid/usr/bin}; do
+      PATH="${programs:+$programs:}$PATH"
+      restic version
+      QUORATE_ALL_FAULTS=1 cargo test -p quorate-backups --lib -- --nocapture s3_fault_tests::
+    done
+    exit
     ;;
   drain)
     export QUORATE_INSTANCES="${2:-200}"

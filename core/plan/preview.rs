@@ -9,7 +9,7 @@ use quorate_model::ids::{NodeId, Revision, SlotId};
 use quorate_model::observation::{Observed, Verdicts};
 use quorate_model::standby::CopyLag;
 use quorate_model::units::{Millis, WallMs};
-use quorate_state::command::{Actor, Command, Proposal};
+use quorate_state::command::{Actor, Command, DataChange, Proposal};
 use quorate_state::plan_report::{
     DisplacedInstance, ForecastItem, MembershipStep, Plan, Preview, StepKind, Subject, WaitCause, WaitReason,
     describe_canary_choice,
@@ -60,6 +60,13 @@ pub fn preview_commands(
     let mut after = state.clone();
     let operator = Actor::Operator { name: "preview".to_owned(), from: String::new() };
     for command in commands {
+        // A preview cannot read a repository, so it assumes that the backup is there.
+        let command = match command {
+            Command::ChangeData(slot, DataChange::RequestRestore { wanted, .. }) => {
+                &Command::ChangeData(slot.clone(), DataChange::Restore(*wanted))
+            }
+            other => other,
+        };
         // The same checks that the leader makes before proposing.
         let checked = match command {
             Command::Leave { node } => check_leaving(&after, node),

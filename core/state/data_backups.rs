@@ -6,7 +6,7 @@ use quorate_model::ids::{SlotId, Token};
 use quorate_model::spec::DataBackupPolicy;
 use quorate_model::units::WallMs;
 
-use crate::{SlotBackups, State};
+use crate::{RestoreRequest, SlotBackups, State};
 
 /// Why a node has to read a slot's repository before it prepares the folder.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -36,7 +36,7 @@ impl State {
     /// When the next backup is due, which may be in the past. The first one is due at once. `None` if the instance has
     /// not run since the last one: further backups would be the same, and would only push the older ones out.
     pub fn find_backup_time(&self, slot: &SlotId) -> Option<WallMs> {
-        let policy = self.backup_policy(slot)?;
+        let policy = self.backup_policy(slot).filter(|policy| !policy.read_only)?;
         let Some(record) = self.find_backups(slot) else { return Some(WallMs(0)) };
         if record.is_final {
             return None;
@@ -52,6 +52,27 @@ impl State {
         let choice = self.data.get(slot)?.choice.as_ref()?;
         let (token, wanted) = self.data_backups.get(slot)?.chosen?;
         (token == choice.token && choice.copy.is_none()).then_some(wanted)
+    }
+
+    /// The restore that waits for the node with the slot's data to read the repository.
+    pub fn find_open_restore(&self, slot: &SlotId) -> Option<&RestoreRequest> {
+        self.restore_requests.get(slot).filter(|request| request.refusal.is_none())
+    }
+
+    /// True if the slot's newest data are in place on a node that is not lost.
+    pub fn has_data_in_place(&self, slot: &SlotId) -> bool {
+        self.data.get(slot).is_some_and(|data| data.home.is_some() && data.pending.is_none())
+            && !self.is_data_home_lost(slot)
+    }
+
+    /// True if the slot's data began as an empty folder in place of earlier ones, and no operator has accepted that or
+    /// restored a backup since.
+    pub fn runs_on_empty_start(&self, slot: &SlotId) -> bool {
+        let replaced = self.data_backups.get(slot).and_then(|record| record.replaced);
+        let mut displaced = self.data.get(slot).into_iter().flat_map(|data| &data.displaced);
+        displaced.any(|left| {
+            left.started_empty && replaced.is_none_or(|(generation, _)| generation < left.home.generation)
+        })
     }
 
     /// What the preparation of this generation needs from the repository. `None` if it needs nothing, or is not due.

@@ -92,7 +92,8 @@ pub use records::access::{SecretChange, TokenRecord};
 pub use records::clients::{ClientRecord, KvRecord, RememberedAnswers};
 pub use records::clones::{CloneRecord, CloneSign, SecondHost};
 pub use records::data::{
-    DataChoice, DataHome, DisplacedData, PendingData, SlotBackups, SlotData, SlotStandbys, StandbyTakeover,
+    DataChoice, DataHome, DisplacedData, PendingData, RestoreRequest, SlotBackups, SlotData, SlotStandbys,
+    StandbyTakeover,
 };
 pub use records::delegated::{DelegatedEnd, DelegatedRun, DelegatedSlot};
 pub use records::deleted_services::{FormerService, PurgeRecord};
@@ -190,6 +191,8 @@ pub struct State {
     pub standbys: RecordTable<SlotId, SlotStandbys>,
     /// The backups of each slot's data.
     pub data_backups: RecordTable<SlotId, SlotBackups>,
+    /// The restores that wait for a look into the repository, or were refused after it.
+    pub restore_requests: RecordTable<SlotId, RestoreRequest>,
     /// Orders to erase the data of deleted services, by service.
     pub purges: RecordTable<ServiceName, PurgeRecord>,
     /// The services that were deleted while a node had rules for operators.

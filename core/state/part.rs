@@ -156,6 +156,7 @@ impl PartSource {
         let mut part = State {
             nodes,
             standbys: whole.standbys.select(slots.iter().copied()),
+            restore_requests: whole.restore_requests.select(slots.iter().copied()),
             data_backups: whole.data_backups.select(slots.iter().copied()),
             ports: whole.ports.select(slots.iter().copied()),
             patience: whole.patience.select(slots.iter().copied()),

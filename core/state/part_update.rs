@@ -54,6 +54,8 @@ pub struct PartUpdate {
     runs: RowChanges<SlotId, super::SlotRuns>,
     #[serde(deserialize_with = "deserialize_trailing")]
     patience: RowChanges<SlotId, super::SlotPatience>,
+    #[serde(deserialize_with = "deserialize_trailing")]
+    restore_requests: RowChanges<SlotId, super::RestoreRequest>,
 }
 
 fn deserialize_trailing<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>(
@@ -104,6 +106,7 @@ impl PartUpdate {
             patience: part.patience.changes_since(&sent.patience),
             data: part.data.changes_since(&sent.data),
             standbys: part.standbys.changes_since(&sent.standbys),
+            restore_requests: part.restore_requests.changes_since(&sent.restore_requests),
             data_backups: part.data_backups.changes_since(&sent.data_backups),
             runs: part.runs.changes_since(&sent.runs),
             max_loss: Some(part.max_loss).filter(|max_loss| *max_loss != sent.max_loss),
@@ -140,6 +143,7 @@ impl PartUpdate {
         part.patience.apply_changes(self.patience);
         part.data.apply_changes(self.data);
         part.standbys.apply_changes(self.standbys);
+        part.restore_requests.apply_changes(self.restore_requests);
         part.data_backups.apply_changes(self.data_backups);
         part.max_loss = self.max_loss.unwrap_or(part.max_loss);
     }

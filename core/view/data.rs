@@ -10,7 +10,7 @@ use quorate_model::observation::NodeData;
 use quorate_model::sorted::join_sorted;
 use quorate_state::changes::Changes;
 use quorate_state::plan_report::WaitCause;
-use quorate_state::{RecordTable, SlotBackups, SlotData, SlotStandbys, slot_range};
+use quorate_state::{RecordTable, RestoreRequest, SlotBackups, SlotData, SlotStandbys, slot_range};
 
 use super::context::ViewContext;
 use super::copy_limits::{build_copy_limits, list_outdated_limits};
@@ -29,6 +29,7 @@ pub(super) struct DataRowTracker {
     seen_rules: Option<(MaxLoss, bool)>,
     seen_standbys: RecordTable<SlotId, SlotStandbys>,
     seen_backups: RecordTable<SlotId, SlotBackups>,
+    seen_restores: RecordTable<SlotId, RestoreRequest>,
 }
 
 fn list_folders(report: Option<&Arc<NodeData>>) -> Option<&[DataFolder]> {
@@ -62,6 +63,8 @@ impl DataRowTracker {
         self.seen_standbys = state.standbys.clone();
         changes.slots.extend(state.data_backups.changed_keys(&self.seen_backups).cloned());
         self.seen_backups = state.data_backups.clone();
+        changes.slots.extend(state.restore_requests.changed_keys(&self.seen_restores).cloned());
+        self.seen_restores = state.restore_requests.clone();
         let rules = Some((state.max_loss, state.records_data()));
         if std::mem::replace(&mut self.seen_rules, rules) != rules {
             changes
@@ -139,6 +142,12 @@ impl DataRowTracker {
             by: choice.by.clone(),
             backup: state.find_chosen_backup(slot).map(|wanted| wanted.to_string()),
         });
+        let requested = state.find_open_restore(slot).map(|request| DataChoiceView {
+            node: None,
+            generation: None,
+            by: request.by.clone(),
+            backup: Some(request.wanted.to_string()),
+        });
         let takeover = state.standbys.get(slot).and_then(|standbys| standbys.takeover.as_ref());
         let limit = state.standby_policy(slot).and_then(|policy| policy.max_loss);
         let standbys = list_standbys(ctx, slot);
@@ -163,7 +172,7 @@ impl DataRowTracker {
                 .map_or_else(|| state.max_loss_of(&slot.service).to_string(), |limit| limit.to_string()),
             waits: wait_reason.is_some(),
             wait_reason,
-            choice,
+            choice: choice.or(requested),
             displaced: displaced.collect(),
             copies: self.list_copies(ctx, slot, data, node),
             standby_trouble: explain_missing_standbys(ctx, slot, &standbys, &copy_limits),

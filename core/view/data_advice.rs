@@ -37,13 +37,12 @@ pub fn list_ways_out(data: &DataView, now: WallMs) -> Vec<WayOut> {
         way(format!("it starts on {}", copy.describe(now)), &format!("--use-copy {}", copy.name()))
     }));
     match data.list_backups().first() {
-        Some(newest) if data.may_have_newer_backups() => {
+        Some(newest) if data.suggests_latest_backup() => {
             ways.push(way(format!("it starts on {} or a newer one", newest.describe()), "--restore latest"));
         }
-        Some(newest) => {
-            let option = format!("--restore {}", newest.id);
-            ways.push(way(format!("it starts on {}", newest.describe()), &option));
-        }
+        Some(_) => ways.extend(data.list_newest_backups().iter().map(|newest| {
+            way(format!("it starts on {}", newest.describe()), &format!("--restore {}", newest.id))
+        })),
         None if data.waits && data.backups.is_some() => {
             ways.push(way("it starts on the newest backup, if there is one".to_owned(), "--restore latest"));
         }

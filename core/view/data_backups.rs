@@ -36,6 +36,15 @@ pub struct DataBackupsView {
     pub pruning_fails_since: Option<WallMs>,
     /// The backup that is being downloaded for the next start.
     pub restoring: Option<DataBackupView>,
+    /// True while the node looks for a chosen backup. The instance is not stopped before it is found.
+    #[serde(default)]
+    pub checks_restore: bool,
+    /// Why the latest restore was refused.
+    #[serde(default)]
+    pub restore_refusal: Option<String>,
+    /// True if no backups are made.
+    #[serde(default)]
+    pub read_only: bool,
 }
 
 /// One backup.
@@ -102,6 +111,10 @@ impl DataBackupsView {
         let trouble = self.failure.as_ref().map(|why| format!("the backup of {instance} fails: {why}"));
         restoring
             .chain([format!("the backups of {instance} are in {}", self.repository)])
+            .chain(
+                self.read_only
+                    .then(|| format!("{instance} gets no new backups, because of state.backup.read_only")),
+            )
             .chain(trouble)
             .collect()
     }
@@ -111,6 +124,7 @@ impl DataBackupsView {
 pub(super) fn build_backups(state: &State, slot: &SlotId) -> Option<DataBackupsView> {
     let policy = state.backup_policy(slot)?;
     let record = state.find_backups(slot);
+    let written = record.filter(|_| !policy.read_only);
     let due_at = record.and_then(|_| state.find_backup_time(slot));
     let overdue_at = due_at.map(|due_at| {
         let interval = policy.next_after(due_at).map_or(MAX_LATENESS, |next| next.duration_since(due_at));
@@ -119,7 +133,7 @@ pub(super) fn build_backups(state: &State, slot: &SlotId) -> Option<DataBackupsV
     let pending = state.data.get(slot).and_then(|data| data.pending.as_ref());
     let restoring = pending.and_then(|pending| state.find_restored_backup(slot, pending.generation));
     let (pruning_fails_since, pruning_failure) =
-        record.and_then(|record| record.pruning_failure.clone()).unzip();
+        written.and_then(|record| record.pruning_failure.clone()).unzip();
     Some(DataBackupsView {
         repository: policy.repository_of(slot),
         schedule: policy.schedule.clone(),
@@ -130,9 +144,12 @@ pub(super) fn build_backups(state: &State, slot: &SlotId) -> Option<DataBackupsV
             .collect(),
         due_at,
         overdue_at,
-        failure: record.and_then(|record| record.failure.clone()),
+        failure: written.and_then(|record| record.failure.clone()),
         pruning_failure,
         pruning_fails_since,
         restoring: restoring.map(DataBackupView::of_backup),
+        checks_restore: state.find_open_restore(slot).is_some(),
+        restore_refusal: state.restore_requests.get(slot).and_then(|request| request.refusal.clone()),
+        read_only: policy.read_only,
     })
 }

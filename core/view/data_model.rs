@@ -235,6 +235,17 @@ impl DataView {
         self.backups.as_ref().map_or(&[], |backups| &backups.backups)
     }
 
+    /// The newest backup of each cluster that has made any.
+    pub fn list_newest_backups(&self) -> Vec<&DataBackupView> {
+        let mut clusters = std::collections::BTreeSet::new();
+        self.list_backups().iter().filter(|backup| clusters.insert(backup.other_cluster.as_deref())).collect()
+    }
+
+    /// True if `latest` is better advice than an id. Once it is chosen and the instance still waits, it is in doubt.
+    pub fn suggests_latest_backup(&self) -> bool {
+        self.may_have_newer_backups() && self.choice.is_none() && self.list_newest_backups().len() <= 1
+    }
+
     /// True if the repository may have newer backups than are listed, because no node has the data and reports on it.
     pub fn may_have_newer_backups(&self) -> bool {
         self.waits || self.newest_copy().is_none_or(|copy| !copy.reachable)

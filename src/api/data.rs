@@ -1,6 +1,8 @@
 //! Parses and validates an operator's decision about the data of an instance.
 
+use quorate_model::data_backup::WantedBackup;
 use quorate_model::ids::{ServiceName, SlotId};
+use quorate_model::level::FeatureLevel;
 use quorate_proto::error::{ApiError, ErrorCode};
 use quorate_proto::{ChooseDataRequest, DeployServiceRequest, SwitchOverServiceRequest};
 use quorate_state::State;
@@ -17,7 +19,7 @@ const KEEP_CURRENT: &str = ChooseDataRequest::KEEP_CURRENT;
 pub(super) const ACTIONS: [&str; 4] = [USE_COPY, START_EMPTY, KEEP_CURRENT, RESTORE];
 
 pub(super) fn data_command(state: &State, request: &ChooseDataRequest) -> Result<Command, ApiError> {
-    let ChooseDataRequest { slot, action, node, generation, backup, options: _ } = request;
+    let ChooseDataRequest { slot, action, node, generation, backup, if_latest, options: _ } = request;
     let usage_error = |message: String, remedy: &str| Err(ApiError::usage(message, remedy));
     let change = match action.as_str() {
         USE_COPY | START_EMPTY | KEEP_CURRENT if !backup.is_empty() => {
@@ -37,7 +39,7 @@ pub(super) fn data_command(state: &State, request: &ChooseDataRequest) -> Result
             );
         }
         RESTORE => match backup.parse() {
-            Ok(wanted) => DataChange::Restore(wanted),
+            Ok(wanted) => build_restore(state, &find_slot(state, slot)?, wanted, *if_latest),
             Err(why) => return usage_error(why, "take the id from the list of backups"),
         },
         START_EMPTY => DataChange::StartEmpty,
@@ -45,6 +47,23 @@ pub(super) fn data_command(state: &State, request: &ChooseDataRequest) -> Result
         _ => return usage_error(format!("{action:?} is no action"), "use use_copy, restore, empty or keep"),
     };
     Ok(Command::ChangeData(find_slot(state, slot)?, change))
+}
+
+/// An instance that has its data is not stopped before its node has found the backup.
+fn build_restore(state: &State, slot: &SlotId, wanted: WantedBackup, if_latest: bool) -> DataChange {
+    let is_undecided = state.data.get(slot).is_some_and(|data| data.choice.is_none());
+    let has_repository = state.backup_policy(slot).is_some();
+    if state.level >= FeatureLevel::PATIENCE
+        && has_repository
+        && is_undecided
+        && state.has_data_in_place(slot)
+    {
+        DataChange::RequestRestore { wanted, if_latest }
+    } else if if_latest && !state.has_data_in_place(slot) {
+        DataChange::Restore(WantedBackup::Latest)
+    } else {
+        DataChange::Restore(wanted)
+    }
 }
 
 pub(super) fn parse_existing_data(request: &DeployServiceRequest) -> Result<Option<ExistingData>, ApiError> {

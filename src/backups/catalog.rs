@@ -9,12 +9,17 @@
 //! restic also writes a snapshot if it could not read some files, and nothing in the repository marks it. So the tags
 //! say how many entries the folder had, and a snapshot with fewer is never restored. That holds on every cluster, and
 //! whatever happened to the node that made it.
+//!
+//! The newest snapshot need not have the newest data: it may come from a drill, or from an instance that started empty.
+//! So the tags also say where the data came from, and if that leaves a doubt, only an operator chooses.
 
 use std::cmp::Reverse;
+use std::collections::BTreeSet;
 
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 use quorate_model::data_backup::{BackupId, DataBackup, WantedBackup};
 use quorate_model::ids::{Epoch, SlotId, Token};
+use quorate_model::job::format_utc;
 use quorate_model::spec::MAX_KEPT_BACKUPS;
 use quorate_model::units::WallMs;
 use quorate_state::State;
@@ -58,6 +63,23 @@ pub(crate) struct FolderSize {
     pub(crate) entries: u64,
 }
 
+/// Where the data in a backup came from.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct DataOrigin {
+    /// The time of the other cluster's backup that they were restored from; 0 if they were not.
+    continues: WallMs,
+    /// True if they began as an empty folder in place of earlier data, and no operator had accepted that.
+    began_empty: bool,
+}
+
+/// What a backup is chosen for.
+#[derive(Clone, Copy)]
+pub(crate) enum BackupPurpose<'a> {
+    Restore(WantedBackup),
+    /// The instance has never had data here. The function says whether an operator has erased a generation.
+    FirstStart(&'a dyn Fn(Token) -> bool),
+}
+
 /// A snapshot that a cluster has made.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct CatalogEntry {
@@ -70,6 +92,8 @@ pub(crate) struct CatalogEntry {
     pub(crate) entries: u64,
     maker: BackupMaker,
     is_edited: bool,
+    /// Release 0.11 recorded none.
+    origin: Option<DataOrigin>,
 }
 
 impl CatalogEntry {
@@ -99,6 +123,12 @@ impl CatalogEntry {
             entries: tag("entries").and_then(|count| count.parse().ok()).unwrap_or(0),
             maker: BackupMaker { cluster, era },
             is_edited: json.original.is_some(),
+            origin: tag("continues").and_then(|time| {
+                Some(DataOrigin {
+                    continues: WallMs(time.parse().ok()?),
+                    began_empty: tag("empty")?.parse().ok()?,
+                })
+            }),
         })
     }
 }
@@ -109,22 +139,56 @@ pub(crate) struct BackupCatalog {
     us: BackupMaker,
     own: Vec<CatalogEntry>,
     others: Vec<CatalogEntry>,
+    /// How many snapshots lack our tags.
+    untagged: usize,
+    /// The snapshots that the storage has, and that restic could not read.
+    unread: BTreeSet<String>,
 }
 
 impl BackupCatalog {
     pub(crate) fn empty(us: BackupMaker) -> Self {
-        Self { us, own: Vec::new(), others: Vec::new() }
+        Self { us, own: Vec::new(), others: Vec::new(), untagged: 0, unread: BTreeSet::new() }
     }
 
-    pub(crate) fn parse(json: &str, us: BackupMaker) -> anyhow::Result<Self> {
+    /// `stored` has the ids of all snapshots in the storage.
+    pub(crate) fn parse(json: &str, mut stored: BTreeSet<String>, us: BackupMaker) -> anyhow::Result<Self> {
         let snapshots: Option<Vec<SnapshotJson>> =
             serde_json::from_str(json).context("restic's list of snapshots cannot be read")?;
-        let entries = snapshots.into_iter().flatten().filter_map(|json| CatalogEntry::read(json, &us));
+        let snapshots = snapshots.unwrap_or_default();
+        let count = snapshots.len();
+        for snapshot in &snapshots {
+            stored.remove(&snapshot.id);
+        }
+        let entries = snapshots.into_iter().filter_map(|json| CatalogEntry::read(json, &us));
         let (mut own, mut others): (Vec<_>, Vec<_>) =
             entries.partition(|it| it.backup.other_cluster.is_none());
         own.sort_by_key(|it| Reverse((it.maker.era, it.backup.generation, it.number)));
         others.sort_by_key(|it| Reverse((it.backup.at, it.number)));
-        Ok(Self { us, own, others })
+        Ok(Self { us, untagged: count - own.len() - others.len(), own, others, unread: stored })
+    }
+
+    /// Fails unless every snapshot was read. Any of the others may be the newest.
+    pub(crate) fn require_whole(&self) -> anyhow::Result<()> {
+        let Some(id) = self.unread.first() else { return Ok(()) };
+        bail!("restic cannot read snapshots/{id} of the repository; if that file is damaged, move it away")
+    }
+
+    /// The time of the newest backup of another cluster that this cluster's backups continue.
+    fn find_continued(&self) -> WallMs {
+        let recorded = self.own.first().and_then(|newest| newest.origin).map(|origin| origin.continues);
+        recorded.or(self.own.last().map(|oldest| oldest.backup.at)).unwrap_or_default()
+    }
+
+    /// The origin of the data that the slot has now.
+    pub(crate) fn find_origin(&self, state: &State, slot: &SlotId) -> DataOrigin {
+        let abandoned = state.data.get(slot).map(|data| data.abandoned);
+        let restored = state.find_backups(slot).and_then(|record| record.restored.as_ref());
+        let restored = restored
+            .filter(|(generation, backup)| backup.other_cluster.is_some() && Some(*generation) != abandoned);
+        DataOrigin {
+            continues: restored.map_or_else(|| self.find_continued(), |(_, backup)| backup.at),
+            began_empty: state.runs_on_empty_start(slot),
+        }
     }
 
     /// The list for State.
@@ -142,12 +206,14 @@ impl BackupCatalog {
     }
 
     /// The tags of a new backup, as the value of `--tag`.
-    pub(crate) fn build_tags(&self, generation: Token, FolderSize { bytes, entries }: FolderSize) -> String {
+    pub(crate) fn build_tags(&self, generation: Token, size: FolderSize, origin: DataOrigin) -> String {
+        let FolderSize { bytes, entries } = size;
+        let DataOrigin { continues: WallMs(continues), began_empty } = origin;
         let BackupMaker { cluster, era: (Epoch(epoch), recovered_at) } = &self.us;
         let number = self.next_number();
         format!(
             "cluster={cluster},epoch={epoch},recovered={recovered_at},generation={generation},number={number},\
-             bytes={bytes},entries={entries}"
+             bytes={bytes},entries={entries},continues={continues},empty={began_empty}"
         )
     }
 
@@ -178,39 +244,78 @@ impl BackupCatalog {
         self.others.retain(|entry| !snapshots.contains(&entry.snapshot));
     }
 
-    /// The backup that an operator has asked for.
-    pub(crate) fn find_wanted(&self, wanted: WantedBackup) -> anyhow::Result<&CatalogEntry> {
-        let mut all = self.own.iter().chain(&self.others);
-        let id: BackupId = match wanted {
-            WantedBackup::Latest => return all.next().context("the repository has no complete backup"),
-            WantedBackup::Id(id) => id,
-        };
-        let mut named = all.filter(|entry| entry.backup.id == id);
-        match (named.next(), named.next()) {
-            (Some(entry), None) => Ok(entry),
-            (None, _) => bail!("the repository no longer has the backup {id}"),
-            (Some(_), Some(_)) => {
-                bail!("two snapshots begin with {id}; give one another id with `restic tag`")
-            }
-        }
-    }
-
-    /// The backup for an instance that has never had data here. `None` if it starts empty.
-    pub(crate) fn choose_for_first_start(
+    /// The one place that chooses a backup. Returns `None` only for a first start, which then is on an empty folder.
+    pub(crate) fn choose(
         &self,
         slot: &SlotId,
-        is_purged: impl Fn(Token) -> bool,
+        purpose: BackupPurpose<'_>,
     ) -> anyhow::Result<Option<&CatalogEntry>> {
-        // The cluster had a service of this name before. If an operator erased its data, the new one is to start empty.
-        if let Some(newest) = self.own.first() {
-            return Ok(Some(newest).filter(|entry| !is_purged(entry.backup.generation)));
+        if let BackupPurpose::Restore(WantedBackup::Id(id)) = purpose {
+            return self.find_by_id(id).map(Some);
         }
-        let Some(newest) = self.others.first() else { return Ok(None) };
-        // One of them may have started empty by mistake, or have been a trial, and its backups would be the newest.
-        if self.others.iter().any(|entry| entry.maker.cluster != newest.maker.cluster) {
-            bail!("several clusters have made backups of it, so choose one from `quorate state {slot}`");
+        self.require_whole()?;
+        let Some(newest) = self.own.first().or(self.others.first()) else {
+            ensure!(matches!(purpose, BackupPurpose::FirstStart(_)), "the repository has no complete backup");
+            ensure!(
+                self.untagged == 0,
+                "the repository has only snapshots without Quorate's tags; to start without them, run `quorate state \
+                 {slot} --empty`"
+            );
+            return Ok(None);
+        };
+        // The cluster had a service of this name before. If an operator erased its data, the new one is to start empty.
+        if let BackupPurpose::FirstStart(is_purged) = purpose
+            && newest.backup.other_cluster.is_none()
+            && is_purged(newest.backup.generation)
+        {
+            return Ok(None);
+        }
+        if let Some(doubt) = self.find_doubt(newest) {
+            bail!("{doubt}, so choose a backup by its id from `quorate state {slot}`");
         }
         Ok(Some(newest))
+    }
+
+    /// Says why another backup may have better data than the newest.
+    fn find_doubt(&self, newest: &CatalogEntry) -> Option<String> {
+        let describe =
+            |entry: &CatalogEntry| format!("{} of {}", entry.backup.id, format_utc(entry.backup.at));
+        let began_empty = |entry: &CatalogEntry| entry.origin.is_some_and(|origin| origin.began_empty);
+        let all = || self.own.iter().chain(&self.others);
+        if began_empty(newest)
+            && let Some(before) = all().find(|entry| !began_empty(entry))
+        {
+            return Some(format!("the instance started empty after the backup {}", describe(before)));
+        }
+        let is_rival =
+            |entry: &&CatalogEntry| match (&newest.backup.other_cluster, &entry.backup.other_cluster) {
+                // From outside, a drill looks just like a recovery.
+                (Some(_), _) => {
+                    entry.maker.cluster != newest.maker.cluster || entry.maker.era > newest.maker.era
+                }
+                (None, Some(_)) => entry.backup.at > self.find_continued(),
+                // The nodes that a recovery has left behind are still at work.
+                (None, None) => entry.maker != newest.maker && entry.number > newest.number,
+            };
+        let rival = all().find(is_rival)?;
+        Some(format!(
+            "several clusters have made backups of it, such as {} and {}",
+            describe(newest),
+            describe(rival)
+        ))
+    }
+
+    fn find_by_id(&self, id: BackupId) -> anyhow::Result<&CatalogEntry> {
+        let mut named = self.own.iter().chain(&self.others).filter(|entry| entry.backup.id == id);
+        let Some(entry) = named.next() else {
+            self.require_whole()?;
+            bail!("the repository has no backup {id}");
+        };
+        ensure!(
+            named.next().is_none(),
+            "two snapshots begin with {id}; give one another id with `restic tag`"
+        );
+        Ok(entry)
     }
 }
 
@@ -228,13 +333,18 @@ mod tests {
     fn catalog(us: BackupMaker, rows: &[(BackupMaker, &str, u64, u32)]) -> BackupCatalog {
         let snapshots = rows.iter().map(|(maker, generation, number, day)| {
             let size = FolderSize { bytes: 7, entries: 2 };
-            let tags = BackupCatalog::empty(maker.clone()).build_tags(generation.parse().unwrap(), size);
+            let tags = BackupCatalog::empty(maker.clone()).build_tags(generation.parse().unwrap(), size, DataOrigin::default());
             let tags = tags.replace("number=1", &format!("number={number}"));
             let tags: Vec<&str> = tags.split(',').collect();
             json!({"id": format!("{number:08}"), "time": format!("2027-01-{day:02}T02:30:00+01:00"), "tags": tags})
         });
         let by_hand = json!({"id": "ffffffff", "time": "2020-01-01T00:00:00.5Z"});
-        BackupCatalog::parse(&json!(snapshots.chain([by_hand]).collect::<Vec<_>>()).to_string(), us).unwrap()
+        BackupCatalog::parse(
+            &json!(snapshots.chain([by_hand]).collect::<Vec<_>>()).to_string(),
+            BTreeSet::new(),
+            us,
+        )
+        .unwrap()
     }
 
     #[test]
@@ -261,13 +371,39 @@ mod tests {
         let slot = "db/0".parse().unwrap();
         let choose = |rows: &[(BackupMaker, &str, u64, u32)], is_purged: bool| {
             let seen = catalog(maker("new", 1), rows);
-            seen.choose_for_first_start(&slot, |_| is_purged).ok().map(|entry| entry.map(|it| it.number))
+            seen.choose(&slot, BackupPurpose::FirstStart(&|_| is_purged))
+                .ok()
+                .map(|entry| entry.map(|it| it.number))
         };
         let lost = |number: u64| (maker("lost", 1), "1.5", number, number as u32);
-        assert_eq!(choose(&[], false), Some(None));
+        assert_eq!(choose(&[], false), None, "the snapshot that was made by hand may have the data");
         assert_eq!(choose(&[lost(1), lost(2)], false), Some(Some(2)));
         assert_eq!(choose(&[lost(1), (maker("trial", 1), "1.5", 2, 2)], false), None);
-        let own = [lost(1), (maker("new", 1), "1.5", 2, 2)];
+        let own = [(maker("new", 1), "1.5", 2, 2)];
         assert_eq!((choose(&own, false), choose(&own, true)), (Some(Some(2)), Some(None)));
+    }
+
+    #[test]
+    fn latest_is_refused_after_a_drill_an_empty_start_or_a_partial_list_and_an_id_is_not() {
+        let slot = "db/0".parse().unwrap();
+        let choose = |seen: &BackupCatalog, wanted: &str| {
+            let purpose = BackupPurpose::Restore(wanted.parse().unwrap());
+            seen.choose(&slot, purpose).ok().map(|entry| entry.unwrap().number)
+        };
+        let rows = [("first", 1), ("first", 2), ("second", 3), ("second", 4)]
+            .map(|(cluster, number)| (maker(cluster, 1), "1.5", number, number as u32));
+        for cluster in ["first", "third"] {
+            assert_eq!(choose(&catalog(maker(cluster, 1), &rows), "latest"), None, "{cluster}");
+        }
+        let mut seen = catalog(maker("second", 1), &rows);
+        for (continued, began_empty, wanted) in [(1, false, None), (0, true, None), (0, false, Some(4))] {
+            seen.own[0].origin =
+                Some(DataOrigin { continues: seen.others[continued].backup.at, began_empty });
+            assert_eq!((choose(&seen, "latest"), choose(&seen, "00000002")), (wanted, Some(2)));
+        }
+        seen.own[0].origin = None;
+        assert_eq!(choose(&seen, "latest"), Some(4));
+        seen.unread.insert("00000005".to_owned());
+        assert_eq!((choose(&seen, "latest"), choose(&seen, "00000002")), (None, Some(2)));
     }
 }

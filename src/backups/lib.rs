@@ -9,7 +9,10 @@ mod catalog;
 mod node;
 mod restic;
 mod restic_run;
+mod restore_requests;
 mod restoring;
+#[cfg(test)]
+mod s3_fault_tests;
 mod saving;
 mod work_folder;
 

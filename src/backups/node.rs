@@ -7,7 +7,9 @@ use quorate_host::layout::DataLayout;
 use quorate_host::system::Account;
 use quorate_model::data_backup::BackupNews;
 use quorate_model::ids::{AssetName, InstanceId, NodeId, SlotId};
+use quorate_model::units::WallMs;
 use quorate_state::State;
+use quorate_state::command::DataChange;
 
 /// The methods may block, so they are called on threads for blocking work.
 pub trait BackupNode: Send + Sync + 'static {
@@ -22,14 +24,19 @@ pub trait BackupNode: Send + Sync + 'static {
     fn find_account(&self, slot: &SlotId) -> anyhow::Result<Account>;
     /// The decrypted content of this version of a configuration.
     fn read_config(&self, name: &AssetName, version: u64) -> anyhow::Result<Vec<u8>>;
-    /// Sends the state folder of this generation as it is at one moment.
+    /// Sends the state folder of this generation as it is at one moment, and returns that moment.
     fn send_state(
         &self,
         id: &InstanceId,
         send: &mut dyn FnMut(StatePiece) -> anyhow::Result<()>,
-    ) -> anyhow::Result<()>;
+    ) -> anyhow::Result<WallMs>;
     /// Sets the reason that `why` gives for an instance that waits for this generation's folder.
     fn explain_wait(&self, id: &InstanceId, why: Option<String>);
     /// Reports to the cluster, and waits until this node's State has the report. Returns false if that did not happen.
-    fn record_news(&self, id: &InstanceId, repository: &str, news: BackupNews) -> bool;
+    fn record_change(&self, slot: &SlotId, change: DataChange) -> bool;
+
+    fn record_news(&self, id: &InstanceId, repository: &str, news: BackupNews) -> bool {
+        let repository = repository.to_owned();
+        self.record_change(&id.slot, DataChange::RecordBackups { generation: id.token, repository, news })
+    }
 }

@@ -1,6 +1,10 @@
 //! Calls restic for one instance's repository. The password and the keys reach it through its environment, which only
 //! the node's account can read.
+//!
+//! restic's exit code 0 proves little: it passes over a snapshot that it cannot list, load or remove with a mere warning.
+//! So each result is checked by a second look.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
@@ -91,12 +95,29 @@ impl<'a> Restic<'a> {
     /// Returns `None` only if the storage has answered that there is no repository. It takes no lock, so that it also
     /// reads a repository that is full, locked or read-only.
     pub(crate) fn list(&self) -> anyhow::Result<Option<BackupCatalog>> {
-        let command = self.build_command(&["snapshots", "--json", "--no-lock"], &self.cache);
+        let Some(stored) = self.list_stored()? else { return Ok(None) };
+        let output = self.run(&["snapshots", "--json", "--no-lock"], &self.cache, SHORT_CALL)?;
+        BackupCatalog::parse(&require_success(output)?.stdout, stored, self.us.clone()).map(Some)
+    }
+
+    /// The names of the snapshots' files. Unlike `restic snapshots`, this fails if the storage does.
+    fn list_stored(&self) -> anyhow::Result<Option<BTreeSet<String>>> {
+        let command = self.build_command(&["list", "snapshots", "--quiet", "--no-lock"], &self.cache);
         let output = run_watched(command, SHORT_CALL, self.caller, &mut limit_output, lacks_bucket)?;
         if is_absent(&output) {
+            let folder = Path::new(&self.repository).join("snapshots");
+            let has_snapshots =
+                folder.is_absolute() && folder.read_dir().is_ok_and(|mut files| files.next().is_some());
+            ensure!(!has_snapshots, "{} has snapshots, but has lost its file config", self.repository);
             return Ok(None);
         }
-        BackupCatalog::parse(&require_success(output)?.stdout, self.us.clone()).map(Some)
+        Ok(Some(require_success(output)?.stdout.lines().map(str::to_owned).collect()))
+    }
+
+    /// Fails if a snapshot needs data that the storage lacks. A new backup relies on what earlier ones have uploaded.
+    pub(crate) fn check(&self, bytes: u64) -> anyhow::Result<()> {
+        let arguments = ["check", "--quiet", "--no-lock", "--with-cache"];
+        require_success(self.run(&arguments, &self.cache, transfer_time(bytes))?).map(drop)
     }
 
     pub(crate) fn create(&self) -> anyhow::Result<()> {
@@ -135,7 +156,10 @@ impl<'a> Restic<'a> {
             stdout.drain(..end);
         };
         let limit = transfer_time(entry.backup.bytes);
-        require_success(run_watched(command, limit, self.caller, &mut count_entries, |_| false)?)?;
+        let output =
+            require_success(run_watched(command, limit, self.caller, &mut count_entries, |_| false)?)?;
+        // A snapshot that is called incomplete gets removed. One that was read has at least the state folder itself.
+        ensure!(count > 0, "the snapshot {} cannot be read: {}", entry.backup.id, explain_failure(&output));
         Ok(count >= entry.entries)
     }
 
@@ -161,7 +185,10 @@ impl<'a> Restic<'a> {
         assert!(!snapshots.is_empty(), "restic is never left to choose the snapshots");
         let mut arguments = vec!["forget", "--quiet", "--prune", "--cleanup-cache"];
         arguments.extend(snapshots.iter().map(String::as_str));
-        require_success(self.run_locking(&arguments, &self.cache, transfer_time(bytes))?).map(drop)
+        let output = require_success(self.run_locking(&arguments, &self.cache, transfer_time(bytes))?)?;
+        let left = self.list_stored()?.context("the repository is gone")?;
+        ensure!(!snapshots.iter().any(|id| left.contains(id)), "{}", explain_failure(&output));
+        Ok(())
     }
 
     /// Writes a snapshot's state folder into `parent`.

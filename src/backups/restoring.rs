@@ -20,16 +20,16 @@ use quorate_host::local_copy::LOST_AND_FOUND;
 use quorate_model::data::{DataSource, UNMARKED};
 use quorate_model::data_backup::{BackupNews, WantedBackup};
 use quorate_model::effect::PrepareData;
-use quorate_model::ids::InstanceId;
+use quorate_model::ids::{InstanceId, SlotId};
 use quorate_model::room::DiskAmount;
 use quorate_state::{BackupNeed, PendingData, State};
 use rustix::fs::{fsync, syncfs};
 
 use crate::BackupNode;
-use crate::catalog::{BackupCatalog, CatalogEntry};
+use crate::catalog::{BackupCatalog, BackupPurpose, CatalogEntry};
 use crate::restic::Restic;
 use crate::restic_run::ResticCaller;
-use crate::work_folder::{STATE, name_for_restoring, open_work_root, work_root};
+use crate::work_folder::{STATE, count_entries, name_for_restoring, open_work_root, work_root};
 
 const DRAFT: &str = "draft";
 
@@ -78,9 +78,11 @@ fn check_existing_data(node: &dyn BackupNode, state: &State, order: &PrepareData
     };
     let caller = ResticCaller { is_wanted: &is_wanted, report_delay: &report_delay };
     let catalog = Restic::open(node, state, (slot, policy), caller)
-        .and_then(|restic| read_catalog(node, state, order, &restic))
+        .and_then(|restic| read_catalog(node, state, &name_generation(order), &restic))
         .context(wait)?;
-    let chosen = catalog.choose_for_first_start(slot, |generation| state.is_purged(slot, generation));
+    catalog.require_whole().context(wait)?;
+    let chosen =
+        catalog.choose(slot, BackupPurpose::FirstStart(&|generation| state.is_purged(slot, generation)));
     ensure!(
         matches!(chosen, Ok(None)),
         "its backups may be newer than the existing data that it was deployed with. To start on the newest backup, \
@@ -90,20 +92,20 @@ fn check_existing_data(node: &dyn BackupNode, state: &State, order: &PrepareData
 }
 
 /// Lists the repository, and reports its backups so that an operator can choose one.
-fn read_catalog(
+pub(crate) fn read_catalog(
     node: &dyn BackupNode,
     state: &State,
-    order: &PrepareData,
+    id: &InstanceId,
     restic: &Restic<'_>,
 ) -> anyhow::Result<BackupCatalog> {
     let catalog = restic.list()?.unwrap_or_else(|| restic.empty_catalog());
-    let recorded = state.find_backups(&order.slot).map_or(&[][..], |record| record.backups.as_slice());
+    let recorded = state.find_backups(&id.slot).map_or(&[][..], |record| record.backups.as_slice());
     let mut offered = catalog.clone();
     offered.remove(&restic.list_incomplete(&catalog, recorded)?);
     let backups = offered.list_backups();
     // An empty list would hide from the next backup that the repository is gone.
     if !backups.is_empty() && backups != recorded {
-        node.record_news(&name_generation(order), &restic.repository, BackupNews::Listed(backups));
+        node.record_news(id, &restic.repository, BackupNews::Listed(backups));
     }
     Ok(catalog)
 }
@@ -134,21 +136,16 @@ fn has_entries(folder: &Path) -> bool {
         .is_ok_and(|entries| entries.flatten().any(|entry| entry.file_name() != LOST_AND_FOUND))
 }
 
-/// Returns the backup for this preparation, or `None` if the instance starts empty. Passes over snapshots that lack files.
-fn choose_complete_backup(
-    state: &State,
-    order: &PrepareData,
+/// Returns the backup for this purpose, or `None` if the instance starts empty. Passes over snapshots that lack files.
+pub(crate) fn choose_complete_backup(
+    slot: &SlotId,
+    purpose: BackupPurpose<'_>,
     restic: &Restic<'_>,
     mut catalog: BackupCatalog,
 ) -> anyhow::Result<Option<CatalogEntry>> {
-    let slot = &order.slot;
     let mut passed_over = None;
     loop {
-        let chosen = match order.source {
-            DataSource::Backup(wanted) => Some(catalog.find_wanted(wanted)?),
-            _ => catalog.choose_for_first_start(slot, |generation| state.is_purged(slot, generation))?,
-        };
-        let Some(entry) = chosen.cloned() else {
+        let Some(entry) = catalog.choose(slot, purpose)?.cloned() else {
             // The instance has had data, even if no backup has all of them.
             return passed_over.map_or(Ok(None), |id| {
                 Err(anyhow!("the snapshot {id} lacks files, and there is no older one"))
@@ -159,7 +156,7 @@ fn choose_complete_backup(
         }
         let id = entry.backup.id;
         ensure!(
-            order.source != DataSource::Backup(WantedBackup::Id(id)),
+            !matches!(purpose, BackupPurpose::Restore(WantedBackup::Id(_))),
             "that snapshot lacks files, so choose another from `quorate state {slot}`"
         );
         tracing::warn!(%slot, "the snapshot {id} lacks files, so it is not restored");
@@ -180,8 +177,21 @@ fn download(node: &dyn BackupNode, order: &PrepareData, folder: &Path) -> anyhow
     };
     let caller = ResticCaller { is_wanted: &is_wanted, report_delay: &report_delay };
     let restic = Restic::open(node, &state, (slot, policy), caller)?;
-    let catalog = read_catalog(node, &state, order, &restic)?;
-    let Some(entry) = choose_complete_backup(&state, order, &restic, catalog)? else { return Ok(false) };
+    let catalog = read_catalog(node, &state, &id, &restic)?;
+    let is_purged = |generation| state.is_purged(slot, generation);
+    let purpose = match order.source {
+        DataSource::Backup(wanted) => BackupPurpose::Restore(wanted),
+        _ => BackupPurpose::FirstStart(&is_purged),
+    };
+    let Some(entry) = choose_complete_backup(slot, purpose, &restic, catalog)? else {
+        // A drill with a mistyped repository must not seem to have worked.
+        ensure!(
+            !policy.read_only,
+            "{} has no backup to read; to start anyway, run `quorate state {slot} --empty`",
+            restic.repository
+        );
+        return Ok(false);
+    };
     if state.find_restored_backup(slot, order.generation) != Some(&entry.backup) {
         // The download may take hours, and an earlier failure must not be shown for all that time.
         node.explain_wait(&id, None);
@@ -196,7 +206,12 @@ fn download(node: &dyn BackupNode, order: &PrepareData, folder: &Path) -> anyhow
     room.check(needed, DiskAmount::default()).map_err(|shortage| anyhow!("{shortage}"))?;
     let parent = root.create_folder(&name, OWNER_ONLY)?;
     let draft = parent.create_folder(DRAFT, OWNER_ONLY)?;
-    if let Err(error) = restic.restore(&entry.snapshot, &folder.join(DRAFT), entry.backup.bytes) {
+    let restored = restic.restore(&entry.snapshot, &folder.join(DRAFT), entry.backup.bytes).and_then(|()| {
+        let count = count_entries(&draft)?;
+        ensure!(count >= entry.entries, "restic has restored only {count} of {} entries", entry.entries);
+        Ok(())
+    });
+    if let Err(error) = restored {
         // The part must not take up the disk until the next attempt.
         let _else_removed_by_the_next_attempt = root.remove_all(&name);
         return Err(error);

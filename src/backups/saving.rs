@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, anyhow, bail, ensure};
 use quorate_copies::protocol::StatePiece;
 use quorate_copies::writer::write_passes;
-use quorate_host::beneath::{OpenFolder, file_type};
+use quorate_host::beneath::OpenFolder;
 use quorate_host::cluster_time::cluster_now;
 use quorate_host::file_modes::OWNER_ONLY;
 use quorate_host::file_owners::FileOwners;
@@ -21,7 +21,6 @@ use quorate_model::spec::DataBackupPolicy;
 use quorate_model::text::clean_line;
 use quorate_model::units::{BootMs, Millis, WallMs};
 use quorate_state::State;
-use rustix::fs::FileType;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep_until;
 
@@ -29,7 +28,10 @@ use crate::BackupNode;
 use crate::catalog::{BackupCatalog, FolderSize};
 use crate::restic::Restic;
 use crate::restic_run::ResticCaller;
-use crate::work_folder::{CACHE, STATE, name_for_restoring, name_for_saving, open_work_root, work_root};
+use crate::restore_requests::RestoreChecks;
+use crate::work_folder::{
+    CACHE, STATE, count_entries, name_for_restoring, name_for_saving, open_work_root, work_root,
+};
 
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 /// Each backup in progress takes the space of a copy.
@@ -41,7 +43,7 @@ const FIRST_RETRY: Millis = Millis(1_000);
 const LAST_RETRY: Millis = Millis(5 * 60_000);
 /// An attempt may fail just because the instance is starting or stopping, so the first failure is not reported.
 const REPORTED_FAILURES: u32 = 2;
-const MAX_FAILURE_CHARS: usize = 600;
+pub(crate) const MAX_FAILURE_CHARS: usize = 600;
 /// A backup that is dated further ahead was made under a wrong clock, and must not put the next one off.
 const MAX_CLOCK_ERROR: Millis = Millis(10 * 60_000);
 
@@ -60,7 +62,9 @@ type AttemptTable = Mutex<BTreeMap<SlotId, BackupAttempts>>;
 /// Runs until the node ends.
 pub async fn tend_backups(node: Arc<dyn BackupNode>) {
     let attempts = Arc::new(AttemptTable::default());
+    let mut checks = RestoreChecks::default();
     while !node.is_stopping() {
+        checks.start_due(&node);
         let (own_node, own_attempts) = (node.clone(), attempts.clone());
         let look = spawn_blocking(move || {
             remove_leftovers(&*own_node, &own_attempts);
@@ -75,6 +79,7 @@ pub async fn tend_backups(node: Arc<dyn BackupNode>) {
 fn is_source(node: &dyn BackupNode, state: &State, id: &InstanceId) -> bool {
     state.find_copy_source(&id.slot, id.token).is_some_and(|home| home.node == *node.name())
         && state.data.get(&id.slot).is_some_and(|data| data.choice.is_none())
+        && state.find_open_restore(&id.slot).is_none()
 }
 
 fn is_misdated(backup: &DataBackup, now: WallMs) -> bool {
@@ -173,12 +178,19 @@ fn report_failure(node: &dyn BackupNode, id: &InstanceId, policy: &DataBackupPol
     }
 }
 
-fn make_backup(node: &dyn BackupNode, id: &InstanceId, policy: &DataBackupPolicy) -> anyhow::Result<()> {
+pub(crate) fn make_backup(
+    node: &dyn BackupNode,
+    id: &InstanceId,
+    policy: &DataBackupPolicy,
+) -> anyhow::Result<()> {
     let slot = &id.slot;
     // A copy stays a true one when the instance moves away, so its upload is finished.
     let is_wanted = || {
         !node.is_stopping()
-            && node.state().backup_policy(slot).is_some_and(|now| now.repository == policy.repository)
+            && node
+                .state()
+                .backup_policy(slot)
+                .is_some_and(|now| now.repository == policy.repository && !now.read_only)
     };
     let state = node.state();
     let report_delay = |why| report_delay(node, id, policy, why);
@@ -192,6 +204,7 @@ fn make_backup(node: &dyn BackupNode, id: &InstanceId, policy: &DataBackupPolicy
         Some(catalog) => catalog,
         None => create_repository(node, id, policy, known.unwrap_or_default())?,
     };
+    catalog.require_whole()?;
     // An earlier attempt, on any node, may have ended before it had removed its snapshot.
     let incomplete = restic.list_incomplete(&catalog, known.unwrap_or_default())?;
     forget_incomplete(&restic, &incomplete)?;
@@ -279,15 +292,16 @@ fn save_state(
     let root = open_work_root(node.layout())?;
     let name = name_for_saving(&id.slot);
     root.remove_all(&name)?;
-    let at = cluster_now();
+    let origin = before.find_origin(&node.state(), &id.slot);
     let copy = root.create_folder(&name, OWNER_ONLY)?;
-    let saved = copy_state(node, id, &copy).and_then(|bytes| {
-        let tags = before.build_tags(id.token, FolderSize { bytes, entries: count_entries(&copy)? });
+    let saved = copy_state(node, id, &copy).and_then(|(bytes, at)| {
+        let tags = before.build_tags(id.token, FolderSize { bytes, entries: count_entries(&copy)? }, origin);
         restic.save(&work_root(node.layout()).join(&name), &tags, at, bytes)
     });
     let _else_removed_as_a_leftover = root.remove_all(&name);
     let mut gap = saved?;
     let catalog = restic.list()?.context("the repository is gone")?;
+    catalog.require_whole()?;
     let made =
         catalog.find_made(id.token, before.next_number()).context("restic does not list the new snapshot")?;
     // A restore makes the same check, and that would be too late to learn that it fails.
@@ -301,18 +315,8 @@ fn save_state(
     Ok(catalog)
 }
 
-/// Counts the entries below `parent` that restic is to store.
-fn count_entries(parent: &OpenFolder) -> anyhow::Result<u64> {
-    let mut count = 0;
-    parent.visit_tree(|_, _, stat| {
-        count += u64::from(file_type(stat) != FileType::Socket);
-        Ok(())
-    })?;
-    Ok(count)
-}
-
-/// Writes the state folder, as it is at one moment, into `parent`. Returns the size of its files.
-fn copy_state(node: &dyn BackupNode, id: &InstanceId, parent: &OpenFolder) -> anyhow::Result<u64> {
+/// Writes the state folder, as it is at one moment, into `parent`. Returns the size of its files, and that moment.
+fn copy_state(node: &dyn BackupNode, id: &InstanceId, parent: &OpenFolder) -> anyhow::Result<(u64, WallMs)> {
     let owners = FileOwners::load(&node.find_account(&id.slot)?);
     let (pieces, received) = mpsc::sync_channel(8);
     let mut size = 0;
@@ -332,12 +336,28 @@ fn copy_state(node: &dyn BackupNode, id: &InstanceId, parent: &OpenFolder) -> an
         (sent, writer.join().unwrap_or_else(|_| Err(anyhow!("the writer has crashed"))))
     });
     // Each side fails if the other does, and the one that failed first knows the reason.
-    if !has_writer_ended {
-        sent?;
-    }
+    let moment = if has_writer_ended { None } else { Some(sent?) };
     written.with_context(|| format!("cannot copy the state folder on {}", node.name()))?;
-    ensure!(!has_writer_ended, "the copy is incomplete");
-    Ok(size)
+    Ok((size, moment.context("the copy is incomplete")?))
+}
+
+/// Reads State again, because restic may have taken hours, in which an operator may have raised `keep` or chosen the
+/// oldest backup.
+fn list_removable(
+    node: &dyn BackupNode,
+    id: &InstanceId,
+    catalog: &BackupCatalog,
+) -> anyhow::Result<Vec<String>> {
+    let state = node.state();
+    let policy =
+        state.backup_policy(&id.slot).filter(|_| node.is_current(&state) && is_source(node, &state, id));
+    let surplus = policy.map(|policy| catalog.list_surplus(policy.keep)).unwrap_or_default();
+    ensure!(
+        surplus.is_empty() || state.may_prune_backups(&id.slot),
+        "the instance started empty, so all are kept until you choose its data with `quorate state {}`",
+        id.slot
+    );
+    Ok(surplus)
 }
 
 fn prune(
@@ -346,22 +366,21 @@ fn prune(
     restic: &Restic<'_>,
     catalog: &mut BackupCatalog,
 ) -> anyhow::Result<()> {
-    // The upload may have taken hours, in which an operator may have raised `keep` or chosen the oldest backup.
-    let state = node.state();
-    let Some(policy) = state.backup_policy(&id.slot) else { return Ok(()) };
-    let surplus = catalog.list_surplus(policy.keep);
-    if surplus.is_empty() || !node.is_current(&state) || !is_source(node, &state, id) {
+    if list_removable(node, id, catalog)?.is_empty() {
         return Ok(());
     }
-    ensure!(
-        state.may_prune_backups(&id.slot),
-        "the instance started empty, so all are kept until you choose its data with `quorate state {}`",
-        id.slot
-    );
-    let forgotten = restic.forget(&surplus, catalog.newest_own().map_or(0, |newest| newest.bytes));
+    let bytes = catalog.newest_own().map_or(0, |newest| newest.bytes);
+    restic.check(bytes).context("the newer backups may be damaged")?;
+    let surplus = list_removable(node, id, catalog)?;
+    if surplus.is_empty() {
+        return Ok(());
+    }
+    let forgotten = restic.forget(&surplus, bytes);
     if forgotten.is_ok() {
         catalog.remove(&surplus);
-    } else if let Ok(Some(listed)) = restic.list() {
+    } else if let Ok(Some(listed)) = restic.list()
+        && listed.require_whole().is_ok()
+    {
         // restic removes the snapshots before their data, so they may be gone all the same.
         *catalog = listed;
     }

@@ -4,11 +4,12 @@
 use std::path::PathBuf;
 
 use anyhow::Context;
-use quorate_host::beneath::OpenFolder;
+use quorate_host::beneath::{OpenFolder, file_type};
 use quorate_host::file_modes::{OWNER_ONLY, make_folder};
 use quorate_host::layout::{DataLayout, slot_dir_name};
 use quorate_host::state_disk::check_state_disk;
 use quorate_model::ids::{SlotId, Token};
+use rustix::fs::FileType;
 
 /// The name of the state folder in a snapshot. Being an entry itself, it keeps its owner and mode.
 pub(crate) const STATE: &str = "state";
@@ -34,4 +35,14 @@ pub(crate) fn name_for_saving(slot: &SlotId) -> String {
 /// The entry into which the backup for this generation is downloaded.
 pub(crate) fn name_for_restoring(slot: &SlotId, generation: Token) -> String {
     format!("{}@{generation}", slot_dir_name(slot))
+}
+
+/// Counts the entries below `parent` that restic is to store.
+pub(crate) fn count_entries(parent: &OpenFolder) -> anyhow::Result<u64> {
+    let mut count = 0;
+    parent.visit_tree(|_, _, stat| {
+        count += u64::from(file_type(stat) != FileType::Socket);
+        Ok(())
+    })?;
+    Ok(count)
 }

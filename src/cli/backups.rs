@@ -62,7 +62,7 @@ fn backups_table(view: &ClusterView, filter: &str) -> String {
         let newest = it.backups.first();
         let cells = [
             data.instance.clone(),
-            it.schedule.clone(),
+            if it.read_only { "read only".to_owned() } else { it.schedule.clone() },
             newest.map(|backup| format_duration(view.at.duration_since(backup.at).0)).unwrap_or_default(),
             newest.map(|backup| format_bytes(backup.bytes)).unwrap_or_default(),
             it.backups.len().to_string(),

@@ -1,12 +1,13 @@
 //! `quorate state`: where the data of instances are, and an operator's decision to start one on other data.
 
 use std::io::{IsTerminal, Write};
+use std::time::{Duration, Instant};
 
 use clap::{ArgGroup, Args};
 use quorate_formats::verdicts::without_referral;
 use quorate_model::data_backup::WantedBackup;
 use quorate_model::ids::{NodeId, ServiceName, SlotId, Token};
-use quorate_proto::error::ApiError;
+use quorate_proto::error::{ApiError, ErrorCode};
 use quorate_proto::planned_change::Change;
 use quorate_proto::{ChooseDataRequest, ViewSelection, ViewTable};
 use quorate_state::command::DataChange;
@@ -25,6 +26,8 @@ use crate::wait::{WaitArgs, WaitGoal};
 
 /// `status` names this many services, and only counts the rest.
 const MAX_NAMED: usize = 10;
+/// Longer than a node waits for a storage that does not answer.
+const CHECK_PATIENCE: Duration = Duration::from_secs(300);
 
 #[derive(Debug, Args)]
 #[command(group(ArgGroup::new("decision").args(["use_copy", "restore", "empty", "keep"]).requires("subject")))]
@@ -272,9 +275,13 @@ impl<'a> Decision<'a> {
                 let newest = data
                     .list_backups()
                     .first()
+                    .filter(|backup| backup.other_cluster.is_none())
                     .filter(|_| wanted == WantedBackup::Latest && !data.may_have_newer_backups());
                 let wanted = newest.map_or(wanted, |backup| WantedBackup::Id(backup.id));
-                (DataChange::Restore(wanted), Some(describe_backup(data, wanted)?))
+                (
+                    DataChange::RequestRestore { wanted, if_latest: newest.is_some() },
+                    Some(describe_backup(data, wanted)?),
+                )
             }
             (None, None) if args.empty => (DataChange::StartEmpty, Some("an empty folder".to_owned())),
             (None, None) => (DataChange::KeepCurrent, None),
@@ -287,7 +294,7 @@ impl<'a> Decision<'a> {
     }
 }
 
-/// Fails for an id that the instance's node has not reported.
+/// The node that has the data looks for an id that is not listed, because another cluster may have made it since.
 fn describe_backup(data: &DataView, wanted: WantedBackup) -> Result<String, ApiError> {
     let instance = &data.instance;
     if data.backups.is_none() {
@@ -300,6 +307,11 @@ fn describe_backup(data: &DataView, wanted: WantedBackup) -> Result<String, ApiE
     match (wanted, backups.first()) {
         (WantedBackup::Latest, None) => Ok("the newest backup in its repository".to_owned()),
         (WantedBackup::Latest, Some(newest)) => Ok(format!("{} or a newer one", newest.describe())),
+        (WantedBackup::Id(id), _)
+            if !data.may_have_newer_backups() && backups.iter().all(|backup| backup.id != id) =>
+        {
+            Ok(wanted.describe())
+        }
         (WantedBackup::Id(id), _) => {
             backups.iter().find(|it| it.id == id).map(|it| it.describe()).ok_or_else(|| {
                 ApiError::not_found(
@@ -368,8 +380,42 @@ async fn decide(client: &mut ApiClient, args: &StateArgs) -> Result<(), ApiError
         None => format!("{instance} keeps its current data"),
     };
     let answer = client.submit(Change::ChooseData(decision.to_request())).await?;
+    if let Some(wanted) = args.restore {
+        await_backup_check(client, args, instance, wanted).await?;
+    }
     let goal = if args.keep { WaitGoal::None } else { WaitGoal::DataChosen(instance.clone()) };
     report_write(client, &what, answer, Some((&args.wait, goal))).await
+}
+
+/// Waits until the instance's node has looked for the backup, and fails with its reason if it refuses the restore.
+async fn await_backup_check(
+    client: &mut ApiClient,
+    args: &StateArgs,
+    instance: &str,
+    wanted: WantedBackup,
+) -> Result<(), ApiError> {
+    let began = Instant::now();
+    while began.elapsed() < CHECK_PATIENCE {
+        let view = fetch_selection(client, false, select_subject(args)).await?.view;
+        let Some(backups) = view.data.get(instance).and_then(|data| data.backups.as_ref()) else {
+            return Ok(());
+        };
+        if let Some(why) = &backups.restore_refusal {
+            let message = format!("{instance} is not restored, and keeps its data: {why}");
+            let remedy = format!("see `quorate state {instance}`");
+            let is_unknown = matches!(wanted, WantedBackup::Id(id) if backups.backups.iter().all(|backup| backup.id != id));
+            let code = if is_unknown { ErrorCode::NotFound } else { ErrorCode::Rejected };
+            return Err(ApiError::new(code, message, remedy));
+        }
+        if !backups.checks_restore {
+            return Ok(());
+        }
+        tokio::time::sleep(Duration::from_millis(200)).await;
+    }
+    Err(ApiError::failed(
+        format!("the node of {instance} has not found the backup yet, and will restore it when it does"),
+        format!("to withdraw the restore: quorate state {instance} --keep"),
+    ))
 }
 
 /// Requires the operator to type the instance's name, because the instance will start without its latest writes.

@@ -39,9 +39,15 @@ pub fn data_request(slot: String, change: &DataChange) -> Option<ChooseDataReque
             request.backup = wanted.to_string();
             ChooseDataRequest::RESTORE
         }
+        DataChange::RequestRestore { wanted, if_latest } => {
+            request.backup = wanted.to_string();
+            request.if_latest = *if_latest;
+            ChooseDataRequest::RESTORE
+        }
         DataChange::StartEmpty => ChooseDataRequest::START_EMPTY,
         DataChange::KeepCurrent => ChooseDataRequest::KEEP_CURRENT,
         DataChange::Confirm { .. }
+        | DataChange::AnswerRestore { .. }
         | DataChange::RecordBackups { .. }
         | DataChange::Discover { .. }
         | DataChange::Displace { .. }

@@ -8,6 +8,7 @@
 #   foreign.sh prometheus   prometheus and promtool, from Debian's package, which is only unpacked
 #   foreign.sh collector    otel-tui, which holds OpenTelemetry's collector, from conda-forge by micromamba
 #   foreign.sh minio        an S3 server, from conda-forge
+#   foreign.sh restic-new   a later restic, from conda-forge
 #   foreign.sh postgres-new the newest PostgreSQL, from conda-forge
 #   foreign.sh PART --built makes nothing
 set -euo pipefail
@@ -44,6 +45,7 @@ if [ ! -e "$folder/.done" ]; then
       ;;
     collector) micromamba create --quiet --yes --prefix "$folder" --channel conda-forge otel-tui=0.7.1 ;;
     minio) micromamba create --quiet --yes --prefix "$folder" --channel conda-forge minio-server ;;
+    restic-new) micromamba create --quiet --yes --prefix "$folder" --channel conda-forge restic ;;
     postgres-new) micromamba create --quiet --yes --prefix "$folder" --channel conda-forge 'postgresql=18.*' ;;
     *) exit 2 ;;
   esac >&2

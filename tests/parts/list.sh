@@ -32,7 +32,7 @@ declare -A TESTS_OF=(
   [testers]='^cluster::rest::drawn_requests'
   [formats]='^(formats::|cluster::brought_files::archives)'
   [imports]='^formats::imports::'
-  [restic]='^cluster::data_backups::'
+  [restic]='^(cluster::data_backups|s3_fault_tests)::'
   [prometheus]='^cluster::(monitoring::the_rules_rest|tls_clients::prometheus)'
   [collector]='^cluster::monitoring::a_collector'
   # A test that needs one of these two has the program's name in its own, or is named here.
@@ -41,8 +41,9 @@ declare -A TESTS_OF=(
   [caddy]='^partition::https::'
   # Only `quorate bench` and tests/long.sh compare with etcd.
   [etcd]=''
-  # Only tests/long.sh makes backups to S3.
-  [minio]=''
+  [minio]='^s3_fault_tests::'
+  # Only tests/long.sh tries other releases of restic.
+  [restic-new]=''
   # Only tests/long.sh makes backups by SFTP.
   [sshd]=''
   # Only tests/long.sh compares with Patroni.
@@ -190,8 +191,20 @@ install_collector() { tests/parts/foreign.sh collector; }
 
 has_restic() { has restic; }
 install_restic() { apt_install restic; }
-has_minio() { tests/parts/foreign.sh minio --built >/dev/null; }
-install_minio() { tests/parts/foreign.sh minio; }
+# Two later releases: that of conda-forge, and that of Debian unstable, which is only unpacked.
+has_restic-new() { [ -x "$parts_folder/restic-new/bin/restic" ] && [ -x "$parts_folder/restic-new/sid/usr/bin/restic" ]; }
+install_restic-new() {
+  local sid="$parts_folder/restic-new/sid"
+  tests/parts/foreign.sh restic-new && mkdir -p "$sid"/{lists,archives}/partial "$sid/none" || return 1
+  echo 'deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] http://deb.debian.org/debian sid main' >"$sid/sources.list"
+  # With lists of its own, apt leaves the host's packages alone.
+  : >"$sid/status"
+  printf 'Dir::%s "%s";\n' Etc::SourceList "$sid/sources.list" Etc::SourceParts "$sid/none" State "$sid" \
+    State::status "$sid/status" Cache "$sid" >"$sid/apt.conf"
+  APT_CONFIG="$sid/apt.conf" apt_install --download-only restic && dpkg-deb --extract "$sid"/archives/restic_*.deb "$sid"
+}
+has_minio() { has curl && tests/parts/foreign.sh minio --built >/dev/null; }
+install_minio() { { has curl || apt_install curl; } && tests/parts/foreign.sh minio; }
 has_sshd() { has_root && has ssh ssh-keygen && [ -x "$parts_folder/sshd/usr/sbin/sshd" ]; }
 install_sshd() { { has ssh ssh-keygen || apt_install openssh-client; } && apt_install libwrap0 && tests/parts/sshd.sh; }
 

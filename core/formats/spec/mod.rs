@@ -174,6 +174,7 @@ pub fn required_level(spec: &ServiceSpec) -> FeatureLevel {
             spec.assets.configs.iter().any(|config| config.is_executable || config.is_folder),
             FeatureLevel::STACKS,
         ),
+        (spec.state.backup.as_ref().is_some_and(|policy| policy.read_only), FeatureLevel::PATIENCE),
         (has_check_keys, FeatureLevel::RUN_ENDS),
         (spec.container_options().has_start_options(), FeatureLevel::STACKS),
         (!is_default(&spec.relations().starts), FeatureLevel::STACKS),

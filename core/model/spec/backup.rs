@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::Hook;
-use super::field_values::{MAX_PATH_BYTES, normalize_absolute_path};
+use super::field_values::{MAX_PATH_BYTES, is_default, normalize_absolute_path};
 use crate::document::{Field, YamlMapBuilder, YamlValue, yaml_text, yaml_unquoted};
 use crate::ids::{AssetName, SlotId};
 use crate::job::{Timetable, check_schedule};
@@ -31,6 +31,9 @@ pub struct DataBackupPolicy {
     pub pause: Millis,
     /// A command that writes a consistent copy, so that the instance need not be frozen.
     pub snapshot: Option<Hook>,
+    /// True if the service restores from the repository and never writes to it, as in a drill.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub read_only: bool,
 }
 
 impl DataBackupPolicy {
@@ -51,6 +54,7 @@ impl DataBackupPolicy {
         out.insert("secret", yaml_text(&self.secret));
         out.insert("schedule", yaml_text(&self.schedule));
         out.insert("keep", yaml_unquoted(self.keep));
+        out.insert_flag("read_only", self.read_only);
         out.into_value()
     }
 }
@@ -82,6 +86,7 @@ pub(super) fn parse_backup(
         None => Some(DEFAULT_SCHEDULE.to_owned()),
     };
     let keep = find("keep").map_or(Some(DEFAULT_KEEP), |field| field.parse_whole(1..=MAX_KEPT_BACKUPS));
+    let read_only = find("read_only").map_or(Some(false), |field| field.parse_bool());
     Some(DataBackupPolicy {
         repository: repository?,
         secret: secret?,
@@ -89,6 +94,7 @@ pub(super) fn parse_backup(
         keep: keep?,
         pause,
         snapshot,
+        read_only: read_only?,
     })
 }
 
@@ -152,6 +158,7 @@ mod tests {
         let plain = parse("name: db", "max_loss: 0s").unwrap();
         for keys in [
             "backup: /mnt/backup/",
+            "backup: {repository: /b, read_only: true}",
             "backup: 's3:https://s3.example.org/bucket', pause: 1s",
             "backup: 'sftp://ann@host:2222//srv/restic', snapshot: [dump]",
             "backup: 'sftp://ann@[::1]:22//srv/my-shop'",

@@ -108,6 +108,7 @@ pub(super) const KEYS: &[KeyDoc] = &[
     key("state.backup.secret", "name", "`backup`", "secret: backup", "Secret with the variable RESTIC_PASSWORD, and for S3 with AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY"),
     key("state.backup.schedule", "schedule", "`@daily`", "schedule: \"30 2 * * *\"", "When a backup is made, written like the schedule of a job. Times are in UTC, unless the schedule begins with CRON_TZ=ZONE"),
     key("state.backup.keep", "number", "14", "keep: 30", "How many backups of each instance are kept, up to 500"),
+    key("state.backup.read_only", "true or false", "false", "read_only: true", "Restore from the repository, but make and remove no backups, as in a drill"),
 ];
 
 pub(super) fn parse_state(

@@ -117,6 +117,15 @@ impl EntryApplier<'_> {
             DataChange::RecordBackups { generation, repository, news } => {
                 self.record_backups(slot, *generation, repository, news)
             }
+            DataChange::RequestRestore { wanted, if_latest } => {
+                self.request_restore(slot, *wanted, *if_latest)
+            }
+            DataChange::AnswerRestore { request, found } => self.answer_restore(slot, *request, found),
+            DataChange::KeepCurrent if self.state.find_open_restore(slot).is_some() => {
+                self.forget_restore_request(slot);
+                self.emit_data_note(slot, Severity::Notice, format!("the restore of {slot} is withdrawn"));
+                Ok(Reply::Accepted)
+            }
             DataChange::KeepCurrent => self.keep_current_data(slot),
             DataChange::Confirm { generation, base } => self.confirm_data(slot, *generation, *base),
             DataChange::Discover { node, generation } => self.discover_data(slot, node, *generation),
@@ -128,7 +137,7 @@ impl EntryApplier<'_> {
     }
 
     /// The record of a slot that an operator decides about.
-    fn require_data(&self, slot: &SlotId) -> Result<&SlotData, Rejection> {
+    pub(super) fn require_data(&self, slot: &SlotId) -> Result<&SlotData, Rejection> {
         if let Some(data) = self.state.data.get(slot) {
             return Ok(data);
         }
@@ -141,7 +150,7 @@ impl EntryApplier<'_> {
         Err(not_found("data of instance", slot))
     }
 
-    fn choose_data(
+    pub(super) fn choose_data(
         &mut self,
         slot: &SlotId,
         copy: Option<(NodeId, Token)>,
@@ -183,6 +192,7 @@ impl EntryApplier<'_> {
         let choice = DataChoice { copy, token: self.state.current_token(), by: self.requester_name() };
         self.update_data(slot, |data| data.choice = Some(choice));
         self.set_chosen_backup(slot, backup);
+        self.forget_restore_request(slot);
         self.emit_data_note(slot, Severity::Warning, text);
         Ok(Reply::Accepted)
     }
@@ -321,6 +331,7 @@ impl EntryApplier<'_> {
     /// lost. Carrying them out now could put old data in place of newer ones.
     pub(super) fn recover_data(&mut self) {
         self.state.former_data = RecordTable::default();
+        self.state.restore_requests = RecordTable::default();
         let slots: Vec<SlotId> = self.state.data.keys().cloned().collect();
         for slot in &slots {
             self.update_data(slot, |data| (data.pending, data.choice) = (None, None));
@@ -342,6 +353,7 @@ impl EntryApplier<'_> {
             self.state.data.remove(&slot);
             self.state.standbys.remove(&slot);
             self.state.data_backups.remove(&slot);
+            self.forget_restore_request(&slot);
             if let Some(home) =
                 home.filter(|home| home.is_marked && self.state.level >= FeatureLevel::SHUTDOWNS)
             {

@@ -1,13 +1,13 @@
 //! Records what nodes report about the backups of data, and an operator's choice of one.
 
-use quorate_model::data_backup::{BackupNews, WantedBackup};
+use quorate_model::data_backup::{BackupId, BackupNews, WantedBackup};
 use quorate_model::ids::{SlotId, Token};
 use quorate_model::job::format_utc;
 use quorate_model::spec::ServiceSpec;
 
 use super::{CommandResult, EntryApplier, refused};
 use crate::event::{Event, Severity};
-use crate::{Rejection, Reply, SlotBackups};
+use crate::{Rejection, Reply, RestoreRequest, SlotBackups};
 
 impl EntryApplier<'_> {
     /// Refuses a service whose backups could never be made, because their secret is missing.
@@ -40,17 +40,62 @@ impl EntryApplier<'_> {
                 Err(refused(format!("{slot} has no backup {id}"), remedy))
             }
             // If the data are lost, this State may be older than the first backup, and there is nothing to stop.
-            WantedBackup::Latest if known.is_empty() && self.runs_on_its_data(slot) => {
+            WantedBackup::Latest if known.is_empty() && self.state.has_data_in_place(slot) => {
                 Err(refused(format!("{slot} has no backup yet"), remedy))
             }
             WantedBackup::Id(_) | WantedBackup::Latest => Ok(()),
         }
     }
 
-    fn runs_on_its_data(&self, slot: &SlotId) -> bool {
-        self.state.data_home(slot).is_some()
-            && self.pending_data(slot).is_none()
-            && !self.state.is_data_home_lost(slot)
+    pub(super) fn request_restore(
+        &mut self,
+        slot: &SlotId,
+        wanted: WantedBackup,
+        if_latest: bool,
+    ) -> CommandResult {
+        if self.require_data(slot)?.choice.is_some() {
+            return Err(refused(format!("other data have just been chosen for {slot}"), "look again"));
+        }
+        let token = self.state.current_token();
+        let request = RestoreRequest { token, wanted, if_latest, by: self.requester_name(), refusal: None };
+        self.state.restore_requests.insert(slot.clone(), request);
+        let text = format!("{slot} keeps its data until its node has found {}", wanted.describe());
+        self.emit_data_note(slot, Severity::Notice, text);
+        Ok(Reply::Accepted)
+    }
+
+    pub(super) fn answer_restore(
+        &mut self,
+        slot: &SlotId,
+        token: Token,
+        found: &Result<BackupId, String>,
+    ) -> CommandResult {
+        let Some(request) = self.state.find_open_restore(slot).filter(|open| open.token == token).cloned()
+        else {
+            return Err(refused(format!("this restore of {slot} is no longer wanted"), "look again"));
+        };
+        let chosen = found.clone().and_then(|id| {
+            self.choose_data(slot, None, Some(WantedBackup::Id(id))).map_err(|why| why.to_string())
+        });
+        if let Err(why) = chosen {
+            self.emit_data_note(slot, Severity::Warning, format!("{slot} is not restored: {why}"));
+            self.state
+                .restore_requests
+                .insert(slot.clone(), RestoreRequest { refusal: Some(why), ..request });
+        } else {
+            self.state.data.update(slot, |data| {
+                if let Some(choice) = &mut data.choice {
+                    choice.by = request.by;
+                }
+            });
+        }
+        Ok(Reply::Accepted)
+    }
+
+    pub(super) fn forget_restore_request(&mut self, slot: &SlotId) {
+        if self.state.restore_requests.contains_key(slot) {
+            self.state.restore_requests.remove(slot);
+        }
     }
 
     /// Comes with each choice of data, so that no earlier choice of a backup is taken for it.

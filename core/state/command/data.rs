@@ -1,11 +1,11 @@
 //! Changes to what the cluster knows and has decided about the data of one slot.
 
-use quorate_model::data_backup::{BackupNews, WantedBackup};
+use quorate_model::data_backup::{BackupId, BackupNews, WantedBackup};
 use quorate_model::ids::{NodeId, SlotId, Token};
 use quorate_model::level::FeatureLevel;
 use serde::{Deserialize, Serialize};
 
-/// One such change. The first three and `Restore` are decisions of an operator, the others are observations.
+/// One such change. The first three, `Restore` and `RequestRestore` are decisions of an operator, the others are observations.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum DataChange {
     /// The next instance starts on this copy instead of the newest data.
@@ -45,6 +45,10 @@ pub enum DataChange {
     RecordBackups { generation: Token, repository: String, news: BackupNews },
     /// The instance with this token has data in a `VOLUME` of its image. They become the slot's state folder where they are.
     AdoptImageVolumes(Token),
+    /// Like `Restore`, once the node with the data has found the backup. See [`crate::RestoreRequest`].
+    RequestRestore { wanted: WantedBackup, if_latest: bool },
+    /// That node's answer to the request with this token.
+    AnswerRestore { request: Token, found: Result<BackupId, String> },
 }
 
 /// The data that a client has put into the state folders of one node before a deploy.
@@ -60,6 +64,7 @@ impl DataChange {
             Self::AssignStandbys(_) | Self::TakeStandby(_) => FeatureLevel::PRIMARIES,
             Self::Restore(_) | Self::RecordBackups { .. } => FeatureLevel::STACKS,
             Self::AdoptImageVolumes(_) => FeatureLevel::STACKS,
+            Self::RequestRestore { .. } | Self::AnswerRestore { .. } => FeatureLevel::PATIENCE,
             Self::UseCopy { .. }
             | Self::StartEmpty
             | Self::KeepCurrent
@@ -77,9 +82,12 @@ impl DataChange {
             }
             Self::StartEmpty => Some(format!("state {slot} --empty")),
             Self::KeepCurrent => Some(format!("state {slot} --keep")),
-            Self::Restore(wanted) => Some(format!("state {slot} --restore {wanted}")),
+            Self::Restore(wanted) | Self::RequestRestore { wanted, .. } => {
+                Some(format!("state {slot} --restore {wanted}"))
+            }
             Self::Confirm { .. }
             | Self::RecordBackups { .. }
+            | Self::AnswerRestore { .. }
             | Self::Discover { .. }
             | Self::Displace { .. }
             | Self::AssignStandbys(_)

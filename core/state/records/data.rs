@@ -145,3 +145,16 @@ pub struct SlotBackups {
     /// The generation of the data that a backup last took the place of, and the time of that backup.
     pub replaced: Option<(Token, WallMs)>,
 }
+
+/// An operator's wish for a backup. It becomes a [`DataChoice`], which stops the instance, only once the node with the
+/// data has found that backup whole in the repository.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RestoreRequest {
+    pub token: Token,
+    pub wanted: WantedBackup,
+    /// True if the operator asked for the latest backup, and `wanted` is the one that was shown as such.
+    pub if_latest: bool,
+    pub by: String,
+    /// Why nothing was restored; `None` until the node has answered.
+    pub refusal: Option<String>,
+}

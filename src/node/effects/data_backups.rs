@@ -8,8 +8,8 @@ use quorate_copies::protocol::{CopyFormat, StatePiece};
 use quorate_host::cluster_time::cluster_now;
 use quorate_host::layout::DataLayout;
 use quorate_host::system::{Account, boot_now};
-use quorate_model::data_backup::BackupNews;
 use quorate_model::ids::{AssetName, InstanceId, NodeId, SlotId};
+use quorate_model::units::WallMs;
 use quorate_state::State;
 use quorate_state::command::{Actor, Command, DataChange, Proposal};
 use tokio::time::{sleep, timeout};
@@ -59,7 +59,7 @@ impl BackupNode for NodeContext {
         &self,
         id: &InstanceId,
         send: &mut dyn FnMut(StatePiece) -> anyhow::Result<()>,
-    ) -> anyhow::Result<()> {
+    ) -> anyhow::Result<WallMs> {
         super::standby_source::send_copy(self, id, CopyFormat::Steps, &[], send)
     }
 
@@ -67,10 +67,8 @@ impl BackupNode for NodeContext {
         self.local_work.deleted.inventory.set_outcome(&id.slot, id.token, why);
     }
 
-    fn record_news(&self, id: &InstanceId, repository: &str, news: BackupNews) -> bool {
-        let change =
-            DataChange::RecordBackups { generation: id.token, repository: repository.to_owned(), news };
-        let command = Command::ChangeData(id.slot.clone(), change);
+    fn record_change(&self, slot: &SlotId, change: DataChange) -> bool {
+        let command = Command::ChangeData(slot.clone(), change);
         let proposal = Proposal::new(Actor::Node(self.node_id().clone()), cluster_now(), command);
         let recorded = async {
             let answer = proposals::submit(self, &proposal, CLUSTER_TIMEOUT).await.ok()?;

@@ -12,11 +12,12 @@ use quorate_copies::reader::StateReader;
 use quorate_copies::standby_sender::{Freezer, SnapshotFolder, send_frozen_folder};
 use quorate_guard::JointFreeze;
 use quorate_host::beneath::OpenFolder;
+use quorate_host::cluster_time::cluster_now;
 use quorate_host::file_owners::FileOwners;
 use quorate_host::lock::lock;
 use quorate_model::ids::{InstanceId, SlotId};
 use quorate_model::spec::Workload;
-use quorate_model::units::{BootMs, Millis};
+use quorate_model::units::{BootMs, Millis, WallMs};
 use quorate_proto::cluster::Packet;
 use tokio::sync::{Semaphore, mpsc};
 use tokio::time::timeout;
@@ -56,7 +57,7 @@ pub(crate) async fn serve_copy(
         let send = |answer| send_in_time(&context.local_work.runtime, &to, answer);
         let sent = send_copy(&context, &id, format, &manifest, |piece| send(Ok(StandbyAnswer::Piece(piece))));
         let last = sent.map_err(|error| Status::failed_precondition(format!("{error:#}")));
-        let _the_standby_may_have_left = send(last.map(|()| StandbyAnswer::Complete));
+        let _the_standby_may_have_left = send(last.map(|_| StandbyAnswer::Complete));
     });
     Ok(futures::stream::unfold(answers, |mut answers| async {
         let answer =
@@ -65,13 +66,14 @@ pub(crate) async fn serve_copy(
     }))
 }
 
+/// Returns the moment that the copy shows: that of the freeze, or the start of the snapshot command.
 pub(super) fn send_copy(
     context: &NodeContext,
     id: &InstanceId,
     format: CopyFormat,
     manifest: &[u8],
     send: impl FnMut(StatePiece) -> anyhow::Result<()>,
-) -> anyhow::Result<()> {
+) -> anyhow::Result<WallMs> {
     let work = &context.local_work;
     let slot = &id.slot;
     let state = context.applied_state();
@@ -92,16 +94,18 @@ pub(super) fn send_copy(
     let rules = survey_rules(context, slot, account.clone())?;
     let instances = local_instances(work)?;
     let standby = work.standby_slot(slot);
-    if let Some((hook, (run, _))) = snapshot_command.zip(instances.current_run(id)) {
+    let moment = if let Some((hook, (run, _))) = snapshot_command.zip(instances.current_run(id)) {
         let _turn = lock(&standby.source_turn);
         let is_container = matches!(spec.workload, Workload::Container(_));
         let parent = if is_container { open()? } else { OpenFolder::open(&work.layout.instance_dir(slot))? };
         let snapshot = SnapshotFolder::create(&parent, &open()?, rand::random())
             .context("cannot make a folder for the snapshot")?;
+        let began = cluster_now();
         let written = work.runtime.block_on(instances.run_snapshot_command(&run, hook, snapshot.path()));
         written.map_err(|why| anyhow!("state.snapshot: {why}"))?;
         rules.check_links(&parent.open_below(snapshot.path()).context("state.snapshot left no folder")?)?;
         snapshot.send(&reader, manifest, send)?;
+        began
     } else {
         let may_run = instances.instance_phase(id)?.is_some_and(|phase| phase.may_run());
         ensure!(snapshot_command.is_none() || !may_run, "the instance is starting or stopping");
@@ -111,9 +115,10 @@ pub(super) fn send_copy(
         send_frozen_folder(&reader, open, manifest, &work.layout.staging_root(), &mut freezer, send)?;
         // A link may be made or removed during the passes, so neither check alone covers the moment of the freeze.
         rules.check_links(&open()?)?;
-    }
+        freezer.frozen_at
+    };
     // The folder gets other data only for a later generation, which this node would know of by now.
-    context.applied_state().find_copy_source(slot, id.token).map(drop).with_context(outdated)
+    context.applied_state().find_copy_source(slot, id.token).map(|_| moment).with_context(outdated)
 }
 
 /// Freezes a slot together with all that may write to its volumes.
@@ -122,11 +127,12 @@ pub(crate) struct GuardFreezer<'a> {
     slot: &'a SlotId,
     pause: Millis,
     held: Option<JointFreeze>,
+    frozen_at: WallMs,
 }
 
 impl<'a> GuardFreezer<'a> {
     pub(crate) fn new(context: &'a NodeContext, slot: &'a SlotId, pause: Millis) -> Self {
-        Self { context, slot, pause, held: None }
+        Self { context, slot, pause, held: None, frozen_at: cluster_now() }
     }
 }
 
@@ -137,6 +143,7 @@ impl Freezer for GuardFreezer<'_> {
         let slots =
             state.list_volume_writers(&self.slot.service).into_iter().chain([self.slot]).cloned().collect();
         let frozen = work.runtime.block_on(work.guard.freeze_together(slots, rand::random(), self.pause))?;
+        self.frozen_at = cluster_now();
         Ok(self.held.insert(frozen).thaw_at)
     }
 

@@ -132,6 +132,48 @@ fn a_backup_undoes_a_mistake_and_a_new_cluster_starts_from_it_without_pruning_it
     assert_eq!(list_backups(&new, "db/0", false).unwrap(), [id]);
 }
 
+#[test]
+fn a_drill_writes_nothing_and_a_restore_in_doubt_stops_nothing() {
+    let storage = tempfile::tempdir().unwrap();
+    let repository = format!("{}/db.0", storage.path().display());
+    let backup =
+        |read_only| json!({"repository": storage.path(), "schedule": "@yearly", "read_only": read_only});
+    let start = |backup: &Value, starts: &str| {
+        let cluster = Cluster::formed(1);
+        cluster.done(0, &["settings", "set", "heartbeat.timeout=60s"]);
+        put_secret(&cluster);
+        deploy_notes(&cluster, "db", backup);
+        let folder = cluster.data(0).join("instances/db.0/data");
+        await_file(&folder.join("starts"), starts);
+        (cluster, folder)
+    };
+    let (first, folder) = start(&Value::Null, "found \n");
+    fs::write(folder.join("note"), "precious").unwrap();
+    deploy_notes(&first, "db", &backup(false));
+    await_backups(&first, "db/0", 1);
+    let pid = first.running(0, "db", 1)[0]["pid"].clone();
+    let (drill, folder_of_drill) = start(&backup(true), "found \nfound precious\n");
+
+    first.write_text("backup.env", "RESTIC_PASSWORD=mistyped\nAWS_REGION=eu\n");
+    first.expect_text(PUT_SECRET, "backups ignore AWS_REGION");
+    first.expect_failure("state db/0 --restore latest --confirm db/0", "wrong password");
+    put_secret(&first);
+    first.expect_failure("state db/0 --restore 00000000 --confirm db/0", "has no backup 00000000");
+    assert_eq!(run_restic(&repository, &["list", "snapshots"]).lines().count(), 1);
+
+    fs::write(folder_of_drill.join("note"), "moved").unwrap();
+    deploy_notes(&drill, "db", &backup(false));
+    let id = await_backups(&drill, "db/0", 1);
+    first.expect_failure("state db/0 --restore latest --confirm db/0", "several clusters");
+    assert_eq!(first.running(0, "db", 1)[0]["pid"], pid);
+    first.expect_text("state db/0", &format!("--restore {id}"));
+    first.expect_text(&format!("state db/0 --restore {id} --dry-run"), "stop");
+    first.await_success(&format!("state db/0 --restore {id} --confirm db/0"));
+    await_file(&folder.join("starts"), "found \nfound precious\nfound moved\n");
+    // The first cluster has made no backup since the one that the second continues.
+    drill.expect_text("state db/0 --restore latest --confirm db/0", "will start on");
+}
+
 /// Once the file `broken` is beside it, this restic cannot read `note`, and cannot remove a snapshot.
 const FAILING_RESTIC: &str = r#"#!/bin/sh
 [ -e "${0%/*}/broken" ] && case $1 in

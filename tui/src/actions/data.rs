@@ -71,7 +71,7 @@ fn list_decisions(app: &App, data: &DataView) -> Vec<DataDecision> {
     }));
     decisions.extend(data.list_backups().iter().enumerate().map(|(index, backup)| {
         let origin = if backup.other_cluster.is_some() { ", of another cluster" } else { "" };
-        let (wanted, newer) = if index == 0 && data.may_have_newer_backups() {
+        let (wanted, newer) = if index == 0 && data.suggests_latest_backup() {
             (WantedBackup::Latest, " or a newer one")
         } else {
             (WantedBackup::Id(backup.id), "")

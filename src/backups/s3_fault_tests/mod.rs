@@ -1,0 +1,172 @@
+//! Fails each kind of request that the real restic sends to a real S3 server, in turn. The short form refuses those about
+//! snapshots. `tests/long.sh s3` sets `QUORATE_ALL_FAULTS`, and tries three releases of restic.
+
+mod node;
+mod relay;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::path::Path;
+use std::process::Command;
+use std::sync::Mutex;
+use std::time::Duration;
+
+use node::{LoneNode, SECRET};
+use quorate_host::lock::lock;
+use quorate_host::subprocess::find_program;
+use quorate_model::data::DataSource;
+use quorate_model::data_backup::WantedBackup;
+use quorate_rig::parts::require;
+use relay::{Fault, Relay, RequestKind, S3Server};
+
+/// Its key has the cheapest parameters of scrypt. With a key from `restic init`, each call would compute for half a second.
+const EMPTY_REPOSITORY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/s3_fault_tests/empty_repository");
+/// Nearly all of a case's time passes between restic's retries.
+const CASES_AT_ONCE: usize = 64;
+/// The time after which a stalled restic is killed. It is the node's own limit for a call that moves no data.
+const RETRY_PATIENCE: Duration = Duration::from_secs(120);
+const SILENCE_PATIENCE: Duration = Duration::from_secs(5);
+
+#[derive(Debug, Clone, Copy)]
+enum Work {
+    FirstStart,
+    Restore,
+    BackupAndRetention,
+}
+
+/// A folder whose repository `db.0` has the backups `older` and `newer` of the cluster `old`.
+fn make_two_backups() -> tempfile::TempDir {
+    require("restic", find_program("restic").is_some());
+    let folder = tempfile::tempdir().unwrap();
+    let copied = Command::new("cp").args(["-r", EMPTY_REPOSITORY]).arg(folder.path().join("db.0")).status();
+    assert!(copied.unwrap().success());
+    let node = LoneNode::new("old", folder.path().to_str().unwrap(), || false);
+    for note in ["older", "newer"] {
+        node.back_up(note).unwrap();
+    }
+    folder
+}
+
+/// The note in each snapshot, by its short id, as plain restic reads it.
+fn read_notes(repository: &str) -> BTreeMap<String, String> {
+    let run = |arguments: &[&str]| {
+        let mut restic = Command::new("restic");
+        restic.envs(SECRET).args(["--no-cache", "--no-lock", "--quiet", "--repo", repository]);
+        let output = restic.args(arguments).output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+        String::from_utf8(output.stdout).unwrap()
+    };
+    run(&["list", "snapshots"])
+        .lines()
+        .map(|id| (id[..8].to_owned(), run(&["dump", id, "/state/note"])))
+        .collect()
+}
+
+/// Does the work once, and judges the result. Returns the error if the work has admitted a failure.
+fn try_work(work: Work, node: &LoneNode, repository: &str) -> anyhow::Result<()> {
+    let source = match work {
+        Work::FirstStart => DataSource::Local { newest: None },
+        Work::Restore => DataSource::Backup(WantedBackup::Latest),
+        Work::BackupAndRetention => return try_backup(node, repository),
+    };
+    assert_eq!(node.prepare(source)?.as_deref(), Some("newer"));
+    Ok(())
+}
+
+fn try_backup(node: &LoneNode, repository: &str) -> anyhow::Result<()> {
+    let outcome = node.back_up("newest");
+    let stored = read_notes(repository);
+    let count = |note: &str| stored.values().filter(|stored| *stored == note).count();
+    assert!(
+        stored.len() >= 2
+            && count("newer") + count("newest") >= 2 - count("older")
+            && count("newer") >= count("older"),
+        "a backup is lost: {stored:?}"
+    );
+    let record = outcome?;
+    assert_eq!(stored[&record.backups[0].id.to_string()], "newest");
+    anyhow::ensure!(record.pruning_failure.is_none(), "{:?}", record.pruning_failure);
+    let recorded: BTreeSet<String> = record.backups.iter().map(|backup| backup.id.to_string()).collect();
+    assert!(
+        stored.len() == 2 && stored.keys().eq(&recorded),
+        "{stored:?} are stored, and {recorded:?} recorded"
+    );
+    Ok(())
+}
+
+/// Does the work under a fault, and after a failure again without it. Returns the kinds of requests that were sent.
+fn run_case(
+    server: &S3Server,
+    backups: &Path,
+    name: &str,
+    work: Work,
+    rule: Option<(RequestKind, Fault)>,
+) -> BTreeSet<RequestKind> {
+    server.upload(backups, name);
+    let relay = Relay::start(server.address, rule.clone());
+    let traffic = relay.traffic.clone();
+    let patience = if matches!(rule, Some((_, Fault::Silent))) { SILENCE_PATIENCE } else { RETRY_PATIENCE };
+    let gives_up = move || lock(&traffic).find_stall().is_some_and(|since| since.elapsed() > patience);
+    let cluster = if matches!(work, Work::FirstStart) { "new" } else { "old" };
+    let node = LoneNode::new(cluster, &format!("s3:http://{}/shop/{name}", relay.address), gives_up);
+    let repository = format!("s3:http://{}/shop/{name}/db.0", server.address);
+    let outcome = try_work(work, &node, &repository).map_err(|error| format!("{error:#}"));
+    println!("{work:?} {rule:?}: {outcome:?}");
+    assert_eq!(lock(&relay.traffic).first_fault_at.is_some(), rule.is_some(), "the fault has to strike");
+    if outcome.is_err() {
+        lock(&relay.traffic).rule.take().expect("without a fault, the work succeeds");
+        try_work(work, &node, &repository).expect("the work succeeds once the storage does");
+    }
+    lock(&relay.traffic).seen.clone()
+}
+
+#[test]
+fn no_failing_request_leads_to_an_empty_start_a_lost_backup_or_a_false_success() {
+    let is_long = std::env::var_os("QUORATE_ALL_FAULTS").is_some();
+    let faults: &[Fault] = if is_long {
+        &[Fault::Forbidden, Fault::Unavailable, Fault::CutShort, Fault::Silent]
+    } else {
+        &[Fault::Forbidden]
+    };
+    let backups = make_two_backups();
+    let server = S3Server::start();
+    let mut cases = Vec::new();
+    for work in [Work::FirstStart, Work::Restore, Work::BackupAndRetention] {
+        let mut kinds = run_case(&server, backups.path(), &format!("{work:?}"), work, None);
+        // Every call opens the repository in the same way.
+        kinds.retain(|kind| kind.call == 1 || !["location", "config", "keys"].contains(&kind.folder));
+        kinds.retain(|kind| is_long || kind.folder == "snapshots");
+        assert!(kinds.len() >= 3, "{work:?}: {kinds:?}");
+        for kind in kinds {
+            cases.extend(faults.iter().map(|fault| (work, (kind.clone(), *fault))));
+        }
+    }
+    let queue = Mutex::new(cases.iter().enumerate());
+    let take_case = || lock(&queue).next();
+    let failed = Mutex::new(Vec::new());
+    std::thread::scope(|scope| {
+        for _ in 0..CASES_AT_ONCE {
+            scope.spawn(|| {
+                while let Some((number, (work, rule))) = take_case() {
+                    let run =
+                        || run_case(&server, backups.path(), &number.to_string(), *work, Some(rule.clone()));
+                    if catch_unwind(AssertUnwindSafe(run)).is_err() {
+                        lock(&failed).push(format!("{work:?} {rule:?}"));
+                    }
+                }
+            });
+        }
+    });
+    let failed = failed.into_inner().unwrap();
+    assert!(failed.is_empty(), "of {} cases, these failed: {failed:#?}", cases.len());
+    println!("{} cases held", cases.len());
+}
+
+#[test]
+fn a_repository_that_has_lost_its_configuration_does_not_pass_for_a_missing_one() {
+    let backups = make_two_backups();
+    std::fs::remove_file(backups.path().join("db.0/config")).unwrap();
+    let node = LoneNode::new("new", backups.path().to_str().unwrap(), || false);
+    let error = node.prepare(DataSource::Local { newest: None }).unwrap_err();
+    assert!(format!("{error:#}").contains("has lost its file config"), "{error:#}");
+}
