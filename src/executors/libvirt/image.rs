@@ -114,6 +114,9 @@ pub(super) async fn prepare_overlay(
     let disks = SlotDisks::open(folder)?;
     let own_name = OsString::from(format!("{token}{ENDING}"));
     let path = disks.path.join(&own_name);
+    // A disk that cannot be examined would pass for a missing one, and be replaced.
+    quorate_host::beneath::unless_gone(disks.folder.stat_entry(&own_name))
+        .map_err(|error| format!("cannot examine the disk {}: {error}", path.display()))?;
     let mut older = disks.other_overlays(&own_name);
     if keeps_disk
         && disks.last_written(&own_name).is_none()
