@@ -8,6 +8,7 @@ use quorate_model::data::{DataFolder, MaxLoss, UNMARKED, find_generation};
 use quorate_model::ids::{NodeId, ServiceName, SlotId, Token};
 use quorate_model::observation::NodeData;
 use quorate_model::sorted::join_sorted;
+use quorate_model::units::Millis;
 use quorate_state::changes::Changes;
 use quorate_state::plan_report::WaitCause;
 use quorate_state::{RecordTable, RestoreRequest, SlotBackups, SlotData, SlotStandbys, slot_range};
@@ -65,6 +66,11 @@ impl DataRowTracker {
         self.seen_backups = state.data_backups.clone();
         changes.slots.extend(state.restore_requests.changed_keys(&self.seen_restores).cloned());
         self.seen_restores = state.restore_requests.clone();
+        let has_other_freeze =
+            |slot: &&SlotId| self.rows.get(*slot).is_some_and(|row| row.freeze_ms != find_freeze(ctx, slot));
+        changes
+            .slots
+            .extend(state.standbys.keys().chain(state.data_backups.keys()).filter(has_other_freeze).cloned());
         let rules = Some((state.max_loss, state.records_data()));
         if std::mem::replace(&mut self.seen_rules, rules) != rules {
             changes
@@ -179,6 +185,7 @@ impl DataRowTracker {
             standbys,
             copy_limits,
             backups: build_backups(state, slot),
+            freeze_ms: find_freeze(ctx, slot),
         })
     }
 
@@ -246,4 +253,9 @@ fn copy_view(
             || folder.is_some_and(|folder| ctx.state.must_keep_data(node, &folder.slot, folder.mark)),
         reachable: ctx.state.nodes.get(node).is_some_and(|record| !record.is_lost()),
     }
+}
+
+fn find_freeze(ctx: &ViewContext<'_>, slot: &SlotId) -> Option<Millis> {
+    let freezes = &ctx.last_report(&ctx.state.data_home(slot)?.node)?.report.freezes;
+    freezes.iter().find(|(frozen, _)| frozen == slot).map(|(_, span)| *span)
 }

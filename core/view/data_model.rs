@@ -44,6 +44,9 @@ pub struct DataView {
     /// The backups, if the service has `state.backup`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backups: Option<DataBackupsView>,
+    /// For about how long the instance was frozen for its latest standby copy or backup.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub freeze_ms: Option<Millis>,
 }
 
 /// What would keep the newest data of an instance from being copied, as the nodes last measured it.

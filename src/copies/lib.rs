@@ -27,6 +27,7 @@ mod old_receiver;
 mod old_release_tests;
 mod old_sender;
 mod open_files;
+pub mod overrun;
 pub mod owners;
 mod piece_sender;
 pub mod progress;
@@ -37,6 +38,7 @@ mod scope;
 mod seal;
 #[cfg(test)]
 mod second_pass_tests;
+pub mod shared_freeze;
 mod spool;
 mod stamps;
 pub mod standby_sender;

@@ -9,16 +9,20 @@
 //! does not have. So all stamps are checked after the thaw, and if a file has changed unreported, a second freeze looks
 //! at every entry.
 
+use std::ffi::{OsStr, OsString};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, anyhow, ensure};
-use quorate_host::beneath::OpenFolder;
+use anyhow::{Context, ensure};
+use quorate_host::beneath::{OpenFolder, file_type};
+use quorate_host::local_copy::LOST_AND_FOUND;
 use quorate_host::system::boot_now;
 use quorate_model::units::BootMs;
+use rustix::fs::FileType;
 
 use crate::index::CopyIndex;
 use crate::open_files::list_open_inodes;
+use crate::overrun::{FreezeOverrun, ReadTally};
 use crate::piece_sender::{PieceSender, PieceSink};
 use crate::protocol::{CopyFormat, StatePiece};
 use crate::reader::{PassOptions, StateReader};
@@ -55,7 +59,7 @@ pub fn send_frozen_folder(
     open: impl Fn() -> anyhow::Result<OpenFolder>,
     manifest: &[u8],
     spool_folder: &Path,
-    freezer: &mut impl Freezer,
+    freezer: &mut dyn Freezer,
     mut send: impl FnMut(StatePiece) -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
     send_frozen_passes(reader, &open, PassOptions::new(manifest, true), spool_folder, freezer, &mut send)
@@ -177,22 +181,22 @@ impl SecondPass<'_> {
 
     fn walk_in_time(&mut self, scope: Option<WalkScope>, thaw_at: Option<BootMs>) -> anyhow::Result<()> {
         let is_in_time = || thaw_at.is_none_or(|at| boot_now() < at);
-        let walked = self.source.walk(&(self.open)()?, WalkPurpose::HashesOnly, scope, &mut |step| {
-            ensure!(is_in_time(), "the freeze is over");
-            self.spool.add_step(&step)
-        });
+        let began = boot_now();
+        let mut tally = ReadTally::default();
+        // The guard thaws by its own timer. The walk continues after that only to measure which pause would do.
+        self.source.walk(&(self.open)()?, WalkPurpose::HashesOnly, scope, &mut |step| {
+            tally.add_step(&step);
+            if is_in_time() { self.spool.add_step(&step) } else { Ok(()) }
+        })?;
         if is_in_time() {
-            return walked;
+            return Ok(());
         }
-        let remedy = "raise it, or use state.snapshot";
-        Err(match self.gap {
-            None => anyhow!("reading the changed files takes longer than state.pause; {remedy}"),
-            Some(why) => anyhow!(
-                "all {} entries of the state folder have to be checked, because {why}. That takes longer than \
-                 state.pause; {remedy}",
-                self.source.index.count_entries()
-            ),
-        })
+        let entries = self.source.index.count_entries();
+        let full_walk = self.gap.map(|why| {
+            format!("all {entries} entries of the state folder have to be checked, because {why}")
+        });
+        Err(FreezeOverrun { needed: boot_now().duration_since(began), largest: tally.largest, full_walk }
+            .into())
     }
 
     fn send(mut self, send: &mut PieceSink<'_>) -> anyhow::Result<()> {
@@ -236,24 +240,47 @@ fn has_unreported_change(index: &CopyIndex, root: &OpenFolder, frozen_at: FileTi
 pub struct SnapshotFolder<'a> {
     parent: &'a OpenFolder,
     path: PathBuf,
+    /// The volumes that have data, which the command therefore has to write.
+    used_volumes: Vec<OsString>,
+}
+
+/// Makes a folder with the owner and mode of `model`.
+fn create_like(model: &OpenFolder, parent: &OpenFolder, name: &OsStr) -> anyhow::Result<OpenFolder> {
+    let model = model.stat()?;
+    let made = parent.create_folder(name, model.st_mode & 0o3777 | 0o700)?;
+    let own = made.stat()?;
+    if own.st_uid != model.st_uid || (own.st_uid == 0 && own.st_gid != model.st_gid) {
+        made.set_owner(model.st_uid, model.st_gid)?;
+    }
+    Ok(made)
 }
 
 impl<'a> SnapshotFolder<'a> {
     /// Makes the folder in `parent`, with the owner and mode of the state folder. Each snapshot has its own `number`,
     /// because a command in a container may outlive its timeout, and must not write into the next one.
     pub fn create(parent: &'a OpenFolder, state: &OpenFolder, number: u64) -> anyhow::Result<Self> {
-        let model = state.stat()?;
-        let create = |within: &OpenFolder, name: &str| {
-            let made = within.create_folder(name, model.st_mode & 0o3777 | 0o700)?;
-            if made.stat()?.st_uid != model.st_uid {
-                made.set_owner(model.st_uid, model.st_gid)?;
-            }
-            anyhow::Ok(made)
-        };
         parent.remove_all(SNAPSHOT_FOLDER)?;
         let name = format!("{number:x}");
-        create(&create(parent, SNAPSHOT_FOLDER)?, &name)?;
-        Ok(Self { parent, path: Path::new(SNAPSHOT_FOLDER).join(name) })
+        create_like(state, &create_like(state, parent, SNAPSHOT_FOLDER.as_ref())?, name.as_ref())?;
+        Ok(Self { parent, path: Path::new(SNAPSHOT_FOLDER).join(name), used_volumes: Vec::new() })
+    }
+
+    /// Adds an empty folder for each volume in the state folder, with that volume's owner and mode.
+    pub fn add_volumes(&mut self, state: &OpenFolder) -> anyhow::Result<()> {
+        let root = self.parent.open_below(&self.path)?;
+        for name in state.read_names()? {
+            if name == LOST_AND_FOUND || file_type(&state.stat_entry(&name)?) != FileType::Directory {
+                continue;
+            }
+            let volume = state.open_folder(&name)?;
+            create_like(&volume, &root, &name)?;
+            if volume.read_names()?.iter().any(|entry| entry != SNAPSHOT_FOLDER) {
+                self.used_volumes.push(name);
+            }
+        }
+        // The container's user owns the volumes, but not the two folders above them.
+        root.set_mode(0o755)?;
+        Ok(self.parent.open_folder(SNAPSHOT_FOLDER)?.set_mode(0o755)?)
     }
 
     /// The folder's path within its parent.
@@ -271,6 +298,15 @@ impl<'a> SnapshotFolder<'a> {
         let root = self.parent.open_below(&self.path).context("state.snapshot left no folder")?;
         // A command that writes to the wrong place would otherwise replace a good copy with an empty one.
         ensure!(!root.read_names()?.is_empty(), "state.snapshot wrote nothing to $QUORATE_SNAPSHOT_DIR");
+        for name in &self.used_volumes {
+            ensure!(
+                root.open_folder(name)
+                    .and_then(|volume| volume.read_names())
+                    .is_ok_and(|names| !names.is_empty()),
+                "state.snapshot wrote nothing to $QUORATE_SNAPSHOT_DIR/{}, although that volume has data",
+                name.display()
+            );
+        }
         // Each snapshot has new files, so stamps would be of no use.
         let options = PassOptions { purpose: WalkPurpose::HashesOnly, ..PassOptions::new(manifest, true) };
         reader.send_folder(Some(&root), options, send)

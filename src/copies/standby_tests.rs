@@ -133,7 +133,7 @@ fn a_copy_is_dropped_if_its_freeze_was_too_short_or_did_not_last() {
     let mut pair = StandbyPair::new();
     pair.copy("old", usize::MAX).unwrap();
     pair.writer.thaw_at = Some(BootMs(0));
-    assert!(pair.copy("late", usize::MAX).unwrap_err().to_string().contains("use state.snapshot"));
+    assert!(pair.copy("late", usize::MAX).unwrap_err().to_string().contains("the largest is first"));
     pair.writer.thaw_at = None;
     pair.writer.stays_still = false;
     assert_eq!(pair.copy("torn", usize::MAX).unwrap_err().to_string(), "it ran");

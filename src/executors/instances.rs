@@ -193,6 +193,11 @@ impl Instances {
         self.shared.lock_inventory().slot_reports(boot_now())
     }
 
+    /// Notes that these slots are frozen, so that their health checks do not fail for that.
+    pub fn note_freeze(&self, slots: &BTreeSet<SlotId>, from: BootMs, until: BootMs) {
+        self.shared.lock_inventory().freezes.extend(slots.iter().map(|slot| (slot.clone(), (from, until))));
+    }
+
     /// Returns the request that started an instance.
     pub fn find_start(&self, id: &InstanceId) -> Option<StartInstance> {
         self.shared.lock_inventory().starts.get(id).cloned()
@@ -446,7 +451,13 @@ impl InstancesShared {
     ) {
         loop {
             let at = Instant::now();
+            let probed_at = boot_now();
             let outcome = probe_health(&target, &check).await;
+            let freeze = self.lock_inventory().freezes.get(&run.instance.slot).copied();
+            let frozen_for = freeze
+                .map_or(0, |(from, until)| until.min(boot_now()).0.saturating_sub(from.max(probed_at).0));
+            // A short freeze is no excuse, or frequent copies would hide an instance that hangs.
+            let outcome = outcome.filter(|outcome| outcome.is_ok() || frozen_for <= check.timeout.0 / 2);
             let age = boot_now().duration_since(begun);
             let (changed, interval) = {
                 let mut inventory = self.lock_inventory();

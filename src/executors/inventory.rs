@@ -33,6 +33,8 @@ pub(super) struct InstanceInventory {
     pub(super) slots: BTreeMap<SlotId, SlotReport>,
     /// When the guard reported them.
     pub(super) updated_at: Option<BootMs>,
+    /// The beginning and the end of each slot's latest freeze.
+    pub(super) freezes: BTreeMap<SlotId, (BootMs, BootMs)>,
     /// What the guard can do on this host.
     pub(super) process_fact: Option<ExecutorFact>,
     pub(super) networks: Option<HostNetworks>,

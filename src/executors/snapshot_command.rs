@@ -11,8 +11,8 @@ use crate::container::STATE_DIR;
 use crate::health_probe::run_as_instance;
 
 impl Instances {
-    /// Has the command write a snapshot to `folder`. That path is relative to the state folder for a container, which sees
-    /// nothing else, and to the instance's folder otherwise.
+    /// Has the command write a snapshot to `folder`. For a container, that path is relative to its snapshot volume or
+    /// its state folder. Otherwise it is relative to the instance's folder.
     pub async fn run_snapshot_command(&self, run: &RunId, hook: &Hook, folder: &Path) -> Result<(), String> {
         let shared = &self.shared;
         let start = self.find_start(&run.instance).ok_or("the instance has ended")?;
@@ -28,7 +28,11 @@ impl Instances {
             let kind = start.spec.workload.executor_kind();
             let engine =
                 shared.engines.iter().find(|engine| engine.kind() == kind).ok_or("its engine is gone")?;
-            engine.executor.exec_command(&shared.owner, run, &with_folder(Path::new(STATE_DIR))).await
+            let volume = start.spec.find_snapshot_volume().and_then(|volume| volume.target.as_deref());
+            engine
+                .executor
+                .exec_command(&shared.owner, run, &with_folder(Path::new(volume.unwrap_or(STATE_DIR))))
+                .await
         };
         let program = hook.command.first().map_or("", String::as_str);
         // The command must not go on using a folder that is about to be moved.

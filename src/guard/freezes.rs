@@ -10,7 +10,7 @@ use quorate_host::ports::ExecutorError;
 use quorate_host::signal;
 use quorate_host::system::{ProcessStat, boot_now};
 use quorate_model::ids::{SlotId, Token};
-use quorate_model::spec::MAX_PAUSE;
+use quorate_model::spec::MAX_BACKUP_PAUSE;
 use quorate_model::units::{BootMs, Millis};
 
 use crate::protocol::GuardReply;
@@ -68,7 +68,7 @@ impl Supervisor {
             let why = "its engine runs it outside of the guard's control groups; use state.snapshot";
             return self.replies.push((to, refuse(why)));
         }
-        let thaw_at = run.map(|_| boot_now() + limit.min(MAX_PAUSE));
+        let thaw_at = run.map(|_| boot_now() + limit.min(MAX_BACKUP_PAUSE));
         self.freezes.insert(id, SlotFreeze { ticket, thaw_at, activity, unanswered: Some(to) });
     }
 

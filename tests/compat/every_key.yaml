@@ -217,6 +217,6 @@ spec: {command: [send]}
 name: archive
 replicas: 0
 on_isolation: 30s
-state: {dir: data, backup: {repository: /mnt/backup, secret: restic, schedule: "@hourly", keep: 3, read_only: true}}
+state: {dir: data, backup: {repository: /mnt/backup, secret: restic, schedule: "@hourly", keep: 3, pause: 2m, read_only: true}}
 configs: [{name: colour, as: file, path: archive, executable: true}]
 spec: {command: [archive]}

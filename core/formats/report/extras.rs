@@ -38,6 +38,7 @@ macro_rules! report_extras {
 report_extras! {
     patience: Option<quorate_model::patience::PatienceVersion>;
     supplies: Option<Vec<quorate_model::observation::SupplyReport>>;
+    freezes: Vec<(quorate_model::ids::SlotId, quorate_model::units::Millis)>;
 }
 
 pub(super) fn pack_extras(report: &NodeReport) -> serde_json::Result<Cow<'_, FencingReport>> {

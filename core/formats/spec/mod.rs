@@ -174,7 +174,14 @@ pub fn required_level(spec: &ServiceSpec) -> FeatureLevel {
             spec.assets.configs.iter().any(|config| config.is_executable || config.is_folder),
             FeatureLevel::STACKS,
         ),
-        (spec.state.backup.as_ref().is_some_and(|policy| policy.read_only), FeatureLevel::PATIENCE),
+        (
+            spec.state.backup.as_ref().is_some_and(|policy| policy.read_only || policy.own_pause.is_some()),
+            FeatureLevel::PATIENCE,
+        ),
+        (
+            matches!(spec.state.capture(), Some((_, Some(_)))) && spec.find_snapshot_volume().is_some(),
+            FeatureLevel::PATIENCE,
+        ),
         (has_check_keys, FeatureLevel::RUN_ENDS),
         (spec.container_options().has_start_options(), FeatureLevel::STACKS),
         (!is_default(&spec.relations().starts), FeatureLevel::STACKS),

@@ -15,7 +15,7 @@ use crate::context::ImportContext;
 use crate::draft::yaml_plain;
 
 /// The keys that go under `state`.
-const DATA_KEYS: [&str; 5] = ["copies", "max_loss", "every", "pause", "backup"];
+const DATA_KEYS: [&str; 6] = ["copies", "max_loss", "every", "pause", "backup", "snapshot"];
 const MAX_HOSTS: usize = 16;
 
 /// Writes `address` and `host`.
@@ -158,7 +158,10 @@ pub(super) fn write_data_keys(project: &ComposeProject<'_>, services: &mut [Comp
         let declines_copies = extension.find_own(&service.name, "copies").is_some_and(is_zero);
         // A service on every node can have neither copies nor backups.
         let may_have_data = service.replicas.is_some() && (has_volumes || !runs_once);
-        let inherits = |key: &str| may_have_data && (!declines_copies || key == "backup");
+        let has_snapshot = extension.find_own(&service.name, "snapshot").is_some();
+        let inherits = |key: &str| {
+            may_have_data && !(has_snapshot && key == "pause") && (!declines_copies || key == "backup")
+        };
         let fields = DATA_KEYS.map(|key| {
             extension.find_own(&service.name, key).or(extension.top.get(key).filter(|_| inherits(key)))
         });

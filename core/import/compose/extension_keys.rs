@@ -9,11 +9,12 @@ use crate::context::{ImportContext, SourceKey};
 
 pub(super) const EXTENSION: &str = "x-quorate";
 const FOLDERS_KEY: &str = "folders_as_volumes";
-const KEYS: [&str; 10] = [
+const KEYS: [&str; 11] = [
     "copies",
     "max_loss",
     "every",
     "pause",
+    "snapshot",
     "backup",
     "address",
     "host",

@@ -68,6 +68,8 @@ pub struct NodeReport {
     pub fencing: FencingReport,
     /// `None` if the node fetches nothing ahead of a start, as in a cell or before release 0.11. Nothing waits for it then.
     pub supplies: Option<Vec<SupplyReport>>,
+    /// For about how long each instance was frozen for its latest standby copy or backup.
+    pub freezes: Vec<(SlotId, Millis)>,
 }
 
 impl NodeReport {
@@ -92,6 +94,7 @@ impl NodeReport {
             transfers: Vec::new(),
             fencing: FencingReport::default(),
             supplies: None,
+            freezes: Vec::new(),
         }
     }
 
@@ -123,6 +126,7 @@ impl NodeReport {
             transfers,
             fencing,
             supplies,
+            freezes,
             heartbeat: _,
             last_answered: _,
             usage: _,
@@ -130,6 +134,7 @@ impl NodeReport {
         (node, boot, lease_epoch, wants_rejoin) == (&other.node, &other.boot, &other.lease_epoch, &other.wants_rejoin)
             && (pid, guard, patience, executors) == (&other.pid, &other.guard, &other.patience, &other.executors)
             && (networks, neighbours) == (&other.networks, &other.neighbours)
+            && *freezes == other.freezes
             && (transfers, fencing, supplies) == (&other.transfers, &other.fencing, &other.supplies)
             // A rejoin waits until the node reports a certain revision, so the revision matters then.
             && (!wants_rejoin || *revision == other.revision)

@@ -11,6 +11,8 @@ use crate::units::{Millis, WallMs};
 
 /// State lists the backups of each instance, so their number is limited.
 pub const MAX_KEPT_BACKUPS: u32 = 500;
+/// The longest time for which an instance is ever frozen.
+pub const MAX_BACKUP_PAUSE: Millis = Millis(600_000);
 const DEFAULT_KEEP: u32 = 14;
 const DEFAULT_SCHEDULE: &str = "@daily";
 const DEFAULT_SECRET: &str = "backup";
@@ -27,13 +29,16 @@ pub struct DataBackupPolicy {
     pub schedule: String,
     /// How many backups of each instance stay.
     pub keep: u32,
-    /// The longest time for which the instance is frozen for a backup.
+    /// `state.pause`. See [`super::StatePolicy::backup_pause`].
     pub pause: Millis,
     /// A command that writes a consistent copy, so that the instance need not be frozen.
     pub snapshot: Option<Hook>,
     /// True if the service restores from the repository and never writes to it, as in a drill.
     #[serde(default, skip_serializing_if = "is_default")]
     pub read_only: bool,
+    /// `state.backup.pause`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub own_pause: Option<Millis>,
 }
 
 impl DataBackupPolicy {
@@ -54,6 +59,7 @@ impl DataBackupPolicy {
         out.insert("secret", yaml_text(&self.secret));
         out.insert("schedule", yaml_text(&self.schedule));
         out.insert("keep", yaml_unquoted(self.keep));
+        out.insert_if_some("pause", self.own_pause.map(yaml_unquoted));
         out.insert_flag("read_only", self.read_only);
         out.into_value()
     }
@@ -87,6 +93,8 @@ pub(super) fn parse_backup(
     };
     let keep = find("keep").map_or(Some(DEFAULT_KEEP), |field| field.parse_whole(1..=MAX_KEPT_BACKUPS));
     let read_only = find("read_only").map_or(Some(false), |field| field.parse_bool());
+    let own_pause = find("pause")
+        .map_or(Some(None), |field| field.parse_duration(Millis(10)..=MAX_BACKUP_PAUSE).map(Some));
     Some(DataBackupPolicy {
         repository: repository?,
         secret: secret?,
@@ -95,6 +103,7 @@ pub(super) fn parse_backup(
         pause,
         snapshot,
         read_only: read_only?,
+        own_pause: own_pause?,
     })
 }
 
@@ -158,7 +167,7 @@ mod tests {
         let plain = parse("name: db", "max_loss: 0s").unwrap();
         for keys in [
             "backup: /mnt/backup/",
-            "backup: {repository: /b, read_only: true}",
+            "backup: {repository: /b, read_only: true, pause: 2m}",
             "backup: 's3:https://s3.example.org/bucket', pause: 1s",
             "backup: 'sftp://ann@host:2222//srv/restic', snapshot: [dump]",
             "backup: 'sftp://ann@[::1]:22//srv/my-shop'",

@@ -161,9 +161,12 @@ pub(super) fn parse_service_document(
     let plain =
         service::parse_plain_keys(&map, name.clone(), workload.clone(), defaults.priority, current_replicas);
     let has_volumes = container.iter().flat_map(|it| &it.volumes).any(|volume| volume.from.is_none());
+    let has_snapshot_volume =
+        container.iter().flat_map(|it| &it.volumes).any(super::Volume::can_hold_snapshot);
     let may_have_volumes = has_volumes || container.iter().any(|it| it.keep_image_volumes);
-    let state =
-        map.get("state").and_then(|field| state::parse_state(&field, workload.as_ref(), may_have_volumes));
+    let state = map.get("state").and_then(|field| {
+        state::parse_state(&field, workload.as_ref(), may_have_volumes, has_snapshot_volume)
+    });
     let mut state = state.unwrap_or_default();
     if state.capture().is_some() && state::check_may_have_copies(&map, &state, relations.every_node).is_none()
     {

@@ -71,7 +71,7 @@ visibility! {
     spec::Hook { shown: command timeout }
     spec::StatePolicy { shown: dir max_loss shared_paths from_image; filtered: standby backup }
     spec::StandbyPolicy { shown: copies every pause max_loss; filtered: snapshot }
-    spec::DataBackupPolicy { shown: repository secret schedule keep pause read_only; filtered: snapshot }
+    spec::DataBackupPolicy { shown: repository secret schedule keep pause own_pause read_only; filtered: snapshot }
     spec::JobPolicy {
         shown: schedules time_zone spread after max_running replaces catch_up start_within timeout retries backoff
             retries_lost shards workers good_history bad_history

@@ -18,7 +18,9 @@ const REMEDY: &str = "write an absolute path that every node has, such as /mnt/n
 const MAX_COPIES: u32 = 4;
 const MIN_INTERVAL: Millis = Millis(100);
 const DEFAULT_PAUSE: Millis = Millis(200);
-/// The longest time for which an instance is ever frozen.
+/// A backup is rare, and its freeze ends as soon as the busy files are read. Having none is worse than a long one.
+const DEFAULT_BACKUP_PAUSE: Millis = Millis(60_000);
+/// The longest time for which an instance is frozen for a standby copy.
 pub const MAX_PAUSE: Millis = Millis(10_000);
 /// With the default timings, silence proves an instance stopped this long after its grace period.
 const USUAL_EVIDENCE_WAIT: Millis = Millis(6_000);
@@ -46,6 +48,13 @@ impl StatePolicy {
     pub fn capture(&self) -> Option<(Millis, Option<&Hook>)> {
         let of_standby = self.standby.as_ref().map(|policy| (policy.pause, policy.snapshot.as_ref()));
         of_standby.or_else(|| self.backup.as_ref().map(|policy| (policy.pause, policy.snapshot.as_ref())))
+    }
+
+    /// The longest freeze for a backup. Without copies, a `state.pause` in the file can only be meant for backups.
+    pub fn backup_pause(&self) -> Millis {
+        let Some(policy) = &self.backup else { return DEFAULT_BACKUP_PAUSE };
+        let is_meant = self.standby.is_none() && policy.pause != DEFAULT_PAUSE;
+        policy.own_pause.unwrap_or(if is_meant { policy.pause } else { DEFAULT_BACKUP_PAUSE })
     }
 
     /// True if the file says more about the data than where they are.
@@ -100,7 +109,7 @@ pub(super) const KEYS: &[KeyDoc] = &[
     key("state.max_loss", "time or all", "the cluster's `state.max_loss`", "max_loss: all", "How much data a failover may lose. With 0s, the instance waits for the node that has its data. With a time such as 5m, it starts on a standby copy that lacks at most that span of writes. With all, it starts on another node even without data"),
     key("state.copies", "number", "0", "copies: 1", "How many other nodes keep a standby copy of each state folder, up to 4"),
     key("state.every", "time", "1m, or a quarter of `max_loss` if that is less", "every: 10s", "Time from one standby copy to the next"),
-    key("state.pause", "time", "200ms", "pause: 1s", "Longest time for which the instance is frozen for a standby copy or a backup, up to 10s. A copy that needs longer is dropped"),
+    key("state.pause", "time", "200ms", "pause: 1s", "Longest time for which the instance is frozen for a standby copy, up to 10s. A copy that needs longer is dropped"),
     key("state.snapshot", "command", "none", "snapshot: [./write-snapshot]", "Command that writes a consistent copy of the data to $QUORATE_SNAPSHOT_DIR, so that the instance is not frozen. It may take 1m, or write {command: [..], timeout: 5m}"),
     key("state.shared", "list", "none", "shared: [/mnt/nfs/mail]", "Absolute paths that every node has, such as a network file system. A link from the state folder to data anywhere else keeps the folder from being moved or copied"),
     key("state.backup", "mapping or repository", "none", "backup: /mnt/backup", "Scheduled backups of each state folder, made by restic. An instance that has no data yet starts from its newest backup"),
@@ -108,6 +117,7 @@ pub(super) const KEYS: &[KeyDoc] = &[
     key("state.backup.secret", "name", "`backup`", "secret: backup", "Secret with the variable RESTIC_PASSWORD, and for S3 with AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY"),
     key("state.backup.schedule", "schedule", "`@daily`", "schedule: \"30 2 * * *\"", "When a backup is made, written like the schedule of a job. Times are in UTC, unless the schedule begins with CRON_TZ=ZONE"),
     key("state.backup.keep", "number", "14", "keep: 30", "How many backups of each instance are kept, up to 500"),
+    key("state.backup.pause", "time", "1m", "pause: 5m", "Longest time for which the instance is frozen for a backup, up to 10m. The freeze ends as soon as the changed files are read"),
     key("state.backup.read_only", "true or false", "false", "read_only: true", "Restore from the repository, but make and remove no backups, as in a drill"),
 ];
 
@@ -115,6 +125,7 @@ pub(super) fn parse_state(
     field: &Field<'_>,
     workload: Option<&Workload>,
     has_volumes: bool,
+    has_snapshot_volume: bool,
 ) -> Option<StatePolicy> {
     // A scalar is shorthand for `dir`.
     if field.is_scalar() {
@@ -124,10 +135,13 @@ pub(super) fn parse_state(
     let rules = parse_loss_rules(&map);
     let has_valid_rules = rules.is_some();
     let (max_loss, standby) = rules.unwrap_or_default();
-    if has_volumes && let Some(snapshot) = map.get("snapshot") {
+    if has_volumes
+        && !has_snapshot_volume
+        && let Some(snapshot) = map.get("snapshot")
+    {
         return snapshot.report_error(
-            "a container with volumes does not see its state folder, so it has nowhere to write a snapshot",
-            "remove this key, and raise state.pause if the volumes are large",
+            "this container has no named volume of its own in which it could write a snapshot",
+            "mount one for writing, or remove this key",
         );
     }
     let backup = map.get("backup").and_then(|field| {
@@ -211,6 +225,7 @@ pub(super) fn state_yaml(state: &StatePolicy) -> Option<YamlValue> {
     }
     match state.capture() {
         Some((_, Some(hook))) => out.insert("snapshot", hook.to_yaml()),
+        Some((DEFAULT_PAUSE, None)) if state.standby.is_none() => {}
         Some((pause, None)) => out.insert("pause", yaml_unquoted(pause)),
         None => {}
     }

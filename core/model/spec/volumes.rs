@@ -22,6 +22,10 @@ pub struct KeeperData {
 }
 
 impl Volume {
+    pub(super) fn can_hold_snapshot(&self) -> bool {
+        self.from.is_none() && self.target.is_some() && !self.read_only
+    }
+
     /// The volume for a `VOLUME` of an image. The image chooses the path, so the name contains no separator, and no two
     /// paths have the same name.
     pub fn of_image(target: &str) -> Self {
@@ -46,6 +50,11 @@ impl ServiceSpec {
         self.state.dir.is_some()
             && self.own_volumes().next().is_none()
             && !self.container_options().keep_image_volumes
+    }
+
+    /// The volume in which `state.snapshot` writes, because a container with volumes does not see its state folder.
+    pub fn find_snapshot_volume(&self) -> Option<&Volume> {
+        self.own_volumes().find(|volume| volume.can_hold_snapshot())
     }
 
     /// The volumes in the service's own state folder.

@@ -44,6 +44,7 @@ const ADDITIONS: &[Addition] = &[
     field(Level::STACKS, "ConfigUse", "is_executable"),
     field(Level::STACKS, "ConfigUse", "is_folder"),
     field(Level::PATIENCE, "DataBackupPolicy", "read_only"),
+    field(Level::PATIENCE, "DataBackupPolicy", "own_pause"),
     // The row of the service that is waited for names what really has to happen.
     variant(Level::ADDRESSES, "FailoverTrigger", "relation", r#""loss""#),
     // Like the original, this is a warning that says nothing against the node's log.

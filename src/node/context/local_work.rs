@@ -126,6 +126,7 @@ impl LocalWork {
             slots: self.list_slots().into(),
             transfers: lock(&self.transfers).values().cloned().collect(),
             fencing: lock(&self.fencing).clone(),
+            freezes: self.standbys.list_freezes(),
             supplies: self.instances.as_ref().map(|_| self.supplies.list_reports()),
             ..NodeReport::new(node, boot)
         }

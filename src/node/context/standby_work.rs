@@ -3,11 +3,13 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
+use quorate_copies::overrun::{CopyPurpose, OverrunSeries};
+use quorate_copies::shared_freeze::FreezeMeeting;
 use quorate_copies::standby_store::StandbyStore;
 use quorate_host::layout::DataLayout;
 use quorate_host::lock::lock;
 use quorate_model::ids::SlotId;
-use quorate_model::units::BootMs;
+use quorate_model::units::{BootMs, Millis};
 
 #[derive(Default)]
 pub(crate) struct StandbyWork(Mutex<BTreeMap<SlotId, Arc<StandbySlot>>>);
@@ -17,6 +19,35 @@ pub(crate) struct StandbySlot {
     pub(crate) attempts: Mutex<CopyAttempts>,
     /// On the node with the newest data: held during a snapshot, since several standbys may ask at once.
     pub(crate) source_turn: Mutex<()>,
+    pub(crate) meeting: FreezeMeeting,
+    pub(crate) freezes: Mutex<FreezeHistory>,
+}
+
+/// What the node with the newest data remembers of its freezes.
+#[derive(Default)]
+pub(crate) struct FreezeHistory {
+    /// How many standby copies are being read, and when the latest began.
+    pub(crate) running_copies: u32,
+    pub(crate) last_copy_at: Option<BootMs>,
+    length: Option<Millis>,
+    copy_overruns: OverrunSeries,
+    backup_overruns: OverrunSeries,
+}
+
+impl FreezeHistory {
+    pub(crate) fn overruns_of(&mut self, purpose: CopyPurpose) -> &mut OverrunSeries {
+        match purpose {
+            CopyPurpose::Standby => &mut self.copy_overruns,
+            CopyPurpose::Backup => &mut self.backup_overruns,
+        }
+    }
+
+    /// A small difference is ignored, because each change of a report is sent to the other nodes.
+    pub(crate) fn note_length(&mut self, length: Millis) {
+        if self.length.is_none_or(|known| known.0.abs_diff(length.0) > 5 + known.0 / 5) {
+            self.length = Some(length);
+        }
+    }
 }
 
 /// The attempts since the last one that succeeded.
@@ -42,10 +73,23 @@ impl StandbyWork {
             .collect()
     }
 
+    pub(crate) fn list_freezes(&self) -> Vec<(SlotId, Millis)> {
+        lock(&self.0)
+            .iter()
+            .filter_map(|(slot, standby)| Some((slot.clone(), lock(&standby.freezes).length?)))
+            .collect()
+    }
+
     pub(crate) fn of_slot(&self, layout: &DataLayout, slot: &SlotId) -> Arc<StandbySlot> {
         let create = || {
             let store = StandbyStore::new(layout, slot.clone());
-            Arc::new(StandbySlot { store, attempts: Mutex::default(), source_turn: Mutex::default() })
+            Arc::new(StandbySlot {
+                store,
+                attempts: Mutex::default(),
+                source_turn: Mutex::default(),
+                meeting: FreezeMeeting::default(),
+                freezes: Mutex::default(),
+            })
         };
         lock(&self.0).entry(slot.clone()).or_insert_with(create).clone()
     }

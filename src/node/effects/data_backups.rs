@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_backups::BackupNode;
+use quorate_copies::overrun::CopyPurpose;
 use quorate_copies::protocol::{CopyFormat, StatePiece};
 use quorate_host::cluster_time::cluster_now;
 use quorate_host::layout::DataLayout;
@@ -60,7 +61,7 @@ impl BackupNode for NodeContext {
         id: &InstanceId,
         send: &mut dyn FnMut(StatePiece) -> anyhow::Result<()>,
     ) -> anyhow::Result<WallMs> {
-        super::standby_source::send_copy(self, id, CopyFormat::Steps, &[], send)
+        super::standby_source::send_copy(self, id, CopyPurpose::Backup, CopyFormat::Steps, &[], send)
     }
 
     fn explain_wait(&self, id: &InstanceId, why: Option<String>) {

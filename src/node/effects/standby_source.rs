@@ -1,11 +1,13 @@
 //! Reads the newest data on this node for a standby copy or a backup, by a freeze or by the service's snapshot command.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context, anyhow, ensure};
+use anyhow::{Context, anyhow, bail, ensure};
 use futures::Stream;
 use quorate_copies::manifest::append_manifest_part;
+use quorate_copies::overrun::{CopyPurpose, FreezeOverrun, OverrunSeries};
 use quorate_copies::owners::IdMeaning;
 use quorate_copies::protocol::{CopyFormat, StandbyAnswer, StandbyRequest, StatePiece};
 use quorate_copies::reader::StateReader;
@@ -15,6 +17,7 @@ use quorate_host::beneath::OpenFolder;
 use quorate_host::cluster_time::cluster_now;
 use quorate_host::file_owners::FileOwners;
 use quorate_host::lock::lock;
+use quorate_host::system::boot_now;
 use quorate_model::ids::{InstanceId, SlotId};
 use quorate_model::spec::Workload;
 use quorate_model::units::{BootMs, Millis, WallMs};
@@ -32,6 +35,8 @@ use crate::peers::client::encode_packet;
 
 /// A snapshot may take long, so the standby hears this often that the source is still at work.
 const WORKING_INTERVAL: Duration = Duration::from_secs(2);
+/// How long a backup waits for a standby copy that is due, to share its freeze.
+const SHARING_PATIENCE: Millis = Millis(10_000);
 
 /// Limits the copies that are read at once. Migrations have their own limit, so that copies never make one fail.
 static READER_PERMITS: Semaphore = Semaphore::const_new(16);
@@ -55,7 +60,9 @@ pub(crate) async fn serve_copy(
     tokio::task::spawn_blocking(move || {
         let _held = permit;
         let send = |answer| send_in_time(&context.local_work.runtime, &to, answer);
-        let sent = send_copy(&context, &id, format, &manifest, |piece| send(Ok(StandbyAnswer::Piece(piece))));
+        let sent = send_copy(&context, &id, CopyPurpose::Standby, format, &manifest, |piece| {
+            send(Ok(StandbyAnswer::Piece(piece)))
+        });
         let last = sent.map_err(|error| Status::failed_precondition(format!("{error:#}")));
         let _the_standby_may_have_left = send(last.map(|_| StandbyAnswer::Complete));
     });
@@ -70,6 +77,7 @@ pub(crate) async fn serve_copy(
 pub(super) fn send_copy(
     context: &NodeContext,
     id: &InstanceId,
+    purpose: CopyPurpose,
     format: CopyFormat,
     manifest: &[u8],
     send: impl FnMut(StatePiece) -> anyhow::Result<()>,
@@ -97,9 +105,17 @@ pub(super) fn send_copy(
     let moment = if let Some((hook, (run, _))) = snapshot_command.zip(instances.current_run(id)) {
         let _turn = lock(&standby.source_turn);
         let is_container = matches!(spec.workload, Workload::Container(_));
-        let parent = if is_container { open()? } else { OpenFolder::open(&work.layout.instance_dir(slot))? };
-        let snapshot = SnapshotFolder::create(&parent, &open()?, rand::random())
-            .context("cannot make a folder for the snapshot")?;
+        let volume = spec.find_snapshot_volume();
+        let parent = match volume {
+            Some(volume) => open()?.open_folder(&volume.name)?,
+            None if is_container => open()?,
+            None => OpenFolder::open(&work.layout.instance_dir(slot))?,
+        };
+        let failure = "cannot make a folder for the snapshot";
+        let mut snapshot = SnapshotFolder::create(&parent, &open()?, rand::random()).context(failure)?;
+        if volume.is_some() {
+            snapshot.add_volumes(&open()?).context(failure)?;
+        }
         let began = cluster_now();
         let written = work.runtime.block_on(instances.run_snapshot_command(&run, hook, snapshot.path()));
         written.map_err(|why| anyhow!("state.snapshot: {why}"))?;
@@ -109,10 +125,19 @@ pub(super) fn send_copy(
     } else {
         let may_run = instances.instance_phase(id)?.is_some_and(|phase| phase.may_run());
         ensure!(snapshot_command.is_none() || !may_run, "the instance is starting or stopping");
+        let pause = if purpose == CopyPurpose::Backup { spec.state.backup_pause() } else { pause };
+        if may_run
+            && let Some(overrun) =
+                lock(&standby.freezes).overruns_of(purpose).find_obstacle(pause, boot_now())
+        {
+            bail!(overrun.explain(purpose, pause));
+        }
         open_staging(&work.layout)?;
         rules.check_links(&open()?)?;
         let mut freezer = GuardFreezer::new(context, slot, pause);
-        send_frozen_folder(&reader, open, manifest, &work.layout.staging_root(), &mut freezer, send)?;
+        freezer.share(purpose, |shared| {
+            send_frozen_folder(&reader, open, manifest, &work.layout.staging_root(), shared, send)
+        })?;
         // A link may be made or removed during the passes, so neither check alone covers the moment of the freeze.
         rules.check_links(&open()?)?;
         freezer.frozen_at
@@ -128,11 +153,62 @@ pub(crate) struct GuardFreezer<'a> {
     pause: Millis,
     held: Option<JointFreeze>,
     frozen_at: WallMs,
+    slots: BTreeSet<SlotId>,
+    began: BootMs,
 }
 
 impl<'a> GuardFreezer<'a> {
     pub(crate) fn new(context: &'a NodeContext, slot: &'a SlotId, pause: Millis) -> Self {
-        Self { context, slot, pause, held: None, frozen_at: cluster_now() }
+        Self {
+            context,
+            slot,
+            pause,
+            held: None,
+            frozen_at: cluster_now(),
+            slots: BTreeSet::new(),
+            began: boot_now(),
+        }
+    }
+
+    /// Runs `copy` with a freeze that a backup and a standby copy may share, and remembers whether it was long enough.
+    fn share(
+        &mut self,
+        purpose: CopyPurpose,
+        copy: impl FnOnce(&mut dyn Freezer) -> anyhow::Result<()>,
+    ) -> anyhow::Result<()> {
+        let standby = self.context.local_work.standby_slot(self.slot);
+        let every = self.context.applied_state().standby_policy(self.slot).map(|policy| policy.every);
+        let began = boot_now();
+        let patience = || {
+            let history = lock(&standby.freezes);
+            let next = history.last_copy_at.zip(every).map(|(last, every)| last + every);
+            let is_due = next.is_some_and(|next| next.0.abs_diff(boot_now().0) < SHARING_PATIENCE.0);
+            Duration::from_millis(if is_due || history.running_copies > 0 { SHARING_PATIENCE.0 } else { 0 })
+        };
+        let copied = match purpose {
+            CopyPurpose::Backup => copy(&mut standby.meeting.host(self, &patience)),
+            CopyPurpose::Standby => {
+                lock(&standby.freezes).last_copy_at = Some(began);
+                lock(&standby.freezes).running_copies += 1;
+                let copied = copy(&mut standby.meeting.guest(self));
+                lock(&standby.freezes).running_copies -= 1;
+                copied
+            }
+        };
+        let mut history = lock(&standby.freezes);
+        let Err(error) = copied else {
+            *history.overruns_of(purpose) = OverrunSeries::default();
+            return Ok(());
+        };
+        let overrun = error.downcast::<FreezeOverrun>()?;
+        history.overruns_of(purpose).add(overrun.clone(), self.pause, began, boot_now());
+        bail!(overrun.explain(purpose, self.pause))
+    }
+
+    fn excuse_health_checks(&self, until: BootMs) {
+        if let Some(instances) = &self.context.local_work.instances {
+            instances.note_freeze(&self.slots, self.began, until);
+        }
     }
 }
 
@@ -140,10 +216,16 @@ impl Freezer for GuardFreezer<'_> {
     fn freeze(&mut self) -> anyhow::Result<Option<BootMs>> {
         let work = &self.context.local_work;
         let state = self.context.applied_state();
-        let slots =
+        self.slots =
             state.list_volume_writers(&self.slot.service).into_iter().chain([self.slot]).cloned().collect();
-        let frozen = work.runtime.block_on(work.guard.freeze_together(slots, rand::random(), self.pause))?;
+        let frozen = work.runtime.block_on(work.guard.freeze_together(
+            self.slots.clone(),
+            rand::random(),
+            self.pause,
+        ))?;
         self.frozen_at = cluster_now();
+        self.began = boot_now();
+        self.excuse_health_checks(frozen.thaw_at.unwrap_or(self.began));
         Ok(self.held.insert(frozen).thaw_at)
     }
 
@@ -157,6 +239,10 @@ impl Freezer for GuardFreezer<'_> {
         // This node starts only what its State has, so a writer that was deployed during the freeze is listed by now.
         let state = self.context.applied_state();
         let added = state.list_volume_writers(&self.slot.service).into_iter().find(|slot| !held.covers(slot));
+        if let Some(ended) = held.thaw_at.map(|limit| limit.min(boot_now())) {
+            self.excuse_health_checks(ended);
+            lock(&work.standby_slot(self.slot).freezes).note_length(ended.duration_since(self.began));
+        }
         work.runtime.block_on(work.guard.thaw_together(held))?;
         added.map_or(Ok(()), |slot| Err(anyhow!("{slot} may have started during the copy")))
     }

@@ -79,3 +79,42 @@ fn a_new_cluster_does_not_start_on_the_outdated_folder_beside_the_compose_file()
     new.await_success("state shop-db/0 --restore latest --confirm shop-db/0");
     await_log(&new, "folder-data", "outdated\nstarted\nstarted\n");
 }
+
+const WITH_SNAPSHOT: &str = r#"name: shop
+x-quorate: {pause: 5s, backup: "STORAGE"}
+services:
+  db:
+    image: IMAGE
+    pull_policy: never
+    init: true
+    network_mode: none
+    user: "1000:1000"
+    volumes: ["rows:/rows", "files:/files", "/bin/busybox:/usr/bin/env:ro"]
+    command: sh -c 'echo live >> /rows/log; echo live >> /files/log; exec sleep 999'
+    healthcheck: {test: [CMD-SHELL, 'test -e /files/log'], interval: 300ms, retries: 200}
+    x-quorate:
+      snapshot: [sh, -c, 'for name in NAMES; do echo dumped > $$QUORATE_SNAPSHOT_DIR/$$name/log; done']
+volumes: {rows: {}, files: {}}
+"#;
+
+#[test]
+fn the_snapshot_command_of_a_container_has_to_write_each_volume_and_is_what_a_restore_brings_back() {
+    let storage = tempfile::tempdir().unwrap();
+    let image = make_image(storage.path(), "snapshot");
+    let cluster = Cluster::formed(1);
+    cluster.done(0, &["settings", "set", "heartbeat.timeout=60s"]);
+    put_secret(&cluster);
+    let deploy = |names: &str| {
+        let project = WITH_SNAPSHOT.replace("IMAGE", &image.0).replace("NAMES", names);
+        cluster.write_text("compose.yaml", &project.replace("STORAGE", storage.path().to_str().unwrap()));
+        cluster.await_success("deploy -f compose.yaml --ignore-existing-data");
+    };
+    deploy("rows");
+    cluster.await_text("alerts", "wrote nothing to $QUORATE_SNAPSHOT_DIR/files");
+    deploy("rows files");
+    await_backups(&cluster, "shop-db/0", 1);
+    cluster.await_success("state shop-db/0 --restore latest --confirm shop-db/0");
+    for volume in ["rows", "files"] {
+        await_log(&cluster, volume, "dumped\nlive\n");
+    }
+}

@@ -1,6 +1,7 @@
 //! Backups of state folders on real nodes, with the real restic. `tests/long.sh backups` runs the tests of `long`, which
 //! the lanes leave out.
 
+mod busy_files;
 mod containers;
 mod long;
 

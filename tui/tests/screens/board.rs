@@ -102,6 +102,7 @@ fn after_a_death() -> ClusterView {
         standby_trouble: None,
         copy_limits: Default::default(),
         backups: None,
+        freeze_ms: None,
     };
     view.data.insert(data.instance.clone(), Arc::new(data));
     fixtures::edit_service(&mut view, "orders-db", |service| {

@@ -47,6 +47,7 @@ pub fn displaced() -> ClusterView {
         standby_trouble: None,
         copy_limits: Default::default(),
         backups: None,
+        freeze_ms: None,
         waits: false,
         wait_reason: None,
         choice: None,
