@@ -117,7 +117,7 @@ impl NewNode {
             // The node has not joined yet, or will join again. Other lines of the file are kept.
             let port = read_config(&file)?.bind.port;
             let mut lines = vec![
-                ("bind_addr", SocketAddr::new(self.host, port).to_string()),
+                ("bind_addr", format_bind_address(self.host, port)),
                 ("bootstrap", self.token.is_none().to_string()),
             ];
             lines.extend(self.name.iter().map(|name| ("node_id", name.to_string())));
@@ -136,7 +136,7 @@ impl NewNode {
              # Change it as you like; the node reads it when it starts.\n\
              node_id: {}\nbind_addr: {}\ngrpc_port: {grpc}\nhttp_port: {http}\ndata_dir: {}\nbootstrap: {}\n",
             name,
-            SocketAddr::new(self.host, bind),
+            format_bind_address(self.host, bind),
             serde_json::to_string(dir.to_str().context("the data directory's name is not UTF-8")?)?,
             self.token.is_none(),
         );
@@ -159,7 +159,13 @@ pub fn config_file(dir: &Path) -> PathBuf {
 
 /// Changes the address on which the node of this config file will listen at its next start.
 pub fn change_bind_host(file: &Path, host: IpAddr, port: u16) -> anyhow::Result<()> {
-    change_lines(file, &[("bind_addr", SocketAddr::new(host, port).to_string())])
+    change_lines(file, &[("bind_addr", format_bind_address(host, port))])
+}
+
+/// Without quotes, YAML would read the brackets of an IPv6 address as a list.
+fn format_bind_address(host: IpAddr, port: u16) -> String {
+    let address = SocketAddr::new(host, port);
+    if host.is_ipv6() { format!("\"{address}\"") } else { address.to_string() }
 }
 
 /// Replaces the values of these keys, each of which has its own line. The rest of the file is unchanged.
@@ -262,7 +268,8 @@ mod tests {
         let after = read_small_text(&file).unwrap();
         let changed: Vec<(&str, &str)> =
             before.lines().zip(after.lines()).filter(|(before, after)| before != after).collect();
-        assert!(matches!(changed[..], [(_, "bind_addr: [2001:db8::7]:7000")]), "{changed:?}");
+        assert_eq!(changed.len(), 1, "{changed:?}");
+        assert_eq!(read_config(&file).unwrap().bind.host, "2001:db8::7");
         std::fs::write(&file, "node_id: n1\n").unwrap();
         assert!(change_bind_host(&file, Ipv4Addr::LOCALHOST.into(), 7000).is_err());
     }

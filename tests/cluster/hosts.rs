@@ -173,3 +173,18 @@ fn init_and_join_take_no_floating_address_and_init_prints_no_permanent_token() {
         assert!(node["token"].as_str().unwrap().starts_with("q2/"), "{node}");
     }
 }
+
+#[test]
+fn hosts_that_have_only_ipv6_form_a_cluster() {
+    let hosts = Hosts::new(2);
+    for at in 1..=2 {
+        for change in ["-4 addr flush dev eth0", &format!("addr add fd99::{at}/64 dev eth0 nodad")] {
+            assert!(run_tool(&format!("ip -n {} {change}", hosts.name(at))), "{change}");
+        }
+    }
+    let first = hosts.json(1, &["init", "--name", "n1"]).unwrap();
+    assert_eq!(first["address"], "[fd99::1]:7000");
+    let joined = hosts.json(2, &["join", first["token"].as_str().unwrap(), "--name", "n2"]).unwrap();
+    assert_eq!(joined["address"], "[fd99::2]:7000");
+    await_some("n2 takes a write", || hosts.json(2, &["kv", "put", "a", "b"]));
+}
