@@ -3,7 +3,6 @@
 use std::ffi::OsString;
 use std::net::{IpAddr, SocketAddr, TcpListener, ToSocketAddrs};
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use quorate_cli::client::ApiClient;
@@ -26,15 +25,12 @@ use quorate_view::format_count;
 use serde_json::json;
 
 use crate::commands::install::own_unit::{
-    NodeAtBoot, await_leader, can_use_unit, is_installed, is_started_by_unit, is_supervised, set_up_unit,
+    NodeAtBoot, await_ready, can_use_unit, is_installed, is_started_by_unit, is_supervised, set_up_unit,
     start_own_node, stop_own_node,
 };
 use crate::commands::install::{find_node_of_sudo_user, is_unit_active};
 use crate::commands::node_settings::NodeSettingArgs;
 use crate::commands::rejoin::{self, RejoinOutcome, RejoinRequest};
-
-/// How long a node that already listens may take to create its cluster.
-const FOUNDING_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The options that `quorate init` and `quorate join` share.
 #[derive(Debug, Clone, clap::Args)]
@@ -161,11 +157,11 @@ impl NewNodeArgs {
         }
         stop_own_node(dir, running.pid)?;
         let started = self.start(&NewNode::trial(), dir)?;
-        await_leader(global, dir);
         print_note(&format!("{} was changed, and the node was restarted", config_file(dir).display()));
         Ok(started)
     }
 
+    /// Sets up the unit, which may restart the node, and waits for a node that this command has started.
     fn install(
         &self,
         global: &GlobalArgs,
@@ -174,8 +170,12 @@ impl NewNodeArgs {
         earlier: Option<&NodeLockFile>,
     ) -> Result<NodeAtBoot, ApiError> {
         let was_running = earlier.is_some_and(|earlier| earlier.pid == node.pid);
-        set_up_unit(global, dir, node, !self.no_install, was_running)
-            .map_err(|error| ApiError::from_error(&error))
+        let installed = set_up_unit(global, dir, node, !self.no_install, was_running)
+            .map_err(|error| ApiError::from_error(&error))?;
+        if earlier.is_none_or(|earlier| earlier.pid != installed.node.pid) {
+            await_ready(global, dir, &installed.node);
+        }
+        Ok(installed)
     }
 
     /// True if `--address` or `--interface` was given.
@@ -240,7 +240,10 @@ pub(super) fn init_cluster(args: &InitArgs, global: &GlobalArgs) -> Result<(), A
         let host = args.node.choose_host(find_own_address)?;
         let file = config_file(&dir);
         if !is_node_dir(&dir) {
-            return args.node.start(&args.node.new_node(host, None), &dir);
+            let node = args.node.start(&args.node.new_node(host, None), &dir)?;
+            // The node creates its cluster before the unit restarts it.
+            await_ready(global, &dir, &node);
+            return Ok(node);
         }
         anyhow::ensure!(
             file.exists(),
@@ -266,10 +269,9 @@ pub(super) fn init_cluster(args: &InitArgs, global: &GlobalArgs) -> Result<(), A
         args.node.start(&args.node.new_node(host, None), &dir)
     })()
     .map_err(|error| ApiError::from_error(&error))?;
-    // The token comes first, because the node has created its cluster by then.
-    let token = make_join_token(global, &dir, &started);
     let installed = args.node.install(global, &dir, started, running.as_ref())?;
-    tell_how_to_join(global, &dir, &installed, token?)
+    let token = make_join_token(global, &dir, &installed.node)?;
+    tell_how_to_join(global, &dir, &installed, token)
 }
 
 /// Starts a node here that joins the cluster of a token.
@@ -392,6 +394,7 @@ fn report_rejoin(
                 let node = args.change_member(global, dir, node).map_err(|error| start_error(&error))?;
                 args.install(global, dir, node, None)?
             } else {
+                await_ready(global, dir, &node);
                 NodeAtBoot::of_own_file(node, dir, &file)
             };
             if output == OutputFormat::Table {
@@ -526,30 +529,17 @@ fn summarize_with_file(file: &Path, NodeAtBoot { node, advice, .. }: &NodeAtBoot
 
 /// Requests a join token that expires after a day. The permanent token holds the cluster's secret, so it is never
 /// returned: output ends up in logs and terminals' histories.
-async fn request_expiring_token(client: &mut ApiClient, node: &str) -> Result<String, ApiError> {
+async fn request_expiring_token(client: &mut ApiClient) -> Result<String, ApiError> {
     let for_a_day = JoinTokenArgs { valid: Some(cluster::JOIN_TOKEN_TIME), nodes: None };
-    let deadline = Instant::now() + FOUNDING_TIMEOUT;
-    loop {
-        // A new node listens before it has created its cluster, and rejects changes until it has admitted itself.
-        let seen = fetch::fetch_view(client, true).await;
-        let is_member = seen.is_ok_and(|seen| seen.view.nodes.values().any(|one| one.name.as_str() == node));
-        match cluster::request_join_token(client, &for_a_day).await {
-            Ok(answer) if JoinToken::parse(&answer.token).is_ok_and(|token| token.is_limited()) => {
-                return Ok(answer.token);
-            }
-            Ok(_) => {
-                return Err(ApiError::rejected("the node's release has no tokens that expire", "upgrade it"));
-            }
-            Err(error) if error.code == ErrorCode::Rejected && !is_member && Instant::now() < deadline => {
-                tokio::time::sleep(Duration::from_millis(50)).await;
-            }
-            Err(error) => return Err(error),
-        }
+    let answer = cluster::request_join_token(client, &for_a_day).await?;
+    if !JoinToken::parse(&answer.token).is_ok_and(|token| token.is_limited()) {
+        return Err(ApiError::rejected("the node's release has no tokens that expire", "upgrade it"));
     }
+    Ok(answer.token)
 }
 
 fn make_join_token(global: &GlobalArgs, dir: &Path, node: &NodeLockFile) -> Result<Option<String>, ApiError> {
-    match block_on(async { request_expiring_token(&mut own_client(global, dir)?, &node.node).await }) {
+    match block_on(async { request_expiring_token(&mut own_client(global, dir)?).await }) {
         // For example, some node runs a release without expiring tokens. The node here runs all the same.
         Err(error) if error.code == ErrorCode::Rejected => {
             print_note(&format!(
@@ -558,6 +548,15 @@ fn make_join_token(global: &GlobalArgs, dir: &Path, node: &NodeLockFile) -> Resu
             ));
             Ok(None)
         }
+        // The node's own error says that nothing was changed, which is true only of the token.
+        Err(error) if error.code == ErrorCode::NoQuorum => Err(ApiError::new(
+            ErrorCode::NoQuorum,
+            format!(
+                "node {} now runs at {}, but has no quorum, so no join token was made",
+                node.node, node.bind
+            ),
+            "see `quorate status`, and run `quorate init` again once most voters are back",
+        )),
         token => token.map(Some),
     }
 }

@@ -46,6 +46,26 @@ static PREVIEW_TURNS: Semaphore = Semaphore::const_new(2);
 pub(super) struct NodeHandle(pub(super) Arc<NodeContext>);
 
 impl NodeHandle {
+    /// The first node answers calls while it is still creating its cluster, which takes several log entries. A caller
+    /// waits for the last of them, which admits that node. It would otherwise meet no node and the defaults of 0.1.
+    async fn await_founding(&self, within: Duration) -> Result<(), SubmitError> {
+        let has_nodes = || !self.0.applied_state().nodes.is_empty();
+        if self.0.this.raft_id != RaftId(1) || has_nodes() {
+            return Ok(());
+        }
+        // State is also empty before a restarted node has applied its log. Without a quorum, that call must fail soon.
+        proposals::read_linearizable(&self.0, within).await?;
+        let mut status = self.0.replica.status.clone();
+        let founded = async {
+            while !has_nodes() {
+                status.changed().await.map_err(|_| SubmitError::Stopping)?;
+            }
+            Ok(())
+        };
+        let late = |_| SubmitError::NoQuorum { why: "the cluster is still being created".to_owned() };
+        tokio::time::timeout(within, founded).await.map_err(late)?
+    }
+
     async fn ask_planner<T: Send + 'static>(
         &self,
         ask: impl FnOnce(&State, &Observed, &Verdicts) -> T + Send + 'static,
@@ -73,6 +93,7 @@ impl NodeApi for NodeHandle {
 
     fn submit(&self, proposal: Proposal, within: Duration) -> BoxFuture<'_, Result<Answer, SubmitError>> {
         async move {
+            self.await_founding(within).await?;
             let proposed_at = proposal.proposed_at;
             let outcome = quotas::submit_within_quotas(&self.0, vec![proposal], within).await.pop();
             let answer = outcome.unwrap_or(Err(SubmitError::Stopping))?;
@@ -123,6 +144,7 @@ impl NodeApi for NodeHandle {
                     why: format!("{} has left this cluster", self.node_id()),
                 });
             }
+            self.await_founding(within).await?;
             proposals::read_linearizable(&self.0, within).await
         }
         .boxed()

@@ -7,7 +7,7 @@ use quorate_rig::parts::require;
 use quorate_rig::wait::await_some;
 use serde_json::Value;
 
-use crate::cluster::rig::quorate;
+use crate::cluster::rig::{Cluster, quorate};
 
 /// Hosts that are connected to one switch. The hosts and all their processes end with the test.
 struct Hosts {
@@ -187,4 +187,52 @@ fn hosts_that_have_only_ipv6_form_a_cluster() {
     let joined = hosts.json(2, &["join", first["token"].as_str().unwrap(), "--name", "n2"]).unwrap();
     assert_eq!(joined["address"], "[fd99::2]:7000");
     await_some("n2 takes a write", || hosts.json(2, &["kv", "put", "a", "b"]));
+}
+
+#[test]
+fn the_command_after_init_or_join_works_at_the_first_attempt() {
+    let hosts = Hosts::new(3);
+    let start_and_use = |at: usize, arguments: &[&str]| {
+        let output = hosts.run(at, &[arguments, &["-o", "json"]].concat());
+        let notes = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.success() && !notes.contains("not ready"), "{arguments:?}: {notes}");
+        let started: Value = serde_json::from_slice(&output.stdout).unwrap();
+        let nodes = hosts.json(at, &["nodes"]).unwrap();
+        let own = &nodes["items"][at - 1];
+        assert_eq!(own["pid"], started["pid"], "{arguments:?}: {nodes}");
+        assert!(own["lease_left_ms"].as_u64() > Some(0), "{arguments:?}: {nodes}");
+        hosts.json(at, &["kv", "put", "a", "b"]).unwrap();
+        started
+    };
+    start_and_use(1, &["init", "--name", "n1"]);
+    let restarted = start_and_use(1, &["init", "--label", "zone=a"]);
+    let token = restarted["token"].as_str().unwrap();
+    start_and_use(2, &["join", token, "--name", "n2", "--witness"]);
+    start_and_use(3, &["join", token, "--name", "n3", "--agent"]);
+}
+
+#[test]
+fn the_first_answer_of_a_new_cluster_lists_its_node() {
+    let mut cluster = Cluster::prepared(1);
+    cluster.start(0, &[]);
+    let nodes = await_some("the node answers", || cluster.json(0, &["nodes"]));
+    assert_eq!(nodes["items"][0]["name"], "n1", "{nodes}");
+}
+
+#[test]
+fn init_says_that_it_has_changed_the_address_of_a_node_without_a_quorum() {
+    let hosts = Hosts::new(3);
+    let first = hosts.json(1, &["init", "--name", "n1"]).unwrap();
+    for at in [2, 3] {
+        hosts.json(at, &["join", first["token"].as_str().unwrap(), "--name", &format!("n{at}")]).unwrap();
+    }
+    await_some("three nodes vote", || {
+        let status = hosts.json(1, &["status"])?;
+        if status["standing"]["voters"] == 3 { Ok(()) } else { Err(status.to_string()) }
+    });
+    hosts.power_off(2);
+    hosts.power_off(3);
+    assert!(run_tool(&format!("ip -n {} addr add 10.98.0.1/24 dev eth0", hosts.name(1))));
+    let said = hosts.json(1, &["init", "--address", "10.98.0.1"]).unwrap_err();
+    assert!(said.contains("now runs at 10.98.0.1:7000") && !said.contains("nothing was changed"), "{said}");
 }

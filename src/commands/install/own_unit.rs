@@ -15,6 +15,7 @@ use quorate_host::local_discovery::{NodeLockFile, default_data_dir, is_node_dir}
 use quorate_host::system::Account;
 use quorate_node::background::{NewNode, config_file, find_running_node, stop_node};
 use quorate_node::find_config_path;
+use quorate_view::NodeState;
 use rustix::process::getuid;
 
 use super::unit_files::{may_start_node, names_config_file};
@@ -30,8 +31,8 @@ const UNIT_FOLDERS: [&str; 4] =
 const START_TIMEOUT: Duration = Duration::from_secs(75);
 /// A start can fail once while the earlier process still has the ports.
 const MAX_RESTARTS: u32 = 1;
-/// How long a restarted node is given to find its leader, so that the user's next command is answered.
-const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a node that has just started may take to find its leader and get a lease.
+const READY_TIMEOUT: Duration = Duration::from_secs(20);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A running node, and whether it starts with its host.
@@ -237,10 +238,7 @@ pub(crate) fn set_up_unit(
         return Ok(NodeAtBoot::without_unit(node, &why));
     }
     match hand_over(dir, node.pid, has_unit) {
-        Ok(node) => {
-            await_leader(global, dir);
-            Ok(NodeAtBoot::with_unit(node))
-        }
+        Ok(node) => Ok(NodeAtBoot::with_unit(node)),
         Err(error) => {
             let node = take_back(dir, has_unit)?;
             // JSON has no room for the reason.
@@ -269,10 +267,30 @@ fn take_back(dir: &Path, had_unit: bool) -> anyhow::Result<NodeLockFile> {
     find_running_node(dir)?.map_or_else(|| NewNode::trial().start(dir), Ok)
 }
 
-/// Gives a node that has just started some time to find its leader.
-pub(crate) fn await_leader(global: &GlobalArgs, dir: &Path) {
-    let deadline = Instant::now() + LEADER_TIMEOUT;
-    while fetch_member_view(global, dir).is_none() && Instant::now() < deadline {
+/// True if the node has a quorum, and its cluster has heard from this process and has given it a lease.
+fn is_ready(global: &GlobalArgs, dir: &Path, node: &NodeLockFile) -> bool {
+    let Some(view) = fetch_member_view(global, dir) else { return false };
+    let Some(own) = view.nodes.values().find(|one| one.name.as_str() == node.node) else { return false };
+    view.standing.quorum
+        && own.state == NodeState::Alive
+        && own.pid == Some(node.pid)
+        && own.lease_left_ms > 0
+}
+
+/// Waits until the user's next command will work. Running out of time is no error, because the first host that is started
+/// after an outage has no quorum until the user has started the next one.
+pub(crate) fn await_ready(global: &GlobalArgs, dir: &Path, node: &NodeLockFile) {
+    let deadline = Instant::now() + READY_TIMEOUT;
+    while !is_ready(global, dir, node) {
+        if Instant::now() >= deadline {
+            return print_note(&format!(
+                "note: {} is running, but is not ready after {} s. Check that most voters are running and can reach {}; \
+                 `quorate status` and `quorate doctor` say more",
+                node.node,
+                READY_TIMEOUT.as_secs(),
+                node.bind
+            ));
+        }
         std::thread::sleep(POLL_INTERVAL);
     }
 }
