@@ -18,6 +18,16 @@ use crate::instance_cgroup::{InstanceCgroup, SWAP_LIMIT_V1, SWAP_LIMIT_V2};
 /// How long to wait for the last threads of a killed process to exit.
 const DEATH_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// The weights of the guard's and the twin's groups, in both versions. Each instance has a group beside them, and the
+/// kernel divides time between groups without regard to the priority of their processes.
+const OWN_WEIGHTS: [(&str, &str); 5] = [
+    ("cpu.weight", "10000"),
+    ("cpu.shares", "102400"),
+    ("io.weight", "10000"),
+    ("io.bfq.weight", "1000"),
+    ("blkio.bfq.weight", "1000"),
+];
+
 /// Which kind of tree is used.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, clap::ValueEnum)]
 pub enum ProcessTracking {
@@ -185,6 +195,10 @@ impl CgroupTrees {
         for tree in self.trees_in_use() {
             let folder = tree.path().join(name);
             if fs::create_dir_all(&folder).is_ok() {
+                // Each tree has only some of these files.
+                for (file, weight) in OWN_WEIGHTS {
+                    let _ = fs::write(folder.join(file), weight);
+                }
                 let _ = fs::write(folder.join("cgroup.procs"), "0");
             }
         }

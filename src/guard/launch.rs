@@ -272,7 +272,8 @@ fn install_child_setup(
         for procs_file in &procs_files {
             rustix::io::write(procs_file, b"0")?;
         }
-        // The guard is protected from the OOM killer, but instances must not inherit that protection.
+        // Instances inherit neither the guard's priority nor its protection from the OOM killer.
+        quorate_host::system::reset_priority();
         if let Ok(score) = open(c"/proc/self/oom_score_adj", OFlags::WRONLY, Mode::empty()) {
             let _ = rustix::io::write(score, b"0");
         }

@@ -67,6 +67,8 @@ pub fn run_log_writer(args: &GuardArgs, signals: ExitSignals) -> anyhow::Result<
     let Ok(_lock) = take_lock(&layout, WRITER_LOCK) else { return Ok(()) };
     let _ = rustix::process::setsid();
     let _ = rustix::thread::set_name(c"quorate-logs");
+    // The output of services must not get ahead of the node's log on the disk.
+    quorate_host::system::reset_priority();
     let _ = std::env::set_current_dir("/");
     // Each run needs a descriptor.
     quorate_host::system::raise_descriptor_limit();

@@ -26,6 +26,7 @@ impl FolderRemover {
         let (queue, queued) = channel::<PathBuf>();
         let thread_log = log.clone();
         let work = move || {
+            quorate_host::system::reset_priority();
             let leftovers = folders.iter().flat_map(|folder| find_leftovers(folder));
             for path in leftovers.chain(queued) {
                 if let Err(error) = remove_folder(&path) {

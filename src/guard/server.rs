@@ -154,8 +154,8 @@ pub fn take_lock(layout: &DataLayout, name: &str) -> anyhow::Result<File> {
 fn detach_from_node() {
     // Fails only if this process is already a session leader, which is the goal.
     let _ = rustix::process::setsid();
-    // The node thread that started the guard may have a raised priority, which services must not inherit.
-    quorate_host::system::reset_priority();
+    // A renewal that the guard reads too late costs the lease.
+    quorate_host::system::raise_priority();
     quorate_host::system::restore_descriptor_limit();
     let _ = rustix::process::set_child_subreaper(Pid::from_raw(1));
     let _ = rustix::thread::set_name(c"quorate-guard");

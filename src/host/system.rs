@@ -56,17 +56,40 @@ pub fn boot_id() -> io::Result<BootId> {
     Ok(BootId(text.trim().to_owned()))
 }
 
-/// Raises the scheduling priority of this thread and the threads it starts, if permitted. On a busy host, a delayed
-/// vote or heartbeat can cause a needless election.
+/// From ioprio_set(2): the calls are about one thread, and a priority has its class above 13 bits for the level.
+const IOPRIO_WHO_PROCESS: libc::c_long = 1;
+/// The lowest level of the real-time class. mq-deadline tells only classes apart, so a better level of the ordinary
+/// class would have no effect there.
+const URGENT_DISK_PRIORITY: libc::c_long = (1 << 13) | 7;
+
+/// Raises the processor and disk priority of this thread and the threads it starts, if permitted. On a busy host, a
+/// delayed vote, heartbeat or log write can cause a needless election.
 pub fn raise_priority() {
     let _ = rustix::process::setpriority_process(None, -10);
+    set_disk_priority(URGENT_DISK_PRIORITY);
 }
 
-/// Undoes [`raise_priority`], for what is started on behalf of a service.
+/// Undoes [`raise_priority`], for what is started on behalf of a service. It may be called between fork and exec.
 pub fn reset_priority() {
     if rustix::process::getpriority_process(None).is_ok_and(|nice| nice < 0) {
         let _ = rustix::process::setpriority_process(None, 0);
     }
+    if has_raised_disk_priority(0) {
+        set_disk_priority(0);
+    }
+}
+
+/// True if the thread has the disk priority of [`raise_priority`]. The id 0 means this thread.
+#[expect(unsafe_code, reason = "no library wraps this system call")]
+pub fn has_raised_disk_priority(thread: u32) -> bool {
+    // SAFETY: the call takes only numbers.
+    unsafe { libc::syscall(libc::SYS_ioprio_get, IOPRIO_WHO_PROCESS, thread) == URGENT_DISK_PRIORITY }
+}
+
+#[expect(unsafe_code, reason = "no library wraps this system call")]
+fn set_disk_priority(priority: libc::c_long) {
+    // SAFETY: the call takes only numbers.
+    unsafe { libc::syscall(libc::SYS_ioprio_set, IOPRIO_WHO_PROCESS, 0, priority) };
 }
 
 /// The most malloc arenas. With the default of eight per processor, each of a node's threads retains its own free

@@ -96,6 +96,7 @@ fn an_upgrade_of_the_package_leaves_what_runs_alone() {
     done(&["dpkg", "--install", package]);
     assert!(show("quorate", "After").contains("docker.service"));
     assert!(show("quorate", "RequiresMountsFor").contains("/var/lib/quorate/"));
+    assert_eq!([show("quorate", "CPUWeight"), show("quorate", "IOWeight")], ["500\n"; 2]);
     assert_eq!(show("quorate", "RestartUSec"), "2s\n");
     for slice in ["quorate.slice", "quorate-0123-web.0.slice"] {
         assert!(

@@ -8,7 +8,8 @@ use quorate_rig::parts::require;
 use crate::guest::{Guest, which};
 
 /// Tests whose assertions hold at the speed of an emulated processor.
-const TESTS: [&str; 9] = [
+const TESTS: [&str; 10] = [
+    "limits::the_guard_comes_before_instances_which_do_not_inherit_its_priority",
     "limits::one_that_takes_too_much_memory_is_told_as_out_of_memory",
     "contract::process::timed_a_quarter_of_a_core_is_a_quarter",
     "limits::one_that_forks_without_end_is_held",

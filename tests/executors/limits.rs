@@ -1,8 +1,10 @@
 //! Resource limits are enforced through whichever version of control groups this host has.
 
 use quorate_host::ports::Guard;
+use quorate_host::system::has_raised_disk_priority;
 use quorate_model::observation::{ExitKind, InstanceNote};
 use quorate_rig::parts::require;
+use rustix::process::{Pid, getpriority_process};
 use serde_json::json;
 
 use crate::rig::{QUORATE, Rig, group_file, service, slot, until};
@@ -43,6 +45,20 @@ async fn one_that_forks_without_end_is_held() {
     assert_eq!(rig.exited("fork").await.kind, ExitKind::Failed);
     let forks = std::fs::read_to_string(rig.layout.instance_dir(&slot("fork")).join("forks")).unwrap();
     assert_eq!(forks, "9\n");
+}
+
+#[tokio::test]
+async fn the_guard_comes_before_instances_which_do_not_inherit_its_priority() {
+    let rig = able("cpu").await;
+    rig.start(&service("web", "1.5", &["/bin/sleep", "100"], json!({}), json!({}))).await.unwrap();
+    let both = [rig.guard_pid(), rig.running("web").await];
+    let [guard_weight, instance_weight] = both.map(|pid| {
+        let files = [group_file(pid, "cpu.weight"), group_file(pid, "cpu.shares")].concat();
+        files[0].trim().parse::<u32>().unwrap()
+    });
+    assert_eq!(guard_weight, 100 * instance_weight);
+    assert_eq!(both.map(|pid| getpriority_process(Pid::from_raw(pid.cast_signed())).unwrap()), [-10, 0]);
+    assert_eq!(both.map(has_raised_disk_priority), [true, false]);
 }
 
 #[tokio::test]

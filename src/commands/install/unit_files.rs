@@ -15,6 +15,10 @@ pub(super) const DROP_INS: [&str; 3] = [
 const DROP_IN_HEAD: &str =
     "# An upgrade of Quorate replaces this file. Put your own settings into another one beside it.";
 
+/// Five times the share of another unit, or of a container that Quorate did not start. Instances run outside of the
+/// unit, and do not get it. It is no higher because the unit also copies data and makes backups.
+const WEIGHTS: &str = "\n[Service]\nCPUWeight=500\nIOWeight=500\n";
+
 /// Returns the unit file for the node with this configuration file. Stopping the unit kills only the node process: the
 /// guard keeps the instances running while the lease lasts, and the next node process adopts them. Without
 /// `StartLimitIntervalSec=0`, systemd would give up after five quick failures, such as while an address is late at boot.
@@ -57,7 +61,7 @@ fn quote(path: &Path) -> String {
 
 /// Returns the texts of [`DROP_INS`], for a node that needs these folders.
 pub(super) fn drop_in_texts(folders: &[PathBuf]) -> [String; 3] {
-    [order_text(folders), slice_text(), slice_text()]
+    [order_text(folders) + WEIGHTS, slice_text(), slice_text()]
 }
 
 /// systemd stops units in the reverse of their order, so the node hands over while all of these still work. `After=`
