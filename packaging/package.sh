@@ -152,7 +152,9 @@ Description: A cluster node and the terminal cockpit over that cluster
 CONTROL
   } >"$root/DEBIAN/control"
   (cd "$root" && find usr -type f -print0 | LC_ALL=C sort -z | xargs -0 md5sum) >"$root/DEBIAN/md5sums"
-  chmod 644 "$root"/DEBIAN/{control,md5sums}
+  install -D -m 644 packaging/needrestart.conf "$root/etc/needrestart/conf.d/quorate.conf"
+  echo /etc/needrestart/conf.d/quorate.conf >"$root/DEBIAN/conffiles"
+  chmod 644 "$root"/DEBIAN/{control,md5sums,conffiles}
   install -m 755 packaging/{postinst,prerm} "$root/DEBIAN/"
   dpkg-deb --root-owner-group -Zgzip --build "$root" "$out" >/dev/null
 }

@@ -44,6 +44,10 @@ fn an_upgrade_of_the_package_leaves_what_runs_alone() {
         "{control}"
     );
     assert_eq!(done(&["dpkg", "--verify", "quorate"]), "");
+    // needrestart evaluates its files as Perl, and matches each unit against the keys of this table.
+    let exempted = r#"do "/etc/needrestart/conf.d/quorate.conf";
+        while (($pattern, $restarts) = each %{$nrconf{override_rc}}) { print grep(/$pattern/, @ARGV) unless $restarts }"#;
+    assert_eq!(done(&["perl", "-e", exempted, "quorate.service", "cron.service"]), "quorate.service");
     // Root's home stays closed to other accounts, and a service with its own account must still run.
     let deploy = |dir: &str| {
         let spec = "name: own\\nspec: {command: [sleep, 600], user: nobody}\\n";
