@@ -92,6 +92,7 @@ impl Guest {
         let failed: Vec<&&str> =
             tests.iter().filter(|test| !said.contains(&format!("PASSED {test}"))).collect();
         assert!(failed.is_empty() && said.contains("OVER"), "{failed:?} did not pass in the guest:\n{said}");
+        assert_eq!(crate::rerun::count_passes(&said), tests.len(), "not every test ran:\n{said}");
         let controllers = said.lines().find_map(|line| line.split_once("CONTROLLERS ")).unwrap().1;
         println!("version 2 with {controllers}: {} tests passed in {:.0?}", tests.len(), begun.elapsed());
         said

@@ -69,9 +69,8 @@ fn inside_where(test: &str, settings: &[(&str, &str)]) -> bool {
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/parts/machine-host.sh");
     let mut command = Command::new(script);
     command.arg(work.path()).arg(parts().join("cache")).arg(std::env::current_exe().unwrap());
-    command.args(["--exact", "--nocapture", &format!("machines::{test}")]);
-    let status = command.envs(settings.iter().copied()).env(INSIDE, work.path()).status().unwrap();
-    assert!(status.success(), "{test} failed inside of the host");
+    command.envs(settings.iter().copied()).env(INSIDE, work.path());
+    crate::rerun::assert_passes(&mut command, &format!("machines::{test}"));
     false
 }
 

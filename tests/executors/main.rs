@@ -17,6 +17,7 @@ mod machines;
 mod members;
 mod node;
 mod output;
+mod rerun;
 mod rig;
 mod twin;
 mod units;

@@ -33,14 +33,7 @@ fn inside(test: &str) -> bool {
     let root = unit_host::root();
     let host = UnitHost::begin(&root, &[Path::new(QUORATE).parent().unwrap()], &[]);
     let own = std::env::current_exe().unwrap();
-    let status = host
-        .command()
-        .arg(&own)
-        .args(["--exact", "--nocapture", &format!("units::{test}")])
-        .env(INSIDE, "1")
-        .status()
-        .unwrap();
-    assert!(status.success(), "{test} failed inside of the host");
+    crate::rerun::assert_passes(host.command().arg(&own).env(INSIDE, "1"), &format!("units::{test}"));
     false
 }
 

@@ -71,9 +71,8 @@ async fn an_updated_node_finds_one_instance_of_each_executor_as_it_was() {
     );
     let name = "updates::an_updated_node_finds_one_instance_of_each_executor_as_it_was";
     let mut command = host.command();
-    command.arg(std::env::current_exe().unwrap()).args(["--exact", "--nocapture", name]);
-    let status = command.env(INSIDE, "1").env("TMPDIR", scratch.path()).status().unwrap();
-    assert!(status.success(), "it failed inside of the host");
+    command.arg(std::env::current_exe().unwrap()).env(INSIDE, "1").env("TMPDIR", scratch.path());
+    crate::rerun::assert_passes(&mut command, name);
 }
 
 /// A single-node cluster whose program is removed and replaced.
