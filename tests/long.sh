@@ -79,12 +79,12 @@ case "${1:-}" in
     ;;
   formats)
     tests/parts/foreign.sh formats
-    exec cargo test --test system -- --nocapture formats::drawn
+    exec cargo test --test system -- --include-ignored --nocapture formats::drawn
     ;;
   compose | crontabs)
     tests/parts/foreign.sh imports
     QUORATE_FILES="${2:?name a folder}" QUORATE_PERCENT=90 QUORATE_FAILOVER_PERCENT=75 \
-      exec cargo test --test system -- --nocapture "formats::imports::$1"
+      exec cargo test --test system -- --include-ignored --nocapture "formats::imports::$1"
     ;;
   storage)
     QUORATE_FAULTS="${2:-10000}" exec cargo test -p quorate-raft --lib -- --nocapture fault_tests::
@@ -106,7 +106,7 @@ case "${1:-}" in
     # shellcheck source=tests/parts/list.sh
     source tests/parts/list.sh
     for part in restic minio sshd docker; do "has_$part" || "install_$part"; done
-    QUORATE_BACKUPS="${2:-50}" exec cargo test --workspace --test system -- --nocapture --test-threads 1 cluster::data_backups::long::
+    QUORATE_BACKUPS="${2:-50}" exec cargo test --workspace --test system -- --include-ignored --nocapture --test-threads 1 cluster::data_backups::long::
     ;;
   s3)
     # shellcheck source=tests/parts/list.sh
@@ -241,11 +241,10 @@ case "${1:-}" in
     test=benchmark::timed_a_reboot_interrupts_clients_for_less_time_than_a_cut_of_the_power
     ;;
   tutorial)
-    export QUORATE_TUTORIAL=1
     # shellcheck source=tests/parts/list.sh
     source tests/parts/list.sh
     for part in netns systemd postgres tutorial docker caddy restic; do "has_$part" || "install_$part"; done
-    exec cargo test --workspace --test system -- --nocapture --test-threads 1 hosts::tutorial::
+    exec cargo test --workspace --test system -- --include-ignored --nocapture --test-threads 1 hosts::tutorial::
     ;;
   static | arm64)
     QUORATE_PROFILE="${2:-release}" exec tests/packaged.sh "$1"
@@ -284,11 +283,11 @@ case "${1:-}" in
     ;;
   states)
     [ -z "${2:-}" ] || export QUORATE_PICTURES="$2"
-    exec cargo test --workspace --test system -- --nocapture --test-threads 1 cockpit::states::long::
+    exec cargo test --workspace --test system -- --include-ignored --nocapture --test-threads 1 cockpit::states::long::
     ;;
   *)
     sed -n 's/^# \{0,1\}//p' "$0" | sed 1d >&2
     exit 2
     ;;
 esac
-exec cargo test --workspace --test system -- --exact --nocapture "$folder::$test"
+exec cargo test --workspace --test system -- --include-ignored --exact --nocapture "$folder::$test"

@@ -57,6 +57,7 @@ fn push_edition(cluster: &Cluster, name: &str, edition: &str) -> Image {
 }
 
 #[test]
+#[ignore = "long: tests/long.sh registry"]
 fn nodes_pull_with_the_newest_login_in_the_secret_and_say_when_it_is_missing_or_refused() {
     require("registry", Path::new(REGISTRY).exists());
     // It is declared first so that it is dropped last, when no container uses the images.

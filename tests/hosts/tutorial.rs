@@ -1,6 +1,5 @@
-//! Follows docs/tutorial.md as its reader does, from an ordinary account that has sudo. The short form only reads the
-//! page, and QUORATE_TUTORIAL=1 also types its commands on the hosts. The Compose stack then loses all its hosts, and
-//! comes back by one section of docs/backups.md.
+//! Follows docs/tutorial.md as its reader does, from an ordinary account that has sudo. The Compose stack then loses
+//! all its hosts, and comes back by one section of docs/backups.md.
 //!
 //! The first line of a block of commands names its hosts, and a comment after a command is what that command prints.
 
@@ -15,7 +14,6 @@ use super::fleet::{DATA_DIR, Fleet, HOSTS};
 use super::host::{Host, SHARED};
 use crate::partition::authority::{directory_url, start_authority};
 use crate::partition::postgres::PROGRAMS;
-use crate::partition::rig::setting;
 
 const PAGE: &str = include_str!("../../docs/tutorial.md");
 const COMPOSE_PART: &str = "\n## A Compose stack";
@@ -157,10 +155,8 @@ fn the_tutorial_leads_from_empty_hosts_to_an_application_that_outlives_a_reboot(
     assert_eq!(files.len(), 1, "the first part has one service file");
     let after_reboot = lines.iter().skip_while(|line| line.command != REBOOT);
     assert!(after_reboot.filter_map(|line| line.printed).any(|printed| printed == "visit 2"));
-    if setting("QUORATE_TUTORIAL").is_some() {
-        require("postgres", Path::new(PROGRAMS).join("postgres").exists());
-        follow(&mut prepare_hosts(&[("web.yaml", files[0])]), &lines);
-    }
+    require("postgres", Path::new(PROGRAMS).join("postgres").exists());
+    follow(&mut prepare_hosts(&[("web.yaml", files[0])]), &lines);
 }
 
 /// Cuts the power of the stack's host, and checks that the page stays the same. Returns that host.
@@ -249,9 +245,6 @@ fn twelve_lines_lead_to_a_compose_stack_and_bring_it_back_after_all_hosts_are_wi
     let recovery = adapt_to_lab(BACKUPS_PAGE, RECOVERY_PART);
     let recovery = list_lines(recovery.split("\n## ").next().unwrap());
     assert_eq!(recovery.len(), 12);
-    if setting("QUORATE_TUTORIAL").is_none() {
-        return;
-    }
     let files =
         [("backup.env", list_blocks(&page, "ini")[0]), ("compose.yaml", list_blocks(&page, "yaml")[0])];
     let mut fleet = prepare_hosts(&files);

@@ -97,6 +97,7 @@ fn form_with_lease(count: usize, lease: &str) -> Cluster {
 }
 
 #[test]
+#[ignore = "long: tests/long.sh backups"]
 fn every_backup_of_sqlite_is_whole_through_moves_and_failovers() {
     let count: usize = std::env::var("QUORATE_BACKUPS").map_or(50, |text| text.parse().unwrap());
     let server = S3Server::new();
@@ -160,6 +161,7 @@ fn every_backup_of_sqlite_is_whole_through_moves_and_failovers() {
 }
 
 #[test]
+#[ignore = "long: tests/long.sh backups"]
 fn a_repository_that_is_full_unreachable_or_locked_harms_no_service_and_is_named() {
     let (disk, storage) = (SmallDisk::new(), tempfile::tempdir().unwrap());
     let mut server = S3Server::new();
@@ -222,6 +224,7 @@ fn a_repository_that_is_full_unreachable_or_locked_harms_no_service_and_is_named
 }
 
 #[test]
+#[ignore = "long: tests/long.sh backups"]
 fn a_server_that_accepts_and_never_answers_is_named_before_restic_is_stopped() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let backup = json!(format!("s3:http://{}/shop", listener.local_addr().unwrap()));
@@ -250,6 +253,7 @@ const WITH_ACCOUNTS: &str = r#"mount --bind "$0/passwd" /etc/passwd; exec "$@""#
 const SSHD: &str = r#"mount -t tmpfs tmpfs /run; mkdir -m 755 /run/sshd; exec "$0" -D -e -f sshd_config"#;
 
 #[test]
+#[ignore = "long: tests/long.sh backups"]
 fn a_repository_on_an_ssh_server_names_what_it_lacks_and_then_serves_a_new_cluster() {
     require_root();
     let sshd = require_program("sshd", "usr/sbin/sshd");
@@ -310,6 +314,7 @@ volumes: {rows: {}, uploads: {}}
 "#;
 
 #[test]
+#[ignore = "long: tests/long.sh backups"]
 fn the_commands_of_the_manual_bring_a_compose_project_back_after_all_hosts_are_lost() {
     const DEPLOY: &str = "deploy -f compose.yaml --wait";
     assert!([PUT_SECRET, DEPLOY].iter().all(|line| MANUAL.contains(&format!("\nsudo quorate {line}\n"))));

@@ -45,6 +45,7 @@ fn has_lost_lease(view: &ClusterView) -> bool {
 
 /// QUORATE_SAMPLES sets how many samples the graphs have. A node takes one every four seconds.
 #[test]
+#[ignore = "long: tests/long.sh states"]
 fn calm_then_both_sides_of_a_split_then_no_quorum() {
     let mut shop = ShopCluster::start_apart();
     shop.await_graphs(size_from("QUORATE_SAMPLES", 3));
@@ -73,6 +74,7 @@ fn calm_then_both_sides_of_a_split_then_no_quorum() {
 }
 
 #[test]
+#[ignore = "long: tests/long.sh states"]
 fn a_lost_node_without_and_with_the_only_data() {
     let mut shop = ShopCluster::start();
     shop.cluster.kill(N4);
@@ -92,6 +94,7 @@ fn a_lost_node_without_and_with_the_only_data() {
 }
 
 #[test]
+#[ignore = "long: tests/long.sh states"]
 fn a_stuck_drain_then_a_failed_rollout_then_a_shutdown() {
     let mut shop = ShopCluster::start();
     shop.deploy(&[
@@ -129,6 +132,7 @@ fn a_stuck_drain_then_a_failed_rollout_then_a_shutdown() {
 
 /// The one member that is left cannot know whether the others have confirmed writes that it lacks.
 #[test]
+#[ignore = "long: tests/long.sh states"]
 fn an_election_that_waits() {
     let mut shop = ShopCluster::start();
     shop.cluster.kill(N2);
@@ -143,6 +147,7 @@ fn an_election_that_waits() {
 
 /// Only n3 has Docker, so its containers have nowhere to go.
 #[test]
+#[ignore = "long: tests/long.sh states"]
 fn a_stopped_engine() {
     let mut shop = ShopCluster::start();
     let docker = PrivateDocker::start(&find_docker_socket(&shop.cluster, N3));
@@ -162,6 +167,7 @@ fn a_stopped_engine() {
 
 /// The services are on two nodes, because one node of a debug build takes minutes to start them all.
 #[test]
+#[ignore = "long: tests/long.sh states"]
 fn three_hundred_services_down() {
     let mut shop = ShopCluster::start();
     // The 300th is ledger.

@@ -87,6 +87,7 @@ fn await_standbys(fleet: &Fleet, viewer: usize) {
 }
 
 #[test]
+#[ignore = "long: tests/long.sh stack"]
 fn a_compose_stack_brings_its_data_and_survives_a_drain_a_reboot_and_a_dead_host() {
     // In memory, every standby copy would have to read the whole database while it is frozen.
     let mut fleet = Fleet::with_package_in(Path::new("/var/tmp"));
