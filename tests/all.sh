@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# The one test command. It installs the tools that it needs, runs the tests in lanes, and prints the time of each step.
+# The one test command. It names and installs the tools that its steps need, runs the tests in lanes, and prints their times.
 #
 #   tests/all.sh            the format check and the lanes `pure` and `functional`
 #   tests/all.sh full       every step; .ci/run does the same after installing every part
@@ -32,6 +32,8 @@ for step in "${steps[@]}"; do
     { sed -n '2,/^set /s/^# \{0,1\}//p' "$0" >&2; exit 2; }
 done
 wants() { [[ " ${steps[*]} " == *" $1 "* ]]; }
+wants_nodes() { wants functional || wants deadline || wants guests; }
+wants_tests() { wants pure || wants sim || wants_nodes; }
 fail() { echo "tests/all.sh: $*" >&2; exit 1; }
 
 IFS=, read -ra named <<<"${QUORATE_REQUIRE:-}"
@@ -85,18 +87,29 @@ timed() { # NAME COMMAND..: runs a step, and records its time and whether it fai
 
 install_tools() {
   has cargo || fail "cargo is missing; install a Rust toolchain"
-  cargo fmt --version >/dev/null 2>&1 || rustup component add rustfmt
-  cargo clippy --version >/dev/null 2>&1 || rustup component add clippy
-  local tool packages=()
-  for tool in cc:gcc tmux curl openssl python3 dig:bind9-dnsutils javac:default-jdk-headless node:nodejs; do
+  local tool tools=() packages=() components=() crates=() parts=()
+  if wants format && ! cargo fmt --version >/dev/null 2>&1; then components+=(rustfmt); fi
+  if wants lints && ! cargo clippy --version >/dev/null 2>&1; then components+=(clippy); fi
+  if wants_tests && ! cargo nextest --version >/dev/null 2>&1; then crates+=(cargo-nextest); fi
+  if wants_tests || wants lints; then tools+=(cc:gcc); fi
+  if wants pure || wants_nodes; then tools+=(python3); fi
+  if wants_nodes; then tools+=(tmux curl openssl dig:bind9-dnsutils); fi
+  for tool in "${tools[@]}"; do
     has "${tool%%:*}" || packages+=("${tool##*:}")
   done
   # The driver for virtual machines is compiled against these headers. All other parts can be installed meanwhile.
   if is_required libvirt && ! pkg-config --exists libvirt 2>/dev/null; then packages+=(libvirt-dev pkg-config); fi
   # Installing these during the build could replace the linker under it.
   if [ ${#required[@]} != 0 ] && ! has objdump strip; then packages+=(binutils); fi
+  for tool in "${required[@]}"; do "has_$tool" || parts+=("$tool"); done
+
+  [ ${#packages[@]} = 0 ] || echo "will install with apt: ${packages[*]}"
+  [ ${#components[@]} = 0 ] || echo "will install with rustup: ${components[*]}"
+  [ ${#crates[@]} = 0 ] || echo "will install with cargo: ${crates[*]}"
+  [ ${#parts[@]} = 0 ] || echo "will install as tests/parts/list.sh says: ${parts[*]}"
   [ ${#packages[@]} = 0 ] || apt_install "${packages[@]}" || fail "install these packages: ${packages[*]}"
-  cargo nextest --version >/dev/null 2>&1 || cargo install --quiet --locked cargo-nextest || fail "install cargo-nextest"
+  [ ${#components[@]} = 0 ] || rustup component add "${components[@]}" || fail "install ${components[*]}"
+  [ ${#crates[@]} = 0 ] || cargo install --quiet --locked "${crates[@]}" || fail "install ${crates[*]}"
 }
 
 install_parts() { # PART..
@@ -173,7 +186,7 @@ skipped=()
 runnable='all()'
 
 if wants format; then timed format cargo fmt --all --check; fi
-timed compile compile
+if wants_tests; then timed compile compile; fi
 wait "$installing"
 [[ " ${failed[*]} " != *" compile "* ]] || fail "the tests do not compile"
 # The earlier releases reuse the dependencies that were just compiled.
@@ -204,4 +217,5 @@ printf '%s\n' "${report[@]}"
 printf '%-12s %s %s\n' total "$(minutes "$SECONDS")" "$(minutes $(($(busy_seconds) - busy_at_start)))"
 [ ${#skipped[@]} = 0 ] || echo "skipped: the tests that need ${skipped[*]}"
 [ "$*" != '' ] || echo "not run: lints, sim, deadline and guests; \`tests/all.sh full\` runs them too"
+if wants_nodes; then echo "not run: the tests that are marked as long; \`tests/long.sh\` lists and runs them"; fi
 [ ${#failed[@]} = 0 ] || fail "failed: ${failed[*]}"

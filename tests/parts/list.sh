@@ -29,6 +29,7 @@ declare -A TESTS_OF=(
   [libvirt]='^(machines::|partition::engines::(machine|moves)::)'
   [released]='^compat::(assets::|mixed::|rollouts::|upgrade::|every_key::old_|callers::the_(released|oldest)_command_line)|^partition::primaries::conversion::'
   [python]='^compat::callers::a_program_of_the_released_api'
+  [runtimes]='^cluster::(artifacts::java_node|tls_clients::curl_python_node)'
   [testers]='^cluster::rest::drawn_requests'
   [formats]='^(formats::|cluster::brought_files::archives)'
   [imports]='^formats::imports::'
@@ -187,6 +188,10 @@ has_prometheus() { tests/parts/foreign.sh prometheus --built >/dev/null; }
 install_prometheus() { tests/parts/foreign.sh prometheus; }
 has_collector() { tests/parts/foreign.sh collector --built >/dev/null; }
 install_collector() { tests/parts/foreign.sh collector; }
+
+# Java and Node.js, as services and as clients of the API.
+has_runtimes() { has javac node; }
+install_runtimes() { apt_install default-jdk-headless nodejs; }
 
 has_restic() { has restic; }
 install_restic() { apt_install restic; }
