@@ -15,7 +15,7 @@ use serde_json::Value;
 
 use crate::cluster::rig::{Cluster, QUORATE, program};
 use crate::cockpit::screen::Screen;
-use crate::compat::released::{oldest, released};
+use crate::compat::released::{oldest, release_0_8, released};
 
 const SERVICES: &str = include_str!("every_key.yaml");
 
@@ -135,7 +135,7 @@ fn use_cluster(cluster: &Cluster, by: &Path, more_reads: &[(&str, &str)]) {
 
 #[test]
 fn old_command_lines_list_deploy_and_wait_in_a_cluster_that_uses_every_key() {
-    let (oldest, released) = (oldest(), released());
+    let oldest = oldest();
     let cluster = Cluster::prepared(3).of(Path::new(QUORATE)).with_quick_starts().form();
     cluster.write_text("colour", "red");
     cluster.write_text("every_key.yaml", SERVICES);
@@ -161,6 +161,8 @@ fn old_command_lines_list_deploy_and_wait_in_a_cluster_that_uses_every_key() {
     assert_eq!(fetch_view_as_program(&cluster)["services"]["share"]["spec"]["labels"], whole);
     assert_eq!(find_labels(&cluster, Path::new(QUORATE)), whole);
 
-    assert_eq!(find_labels(&cluster, &released), whole, "release 0.8 knows all keys of this service");
-    use_cluster(&cluster, &released, READS_SINCE_0_8);
+    for later in [release_0_8(), released()] {
+        assert_eq!(find_labels(&cluster, &later), whole, "release 0.8 knows all keys of this service");
+        use_cluster(&cluster, &later, READS_SINCE_0_8);
+    }
 }

@@ -1,5 +1,5 @@
 //! Compatibility with the previous release: in-place upgrades of data folders, mixed clusters, and the command lines
-//! and clients of 0.5 and 0.8. tests/parts/released.sh builds both programs from the Git history.
+//! and clients of 0.5 and 0.8. tests/parts/released.sh builds these programs from the Git history.
 
 mod assets;
 mod callers;

@@ -13,11 +13,16 @@ use serde_json::Value;
 use crate::cluster::rig::{Cluster, program};
 
 /// The feature level of a cluster that the released program created.
-pub const RELEASED_LEVEL: FeatureLevel = FeatureLevel::PRIMARIES;
+pub const RELEASED_LEVEL: FeatureLevel = FeatureLevel::STACKS;
 
 /// Returns the path of the last release's program.
 pub fn released() -> PathBuf {
     find_program("last")
+}
+
+/// Returns the path of the program of 0.8, whose clients and database recipes are a kind of their own.
+pub fn release_0_8() -> PathBuf {
+    find_program("middle")
 }
 
 /// Returns the path of the program of 0.5, the oldest release whose command line is tested.

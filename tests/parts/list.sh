@@ -166,9 +166,9 @@ install_libvirt() {
     cpio pkg-config && tests/parts/machine-parts.sh
 }
 
-# The programs of the last release and of 0.5, built from this repository's history.
-has_released() { tests/parts/released.sh --built last >/dev/null && tests/parts/released.sh --built oldest >/dev/null; }
-install_released() { tests/parts/released.sh last && tests/parts/released.sh oldest; }
+# The programs of the last release, of 0.8 and of 0.5, built from this repository's history.
+has_released() { for release in last middle oldest; do tests/parts/released.sh --built "$release" >/dev/null || return 1; done; }
+install_released() { for release in last middle oldest; do tests/parts/released.sh "$release" || return 1; done; }
 
 # A Python client generated from the API of release 0.5.
 has_python() { tests/parts/python.sh --built >/dev/null; }

@@ -5,10 +5,10 @@ use std::path::Path;
 use super::connection::Dbms;
 use super::replica_set::{ReplicaSet, prepare_hosts, print_recipe};
 use crate::cluster::rig::QUORATE;
-use crate::compat::released::released;
+use crate::compat::released::release_0_8;
 
 fn convert(dbms: Dbms) {
-    let old = print_recipe(&released(), dbms);
+    let old = print_recipe(&release_0_8(), dbms);
     let set = ReplicaSet::form(prepare_hosts(dbms), dbms);
     set.deploy(&old);
     set.await_whole();

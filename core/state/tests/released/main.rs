@@ -44,7 +44,7 @@ macro_rules! recording_in {
     };
 }
 
-static RELEASES: [Release; 10] = [
+static RELEASES: [Release; 11] = [
     Release { name: "0.1", level: FeatureLevel(3), commands: 29, steps: 12, files: recording_in!(".") },
     Release {
         name: "0.2",
@@ -96,6 +96,13 @@ static RELEASES: [Release; 10] = [
         commands: 60,
         steps: 16,
         files: recording_in!("0.10"),
+    },
+    Release {
+        name: "0.11",
+        level: FeatureLevel::STACKS,
+        commands: 61,
+        steps: 16,
+        files: recording_in!("0.11"),
     },
 ];
 
