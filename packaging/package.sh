@@ -69,7 +69,7 @@ build() { # MACHINE FILE [OPTION OF RUSTC..]: the options reach only the last cr
     # Functions that came out alike are kept once, where the toolchain's own linker is used.
     set -- "$@" -C "link-arg=-Wl,--icf=all"
   fi
-  cargo rustc --profile "$profile" --locked --bin quorate "${target[@]}" -- "$@"
+  cargo rustc --profile "$profile" --locked --package quorate --bin quorate "${target[@]}" -- "$@"
   if [ "$profile" = dev ]; then folder+=/debug; else folder+=/$profile; fi
   "$(tool_for "$machine" strip)" -o "$file" "$folder/quorate"
   size=$(stat -c %s "$file")

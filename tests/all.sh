@@ -176,7 +176,7 @@ in_memory() { # COMMAND..
 
 timed tools install_tools
 # Every command uses the same features, because each other set would be compiled again.
-cargo_flags=("${locked[@]}" --workspace)
+cargo_flags=("${locked[@]}" --workspace --features system-tests)
 if is_required libvirt || has_libvirt; then cargo_flags+=(--features libvirt); fi
 early=()
 for part in "${required[@]}"; do [ "$part" = released ] || early+=("$part"); done

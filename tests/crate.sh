@@ -28,8 +28,8 @@ for target in packages[sys.argv[1]]:
         print("--lib" if kind == "lib" else f"--{kind}=" + target["name"])
 ' "$package")
 mapfile -t targets <<<"$targets"
-features=()
-if has_libvirt; then features=(--features quorate/libvirt); fi
+features=(--features quorate/system-tests)
+if has_libvirt; then features+=(--features quorate/libvirt); fi
 export RUSTC_WRAPPER=${RUSTC_WRAPPER:-$PWD/tests/rustc.sh}
 # The tests of whole nodes run the examples of the SDK and the gossip library.
 [ "$package" != quorate ] || cargo build --workspace --examples "${features[@]}"

@@ -62,6 +62,7 @@ cd "$(dirname "$0")/.."
 export QUORATE_SEED="${QUORATE_SEED:-$(od -An -N4 -tu4 /dev/urandom | tr -d ' ')}"
 echo "QUORATE_SEED=$QUORATE_SEED" >&2
 
+system_tests=(cargo test --workspace --features system-tests --test system)
 folder=partition
 case "${1:-}" in
   seeds)
@@ -79,12 +80,12 @@ case "${1:-}" in
     ;;
   formats)
     tests/parts/foreign.sh formats
-    exec cargo test --test system -- --include-ignored --nocapture formats::drawn
+    exec "${system_tests[@]}" -- --include-ignored --nocapture formats::drawn
     ;;
   compose | crontabs)
     tests/parts/foreign.sh imports
     QUORATE_FILES="${2:?name a folder}" QUORATE_PERCENT=90 QUORATE_FAILOVER_PERCENT=75 \
-      exec cargo test --test system -- --include-ignored --nocapture "formats::imports::$1"
+      exec "${system_tests[@]}" -- --include-ignored --nocapture "formats::imports::$1"
     ;;
   storage)
     QUORATE_FAULTS="${2:-10000}" exec cargo test -p quorate-raft --lib -- --nocapture fault_tests::
@@ -106,7 +107,7 @@ case "${1:-}" in
     # shellcheck source=tests/parts/list.sh
     source tests/parts/list.sh
     for part in restic minio sshd docker; do "has_$part" || "install_$part"; done
-    QUORATE_BACKUPS="${2:-50}" exec cargo test --workspace --test system -- --include-ignored --nocapture --test-threads 1 cluster::data_backups::long::
+    QUORATE_BACKUPS="${2:-50}" exec "${system_tests[@]}" -- --include-ignored --nocapture --test-threads 1 cluster::data_backups::long::
     ;;
   s3)
     # shellcheck source=tests/parts/list.sh
@@ -244,7 +245,7 @@ case "${1:-}" in
     # shellcheck source=tests/parts/list.sh
     source tests/parts/list.sh
     for part in netns systemd postgres tutorial docker caddy restic; do "has_$part" || "install_$part"; done
-    exec cargo test --workspace --test system -- --include-ignored --nocapture --test-threads 1 hosts::tutorial::
+    exec "${system_tests[@]}" -- --include-ignored --nocapture --test-threads 1 hosts::tutorial::
     ;;
   static | arm64)
     QUORATE_PROFILE="${2:-release}" exec tests/packaged.sh "$1"
@@ -266,7 +267,7 @@ case "${1:-}" in
   upgrades)
     export QUORATE_ROUNDS="${2:-10}"
     folder=compat
-    cargo test --workspace --test system --no-run
+    "${system_tests[@]}" --no-run
     tests/parts/released.sh
     test=mixed::a_mixed_cluster_loses_no_write_runs_nothing_twice_and_comes_to_one_state_on_the_way_up_and_back
     ;;
@@ -283,11 +284,11 @@ case "${1:-}" in
     ;;
   states)
     [ -z "${2:-}" ] || export QUORATE_PICTURES="$2"
-    exec cargo test --workspace --test system -- --include-ignored --nocapture --test-threads 1 cockpit::states::long::
+    exec "${system_tests[@]}" -- --include-ignored --nocapture --test-threads 1 cockpit::states::long::
     ;;
   *)
     sed -n 's/^# \{0,1\}//p' "$0" | sed 1d >&2
     exit 2
     ;;
 esac
-exec cargo test --workspace --test system -- --include-ignored --exact --nocapture "$folder::$test"
+exec "${system_tests[@]}" -- --include-ignored --exact --nocapture "$folder::$test"
