@@ -9,7 +9,7 @@ Set Height 760
 Set Padding 12
 Set TypingSpeed 60ms
 
-Type "quorate demo --profile default"
+Type "quorate demo"
 Enter
 Wait+Screen@120s /Any one node may die/
 Wait+Screen@30s /to cut off n2/

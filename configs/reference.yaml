@@ -57,9 +57,9 @@ timing:
   profile: default               # default | lan | fast | wan: sets all below; each may be set by itself
   kill_margin: 200ms             # how long a kill may take
   clock_drift: 1                 # percent by which a clock's rate may be off
-  raft_heartbeat: 50ms
-  election_min: 150ms            # the shortest election timeout
-  election_max: 250ms            # the longest
+  raft_heartbeat: 100ms
+  election_min: 400ms            # the shortest election timeout
+  election_max: 800ms            # the longest
 heartbeat:
   interval: 1s                   # from one heartbeat of a node to the next
   timeout: 5s                    # the lease: without an answer for so long a node stops what it may not keep

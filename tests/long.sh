@@ -27,6 +27,7 @@
 #                                             10 rounds
 #   tests/long.sh deploys [COUNT]             what `deploy --wait` says, against the processes; 200 deployments
 #   tests/long.sh keys [SECONDS]              drawn keys, clicks, pastes and sizes in the cockpit; 3600 seconds
+#   tests/long.sh busy [SECONDS]              the demo beside 16 busy processes, and then its tour; 300 seconds
 #   tests/long.sh states [FOLDER]             the cockpit in twelve states of real clusters; saves its screens in FOLDER
 #   tests/long.sh previews [COUNT]            every kind of act, previewed and done in simulated clusters; 1,000 clusters
 #   tests/long.sh choices [COUNT]             every offered choice, taken in a fork of a simulated incident; 5,000 incidents
@@ -281,6 +282,11 @@ case "${1:-}" in
     QUORATE_ROUNDS=500 cargo test --workspace --test screens -- drawn::
     folder=cockpit
     test=attached::drawn_keys_pastes_and_sizes_change_nothing_on_any_terminal
+    ;;
+  busy)
+    export QUORATE_SECONDS="${2:-300}"
+    folder=cockpit
+    test=busy::wording_the_demo_stays_healthy_and_finishes_its_tour
     ;;
   states)
     [ -z "${2:-}" ] || export QUORATE_PICTURES="$2"

@@ -14,7 +14,7 @@ use serde::Serialize;
 
 use super::headline::{has_left_cluster, links_part, recovery_part};
 use super::rollouts::describe_failed_deploy;
-use super::{ClusterView, LinkVerdictView, NodeState, NodeView, Severity};
+use super::{ClusterView, HostAlert, LinkVerdictView, NodeState, NodeView, Severity};
 
 /// A problem that exists now.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, JsonSchema)]
@@ -52,12 +52,19 @@ pub(super) fn find_silence(view: &ClusterView, alert: &str) -> Option<String> {
         .map(str::to_owned)
 }
 
+impl ClusterView {
+    /// Returns the viewer's alert about repeated elections or expired leases, which it knows even without a quorum.
+    pub fn find_own_strain_alert(&self) -> Option<&HostAlert> {
+        self.nodes.get(&self.me)?.host_alerts.iter().find(|alert| alert.strain_cause().is_some())
+    }
+}
+
 fn is_planned_away(node: &NodeView) -> bool {
     node.drained || node.shutdown.is_some()
 }
 
 /// Returns the current alerts, most severe first. Without a quorum nothing else is certain, so the only possible alerts
-/// are the missing quorum and the disk problems that may have caused it.
+/// are the missing quorum and the disk problems or delays that may have caused it.
 pub fn find_alerts(view: &ClusterView) -> Vec<Alert> {
     let mut alerts = Vec::new();
     let mut add = |key: &str, level, text| {
@@ -72,6 +79,9 @@ pub fn find_alerts(view: &ClusterView) -> Vec<Alert> {
         let is_excused = is_away(&view.me) && view.standing.others_may_decide;
         if !is_excused && !has_left_cluster(view) && !view.nodes.is_empty() {
             add(QUORUM_ALERT, Severity::Critical, format!("{} has no quorum", view.me));
+            if let Some(alert) = view.find_own_strain_alert() {
+                add(&format!("node/{}/{}", view.me, alert.kind), alert.level, alert.text.clone());
+            }
         }
         alerts.sort_by_key(|alert| Reverse(alert.level));
         return alerts;

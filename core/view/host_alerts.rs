@@ -5,8 +5,11 @@ use std::collections::BTreeSet;
 
 use quorate_model::host_trouble::HostTrouble;
 use quorate_model::ids::{Endpoint, NodeId};
-use quorate_model::observation::{ExecutorFact, NodeReport, SupplyStage, Unavailable};
+use quorate_model::observation::{
+    ExecutorFact, NodeReport, STRAIN_WINDOW, Strain, StrainCause, SupplyStage, Unavailable,
+};
 use quorate_model::reach::LinkFault;
+use quorate_model::settings::TimingProfile;
 use quorate_model::spec::ExecutorKind;
 use quorate_model::units::Millis;
 use quorate_state::event::Severity;
@@ -19,6 +22,11 @@ use crate::explanation::HostAlert;
 const MAX_IN_HEADLINE: usize = 3;
 
 impl HostAlert {
+    /// The cause that this alert names, if it is about repeated elections or expired leases.
+    pub fn strain_cause(&self) -> Option<StrainCause> {
+        StrainCause::ALL.into_iter().find(|cause| cause.name() == self.kind)
+    }
+
     fn new(kind: &str, level: Severity, text: String) -> Self {
         Self { kind: kind.to_owned(), level, text }
     }
@@ -37,7 +45,46 @@ pub(super) fn list_host_alerts(ctx: &ViewContext<'_>, node: &NodeId, record: &No
         let text = format!("{node} cannot get ready for an instance that may have to start there: {why}");
         HostAlert::new("missing_image", Severity::Warning, text)
     });
-    alerts.chain(missing).collect()
+    // The strain may be why a node is lost, and the viewer's own report is current even then.
+    let is_current = !record.is_lost() || *node == ctx.input.observed.me;
+    let strain = ctx.input.observed.nodes.get(node).filter(|_| is_current).and_then(|it| it.report.strain);
+    let strain = strain.map(|strain| describe_strain(ctx, node, strain));
+    alerts.chain(missing).chain(strain).collect()
+}
+
+fn describe_strain(ctx: &ViewContext<'_>, node: &NodeId, strain: Strain) -> HostAlert {
+    let Strain { elections, expired_leases, cause, delay } = strain;
+    let (cause, remedy) = match cause {
+        StrainCause::Distance => (
+            format!("{node} is too far from the other nodes: a round trip takes up to {delay}"),
+            "Check the network",
+        ),
+        StrainCause::SlowDisk => {
+            (format!("The disk of {node} is slow: a sync took {delay}"), "Give the node a faster disk")
+        }
+        StrainCause::Overload => (
+            format!("{node} is overloaded: it waited {delay} for a processor"),
+            "Reduce the load on that host",
+        ),
+    };
+    let effects: Vec<String> = [(elections, "election"), (expired_leases, "expired lease")]
+        .into_iter()
+        .filter(|(count, _)| *count > 0)
+        .map(|(count, noun)| format!("{count} {noun}{}", if count == 1 { "" } else { "s" }))
+        .collect();
+    let effects = effects.join(" and ");
+    let current = ctx.state.cluster.settings.raft.election_max;
+    let slower = [TimingProfile::Default, TimingProfile::Wan]
+        .into_iter()
+        .find(|profile| profile.timings().1.election_max > current.max(delay));
+    let other_remedy = match slower {
+        Some(profile) => format!("run `quorate settings set timing.profile={profile}`"),
+        None => "raise the settings heartbeat.timeout and timing.election_max".to_owned(),
+    };
+    let text = format!(
+        "{cause}. That probably caused {effects} within {STRAIN_WINDOW}. {remedy}, or {other_remedy}"
+    );
+    HostAlert::new(strain.cause.name(), Severity::Warning, text)
 }
 
 /// Without this alert, the first sign that a standby lacks an image would be a failover that does not happen.
@@ -53,7 +100,9 @@ pub(super) fn list_for_headline(ctx: &ViewContext<'_>) -> Vec<HostAlert> {
     let cloned = ctx.state.clones.keys();
     let troubled = ctx.input.observed.host_troubles.iter().map(|(node, _)| node);
     let lacking = ctx.input.observed.nodes.iter().filter(|(_, it)| {
-        it.report.executors.iter().any(has_stopped) || find_failed_supply(&it.report).is_some()
+        it.report.executors.iter().any(has_stopped)
+            || find_failed_supply(&it.report).is_some()
+            || it.report.strain.is_some()
     });
     let lacking = lacking.map(|(node, _)| node);
     let nodes: BTreeSet<&NodeId> =

@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 
 use quorate_model::patience::IsolationDefault;
-use quorate_model::settings::{SettingChange, explain_oversized_values, normalize_setting};
+use quorate_model::settings::{
+    SettingChange, explain_oversized_values, normalize_setting, spell_out_profile,
+};
 use quorate_proto::error::ApiError;
 use quorate_proto::{SetGroupRequest, SetSettingsRequest};
 use quorate_state::State;
@@ -42,9 +44,7 @@ pub(super) fn settings_command(request: &SetSettingsRequest) -> Result<Command, 
             value: normalize_setting(name, value),
             name: name.to_owned(),
         };
-        let mut changes: Vec<SettingChange> = values.into_iter().map(change).collect();
-        // A profile sets all timings, so it would undo those that came before it.
-        changes.sort_by_key(|change| change.name != "timing.profile");
+        let changes = spell_out_profile(values.into_iter().map(change).collect());
         let value_limit = changes.iter().find(|change| change.name == "kv.max_value_kib");
         if let Some(why) = value_limit.and_then(|change| explain_oversized_values(change.value.parse().ok()?))
         {

@@ -20,6 +20,7 @@ use quorate_host::system::wall_now;
 use quorate_model::ids::NodeId;
 use quorate_model::observation::NodeUsage;
 use quorate_model::patience::IsolationDefault;
+use quorate_model::settings::{ClusterSettings, SETTING_NAMES, SettingChange, normalize_setting};
 use quorate_model::units::MemoryMib;
 use quorate_node::background::find_running_node;
 use quorate_node::find_state_disk_trouble;
@@ -250,6 +251,7 @@ async fn examine_node(client: &mut ApiClient) -> Result<Vec<Finding>, ApiError> 
             .filter_map(|node| check_reported_disk(node)),
     );
     if view.standing.quorum {
+        findings.extend(check_timings(client).await);
         findings.extend(check_operators(client).await);
         findings.extend(check_isolation(client).await);
     }
@@ -279,6 +281,29 @@ async fn check_operators(client: &mut ApiClient) -> Option<Finding> {
     Some(match listed.unrestricted_nodes.as_slice() {
         [] => found(Level::Ok, "operators", "every node restricts what operators may run", ""),
         nodes => found(Level::Note, "operators", describe_unrestricted(nodes), RESTRICT_REMEDY),
+    })
+}
+
+async fn check_timings(client: &mut ApiClient) -> Option<Finding> {
+    let listed = write_call!(client, ClusterServiceClient::get_settings, GetSettingsRequest {}).ok()?;
+    let known = listed.values.into_iter().filter(|(name, _)| SETTING_NAMES.contains(&name.as_str()));
+    let changes: Vec<_> =
+        known.map(|(name, value)| SettingChange { value: normalize_setting(&name, &value), name }).collect();
+    let settings = ClusterSettings::default().with_changes(&changes).ok()?;
+    let lease = settings.terms.lease;
+    let needed = settings.lease_for_leader_change();
+    if lease < needed {
+        let text = format!("the lease of {lease} may expire on every node when the leader's host dies");
+        return Some(found(
+            Level::Note,
+            "timings",
+            text,
+            format!("quorate settings set heartbeat.timeout={needed}"),
+        ));
+    }
+    (settings.raft == ClusterSettings::default().raft).then(|| {
+        let text = "the election timeouts of an earlier release are too short for distant or busy hosts";
+        found(Level::Note, "timings", text, "quorate settings set timing.profile=default")
     })
 }
 

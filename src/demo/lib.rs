@@ -93,8 +93,8 @@ struct DemoStartArgs {
     /// Skip the proxy that injects network faults; this is faster, but `demo ctl cut` will not work
     #[arg(long, conflicts_with = "scenario")]
     direct: bool,
-    /// How fast failures are detected; choose `wan` on a busy machine
-    #[arg(long, default_value = "lan", value_parser = ["default", "lan", "fast", "wan"])]
+    /// How fast failures are detected; `lan` and `fast` need an idle machine
+    #[arg(long, default_value = "default", value_parser = ["default", "lan", "fast", "wan"])]
     profile: String,
     /// Run a guided failure drill with timed steps and real faults; `list` shows all scenarios
     #[arg(long, value_name = "NAME|FILE|list")]

@@ -340,6 +340,10 @@ pub fn remove_file(root: &Path, name: &str) -> anyhow::Result<()> {
 
 /// Stores the epoch of the lease that is about to be used.
 pub fn save_lease_epoch(root: &Path, epoch: LeaseEpoch) -> anyhow::Result<()> {
+    // The first renewal after a restart must not wait for the disk to store what is already there.
+    if load_lease_epoch(root).is_ok_and(|stored| stored == Some(epoch)) {
+        return Ok(());
+    }
     save_file(root, "lease_epoch", format!("{epoch}\n").as_bytes())
 }
 

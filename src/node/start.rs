@@ -257,7 +257,7 @@ fn build_node(
     let silence = if options.config.agent {
         link::MAX_SILENCE
     } else {
-        Duration::from_millis(timing.election_max.0 * 4)
+        RaftIntervals::from(timing).max_connection_silence()
     };
     let root = options.data_dir.clone();
     let save_epoch = move |epoch| data_dir::save_epoch(&root, epoch).map_err(std::io::Error::other);
@@ -304,11 +304,7 @@ fn build_node(
             id: raft_id.0,
             cluster: identity.cluster.clone(),
             dir: options.data_dir.join("raft"),
-            timing: RaftIntervals {
-                heartbeat_ms: timing.heartbeat.0,
-                election_min_ms: timing.election_min.0,
-                election_max_ms: timing.election_max.0,
-            },
+            timing: timing.into(),
             limits: RaftLimits {
                 snapshot_entries: options.config.snapshot.entries,
                 snapshot_bytes: options.config.snapshot.size.to_bytes(),
@@ -388,6 +384,7 @@ fn build_node(
                 following_since: Mutex::default(),
             },
             leases: Leases {
+                strain: Mutex::default(),
                 holder: Mutex::new(LeaseHolder::new(
                     boot.clone(),
                     saved_lease_epoch,

@@ -2,13 +2,14 @@
 //! Raft's runtime.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
+use quorate_model::units::Millis;
 use tokio::sync::{Notify, oneshot, watch};
 
 use super::inbox::boot_now_ms;
 use super::network::RaftPeers;
-use super::node::RaftIntervals;
 use super::status::{ContactTimes, RaftRole, RaftStanding, RaftStatus};
 use super::types::Raft;
 use crate::batch_queue::BatchSender;
@@ -16,6 +17,11 @@ use crate::proposal_queue::ProposalSender;
 use crate::read_index;
 use crate::read_index::ReadWaiter;
 use crate::reverted_logs::RevertedLog;
+use crate::storage::sync_times::SyncTimes;
+use crate::timing::{LiveTiming, RaftIntervals};
+
+/// How often a leader without a recent acknowledgement checks for one.
+pub const RETRY_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Why this node cannot serve a request that needs the leader. Nothing was appended or changed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -73,7 +79,8 @@ pub enum ChangeError {
 pub struct RaftShared {
     pub(super) id: u64,
     pub(super) raft: Raft,
-    pub(super) timing: RaftIntervals,
+    pub(super) timing: Arc<LiveTiming>,
+    pub(super) sync_times: Arc<SyncTimes>,
     pub(super) peers: RaftPeers,
     pub(super) contact_times: Arc<ContactTimes>,
     pub(super) status: watch::Receiver<RaftStatus>,
@@ -85,6 +92,29 @@ pub struct RaftShared {
 }
 
 impl RaftShared {
+    /// On the leader: how long ago a quorum last elected or acknowledged it.
+    pub fn quorum_silence_ms(&self) -> u64 {
+        let status = self.status.borrow();
+        if status.members.voters.iter().eq([&self.id]) {
+            return 0;
+        }
+        let acked_at = self.contact_times.acks.quorum_time(status.term, self.id, &status.members.voter_sets);
+        boot_now_ms().saturating_sub(self.contact_times.last_quorum_contact().max(acked_at.unwrap_or(0)))
+    }
+
+    /// Holds a write back while this node leads without a recent acknowledgement. If the quorum is gone, the caller
+    /// then learns that nothing was changed, instead of being left with an unknown outcome.
+    pub async fn wait_for_quorum(&self) -> Result<(), NotLeading> {
+        let is_leader = || self.status.borrow().role == RaftRole::Leader;
+        while is_leader() && self.quorum_silence_ms() >= self.timing.get().election_max_ms {
+            if self.has_lost_contact() {
+                return Err(NotLeading::NoQuorum);
+            }
+            tokio::time::sleep(RETRY_INTERVAL).await;
+        }
+        Ok(())
+    }
+
     /// Builds the error for a node that is not the leader. The error names the leader only if one was heard from
     /// recently, because a stale hint does not help the caller.
     pub fn not_leader_error(&self, leader: Option<u64>) -> NotLeading {
@@ -99,7 +129,7 @@ impl RaftShared {
     pub fn has_lost_contact(&self) -> bool {
         let silent_ms =
             boot_now_ms().saturating_sub(self.contact_times.leader_heard_at().max(self.started_at));
-        u128::from(silent_ms) > self.timing.leader_lost_after().as_millis()
+        u128::from(silent_ms) > self.timing.get().leader_lost_after().as_millis()
     }
 }
 
@@ -113,6 +143,17 @@ pub struct RaftHandle {
 }
 
 impl RaftHandle {
+    /// Changes the timings at once.
+    pub fn set_timing(&self, timing: RaftIntervals) {
+        self.shared.timing.set(timing);
+        self.shared.contact_times.elections.replan.notify_one();
+    }
+
+    /// The longest sync of the log that ended since the last call.
+    pub fn take_longest_sync(&self) -> Millis {
+        Millis(self.shared.sync_times.take_longest_ms())
+    }
+
     /// Term and index of the last entry of this node's log; zeros before the first.
     pub fn last_log_position(&self) -> (u64, u64) {
         use openraft::async_runtime::WatchReceiver;

@@ -5,7 +5,7 @@ mod acks;
 mod batch_queue;
 mod codec;
 mod commit_coalescing;
-mod early_election;
+mod elections;
 #[cfg(test)]
 mod fault_tests;
 mod handle;
@@ -26,12 +26,14 @@ mod status;
 mod storage;
 #[cfg(test)]
 mod store_tests;
+mod timing;
 mod types;
 
 pub use handle::{ChangeError, NotLeading, ProposeError, RaftHandle};
-pub use node::{RaftIntervals, RaftLimits, RaftNode, RaftOptions};
+pub use node::{RaftLimits, RaftNode, RaftOptions};
 pub use reverted_logs::RevertedLog;
 pub use status::{RaftMembers, RaftRole, RaftStanding, RaftStatus};
+pub use timing::RaftIntervals;
 
 pub use crate::batch_queue::{BatchReceiver, BatchSender, MAX_BATCHES_IN_FLIGHT, batch_channel, may_overlap};
 pub use crate::proposal_queue::MAX_PROPOSAL_BYTES;

@@ -63,6 +63,7 @@ impl RaftHandle {
     ) -> Result<(), ChangeError> {
         let shared = self.shared.clone();
         self.run_change(async move {
+            shared.wait_for_quorum().await?;
             let done = shared.raft.change_membership(changes, keep).await;
             done.map(|_| ()).map_err(|error| to_change_error(&shared, error))
         })
@@ -89,6 +90,7 @@ impl RaftHandle {
     pub async fn add_learner(&self, id: u64, endpoints: Vec<Endpoint>) -> Result<(), ChangeError> {
         let shared = self.shared.clone();
         self.run_change(async move {
+            shared.wait_for_quorum().await?;
             let done = shared.raft.add_learner(id, MemberEndpoints { endpoints }, false).await;
             done.map(|_| ()).map_err(|error| to_change_error(&shared, error))
         })
@@ -113,6 +115,7 @@ impl RaftHandle {
         let shared = self.shared.clone();
         let mut status = self.subscribe_status();
         self.run_change(async move {
+            shared.wait_for_quorum().await?;
             let entry = shared.raft.change_membership(ChangeMembers::AddNodes(BTreeMap::new()), true).await;
             let index = entry.map_err(|error| to_change_error(&shared, error))?.log_id.index();
             let answered = status.wait_for(|status| {
@@ -187,7 +190,7 @@ impl RaftHandle {
                 });
             }
         }
-        let timeout = shared.timing.leader_lost_after() * 2;
+        let timeout = shared.timing.get().leader_lost_after() * 2;
         self.run_change(async move {
             shared.raft.trigger().transfer_leader(id).await.map_err(|_| NotLeading::Shutdown)?;
             let led = status.wait_for(|status| status.leader == Some(id) && status.term > 0);

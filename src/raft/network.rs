@@ -29,43 +29,37 @@ use super::inbox::boot_now_ms;
 use super::status::ContactTimes;
 use super::types::{LogId, MemberEndpoints, RaftVote, Snapshot, TypeConfig};
 use crate::commit_coalescing;
+use crate::timing::{DISK_CALL_TIMEOUT, LiveTiming};
 
 const MAX_APPENDS_IN_FLIGHT: usize = 8;
 
 /// How long an append without entries may wait for entries. Timers round this up.
 const EMPTY_APPEND_DELAY: Duration = Duration::from_millis(1);
 
-#[derive(Debug, Clone, Copy)]
-pub struct PeerTimeouts {
-    /// An append, allowing for a slow disk on the peer.
-    pub append: Duration,
-    /// A vote request, a leadership transfer or a term confirmation.
-    pub call: Duration,
-    /// A snapshot that makes no progress.
-    pub snapshot: Duration,
-}
+/// How long a snapshot may make no progress.
+const SNAPSHOT_STALL: Duration = Duration::from_secs(10);
 
 /// Periodically silences a leader that no quorum acknowledges. While other nodes hear from that leader, they will not
-/// elect a new one, even if they could. openraft does the same, but only for its heartbeats.
+/// elect a new one, even if they could.
 #[derive(Clone)]
 pub struct StaleLeaderBackoff {
     contact_times: Arc<ContactTimes>,
-    /// How long after the last contact with a quorum the first silence starts.
-    silent_after_ms: u64,
-    /// The length of each silence, and of the gap between two silences.
-    silence_ms: u64,
+    timing: Arc<LiveTiming>,
 }
 
 impl StaleLeaderBackoff {
-    /// Creates a backoff for elections that take at most `election_max_ms` to start.
-    pub fn new(contact_times: Arc<ContactTimes>, election_max_ms: u64) -> Self {
-        Self { contact_times, silent_after_ms: election_max_ms * 3, silence_ms: election_max_ms * 4 }
+    pub fn new(contact_times: Arc<ContactTimes>, timing: Arc<LiveTiming>) -> Self {
+        Self { contact_times, timing }
     }
 
     fn is_silent(&self) -> bool {
+        let timing = self.timing.get();
         let last = self.contact_times.last_quorum_contact();
-        let over = boot_now_ms().saturating_sub(last).checked_sub(self.silent_after_ms);
-        last > 0 && over.is_some_and(|over| (over / self.silence_ms.max(1)).is_multiple_of(2))
+        let over =
+            boot_now_ms().saturating_sub(last).checked_sub(timing.leader_lost_after().as_millis() as u64);
+        // Each silence, and each gap between two, is long enough for an election.
+        let period = (timing.election_max_ms * 4).max(1);
+        last > 0 && over.is_some_and(|over| (over / period).is_multiple_of(2))
     }
 }
 
@@ -73,15 +67,14 @@ impl StaleLeaderBackoff {
 #[derive(Clone)]
 pub struct RaftPeers {
     net: Arc<dyn PeerNetwork>,
-    timeouts: PeerTimeouts,
     backoff: StaleLeaderBackoff,
     links: Arc<Mutex<BTreeMap<u64, Arc<dyn PeerSender>>>>,
     flush_signal: Arc<Notify>,
 }
 
 impl RaftPeers {
-    pub fn new(net: Arc<dyn PeerNetwork>, timeouts: PeerTimeouts, backoff: StaleLeaderBackoff) -> Self {
-        Self { net, timeouts, backoff, links: Arc::default(), flush_signal: Arc::default() }
+    pub fn new(net: Arc<dyn PeerNetwork>, backoff: StaleLeaderBackoff) -> Self {
+        Self { net, backoff, links: Arc::default(), flush_signal: Arc::default() }
     }
 
     /// Sends delayed appends immediately, because a caller is waiting to see the commit on another node.
@@ -110,14 +103,13 @@ impl RaftNetworkFactory<TypeConfig> for RaftPeers {
         let link = self.make_link(target, node);
         let backoff = self.backoff.clone();
         let flush_signal = self.flush_signal.clone();
-        RaftPeer { target, link, timeouts: self.timeouts, backoff, flush_signal }
+        RaftPeer { target, link, backoff, flush_signal }
     }
 }
 
 pub struct RaftPeer {
     target: u64,
     link: Arc<dyn PeerSender>,
-    timeouts: PeerTimeouts,
     backoff: StaleLeaderBackoff,
     flush_signal: Arc<Notify>,
 }
@@ -181,7 +173,8 @@ impl RaftPeer {
     fn append_sender(&self) -> AppendSender {
         let link = self.link.clone();
         let backoff = self.backoff.clone();
-        AppendSender { target: self.target, link, timeout: self.timeouts.append, backoff }
+        let timeout = backoff.timing.get().leader_lost_after().max(DISK_CALL_TIMEOUT);
+        AppendSender { target: self.target, link, timeout, backoff }
     }
 
     /// Asks for a vote or a pre-vote, unless this node lacks entries that it once had.
@@ -205,7 +198,7 @@ impl RaftPeer {
     ) -> Result<A, RPCError<TypeConfig>> {
         let bytes = self
             .link
-            .send_call(call, message, self.timeouts.call)
+            .send_call(call, message, DISK_CALL_TIMEOUT)
             .await
             .map_err(|error| unreachable_error(&error))?;
         A::decode(&bytes).map_err(|error| unreadable_error(&error))
@@ -256,8 +249,11 @@ impl RaftNetworkV2<TypeConfig> for RaftPeer {
         rpc: VoteRequest<TypeConfig>,
         _option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        self.backoff.contact_times.note_campaign(boot_now_ms());
-        self.request_vote(PeerCall::Vote, &rpc).await
+        let answer = self.request_vote(PeerCall::Vote, &rpc).await?;
+        if answer.vote_granted {
+            self.backoff.contact_times.note_vote_won(boot_now_ms());
+        }
+        Ok(answer)
     }
 
     async fn pre_vote(
@@ -265,7 +261,8 @@ impl RaftNetworkV2<TypeConfig> for RaftPeer {
         rpc: VoteRequest<TypeConfig>,
         _option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        self.request_vote(PeerCall::PreVote, &rpc).await
+        let request = self.request_vote(PeerCall::PreVote, &rpc);
+        self.backoff.contact_times.elections.track_pre_vote(self.target, request).await
     }
 
     async fn full_snapshot(
@@ -282,7 +279,7 @@ impl RaftNetworkV2<TypeConfig> for RaftPeer {
             length: body.len() as u64,
             hash: xxh3_64(&body),
         };
-        let sending = self.link.send_snapshot(head.encode(), body, self.timeouts.snapshot);
+        let sending = self.link.send_snapshot(head.encode(), body, SNAPSHOT_STALL);
         let bytes = tokio::select! {
             closed = cancel => return Err(StreamingError::Closed(closed)),
             answer = sending => answer.map_err(|error| StreamingError::Unreachable(Unreachable::new(&error)))?,

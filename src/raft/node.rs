@@ -17,7 +17,7 @@ use tokio::sync::{Notify, oneshot, watch};
 use super::codec::IdentityV1;
 use super::handle::{RaftHandle, RaftShared};
 use super::inbox::{RaftInbox, boot_now_ms};
-use super::network::{PeerTimeouts, RaftPeers, StaleLeaderBackoff};
+use super::network::{RaftPeers, StaleLeaderBackoff};
 use super::snapshots::SnapshotFiles;
 use super::status::{self, ContactTimes, RaftStanding};
 use super::types::Raft;
@@ -27,34 +27,12 @@ use crate::state_machine::StateMachineAdapter;
 use crate::storage::log_store;
 use crate::storage::log_store::LogThread;
 use crate::storage::sled_backend::SledBackend;
-use crate::{heartbeats, proposal_queue, read_index};
+use crate::timing::{DISK_CALL_TIMEOUT, HUNG_DISKS_AFTER, LiveTiming, RaftIntervals};
+use crate::{elections, heartbeats, proposal_queue, read_index};
 
 const GROWTH_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The maximum number of callers queued for a quorum round.
 const MAX_WAITING_READS: usize = 16 * 1024;
-
-/// Raft's timings. A follower that hears nothing for a random time between the two election timeouts requests votes.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct RaftIntervals {
-    pub heartbeat_ms: u64,
-    /// The shortest silence that starts an election.
-    pub election_min_ms: u64,
-    /// The longest silence before an election starts.
-    pub election_max_ms: u64,
-}
-
-impl RaftIntervals {
-    /// How long a silence must last before this node assumes that there is no leader.
-    pub fn leader_lost_after(&self) -> Duration {
-        Duration::from_millis(self.election_max_ms * 3)
-    }
-
-    /// The timeout of one call to a peer. It is shorter than openraft's own, so that a dead connection is detected and
-    /// abandoned.
-    pub fn call_timeout(&self) -> Duration {
-        Duration::from_millis((self.election_min_ms * 3 / 4).max(20))
-    }
-}
 
 /// Limits on log size and on the time that a proposal may take.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -206,7 +184,7 @@ async fn start_raft(
     runtime: tokio::runtime::Handle,
 ) -> anyhow::Result<(RaftHandle, Arc<dyn PeerInbox>, LogThread)> {
     let RaftOptions { id, cluster, dir, timing, limits } = options;
-    let config = build_config(&cluster, timing, limits)?;
+    let config = build_config(&cluster, limits)?;
     let identity = IdentityV1 { cluster: cluster.0.clone(), node: id };
     let disk = Arc::new(SledBackend::open(&dir)?);
     let (store, log) = log_store::open(disk, &dir, &identity)?;
@@ -218,14 +196,10 @@ async fn start_raft(
     let bytes_since_snapshot = Arc::new(AtomicU64::new(0));
     let (state, surplus_index) = MeteredMachine::wrap(state, limits);
     let machine = StateMachineAdapter::new(state, files, bytes_since_snapshot.clone());
-    let timeouts = PeerTimeouts {
-        append: timing.leader_lost_after().max(Duration::from_secs(5)),
-        call: timing.call_timeout(),
-        snapshot: Duration::from_secs(10),
-    };
+    let timing = Arc::new(LiveTiming::new(timing));
+    let sync_times = store.sync_times();
     let contact_times = Arc::new(ContactTimes::default());
-    let peers =
-        RaftPeers::new(net, timeouts, StaleLeaderBackoff::new(contact_times.clone(), timing.election_max_ms));
+    let peers = RaftPeers::new(net, StaleLeaderBackoff::new(contact_times.clone(), timing.clone()));
     let raft = Raft::new(id, Arc::new(config), peers.clone(), store, machine).await;
     let raft = raft.map_err(|error| anyhow!("raft cannot start on {}: {error}", dir.display()))?;
 
@@ -238,8 +212,18 @@ async fn start_raft(
     let (status_sender, status) = watch::channel(initial_status);
     let (standing_sender, standing) = watch::channel(RaftStanding::default());
     let started_at = boot_now_ms();
-    let shared =
-        RaftShared { id, raft, timing, peers, contact_times, status, standing, quorum_rounds, started_at };
+    let shared = RaftShared {
+        id,
+        raft,
+        timing,
+        sync_times,
+        peers,
+        contact_times,
+        status,
+        standing,
+        quorum_rounds,
+        started_at,
+    };
     let shared = Arc::new(shared);
     let (proposer, queue) = proposal_queue::proposal_channel(limits.propose_timeout);
     let (reads, waiting) = batch_channel(MAX_WAITING_READS);
@@ -256,26 +240,28 @@ async fn start_raft(
     runtime.spawn(proposal_queue::append_batches(shared.clone(), queue));
     runtime.spawn(read_index::serve_reads(shared.clone(), waiting));
     runtime.spawn(heartbeats::send_heartbeats(shared.clone(), shared.standing.clone()));
+    runtime.spawn(elections::run_election_timer(shared.clone()));
     runtime.spawn(purge_surplus(raft.clone(), surplus_index));
-    runtime.spawn(snapshot_on_growth(raft.clone(), bytes_since_snapshot, limits.snapshot_bytes));
-    let inbox =
-        Arc::new(RaftInbox::new(id, cluster, raft, shared.contact_times.clone(), timing.election_max_ms));
+    runtime.spawn(snapshot_on_growth(raft, bytes_since_snapshot, limits.snapshot_bytes));
+    let inbox = Arc::new(RaftInbox::new(cluster, shared.clone()));
     Ok((RaftHandle { shared, proposer, reads, runtime }, inbox, log))
 }
 
-fn build_config(cluster: &ClusterId, timing: RaftIntervals, limits: RaftLimits) -> anyhow::Result<Config> {
+fn build_config(cluster: &ClusterId, limits: RaftLimits) -> anyhow::Result<Config> {
     let config = Config {
         cluster_name: cluster.0.clone(),
-        heartbeat_interval: timing.heartbeat_ms,
-        election_timeout_min: timing.election_min_ms,
-        election_timeout_max: timing.election_max_ms,
+        // Without the timer, the next three values are only timeouts (see `timing`).
+        enable_tick: false,
+        heartbeat_interval: DISK_CALL_TIMEOUT.as_millis() as u64,
+        election_timeout_min: HUNG_DISKS_AFTER.as_millis() as u64 - 1,
+        election_timeout_max: HUNG_DISKS_AFTER.as_millis() as u64,
         install_snapshot_timeout: 600_000,
         max_payload_entries: 64,
         snapshot_policy: SnapshotPolicy::LogsSinceLast(limits.snapshot_entries),
         max_in_snapshot_log_to_keep: limits.keep_entries,
         enable_pre_vote: Some(true),
-        // A leader without a quorum periodically goes silent, so that the other nodes can elect a new one.
-        quorum_loss_probe_interval: Some(timing.election_max_ms * 2),
+        // `StaleLeaderBackoff` silences a leader without a quorum.
+        quorum_loss_probe_interval: None,
         // The commit index is persisted lazily, so a restarted leader must be elected again.
         enable_leader_restore: Some(false),
         // openraft only sends the lost entries again. `reverted_logs` keeps such a member out of quorums meanwhile.
@@ -283,7 +269,7 @@ fn build_config(cluster: &ClusterId, timing: RaftIntervals, limits: RaftLimits) 
         backoff: "20ms 50ms 100ms ...300ms".to_owned(),
         ..Config::default()
     };
-    config.validate().map_err(|error| anyhow!("raft timings do not fit together: {error}"))
+    config.validate().map_err(|error| anyhow!("raft's configuration is invalid: {error}"))
 }
 
 /// Triggers snapshots by size. openraft itself triggers them by number of entries.

@@ -14,7 +14,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::time::Instant;
 
 use crate::batch_queue::{BatchReceiver, BatchSender, MAX_BATCHES_IN_FLIGHT, batch_channel, may_overlap};
-use crate::handle::{NotLeading, ProposeError, RaftShared};
+use crate::handle::{NotLeading, ProposeError, RETRY_INTERVAL, RaftShared};
 use crate::types::Proposals;
 
 /// The maximum size of one proposal, and of a group of proposals that are proposed together.
@@ -25,8 +25,6 @@ const MAX_ENTRY_PROPOSALS: usize = 1024;
 /// Limits on the queued proposals, by count and by size.
 const QUEUE_LENGTH: usize = 8 * 1024;
 const QUEUE_BYTES: usize = 32 * 1024 * 1024;
-/// The retry interval of a leader that no quorum has acknowledged yet.
-const RETRY_INTERVAL: Duration = Duration::from_millis(5);
 
 const WAITING: u8 = 0;
 const TAKEN: u8 = 1;
@@ -132,7 +130,7 @@ pub async fn append_batches(shared: Arc<RaftShared>, mut queue: ProposalQueue) {
 /// leader, so the callers queued behind them are refused as soon as the quorum is lost.
 async fn wait_or_refuse<F: Future>(work: F, shared: &RaftShared, queue: &mut ProposalQueue) -> F::Output {
     tokio::pin!(work);
-    let check_interval = Duration::from_millis(shared.timing.heartbeat_ms);
+    let check_interval = Duration::from_millis(shared.timing.get().heartbeat_ms);
     loop {
         match tokio::time::timeout(check_interval, &mut work).await {
             Ok(done) => return done,
@@ -194,8 +192,9 @@ async fn append_batch(shared: &RaftShared, mut batch: Vec<ProposalJob>) {
 }
 
 async fn append_entry(shared: &RaftShared, proposals: Proposals) -> Result<Vec<Bytes>, ProposeError> {
-    let deadline = Instant::now() + shared.timing.leader_lost_after();
+    let deadline = Instant::now() + shared.timing.get().leader_lost_after();
     loop {
+        shared.wait_for_quorum().await?;
         let error = match shared.raft.client_write(proposals.clone()).await {
             Ok(done) => return Ok(done.data.0),
             Err(error) => error,

@@ -12,6 +12,8 @@
 //! - A voter whose log went backwards may have forgotten a newer term. It is not asked (see `reverted_logs`).
 //! - This node may itself vote for another during the round. Its vote is read again at the end.
 //! - The local State may lag behind the log. Callers get their result only once the read index is applied.
+//!
+//! A voter answers a direct question from memory, so a round does not wait for the sync of an append.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -142,7 +144,8 @@ async fn run_quorum_round(
     if vote.node != shared.id {
         return Err(shared.not_leader_error(vote.committed.then_some(vote.node)));
     }
-    let read = shared.raft.get_read_linearizer(LinearizerOption::new(None, false)).await;
+    let option = LinearizerOption::new(None, false).with_wait_timeout(shared.timing.get().call_timeout());
+    let read = shared.raft.get_read_linearizer(option).await;
     let read = read.map_err(|error| match error {
         RaftError::Fatal(_) => NotLeading::Shutdown,
         RaftError::APIError(LinearizableReadError::ForwardToLeader(forward)) => {
@@ -178,7 +181,8 @@ async fn has_quorum_accepted(
 ) -> bool {
     let acks = &shared.contact_times.acks;
     let sets = membership.get_joint_config();
-    let timeout = Duration::from_millis(idle_interval_ms(&shared.timing) + shared.timing.heartbeat_ms * 2);
+    let timing = shared.timing.get();
+    let timeout = Duration::from_millis(idle_interval_ms(&timing) + timing.heartbeat_ms * 2);
     let waiting = async {
         loop {
             let next_ack = acks.wait_for_ack();
@@ -217,7 +221,11 @@ async fn confirm_with_voters(
             if are_enough && !quickest.contains(&id) {
                 tokio::time::sleep(OTHER_VOTERS_DELAY).await;
             }
-            (id, link.send_call(PeerCall::ConfirmTerm, message.clone(), shared.timing.call_timeout()).await)
+            (
+                id,
+                link.send_call(PeerCall::ConfirmTerm, message.clone(), shared.timing.get().call_timeout())
+                    .await,
+            )
         })
         .collect();
     loop {

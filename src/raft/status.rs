@@ -13,6 +13,7 @@ use quorate_model::units::{BootMs, Millis};
 use tokio::sync::watch;
 
 use super::acks::AppendAcks;
+use super::elections::ElectionWatch;
 use super::reverted_logs::RevertedLogs;
 use super::types::{Raft, StoredMembership, TypeConfig};
 
@@ -130,16 +131,13 @@ impl RaftStanding {
 /// never.
 #[derive(Debug, Default)]
 pub struct ContactTimes {
-    /// When this node last gave up a leader whose process seemed gone.
-    gave_up_at: AtomicU64,
+    pub elections: ElectionWatch,
     pub leader_heard: AtomicU64,
-    /// When the last accepted append arrived. Its sender has been the leader at least since then.
-    pub append_accepted: AtomicU64,
     /// The start time of the last round that a quorum acknowledged.
     pub quorum_acked: AtomicU64,
     /// The term of that round.
     pub quorum_acked_term: AtomicU64,
-    pub votes_requested: AtomicU64,
+    pub vote_won: AtomicU64,
     /// On the leader: which voters accepted its appends.
     pub acks: AppendAcks,
     /// The members whose log went backwards, this node included.
@@ -147,31 +145,14 @@ pub struct ContactTimes {
 }
 
 impl ContactTimes {
-    /// Notes that the leader's process seems gone.
-    pub fn note_leader_given_up(&self, now: u64) {
-        self.gave_up_at.store(now, Ordering::Relaxed);
-    }
-
-    /// True if an append was accepted both after this node gave up on a leader and after `since`.
-    pub fn is_leader_back(&self, since: u64) -> bool {
-        let gave_up_at = self.gave_up_at.load(Ordering::Relaxed);
-        gave_up_at > 0 && self.append_accepted_at() > gave_up_at.max(since)
-    }
-
     /// When a leader was last heard, this node included.
     pub fn leader_heard_at(&self) -> u64 {
         self.leader_heard.load(Ordering::Relaxed)
     }
 
-    /// Records that an append that arrived at `arrived` was accepted.
-    pub fn note_append(&self, arrived: u64, now: u64) {
-        self.append_accepted.store(arrived, Ordering::Relaxed);
+    /// Records that an append was accepted.
+    pub fn note_append(&self, now: u64) {
         self.leader_heard.store(now, Ordering::Relaxed);
-    }
-
-    /// When the last accepted append arrived.
-    pub fn append_accepted_at(&self) -> u64 {
-        self.append_accepted.load(Ordering::Relaxed)
     }
 
     /// When this node, as leader of `term`, was last acknowledged.
@@ -180,14 +161,14 @@ impl ContactTimes {
         (at > 0 && self.quorum_acked_term.load(Ordering::Relaxed) == term).then_some(at)
     }
 
-    /// Notes that this node asks for votes.
-    pub fn note_campaign(&self, at: u64) {
-        self.votes_requested.fetch_max(at, Ordering::Relaxed);
+    /// Notes that another node voted for this one.
+    pub fn note_vote_won(&self, at: u64) {
+        self.vote_won.fetch_max(at, Ordering::Relaxed);
     }
 
-    /// When this node last heard from a quorum or a leader, or requested votes that may have elected it.
+    /// When this node last heard from a quorum or a leader, or won a vote that may have elected it.
     pub fn last_quorum_contact(&self) -> u64 {
-        self.leader_heard_at().max(self.votes_requested.load(Ordering::Relaxed))
+        self.leader_heard_at().max(self.vote_won.load(Ordering::Relaxed))
     }
 
     /// Counts acknowledged appends as a quorum round, but only if this term has already had a round. The first round of

@@ -274,7 +274,7 @@ impl LimitedListener {
 
     fn limit_connection(&mut self, stream: TcpStream, from: IpAddr) -> LimitedConnection {
         // Responses are small and latency-sensitive. A broken stream fails on its first read instead.
-        let _ = stream.set_nodelay(true);
+        let _ = crate::socket_options::prefer_low_latency(&stream);
         let auth = ConnectionAuth::new(&self.authenticated_count, self.limits.authenticated);
         let (evict, evicted) = oneshot::channel();
         let (open, closed) = oneshot::channel();

@@ -61,7 +61,7 @@ pub(super) struct DialerState {
     pub cluster: ClusterId,
     pub me: u64,
     /// A connection that answers no ping for this long is closed.
-    pub max_silence: Duration,
+    max_silence: Mutex<Duration>,
     pub local_epoch: LocalEpoch,
     secret: ClusterSecret,
     tls: TlsDialer,
@@ -121,7 +121,7 @@ impl Dialer {
         Self(Arc::new(DialerState {
             cluster,
             me,
-            max_silence,
+            max_silence: Mutex::new(max_silence),
             local_epoch,
             tls: TlsDialer::new(secret.clone()),
             secret,
@@ -133,6 +133,18 @@ impl Dialer {
             segment_routes,
             unanswered_calls,
         }))
+    }
+
+    pub(super) fn max_silence(&self) -> Duration {
+        *lock(&self.0.max_silence)
+    }
+
+    /// Changes `max_silence` for later calls. Streams that are open keep their connection.
+    pub fn set_max_silence(&self, max_silence: Duration) {
+        let before = std::mem::replace(&mut *lock(&self.0.max_silence), max_silence);
+        if before != max_silence {
+            lock(&self.0.channels).clear();
+        }
     }
 
     /// The TLS dialer, for other components that connect to the same nodes.
@@ -210,8 +222,8 @@ impl Dialer {
             let settings = TonicEndpoint::from_static("http://peer.invalid")
                 .initial_stream_window_size(4 * 1024 * 1024)
                 .initial_connection_window_size(8 * 1024 * 1024)
-                .http2_keep_alive_interval(self.0.max_silence / 2)
-                .keep_alive_timeout(self.0.max_silence / 2);
+                .http2_keep_alive_interval(self.max_silence() / 2)
+                .keep_alive_timeout(self.max_silence() / 2);
             let channel = settings.connect_with_connector_lazy(connector);
             InterceptedService::new(
                 channel,
@@ -236,7 +248,7 @@ impl Dialer {
             let mut unanswered_calls = lock(&self.0.unanswered_calls);
             let (count, since) = unanswered_calls.entry((peer, class)).or_insert((0, Instant::now()));
             *count += 1;
-            *count >= MAX_UNANSWERED && since.elapsed() >= self.0.max_silence * 2
+            *count >= MAX_UNANSWERED && since.elapsed() >= self.max_silence() * 2
         };
         if stuck {
             self.reset_connection(peer, class);
@@ -247,7 +259,7 @@ impl Dialer {
     pub async fn is_refusing(&self, peer: u64) -> bool {
         let attempts =
             self.endpoints(peer).into_iter().map(|at| dial_endpoint(at, self.0.address_overrides.clone()));
-        let outcomes = tokio::time::timeout(self.0.max_silence, futures::future::join_all(attempts)).await;
+        let outcomes = tokio::time::timeout(self.max_silence(), futures::future::join_all(attempts)).await;
         let is_refused = |error: &io::Error| error.kind() == io::ErrorKind::ConnectionRefused;
         outcomes.is_ok_and(|all| !all.is_empty() && all.iter().all(|one| one.as_ref().is_err_and(is_refused)))
     }

@@ -23,6 +23,7 @@ mod sealed_secret;
 mod secret;
 mod segment_routing;
 mod serve;
+mod socket_options;
 mod tls;
 mod tls_accept;
 mod token_check;

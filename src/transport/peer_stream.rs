@@ -343,7 +343,7 @@ impl StreamSession<'_> {
         dialer: &Dialer,
     ) -> PeerError {
         let peer = self.peer;
-        let silence = dialer.state().max_silence * STUCK_FACTOR;
+        let silence = dialer.max_silence() * STUCK_FACTOR;
         let local_epoch = &dialer.state().local_epoch;
         let opened_in = self.opened_in;
         let mut last_heard = Instant::now();

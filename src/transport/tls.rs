@@ -218,7 +218,7 @@ impl TlsDialer {
         address: &str,
         target: &str,
     ) -> io::Result<MaybeTlsStream> {
-        stream.set_nodelay(true)?;
+        crate::socket_options::prefer_low_latency(&stream)?;
         if self.skips_loopback.load(Ordering::Relaxed) && is_loopback(stream.peer_addr()?.ip()) {
             return Ok(Either::Left(stream));
         }
@@ -232,7 +232,7 @@ impl TlsDialer {
                     && self.secret.ca_pin().is_none() =>
             {
                 let stream = TcpStream::connect(target).await?;
-                stream.set_nodelay(true)?;
+                crate::socket_options::prefer_low_latency(&stream)?;
                 warn_of_plain_peer(address, &stream);
                 Ok(Either::Left(stream))
             }

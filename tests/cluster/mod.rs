@@ -88,6 +88,7 @@ mod state_disks;
 pub mod state_folders;
 mod templates;
 mod terminal;
+mod timing;
 mod tls_clients;
 mod two_hosts;
 mod unauthenticated;

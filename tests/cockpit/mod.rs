@@ -1,6 +1,7 @@
 //! Tests the cockpit as an operator uses it: the real program in a real pseudo-terminal.
 
 mod attached;
+mod busy;
 mod demo;
 mod own;
 pub mod screen;

@@ -39,6 +39,7 @@ report_extras! {
     patience: Option<quorate_model::patience::PatienceVersion>;
     supplies: Option<Vec<quorate_model::observation::SupplyReport>>;
     freezes: Vec<(quorate_model::ids::SlotId, quorate_model::units::Millis)>;
+    strain: Option<quorate_model::observation::Strain>;
 }
 
 pub(super) fn pack_extras(report: &NodeReport) -> serde_json::Result<Cow<'_, FencingReport>> {

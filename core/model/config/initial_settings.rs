@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use crate::config::parse::ConfigFile;
-use crate::settings::{ClusterSettings, SETTING_NAMES, SettingsError, read_setting};
+use crate::settings::{ClusterSettings, SETTING_NAMES, SettingsError, TimingProfile, read_setting};
 use crate::units::Millis;
 
 impl ConfigFile<'_> {
@@ -11,19 +11,27 @@ impl ConfigFile<'_> {
     pub(super) fn parse_settings(&self) -> (ClusterSettings, BTreeSet<&'static str>) {
         let mut settings = ClusterSettings::default();
         let mut given = BTreeSet::new();
+        let mut profile = TimingProfile::Default;
         if self.apply_setting("timing.profile", &mut settings) {
+            profile = self
+                .get("timing.profile")
+                .and_then(|field| field.parse_choice(&TimingProfile::ALL))
+                .unwrap_or(profile);
             given.extend(
                 SETTING_NAMES
                     .iter()
                     .filter(|name| name.starts_with("timing.") || name.starts_with("heartbeat.")),
             );
         }
-        self.apply_pulsar_timing(&mut settings, &mut given);
+        let mut explicit = BTreeSet::new();
+        self.apply_pulsar_timing(&mut settings, &mut explicit);
         for name in SETTING_NAMES {
             if self.apply_setting(name, &mut settings) {
-                given.insert(name);
+                explicit.insert(name);
             }
         }
+        let settings = complete_timings(settings, profile, &explicit);
+        given.extend(explicit);
         if let Err(error) = settings.validate() {
             let place = ["timing", "heartbeat", "raft"].iter().find_map(|section| self.root.get(section));
             let remedy = "choose a timing.profile or change the values together";
@@ -70,4 +78,27 @@ impl ConfigFile<'_> {
         raft.election_max = shortest + lengths[1].unwrap_or(spread);
         given.extend(native_keys);
     }
+}
+
+/// Takes the timings that the file does not set from the profile. `settings` has the shorter ones of earlier releases
+/// in their place. Those stay if only they fit the file's own values, so that such a file keeps working.
+fn complete_timings(
+    settings: ClusterSettings,
+    profile: TimingProfile,
+    explicit: &BTreeSet<&str>,
+) -> ClusterSettings {
+    let (terms, raft) = profile.timings();
+    let mut completed = settings.clone();
+    for (name, timing, value) in [
+        ("heartbeat.timeout", &mut completed.terms.lease, terms.lease),
+        ("timing.raft_heartbeat", &mut completed.raft.heartbeat, raft.heartbeat),
+        ("timing.election_min", &mut completed.raft.election_min, raft.election_min),
+        ("timing.election_max", &mut completed.raft.election_max, raft.election_max),
+    ] {
+        if !explicit.contains(name) {
+            *timing = value;
+        }
+    }
+    let fit = |it: &ClusterSettings| (it.validate().is_ok(), it.terms.lease >= it.lease_for_leader_change());
+    if fit(&completed) >= fit(&settings) { completed } else { settings }
 }

@@ -34,7 +34,7 @@ pub use crate::document::{DocumentError as ConfigError, DocumentErrors as Config
 use crate::fencing::FenceLevels;
 use crate::ids::{Endpoint, NodeId, Segment};
 use crate::operator_rules::OperatorRules;
-use crate::settings::ClusterSettings;
+use crate::settings::{ClusterSettings, TimingProfile};
 use crate::spec::{DEFAULT_MIN_UPTIME, Resources, SpecDefaults};
 use crate::units::{CpuMillis, MemoryMib, Millis, QuantityError};
 
@@ -309,7 +309,7 @@ impl Config {
             notify: NotifyConfig::default(),
             traces: None,
             plugins: Vec::new(),
-            settings: ClusterSettings::default(),
+            settings: ClusterSettings::from_profile(TimingProfile::Default),
             given_settings: BTreeSet::new(),
             ignored: Vec::new(),
         }

@@ -157,6 +157,14 @@ fn pulsars_file_is_taken_as_it_stands() {
 }
 
 #[test]
+fn a_file_with_a_short_lease_keeps_elections_that_fit_into_it() {
+    let election_max = |text| with(text).settings.raft.election_max;
+    assert_eq!(election_max("heartbeat: {timeout: 30s}"), Millis(800));
+    assert_eq!(election_max("heartbeat: {interval: 250ms, timeout: 1s}"), Millis(250));
+    assert_eq!(with("timing: {profile: wan}").settings, ClusterSettings::from_profile(TimingProfile::Wan));
+}
+
+#[test]
 fn single_timings_change_a_profile_and_unsafe_ones_are_refused_by_name() {
     let config = with("timing: {profile: fast, kill_margin: 300ms}\nheartbeat: {timeout: 2s}");
     assert_eq!(

@@ -8,6 +8,7 @@ mod exit;
 mod instance;
 mod outages;
 mod slot_reports;
+mod strain;
 mod supplies;
 
 use std::collections::BTreeMap;
@@ -20,6 +21,7 @@ pub use outages::HostOutages;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 pub use slot_reports::{SlotReport, SlotReports};
+pub use strain::{STRAIN_WINDOW, Strain, StrainCause, StrainLog, StrainSample};
 pub use supplies::{SupplyKey, SupplyReport, SupplyStage};
 
 use crate::address::{HostNetwork, HostNetworks, NeighbourReport};
@@ -70,6 +72,8 @@ pub struct NodeReport {
     pub supplies: Option<Vec<SupplyReport>>,
     /// For about how long each instance was frozen for its latest standby copy or backup.
     pub freezes: Vec<(SlotId, Millis)>,
+    /// Set while elections or expired leases repeat for a cause that this node has measured.
+    pub strain: Option<Strain>,
 }
 
 impl NodeReport {
@@ -95,6 +99,7 @@ impl NodeReport {
             fencing: FencingReport::default(),
             supplies: None,
             freezes: Vec::new(),
+            strain: None,
         }
     }
 
@@ -127,14 +132,15 @@ impl NodeReport {
             fencing,
             supplies,
             freezes,
+            strain,
             heartbeat: _,
             last_answered: _,
             usage: _,
         } = self;
         (node, boot, lease_epoch, wants_rejoin) == (&other.node, &other.boot, &other.lease_epoch, &other.wants_rejoin)
             && (pid, guard, patience, executors) == (&other.pid, &other.guard, &other.patience, &other.executors)
-            && (networks, neighbours) == (&other.networks, &other.neighbours)
             && *freezes == other.freezes
+            && (networks, neighbours, strain) == (&other.networks, &other.neighbours, &other.strain)
             && (transfers, fencing, supplies) == (&other.transfers, &other.fencing, &other.supplies)
             // A rejoin waits until the node reports a certain revision, so the revision matters then.
             && (!wants_rejoin || *revision == other.revision)

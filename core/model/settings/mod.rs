@@ -4,7 +4,7 @@
 mod named;
 
 pub(crate) use named::read_setting;
-pub use named::{SETTING_NAMES, explain_oversized_values, normalize_setting};
+pub use named::{SETTING_NAMES, explain_oversized_values, normalize_setting, spell_out_profile};
 use serde::{Deserialize, Serialize};
 
 use crate::lease::LeaseTerms;
@@ -44,13 +44,13 @@ pub struct RaftTiming {
 #[serde(rename_all = "snake_case")]
 #[strum(serialize_all = "snake_case")]
 pub enum TimingProfile {
-    /// For one data centre.
+    /// For rented hosts: up to 150 ms apart, with lossy links, slow disks and busy processors.
     Default,
-    /// For nodes on one switch. Also used by the demo.
+    /// For nodes on one switch.
     Lan,
     /// For fencing within a second.
     Fast,
-    /// For several sites.
+    /// For hosts that are even further apart or busier.
     Wan,
 }
 
@@ -81,6 +81,19 @@ pub enum SettingsError {
 
 impl TimingProfile {
     pub fn timings(self) -> (LeaseTerms, RaftTiming) {
+        let (terms, raft) = self.logged_timings();
+        match self {
+            Self::Default => (
+                terms,
+                RaftTiming { heartbeat: Millis(100), election_min: Millis(400), election_max: Millis(800) },
+            ),
+            Self::Wan => (LeaseTerms { lease: Millis(10_000), ..terms }, raft),
+            Self::Lan | Self::Fast => (terms, raft),
+        }
+    }
+
+    /// What the profile's name means in the log, where it must never change. [`spell_out_profile`] adds the difference.
+    fn logged_timings(self) -> (LeaseTerms, RaftTiming) {
         let (raft_heartbeat, min, max, heartbeat, lease) = match self {
             TimingProfile::Default => (50, 150, 250, 1_000, 5_000),
             TimingProfile::Lan => (25, 75, 150, 250, 1_000),
@@ -103,15 +116,19 @@ impl TimingProfile {
     }
 }
 
+/// The settings of a State before its bootstrap. They are hashed, so they stay as in the first release.
 impl Default for ClusterSettings {
     fn default() -> Self {
-        Self::from_profile(TimingProfile::Default)
+        Self::with_timings(TimingProfile::Default.logged_timings())
     }
 }
 
 impl ClusterSettings {
     pub fn from_profile(profile: TimingProfile) -> Self {
-        let (terms, raft) = profile.timings();
+        Self::with_timings(profile.timings())
+    }
+
+    fn with_timings((terms, raft): (LeaseTerms, RaftTiming)) -> Self {
         Self {
             terms,
             raft,
@@ -123,6 +140,12 @@ impl ClusterSettings {
             kv_quota_bytes: 256 * 1024 * 1024,
             kv_max_value_bytes: 1024 * 1024,
         }
+    }
+
+    /// The shortest lease that outlasts the death of the leader's host: the last renewal may be one heartbeat old, the
+    /// voters support the dead leader for one election timeout, and the election may take two rounds.
+    pub fn lease_for_leader_change(&self) -> Millis {
+        self.terms.heartbeat + Millis(self.raft.election_max.0 * 3)
     }
 
     /// Rejects timings that violate the inequalities that leases depend on. The error names the violated one.

@@ -52,6 +52,25 @@ impl TimingProfile {
     ];
 }
 
+/// Prepares changes for the log. A profile comes first, because it sets all timings. It is followed by those of its
+/// timings that differ from what its name means in the log, unless `changes` sets them itself.
+pub fn spell_out_profile(mut changes: Vec<SettingChange>) -> Vec<SettingChange> {
+    changes.sort_by_key(|change| change.name != "timing.profile");
+    let named = changes.first().filter(|change| change.name == "timing.profile");
+    let Some(Ok(profile)) =
+        named.map(|change| parse_choice(&change.name, &change.value, &TimingProfile::ALL))
+    else {
+        return changes;
+    };
+    let logged = ClusterSettings::with_timings(profile.logged_timings());
+    for (name, value) in ClusterSettings::from_profile(profile).named_values() {
+        if logged.get(name).as_ref() != Some(&value) && changes.iter().all(|change| change.name != name) {
+            changes.push(SettingChange { name: name.to_owned(), value });
+        }
+    }
+    changes
+}
+
 impl ClusterSettings {
     /// Every setting with its value as `settings set` takes it, in the order of [`SETTING_NAMES`].
     pub fn named_values(&self) -> Vec<(&'static str, String)> {
@@ -98,7 +117,7 @@ impl ClusterSettings {
     pub(crate) fn set(&mut self, name: &str, value: &str) -> Result<(), SettingsError> {
         match name {
             "timing.profile" => {
-                let (terms, raft) = parse_choice(name, value, &TimingProfile::ALL)?.timings();
+                let (terms, raft) = parse_choice(name, value, &TimingProfile::ALL)?.logged_timings();
                 self.terms = crate::lease::LeaseTerms { number: self.terms.number, ..terms };
                 self.raft = raft;
             }
@@ -302,6 +321,18 @@ mod tests {
         assert!(refuse("heartbeat.interval", "1").contains("length of time"));
         assert!(refuse("kv.quota_mib", "-1").contains("whole number"));
         assert!(refuse("timing.clock_drift", "NaN").contains("percentage"));
+    }
+
+    #[test]
+    fn every_profile_reaches_the_log_whole_and_its_lease_outlasts_a_change_of_leader() {
+        for (name, profile) in TimingProfile::ALL {
+            let changes = spell_out_profile(vec![change("timing.profile", name)]);
+            let settings = ClusterSettings::default().with_changes(&changes).unwrap();
+            assert_eq!(settings.named_values(), ClusterSettings::from_profile(profile).named_values());
+            assert!(settings.terms.lease >= settings.lease_for_leader_change(), "{name}");
+        }
+        let replayed = ClusterSettings::default().with_changes(&[change("timing.profile", "wan")]).unwrap();
+        assert_eq!(replayed.terms.lease, Millis(5_000), "an old log keeps its meaning");
     }
 
     #[test]

@@ -3,6 +3,7 @@
 use quorate_formats::sentences::read_divergence;
 use quorate_model::event_kinds::EventKind;
 use quorate_model::ids::NodeId;
+use quorate_model::observation::StrainCause;
 use quorate_model::spec::ExecutorKind;
 use quorate_view::{
     ClusterView, DiskCondition, DiskTrouble, HostAlert, LinkVerdictKind, LinkVerdictView, NodeState,
@@ -310,28 +311,44 @@ fn word_engine(
     )
 }
 
+/// Names the cause of a node's repeated elections or expired leases.
+pub(super) fn word_strain(node: &NodeId, cause: StrainCause) -> FittedText {
+    let state = match cause {
+        StrainCause::Distance => "is too far from the others",
+        StrainCause::SlowDisk => "has a slow disk",
+        StrainCause::Overload => "is overloaded",
+    };
+    forms!["{node} {state}.", "A node {state}."]
+}
+
 fn word_alert(narrator: &Narrator<'_>, node: &NodeId, alert: &HostAlert) -> StatusLines {
     let text = quote_text(&alert.text);
-    let (word, happened, cost, remedy) = match alert.kind.as_str() {
-        "clone" => (
+    let (word, happened, cost, remedy) = match (alert.kind.as_str(), alert.strain_cause()) {
+        (_, Some(cause)) => (
+            "UNSTABLE",
+            word_strain(node, cause),
+            "Elections repeat or leases expire, which may stop services.",
+            "Remove that cause, or use slower timings.",
+        ),
+        ("clone", _) => (
             "CLONED HOST",
             forms!["Two hosts speak as {node}.", "Two hosts speak as the same node."],
             "The second host is refused, and may run instances twice.",
             "Switch off the clone.",
         ),
-        "log" => (
+        ("log", _) => (
             "DEGRADED",
             forms!["The disk of {node} was probably reverted.", "The disk of a node was probably reverted."],
             "The data of its services may be as old as its log.",
             "Check those data.",
         ),
-        "clock" => (
+        ("clock", _) => (
             "WRONG CLOCK",
             forms!["The clock of {node} is wrong.", "The clock of a node is wrong."],
             "Holds, tokens and jobs still go by the majority's clocks.",
             "Set the clock of that host.",
         ),
-        "address" => (
+        ("address", _) => (
             "DEGRADED",
             forms![
                 "A stranger answers at the address of {node}.",

@@ -7,6 +7,7 @@ use quorate_model::ids::{NodeId, ServiceName};
 use quorate_state::plan_report::{ChoiceAction, Comeback, Decision, Question};
 use quorate_view::{ClusterView, LinkVerdictKind, NodeState, NodeView, Severity, SideView, VerdictWord};
 
+use super::hosts::word_strain;
 use super::silence::measure_common_silence;
 use crate::choice_table::{find_lead_outcome, find_worst_loss};
 use crate::fitted_text::{FittedText, forms};
@@ -102,6 +103,19 @@ impl QuorumTopic {
     }
 
     pub fn word(&self, narrator: &Narrator<'_>) -> StatusLines {
+        let mut lines = self.word_state(narrator);
+        // The other nodes are probably alive then, so a recovery or a repair of the network would be the wrong advice.
+        if let Some(cause) = narrator.view.find_own_strain_alert().and_then(|alert| alert.strain_cause())
+            && !matches!(self, Self::NoCluster | Self::Left)
+        {
+            let alerts = narrator.offer(&Remedy::ShowAlerts, "see the alert");
+            lines.advice = word_strain(&narrator.view.me, cause)
+                .followed_by(&forms!["That is the probable cause; {alerts}."]);
+        }
+        lines
+    }
+
+    fn word_state(&self, narrator: &Narrator<'_>) -> StatusLines {
         let me = &narrator.view.me;
         match self {
             Self::NoCluster => narrator.lines(

@@ -9,7 +9,7 @@ steps:
     say: $old, which leads, is cut from all others
     do: [cut $old]
     see: >-
-      another node leads within a second; $old says that no quorum answers it, is never green, and refuses
+      another node leads within two seconds; $old says that no quorum answers it, is never green, and refuses
       writes with no_quorum; its lease ends and with it what is not critical there
   - after: 15s
     say: $old is connected again

@@ -11,7 +11,7 @@ steps:
   - after: 15s
     say: everything is 40 ms late, 5 of 100 pieces are lost
     do: [delay $all --ms 40 --jitter 20 --loss 5]
-    see: the leader may change, for elections are meant for a LAN here; whatever happens is said, nothing runs twice
+    see: writes take longer; the leader stays, and no lease expires
   - after: 15s
     say: the network is good again
     do: [heal]

@@ -11,7 +11,7 @@ steps:
     say: $busy and $calm are cut from the other three, as when the switch between them dies
     do: [cut $busy $calm]
     see: >-
-      the other three keep or elect a leader within a second; $busy and $calm say NO QUORUM, refuse writes and
+      the other three keep or elect a leader within two seconds; $busy and $calm say NO QUORUM, refuse writes and
       count down to when each service there stops; db is critical and runs on, so nobody else starts it
   - after: 10s
     say: nothing more; the majority fences $busy about 12 s after it was lost, counted by whoever leads then

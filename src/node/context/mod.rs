@@ -188,6 +188,7 @@ impl NodeContext {
             wants_rejoin,
             revision: state.revision,
             pid: std::process::id(),
+            strain: *lock(&self.leases.strain),
             ..local
         }
     }

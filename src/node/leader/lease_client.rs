@@ -25,8 +25,8 @@ use crate::peer_level;
 use crate::peers::client::{classify_failure, encode_packet, member_calls};
 use crate::peers::protocol::{FromLeader, ToLeader, decode_message};
 
-/// How long the leader may take to accept the stream.
-const OPEN_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long the leader may take to accept the stream, at least. Longer election timeouts allow more.
+const MIN_OPEN_TIMEOUT: Duration = Duration::from_secs(1);
 /// The delay before an unreachable leader is tried again.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 /// The delay before retrying a leader that does not know this node. A new leader may not have caught up yet.
@@ -76,13 +76,18 @@ async fn send_to_leader(context: &Arc<NodeContext>, leader: u64) {
     if is_own && context.applied_state().nodes.is_empty() {
         return sleep(RETRY_DELAY).await;
     }
+    let mut raft_standing = context.replica.raft.subscribe_standing();
     let opened = if is_own {
         let (up, from) = mpsc::channel(16);
         let (to, down) = mpsc::channel(16);
         tokio::spawn(lease_server::serve_heartbeat_stream(context.clone(), FeatureLevel::NEWEST, from, to));
         Some(LeaderStream { up, down, level: FeatureLevel::FIRST, can_omit_usage: true })
     } else {
-        open_stream(context, leader).await
+        tokio::select! {
+            opened = open_stream(context, leader) => opened,
+            // The lease is running out, so a dead leader must not keep this node from its successor.
+            _ = raft_standing.wait_for(|now| now.leader.is_some_and(|id| id != leader)) => return,
+        }
     };
     let Some(stream) = opened else {
         tokio::spawn(check_leader_process(context.clone(), leader));
@@ -94,7 +99,7 @@ async fn send_to_leader(context: &Arc<NodeContext>, leader: u64) {
     let mut client = LeaseClient {
         context: context.clone(),
         leader,
-        raft_standing: context.replica.raft.subscribe_standing(),
+        raft_standing,
         heard_at: Instant::now(),
         row_sent_at: BootMs(0),
         sent_deleted_data: None,
@@ -111,7 +116,9 @@ async fn open_stream(context: &NodeContext, leader: u64) -> Option<LeaderStream>
     let (up, from) = mpsc::channel::<ToLeader>(16);
     let mut packets = tonic::Request::new(ReceiverStream::new(from).map(|up| encode_packet(&up)));
     peer_level::write_level(packets.metadata_mut());
-    let (headers, mut stream, _) = match timeout(OPEN_TIMEOUT, client.heartbeat(packets)).await {
+    let election_max = Duration::from_millis(context.applied_state().cluster.settings.raft.election_max.0);
+    let open_timeout = MIN_OPEN_TIMEOUT.max(election_max * 2);
+    let (headers, mut stream, _) = match timeout(open_timeout, client.heartbeat(packets)).await {
         Ok(Ok(answer)) => answer.into_parts(),
         Ok(Err(status)) => {
             tracing::debug!(leader, error = %classify_failure(&leader.to_string(), &status), "no heartbeat stream");

@@ -1,5 +1,5 @@
 //! Keeps the addresses of nodes up to date in this node's dial table and in Raft's membership, and tracks which nodes
-//! must encrypt. Also stores the timing that Raft uses at its next start.
+//! must encrypt. Also passes the timings in State to Raft, and stores them for its next start.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use quorate_model::ids::Endpoint;
 use quorate_model::level::FeatureLevel;
-use quorate_raft::RaftMembers;
+use quorate_raft::{RaftIntervals, RaftMembers};
 use quorate_state::{RaftTiming, State};
 use tokio::sync::Mutex;
 
@@ -46,7 +46,7 @@ impl AddressSync {
         self.context.peers.requires_tls.store(state.requires_encryption, Ordering::Relaxed);
         self.note_encrypting_nodes(state);
         self.update_member_address(state);
-        self.save_raft_timing(state);
+        self.apply_raft_timing(state);
     }
 
     /// Updates the addresses that the dialer must reach with TLS: those of all nodes since release 0.2.
@@ -89,12 +89,17 @@ impl AddressSync {
         });
     }
 
-    fn save_raft_timing(&mut self, state: &State) {
+    fn apply_raft_timing(&mut self, state: &State) {
         let timing = state.cluster.settings.raft;
         if state.cluster.id.0.is_empty() || self.saved_timing == Some(timing) {
             return;
         }
         self.saved_timing = Some(timing);
+        if let Ok(raft) = self.context.replica.raft.member() {
+            let intervals = RaftIntervals::from(timing);
+            raft.set_timing(intervals);
+            self.context.peers.dialer.set_max_silence(intervals.max_connection_silence());
+        }
         let root = self.context.options.data_dir.clone();
         tokio::task::spawn_blocking(move || {
             if let Err(error) = data_dir::save_raft_timing(&root, timing) {

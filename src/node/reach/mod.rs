@@ -9,6 +9,7 @@ mod one_way_probe;
 mod probe;
 mod probe_server;
 mod protocol;
+mod strain_meter;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -50,6 +51,7 @@ pub(super) async fn probe_links(context: Arc<NodeContext>) {
     if let Some(datagrams) = context.peers.datagrams.clone() {
         tokio::spawn(one_way_probe::receive_datagrams(context.clone(), datagrams));
     }
+    let mut strain_meter = strain_meter::StrainMeter::default();
     let mut due = Instant::now();
     while !*context.wakeups.stopping.borrow() {
         let interval = probe_interval(&context);
@@ -58,6 +60,10 @@ pub(super) async fn probe_links(context: Arc<NodeContext>) {
         due = next_tick(interval);
         let state = context.applied_state();
         let targets = link_targets(&context.this, &state);
+        let round_trip_us =
+            |target: &LinkTarget| lock(&context.peers.reach).rtt_us(&target.node, &target.endpoint.segment);
+        let nearest_us = targets.iter().filter_map(round_trip_us).min().unwrap_or(0);
+        strain_meter.sample(&context, late, Millis(u64::from(nearest_us / 1_000)));
         tasks.retain(|target, task| {
             let wanted = targets.contains(target);
             if !wanted {

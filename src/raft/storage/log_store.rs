@@ -11,6 +11,7 @@ use std::ops::{Bound, RangeBounds};
 use std::sync::mpsc::{Receiver, Sender, TryRecvError, channel};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::thread::JoinHandle;
+use std::time::Instant;
 
 use bytes::Bytes;
 use futures::Stream;
@@ -21,6 +22,7 @@ use tokio::sync::oneshot;
 
 use crate::codec::{EntryV1, IdentityV1, LogIdV1, VoteV1, WireFormat, from_log_id_v1, to_log_id_v1};
 use crate::storage::log_backend::{LogBackend, LogChange, RaftStorageError, StoredValue};
+use crate::storage::sync_times::SyncTimes;
 use crate::types::{LogEntry, LogId, RaftVote, TypeConfig};
 
 /// How many bytes of entries stay cached in memory after they are on disk.
@@ -57,6 +59,7 @@ pub struct LogStore {
 struct LogShared {
     backend: Arc<dyn LogBackend>,
     memory: Mutex<LogMemory>,
+    sync_times: Arc<SyncTimes>,
 }
 
 #[derive(Default)]
@@ -129,7 +132,8 @@ pub fn open(
         queued_committed: committed,
         ..LogMemory::default()
     };
-    let shared = Arc::new(LogShared { backend: disk, memory: Mutex::new(memory) });
+    let shared =
+        Arc::new(LogShared { backend: disk, memory: Mutex::new(memory), sync_times: Arc::default() });
     let (jobs, inbox) = channel();
     let thread_shared = shared.clone();
     let thread = std::thread::Builder::new()
@@ -227,7 +231,11 @@ impl WriteGroup {
         if self.changes.is_empty() {
             return;
         }
+        let began = Instant::now();
         let result = shared.backend.write_changes(&self.changes, self.durable);
+        if self.durable {
+            shared.sync_times.record(began.elapsed().as_millis() as u64);
+        }
         match &result {
             Ok(()) => shared.lock_memory().note_flushed(self.truncated_from, self.upto),
             Err(error) => tracing::error!(%error, "the raft log cannot be written"),
@@ -353,6 +361,10 @@ impl LogShared {
 }
 
 impl LogStore {
+    pub fn sync_times(&self) -> Arc<SyncTimes> {
+        self.shared.sync_times.clone()
+    }
+
     /// The last index that was removed from the front of the log.
     pub fn purged_index(&self) -> Option<u64> {
         self.shared.lock_memory().purged.map(|id| id.index)
@@ -454,9 +466,13 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         LogReader(self.shared.clone())
     }
 
+    /// openraft saves a vote again once its candidate has won. That needs no sync, because Raft only requires that the
+    /// term and the candidate survive, and a restarted leader is elected again anyway.
     async fn save_vote(&mut self, vote: &RaftVote) -> io::Result<()> {
-        self.write_changes(vec![LogChange::Set(StoredValue::Vote, VoteV1::from(vote).encode())], true)
-            .await?;
+        let new = VoteV1::from(vote);
+        let old = self.shared.lock_memory().vote.as_ref().map(VoteV1::from);
+        let has_won = new.committed && old == Some(VoteV1 { committed: false, ..new });
+        self.write_changes(vec![LogChange::Set(StoredValue::Vote, new.encode())], !has_won).await?;
         self.shared.lock_memory().vote = Some(*vote);
         Ok(())
     }

@@ -8,4 +8,5 @@ pub(super) mod sled_backend;
 pub(super) mod sled_db;
 pub(super) mod sled_tree;
 pub(super) mod sync_marker;
+pub mod sync_times;
 pub(super) mod write_ahead_log;

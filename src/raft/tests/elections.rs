@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use quorate_raft::RaftRole;
+use quorate_raft::{RaftIntervals, RaftRole};
 
 use super::cluster::{Cluster, TIMING};
 
@@ -107,4 +107,35 @@ fn a_follower_that_gives_up_a_living_leader_does_not_depose_it() {
     }
     assert_eq!(cluster.write("after"), leader);
     assert_eq!(cluster.nodes[&leader].status().term, term);
+}
+
+#[test]
+fn answers_that_take_longer_than_a_heartbeat_interval_still_count() {
+    let cluster = Cluster::of(3);
+    let leader = cluster.leader();
+    let term = cluster.nodes[&leader].status().term;
+    *cluster.faults.round_trip.lock().unwrap() = Duration::from_millis(150);
+    let began = Instant::now();
+    while began.elapsed() < Duration::from_millis(TIMING.election_max_ms * 5) {
+        assert_eq!(cluster.leader(), leader);
+    }
+    assert_eq!(cluster.nodes[&leader].status().term, term);
+}
+
+#[test]
+fn changed_timings_apply_without_a_restart() {
+    let mut cluster = Cluster::of(3);
+    let old = cluster.write("before");
+    for id in 1..=3 {
+        cluster.has_applied(id, &["before".to_owned()]);
+    }
+    let term = cluster.nodes[&old].status().term;
+    let patient = RaftIntervals { election_min_ms: 600_000, election_max_ms: 700_000, ..TIMING };
+    cluster.running().for_each(|node| node.handle().set_timing(patient));
+    cluster.kill(old);
+    // With the former timings, there would be a new leader by now.
+    std::thread::sleep(Duration::from_millis(TIMING.election_max_ms * 3));
+    assert!(cluster.running().all(|node| node.status().term == term));
+    cluster.running().for_each(|node| node.handle().set_timing(TIMING));
+    assert_ne!(cluster.leader(), old);
 }

@@ -20,6 +20,8 @@ pub struct Faults {
     mute: Mutex<BTreeSet<u64>>,
     /// How many more appends that change the membership may reach these nodes.
     memberships_left: Mutex<BTreeMap<u64, u32>>,
+    /// How long each answer is delayed.
+    pub round_trip: Mutex<Duration>,
 }
 
 impl Faults {
@@ -102,6 +104,10 @@ impl FaultyLink {
         let faults = self.faults.clone();
         Box::pin(async move {
             let answer = answer.await;
+            let round_trip = *faults.round_trip.lock().unwrap();
+            if !round_trip.is_zero() {
+                tokio::time::sleep(round_trip).await;
+            }
             if faults.lost(peer, me) { lost.await } else { answer }
         })
     }
