@@ -1,5 +1,6 @@
 //! Decides whether a member's data can follow the primary, and rewinds or replaces those that cannot.
 
+use std::io::ErrorKind;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
@@ -213,7 +214,18 @@ fn rewind(pg: &Postgres, primary: &Primary) -> anyhow::Result<bool> {
         return Ok(false);
     }
     drop(session);
-    keep_diverged_wal(pg, &wal)?;
+    match keep_diverged_wal(pg, &wal) {
+        // The copy would be erased at once for the same reason.
+        Err(error)
+            if error
+                .downcast_ref::<std::io::Error>()
+                .is_some_and(|error| error.kind() == ErrorKind::StorageFull) =>
+        {
+            log(format_args!("there is no room to keep the WAL that the rewind undoes"));
+            pg.member.state.remove(NEW_DATA)?;
+        }
+        kept => kept?,
+    }
     // Half-rewound data are useless, so they are out of the server's sight meanwhile.
     let state = &pg.member.state;
     state.rename(POSTGRES_FOLDER, NEW_DATA)?;

@@ -35,6 +35,8 @@ const LOGGED_TERM: &str = "logged-term";
 /// The file that takes the writes after a full copy, until the copy itself is on disk.
 const INTERIM_LOG: &str = "appendonlydir/temp-appendonly.aof.incr";
 const FOLLOWING: &str = "following";
+/// For this run: present once Redis is known to have loaded its files.
+const LOADED: &str = "loaded";
 const PROGRAM: &str = "program";
 const SOCKET: &str = "redis.sock";
 const OLDEST_VERSION: u32 = 7;
@@ -188,7 +190,10 @@ impl Redis {
     /// `REPLICAOF NO ONE` would make a primary.
     fn detach(&self, redis: &mut RedisConnection) -> anyhow::Result<Info> {
         redis.call(&["REPLICAOF", "127.0.0.1", "0"])?;
-        redis.read_info()
+        let info = redis.read_info()?;
+        // A full disk must not keep a member from answering.
+        let _ = self.member.run.write_text(LOADED, "");
+        Ok(info)
     }
 
     fn detach_and_record(&self, redis: &mut RedisConnection) -> anyhow::Result<MemberData> {
@@ -351,7 +356,8 @@ impl Database for Redis {
             command.arg(run.path("redis.conf")).stdin(Stdio::null()).spawn().context("cannot run Redis")?;
         while !parent.is_stopping() {
             if let Some(status) = await_exit(&mut server, Duration::from_secs(1))? {
-                if status.code() == Some(1) {
+                // Redis opens its socket once it has accepted its settings, and loads its files next.
+                if status.code() == Some(1) && self.member.home.has(SOCKET) && !run.has(LOADED) {
                     note_if_unloadable(&self.member, &program)?;
                 }
                 return Ok(pass_on_exit(status));
@@ -406,7 +412,9 @@ impl Database for Redis {
         publish_beginning(&self.member, &mut redis, &self.name_replica_user())?;
         redis.call(&["REPLICAOF", "NO", "ONE"])?;
         // No replica can log in yet, so every safe write of the term comes after this stamp.
-        write_stamp(&self.member, &mut redis)?;
+        if let Err(error) = write_stamp(&self.member, &mut redis) {
+            log(format_args!("the members cannot compare their logs yet: {error:#}"));
+        }
         redis.call(&["CONFIG", "SET", "min-replicas-to-write", &sync])?;
         redis.call(&[
             "ACL",
