@@ -17,6 +17,12 @@
 #   tests/long.sh hosts [OPERATIONS]          hosts with systemd through reboots, power-offs, restarts and upgrades; 100
 #   tests/long.sh restarts [COUNT]            restarts of the unit on the host that has a floating address; 50
 #   tests/long.sh reboot [ROUNDS]             how long a reboot interrupts clients, beside a cut of the power; 9 rounds
+#   tests/long.sh site up                     holds three rented hosts with services and a client, to try things by hand
+#   tests/long.sh site table [ROW,..]         the downtime there in ten kinds of trouble, beside plain Compose
+#   tests/long.sh site distance [SECONDS]     the site with round trips of 150 ms and 5 % loss; 600 seconds
+#   tests/long.sh site syncs [SECONDS]        the site with syncs of 1.5 s; 600 seconds
+#   tests/long.sh site greedy [SECONDS]       the site beside a service that fills the processors and the disk's queue; 600 seconds
+#   tests/long.sh site deaths [ROUNDS]        deaths of the leader's host there; 50 rounds
 #   tests/long.sh tutorial                    the commands of docs/tutorial.md, from an account with sudo on three hosts,
 #                                             and those of docs/backups.md after all three are wiped
 #   tests/long.sh static [PROFILE]            the static program's demo in an empty chroot; built with the profile release
@@ -55,7 +61,7 @@
 #   tests/long.sh storage [FAULTS]            Raft's files under power losses, failed calls and damage; 10,000 faults
 #
 # QUORATE_SEED repeats the timings and faults of a run, which prints its own; QUORATE_KEEP=1 keeps the
-# folder of a run that failed. QUORATE_PROGRAM names another build for nodes on loopback, such as a release.
+# folder of a run that failed. QUORATE_PROGRAM names another build for nodes on loopback and for tests/hosts, such as a release.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
@@ -247,6 +253,23 @@ case "${1:-}" in
     source tests/parts/list.sh
     for part in netns systemd postgres tutorial docker caddy restic; do "has_$part" || "install_$part"; done
     exec "${system_tests[@]}" -- --include-ignored --nocapture --test-threads 1 hosts::tutorial::
+    ;;
+  site)
+    test=availability::${2:-}
+    case "${2:-}" in
+      up) test=by_hand::up ;;
+      table) [ -z "${3:-}" ] || export QUORATE_ROWS="$3" ;;
+      distance | syncs | greedy) export QUORATE_SECONDS="${3:-600}" ;;
+      deaths) export QUORATE_ROUNDS="${3:-50}" ;;
+      *) sed -n 's/^#\(   tests.long.sh site \)/\1/p' tests/long.sh >&2 && exit 2 ;;
+    esac
+    # shellcheck source=tests/parts/list.sh
+    source tests/parts/list.sh
+    has_site || install_site
+    # QUORATE_TESTS names a test program that is built already. With QUORATE_PROGRAM too, nothing is compiled.
+    tests=("${system_tests[@]}" --)
+    [ -z "${QUORATE_TESTS:-}" ] || tests=("$QUORATE_TESTS")
+    exec "${tests[@]}" --ignored --exact --nocapture "hosts::site::$test"
     ;;
   static | arm64)
     QUORATE_PROFILE="${2:-release}" exec tests/packaged.sh "$1"

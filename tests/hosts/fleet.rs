@@ -9,10 +9,11 @@ use quorate_rig::wait::await_some;
 use serde_json::Value;
 use tempfile::TempDir;
 
-use super::host::{Host, SHARED};
+use super::host::{Host, HostKind, SHARED};
 use crate::partition::lab::{Lab, PREFIX, address, folder};
 
 pub const HOSTS: usize = 3;
+pub const PLACES: usize = HOSTS + 2;
 
 pub const DATA_DIR: &str = "/var/lib/quorate/node";
 
@@ -30,16 +31,15 @@ pub struct Fleet {
 impl Fleet {
     /// Boots the hosts, and puts the package into the shared folder.
     pub fn with_empty_hosts() -> Self {
-        Self::boot_in(&folder())
+        Self::boot_in(&folder(), HostKind::Lan, Lab::new(PLACES))
     }
 
-    fn boot_in(parent: &Path) -> Self {
-        let lab = Lab::new(HOSTS + 2);
+    fn boot_in(parent: &Path, kind: HostKind, lab: Lab) -> Self {
         let prefix = format!("{PREFIX}{}-", std::process::id());
         let dir = tempfile::Builder::new().prefix(&prefix).tempdir_in(parent).unwrap();
         let shared = dir.path().join("shared");
         fs::create_dir(&shared).unwrap();
-        let hosts = (0..HOSTS).map(|at| Host::new(at, dir.path(), &shared)).collect();
+        let hosts = (0..HOSTS).map(|at| Host::new(kind, at, dir.path(), &shared)).collect();
         let mut fleet = Self { hosts, lab, dir };
         fleet.boot(&[0, 1, 2]);
         make_package(&shared);
@@ -53,7 +53,12 @@ impl Fleet {
 
     /// The same with the hosts' disks below `parent`, for a test that needs another file system than one in memory.
     pub fn with_package_in(parent: &Path) -> Self {
-        let fleet = Self::boot_in(parent);
+        Self::with_package_on(parent, HostKind::Lan, Lab::new(PLACES))
+    }
+
+    /// The same with any kind of host, on a network that the caller has prepared.
+    pub fn with_package_on(parent: &Path, kind: HostKind, lab: Lab) -> Self {
+        let fleet = Self::boot_in(parent, kind, lab);
         std::thread::scope(|scope| {
             for host in &fleet.hosts {
                 scope.spawn(|| install_package(host));
@@ -66,7 +71,7 @@ impl Fleet {
     pub fn form(&self, settings: &str) {
         let mut token = None::<String>;
         for (at, host) in self.hosts.iter().enumerate() {
-            let own = address(at, 0).to_string();
+            let own = address(at, host.kind.cluster_segment()).to_string();
             let verb = token.as_deref().map_or_else(|| vec!["init"], |token| vec!["join", token]);
             host.done(&[&AS_FROM_SHELL[..], &["quorate"], &verb, &["--address", &own]].concat());
             host.done(&["systemctl", "is-enabled", "quorate"]);
@@ -180,7 +185,8 @@ fn make_package(shared: &Path) {
     let mut script = Command::new(Path::new(env!("CARGO_MANIFEST_DIR")).join("packaging/package.sh"));
     // Compressing a debug build well would take longer than setting up the hosts.
     script.env("DPKG_DEB_COMPRESSOR_LEVEL", "0").env("GZIP", "-1");
-    let made = script.arg(shared).arg(env!("CARGO_BIN_EXE_quorate")).output().unwrap();
+    let program = std::env::var_os("QUORATE_PROGRAM").unwrap_or_else(|| env!("CARGO_BIN_EXE_quorate").into());
+    let made = script.arg(shared).arg(program).output().unwrap();
     assert!(made.status.success(), "{}", String::from_utf8_lossy(&made.stderr));
 }
 

@@ -2,6 +2,7 @@
 //! runs there. The disk is a folder, so a cut of the power loses nothing that was written without a sync.
 
 use std::fs::{self, File};
+use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
@@ -9,7 +10,7 @@ use quorate_host::system::ProcessStat;
 use quorate_rig::unit_host::{self, child_of, remove_cgroups};
 use quorate_rig::wait::await_some;
 
-use crate::partition::lab::{Lab, address};
+use crate::partition::lab::{Lab, SEGMENTS, address};
 
 /// The folder that all hosts share, as they see it.
 pub const SHARED: &str = "/run/host/shared";
@@ -17,6 +18,24 @@ pub const SHARED: &str = "/run/host/shared";
 /// Runs its further arguments only on the host whose id is `$0`. A process id can be reused, and a host that is still
 /// booting sees the files of this machine, so `nsenter` alone could deliver a `reboot` to the wrong place.
 const ONLY_ON_HOST: &str = r#"read -r id </run/host/id && [ "$id" = "$0" ] && exec "$@""#;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum HostKind {
+    /// Debian 12 with the programs of this machine, on one switched network.
+    Lan,
+    /// Debian 13 with a public and a private routed network, which the site provides.
+    Rented,
+}
+
+impl HostKind {
+    /// The lab's segment on which the nodes talk. A host is connected to all segments up to that one.
+    pub fn cluster_segment(self) -> usize {
+        match self {
+            Self::Lan => 0,
+            Self::Rented => 1,
+        }
+    }
+}
 
 struct Boot {
     /// The parent of the host's init process. Each ends when the other does.
@@ -26,6 +45,7 @@ struct Boot {
 
 pub struct Host {
     pub name: String,
+    pub kind: HostKind,
     /// The host's place in the lab.
     at: usize,
     /// Unique on this machine.
@@ -37,12 +57,15 @@ pub struct Host {
 
 impl Host {
     /// Describes a host that is off, whose disk will be in `folder`. The folder's name has to be unique.
-    pub fn new(at: usize, folder: &Path, shared: &Path) -> Self {
-        let name = format!("n{}", at + 1);
+    pub fn new(kind: HostKind, at: usize, folder: &Path, shared: &Path) -> Self {
+        let name = match kind {
+            HostKind::Lan => format!("n{}", at + 1),
+            HostKind::Rented => format!("prod-fsn1-app-{:02}", at + 1),
+        };
         let id = format!("{}-{name}", folder.file_name().unwrap().display());
         let disk = folder.join(&name);
         fs::create_dir(&disk).unwrap();
-        Self { name, at, id, disk, shared: shared.to_owned(), boot: None }
+        Self { name, kind, at, id, disk, shared: shared.to_owned(), boot: None }
     }
 
     /// Returns where a file that the host has written outside of /usr is on this machine.
@@ -55,12 +78,19 @@ impl Host {
         assert!(self.boot.is_none(), "{} is on already", self.name);
         let mut command = Command::new(Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/hosts/boot.sh"));
         command.args([&self.id, &self.name, &address(self.at, 0).to_string()]);
-        command.args([&unit_host::root(), &self.disk, &self.shared]);
+        match self.kind {
+            HostKind::Lan => command.args([&unit_host::root(), &self.disk, &self.shared]),
+            HostKind::Rented => command
+                .args([&unit_host::parts().join("site/host"), &self.disk, &self.shared])
+                .arg(address(self.at, 1).to_string()),
+        };
         let console = File::create(self.disk.join("console")).unwrap();
         command.stdin(Stdio::null()).stdout(console.try_clone().unwrap()).stderr(console);
         // After a cut of the power, the namespace still has the addresses of the last boot.
-        lab.within(self.at, || Command::new("ip").args(["link", "set", "mgmt", "down"]).status()).unwrap();
-        lab.plug(self.at, 0, true);
+        for (segment, link) in SEGMENTS[..=self.kind.cluster_segment()].iter().enumerate() {
+            lab.within(self.at, || Command::new("ip").args(["link", "set", link, "down"]).status()).unwrap();
+            lab.plug(self.at, segment, true);
+        }
         self.boot = Some(Boot { outer: lab.within(self.at, || command.spawn()).unwrap(), init: None });
     }
 
@@ -121,9 +151,15 @@ impl Host {
         self.end_boot();
     }
 
+    /// True if the host has shut down in order to reboot, which the kernel reports as SIGHUP.
+    pub fn awaits_reboot(&mut self) -> bool {
+        let end = self.boot.as_mut().and_then(|boot| boot.outer.try_wait().unwrap());
+        end.is_some_and(|end| end.signal() == Some(libc::SIGHUP))
+    }
+
     /// Ends every process at once. The cable is pulled first, or the kernel would tell the host's peers.
     pub fn cut_power(&mut self, lab: &Lab) {
-        lab.plug(self.at, 0, false);
+        (0..=self.kind.cluster_segment()).for_each(|segment| lab.plug(self.at, segment, false));
         self.end_boot();
     }
 

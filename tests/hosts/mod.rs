@@ -8,6 +8,7 @@ mod records;
 mod shop;
 mod shutdowns;
 mod sickness;
+mod site;
 mod stack;
 mod state_disk;
 mod tutorial;

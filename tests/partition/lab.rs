@@ -95,6 +95,11 @@ impl Lab {
         inside(&self.host(at), act)
     }
 
+    /// Runs `act` in the network namespace of the switch.
+    pub fn within_switch<T: Send>(&self, act: impl FnOnce() -> T + Send) -> T {
+        inside(&self.switch(), act)
+    }
+
     /// Returns a closure that permanently moves the calling thread into a host's network namespace.
     pub fn mover(&self, at: usize) -> impl FnOnce() + Send + 'static {
         let name = self.host(at);
@@ -199,6 +204,9 @@ pub fn folder() -> PathBuf {
     if memory.is_dir() { memory } else { std::env::temp_dir() }
 }
 
+/// The folder for the hosts' data where a test needs a real disk.
+pub const ON_DISK: &str = "/var/tmp";
+
 fn place(name: &str) -> PathBuf {
     Path::new("/run/netns").join(name)
 }
@@ -285,7 +293,9 @@ fn remove(name: &str) {
 
 /// Removes the namespaces and folders of killed tests, whose owner process no longer exists.
 fn sweep() {
-    for (folder, is_network) in [(PathBuf::from("/run/netns"), true), (folder(), false)] {
+    for (folder, is_network) in
+        [(PathBuf::from("/run/netns"), true), (folder(), false), (ON_DISK.into(), false)]
+    {
         let Ok(entries) = fs::read_dir(&folder) else { continue };
         for name in entries.flatten().filter_map(|entry| entry.file_name().into_string().ok()) {
             let owner =

@@ -25,6 +25,7 @@ declare -A TESTS_OF=(
   [podman]='^(contract::(podman::|faults::a_podman)|updates::an_updated_node)'
   [podman-rootless]='^(contract::rootless::|cgroup2::limits_of_a_rootless)'
   [systemd]='^(units::|hosts::|cluster::(install|packages)::|partition::engines::unit::|updates::an_updated_node)'
+  [site]='^hosts::site::'
   [cgroup2]='^(cgroup2::|watchdog::a_host_whose)'
   [libvirt]='^(machines::|partition::engines::(machine|moves)::)'
   [released]='^compat::(assets::|mixed::|rollouts::|upgrade::|every_key::old_|callers::the_(released|oldest)_command_line)|^partition::primaries::conversion::'
@@ -152,6 +153,12 @@ install_podman-rootless() {
 # The root file system of a Debian host whose init is systemd.
 has_systemd() { has_root && [ -e "$parts_folder/unit-root/.done" ]; }
 install_systemd() { apt_install debootstrap debian-archive-keyring && tests/parts/unit-root.sh; }
+
+# Debian 13 and the images for the site in tests/hosts, with what its client and its certificate authority need.
+has_site() { has_netns && has_caddy && has_tutorial && [ -c /dev/net/tun ] && [ -e "$parts_folder/site/.done" ]; }
+install_site() {
+  install_netns && install_caddy && install_tutorial && apt_install debootstrap debian-archive-keyring && tests/parts/site-root.sh
+}
 
 # An emulated guest that has only version 2 of control groups, and a watchdog.
 has_cgroup2() { has qemu-system-x86_64 busybox cpio strip && [ -e "$parts_folder/guest-kernel/vmlinuz" ]; }

@@ -1,0 +1,36 @@
+//! Holds the site for a person, and works the power switches when `site.sh` asks for that.
+
+use std::fs;
+use std::time::Duration;
+
+use tokio::signal::unix::{SignalKind, signal};
+
+use super::{Site, Size};
+use crate::hosts::fleet::HOSTS;
+
+#[tokio::test]
+#[ignore = "long: tests/long.sh site up"]
+async fn up() {
+    let mut site = Site::start(Size::Whole);
+    let mut interrupt = signal(SignalKind::interrupt()).unwrap();
+    println!("\n{}\nIn another terminal, as root: alias site={}", site.act("help"), site.script().display());
+    let requests = site.fleet.shared("requests");
+    fs::create_dir(&requests).unwrap();
+    while !requests.join("down").exists() {
+        for at in 0..HOSTS {
+            let [off, on] = ["off", "on"].map(|switch| requests.join(format!("{switch}-{}", at + 1)));
+            if off.exists() {
+                site.fleet.cut_power(at);
+                fs::remove_file(off).unwrap();
+            }
+            if on.exists() || site.fleet.hosts[at].awaits_reboot() {
+                site.fleet.cut_power(at);
+                site.fleet.boot(&[at]);
+                let _ = fs::remove_file(on);
+            }
+        }
+        if tokio::time::timeout(Duration::from_millis(100), interrupt.recv()).await.is_ok() {
+            break;
+        }
+    }
+}
