@@ -7,6 +7,7 @@ use std::fs::{self, Permissions};
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 use std::os::unix::fs::PermissionsExt;
+use std::process::Command;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
@@ -19,6 +20,7 @@ use tokio_rustls::rustls::{ClientConfig, ClientConnection, RootCertStore, Stream
 use crate::partition::authority::{
     ADDRESS, OUTSIDE, UNKNOWN_SITE, directory_url, run_outside, start_authority,
 };
+use crate::partition::lab::address;
 use crate::partition::rig::{Cluster, quorate, setting};
 
 const SITES: [&str; 2] = ["shop.example", "admin.example"];
@@ -192,6 +194,40 @@ fn await_new_copy(cluster: &Cluster) -> usize {
     })
 }
 
+/// Hides one instance after the other from Caddy alone, so that both stay in the catalogue.
+fn hide_instances(cluster: &Cluster, client: &Arc<ClientConfig>) {
+    let front = await_new_copy(cluster);
+    let change_rules = |rules: &str| {
+        assert!(cluster.lab.within(front, || Command::new("nft").arg(rules).status()).unwrap().success());
+    };
+    let instances = cluster.json(0, &["instances", "web"]).unwrap();
+    let hosts = (0..OUTSIDE).filter(|at| {
+        instances["items"].as_array().unwrap().iter().any(|row| row["node"] == cluster.name(*at))
+    });
+    let hosts = Vec::from_iter(hosts);
+    assert_eq!(hosts.len(), 2, "{instances}");
+    let count_slow_answers = |hidden: usize, verdict: &str| {
+        let both = format!("{{ {}, {} }}", address(hidden, 0), address(hidden, 1));
+        let rule = format!("meta skuid caddy ip daddr {both} tcp flags == syn {verdict}");
+        change_rules(&format!(
+            "table ip hide {{ chain out {{ type filter hook output priority 0; {rule}; }}; }}"
+        ));
+        let slow = (0..20).filter(|_| {
+            let began = Instant::now();
+            let (status, _) = cluster.lab.within(OUTSIDE, || fetch(client, &mut None, SITES[0])).unwrap();
+            assert_eq!(status, 200);
+            began.elapsed() > Duration::from_secs(1)
+        });
+        let count = slow.count();
+        change_rules("delete table ip hide");
+        count
+    };
+    let slow = count_slow_answers(hosts[0], "drop");
+    assert!(slow < 10, "{slow} of 20 requests waited for the unreachable instance");
+    // The instance that Caddy skips is now the only one that answers.
+    count_slow_answers(hosts[1], "reject with tcp reset");
+}
+
 #[test]
 fn caddy_keeps_its_certificates_through_rollouts_and_a_failover() {
     let renews = setting("QUORATE_RENEWAL").is_some();
@@ -231,6 +267,7 @@ fn caddy_keeps_its_certificates_through_rollouts_and_a_failover() {
     await_alert(&cluster, 1, |alert| alert.is_none());
 
     roll_out_under_load(&cluster, &client, if renews { 4 } else { 2 });
+    hide_instances(&cluster, &client);
 
     // Without the authority, the front can serve only what it already has.
     let before = await_sites(&cluster);

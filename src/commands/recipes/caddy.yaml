@@ -110,8 +110,12 @@ configs:
         bind unix/health.sock
         respond 200
       }
-      {% macro proxy(service) %}
-        {% set endpoints = service.endpoints | selectattr("port") | list %}
+      {% macro proxy(name, tries_all=false) %}
+        {% set endpoints = services[name].endpoints | selectattr("port") | list %}
+        {% set skips_failed = endpoints | length > 1 and not tries_all %}
+        {% if skips_failed %}
+      vars skipping service:{{ name }}
+        {% endif %}
         {% if endpoints %}
       reverse_proxy {
           {% for endpoint in endpoints %}
@@ -120,8 +124,12 @@ configs:
         # If an instance fails, try the next one at once. A reload would end the pauses of lb_try_duration with an error.
         lb_policy round_robin
         lb_retries 5
+          {% if skips_failed %}
+        fail_duration 20s
+          {% endif %}
         transport http {
-          dial_timeout 2s
+          # Long enough to send a lost packet again.
+          dial_timeout {{ "1300ms" if skips_failed else "2s" }}
         }
         # Only the first Caddy reaches this one, so its headers are passed on.
         header_up X-Forwarded-For {header.X-Forwarded-For}
@@ -142,13 +150,27 @@ configs:
         {% if hosts %}
           @service:{{ name }} host {{ hosts | join(" ") }}
           route @service:{{ name }} {
-            {{ proxy(service) | trim | indent(6) }}
+            {{ proxy(name) | trim | indent(6) }}
           }
         {% endif %}
       {% endfor %}
       {% for name, service in labelled if "*" in service.labels.host | words | map("verbatim") %}
-          {{ proxy(service) | trim | indent(4) }}
+          {{ proxy(name) | trim | indent(4) }}
       {% endfor %}
           respond "No service has this host name." 503
+        }
+        # When only skipped instances are left, try those too, unless that could carry a request out twice.
+        handle_errors {
+          route {
+            @sent expression `{method} != "GET" && {http.error.status_code} != 503 && !{http.error.message}.startsWith("dial ")`
+            error @sent 502
+      {% for name, service in labelled if service.endpoints | length > 1 %}
+            @again:{{ name }} vars skipping service:{{ name }}
+            route @again:{{ name }} {
+              {{ proxy(name, true) | trim | indent(8) }}
+            }
+      {% endfor %}
+            error 502
+          }
         }
       }
