@@ -143,11 +143,20 @@ pub(crate) struct BackupCatalog {
     untagged: usize,
     /// The snapshots that the storage has, and that restic could not read.
     unread: BTreeSet<String>,
+    /// restic's reason for that.
+    pub(crate) complaint: String,
 }
 
 impl BackupCatalog {
     pub(crate) fn empty(us: BackupMaker) -> Self {
-        Self { us, own: Vec::new(), others: Vec::new(), untagged: 0, unread: BTreeSet::new() }
+        Self {
+            us,
+            own: Vec::new(),
+            others: Vec::new(),
+            untagged: 0,
+            unread: BTreeSet::new(),
+            complaint: String::new(),
+        }
     }
 
     /// `stored` has the ids of all snapshots in the storage.
@@ -164,13 +173,20 @@ impl BackupCatalog {
             entries.partition(|it| it.backup.other_cluster.is_none());
         own.sort_by_key(|it| Reverse((it.maker.era, it.backup.generation, it.number)));
         others.sort_by_key(|it| Reverse((it.backup.at, it.number)));
-        Ok(Self { us, untagged: count - own.len() - others.len(), own, others, unread: stored })
+        Ok(Self {
+            us,
+            untagged: count - own.len() - others.len(),
+            own,
+            others,
+            unread: stored,
+            complaint: String::new(),
+        })
     }
 
     /// Fails unless every snapshot was read. Any of the others may be the newest.
     pub(crate) fn require_whole(&self) -> anyhow::Result<()> {
         let Some(id) = self.unread.first() else { return Ok(()) };
-        bail!("restic cannot read snapshots/{id} of the repository; if that file is damaged, move it away")
+        bail!("the snapshot {id:.8} cannot be read: {}", self.complaint)
     }
 
     /// The time of the newest backup of another cluster that this cluster's backups continue.

@@ -97,7 +97,10 @@ impl<'a> Restic<'a> {
     pub(crate) fn list(&self) -> anyhow::Result<Option<BackupCatalog>> {
         let Some(stored) = self.list_stored()? else { return Ok(None) };
         let output = self.run(&["snapshots", "--json", "--no-lock"], &self.cache, SHORT_CALL)?;
-        BackupCatalog::parse(&require_success(output)?.stdout, stored, self.us.clone()).map(Some)
+        let output = require_success(output)?;
+        let mut catalog = BackupCatalog::parse(&output.stdout, stored, self.us.clone())?;
+        catalog.complaint = explain_failure(&output);
+        Ok(Some(catalog))
     }
 
     /// The names of the snapshots' files. Unlike `restic snapshots`, this fails if the storage does.

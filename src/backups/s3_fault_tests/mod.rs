@@ -135,7 +135,8 @@ fn no_failing_request_leads_to_an_empty_start_a_lost_backup_or_a_false_success()
         let mut kinds = run_case(&server, backups.path(), &format!("{work:?}"), work, None);
         // Every call opens the repository in the same way.
         kinds.retain(|kind| kind.call == 1 || !["location", "config", "keys"].contains(&kind.folder));
-        kinds.retain(|kind| is_long || kind.folder == "snapshots");
+        // restic retries a download for twice as long as any other request.
+        kinds.retain(|kind| is_long || (kind.folder == "snapshots" && kind.verb != "GET"));
         assert!(kinds.len() >= 3, "{work:?}: {kinds:?}");
         for kind in kinds {
             cases.extend(faults.iter().map(|fault| (work, (kind.clone(), *fault))));
@@ -160,6 +161,17 @@ fn no_failing_request_leads_to_an_empty_start_a_lost_backup_or_a_false_success()
     let failed = failed.into_inner().unwrap();
     assert!(failed.is_empty(), "of {} cases, these failed: {failed:#?}", cases.len());
     println!("{} cases held", cases.len());
+}
+
+#[test]
+fn a_damaged_snapshot_does_not_make_another_one_the_latest() {
+    let backups = make_two_backups();
+    // restic checks a file against its name, which here is the SHA-256 of these 64 zeros.
+    let name = "f5a5fd42d16a20302798ef6ed309979b43003d2320d9f0e8ea9831a92759fb4b";
+    std::fs::write(backups.path().join("db.0/snapshots").join(name), [0; 64]).unwrap();
+    let node = LoneNode::new("new", backups.path().to_str().unwrap(), || false);
+    let error = node.prepare(DataSource::Local { newest: None }).unwrap_err();
+    assert!(format!("{error:#}").contains(&format!("{name:.8} cannot be read")), "{error:#}");
 }
 
 #[test]
