@@ -11,9 +11,10 @@ use quorate_host::lock::lock;
 use quorate_host::system;
 use quorate_host::system::boot_now;
 use quorate_model::ids::RaftId;
-use quorate_model::lease::{LeaseIssuer, LeaseTerms};
+use quorate_model::lease::LeaseIssuer;
 use quorate_model::level::FeatureLevel;
 use quorate_model::observation::{NodeReport, NodeVerdict, Observed, Verdicts};
+use quorate_model::settings::ClusterSettings;
 use quorate_model::units::{BootMs, Millis};
 use quorate_plan::{BootWatch, Planner, Scheduler, TtlClock};
 use quorate_raft::RaftRole;
@@ -66,6 +67,8 @@ struct ControlLoop {
     cell_wakeup: Option<BootMs>,
     /// When the last pass ran. A long gap before the next pass means that this process was paused.
     last_pass: Option<BootMs>,
+    /// True if, in the last pass, this node led but had long been without a quorum.
+    was_cut_off: bool,
     /// The decision hash of the State that the last pass used.
     seen_decision_hash: u64,
     /// When keys were last searched for expired ones, which is not done in every pass.
@@ -95,6 +98,7 @@ pub(super) async fn run(context: Arc<NodeContext>) {
         session_expiry: None,
         cell_wakeup: None,
         last_pass: None,
+        was_cut_off: false,
         seen_decision_hash: 0,
         last_expiry: None,
         view_pace: view_publisher::ViewPace::default(),
@@ -193,7 +197,7 @@ impl ControlLoop {
         let is_changed =
             std::mem::replace(&mut self.seen_decision_hash, state.decision_hash()) != self.seen_decision_hash;
         lock(&context.leases.holder).note_expiry(now);
-        self.track_leadership(now, state.cluster.settings.terms);
+        self.track_leadership(now, &state.cluster.settings);
         let own = context.build_report(&state);
         let is_leader = context.replica.is_leader();
         {
@@ -317,10 +321,14 @@ impl ControlLoop {
     ///
     /// Silence is evidence only if this leader was listening. An earlier leader may have renewed a lease just before
     /// the election, so a new leader counts from the start of its own term. A paused process reads no heartbeats, so
-    /// after a pause that alone could make other nodes seem lost, the count starts again.
-    fn track_leadership(&mut self, now: BootMs, terms: LeaseTerms) {
+    /// after a pause that alone could make other nodes seem lost, the count starts again. The same goes for a leader
+    /// whose quorum returns: the other nodes need a moment to connect, and must not be fenced meanwhile.
+    fn track_leadership(&mut self, now: BootMs, settings: &ClusterSettings) {
         let pause = self.last_pass.replace(now).map_or(Millis(0), |last| now.duration_since(last));
         let status = self.context.replica.status.borrow();
+        let cut_off_after = Millis((settings.terms.lease.0 / 2).max(settings.raft.election_max.0 * 3));
+        let is_cut_off = status.quorum_ack_age(now).is_some_and(|age| age >= cut_off_after);
+        let is_quorum_back = std::mem::replace(&mut self.was_cut_off, is_cut_off) && !is_cut_off;
         let mut leading = lock(&self.context.leadership.since);
         if status.role != RaftRole::Leader {
             if leading.take().is_some() {
@@ -334,11 +342,14 @@ impl ControlLoop {
             self.ttl = TtlClock::default();
             lock(&self.context.leadership.session_clock).restart_counting();
             tracing::info!(term = status.term, "this node leads");
-        } else if let Some(since) = terms.listening_start_after(pause, now) {
+        } else if let Some(since) =
+            settings.terms.listening_start_after(pause, now).or(is_quorum_back.then_some(now))
+        {
             *leading = Some((status.term, since));
             *lock(&self.context.leadership.boot_watch) = BootWatch::default();
             lock(&self.context.leadership.session_clock).restart_counting();
-            tracing::warn!("this node did not run for a while: it listens anew before it judges anyone");
+            let cause = if is_quorum_back { "had no quorum" } else { "did not run" };
+            tracing::warn!("this node {cause} for a while: it listens anew before it judges anyone");
         }
     }
 

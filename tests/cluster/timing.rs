@@ -1,8 +1,9 @@
-//! Timings on slow disks, which are played by a library that delays the syncs of the nodes and their guards.
+//! Leases and elections on troubled hosts. Slow disks are played by a library that delays the syncs of the nodes and their guards.
 
 use std::process::Command;
 
 use quorate_rig::wait::await_some;
+use rustix::process::Signal;
 use serde_json::Value;
 
 use crate::cluster::rig::Cluster;
@@ -88,4 +89,24 @@ fn the_doctor_notes_a_lease_that_would_not_outlast_the_leader() {
     assert_eq!(remedy_after("timing.profile=wan"), None);
     assert_eq!(remedy_after("heartbeat.timeout=4s").unwrap(), "quorate settings set heartbeat.timeout=7s");
     assert_eq!(remedy_after("timing.profile=default"), None);
+}
+
+#[test]
+fn a_leader_whose_quorum_returns_waits_a_whole_lease_for_the_other_nodes() {
+    let cluster = Cluster::formed(3);
+    let leader = await_some("a node leads", || cluster.leader(0));
+    let [early, late] = [1, 2].map(|step| (leader + step) % 3);
+    cluster.signal(early, Signal::STOP);
+    cluster.signal(late, Signal::STOP);
+    let lease = std::time::Duration::from_millis(2_500);
+    std::thread::sleep(lease * 2);
+    let returned = std::time::Instant::now();
+    cluster.signal(early, Signal::CONT);
+    await_some("the other node is lost", || {
+        let node = cluster.node(leader, late)?;
+        if node["state"] == "lost" { Ok(()) } else { Err(node.to_string()) }
+    });
+    let waited = returned.elapsed();
+    cluster.signal(late, Signal::CONT);
+    assert!(waited >= lease, "lost after {waited:?}");
 }
