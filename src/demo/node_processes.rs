@@ -78,9 +78,14 @@ impl NodeProcesses {
             .args(address_overrides.iter().flat_map(|file| [OsStr::new("--detours"), file.as_os_str()]))
             .stdin(reaper_pipe.child_stdin()?)
             .stdout(Stdio::from(log.try_clone()?))
-            .stderr(Stdio::from(log))
-            // Keys pressed in the demo's terminal must not signal its nodes.
-            .process_group(0);
+            .stderr(Stdio::from(log));
+        // In its own session, a node gets no signal from keys in the demo's terminal. Linux may also share the processors
+        // by session, which would leave all nodes together with the share of one service.
+        #[expect(unsafe_code, reason = "the session is made between fork and exec")]
+        // SAFETY: the closure makes one system call, which takes no lock and allocates no memory.
+        unsafe {
+            command.pre_exec(|| Ok(rustix::process::setsid().map(drop)?));
+        }
         let member = self.find_node(node)?;
         member.child = Some(command.spawn().with_context(|| format!("cannot start node {node}"))?);
         Ok(())
