@@ -345,17 +345,12 @@ fn list_unproven(ctx: &PlanContext<'_>, rollout: &RunningRollout<'_>) -> Vec<Unp
 
 /// Claims of older versions, unhealthy ones first and a primary last.
 fn outdated_claims<'a>(ctx: &PlanContext<'a>, rollout: &RunningRollout<'_>) -> Vec<(&'a SlotId, &'a Claim)> {
-    // No silence ends such a claim. Its slot is granted again regardless, and its node stops it before it rejoins.
-    let is_left_behind = |claim: &Claim| {
-        claim.critical
-            && claim.stop.is_some()
-            && ctx.is_lost(&claim.node)
-            && ctx.service_record(&rollout.record.service).is_some_and(|service| !service.exclusive)
-    };
     let mut old: Vec<(&SlotId, &Claim)> = ctx
         .slots_of(&rollout.record.service)
         .flat_map(|(slot, record)| record.claims.iter().map(move |claim| (slot, claim)))
-        .filter(|(_, claim)| claim.version < rollout.record.version && !is_left_behind(claim))
+        .filter(|(slot, claim)| {
+            claim.version < rollout.record.version && !ctx.state.is_written_off(slot, claim)
+        })
         .collect();
     old.sort_by_cached_key(|(slot, claim)| (ctx.state.is_primary(slot, claim), ctx.is_healthy(slot, claim)));
     old
@@ -390,6 +385,19 @@ fn replace_claim(ctx: &mut PlanContext<'_>, rollout: &RunningRollout<'_>, slot: 
     if ctx.is_moving(slot) {
         let limit = Throttle::ReplacedAfterMove(slot.clone());
         return ctx.report_waiting(subject, WaitCause::Throttled(limit), None);
+    }
+    // No silence ends such a claim, so the rollout would otherwise last for as long as the node is lost.
+    let is_replaced = || {
+        ctx.slot_claims(slot)
+            .iter()
+            .any(|other| other.version == record.version && ctx.is_healthy(slot, other))
+    };
+    if ctx.state.is_stray_copy(slot, claim)
+        && !ctx.rejoining.contains(&node)
+        && (!ctx.is_wanted(slot) || is_replaced())
+    {
+        let because = format!("version {} replaces version {}", record.version, claim.version);
+        crate::surplus_claims::stop_claim(ctx, slot, claim, because);
     }
     if claim.stop.is_some() || ctx.is_lost(&node) || !ctx.is_wanted(slot) {
         let because =

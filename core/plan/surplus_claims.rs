@@ -115,8 +115,16 @@ fn stop_duplicates(ctx: &mut PlanContext<'_>, slot: &SlotId, record: &SlotRecord
     let first = active_claims.first().filter(|claim| ctx.state.find_keep_reason(slot, claim).is_some());
     let survivor = first.map(|claim| claim.token).filter(|_| !ctx.state.data.contains_key(slot));
     active_claims.sort_by_key(|claim| {
-        let has_survived = survivor == Some(claim.token);
-        (ctx.is_healthy(slot, claim), stays(&claim.node), claim.version, has_survived, claim.token)
+        // Its node has only just rejoined, and may not have reported its new lease yet.
+        let has_survived = survivor == Some(claim.token)
+            && ctx.reported_instance(slot, claim).is_some_and(|instance| instance.is_healthy());
+        (
+            has_survived || ctx.is_healthy(slot, claim),
+            stays(&claim.node),
+            claim.version,
+            has_survived,
+            claim.token,
+        )
     });
     let Some(keep) = active_claims.pop() else { return };
     for claim in active_claims {

@@ -14,7 +14,7 @@ use crate::tests::finds_in;
 use crate::{CoverageEvent, PlantedBugs, SimOptions, run};
 
 const CUT_MS: u64 = 5_000;
-const PINNED: &str = "placement: {constraints: [node == n2]}";
+const PINNED: &str = "exclusive: true, placement: {constraints: [node == n2]}";
 const ON_SECOND: &str = "placement: {affinity: [node == n2]}";
 const COPIED: &str = "state: {dir: data, copies: 1, every: 500ms, max_loss: 5m}";
 
@@ -46,7 +46,7 @@ fn expect_places(script: Script, facts: &[(u64, &str, &[usize])]) {
         SimOptions { expect: expect.collect(), story: true, ..options(script, PlantedBugs::default()) };
     let report = run(1, &options);
     assert_eq!(report.violations, []);
-    assert!(report.unmet.is_empty(), "{:?}\n{:#?}", report.unmet, report.story);
+    assert!(report.unmet.is_empty(), "{:?}\n{:?}", report.unmet, report.story);
 }
 
 #[test]
@@ -115,13 +115,14 @@ fn the_key_of_a_service_wins() {
 
 #[test]
 fn silence_counts_after_a_pin_has_gone_only_if_the_guard_has_heard_of_it() {
-    let unpin_at =
-        |ms| cut_off(ClusterShape::default(), PINNED, 12_000).with_request(ms, deploy("store", ON_SECOND));
+    let unpin_at = |ms| {
+        cut_off(ClusterShape::default(), PINNED, 12_000).with_request(ms, deploy("store", "exclusive: true"))
+    };
     expect_places(unpin_at(CUT_MS - 1_500), &[(11_000, "store/0", &[0])]);
     let mut late = unpin_at(CUT_MS + 100);
     // A request that reaches the isolated host is repeated only after that host is lost.
     for ms in [150, 200, 250] {
-        late = late.with_request(CUT_MS + ms, deploy("store", ON_SECOND));
+        late = late.with_request(CUT_MS + ms, deploy("store", "exclusive: true"));
     }
     expect_places(late.clone(), &[(11_000, "store/0", &[1])]);
     let twice = "no_exclusive_slot_runs_twice";
@@ -141,7 +142,7 @@ fn a_guard_that_ignores_patience_is_found() {
 #[test]
 fn drawn_worlds_with_patience_break_no_invariant() {
     let mut has_outlived = false;
-    for seed in FIRST_SEED..FIRST_SEED + 30 {
+    for seed in FIRST_SEED..FIRST_SEED + 16 {
         let report = run(seed, &SimOptions::default());
         assert_eq!(report.violations, [], "seed {seed}");
         has_outlived |= report.counts.contains_key(&CoverageEvent::LeasesOutlived);

@@ -33,6 +33,18 @@ impl State {
             && self.find_keep_reason(slot, claim).is_none_or(|reason| reason == KeepReason::NotExclusive)
     }
 
+    /// True if the instance may run on its lost node for any length of time, but keeps no other node from running its slot.
+    pub fn is_stray_copy(&self, slot: &SlotId, claim: &Claim) -> bool {
+        self.find_keep_reason(slot, claim) == Some(KeepReason::NotExclusive)
+            && self.services.get(&slot.service).is_some_and(|service| !service.exclusive)
+            && self.nodes.get(&claim.node).is_some_and(|node| node.is_lost())
+    }
+
+    /// True if a rollout need not wait for this claim to end. Its node stops the instance before it rejoins.
+    pub fn is_written_off(&self, slot: &SlotId, claim: &Claim) -> bool {
+        claim.stop.is_some() && self.is_stray_copy(slot, claim)
+    }
+
     /// False if the claim has no deadline anyway, or if its deadline is a promise between a cell and its parent.
     pub fn may_have_patience(&self, slot: &SlotId, claim: &Claim) -> bool {
         let service = self.services.get(&slot.service);

@@ -44,7 +44,9 @@ impl EntryApplier<'_> {
                 let older =
                     crate::apply::services::slots_of(self.state, &rollout.service).into_iter().find(|slot| {
                         let claims = self.state.slots.get(slot).map_or(&[][..], |record| &record.claims);
-                        claims.iter().any(|claim| claim.version < rollout.version)
+                        claims.iter().any(|claim| {
+                            claim.version < rollout.version && !self.state.is_written_off(slot, claim)
+                        })
                     });
                 if let Some(slot) = older {
                     return Err(refused(
