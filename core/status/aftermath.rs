@@ -104,13 +104,14 @@ impl ManyDataWaits {
         let count = self.services;
         let names = name_some(&self.nodes, "and");
         let which = if self.has_other_copies { "newest" } else { "only" };
+        let down = damage.word_down();
         let others = damage.down.len().saturating_sub(count);
         let too = (others > 0).then(|| {
-            format!("{} {} down too.", count_noun(others, "other service"), pick(others, "is", "are"))
+            format!("{} {} {down} too.", count_noun(others, "other service"), pick(others, "is", "are"))
         });
         forms![
-            "{count} services are down: their {which} data are on {names}.",
-            "{count} services are down: their data are out of reach.",
+            "{count} services are {down}: their {which} data are on {names}.",
+            "{count} services are {down}: their data are out of reach.",
         ]
         .followed_by(&FittedText::new(too))
     }

@@ -2,11 +2,11 @@
 
 use quorate_model::ids::ServiceName;
 use quorate_model::spec::Priority;
-use quorate_view::ClusterView;
+use quorate_view::{ClusterView, InstanceState};
 
 use crate::fitted_text::{FittedText, forms};
 use crate::phrases::{count_noun, name_some, pick};
-use crate::trouble::Trouble;
+use crate::trouble::{Trouble, list_ailing_instances};
 
 /// More services than this are counted instead of named.
 const MAX_NAMED: usize = 3;
@@ -18,6 +18,8 @@ pub(crate) struct Damage {
     pub degraded: Vec<ServiceName>,
     /// How many of the services that are down have the priority `critical`.
     critical: usize,
+    /// True if one of the services that count as down may still serve on a node that is only cut off.
+    is_unsure: bool,
 }
 
 impl Damage {
@@ -30,7 +32,13 @@ impl Damage {
         }
         let down = damage.down.iter().filter_map(|name| view.services.get(name));
         damage.critical = down.filter(|service| service.priority == Priority::Critical).count();
+        damage.is_unsure = damage.down.iter().any(|name| may_still_serve(view, name));
         damage
+    }
+
+    /// What can be said of the services that count as down.
+    pub fn word_down(&self) -> &'static str {
+        word_down(self.is_unsure)
     }
 
     pub fn worst(&self) -> Option<&ServiceName> {
@@ -43,7 +51,8 @@ impl Damage {
     }
 
     pub fn word(&self) -> FittedText {
-        let down = word_group(&self.down, "down");
+        let state = self.word_down();
+        let down = word_group(&self.down, state);
         let degraded = word_group(&self.degraded, "degraded");
         if self.down.is_empty() {
             return if degraded.is_empty() {
@@ -55,12 +64,22 @@ impl Damage {
         let count = self.down.len();
         let critical = self.critical;
         let down = if self.is_wide() && critical > 0 {
-            forms!["{count} services are down, {critical} of them critical."].or(down)
+            forms!["{count} services are {state}, {critical} of them critical."].or(down)
         } else {
             down
         };
         down.followed_by(&degraded)
     }
+}
+
+/// True if the service has an instance on a silent node that keeps it running without a lease.
+pub(crate) fn may_still_serve(view: &ClusterView, service: &ServiceName) -> bool {
+    let mut instances = list_ailing_instances(view, service);
+    instances.any(|instance| instance.outlives_lease && instance.state == InstanceState::RunningUnconfirmed)
+}
+
+pub(crate) fn word_down(is_unsure: bool) -> &'static str {
+    if is_unsure { "down or cut off" } else { "down" }
 }
 
 fn word_group(services: &[ServiceName], state: &str) -> FittedText {

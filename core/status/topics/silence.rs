@@ -12,7 +12,7 @@ use quorate_view::{
 
 use crate::aftermath::{Aftermath, ManyDataWaits};
 use crate::choice_table::{find_lead_outcome, find_worst_loss};
-use crate::damage::Damage;
+use crate::damage::{Damage, may_still_serve, word_down};
 use crate::fitted_text::{FittedText, forms};
 use crate::narrator::{Narrator, StatusLines};
 use crate::outcomes::{find_lead_slot, word_loss, word_outcome};
@@ -282,7 +282,12 @@ impl SilentNodes {
         let others = match self.damage.down.len() {
             2.. if !self.damage.is_wide() => {
                 let count = self.damage.down.len() - 1;
-                Some(format!("{} {} down too.", count_noun(count, "other service"), pick(count, "is", "are")))
+                let down = self.damage.word_down();
+                Some(format!(
+                    "{} {} {down} too.",
+                    count_noun(count, "other service"),
+                    pick(count, "is", "are")
+                ))
             }
             _ => None,
         };
@@ -493,7 +498,9 @@ fn find_missing_data(
 fn find_unproven(view: &ClusterView, damage: &Damage) -> Option<(String, NodeId)> {
     let instances = damage.down.iter().take(MAX_SEARCHED).flat_map(|name| list_ailing_instances(view, name));
     let mut unproven = instances.filter(|instance| {
+        // No proof brings back an instance that is pinned to its node.
         instance.state == InstanceState::RunningUnconfirmed
+            && (!instance.outlives_lease || view.data_of(&instance.service).any(|it| it.choice.is_some()))
             && instance.waiting.iter().any(|wait| wait.kind == "evidence" && wait.until_ms.is_none())
     });
     unproven.find_map(|instance| Some((instance.slot.clone(), instance.node.clone()?)))
@@ -554,10 +561,12 @@ fn has_other_copy(narrator: &Narrator<'_>, slot: &str, node: &NodeId) -> bool {
 fn word_data_wait(narrator: &Narrator<'_>, slot: &str, node: &NodeId) -> FittedText {
     let name = narrator.name_slot(slot);
     let which = if word_other_data(narrator, slot, node).is_some() { "newest" } else { "only" };
+    let down =
+        word_down(narrator.find_owner(slot).is_some_and(|it| may_still_serve(narrator.view, &it.name)));
     forms![
-        "{name} is down: its {which} data are on {node}.",
-        "{name} is down: its {which} data are there.",
-        "An instance is down: its {which} data are out of reach.",
+        "{name} is {down}: its {which} data are on {node}.",
+        "{name} is {down}: its {which} data are there.",
+        "An instance is {down}: its {which} data are out of reach.",
     ]
 }
 
