@@ -492,7 +492,10 @@ impl<'a> PlanContext<'a> {
     /// Another wanted slot of the same service that has no claim.
     pub fn other_unplaced_slot(&self, slot: &SlotId) -> Option<SlotId> {
         let all = self.state.replica_slots(self.service_record(&slot.service)?);
-        let unplaced = |other: &SlotId| self.is_wanted(other) && self.slot_claims(other).is_empty();
+        let unplaced = |other: &SlotId| {
+            self.is_wanted(other)
+                && self.slot_claims(other).iter().all(|claim| self.state.is_stray_copy(other, claim))
+        };
         all.into_iter().find(|other| other != slot && unplaced(other))
     }
 

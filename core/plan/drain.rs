@@ -14,6 +14,7 @@ use super::data_placement::explain_failed_preparation;
 use super::drain_data::move_idle_data;
 use super::placement::{PlacementRequest, choose_node};
 use crate::context::{PlanContext, is_failing};
+use crate::evidence::explain_kept_claim;
 use crate::holds::{explain_held_back, explain_held_move};
 use crate::relations::drain_order::{drain_without_move, explain_later_move, stop_for_drain};
 use crate::waiting::find_stop_purpose;
@@ -107,6 +108,10 @@ fn move_claim(
     progress: &mut DrainProgress,
 ) {
     let node = &drain.node;
+    if let Some(cause) = explain_kept_claim(ctx, slot, claim) {
+        progress.busy = true;
+        return ctx.report_waiting(Subject::Operation(id), cause, None);
+    }
     if ctx.is_stopping(slot, claim) || ctx.is_lost(node) || !ctx.is_wanted(slot) {
         progress.busy = true;
         let because =

@@ -23,7 +23,7 @@ use quorate_model::observation::{Observed, SlotReport, Verdicts};
 use quorate_model::units::Millis;
 use quorate_state::command::Command;
 use quorate_state::plan_report::{
-    EvidenceItem, EvidenceStatus, RelationWait, Subject, UselessSilence, WaitCause,
+    EvidenceItem, EvidenceStatus, RelationWait, Subject, UselessSilence, WaitCause, WaitReason,
 };
 use quorate_state::{Claim, Evidence, NodeRecord, State};
 
@@ -77,6 +77,15 @@ fn explain_remaining_writer(ctx: &PlanContext<'_>, slot: &SlotId, claim: &Claim)
         node: claim.node.clone(),
     };
     Some(WaitCause::Relation { service: writer.service.clone(), detail: detail.into() })
+}
+
+/// Says what an operator can do about a claim without a deadline on a lost node, which would otherwise never end.
+pub(super) fn explain_kept_claim(ctx: &PlanContext<'_>, slot: &SlotId, claim: &Claim) -> Option<WaitCause> {
+    let is_stuck = ctx.is_lost(&claim.node)
+        && !ctx.heard_recently(&claim.node)
+        && !ctx.is_ending(slot, claim)
+        && ctx.state.find_keep_reason(slot, claim).is_some();
+    is_stuck.then(|| WaitCause::Operator(WaitReason::StopUnproven(slot.clone(), claim.node.clone())))
 }
 
 fn find_evidence(ctx: &PlanContext<'_>, slot: &SlotId, claim: &Claim) -> Option<Evidence> {

@@ -10,6 +10,7 @@ use quorate_state::{NodeRecord, OperationKind, Rejection, State};
 use super::drain_data::find_remaining_data;
 use super::recovery;
 use crate::context::PlanContext;
+use crate::evidence::explain_kept_claim;
 
 /// Concurrent migrations in the drain of a leaving node.
 const LEAVING_IN_FLIGHT: u32 = 2;
@@ -183,6 +184,10 @@ fn drive_leaving_node(ctx: &mut PlanContext<'_>, node: &NodeId, record: &NodeRec
     }
     if !draining && !record.is_lost() {
         ctx.push_command(Command::Drain { node: node.clone(), max_in_flight: LEAVING_IN_FLIGHT });
+    }
+    let kept = ctx.state.claims_on_node(node).find_map(|(slot, claim)| explain_kept_claim(ctx, slot, claim));
+    if let Some(cause) = kept {
+        return ctx.report_waiting(subject, cause, None);
     }
     let reason = WaitReason::LeavesAfterInstances(node.clone(), claims);
     ctx.report_waiting(subject, WaitCause::Other(reason), None);

@@ -160,7 +160,10 @@ fn explain_obstacle(
     if let Some(id) = find_final_failure(ctx.state, name, to, since) {
         return Some(format!("its last move did not succeed; see quorate why operation/{id}"));
     }
-    let is_outdated = ctx.state.claims_of(name).any(|(_, claim)| claim.version != service.version);
+    let is_outdated = ctx
+        .state
+        .claims_of(name)
+        .any(|(slot, claim)| claim.version != service.version && !ctx.state.is_written_off(slot, claim));
     if is_outdated || ctx.state.running_rollout(name).is_some() {
         return Some("its rollout has not finished".to_owned());
     }

@@ -11,6 +11,7 @@ use quorate_state::{Claim, PASS_BACK};
 use super::migration::{RunningMigration, explain_failed_start, record_copy_pass, transfer_report};
 use super::placement::{PlacementRequest, choose_node};
 use crate::context::PlanContext;
+use crate::evidence::explain_kept_claim;
 
 /// Advances a rollback by one step, or reports what it waits for.
 pub(super) fn drive_rollback(ctx: &mut PlanContext<'_>, migration: &RunningMigration<'_>) {
@@ -33,6 +34,10 @@ pub(super) fn drive_rollback(ctx: &mut PlanContext<'_>, migration: &RunningMigra
     if let Some((node, claim)) = target.and_then(|node| Some((node, migration.granted_claim(node)?)))
         && (migration.service.exclusive || !ctx.is_lost(node))
     {
+        if explain_kept_claim(ctx, migration.slot(), claim).is_some() {
+            return migration
+                .fail(ctx, format!("{node} is lost, and {} may still run there", migration.slot()));
+        }
         return stop_target(ctx, migration, node, claim);
     }
     if let Some(other) = migration.other_running_node(ctx) {

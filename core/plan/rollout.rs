@@ -18,6 +18,7 @@ use quorate_state::{
 use super::ended_runs::has_finished_unrecorded;
 use super::rollout_failure::{choose_last_step, explain_dead_version, is_failing};
 use crate::context::PlanContext;
+use crate::evidence::explain_kept_claim;
 use crate::holds::explain_hold;
 use crate::placement::{PlacementRequest, choose_node};
 use crate::relations::start_order::explain_unmet;
@@ -407,6 +408,13 @@ fn replace_claim(ctx: &mut PlanContext<'_>, rollout: &RunningRollout<'_>, slot: 
     // This pass already stops the instance or ends its claim.
     if ctx.interrupted.contains(slot) || ctx.is_ending(slot, claim) {
         return;
+    }
+    // A service that has become exclusive gets no new instance while a replaced one may still run on a lost node.
+    if let Some(doubled) = ctx.state.slots.find_doubled(&slot.service).filter(|_| rollout.service.exclusive)
+        && let Some(cause) =
+            ctx.slot_claims(doubled).iter().find_map(|it| explain_kept_claim(ctx, doubled, it))
+    {
+        return ctx.report_waiting(subject, cause, None);
     }
     // The new version could not start, so the old one keeps running.
     let newest = ctx.service_record(&slot.service).map(|service| &service.spec);

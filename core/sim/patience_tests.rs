@@ -106,6 +106,13 @@ fn the_default_patience_never_rules_out_a_failover_within_max_loss() {
 }
 
 #[test]
+fn a_service_that_becomes_exclusive_keeps_serving_while_a_replaced_instance_may_run() {
+    let script = cut_off(ClusterShape::default(), &format!("exclusive: false, {ON_SECOND}"), 14_000)
+        .with_request(CUT_MS + 4_000, deploy("store", "exclusive: true, priority: high"));
+    expect_places(script, &[(13_000, "store/0", &[0, 1])]);
+}
+
+#[test]
 fn the_key_of_a_service_wins() {
     let with =
         |value: &str| cut_off(ClusterShape::default(), &format!("on_isolation: {value}, {PINNED}"), 14_000);

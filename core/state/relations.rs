@@ -116,7 +116,7 @@ impl State {
     /// True if the service has an instance on the node, or is replacing one and has not chosen another node yet.
     fn is_at_home(&self, name: &ServiceName, node: &NodeId) -> bool {
         self.slots.range(slot_range(name)).any(|(slot, record)| match record.claims.as_slice() {
-            [] => {
+            claims if claims.iter().all(|claim| self.is_stray_copy(slot, claim)) => {
                 record.last_ended.as_ref().is_some_and(|end| end.node == *node) && self.is_slot_wanted(slot)
             }
             claims => claims.iter().any(|claim| claim.node == *node),

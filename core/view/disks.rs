@@ -127,7 +127,9 @@ pub(super) fn add_to_headline(ctx: &ViewContext<'_>, view: &mut ClusterView) {
 
 fn describe_lease(me: &NodeId, left_ms: u64) -> String {
     match left_ms {
-        0 => format!("The lease of {me} has expired, so only its critical instances keep running"),
-        _ => format!("When the lease of {me} expires, only its critical instances will keep running"),
+        0 => format!("The lease of {me} has expired, so only its instances without a deadline keep running"),
+        _ => {
+            format!("When the lease of {me} expires, only its instances without a deadline will keep running")
+        }
     }
 }

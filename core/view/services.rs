@@ -498,7 +498,8 @@ fn describe_way_back(name: &ServiceName, record: &ServiceRecord) -> Option<NextS
 
 fn describe_isolation(ctx: &ViewContext<'_>, record: &ServiceRecord) -> String {
     let name = &record.spec.name;
-    let patience = ctx.state.claims_of(name).map(|(slot, claim)| ctx.state.patience_of(slot, claim)).max();
+    let rank = |(slot, claim)| (ctx.state.is_claim_active(claim), ctx.state.patience_of(slot, claim));
+    let patience = ctx.state.claims_of(name).map(rank).max().map(|(_, patience)| patience);
     match patience.filter(|patience| *patience != Patience::NONE) {
         Some(Patience::Unlimited(reason)) => {
             return format!("{name} keeps running on a node that is cut off, because {reason}");

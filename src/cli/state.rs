@@ -109,7 +109,13 @@ pub(super) async fn run_state_command(client: &mut ApiClient, args: &StateArgs) 
 fn select_subject(args: &StateArgs) -> ViewSelection {
     ViewSelection {
         services: args.subject.iter().filter_map(|it| it.split('/').next()).map(str::to_owned).collect(),
-        ..ViewSelection::of_tables(&[ViewTable::Nodes, ViewTable::Services, ViewTable::Jobs, ViewTable::Data])
+        ..ViewSelection::of_tables(&[
+            ViewTable::Nodes,
+            ViewTable::Services,
+            ViewTable::Jobs,
+            ViewTable::Data,
+            ViewTable::Instances,
+        ])
     }
 }
 
@@ -367,6 +373,17 @@ pub(super) async fn build_request(
     Ok((decision.to_request(), note))
 }
 
+/// An instance without a deadline may still run on its silent node, so the choice alone starts nothing.
+fn describe_missing_proof(view: &ClusterView, slot: &str) -> Option<String> {
+    let mut kept = view.instances.values().filter(|row| row.slot == slot && row.outlives_lease);
+    let node =
+        kept.find(|row| row.state == quorate_view::InstanceState::RunningUnconfirmed)?.node.as_ref()?;
+    Some(format!(
+        ", once its old instance is proven stopped: fence {node}, or if you know that it is dead, run \
+         `quorate attest {node} --dead --reason WHY`"
+    ))
+}
+
 async fn decide(client: &mut ApiClient, args: &StateArgs) -> Result<(), ApiError> {
     let view = fetch_selection(client, false, select_subject(args)).await?.view;
     let decision = Decision::read(&view, args)?;
@@ -377,7 +394,7 @@ async fn decide(client: &mut ApiClient, args: &StateArgs) -> Result<(), ApiError
             let instead = data.newest_copy().map(|copy| format!(" instead of {}", copy.describe(view.at)));
             let what = format!("{instance} will start on {start}{}", instead.unwrap_or_default());
             confirm(instance, args.confirm.as_deref(), &what)?;
-            what
+            what + &describe_missing_proof(&view, instance).unwrap_or_default()
         }
         None if data.choice.is_some() => format!("withdrew the choice of other data for {instance}"),
         None => format!("{instance} keeps its current data"),

@@ -48,13 +48,19 @@ fn an_instance_waits_for_its_data_until_an_operator_takes_a_copy_and_nothing_is_
     await_visits(&cluster, 1, &["n2"]);
     cluster.done(0, &["migrate", "db/0", "--to", "n3", "--wait"]);
     await_visits(&cluster, 2, &["n2", "n3"]);
-    cluster.await_armed(2);
+    let pid = cluster.running(0, "db", 1)[0]["pid"].as_u64().unwrap();
     cluster.kill(2);
     cluster.await_text("why db/0", "its newest data are on n3");
     cluster.await_text("alerts", "db/0");
     cluster.await_text("state db/0", "--use-copy n2");
     assert!(!cluster.run(0, &["state", "db/0", "--use-copy", "n2"]).status.success(), "it has to be typed");
     cluster.done(0, &["state", "db/0", "--use-copy", "n2", "--confirm", "db/0"]);
+    // The old instance has no deadline, so the choice waits for proof that it has ended.
+    cluster.await_text("why db/0", "quorate attest n3");
+    crate::cluster::rig::send(u32::try_from(pid).unwrap(), rustix::process::Signal::KILL);
+    await_some("the attestation is accepted", || {
+        cluster.json(0, &["attest", "n3", "--dead", "--reason", "it was killed"])
+    });
     assert_eq!(cluster.running(0, "db", 1)[0]["node"], "n2");
     await_visits(&cluster, 1, &["n2"]);
     cluster.await_text("audit", "state db/0 --use-copy n2");

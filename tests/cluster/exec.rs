@@ -20,7 +20,7 @@ fn prepare(files: &[&str]) -> Cluster {
 }
 
 fn deploy_on(cluster: &Cluster, name: &str, node: &str) {
-    let rest = "spec: {command: [sleep, '1000']}, stop: {grace: 1s}";
+    let rest = "spec: {command: [sleep, '1000']}, stop: {grace: 1s}, on_isolation: by_priority";
     cluster.deploy(0, &format!("{{name: {name}, {rest}, placement: {{constraints: [node == {node}]}}}}"));
     cluster.running(0, name, 1);
 }

@@ -67,8 +67,14 @@ fn find_joint_response(
     };
     let mut response = find_own_response(state, service, slot, node, blip);
     for other in members.iter().filter(|other| other.spec.name != slot.service) {
-        let its = find_own_response(state, other, &find_slot_on(state, other, node), node, blip);
-        response = response.max(of_other(its));
+        let its_slot = find_slot_on(state, other, node);
+        // The others fail over without these.
+        let is_left_behind = other.spec.has_primary()
+            || other.spec.is_on_every_node()
+            || state.finished_run(&its_slot).is_some();
+        if other.spec.name == members[0].spec.name || !is_left_behind {
+            response = response.max(of_other(find_own_response(state, other, &its_slot, node, blip)));
+        }
     }
     // These instances start elsewhere no sooner than the single service that they follow.
     if response != MajorityResponse::Replaces
@@ -93,7 +99,10 @@ fn find_own_response(
     }
     // The loss of a standby copy is known only once the old instance has stopped.
     let uses_standby = spec.standby_loss_limit().is_some();
-    if !service.exclusive && !uses_standby {
+    // An instance from the time when the service was single still has its address.
+    let mut claims = state.slots.get(slot).into_iter().flat_map(|record| &record.claims);
+    let has_address = claims.any(|claim| service.spec_of(claim.version).holds_addresses());
+    if !service.exclusive && !uses_standby && !has_address {
         return MajorityResponse::Replaces;
     }
     if spec.has_primary() && !is_single(service) {
