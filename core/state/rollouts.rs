@@ -100,11 +100,7 @@ impl State {
             .services
             .get(name)
             .ok_or_else(|| Rejection::NotFound { what: "service".to_owned(), name: name.to_string() })?;
-        let roll_back = |spec: &ServiceSpec| {
-            let earlier = service.spec.rolled_back_to(spec);
-            if self.level >= FeatureLevel::PATIENCE { service.spec.protect_data_of(earlier) } else { earlier }
-        };
-        let is_other = |spec: &ServiceSpec| roll_back(spec) != *service.spec;
+        let is_other = |spec: &ServiceSpec| service.spec.rolled_back_to(spec) != *service.spec;
         let is_rolled_back = service
             .versions
             .iter()
@@ -116,7 +112,7 @@ impl State {
             Some(version) => known.version == version,
             None => !is_rolled_back && is_other(&known.spec),
         });
-        found.map(|known| Arc::new(roll_back(&known.spec))).ok_or_else(|| Rejection::Refused {
+        let found = found.ok_or_else(|| Rejection::Refused {
             because: match to {
                 Some(version) => format!("version {version} of {name} is not remembered"),
                 None if is_rolled_back => {
@@ -125,6 +121,22 @@ impl State {
                 None => format!("{name} has no earlier version to go back to"),
             },
             remedy: format!("see `quorate versions {name}`"),
-        })
+        })?;
+        let earlier = service.spec.rolled_back_to(&found.spec);
+        if self.level < FeatureLevel::PATIENCE {
+            return Ok(Arc::new(earlier));
+        }
+        let protected = service.spec.protect_data_of(earlier);
+        // Going further back instead would start an older program than the operator expects.
+        if protected == *service.spec && is_other(&found.spec) {
+            return Err(Rejection::Refused {
+                because: format!(
+                    "that version of {name} differs only in the protection of its data, which a rollback keeps"
+                ),
+                remedy: "deploy a file to change the protection, or name an earlier version by --to"
+                    .to_owned(),
+            });
+        }
+        Ok(Arc::new(protected))
     }
 }

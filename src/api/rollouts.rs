@@ -1,8 +1,8 @@
 //! Builds the commands for rollbacks and for controlling rollouts.
 
-use quorate_model::ids::Version;
+use quorate_model::ids::{ServiceName, Version};
 use quorate_model::level::FeatureLevel;
-use quorate_proto::error::ApiError;
+use quorate_proto::error::{ApiError, ErrorCode};
 use quorate_proto::{FieldChange, RollBackServiceRequest, SteerRolloutRequest};
 use quorate_state::State;
 use quorate_state::command::{Command, RolloutAction};
@@ -11,17 +11,19 @@ use super::deploy;
 
 /// Builds a rollback. While the cluster may have older nodes, this is a plain deploy of the earlier spec.
 pub(super) fn rollback_command(state: &State, request: &RollBackServiceRequest) -> Result<Command, ApiError> {
-    let service = request.service.parse()?;
+    let service: ServiceName = request.service.parse()?;
     let to = request.to.map(Version);
     // Until the upgrade is finished, `apply` would also roll back the protection of data.
     if state.level < FeatureLevel::PATIENCE
         && let Ok(earlier) = state.spec_for_rollback(&service, to)
         && let Some(record) = state.services.get(&service)
+        && record.spec.protect_data_of((*earlier).clone()) != *earlier
     {
-        let protected = record.spec.protect_data_of((*earlier).clone());
-        if protected != *earlier {
-            return Ok(Command::Deploy { spec: protected.into() });
-        }
+        return Err(ApiError::new(
+            ErrorCode::Rejected,
+            format!("this rollback would also change how the data of {service} are protected"),
+            "finish the upgrade of the cluster first, or deploy the earlier file with today's section state",
+        ));
     }
     if state.level >= FeatureLevel::ROLLOUTS {
         return Ok(Command::RollBack { service, to });

@@ -42,7 +42,7 @@ impl ServiceSpec {
             standby.snapshot = snapshot.cloned();
         }
         if let Some(backup) = &mut state.backup {
-            backup.keep = backup.keep.max(then.backup.as_ref().map_or(0, |policy| policy.keep));
+            backup.keep = now.backup.iter().chain(&then.backup).map(|policy| policy.keep).fold(0, u32::max);
             backup.pause = pause;
             backup.snapshot = snapshot.cloned();
         }

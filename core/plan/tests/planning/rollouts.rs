@@ -189,7 +189,8 @@ fn a_rollback_returns_to_the_earlier_program_and_keeps_the_copies_that_were_adde
         world.ask(deployment(&file("db", release, state)));
     }
     let service: quorate_model::ids::ServiceName = "db".parse().unwrap();
-    world.ask(Command::RollBack { service: service.clone(), to: None });
+    world.assert_refused(Command::RollBack { service: service.clone(), to: None }, "differs only in");
+    world.ask(Command::RollBack { service: service.clone(), to: Some(Version(1)) });
     let record = world.state.services.get(&service).unwrap();
     assert!(record.spec.has_same_instance_spec(record.spec_of(Version(1))));
     assert!(record.spec.state.standby.is_some());
