@@ -53,8 +53,8 @@ impl EntryApplier<'_> {
         wanted: WantedBackup,
         if_latest: bool,
     ) -> CommandResult {
-        if self.require_data(slot)?.choice.is_some() {
-            return Err(refused(format!("other data have just been chosen for {slot}"), "look again"));
+        if self.require_data(slot)?.choice.is_some() || self.state.is_data_home_lost(slot) {
+            return Err(refused(format!("the data of {slot} have just been lost or chosen"), "look again"));
         }
         let token = self.state.current_token();
         let request = RestoreRequest { token, wanted, if_latest, by: self.requester_name(), refusal: None };
@@ -90,6 +90,17 @@ impl EntryApplier<'_> {
             });
         }
         Ok(Reply::Accepted)
+    }
+
+    /// A lost node cannot answer. If it did so days later, the backup would replace the data that it has brought back.
+    pub(super) fn refuse_stranded_restores(&mut self) {
+        let requests = self.state.restore_requests.clone();
+        for (slot, request) in requests.iter() {
+            if request.refusal.is_none() && self.state.is_data_home_lost(slot) {
+                let why = "its node is lost; ask again to restore it on another node".to_owned();
+                let _an_open_request_takes_any_answer = self.answer_restore(slot, request.token, &Err(why));
+            }
+        }
     }
 
     pub(super) fn forget_restore_request(&mut self, slot: &SlotId) {

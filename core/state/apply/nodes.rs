@@ -244,6 +244,7 @@ impl EntryApplier<'_> {
             proof: None,
         };
         self.change_node(id, |record| record.standing = standing);
+        self.refuse_stranded_restores();
         if self.knows_shutdowns() && self.state.has_shut_down(id) {
             self.emit_note("node", id, Severity::Notice, format!("{id} has shut down"));
             return Ok(Reply::Accepted);

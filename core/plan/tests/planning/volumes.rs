@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use quorate_formats::spec::RunDigest;
 use quorate_model::data::MaxLoss;
+use quorate_model::data_backup::WantedBackup;
 use quorate_model::level::FeatureLevel;
 use quorate_model::observation::{Health, InstanceNote};
 use quorate_model::spec::ExecutorKind;
@@ -192,4 +193,18 @@ fn a_running_writer_keeps_its_ties_so_that_an_update_of_its_keeper_stops_it() {
     world.ask(world.deploy_whole(&describe("app", "init: true, volumes: ['files:/files']", ON_N2)));
     deploy(&mut world, "worker", "init: true", TIES);
     assert!(world.claim("app/0").version > before[0] && world.claim("worker/0").version > before[1]);
+}
+
+#[test]
+fn a_requested_restore_stops_nothing_and_ends_with_the_loss_of_its_node() {
+    let mut world = docker_world();
+    deploy(&mut world, "db", "volumes: ['files:/files']", ON_N2);
+    let token = world.claim("db/0").token;
+    let request = DataChange::RequestRestore { wanted: WantedBackup::Latest, if_latest: false };
+    world.ask(Command::ChangeData(slot("db/0"), request));
+    world.settle();
+    assert_eq!(world.claim("db/0").token, token);
+    assert!(world.state.find_open_restore(&slot("db/0")).is_some());
+    lose_n2(&mut world);
+    assert!(world.state.find_open_restore(&slot("db/0")).is_none());
 }
