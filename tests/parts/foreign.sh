@@ -10,6 +10,7 @@
 #   foreign.sh minio        an S3 server, from conda-forge
 #   foreign.sh restic-new   a later restic, from conda-forge
 #   foreign.sh postgres-new the newest PostgreSQL, from conda-forge
+#   foreign.sh postgres-old the major version before that, to upgrade from
 #   foreign.sh PART --built makes nothing
 set -euo pipefail
 folder="${QUORATE_PARTS:-/var/tmp/quorate-test-parts}/$1"
@@ -46,6 +47,7 @@ if [ ! -e "$folder/.done" ]; then
     collector) micromamba create --quiet --yes --prefix "$folder" --channel conda-forge otel-tui=0.7.1 ;;
     minio) micromamba create --quiet --yes --prefix "$folder" --channel conda-forge minio-server ;;
     restic-new) micromamba create --quiet --yes --prefix "$folder" --channel conda-forge restic ;;
+    postgres-old) micromamba create --quiet --yes --prefix "$folder" --channel conda-forge 'postgresql=17.*' ;;
     postgres-new) micromamba create --quiet --yes --prefix "$folder" --channel conda-forge 'postgresql=18.*' ;;
     *) exit 2 ;;
   esac >&2

@@ -21,6 +21,7 @@ declare -A TESTS_OF=(
   [postgres]='^hosts::|^cluster::imports::a_compose|^partition::(data_faults::|front::|primaries::.*postgres)'
   [pgbackrest]='^partition::primaries::(faults|backups|damage)::postgres'
   [postgres-new]='^partition::primaries::.*newest_postgres'
+  [postgres-old]='^partition::primaries::backups::a_database_is_upgraded'
   [redis]='^partition::primaries::.*redis'
   [podman]='^(contract::(podman::|faults::a_podman)|updates::an_updated_node)'
   [podman-rootless]='^(contract::rootless::|cgroup2::limits_of_a_rootless)'
@@ -123,6 +124,9 @@ install_pgbackrest() { apt_install pgbackrest; }
 
 has_postgres-new() { tests/parts/foreign.sh postgres-new --built >/dev/null; }
 install_postgres-new() { tests/parts/foreign.sh postgres-new; }
+
+has_postgres-old() { tests/parts/foreign.sh postgres-old --built >/dev/null; }
+install_postgres-old() { tests/parts/foreign.sh postgres-old; }
 
 has_redis() { [ -x /usr/bin/redis-server ] && id redis >/dev/null 2>&1; }
 install_redis() { apt_install redis-server; }

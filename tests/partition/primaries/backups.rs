@@ -114,9 +114,12 @@ fn a_postgres_that_debian_created_is_adopted_once_its_server_has_stopped() {
 fn a_database_is_upgraded_to_the_newest_postgres_by_the_commands_of_the_manual() {
     let programs = parts().join("postgres-new/bin");
     require("postgres-new", programs.join("postgres").exists());
+    let old_programs = parts().join("postgres-old/bin");
+    require("postgres-old", old_programs.join("postgres").exists());
     let set = ReplicaSet::form(prepare_hosts(Dbms::Postgres), Dbms::Postgres);
     let mut file = describe_postgres();
     file["database"].as_object_mut().unwrap().remove("initdb");
+    file["spec"] = json!({"environment": {"PATH": format!("{}:/usr/bin:/bin", old_programs.display())}});
     set.deploy(&file);
     let primary = set.await_whole();
     let old = set.exec("db", &["printenv", "PGDATA"]);
@@ -129,10 +132,11 @@ fn a_database_is_upgraded_to_the_newest_postgres_by_the_commands_of_the_manual()
     let mut shell = Command::new("runuser");
     shell.args(["-u", "postgres", "--", "sh", "-ec", &Vec::from_iter(commands).join("\n")]);
     shell.current_dir(&folder).env("OLD", old).env("NEW", folder.join("new")).env("BIN", &programs);
+    shell.env("OLD_BIN", &old_programs);
     let output = set.site.0.lab.within(primary, || shell.output()).unwrap();
     assert!(output.status.success(), "{output:?}");
 
-    set.site.0.done(0, &["delete", "db", "--yes", "--wait"]);
+    set.site.0.done(0, &["delete", "db", "--wait"]);
     file["name"] = "db18".into();
     file["spec"] = json!({"environment": {"PATH": format!("{}:/usr/bin:/bin", programs.display())}});
     file["database"]["password"] = "db-password".into();
