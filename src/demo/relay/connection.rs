@@ -137,7 +137,7 @@ async fn forward_direction(
                 Ok(_) | Err(_) => (broken, queue) = (true, DelayQueue::default()),
             },
             ready = read.readable(), if !is_eof && queue.bytes < MAX_BUFFERED_BYTES => match ready.and_then(|()| read_chunk(&read)) {
-                Ok(Some(chunk)) if !chunk.is_empty() => if !broken { queue.push(chunk, now, fault) },
+                Ok(Some(chunk)) if !chunk.is_empty() => if !broken { queue.push(chunk, Instant::now(), fault) },
                 Ok(None) => {}
                 Ok(Some(_)) | Err(_) => {
                     is_eof = true;
@@ -253,13 +253,16 @@ mod tests {
     async fn a_delayed_way_is_late_in_order_and_whole() {
         let mut line = line().await;
         line.out.send_replace(InjectedFault { delay_ms: 150, jitter_ms: 100, loss_percent: 20, cut: false });
+        // The time for which a connection was idle does not count towards the delay.
+        tokio::time::sleep(SHORT * 2).await;
         let began = Instant::now();
         for number in 0..100_u8 {
             line.near.write_all(&[number; 100]).await.unwrap();
         }
         let mut heard = vec![0; 100 * 100];
-        timeout(LONG, line.far.read_exact(&mut heard)).await.unwrap().unwrap();
+        timeout(LONG, line.far.read_exact(&mut heard[..1])).await.unwrap().unwrap();
         assert!(began.elapsed() >= Duration::from_millis(50));
+        timeout(LONG, line.far.read_exact(&mut heard[1..])).await.unwrap().unwrap();
         assert!(heard.iter().enumerate().all(|(at, byte)| usize::from(*byte) == at / 100));
     }
 
