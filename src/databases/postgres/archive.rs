@@ -158,6 +158,29 @@ fn has_same_wal(archived: &[u8], own: &[u8]) -> bool {
     archived.len() == own.len() && own.starts_with(&archived[..length])
 }
 
+/// Tells the archiver to pass over files of earlier timelines that the archive has already, which many commands would refuse
+/// for ever. Two promotions from one timeline each leave its last file under the same name, which no restore reads.
+fn pass_over_archived_files(pg: &Postgres, timeline: u32, size: u64) -> anyhow::Result<()> {
+    let wal = pg.wal();
+    let statuses = wal.files().below("archive_status");
+    for status in statuses.list()? {
+        let Some(name) = status.strip_suffix(".ready") else { continue };
+        let is_partial = name.ends_with(".partial");
+        let is_earlier = WalSegment::parse(name, size).is_some_and(|segment| segment.timeline < timeline);
+        if !(is_partial || is_earlier) || !statuses.has(&status) {
+            continue;
+        }
+        let Some(archived) = look_up(pg, name, &name_history_file(timeline))? else { continue };
+        let is_same = std::fs::read(wal.files().path(name)).is_ok_and(|own| has_same_wal(&archived, &own));
+        // The rename fails if the archiver has finished the file meanwhile.
+        if (is_partial || is_same) && statuses.rename(&status, &format!("{name}.done")).is_ok() {
+            log(format_args!("the archive already has {name}"));
+        }
+    }
+    // After a failure the archiver sleeps for a minute, unless a signal wakes it.
+    pg.reload()
+}
+
 /// On a new primary: hands the archiver the files that the former primary may not have archived.
 pub fn archive_missed_files(pg: &Postgres) -> anyhow::Result<()> {
     if !pg.parameters()?.archives() || pg.settings()?.restore_command().is_none() {
@@ -216,6 +239,7 @@ pub fn archive_missed_files(pg: &Postgres) -> anyhow::Result<()> {
             break;
         }
     }
+    pass_over_archived_files(pg, history.timeline, size)?;
     pg.data.remove(UNARCHIVED)
 }
 
