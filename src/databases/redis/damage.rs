@@ -1,9 +1,10 @@
 //! Notices that a member's append-only files have lost writes, and keeps the files that a full copy would destroy.
 
+use std::collections::BTreeMap;
 use std::os::unix::process::CommandExt;
 use std::process::{Command, Stdio};
 
-use quorate_model::primary::{MemberData, ReplicationPosition};
+use quorate_model::primary::ReplicationPosition;
 
 use super::client::RedisConnection;
 use super::log_end::{LOG_FOLDER, MANIFEST, read_log_end};
@@ -13,9 +14,15 @@ use crate::reached::{Reached, SafeWrites};
 
 /// In the state folder: present if Redis has refused to load its files.
 const UNLOADABLE: &str = "unloadable";
-/// Replicas can ask the primary only what Redis stores, and a key could be flushed. So the position from which a term began
-/// is a key pattern of that term's user, who may use no keys at all.
+/// Replicas can ask the primary only what Redis stores, and a key could be flushed. So the [`Beginnings`]
+/// are a key pattern of the term's user, who may use no keys at all.
 const BEGINNING_PATTERN: &str = "~began:";
+/// In the state folder: the beginnings that the member has last published, or read from its primary.
+const BEGINNINGS: &str = "beginnings";
+const MAX_BEGINNINGS: usize = 64;
+
+/// For each recent term, how far the log of its primary reached at the promotion.
+pub type Beginnings = BTreeMap<u64, ReplicationPosition>;
 
 /// Records how far the log is on disk.
 pub fn note_reached(
@@ -69,35 +76,44 @@ pub fn put_unusable_files_aside(member: &DatabaseMember) -> anyhow::Result<()> {
     state.remove(UNLOADABLE)
 }
 
-/// Before a promotion: publishes how much of the earlier terms this member has.
-pub fn publish_beginning(
+fn has_keys(redis: &mut RedisConnection) -> anyhow::Result<bool> {
+    Ok(redis.call(&["INFO", "keyspace"])?.concat().contains("keys="))
+}
+
+/// Before a promotion: publishes where this term begins, and where the earlier ones in this member's data did.
+pub fn publish_beginnings(
     member: &DatabaseMember,
     redis: &mut RedisConnection,
     user: &str,
 ) -> anyhow::Result<()> {
-    let Some(end) = read_log_end(&member.state).filter(|end| end.position.term < member.term) else {
-        return Ok(());
-    };
-    let ReplicationPosition { term, offset } = end.position;
-    redis
-        .call(&["ACL", "SETUSER", user, "resetkeys", &format!("{BEGINNING_PATTERN}{term}:{offset}")])
-        .map(drop)
+    let mut end = read_log_end(&member.state).map(|end| end.position);
+    if end.is_none() && Reached::read(member).is_none() && !has_keys(redis)? {
+        end = Some(ReplicationPosition { term: 0, offset: 0 });
+    }
+    let mut beginnings = member.state.read::<Beginnings>(BEGINNINGS).ok().flatten().unwrap_or_default();
+    if let Some(end) = end.filter(|end| end.term < member.term) {
+        beginnings.retain(|term, _| *term <= end.term);
+        beginnings.insert(member.term, end);
+    }
+    while beginnings.len() > MAX_BEGINNINGS {
+        beginnings.pop_first();
+    }
+    member.state.write(BEGINNINGS, &beginnings)?;
+    let pattern = format!("{BEGINNING_PATTERN}{}", serde_json::to_string(&beginnings)?);
+    redis.call(&["ACL", "SETUSER", user, "resetkeys", &pattern]).map(drop)
 }
 
-pub fn read_beginning(
-    primary: &mut RedisConnection,
-    user: &str,
-) -> anyhow::Result<Option<ReplicationPosition>> {
+pub fn read_beginnings(primary: &mut RedisConnection, user: &str) -> anyhow::Result<Beginnings> {
     let rules = primary.call(&["ACL", "GETUSER", user])?;
     let pattern = rules.iter().find_map(|rule| rule.strip_prefix(BEGINNING_PATTERN));
-    Ok(pattern.and_then(|pattern| pattern.replace(':', " ").parse::<MemberData>().ok()?.position()))
+    Ok(pattern.and_then(|pattern| serde_json::from_str::<Beginnings>(pattern).ok()).unwrap_or_default())
 }
 
-/// Before a member follows the primary whose term began at `beginning`: keeps its files, unless that primary has all of them.
+/// Before a member follows the primary with these beginnings: keeps its files, unless that primary has all their writes.
 pub fn keep_unshared_writes(
     member: &DatabaseMember,
     redis: &mut RedisConnection,
-    beginning: Option<ReplicationPosition>,
+    beginnings: &Beginnings,
 ) -> anyhow::Result<()> {
     const LINKS: &str = "temp-kept";
     let state = &member.state;
@@ -105,13 +121,15 @@ pub fn keep_unshared_writes(
     let reached = Reached::read(member);
     let safe =
         reached.as_ref().and_then(|reached| reached.find_last_safe_write(end.unwrap_or(reached.position)));
-    let is_lost =
-        safe.zip(beginning).is_some_and(|(safe, beginning)| safe > beginning && safe.term < member.term);
+    state.write(BEGINNINGS, beginnings)?;
+    let is_lost = safe.is_some_and(|safe| {
+        beginnings.iter().any(|(term, beginning)| *term > safe.term && *beginning < safe)
+    });
     let is_shared = end.is_some_and(|end| {
         end.term == member.term
-            || beginning.is_some_and(|beginning| end.term == beginning.term && end <= beginning)
+            || beginnings.values().any(|beginning| end.term == beginning.term && end <= *beginning)
     });
-    if !is_lost && (is_shared || !redis.call(&["INFO", "keyspace"])?.concat().contains("keys=")) {
+    if !is_lost && (is_shared || !has_keys(redis)?) {
         return Ok(());
     }
     // Redis replaces its files and never overwrites them, so links keep them without a copy.

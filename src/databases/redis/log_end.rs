@@ -22,6 +22,7 @@ const STAMP_SCRIPT: &str =
     "#!lua flags=allow-oom\nredis.call('SET', KEYS[1], ARGV[1]) return redis.call('DEL', KEYS[1])";
 /// How much of the end of the file is searched, in turn.
 const SEARCHED_BYTES: [u64; 4] = [16 << 10, 512 << 10, 8 << 20, 64 << 20];
+const MAX_FALSE_STAMPS: usize = 16;
 
 pub struct LogEnd {
     pub position: ReplicationPosition,
@@ -61,19 +62,30 @@ pub fn read_log_end(state: &Marks) -> Option<LogEnd> {
 /// Returns where the last stamp begins, and the position of the last complete write.
 fn parse_tail(tail: &[u8]) -> Option<(usize, ReplicationPosition)> {
     let head = format!("*3\r\n$3\r\nSET\r\n${}\r\n{STAMP_KEY}\r\n", STAMP_KEY.len());
-    let at = tail.windows(head.len()).rposition(|bytes| bytes[0] == b'*' && bytes == head.as_bytes())?;
-    let mut rest = &tail[at..];
+    let starts =
+        (0..tail.len()).rev().filter(|at| tail[*at] == b'*' && tail[*at..].starts_with(head.as_bytes()));
+    starts.take(MAX_FALSE_STAMPS).find_map(|at| Some((at, parse_from_stamp(&tail[at..])?)))
+}
+
+/// `None` unless commands follow up to the end, which they do not if the stamp is a part of a stored value.
+fn parse_from_stamp(mut rest: &[u8]) -> Option<ReplicationPosition> {
+    let is_cut_off = !rest.ends_with(b"\r\n");
     let stamp = take_command(&mut rest)?.pop()?;
     let (term, number) = str::from_utf8(stamp).ok()?.split_once(' ')?;
     let mut writes = 0;
-    while let Some(words) = take_command(&mut rest) {
+    while !rest.is_empty() {
+        let words = match take_command(&mut rest) {
+            Some(words) => words,
+            None if is_cut_off => break,
+            None => return None,
+        };
         let name = words.first()?;
         // Each member adds these by itself.
         let is_framing =
             ["select", "multi", "exec"].iter().any(|word| name.eq_ignore_ascii_case(word.as_bytes()));
         writes += u32::from(!is_framing);
     }
-    Some((at, place_stamp(term.parse().ok()?, number.parse().ok()?, writes)))
+    Some(place_stamp(term.parse().ok()?, number.parse().ok()?, writes))
 }
 
 fn take_line<'a>(rest: &mut &'a [u8]) -> Option<&'a str> {
@@ -105,6 +117,13 @@ mod tests {
     fn encode(words: &[&str]) -> String {
         let encoded: String = words.iter().map(|word| format!("${}\r\n{word}\r\n", word.len())).collect();
         format!("*{}\r\n{encoded}", words.len())
+    }
+
+    #[test]
+    fn a_stamp_within_a_value_is_passed_over() {
+        let value = encode(&["SET", STAMP_KEY, "4 1"]);
+        let log = [encode(&["SET", STAMP_KEY, "4 9"]), encode(&["SET", "upload", value.as_str()])].concat();
+        assert_eq!(parse_tail(log.as_bytes()), Some((0, place_stamp(4, 9, 1))));
     }
 
     #[test]

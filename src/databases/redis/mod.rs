@@ -18,8 +18,8 @@ use rustix::process::Signal;
 
 use self::client::{ErrorReply, Info, RedisConnection};
 use self::damage::{
-    has_lost_writes, keep_unshared_writes, note_if_unloadable, note_reached, publish_beginning,
-    put_unusable_files_aside, read_beginning,
+    has_lost_writes, keep_unshared_writes, note_if_unloadable, note_reached, publish_beginnings,
+    put_unusable_files_aside, read_beginnings,
 };
 use self::log_end::{LOG_FOLDER, MANIFEST, read_log_end, write_stamp};
 use self::position::{Following, WHOLE_TERM, format_position};
@@ -409,7 +409,7 @@ impl Database for Redis {
             term: self.member.term,
             offset: WHOLE_TERM,
         }))?;
-        publish_beginning(&self.member, &mut redis, &self.name_replica_user())?;
+        publish_beginnings(&self.member, &mut redis, &self.name_replica_user())?;
         redis.call(&["REPLICAOF", "NO", "ONE"])?;
         // No replica can log in yet, so every safe write of the term comes after this stamp.
         if let Err(error) = write_stamp(&self.member, &mut redis) {
@@ -443,10 +443,10 @@ impl Database for Redis {
         let user = self.name_replica_user();
         let secret = digest_secret(&format!("{user} {password}"));
         let cannot_ask = || format!("the primary at {} does not serve this replica", primary.host);
-        let beginning = RedisConnection::open_remote(primary, "default", &password)
+        let beginnings = RedisConnection::open_remote(primary, "default", &password)
             .and_then(|mut primary| {
                 primary.call(&["ACL", "SETUSER", &user, &format!(">{secret}")])?;
-                read_beginning(&mut primary, &user)
+                read_beginnings(&mut primary, &user)
             })
             .with_context(cannot_ask)?;
         if self
@@ -459,7 +459,7 @@ impl Database for Redis {
                 RedisConnection::open_remote(primary, &user, &secret).and_then(|mut it| it.read_info());
             let second_offset = theirs.with_context(cannot_ask)?.number("second_repl_offset").unwrap_or(0);
             let own = self.detach(&mut redis)?;
-            keep_unshared_writes(&self.member, &mut redis, beginning)?;
+            keep_unshared_writes(&self.member, &mut redis, &beginnings)?;
             let following = Following {
                 term: primary.term,
                 first_offset: second_offset.saturating_sub(1),
