@@ -15,6 +15,10 @@ use sha2::{Digest, Sha256};
 use crate::marks::Marks;
 use crate::parent::Parent;
 
+/// A mark of one run. An upgrade changes the hooks at once and the parent only with a restart, and a parent from before
+/// release 0.12 does not write this mark.
+pub const CURRENT_PARENT: &str = "parent-0.12";
+
 /// The actions of a member. docs/primaries.md says what each hook has to do.
 pub trait Database {
     /// Checks the host, and writes the files of a run.

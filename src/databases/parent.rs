@@ -15,7 +15,7 @@ use rustix::process::{Pid, PidfdFlags, Signal, kill_process, pidfd_open};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 
 use crate::aside::keep_erasing;
-use crate::member::{DatabaseMember, read_uptime};
+use crate::member::{CURRENT_PARENT, DatabaseMember, read_uptime};
 use crate::reached::keep_saving;
 
 /// The file in the state folder that holds the host's uptime, in seconds, when the newest write began.
@@ -33,6 +33,7 @@ impl Parent {
         for signal in [SIGINT, SIGTERM, SIGHUP] {
             signal_hook::flag::register(signal, is_stopping.clone())?;
         }
+        member.run.write_text(CURRENT_PARENT, "")?;
         let path = member.state.path(PROBE);
         std::thread::Builder::new().name("disk-probe".to_owned()).spawn(move || {
             // On a full disk there may be no room for the file. The server will then say more than a probe could.

@@ -9,7 +9,7 @@ use std::time::Duration;
 use quorate_model::primary::ReplicationPosition;
 use serde::{Deserialize, Serialize};
 
-use crate::member::DatabaseMember;
+use crate::member::{CURRENT_PARENT, DatabaseMember};
 
 const REACHED: &str = "reached";
 const SAVE_INTERVAL: Duration = Duration::from_secs(1);
@@ -67,6 +67,9 @@ impl Reached {
     pub fn note(&self, member: &DatabaseMember) {
         // On a full disk the earlier record stays, which is still true.
         let _ = member.run.write(REACHED, self);
+        if !member.run.has(CURRENT_PARENT) {
+            let _ = member.state.write(REACHED, self);
+        }
     }
 
     /// Called before the server starts on other data.

@@ -14,7 +14,7 @@ use rustix::process::{Pid, Signal, kill_process_group};
 use super::damage::is_readable;
 use super::files::{ARCHIVE_GAP, CLONE_LABEL, Postgres, UNARCHIVED};
 use super::wal::{History, WalSegment, name_history_file};
-use crate::member::log;
+use crate::member::{CURRENT_PARENT, log};
 use crate::parent::await_exit;
 
 /// A failover waits no longer than this for an archive that does not answer.
@@ -58,7 +58,8 @@ pub fn skip_used_timelines(pg: &Postgres) -> anyhow::Result<()> {
     let history = wal.read_newest_history()?;
     let mut timeline = history.timeline + 1;
     // A restore stops at a number that the archive lacks, and only restore_command can tell which to fill in.
-    if !pg.parameters()?.archives() || pg.settings()?.restore_command().is_some() {
+    let fills_in = pg.settings()?.restore_command().is_some() && pg.member.run.has(CURRENT_PARENT);
+    if fills_in || !pg.parameters()?.archives() {
         while timeline < history.choose_timeline(pg.member.term) {
             wal.skip_timeline(timeline)?;
             timeline += 1;
