@@ -140,7 +140,12 @@ impl Redis {
     fn answer_election(&self, data: MemberData, info: &Info) -> anyhow::Result<HookAnswer> {
         let member = &self.member;
         let mut answer = answer(data);
-        answer.condition.has_rebooted = has_rebooted(member);
+        // A replica that has got its data from a primary in this run owes nothing to the files from before a reboot. It may
+        // have had no stamp to record yet.
+        let following = member.run.read::<Following>(FOLLOWING)?;
+        let has_received =
+            following.is_some_and(|following| info.text("master_replid") != following.earlier_id);
+        answer.condition.has_rebooted = !has_received && has_rebooted(member);
         if data == MemberData::Empty || !self.is_on_disk(info) {
             return Ok(answer);
         }
