@@ -110,6 +110,8 @@ pub(super) enum SafetyRule {
     InventoriesFirst,
     /// After a recovery, a node reports its instances only once its remaining lease fits the recovered terms.
     OldLeaseEndsFirst,
+    /// After a recovery, silence counts only once the guard holds a table of patience from the new epoch.
+    PatienceDoubtedAfterRecovery,
     /// A node that a recovery left out is not a member until it has rejoined as a new node.
     FormerMembersStayOut,
     /// Commands of a new release wait until every node can read them: before they are logged, and when they are

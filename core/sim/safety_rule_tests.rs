@@ -4,6 +4,7 @@
 
 use std::sync::Arc;
 
+use quorate_model::patience::IsolationDefault;
 use quorate_model::settings::{SettingChange, TimingProfile};
 use quorate_model::spec::{MaxLoss, SpecDefaults, parse_service};
 use quorate_state::command::Command;
@@ -293,28 +294,48 @@ fn an_exclusive_grant_before_every_inventory_is_in_is_found() {
     assert_whole(critical_granted_in_what_is_gone(), 10);
 }
 
-/// Lets the majority lengthen the leases, and the minority continue without knowing that. The minority stops hearing
+/// Lets the majority change a setting, and the minority continue without knowing that. The minority stops hearing
 /// the other nodes just after they have rejoined, before their guards hold a lease from the minority.
-fn longer_lease_in_what_is_gone(deaf_at: u64) -> Script {
-    let longer = SettingChange { name: "heartbeat.timeout".to_owned(), value: "8s".to_owned() };
+fn change_in_what_is_gone(services: &[&str], change: &Command, deaf_at: u64) -> Script {
     let shape = ClusterShape { profile: TimingProfile::Fast, ..ClusterShape::default() };
-    Script::new(shape, &["db", "batch", "cache", "ledger"])
+    Script::new(shape, services)
         .with_fault(2_000, SimFault::ForcedQuorum { first: 0, ms: 1_500, crash: true })
-        .with_request(2_900, Command::ChangeSettings(vec![longer]))
+        .with_request(2_900, change.clone())
         .with_fault(deaf_at, SimFault::Deaf { host: 0, ms: 4_000 })
 }
 
-#[test]
-fn a_lease_by_terms_that_a_recovery_has_lost_is_found() {
-    let mut worlds = (14..30).flat_map(|seed| (5_600..5_900).step_by(40).map(move |at| (seed, at)));
+/// Checks that some such world breaks without these rules, and that the first of them alone protects it.
+#[track_caller]
+fn assert_lost_change_needs(services: &[&str], change: &Command, rejoins_from: u64, rules: &[SafetyRule]) {
+    let mut worlds =
+        (14..30).flat_map(|seed| (rejoins_from..rejoins_from + 300).step_by(40).map(move |at| (seed, at)));
     let is_broken = |rules: &[SafetyRule], (seed, at): (u64, u64)| {
-        let script = Some(Arc::new(longer_lease_in_what_is_gone(at)));
+        let script = Some(Arc::new(change_in_what_is_gone(services, change, at)));
         let options =
             SimOptions { script, planted_bugs: PlantedBugs::without_rules(rules), ..SimOptions::default() };
         run(seed, &options).violations.iter().any(|found| DOUBLE_RUN_KIN.contains(&found.invariant.as_str()))
     };
-    let world = worlds.find(|world| is_broken(&[SafetyRule::OldLeaseEndsFirst], *world));
-    assert!(!is_broken(&[], world.expect("no world breaks without the rule")));
+    let world = worlds.find(|world| is_broken(rules, *world));
+    assert!(!is_broken(&rules[1..], world.expect("no world breaks without the rule")));
+}
+
+#[test]
+fn a_lease_by_terms_that_a_recovery_has_lost_is_found() {
+    let longer = SettingChange { name: "heartbeat.timeout".to_owned(), value: "8s".to_owned() };
+    // The second rule waits for a new lease too, but a cluster of an earlier level does not have it.
+    let rules = [SafetyRule::OldLeaseEndsFirst, SafetyRule::PatienceDoubtedAfterRecovery];
+    assert_lost_change_needs(
+        &["db", "batch", "cache", "ledger"],
+        &Command::ChangeSettings(vec![longer]),
+        5_600,
+        &rules,
+    );
+}
+
+#[test]
+fn a_patience_that_a_recovery_has_lost_is_found() {
+    let change = Command::SetIsolationDefault(IsolationDefault::Auto);
+    assert_lost_change_needs(&["web"], &change, 3_750, &[SafetyRule::PatienceDoubtedAfterRecovery]);
 }
 
 /// Lets the majority write many entries that the minority never receives. One majority node returns with its old data.

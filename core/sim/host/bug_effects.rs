@@ -81,6 +81,13 @@ pub(crate) fn corrupt_state(ctx: &SimContext, host: usize, state: &mut State) {
     crate::primaries::corrupt_rules(ctx, state);
     crate::host::cell::forget_stop_times(ctx, state);
     crate::relations::forget_relations(ctx, state);
+    if ctx.is_rule_off(SafetyRule::PatienceDoubtedAfterRecovery) && state.cluster.recovery.is_some() {
+        for slot in std::mem::take(&mut state.patience).keys() {
+            state
+                .slots
+                .update(slot, |record| record.claims.iter_mut().for_each(|claim| claim.critical = false));
+        }
+    }
     if ctx.has_bug(BugKind::ForgetExistingData) {
         for slot in state.data.clone().keys() {
             state.data.update(slot, |data| {
