@@ -186,12 +186,13 @@ impl<'a> Restic<'a> {
     /// Removes these snapshots, and the data that only they need. `bytes` is the size of one backup.
     pub(crate) fn forget(&self, snapshots: &[String], bytes: u64) -> anyhow::Result<()> {
         assert!(!snapshots.is_empty(), "restic is never left to choose the snapshots");
-        let mut arguments = vec!["forget", "--quiet", "--prune", "--cleanup-cache"];
+        let mut arguments = vec!["forget", "--quiet", "--cleanup-cache"];
         arguments.extend(snapshots.iter().map(String::as_str));
         let output = require_success(self.run_locking(&arguments, &self.cache, transfer_time(bytes))?)?;
         let left = self.list_stored()?.context("the repository is gone")?;
         ensure!(!snapshots.iter().any(|id| left.contains(id)), "{}", explain_failure(&output));
-        Ok(())
+        // With `forget --prune`, restic 0.18 erases the data even of a snapshot that it could not remove.
+        require_success(self.run_locking(&["prune", "--quiet"], &self.cache, transfer_time(bytes))?).map(drop)
     }
 
     /// Writes a snapshot's state folder into `parent`.
