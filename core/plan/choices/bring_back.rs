@@ -86,12 +86,19 @@ fn forecast_instance(
 ) -> Option<Comeback> {
     let state = viewpoint.state;
     let has_moved = end.granted_at.get(slot).is_some_and(|at| *at <= viewpoint.observed.now);
-    if has_moved || state.data.get(slot).is_some_and(|data| data.choice.is_some()) {
+    let claims = state.slots.get(slot).map_or(&[][..], |record| record.claims.as_slice());
+    let claim = claims.iter().find(|claim| claim.node == *node);
+    // An instance that has served throughout stays, and its replacement stops.
+    let outlives_replacement = claim
+        .is_some_and(|claim| claim.stop.is_none() && state.find_keep_reason(slot, claim).is_some())
+        && !state.data.contains_key(slot)
+        && !state.nodes.get(node)?.cordoned
+        && end.ended_at.get(slot).is_none_or(|at| *at > viewpoint.observed.now);
+    if (has_moved && !outlives_replacement) || state.data.get(slot).is_some_and(|data| data.choice.is_some())
+    {
         return None;
     }
     let stays = Comeback::Stays { node: node.clone() };
-    let claims = state.slots.get(slot).map_or(&[][..], |record| record.claims.as_slice());
-    let claim = claims.iter().find(|claim| claim.node == *node);
     let version = claim.map(|claim| claim.version).or_else(|| Some(state.service_to_start(slot)?.version))?;
     if viewpoint.has_version_failed(&slot.service, version) {
         return Some(Comeback::Down { until: DownCause::Service });
