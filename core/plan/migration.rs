@@ -534,7 +534,8 @@ fn drive_verifying(ctx: &mut PlanContext<'_>, migration: &RunningMigration<'_>) 
     if let Some(why) = explain_rollback(ctx, migration, target, claim) {
         return migration.roll_back(ctx, why);
     }
-    if ctx.is_healthy(migration.slot(), claim) || migration.is_for_fault(ctx) {
+    let has_escaped_fault = migration.is_for_fault(ctx) && !ctx.is_ending(migration.slot(), claim);
+    if ctx.is_healthy(migration.slot(), claim) || has_escaped_fault {
         return migration.take_step(ctx, OperationStep::Finish);
     }
     let last_probe =

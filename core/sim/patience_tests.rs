@@ -156,3 +156,8 @@ fn drawn_worlds_with_patience_break_no_invariant() {
     }
     assert!(has_outlived);
 }
+
+#[test]
+fn a_move_from_a_sick_host_does_not_end_well_if_its_target_has_rebooted() {
+    assert_eq!(run(276_761_065, &SimOptions::default()).violations, []);
+}
