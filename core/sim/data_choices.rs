@@ -16,6 +16,9 @@ use crate::inject_fault::find_leader;
 use crate::random::SimRandom;
 
 const STREAM: u64 = 0x6461_7461_5f6c_6f73;
+/// An operator whose choice of a copy keeps being refused starts the slot empty from this time on. Revisions alone may never
+/// lead to that, because each attempt takes the same number of them.
+const LAST_COPY_US: u64 = 70_000_000;
 
 /// The stream, for a world that has such operators.
 pub(super) fn draw_stream(seed: u64) -> Option<SimRandom> {
@@ -82,7 +85,7 @@ pub(super) fn list_last_requests(hosts: &[SimHost], ctx: &SimContext) -> Vec<Com
     let Some((node, memory)) = leader.and_then(|node| Some((node, node.leader_memory.as_ref()?))) else {
         return Vec::new();
     };
-    let decide = |(slot, data)| decide_on_slot(&node.state, &memory.plan, hosts, slot, data);
+    let decide = |(slot, data)| decide_on_slot(&node.state, &memory.plan, hosts, slot, data, ctx.now_us);
     node.state.data.iter().filter_map(decide).collect()
 }
 
@@ -92,6 +95,7 @@ fn decide_on_slot(
     hosts: &[SimHost],
     slot: &SlotId,
     data: &SlotData,
+    now_us: u64,
 ) -> Option<Command> {
     let change = |change| Some(Command::ChangeData(slot.clone(), change));
     let exists = |node: &NodeId, generation: Token| {
@@ -127,7 +131,7 @@ fn decide_on_slot(
         let is_usable = |node: &NodeId| state.nodes.get(node).is_some_and(|record| !record.leaving);
         let newest = list_copies(slot, data, hosts).into_iter().filter(|(_, node)| is_usable(node)).max();
         // Not always the copy: its node may have no room for the slot.
-        let copy = newest.filter(|_| !state.revision.0.is_multiple_of(3));
+        let copy = newest.filter(|_| !state.revision.0.is_multiple_of(3) && now_us < LAST_COPY_US);
         return change(match copy {
             Some((generation, node)) => DataChange::UseCopy { node, generation },
             None => DataChange::StartEmpty,
