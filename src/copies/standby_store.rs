@@ -46,6 +46,8 @@ use crate::writer::write_pass;
 
 const SIDES: [&str; 2] = ["a", "b"];
 const RECORD_FILE: &str = "record";
+/// Stands in for a record that is damaged or missing. Earlier releases leave it outdated, so it names its folder's manifest.
+const SECOND_RECORD_FILE: &str = "second-record";
 /// Exists while the copy is not replaced, and names the newest data as State recorded them at the first refusal.
 const REFUSAL_FILE: &str = "refusal";
 
@@ -130,16 +132,29 @@ impl StandbyStore {
         let turn = take_turn(&self.copy_turn);
         match self.read_record() {
             Ok((side, record)) => Ok(Some(HeldCopy { record, store: self, side, _turn: turn })),
-            // There was no complete copy yet, a start has taken its folder, or nothing says which folder is complete.
-            Err(error) if matches!(error.kind(), NotFound | InvalidData) => Ok(None),
+            // There was no complete copy yet, or a start has taken its folder.
+            Err(error) if error.kind() == NotFound => Ok(None),
+            // Either folder may be all that is left of the data.
+            Err(error) if error.kind() == InvalidData => Err(io::Error::new(
+                InvalidData,
+                format!(
+                    "the record of the standby copy is damaged; to get a new copy, move {} away",
+                    self.path().display()
+                ),
+            )),
             Err(error) => Err(error),
         }
     }
 
     fn read_record(&self) -> io::Result<(usize, StandbyRecord)> {
         let folder = OpenFolder::open(&self.path())?;
-        let (side, record): (usize, _) =
-            decode_message(&read_checked(&folder, RECORD_FILE)?).or(Err(InvalidData))?;
+        let (side, record): (usize, _) = match read_checked(&folder, RECORD_FILE) {
+            Ok(bytes) => decode_message(&bytes).or(Err(InvalidData))?,
+            Err(error) if matches!(error.kind(), NotFound | InvalidData) => {
+                read_second_record(&folder).ok_or(error)?
+            }
+            Err(error) => return Err(error),
+        };
         folder.open_folder(SIDES.get(side).ok_or(InvalidData)?)?;
         Ok((side, record))
     }
@@ -159,6 +174,7 @@ impl StandbyStore {
             None => {
                 // A record whose folder was taken must not come to name a new, incomplete one.
                 folder.remove_all(RECORD_FILE)?;
+                folder.remove_all(SECOND_RECORD_FILE)?;
                 folder.remove_all(REFUSAL_FILE)?;
                 fsync(&folder)?;
                 fsync(OpenFolder::open(&root)?)?;
@@ -203,7 +219,7 @@ impl StandbyStore {
         let path = self.path();
         let folder = OpenFolder::open(&path)?;
         let copy = take_turn(&self.copy_turn);
-        for name in [RECORD_FILE, &manifest_name(0), &manifest_name(1)] {
+        for name in [RECORD_FILE, SECOND_RECORD_FILE, &manifest_name(0), &manifest_name(1)] {
             folder.remove_all(name)?;
         }
         drop(copy);
@@ -258,6 +274,8 @@ impl HeldCopy<'_> {
 
     pub fn save_record(&self) -> anyhow::Result<()> {
         let folder = OpenFolder::open(&self.store.path())?;
+        let second = encode_message(&(self.side, &self.record, digest_manifest(&folder, self.side)));
+        write_checked(&folder, SECOND_RECORD_FILE, &second)?;
         write_checked(&folder, RECORD_FILE, &encode_message(&(self.side, &self.record)))
     }
 }
@@ -421,6 +439,18 @@ fn has_file(folder: &OpenFolder) -> anyhow::Result<bool> {
         Ok(())
     });
     if is_found { Ok(true) } else { search.map(|()| false) }
+}
+
+fn read_second_record(folder: &OpenFolder) -> Option<(usize, StandbyRecord)> {
+    let bytes = read_checked(folder, SECOND_RECORD_FILE).ok()?;
+    let (side, record, manifest): (usize, _, Option<[u8; 32]>) = decode_message(&bytes).ok()?;
+    // The caller notices a folder that a start has taken.
+    let is_taken = folder.stat_entry(SIDES.get(side)?).is_err_and(|error| is_gone(&error));
+    (is_taken || digest_manifest(folder, side)? == manifest?).then_some((side, record))
+}
+
+fn digest_manifest(folder: &OpenFolder, side: usize) -> Option<[u8; 32]> {
+    read_manifest(folder, side).map(|manifest| Sha256::digest(manifest).into())
 }
 
 fn manifest_name(side: usize) -> String {

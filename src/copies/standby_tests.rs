@@ -164,6 +164,26 @@ fn the_record_of_a_copy_that_was_taken_does_not_vouch_for_the_next_folder() {
 }
 
 #[test]
+fn a_copy_whose_record_is_damaged_is_not_overwritten() {
+    let mut pair = StandbyPair::new();
+    for value in ["older", "old"] {
+        pair.copy(value, usize::MAX).unwrap();
+    }
+    let copy = PathBuf::from(pair.copy_path().unwrap());
+    fs::remove_file(copy.with_file_name("record")).unwrap();
+    assert_eq!(pair.read_copy(), ["old", "old"]);
+    fs::write(copy.with_file_name("record"), [0; 80]).unwrap();
+    pair.writer.stays_still = false;
+    pair.copy("torn", usize::MAX).unwrap_err();
+    assert_eq!(pair.read_copy(), ["old", "old"]);
+
+    fs::write(copy.with_file_name("second-record"), "").unwrap();
+    pair.writer.stays_still = true;
+    pair.copy("new", usize::MAX).unwrap_err();
+    assert_eq!(fs::read_to_string(copy.join("first")).unwrap(), "old");
+}
+
+#[test]
 fn a_copy_that_was_damaged_is_not_started_on_and_is_repaired() {
     let damages: [fn(&Path); 3] = [
         |side| fs::remove_file(side.join("calm")).unwrap(),

@@ -102,7 +102,9 @@ fn prepare_folder(context: &NodeContext, order: &PrepareData, backup: Option<&Pa
     let standby = context.local_work.standby_slot(slot);
     let copy = standby
         .store
-        .read_copy()?
+        .read_copy()
+        // A copy with a damaged record stays as it is, and must not hold up a start on other data.
+        .or_else(|error| if error.kind() == io::ErrorKind::InvalidData { Ok(None) } else { Err(error) })?
         .filter(|copy| order.source == DataSource::Generation(copy.record.generation));
     if let Some(copy) = &copy {
         copy.check_unchanged()?;
