@@ -15,10 +15,7 @@ const PROJECT: &str = r#"name: shop
 x-quorate: {pause: 5s, folders_as_volumes: true, backup: {repository: "STORAGE", schedule: "@yearly"}}
 services:
   db:
-    image: IMAGE
-    pull_policy: never
-    init: true
-    network_mode: none
+    IMAGE_KEYS
     volumes: VOLUMES
     command: sh -c 'echo started >> /data/log; echo > /ready; exec sleep 999'
     healthcheck: {test: [CMD-SHELL, 'test -e /ready'], interval: 300ms, retries: 200}
@@ -34,14 +31,25 @@ fn make_image(folder: &Path, tag: &str) -> Image {
     image
 }
 
-/// Forms a cluster and deploys the project, from a folder in which `data` is as it was before the first deploy.
-fn deploy_project(storage: &Path, image: &Image, volumes: &str) -> Cluster {
+fn form_cluster() -> Cluster {
     let cluster = Cluster::formed(1);
     // A busy engine can keep the host from answering for seconds.
     cluster.done(0, &["settings", "set", "heartbeat.timeout=60s"]);
     put_secret(&cluster);
-    let project = PROJECT.replace("IMAGE", &image.0).replace("VOLUMES", volumes);
-    cluster.write_text("compose.yaml", &project.replace("STORAGE", storage.to_str().unwrap()));
+    cluster
+}
+
+fn write_project(cluster: &Cluster, project: &str, storage: &Path, image: &Image) {
+    let common =
+        format!("image: {}\n    pull_policy: never\n    init: true\n    network_mode: none", image.0);
+    let project = project.replace("IMAGE_KEYS", &common).replace("STORAGE", storage.to_str().unwrap());
+    cluster.write_text("compose.yaml", &project);
+}
+
+/// Forms a cluster and deploys the project, from a folder in which `data` is as it was before the first deploy.
+fn deploy_project(storage: &Path, image: &Image, volumes: &str) -> Cluster {
+    let cluster = form_cluster();
+    write_project(&cluster, &PROJECT.replace("VOLUMES", volumes), storage, image);
     cluster.write_text("data/log", "outdated\n");
     cluster.await_success("deploy -f compose.yaml");
     cluster
@@ -84,10 +92,7 @@ const WITH_SNAPSHOT: &str = r#"name: shop
 x-quorate: {pause: 5s, backup: "STORAGE"}
 services:
   db:
-    image: IMAGE
-    pull_policy: never
-    init: true
-    network_mode: none
+    IMAGE_KEYS
     user: "1000:1000"
     volumes: ["rows:/rows", "files:/files", "/bin/busybox:/usr/bin/env:ro"]
     command: sh -c 'echo live >> /rows/log; echo live >> /files/log; exec sleep 999'
@@ -101,12 +106,9 @@ volumes: {rows: {}, files: {}}
 fn the_snapshot_command_of_a_container_has_to_write_each_volume_and_is_what_a_restore_brings_back() {
     let storage = tempfile::tempdir().unwrap();
     let image = make_image(storage.path(), "snapshot");
-    let cluster = Cluster::formed(1);
-    cluster.done(0, &["settings", "set", "heartbeat.timeout=60s"]);
-    put_secret(&cluster);
+    let cluster = form_cluster();
     let deploy = |names: &str| {
-        let project = WITH_SNAPSHOT.replace("IMAGE", &image.0).replace("NAMES", names);
-        cluster.write_text("compose.yaml", &project.replace("STORAGE", storage.path().to_str().unwrap()));
+        write_project(&cluster, &WITH_SNAPSHOT.replace("NAMES", names), storage.path(), &image);
         cluster.await_success("deploy -f compose.yaml --ignore-existing-data");
     };
     deploy("rows");
