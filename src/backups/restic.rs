@@ -54,6 +54,14 @@ struct ListedLine {
     path: Option<IgnoredAny>,
 }
 
+/// `restic init` writes a key and then the configuration, and cannot continue if it was interrupted between the two.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "{0} has lost its file config, or has a key that does not fit it. If its folder snapshots has files, bring back the \
+     original config and keys. Otherwise its creation was interrupted, so remove the repository"
+)]
+pub(crate) struct BrokenRepository(String);
+
 pub(crate) struct Restic<'a> {
     /// The instance's repository.
     pub(crate) repository: String,
@@ -111,9 +119,10 @@ impl<'a> Restic<'a> {
             let folder = Path::new(&self.repository).join("snapshots");
             let has_snapshots =
                 folder.is_absolute() && folder.read_dir().is_ok_and(|mut files| files.next().is_some());
-            ensure!(!has_snapshots, "{} has snapshots, but has lost its file config", self.repository);
+            ensure!(!has_snapshots, BrokenRepository(self.repository.clone()));
             return Ok(None);
         }
+        self.refuse_remains(&output)?;
         Ok(Some(require_success(output)?.stdout.lines().map(str::to_owned).collect()))
     }
 
@@ -124,7 +133,32 @@ impl<'a> Restic<'a> {
     }
 
     pub(crate) fn create(&self) -> anyhow::Result<()> {
-        require_success(self.run(&["init"], &self.cache, SHORT_CALL)?).map(drop)
+        let output = self.run(&["init"], &self.cache, SHORT_CALL)?;
+        self.refuse_remains(&output)?;
+        require_success(output)?;
+        // Before release 0.17, restic creates a repository over the remains of another.
+        let stored = self.list_stored()?.context("the new repository is gone")?;
+        ensure!(stored.is_empty(), BrokenRepository(self.repository.clone()));
+        Ok(())
+    }
+
+    /// restic knows a repository by its file `config` alone. On a server, only an attempt to create one shows whether other
+    /// files are left.
+    pub(crate) fn confirm_absence(&self) -> anyhow::Result<()> {
+        if Path::new(&self.repository).is_absolute() {
+            return Ok(());
+        }
+        self.create()
+    }
+
+    fn refuse_remains(&self, output: &ProgramOutput) -> anyhow::Result<()> {
+        let says_so = |line: &str| {
+            line.contains("repository already contains ")
+                || (line.contains("config ") && line.ends_with("ciphertext verification failed"))
+        };
+        let has_remains = !output.status.success() && output.stderr.lines().any(says_so);
+        ensure!(!has_remains, BrokenRepository(self.repository.clone()));
+        Ok(())
     }
 
     /// Stores the state folder in `parent`. If restic has made a snapshot without some files, returns its reason.

@@ -98,8 +98,16 @@ pub(crate) fn read_catalog(
     id: &InstanceId,
     restic: &Restic<'_>,
 ) -> anyhow::Result<BackupCatalog> {
-    let catalog = restic.list()?.unwrap_or_else(|| restic.empty_catalog());
     let recorded = state.find_backups(&id.slot).map_or(&[][..], |record| record.backups.as_slice());
+    let Some(catalog) = restic.list()? else {
+        let may_create =
+            recorded.is_empty() && state.backup_policy(&id.slot).is_some_and(|policy| !policy.read_only);
+        let need = state.find_backup_need(&id.slot, id.token);
+        if may_create && matches!(need, Some(BackupNeed::FirstStart | BackupNeed::ExistingData)) {
+            restic.confirm_absence()?;
+        }
+        return Ok(restic.empty_catalog());
+    };
     let mut offered = catalog.clone();
     offered.remove(&restic.list_incomplete(&catalog, recorded)?);
     let backups = offered.list_backups();

@@ -19,6 +19,8 @@ use quorate_model::data_backup::WantedBackup;
 use quorate_rig::parts::require;
 use relay::{Fault, Relay, RequestKind, S3Server};
 
+use crate::restic::BrokenRepository;
+
 /// Its key has the cheapest parameters of scrypt. With a key from `restic init`, each call would compute for half a second.
 const EMPTY_REPOSITORY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/s3_fault_tests/empty_repository");
 /// Nearly all of a case's time passes between restic's retries.
@@ -27,11 +29,13 @@ const CASES_AT_ONCE: usize = 64;
 const RETRY_PATIENCE: Duration = Duration::from_secs(120);
 const SILENCE_PATIENCE: Duration = Duration::from_secs(5);
 
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Work {
     FirstStart,
     Restore,
     BackupAndRetention,
+    /// The first backup, which runs `restic init`.
+    Creation,
 }
 
 /// A folder whose repository `db.0` has the backups `older` and `newer` of the cluster `old`.
@@ -68,8 +72,15 @@ fn try_work(work: Work, node: &LoneNode, repository: &str) -> anyhow::Result<()>
         Work::FirstStart => DataSource::Local { newest: None },
         Work::Restore => DataSource::Backup(WantedBackup::Latest),
         Work::BackupAndRetention => return try_backup(node, repository),
+        Work::Creation => return try_creation(node, repository),
     };
     assert_eq!(node.prepare(source)?.as_deref(), Some("newer"));
+    Ok(())
+}
+
+fn try_creation(node: &LoneNode, repository: &str) -> anyhow::Result<()> {
+    let record = node.back_up("first")?;
+    assert_eq!(read_notes(repository)[&record.backups[0].id.to_string()], "first");
     Ok(())
 }
 
@@ -102,7 +113,9 @@ fn run_case(
     work: Work,
     rule: Option<(RequestKind, Fault)>,
 ) -> BTreeSet<RequestKind> {
-    server.upload(backups, name);
+    if work != Work::Creation {
+        server.upload(backups, name);
+    }
     let relay = Relay::start(server.address, rule.clone());
     let traffic = relay.traffic.clone();
     let patience = if matches!(rule, Some((_, Fault::Silent))) { SILENCE_PATIENCE } else { RETRY_PATIENCE };
@@ -115,7 +128,13 @@ fn run_case(
     assert_eq!(lock(&relay.traffic).first_fault_at.is_some(), rule.is_some(), "the fault has to strike");
     if outcome.is_err() {
         lock(&relay.traffic).rule.take().expect("without a fault, the work succeeds");
-        try_work(work, &node, &repository).expect("the work succeeds once the storage does");
+        let mut repeated = try_work(work, &node, &repository);
+        if work == Work::Creation && repeated.as_ref().is_err_and(|error| error.is::<BrokenRepository>()) {
+            println!("{work:?} {rule:?}: the remains are removed, as the error says");
+            server.remove(&format!("{name}/db.0"));
+            repeated = try_work(work, &node, &repository);
+        }
+        repeated.expect("the work succeeds once the storage does");
     }
     lock(&relay.traffic).seen.clone()
 }
@@ -131,10 +150,17 @@ fn no_failing_request_leads_to_an_empty_start_a_lost_backup_or_a_false_success()
     let backups = make_two_backups();
     let server = S3Server::start();
     let mut cases = Vec::new();
-    for work in [Work::FirstStart, Work::Restore, Work::BackupAndRetention] {
+    for work in [Work::FirstStart, Work::Restore, Work::BackupAndRetention]
+        .into_iter()
+        .chain(is_long.then_some(Work::Creation))
+    {
         let mut kinds = run_case(&server, backups.path(), &format!("{work:?}"), work, None);
-        // Every call opens the repository in the same way.
-        kinds.retain(|kind| kind.call == 1 || !["location", "config", "keys"].contains(&kind.folder));
+        kinds.retain(|kind| match work {
+            // The calls after `restic init` are those of any backup.
+            Work::Creation => kind.call <= 2,
+            // Every call opens the repository in the same way.
+            _ => kind.call == 1 || !["location", "config", "keys"].contains(&kind.folder),
+        });
         // restic retries a download for twice as long as any other request.
         kinds.retain(|kind| is_long || (kind.folder == "snapshots" && kind.verb != "GET"));
         assert!(kinds.len() >= 3, "{work:?}: {kinds:?}");
@@ -178,7 +204,12 @@ fn a_damaged_snapshot_does_not_make_another_one_the_latest() {
 fn a_repository_that_has_lost_its_configuration_does_not_pass_for_a_missing_one() {
     let backups = make_two_backups();
     std::fs::remove_file(backups.path().join("db.0/config")).unwrap();
-    let node = LoneNode::new("new", backups.path().to_str().unwrap(), || false);
-    let error = node.prepare(DataSource::Local { newest: None }).unwrap_err();
-    assert!(format!("{error:#}").contains("has lost its file config"), "{error:#}");
+    let server = S3Server::start();
+    server.upload(backups.path(), "lost");
+    for repository in [backups.path().to_str().unwrap(), &format!("s3:http://{}/shop/lost", server.address)] {
+        let node = LoneNode::new("new", repository, || false);
+        let error = node.prepare(DataSource::Local { newest: None }).unwrap_err();
+        assert!(error.is::<BrokenRepository>(), "{error:#}");
+        node.prepare(DataSource::Local { newest: None }).expect_err("a second attempt starts empty");
+    }
 }

@@ -40,6 +40,12 @@ impl S3Server {
         server
     }
 
+    /// Removes all objects below a prefix.
+    pub(super) fn remove(&self, prefix: &str) {
+        let url = format!("http://{}/shop/{prefix}", self.address);
+        run_curl(&["-XDELETE".to_owned(), "-Hx-minio-force-delete: true".to_owned(), url]).unwrap();
+    }
+
     pub(super) fn upload(&self, folder: &Path, prefix: &str) {
         let found =
             Command::new("find").arg(folder).args(["-type", "f", "-printf", "%P\n"]).output().unwrap();
