@@ -125,6 +125,9 @@ pub struct MemberCondition {
     /// its own, and says that the member has every write that it has acknowledged.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub log_end: Option<ReplicationPosition>,
+    /// True if the member's files have damage that its position does not show. The first problem names it.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_damaged: bool,
     /// True if a forecast has assumed the answer, whose offset then proves nothing.
     #[serde(skip)]
     pub is_forecast: bool,

@@ -29,6 +29,7 @@ pub(crate) fn complete_duties(state: &State, node: &NodeId, report: &mut NodeRep
             ..MemberReport::pending(record.round, duty)
         };
         answer.condition.is_forecast = true;
+        answer.condition.is_damaged = earlier.is_some_and(|earlier| earlier.condition.is_damaged);
         instance.member = Some(Box::new(answer));
     }
 }

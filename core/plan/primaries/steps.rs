@@ -164,6 +164,7 @@ fn drive_serving(ctx: &mut PlanContext<'_>, set: &MemberSet<'_>, holder: &RoleHo
                 rule.members, rule.sync
             )
         }
+        None if can_replace_damaged_primary(set) => "the primary has damaged files".to_owned(),
         None if ctx.is_shutting_down(&holder.node) && !are_successors_ready(ctx, set.name) => return,
         None if !ctx.is_shutting_down(&holder.node) && is_link_fault_tolerated(ctx, set, &holder.node) => {
             return;
@@ -180,6 +181,15 @@ fn drive_serving(ctx: &mut PlanContext<'_>, set: &MemberSet<'_>, holder: &RoleHo
         Err(_) => return,
     };
     retire(ctx, set, holder, PrimaryStep::Retire(Some(Handover { to, rule }), because));
+}
+
+/// Writes that build on damaged files reach the replicas too. The primary hands over once they can commit without it.
+fn can_replace_damaged_primary(set: &MemberSet<'_>) -> bool {
+    let rule = set.record.rule();
+    let intact = set.within(rule).filter(|member| member.is_ready && !member.is_damaged());
+    !set.policy.is_manual
+        && set.holder().is_some_and(MemberStanding::is_damaged)
+        && intact.count() > rule.sync as usize
 }
 
 /// The wanted rule as soon as its new members are ready and it allows writes; until then the current one.
@@ -223,6 +233,9 @@ fn choose_successor(
         .filter(|it| Some(&it.slot) != primary && (to.is_none() || it.node == to))
         .collect();
     let explain_unfit = |member: &MemberStanding<'_>| match member.is_ready {
+        true if member.is_damaged() && !set.members.iter().all(MemberStanding::is_damaged) => {
+            Some(format!("{} has damaged files", member.name()))
+        }
         true => Some(format!("{}: {}", member.name(), explain_useless_node(ctx, set, member.node?)?)),
         false => Some(member.describe()),
     };

@@ -183,6 +183,7 @@ impl<'a> MemberSet<'a> {
             (
                 // The data come first, so that no preference can cost a write. The rest only breaks ties.
                 member.data(),
+                !member.is_damaged(),
                 self.is_preferred(member),
                 self.rank(member),
                 !self.was_primary(member),
@@ -353,7 +354,8 @@ impl<'a> MemberSet<'a> {
         // The role goes to the very run that has answered. A later run may have other data.
         let Some(instance) = member.instance else { return Err(member.describe()) };
         // The new term has to be above every term in any member's data, or older data would win a later election.
-        let highest_position = self.members.iter().filter_map(MemberStanding::position).max();
+        let highest_position =
+            self.members.iter().filter_map(|member| member.reported_data()?.position()).max();
         let highest_term = highest_position.map_or(0, |position| position.term);
         Ok(Candidate {
             slot: member.slot.clone(),

@@ -26,6 +26,8 @@ pub struct MemberStanding<'a> {
     pub is_ready: bool,
     /// The end of its log, if the election compares that in place of its offset.
     log_end: Option<ReplicationPosition>,
+    /// True if the election leaves its position out, because it would otherwise win with damaged files.
+    is_passed_over: bool,
 }
 
 /// The members of one service, by ordinal.
@@ -91,7 +93,17 @@ impl<'a> MemberSet<'a> {
             let run = claim.zip(instance);
             let report = run.and_then(|(claim, instance)| state.find_member_report(claim, instance));
             let is_ready = run.is_some_and(|(claim, instance)| state.is_member_ready(claim, instance));
-            MemberStanding { slot, node, is_heard, claim, instance, report, is_ready, log_end: None }
+            MemberStanding {
+                slot,
+                node,
+                is_heard,
+                claim,
+                instance,
+                report,
+                is_ready,
+                log_end: None,
+                is_passed_over: false,
+            }
         });
         Some(Self {
             state,
@@ -100,7 +112,7 @@ impl<'a> MemberSet<'a> {
             record,
             policy: service.spec.primary.as_ref()?,
             wanted_rule: SyncRule::of_spec(&service.spec),
-            members: compare_by_log_ends(members.collect()),
+            members: pass_over_damaged(compare_by_log_ends(members.collect())),
         })
     }
 
@@ -145,7 +157,24 @@ fn compare_by_log_ends(mut members: Vec<MemberStanding<'_>>) -> Vec<MemberStandi
     members
 }
 
+/// A damaged member still has a true log, so it counts as long as an intact one is as far and wins. If it is further, the others
+/// have to prove without it that they have every acknowledged write. Where no member can have better data, it may win.
+fn pass_over_damaged(mut members: Vec<MemberStanding<'_>>) -> Vec<MemberStanding<'_>> {
+    let intact =
+        members.iter().filter(|member| !member.is_damaged() && member.data() != Some(MemberData::Empty));
+    let Some(furthest) = intact.map(MemberStanding::position).max() else { return members };
+    for member in &mut members {
+        let is_electing = member.report.as_ref().is_some_and(|report| report.duty == MemberDuty::Position);
+        member.is_passed_over = is_electing && member.is_damaged() && member.position() > furthest;
+    }
+    members
+}
+
 impl MemberStanding<'_> {
+    pub fn is_damaged(&self) -> bool {
+        self.condition().is_some_and(|condition| condition.is_damaged)
+    }
+
     pub(super) fn condition(&self) -> Option<&MemberCondition> {
         self.report.as_ref().map(|report| &report.condition)
     }
@@ -155,6 +184,10 @@ impl MemberStanding<'_> {
     }
 
     pub fn data(&self) -> Option<MemberData> {
+        if self.is_passed_over { Some(MemberData::Unknown) } else { self.reported_data() }
+    }
+
+    pub(super) fn reported_data(&self) -> Option<MemberData> {
         self.log_end.map(MemberData::At).or(self.report.as_ref()?.data)
     }
 
@@ -202,6 +235,7 @@ impl MemberStanding<'_> {
             (MemberDuty::Init, _) => "is creating the first data",
             (MemberDuty::Promote, _) => "is being promoted",
             (MemberDuty::Lead, _) => "is the primary",
+            _ if self.is_passed_over => "has damaged files",
             (_, Some(MemberData::Empty)) => "has no data",
             (MemberDuty::Position, None) => "has not reported its position yet",
             (MemberDuty::Position, Some(MemberData::Unknown)) => {

@@ -8,6 +8,7 @@
 //! The wait is bounded, because a host that stays away is far more common than damage that its member does not notice.
 
 use quorate_model::observation::InstancePhase;
+use quorate_model::primary::MemberData;
 use quorate_model::units::Millis;
 
 use super::{MemberSet, MemberStanding, SyncRule};
@@ -53,7 +54,7 @@ impl<'a> MemberSet<'a> {
             return own.term < *term;
         }
         self.members.iter().any(|other| {
-            let Some(theirs) = other.position() else { return false };
+            let Some(theirs) = other.reported_data().and_then(MemberData::position) else { return false };
             // A replica may have received the beginning of a record that the primary never completed.
             let applied = other.condition().and_then(|condition| condition.applied);
             theirs.term == own.term && applied.unwrap_or(theirs.offset) > own.offset

@@ -112,6 +112,41 @@ fn the_ends_of_logs_decide_only_if_every_position_of_their_term_comes_with_one()
 }
 
 #[test]
+fn a_member_with_damaged_files_wins_only_if_no_other_can_have_better_ones() {
+    let cases = [
+        (vec![(60, true), (50, false)], None),
+        (vec![(60, true), (40, false), (50, false)], Some(2)),
+        (vec![(60, false), (60, true)], Some(0)),
+        (vec![(60, true), (60, false)], Some(1)),
+        (vec![(60, true), (60, true), (50, false)], None),
+        (vec![(60, true), (50, true), (50, true)], Some(0)),
+    ];
+    for (answers, chosen) in cases {
+        let mut world = electing();
+        for (ordinal, (offset, is_damaged)) in answers.iter().enumerate() {
+            answer(&mut world, &format!("db/{ordinal}"), *offset, |report| {
+                report.condition.is_damaged = *is_damaged;
+            });
+        }
+        assert_eq!(choose_after(&mut world, 9_000), chosen, "{answers:?}");
+    }
+}
+
+#[test]
+fn a_primary_with_damaged_files_hands_over_once_the_intact_replicas_can_commit_alone() {
+    for (damaged, hands_over) in [(&["db/0"][..], true), (&["db/0", "db/1"], false), (&["db/1"], false)] {
+        let mut world = serving();
+        for member in damaged {
+            world.instance_on(&world.at(member), member, |instance| {
+                instance.member.as_mut().unwrap().condition.is_damaged = true;
+            });
+        }
+        world.step();
+        assert_eq!(record(&world).handover.is_some(), hands_over, "{damaged:?}");
+    }
+}
+
+#[test]
 fn promotions_that_keep_failing_back_off() {
     let mut world = electing();
     for needed_age in [0, 0, 0, 5, 10, 20, 30, 30] {
