@@ -25,10 +25,13 @@ pub enum Aside {
     LostWrites,
     /// Somebody has put another database in the member's place, as `pg_upgrade` does.
     OtherDatabase,
+    /// The primary from which they were replaced has damaged files.
+    Undamaged,
 }
 
 impl Aside {
-    const ALL: [Self; 4] = [Self::Replaced, Self::RewoundWal, Self::LostWrites, Self::OtherDatabase];
+    const ALL: [Self; 5] =
+        [Self::Replaced, Self::RewoundWal, Self::LostWrites, Self::OtherDatabase, Self::Undamaged];
 
     pub fn folder(self) -> &'static str {
         match self {
@@ -36,6 +39,7 @@ impl Aside {
             Self::RewoundWal => "rewound-wal",
             Self::LostWrites => "lost-writes",
             Self::OtherDatabase => "other-database",
+            Self::Undamaged => "undamaged",
         }
     }
 
@@ -45,6 +49,7 @@ impl Aside {
             Self::Replaced | Self::RewoundWal => None,
             Self::LostWrites => Some("had confirmed writes that the primary lacks"),
             Self::OtherDatabase => Some("held another database than the primary"),
+            Self::Undamaged => Some("had to copy a primary with damaged files"),
         }
     }
 

@@ -6,6 +6,7 @@
 //! parent. Each hook is a new process, so an upgrade of Quorate changes the hooks of a running database.
 
 mod aside;
+mod file_sum;
 mod interruption;
 mod marks;
 mod member;
@@ -19,10 +20,10 @@ use std::process::ExitCode;
 
 use anyhow::{Context, bail};
 use quorate_model::database::{DatabaseKind, MEMBER_ARGUMENT};
-use quorate_model::primary::{HookAnswer, MemberCondition, RESTART_CODE};
+use quorate_model::primary::{HookAnswer, MemberCondition, MemberProblemKind, RESTART_CODE};
 
 use crate::interruption::Interruption;
-use crate::member::{Database, DatabaseMember, log};
+use crate::member::{Database, DatabaseMember, log, problem};
 
 /// Does the work of a member if this process was started as a part of one, and returns its exit code.
 pub fn run_if_member() -> Option<ExitCode> {
@@ -61,10 +62,14 @@ fn run_action(kind: &str, action: &str) -> anyhow::Result<ExitCode> {
     };
     // A hook that writes to a hung disk could not even be killed.
     parent::check_disk(&member)?;
-    report_outcome(&member, hook(&*database))
+    report_outcome(&member, &*database, hook(&*database))
 }
 
-fn report_outcome(member: &DatabaseMember, outcome: anyhow::Result<HookAnswer>) -> anyhow::Result<ExitCode> {
+fn report_outcome(
+    member: &DatabaseMember,
+    database: &dyn Database,
+    outcome: anyhow::Result<HookAnswer>,
+) -> anyhow::Result<ExitCode> {
     const MAX_ANSWER_BYTES: usize = 8_000;
     let mut answer = match outcome.map_err(anyhow::Error::downcast::<Interruption>) {
         Ok(answer) => answer,
@@ -80,6 +85,10 @@ fn report_outcome(member: &DatabaseMember, outcome: anyhow::Result<HookAnswer>) 
         Err(Err(error)) => return Err(error),
     };
     answer.condition.problems.splice(0..0, aside::list_aside_problems(&member.state));
+    if let Some(damage) = database.describe_damage() {
+        answer.condition.is_damaged = true;
+        answer.condition.problems.insert(0, problem(MemberProblemKind::Durability, damage));
+    }
     // The guard reads only the end of a long output, and would take the rest for a failure.
     while serde_json::to_string(&answer)?.len() > MAX_ANSWER_BYTES
         && answer.condition.problems.pop().is_some()

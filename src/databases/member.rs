@@ -30,6 +30,8 @@ pub trait Database {
     fn promote(&self) -> anyhow::Result<HookAnswer>;
     fn follow(&self) -> anyhow::Result<HookAnswer>;
     fn status(&self) -> anyhow::Result<HookAnswer>;
+    /// Names damage with which the server runs, and which its position does not show.
+    fn describe_damage(&self) -> Option<String>;
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -43,7 +43,7 @@ pub fn is_readable(
 }
 
 /// Divides a stretch of WAL by the timelines whose files hold it. The first file of a timeline repeats the last of its parent.
-fn split_by_timeline(history: &History, mut from: u64, to: u64, size: u64) -> Vec<(u32, u64, u64)> {
+pub fn split_by_timeline(history: &History, mut from: u64, to: u64, size: u64) -> Vec<(u32, u64, u64)> {
     let ends = history.list_forks().map(|(timeline, fork)| (timeline, (fork - fork % size).min(to)));
     let mut parts = Vec::new();
     for (timeline, end) in ends.chain([(history.timeline, to)]) {

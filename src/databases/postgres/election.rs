@@ -22,6 +22,7 @@ use super::room::explain_full_disk;
 use super::server::is_adopting;
 use super::session::PsqlSession;
 use super::settings::{Settings, clean_altered};
+use super::tables::await_start_check;
 use crate::interruption::{in_progress, unfit};
 use crate::member::{DatabaseMember, await_true, log, problem};
 use crate::reached::has_rebooted;
@@ -119,6 +120,7 @@ pub fn report_position(pg: &Postgres) -> anyhow::Result<HookAnswer> {
         return Ok(answer_damaged(condition, format!("cannot start: {damage}")));
     }
     let mut session = pg.connect()?;
+    await_start_check(pg, STEP_PATIENCE)?;
     detach(pg, &mut session)?;
     pg.member.state.remove(REWOUND)?;
     let identity = session.identify()?;

@@ -28,6 +28,8 @@ pub const LAST_ALTERED: &str = "started.auto.conf";
 pub const UNSTARTABLE: &str = "unstartable.auto.conf";
 /// Why the next clone has to keep the data until an operator removes them.
 pub const KEEP_AS: &str = "keep-as";
+/// What the files of the tables held when they were last checked.
+pub const TABLE_RECORD: &str = "tables";
 /// A data directory that is being made.
 pub const NEW_DATA: &str = "new";
 /// The data directory that is being replaced.
@@ -40,6 +42,9 @@ pub const UNARCHIVED: &str = "quorate.unarchived";
 /// A WAL file that the archive lacks, or has with the wrong content. This mark lies in the data directory too, so that the
 /// replicas take it over and a switchover does not end the alert.
 pub const ARCHIVE_GAP: &str = "archive-gap";
+
+/// The files in which damage was found. This mark lies in the data directory too, so a clone gets it along with the damage.
+pub const DAMAGED_FILES: &str = "damaged-files";
 
 /// The label of a base backup that was only a clone.
 pub const CLONE_LABEL: &str = "clone of a Quorate member";
@@ -60,6 +65,8 @@ pub const KEEPS_LIMITS: &str = "keeps-limits";
 pub const PROMOTED: &str = "promoted";
 /// While a new primary checks the archive: the host's uptime when it began.
 pub const CHECKING_ARCHIVE: &str = "checking-archive";
+/// Present until the files of the tables have been checked after the start.
+pub const CHECKING_TABLES: &str = "checking-tables";
 /// Names the damage for which the server does not become ready.
 pub const START_DAMAGE: &str = "start-damage";
 /// The roles that `pg_hba.conf` rejects.

@@ -9,11 +9,13 @@ use super::archive::forget_unarchived_files;
 use super::damage::explain_lost_wal;
 use super::election::{STEP_PATIENCE, await_start, detach, explain_stuck_start};
 use super::files::{
-    DataRequest, HISTORY, KEEP_AS, Postgres, REPAIR, REQUEST, REWOUND, ServerPhase, ServerRole, WAS_DEMOTED,
+    DAMAGED_FILES, DataRequest, HISTORY, KEEP_AS, Postgres, REPAIR, REQUEST, REWOUND, ServerPhase,
+    ServerRole, WAS_DEMOTED,
 };
-use super::repair::{Comparison, OwnWal, Repair, compare_wal, inspect_primary};
+use super::repair::{Comparison, OwnWal, Repair, compare_wal, count_replicas, inspect_primary};
 use super::session::PsqlSession;
 use super::slots::{SELECT_SLOTS, Slot, drop_leftover_slots, tend_member_slot};
+use super::tables::{await_start_check, describe_damage};
 use crate::aside::Aside;
 use crate::interruption::{in_progress, unfit};
 use crate::member::{Primary, await_true, read_uptime};
@@ -50,6 +52,7 @@ pub fn follow(pg: &Postgres) -> anyhow::Result<()> {
         return ask_for_repair(pg, primary, Repair::Clone, &damage);
     }
     let mut session = pg.connect()?;
+    await_start_check(pg, STEP_PATIENCE)?;
     state.remove(REWOUND)?;
     let is_attached = matches!(pg.read_role()?, ServerRole::Replica { of, .. } if of == *primary);
     if !(is_attached && session.select(IS_STREAMING)?) {
@@ -99,7 +102,14 @@ fn attach(pg: &Postgres, session: &mut PsqlSession, primary: &Primary) -> anyhow
         );
     }
     match comparison {
-        Comparison::Prefix => {}
+        Comparison::Prefix => replace_if_damaged(pg, &mut of_primary, primary)?,
+        // A rewind copies only the pages that have changed.
+        Comparison::Needs(_, why) if pg.data.has(DAMAGED_FILES) => {
+            return ask_for_repair(pg, primary, Repair::Clone, why);
+        }
+        Comparison::Needs(_, why) if is_damaged(&mut of_primary)? => {
+            return ask_to_keep(pg, primary, Aside::Undamaged, why);
+        }
         Comparison::Needs(repair, why) => return ask_for_repair(pg, primary, repair, why),
         Comparison::OtherDatabase => {
             bail!(
@@ -121,6 +131,32 @@ fn attach(pg: &Postgres, session: &mut PsqlSession, primary: &Primary) -> anyhow
     pg.write_role(&ServerRole::Replica { of: primary.clone(), slot })?;
     pg.reload()?;
     ensure!(await_true(STEP_PATIENCE * 2, || session.select(IS_STREAMING))?, "replication has not started");
+    Ok(())
+}
+
+fn is_damaged(primary: &mut PsqlSession) -> anyhow::Result<bool> {
+    primary.select(&format!("pg_read_binary_file('{DAMAGED_FILES}', 0, 1, true) is not null"))
+}
+
+/// Asks for a clone if that would mend this member. One whose clone has failed follows as it is, since commits may need it.
+fn replace_if_damaged(pg: &Postgres, of_primary: &mut PsqlSession, primary: &Primary) -> anyhow::Result<()> {
+    match describe_damage(pg) {
+        Some(damage) if pg.read_failure()?.is_none() && !is_damaged(of_primary)? => {
+            ask_for_repair(pg, primary, Repair::Clone, &format!("this member {damage}"))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// For a replica that is attached: has damaged data replaced, once the primary can commit without this member.
+pub fn replace_if_dispensable(pg: &Postgres) -> anyhow::Result<()> {
+    let primary = pg.member.require_primary()?;
+    if pg.data.has(DAMAGED_FILES)
+        && let Ok(mut of_primary) = pg.connect_to(primary)
+        && count_replicas(&mut of_primary)? > pg.member.sync
+    {
+        replace_if_damaged(pg, &mut of_primary, primary)?;
+    }
     Ok(())
 }
 

@@ -21,6 +21,7 @@ mod session;
 mod settings;
 mod slots;
 mod status;
+mod tables;
 mod wal;
 
 use std::process::ExitCode;
@@ -58,5 +59,9 @@ impl Database for Postgres {
 
     fn status(&self) -> anyhow::Result<HookAnswer> {
         status::report_status(self)
+    }
+
+    fn describe_damage(&self) -> Option<String> {
+        tables::describe_damage(self)
     }
 }

@@ -7,7 +7,7 @@ use anyhow::{Context, ensure};
 use quorate_model::database::POSTGRES_FOLDER;
 
 use super::files::{
-    CLONE_LABEL, HISTORY, KEEP_AS, NEW_DATA, OLD_DATA, Postgres, REPAIR, REPLAYED, REWOUND,
+    CLONE_LABEL, HISTORY, KEEP_AS, NEW_DATA, OLD_DATA, Postgres, REPAIR, REPLAYED, REWOUND, TABLE_RECORD,
     describe_connection,
 };
 use super::programs::run_logged;
@@ -103,11 +103,15 @@ pub fn inspect_primary(pg: &Postgres, primary: &Primary) -> anyhow::Result<(Psql
     inspect().with_context(|| format!("the primary of term {} does not answer", primary.term))
 }
 
+pub fn count_replicas(primary: &mut PsqlSession) -> anyhow::Result<u32> {
+    primary.select("(select count(*) from pg_stat_replication where state = 'streaming' and application_name like 'member%')")
+}
+
 /// Puts a complete data directory in place. The old data stay until then, and are put aside afterwards.
 pub fn install_new_data(pg: &Postgres) -> anyhow::Result<()> {
     let state = &pg.member.state;
     // These marks describe the old data.
-    [REPLAYED, HISTORY].into_iter().try_for_each(|mark| state.remove(mark))?;
+    [REPLAYED, HISTORY, TABLE_RECORD].into_iter().try_for_each(|mark| state.remove(mark))?;
     if state.has(POSTGRES_FOLDER) {
         state.rename(POSTGRES_FOLDER, OLD_DATA)?;
     }
@@ -209,8 +213,7 @@ fn rewind(pg: &Postgres, primary: &Primary) -> anyhow::Result<bool> {
         return Ok(false);
     }
     // An interrupted rewind destroys this copy, so its commits have to be on enough other members first.
-    let copies = "(select count(*) from pg_stat_replication where state = 'streaming' and application_name like 'member%')";
-    if !await_true(Duration::from_secs(2), || Ok(session.select::<u32>(copies)? >= pg.member.sync))? {
+    if !await_true(Duration::from_secs(2), || Ok(count_replicas(&mut session)? >= pg.member.sync))? {
         return Ok(false);
     }
     drop(session);
@@ -229,7 +232,7 @@ fn rewind(pg: &Postgres, primary: &Primary) -> anyhow::Result<bool> {
     // Half-rewound data are useless, so they are out of the server's sight meanwhile.
     let state = &pg.member.state;
     state.rename(POSTGRES_FOLDER, NEW_DATA)?;
-    [REPLAYED, HISTORY].into_iter().try_for_each(|mark| state.remove(mark))?;
+    [REPLAYED, HISTORY, TABLE_RECORD].into_iter().try_for_each(|mark| state.remove(mark))?;
     Reached::forget(&pg.member)?;
     state.write_text(REWOUND, &format!("{}\n", primary.term))?;
     let mut command = pg.programs()?.command(pg, "pg_rewind");

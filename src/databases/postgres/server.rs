@@ -20,6 +20,7 @@ use super::first_data::make_first_data;
 use super::limits::Limits;
 use super::repair::{Repair, clone_primary, remove_unfinished_data, repair_at_start};
 use super::settings::{ALTERED, Settings, clean_altered};
+use super::tables::start_checks;
 use crate::member::{log, read_uptime};
 use crate::parent::{Parent, await_exit, check_disk, pass_on_exit, signal_child};
 
@@ -46,6 +47,7 @@ pub fn run(pg: &Postgres, parent: &Parent) -> anyhow::Result<ExitCode> {
     remove_unfinished_data(pg)?;
     repair_at_start(pg)?;
     await_data(pg, parent)?;
+    start_checks(pg)?;
     let own = pg.clone();
     std::thread::Builder::new().name("archive".to_owned()).spawn(move || {
         while !own.member.run.has(PROMOTED) {

@@ -60,33 +60,54 @@ impl Postgres {
         if output.status.success() { Ok(()) } else { Err(read_failure(&output.stderr)) }
     }
 
+    pub fn connect_to_database(&self, database: &str) -> anyhow::Result<PsqlSession> {
+        let connection = describe_local_connection(self, self.member.home.folder());
+        PsqlSession::open_database(self, &self.programs()?, &connection, database, true)
+    }
+
     pub fn connect_to(&self, primary: &Primary) -> anyhow::Result<PsqlSession> {
         PsqlSession::open(self, &self.programs()?, &describe_connection(primary), false)
     }
 }
 
+fn escape_value(text: &str) -> String {
+    text.replace('\\', "\\\\").replace('\'', "\\'")
+}
+
+fn describe_local_connection(pg: &Postgres, sockets: &Path) -> String {
+    let sockets = escape_value(&sockets.to_string_lossy());
+    format!("host='{sockets}' port={} user='{}'", pg.member.port, escape_value(&pg.member.account))
+}
+
 impl PsqlSession {
     pub fn open_local(pg: &Postgres, programs: &Programs, sockets: &Path) -> anyhow::Result<Self> {
-        let quote = |text: &str| text.replace('\\', "\\\\").replace('\'', "\\'");
-        let (sockets, user) = (quote(&sockets.to_string_lossy()), quote(&pg.member.account));
-        let connection = format!("host='{sockets}' port={} user='{user}'", pg.member.port);
-        Self::open(pg, programs, &connection, true)
+        Self::open(pg, programs, &describe_local_connection(pg, sockets), true)
+    }
+
+    fn open_database(
+        pg: &Postgres,
+        programs: &Programs,
+        connection: &str,
+        database: &str,
+        is_local: bool,
+    ) -> anyhow::Result<Self> {
+        let (ours, theirs) = UnixStream::pair()?;
+        ours.set_read_timeout(Some(if is_local { LOCAL_PATIENCE } else { REMOTE_PATIENCE }))?;
+        let mut command = programs.command(pg, "psql");
+        command.args(["-XAtqw", "-v", "VERBOSITY=terse", "-d"]);
+        command.arg(format!(
+            "{connection} dbname='{}' replication=database application_name=quorate",
+            escape_value(database)
+        ));
+        command.stdin(OwnedFd::from(theirs.try_clone()?)).stdout(OwnedFd::from(theirs));
+        let psql = command.stderr(Stdio::piped()).spawn().context("cannot run psql")?;
+        drop(command);
+        let mut session = Self { psql, answers: BufReader::new(ours), is_local };
+        session.exchange("").map(|_| session)
     }
 
     fn open(pg: &Postgres, programs: &Programs, connection: &str, is_local: bool) -> anyhow::Result<Self> {
-        let open = |database: &str| {
-            let (ours, theirs) = UnixStream::pair()?;
-            ours.set_read_timeout(Some(if is_local { LOCAL_PATIENCE } else { REMOTE_PATIENCE }))?;
-            let mut command = programs.command(pg, "psql");
-            command.args(["-XAtqw", "-v", "VERBOSITY=terse", "-d"]);
-            command
-                .arg(format!("{connection} dbname={database} replication=database application_name=quorate"));
-            command.stdin(OwnedFd::from(theirs.try_clone()?)).stdout(OwnedFd::from(theirs));
-            let psql = command.stderr(Stdio::piped()).spawn().context("cannot run psql")?;
-            drop(command);
-            let mut session = Self { psql, answers: BufReader::new(ours), is_local };
-            session.exchange("").map(|_| session)
-        };
+        let open = |database| Self::open_database(pg, programs, connection, database, is_local);
         // An administrator may have dropped or closed the usual database.
         open("postgres").or_else(|error| match error.is::<Interruption>() {
             true => Err(error),

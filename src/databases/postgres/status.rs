@@ -20,6 +20,7 @@ use super::files::{
     ARCHIVE_GAP, CHECKING_ARCHIVE, KEEPS_LIMITS, LAST_ALTERED, Postgres, ServerPhase, ServerRole, UNARCHIVED,
     UNSTARTABLE,
 };
+use super::follow::replace_if_dispensable;
 use super::limits::Limits;
 use super::room::explain_full_disk;
 use super::session::{PsqlSession, SystemIdentity};
@@ -292,6 +293,7 @@ fn check_replica(
     if !facts.is_connected {
         bail!("this member is not connected to the primary");
     }
+    replace_if_dispensable(pg)?;
     let now = read_uptime();
     let known = member.run.read::<ReplicaChecks>(CHECKS)?.filter(|known| known.term == member.term);
     let mut checks = known.unwrap_or(ReplicaChecks { term: member.term, ..ReplicaChecks::default() });

@@ -3,6 +3,7 @@
 mod client;
 mod damage;
 mod log_end;
+mod log_sum;
 mod position;
 
 use std::fs::File;
@@ -22,6 +23,7 @@ use self::damage::{
     put_unusable_files_aside, read_beginnings,
 };
 use self::log_end::{LOG_FOLDER, MANIFEST, read_log_end, write_stamp};
+use self::log_sum::DAMAGED_FILES;
 use self::position::{Following, WHOLE_TERM, format_position};
 use crate::interruption::{Interruption, in_progress, unfit};
 use crate::member::{Database, DatabaseMember, await_true, digest_secret, log, problem};
@@ -296,6 +298,8 @@ impl Redis {
             answer.condition.problems.extend(check_durability(&mut redis)?);
         }
         if self.is_on_disk(&info) && !answer.condition.has_problem(Kind::Durability) {
+            // The first connection of a run always brings a full copy.
+            self.member.state.remove(DAMAGED_FILES)?;
             self.member.state.write(LOGGED_TERM, &self.member.term)?;
             note_reached(&self.member, &mut redis, None)?;
         } else {
@@ -349,6 +353,7 @@ impl Database for Redis {
             Reached::forget(&self.member)?;
             state.remove(LOGGED_TERM)?;
             state.remove(POSITION)?;
+            state.remove(DAMAGED_FILES)?;
         }
         run.write_text("redis.conf", &self.render_configuration(&self.member.read_spec()?.0)?).map(drop)
     }
@@ -356,6 +361,7 @@ impl Database for Redis {
     fn run(&self, parent: &Parent) -> anyhow::Result<ExitCode> {
         let run = &self.member.run;
         let program = run.read_text(PROGRAM)?.context("the start was not prepared")?;
+        log_sum::start_checks(&self.member)?;
         let mut command = Command::new(&program);
         let mut server =
             command.arg(run.path("redis.conf")).stdin(Stdio::null()).spawn().context("cannot run Redis")?;
@@ -491,6 +497,10 @@ impl Database for Redis {
             Ok(info.text("master_link_status") == "up" || info.text("master_sync_in_progress") == "1")
         })?;
         Ok(HookAnswer::default())
+    }
+
+    fn describe_damage(&self) -> Option<String> {
+        log_sum::describe_damage(&self.member)
     }
 
     fn status(&self) -> anyhow::Result<HookAnswer> {

@@ -9,13 +9,14 @@ use std::process::Command;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use quorate_rig::wait::await_some;
+use quorate_rig::wait::{SOON, await_some, await_within};
 use rand::rngs::SmallRng;
 use rand::seq::SliceRandom;
 use rand::{RngExt, SeedableRng};
 
 use super::archive::{Archive, ArchiveHealth};
 use super::connection::{Dbms, PASSWORD};
+use super::old_data::{OldDamage, OldData};
 use super::replica_set::{ReplicaSet, prepare_hosts};
 use crate::partition::rig::setting;
 
@@ -31,9 +32,10 @@ enum Damage {
     /// No check of the member's own can notice this.
     RevertedFolder,
     EmptyFolder,
+    Old(OldDamage),
 }
 
-const DAMAGES: [Damage; 10] = [
+const DAMAGES: [Damage; 16] = [
     Damage::ZeroedLog,
     Damage::ZeroedLog,
     Damage::ShortenedLog,
@@ -44,6 +46,12 @@ const DAMAGES: [Damage; 10] = [
     Damage::MissingIndex,
     Damage::RevertedFolder,
     Damage::EmptyFolder,
+    Damage::Old(OldDamage::ZeroedBytes),
+    Damage::Old(OldDamage::ZeroedPage),
+    Damage::Old(OldDamage::Shortened),
+    Damage::Old(OldDamage::Missing),
+    Damage::Old(OldDamage::Reverted),
+    Damage::Old(OldDamage::ZeroedCommitLog),
 ];
 
 /// Members are counted from the primary, which is 0. Member 2 may lag, so that only the other two have the newest writes.
@@ -109,12 +117,13 @@ fn find_log_end(folder: &Path) -> (PathBuf, u64) {
     logs.iter().rev().find_map(|file| measure(file.path())).unwrap()
 }
 
-fn damage_files(dbms: Dbms, case: &DamageCase, state: &Path, earlier: &Path) {
+fn damage_files(dbms: Dbms, old: &OldData, case: &DamageCase, state: &Path, earlier: &Path) {
     let (logs, index) = name_files(dbms);
     let (log, end) = find_log_end(&state.join(logs));
     let at = end.saturating_sub(case.depth);
     let open = |path: &Path| File::options().write(true).open(path).unwrap();
     match case.damage {
+        Damage::Old(damage) => old.damage(damage, state, case.depth),
         Damage::ZeroedLog => open(&log).write_all_at(&vec![0; (end - at).min(4_096) as usize], at).unwrap(),
         Damage::ShortenedLog => open(&log).set_len(at).unwrap(),
         Damage::MissingLog => fs::remove_file(log).unwrap(),
@@ -134,13 +143,14 @@ fn damage_files(dbms: Dbms, case: &DamageCase, state: &Path, earlier: &Path) {
 }
 
 /// Leaves all hosts off, and one member damaged.
-fn lose_power(set: &ReplicaSet, primary: usize, case: &DamageCase) {
+fn lose_power(set: &ReplicaSet, old: &OldData, primary: usize, case: &DamageCase) {
     let states = [0, 1, 2].map(|member| set.find_folder((primary + member) % 3).join("data"));
-    for state in &states {
-        let read = || fs::read(state.join("reached")).ok();
-        let before = read();
+    let read = |state: &PathBuf| fs::read(state.join("reached")).ok();
+    let records = states.each_ref().map(read);
+    old.prepare(set, primary, &states[case.damaged]);
+    for (state, before) in states.iter().zip(records) {
         await_some("the member has recorded its position", || {
-            (read() != before).then_some(()).ok_or_else(String::new)
+            (read(state) != before).then_some(()).ok_or_else(String::new)
         });
     }
     let earlier = set.site.0.dir.path().join("earlier");
@@ -167,12 +177,24 @@ fn lose_power(set: &ReplicaSet, primary: usize, case: &DamageCase) {
     if case.has_lag {
         set.pass_packets(lagging);
     }
-    damage_files(set.dbms, case, &states[case.damaged], &earlier);
+    damage_files(set.dbms, old, case, &states[case.damaged], &earlier);
 }
 
-fn survive(set: &mut ReplicaSet, case: &DamageCase) {
+/// How often the member on a host has found damage that its position does not show.
+fn count_findings(set: &ReplicaSet, host: usize) -> usize {
+    let member = set.find_member(host);
+    let log = await_some("the member's log can be read", || {
+        let output = set.site.0.run(host, &["logs", member["slot"].as_str().unwrap(), "--tail", "5000"]);
+        if output.status.success() { Ok(output.stdout) } else { Err(format!("{output:?}")) }
+    });
+    String::from_utf8_lossy(&log).matches("found damage in").count()
+}
+
+fn survive(set: &mut ReplicaSet, old: &OldData, case: &DamageCase) {
     let primary = set.await_whole();
-    lose_power(set, primary, case);
+    let intact = [1, 2].map(|step| (primary + case.damaged + step) % 3);
+    let findings = intact.map(|host| count_findings(set, host));
+    lose_power(set, old, primary, case);
     let [first, second, last] = case.order.map(|member| (primary + member) % 3);
     set.site.boot_host(first);
     set.site.boot_host(second);
@@ -180,8 +202,9 @@ fn survive(set: &mut ReplicaSet, case: &DamageCase) {
     sleep(case.delay);
     set.site.boot_host(last);
     set.clients.await_write();
+    let primary = set.clients.await_primary(|_| true);
+    old.assert_intact(set, primary);
     if set.dbms == Dbms::Postgres {
-        let primary = set.clients.await_primary(|_| true);
         set.await_archived(primary);
         if set.find_folder(primary).join("data/pg/archive-gap").exists() {
             println!("  an alert asks for a new backup");
@@ -190,19 +213,25 @@ fn survive(set: &mut ReplicaSet, case: &DamageCase) {
         }
     }
     set.await_whole();
+    old.await_intact(set);
+    for (host, before) in intact.into_iter().zip(findings) {
+        assert!(count_findings(set, host) <= before, "the intact member on host {host} was called damaged");
+    }
     assert_eq!(set.clients.find_two_primaries(), None);
 }
 
-fn survive_cases(set: &mut ReplicaSet) {
+fn survive_cases(set: &mut ReplicaSet) -> OldData {
+    let old = OldData::write(set, set.await_whole());
+    survive(set, &old, &DamageCase::worst(Damage::ShortenedLog));
     let mut random = SmallRng::seed_from_u64(setting("QUORATE_SEED").unwrap_or(1));
     let cases: Vec<DamageCase> = match setting("QUORATE_FAULTS") {
         Some(count) => (0..count).map(|_| DamageCase::draw(&mut random)).collect(),
-        None => vec![DamageCase::worst(Damage::ShortenedLog)],
+        None => vec![DamageCase::worst(Damage::Old(OldDamage::ZeroedBytes))],
     };
     for (number, case) in cases.iter().enumerate() {
         println!("case {number}: {case:?}");
         let began = Instant::now();
-        survive(set, case);
+        survive(set, &old, case);
         println!("  whole after {:.1?}", began.elapsed());
     }
     println!(
@@ -210,13 +239,28 @@ fn survive_cases(set: &mut ReplicaSet) {
         cases.len(),
         set.clients.confirmed_numbers().len()
     );
+    old
+}
+
+/// A page of the serving primary is zeroed. It has to notice that, hand over, and get a new copy.
+fn damage_running_primary(set: &ReplicaSet, old: &OldData) {
+    let primary = set.await_whole();
+    let state = set.find_folder(primary).join("data");
+    old.prepare(set, primary, &state);
+    old.damage(OldDamage::ZeroedPage, &state, 3);
+    let since = Instant::now();
+    await_within(SOON * 3, "another member becomes the primary", || {
+        set.clients.primaries_since(since).into_iter().find(|host| *host != primary).ok_or_else(String::new)
+    });
+    set.await_whole();
+    old.await_intact(set);
 }
 
 /// An operator does not wait for the only member that has the newest writes. Returns the folder in which that one keeps them.
-fn lose_writes(set: &mut ReplicaSet) -> PathBuf {
+fn lose_writes(set: &mut ReplicaSet, old: &OldData) -> PathBuf {
     let primary = set.await_whole();
     let [intact, lagging] = [1, 2].map(|member| (primary + member) % 3);
-    lose_power(set, primary, &DamageCase::worst(Damage::RevertedFolder));
+    lose_power(set, old, primary, &DamageCase::worst(Damage::RevertedFolder));
     set.site.boot_host(primary);
     set.site.boot_host(lagging);
     await_some("the election waits for the third host", || {
@@ -269,20 +313,21 @@ fn postgres_prefers_intact_data_and_its_archive_can_be_restored() {
     set.site.0.done(0, &["deploy", "-f", &set.write_file(&archive.describe_database())]);
     set.clients.await_primary(|_| true);
     set.take_first_backup();
-    survive_cases(&mut set);
+    let old = survive_cases(&mut set);
     abandon_timeline(&mut set, &archive, false);
     if setting("QUORATE_FAULTS").is_some() {
         abandon_timeline(&mut set, &archive, true);
+        damage_running_primary(&set, &old);
     }
     set.check_archive(&archive, set.await_whole());
-    assert!(lose_writes(&mut set).join("global/pg_control").exists());
+    assert!(lose_writes(&mut set, &old).join("global/pg_control").exists());
 }
 
 #[test]
 fn redis_prefers_intact_data() {
     let mut set = ReplicaSet::of_recipe(prepare_hosts(Dbms::Redis), Dbms::Redis);
-    survive_cases(&mut set);
-    let (kept, _) = find_log_end(&lose_writes(&mut set));
+    let old = survive_cases(&mut set);
+    let (kept, _) = find_log_end(&lose_writes(&mut set, &old));
     let primary = set.clients.await_primary(|_| true);
     let confirmed = set.clients.confirmed_numbers();
     let stored = set.connect(primary, PASSWORD).unwrap().read_numbers().unwrap();

@@ -11,5 +11,6 @@ mod conversion;
 mod damage;
 mod disks;
 mod faults;
+mod old_data;
 mod patroni;
 mod replica_set;
