@@ -268,6 +268,10 @@ pub(super) enum BugKind {
     ViewKeepsDataNode,
     /// A view foretells that instances which need no lease stop too.
     ViewForetellsEveryStop,
+    /// The verdict is healthy whenever all services are, whatever is wrong with the nodes.
+    VerdictIgnoresNodes,
+    /// The verdict warns of a cordoned node, which is no problem.
+    VerdictWarnsOfCordons,
     /// The catalogue marks no listing as stale.
     CatalogueIsNeverStale,
     /// A decision announces a fence for a host whose instances silence frees first.

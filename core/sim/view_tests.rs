@@ -43,3 +43,13 @@ fn a_view_that_foretells_the_stop_of_a_critical_instance_is_found() {
 fn a_catalogue_that_is_never_stale_is_found() {
     finds(BugKind::CatalogueIsNeverStale, "a_view_of_the_catalogue_is_true_or_stale");
 }
+
+#[test]
+fn a_verdict_that_omits_a_problem_is_found() {
+    finds(BugKind::VerdictIgnoresNodes, "a_view_agrees_on_whether_there_is_a_problem");
+}
+
+#[test]
+fn a_verdict_that_warns_without_a_problem_is_found() {
+    finds(BugKind::VerdictWarnsOfCordons, "a_view_agrees_on_whether_there_is_a_problem");
+}

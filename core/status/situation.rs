@@ -1,4 +1,4 @@
-//! Finds what matters most in a view. The worst topic gets the three status lines, and the others are counted.
+//! Groups the problems of a view into topics. The worst topic gets the three status lines, and the others are counted.
 
 use std::cell::RefCell;
 use std::cmp::Reverse;
@@ -8,7 +8,10 @@ use std::sync::Arc;
 use quorate_model::ids::ServiceName;
 use quorate_model::units::WallMs;
 use quorate_state::plan_report::{Decision, Question};
-use quorate_view::{ClusterView, NodeView, Outlook, Severity, VerdictWord};
+use quorate_view::{
+    ClusterView, NodeView, Outlook, Problem, ProblemKind, ProblemSubject, Severity, VerdictWord,
+    find_problems_among,
+};
 
 use crate::damage::Damage;
 use crate::decisions::find_for_service;
@@ -33,6 +36,7 @@ pub struct Situation {
     topic: StatusTopic,
     /// The number of other topics that are warnings or worse.
     more_alerts: usize,
+    problems: Vec<Problem>,
     troubles: Vec<Trouble>,
     remedies: Vec<Remedy>,
     index: ServiceIndex,
@@ -76,6 +80,7 @@ impl Default for Situation {
             level: Severity::Warning,
             topic: StatusTopic::Calm(InstanceTotals::default()),
             more_alerts: 0,
+            problems: Vec::new(),
             troubles: Vec::new(),
             leading_decision: None,
             more_decisions: 0,
@@ -95,9 +100,10 @@ impl Situation {
     pub fn find_next(&self, view: &ClusterView) -> Self {
         let mut index = self.index.clone();
         index.follow_view(view);
+        let problems = find_problems_among(view, &mut index.list_notable());
         let troubles = fold_troubles(view, &index);
         let nodes = list_notable_nodes(view);
-        let mut topics = list_topics(view, &nodes, &troubles).into_iter();
+        let mut topics = list_topics(view, &problems, &nodes, &troubles).into_iter();
         let (level, topic) = topics.next().unwrap_or_else(|| match find_notice(view, &nodes, &index) {
             Some(work) => (Severity::Notice, StatusTopic::Work(work)),
             None => (Severity::Ok, StatusTopic::Calm(index.totals)),
@@ -109,9 +115,14 @@ impl Situation {
             leading_decision: leading.cloned(),
             more_decisions: leading.map_or(0, |leading| count_other_decisions(view, leading)),
             // The lines are never calmer than the verdict, which scripts and notifications go by.
-            level: level.max(view.verdict.level),
+            level: level.max(view.verdict.level).max(if problems.is_empty() {
+                Severity::Ok
+            } else {
+                Severity::Warning
+            }),
             topic,
             more_alerts: topics.filter(|(level, _)| *level >= Severity::Warning).count(),
+            problems,
             troubles,
             index,
             remedies: Vec::new(),
@@ -121,6 +132,11 @@ impl Situation {
         situation.word_lines(view, None, 0, &recorder);
         situation.remedies = recorder.0.into_inner();
         situation
+    }
+
+    /// The problems of the view, most severe first.
+    pub fn problems(&self) -> &[Problem] {
+        &self.problems
     }
 
     /// The services that need attention, folded by cause. The worst comes first.
@@ -195,14 +211,21 @@ fn list_slots(decision: &Decision) -> impl Iterator<Item = &str> {
 /// Lists the topics, the worst first. Among equals, a cause comes before what it causes.
 fn list_topics(
     view: &ClusterView,
+    problems: &[Problem],
     nodes: &[&NodeView],
     troubles: &[Trouble],
 ) -> Vec<(Severity, StatusTopic)> {
+    let shutdowns = list_shutdowns(view, nodes, troubles)
+        .into_iter()
+        .map(|(level, topic)| (level, StatusTopic::Work(topic)));
+    if problems.is_empty() {
+        return shutdowns.collect();
+    }
     let of_host = |(level, topic): (Severity, HostTopic)| (level, StatusTopic::Host(topic));
     let mut topics: Vec<(Severity, StatusTopic)> = Vec::new();
     // Without a quorum, nothing is certain but the disks.
     if let Some(quorum) = QuorumTopic::find(view) {
-        topics.extend(list_disk_topics(nodes).map(of_host));
+        topics.extend(list_disk_topics(view, problems).map(of_host));
         topics.sort_by_key(|(level, _)| Reverse(*level));
         if view.verdict.word != VerdictWord::CannotWrite || topics.is_empty() {
             topics.insert(0, (quorum.level(), StatusTopic::Quorum(Box::new(quorum))));
@@ -222,12 +245,10 @@ fn list_topics(
     // An election names the nodes that it waits for, and so says more than their loss does.
     let position = usize::from(needs_operator);
     topics.splice(position..position, elections);
-    topics.extend(list_disk_topics(nodes).chain(list_engine_topics(view, nodes, troubles)).map(of_host));
     topics.extend(
-        list_shutdowns(view, nodes, troubles)
-            .into_iter()
-            .map(|(level, topic)| (level, StatusTopic::Work(topic))),
+        list_disk_topics(view, problems).chain(list_engine_topics(view, problems, troubles)).map(of_host),
     );
+    topics.extend(shutdowns);
     let failed_rollouts = find_failed_rollouts(view);
     for (name, operation) in &failed_rollouts {
         let level =
@@ -243,14 +264,20 @@ fn list_topics(
             find_service_topic(view, trouble).map(|topic| (trouble.level, StatusTopic::Service(topic))),
         );
     }
-    topics.extend(list_other_topics(view, nodes).into_iter().map(of_host));
-    let jobs = view.jobs.values().filter(|job| job.verdict.level >= Severity::Warning);
-    topics.extend(
-        jobs.map(|job| (job.verdict.level, StatusTopic::Service(ServiceTopic::Job(job.name.clone())))),
-    );
+    topics.extend(list_other_topics(view, problems).into_iter().map(of_host));
+    for problem in problems {
+        let topic = match (&problem.subject, &problem.kind) {
+            (ProblemSubject::Job(name), _) => StatusTopic::Service(ServiceTopic::Job(name.clone())),
+            (ProblemSubject::Service(name), ProblemKind::FailedDeploy) if !has_own_topic(name) => {
+                StatusTopic::Work(WorkTopic::RolledBack(name.clone()))
+            }
+            _ => continue,
+        };
+        topics.push((problem.level, topic));
+    }
     topics.sort_by_key(|(level, _)| Reverse(*level));
     // An open recovery is the reason why nodes are lost and services wait.
-    if view.cluster.recovery.as_ref().is_some_and(|recovery| recovery.open) {
+    if problems.iter().any(|problem| problem.kind == ProblemKind::Recovery) {
         topics.insert(0, (Severity::Warning, StatusTopic::Host(HostTopic::Recovery)));
     }
     topics

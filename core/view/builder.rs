@@ -17,6 +17,7 @@ use quorate_state::plan_report::{Decision, Subject, WaitCause};
 use quorate_state::{Operation, OperationKind, RecordTable, RolloutProgress, State, slot_range};
 
 use crate::change_log::list_changes;
+use crate::cluster_problems::list_cluster_problems;
 use crate::context::{ViewContext, ViewInput};
 use crate::data::DataRowTracker;
 use crate::jobs::JobRowTracker;
@@ -24,6 +25,8 @@ use crate::model::{
     ChangeView, ClusterSummary, ClusterView, Headline, InstanceView, NodeView, OperationView, QuorumStatus,
     RecoveryView, ServiceView,
 };
+use crate::problem_log::ProblemLog;
+use crate::problems::list_problems;
 use crate::sessions::session_group_view;
 use crate::totals::{GrantedByNode, ServiceTotals};
 use crate::words::VerdictWord;
@@ -48,7 +51,7 @@ pub struct ViewBuilder {
 /// The cached rows, and those of their inputs that the change tracker does not cover.
 #[derive(Debug, Clone, Default)]
 struct ViewRows {
-    /// The services with a floating address or a primary. Their rows depend on more than their own slots.
+    /// The services with a floating address, a primary or a problem. Their rows depend on more than their own slots.
     always_built: Vec<ServiceName>,
     nodes: OrdMap<NodeId, Arc<NodeView>>,
     services: OrdMap<ServiceName, Arc<ServiceView>>,
@@ -138,6 +141,11 @@ impl ViewBuilder {
 
     /// See [`view`](super::view).
     pub fn next_view(&mut self, input: &ViewInput<'_>) -> ClusterView {
+        self.next_view_after(input, input.previous.map(|view| view.problem_log.clone()).unwrap_or_default())
+    }
+
+    /// Like [`Self::next_view`], for a node whose newest record of problems may come from another builder.
+    pub fn next_view_after(&mut self, input: &ViewInput<'_>, problem_log: ProblemLog) -> ClusterView {
         let Self { tracker, granted, rows, aged_node_rows } = self;
         let state = input.state;
         let mut changes = tracker.find_changes::<Self>(state, input.observed, input.verdicts);
@@ -182,7 +190,7 @@ impl ViewBuilder {
                 state.nodes.get(&node).map(|record| nodes::node_view(&ctx, &node, record, &quorum_status));
             set_row(&mut rows.nodes, input.previous.map(|view| &view.nodes), node, row);
         }
-        complete_view(&ctx, quorum_status, rows)
+        complete_view(&ctx, quorum_status, rows, problem_log)
     }
 }
 
@@ -307,6 +315,10 @@ impl ViewRows {
             crate::addresses::add_addresses(ctx, row, &all);
             self.always_built.push(name.clone());
         }
+        if let Some(row) = &mut row {
+            crate::service_problems::add_problems(ctx, row, &instances, &data);
+            self.always_built.extend((!row.problems.is_empty()).then(|| name.clone()));
+        }
         self.totals.replace_service(self.services.get(name).map(AsRef::as_ref), row.as_ref());
         set_row(&mut self.services, ctx.input.previous.map(|view| &view.services), name.clone(), row);
     }
@@ -419,9 +431,15 @@ fn share_decisions(ctx: &ViewContext<'_>) -> Vec<Arc<Decision>> {
 }
 
 /// Combines the cached rows with the parts that are rebuilt for every view.
-fn complete_view(ctx: &ViewContext<'_>, quorum_status: QuorumStatus, rows: &ViewRows) -> ClusterView {
+fn complete_view(
+    ctx: &ViewContext<'_>,
+    quorum_status: QuorumStatus,
+    rows: &ViewRows,
+    problem_log: ProblemLog,
+) -> ClusterView {
     let input = ctx.input;
     let state = ctx.state;
+    let word = if input.removed { VerdictWord::Left } else { VerdictWord::Unknown };
     let mut view = ClusterView {
         me: ctx.me().clone(),
         revision: state.revision,
@@ -464,7 +482,9 @@ fn complete_view(ctx: &ViewContext<'_>, quorum_status: QuorumStatus, rows: &View
             max_running: state.run_limits.iter().map(|(name, most)| (name.clone(), *most)).collect(),
             backups: state.backups.iter().map(|(node, status)| (node.clone(), status.clone())).collect(),
         },
-        verdict: Headline { level: Severity::Warning, word: VerdictWord::Unknown, sentence: String::new() },
+        verdict: Headline { level: Severity::Warning, word, sentence: String::new() },
+        cluster_problems: Vec::new(),
+        problem_log,
         countdowns: countdowns::list_countdowns(ctx, &quorum_status),
         decisions: share_decisions(ctx),
         sightings: local_events::local_events(ctx, &quorum_status),
@@ -480,7 +500,17 @@ fn complete_view(ctx: &ViewContext<'_>, quorum_status: QuorumStatus, rows: &View
         changes: rows.changes.clone(),
         standing: quorum_status,
     };
-    view.verdict = headline::build_headline(ctx, &view, &rows.totals, &rows.job_tracker.troubled);
+    view.cluster_problems = list_cluster_problems(ctx, &view);
+    let services =
+        rows.totals.troubled.union(&rows.totals.rolled_back).filter_map(|name| rows.services.get(name));
+    let jobs = rows.job_tracker.troubled.iter().filter_map(|name| rows.jobs.get(name));
+    let problems = list_problems(&view, &mut services.map(AsRef::as_ref), &mut jobs.map(AsRef::as_ref));
+    if !view.nodes.is_empty() {
+        // Without a lease, the viewer may still be catching up with the log.
+        let is_complete = view.standing.quorum && view.standing.lease_left_ms > 0;
+        view.problem_log.record(&problems, is_complete, view.at);
+    }
+    view.verdict = headline::build_headline(ctx, &view, &problems, &rows.totals);
     if !input.observed.disks.is_empty() {
         crate::disks::add_to_headline(ctx, &mut view);
     }

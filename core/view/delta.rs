@@ -19,6 +19,8 @@ use crate::model::{
     OperationView, QuorumStatus, ServiceView,
 };
 use crate::other_releases::{KnownDecisions, encode_for_client, read_answer};
+use crate::problem::Problem;
+use crate::problem_log::ProblemLog;
 
 pub type ItemKey = (String, String);
 
@@ -34,6 +36,8 @@ struct ViewHead {
     cluster: ClusterSummary,
     standing: QuorumStatus,
     verdict: Headline,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    cluster_problems: Vec<Problem>,
     countdowns: Vec<Countdown>,
 }
 
@@ -69,6 +73,9 @@ pub fn diff_views_for_client(
     // The head changes with every view, so decisions are an item of their own.
     if old.map_or(&[][..], |old| &old.decisions[..]) != new.decisions {
         put("decisions", String::new(), encode_for_client(&new.decisions, level));
+    }
+    if old.map_or(!new.problem_log.is_empty(), |old| old.problem_log != new.problem_log) {
+        put("problem_log", String::new(), encode_for_client(&new.problem_log, level));
     }
     if old.is_none_or(|old| old.links != new.links) {
         put("links", String::new(), encode_for_client(&new.links, level));
@@ -120,6 +127,7 @@ fn head_of(view: &ClusterView) -> ViewHead {
         cluster: view.cluster.clone(),
         standing: view.standing.clone(),
         verdict: view.verdict.clone(),
+        cluster_problems: view.cluster_problems.clone(),
         countdowns: view.countdowns.clone(),
     }
 }
@@ -151,6 +159,7 @@ fn number_events(view: &ClusterView) -> BTreeMap<(Revision, usize), &Arc<EventVi
 pub struct ViewAssembler {
     head: Option<ViewHead>,
     decisions: Vec<Arc<Decision>>,
+    problem_log: ProblemLog,
     links: LinksView,
     changes: Vec<Arc<ChangeView>>,
     sightings: Vec<Arc<EventView>>,
@@ -171,6 +180,7 @@ impl ViewAssembler {
             "head" => self.head = Some(decode_item(key, json)?),
             "decisions" => self.decisions = decode_item::<KnownDecisions>(key, json)?.0,
             "changes" => self.changes = decode_item(key, json)?,
+            "problem_log" => self.problem_log = decode_item(key, json)?,
             "links" => self.links = decode_item(key, json)?,
             "sightings" => self.sightings = decode_item(key, json)?,
             "node" => apply_row(&mut self.nodes, key.1.parse().ok(), key, json)?,
@@ -196,6 +206,8 @@ impl ViewAssembler {
             cluster: head.cluster,
             standing: head.standing,
             verdict: head.verdict,
+            cluster_problems: head.cluster_problems,
+            problem_log: self.problem_log.clone(),
             countdowns: head.countdowns,
             decisions: self.decisions.clone(),
             nodes: self.nodes.clone(),

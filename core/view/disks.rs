@@ -1,4 +1,4 @@
-//! Shows problems with the disks of nodes: in the headline, in the explanation of a node, and as alerts.
+//! Shows problems with the disks of nodes: in the headline, and in the explanation of a node.
 
 use std::cmp::Reverse;
 
@@ -28,15 +28,6 @@ pub fn name_disk_trouble(trouble: &DiskTrouble) -> &'static str {
         DiskCondition::Unwritable => "cannot write",
         DiskCondition::NoStateDisk => "state disk unusable",
     }
-}
-
-/// Returns the key, level and text of an alert for each node with a disk problem.
-pub(super) fn list_alerts(view: &ClusterView) -> impl Iterator<Item = (String, Severity, String)> {
-    view.nodes.values().filter(|node| !node.drained).filter_map(|node| {
-        let trouble = node.disk.as_ref()?;
-        let name = &node.name;
-        Some((format!("node/{name}/disk"), disk_severity(trouble), trouble.describe_with_remedy(name)))
-    })
 }
 
 /// Adds a disk problem to the explanation of its node.

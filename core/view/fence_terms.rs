@@ -6,8 +6,8 @@ use quorate_model::fencing::FenceAction;
 use quorate_model::ids::{NodeId, OperationId};
 use quorate_model::units::Millis;
 
-use crate::headline::has_left_cluster;
 use crate::model::{ClusterView, EvidenceView, NodeState, NodeView};
+use crate::problems::has_left_cluster;
 use crate::wording::format_count;
 
 /// The conditions and consequences of fencing a node.

@@ -1,36 +1,33 @@
-//! Builds the headline: the one sentence above all tables. Without a quorum it never reports a healthy cluster.
+//! Builds the headline: the one sentence above all tables. It words the problems of the view, followed by what is well
+//! and by planned work. Only a problem makes it a warning, and every problem does.
 
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use quorate_model::ids::{NodeId, ServiceName};
+use quorate_model::ids::ServiceName;
 use quorate_model::patience::Patience;
-use quorate_model::reach::LinkVerdictKind;
 use quorate_model::units::Millis;
-use quorate_state::event::{Event, EventAudience, Severity};
-use quorate_state::plan_report::{Subject, WaitCause, WaitReason};
+use quorate_state::event::Severity;
 
+use crate::cluster_problems::NO_SPARE_VOTER;
 use crate::context::{OtherSide, ViewContext};
-use crate::link_model::SideView;
+use crate::link_problems::describe_partition;
 use crate::model::{ClusterView, Headline, NodeState, NodeView, ServiceView};
 use crate::primary_model::PrimaryPhase;
+use crate::problem::{Problem, ProblemKind, ProblemSubject};
 use crate::rollouts::describe_failed_deploy;
 use crate::shutdown_model::ShutdownView;
 use crate::totals::ServiceTotals;
-use crate::wording::{format_count, join_with_and, round_to_seconds};
+use crate::wording::{MAX_NAMED, format_count, round_to_seconds};
 use crate::words::VerdictWord;
-use crate::{host_alerts, nodes, releases, without_quorum, work};
+use crate::{nodes, releases, without_quorum, work};
 
-/// True if the viewing node has left its cluster.
-pub fn has_left_cluster(view: &ClusterView) -> bool {
-    view.verdict.word == VerdictWord::Left
-}
-
-pub(super) struct HeadlinePart {
-    pub level: Severity,
+struct HeadlinePart {
+    level: Severity,
     /// The headline's word if no other part is more severe.
     word: VerdictWord,
-    pub sentence: String,
+    sentence: String,
 }
 
 impl HeadlinePart {
@@ -43,12 +40,68 @@ impl HeadlinePart {
     }
 }
 
-/// Builds the headline from a view in which everything else is filled in.
+/// The part of the headline that words a problem.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Section {
+    /// These are put in front of any headline, also of one without a quorum.
+    Disks,
+    Hosts,
+    Network,
+    Nodes,
+    Others,
+    Services,
+    Jobs,
+    Backups,
+    Operations,
+    Voters,
+}
+
+fn find_section(problem: &Problem, totals: &ServiceTotals) -> Section {
+    match (&problem.kind, &problem.subject) {
+        (ProblemKind::Disk, _) => Section::Disks,
+        (ProblemKind::Recovery, _) | (_, ProblemSubject::Links) => Section::Network,
+        (ProblemKind::NodeUnheard | ProblemKind::NodeSuspect | ProblemKind::NodeLost, _) => Section::Nodes,
+        (ProblemKind::Backup, _) => Section::Backups,
+        (ProblemKind::NoSpareVoter, _) => Section::Voters,
+        (ProblemKind::Diverged | ProblemKind::Plugin, _) => Section::Others,
+        (_, ProblemSubject::Node(_)) => Section::Hosts,
+        (_, ProblemSubject::Service(name)) if totals.troubled.contains(name) => Section::Services,
+        (_, ProblemSubject::Job(_)) => Section::Jobs,
+        (_, ProblemSubject::Operation(_)) => Section::Operations,
+        (_, ProblemSubject::Cluster | ProblemSubject::Service(_) | ProblemSubject::Instance(_)) => {
+            Section::Others
+        }
+    }
+}
+
+/// Words the first few problems, and counts the others.
+fn word_problems(problems: &[&Problem]) -> Vec<HeadlinePart> {
+    let word_problem = |problem: &&Problem| {
+        let mut part = HeadlinePart::new(problem.level, problem.describe());
+        match problem.kind {
+            ProblemKind::StuckOperation => part.word = VerdictWord::Stuck,
+            ProblemKind::Backup => part.sentence.insert_str(0, "The "),
+            ProblemKind::Parent | ProblemKind::Plugin => {
+                part.sentence.get_mut(..1).into_iter().for_each(str::make_ascii_uppercase);
+            }
+            _ => {}
+        }
+        part
+    };
+    let mut parts: Vec<HeadlinePart> = problems.iter().take(MAX_NAMED).map(word_problem).collect();
+    if let Some(last) = parts.last_mut().filter(|_| problems.len() > MAX_NAMED) {
+        last.sentence +=
+            &format!(" (and {})", format_count(problems.len() - MAX_NAMED, "more problem", "more problems"));
+    }
+    parts
+}
+
+/// Builds the headline from a view in which everything else is filled in, and from its problems.
 pub(super) fn build_headline(
     ctx: &ViewContext<'_>,
     view: &ClusterView,
+    problems: &[Problem],
     totals: &ServiceTotals,
-    troubled_jobs: &BTreeSet<ServiceName>,
 ) -> Headline {
     if view.cluster.id.0.is_empty() {
         let sentence = format!("{} belongs to no cluster yet: bootstrap one here, or join one", view.me);
@@ -70,40 +123,44 @@ pub(super) fn build_headline(
         let sentence = format!("{} has lost contact with the leader {leader}, and is checking why", view.me);
         return Headline { level: Severity::Warning, word: VerdictWord::Checking, sentence };
     }
-    let single = [
-        recovery_part(view),
-        links_part(view),
-        Some(nodes_part(ctx, view)),
-        alarm_part(ctx),
-        divergence_part(ctx),
-        parent_part(view),
-        plugins_part(view),
-        Some(services_part(view, totals)),
-        jobs_part(view, troubled_jobs),
-        backups_part(view),
-    ];
-    let of_hosts = host_alerts::list_for_headline(ctx)
-        .into_iter()
-        .map(|alert| HeadlinePart::new(alert.level, alert.text));
-    let mut parts: Vec<HeadlinePart> = of_hosts.chain(single.into_iter().flatten()).collect();
-    parts.extend(work::describe_operations(ctx, view).into_iter().map(|(level, sentence)| {
-        let word = if level == Severity::Warning { VerdictWord::Stuck } else { VerdictWord::Moving };
-        HeadlinePart { level, word, sentence }
-    }));
-    parts.extend(fault_tolerance_part(ctx, view));
+    let of =
+        |section| Vec::from_iter(problems.iter().filter(|problem| find_section(problem, totals) == section));
+    let mut parts = word_problems(&of(Section::Hosts));
+    parts.extend(word_problems(&of(Section::Network)));
+    parts.push(nodes_part(ctx, view, &of(Section::Nodes)));
+    parts.extend(word_problems(&of(Section::Others)));
+    parts.push(services_part(view, &of(Section::Services), totals));
+    parts.extend(jobs_part(view, &of(Section::Jobs)));
+    parts.extend(word_problems(&of(Section::Backups)));
+    parts.extend(word_problems(&of(Section::Operations)));
+    let moving = |sentence| HeadlinePart { level: Severity::Notice, word: VerdictWord::Moving, sentence };
+    parts.extend(work::describe_operations(ctx, view, &of(Section::Operations)).into_iter().map(moving));
+    parts.extend(
+        word_problems(&of(Section::Voters))
+            .pop()
+            .or_else(|| spare_voters_part(ctx, view, &of(Section::Nodes))),
+    );
     parts.extend(
         releases::describe_mixed_releases(view).map(|sentence| HeadlinePart::new(Severity::Notice, sentence)),
     );
-    parts.extend(failed_deploy_part(view, totals));
+    if problems.iter().all(|problem| problem.kind != ProblemKind::FailedDeploy) {
+        parts.extend(failed_deploy_part(view, totals));
+    }
     // Problems come first, because a narrow screen cuts the sentence off.
     parts.sort_by_key(|part| part.level < Severity::Warning);
     let level = parts.iter().map(|part| part.level).max().unwrap_or(Severity::Ok);
     // During an outage, what is well is noise.
     parts.retain(|part| level < Severity::Critical || part.level > Severity::Ok);
     // Only the most severe parts supply the word, so `Moving` and `Stuck` appear only if nothing worse does.
-    let word = [VerdictWord::Down, VerdictWord::Degraded, VerdictWord::Stuck, VerdictWord::Moving]
-        .into_iter()
-        .find(|word| parts.iter().any(|part| part.level == level && part.word == *word));
+    let word = [
+        VerdictWord::Down,
+        VerdictWord::Degraded,
+        VerdictWord::Stuck,
+        VerdictWord::Moving,
+        VerdictWord::Reduced,
+    ]
+    .into_iter()
+    .find(|word| parts.iter().any(|part| part.level == level && part.word == *word));
     Headline {
         level,
         word: word.unwrap_or(VerdictWord::Healthy),
@@ -199,24 +256,8 @@ pub(super) fn describe_lease_end(ctx: &ViewContext<'_>, keep: &str, stop: &str) 
     format!("{stop} its instances, except critical ones{kept}")
 }
 
-/// Reports an open recovery. This part leads the headline until every node is accounted for.
-pub(super) fn recovery_part(view: &ClusterView) -> Option<HeadlinePart> {
-    let recovery = view.cluster.recovery.as_ref().filter(|recovery| recovery.open)?;
-    Some(HeadlinePart::new(
-        Severity::Warning,
-        format!(
-            "The cluster was {} (epoch {}): acknowledged writes after revision {} may be gone, and nothing \
-             exclusive starts before it is known what runs on {}",
-            recovery.what,
-            recovery.epoch,
-            recovery.last_revision,
-            join_with_and(recovery.unheard.iter())
-        ),
-    ))
-}
-
 /// Reports absent and cordoned nodes. A node counts as alive only while it is heard.
-fn nodes_part(ctx: &ViewContext<'_>, view: &ClusterView) -> HeadlinePart {
+fn nodes_part(ctx: &ViewContext<'_>, view: &ClusterView, problems: &[&Problem]) -> HeadlinePart {
     let away = |node: &&Arc<NodeView>| match node.state {
         NodeState::Fenced => {
             ctx.state.nodes.get(&node.name)?.proof().map(|proof| nodes::describe_proof(&node.name, proof))
@@ -236,8 +277,7 @@ fn nodes_part(ctx: &ViewContext<'_>, view: &ClusterView) -> HeadlinePart {
         (0, 1) => (Severity::Ok, "The only node is alive".to_owned()),
         (0, _) => (Severity::Ok, format!("All {total} nodes are alive")),
         (gone, _) => {
-            let is_planned = gone == list_shutdowns(ShutdownView::Complete).count();
-            let level = if is_planned { Severity::Notice } else { Severity::Warning };
+            let level = problems.first().map_or(Severity::Notice, |worst| worst.level);
             (level, format!("{} ({} of {total} alive)", away.join("; "), total - gone))
         }
     };
@@ -245,72 +285,26 @@ fn nodes_part(ctx: &ViewContext<'_>, view: &ClusterView) -> HeadlinePart {
         level = level.max(Severity::Notice);
         alive = format!("{alive}; {}", node.why.verdict);
     }
-    match work::describe_cordoned_nodes(ctx, view) {
+    let mut part = match work::describe_cordoned_nodes(ctx, view) {
         Some(cordoned) => HeadlinePart::new(level.max(Severity::Notice), format!("{alive}; {cordoned}")),
         None => HeadlinePart::new(level, alive),
-    }
-}
-
-fn alarm_part(ctx: &ViewContext<'_>) -> Option<HeadlinePart> {
-    let alarm = ctx.state.events.iter().rev().find(|record| matches!(record.event, Event::Alarm(_)))?;
-    Some(HeadlinePart::new(Severity::Critical, alarm.describe(EventAudience::View)))
-}
-
-fn parent_part(view: &ClusterView) -> Option<HeadlinePart> {
-    let why = view.nodes.values().find_map(|node| node.parent_trouble.as_ref())?;
-    Some(HeadlinePart::new(Severity::Warning, format!("This cell cannot reach its parent: {why}")))
-}
-
-fn plugins_part(view: &ClusterView) -> Option<HeadlinePart> {
-    let mut alive = view.nodes.values().filter(|node| node.state == NodeState::Alive);
-    let (node, why) =
-        alive.find_map(|node| Some((node, node.plugins.values().find_map(|it| it.trouble.as_ref())?)))?;
-    Some(HeadlinePart::new(Severity::Warning, format!("On {}, {why}", node.name)))
-}
-
-fn backups_part(view: &ClusterView) -> Option<HeadlinePart> {
-    let of_data = view
-        .data
-        .values()
-        .filter_map(|data| Some((data.instance.as_str(), data.backups.as_ref()?.describe_trouble(view.at)?)));
-    let of_nodes = view.cluster.backups.iter().filter_map(|(name, status)| {
-        view.nodes.get(name).filter(|node| node.state == NodeState::Alive && !node.drained)?;
-        Some((name.as_str(), status.describe_trouble(view.at)?))
-    });
-    let mut troubles = of_data.chain(of_nodes);
-    let (name, why) = troubles.next()?;
-    let more = match troubles.count() {
-        0 => String::new(),
-        more => format!(
-            ". {}",
-            format_count(more, "other backup needs attention", "other backups need attention")
-        ),
     };
-    Some(HeadlinePart::new(Severity::Warning, format!("The backup of {name} {why}{more}")))
+    // A script that reboots one host after another waits for the word `healthy`.
+    if problems.is_empty() && !away.is_empty() {
+        part.word = VerdictWord::Reduced;
+    }
+    part
 }
 
-/// Reports a node whose State differs from that of the other nodes.
-fn divergence_part(ctx: &ViewContext<'_>) -> Option<HeadlinePart> {
-    let of_node =
-        |subject: &&Subject| matches!(subject, Subject::Node(node) if ctx.state.nodes.contains_key(node));
-    let waiting = ctx.input.waiting.keys().filter(of_node).flat_map(|node| ctx.current_waits(node));
-    let alarms = waiting.filter_map(|waiting| match waiting.cause {
-        WaitCause::Operator(reason @ WaitReason::Diverged(..)) => Some(reason.to_string()),
+fn services_part(view: &ClusterView, problems: &[&Problem], totals: &ServiceTotals) -> HeadlinePart {
+    let names = problems.iter().filter_map(|problem| match &problem.subject {
+        ProblemSubject::Service(name) => Some(name),
         _ => None,
     });
-    alarms.map(|detail| HeadlinePart::new(Severity::Critical, detail)).next()
-}
-
-fn services_part(view: &ClusterView, totals: &ServiceTotals) -> HeadlinePart {
+    let names: BTreeSet<&ServiceName> = names.collect();
     let mut bad: Vec<&Arc<ServiceView>> =
-        totals.troubled.iter().filter_map(|name| view.services.get(name)).collect();
-    bad.sort_by(|one, two| {
-        two.verdict
-            .level
-            .cmp(&one.verdict.level)
-            .then(two.priority.cmp(&one.priority))
-            .then(one.name.cmp(&two.name))
-    });
+        names.into_iter().filter_map(|name| view.services.get(name)).collect();
+    bad.sort_by_key(|service| Reverse((service.verdict.level, service.priority)));
     let Some(worst) = bad.first() else { return healthy_services_part(view, totals) };
     let more = match bad.len() - 1 {
         0 => String::new(),
@@ -354,9 +348,8 @@ fn failed_deploy_part(view: &ClusterView, totals: &ServiceTotals) -> Option<Head
     Some(HeadlinePart::new(Severity::Notice, describe_failed_deploy(newest)? + &more))
 }
 
-fn jobs_part(view: &ClusterView, troubled: &BTreeSet<ServiceName>) -> Option<HeadlinePart> {
-    let jobs = troubled.iter().rev().filter_map(|name| view.jobs.get(name));
-    let Some(first) = jobs.max_by_key(|job| job.verdict.level) else {
+fn jobs_part(view: &ClusterView, troubled: &[&Problem]) -> Option<HeadlinePart> {
+    let Some(first) = troubled.first() else {
         return (!view.jobs.is_empty())
             .then(|| HeadlinePart::new(Severity::Ok, format_count(view.jobs.len(), "job", "jobs")));
     };
@@ -366,7 +359,7 @@ fn jobs_part(view: &ClusterView, troubled: &BTreeSet<ServiceName>) -> Option<Hea
             format!(". {}", format_count(more, "other job needs attention", "other jobs need attention"))
         }
     };
-    Some(HeadlinePart::new(first.verdict.level, format!("Job {}{more}", first.why.verdict)))
+    Some(HeadlinePart::new(first.level, format!("Job {}{more}", first.cause)))
 }
 
 /// Summarises the services when none has a problem; some instances may still be starting or moving.
@@ -386,60 +379,14 @@ fn healthy_services_part(view: &ClusterView, totals: &ServiceTotals) -> Headline
     }
 }
 
-/// Warns if the cluster cannot lose another voter.
-fn fault_tolerance_part(ctx: &ViewContext<'_>, view: &ClusterView) -> Option<HeadlinePart> {
-    let quorum_status = &view.standing;
-    if quorum_status.voters_spare > 0 {
+/// Notes that the cluster cannot lose another voter. That is as severe as the absence of nodes that has led to it.
+fn spare_voters_part(ctx: &ViewContext<'_>, view: &ClusterView, absent: &[&Problem]) -> Option<HeadlinePart> {
+    if view.standing.voters_spare > 0 {
         return None;
     }
-    let (level, sentence) = match (ctx.state.fault_tolerance(), quorum_status.voters) {
-        (Some(why), _) if view.nodes.len() == 1 => (Severity::Notice, why),
-        (Some(why), _) => (Severity::Warning, why),
-        (None, 1) => {
-            (Severity::Notice, "One voter only: nothing fails over until two more nodes vote".to_owned())
-        }
-        (None, _) => (Severity::Warning, "No voter to spare: losing one more costs quorum".to_owned()),
-    };
-    Some(HeadlinePart::new(level, sentence))
-}
-
-/// Reports network problems between nodes. Failed nodes are reported by `nodes_part`.
-pub(super) fn links_part(view: &ClusterView) -> Option<HeadlinePart> {
-    let mut found = view.links.verdicts.iter().filter(|verdict| !verdict.kind.is_about_one_node());
-    let worst = found.next()?;
-    let more = match found.count() {
-        0 => String::new(),
-        more => format!("; {} more", format_count(more, "network problem", "network problems")),
-    };
-    if let Some(split) = describe_partition(view) {
-        return Some(HeadlinePart::new(Severity::Critical, format!("{split}{more}")));
-    }
-    Some(HeadlinePart::new(Severity::Warning, format!("{}{more}", worst.evidence.join("; "))))
-}
-
-/// Describes the network partition and its sides, if there is one.
-fn describe_partition(view: &ClusterView) -> Option<String> {
-    let cut = view.links.verdicts.iter().find(|verdict| verdict.kind == LinkVerdictKind::CleanPartition)?;
-    let describe = |side: &SideView| {
-        let nodes: Vec<&str> = side.nodes.iter().map(NodeId::as_str).collect();
-        format!("{} ({} of {} voters)", nodes.join(", "), side.voters, side.voters_total)
-    };
-    let own = view.links.sides.iter().filter(|side| side.mine).map(|side| match side.quorum {
-        true => format!("you are on the majority side, which has quorum: {}", describe(side)),
-        false if side.voters * 2 > side.voters_total => {
-            format!("you are on the majority side, which has no leader yet: {}", describe(side))
-        }
-        false => format!("you are on the minority side: {}", describe(side)),
+    let sentence = ctx.state.fault_tolerance().unwrap_or_else(|| match view.standing.voters {
+        1 => "One voter only: nothing fails over until two more nodes vote".to_owned(),
+        _ => NO_SPARE_VOTER.to_owned(),
     });
-    // Nothing is heard from another side, so its quorum is a guess. That it has too few voters is certain.
-    let others = view.links.sides.iter().filter(|side| !side.mine && (side.nodes.len() > 1 || side.quorum));
-    let others = others.map(|side| match side.quorum {
-        true => format!("The other side probably has quorum: {}", describe(side)),
-        false => format!("Cut off without quorum: {}", describe(side)),
-    });
-    Some(format!(
-        "SPLIT-BRAIN for {}: {}",
-        round_to_seconds(Millis(cut.since_ms)).format_rounded(),
-        own.chain(others).collect::<Vec<_>>().join(". ")
-    ))
+    Some(HeadlinePart::new(absent.first().map_or(Severity::Notice, |worst| worst.level), sentence))
 }

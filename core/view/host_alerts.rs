@@ -1,8 +1,6 @@
 //! Shows what is wrong with the host behind a node: it was cloned, its disk was reverted, its clock is wrong, an engine
 //! has stopped, or something else answers at its address. Each text names the cause and the remedy.
 
-use std::collections::BTreeSet;
-
 use quorate_model::host_trouble::HostTrouble;
 use quorate_model::ids::{Endpoint, NodeId};
 use quorate_model::observation::{
@@ -17,23 +15,48 @@ use quorate_state::{CloneSign, NodeRecord, SecondHost};
 
 use crate::context::ViewContext;
 use crate::explanation::HostAlert;
+use crate::model::NodeView;
+use crate::problem::{Problem, ProblemKind};
 
-/// The headline has the alerts of at most this many nodes.
-const MAX_IN_HEADLINE: usize = 3;
-
-impl HostAlert {
-    /// The cause that this alert names, if it is about repeated elections or expired leases.
+impl ProblemKind {
+    /// The cause that this kind names, if it is about repeated elections or expired leases.
     pub fn strain_cause(&self) -> Option<StrainCause> {
-        StrainCause::ALL.into_iter().find(|cause| cause.name() == self.kind)
-    }
-
-    fn new(kind: &str, level: Severity, text: String) -> Self {
-        Self { kind: kind.to_owned(), level, text }
+        StrainCause::ALL.into_iter().find(|cause| cause.name() == self.as_str())
     }
 }
 
+impl Problem {
+    /// The engine that has stopped, if that is the problem.
+    pub fn find_engine(&self) -> Option<ExecutorKind> {
+        find_engine(self.last_part_of_key()).filter(|_| self.kind == ProblemKind::Engine)
+    }
+
+    fn last_part_of_key(&self) -> &str {
+        self.key.rsplit('/').next().unwrap_or_default()
+    }
+
+    /// The form in which clients before 0.12 read the problem of a host.
+    pub(super) fn to_host_alert(&self) -> HostAlert {
+        HostAlert { kind: self.last_part_of_key().to_owned(), level: self.level, text: self.describe() }
+    }
+}
+
+fn find_engine(name: &str) -> Option<ExecutorKind> {
+    ExecutorKind::ALL.into_iter().find(|engine| engine.name() == name)
+}
+
+/// Returns the problems of a node's host from its row. A node before 0.12 sends them only as alerts.
+pub(super) fn read_host_problems(node: &NodeView) -> impl Iterator<Item = Problem> {
+    let converted = node.host_alerts.iter().skip(node.problems.len()).map(|alert| {
+        let problem = Problem::of_node(&node.name, alert.kind.as_str().into(), alert.text.clone());
+        let kind = find_engine(&alert.kind).map_or_else(|| problem.kind.clone(), |_| ProblemKind::Engine);
+        Problem { kind, level: alert.level, ..problem }
+    });
+    node.problems.iter().cloned().chain(converted)
+}
+
 /// Returns the problems of one node's host, most severe first.
-pub(super) fn list_host_alerts(ctx: &ViewContext<'_>, node: &NodeId, record: &NodeRecord) -> Vec<HostAlert> {
+pub(super) fn list_host_problems(ctx: &ViewContext<'_>, node: &NodeId, record: &NodeRecord) -> Vec<Problem> {
     let clone = ctx.state.second_host(node).map(|host| describe_clone(node, record, host));
     let troubles = ctx.input.observed.host_troubles.iter().filter(|(troubled, _)| troubled == node);
     let troubles = troubles.map(|(_, trouble)| describe_trouble(node, *trouble));
@@ -43,7 +66,7 @@ pub(super) fn list_host_alerts(ctx: &ViewContext<'_>, node: &NodeId, record: &No
     let report = ctx.input.observed.nodes.get(node).filter(|_| !record.is_lost()).map(|it| &it.report);
     let missing = report.and_then(find_failed_supply).map(|why| {
         let text = format!("{node} cannot get ready for an instance that may have to start there: {why}");
-        HostAlert::new("missing_image", Severity::Warning, text)
+        Problem::of_node(node, ProblemKind::MissingImage, text)
     });
     // The strain may be why a node is lost, and the viewer's own report is current even then.
     let is_current = !record.is_lost() || *node == ctx.input.observed.me;
@@ -52,7 +75,7 @@ pub(super) fn list_host_alerts(ctx: &ViewContext<'_>, node: &NodeId, record: &No
     alerts.chain(missing).chain(strain).collect()
 }
 
-fn describe_strain(ctx: &ViewContext<'_>, node: &NodeId, strain: Strain) -> HostAlert {
+fn describe_strain(ctx: &ViewContext<'_>, node: &NodeId, strain: Strain) -> Problem {
     let Strain { elections, expired_leases, cause, delay } = strain;
     let (cause, remedy) = match cause {
         StrainCause::Distance => (
@@ -81,10 +104,9 @@ fn describe_strain(ctx: &ViewContext<'_>, node: &NodeId, strain: Strain) -> Host
         Some(profile) => format!("run `quorate settings set timing.profile={profile}`"),
         None => "raise the settings heartbeat.timeout and timing.election_max".to_owned(),
     };
-    let text = format!(
-        "{cause}. That probably caused {effects} within {STRAIN_WINDOW}. {remedy}, or {other_remedy}"
-    );
-    HostAlert::new(strain.cause.name(), Severity::Warning, text)
+    let text = format!("{cause}. That probably caused {effects} within {STRAIN_WINDOW}");
+    Problem::of_node(node, strain.cause.name().into(), text)
+        .with_remedy(format!("{remedy}, or {other_remedy}"))
 }
 
 /// Without this alert, the first sign that a standby lacks an image would be a failover that does not happen.
@@ -93,25 +115,6 @@ fn find_failed_supply(report: &NodeReport) -> Option<&String> {
         SupplyStage::Failed(why) => Some(why),
         SupplyStage::Fetching(_) | SupplyStage::Ready | SupplyStage::Absent => None,
     })
-}
-
-/// Returns the alerts that the headline shows.
-pub(super) fn list_for_headline(ctx: &ViewContext<'_>) -> Vec<HostAlert> {
-    let cloned = ctx.state.clones.keys();
-    let troubled = ctx.input.observed.host_troubles.iter().map(|(node, _)| node);
-    let lacking = ctx.input.observed.nodes.iter().filter(|(_, it)| {
-        it.report.executors.iter().any(has_stopped)
-            || find_failed_supply(&it.report).is_some()
-            || it.report.strain.is_some()
-    });
-    let lacking = lacking.map(|(node, _)| node);
-    let nodes: BTreeSet<&NodeId> =
-        cloned.chain(troubled).chain(list_denying_nodes(ctx)).chain(lacking).collect();
-    let of_node = |node| Some(list_host_alerts(ctx, node, ctx.state.nodes.get(node)?));
-    let mut alerts: Vec<HostAlert> = nodes.into_iter().filter_map(of_node).flatten().collect();
-    alerts.sort_by_key(|alert| std::cmp::Reverse(alert.level));
-    alerts.truncate(MAX_IN_HEADLINE);
-    alerts
 }
 
 /// True if the node counts in no quorum, because it lacks log entries that it had acknowledged.
@@ -144,15 +147,17 @@ fn describe_executor(
     node: &NodeId,
     fact: &ExecutorFact,
     Unavailable { why, remedy }: &Unavailable,
-) -> HostAlert {
+) -> Problem {
     let text = match fact.kind {
-        ExecutorKind::Process => format!("{node} cannot start instances: {why}; {remedy}"),
-        kind => format!("{node} cannot start instances with {kind}: {why}; {remedy}"),
+        ExecutorKind::Process => format!("{node} cannot start instances: {why}"),
+        kind => format!("{node} cannot start instances with {kind}: {why}"),
     };
-    HostAlert::new(&fact.kind.to_string(), Severity::Warning, text)
+    Problem::of_node(node, ProblemKind::Engine, text)
+        .with_key(format!("node/{node}/{}", fact.kind))
+        .with_remedy(remedy)
 }
 
-fn describe_clone(node: &NodeId, record: &NodeRecord, host: &SecondHost) -> HostAlert {
+fn describe_clone(node: &NodeId, record: &NodeRecord, host: &SecondHost) -> Problem {
     let unknown = || "an unknown address".to_owned();
     let first = record.facts.endpoints.first().map_or_else(unknown, Endpoint::address);
     let second = host.address.clone().unwrap_or_else(unknown);
@@ -163,28 +168,31 @@ fn describe_clone(node: &NodeId, record: &NodeRecord, host: &SecondHost) -> Host
         CloneSign::OtherHardware => "The second has other hardware, so it is a clone, or the disk was moved",
     };
     let text = format!(
-        "Two hosts speak as {node}: the known one at {first}, and a second one at {second}, which is refused. {sign}. \
-         Switch off the clone, and this alert will end by itself. If the known host is off for good or has rebooted, \
+        "Two hosts speak as {node}: the known one at {first}, and a second one at {second}, which is refused. {sign}"
+    );
+    let remedy = format!(
+        "Switch off the clone, and this alert will end by itself. If the known host is off for good or has rebooted, \
          leave only the right host running, and run: quorate attest {node} --dead --reason WHY"
     );
-    HostAlert::new("clone", Severity::Critical, text)
+    Problem::of_node(node, ProblemKind::ClonedHost, text).with_level(Severity::Critical).with_remedy(remedy)
 }
 
-fn describe_trouble(node: &NodeId, trouble: HostTrouble) -> HostAlert {
+fn describe_trouble(node: &NodeId, trouble: HostTrouble) -> Problem {
     let reverted = |status: &str| {
         let text = format!(
             "The log of {node} went backwards, so its disk was probably reverted to a snapshot or a backup. {status}. \
-             The data of its services may be as old; to see them: quorate state"
+             The data of its services may be as old"
         );
-        HostAlert::new("log", Severity::Warning, text)
+        Problem::of_node(node, ProblemKind::RevertedLog, text).with_remedy("to see them: quorate state")
     };
     let wrong_clock = |offset: Millis, direction: &str| {
         let text = format!(
             "The clock of {node} is {} {direction} the cluster's time. Holds, tokens and jobs go by the majority's \
-             clocks; set the clock of {node}, for example with: timedatectl set-ntp true",
+             clocks",
             offset.format_rounded()
         );
-        HostAlert::new("clock", Severity::Warning, text)
+        let remedy = format!("set the clock of {node}, for example with: timedatectl set-ntp true");
+        Problem::of_node(node, ProblemKind::WrongClock, text).with_remedy(remedy)
     };
     match trouble {
         HostTrouble::LogReverted => reverted("It counts in no quorum until it has caught up by itself"),
@@ -201,7 +209,7 @@ fn list_denying_nodes<'a>(ctx: &ViewContext<'a>) -> impl Iterator<Item = &'a Nod
     links.filter(|link| link.fault == Some(LinkFault::Denied)).map(|link| &link.to)
 }
 
-fn describe_stranger(ctx: &ViewContext<'_>, node: &NodeId, record: &NodeRecord) -> Option<HostAlert> {
+fn describe_stranger(ctx: &ViewContext<'_>, node: &NodeId, record: &NodeRecord) -> Option<Problem> {
     // A node that a recovery left behind denies probes too, and the recovery explains that.
     if !record.is_lost() || ctx.state.is_left_behind(record) || ctx.is_probe_answered(node) {
         return None;
@@ -209,8 +217,10 @@ fn describe_stranger(ctx: &ViewContext<'_>, node: &NodeId, record: &NodeRecord) 
     list_denying_nodes(ctx).find(|denying| *denying == node)?;
     let address = record.facts.endpoints.first()?.address();
     let text = format!(
-        "Another cluster, or a node with another secret or identity, answers at {address}, the address of {node}. If \
-         {node} has started on an empty data directory, deploy nothing there: stop it, mount its disk and start it again"
+        "Another cluster, or a node with another secret or identity, answers at {address}, the address of {node}"
     );
-    Some(HostAlert::new("address", Severity::Warning, text))
+    let remedy = format!(
+        "If {node} has started on an empty data directory, deploy nothing there: stop it, mount its disk and start it again"
+    );
+    Some(Problem::of_node(node, ProblemKind::Stranger, text).with_remedy(remedy))
 }

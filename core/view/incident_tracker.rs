@@ -14,7 +14,8 @@ use quorate_model::text::clean_line;
 use quorate_model::units::{BootMs, Millis, WallMs};
 use quorate_state::incident::{ALL_ALERTS, Delivery, Incident, IncidentStatus, Notification};
 
-use super::alerts::{QUORUM_ALERT, find_silence};
+use super::alerts::find_silence;
+use super::problems::QUORUM_ALERT;
 use super::{Alert, ClusterView, NodeState, NodeView, Severity, find_alerts, format_count};
 
 /// The most time credited between two views. A node that was paused has observed nothing meanwhile.
@@ -86,7 +87,8 @@ impl IncidentTracker {
 
     /// Processes a view and returns the next step, if any. Must be called at least once a second.
     pub fn next_step(&mut self, view: &ClusterView, now: BootMs) -> Option<IncidentStep> {
-        let alerts = find_alerts(view);
+        let mut alerts = find_alerts(view);
+        alerts.retain(|alert| !alert.quiet);
         self.age_alerts(view, &alerts, now);
         let recorded = view.cluster.incident.as_deref();
         let (number, step) = recorded.map_or((0, 1), |it| (it.number, it.step + 1));

@@ -30,6 +30,8 @@ pub use super::explanation::{EvidenceView, Explanation, Headline, NextStepView, 
 use super::fencing_model::FencingView;
 use super::link_model::LinksView;
 pub use super::operation_model::{BlockedView, EventView, NoteView, OperationKindView, OperationView};
+use super::problem::Problem;
+use super::problem_log::ProblemLog;
 use super::rollouts::{RolloutView, VersionView};
 
 /// The complete view of the cluster from one node at one moment.
@@ -47,6 +49,12 @@ pub struct ClusterView {
     pub standing: QuorumStatus,
     /// The one sentence above all tables.
     pub verdict: Headline,
+    /// The problems that no row shows. `find_problems` lists all of them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub cluster_problems: Vec<Problem>,
+    /// When problems began and ended, as the viewing node saw them.
+    #[serde(default, skip_serializing_if = "ProblemLog::is_empty")]
+    pub problem_log: ProblemLog,
     /// What will happen automatically, soonest first.
     pub countdowns: Vec<Countdown>,
     /// What an operator can choose now, most urgent first. Times are counted from `at`. Empty from an older release.
@@ -325,6 +333,9 @@ pub struct NodeView {
     /// What is wrong with its host: a clone, a reverted log, a wrong clock, or another cluster at its address.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub host_alerts: Vec<super::HostAlert>,
+    /// The same as `host_alerts`, with the cause apart from the remedy.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub problems: Vec<Problem>,
     /// Its plugins, by name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub plugins: BTreeMap<String, PluginStatus>,
@@ -376,6 +387,9 @@ pub struct ServiceView {
     pub version: Version,
     /// The service's status, as a word and a sentence.
     pub verdict: Headline,
+    /// What makes the verdict a warning or worse, most severe first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub problems: Vec<Problem>,
     /// True if the service is being deleted.
     pub deleting: bool,
     /// True if an operator stopped the service.
@@ -553,41 +567,6 @@ pub struct ChangeView {
     pub level: Severity,
     /// The time from the start of the change to its last step, once that step has happened.
     pub took_ms: Option<u64>,
-}
-
-impl ClusterView {
-    /// The data of the instances of one service or job.
-    pub fn data_of<'a>(
-        &'a self,
-        service: &ServiceName,
-    ) -> impl Iterator<Item = &'a super::DataView> + use<'a> {
-        let prefix = format!("{service}/");
-        let rest = self.data.range(prefix.clone()..);
-        rest.take_while(move |(key, _)| key.starts_with(&prefix)).map(|(_, row)| &**row)
-    }
-
-    /// The services and jobs that would start without their data only because the cluster's setting allows it.
-    pub fn list_endangered_services(&self) -> Vec<&ServiceName> {
-        if self.cluster.max_loss != Some(MaxLoss::All) {
-            return Vec::new();
-        }
-        let specs = self.services.values().map(|it| &it.spec).chain(self.jobs.values().map(|it| &it.spec));
-        specs
-            .filter(|spec| spec.state.dir.is_some() && spec.own_max_loss().is_none())
-            .map(|spec| &spec.name)
-            .collect()
-    }
-
-    /// Returns the newest spec of a service or job, and its retained deployments.
-    pub fn find_deployments(&self, name: &ServiceName) -> Option<(&ServiceSpec, &[VersionView])> {
-        let of_service = self.services.get(name).map(|it| (&*it.spec, &it.versions[..]));
-        of_service.or_else(|| self.jobs.get(name).map(|it| (&*it.spec, &it.versions[..])))
-    }
-
-    /// Returns the specs of all services and jobs.
-    pub fn list_specs(&self) -> impl Iterator<Item = &ServiceSpec> {
-        self.services.values().map(|it| &*it.spec).chain(self.jobs.values().map(|it| &*it.spec))
-    }
 }
 
 impl InstanceView {

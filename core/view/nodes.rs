@@ -17,6 +17,7 @@ use quorate_state::{InventoryStatus, NodeProof, NodeRecord, NodeStanding};
 use super::model::{Explanation, NextStepView, NodeResources, NodeState, NodeView, QuorumStatus};
 use super::{drains, fencing};
 use crate::context::ViewContext;
+use crate::problem::Problem;
 use crate::shown_decisions::find_wait_for_node;
 use crate::shutdown_model::ShutdownView;
 use crate::shutdowns::{explain_shut_down, find_shutdown};
@@ -42,8 +43,8 @@ pub(super) fn node_view(
     if let Some(trouble) = disk {
         crate::disks::add_to_explanation(&mut why, id, trouble);
     }
-    let host_alerts = crate::host_alerts::list_host_alerts(ctx, id, record);
-    why.because.splice(..0, host_alerts.iter().map(|alert| alert.text.clone()));
+    let problems = crate::host_alerts::list_host_problems(ctx, id, record);
+    why.because.splice(..0, problems.iter().map(Problem::describe));
     NodeView {
         name: id.clone(),
         raft_id: record.raft_id,
@@ -70,7 +71,8 @@ pub(super) fn node_view(
         refuses_exec: record.facts.refuses_exec,
         parent_trouble: if leader { record.facts.parent_trouble.clone() } else { None },
         disk: disk.cloned(),
-        host_alerts,
+        host_alerts: problems.iter().map(Problem::to_host_alert).collect(),
+        problems,
         plugins: record.facts.plugins.clone(),
         drained: record.cordoned && granted.claims == 0 && drains::is_drained(ctx.state, id),
         drain_notes,

@@ -39,7 +39,7 @@ pub fn has_news(old: &ClusterView, new: &ClusterView) -> bool {
         let quorum_status = (view.standing.quorum, &view.standing.leader, view.links.sides.len());
         (&view.verdict.word, quorum_status, view.events.last(), view.sightings.last(), nodes, services)
     }
-    summarize(old) != summarize(new)
+    summarize(old) != summarize(new) || old.problem_log.open != new.problem_log.open
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]

@@ -69,6 +69,7 @@ pub(super) fn service_view(
         spec: record.spec.clone(),
         runbook: record.spec.runbook.clone(),
         group: record.spec.group.clone(),
+        problems: Vec::new(),
         primary: None,
         addresses: Vec::new(),
         endpoints: endpoints.collect(),

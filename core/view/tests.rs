@@ -12,6 +12,7 @@ mod follow;
 mod incidents;
 mod other_releases;
 mod planned;
+mod problems;
 mod releases;
 mod split;
 

@@ -8,8 +8,12 @@ use super::model::{
     ClusterView, Countdown, Explanation, InstanceState, InstanceView, NextStepView, NoteView,
     OperationKindView, OperationView,
 };
-use crate::wording::join_with_and;
+use crate::problem::Problem;
+use crate::problems::find_problems;
+use crate::wording::{MAX_NAMED, join_with_and};
 
+/// The most problems that the answer about the cluster lists.
+const MAX_PROBLEMS: usize = 20;
 /// The most steps of an operation that an answer lists.
 const MAX_HISTORY_STEPS: usize = 6;
 
@@ -174,8 +178,15 @@ fn explain_cluster(view: &ClusterView) -> Explanation {
     Explanation {
         subject: "cluster".to_owned(),
         verdict: view.verdict.sentence.clone(),
-        because: vec![view.standing.sentence.clone()],
+        because: std::iter::once(view.standing.sentence.clone()).chain(list_many_problems(view)).collect(),
         evidence: Vec::new(),
         next: next.take(10).collect(),
     }
+}
+
+/// The verdict describes only the worst service and the worst job, and the first few of other problems.
+fn list_many_problems(view: &ClusterView) -> Vec<String> {
+    let problems = find_problems(view);
+    let listed = problems.iter().filter(|_| problems.len() > MAX_NAMED).take(MAX_PROBLEMS);
+    listed.map(Problem::describe).collect()
 }

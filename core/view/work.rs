@@ -3,36 +3,48 @@
 
 use quorate_model::ids::{NodeId, ServiceName, SlotId};
 use quorate_state::OperationKind;
-use quorate_state::event::{Event, Severity};
+use quorate_state::event::Event;
 use quorate_state::plan_report::WaitCause;
 
 use crate::context::ViewContext;
 use crate::gaps;
 use crate::model::{ClusterView, NodeView, OperationKindView, OperationView};
 use crate::operations::describe_copy;
+use crate::problem::{Problem, ProblemSubject};
+use crate::problems::describe_stuck_operation;
 use crate::wording::{MAX_NAMED, format_ago, format_count, join_with_and, operator_name};
 
-/// Describes each running top-level operation in a sentence, as a warning if the operation is stuck.
-pub(super) fn describe_operations(ctx: &ViewContext<'_>, view: &ClusterView) -> Vec<(Severity, String)> {
-    let running = || {
-        let all = view.operations.values();
-        all.filter(|operation| operation.result.is_none() && operation.parent.is_none())
-    };
-    let mut sentences: Vec<(Severity, String)> = running()
-        .take(MAX_NAMED)
-        .map(|operation| match explain_obstacle(ctx, operation) {
-            Some(obstacle) => {
-                (Severity::Warning, format!("{}; {obstacle}", describe_operation(ctx, operation)))
-            }
-            None => (Severity::Notice, describe_operation(ctx, operation)),
-        })
-        .collect();
-    let more = running().count().saturating_sub(MAX_NAMED);
+fn list_running(view: &ClusterView) -> impl Iterator<Item = &OperationView> {
+    let all = view.operations.values().map(AsRef::as_ref);
+    all.filter(|operation: &&OperationView| operation.result.is_none() && operation.parent.is_none())
+}
+
+pub(super) fn list_stuck_operations(ctx: &ViewContext<'_>, view: &ClusterView) -> Vec<Problem> {
+    let stuck = list_running(view).filter_map(|operation| {
+        let obstacle = explain_obstacle(ctx, operation)?;
+        Some(describe_stuck_operation(
+            operation.id,
+            format!("{}; {obstacle}", describe_operation(ctx, operation)),
+        ))
+    });
+    stuck.collect()
+}
+
+/// Describes each running top-level operation that is not stuck in a sentence.
+pub(super) fn describe_operations(
+    ctx: &ViewContext<'_>,
+    view: &ClusterView,
+    stuck: &[&Problem],
+) -> Vec<String> {
+    let mut running = list_running(view).filter(|operation| {
+        stuck.iter().all(|problem| problem.subject != ProblemSubject::Operation(operation.id))
+    });
+    let mut sentences: Vec<String> =
+        running.by_ref().take(MAX_NAMED).map(|operation| describe_operation(ctx, operation)).collect();
+    let more = running.count();
     if more > 0 {
-        sentences.push((
-            Severity::Notice,
-            format!("{} in progress", format_count(more, "more operation is", "more operations are")),
-        ));
+        sentences
+            .push(format!("{} in progress", format_count(more, "more operation is", "more operations are")));
     }
     sentences
 }

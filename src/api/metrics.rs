@@ -70,8 +70,8 @@ pub(super) async fn render_metrics(node_api: &dyn NodeApi) -> Result<String, Api
             all.add(
                 "alert",
                 &labels,
-                alert.silenced_by.is_none(),
-                "What is wrong now; 0 while it is silenced.",
+                alert.silenced_by.is_none() && !alert.quiet,
+                "What is wrong now; 0 while it is silenced or quiet.",
             );
         }
     }

@@ -79,7 +79,9 @@ pub(super) fn keep_tables(whole: &ClusterView, selection: &ViewSelection) -> Clu
             ViewTable::Instances => view.instances.clear(),
             ViewTable::Jobs => view.jobs.clear(),
             ViewTable::Operations => view.operations.clear(),
-            ViewTable::Events => (view.events, view.sightings, view.changes) = Default::default(),
+            ViewTable::Events => {
+                (view.events, view.sightings, view.changes, view.problem_log) = Default::default();
+            }
             ViewTable::Links => view.links.rows.clear(),
             ViewTable::Sessions => view.sessions.clear(),
             ViewTable::Data => view.data.clear(),

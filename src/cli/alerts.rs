@@ -2,11 +2,11 @@
 
 use clap::Args;
 use quorate_model::text::clean_line;
-use quorate_model::units::Millis;
+use quorate_model::units::{Millis, WallMs};
 use quorate_proto::cluster_service_client::ClusterServiceClient;
 use quorate_proto::error::ApiError;
 use quorate_proto::{SilenceRequest, TestReceiversRequest, TestReceiversResponse, ViewTable};
-use quorate_view::{ClusterView, Severity, find_alerts};
+use quorate_view::{ClusterView, Problem, Severity, find_alerts};
 use serde_json::json;
 
 use crate::client::{ApiClient, write_call};
@@ -20,6 +20,7 @@ const RECEIVER_REMEDY: &str = "write `notify: {receivers: [{webhook: URL}]}` int
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   quorate alerts
+  quorate alerts --ended
   quorate alerts --test")]
 pub struct AlertsArgs {
     #[command(flatten)]
@@ -27,6 +28,9 @@ pub struct AlertsArgs {
     /// Send a test notification to each receiver of the node you are connected to
     #[arg(long, conflicts_with_all = ["watch", "filter"])]
     pub(super) test: bool,
+    /// List the problems that are over, as the node you are connected to saw them
+    #[arg(long, conflicts_with = "test")]
+    pub(super) ended: bool,
 }
 
 #[derive(Debug, Args)]
@@ -64,6 +68,11 @@ pub(super) async fn show_alerts(client: &mut ApiClient, mut args: AlertsArgs) ->
     }
     // Read locally, because a lost quorum is itself an alert.
     args.list.local = true;
+    if args.ended {
+        let rows = |view: &ClusterView| view.problem_log.ended.iter().map(|ended| json!(ended)).collect();
+        let format = ListFormat { reads: &[ViewTable::Events], rows, table: ended_table };
+        return print_list(client, &args.list, format).await;
+    }
     let rows = |view: &ClusterView| find_alerts(view).iter().map(|alert| json!(alert)).collect();
     print_list(client, &args.list, ListFormat { reads: ViewTable::ALL, rows, table: alerts_table }).await
 }
@@ -91,12 +100,27 @@ async fn test_receivers(client: &mut ApiClient) -> Result<(), ApiError> {
     if failed.is_empty() { Ok(()) } else { Err(ApiError::failed(failed.join("\n       "), "")) }
 }
 
+fn format_start(since: Option<WallMs>) -> String {
+    since.map(|since| format_time(since.0)).unwrap_or_default()
+}
+
+fn ended_table(view: &ClusterView, filter: &str) -> String {
+    let mut table = TextTable::new(["KEY", "BEGAN", "LASTED", "WHAT"]);
+    for ended in &view.problem_log.ended {
+        let Problem { key, since, cause, .. } = &*ended.problem;
+        let lasted = ended.ended_at.duration_since(since.unwrap_or(ended.ended_at)).format_rounded();
+        table.add_match(filter, ended, [key.clone(), format_start(*since), lasted, cause.clone()]);
+    }
+    table.render_matches(filter, "no problem has ended")
+}
+
 fn alerts_table(view: &ClusterView, filter: &str) -> String {
-    let mut table = TextTable::new(["KEY", "LEVEL", "STATE", "WHAT"]);
+    let mut table = TextTable::new(["KEY", "LEVEL", "STATE", "SINCE", "WHAT"]);
     let incident = view.cluster.incident.as_ref().filter(|it| it.is_open());
     for alert in find_alerts(view) {
         let state = match incident.filter(|it| it.told.contains_key(&alert.key)) {
             _ if alert.silenced_by.is_some() => "silenced",
+            _ if alert.quiet => "quiet",
             Some(_) => "firing",
             None => "pending",
         };
@@ -104,7 +128,13 @@ fn alerts_table(view: &ClusterView, filter: &str) -> String {
         table.add_match(
             filter,
             &alert,
-            [alert.key.clone(), level.to_owned(), state.to_owned(), alert.text.clone()],
+            [
+                alert.key.clone(),
+                level.to_owned(),
+                state.to_owned(),
+                format_start(alert.since),
+                alert.text.clone(),
+            ],
         );
     }
     let mut text = table.render_matches(filter, "no alerts") + &status_lines(view);

@@ -213,6 +213,7 @@ pub(super) async fn show_status(client: &mut ApiClient, args: &ListArgs) -> Resu
             "cluster": fetched.view.cluster,
             "standing": fetched.view.standing,
             "verdict": fetched.view.verdict,
+            "problems": quorate_view::find_problems(&fetched.view),
             "countdowns": fetched.view.countdowns,
             "decisions": fetched.view.decisions,
             "endangered": fetched.view.list_endangered_services(),

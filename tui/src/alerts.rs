@@ -6,10 +6,11 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use quorate_model::ids::{NodeId, ServiceName};
+use quorate_model::text::clean_line;
 use quorate_status::Trouble;
 use quorate_status::rollouts::explain_failed_deploy;
 use quorate_view::delta::changed_rows;
-use quorate_view::{ClusterView, ServiceView, Severity};
+use quorate_view::{ClusterView, Problem, ProblemKind, ProblemSubject, ServiceView, Severity};
 
 use crate::app::App;
 use crate::commands::UiCommand;
@@ -34,8 +35,17 @@ impl App {
                 self.troubled_services.remove(name);
             }
         }
-        let nodes = view.nodes.values().filter(|node| nodes::alert_level(node) >= Severity::Warning);
-        self.alerts = nodes.map(|node| RowSubject::Node(node.name.clone())).collect();
+        let of_nodes = self.situation.problems().iter().filter_map(|problem| match &problem.subject {
+            ProblemSubject::Node(node) if is_shown_by_node(problem) => Some(node),
+            _ => None,
+        });
+        let mut nodes: BTreeSet<&NodeId> = of_nodes.collect();
+        // A missing quorum is one problem, which the nodes that it affects stand for.
+        if !view.standing.quorum {
+            let affected = view.nodes.values().filter(|node| nodes::alert_level(node) >= Severity::Warning);
+            nodes.extend(affected.map(|node| &node.name));
+        }
+        self.alerts = nodes.into_iter().cloned().map(RowSubject::Node).collect();
         self.failed_deploys.clear();
         for service in self.troubled_services.iter().filter_map(|name| view.services.get(name)) {
             let has_failed = explain_failed_deploy(view, service).is_some()
@@ -49,7 +59,25 @@ impl App {
         }
         let jobs = view.jobs.values().filter(|job| job.verdict.level >= Severity::Warning);
         self.alerts.extend(jobs.map(|job| RowSubject::Job(job.name.clone(), None)));
-        self.alert_count = self.situation.troubles().len() + self.list_lone_alerts().len();
+        self.alert_count = self.situation.troubles().len()
+            + self.list_lone_alerts().len()
+            + self.list_other_problems().count();
+    }
+
+    /// Lists the problems that the row of no node, service or job shows.
+    fn list_other_problems(&self) -> impl Iterator<Item = &Problem> {
+        self.situation.problems().iter().filter(|problem| match (&problem.subject, &problem.kind) {
+            (ProblemSubject::Node(node), ProblemKind::Engine) => {
+                self.situation.troubles().iter().all(|trouble| trouble.cause.node() != Some(node))
+            }
+            (ProblemSubject::Node(_), _) => !is_shown_by_node(problem),
+            (ProblemSubject::Service(name), _) => !self.troubled_services.contains(name),
+            (ProblemSubject::Job(_), _) => false,
+            (_, ProblemKind::NoQuorum | ProblemKind::Split | ProblemKind::Unspecified) => {
+                self.alerts.is_empty()
+            }
+            _ => true,
+        })
     }
 
     /// Lists the alerts that belong to no trouble, either as its cause or as one of its services.
@@ -67,13 +95,29 @@ impl App {
     }
 }
 
+fn is_shown_by_node(problem: &Problem) -> bool {
+    matches!(problem.kind, ProblemKind::NodeSuspect | ProblemKind::NodeLost | ProblemKind::Disk)
+}
+
 /// Creates the list of alerts, worst first, with one row for each cause.
 pub(crate) fn alert_picker(app: &App) -> Picker {
     let mut picker = subject_picker(app, "ALERTS".to_owned(), UiCommand::Why, &app.list_lone_alerts());
     let troubles = app.situation.troubles().iter().filter_map(|trouble| trouble_choice(app, trouble));
     picker.choices.splice(0..0, troubles);
+    picker.choices.extend(app.list_other_problems().map(problem_choice));
     picker.choices.sort_by_key(|choice| Reverse(choice.level));
     picker
+}
+
+fn problem_choice(problem: &Problem) -> PickerChoice {
+    let explain = |subject| PickedAction::Run(UiCommand::Why, subject);
+    let (name, action) = match &problem.subject {
+        ProblemSubject::Node(node) => (node.to_string(), explain(RowSubject::Node(node.clone()))),
+        ProblemSubject::Service(name) => (name.to_string(), explain(RowSubject::Service(name.clone()))),
+        ProblemSubject::Operation(id) => (id.to_string(), explain(RowSubject::Operation(*id))),
+        _ => ("cluster".to_owned(), PickedAction::ExplainCluster),
+    };
+    PickerChoice { name, level: problem.level, text: clean_line(&problem.cause), action }
 }
 
 fn trouble_choice(app: &App, trouble: &Trouble) -> Option<PickerChoice> {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use quorate_model::units::Millis;
 use quorate_state::State;
 use quorate_state::catalogue::Listing;
-use quorate_view::{ClusterView, InstanceState};
+use quorate_view::{ClusterView, InstanceState, Severity, VerdictWord};
 
 use crate::host::context::SimContext;
 use crate::host::node_view::NodeKnowledge;
@@ -49,6 +49,16 @@ pub(crate) fn distort_view(ctx: &SimContext, state: &State, view: &mut ClusterVi
                 (copy.node, copy.generation) = (ended.node.clone(), ended.token.to_string());
             }
         }
+    }
+    if ctx.has_bug(BugKind::VerdictIgnoresNodes)
+        && view.standing.quorum
+        && view.services.values().all(|service| service.verdict.level < Severity::Warning)
+    {
+        view.verdict.level = Severity::Ok;
+        view.verdict.word = VerdictWord::Healthy;
+    }
+    if ctx.has_bug(BugKind::VerdictWarnsOfCordons) && state.nodes.values().any(|record| record.cordoned) {
+        view.verdict.level = view.verdict.level.max(Severity::Warning);
     }
     if ctx.has_bug(BugKind::ViewForetellsEveryStop) {
         view.countdowns.iter_mut().for_each(|countdown| countdown.in_ms = countdown.in_ms.or(Some(0)));

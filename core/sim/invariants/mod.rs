@@ -49,6 +49,7 @@ mod view_catalogue;
 mod view_countdowns;
 mod view_data;
 mod view_health;
+mod view_problems;
 mod view_quorum;
 mod view_stops;
 mod views;

@@ -165,10 +165,10 @@ fn wording_the_worst_topic_leads_and_the_others_are_counted() {
 }
 
 #[test]
-fn a_rollback_that_has_succeeded_is_a_notice_for_an_hour() {
+fn a_rollback_that_has_succeeded_is_a_warning_for_an_hour() {
     let mut view = build_view(scenes::roll_back);
     let level = |view: &ClusterView| Situation::of(view).word_lines(view, None, 0, &ShellVoice).level;
-    assert_eq!(level(&view), Severity::Notice);
+    assert_eq!(level(&view), Severity::Warning);
     view.at = view.at + Millis(3_600_000);
     assert_eq!(level(&view), Severity::Ok);
 }

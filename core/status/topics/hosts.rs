@@ -1,13 +1,11 @@
 //! The status lines of problems with hosts, disks, engines and links, and of the rare alarms of the cluster itself.
 
-use quorate_formats::sentences::read_divergence;
-use quorate_model::event_kinds::EventKind;
 use quorate_model::ids::NodeId;
 use quorate_model::observation::StrainCause;
 use quorate_model::spec::ExecutorKind;
 use quorate_view::{
-    ClusterView, DiskCondition, DiskTrouble, HostAlert, LinkVerdictKind, LinkVerdictView, NodeState,
-    NodeView, Severity, VerdictWord, disk_severity,
+    ClusterView, DiskCondition, DiskTrouble, LinkVerdictKind, LinkVerdictView, NodeView, Problem,
+    ProblemKind, ProblemSubject, Severity, VerdictWord, list_bad_links,
 };
 
 use crate::damage::Damage;
@@ -23,32 +21,28 @@ pub(crate) enum HostTopic {
     Recovery,
     Disk(NodeId, DiskTrouble),
     Engine(NodeId, ExecutorKind, Damage),
-    Alert(NodeId, HostAlert),
-    Diverged(NodeId),
-    /// An impossible state was found. This is the text of its event.
-    Alarm(String),
     Link(LinkVerdictView),
-    /// What is wrong with the backups that this node makes.
-    Backup(NodeId, String),
-    /// What is wrong with the backups of this instance's data.
-    DataBackup(String, String),
-    Plugin(NodeId, String),
-    /// Why this cell cannot reach its parent.
-    Parent(String),
+    /// A problem that is worded by itself, without other rows.
+    Plain(Box<Problem>),
 }
 
 /// Lists the problems of disks. They are known without a quorum too, and may be the reason for its loss.
-pub(crate) fn list_disk_topics(nodes: &[&NodeView]) -> impl Iterator<Item = (Severity, HostTopic)> {
-    nodes.iter().filter(|node| !node.drained).filter_map(|node| {
-        let trouble = node.disk.as_ref()?;
-        Some((disk_severity(trouble), HostTopic::Disk(node.name.clone(), trouble.clone())))
+pub(crate) fn list_disk_topics(
+    view: &ClusterView,
+    problems: &[Problem],
+) -> impl Iterator<Item = (Severity, HostTopic)> {
+    problems.iter().filter_map(|problem| match (&problem.kind, &problem.subject) {
+        (ProblemKind::Disk, ProblemSubject::Node(node)) => {
+            Some((problem.level, HostTopic::Disk(node.clone(), view.nodes.get(node)?.disk.clone()?)))
+        }
+        _ => None,
     })
 }
 
 /// Lists the engines that have stopped, whether or not a service suffers.
 pub(crate) fn list_engine_topics(
     view: &ClusterView,
-    nodes: &[&NodeView],
+    problems: &[Problem],
     troubles: &[Trouble],
 ) -> Vec<(Severity, HostTopic)> {
     let mut topics = Vec::new();
@@ -60,59 +54,35 @@ pub(crate) fn list_engine_topics(
             listed.push((node, *engine));
         }
     }
-    for node in nodes {
-        let engines = node.host_alerts.iter().filter_map(find_engine);
-        for engine in engines.filter(|engine| !listed.contains(&(&node.name, *engine))) {
-            topics.push((Severity::Warning, HostTopic::Engine(node.name.clone(), engine, Damage::default())));
+    for problem in problems {
+        if let (ProblemSubject::Node(node), Some(engine)) = (&problem.subject, problem.find_engine())
+            && !listed.contains(&(node, engine))
+        {
+            topics.push((problem.level, HostTopic::Engine(node.clone(), engine, Damage::default())));
         }
     }
     topics
 }
 
-fn find_engine(alert: &HostAlert) -> Option<ExecutorKind> {
-    ExecutorKind::ALL.into_iter().find(|engine| engine.name() == alert.kind)
-}
-
-/// Lists the problems that are no cause of a service's trouble.
-pub(crate) fn list_other_topics(view: &ClusterView, nodes: &[&NodeView]) -> Vec<(Severity, HostTopic)> {
-    let mut topics = Vec::new();
-    // An alarm and a divergence both make the verdict critical, so a calm view is not searched for them.
-    let is_critical = view.verdict.level == Severity::Critical;
-    for node in nodes {
-        let name = || node.name.clone();
-        let alerts = node.host_alerts.iter().filter(|alert| find_engine(alert).is_none());
-        topics.extend(alerts.map(|alert| (alert.level, HostTopic::Alert(name(), alert.clone()))));
-        if node.state != NodeState::Alive {
-            continue;
+/// Lists the problems that no other topic stands for. A bad link comes first, because it may cause the others.
+pub(crate) fn list_other_topics(view: &ClusterView, problems: &[Problem]) -> Vec<(Severity, HostTopic)> {
+    use ProblemKind as Kind;
+    let links = list_bad_links(view).filter(|verdict| {
+        !matches!(verdict.kind, LinkVerdictKind::CleanPartition | LinkVerdictKind::SelfIsolated)
+    });
+    let has_other_topic = |problem: &&Problem| match (&problem.kind, &problem.subject) {
+        (Kind::Recovery | Kind::Disk | Kind::Engine | Kind::NodeSuspect | Kind::NodeLost, _)
+        | (Kind::Split | Kind::BadLink | Kind::FlappingLink, _)
+        | (Kind::NoSpareVoter | Kind::Unspecified | Kind::StuckOperation | Kind::FailedDeploy, _)
+        | (_, ProblemSubject::Job(_)) => true,
+        (_, ProblemSubject::Service(name)) => {
+            view.services.get(name).is_some_and(|service| service.verdict.level >= Severity::Warning)
         }
-        if is_critical && node.why.because.iter().any(|why| read_divergence(why).is_some()) {
-            topics.push((Severity::Critical, HostTopic::Diverged(name())));
-        }
-        let parent = node.parent_trouble.iter().map(|why| HostTopic::Parent(why.clone()));
-        let plugins =
-            node.plugins.values().filter_map(|it| Some(HostTopic::Plugin(name(), it.trouble.clone()?)));
-        let backup = view.cluster.backups.get(&node.name).and_then(|status| status.describe_trouble(view.at));
-        let backup = backup.filter(|_| !node.drained).map(|why| HostTopic::Backup(name(), why));
-        topics.extend(parent.chain(plugins).chain(backup).map(|topic| (Severity::Warning, topic)));
-    }
-    for data in view.data.values() {
-        let trouble = data.backups.as_ref().and_then(|backups| backups.describe_trouble(view.at));
-        topics.extend(
-            trouble.map(|why| (Severity::Warning, HostTopic::DataBackup(data.instance.clone(), why))),
-        );
-    }
-    if is_critical
-        && let Some(alarm) = view.events.iter().rev().find(|event| event.kind() == EventKind::Alarm)
-    {
-        topics.push((Severity::Critical, HostTopic::Alarm(alarm.text.clone())));
-    }
-    let is_about_link = |verdict: &&LinkVerdictView| {
-        !verdict.kind.is_about_one_node()
-            && !matches!(verdict.kind, LinkVerdictKind::CleanPartition | LinkVerdictKind::SelfIsolated)
+        _ => false,
     };
-    let links = view.links.verdicts.iter().filter(is_about_link);
-    topics.extend(links.map(|verdict| (Severity::Warning, HostTopic::Link(verdict.clone()))));
-    topics
+    let others = problems.iter().filter(|problem| !has_other_topic(problem));
+    let others = others.map(|problem| (problem.level, HostTopic::Plain(Box::new(problem.clone()))));
+    links.map(|verdict| (Severity::Warning, HostTopic::Link(verdict.clone()))).chain(others).collect()
 }
 
 impl HostTopic {
@@ -124,79 +94,76 @@ impl HostTopic {
             Self::Engine(node, engine, damage) => {
                 word_engine(narrator, narrator.find_node(node)?, *engine, damage)
             }
-            Self::Alert(node, alert) => word_alert(narrator, node, alert),
-            Self::Diverged(node) => narrator.lines(
-                "DIVERGED",
-                forms![
-                    "The state of {node} differs from the majority's.",
-                    "The state of a node differs from the majority's."
-                ],
-                forms!["Its services keep running, but it no longer acts as leader."],
-                advise_on_node(narrator, node, "see how it can join again"),
-            ),
-            Self::Alarm(text) => {
-                let text = quote_text(text);
-                narrator.lines(
-                    "ALARM",
-                    forms!["{text}.", "The cluster has found a state that should be impossible."],
-                    forms!["This is probably a bug. Services keep running."],
-                    narrator.advise(
-                        &Remedy::ShowEvents,
-                        "read the alarm, and please report it",
-                        "read the alarm",
-                    ),
-                )
-            }
             Self::Link(verdict) => word_link(narrator, verdict),
-            Self::Backup(node, why) => {
-                let why = quote_text(why);
-                narrator.lines(
-                    "DEGRADED",
-                    forms![
-                        "Backup of {node} {why}.",
-                        "The backups of {node} are in trouble.",
-                        "Backups are in trouble."
-                    ],
-                    forms!["Services run, but a restore may lack recent changes."],
-                    narrator.advise(&Remedy::ShowAlerts, "read the alert", "read it"),
-                )
-            }
-            Self::DataBackup(instance, why) => {
-                let why = quote_text(why);
-                narrator.lines(
-                    "DEGRADED",
-                    forms![
-                        "Backup of {instance} {why}.",
-                        "The backups of {instance} are in trouble.",
-                        "Backups are in trouble."
-                    ],
-                    forms![
-                        "No service is stopped by that, but a restore may lack recent writes.",
-                        "A restore may lack recent writes."
-                    ],
-                    narrator.advise(&Remedy::ShowAlerts, "read the alert", "read it"),
-                )
-            }
-            Self::Plugin(node, why) => {
-                let why = quote_text(why);
-                narrator.lines(
-                    "DEGRADED",
-                    forms!["On {node}, {why}.", "A plugin fails on {node}.", "A plugin fails."],
-                    forms!["The work of that plugin is not done."],
-                    advise_on_node(narrator, node, "see why"),
-                )
-            }
-            Self::Parent(why) => {
-                let why = quote_text(why);
-                narrator.lines(
-                    "DEGRADED",
-                    forms!["This cell cannot reach its parent: {why}.", "This cell cannot reach its parent."],
-                    forms!["The parent's services here stop, unless they are critical."],
-                    forms!["Repair the network to the parent cluster."],
-                )
-            }
+            Self::Plain(problem) => word_problem(narrator, problem),
         })
     }
+}
+
+fn word_problem(narrator: &Narrator<'_>, problem: &Problem) -> StatusLines {
+    let cause = quote_text(&problem.cause);
+    let sentence = capitalize(&cause);
+    let read_alert = || narrator.advise(&Remedy::ShowAlerts, "read the alert", "read the alert");
+    match (&problem.kind, &problem.subject) {
+        (ProblemKind::Diverged, ProblemSubject::Node(node)) => narrator.lines(
+            "DIVERGED",
+            forms![
+                "The state of {node} differs from the majority's.",
+                "The state of a node differs from the majority's."
+            ],
+            forms!["Its services keep running, but it no longer acts as leader."],
+            advise_on_node(narrator, node, "see how it can join again"),
+        ),
+        (ProblemKind::Alarm, _) => narrator.lines(
+            "ALARM",
+            forms!["{cause}.", "The cluster has found a state that should be impossible."],
+            forms!["This is probably a bug. Services keep running."],
+            narrator.advise(&Remedy::ShowEvents, "read the alarm, and please report it", "read the alarm"),
+        ),
+        (ProblemKind::Backup, ProblemSubject::Node(node)) => narrator.lines(
+            "DEGRADED",
+            forms!["{sentence}.", "The backups of {node} are in trouble.", "Backups are in trouble."],
+            forms!["Services run, but a restore may lack recent changes."],
+            read_alert(),
+        ),
+        (ProblemKind::Backup, ProblemSubject::Instance(instance)) => narrator.lines(
+            "DEGRADED",
+            forms!["{sentence}.", "The backups of {instance} are in trouble.", "Backups are in trouble."],
+            forms![
+                "No service is stopped by that, but a restore may lack recent writes.",
+                "A restore may lack recent writes."
+            ],
+            read_alert(),
+        ),
+        (ProblemKind::Plugin, ProblemSubject::Node(node)) => narrator.lines(
+            "DEGRADED",
+            forms![
+                "{sentence}.",
+                "A plugin fails or finds a fault on {node}.",
+                "A plugin fails or finds a fault."
+            ],
+            forms!["No service is known to be affected."],
+            advise_on_node(narrator, node, "see why"),
+        ),
+        (ProblemKind::Parent, _) => narrator.lines(
+            "DEGRADED",
+            forms!["{sentence}.", "This cell cannot reach its parent."],
+            forms!["The parent's services here stop, unless they are critical."],
+            forms!["Repair the network to the parent cluster."],
+        ),
+        (_, ProblemSubject::Node(node)) => word_host_problem(narrator, node, problem),
+        _ => narrator.lines(
+            "DEGRADED",
+            forms!["{cause}.", "Something needs attention."],
+            forms!["No service is known to be affected."],
+            word_remedy(problem).or(read_alert()),
+        ),
+    }
+}
+
+/// The remedy of a problem as a sentence. It is empty if there is none, and may be too wide for a line.
+pub(super) fn word_remedy(problem: &Problem) -> FittedText {
+    FittedText::new(problem.remedy.as_deref().map(|remedy| capitalize(&quote_text(remedy)) + "."))
 }
 
 fn advise_on_node(narrator: &Narrator<'_>, node: &NodeId, purpose: &str) -> FittedText {
@@ -321,34 +288,34 @@ pub(super) fn word_strain(node: &NodeId, cause: StrainCause) -> FittedText {
     forms!["{node} {state}.", "A node {state}."]
 }
 
-fn word_alert(narrator: &Narrator<'_>, node: &NodeId, alert: &HostAlert) -> StatusLines {
-    let text = quote_text(&alert.text);
-    let (word, happened, cost, remedy) = match (alert.kind.as_str(), alert.strain_cause()) {
+fn word_host_problem(narrator: &Narrator<'_>, node: &NodeId, problem: &Problem) -> StatusLines {
+    let text = quote_text(&problem.describe());
+    let (word, happened, cost, remedy) = match (&problem.kind, problem.kind.strain_cause()) {
         (_, Some(cause)) => (
             "UNSTABLE",
             word_strain(node, cause),
             "Elections repeat or leases expire, which may stop services.",
             "Remove that cause, or use slower timings.",
         ),
-        ("clone", _) => (
+        (ProblemKind::ClonedHost, _) => (
             "CLONED HOST",
             forms!["Two hosts speak as {node}.", "Two hosts speak as the same node."],
             "The second host is refused, and may run instances twice.",
             "Switch off the clone.",
         ),
-        ("log", _) => (
+        (ProblemKind::RevertedLog, _) => (
             "DEGRADED",
             forms!["The disk of {node} was probably reverted.", "The disk of a node was probably reverted."],
             "The data of its services may be as old as its log.",
             "Check those data.",
         ),
-        ("clock", _) => (
+        (ProblemKind::WrongClock, _) => (
             "WRONG CLOCK",
             forms!["The clock of {node} is wrong.", "The clock of a node is wrong."],
             "Holds, tokens and jobs still go by the majority's clocks.",
             "Set the clock of that host.",
         ),
-        ("address", _) => (
+        (ProblemKind::Stranger, _) => (
             "DEGRADED",
             forms![
                 "A stranger answers at the address of {node}.",

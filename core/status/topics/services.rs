@@ -7,6 +7,7 @@ use quorate_view::{
     ClusterView, DataView, Health, InstanceState, InstanceView, NodeState, ServiceView, Severity, VerdictWord,
 };
 
+use super::hosts::word_remedy;
 use crate::choice_table::find_lead_outcome;
 use crate::damage::Damage;
 use crate::fitted_text::{FittedText, forms};
@@ -257,10 +258,12 @@ fn word_service(narrator: &Narrator<'_>, service: &ServiceView) -> StatusLines {
             _ => (if is_down { "does not run" } else { "needs attention" }, word_health(service)),
         };
         let sentence = quote_text(&service.verdict.sentence);
-        let why = advise_asking_why(narrator, name);
+        let worst = service.problems.first();
+        let cause = FittedText::new(worst.map(|problem| format!("{}.", quote_text(&problem.cause))));
+        let why = worst.map(word_remedy).unwrap_or_default().or(advise_asking_why(narrator, name));
         narrator.lines(
             state,
-            forms!["{name}: {sentence}.", "{name} {plain}.", "A service {plain}."],
+            forms!["{name}: {sentence}."].or(cause).or(forms!["{name} {plain}.", "A service {plain}."]),
             cost,
             why,
         )

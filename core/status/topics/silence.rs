@@ -55,7 +55,8 @@ impl SilentNodes {
         let cut_off: BTreeSet<&NodeId> = far_sides.flatten().collect();
         let missed: BTreeSet<&NodeId> = troubles.iter().filter_map(find_silent_cause).collect();
         let is_planned = |node: &NodeView| {
-            node.shutdown == Some(ShutdownView::Complete) || (node.drained && !missed.contains(&node.name))
+            node.shutdown == Some(ShutdownView::Complete)
+                || (node.is_planned_away() && !missed.contains(&node.name))
         };
         let silent: Vec<&NodeView> = nodes
             .iter()

@@ -2,9 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use quorate_model::event_kinds::{DeployCause, OperationOutcome};
+use quorate_model::event_kinds::OperationOutcome;
 use quorate_model::ids::{NodeId, OperationId, ServiceName};
-use quorate_model::units::WallMs;
 use quorate_state::plan_report::{ChoiceAction, Comeback, Question};
 use quorate_view::{
     ClusterView, NodeState, NodeView, OperationKindView, OperationView, RolloutStage, ServiceView, Severity,
@@ -22,8 +21,6 @@ use crate::remedy::Remedy;
 use crate::service_index::ServiceIndex;
 use crate::trouble::{Trouble, TroubleCause};
 
-/// How long a rollback that has succeeded stays in the status lines. Its alert lasts as long.
-const ROLLBACK_NOTICE_MS: u64 = 3_600_000;
 /// More instances than this on a host that shuts down are counted instead of named.
 const MAX_NAMED_LEFT: usize = 3;
 
@@ -127,22 +124,8 @@ pub(crate) fn find_notice(
     if let Some(operation) = running.next() {
         return Some(WorkTopic::Operation(operation.id, running.count()));
     }
-    let mut newest_rollback: Option<(WallMs, &ServiceName)> = None;
-    for service in index.list_notable() {
-        if is_switching(service) {
-            return Some(WorkTopic::Switchover(service.name.clone()));
-        }
-        if is_rolled_back(service) {
-            // Scaling adds a deployment, which must not bring an old failure back.
-            let rollback = service.versions.iter().find(|version| version.cause != DeployCause::Scale);
-            let at = rollback.map_or(view.at, |version| version.at);
-            newest_rollback = newest_rollback.max(Some((at, &service.name)));
-        }
-    }
-    if let Some((_, name)) =
-        newest_rollback.filter(|(at, _)| view.at.duration_since(*at).0 < ROLLBACK_NOTICE_MS)
-    {
-        return Some(WorkTopic::RolledBack(name.clone()));
+    if let Some(service) = index.list_notable().find(|service| is_switching(service)) {
+        return Some(WorkTopic::Switchover(service.name.clone()));
     }
     let is_closed = |node: &NodeView| {
         node.drained
@@ -516,7 +499,7 @@ pub(crate) fn is_switching(service: &ServiceView) -> bool {
         || service.verdict.word == VerdictWord::Switching
 }
 
-/// True if the service is healthy again after a rollback.
+/// True if the service was rolled back after a failed deploy, or is being rolled back.
 pub(crate) fn is_rolled_back(service: &ServiceView) -> bool {
-    service.verdict.word == VerdictWord::Healthy && find_rollback_reason(service).is_some()
+    find_rollback_reason(service).is_some()
 }

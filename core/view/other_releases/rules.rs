@@ -85,6 +85,7 @@ pub(super) const STAND_INS: &[(&str, &str)] = &[
     ("OperationOutcome", r#""other""#),
     ("PrimaryPhase", r#""electing""#),
     ("Priority", r#""normal""#),
+    ("ProblemSubject", r#""cluster""#),
     ("PullPolicy", r#""Missing""#),
     ("Relabel", r#""shared""#),
     ("RestartWhen", r#""always""#),

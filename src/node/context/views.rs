@@ -15,6 +15,8 @@ pub(crate) struct Views {
     pub(crate) latest: watch::Sender<Arc<ClusterView>>,
     /// Held while a view is built.
     pub(crate) builder: Mutex<ViewBuilder>,
+    /// The record of problems in the view that was built last, by whichever task.
+    pub(crate) problem_log: Mutex<quorate_view::ProblemLog>,
     pub(crate) decisions: Mutex<Arc<DecisionMemo>>,
     /// Held while decisions are computed.
     pub(crate) decision_work: Arc<tokio::sync::Mutex<DecisionWork>>,
@@ -35,6 +37,7 @@ impl Views {
     pub(crate) fn new(node: &NodeId, kind: ClusterKind) -> Self {
         Self {
             latest: watch::Sender::new(Arc::new(initial_view(node, kind, boot_now(), wall_now()))),
+            problem_log: Mutex::default(),
             builder: Mutex::default(),
             decisions: Mutex::default(),
             decision_work: Arc::default(),

@@ -4,8 +4,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_history::{FOLDER, HistoryWriter};
-use quorate_view::{ClusterView, Severity, has_news};
+use quorate_history::{FOLDER, HistoryWriter, NodeHistory};
+use quorate_host::lock::lock;
+use quorate_model::units::WallMs;
+use quorate_view::{ClusterView, HistoryStep, Severity, has_news};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::decisions::{read_thread_time, refresh_for_history};
@@ -40,6 +42,8 @@ pub(crate) async fn record_views(context: Arc<NodeContext>) {
         Ok(writer) => writer,
         Err(error) => return tracing::warn!(%error, "no history is recorded"),
     };
+    let shared = context.clone();
+    drop(tokio::task::spawn_blocking(move || resume_problem_log(&shared)).await);
     let mut recorder =
         ViewRecorder { context: context.clone(), viewer: QuietViewer::default(), writer, has_failed: false };
     let mut active_at = Instant::now();
@@ -63,6 +67,14 @@ pub(crate) async fn record_views(context: Arc<NodeContext>) {
         let Ok((returned_recorder, cost)) = tokio::task::spawn_blocking(record).await else { return };
         (recorder, paid_off_at) = (returned_recorder, paid_off_at.max(Instant::now()) + cost * CORE_SHARE);
         sleep((paid_off_at - Instant::now()).saturating_sub(SAVING_TIME)).await;
+    }
+}
+
+/// Continues the record of problems in the last view of the node's previous process, if that view can be read.
+fn resume_problem_log(context: &NodeContext) {
+    let history = NodeHistory::open(&context.options.data_dir.join(FOLDER));
+    if let Ok(Some(last)) = history.and_then(|history| history.find_view(WallMs(u64::MAX), HistoryStep::At)) {
+        lock(&context.views.problem_log).resume(&last.view.problem_log);
     }
 }
 

@@ -115,17 +115,27 @@ fn build_view(
     } else {
         observed.now.duration_since(leader_heard.unwrap_or(context.this.started_at))
     };
-    builder.next_view(&ViewInput {
-        state,
-        observed,
-        verdicts,
-        waiting: &waiting.waiting,
-        waiting_age,
-        decisions: &decisions::list_known_decisions(context, state, observed, verdicts),
-        removed: context.has_left(state) || context.peers.epoch.newer_epoch().is_some(),
-        lease: context.leases.current().as_ref(),
-        at: cluster_now(),
-        kind: context.options.cluster_kind,
-        previous,
-    })
+    let problem_log = lock(&context.views.problem_log).clone();
+    let view = builder.next_view_after(
+        &ViewInput {
+            state,
+            observed,
+            verdicts,
+            waiting: &waiting.waiting,
+            waiting_age,
+            decisions: &decisions::list_known_decisions(context, state, observed, verdicts),
+            removed: context.has_left(state) || context.peers.epoch.newer_epoch().is_some(),
+            lease: context.leases.current().as_ref(),
+            at: cluster_now(),
+            kind: context.options.cluster_kind,
+            previous,
+        },
+        problem_log.clone(),
+    );
+    // The lock is not held while a view is built. If another task has recorded something meanwhile, its record stands.
+    let mut shared = lock(&context.views.problem_log);
+    if *shared == problem_log {
+        shared.clone_from(&view.problem_log);
+    }
+    view
 }

@@ -31,6 +31,7 @@ pub(crate) enum PickedAction {
     /// Asks whether to fence or attest this node.
     AskAboutNode(UiCommand, NodeId),
     Run(UiCommand, RowSubject),
+    ExplainCluster,
     /// Lists the nodes and services of an alert.
     ListAlerts(Vec<RowSubject>),
     RollBack(ServiceName, VersionView),

@@ -92,15 +92,7 @@ fn run_offer(app: &mut App, offer: Offer) -> Vec<CockpitRequest> {
         OfferedAction::GoToTime(at) => return app.go_to_time(at),
         OfferedAction::Attach(node) => return look_from(app, CockpitRequest::Attach(node)),
         OfferedAction::SwitchCluster(name) => return look_from(app, CockpitRequest::SwitchCluster(name)),
-        OfferedAction::ExplainCluster => {
-            let answer = summary::explain_cluster(app).map(Ok);
-            app.popups.push(Popup::Output(Output {
-                title: "WHY cluster".to_owned(),
-                request: 0,
-                answer,
-                scroll: 0,
-            }));
-        }
+        OfferedAction::ExplainCluster => explain_cluster(app),
         OfferedAction::Complete => {
             let input = TextInput::with_text(&format!("{} ", offer.text));
             app.popups.push(Popup::Palette(build_palette(app, input)));
@@ -131,4 +123,9 @@ fn look_from(app: &mut App, request: CockpitRequest) -> Vec<CockpitRequest> {
         app.wanted_node = Some(node.clone());
     }
     vec![request]
+}
+
+pub(super) fn explain_cluster(app: &mut App) {
+    let answer = summary::explain_cluster(app).map(Ok);
+    app.popups.push(Popup::Output(Output { title: "WHY cluster".to_owned(), request: 0, answer, scroll: 0 }));
 }

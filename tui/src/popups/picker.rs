@@ -81,6 +81,7 @@ fn run_picked(app: &mut App, next: PickedAction) -> Vec<CockpitRequest> {
             let picker = subject_picker(app, "ALERTS".to_owned(), UiCommand::Why, &subjects);
             app.open_picker(picker, "nothing needs attention");
         }
+        PickedAction::ExplainCluster => super::palette::explain_cluster(app),
         PickedAction::RunLine(line) => return run_line(app, &line),
         PickedAction::CompleteLine(line) => prompt_argument(app, line),
         PickedAction::ShowGroup(group) => {

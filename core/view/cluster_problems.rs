@@ -1,0 +1,75 @@
+//! Finds the problems that belong in no cached row, and that take more knowledge than a view has.
+
+use quorate_model::ids::NodeId;
+use quorate_state::event::Severity;
+use quorate_state::plan_report::{Subject, WaitCause, WaitReason};
+
+use crate::context::ViewContext;
+use crate::link_problems::list_bad_links;
+use crate::model::{ClusterView, NodeState};
+use crate::problem::{Problem, ProblemKind, ProblemSubject};
+use crate::work;
+
+pub(super) const NO_SPARE_VOTER: &str = "No voter to spare: losing one more costs quorum";
+
+/// `view` is complete except for these problems and its verdict.
+pub(super) fn list_cluster_problems(ctx: &ViewContext<'_>, view: &ClusterView) -> Vec<Problem> {
+    if !view.standing.quorum {
+        return Vec::new();
+    }
+    let mut problems = list_unheard_nodes(ctx, view);
+    problems.extend(list_diverged_nodes(ctx));
+    problems.extend(work::list_stuck_operations(ctx, view));
+    problems.extend(find_missing_voter(ctx, view));
+    problems
+}
+
+fn of_whole_node(node: &NodeId, kind: ProblemKind, cause: String) -> Problem {
+    Problem::of_node(node, kind, cause).with_key(format!("node/{node}"))
+}
+
+/// Lists the nodes that the viewer has stopped hearing, until a verdict on them or on their links says more.
+fn list_unheard_nodes(ctx: &ViewContext<'_>, view: &ClusterView) -> Vec<Problem> {
+    if let Some(leader) = ctx.find_silent_leader() {
+        let cause = format!("{} has lost contact with the leader {leader}", view.me);
+        let is_planned = |node| view.nodes.get(node).is_some_and(|row| row.is_planned_away());
+        let problem = of_whole_node(leader, ProblemKind::NodeUnheard, cause);
+        return vec![problem.quiet_if(is_planned(leader) || is_planned(&view.me))];
+    }
+    if list_bad_links(view).next().is_some() {
+        return Vec::new();
+    }
+    let unheard = view.nodes.iter().filter(|(name, node)| {
+        **name != view.me && !ctx.can_reach(name) && node.state == NodeState::Alive && !node.is_planned_away()
+    });
+    unheard
+        .map(|(name, _)| of_whole_node(name, ProblemKind::NodeUnheard, format!("{name} is not heard")))
+        .collect()
+}
+
+/// Lists the nodes whose State differs from that of the other nodes.
+fn list_diverged_nodes(ctx: &ViewContext<'_>) -> Vec<Problem> {
+    let of_nodes = ctx.input.waiting.iter().take_while(|(subject, _)| matches!(subject, Subject::Node(_)));
+    let diverged = of_nodes.flat_map(|(_, waits)| waits).filter_map(|waiting| match &waiting.cause {
+        WaitCause::Operator(reason @ WaitReason::Diverged(node, _)) if ctx.state.nodes.contains_key(node) => {
+            Some(
+                of_whole_node(node, ProblemKind::Diverged, reason.to_string()).with_level(Severity::Critical),
+            )
+        }
+        _ => None,
+    });
+    diverged.collect()
+}
+
+/// Reports a cluster of several nodes that has too few voters to lose one. A voter that is absent or cannot write is a
+/// problem of its own, or planned work.
+fn find_missing_voter(ctx: &ViewContext<'_>, view: &ClusterView) -> Option<Problem> {
+    if view.standing.voters_spare > 0 || view.nodes.len() == 1 {
+        return None;
+    }
+    let cause = ctx
+        .state
+        .fault_tolerance()
+        .or_else(|| (view.standing.voters == 2).then(|| NO_SPARE_VOTER.to_owned()))?;
+    Some(Problem::new("voters", ProblemSubject::Cluster, ProblemKind::NoSpareVoter, cause).quiet_if(true))
+}

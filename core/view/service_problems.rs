@@ -1,0 +1,54 @@
+//! Finds the problems of a service that the state of its instances does not show, and puts them into its row.
+
+use std::cmp::Reverse;
+use std::sync::Arc;
+
+use quorate_state::event::Severity;
+
+use crate::context::ViewContext;
+use crate::data_model::DataView;
+use crate::model::{InstanceView, NextStepView, ServiceView};
+use crate::problem::Problem;
+use crate::problems::find_state_problem;
+use crate::words::VerdictWord;
+
+/// A finder words its causes without the name of the service in front.
+type Finder = fn(&ViewContext<'_>, &ServiceView, &[Arc<InstanceView>], &[Arc<DataView>]) -> Vec<Problem>;
+
+const FINDERS: &[Finder] = &[];
+
+/// Lists the problems of an otherwise complete row, and has its verdict and its explanation follow them.
+pub(super) fn add_problems(
+    ctx: &ViewContext<'_>,
+    row: &mut ServiceView,
+    instances: &[Arc<InstanceView>],
+    data: &[Arc<DataView>],
+) {
+    if !ctx.can_decide() {
+        return;
+    }
+    let found: Vec<Problem> = FINDERS.iter().flat_map(|find| find(ctx, row, instances, data)).collect();
+    row.problems.extend(find_state_problem(row));
+    for mut problem in found {
+        let verdict = &mut row.verdict;
+        let why = Arc::make_mut(&mut row.why);
+        // A line may be cut off, so the worst trouble comes first.
+        if verdict.level < problem.level {
+            verdict.level = problem.level;
+            verdict.word =
+                if problem.level == Severity::Critical { VerdictWord::Down } else { VerdictWord::Degraded };
+            verdict.sentence = format!("{}; {}", problem.cause, verdict.sentence);
+            why.verdict = format!("{}: {}", row.name, verdict.sentence);
+        } else {
+            why.because.insert(0, problem.cause.clone());
+        }
+        why.next.extend(problem.remedy.clone().map(|what| NextStepView {
+            what,
+            when_ms: None,
+            condition: None,
+        }));
+        problem.cause = format!("{}: {}", row.name, problem.cause);
+        row.problems.push(problem);
+    }
+    row.problems.sort_by_key(|problem| Reverse(problem.level));
+}
