@@ -178,6 +178,15 @@ fn find_failed_runs<'a>(
     if last.is_kill() || !last.end.should_restart(spec.restart.when) {
         return None;
     }
+    // Failures before a change say nothing about the node. The first run after it gets its chance.
+    let is_first_after_change = instance.phase.may_run()
+        && !is_past_start
+        && service
+            .changed_in_place_at()
+            .is_some_and(|at| (at..at + RESTART_PATIENCE).contains(&instance.started_at));
+    if is_first_after_change || (service.has_changed_since(instance) && !last.was_long(spec)) {
+        return None;
+    }
     let count = last.count_failures(ctx.state.current_runs(slot), claim, spec);
     let move_after = spec.restart.move_after;
     let has_worked = last.was_long(spec);

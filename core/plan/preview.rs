@@ -21,7 +21,7 @@ use super::consequences::{
 };
 use super::preview_containers::{Arrival, TargetChoice, list_container_notes};
 use super::preview_data::{ReportedFolders, explain_passed_over_nodes, find_chosen_target};
-use super::preview_lines::{ForeseenLine, describe_command, describe_unforeseen};
+use super::preview_lines::{ForeseenLine, describe_command, describe_rewritten_files, describe_unforeseen};
 use super::preview_nodes::{list_command_nodes, list_wait_nodes};
 use super::{Planner, check_attestation, check_leaving};
 use crate::forecast::{
@@ -133,6 +133,9 @@ pub fn preview_commands(
         preview.slots = list_changed_slots(state, without, with);
         preview.notes =
             list_container_notes(state, with, observed, &with_commands.list_arrivals(state, &baseline));
+        preview
+            .notes
+            .extend(commands.iter().filter_map(|command| describe_rewritten_files(state, with, command)));
         if crate::image_traits::has_open_ended_start(with, &preview.slots) {
             preview.worst_case = None;
         }

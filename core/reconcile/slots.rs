@@ -249,7 +249,8 @@ impl LocalSlot<'_> {
                 if self.state.is_held(&self.slot.service) || self.state.role_of(self.slot, claim).is_some() {
                     return None;
                 }
-                let crashed = find_due_restart(instance, spec)?;
+                let may_be_repaired = claim.version == service.version && service.has_changed_since(instance);
+                let crashed = find_due_restart(instance, spec, may_be_repaired)?;
                 let is_kept =
                     spec.may_run_without_lease() || self.state.find_keep_reason(self.slot, claim).is_some();
                 let in_place = crashed && is_kept && self.knows_its_claims();
@@ -404,7 +405,7 @@ impl LocalSlot<'_> {
 }
 
 /// Returns `Some` if this exited or unhealthy instance is due for a restart. The value is true if the instance crashed.
-fn find_due_restart(instance: &InstanceReport, spec: &ServiceSpec) -> Option<bool> {
+fn find_due_restart(instance: &InstanceReport, spec: &ServiceSpec, may_be_repaired: bool) -> Option<bool> {
     let policy = &spec.restart;
     let unhealthy = ExitReason { kind: ExitKind::Unhealthy, code: None, signal: None };
     let failed = ExitReason { kind: ExitKind::Failed, code: None, signal: None };
@@ -422,7 +423,8 @@ fn find_due_restart(instance: &InstanceReport, spec: &ServiceSpec) -> Option<boo
         | InstancePhase::Stopping
         | InstancePhase::Unknown(_) => return None,
     };
-    let due = instance.phase_age >= end.restart_backoff(policy, instance.restarts, run_length);
+    let due =
+        may_be_repaired || instance.phase_age >= end.restart_backoff(policy, instance.restarts, run_length);
     (end.should_restart(policy.when) && due).then_some(crashed)
 }
 

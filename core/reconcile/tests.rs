@@ -346,6 +346,24 @@ fn an_exit_is_followed_by_a_start_after_its_backoff() {
 }
 
 #[test]
+fn a_change_since_the_failed_run_began_ends_its_backoff() {
+    let starts = |cause, at| {
+        let case = Case::new("").claimed().instance(10, exit(ExitKind::Failed));
+        let mut case = case.with(|i| (i.restarts, i.started_at) = (9, WallMs(50_000)));
+        case.state.services.update(&slot().service, |service| {
+            service
+                .versions
+                .insert(0, VersionRecord { cause, at: WallMs(at), ..service.versions[0].clone() });
+        });
+        case.start().is_some()
+    };
+    assert!(starts(DeployCause::Config, 54_000));
+    assert!(!starts(DeployCause::Config, 49_000), "this run has had the change");
+    assert!(!starts(DeployCause::Config, 900_000), "a clock that is behind must not end every back-off");
+    assert!(!starts(DeployCause::Scale, 54_000));
+}
+
+#[test]
 fn restarts_follow_the_policy_but_ends_by_our_own_hand_are_always_repaired() {
     let starts = |policy: &str, kind| {
         let case = Case::new(&format!("restart: {{policy: {policy}, backoff: 1s..2s}}"));

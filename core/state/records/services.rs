@@ -7,6 +7,7 @@ use quorate_model::evidence::Evidence;
 use quorate_model::ids::{
     BootId, LeaseEpoch, MachineId, NodeId, OperationId, RaftId, Revision, Token, Version,
 };
+use quorate_model::observation::{InstancePhase, InstanceReport};
 use quorate_model::spec::ServiceSpec;
 use quorate_model::units::{Millis, WallMs};
 use serde::{Deserialize, Serialize};
@@ -47,6 +48,31 @@ pub struct VersionRecord {
 }
 
 impl ServiceRecord {
+    /// The newest deployment that did more than scale the service.
+    pub fn last_change(&self) -> Option<&VersionRecord> {
+        self.versions.iter().find(|known| known.cause != DeployCause::Scale)
+    }
+
+    /// When the service was last changed, if that change replaced no instance, as a rewritten file does not.
+    pub fn changed_in_place_at(&self) -> Option<WallMs> {
+        let mut changes = self.versions.iter().skip_while(|known| known.cause == DeployCause::Scale);
+        let newest = changes.next()?;
+        (changes.next()?.version == newest.version).then_some(newest.at)
+    }
+
+    /// True if the service was changed since this run began, and the run has ended. The change may be the repair, so the
+    /// instance restarts without its back-off.
+    pub fn has_changed_since(&self, ended: &InstanceReport) -> bool {
+        let ran = match ended.phase {
+            InstancePhase::Exited(_) => ended.last_run_length,
+            InstancePhase::StartFailed(_) => Millis(0),
+            _ => return false,
+        };
+        // The change has to lie in the node's own past. A node whose clock is behind would otherwise restart without pause.
+        let now = ended.started_at + ran + ended.phase_age;
+        self.last_change().is_some_and(|change| ended.started_at < change.at && change.at <= now)
+    }
+
     /// True if the service is a job, whose slots are wanted only while a run needs them.
     pub fn is_job(&self) -> bool {
         self.spec.job.is_some()
