@@ -25,8 +25,10 @@ use crate::model::{
     ChangeView, ClusterSummary, ClusterView, Headline, InstanceView, NodeView, OperationView, QuorumStatus,
     RecoveryView, ServiceView,
 };
+use crate::problem::Problem;
 use crate::problem_log::ProblemLog;
 use crate::problems::list_problems;
+use crate::repeats::list_recurring_problems;
 use crate::sessions::session_group_view;
 use crate::totals::{GrantedByNode, ServiceTotals};
 use crate::words::VerdictWord;
@@ -500,19 +502,30 @@ fn complete_view(
         changes: rows.changes.clone(),
         standing: quorum_status,
     };
-    view.cluster_problems = list_cluster_problems(ctx, &view);
-    let services =
-        rows.totals.troubled.union(&rows.totals.rolled_back).filter_map(|name| rows.services.get(name));
-    let jobs = rows.job_tracker.troubled.iter().filter_map(|name| rows.jobs.get(name));
-    let problems = list_problems(&view, &mut services.map(AsRef::as_ref), &mut jobs.map(AsRef::as_ref));
-    if !view.nodes.is_empty() {
-        // Without a lease, the viewer may still be catching up with the log.
-        let is_complete = view.standing.quorum && view.standing.lease_left_ms > 0;
-        view.problem_log.record(&problems, is_complete, view.at);
-    }
+    let problems = add_problems(ctx, &mut view, rows);
     view.verdict = headline::build_headline(ctx, &view, &problems, &rows.totals);
     if !input.observed.disks.is_empty() {
         crate::disks::add_to_headline(ctx, &mut view);
     }
     view
+}
+
+/// Completes and records the problems of a view, and returns all of them.
+fn add_problems(ctx: &ViewContext<'_>, view: &mut ClusterView, rows: &ViewRows) -> Vec<Problem> {
+    view.cluster_problems = list_cluster_problems(ctx, view);
+    let services =
+        rows.totals.troubled.union(&rows.totals.rolled_back).filter_map(|name| rows.services.get(name));
+    let jobs = rows.job_tracker.troubled.iter().filter_map(|name| rows.jobs.get(name));
+    let mut problems = list_problems(view, &mut services.map(AsRef::as_ref), &mut jobs.map(AsRef::as_ref));
+    if !view.nodes.is_empty() {
+        // Without a lease, the viewer may still be catching up with the log.
+        let is_complete = view.standing.quorum && view.standing.lease_left_ms > 0;
+        view.problem_log.record(&problems, is_complete, view.at);
+    }
+    if view.standing.quorum {
+        let recurring = list_recurring_problems(view);
+        view.cluster_problems.extend_from_slice(&recurring);
+        problems.extend(recurring);
+    }
+    problems
 }

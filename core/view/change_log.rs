@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use quorate_formats::events::describe_subject;
-use quorate_model::event_kinds::DeployCause;
+use quorate_model::event_kinds::{DeployCause, EventSubject};
 use quorate_model::ids::{NodeId, OperationId, ServiceName, SlotId, Version};
 use quorate_model::observation::RunEnd;
 use quorate_model::spec::diff_services;
@@ -223,13 +223,18 @@ fn fold_change(state: &State, events: &[&EventRecord], at: usize) -> Option<Chan
         Event::ServiceStopped(service) => change.what = format!("stopped {service}"),
         Event::ServiceDeleting(service) => change.what = format!("deleted {service}"),
         Event::NodeAdmitted(node) => change.what = format!("{node} joined"),
+        // The stored text names only the version.
+        Event::Noted { .. } if matches!(record.subject(), EventSubject::Other { noun, .. } if noun == "config" || noun == "artifact") =>
+        {
+            change.what = format!("{}: {}", record.subject().name(), change.what);
+        }
         Event::Bootstrapped => change.what = "the cluster was created".to_owned(),
         _ => {}
     }
     Some(change)
 }
 
-fn describe_deployment(
+pub(super) fn describe_deployment(
     state: &State,
     service: &ServiceName,
     version: Version,
@@ -254,14 +259,19 @@ fn describe_deployment(
                 .map(|(new, old)| diff_services(&old.spec, &new.spec))
                 .unwrap_or_default();
             // List only the changed keys: users with the viewer role read this text, and the values may be secret.
-            let keys: BTreeSet<&str> =
-                changes.iter().filter_map(|change| change.path.split('.').next()).collect();
+            let keys: BTreeSet<&str> = changes.iter().map(|change| name_changed_key(&change.path)).collect();
             match keys.is_empty() {
                 true => format!("deployed {service}, version {version}"),
                 false => format!("changed {} of {service}", join_with_and(keys)),
             }
         }
     }
+}
+
+/// The first key of a path. The name of a configuration stands for itself, and may contain dots.
+fn name_changed_key(path: &str) -> &str {
+    let config = path.strip_prefix("configs[").and_then(|rest| rest.split_once(']'));
+    config.or_else(|| path.split_once(['.', '['])).map_or(path, |(name, _)| name)
 }
 
 fn describe_places(places: &BTreeMap<&SlotId, &NodeId>) -> String {

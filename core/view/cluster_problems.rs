@@ -1,6 +1,8 @@
 //! Finds the problems that belong in no cached row, and that take more knowledge than a view has.
 
+use quorate_model::access::TokenPurpose;
 use quorate_model::ids::NodeId;
+use quorate_model::units::Millis;
 use quorate_state::event::Severity;
 use quorate_state::plan_report::{Subject, WaitCause, WaitReason};
 
@@ -8,8 +10,11 @@ use crate::context::ViewContext;
 use crate::link_problems::list_bad_links;
 use crate::model::{ClusterView, NodeState};
 use crate::problem::{Problem, ProblemKind, ProblemSubject};
+use crate::wording::format_job_time;
 use crate::work;
 
+/// A token that was made for less than this is meant to expire. Others warn in the last tenth of their life, at most this long.
+const TOKEN_WARNING: Millis = Millis(7 * 86_400_000);
 pub(super) const NO_SPARE_VOTER: &str = "No voter to spare: losing one more costs quorum";
 
 /// `view` is complete except for these problems and its verdict.
@@ -20,6 +25,7 @@ pub(super) fn list_cluster_problems(ctx: &ViewContext<'_>, view: &ClusterView) -
     let mut problems = list_unheard_nodes(ctx, view);
     problems.extend(list_diverged_nodes(ctx));
     problems.extend(work::list_stuck_operations(ctx, view));
+    problems.extend(list_expiring_tokens(ctx));
     problems.extend(find_missing_voter(ctx, view));
     problems
 }
@@ -72,4 +78,23 @@ fn find_missing_voter(ctx: &ViewContext<'_>, view: &ClusterView) -> Option<Probl
         .fault_tolerance()
         .or_else(|| (view.standing.voters == 2).then(|| NO_SPARE_VOTER.to_owned()))?;
     Some(Problem::new("voters", ProblemSubject::Cluster, ProblemKind::NoSpareVoter, cause).quiet_if(true))
+}
+
+fn list_expiring_tokens(ctx: &ViewContext<'_>) -> impl Iterator<Item = Problem> {
+    let now = ctx.input.at;
+    ctx.state.tokens.iter().filter_map(move |(name, token)| {
+        let end =
+            token.ends_at.filter(|end| *end > now && matches!(token.purpose, TokenPurpose::Calls(_)))?;
+        let life = end.duration_since(token.created_at);
+        if life < TOKEN_WARNING || end.duration_since(now) > TOKEN_WARNING.min(Millis(life.0 / 10)) {
+            return None;
+        }
+        let cause = format!("The token {name} will expire at {}", format_job_time(end, "UTC"));
+        let problem =
+            Problem::new(format!("token/{name}"), ProblemSubject::Cluster, ProblemKind::ExpiringToken, cause);
+        Some(
+            problem
+                .with_remedy(format!("give its users a new one, and then run: quorate token revoke {name}")),
+        )
+    })
 }

@@ -2,6 +2,7 @@
 //! waiting and why, and what is reserved on each node.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use quorate_model::disk::DiskTrouble;
 use quorate_model::ids::{NodeId, OperationId, RaftId, SlotId};
@@ -11,6 +12,7 @@ use quorate_model::observation::{
 };
 use quorate_model::units::{BootMs, Millis, WallMs};
 use quorate_state::changes::ChangeTracker;
+use quorate_state::event::EventRecord;
 use quorate_state::plan_report::{Decision, EvidenceItem, Subject, WaitCause, Waiting};
 use quorate_state::{Claim, NodeRecord, OperationKind, ServiceRecord, State};
 
@@ -44,6 +46,9 @@ pub struct ViewInput<'a> {
     pub previous: Option<&'a ClusterView>,
 }
 
+/// The events of the runs that have failed in each slot, oldest first.
+pub(super) type FailureEvents = BTreeMap<SlotId, Vec<Arc<EventRecord>>>;
+
 /// The input, with indexes and totals that several parts of the view need.
 pub(super) struct ViewContext<'a> {
     pub(super) input: &'a ViewInput<'a>,
@@ -56,6 +61,7 @@ pub(super) struct ViewContext<'a> {
     blocked_by_node: BTreeMap<&'a NodeId, Vec<(&'a SlotId, &'a [EvidenceItem])>>,
     move_by_slot: BTreeMap<&'a SlotId, OperationId>,
     pub(super) address_reports: std::cell::OnceCell<crate::address_trouble::AddressReports>,
+    pub(super) failure_events: std::cell::OnceCell<FailureEvents>,
     /// The decisions that the view shows.
     pub(super) decisions: Vec<&'a Decision>,
     /// Advice on regaining a quorum, while the viewer's side has too few voters.
@@ -108,6 +114,7 @@ impl<'a> ViewContext<'a> {
             has_quorum: false,
             decisions: Vec::new(),
             quorum_advice: None,
+            failure_events: Default::default(),
             address_reports: Default::default(),
             is_quorum_lost_everywhere: false,
         };

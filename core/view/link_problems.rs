@@ -10,6 +10,9 @@ use crate::model::{ClusterView, NodeView};
 use crate::problem::{Problem, ProblemKind, ProblemSubject};
 use crate::wording::{format_count, round_to_seconds};
 
+/// Two restarts of a node look like flapping too, for a minute.
+const QUIET_FLAPPING: Millis = Millis(120_000);
+
 impl NodeView {
     /// True if the node is drained or its host shuts down, so that its silence is no news.
     pub fn is_planned_away(&self) -> bool {
@@ -51,9 +54,12 @@ pub(super) fn list_link_problems(view: &ClusterView) -> Vec<Problem> {
         };
         Some(match describe_partition(view).filter(|_| is_split) {
             Some(split) => problem(ProblemKind::Split, split).with_level(Severity::Critical),
-            // Two restarts of a node look like this too. The outages of a link notify by themselves.
             None if worst.kind == LinkVerdictKind::Flapping => {
-                problem(ProblemKind::FlappingLink, worst.evidence.join("; ")).quiet_if(true)
+                let known =
+                    view.problem_log.open.iter().find(|known| known.kind == ProblemKind::FlappingLink);
+                let lasted = view.at.duration_since(known.and_then(|known| known.since).unwrap_or(view.at));
+                problem(ProblemKind::FlappingLink, worst.evidence.join("; "))
+                    .quiet_if(is_planned || lasted < QUIET_FLAPPING)
             }
             None => problem(ProblemKind::BadLink, worst.evidence.join("; ")),
         })

@@ -53,7 +53,7 @@ words! {
     ProblemKind {
         // Of the cluster, as the viewing node sees it.
         NotAMember = "not_a_member", NoQuorum = "no_quorum", NoSpareVoter = "no_spare_voter", Recovery = "recovery",
-        Alarm = "alarm", Parent = "parent", StuckOperation = "stuck_operation",
+        Alarm = "alarm", Parent = "parent", StuckOperation = "stuck_operation", ExpiringToken = "expiring_token",
         // A node of another release has a verdict that none of its rows explains.
         Unspecified = "unspecified",
         // Of links.
@@ -67,9 +67,11 @@ words! {
         MissingImage = "missing_image",
         // Of a service or a job, by the state of its instances and data.
         Down = "down", Degraded = "degraded", Stuck = "stuck", Failed = "failed", NoWrites = "no_writes",
-        Displaced = "displaced", Exposed = "exposed",
+        Displaced = "displaced", Exposed = "exposed", Withdrawn = "withdrawn",
         // Of a service whose instances may all be healthy.
-        FailedDeploy = "failed_deploy",
+        FailedDeploy = "failed_deploy", RepeatedExits = "repeated_exits", SuspectChange = "suspect_change",
+        // A problem of another kind has come and gone several times.
+        Recurring = "recurring",
     }
 }
 

@@ -3,19 +3,20 @@
 use std::cmp::Reverse;
 use std::sync::Arc;
 
+use quorate_model::observation::Health;
 use quorate_state::event::Severity;
 
 use crate::context::ViewContext;
 use crate::data_model::DataView;
 use crate::model::{InstanceView, NextStepView, ServiceView};
-use crate::problem::Problem;
+use crate::problem::{Problem, ProblemKind};
 use crate::problems::find_state_problem;
 use crate::words::VerdictWord;
 
 /// A finder words its causes without the name of the service in front.
 type Finder = fn(&ViewContext<'_>, &ServiceView, &[Arc<InstanceView>], &[Arc<DataView>]) -> Vec<Problem>;
 
-const FINDERS: &[Finder] = &[];
+const FINDERS: &[Finder] = &[crate::failures::find_failure_problems];
 
 /// Lists the problems of an otherwise complete row, and has its verdict and its explanation follow them.
 pub(super) fn add_problems(
@@ -28,7 +29,13 @@ pub(super) fn add_problems(
         return;
     }
     let found: Vec<Problem> = FINDERS.iter().flat_map(|find| find(ctx, row, instances, data)).collect();
-    row.problems.extend(find_state_problem(row));
+    // A health check that restarts nothing leaves no exits to count.
+    let is_withdrawn =
+        row.spec.health.withdraws && instances.iter().any(|it| it.observed && it.health == Health::Unhealthy);
+    let of_state = find_state_problem(row);
+    row.problems.extend(
+        of_state.map(|it| if is_withdrawn { Problem { kind: ProblemKind::Withdrawn, ..it } } else { it }),
+    );
     for mut problem in found {
         let verdict = &mut row.verdict;
         let why = Arc::make_mut(&mut row.why);

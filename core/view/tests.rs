@@ -14,6 +14,7 @@ mod other_releases;
 mod planned;
 mod problems;
 mod releases;
+mod repeats;
 mod split;
 
 use std::collections::BTreeMap;

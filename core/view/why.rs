@@ -8,8 +8,9 @@ use super::model::{
     ClusterView, Countdown, Explanation, InstanceState, InstanceView, NextStepView, NoteView,
     OperationKindView, OperationView,
 };
-use crate::problem::Problem;
-use crate::problems::find_problems;
+use crate::problem::{Problem, ProblemKind, ProblemSubject};
+use crate::problems::{find_problems, find_problems_among};
+use crate::suspects::{list_largest_users, list_last_exits};
 use crate::wording::{MAX_NAMED, join_with_and};
 
 /// The most problems that the answer about the cluster lists.
@@ -56,12 +57,41 @@ fn explain_kind(view: &ClusterView, kind: &str, name: &str) -> Option<Arc<Explan
 }
 
 fn find_node_explanation(view: &ClusterView, name: &str) -> Option<Arc<Explanation>> {
-    view.nodes.get(&name.parse::<NodeId>().ok()?).map(|node| node.why.clone())
+    let node = view.nodes.get(&name.parse::<NodeId>().ok()?)?;
+    let mut why = Explanation::clone(&node.why);
+    // The reasons begin with the problems of the host and its disk.
+    let position = (node.host_alerts.len() + usize::from(node.disk.is_some())).min(why.because.len());
+    why.because.splice(position..position, list_largest_users(view, node));
+    why.because.splice(..0, list_problems_outside_row(view, &ProblemSubject::Node(node.name.clone())));
+    Some(Arc::new(why))
 }
 
 fn find_service_explanation(view: &ClusterView, name: &str) -> Option<Arc<Explanation>> {
     let service = view.services.get(&name.parse::<ServiceName>().ok()?)?;
-    Some(add_move_waits(view, &service.why, |slot| slot.split_once('/').is_some_and(|(own, _)| own == name)))
+    let mut shared =
+        add_move_waits(view, &service.why, |slot| slot.split_once('/').is_some_and(|(own, _)| own == name));
+    let because = &mut Arc::make_mut(&mut shared).because;
+    // The verdict has one problem, and the reasons begin with the others. Without any, old exits matter least.
+    let position = service.problems.len().checked_sub(1).unwrap_or(usize::MAX).min(because.len());
+    because.splice(position..position, list_last_exits(view, |slot| slot.service == service.name));
+    because.splice(..0, list_problems_outside_row(view, &ProblemSubject::Service(service.name.clone())));
+    Some(shared)
+}
+
+/// Describes the problems of a node or a service that the explanation in its row lacks.
+fn list_problems_outside_row(view: &ClusterView, subject: &ProblemSubject) -> Vec<String> {
+    let problems = find_problems_among(view, &mut std::iter::empty());
+    let is_lacking = |problem: &&Problem| match problem.kind {
+        ProblemKind::Backup => true,
+        ProblemKind::Diverged | ProblemKind::NodeUnheard => false,
+        _ => view.cluster_problems.iter().any(|other| other.key == problem.key && other.kind == problem.kind),
+    };
+    problems
+        .iter()
+        .filter(|problem| problem.subject == *subject)
+        .filter(is_lacking)
+        .map(Problem::describe)
+        .collect()
 }
 
 /// Adds what the moves of these slots wait for before they stop anything, such as a pull. The rows of healthy instances
@@ -100,8 +130,15 @@ fn find_instance_explanation(view: &ClusterView, name: &str) -> Option<Arc<Expla
     };
     let of_data =
         || view.data.get(name).map(|data| Arc::new(super::data_advice::explain_idle_data(data, view.at)));
-    let explain =
-        |instance: &Arc<InstanceView>| add_move_waits(view, &instance.why, |slot| slot == instance.slot);
+    let explain = |instance: &Arc<InstanceView>| {
+        let mut shared = add_move_waits(view, &instance.why, |slot| slot == instance.slot);
+        let because = &mut Arc::make_mut(&mut shared).because;
+        let problems = view.services.get(&instance.service).into_iter().flat_map(|service| &service.problems);
+        let changes = problems.filter(|problem| problem.kind == ProblemKind::SuspectChange);
+        because.splice(..0, changes.map(Problem::describe));
+        because.extend(list_last_exits(view, |slot| slot.to_string() == instance.slot));
+        shared
+    };
     whole.or_else(of_slot).map(explain).or_else(of_data)
 }
 

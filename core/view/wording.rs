@@ -34,6 +34,12 @@ pub fn format_job_time(at: WallMs, zone: &str) -> String {
     }
 }
 
+/// `03:40:23 UTC`.
+pub(super) fn format_clock(at: WallMs) -> String {
+    let seconds = at.0 / 1_000;
+    format!("{:02}:{:02}:{:02} UTC", seconds / 3_600 % 24, seconds / 60 % 60, seconds % 60)
+}
+
 /// `1 instance`, `2 instances`.
 pub fn format_count(number: usize, one: &str, many: &str) -> String {
     if number == 1 { format!("1 {one}") } else { format!("{number} {many}") }

@@ -4,6 +4,8 @@ use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
 
+use quorate_rig::wait::await_some;
+
 use crate::cluster::container;
 use crate::cluster::container::Container;
 use crate::cluster::rig::Cluster;
@@ -139,4 +141,35 @@ fn a_mended_file_reaches_the_instance_that_a_bad_one_made_unhealthy() {
     }
     cluster.await_text("logs app", "reloaded good again");
     assert!(cluster.data(0).join("instances/app.0/conf/app").exists());
+}
+
+#[test]
+fn a_bad_file_is_named_and_its_rollback_starts_the_instance_at_once() {
+    let cluster = Cluster::formed(1);
+    put_config(&cluster, "shop.conf", "good\n", "put shop.conf");
+    let files = "configs: [{name: shop.conf, path: shop.conf, on_change: signal}]";
+    let command =
+        r#"[sh, -c, 'trap "" HUP; echo up; while grep -q good shop.conf; do sleep 0.1; done; exit 3']"#;
+    cluster.deploy(
+        0,
+        &format!("name: shop\n{files}\nrestart: {{backoff: 10m..10m}}\nspec: {{command: {command}}}"),
+    );
+    cluster.await_text("logs shop", "up");
+    put_config(&cluster, "shop.conf", "bad\n", "SIGHUP");
+    // The change itself earns one restart.
+    await_some("the second run has failed", || {
+        let rows = cluster.instances(0, "shop")?;
+        if rows.iter().any(|row| row["state"] == "failed" && row["restarts"] == 1) {
+            Ok(())
+        } else {
+            Err(format!("{rows:?}"))
+        }
+    });
+    let status = cluster.await_text("status", "changed shop.conf of shop at");
+    assert!(status.contains("quorate rollback shop"), "{status}");
+    let why = cluster.json(0, &["why", "shop"]).unwrap();
+    assert!(why["because"][0].as_str().unwrap().contains("changed shop.conf"), "{why}");
+    cluster.expect_text("rollback shop --dry-run", "get the earlier shop.conf");
+    cluster.expect_text("rollback shop", "shop");
+    cluster.await_text("status", "HEALTHY");
 }

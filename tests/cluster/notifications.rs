@@ -51,16 +51,24 @@ fn await_delivery_in_log(cluster: &Cluster, at: usize, message: &Value) {
 
 #[test]
 fn each_incident_is_told_once_and_so_is_its_end() {
+    cause_incidents(0..4);
+    // A node that is lost a third time stays a problem, so further rounds get clusters of their own.
+    for first in (4..size_from("QUORATE_ROUNDS", 4)).step_by(2) {
+        cause_incidents(first..first + 2);
+    }
+}
+
+fn cause_incidents(rounds: std::ops::Range<usize>) {
     // A last survivor cannot tell whether the others are dead or cut off, so it also waits for `cut_off_after`. Each
     // cut in this test is healed before that time.
     let (mut cluster, receiver) = watched_cluster("after: 4s, cut_off_after: 25s");
     let broken = cluster.dir.path().join("broken");
-    for round in 0..size_from("QUORATE_ROUNDS", 4) {
+    for (earlier, round) in rounds.enumerate() {
         let leader = await_some("a leader", || cluster.leader(0));
         // The first victim is the leader, because the leader would normally send the notification.
         let victim = (leader + round / 5) % 3;
         let other = (leader + round / 5 + 1) % 3;
-        let await_firing = |words: &str| await_message(&receiver, round * 2 + 1, "firing", words);
+        let await_firing = |words: &str| await_message(&receiver, earlier * 2 + 1, "firing", words);
         let node = format!("node/n{}", victim + 1);
         let firing;
         match round % 5 {
@@ -101,7 +109,7 @@ fn each_incident_is_told_once_and_so_is_its_end() {
                 cluster.start(victim, &[]);
             }
         }
-        let resolved = await_message(&receiver, round * 2 + 2, "resolved", "It lasted");
+        let resolved = await_message(&receiver, earlier * 2 + 2, "resolved", "It lasted");
         assert_eq!(resolved["incident"], firing["incident"]);
         await_delivery_in_log(&cluster, other, &resolved);
     }
@@ -135,6 +143,30 @@ fn maintenance_and_silences_wake_nobody_and_a_broken_receiver_is_tried_again() {
     await_message(&receiver, 2, "worse", "node/n3");
     cluster.start(2, &[]);
     await_message(&receiver, 3, "better", "over: node/n3");
+}
+
+#[test]
+fn a_service_that_keeps_dying_is_told_once_and_its_record_survives_a_restart() {
+    let receiver = PostReceiver::start();
+    let lines = format!("notify: {{after: 1s, receivers: [{{webhook: '{}'}}]}}\n", receiver.url);
+    let mut cluster = Cluster::prepared(1).also(0, &lines).form();
+    // Each outage is far shorter than `notify.after`, and each run is longer.
+    cluster.deploy(
+        0,
+        "name: leak\nrestart: {backoff: 100ms..100ms}\nspec: {command: [sh, -c, 'sleep 2.5; exit 3']}",
+    );
+    cluster.await_text("status", "UNSTABLE: leak: leak/0 has failed");
+    await_message(&receiver, 1, "firing", "service/leak");
+    let status = Curl::of_node(&cluster, 0)
+        .await_json("GET /services/leak", |row| row["problems"][0]["count"].as_u64() >= Some(5));
+    assert_eq!(status["verdict"]["word"], "degraded");
+    cluster.expect_text("why leak", "UTC, leak/0 ended with code 3 on n1");
+    cluster.deploy(0, "name: leak\nspec: {command: [sleep, '600']}");
+    await_message(&receiver, 2, "resolved", "It lasted");
+
+    cluster.kill(0);
+    cluster.start(0, &[]);
+    cluster.await_text("alerts --ended", "leak/0 has failed");
 }
 
 #[test]

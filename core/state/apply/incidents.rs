@@ -60,8 +60,15 @@ impl EntryApplier<'_> {
         let find_node = |name: &str| state.nodes.get(&name.parse().ok()?);
         let is_service = |name: &str| name.parse().is_ok_and(|name| state.services.contains_key(&name));
         let is_job = |name: &str| name.parse().is_ok_and(|name| state.jobs.contains_key(&name));
+        let knows_all_keys = state.level >= FeatureLevel::PATIENCE && key.len() <= limits::TEXT_BYTES;
         let is_known = match key.splitn(3, '/').collect::<Vec<_>>()[..] {
             [kind] if kind == ALL_ALERTS || ALERT_KINDS.contains(&kind) => true,
+            ["parent" | "token"] if knows_all_keys && find_node(key).is_none() && !is_service(key) => true,
+            ["token", name] if knows_all_keys => {
+                name.parse().is_ok_and(|name| state.tokens.contains_key(&name))
+            }
+            ["node", name, _] if knows_all_keys => find_node(name).is_some(),
+            ["service", name, _] if knows_all_keys => is_service(name),
             ["job"] if !state.jobs.is_empty() => true,
             ["job", name] => is_job(name),
             [name] if is_job(name) && find_node(name).is_none() => return Ok(format!("job/{name}")),

@@ -4,7 +4,8 @@ use quorate_model::ids::{NodeId, ServiceName};
 use quorate_model::observation::ExitKind;
 use quorate_state::plan_report::{Choice, ChoiceAction, Comeback, Decision, Question};
 use quorate_view::{
-    ClusterView, DataView, Health, InstanceState, InstanceView, NodeState, ServiceView, Severity, VerdictWord,
+    ClusterView, DataView, Health, InstanceState, InstanceView, NodeState, ProblemKind, ServiceView,
+    Severity, VerdictWord,
 };
 
 use super::hosts::word_remedy;
@@ -30,10 +31,13 @@ pub(crate) enum ServiceTopic {
     Job(ServiceName),
 }
 
-/// True if a service has no primary, and that is not part of a planned change.
+/// True if a service has no primary, and that is not part of a planned change. Members that were never placed elect nobody.
 pub(crate) fn lacks_primary(service: &ServiceView) -> bool {
     service.verdict.level == Severity::Critical
-        && service.primary.as_ref().is_some_and(|it| it.instance.is_none())
+        && service
+            .primary
+            .as_ref()
+            .is_some_and(|it| it.instance.is_none() && (it.term > 0 || !service.nodes.is_empty()))
 }
 
 impl ServiceTopic {
@@ -232,6 +236,7 @@ fn word_service(narrator: &Narrator<'_>, service: &ServiceView) -> StatusLines {
     let is_down = service.verdict.level == Severity::Critical;
     let state = if is_down { "DOWN" } else { "DEGRADED" };
     let data = || narrator.view.data_of(name);
+    let find_problem = |kind: ProblemKind| service.problems.iter().find(|problem| problem.kind == kind);
     let mut lines = if let Some(data) = data().find(|data| data.waits && is_down) {
         word_unreachable_data(narrator, data)
     } else if let Some(instance) = find_failing_instance(narrator.view, name) {
@@ -241,6 +246,15 @@ fn word_service(narrator: &Narrator<'_>, service: &ServiceView) -> StatusLines {
             "read its output",
         );
         narrator.lines(state, word_failure(instance), word_health(service), logs)
+    } else if let Some(repeats) = find_problem(ProblemKind::RepeatedExits).filter(|_| !is_down) {
+        let cause = quote_text(&repeats.cause);
+        let count = repeats.count.unwrap_or_default();
+        narrator.lines(
+            "UNSTABLE",
+            forms!["{cause}.", "{name} has failed {count} times.", "A service has failed {count} times."],
+            forms!["It runs now, but will probably fail again."],
+            advise_asking_why(narrator, name),
+        )
     } else if let Some(data) = data().find(|data| !data.displaced.is_empty() && !is_down) {
         word_displaced_data(narrator, data)
     } else {
@@ -268,6 +282,19 @@ fn word_service(narrator: &Narrator<'_>, service: &ServiceView) -> StatusLines {
             why,
         )
     };
+    if let Some(change) = find_problem(ProblemKind::SuspectChange) {
+        let cause = quote_text(&change.cause);
+        let suspect = forms![
+            "{cause}.",
+            "{name} fails after its last change.",
+            "A service fails after its last change."
+        ];
+        lines.cost = lines.cost.followed_by(&std::mem::replace(&mut lines.happened, suspect));
+        let logs = narrator.point_to(&Remedy::Logs(name.clone()), "read its output");
+        lines.advice = narrator
+            .advise(&Remedy::RollBack(name.clone()), "undo that change", "undo it")
+            .followed_by(&logs);
+    }
     lines.advice = lines.advice.followed_by(&narrator.quote_runbook(name.as_str()));
     lines
 }

@@ -173,7 +173,13 @@ impl ReplicaSet {
         let row = self.await_row("a primary serves two ready replicas", |row| {
             let ready =
                 row["primary"]["members"].as_array().into_iter().flatten().filter(|it| it["ready"] == true);
-            ready.count() == 3 && row["primary"]["phase"] == "serving" && row["verdict"]["word"] == "healthy"
+            // A test may kill the same member again and again.
+            let only_repeats = row["problems"].as_array().is_some_and(|all| {
+                all.iter().all(|it| it["kind"] == "repeated_exits" || it["kind"] == "suspect_change")
+            });
+            ready.count() == 3
+                && row["primary"]["phase"] == "serving"
+                && (row["verdict"]["word"] == "healthy" || only_repeats)
         });
         (0..3).find(|host| row["primary"]["node"] == self.site.0.name(*host)).unwrap()
     }

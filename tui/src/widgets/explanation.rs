@@ -3,7 +3,7 @@
 use quorate_model::spec::MaxLoss;
 use quorate_paint::format;
 use quorate_paint::theme::{TextRole, Theme};
-use quorate_view::{EvidenceKind, Explanation as Answer, OperationKindView, OperationView};
+use quorate_view::{EvidenceKind, Explanation as Answer, OperationKindView, OperationView, explain_subject};
 use ratatui::text::{Line, Span};
 
 use crate::app::App;
@@ -24,7 +24,17 @@ pub(crate) fn reason_lines(app: &App, subject: &RowSubject, width: usize) -> Vec
 }
 
 fn render_answer(app: &App, subject: &RowSubject, width: usize, is_brief: bool) -> Vec<Line<'static>> {
+    let question = match subject {
+        RowSubject::Node(node) => Some(format!("node {node}")),
+        RowSubject::Service(service) => Some(format!("service {service}")),
+        RowSubject::Instance(key) => Some(format!("instance {key}")),
+        _ => None,
+    };
+    // The whole answer names suspects from other rows too.
+    let whole =
+        question.filter(|_| !is_brief).and_then(|question| explain_subject(app.view.as_ref()?, &question));
     let answer = match subject {
+        _ if whole.is_some() => whole.as_deref(),
         RowSubject::Node(node) => app.find_node(node).map(|n| &*n.why),
         RowSubject::Service(service) => app.find_service(service).map(|s| &*s.why),
         RowSubject::Job(name, _) => app.find_job(name).map(|job| &*job.why),

@@ -1,0 +1,103 @@
+//! Decides when trouble that comes and goes is a problem between its attacks too. Its alert then has no break, so it
+//! notifies once, even if each attack is shorter than `notify.after`.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use quorate_model::units::{Millis, WallMs};
+
+use crate::model::ClusterView;
+use crate::problem::{Problem, ProblemKind, ProblemSubject};
+use crate::problem_log::EndedProblem;
+use crate::wording::round_for_display;
+
+/// Attacks that are further apart than this are unrelated.
+pub(super) const LONGEST_GAP: Millis = Millis(3_600_000);
+const MIN_ATTACKS: u32 = 3;
+/// A series is over once this many attacks have failed to come. A fixed time would either miss a slow leak, or wake
+/// somebody for a program that failed a few times in its first seconds.
+const MISSED_ATTACKS: u64 = 3;
+
+/// Attacks that have followed one another.
+pub(super) struct Series {
+    pub count: u32,
+    pub first: WallMs,
+    last: WallMs,
+}
+
+impl Series {
+    /// Returns the series that is not over yet, if any. Each time comes with a number of attacks, the oldest first.
+    pub fn find_ongoing(attacks: &[(WallMs, u32)], now: WallMs) -> Option<Self> {
+        let newest =
+            attacks.chunk_by(|(one, _), (next, _)| next.duration_since(*one) < LONGEST_GAP).next_back()?;
+        let count = newest.iter().map(|(_, count)| *count).fold(0, u32::saturating_add);
+        if count < MIN_ATTACKS {
+            return None;
+        }
+        let series = Self { count, first: newest.first()?.0, last: newest.last()?.0 };
+        let usual_gap = series.last.duration_since(series.first).0 / u64::from(count - 1);
+        (now.duration_since(series.last) < LONGEST_GAP.min(Millis(usual_gap * MISSED_ATTACKS)))
+            .then_some(series)
+    }
+}
+
+impl fmt::Display for Series {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let span = round_for_display(self.last.duration_since(self.first));
+        write!(f, "{} times in {}", self.count, span.format_rounded())
+    }
+}
+
+/// True for the kinds that planned work never causes, not even for a moment.
+fn is_counted(kind: &ProblemKind) -> bool {
+    matches!(
+        kind,
+        ProblemKind::NodeLost
+            | ProblemKind::Engine
+            | ProblemKind::Disk
+            | ProblemKind::Plugin
+            | ProblemKind::Parent
+            | ProblemKind::Withdrawn
+    )
+}
+
+/// Lists the problems that keep coming back, by the view's record.
+pub(super) fn list_recurring_problems(view: &ClusterView) -> Vec<Problem> {
+    let mut by_problem: BTreeMap<(&str, &str), Vec<&EndedProblem>> = BTreeMap::new();
+    for ended in
+        view.problem_log.ended.iter().filter(|ended| is_counted(&ended.problem.kind) && !ended.problem.quiet)
+    {
+        by_problem.entry((&ended.problem.key, ended.problem.kind.as_str())).or_default().push(ended);
+    }
+    let recurring = by_problem.values().filter_map(|all| {
+        let last = &all.last()?.problem;
+        // Draining a node or deploying a service is how an operator deals with it.
+        let start = match &last.subject {
+            ProblemSubject::Node(node) if view.nodes.get(node)?.drained => return None,
+            ProblemSubject::Service(name) => view
+                .services
+                .get(name)
+                .filter(|service| !service.stopped)?
+                .versions
+                .first()
+                .map(|newest| newest.at),
+            _ => None,
+        };
+        let attacks =
+            all.iter().filter(|ended| ended.problem.since >= start).map(|ended| (ended.ended_at, 1));
+        let series = Series::find_ongoing(&Vec::from_iter(attacks), view.at)?;
+        let cause = match (&last.kind, &last.subject) {
+            (ProblemKind::NodeLost, ProblemSubject::Node(node)) => {
+                format!("{node} was lost and came back {series}")
+            }
+            _ => format!("This has come and gone {series}: {}", last.cause),
+        };
+        let problem = Problem::new(&last.key, last.subject.clone(), ProblemKind::Recurring, cause);
+        Some(
+            Problem { remedy: last.remedy.clone(), ..problem }
+                .with_count(series.count)
+                .with_start(series.first),
+        )
+    });
+    recurring.collect()
+}
