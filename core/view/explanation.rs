@@ -76,6 +76,9 @@ pub struct WaitingView {
     /// Such as `no_node_fits`, `evidence`, `data` or `operator`. Empty in the views of earlier releases.
     #[serde(default)]
     pub kind: String,
+    /// Tells the waits of the kinds `operator` and `other` apart, such as `held`. Tags may change between releases.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tag: Option<String>,
     /// The reason, as a sentence.
     pub reason: String,
     /// Milliseconds until the wait ends, if it depends only on time.

@@ -155,6 +155,7 @@ pub(super) fn evidence_checklist(waiting: &[Waiting]) -> Vec<EvidenceView> {
 pub(super) fn waiting_views(ctx: &ViewContext<'_>, slot: &SlotId, waiting: &[Waiting]) -> Vec<WaitingView> {
     let row = |waiting: &Waiting| WaitingView {
         kind: waiting.cause.kind().to_owned(),
+        tag: waiting.cause.tag().map(str::to_owned),
         reason: waiting.cause.to_string(),
         until_ms: waiting.left.map(|left| left.0),
         own_port_taken: is_own_port_taken(ctx, slot, waiting),

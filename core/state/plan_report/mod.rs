@@ -10,6 +10,7 @@ mod messages;
 mod node_loss;
 mod reasons;
 mod refusals;
+mod sent_reasons;
 mod steps;
 
 use std::collections::BTreeMap;
@@ -25,7 +26,7 @@ pub use evidence::{EvidenceStatus, FenceStatus, MissingStep, RecoverySummary, Us
 pub use messages::{describe_refusals, format_bytes};
 pub use node_loss::{DataFate, FailoverTrigger, JointLoss, LostInstance, MemberFate, NodeLoss};
 use quorate_model::ids::{NodeId, OperationId, RaftId, Revision, SlotId, Token};
-pub use reasons::{StayReason, WaitReason, describe_canary_choice};
+pub use reasons::{StayReason, TaggedReason, WaitReason, describe_canary_choice};
 pub use refusals::{CellObstacle, NodeDoubt, NodeUnfitness, RelationConflict};
 use serde::{Deserialize, Serialize};
 pub use steps::{PreviewStep, StepKind};

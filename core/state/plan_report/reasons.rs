@@ -3,20 +3,22 @@
 use core::net::IpAddr;
 
 use quorate_formats::peer_errors::describe_left_behind;
-use quorate_formats::sentences::{describe_divergence, read_divergence};
+use quorate_formats::sentences::describe_divergence;
 use quorate_model::ids::{Epoch, NodeId, OperationId, Revision, ServiceName, SlotId, Token, Version};
 use quorate_model::level::REJOIN_REMEDY;
 use quorate_model::observation::Unavailable;
 use quorate_model::spec::ExecutorKind;
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use serde::{Deserialize, Serialize};
 
 use super::macros::worded;
 use super::{Refusal, WaitCause};
 use crate::MigrationPhase;
 
 worded! {
-    /// Why something waits. A reason travels between nodes as its sentence, so variants may be added and changed freely.
-    /// Only [`Self::Diverged`] is read back: code outside the planner must not decide on any other.
+    /// Why something waits. A reason travels between nodes as its tag and its sentence, so variants may be added and changed
+    /// freely. Only [`Self::Diverged`] arrives with its values: code outside the planner must not decide on any other.
+    #[derive(strum::IntoStaticStr)]
+    #[strum(serialize_all = "snake_case")]
     pub enum WaitReason {
         // The data of a slot.
         DataJustFound => "its newest data were just found, and it starts there next";
@@ -140,6 +142,7 @@ worded! {
         MemberBehind(words: String) => "{words}";
         WrongClock(words: String) => "{words}";
         WordedByLeader(words: String) => "{words}";
+        Tagged(reason: TaggedReason) => "{reason}";
     }
 
     /// Why an instance that fails on its node does not move, with the way out.
@@ -185,6 +188,15 @@ worded! {
     }
 }
 
+worded! {
+    /// The form in which nodes from level 14 on are sent a [`WaitReason`].
+    #[derive(Serialize, Deserialize)]
+    pub enum TaggedReason {
+        Worded(_tag: String, sentence: String) => "{sentence}";
+        Diverged(node: NodeId, revision: Revision) => "{}", describe_divergence(node, *revision);
+    }
+}
+
 /// The commands that end the wait of a healthy canary.
 pub fn describe_canary_choice(name: &ServiceName) -> String {
     format!("quorate rollout promote {name}, or quorate rollout undo {name}")
@@ -207,40 +219,4 @@ fn join_names(names: &[impl ToString]) -> String {
 
 pub(super) fn list_with_verb(slots: &[SlotId], singular: &str, plural: &str) -> String {
     format!("{} {}", join_names(slots), if slots.len() == 1 { singular } else { plural })
-}
-
-impl Serialize for WaitReason {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.serialize_str(&self.to_string())
-    }
-}
-
-impl<'de> Deserialize<'de> for WaitReason {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let sentence = String::deserialize(deserializer)?;
-        Ok(match read_divergence(&sentence) {
-            Some((node, revision)) => Self::Diverged(node, revision),
-            None => Self::WordedByLeader(sentence),
-        })
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_reason_travels_as_its_sentence_and_a_divergence_is_read_back() {
-        let node: NodeId = "n2".parse().unwrap();
-        let reason = WaitReason::Rebooted(node.clone());
-        let bytes = postcard::to_allocvec(&WaitCause::Other(reason.clone())).unwrap();
-        assert_eq!(bytes, postcard::to_allocvec(&(14_u8, reason.to_string())).unwrap());
-        let arrived: WaitCause = postcard::from_bytes(&bytes).unwrap();
-        assert_eq!(arrived, WaitCause::Other(WaitReason::WordedByLeader(reason.to_string())));
-
-        let alarm = WaitCause::Operator(WaitReason::Diverged(node.clone(), Revision(40)));
-        let bytes = postcard::to_allocvec(&alarm).unwrap();
-        assert_eq!(bytes, postcard::to_allocvec(&(13_u8, describe_divergence(&node, Revision(40)))).unwrap());
-        assert_eq!(postcard::from_bytes::<WaitCause>(&bytes).unwrap(), alarm);
-    }
 }

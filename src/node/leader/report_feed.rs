@@ -79,8 +79,15 @@ impl ReportFeed {
         let now = boot_now();
         let revision = context.applied_state().revision;
         let quorum_ack_age = context.replica.status.borrow().established_quorum_age(now);
-        let report =
+        let mut report =
             lock(&context.node_reports).build_leader_report(&mut self.cursor, &self.node, detail, now);
+        for line in report.waiting.iter_mut().flat_map(|waiting| waiting.values_mut()).flatten() {
+            if self.level >= FeatureLevel::PATIENCE {
+                line.cause.add_tag();
+            } else {
+                line.cause.remove_tag();
+            }
+        }
         LeaderReport { revision, quorum_ack_age, ..report }
     }
 }

@@ -24,6 +24,7 @@ fn seen_by_the_majority() -> ClusterView {
         std::sync::Arc::make_mut(view.instances.get_mut("orders-db/0@1.110").expect("the database"));
     (database.node, database.state) = (Some(fixtures::node_id("n4")), InstanceState::RunningUnconfirmed);
     database.waiting = vec![WaitingView {
+        tag: None,
         kind: "evidence".into(),
         reason: String::new(),
         until_ms: None,
