@@ -82,6 +82,8 @@ pub enum MemberProblemKind {
     Restart,
     /// A setting of the service file is overridden in the server. This is only a note.
     Overridden,
+    /// The member's host lacks something that a database needs, such as the library of an extension.
+    Unfit,
     /// Anything else.
     #[serde(other)]
     Other,

@@ -2,11 +2,13 @@
 
 use quorate_model::ids::{NodeId, SlotId};
 use quorate_model::observation::{InstancePhase, NodeReport, Observed};
-use quorate_model::primary::{DutyProgress, MemberData, MemberDuty, MemberReport, ReplicationPosition};
+use quorate_model::primary::{
+    DutyProgress, MemberData, MemberDuty, MemberProblemKind, MemberReport, ReplicationPosition,
+};
 use quorate_model::units::Millis;
 use quorate_state::State;
 use quorate_state::plan_report::MemberFate;
-use quorate_state::primaries::{MemberSet, PrimaryRecord};
+use quorate_state::primaries::{MemberSet, MemberStanding, PrimaryRecord};
 
 /// Simulates a node's members carrying out their duties. A hook that fails now keeps failing.
 pub(crate) fn complete_duties(state: &State, node: &NodeId, report: &mut NodeReport) {
@@ -71,6 +73,10 @@ fn forecast_data(record: &PrimaryRecord, duty: MemberDuty, earlier: Option<&Memb
     }
 }
 
+fn find_problem<'a>(member: &'a MemberStanding<'_>, kind: MemberProblemKind) -> Option<&'a str> {
+    member.problems().iter().find(|problem| problem.kind == kind).map(|problem| problem.text.as_str())
+}
+
 /// What the loss of this member means for its service, given State and reports at the end of a forecast.
 pub(crate) fn find_member_fate(
     now: &State,
@@ -93,10 +99,19 @@ pub(crate) fn find_member_fate(
     Some(if ready.count() <= rule.sync as usize {
         MemberFate::WritesWait
     } else if before.holder().is_some_and(|holder| holder.slot == *slot) {
+        // An election goes by the data first, so any replica may win it.
+        let mut replicas = before.members.iter().filter(|member| member.slot != *slot);
+        let unfit =
+            replicas.find_map(|member| Some((&member.slot, find_problem(member, MemberProblemKind::Unfit)?)));
+        if let Some((replica, text)) = unfit {
+            return Some(MemberFate::NoPrimary { because: format!("{replica} may be elected, but {text}") });
+        }
+        let is_unsafe =
+            before.holder().and_then(|holder| find_problem(holder, MemberProblemKind::Durability)).is_some();
         MemberFate::Succeeded {
             by: primary.slot.to_string(),
             node: primary.node.clone(),
-            may_lose: rule.sync == 0,
+            may_lose: rule.sync == 0 || is_unsafe,
         }
     } else {
         MemberFate::Spared

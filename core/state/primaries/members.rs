@@ -3,7 +3,8 @@
 use quorate_model::ids::{NodeId, ServiceName, SlotId};
 use quorate_model::observation::{InstancePhase, InstanceReport, Observed};
 use quorate_model::primary::{
-    DutyProgress, MemberCondition, MemberData, MemberDuty, MemberProblem, MemberReport, ReplicationPosition,
+    DutyProgress, MemberCondition, MemberData, MemberDuty, MemberProblem, MemberProblemKind, MemberReport,
+    ReplicationPosition,
 };
 use quorate_model::spec::PrimaryPolicy;
 
@@ -141,6 +142,7 @@ impl<'a> MemberSet<'a> {
             member.slot.ordinal < self.wanted_rule.members,
             node.is_some_and(|node| node.shutdown_phase().is_none()),
             node.is_some_and(|node| !node.cordoned),
+            member.condition().is_none_or(|condition| !condition.has_problem(MemberProblemKind::Unfit)),
             member.claim.map(|claim| claim.version),
         )
     }

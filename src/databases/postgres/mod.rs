@@ -10,6 +10,7 @@ mod damage;
 mod election;
 mod files;
 mod first_data;
+mod fitness;
 mod follow;
 mod inherited;
 mod limits;

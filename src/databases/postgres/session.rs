@@ -65,6 +65,15 @@ impl Postgres {
         PsqlSession::open_database(self, &self.programs()?, &connection, database, true)
     }
 
+    /// Connects for a check that must not cost the member its role. As with a remote server, silence is an ordinary error.
+    pub fn visit_database(&self, name: &str) -> anyhow::Result<PsqlSession> {
+        let connection = describe_local_connection(self, self.member.home.folder());
+        let mut session = PsqlSession::open_database(self, &self.programs()?, &connection, name, false)?;
+        // The owner of a database may have given it a default role.
+        session.execute("set role none")?;
+        Ok(session)
+    }
+
     pub fn connect_to(&self, primary: &Primary) -> anyhow::Result<PsqlSession> {
         PsqlSession::open(self, &self.programs()?, &describe_connection(primary), false)
     }

@@ -20,6 +20,7 @@ use super::files::{
     ARCHIVE_GAP, CHECKING_ARCHIVE, KEEPS_LIMITS, LAST_ALTERED, Postgres, ServerPhase, ServerRole, UNARCHIVED,
     UNSTARTABLE,
 };
+use super::fitness::list_fitness_problems;
 use super::follow::replace_if_dispensable;
 use super::limits::Limits;
 use super::room::explain_full_disk;
@@ -141,6 +142,8 @@ fn check_member(pg: &Postgres, answer: &mut HookAnswer) -> anyhow::Result<()> {
     }
     condition.problems.extend(list_slot_problems(&facts.slots, member.is_primary));
     condition.problems.extend(explain_pending_restart(pg, &facts)?);
+    drop(session);
+    condition.problems.extend(list_fitness_problems(pg));
     Ok(())
 }
 

@@ -71,7 +71,13 @@ impl RedisConnection {
     }
 
     fn log_in(mut self, user: &str, password: &str) -> anyhow::Result<Self> {
-        self.call(&["AUTH", user, password]).map(|_| self)
+        match self.call(&["AUTH", user, password]) {
+            Ok(_) => Ok(self),
+            Err(error) if is_turned_away(&error) => {
+                bail!("Redis turns new clients away, probably at its limit; close some, or raise maxclients")
+            }
+            Err(error) => Err(error),
+        }
     }
 
     /// Sends a command, and returns the texts of its answer.
@@ -99,6 +105,12 @@ impl RedisConnection {
         let info = Info::parse(&self.call(&["INFO", "replication", "persistence"])?.concat());
         if info.text("loading") == "0" { Ok(info) } else { in_progress("is loading its data") }
     }
+}
+
+/// A full server sends a general error and closes the connection at once. A wrong password has a code of its own.
+fn is_turned_away(error: &anyhow::Error) -> bool {
+    error.downcast_ref::<ErrorReply>().is_some_and(|reply| reply.code == "ERR")
+        || error.downcast_ref::<std::io::Error>().is_some_and(|error| error.kind() == ErrorKind::BrokenPipe)
 }
 
 /// Reads one answer into `texts`. Returns the code of an error.

@@ -2,6 +2,7 @@
 
 mod client;
 mod damage;
+mod drift;
 mod log_end;
 mod log_sum;
 mod position;
@@ -22,6 +23,7 @@ use self::damage::{
     has_lost_writes, keep_unshared_writes, note_if_unloadable, note_reached, publish_beginnings,
     put_unusable_files_aside, read_beginnings,
 };
+use self::drift::find_drift;
 use self::log_end::{LOG_FOLDER, MANIFEST, read_log_end, write_stamp};
 use self::log_sum::DAMAGED_FILES;
 use self::position::{Following, WHOLE_TERM, format_position};
@@ -259,6 +261,7 @@ impl Redis {
         let replicas = redis.call(&["CLIENT", "LIST", "TYPE", "replica"])?.concat();
         answer.condition.problems.extend(find_outsider(&replicas, &self.name_replica_user()));
         answer.condition.problems.extend(check_durability(&mut redis)?);
+        answer.condition.problems.extend(find_drift(&self.member, &mut redis));
         // Without enough replicas Redis refuses the stamp, like any write.
         let confirmed = self.stamp_log().unwrap_or_default();
         note_reached(&self.member, &mut redis, confirmed)
@@ -293,6 +296,7 @@ impl Redis {
                 .problems
                 .push(problem(Kind::Login, format!("cannot log in to the primary again: {refusal}")));
         }
+        answer.condition.problems.extend(find_drift(&self.member, &mut redis));
         // During a full copy, Redis switches its append-only file off and on again.
         if self.is_on_disk(&info) {
             answer.condition.problems.extend(check_durability(&mut redis)?);

@@ -206,6 +206,10 @@ fn postgres_is_healthy_only_while_a_failover_would_work() {
         .env("PGPASSWORD", PASSWORD);
     let refusal = set.site.0.lab.within(CLIENT_HOST, || plain.output()).unwrap();
     assert!(String::from_utf8_lossy(&refusal.stderr).contains("rejects connection"), "{refusal:?}");
+
+    let lose_library = "update pg_proc set probin = '$libdir/gone' where proname = 'dsnowball_init'";
+    set.exec("db", &["psql", "-Xc", lose_library]);
+    set.await_problem("unfit");
 }
 
 #[test]
@@ -276,6 +280,14 @@ fn a_redis_that_serves_nobody_is_replaced_and_a_replica_from_outside_is_reported
     set.await_whole();
 
     let mut connection = set.connect(first, PASSWORD).unwrap();
+    for (change, undoing) in
+        [("ACL SETUSER app on", "ACL DELUSER app"), ("CONFIG SET maxmemory 1gb", "CONFIG SET maxmemory 0")]
+    {
+        connection.ask(change).unwrap();
+        set.await_problem("other");
+        connection.ask(undoing).unwrap();
+        set.await_whole();
+    }
     assert_eq!(connection.ask("CONFIG SET busy-reply-threshold 100").as_deref(), Some("+OK"));
     connection.send("EVAL \"redis.call('set', 'a', 'b'); while true do end\" 0").unwrap();
     set.await_row("the cause is shown", |row| {
