@@ -4,11 +4,11 @@
 use std::collections::BTreeSet;
 
 use quorate_formats::spec::RunDigest;
-use quorate_model::ids::{NodeId, SlotId};
+use quorate_model::ids::{NodeId, ServiceName, SlotId};
 use quorate_model::observation::{Observed, Verdicts};
 use quorate_model::units::Millis;
 use quorate_state::command::{Command, OperationStep};
-use quorate_state::plan_report::SlotChange;
+use quorate_state::plan_report::{LostInstance, NodeLoss, SlotChange};
 use quorate_state::{OperationKind, State, codec};
 
 use super::Planner;
@@ -18,6 +18,7 @@ use super::migration::START_MARGIN_MS;
 /// Above these sizes, a preview does not simulate the loss of each node.
 const MAX_TRIED_NODES: usize = 64;
 const MAX_TRIED_SLOTS: usize = 5_000;
+const MAX_NAMED: usize = 8;
 
 /// Lists the slots whose forecast end state differs `with` and `without` a change. Both forecasts start at `now`.
 pub fn list_changed_slots(now: &State, without: &State, with: &State) -> Vec<SlotChange> {
@@ -109,8 +110,8 @@ pub(super) fn max_step_time(state: &State, commands: &[Command]) -> Millis {
 
 /// How a change affects which nodes may fail.
 pub(super) enum ToleranceChange {
-    /// The cluster would no longer bear the loss of this node.
-    Lowered { node: NodeId, why: String },
+    /// The cluster would no longer bear the loss of this node. `services` can fail over now, and then could not.
+    Lowered { node: NodeId, why: String, services: Vec<ServiceName> },
     /// The risk would only move to this node from another one, as it does with an instance that has no copy of its data.
     Shifted { node: NodeId, from: NodeId, why: String },
     /// The cluster would bear the loss of any one node again.
@@ -120,7 +121,16 @@ pub(super) enum ToleranceChange {
 impl ToleranceChange {
     pub fn describe(&self) -> String {
         match self {
-            Self::Lowered { node, why } => format!("afterwards {node} must not die: {why}"),
+            Self::Lowered { node, why, services } => {
+                let names =
+                    Vec::from_iter(services.iter().take(MAX_NAMED).map(ServiceName::as_str)).join(", ");
+                let whose = match services.len() {
+                    0 => String::new(),
+                    1..=MAX_NAMED => format!("; this ends the failover of {names}"),
+                    all => format!("; this ends the failover of {names} and {} more", all - MAX_NAMED),
+                };
+                format!("afterwards {node} must not die: {why}{whose}")
+            }
             Self::Shifted { node, from, why } => {
                 format!("afterwards the risk is on {node} instead of {from}: {why}")
             }
@@ -140,22 +150,76 @@ pub(super) fn find_tolerance_change(
     if with.nodes.len() > MAX_TRIED_NODES || with.slots.len() > MAX_TRIED_SLOTS {
         return None;
     }
-    let [before, after] = [without, with]
-        .map(|end| list_fatal_losses(end, observed, &forecast_verdicts(now, end, verdicts, Millis(0))));
+    let [before, after] = [without, with].map(|end| {
+        list_fatal_losses(
+            &disarm_hosts_of_units(end),
+            observed,
+            &forecast_verdicts(now, end, verdicts, Millis(0)),
+        )
+    });
+    if let Some(change) = find_ended_failovers(without, with, &before, &after) {
+        return Some(change);
+    }
     let known: BTreeSet<&NodeId> = before.iter().map(|(node, _)| node).collect();
-    let Some((node, why)) = after.iter().find(|(node, _)| !known.contains(node)).cloned() else {
+    let Some((node, loss)) = after.iter().find(|(node, _)| !known.contains(node)).cloned() else {
         return (after.is_empty() && !before.is_empty()).then_some(ToleranceChange::Restored);
     };
+    let why = loss.describe_harm()?;
     let relieved = known.into_iter().find(|known| after.iter().all(|(other, _)| other != *known));
     match relieved {
         Some(from) if after.len() <= before.len() => {
             Some(ToleranceChange::Shifted { node, from: from.clone(), why })
         }
-        Some(_) | None => Some(ToleranceChange::Lowered { node, why }),
+        Some(_) | None => Some(ToleranceChange::Lowered { node, why, services: Vec::new() }),
     }
 }
 
-fn list_fatal_losses(state: &State, observed: &Observed, verdicts: &Verdicts) -> Vec<(NodeId, String)> {
+/// Compares by service, because a node that must not die already would hide each further service that depends on it.
+fn find_ended_failovers(
+    without: &State,
+    with: &State,
+    before: &[(NodeId, NodeLoss)],
+    after: &[(NodeId, NodeLoss)],
+) -> Option<ToleranceChange> {
+    let find_stranded =
+        |lost: &LostInstance| lost.slot.parse::<SlotId>().ok().filter(|_| !lost.is_replaced());
+    let stranded_before = before.iter().flat_map(|(_, loss)| &loss.instances).filter_map(find_stranded);
+    let known = BTreeSet::from_iter(stranded_before.map(|slot| slot.service));
+    let mut first = None;
+    let mut services = BTreeSet::new();
+    for (node, loss) in after.iter().filter(|_| before.iter().all(|(_, loss)| !loss.costs_quorum)) {
+        for lost in &loss.instances {
+            let Some(slot) = find_stranded(lost).filter(|slot| !known.contains(&slot.service)) else {
+                continue;
+            };
+            // An instance that starts again gets its next standby copy a moment later, which a forecast does not show.
+            let awaits_copy = with.standby_policy(&slot).is_some_and(|policy| policy.max_loss.is_some())
+                && with.data_home(&slot) != without.data_home(&slot);
+            let follows_restart = with.find_carrier(&slot.service).is_some()
+                && with.slots.get(&slot) != without.slots.get(&slot);
+            if without.claims_of(&slot.service).next().is_some() && !awaits_copy && !follows_restart {
+                first.get_or_insert((node, lost));
+                services.insert(slot.service);
+            }
+        }
+    }
+    let (node, lost) = first?;
+    let why = NodeLoss { instances: vec![lost.clone()], ..NodeLoss::default() }.describe_harm()?;
+    Some(ToleranceChange::Lowered { node: node.clone(), why, services: Vec::from_iter(services) })
+}
+
+/// A guard cannot kill an installed unit, so its node will report that its silence proves nothing.
+fn disarm_hosts_of_units(state: &State) -> State {
+    let mut disarmed = state.clone();
+    for service in state.services.values().filter(|service| service.spec.workload.host_unit().is_some()) {
+        for (_, claim) in state.claims_of(&service.spec.name).filter(|(_, claim)| !claim.critical) {
+            disarmed.nodes.update(&claim.node, |record| record.facts.armed = false);
+        }
+    }
+    disarmed
+}
+
+fn list_fatal_losses(state: &State, observed: &Observed, verdicts: &Verdicts) -> Vec<(NodeId, NodeLoss)> {
     let mut forecast = observed.clone();
     let mut planner = Planner::default();
     complete_all_work(state, None, &mut forecast);
@@ -166,7 +230,10 @@ fn list_fatal_losses(state: &State, observed: &Observed, verdicts: &Verdicts) ->
         forecast.raft.voters = successors.take(forecast.raft.voters.len()).collect();
     }
     let fatal = staying().filter_map(|(node, _)| {
-        Some((node.clone(), planner.forecast_loss(state, &forecast, verdicts, node)?.describe_harm()?))
+        Some((
+            node.clone(),
+            planner.forecast_loss(state, &forecast, verdicts, node).filter(|loss| !loss.is_survived())?,
+        ))
     });
     fatal.collect()
 }

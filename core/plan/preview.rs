@@ -143,6 +143,9 @@ pub fn preview_commands(
         if options.checks_losses && !with_commands.cut_short {
             let change = find_tolerance_change(state, without, with, observed, verdicts);
             preview.lowers_tolerance = matches!(change, Some(ToleranceChange::Lowered { .. }));
+            if let Some(ToleranceChange::Lowered { services, .. }) = &change {
+                preview.ended_failovers.clone_from(services);
+            }
             preview.tolerance = change.as_ref().map(ToleranceChange::describe);
         }
     }

@@ -18,6 +18,8 @@ pub struct OutlookQuery {
     pub services: Vec<ServiceName>,
     /// The slots whose load is requested.
     pub slots: Vec<SlotId>,
+    /// The zones whose loss as a whole is to be forecast.
+    pub zones: Vec<String>,
 }
 
 /// The answer to an [`OutlookQuery`]. Programs rely on the field names.
@@ -38,6 +40,9 @@ pub struct Outlook {
     pub losses: BTreeMap<NodeId, Arc<NodeLoss>>,
     /// The nodes whose loss forecast has not been recomputed since the cluster last changed.
     pub outdated_losses: Vec<NodeId>,
+    /// The current forecasts for the requested zones.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub zone_losses: BTreeMap<String, Arc<NodeLoss>>,
     /// The Raft log of the answering node.
     pub log: LogProgressView,
 }

@@ -280,6 +280,7 @@ pub(super) fn plan_to_proto(preview: Preview) -> proto::PlanResponse {
         tolerance,
         steps,
         lowers_tolerance,
+        ended_failovers,
         loses_quorum,
         notes,
         rejected: _,
@@ -331,6 +332,7 @@ pub(super) fn plan_to_proto(preview: Preview) -> proto::PlanResponse {
             steps: steps.collect(),
             lowers_tolerance,
             informing_notes: notes.clone(),
+            ended_failovers: ended_failovers.iter().map(ToString::to_string).collect(),
         }),
         notes,
     }

@@ -33,6 +33,7 @@ pub(super) fn parse_query(request: &GetOutlookRequest) -> Result<OutlookQuery, A
         nodes: parse_names(&request.nodes, "nodes")?,
         services: parse_names(&request.services, "services")?,
         slots: parse_names(&request.slots, "slots")?,
+        zones: check_length(&request.zones, "zones")?.to_vec(),
     })
 }
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use clap::Args;
 use quorate_model::spec::ServiceSpec;
@@ -24,6 +24,8 @@ use crate::prune::UnlistedServices;
 use crate::report::{WriteReport, describe_binding, print_plan, report_write};
 use crate::service_files::ServiceText;
 use crate::wait::{WaitArgs, WaitGoal, wait_for_goal};
+
+const PLAN_PATIENCE: Duration = Duration::from_secs(2);
 
 /// Arguments of `quorate deploy`.
 #[derive(Debug, Args)]
@@ -110,6 +112,7 @@ pub(super) async fn deploy_services(client: &mut ApiClient, args: DeployArgs) ->
     check_templates(&guessed)?;
     let mut names: Vec<String> = guessed.iter().map(|service| service.name.to_string()).collect();
     deleted::tell_left_data(client, &names).await?;
+    let ended_failovers = foresee_ended_failovers(client, &text, &args).await;
     let options = Some(client.write_options());
     let request = DeployServiceRequest {
         spec: text.text.clone(),
@@ -138,6 +141,7 @@ pub(super) async fn deploy_services(client: &mut ApiClient, args: DeployArgs) ->
     }
     answer.notes.extend(guessed.iter().filter_map(note_on_hosts));
     answer.notes.extend(leftovers.word_note());
+    answer.notes.extend(ended_failovers);
     let mut report = WriteReport::of_services(&what, &answer);
     if args.prune {
         report.json.push(("pruned", json!(pruned)));
@@ -153,6 +157,19 @@ pub(super) async fn deploy_services(client: &mut ApiClient, args: DeployArgs) ->
     }
     print_summary(client, &accepted).await;
     Ok(())
+}
+
+/// Says whose failover the deploy takes away. A plan that fails or takes long does not hold the deploy up.
+async fn foresee_ended_failovers(
+    client: &mut ApiClient,
+    text: &ServiceText,
+    args: &FileArgs,
+) -> Option<String> {
+    if client.output != OutputFormat::Table {
+        return None;
+    }
+    let plan = tokio::time::timeout(PLAN_PATIENCE, request_plan(client, text, args)).await.ok()?.ok()?;
+    (!plan.meaning?.ended_failovers.is_empty()).then_some(plan.tolerance)
 }
 
 /// Without `--prune`, the translation's own notes on stderr name the services that stay.

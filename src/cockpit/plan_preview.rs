@@ -106,6 +106,7 @@ fn read_old_meaning(plan: &PlanResponse) -> PlanMeaning {
     PlanMeaning {
         steps: plan.actions.iter().map(to_step).collect(),
         lowers_tolerance: old_plans::lowers_tolerance(&plan.tolerance),
+        ended_failovers: Vec::new(),
         informing_notes: plan.notes.iter().filter(|note| old_plans::only_informs(note)).cloned().collect(),
     }
 }

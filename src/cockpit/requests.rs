@@ -294,6 +294,7 @@ async fn fetch_outlook(attached: &AttachedNode, query: &OutlookQuery) -> Result<
         nodes: query.nodes.iter().map(ToString::to_string).collect(),
         services: query.services.iter().map(ToString::to_string).collect(),
         slots: query.slots.iter().map(ToString::to_string).collect(),
+        zones: query.zones.clone(),
     };
     let call = |channel| async move {
         ViewServiceClient::new(channel).max_decoding_message_size(MAX_VIEW_BYTES).get_outlook(request).await

@@ -40,6 +40,8 @@ pub(crate) struct BoardColumn {
     pub title: String,
     /// Never empty.
     pub nodes: Vec<NodeId>,
+    /// Set if the column is a whole zone of several nodes.
+    pub zone: Option<String>,
 }
 
 /// The instances of one service in one column.
@@ -255,11 +257,18 @@ fn group_nodes(nodes: &[&NodeView], most: usize) -> Vec<BoardColumn> {
     let column = |title: String, nodes: &[&NodeView]| BoardColumn {
         title: if let [one] = nodes { one.name.to_string() } else { quorate_paint::format::clean(&title) },
         nodes: nodes.iter().map(|node| node.name.clone()).collect(),
+        zone: None,
     };
     if nodes.len() > most && (2..=most).contains(&zones.len()) {
         let title =
             |zone: Option<&str>| zone.map_or_else(|| "no zone".to_owned(), |zone| format!("zone {zone}"));
-        return zones.iter().map(|(zone, nodes)| column(title(*zone), nodes)).collect();
+        return zones
+            .iter()
+            .map(|(zone, nodes)| BoardColumn {
+                zone: zone.filter(|_| nodes.len() > 1).map(str::to_owned),
+                ..column(title(*zone), nodes)
+            })
+            .collect();
     }
     nodes
         .chunks(nodes.len().div_ceil(most).max(1))

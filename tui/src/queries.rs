@@ -205,6 +205,7 @@ impl App {
                     .nodes
                     .extend(self.board.columns.iter().filter_map(|column| column.single_node().cloned()));
                 query.services = self.list_charted_services();
+                query.zones.extend(self.board.columns.iter().filter_map(|column| column.zone.clone()));
             }
             ScreenId::Nodes => {
                 let table = self.tables.get(&TableId::Nodes)?;

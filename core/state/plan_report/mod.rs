@@ -77,6 +77,9 @@ pub struct Preview {
     /// True if `tolerance` names a node whose loss the cluster would no longer bear.
     #[serde(skip)]
     pub lowers_tolerance: bool,
+    /// The services that can fail over now, and could not afterwards.
+    #[serde(skip)]
+    pub ended_failovers: Vec<quorate_model::ids::ServiceName>,
     /// True if `quorum` says that too few voters are left.
     pub loses_quorum: bool,
     /// What the forecast cannot know, and what would follow. These lines inform, and warn of nothing.

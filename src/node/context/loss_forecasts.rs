@@ -1,7 +1,7 @@
 //! Forecasts of what the loss of each node would cause. They are computed on request and cached until the cluster
 //! changes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -12,7 +12,7 @@ use quorate_model::spec::MaxLoss;
 use quorate_model::units::WallMs;
 use quorate_plan::Planner;
 use quorate_state::State;
-use quorate_view::{NodeLoss, Outlook};
+use quorate_view::{NodeLoss, Outlook, OutlookQuery};
 
 /// A request starts no further forecast after this time. The next request continues the work.
 const TIME_PER_QUESTION: Duration = Duration::from_millis(100);
@@ -25,6 +25,7 @@ pub(crate) struct LossForecasts {
     /// No forecast starts before this time. The pause is four times the work before it, however many cockpits ask.
     rests_until: Option<Instant>,
     known: BTreeMap<NodeId, (Instant, Arc<NodeLoss>)>,
+    zones: BTreeMap<String, (Instant, Arc<NodeLoss>)>,
     /// The inputs of the latest forecasts, and when those inputs last changed.
     source: Option<(ForecastSource, Instant)>,
 }
@@ -48,7 +49,7 @@ impl LossForecasts {
     pub fn complete_outlook(
         &mut self,
         outlook: &mut Outlook,
-        wanted: &[NodeId],
+        OutlookQuery { nodes: wanted, zones, .. }: &OutlookQuery,
         state: &State,
         observed: &Observed,
         verdicts: &Verdicts,
@@ -83,6 +84,24 @@ impl LossForecasts {
         due.retain(|(made, _)| made.is_none_or(|made| made < changed || made + MAX_AGE < began));
         due.sort_by_cached_key(|(made, node)| (*made >= Some(changed), !wanted.contains(node), *made));
         let is_rested = self.rests_until.is_none_or(|until| until <= began);
+        self.zones.retain(|_, (made, _)| *made >= changed);
+        for zone in zones {
+            let is_due = self.zones.get(zone).is_none_or(|(made, _)| *made + MAX_AGE < began);
+            if is_due && is_rested && began.elapsed() < TIME_PER_QUESTION {
+                let members =
+                    state.nodes.iter().filter(|(_, record)| record.facts.labels.get("zone") == Some(zone));
+                let members = BTreeSet::from_iter(members.map(|(node, _)| node.clone()));
+                if members.is_empty() {
+                    continue;
+                }
+                let mut loss = self.planner.forecast_losses(state, observed, verdicts, &members);
+                loss.unlisted = loss.instances.len().saturating_sub(1);
+                loss.instances.truncate(1);
+                self.zones.insert(zone.clone(), (began, Arc::new(loss)));
+                self.rests_until = Some(began + began.elapsed() * 5);
+            }
+            outlook.zone_losses.extend(self.zones.get(zone).map(|(_, loss)| (zone.clone(), loss.clone())));
+        }
         for (made, node) in due {
             if is_rested && began.elapsed() < TIME_PER_QUESTION {
                 let loss = self.planner.forecast_loss(state, observed, verdicts, node);

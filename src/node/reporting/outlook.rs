@@ -51,7 +51,7 @@ pub(crate) async fn build_outlook(
             lock(&context.views.history).complete_sample(&state, &observed, &verdicts);
         }
         let mut outlook = lock(&context.views.history).look_back(&query);
-        forecasts.complete_outlook(&mut outlook, &query.nodes, &state, &observed, &verdicts);
+        forecasts.complete_outlook(&mut outlook, &query, &state, &observed, &verdicts);
         outlook
     };
     tokio::task::spawn_blocking(build).await.map_err(|_| SubmitError::Stopping)

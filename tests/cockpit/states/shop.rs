@@ -242,6 +242,12 @@ impl ShopCluster {
             nodes: view.nodes.keys().map(ToString::to_string).collect(),
             services: view.services.keys().take(MAX_ASKED).map(ToString::to_string).collect(),
             slots: view.instances.values().take(MAX_ASKED).map(|instance| instance.slot.clone()).collect(),
+            zones: view
+                .nodes
+                .values()
+                .filter_map(|node| node.labels.get("zone").cloned())
+                .take(MAX_ASKED)
+                .collect(),
         };
         let mut client = self.runtime.block_on(self.connect(at))?;
         let json = self.runtime.block_on(client.get_outlook(request))?.into_inner().json;

@@ -70,7 +70,10 @@ impl BoardHead<'_> {
             .map(|column| column.nodes.iter().filter_map(|node| self.app.find_node(node)).collect())
             .collect();
         self.draw_loads(canvas, graphs, &members);
-        canvas.draw_text(losses, 0, "  if it dies", TextRole::Dim);
+        // A range of names is not lost as a whole, so its column shows its worst node.
+        let has_ranges = board.columns.iter().all(|column| column.zone.is_none())
+            && board.columns.iter().any(|column| column.nodes.len() > 1);
+        canvas.draw_text(losses, 0, if has_ranges { "  if one dies" } else { "  if it dies" }, TextRole::Dim);
         canvas.draw_text(hour_area(board, losses), 0, "last hour", TextRole::Dim);
         let dashes = canvas.glyphs().horizontal.repeat(usize::from(line.width.saturating_sub(3)));
         canvas.draw_text(line, 0, &format!("  {dashes}"), TextRole::Rule);
@@ -83,7 +86,7 @@ impl BoardHead<'_> {
             if board.cursor.is_on_node && board.cursor_column() == Some(at) && self.app.is_on_board() {
                 mark_cursor(canvas, name);
             }
-            self.draw_loss(canvas, column_area(board, losses, at), members);
+            self.draw_loss(canvas, column_area(board, losses, at), column, members);
             let cursor = BoardCursor { node: column.nodes.first().cloned(), nth: 0, is_on_node: true };
             let target = ClickTarget::Cell { cursor, at: cursor_row, top: top_row };
             canvas.on_click(column_area(board, area, at), target);
@@ -239,7 +242,7 @@ impl BoardHead<'_> {
         }
     }
 
-    fn draw_loss(&self, canvas: &mut Canvas<'_>, area: Rect, members: &[&NodeView]) {
+    fn draw_loss(&self, canvas: &mut Canvas<'_>, area: Rect, column: &BoardColumn, members: &[&NodeView]) {
         let outlook = &self.app.outlook;
         let losses = members
             .iter()
@@ -252,7 +255,9 @@ impl BoardHead<'_> {
             Some(loss) if loss.is_survived() => 2,
             Some(_) => 0,
         });
-        let (texts, role) = match worst.map(|(_, loss)| loss) {
+        let shown =
+            worst.map(|(_, loss)| column.zone.as_ref().map_or(loss, |zone| outlook.zone_losses.get(zone)));
+        let (texts, role) = match shown {
             None => return,
             Some(None) => (vec!["?".to_owned()], TextRole::Inferred),
             // The forecasts for the nodes of a group list only one instance each, so their time is not known.

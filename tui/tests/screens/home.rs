@@ -89,6 +89,12 @@ fn many_nodes_are_groups_that_open_down_to_single_ones() {
     assert_shows(cockpit.all(&["right", "enter"]), &["WHERE IT RUNS in zone a", "n0001.."]);
     assert_shows(cockpit.press("enter"), &["n0001 leader", "›svc-00000/0"]);
     assert_shows(cockpit.all(&["esc", "esc"]), &["zone b (20 nodes)"]);
+
+    let mut outlook = fixtures::outlook(&healthy(), &OutlookQuery::default());
+    let whole_zone = quorate_view::NodeLoss { costs_quorum: true, ..Default::default() };
+    outlook.zone_losses.insert("a".to_owned(), Arc::new(whole_zone));
+    cockpit.take(Msg::Outlook(Ok(Arc::new(outlook))));
+    assert_shows(&cockpit, &["quorum is lost"]);
 }
 
 #[test]

@@ -20,7 +20,7 @@ pub fn forecast(planner: &mut Planner, world: &World, name: &str) -> NodeLoss {
         .unwrap()
 }
 
-fn view_of(world: &World) -> ClusterView {
+pub fn view_of(world: &World) -> ClusterView {
     view(&ViewInput {
         state: &world.state,
         observed: &world.observed,
@@ -174,6 +174,7 @@ fn history_keeps_ten_minutes_of_load_and_an_hour_of_health() {
         nodes: vec![node("n2")],
         services: vec![slot("db/0").service],
         slots: vec![slot("db/0")],
+        zones: Vec::new(),
     };
     let mut record = |world: &mut World, samples: u32| {
         for _ in 0..samples {
