@@ -42,6 +42,10 @@ impl SupplyBoard {
         lock(&self.reports).get(key).is_some_and(|report| report.stage == SupplyStage::Absent)
     }
 
+    pub(crate) fn is_fetching(&self, key: &SupplyKey) -> bool {
+        lock(&self.reports).get(key).is_some_and(|report| matches!(report.stage, SupplyStage::Fetching(_)))
+    }
+
     pub(crate) fn retain(&self, is_kept: impl Fn(&SupplyKey) -> bool) {
         lock(&self.reports).retain(|key, _| is_kept(key));
     }

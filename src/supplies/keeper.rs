@@ -26,7 +26,7 @@ const CATCH_UP_INTERVAL: Duration = Duration::from_secs(1);
 /// Engines come and go, and unused copies of artifacts expire, without a change of State.
 const SCAN_INTERVAL: Duration = Duration::from_secs(15);
 /// `docker image prune` removes an image that no container uses, so a fetched one is looked for again.
-const RECHECK_INTERVAL: Duration = Duration::from_secs(60);
+const RECHECK_INTERVAL: Duration = Duration::from_secs(15);
 /// How often the node looks again for something that it does not fetch.
 const LOOK_INTERVAL: Duration = Duration::from_secs(15);
 /// The same for a missing prerequisite. A drain may be waiting while an operator provides it.
@@ -103,6 +103,8 @@ fn list_wanted(node: &dyn SupplyNode, state: &State) -> BTreeMap<SupplyKey, Want
     let mut standing = state.list_standing_checks(node.own_name());
     standing.extend(state.list_failover_images(node.own_name()).into_iter().map(Supply::Image));
     standing.retain(|supply| match supply {
+        // Loading a large image can make the engine seem dead, and the transfer would then begin again.
+        Supply::Image(_) if node.board().is_fetching(&supply.key()) => true,
         Supply::Image(image) | Supply::HeldImage(image) => node.is_engine_usable(image.engine),
         Supply::Prerequisite(engine, _) => node.is_engine_usable(*engine),
         Supply::Artifact(..) => true,

@@ -240,8 +240,9 @@ async fn copy_image(
     let loaded = docker.inspect_image(id).await;
     loaded
         .map_err(|error| format!("the loaded image does not have the ID {id}: {}", describe_error(&error)))?;
-    let name = name_copy(image).filter(|_| image.id() != Some(id));
-    if let Some((repository, tag)) = name.as_deref().and_then(|name| name.rsplit_once(':')) {
+    // A plain `docker system prune` removes every image without a tag.
+    let name = name_copy(image).unwrap_or_else(|| format!("{COPIES_REPOSITORY}:{}", id.replace(':', "-")));
+    if let Some((repository, tag)) = name.rsplit_once(':') {
         let options = TagImageOptions { repo: Some(repository.to_owned()), tag: Some(tag.to_owned()) };
         docker.tag_image(id, Some(options)).await.map_err(|error| describe_error(&error))?;
     }
