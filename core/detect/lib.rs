@@ -2,6 +2,7 @@
 //! at one moment. Only the leader's verdicts on nodes lead to commands; all others are only displayed.
 
 mod accusers;
+mod answers;
 mod divergence;
 mod links;
 mod matrix;
@@ -13,6 +14,7 @@ mod tests;
 
 use std::collections::BTreeMap;
 
+pub use answers::AnswerLog;
 use matrix::Matrix;
 use quorate_model::ids::NodeId;
 use quorate_model::observation::{NodeVerdict, Observed, Verdicts};

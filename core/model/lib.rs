@@ -38,6 +38,7 @@ pub mod operator_rules;
 pub mod patience;
 pub mod plugin;
 pub mod primary;
+pub mod probes;
 pub mod reach;
 pub mod room;
 pub mod session;

@@ -48,6 +48,7 @@ mod preview_lines;
 mod preview_nodes;
 mod primaries;
 mod ranking;
+mod readiness;
 mod rebalance;
 mod recovery;
 mod relations;
@@ -78,6 +79,7 @@ pub use nodes::{check_attestation, check_leaving, heard_by};
 pub use preview::{PreviewOptions, preview_commands};
 use quorate_model::ids::SlotId;
 use quorate_model::observation::{Observed, SlotReport, Verdicts};
+use quorate_model::probes::UnfitStandby;
 use quorate_state::State;
 use quorate_state::changes::{ChangeTracker, SlotInterest};
 use quorate_state::command::Command;
@@ -98,6 +100,19 @@ pub fn plan(state: &State, observed: &Observed, verdicts: &Verdicts) -> Plan {
     let slots = state.slots.keys().cloned().chain(wanted).collect();
     let claimed = ClaimedCapacity::from_state(state);
     run_pass(PlanContext::new(state, observed, verdicts, PlanScope::Full(&slots), &claimed))
+}
+
+/// Lists the slots whose standbys could not take over now.
+pub fn list_unfit_standbys(state: &State, observed: &Observed, verdicts: &Verdicts) -> Vec<UnfitStandby> {
+    let slots = state.standbys.keys().cloned().collect();
+    let claimed = ClaimedCapacity::from_state(state);
+    readiness::list_unfit_standbys(&PlanContext::new(
+        state,
+        observed,
+        verdicts,
+        PlanScope::Full(&slots),
+        &claimed,
+    ))
 }
 
 /// Produces the same plans as [`plan`], but examines only what changed since the last pass or is not steady.

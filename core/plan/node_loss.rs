@@ -15,8 +15,8 @@ use quorate_model::standby::CopyLag;
 use quorate_model::units::{Millis, WallMs};
 use quorate_state::command::{Actor, Command};
 use quorate_state::plan_report::{
-    DataFate, FailoverTrigger, LostInstance, MemberFate, NodeLoss, Plan, Subject, WaitCause,
-    describe_refusals,
+    DataFate, DataWait, FailoverTrigger, LostInstance, MemberFate, NodeLoss, Plan, Refusal, Subject,
+    UnusedStandby, WaitCause, describe_refusals,
 };
 use quorate_state::{Claim, NodeRecord, Rejection, ServiceRecord, State, slot_range};
 
@@ -34,6 +34,7 @@ use super::preview_data::ReportedFolders;
 use super::primaries::forecast::find_member_fate;
 use super::relations::stop_order::has_broken_relation;
 use crate::preview_lines::describe_unforeseen;
+use crate::readiness::find_start_obstacle;
 
 /// Enough rounds for each priority to preempt the next lower one.
 const MAX_ROUNDS: usize = 16;
@@ -416,6 +417,19 @@ fn describe_obstacle(cause: &WaitCause, lost: &BTreeSet<NodeId>) -> String {
     format!("no other node fits: {}", describe_refusals(&others))
 }
 
+fn describe_standby_refusal(cause: &WaitCause) -> Option<String> {
+    let WaitCause::Data { detail, .. } = cause else { return None };
+    let DataWait::Unreachable { standbys, .. } = &**detail else { return None };
+    standbys.iter().find_map(|unused| match unused {
+        // A companion is refused wherever the service that it follows has not started.
+        UnusedStandby::Refuses(_, Refusal::Relation(_) | Refusal::NotAlive(_)) => None,
+        UnusedStandby::Refuses(node, refusal) => {
+            Some(format!("it could not start on its standby {node}: {refusal}"))
+        }
+        _ => None,
+    })
+}
+
 fn list_instances(
     now: &State,
     observed: &Observed,
@@ -429,7 +443,12 @@ fn list_instances(
         .iter()
         .filter_map(|(slot, wait)| {
             let service = end.services.get(&slot.service)?;
-            let data = find_data_fate(now, observed, end, nodes, slot);
+            let waits = plan.waiting.get(&Subject::Slot(slot.clone()));
+            let standby_refusal =
+                waits.into_iter().flatten().find_map(|line| describe_standby_refusal(&line.cause));
+            // If a good copy is there, the data are not what the instance lacks.
+            let data = find_data_fate(now, observed, end, nodes, slot)
+                .filter(|_| standby_refusal.is_none() || service.is_job());
             let holds_up_job = service.is_job() && data == Some(DataFate::Waits);
             if !end.is_slot_wanted(slot) && !holds_up_job {
                 return None;
@@ -439,13 +458,12 @@ fn list_instances(
             let to = claims
                 .find(|claim| claim.stop.is_none() && !nodes.contains(&claim.node))
                 .map(|claim| claim.node.clone());
-            let obstacle =
-                match plan.waiting.get(&Subject::Slot(slot.clone())).and_then(|lines| lines.first()) {
-                    _ if to.is_some() => String::new(),
-                    Some(line) => describe_obstacle(&line.cause, nodes),
-                    None if holds_up_job => "its next run waits for its data".to_owned(),
-                    None => describe_unforeseen(true),
-                };
+            let obstacle = match waits.and_then(|lines| lines.first()) {
+                _ if to.is_some() => String::new(),
+                Some(line) => standby_refusal.unwrap_or_else(|| describe_obstacle(&line.cause, nodes)),
+                None if holds_up_job => "its next run waits for its data".to_owned(),
+                None => describe_unforeseen(true),
+            };
             // The data move with the instance if a migration had finished its copy, or if the instance is preempted.
             let keeps_data = data.is_none() && to.is_some() && now.data_home(slot).is_some();
             let member = find_member_fate(now, observed, end, forecast, slot);
@@ -463,6 +481,13 @@ fn list_instances(
                 member,
                 data,
             };
+            if let Some(to) = &instance.to
+                && let Some(obstacle) =
+                    find_start_obstacle(now, observed, spec, to, &|node| nodes.contains(node))
+            {
+                instance.obstacle = format!("it could not start on {to}: {obstacle}");
+                instance.to = None;
+            }
             if instance.is_replaced() && instance.member != Some(MemberFate::Spared) {
                 instance.back_in_ms = find_restart_time(now, stopped, slot, 0);
             }

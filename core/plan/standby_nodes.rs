@@ -14,6 +14,7 @@ use crate::context::PlanContext;
 use crate::data_placement::{check_fits, is_briefly_away};
 use crate::joint_standbys::{find_chooser, find_root};
 use crate::placement::{NodeRater, PlacementChoice, PlacementRequest, choose_node, sum_affinity};
+use crate::readiness::find_process_lack;
 use crate::relations::node_filter::NodeFilter;
 use crate::siblings::{SiblingInstances, zone_of};
 
@@ -162,7 +163,10 @@ fn rate_nodes<'a>(
         }
         Some(StandbyScore {
             can_store: !ctx.room.has_failed_as_standby(slot, node),
-            can_take_over: fits && !record.cordoned && !record.leaving,
+            can_take_over: fits
+                && find_process_lack(ctx.observed, spec, node).is_none()
+                && !record.cordoned
+                && !record.leaving,
             is_in_other_zone: home_zone.is_none() || zone_of(record) != home_zone,
             has_recent_copy: is_assigned && ctx.standby_copy(node, slot).is_some_and(is_recent),
             has_room: ctx.observed.disks.get(node).is_none_or(|trouble| !trouble.prevents_state()),

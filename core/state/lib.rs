@@ -5,6 +5,7 @@ pub mod catalogue;
 pub mod changes;
 pub mod codec;
 pub mod command;
+pub mod entrances;
 pub mod event;
 pub mod incident;
 pub mod plan_report;

@@ -135,7 +135,7 @@ impl State {
     }
 
     /// The service at the end of the chain of `placement.with`.
-    fn find_last_carrier<'a>(&'a self, spec: &'a ServiceSpec) -> &'a ServiceName {
+    pub(crate) fn find_last_carrier<'a>(&'a self, spec: &'a ServiceSpec) -> &'a ServiceName {
         let mut member = spec;
         for _ in 0..MAX_CARRIERS {
             match member.relations().with.as_ref().and_then(|name| self.services.get(name)) {

@@ -25,6 +25,7 @@ use crate::model::{
     ChangeView, ClusterSummary, ClusterView, Headline, InstanceView, NodeView, OperationView, QuorumStatus,
     RecoveryView, ServiceView,
 };
+use crate::probe_findings::{ProbeFindings, gather_findings};
 use crate::problem::Problem;
 use crate::problem_log::ProblemLog;
 use crate::problems::list_problems;
@@ -68,6 +69,7 @@ struct ViewRows {
     job_tracker: JobRowTracker,
     seen_sessions: RecordTable<SessionId, SessionRecord>,
     seen_assets: [u64; 2],
+    seen_findings: ProbeFindings,
     changes: Vec<Arc<ChangeView>>,
     /// The newest event and the table hashes from which `changes` was built. A revision would not do as the cache key,
     /// because revisions are reused after a recovery.
@@ -164,6 +166,11 @@ impl ViewBuilder {
             rows.seen_quorum = quorum;
             changes.slots.extend(rows.by_slot.keys().cloned());
             changes.services.extend(rows.services.keys().cloned());
+        }
+        ctx.probe_findings = gather_findings(&ctx);
+        if rows.seen_findings != ctx.probe_findings {
+            let before = std::mem::replace(&mut rows.seen_findings, ctx.probe_findings.clone());
+            changes.services.extend(before.into_keys().chain(ctx.probe_findings.keys().cloned()));
         }
         rows.relation_tracker.add_outdated(state, &mut changes);
         rows.update_changes(state);

@@ -9,6 +9,7 @@ use quorate_state::plan_report::{Subject, WaitCause, WaitReason};
 use crate::context::ViewContext;
 use crate::link_problems::list_bad_links;
 use crate::model::{ClusterView, NodeState};
+use crate::path_problems::find_path_problems;
 use crate::problem::{Problem, ProblemKind, ProblemSubject};
 use crate::wording::format_job_time;
 use crate::work;
@@ -20,9 +21,10 @@ pub(super) const NO_SPARE_VOTER: &str = "No voter to spare: losing one more cost
 /// `view` is complete except for these problems and its verdict.
 pub(super) fn list_cluster_problems(ctx: &ViewContext<'_>, view: &ClusterView) -> Vec<Problem> {
     if !view.standing.quorum {
-        return Vec::new();
+        return find_path_problems(ctx);
     }
     let mut problems = list_unheard_nodes(ctx, view);
+    problems.extend(find_path_problems(ctx));
     problems.extend(list_diverged_nodes(ctx));
     problems.extend(work::list_stuck_operations(ctx, view));
     problems.extend(list_expiring_tokens(ctx));

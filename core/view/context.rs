@@ -62,6 +62,7 @@ pub(super) struct ViewContext<'a> {
     move_by_slot: BTreeMap<&'a SlotId, OperationId>,
     pub(super) address_reports: std::cell::OnceCell<crate::address_trouble::AddressReports>,
     pub(super) failure_events: std::cell::OnceCell<FailureEvents>,
+    pub(super) probe_findings: crate::probe_findings::ProbeFindings,
     /// The decisions that the view shows.
     pub(super) decisions: Vec<&'a Decision>,
     /// Advice on regaining a quorum, while the viewer's side has too few voters.
@@ -115,6 +116,7 @@ impl<'a> ViewContext<'a> {
             decisions: Vec::new(),
             quorum_advice: None,
             failure_events: Default::default(),
+            probe_findings: BTreeMap::new(),
             address_reports: Default::default(),
             is_quorum_lost_everywhere: false,
         };

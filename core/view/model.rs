@@ -425,6 +425,9 @@ pub struct ServiceView {
     /// `HOST:PORT` of its healthy instances, if it has a port.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub endpoints: Vec<String>,
+    /// True if other nodes get an answer from this version. They report that only for the newest services.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub answers: bool,
     /// Its artifact and configurations.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub assets: Vec<super::AssetView>,

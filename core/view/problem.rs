@@ -57,7 +57,7 @@ words! {
         // A node of another release has a verdict that none of its rows explains.
         Unspecified = "unspecified",
         // Of links.
-        Split = "split", BadLink = "bad_link", FlappingLink = "flapping_link",
+        Split = "split", BadLink = "bad_link", FlappingLink = "flapping_link", PacketLoss = "packet_loss", Mtu = "mtu",
         // Of a node.
         NodeUnheard = "node_unheard", NodeSuspect = "node_suspect", NodeLost = "node_lost", Diverged = "diverged",
         Plugin = "plugin", Backup = "backup",
@@ -72,6 +72,8 @@ words! {
         FailedDeploy = "failed_deploy", RepeatedExits = "repeated_exits", SuspectChange = "suspect_change",
         // A problem of another kind has come and gone several times.
         Recurring = "recurring",
+        // Of a service, as the probes of other nodes find it.
+        NoAnswer = "no_answer", UnfitStandby = "unfit_standby",
     }
 }
 

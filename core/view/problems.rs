@@ -86,6 +86,7 @@ pub(super) fn list_problems(
         add_open_questions(view, &mut problems);
     } else {
         // Nothing else is certain but the disks and delays that may have cost the quorum.
+        problems.extend(view.list_path_problems().cloned());
         problems.extend(view.nodes.values().filter_map(|node| find_disk_problem(node)));
         let is_planned = view.standing.others_may_decide
             && view.nodes.get(&view.me).is_some_and(|me| me.is_planned_away());

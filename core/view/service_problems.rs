@@ -16,7 +16,8 @@ use crate::words::VerdictWord;
 /// A finder words its causes without the name of the service in front.
 type Finder = fn(&ViewContext<'_>, &ServiceView, &[Arc<InstanceView>], &[Arc<DataView>]) -> Vec<Problem>;
 
-const FINDERS: &[Finder] = &[crate::failures::find_failure_problems];
+const FINDERS: &[Finder] =
+    &[crate::failures::find_failure_problems, crate::probe_findings::list_probe_problems];
 
 /// Lists the problems of an otherwise complete row, and has its verdict and its explanation follow them.
 pub(super) fn add_problems(

@@ -73,6 +73,7 @@ pub(super) fn service_view(
         primary: None,
         addresses: Vec::new(),
         endpoints: endpoints.collect(),
+        answers: ctx.probe_findings.get(name).is_some_and(|found| found.answering == Some(record.version)),
         assets: super::assets::asset_views(ctx.state, &record.spec.assets),
         relations: relations::RelationsView::of_service(ctx.state, record),
         rollout: rollout_view(ctx.state, name),

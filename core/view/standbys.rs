@@ -4,11 +4,15 @@ use quorate_model::data::MaxLoss;
 use quorate_model::ids::{NodeId, SlotId};
 use quorate_model::spec::StandbyPolicy;
 use quorate_model::standby::{CopyLag, StandbyReport};
+use quorate_model::units::Millis;
 use quorate_state::OperationKind;
 
 use crate::context::ViewContext;
 use crate::copy_limits::describe_standby_shortage;
 use crate::data_model::{CopyLimitsView, DataCopyKind, DataCopyView, StandbyView};
+
+/// Attempts also fail while the instance restarts, so they count only once the next copy is this late.
+const FAILURE_PATIENCE: Millis = Millis(20_000);
 
 fn find_report<'a>(ctx: &ViewContext<'a>, node: &NodeId, slot: &SlotId) -> Option<&'a StandbyReport> {
     ctx.input.observed.deleted_data.get(node)?.state_folders.as_ref()?.find_standby(slot)
@@ -38,7 +42,10 @@ fn standby_view(ctx: &ViewContext<'_>, slot: &SlotId, node: &NodeId, policy: &St
         _ if is_held => Some("is no longer refreshed".to_owned()),
         (Some(_), Some(limit)) => Some(format!("is older than state.max_loss ({limit})")),
         (Some(_), None) => Some(format!("is older than {}", policy.overdue_after())),
-        (None, _) if is_recent || failure.is_none() => None,
+        (None, _) if failure.is_none() => None,
+        (None, _) if is_recent => {
+            (lag > Some(policy.every + FAILURE_PATIENCE)).then(|| "is no longer refreshed".to_owned())
+        }
         (None, _) => Some(if copy.is_some() { "is outdated" } else { "is missing" }.to_owned()),
     };
     let takes_any = is_reachable && copy.is_some() && ctx.state.max_loss_of(&slot.service) == MaxLoss::All;

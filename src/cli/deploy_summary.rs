@@ -11,11 +11,13 @@ use quorate_model::units::Millis;
 use quorate_proto::error::ApiError;
 use quorate_proto::view_service_client::ViewServiceClient;
 use quorate_proto::{ForecastLossRequest, ViewSelection};
+use quorate_state::entrances::{is_loopback, offers_tcp};
 use quorate_state::format_address;
 use quorate_state::plan_report::JointLoss;
 use quorate_status::fates::forecast_instance;
 use quorate_view::{
-    ClusterView, DataFate, DataView, InstanceState, LostInstance, NodeLoss, ServiceView, describe_lost_writes,
+    ClusterView, DataFate, DataView, InstanceState, LostInstance, NodeLoss, ProblemKind, ServiceView,
+    describe_lost_writes,
 };
 
 use crate::client::{ApiClient, write_call};
@@ -27,6 +29,7 @@ use crate::output_format::{OutputFormat, print_note};
 const MAX_SHOWN: usize = 4;
 /// The forecast of a service with standbys says little before their first copy, which usually takes a moment.
 const FIRST_COPY_WAIT: Duration = Duration::from_secs(8);
+const NEW_FOR: Millis = Millis(600_000);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const TIMEOUT: Duration = Duration::from_secs(12);
 
@@ -103,12 +106,30 @@ async fn fetch_deployed(client: &mut ApiClient, deploy: &AcceptedDeploy) -> Resu
             deploy.includes(&data.service) && is_expected && lacks_first_copy(&view, data)
         };
         let is_early = view.revision.0 < deploy.revision
+            || (deploy.has_waited
+                && view.services.values().any(|row| deploy.includes(&row.name) && awaits_probes(&view, row)))
             || (deploy.has_waited && view.data.values().any(|data| is_copying(data)));
         if !is_early || began.elapsed() >= FIRST_COPY_WAIT {
             return Ok(view);
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
+}
+
+fn is_only_on_loopback(service: &ServiceView) -> bool {
+    let mut hosts = service.endpoints.iter().filter_map(|endpoint| endpoint.rsplit_once(':'));
+    hosts.all(|(host, _)| is_loopback(host.trim_matches(['[', ']'])))
+}
+
+/// True if other nodes should soon say whether they get an answer.
+fn awaits_probes(view: &ClusterView, service: &ServiceView) -> bool {
+    // Nodes report the answers of only the newest services.
+    let is_new = service.versions.first().is_some_and(|newest| view.at.duration_since(newest.at) < NEW_FOR);
+    is_new
+        && !service.answers
+        && service.problems.is_empty()
+        && offers_tcp(&service.spec)
+        && !is_only_on_loopback(service)
 }
 
 fn lacks_first_copy(view: &ClusterView, data: &DataView) -> bool {
@@ -169,7 +190,10 @@ fn describe_access(view: &ClusterView, service: &ServiceView, is_running: bool) 
         _ if main > 0 => format!("on port {main} of its node"),
         _ => format!("on a port that `quorate catalogue {name}` shows"),
     };
-    let mut line = format!("{name} {} {place}", if is_running { "answers" } else { "will answer" });
+    // On loopback, the health check takes the same way as a client.
+    let is_checked = is_only_on_loopback(service) && spec.health.check.is_some() && spec.addresses.is_empty();
+    let has_answered = is_running && (service.answers || is_checked);
+    let mut line = format!("{name} {} {place}", if has_answered { "answers" } else { "should answer" });
     if is_udp {
         line.push_str(" (UDP)");
     }
@@ -186,6 +210,9 @@ fn describe_access(view: &ClusterView, service: &ServiceView, is_running: bool) 
         line.push_str(&format!("; {} routes https://{host} to it", front.name));
     } else if let Some(host) = split_hosts(&spec.labels).0.first() {
         line.push_str(&format!("; a front would route {host} to it"));
+    }
+    if is_running && !has_answered && offers_tcp(spec) && !is_only_on_loopback(service) {
+        line.push_str(&format!(". No other node has confirmed that; see `quorate why {name}`"));
     }
     Some(line + ".")
 }
@@ -292,6 +319,11 @@ impl DeployedStack<'_> {
             )];
         }
         let mut lines = vec![forecast_instance(instance, node)];
+        let mut problems = self.services.iter().flat_map(|service| &service.problems);
+        if let Some(problem) = problems.find(|problem| problem.kind == ProblemKind::UnfitStandby) {
+            lines.push(format!("{}.", problem.describe()));
+            return lines;
+        }
         // The members of a service with a primary are protected by its replicas, not by standby copies.
         if instance.data == Some(DataFate::Waits) && !spec.has_primary() {
             let data = self.view.data.get(slot);

@@ -52,7 +52,10 @@ fn format_links(view: &ClusterView, filter: &str) -> String {
     for verdict in &links.verdicts {
         text.push_str(&format_verdict(verdict));
     }
-    if links.verdicts.is_empty() {
+    for problem in view.list_path_problems() {
+        text.push_str(&format!("! {}\n", problem.describe()));
+    }
+    if text.is_empty() {
         text.push_str(&format!("ok: every link that {} knows of works\n", view.me));
     }
     if links.sides.len() > 1 {

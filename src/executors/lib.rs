@@ -24,6 +24,7 @@ mod live_migration;
 mod log_collector;
 mod port_listeners;
 mod probe_address;
+mod probe_entrance;
 mod probe_http;
 mod probe_tls;
 mod snapshot_command;
@@ -41,6 +42,7 @@ pub use health_probe::run_as_instance;
 pub use instances::Instances;
 #[cfg(feature = "libvirt")]
 pub use libvirt::{DomainType, LibvirtExecutor};
+pub use probe_entrance::{ask_loaded_digests, try_entrance};
 use quorate_host::ports::Executor;
 use quorate_model::spec::ContainerEngine;
 pub use systemd::SystemdExecutor;

@@ -56,17 +56,25 @@ pub(super) async fn fetch_certificate(
     name: &str,
 ) -> io::Result<Option<CertificateDer<'static>>> {
     let Ok(server_name) = ServerName::try_from(name) else { return Ok(None) };
-    let session = match connect_tls(stream, name, trusting_config().map_err(io::Error::other)?).await {
-        Ok(session) => session,
-        Err(error) if find_tls_error(&error).is_some() => return Ok(None),
-        Err(error) => return Err(error),
-    };
+    let Some(session) = open_unless_refused(stream, name).await? else { return Ok(None) };
     let Some([leaf, ..]) = session.get_ref().1.peer_certificates() else { return Ok(None) };
     // Some proxies answer an unknown name with the certificate of another.
     let is_for_name = ParsedCertificate::try_from(leaf)
         .and_then(|parsed| verify_server_name(&parsed, &server_name))
         .is_ok();
     Ok(is_for_name.then(|| leaf.clone().into_owned()))
+}
+
+/// Starts a session with any certificate. Returns `None` if the server refuses the name.
+pub(super) async fn open_unless_refused(
+    stream: TcpStream,
+    name: &str,
+) -> io::Result<Option<TlsStream<TcpStream>>> {
+    match connect_tls(stream, name, trusting_config().map_err(io::Error::other)?).await {
+        Ok(session) => Ok(Some(session)),
+        Err(error) if find_tls_error(&error).is_some() => Ok(None),
+        Err(error) => Err(error),
+    }
 }
 
 fn find_tls_error(error: &io::Error) -> Option<&Error> {

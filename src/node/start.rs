@@ -446,6 +446,7 @@ fn start_member_loops(context: &Arc<NodeContext>) {
     work.spawn(traces::trace_operations(context.clone()));
     work.spawn(backups::save_backups(context.clone()));
     work.spawn(reach::address_announcement::announce_new_address(context.clone()));
+    work.spawn(reach::service_watch::watch_entrances(context.clone()));
     work.spawn(fencing::survey_fence_tools(context.clone()));
     if let Some(parent) = context.options.config.parent.clone() {
         control.spawn(cell::join_parent(context.clone(), parent));
@@ -470,6 +471,7 @@ fn start_host_loops(context: &Arc<NodeContext>, sampler: HostUsageSampler) {
     work.spawn(assets::keep_copies(context.clone()));
     work.spawn(assets::tend_instances(context.clone()));
     work.spawn(reach::address_watch::watch_addresses(context.clone()));
+    work.spawn(reach::service_watch::watch_standbys(context.clone()));
     work.spawn(host_upkeep::release_freed_memory(context.clone()));
     work.spawn(crate::disk::state_disk::watch_state_disk(context.clone()));
     work.spawn(deleted_data::tend_deleted_data(context.clone()));

@@ -8,9 +8,12 @@ mod node;
 mod peers;
 mod pinning;
 mod prerequisites;
+mod process_needs;
 
 pub use board::SupplyBoard;
 pub use keeper::{keep_supplies, locate_staging};
 pub use node::SupplyNode;
 pub use peers::{answer_question, connect_image_stores, serve_archive};
 pub use pinning::pin_images;
+pub use prerequisites::is_udp_port_held;
+pub use process_needs::list_process_lacks;

@@ -25,6 +25,7 @@ use super::epoch::LocalEpoch;
 use super::secret::SecretInterceptor;
 use crate::address_overrides::AddressOverrides;
 use crate::peer_stream::PeerStream;
+use crate::probe_socket::ProbeSocket;
 use crate::segment_routing::{CancellableSocket, SegmentRoutes};
 use crate::tls::{MaybeTlsStream, TlsDialer};
 
@@ -290,15 +291,16 @@ impl Dialer {
     }
 
     /// Returns a dedicated channel to exactly this address, for probes. Must be called on the runtime that will use it.
-    pub fn probe_channel(&self, endpoint: &Endpoint) -> PeerChannel {
+    pub fn probe_channel(&self, endpoint: &Endpoint, socket: ProbeSocket) -> PeerChannel {
         let endpoint = endpoint.clone();
         let weak = Arc::downgrade(&self.0);
         let connector = service_fn(move |_: Uri| {
+            let socket = socket.clone();
             let endpoint = endpoint.clone();
             let inner = weak.upgrade();
             async move {
                 let inner = inner.ok_or(io::ErrorKind::NotConnected)?;
-                let (stream, endpoint) = dial_endpoint(endpoint, inner.address_overrides.clone()).await?;
+                let stream = socket.connect(&inner.address_overrides.dial_endpoint(&endpoint)).await?;
                 io::Result::Ok(TokioIo::new(inner.encrypt(stream, &endpoint).await?))
             }
         });

@@ -40,6 +40,7 @@ report_extras! {
     supplies: Option<Vec<quorate_model::observation::SupplyReport>>;
     freezes: Vec<(quorate_model::ids::SlotId, quorate_model::units::Millis)>;
     strain: Option<quorate_model::observation::Strain>;
+    probes: Option<std::sync::Arc<quorate_model::probes::ProbeReport>>;
 }
 
 pub(super) fn pack_extras(report: &NodeReport) -> serde_json::Result<Cow<'_, FencingReport>> {

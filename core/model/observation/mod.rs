@@ -31,6 +31,7 @@ use crate::fencing::FenceTool;
 use crate::host_trouble::HostTrouble;
 use crate::ids::{BootId, LeaseEpoch, NodeId, OperationId, RaftId, Revision, SlotId, Token};
 use crate::patience::PatienceVersion;
+use crate::probes::ProbeReport;
 use crate::reach::{LinkVerdict, PartitionSide, Reachability};
 use crate::spec::ExecutorKind;
 use crate::units::{BootMs, CpuMillis, MemoryMib, Millis, WallMs};
@@ -74,6 +75,8 @@ pub struct NodeReport {
     pub freezes: Vec<(SlotId, Millis)>,
     /// Set while elections or expired leases repeat for a cause that this node has measured.
     pub strain: Option<Strain>,
+    /// `None` if the node probes nothing, as in a cell or before release 0.12.
+    pub probes: Option<Arc<ProbeReport>>,
 }
 
 impl NodeReport {
@@ -100,6 +103,7 @@ impl NodeReport {
             supplies: None,
             freezes: Vec::new(),
             strain: None,
+            probes: None,
         }
     }
 
@@ -133,6 +137,7 @@ impl NodeReport {
             supplies,
             freezes,
             strain,
+            probes,
             heartbeat: _,
             last_answered: _,
             usage: _,
@@ -140,6 +145,7 @@ impl NodeReport {
         (node, boot, lease_epoch, wants_rejoin) == (&other.node, &other.boot, &other.lease_epoch, &other.wants_rejoin)
             && (pid, guard, patience, executors) == (&other.pid, &other.guard, &other.patience, &other.executors)
             && *freezes == other.freezes
+            && *probes == other.probes
             && (networks, neighbours, strain) == (&other.networks, &other.neighbours, &other.strain)
             && (transfers, fencing, supplies) == (&other.transfers, &other.fencing, &other.supplies)
             // A rejoin waits until the node reports a certain revision, so the revision matters then.

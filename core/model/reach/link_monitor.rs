@@ -10,6 +10,9 @@ use crate::units::{BootMs, Millis};
 pub const MISSES_UNTIL_DOWN: u32 = 2;
 /// The number of recent probes over which loss is measured.
 const LOSS_WINDOW: u32 = 100;
+/// Of the last 64 answered probes: how many must have been sent again for a link to become lossy, and to stay so.
+const RESENT_UNTIL_LOSSY: u32 = 6;
+const RESENT_WHILE_LOSSY: u32 = 2;
 /// How many state changes are remembered, and for how long.
 const MAX_CHANGES: usize = 8;
 const CHANGES_KEPT_FOR: Millis = Millis(60_000);
@@ -18,6 +21,9 @@ const CHANGES_KEPT_FOR: Millis = Millis(60_000);
 pub struct LinkMonitor {
     /// One bit per probe, with the newest in the lowest bit. A set bit means that the probe was lost.
     lost_bits: u128,
+    /// One bit per answered probe, likewise. A set bit means that TCP had to send the probe again.
+    resent_bits: u64,
+    is_lossy: bool,
     probes: u32,
     misses: u32,
     ok: bool,
@@ -34,6 +40,8 @@ impl LinkMonitor {
     pub fn new(now: BootMs) -> Self {
         Self {
             lost_bits: 0,
+            resent_bits: 0,
+            is_lossy: false,
             probes: 0,
             misses: 0,
             ok: false,
@@ -78,6 +86,19 @@ impl LinkMonitor {
             self.changes.clear();
         }
         came_up
+    }
+
+    /// Records whether the probe that was just answered had to be sent again.
+    pub fn record_resending(&mut self, was_resent: bool) {
+        self.lost_bits |= u128::from(was_resent);
+        self.resent_bits = self.resent_bits << 1 | u64::from(was_resent);
+        let limit = if self.is_lossy { RESENT_WHILE_LOSSY } else { RESENT_UNTIL_LOSSY };
+        self.is_lossy = self.resent_bits.count_ones() >= limit;
+    }
+
+    /// The loss in steps of 5 %, if the link keeps losing packets. An outage is no such loss.
+    pub fn find_lasting_loss(&self) -> Option<u8> {
+        self.is_lossy.then(|| (self.resent_bits.count_ones() * 100 / u64::BITS).next_multiple_of(5) as u8)
     }
 
     /// Records an unanswered probe. Returns true if this takes the link down.

@@ -151,6 +151,12 @@ fn word_problem(narrator: &Narrator<'_>, problem: &Problem) -> StatusLines {
             forms!["The parent's services here stop, unless they are critical."],
             forms!["Repair the network to the parent cluster."],
         ),
+        (ProblemKind::PacketLoss | ProblemKind::Mtu, _) => narrator.lines(
+            "DEGRADED",
+            forms!["{sentence}.", "The network between the nodes loses packets."],
+            forms!["Requests may stall, and nodes may lose their leases."],
+            word_remedy(problem).or(read_alert()),
+        ),
         (_, ProblemSubject::Node(node)) => word_host_problem(narrator, node, problem),
         _ => narrator.lines(
             "DEGRADED",

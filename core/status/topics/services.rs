@@ -269,6 +269,12 @@ fn word_service(narrator: &Narrator<'_>, service: &ServiceView) -> StatusLines {
             _ if service.addresses.iter().any(|address| address.trouble.is_some()) => {
                 ("has trouble with its address", forms!["Its clients may not reach it."])
             }
+            _ if !is_down && find_problem(ProblemKind::NoAnswer).is_some() => {
+                ("does not answer other nodes", forms!["It runs, but its clients probably get no answer."])
+            }
+            _ if !is_down && find_problem(ProblemKind::UnfitStandby).is_some() => {
+                ("could not fail over", forms!["It runs, but would stay down if its node died."])
+            }
             _ => (if is_down { "does not run" } else { "needs attention" }, word_health(service)),
         };
         let sentence = quote_text(&service.verdict.sentence);

@@ -5,6 +5,7 @@ mod floating;
 mod interfaces;
 mod netlink;
 mod probe;
+pub mod tcp;
 
 pub use announce::Announcer;
 pub use floating::{

@@ -189,6 +189,7 @@ impl NodeContext {
             revision: state.revision,
             pid: std::process::id(),
             strain: *lock(&self.leases.strain),
+            probes: Some(lock(&self.peers.probes).clone()),
             ..local
         }
     }

@@ -21,6 +21,7 @@ pub(crate) struct Peers {
     pub(crate) clients: PeerClients,
     pub(crate) leader_queue: LeaderQueue,
     pub(crate) reach: Mutex<super::reach_state::ReachState>,
+    pub(crate) probes: Mutex<Arc<quorate_model::probes::ProbeReport>>,
     /// Why this agent has lost contact with its leader, or why this leader of a cell has lost contact with its parent.
     pub(crate) link_trouble: Mutex<Option<String>>,
     /// Set at startup if the node's config file has `gossip:`.
@@ -46,6 +47,7 @@ impl Peers {
             clients,
             leader_queue,
             reach: Mutex::default(),
+            probes: Mutex::default(),
             link_trouble: Mutex::default(),
             gossip: Default::default(),
         }

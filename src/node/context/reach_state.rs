@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use quorate_model::ids::{BootId, NodeId, Segment};
 use quorate_model::lease::LeaseTerms;
+use quorate_model::probes::{MAX_FINDINGS, PathFault, PathTrouble};
 use quorate_model::reach::{LinkFault, LinkMonitor, LinkReport, ReachRow, ReachRows, Reachability, SentRows};
 use quorate_model::units::{BootMs, Millis};
 
@@ -23,6 +24,8 @@ pub(crate) struct ReachState {
     last_own_row: Option<(BootMs, Vec<bool>)>,
     /// When this node's timers fired late, and by how much.
     delays: Vec<(BootMs, Millis)>,
+    /// For each link that drops large packets: the size that passes.
+    working_mtus: BTreeMap<(NodeId, Segment), u16>,
 }
 
 /// The parts of a row besides its links.
@@ -59,12 +62,12 @@ impl ReachState {
         segment: &Segment,
         now: BootMs,
         rtt_us: u32,
+        was_resent: bool,
     ) -> LinkChange {
-        if self.link_monitor(node, segment, now).record_answer(now, rtt_us) {
-            LinkChange::Restored
-        } else {
-            LinkChange::Unchanged
-        }
+        let monitor = self.link_monitor(node, segment, now);
+        let came_up = monitor.record_answer(now, rtt_us);
+        monitor.record_resending(was_resent);
+        if came_up { LinkChange::Restored } else { LinkChange::Unchanged }
     }
 
     /// Records an unanswered probe. Another link counts as an alternative if it was answered within `recent`.
@@ -113,6 +116,28 @@ impl ReachState {
         }
     }
 
+    pub(crate) fn set_working_mtu(&mut self, node: &NodeId, segment: &Segment, mtu: Option<u16>) {
+        let key = (node.clone(), segment.clone());
+        match mtu {
+            Some(mtu) => self.working_mtus.insert(key, mtu),
+            None => self.working_mtus.remove(&key),
+        };
+    }
+
+    pub(crate) fn list_path_troubles(&self) -> Vec<PathTrouble> {
+        let holes = self
+            .working_mtus
+            .iter()
+            .map(|(link, &working_mtu)| (link, PathFault::LargePackets { working_mtu }));
+        let losses = self.links.iter().filter_map(|(link, monitor)| {
+            Some((link, PathFault::Loss { percent: monitor.find_lasting_loss()? }))
+        });
+        let faults = holes.chain(losses).take(MAX_FINDINGS);
+        faults
+            .map(|((to, segment), fault)| PathTrouble { to: to.clone(), segment: segment.clone(), fault })
+            .collect()
+    }
+
     /// The usual round trip of a link.
     pub(crate) fn rtt_us(&self, node: &NodeId, segment: &Segment) -> Option<u32> {
         self.links.get(&(node.clone(), segment.clone())).and_then(LinkMonitor::rtt_us)
@@ -121,6 +146,7 @@ impl ReachState {
     pub(crate) fn forget_link(&mut self, node: &NodeId, segment: &Segment) {
         let key = (node.clone(), segment.clone());
         self.links.remove(&key);
+        self.working_mtus.remove(&key);
         self.newest_datagrams.remove(&key);
     }
 

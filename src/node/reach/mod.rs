@@ -5,10 +5,12 @@ pub(super) mod address_announcement;
 pub(super) mod address_sync;
 pub(super) mod address_watch;
 mod arbiter;
+mod large_packets;
 mod one_way_probe;
 mod probe;
 mod probe_server;
 mod protocol;
+pub(super) mod service_watch;
 mod strain_meter;
 
 use std::collections::BTreeMap;
@@ -33,6 +35,8 @@ const MIN_INTERVAL: Duration = Duration::from_millis(50);
 const MAX_INTERVAL: Duration = Duration::from_millis(500);
 /// With many links, the probe interval grows by this much per link, which limits the cost of probing.
 const TIME_PER_LINK: Duration = Duration::from_millis(10);
+/// How many nodes get large pings from this one. Up to five nodes, that covers every link.
+const LARGE_PING_PEERS: usize = 4;
 
 /// One link: a node and one of its addresses.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -40,6 +44,35 @@ struct LinkTarget {
     node: NodeId,
     raft_id: RaftId,
     endpoint: Endpoint,
+}
+
+impl LinkTarget {
+    fn build_hello(&self, context: &NodeContext) -> protocol::Ping {
+        protocol::Ping::Hello {
+            cluster: context.this.identity.cluster.clone(),
+            from: context.node_id().clone(),
+            raft_id: context.this.raft_id,
+            to: self.raft_id,
+            segment: self.endpoint.segment.clone(),
+        }
+    }
+}
+
+async fn watch_link(context: Arc<NodeContext>, target: LinkTarget) {
+    let small = probe::probe_link(context.clone(), target.clone());
+    if quorate_state::entrances::is_loopback(&target.endpoint.host) {
+        small.await;
+    } else {
+        tokio::join!(small, large_packets::probe_large_packets(context, target));
+    }
+}
+
+/// True if the node is among those that follow this one by name, the first following the last.
+fn is_near_in_ring(context: &NodeContext, node: &NodeId) -> bool {
+    let state = context.applied_state();
+    let names = || state.log_keepers().map(|(name, _)| name);
+    let following = names().filter(|name| *name > context.node_id()).chain(names());
+    following.take(LARGE_PING_PEERS).any(|name| name == node)
 }
 
 /// Probes until the node ends.
@@ -72,11 +105,16 @@ pub(super) async fn probe_links(context: Arc<NodeContext>) {
             wanted
         });
         for target in targets {
-            tasks.entry(target).or_insert_with_key(|target| {
-                tokio::spawn(probe::probe_link(context.clone(), target.clone()))
-            });
+            tasks
+                .entry(target)
+                .or_insert_with_key(|target| tokio::spawn(watch_link(context.clone(), target.clone())));
         }
         update_reach(&context, &state, late);
+        let paths = lock(&context.peers.reach).list_path_troubles();
+        let mut report = lock(&context.peers.probes);
+        if report.paths != paths {
+            Arc::make_mut(&mut report).paths = paths;
+        }
     }
     for task in tasks.into_values() {
         task.abort();

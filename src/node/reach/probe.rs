@@ -15,6 +15,7 @@ use quorate_model::reach::{LinkFault, MISSES_UNTIL_DOWN, SentRows};
 use quorate_model::units::Millis;
 use quorate_proto::cluster::Packet;
 use quorate_proto::cluster::cluster_client::ClusterClient;
+use quorate_transport::ProbeSocket;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 use tokio_stream::wrappers::ReceiverStream;
@@ -46,6 +47,8 @@ pub(super) async fn probe_link(context: Arc<NodeContext>, target: LinkTarget) {
         lost_in_a_row: 0,
         opened_at: opened,
         datagram_address: None,
+        socket: ProbeSocket::default(),
+        retransmissions: 0,
     };
     loop {
         let began = Instant::now();
@@ -56,6 +59,8 @@ pub(super) async fn probe_link(context: Arc<NodeContext>, target: LinkTarget) {
                 fault
             }
         };
+        probe.socket = ProbeSocket::default();
+        probe.retransmissions = 0;
         tracing::trace!(to = %forget.target.node, segment = %forget.target.endpoint.segment, %fault, "a probe failed");
         let interval = super::probe_interval(&probe.context);
         let rest = if probe.lost_in_a_row > GONE_AFTER { interval * 2 } else { interval };
@@ -83,6 +88,9 @@ struct LinkProbe {
     lost_in_a_row: u32,
     opened_at: Instant,
     datagram_address: Option<SocketAddr>,
+    socket: ProbeSocket,
+    /// The count of the connection at its last answer.
+    retransmissions: u32,
 }
 
 impl LinkProbe {
@@ -100,17 +108,10 @@ impl LinkProbe {
             let resolved = timeout(self.answer_timeout(), datagrams.resolve(&self.target.endpoint)).await;
             self.datagram_address = resolved.ok().and_then(Result::ok);
         }
-        let channel = self.context.peers.dialer.probe_channel(&self.target.endpoint);
+        let channel = self.context.peers.dialer.probe_channel(&self.target.endpoint, self.socket.clone());
         let (up, pings) = mpsc::channel::<Ping>(4);
-        let hello = Ping::Hello {
-            cluster: self.context.this.identity.cluster.clone(),
-            from: self.context.node_id().clone(),
-            raft_id: self.context.this.raft_id,
-            to: self.target.raft_id,
-            segment: self.target.endpoint.segment.clone(),
-        };
         // The channel is still empty, so this cannot fail. The first ping follows without waiting for an answer.
-        drop(up.try_send(hello));
+        drop(up.try_send(self.target.build_hello(&self.context)));
         self.send_datagram();
         self.send_ping(&up);
         let packets = ReceiverStream::new(pings).map(|ping| encode_packet(&ping));
@@ -222,7 +223,10 @@ impl LinkProbe {
         let node = &self.target.node;
         let segment = &self.target.endpoint.segment;
         let rtt_us = u32::try_from(rtt.as_micros()).unwrap_or(u32::MAX);
-        let change = lock(&self.context.peers.reach).record_answer(node, segment, boot_now(), rtt_us);
+        let count = self.socket.read_counters().map_or(0, |counters| counters.retransmissions);
+        let was_resent = std::mem::replace(&mut self.retransmissions, count) < count;
+        let change =
+            lock(&self.context.peers.reach).record_answer(node, segment, boot_now(), rtt_us, was_resent);
         self.apply_link_change(change);
         self.context.peers.dialer.mark_answered(self.target.raft_id.0, segment);
     }

@@ -143,6 +143,6 @@ fn read_source(
 }
 
 /// The processor time that this thread has used.
-pub(super) fn read_thread_time() -> Duration {
+pub(crate) fn read_thread_time() -> Duration {
     clock_gettime(ClockId::ThreadCPUTime).try_into().unwrap_or_default()
 }

@@ -75,7 +75,11 @@ fn draw_section(canvas: &mut Canvas<'_>, area: Rect, title: &str, lines: &[Line<
 
 fn verdict_lines(canvas: &Canvas<'_>, view: &ClusterView, age_ms: u64, width: usize) -> Vec<Line<'static>> {
     let mut out = Vec::new();
-    if view.links.verdicts.is_empty() {
+    for problem in view.list_path_problems() {
+        let text = format::fit_width(&format!(" {}", problem.cause), width, canvas.glyphs().cut);
+        out.push(Line::from(canvas.styled_span(text, TextRole::Warning)));
+    }
+    if view.links.verdicts.is_empty() && out.is_empty() {
         out.push(Line::from(canvas.styled_span(" nothing is wrong between the nodes", TextRole::Dim)));
     }
     for verdict in &view.links.verdicts {

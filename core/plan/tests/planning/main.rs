@@ -30,6 +30,7 @@ mod preemption;
 mod prerequisites;
 mod previews;
 mod primaries;
+mod probes;
 mod proxied;
 mod random;
 mod rebalance;

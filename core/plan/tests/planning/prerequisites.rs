@@ -135,7 +135,10 @@ fn a_failover_prefers_a_node_with_the_prerequisites_and_needs_none() {
         let mut world = start_services(&[DB]);
         settle_with(&mut world, &path, missing_on_n3);
         let loss = crate::outlook::forecast(&mut Planner::default(), &world, "n1");
-        assert_eq!(loss.instances[0].to, Some(node(target)));
+        // The start is tried in any case, but it is promised only where it would work.
+        assert_eq!(loss.instances[0].to, missing_on_n3.is_empty().then(|| node(target)));
+        let is_tried = loss.instances[0].obstacle.contains(&format!("start on {target}"));
+        assert_eq!(is_tried, !missing_on_n3.is_empty(), "{loss:?}");
     }
 }
 
@@ -233,4 +236,23 @@ fn the_wording_of_a_preview_has_one_note_for_each_kind_of_open_question() {
 
     world.reports("n2", |report| report.supplies = None);
     assert!(world.preview(drain("n1")).notes[0].starts_with("n2 prepares nothing for db/0."));
+}
+
+#[test]
+fn no_failover_is_promised_with_an_image_that_only_the_dying_node_has() {
+    let mut world = start_services(&[DB]);
+    let Command::Deploy { mut spec } = world.deploy_whole(DB) else { unreachable!() };
+    let pin = quorate_model::image::ImagePin { id: Some("sha256:1".to_owned()), ..Default::default() };
+    std::sync::Arc::make_mut(&mut spec).image_pin = Some(pin.into());
+    NODES.iter().for_each(|name| world.reports(name, |report| report.supplies = None));
+    world.ask(Command::Deploy { spec });
+    world.settle();
+    let image = ["the image db:1"];
+    for (on_n3, starts) in [(&image[..], false), (&[], true)] {
+        look(&mut world, "n1", &[]);
+        look(&mut world, "n2", &image);
+        look(&mut world, "n3", on_n3);
+        let loss = crate::outlook::forecast(&mut Planner::default(), &world, "n1");
+        assert_eq!(loss.instances[0].to.is_some(), starts, "{loss:?}");
+    }
 }

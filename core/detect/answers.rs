@@ -1,0 +1,149 @@
+//! Decides when each entrance of a service is tried, and when its failures have lasted long enough to be reported.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quorate_model::ids::ServiceName;
+use quorate_model::probes::{Entrance, EntranceKind, NoAnswer, has_room_for};
+use quorate_model::units::{BootMs, Millis};
+
+/// With more entrances than this, they take turns, and a failure is found later.
+const MAX_PROBES_PER_ROUND: usize = 128;
+/// Just under one and two calm rounds. A route's request reaches the application, so it is sent less often.
+const PORT_INTERVAL: Millis = Millis(4_500);
+const ROUTE_INTERVAL: Millis = Millis(9_500);
+/// For another address of a host that has never answered, once the service has had the time to start.
+const CLOSED_INTERVAL: Millis = Millis(120_000);
+/// Long enough for a proxy to reload, for a provider to move an address, and for a dead node to be noticed.
+const FAILURE_PATIENCE: Millis = Millis(8_000);
+
+#[derive(Debug, Clone, Copy)]
+struct Failure {
+    since: BootMs,
+    latest: NoAnswer,
+    is_lasting: bool,
+}
+
+#[derive(Debug, Default)]
+struct EntranceRecord {
+    due: BootMs,
+    has_answered: bool,
+    failure: Option<Failure>,
+}
+
+impl EntranceRecord {
+    fn counts(&self, entrance: &Entrance) -> bool {
+        self.has_answered || entrance.kind != EntranceKind::OtherAddress
+    }
+}
+
+#[derive(Debug, Default)]
+pub struct AnswerLog(BTreeMap<Entrance, EntranceRecord>);
+
+impl AnswerLog {
+    /// Forgets all other entrances, and returns those that are to be tried now.
+    pub fn begin_round(&mut self, entrances: Vec<Entrance>, now: BootMs) -> Vec<Entrance> {
+        let mut known = std::mem::take(&mut self.0);
+        for entrance in entrances {
+            let record = known.remove(&entrance).unwrap_or_default();
+            self.0.entry(entrance).or_insert(record);
+        }
+        let mut due = Vec::from_iter(self.0.iter().filter(|(_, record)| record.due <= now));
+        due.sort_by_key(|(_, record)| record.due);
+        due.into_iter().take(MAX_PROBES_PER_ROUND).map(|(entrance, _)| entrance.clone()).collect()
+    }
+
+    pub fn record(&mut self, entrance: &Entrance, outcome: Result<(), NoAnswer>, sent: BootMs, now: BootMs) {
+        let Some(record) = self.0.get_mut(entrance) else { return };
+        let earlier = record.failure;
+        record.has_answered |= outcome.is_ok();
+        record.failure = outcome.err().map(|latest| {
+            let since = earlier.map_or(sent, |failure| failure.since);
+            Failure { since, latest, is_lasting: earlier.is_some() && now >= since + FAILURE_PATIENCE }
+        });
+        record.due = match record.failure {
+            // A doubt goes first, so that it is settled soon in a large cluster too.
+            Some(failure) if !failure.is_lasting && record.counts(entrance) => BootMs(0),
+            Some(failure) if !record.counts(entrance) => {
+                sent + now.duration_since(failure.since).min(CLOSED_INTERVAL)
+            }
+            None if matches!(entrance.kind, EntranceKind::Route { .. }) => sent + ROUTE_INTERVAL,
+            Some(_) | None => sent + PORT_INTERVAL,
+        };
+    }
+
+    /// True if an entrance has not been tried yet, or has only just begun to fail.
+    pub fn has_doubts(&self) -> bool {
+        self.0.values().any(|record| record.due == BootMs(0))
+    }
+
+    /// The services with an entrance whose last probe, if any, got no answer.
+    pub fn list_unproven(&self) -> BTreeSet<&ServiceName> {
+        let counted = self.0.iter().filter(|(entrance, record)| record.counts(entrance));
+        let unproven = counted.filter(|(_, record)| !record.has_answered || record.failure.is_some());
+        unproven.map(|(entrance, _)| &entrance.service).collect()
+    }
+
+    pub fn list_unanswered(&self) -> Vec<(Entrance, NoAnswer)> {
+        let mut found: Vec<(Entrance, NoAnswer)> = Vec::new();
+        for (entrance, record) in self.0.iter().filter(|(entrance, record)| record.counts(entrance)) {
+            let Some(failure) = record.failure.filter(|failure| failure.is_lasting) else { continue };
+            if has_room_for(&found, &entrance.service) {
+                found.push((entrance.clone(), failure.latest));
+            }
+        }
+        found
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_model::ids::Version;
+
+    use super::*;
+
+    fn entrance(kind: EntranceKind, port: u16) -> Entrance {
+        let service = "web".parse().unwrap();
+        Entrance { service, version: Version(1), kind, node: "n1".parse().unwrap(), host: "h".into(), port }
+    }
+
+    /// Plays one round each second, and returns the seconds at which a failure stood in the report.
+    fn list_alarms(kind: EntranceKind, is_down: impl Fn(u64) -> bool) -> Vec<u64> {
+        let mut log = AnswerLog::default();
+        let play = |second: &u64| {
+            let now = BootMs(second * 1_000);
+            for due in log.begin_round(vec![entrance(kind.clone(), 80)], now) {
+                log.record(&due, if is_down(*second) { Err(NoAnswer::Refused) } else { Ok(()) }, now, now);
+            }
+            !log.list_unanswered().is_empty()
+        };
+        (10..60).filter(play).collect()
+    }
+
+    #[test]
+    fn only_a_lasting_failure_is_reported_and_an_answer_ends_it() {
+        assert!(list_alarms(EntranceKind::Port, |second| (20..27).contains(&second)).is_empty());
+        assert_eq!(
+            list_alarms(EntranceKind::Port, |second| (20..30).contains(&second)),
+            [28, 29, 30, 31, 32]
+        );
+    }
+
+    #[test]
+    fn another_address_of_the_host_counts_only_once_it_has_answered() {
+        assert!(list_alarms(EntranceKind::OtherAddress, |_| true).is_empty());
+        assert_eq!(list_alarms(EntranceKind::OtherAddress, |second| second >= 50), [58, 59]);
+    }
+
+    #[test]
+    fn many_entrances_take_turns_and_nothing_is_proven_before_the_last() {
+        let all = Vec::from_iter((0..1_000).map(|port| entrance(EntranceKind::Port, port)));
+        let mut log = AnswerLog::default();
+        for round in 1..=8 {
+            let now = BootMs(round * 5_000);
+            let due = log.begin_round(all.clone(), now);
+            assert_eq!(due.len(), MAX_PROBES_PER_ROUND);
+            due.iter().for_each(|entrance| log.record(entrance, Ok(()), now, now));
+            assert_eq!(log.list_unproven().is_empty(), round == 8);
+        }
+    }
+}

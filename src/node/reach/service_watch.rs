@@ -1,0 +1,138 @@
+//! Tries the entrances of services, and looks whether standbys could take over. The findings go into this node's report.
+
+use std::cmp::Reverse;
+use std::net::Ipv4Addr;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use futures::future::join_all;
+use quorate_detect::{AnswerLog, detect};
+use quorate_executors::try_entrance;
+use quorate_host::lock::lock;
+use quorate_host::system::boot_now;
+use quorate_host::ticks::next_tick;
+use quorate_model::ids::{ServiceName, SlotId, Version};
+use quorate_model::probes::{Entrance, MAX_FINDINGS, NoAnswer, ProbeReport};
+use quorate_model::spec::Workload;
+use quorate_state::entrances::find_probe_duty;
+use quorate_supplies::{is_udp_port_held, list_process_lacks};
+use tokio::task::spawn_blocking;
+use tokio::time::{sleep, sleep_until};
+
+use crate::context::NodeContext;
+use crate::reporting::decisions::read_thread_time;
+
+const CALM_INTERVAL: Duration = Duration::from_secs(5);
+/// The interval while something is in doubt, and after a change, when a deploy may be waiting for the outcome.
+const BUSY_INTERVAL: Duration = Duration::from_secs(1);
+const BUSY_AFTER_CHANGE: Duration = Duration::from_secs(15);
+/// Work that grows with the cluster is followed by a rest of this many times its processor time.
+const REST_FACTOR: u32 = 100;
+
+fn update_report(context: &NodeContext, change: impl FnOnce(&mut ProbeReport)) {
+    change(Arc::make_mut(&mut lock(&context.peers.probes)));
+}
+
+struct Round {
+    entrances: Vec<Entrance>,
+    /// The most recently changed comes first.
+    complete: Vec<(ServiceName, Version)>,
+    /// The ports of this node's processes that refuse some node.
+    refusing_ports: Vec<u16>,
+    cost: Duration,
+}
+
+fn prepare_round(context: &NodeContext) -> Round {
+    let began = read_thread_time();
+    let state = context.applied_state();
+    let observed = context.observe_cluster(&state, boot_now());
+    let mut duty = find_probe_duty(&state, &observed);
+    duty.complete.sort_by_key(|service| Reverse(service.changed));
+    let is_own_process = |entrance: &Entrance| {
+        let workload = state.services.get(&entrance.service).map(|service| &service.spec.workload);
+        entrance.node == observed.me && !matches!(workload, Some(Workload::Container(_)))
+    };
+    let reports = observed.nodes.values().filter_map(|heard| heard.report.probes.as_ref());
+    let refused = reports.flat_map(|report| &report.unanswered).filter(|(entrance, why)| {
+        matches!(why, NoAnswer::Refused | NoAnswer::Timeout) && is_own_process(entrance)
+    });
+    Round {
+        refusing_ports: refused.map(|(entrance, _)| entrance.port).take(MAX_FINDINGS).collect(),
+        complete: duty.complete.iter().map(|service| (service.spec.name.clone(), service.version)).collect(),
+        entrances: duty.entrances,
+        cost: read_thread_time().saturating_sub(began),
+    }
+}
+
+pub(crate) async fn watch_entrances(context: Arc<NodeContext>) {
+    let mut log = AnswerLog::default();
+    let mut changes = context.replica.table_changes.clone();
+    let mut changed_at = Instant::now();
+    loop {
+        let seen = *changes.borrow_and_update();
+        let shared = context.clone();
+        let Ok(round) = spawn_blocking(move || prepare_round(&shared)).await else { return };
+        let sent = boot_now();
+        let due = log.begin_round(round.entrances, sent);
+        for (entrance, outcome) in due.iter().zip(join_all(due.iter().map(try_entrance)).await) {
+            log.record(entrance, outcome, sent, boot_now());
+        }
+        let mut udp_ports = Vec::new();
+        for port in round.refusing_ports {
+            if is_udp_port_held((Ipv4Addr::UNSPECIFIED, port).into()).await.unwrap_or(false) {
+                udp_ports.push(port);
+            }
+        }
+        let unproven = log.list_unproven();
+        let answering = round.complete.into_iter().filter(|(name, _)| !unproven.contains(name));
+        let answering = answering.take(MAX_FINDINGS).collect();
+        let unanswered = log.list_unanswered();
+        update_report(&context, |report| {
+            report.answering = answering;
+            report.unanswered = unanswered;
+            report.udp_ports = udp_ports;
+        });
+        sleep_until(next_tick(BUSY_INTERVAL).max(tokio::time::Instant::now() + round.cost * REST_FACTOR))
+            .await;
+        let is_busy = log.has_doubts() || changed_at.elapsed() < BUSY_AFTER_CHANGE;
+        if !is_busy {
+            let change = async { changes.wait_for(|now| *now != seen).await.is_ok() };
+            let _calm = tokio::time::timeout_at(next_tick(CALM_INTERVAL), change).await;
+        }
+        if *changes.borrow() != seen {
+            changed_at = Instant::now();
+        }
+    }
+}
+
+pub(crate) async fn watch_standbys(context: Arc<NodeContext>) {
+    let mut unfit_before: Vec<SlotId> = Vec::new();
+    loop {
+        sleep_until(next_tick(CALM_INTERVAL)).await;
+        let state = context.applied_state();
+        let has_standbys = !state.standbys.is_empty();
+        let shared = context.clone();
+        let look = move || {
+            let began = read_thread_time();
+            let mut unfit = Vec::new();
+            if shared.replica.is_leader() {
+                let observed = shared.observe_cluster(&state, boot_now());
+                unfit = quorate_plan::list_unfit_standbys(&state, &observed, &detect(&observed, &state));
+            }
+            (list_process_lacks(&state, shared.node_id()), unfit, read_thread_time().saturating_sub(began))
+        };
+        let (lacks, mut unfit, cost) =
+            if has_standbys { spawn_blocking(look).await.unwrap_or_default() } else { Default::default() };
+        // Reports lag behind a move, so an obstacle has to be seen twice.
+        let confirmed =
+            std::mem::replace(&mut unfit_before, unfit.iter().map(|found| found.slot.clone()).collect());
+        unfit.retain(|found| confirmed.contains(&found.slot));
+        update_report(&context, |report| {
+            report.lacks = lacks;
+            report.unfit_standbys = unfit;
+        });
+        if has_standbys {
+            sleep(cost * REST_FACTOR).await;
+        }
+    }
+}
