@@ -5,6 +5,7 @@ mod artifact_copy;
 pub mod chunk_store;
 pub mod file_histories;
 pub mod instance_files;
+pub mod load_proof;
 pub mod node_assets;
 pub mod reloads;
 pub mod sealing;

@@ -66,6 +66,8 @@ configs:
 
       http://:{{ instance.ports.health }} {
         bind 127.0.0.1
+        # This tells the node which file Caddy has loaded.
+        header +Quorate-Loaded {{ file_digest | default("unknown") }}
         reverse_proxy unix/health.sock {
           transport http {
             keepalive off
@@ -108,6 +110,7 @@ configs:
 
       http://:1 {
         bind unix/health.sock
+        header +Quorate-Loaded {{ file_digest | default("unknown") }}
         respond 200
       }
       {% macro proxy(name, tries_all=false) %}

@@ -5,7 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_assets::load_proof::LoadProof;
 use quorate_assets::reloads::{RELOAD_TIMEOUT, WatchedReload, count_handled_signals, judge_reload};
+use quorate_executors::ask_loaded_digests;
 use quorate_host::ports::RunId;
 use quorate_host::reload::ProxyWorkers;
 use quorate_host::system::boot_now;
@@ -87,6 +89,7 @@ struct FileFollower {
     /// Why they could not be.
     trouble: Option<String>,
     reload: Option<WatchedReload>,
+    proof: LoadProof,
     /// When the wanted sources may be tried next, and why the last attempt failed if it did.
     next_trial: (Instant, Option<String>),
 }
@@ -106,6 +109,7 @@ async fn follow_run(context: Arc<NodeContext>, run: RunId, start: StartInstance)
             (follower.due, follower.next_trial) = (Some(follower.began), (follower.began, None));
         }
         follower.take_step(&instance, &wanted).await;
+        follower.ask_for_proof().await;
         follower.publish_notes(&wanted);
     }
 }
@@ -147,6 +151,7 @@ impl FileFollower {
             due: None,
             trouble: None,
             reload: None,
+            proof: LoadProof::default(),
             next_trial: (began, None),
         }
     }
@@ -174,6 +179,16 @@ impl FileFollower {
             self.repeat_lost_signal(workers, &signals.unwrap_or_default()).await;
             self.trouble = trouble;
             self.due = self.trouble.as_ref().map(|_| Instant::now() + RETRY_DELAY);
+        } else {
+            return;
+        }
+        self.proof.expect(self.writer(wanted).list_digests());
+    }
+
+    async fn ask_for_proof(&mut self) {
+        let now = std::time::Instant::now();
+        if let Some(check) = self.start.spec.health.check.as_ref().filter(|_| self.proof.is_due(now)) {
+            self.proof.record_answer(ask_loaded_digests(check).await, now);
         }
     }
 
@@ -305,7 +320,13 @@ impl FileFollower {
             (false, Some(_)) => FilesStage::Refused,
             (false, None) => FilesStage::Waiting,
         };
-        let trouble = refusal.or(self.trouble.as_deref());
+        let unloaded = self.proof.find_unloaded_file().map(|name| {
+            format!(
+                "{name}: the program has not loaded the new file; run: quorate restart {}",
+                self.run.instance.slot
+            )
+        });
+        let trouble = refusal.or(self.trouble.as_deref()).or(unloaded.as_deref());
         let trouble = trouble.map(|why| why.chars().take(MAX_NOTE_CHARACTERS).collect());
         let report = FilesReport { sources: wanted.sources.digest(), version: wanted.version, stage };
         instances.report_files(&self.run, report, trouble);

@@ -8,6 +8,7 @@ use std::time::Duration;
 use anyhow::{Context, anyhow, ensure};
 use quorate_assets::file_histories::{read_history, write_history};
 use quorate_assets::instance_files::InstanceFiles;
+use quorate_assets::load_proof::{fill_digest, find_digest};
 use quorate_assets::node_assets::FileKey;
 use quorate_assets::template::MAX_RENDERED_BYTES;
 use quorate_executors::run_as_instance;
@@ -136,6 +137,16 @@ impl FileWriter<'_> {
         Ok(())
     }
 
+    /// The names and digests of the files in place whose templates print `file_digest`.
+    pub(super) fn list_digests(&self) -> Vec<(String, String)> {
+        let templates = self.spec.assets.configs.iter().enumerate().filter(|(_, config)| config.is_template);
+        let find = |(at, config): (usize, &ConfigUse)| {
+            let text = lock(&self.context.assets.last_files).get(&self.key_of(at)).cloned()?;
+            Some((config.name.to_string(), find_digest(&text)?))
+        };
+        templates.filter_map(find).collect()
+    }
+
     fn key_of(&self, at: usize) -> FileKey {
         (self.start.id.slot.clone(), self.spec.run_digest(), at)
     }
@@ -238,7 +249,7 @@ impl FileWriter<'_> {
             "rendering was aborted; the template probably needs too much memory"
         );
         ensure!(output.status.success(), "{}", output.describe_output().trim_start_matches("error: "));
-        Ok(output.stdout.into_bytes())
+        Ok(fill_digest(&output.stdout).into_bytes())
     }
 
     async fn check_text(

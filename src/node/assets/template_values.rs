@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use quorate_assets::load_proof::DIGEST_PLACEHOLDER;
 use quorate_host::system::boot_now;
 use quorate_model::effect::StartInstance;
 use quorate_model::ids::ServiceName;
@@ -74,7 +75,7 @@ impl TemplateValues {
             "port": start.spec.find_offered_port().unwrap_or_default(),
             "ports": start.spec.ports_by_name(&[]),
         });
-        json!({"services": services, "instance": instance})
+        json!({"services": services, "instance": instance, "file_digest": DIGEST_PLACEHOLDER})
     }
 }
 
