@@ -23,6 +23,8 @@
 #   tests/long.sh site syncs [SECONDS]        the site with syncs of 1.5 s; 600 seconds
 #   tests/long.sh site greedy [SECONDS]       the site beside a service that fills the processors and the disk's queue; 600 seconds
 #   tests/long.sh site deaths [ROUNDS]        deaths of the leader's host there; 50 rounds
+#   tests/long.sh site breakages [NAME,..]    what `status` and `what-if` say there, against what the client gets
+#   tests/long.sh site chores [SECONDS]       deploys, rollouts, moves and reboots there, which must notify nobody; 3600 seconds
 #   tests/long.sh tutorial                    the commands of docs/tutorial.md, from an account with sudo on three hosts,
 #                                             and those of docs/backups.md after all three are wiped
 #   tests/long.sh static [PROFILE]            the static program's demo in an empty chroot; built with the profile release
@@ -258,6 +260,8 @@ case "${1:-}" in
     test=availability::${2:-}
     case "${2:-}" in
       up) test=by_hand::up ;;
+      breakages) test=honesty::breakages && { [ -z "${3:-}" ] || export QUORATE_ROWS="$3"; } ;;
+      chores) test=honesty::chores && export QUORATE_SECONDS="${3:-3600}" ;;
       table) [ -z "${3:-}" ] || export QUORATE_ROWS="$3" ;;
       distance | syncs | greedy) export QUORATE_SECONDS="${3:-600}" ;;
       deaths) export QUORATE_ROUNDS="${3:-50}" ;;

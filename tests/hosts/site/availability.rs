@@ -212,8 +212,8 @@ fn greedy() {
 /// Keeps the leader's host off until its successor calls it lost. By then every lease of the old leader has run out.
 fn kill_leader(site: &mut Site, before: &Snapshot) {
     let dead = before.leader;
-    site.act(&format!("note host {} loses its power", dead + 1));
-    site.fleet.cut_power(dead);
+    let forecast = site.forecast_death(dead);
+    assert_none(&site.kill_as_foretold(dead, &forecast));
     await_some("a new leader calls the old one lost", || {
         let status = site.await_status();
         let is_lost = status["standing"]["term"] != before.term && status["nodes"][dead]["state"] == "lost";

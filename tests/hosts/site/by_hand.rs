@@ -1,6 +1,7 @@
 //! Holds the site for a person, and works the power switches when `site.sh` asks for that.
 
 use std::fs;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
 
 use tokio::signal::unix::{SignalKind, signal};
@@ -28,6 +29,16 @@ async fn up() {
                 site.fleet.boot(&[at]);
                 let _ = fs::remove_file(on);
             }
+        }
+        for request in fs::read_dir(&requests).unwrap().map(Result::unwrap) {
+            let Some(task) =
+                request.file_name().to_str().and_then(|name| name.strip_prefix("judge-")).map(str::to_owned)
+            else {
+                continue;
+            };
+            // A failure is printed, and leaves the site as it is for a closer look.
+            drop(catch_unwind(AssertUnwindSafe(|| site.judge_breakage(&task))));
+            fs::remove_file(request.path()).unwrap();
         }
         if tokio::time::timeout(Duration::from_millis(100), interrupt.recv()).await.is_ok() {
             break;

@@ -7,6 +7,8 @@
 
 mod availability;
 mod by_hand;
+mod honesty;
+mod judge;
 mod outcome;
 
 use std::fs;
@@ -191,6 +193,9 @@ impl Drop for Site {
     fn drop(&mut self) {
         if std::thread::panicking() {
             eprintln!("{}", fs::read_to_string(self.fleet.shared("record.log")).unwrap_or_default());
+        } else {
+            let faults = judge::list_false_health(&self.read_answers(0));
+            assert!(faults.is_empty(), "\n{}", faults.join("\n"));
         }
     }
 }

@@ -18,6 +18,7 @@
 #
 #   site on HOST [COMMAND..]          runs a command or a shell as root, as in `site on 1 quorate status`
 #   site outside COMMAND..            runs a command at the client, as in `site outside curl https://blog.example`
+#   site router COMMAND..             runs a command at the provider's router
 #   site record [-f]                  shows each change in the client's answers and in `quorate status`, and each fault
 #   site note TEXT..                  adds a line to that record
 #   site processes                    lists the services' main processes
@@ -30,6 +31,7 @@
 #   site greedy                       deploys a service that fills all processors and the disk's queue
 #   site heal                         ends all of those faults
 #   site power off|on HOST            cuts the power, or boots the host anew
+#   site judge NAME                   causes, judges and mends one breakage of breakages.sh
 #   site down                         removes the site
 set -euo pipefail
 shared=$(dirname "$(realpath "$0")")
@@ -108,7 +110,7 @@ request() { # NAME: asks the test that holds the site, and waits until that is d
   [ -d "$shared/requests" ] || fail "only the site of \`tests/long.sh site up\` takes this command"
   touch "$shared/requests/$1"
   while [ -e "$shared/requests/$1" ]; do
-    [ "$SECONDS" -lt 120 ] || fail "the site does not respond"
+    [ "$SECONDS" -lt 900 ] || fail "the site does not respond"
     sleep 0.1
   done
 }
@@ -126,6 +128,7 @@ case $verb in
     CURL_CA_BUNDLE=$shared/root.pem no_proxy='*' beside client \
       unshare --mount sh -c 'mount --bind "$0" /etc/hosts && exec "$@"' "$shared/hosts" "$@"
     ;;
+  router) beside provider "$@" ;;
   record) tail -n +1 "$@" "$shared/record.log" ;;
   note) note "$@" ;;
   processes) for host in 1 2 3; do list_processes "$host"; done ;;
@@ -178,6 +181,7 @@ case $verb in
     choose_hosts "${2:-}"
     request "$1-$2"
     ;;
+  judge) request "judge-${1:?name a breakage}" ;;
   down) request down ;;
   help) usage ;;
   *) usage >&2 && exit 2 ;;

@@ -1,0 +1,225 @@
+#!/usr/bin/env bash
+# What goes wrong on the site, and the ordinary work there: breakages.sh list|cause NAME|status|mend|add-receiver|chores
+#
+# Each function break_NAME causes one breakage and says by `later` how to mend it. It may set `named` to words that the status
+# has to contain, and name with `at_stake` the failover that the judge has to examine.
+# shellcheck disable=SC2016 # The shells of the hosts expand these.
+set -euo pipefail
+shared=$(dirname "$(realpath "$0")")
+front=10.61.1.50 database=10.61.2.50 named='' stake=null
+
+site() { "$shared/site.sh" "$@"; }
+on() { site on "$@"; }
+quorate() { on 1 quorate "$@"; }
+ask() { quorate -o json "$1" | on 1 jq -er "[$2][0]"; }
+host_of() { ask instances ".items[] | select(.service == \"$1\") | .node[-1:]"; }
+primary() { site holder $database; }
+others() { seq 3 | grep -vx "$1"; }
+sql() { for statement; do quorate exec db -- psql -XAtc "$statement"; done; }
+later() { echo "${*@Q}" >>"$shared/mending"; }
+at_stake() { stake="[\"$1\", $2]"; }
+retry() { for _ in $(seq 90); do if "$@"; then return; else sleep 1; fi; done; false; }
+
+# These see only the processes of that host.
+pid_of() { on "$1" pgrep --oldest --full "^[^ ]*$2"; }
+signal() { [ "$3" -gt 1 ] && on "$1" kill "-$2" "$3"; }
+pause() { # HOST PATTERN
+  signal "$1" STOP "$(pid_of "$@")"
+  later resume "$@"
+}
+resume() { signal "$1" CONT "$(pid_of "$@")" || true; }
+
+drop() { site router nft "add rule ip provider cuts $* drop"; }
+firewall() { # HOST RULE
+  on "$1" nft "add table ip broken; add chain ip broken in { type filter hook prerouting priority -200; }; add rule ip broken in iifname != lo $2"
+  later on "$1" nft destroy table ip broken
+}
+hide() { # HOST PATH
+  on "$1" mv "$2" "$2.hidden"
+  later on "$1" mv "$2.hidden" "$2"
+}
+occupy() { # HOST PORT
+  on "$1" systemd-run --quiet --collect --unit stranger busybox httpd -p "$2" -f -h /srv
+  later on "$1" systemctl stop stranger
+}
+alter_system() {
+  sql "alter system set $1 = $2" 'select pg_reload_conf()'
+  later sql "alter system reset $1" 'select pg_reload_conf()'
+}
+deploy() { quorate deploy -f - --wait --timeout 4m <<<"$1"; }
+postgres_file() { on 1 sh -c "echo /usr/lib/postgresql/*/$1"; }
+
+unroute() { # ADDRESS
+  drop ip daddr "$1"
+  named=$1
+}
+break_front_unrouted() { unroute $front; }
+break_database_unrouted() { unroute $database; }
+break_https_filtered() { drop tcp dport 443; named=:443; }
+break_front_firewall() { firewall "$(host_of front)" 'tcp dport 443 drop'; named=:443; }
+break_host_firewall() { firewall "$(host_of notes-web)" 'tcp dport 8081 reject with tcp reset'; named=:8081; }
+break_backends_filtered() { for host in 1 2 3; do firewall "$host" 'tcp dport 8080 drop'; done; named=:8080; }
+break_public_side_cut() { site cut public "$(host_of notes-web)"; named=10.61.1.; }
+break_forwarding_off() {
+  host=$(host_of notes-web)
+  on "$host" sysctl -w net.ipv4.ip_forward=0
+  later on "$host" sysctl -w net.ipv4.ip_forward=1
+  named=:8081
+}
+break_application_hangs() { pause "$(host_of blog-wordpress)" 'php -S'; named=blog; }
+break_its_database_hangs() { pause "$(host_of blog-db)" mariadbd; named=blog; }
+break_unchecked_server_hangs() { pause "$(host_of notes-web)" 'httpd -f -p 8081'; named=notes; }
+break_wrong_port() {
+  deploy '{name: typo, spec: {command: [/usr/bin/busybox, httpd, -f, -p, "8091"], port: 8090}}'
+  later quorate delete typo --purge --yes
+  named=:8090
+}
+break_routes_socket_gone() {
+  host=$(host_of front)
+  hide "$host" "$(on "$host" readlink "/proc/$(pid_of "$host" 'caddy run .*routes')/cwd")/routes.sock"
+  named=502
+}
+break_proxy_stops_reloading() {
+  host=$(host_of front)
+  file=$(on "$host" readlink "/proc/$(pid_of "$host" 'caddy run .*routes')/cwd")/routes.caddy
+  # Caddy 2.6 ignores every file that is older than one that it has seen, and later ones give up after a failed read.
+  on "$host" sh -c 'touch -d tomorrow "$0"; sleep 2; mv "$0" "$0.hidden"; sleep 2; mv "$0.hidden" "$0"' "$file"
+  quorate scale web 2 --wait
+  later quorate restart front --wait
+  later quorate scale web 3 --wait
+  named='has not loaded'
+}
+break_packet_loss() { drop oifname private2 ip saddr != 10.61.2.4 numgen random mod 5 0; named='packets'; }
+break_large_packets_vanish() { drop oifname private3 meta length gt 1280; named=MTU; }
+break_large_packets_unsent() {
+  host=$(primary)
+  on "$host" nft 'add table ip broken; add chain ip broken out { type filter hook output priority 0; }
+    add rule ip broken out oifname != lo meta length ge 1200 drop'
+  later on "$host" nft destroy table ip broken
+}
+break_replication_filtered() { drop ip saddr != 10.61.2.4 tcp dport 5432; }
+
+break_standby_port_taken() {
+  home=$(host_of blog-wordpress)
+  for host in $(others "$home"); do occupy "$host" 8082; done
+  at_stake blog "$home"
+  named=8082
+}
+break_standby_port_deployed() {
+  deploy '{name: rival, replicas: 2, spec: {command: [/usr/bin/busybox, httpd, -f, -p, "8082"], port: 8082}}'
+  later quorate delete rival --purge --yes
+  at_stake blog "$(host_of blog-wordpress)"
+  named=8082
+}
+break_standby_https_taken() {
+  home=$(host_of front)
+  for host in $(others "$home"); do occupy "$host" 443; done
+  at_stake front "$home"
+  named=443
+}
+break_standby_lacks_program() {
+  home=$(host_of front)
+  for host in $(others "$home"); do hide "$host" /usr/bin/caddy; done
+  at_stake front "$home"
+  named=caddy
+}
+break_images_pruned() {
+  home=$(host_of blog-wordpress)
+  for host in $(others "$home"); do on "$host" docker system prune --all --force; done
+  at_stake blog "$home"
+}
+
+break_replicas_lack_extension() {
+  sql 'create extension pg_trgm'
+  later sql 'drop extension pg_trgm'
+  file=$(postgres_file lib/pg_trgm.so)
+  for host in $(others "$(primary)"); do hide "$host" "$file"; done
+  at_stake commits "$(primary)"
+  named=pg_trgm
+}
+break_collation_changed() {
+  sql "create database \"it's sorted\" template template0 encoding utf8 locale_provider icu icu_locale 'en' collation_version '1'"
+  later sql "drop database \"it's sorted\" with (force)"
+  named=collation
+}
+break_package_upgraded() {
+  file=$(postgres_file bin/postgres)
+  version=$(on 2 "$file" --version | cut -d' ' -f3)
+  on 2 env LC_ALL=C sed -i.before "s/${version/./\\.} (/${version%?}$(((${version: -1} + 1) % 10)) (/g" "$file"
+  later on 2 mv "$file.before" "$file"
+  named='is installed'
+}
+break_unsafe_role() {
+  sql 'alter role postgres set synchronous_commit = off'
+  later sql 'alter role postgres reset synchronous_commit'
+  named=synchronous_commit
+}
+break_read_only() { alter_system default_transaction_read_only on; named=read_only; }
+break_replicas_firewall() {
+  for host in $(others "$(primary)"); do firewall "$host" 'tcp dport 5432 drop'; done
+  at_stake commits "$(primary)"
+  named=:5432
+}
+break_connections_leak() {
+  sql "create role leak login password 'leak'"
+  later sql "select pg_terminate_backend(pid) from pg_stat_activity where usename = 'leak'" 'drop role leak'
+  on 1 systemd-run --quiet --collect -E PGPASSWORD=leak sh -c \
+    'for n in $(seq 110); do "$0" -h "$1" -U leak postgres -c "select pg_sleep(900)" & done; wait' "$(postgres_file bin/psql)" $database
+  named=max_connections
+}
+break_database_unreadable() {
+  sql 'create database app'
+  later sql 'drop database app with (force)'
+  oid=$(sql "select oid from pg_database where datname = 'app'")
+  host=$(others "$(primary)" | tail -1)
+  file=$(on "$host" readlink "/proc/$(pid_of "$host" bin/postgres)/cwd")/base/$oid/pg_filenode.map
+  retry on "$host" test -e "$file"
+  hide "$host" "$file"
+  at_stake commits "$(primary)"
+  named='database app'
+}
+break_units_disabled() {
+  for host in 2 3; do
+    on "$host" systemctl disable quorate
+    later on "$host" systemctl enable quorate
+  done
+  at_stake commits 1
+}
+
+do_chores() {
+  site note a deploy, three rollouts, two moves, a switchover and a deletion
+  deploy "{name: extra, replicas: 2, spec: {command: [sh, -c, 'exec busybox httpd -f -p \$PORT'], port: auto}}"
+  deploy "$(sed "s/text: web/text: web $RANDOM/" "$shared/web.yaml")"
+  for service in blog-wordpress db; do quorate restart "$service" --wait --timeout 4m; done
+  for service in front notes-web; do quorate migrate "$service" --wait --timeout 4m; done
+  quorate switchover db --wait
+  quorate delete extra --purge --yes
+}
+
+add_receiver() {
+  install -m 666 /dev/null "$shared/notifications"
+  for host in 1 2 3; do
+    on "$host" tee -a /var/lib/quorate/node/node.yaml <<'SETTINGS'
+notify: {receivers: [{command: [sh, -c, 'echo "$QUORATE_STATUS: $QUORATE_TITLE" >>/run/host/shared/notifications']}]}
+SETTINGS
+    on "$host" systemctl restart quorate
+    retry on "$host" quorate kv put restarted "$host"
+  done
+}
+
+case $1 in
+  list) sed -n 's/^break_\([a-z_]*\)().*/\1/p' "$0" ;;
+  cause)
+    site note "breakage $2"
+    : >"$shared/mending"
+    "break_$2" >>"$shared/record.log" 2>&1
+    echo "{\"named\": \"$named\", \"stake\": $stake}"
+    ;;
+  status) for host in 1 2 3; do on "$host" sh -c "quorate -o json status | jq -er '.verdict.word + \": \" + ([.problems[].cause] | join(\" + \"))'" && break; done ;;
+  mend)
+    site heal
+    while read -ru 3 step; do eval "retry $step"; done 3< <(tac "$shared/mending")
+    ;;
+  add-receiver) add_receiver ;;
+  chores) do_chores >>"$shared/record.log" 2>&1 ;;
+esac
