@@ -5,7 +5,7 @@ set -euo pipefail
 cd "$(dirname "$0")/../.."
 commit=$1
 source=$2
-mkdir -p "$source/target/debug/deps"
+mkdir -p "$source"
 git archive "$commit" | tar x -m -C "$source"
 # Only with the same profiles does Cargo take the dependencies that are already compiled.
 sed -i '/^\[profile\./,$d' "$source/Cargo.toml"
@@ -19,12 +19,4 @@ cat >>"$source/Cargo.toml" <<'TOML'
 typenum = { version = "1", features = ["const-generics"] }
 zeroize = { version = "1", features = ["derive"] }
 TOML
-compiled="${CARGO_TARGET_DIR:-target}/debug"
-if [ -d "$compiled/.fingerprint" ]; then
-  cp -a --reflink=auto "$compiled"/{build,.fingerprint} "$source/target/debug/"
-  find "$compiled/deps" -maxdepth 1 -type f \( -name 'lib*' -o -name '*.d' \) -not -name '*quorate*' -print0 |
-    xargs -0 -r cp -a --reflink=auto -t "$source/target/debug/deps"
-  # Cargo knows a workspace's own crates by name and version alone, and would tell the release's from this checkout's only
-  # by the times of their files. Without these records it has to build them, and the code made of proto/, again.
-  rm -rf "$source/target/debug"/{build,.fingerprint}/{quorate,base2histogram}-*
-fi
+tests/parts/copy-dependencies.sh "${CARGO_TARGET_DIR:-target}" "$source/target"
