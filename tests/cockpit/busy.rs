@@ -55,7 +55,8 @@ fn wording_the_demo_stays_healthy_and_finishes_its_tour() {
     let began = Instant::now();
     while began.elapsed().as_secs() < seconds {
         let text = screen.text();
-        assert!(text.contains("HEALTHY"), "after {:?}:\n{text}", began.elapsed());
+        let is_healthy = text.lines().take(3).flat_map(str::split_whitespace).any(|word| word == "HEALTHY");
+        assert!(is_healthy, "after {:?}:\n{text}", began.elapsed());
         std::thread::sleep(Duration::from_millis(200));
     }
     for (shown, keys) in TOUR {
