@@ -17,7 +17,7 @@ use super::context::ViewContext;
 use super::copy_limits::{build_copy_limits, list_outdated_limits};
 use super::data_backups::build_backups;
 use super::data_model::{DataChoiceView, DataCopyKind, DataCopyView, DataView, DisplacedView};
-use super::standbys::{explain_missing_standbys, list_standby_copies, list_standbys};
+use super::standbys::{explain_missing_standbys, find_progress, list_standby_copies, list_standbys};
 
 /// Caches the data rows, and finds those that a change invalidates.
 #[derive(Debug, Clone, Default)]
@@ -66,11 +66,18 @@ impl DataRowTracker {
         self.seen_backups = state.data_backups.clone();
         changes.slots.extend(state.restore_requests.changed_keys(&self.seen_restores).cloned());
         self.seen_restores = state.restore_requests.clone();
-        let has_other_freeze =
-            |slot: &&SlotId| self.rows.get(*slot).is_some_and(|row| row.freeze_ms != find_freeze(ctx, slot));
-        changes
-            .slots
-            .extend(state.standbys.keys().chain(state.data_backups.keys()).filter(has_other_freeze).cloned());
+        let has_other_figures = |slot: &&SlotId| {
+            self.rows.get(*slot).is_some_and(|row| {
+                row.freeze_ms != find_freeze(ctx, slot)
+                    || row
+                        .standbys
+                        .iter()
+                        .any(|standby| standby.first_copy_percent != find_progress(ctx, &standby.node, slot))
+            })
+        };
+        changes.slots.extend(
+            state.standbys.keys().chain(state.data_backups.keys()).filter(has_other_figures).cloned(),
+        );
         let rules = Some((state.max_loss, state.records_data()));
         if std::mem::replace(&mut self.seen_rules, rules) != rules {
             changes

@@ -276,6 +276,9 @@ pub struct StandbyView {
     pub lag_ms: Option<Millis>,
     /// True if `state.max_loss` would accept the copy at its present age.
     pub within_max_loss: bool,
+    /// How much of the first copy has arrived, while that is in progress.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub first_copy_percent: Option<u8>,
     /// Why the latest attempts to make a copy failed.
     pub failure: Option<String>,
     /// Why this standby does not protect the instance as its service asks.

@@ -72,7 +72,15 @@ pub(super) fn list_host_problems(ctx: &ViewContext<'_>, node: &NodeId, record: &
     let is_current = !record.is_lost() || *node == ctx.input.observed.me;
     let strain = ctx.input.observed.nodes.get(node).filter(|_| is_current).and_then(|it| it.report.strain);
     let strain = strain.map(|strain| describe_strain(ctx, node, strain));
-    alerts.chain(missing).chain(strain).collect()
+    let missed = report.and_then(|report| report.missed_write.as_ref()).map(|place| {
+        let text = format!(
+            "{node} no longer traces its disks for copies, because the trace missed a write to {place}"
+        );
+        Problem::of_node(node, ProblemKind::MissedWrite, text).with_remedy(format!(
+            "check those data, then remove the file missed-write from the data directory of {node}"
+        ))
+    });
+    alerts.chain(missed).chain(missing).chain(strain).collect()
 }
 
 fn describe_strain(ctx: &ViewContext<'_>, node: &NodeId, strain: Strain) -> Problem {

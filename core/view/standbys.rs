@@ -18,6 +18,12 @@ fn find_report<'a>(ctx: &ViewContext<'a>, node: &NodeId, slot: &SlotId) -> Optio
     ctx.input.observed.deleted_data.get(node)?.state_folders.as_ref()?.find_standby(slot)
 }
 
+pub(super) fn find_progress(ctx: &ViewContext<'_>, node: &NodeId, slot: &SlotId) -> Option<u8> {
+    let copies = &ctx.last_report(node)?.report.first_copies;
+    let (_, percent) = copies.iter().find(|(copied, _)| copied == slot)?;
+    is_reachable(ctx, node).then_some(*percent)
+}
+
 fn is_reachable(ctx: &ViewContext<'_>, node: &NodeId) -> bool {
     ctx.state.nodes.get(node).is_some_and(|record| !record.is_lost())
 }
@@ -53,6 +59,7 @@ fn standby_view(ctx: &ViewContext<'_>, slot: &SlotId, node: &NodeId, policy: &St
         node: node.clone(),
         taken_at: copy.map(|copy| copy.taken_at),
         lag_ms: lag,
+        first_copy_percent: find_progress(ctx, node, slot),
         within_max_loss: takes_any || (is_recent && policy.max_loss.is_some()),
         failure,
         trouble,

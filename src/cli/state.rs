@@ -207,10 +207,16 @@ fn instance_text(view: &ClusterView, data: &DataView) -> String {
         data.wait_reason.iter().map(|why| describe_data_wait(instance, without_referral(why, instance)));
     let lines =
         wait.chain(describe_data(data, view.at)).chain([format!("state.max_loss is {}", data.max_loss)]);
+    let progress = data.standbys.iter().filter_map(|standby| {
+        Some(format!("{} has received {} % of its first copy", standby.node, standby.first_copy_percent?))
+    });
     let freeze =
         data.freeze_ms.map(|span| format!("its latest copy or backup froze it for about {} ms", span.0));
-    let mut text: String =
-        lines.chain(freeze).map(|line| quorate_model::text::clean_line(&line) + "\n").collect();
+    let mut text: String = lines
+        .chain(progress)
+        .chain(freeze)
+        .map(|line| quorate_model::text::clean_line(&line) + "\n")
+        .collect();
     let mut table = TextTable::new(["NODE", "GENERATION", "KIND", "SIZE", "WRITTEN", "NOTES", "FOLDER"]);
     for copy in &data.copies {
         let (size, age) = size_and_age(view, Some(copy));

@@ -10,7 +10,9 @@ use quorate_cli::fetch::fetch_view;
 use quorate_cli::output_format::{OutputFormat, print, print_json};
 use quorate_cli::table::{format_duration, indent_lines};
 use quorate_cli::{GlobalArgs, RESTRICT_REMEDY, block_on, describe_unrestricted};
+use quorate_copies::tracking::{TRACES_BY_DEFAULT, Untraced, WriteTracker};
 use quorate_formats::peer_errors::names_unwritable_disk;
+use quorate_host::beneath::OpenFolder;
 use quorate_host::closed_folders::{describe_opening, find_closed_folder};
 use quorate_host::disk_check::find_disk_trouble;
 use quorate_host::layout::DataLayout;
@@ -23,7 +25,7 @@ use quorate_model::patience::IsolationDefault;
 use quorate_model::settings::{ClusterSettings, SETTING_NAMES, SettingChange, normalize_setting};
 use quorate_model::units::MemoryMib;
 use quorate_node::background::find_running_node;
-use quorate_node::find_state_disk_trouble;
+use quorate_node::{find_config_path, find_state_disk_trouble, read_config};
 use quorate_proto::access_service_client::AccessServiceClient;
 use quorate_proto::cluster_service_client::ClusterServiceClient;
 use quorate_proto::error::{ApiError, ErrorCode};
@@ -108,6 +110,7 @@ pub(super) fn examine_host(global: &GlobalArgs) -> Result<u8, ApiError> {
     }
     if is_node_dir(&dir) {
         findings.extend(check_state_disks(&DataLayout::new(&dir)));
+        findings.extend(check_write_trace(&dir));
     }
     match global.output {
         OutputFormat::Json => print_json(&json!({ "items": findings }))?,
@@ -161,6 +164,33 @@ fn check_accounts(dir: &Path) -> Option<Finding> {
     let is_of_root = std::os::unix::fs::MetadataExt::uid(&dir.metadata().ok()?) == 0;
     let closed = find_closed_folder(dir, None).filter(|_| is_of_root)?;
     Some(describe_closed_folder(&closed))
+}
+
+/// Probes the disk with the state folders as the node does before it copies a large file.
+fn check_write_trace(dir: &Path) -> Option<Finding> {
+    let config = find_config_path(dir).and_then(|path| read_config(&path).ok());
+    let is_allowed = config.and_then(|config| config.trace_writes).unwrap_or(TRACES_BY_DEFAULT);
+    let tracker = WriteTracker::new(dir, is_allowed);
+    let folder = OpenFolder::open(&DataLayout::new(dir).state_root()).ok()?;
+    let is_of_root = rustix::fs::stat(dir).ok()?.st_uid == 0;
+    let checked = if is_of_root || tracker.missed_write().is_some() {
+        tracker.check_folder(&folder)
+    } else {
+        Err(Untraced::NotRoot)
+    };
+    let Err(why) = checked else {
+        return Some(found(Level::Ok, "copies", "a copy reads only the changed parts of large files", ""));
+    };
+    let text = format!("a copy reads each changed file in full, because {why}");
+    Some(if why == Untraced::MissedWrite {
+        let remedy = format!(
+            "check the data that {} names, then remove that file",
+            tracker.missed_write_path().display()
+        );
+        found(Level::Wrong, "copies", text, remedy)
+    } else {
+        found(Level::Note, "copies", text, "for large, busy files, raise state.pause or use state.snapshot")
+    })
 }
 
 /// Checks the separate disk for state folders, and names the data that are not on it yet.

@@ -1,12 +1,10 @@
 //! Sends the contents of the files of a state folder block by block, without their holes and without the blocks that the
 //! other node has from an earlier pass.
 
-use std::collections::HashMap;
 use std::fs::File;
 use std::io;
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
-use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
 use rustix::fs::{SeekFrom, seek};
@@ -15,17 +13,14 @@ use sha2::{Digest as _, Sha256};
 
 use crate::index::BlockHashes;
 use crate::steps::{StepSink, TreeStep};
+use crate::tracking::marks::is_mark_of;
 
 /// Files are compared in blocks of this size.
-const BLOCK_BYTES: u64 = 1 << 20;
+pub(crate) const BLOCK_BYTES: u64 = 1 << 20;
 /// The most bytes in one step. The allocator maps fresh pages for each allocation of 256 KiB or more.
 pub(crate) const STEP_BYTES: usize = 120 * 1024;
 /// A file that is no longer than this has no hole worth two system calls.
 const PAGE_BYTES: u64 = 4_096;
-
-/// The most memory that all copies of this process together spend on remembered blocks.
-const MAX_REMEMBERED_BYTES: usize = 128 << 20;
-static REMEMBERED_BYTES: AtomicUsize = AtomicUsize::new(0);
 
 /// What a file's blocks are hashed for.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -34,22 +29,12 @@ pub(crate) enum BlockUse {
     LastPass,
     /// The hashes go into a manifest.
     Manifest,
-    /// Like `Manifest`, for a file that will probably be read again during a freeze. Its blocks are remembered, because
-    /// comparing a block is several times faster than hashing it.
-    Freeze,
 }
 
 /// Reads files, one after another.
 #[derive(Default)]
 pub(crate) struct BlockReader {
     buffer: Vec<u8>,
-    remembered: HashMap<[u8; 32], Vec<u8>>,
-}
-
-impl Drop for BlockReader {
-    fn drop(&mut self) {
-        REMEMBERED_BYTES.fetch_sub(self.remembered.values().map(Vec::len).sum(), Ordering::Relaxed);
-    }
 }
 
 impl BlockReader {
@@ -63,8 +48,7 @@ impl BlockReader {
         purpose: BlockUse,
         send: &mut StepSink<'_>,
     ) -> anyhow::Result<BlockHashes> {
-        let mut source =
-            SourceFile { file, length, extent: if length <= PAGE_BYTES { 0..length } else { 0..0 } };
+        let mut source = SourceFile::new(file, length);
         let mut hashes = BlockHashes::with_capacity(1);
         let mut at = 0;
         while at < source.length {
@@ -81,7 +65,10 @@ impl BlockReader {
                 earlier.binary_search_by_key(&at, |(offset, _)| *offset).ok().map(|found| earlier[found].1);
             let mut is_kept = false;
             if known.is_some() || purpose != BlockUse::LastPass {
-                let hash = self.hash_block(count, known, purpose);
+                let block = &self.buffer[..count];
+                let hash = known
+                    .filter(|known| is_mark_of(known, block))
+                    .unwrap_or_else(|| Sha256::digest(block).into());
                 hashes.push((at, hash));
                 is_kept = known == Some(hash);
             }
@@ -94,37 +81,22 @@ impl BlockReader {
         }
         Ok(hashes)
     }
-
-    /// Returns the hash of the first `count` bytes of the buffer.
-    fn hash_block(&mut self, count: usize, known: Option<[u8; 32]>, purpose: BlockUse) -> [u8; 32] {
-        let block = &self.buffer[..count];
-        if let Some(known) = known
-            && self.remembered.get(&known).is_some_and(|remembered| remembered == block)
-        {
-            return known;
-        }
-        let hash = Sha256::digest(block).into();
-        if purpose == BlockUse::Freeze && !self.remembered.contains_key(&hash) {
-            if REMEMBERED_BYTES.fetch_add(count, Ordering::Relaxed) + count <= MAX_REMEMBERED_BYTES {
-                self.remembered.insert(hash, block.to_vec());
-            } else {
-                REMEMBERED_BYTES.fetch_sub(count, Ordering::Relaxed);
-            }
-        }
-        hash
-    }
 }
 
-struct SourceFile<'a> {
+pub(crate) struct SourceFile<'a> {
     file: &'a File,
     length: u64,
     /// The range of data that was found last. Cached, because finding its end takes time in proportion to its length.
     extent: Range<u64>,
 }
 
-impl SourceFile<'_> {
+impl<'a> SourceFile<'a> {
+    pub(crate) fn new(file: &'a File, length: u64) -> Self {
+        Self { file, length, extent: if length <= PAGE_BYTES { 0..length } else { 0..0 } }
+    }
+
     /// The next range of data from this offset on; an empty one at the file's end if only a hole follows.
-    fn find_data(&mut self, at: u64) -> io::Result<Range<u64>> {
+    pub(crate) fn find_data(&mut self, at: u64) -> io::Result<Range<u64>> {
         if at >= self.extent.end {
             let start = match seek(self.file, SeekFrom::Data(at)) {
                 Ok(start) => start.max(at),

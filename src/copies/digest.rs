@@ -1,13 +1,18 @@
 //! The digest that both ends of a state copy compute.
 
 use quorate_transport::message::encode_message;
-use sha2::{Digest as _, Sha256};
+use ring::digest::{Context, SHA256};
 
 use crate::protocol::StatePiece;
 
 /// The digest of a state copy, which shows whether the copy was damaged in transit.
-#[derive(Default)]
-pub(crate) struct StateDigest(Sha256);
+pub(crate) struct StateDigest(Context);
+
+impl Default for StateDigest {
+    fn default() -> Self {
+        Self(Context::new(&SHA256))
+    }
+}
 
 impl StateDigest {
     /// Adds a piece. Both the sender and the receiver call this for each piece.
@@ -18,7 +23,7 @@ impl StateDigest {
             StatePiece::File { path, .. } => self.add_entry(b'f', path),
             StatePiece::Link { path, to } => {
                 self.add_entry(b'l', path);
-                self.0.update(to);
+                self.0.update(to.as_bytes());
             }
             StatePiece::Bytes(bytes) => self.0.update(bytes),
             StatePiece::Entry(_)
@@ -29,18 +34,18 @@ impl StateDigest {
             | StatePiece::Unchanged(_)
             | StatePiece::Removed(_)
             | StatePiece::Steps(_)
-            | StatePiece::Manifest(_) => self.0.update(encode_message(piece)),
+            | StatePiece::Manifest(_) => self.0.update(&encode_message(piece)),
         }
     }
 
     fn add_entry(&mut self, kind: u8, path: &str) {
-        self.0.update([kind]);
-        self.0.update((path.len() as u64).to_le_bytes());
-        self.0.update(path);
+        self.0.update(&[kind]);
+        self.0.update(&(path.len() as u64).to_le_bytes());
+        self.0.update(path.as_bytes());
     }
 
     /// The digest as text.
     pub(crate) fn to_hex(&self) -> String {
-        self.0.clone().finalize().iter().map(|byte| format!("{byte:02x}")).collect()
+        self.0.clone().finish().as_ref().iter().map(|byte| format!("{byte:02x}")).collect()
     }
 }

@@ -22,17 +22,17 @@ use crate::writer::write_pass;
 
 /// Runs a shell script in a folder, and returns its output.
 #[track_caller]
-fn run_script(folder: &Path, script: &str) -> String {
+pub(crate) fn run_script(folder: &Path, script: &str) -> String {
     let output = Command::new("sh").args(["-ec", script]).current_dir(folder).output().unwrap();
     assert!(output.status.success(), "{script}: {output:?}");
     String::from_utf8(output.stdout).unwrap()
 }
 
 /// A file system that is unmounted when this value is dropped.
-struct Mounted(PathBuf);
+pub(crate) struct Mounted(PathBuf);
 
 impl Mounted {
-    fn new(arguments: &str, at: &Path) -> Self {
+    pub(crate) fn new(arguments: &str, at: &Path) -> Self {
         fs::create_dir_all(at).unwrap();
         run_script(at, &format!("mount {arguments} ."));
         Self(at.to_owned())

@@ -3,6 +3,7 @@
 //!
 //! The sender walks the folder (`walk`), compares it with its `index` of the copy, and sends `steps`. The receiver
 //! carries them out in a `draft`. `old_sender` and `old_receiver` translate for nodes of earlier releases.
+//! `tracking` finds the changed pages of large files.
 
 mod attributes;
 mod blocks;
@@ -18,6 +19,7 @@ mod fidelity_tests;
 #[cfg(test)]
 mod freeze_tests;
 mod index;
+mod link_share;
 mod links;
 pub mod manifest;
 pub mod measurements;
@@ -29,11 +31,13 @@ mod old_sender;
 mod open_files;
 pub mod overrun;
 pub mod owners;
+mod pace;
 mod piece_sender;
 pub mod progress;
 pub mod protocol;
 pub mod reader;
 pub mod room;
+mod salvage;
 mod scope;
 mod seal;
 #[cfg(test)]
@@ -51,6 +55,7 @@ mod support_tests;
 pub mod survey;
 #[cfg(test)]
 mod survey_tests;
+pub mod tracking;
 #[cfg(test)]
 mod transfer_tests;
 pub mod tuning;

@@ -10,6 +10,7 @@ use quorate_model::spec::{MAX_BACKUP_PAUSE, MAX_PAUSE};
 use quorate_model::units::{BootMs, Millis};
 
 use crate::steps::TreeStep;
+use crate::tracking::Untraced;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CopyPurpose {
@@ -24,6 +25,7 @@ pub struct FreezeOverrun {
     pub(crate) largest: Option<(u64, PathBuf)>,
     /// Why unchanged entries had to be checked too.
     pub(crate) full_walk: Option<String>,
+    pub(crate) untraced: Option<Untraced>,
 }
 
 impl fmt::Display for FreezeOverrun {
@@ -31,6 +33,9 @@ impl fmt::Display for FreezeOverrun {
         write!(f, "reading the changed files takes {} ms", self.needed.0)?;
         if let Some((bytes, path)) = &self.largest {
             write!(f, ", and the largest is {} with {} MiB", show_path(path), bytes.div_ceil(1 << 20))?;
+        }
+        if let Some(why) = &self.untraced {
+            write!(f, "; large files are read in full, because {why}")?;
         }
         self.full_walk.iter().try_for_each(|why| write!(f, "; {why}"))
     }
@@ -112,7 +117,7 @@ mod tests {
 
     #[test]
     fn overruns_are_repeated_ever_more_rarely_until_the_pause_changes() {
-        let overrun = FreezeOverrun { needed: Millis(1_200), largest: None, full_walk: None };
+        let overrun = FreezeOverrun { needed: Millis(1_200), largest: None, full_walk: None, untraced: None };
         let pause = Millis(200);
         assert!(overrun.explain(CopyPurpose::Standby, pause).contains("state.pause from 200ms to 3s"));
         let mut series = OverrunSeries::default();

@@ -9,13 +9,17 @@ pub struct CopyProgress {
     pub sent: u64,
     /// The bytes that the other node has yet to send or to skip.
     left: u64,
+    total: u64,
 }
 
 impl CopyProgress {
     /// Counts a piece that has arrived.
     pub fn add_piece(&mut self, piece: &StatePiece) {
         match piece {
-            StatePiece::Total { bytes, .. } => self.left = *bytes,
+            StatePiece::Total { bytes, .. } => {
+                self.total = *bytes;
+                self.left = *bytes;
+            }
             StatePiece::Steps(steps) => steps.iter().for_each(|step| self.add_step(step)),
             StatePiece::Bytes(bytes) => self.add_sent(bytes.len() as u64),
             StatePiece::Hole(count) | StatePiece::Kept(count) | StatePiece::Unchanged(count) => {
@@ -33,7 +37,7 @@ impl CopyProgress {
         }
     }
 
-    fn add_step(&mut self, step: &TreeStep) {
+    pub(crate) fn add_step(&mut self, step: &TreeStep) {
         match step {
             TreeStep::Bytes(bytes) => self.add_sent(bytes.len() as u64),
             TreeStep::Hole(count) | TreeStep::Kept(count) | TreeStep::Unchanged(count) => {
@@ -57,6 +61,11 @@ impl CopyProgress {
     /// Files may have grown since the total was announced.
     fn add_skipped(&mut self, count: u64) {
         self.left = self.left.saturating_sub(count);
+    }
+
+    /// How much of the pass has been sent or skipped.
+    pub fn percent(&self) -> u8 {
+        (u128::from(self.total - self.left) * 100 / u128::from(self.total.max(1))) as u8
     }
 
     /// The most that this pass will send. It shrinks with each hole and each unchanged block.

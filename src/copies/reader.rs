@@ -3,25 +3,34 @@
 //! names it.
 
 use std::collections::HashSet;
+use std::sync::Arc;
+use std::time::Instant;
 
 use anyhow::{Context, bail, ensure};
 use bytes::Bytes;
 use quorate_host::beneath::{OpenFolder, file_type, show_path};
 use quorate_host::file_owners::FileOwners;
 use quorate_host::system::{Account, boot_id};
+use quorate_model::ids::SlotId;
 use rustix::fs::{FileType, Stat};
 
 use crate::index::CopyIndex;
 use crate::manifest::{decode_manifest, encode_manifest};
 use crate::old_sender::NeedsUpgrade;
 use crate::owners::IdMeaning;
+use crate::pace::Pace;
 use crate::piece_sender::{PieceSender, PieceSink};
 use crate::protocol::{CopyFormat, StatePiece};
+use crate::steps::TreeStep;
+use crate::tracking::WriteTracker;
+use crate::tracking::sender::{Comparison, TrackedFiles};
 use crate::tuning::Tuning;
 use crate::walk::{CopySource, WalkPurpose};
 
 /// The most entries that a state folder may have. The sender holds a record of each in memory.
 pub(crate) const MAX_ENTRIES: u64 = 1_000_000;
+/// A long first pass is continued until it lacks about this much.
+const SMALL_BACKLOG_BYTES: u64 = 8 << 20;
 
 /// Reads one state folder, for a node that asked.
 pub struct StateReader<'a> {
@@ -41,13 +50,26 @@ pub struct PassOptions {
     pub(crate) manifest: Vec<u8>,
     pub(crate) purpose: WalkPurpose,
     pub(crate) tuning: Tuning,
+    pub(crate) tracker: Option<Arc<WriteTracker>>,
+    /// The slot that this pass moves.
+    pub(crate) moved: Option<SlotId>,
 }
 
 impl PassOptions {
     /// The options of a pass that builds on the copy with this manifest.
     pub fn new(manifest: &[u8], wants_manifest: bool) -> Self {
         let purpose = if wants_manifest { WalkPurpose::BeforePass } else { WalkPurpose::Last };
-        Self { manifest: manifest.to_vec(), purpose, tuning: Tuning::default() }
+        Self { manifest: manifest.to_vec(), purpose, tuning: Tuning::default(), tracker: None, moved: None }
+    }
+
+    /// Sends only the changed pages of large files, and reads only those if the disk can be traced.
+    pub fn with_tracker(self, tracker: &Arc<WriteTracker>) -> Self {
+        Self { tracker: Some(tracker.clone()), ..self }
+    }
+
+    /// Like [`Self::with_tracker`]. The last pass leaves a record for [`WriteTracker::compare_moves`].
+    pub fn for_move(self, tracker: &Arc<WriteTracker>, slot: &SlotId) -> Self {
+        Self { moved: Some(slot.clone()), ..self.with_tracker(tracker) }
     }
 }
 
@@ -82,7 +104,7 @@ impl<'a> StateReader<'a> {
     pub(crate) fn send_pass(
         &self,
         root: &OpenFolder,
-        PassOptions { manifest, purpose, tuning }: PassOptions,
+        PassOptions { manifest, purpose, tuning, tracker, moved }: PassOptions,
         prepare: impl FnOnce(&mut CopySource<'_>, u64),
         send: &mut PieceSink<'_>,
     ) -> anyhow::Result<CopySource<'_>> {
@@ -103,11 +125,55 @@ impl<'a> StateReader<'a> {
         pieces.send_piece(StatePiece::Total { entries, bytes })?;
         let mut source = CopySource::new(self, earlier.unwrap_or_default(), tuning);
         prepare(&mut source, entries);
-        source.walk(root, purpose, None, &mut |step| pieces.send_step(step))?;
-        let manifest =
-            if purpose == WalkPurpose::Last { Bytes::new() } else { self.build_manifest(&source.index) };
+        // Releases without steps take only one walk in a pass.
+        let tracker = tracker.filter(|_| self.format == CopyFormat::Steps);
+        source.tracked = tracker.map(|tracker| TrackedFiles::new(tracker, tuning));
+        let began = Instant::now();
+        // A move does not rest, because a drain or a shutdown waits for it.
+        let mut pace =
+            matches!(purpose, WalkPurpose::BeforeFreeze | WalkPurpose::HashesOnly).then(Pace::begin);
+        source.walk(root, purpose, None, &mut |step| {
+            let count = if let TreeStep::Bytes(bytes) = &step { bytes.len() } else { 0 };
+            let sent_at = Instant::now();
+            pieces.send_step(step)?;
+            if let Some(pace) = &mut pace {
+                pace.rest_after_sending(count, sent_at);
+            }
+            Ok(())
+        })?;
+        if purpose != WalkPurpose::Last
+            && source.relies_on_trace()
+            && began.elapsed() >= tuning.catch_up_after
+        {
+            source.catch_up(root, purpose, SMALL_BACKLOG_BYTES, &mut |step| pieces.send_step(step))?;
+        }
+        if let Some(slot) = &moved
+            && let Some(tracked) = source.tracked.as_mut().filter(|tracked| tracked.relies_on_trace())
+        {
+            tracked.check(&source.index, Comparison::None, &mut || pieces.keep_alive())?;
+            if purpose == WalkPurpose::Last && tracked.record_move(slot, &source.index).is_err() {
+                // A full disk is a reason to move. Without a record, the comparison cannot be left for later.
+                tracked.check(&source.index, Comparison::All, &mut || pieces.keep_alive())?;
+            }
+        }
+        let manifest = match purpose {
+            WalkPurpose::Last => Bytes::new(),
+            WalkPurpose::BeforeFreeze => self.build_interim_manifest(&mut source),
+            WalkPurpose::BeforePass | WalkPurpose::HashesOnly => self.build_manifest(&source.index),
+        };
         pieces.finish(&manifest)?;
         Ok(source)
+    }
+
+    /// Leaves out the stamps of new traced files. If the freeze fails, the next attempt then compares them in full.
+    fn build_interim_manifest(&self, source: &mut CopySource<'_>) -> Bytes {
+        let new = source.tracked.iter().flat_map(TrackedFiles::list_new_leaves);
+        let stamps: Vec<_> = new.map(|leaf| (leaf, source.index.leaves[leaf].stamp.take())).collect();
+        let manifest = self.build_manifest(&source.index);
+        for (leaf, stamp) in stamps {
+            source.index.leaves[leaf].stamp = stamp;
+        }
+        manifest
     }
 
     pub(crate) fn build_manifest(&self, index: &CopyIndex) -> Bytes {

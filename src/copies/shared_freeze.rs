@@ -55,6 +55,12 @@ impl FreezeMeeting {
 }
 
 impl Freezer for HostFreezer<'_> {
+    /// With traced files, two freezes are shorter than one that has to read all that was written during the wait.
+    fn is_ready(&mut self) -> bool {
+        self.patience = &|| Duration::ZERO;
+        self.own.is_ready()
+    }
+
     fn freeze(&mut self) -> anyhow::Result<Option<BootMs>> {
         let (invitation, arrivals) = channel();
         *lock(&self.meeting.0) = Some(invitation);
@@ -81,6 +87,10 @@ impl Freezer for HostFreezer<'_> {
 }
 
 impl Freezer for GuestFreezer<'_> {
+    fn is_ready(&mut self) -> bool {
+        self.own.is_ready()
+    }
+
     fn freeze(&mut self) -> anyhow::Result<Option<BootMs>> {
         let invitation = lock(&self.meeting.0).take();
         let (frozen, news) = channel();

@@ -30,6 +30,8 @@ const MAX_SYNC_INTERVALS: u32 = 30;
 /// file's times. On tmpfs no such write does, and network or stacked file systems promise nothing.
 const RELIABLE_FILE_SYSTEMS: [u32; 4] = [0xEF53, 0x5846_5342, 0x9123_683E, 0xF2F5_2010];
 const TMPFS: u32 = 0x0102_1994;
+const ZFS: u32 = 0x2FC1_2FC1;
+const OVERLAYFS: u32 = 0x794C_7630;
 
 /// Seconds and nanoseconds on the clock that gives files their times.
 pub(crate) type FileTime = (i64, u32);
@@ -51,6 +53,12 @@ pub(crate) fn latest_past_time() -> FileTime {
 pub(crate) fn has_reliable_times(entry: impl AsFd, tuning: &Tuning) -> io::Result<bool> {
     let magic = fstatfs(entry)?.f_type as u32;
     Ok(RELIABLE_FILE_SYSTEMS.contains(&magic) || (magic == TMPFS && tuning.trusts_tmpfs))
+}
+
+/// True if no other file has this file's device and inode number.
+pub(crate) fn has_unique_inodes(file: &File) -> io::Result<bool> {
+    let magic = fstatfs(file)?.f_type as u32;
+    Ok(RELIABLE_FILE_SYSTEMS.contains(&magic) || [TMPFS, ZFS, OVERLAYFS].contains(&magic))
 }
 
 /// A device and an inode on it.
@@ -133,7 +141,7 @@ impl StampJudge {
     }
 }
 
-fn sync_in_time(
+pub(crate) fn sync_in_time(
     file: &File,
     sync: fn(&File) -> io::Result<()>,
     send: &mut StepSink<'_>,

@@ -29,6 +29,7 @@ use crate::reader::{PassOptions, StateReader};
 use crate::scope::WalkScope;
 use crate::spool::StepSpool;
 use crate::stamps::{FileStamp, FileTime, earliest_next_time, latest_past_time};
+use crate::tracking::sender::Comparison;
 use crate::walk::{CopySource, WalkPurpose};
 use crate::watcher::{FolderWatcher, WatchGap};
 
@@ -36,12 +37,22 @@ use crate::watcher::{FolderWatcher, WatchGap};
 const MAX_TICK_MS: u32 = 12;
 /// Listing this many descriptors is quick, however small the tree is.
 const FEW_DESCRIPTORS: u64 = 10_000;
+/// The freeze begins once a walk has found less than this.
+const FROZEN_BACKLOG_BYTES: u64 = 256 << 10;
+/// The time between two walks while the freeze waits for another copy.
+const WAITING_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The folder that holds a snapshot while it is written and sent.
 const SNAPSHOT_FOLDER: &str = ".quorate-snapshot";
 
 /// Holds the writers of a state folder still.
 pub trait Freezer {
+    /// False while `freeze` would wait for another copy. A copy with traced files asks, and keeps up with the writes
+    /// meanwhile. Other copies call `freeze` at once.
+    fn is_ready(&mut self) -> bool {
+        true
+    }
+
     /// Returns once nothing writes, with the time at which that ends by itself, if it does.
     fn freeze(&mut self) -> anyhow::Result<Option<BootMs>>;
 
@@ -52,27 +63,15 @@ pub trait Freezer {
     fn thaw(&mut self) -> anyhow::Result<()>;
 }
 
-/// Sends both passes to a node that has a folder with this manifest. `open` is called for each pass, since the instance
+/// Sends both passes to a node that has a folder with the manifest in `options`. `open` is called for each pass, since the instance
 /// may replace the folder itself.
 pub fn send_frozen_folder(
     reader: &StateReader<'_>,
     open: impl Fn() -> anyhow::Result<OpenFolder>,
-    manifest: &[u8],
-    spool_folder: &Path,
-    freezer: &mut dyn Freezer,
-    mut send: impl FnMut(StatePiece) -> anyhow::Result<()>,
-) -> anyhow::Result<()> {
-    send_frozen_passes(reader, &open, PassOptions::new(manifest, true), spool_folder, freezer, &mut send)
-}
-
-/// Like [`send_frozen_folder`], with the thresholds in `options`.
-pub(crate) fn send_frozen_passes(
-    reader: &StateReader<'_>,
-    open: &dyn Fn() -> anyhow::Result<OpenFolder>,
     options: PassOptions,
     spool_folder: &Path,
     freezer: &mut dyn Freezer,
-    send: &mut PieceSink<'_>,
+    mut send: impl FnMut(StatePiece) -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
     let began = Instant::now();
     let mut gap = None;
@@ -91,10 +90,16 @@ pub(crate) fn send_frozen_passes(
         }
     };
     let options = PassOptions { purpose: WalkPurpose::BeforeFreeze, ..options };
-    let source = reader.send_pass(&open()?, options, start_watcher, send)?;
+    let source = reader.send_pass(&open()?, options, start_watcher, &mut send)?;
     let spool = StepSpool::create(spool_folder).context("cannot make a file for the changes")?;
-    let mut pass = SecondPass { source, open, spool, gap };
-    if pass.source.watcher.is_some() && began.elapsed() >= pass.source.tuning.catch_up_after {
+    let mut pass = SecondPass { source, open: &open, spool, gap };
+    if pass.source.relies_on_trace() {
+        while !freezer.is_ready() {
+            pass.catch_up()?;
+            std::thread::sleep(WAITING_INTERVAL);
+        }
+        pass.catch_up()?;
+    } else if pass.source.watcher.is_some() && began.elapsed() >= pass.source.tuning.catch_up_after {
         pass.catch_up()?;
     }
     if let Some(frozen_at) = pass.read_frozen(freezer)?
@@ -102,10 +107,13 @@ pub(crate) fn send_frozen_passes(
     {
         pass.source.watcher = None;
         pass.gap = Some(WatchGap::UnreportedChange);
+        if pass.source.relies_on_trace() {
+            pass.catch_up()?;
+        }
         let unchecked = pass.read_frozen(freezer)?;
         assert!(unchecked.is_none(), "without a watcher, every entry is looked at");
     }
-    pass.send(send)
+    pass.send(&mut send)
 }
 
 /// The pass that ends with the freeze.
@@ -118,17 +126,11 @@ struct SecondPass<'a> {
 }
 
 impl SecondPass<'_> {
-    /// Reads what has changed during a long first pass, so that the freeze need not.
+    /// Reads what has changed since the first pass, so that the freeze need not.
     fn catch_up(&mut self) -> anyhow::Result<()> {
-        // After a gap in the events this walk looks at every entry, and the freeze can rely on the events since.
-        let changes = self.source.watcher.as_ref().and_then(|watcher| watcher.take_changes().ok());
-        let scope = changes.map(|changes| {
-            let mut scope = WalkScope::prepare(&self.source.index);
-            scope.add_changes(&self.source.index, changes);
-            scope
-        });
-        self.source
-            .walk(&(self.open)()?, WalkPurpose::BeforeFreeze, scope, &mut |step| self.spool.add_step(&step))
+        self.source.catch_up(&(self.open)()?, WalkPurpose::BeforeFreeze, FROZEN_BACKLOG_BYTES, &mut |step| {
+            self.spool.add_step(&step)
+        })
     }
 
     /// Freezes the instance, reads the changes, and thaws it. If it has relied on events, returns a time that lies at or
@@ -195,8 +197,14 @@ impl SecondPass<'_> {
         let full_walk = self.gap.map(|why| {
             format!("all {entries} entries of the state folder have to be checked, because {why}")
         });
-        Err(FreezeOverrun { needed: boot_now().duration_since(began), largest: tally.largest, full_walk }
-            .into())
+        let untraced = self.source.tracked.as_ref().and_then(|tracked| tracked.obstacle.clone());
+        Err(FreezeOverrun {
+            needed: boot_now().duration_since(began),
+            largest: tally.largest,
+            full_walk,
+            untraced,
+        }
+        .into())
     }
 
     fn send(mut self, send: &mut PieceSink<'_>) -> anyhow::Result<()> {
@@ -208,6 +216,9 @@ impl SecondPass<'_> {
         pieces
             .send_piece(StatePiece::Total { entries: index.count_entries(), bytes: index.count_bytes() })?;
         self.spool.replay(&mut |step| pieces.send_step(step))?;
+        if let Some(tracked) = &mut self.source.tracked {
+            tracked.check(index, Comparison::InTurn, &mut || pieces.keep_alive())?;
+        }
         pieces.finish(&self.source.reader.build_manifest(index))
     }
 }

@@ -41,6 +41,8 @@ use sha2::{Digest as _, Sha256};
 
 use crate::protocol::{StandbyAnswer, StatePiece};
 use crate::reader::{PassOptions, StateReader};
+use crate::room::is_fault_of_own_disk;
+use crate::salvage::salvage_draft;
 use crate::seal::{Seal, compute_seal};
 use crate::writer::write_pass;
 
@@ -187,6 +189,9 @@ impl StandbyStore {
         if !spare.manifest().is_empty() && !is_unchanged(&spare.folder, side).unwrap_or(false) {
             spare.forget_manifest()?;
         }
+        if spare.is_first_copy() && spare.continue_draft().is_err() {
+            spare.discard_draft();
+        }
         Ok(spare)
     }
 
@@ -324,9 +329,14 @@ impl SpareFolder<'_> {
                 StandbyAnswer::Working => {}
                 StandbyAnswer::Complete => return size.context("the source sent nothing"),
                 StandbyAnswer::Piece(first) => {
-                    size = Some(
-                        self.receive_pass(owners, first, &mut next).inspect_err(|_| self.discard_draft())?,
-                    );
+                    let received = self.receive_pass(owners, first, &mut next);
+                    if received
+                        .as_ref()
+                        .is_err_and(|error| is_fault_of_own_disk(error) || !self.is_first_copy())
+                    {
+                        self.discard_draft();
+                    }
+                    size = Some(received?);
                 }
             }
         }
@@ -412,6 +422,22 @@ impl SpareFolder<'_> {
     fn forget_manifest(&self) -> anyhow::Result<()> {
         self.folder.remove_all(manifest_name(self.side))?;
         Ok(fsync(&self.folder)?)
+    }
+
+    /// A later copy needs no draft to continue from, because the spare is filled from the complete copy.
+    fn is_first_copy(&self) -> bool {
+        self.store.find_copy().is_none()
+    }
+
+    /// Makes the draft of an interrupted pass the spare. Fails if there is none.
+    fn continue_draft(&self) -> anyhow::Result<()> {
+        let name = SIDES[self.side];
+        let draft = format!("{name}.part");
+        let manifest = salvage_draft(&self.folder.open_folder(&draft)?)?;
+        self.forget_manifest()?;
+        self.folder.remove_all(name)?;
+        self.folder.rename(&draft, &self.folder, name)?;
+        self.save_manifest(&manifest)
     }
 
     /// A pass that has filled the disk must not leave it full.

@@ -14,7 +14,7 @@ use quorate_model::units::BootMs;
 
 use crate::progress::CopyProgress;
 use crate::protocol::StandbyAnswer;
-use crate::reader::StateReader;
+use crate::reader::{PassOptions, StateReader};
 use crate::standby_sender::{Freezer, send_frozen_folder};
 use crate::standby_store::StandbyStore;
 
@@ -78,7 +78,7 @@ impl StandbyPair {
         let sent = send_frozen_folder(
             &reader,
             open,
-            &spare.manifest(),
+            PassOptions::new(&spare.manifest(), true),
             self.dir.path(),
             &mut self.writer,
             |piece| {
@@ -126,6 +126,25 @@ fn a_transfer_that_breaks_at_any_message_leaves_the_previous_copy() {
     }
     assert!(messages > 8);
     assert_eq!(pair.read_copy(), ["new", "new"]);
+}
+
+#[test]
+fn a_first_copy_continues_where_it_was_interrupted() {
+    let mut pair = StandbyPair::new();
+    let inner = pair.writer.folder.join("inner");
+    fs::create_dir(&inner).unwrap();
+    fs::write(inner.join("a"), "linked").unwrap();
+    fs::hard_link(inner.join("a"), inner.join("b")).unwrap();
+    std::os::unix::fs::symlink("a", inner.join("c")).unwrap();
+    fs::write(inner.join("large"), vec![1; 8 << 20]).unwrap();
+    pair.copy("old", 55).unwrap_err();
+    assert_eq!(pair.copy_path(), None);
+    assert_eq!(pair.copy("new", usize::MAX).unwrap() >> 20, 2);
+    assert_eq!(pair.read_copy(), ["new", "new"]);
+    let copy = PathBuf::from(pair.copy_path().unwrap()).join("inner");
+    for name in ["a", "b", "c", "large"] {
+        assert!(fs::read(copy.join(name)).unwrap() == fs::read(inner.join(name)).unwrap(), "{name}");
+    }
 }
 
 #[test]

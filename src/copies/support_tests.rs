@@ -4,6 +4,7 @@ use std::fs::{self, File};
 use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_host::beneath::OpenFolder;
@@ -16,7 +17,8 @@ use crate::owners::IdMeaning;
 use crate::protocol::{CopyFormat, StatePiece};
 use crate::reader::{PassOptions, StateReader};
 use crate::stamps::{earliest_next_time, latest_past_time};
-use crate::standby_sender::{Freezer, send_frozen_passes};
+use crate::standby_sender::{Freezer, send_frozen_folder};
+use crate::tracking::WriteTracker;
 use crate::tuning::Tuning;
 use crate::writer::write_pass;
 
@@ -28,6 +30,7 @@ pub(crate) struct CopyPair {
     pub(crate) format: CopyFormat,
     pub(crate) ids: IdMeaning,
     pub(crate) tuning: Tuning,
+    pub(crate) tracker: Option<Arc<WriteTracker>>,
     account: Account,
     owners: FileOwners,
 }
@@ -48,6 +51,7 @@ impl CopyPair {
             tuning: Tuning { calm_seconds: 0, ..Tuning::default() },
             owners: FileOwners::load(&account),
             account,
+            tracker: None,
         }
     }
 
@@ -56,7 +60,11 @@ impl CopyPair {
     }
 
     fn options(&self, wants_manifest: bool) -> PassOptions {
-        PassOptions { tuning: self.tuning, ..PassOptions::new(&self.manifest, wants_manifest) }
+        PassOptions {
+            tuning: self.tuning,
+            tracker: self.tracker.clone(),
+            ..PassOptions::new(&self.manifest, wants_manifest)
+        }
     }
 
     /// Reads one pass, and calls `between` after each piece.
@@ -68,7 +76,7 @@ impl CopyPair {
         let mut pieces = Vec::new();
         self.reader().send_folder(
             Some(&OpenFolder::open(&self.source)?),
-            self.options(wants_manifest),
+            PassOptions { moved: "db/0".parse().ok(), ..self.options(wants_manifest) },
             |piece| {
                 pieces.push(piece);
                 between();
@@ -90,21 +98,14 @@ impl CopyPair {
         let mut freezer = OwnProcess { at_freeze, processes: [std::process::id()] };
         let open = || Ok(OpenFolder::open(&self.source)?);
         let spool_folder = self.copy.parent().unwrap().parent().unwrap();
-        send_frozen_passes(
-            &self.reader(),
-            &open,
-            self.options(true),
-            spool_folder,
-            &mut freezer,
-            &mut |piece| {
-                if is_first_pass {
-                    between();
-                }
-                is_first_pass &= !matches!(piece, StatePiece::End { .. });
-                pieces.push(piece);
-                Ok(())
-            },
-        )?;
+        send_frozen_folder(&self.reader(), open, self.options(true), spool_folder, &mut freezer, |piece| {
+            if is_first_pass {
+                between();
+            }
+            is_first_pass &= !matches!(piece, StatePiece::End { .. });
+            pieces.push(piece);
+            Ok(())
+        })?;
         Ok(pieces)
     }
 

@@ -17,6 +17,10 @@ pub(crate) struct Tuning {
     /// After a first pass that took longer, what has changed meanwhile is read once more before the freeze.
     pub(crate) catch_up_after: Duration,
     pub(crate) steps_per_piece: usize,
+    /// A smaller file is read from the page cache faster than it is written back and mapped, so it is not traced.
+    pub(crate) large_from_bytes: u64,
+    /// Within this time, the copies of a traced file compare all of it with the source.
+    pub(crate) compare_within: Duration,
 }
 
 impl Default for Tuning {
@@ -27,6 +31,8 @@ impl Default for Tuning {
             watch_from_entries: 1_000,
             catch_up_after: Duration::from_millis(500),
             steps_per_piece: 1_024,
+            large_from_bytes: 4 << 20,
+            compare_within: Duration::from_secs(6 * 3_600),
         }
     }
 }

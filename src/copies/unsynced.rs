@@ -1,10 +1,11 @@
 //! Makes a copy durable without a sync for each of its files.
 
+use std::collections::HashMap;
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
 use std::thread::{self, JoinHandle};
 
-use rustix::fs::{fsync, syncfs};
+use rustix::fs::{fstat, fsync, syncfs};
 
 /// So many entries are synced one by one, which does not wait for what other programs have written to the disk.
 const MAX_SINGLE_SYNCS: usize = 32;
@@ -18,8 +19,8 @@ const ENTRY_BYTES: u64 = 4_096;
 pub(crate) struct UnsyncedEntries {
     /// Opened before the first write, because `syncfs` reports the write errors since its descriptor was opened.
     root: OwnedFd,
-    /// `None` once they are too many.
-    entries: Option<Vec<OwnedFd>>,
+    /// By inode, since each walk of a pass may change the same ones. `None` once they are too many.
+    entries: Option<HashMap<u64, OwnedFd>>,
     bytes: u64,
     background: Option<JoinHandle<rustix::io::Result<()>>>,
 }
@@ -28,7 +29,7 @@ impl UnsyncedEntries {
     pub(crate) fn new(root: impl AsFd) -> io::Result<Self> {
         Ok(Self {
             root: root.as_fd().try_clone_to_owned()?,
-            entries: Some(Vec::new()),
+            entries: Some(HashMap::new()),
             bytes: 0,
             background: None,
         })
@@ -38,7 +39,8 @@ impl UnsyncedEntries {
     pub(crate) fn add_entry(&mut self, entry: impl AsFd, unsynced_bytes: u64) -> io::Result<()> {
         match &mut self.entries {
             Some(entries) if entries.len() < MAX_SINGLE_SYNCS => {
-                entries.push(entry.as_fd().try_clone_to_owned()?);
+                // The first descriptor stays, because it reports every write error since it was opened.
+                entries.entry(fstat(&entry)?.st_ino).or_insert(entry.as_fd().try_clone_to_owned()?);
             }
             Some(_) | None => self.entries = None,
         }
@@ -64,7 +66,7 @@ impl UnsyncedEntries {
     pub(crate) fn sync_all(mut self) -> io::Result<()> {
         self.join_background()?;
         match &self.entries {
-            Some(entries) => entries.iter().try_for_each(fsync)?,
+            Some(entries) => entries.values().try_for_each(fsync)?,
             None => syncfs(&self.root)?,
         }
         Ok(())

@@ -23,17 +23,19 @@ use crate::blocks::{BlockReader, BlockUse};
 use crate::index::{CopyIndex, FolderId, IndexEntry, LeafId, Name, ROOT};
 use crate::old_sender::NeedsUpgrade;
 use crate::owners::IdEncoder;
+use crate::progress::CopyProgress;
 use crate::reader::{MAX_ENTRIES, StateReader};
 use crate::scope::WalkScope;
-use crate::stamps::{FileStamp, StampJudge, has_reliable_times};
+use crate::stamps::{FileStamp, StampJudge, has_reliable_times, has_unique_inodes};
 use crate::steps::{LeafEntry, LeafKind, Metadata, PortableId, StepSink, TreeStep, encode_name};
+use crate::tracking::sender::{FileVisit, TrackedFiles};
 use crate::tuning::Tuning;
 use crate::watcher::{FolderWatcher, WatchGap};
 
 /// Progress is reported after this many entries, so that the stream does not seem to stall.
 const ENTRIES_PER_REPORT: usize = 256;
-/// A smaller file is hashed in a few milliseconds, so its blocks are not remembered for a freeze.
-const REMEMBERED_FROM_BYTES: u64 = 8 << 20;
+/// Catching up ends after so many walks, even if each still finds less than the one before.
+const MAX_CATCH_UP_WALKS: u32 = 8;
 
 /// What follows a walk, which decides how much it prepares.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -54,6 +56,7 @@ pub(crate) struct CopySource<'a> {
     pub(crate) watcher: Option<FolderWatcher>,
     pub(crate) reader: &'a StateReader<'a>,
     pub(crate) tuning: Tuning,
+    pub(crate) tracked: Option<TrackedFiles>,
     ids: IdEncoder<'a>,
     blocks: BlockReader,
     walk_number: u32,
@@ -62,7 +65,51 @@ pub(crate) struct CopySource<'a> {
 impl<'a> CopySource<'a> {
     pub(crate) fn new(reader: &'a StateReader<'a>, index: CopyIndex, tuning: Tuning) -> Self {
         let ids = IdEncoder::new(reader.owners, reader.account.uid == 0, reader.ids);
-        Self { index, watcher: None, reader, tuning, ids, blocks: BlockReader::default(), walk_number: 0 }
+        Self {
+            index,
+            watcher: None,
+            reader,
+            tuning,
+            tracked: None,
+            ids,
+            blocks: BlockReader::default(),
+            walk_number: 0,
+        }
+    }
+
+    pub(crate) fn relies_on_trace(&self) -> bool {
+        self.tracked.as_ref().is_some_and(TrackedFiles::relies_on_trace)
+    }
+
+    /// Reads what has changed since the last walk. With traced files, it repeats that until a walk finds less than
+    /// `enough` bytes or the instance keeps up with it.
+    pub(crate) fn catch_up(
+        &mut self,
+        root: &OpenFolder,
+        purpose: WalkPurpose,
+        enough: u64,
+        send: &mut StepSink<'_>,
+    ) -> anyhow::Result<()> {
+        let mut before = u64::MAX;
+        for _ in 0..MAX_CATCH_UP_WALKS {
+            // After a gap in the events this walk looks at every entry, and the next can rely on the events since.
+            let changes = self.watcher.as_ref().and_then(|watcher| watcher.take_changes().ok());
+            let scope = changes.map(|changes| {
+                let mut scope = WalkScope::prepare(&self.index);
+                scope.add_changes(&self.index, changes);
+                scope
+            });
+            let mut progress = CopyProgress::default();
+            self.walk(root, purpose, scope, &mut |step| {
+                progress.add_step(&step);
+                send(step)
+            })?;
+            if !self.relies_on_trace() || progress.sent < enough || progress.sent >= before {
+                break;
+            }
+            before = progress.sent;
+        }
+        Ok(())
     }
 
     /// Looks at every entry, or with a `scope` at those in it and at all in folders that were not watched.
@@ -431,7 +478,7 @@ impl TreeWalk<'_, '_, '_> {
         // The service may have replaced the entry since it was checked by its name.
         self.source.reader.check_entry(&stat)?;
         let stamp = FileStamp::of_stat(&stat);
-        let is_proof = self.may_prove(&stamp)
+        let mut is_proof = self.may_prove(&stamp)
             && match &file {
                 Some(file) if stamp.size > 0 => self.judge.sync_file(file, &stamp, self.send)?,
                 Some(_) | None => true,
@@ -448,24 +495,45 @@ impl TreeWalk<'_, '_, '_> {
             self.source.index.add_leaf(folder, name.clone(), kind)
         };
         if let Some(file) = &file {
-            let purpose = self.choose_block_use(id, &stamp);
-            let leaf = &mut self.source.index.leaves[id];
-            leaf.blocks = self.source.blocks.send_file(file, stamp.size, &leaf.blocks, purpose, self.send)?;
+            is_proof = self.send_contents(id, file, stamp, is_proof)?;
         }
         self.source.index.set_stamp(id, stamp, is_proof);
         self.source.index.leaves[id].walk = self.source.walk_number;
         Ok(())
     }
 
-    fn choose_block_use(&self, id: LeafId, stamp: &FileStamp) -> BlockUse {
-        let has_changed = self.source.index.leaves[id].stamp.is_some_and(|earlier| earlier != *stamp);
-        let is_busy = has_changed || !self.judge.is_calm(stamp);
-        match self.purpose {
-            WalkPurpose::Last => BlockUse::LastPass,
-            WalkPurpose::BeforeFreeze if is_busy && stamp.size >= REMEMBERED_FROM_BYTES => BlockUse::Freeze,
-            WalkPurpose::BeforeFreeze | WalkPurpose::BeforePass | WalkPurpose::HashesOnly => {
-                BlockUse::Manifest
-            }
+    /// Returns whether the stamp is a proof, which it is not while the copy rests on the trace.
+    fn send_contents(
+        &mut self,
+        id: LeafId,
+        file: &File,
+        stamp: FileStamp,
+        is_proof: bool,
+    ) -> anyhow::Result<bool> {
+        // Some network and FUSE file systems give several files one number, and those must not share a ledger.
+        let has_own_number = self.is_on_reliable_device(&stamp) || has_unique_inodes(file)?;
+        let leaf = &mut self.source.index.leaves[id];
+        let visit = FileVisit {
+            leaf: id,
+            file,
+            folder: self.cursor.current(),
+            stamp,
+            earlier: &leaf.blocks,
+            purpose: self.purpose,
+            has_stamp: leaf.stamp.is_some(),
+            is_busy: leaf.stamp.is_some_and(|earlier| earlier.inode == stamp.inode && earlier != stamp)
+                || !self.judge.is_calm(&stamp),
+            is_proof,
+        };
+        if has_own_number
+            && let Some(tracked) = &mut self.source.tracked
+            && let Some((marks, is_proof)) = tracked.send_file(&visit, self.send)?
+        {
+            leaf.blocks = marks;
+            return Ok(is_proof);
         }
+        let purpose = if self.purpose == WalkPurpose::Last { BlockUse::LastPass } else { BlockUse::Manifest };
+        leaf.blocks = self.source.blocks.send_file(file, stamp.size, &leaf.blocks, purpose, self.send)?;
+        Ok(is_proof)
     }
 }

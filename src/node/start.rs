@@ -153,6 +153,7 @@ impl Node {
             std::mem::forget(self);
             return None;
         }
+        self.context.local_work.tracker.end_traces();
         match self.control.take() {
             Some(ControlThread::Raft(raft)) => raft.shutdown(),
             Some(ControlThread::Agent(runtime)) => runtime.shutdown_timeout(Duration::from_secs(1)),
@@ -355,7 +356,15 @@ fn build_node(
     let (leader_queue, requests) = new_leader_queue();
     let keep_deleted = options.config.keep_deleted;
     let transfers = effects::state_transfer::leftover_transfers(&layout);
-    let local_work = LocalWork::new(layout, instances, guard, work.handle().clone(), keep_deleted, transfers);
+    let local_work = LocalWork::new(
+        layout,
+        instances,
+        guard,
+        work.handle().clone(),
+        keep_deleted,
+        options.config.trace_writes,
+        transfers,
+    );
     let datagrams = if options.config.agent {
         None
     } else {
@@ -476,6 +485,7 @@ fn start_host_loops(context: &Arc<NodeContext>, sampler: HostUsageSampler) {
     work.spawn(crate::disk::state_disk::watch_state_disk(context.clone()));
     work.spawn(deleted_data::tend_deleted_data(context.clone()));
     work.spawn(effects::standby_copies::tend_copies(context.clone()));
+    work.spawn(effects::write_tracking::tend_tracker(context.clone()));
     work.spawn(quorate_backups::tend_backups(context.clone()));
 }
 

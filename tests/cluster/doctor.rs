@@ -37,3 +37,19 @@ fn a_node_that_is_not_reached_is_named_with_its_ports() {
     let nodes = findings(&cluster, 1, "node");
     assert!(nodes[0]["text"].as_str().unwrap().contains("does not run"), "{nodes:?}");
 }
+
+#[test]
+fn a_missed_write_is_a_problem_until_its_record_is_removed() {
+    let mut cluster = Cluster::formed(1);
+    cluster.kill(0);
+    let record = cluster.data(0).join("missed-write");
+    std::fs::write(&record, "orders.ibd").unwrap();
+    cluster.start(0, &[]);
+    cluster.await_text("alerts", "missed a write to orders.ibd");
+    assert_eq!(findings(&cluster, 0, "copies")[0]["level"], "wrong");
+    std::fs::remove_file(record).unwrap();
+    await_some("the problem ends", || {
+        let problems = cluster.json(0, &["alerts"])?.to_string();
+        if problems.contains("orders.ibd") { Err(problems) } else { Ok(()) }
+    });
+}

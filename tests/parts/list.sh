@@ -11,7 +11,7 @@ parts_folder="${QUORATE_PARTS:-/var/tmp/quorate-test-parts}"
 declare -A TESTS_OF=(
   [root]='^(cluster::accounts::|cluster::full_disk::|cluster::operators::|cluster::(disk_images|gossip|plugins|room|state_disks)::root_|cluster::logs::a_worker_under|cluster::configs::a_link_of_a_service|cluster::state_folders::a_migration_(takes_along|with_something)|folders::|lifecycle::(whoever_it_runs_as|without_root)|transfer_tests::only_what_an_account)'
   [cgroups]='^(limits::|twin::|watchdog::a_node_whose|contract::\w+::(one_that_takes_too_much_memory|timed_a_quarter))'
-  [trees]='^(drawn_copy_tests|fidelity_tests)::'
+  [trees]='^(drawn_copy_tests|fidelity_tests|tracking::tests)::'
   [loop]='^(power|hosts::state_disk|partition::primaries::faults)::'
   [netns]='^(partition::|hosts::|cluster::hosts::|cluster::dns::the_c_library)'
   [keepalived]='^partition::floating::benchmark::'
@@ -44,6 +44,8 @@ declare -A TESTS_OF=(
   [caddy]='^hosts::tutorial::twelve|^partition::https::'
   # Only `quorate bench` and tests/long.sh compare with etcd.
   [etcd]=''
+  # Only tests/long.sh copies MariaDB, and traces disks in a guest.
+  [large-data]=''
   [minio]='^s3_fault_tests::'
   # Only tests/long.sh tries other releases of restic.
   [restic-new]=''
@@ -100,8 +102,11 @@ has_loop() { has_root && has mkfs.ext4 && losetup --find >/dev/null 2>&1; }
 install_loop() { apt_install e2fsprogs mount; }
 
 # What the tests of state copies make, damage and compare their trees with.
-has_trees() { has_loop && has rsync setfacl debugfs; }
-install_trees() { apt_install rsync acl e2fsprogs mount; }
+has_trees() { has_loop && has rsync setfacl debugfs mkfs.xfs; }
+install_trees() { apt_install rsync acl e2fsprogs xfsprogs mount; }
+
+has_large-data() { has_trees && has_cgroup2 && has mariadbd lvm sfdisk xz; }
+install_large-data() { install_trees && install_cgroup2 && apt_install mariadb-server lvm2 fdisk xz-utils; }
 
 has_netns() { has_root && has ip nft; }
 install_netns() { apt_install iproute2 nftables; }

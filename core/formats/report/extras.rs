@@ -39,6 +39,8 @@ report_extras! {
     patience: Option<quorate_model::patience::PatienceVersion>;
     supplies: Option<Vec<quorate_model::observation::SupplyReport>>;
     freezes: Vec<(quorate_model::ids::SlotId, quorate_model::units::Millis)>;
+    first_copies: Vec<(quorate_model::ids::SlotId, u8)>;
+    missed_write: Option<String>;
     strain: Option<quorate_model::observation::Strain>;
     probes: Option<std::sync::Arc<quorate_model::probes::ProbeReport>>;
 }

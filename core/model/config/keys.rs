@@ -27,6 +27,7 @@ pub static NODE_KEYS: KeyTable = KeyTable { keys: &[
     key("service.min_uptime", "time", "5s", "min_uptime: 2s", "Time that an instance on this node must run before it counts as healthy, unless its service sets health.min_uptime"),
     key("service.keep_deleted", "time", "30d", "keep_deleted: 7d", "How long this node keeps the data of deleted services. 0s erases the data immediately"),
     key("service.handover_timeout", "time", "1m", "handover_timeout: 5m", "How long instances and their data may take to move away when this host shuts down. Whatever is left then stops here"),
+    key("service.trace_writes", "true or false", "true", "trace_writes: false", "Finds the changes of large files in the kernel's trace of disk writes, so that copies, backups and moves need not read those files in full"),
     key("service.default_priority", "critical, high, normal or low", "`normal`", "default_priority: normal", "Priority of services that do not set one (cluster setting)"),
     key("operators.executors", "list", "`[process]`", "executors: [process, docker]", "Executors allowed for services deployed by non-admins. Setting any operators key turns on an allowlist: non-admins are denied everything that is not listed"),
     key("operators.users", "list", "none", "users: [app, \"1000\"]", "Accounts that services of non-admins may run as. For containers, list numeric user and group IDs"),

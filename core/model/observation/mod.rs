@@ -73,6 +73,10 @@ pub struct NodeReport {
     pub supplies: Option<Vec<SupplyReport>>,
     /// For about how long each instance was frozen for its latest standby copy or backup.
     pub freezes: Vec<(SlotId, Millis)>,
+    /// How many percent of each first standby copy this node has received.
+    pub first_copies: Vec<(SlotId, u8)>,
+    /// The file in which the trace of this node's disk has missed a write, until an operator acknowledges that.
+    pub missed_write: Option<String>,
     /// Set while elections or expired leases repeat for a cause that this node has measured.
     pub strain: Option<Strain>,
     /// `None` if the node probes nothing, as in a cell or before release 0.12.
@@ -102,6 +106,8 @@ impl NodeReport {
             fencing: FencingReport::default(),
             supplies: None,
             freezes: Vec::new(),
+            first_copies: Vec::new(),
+            missed_write: None,
             strain: None,
             probes: None,
         }
@@ -136,6 +142,8 @@ impl NodeReport {
             fencing,
             supplies,
             freezes,
+            first_copies,
+            missed_write,
             strain,
             probes,
             heartbeat: _,
@@ -146,6 +154,7 @@ impl NodeReport {
             && (pid, guard, patience, executors) == (&other.pid, &other.guard, &other.patience, &other.executors)
             && *freezes == other.freezes
             && *probes == other.probes
+            && (first_copies, missed_write) == (&other.first_copies, &other.missed_write)
             && (networks, neighbours, strain) == (&other.networks, &other.neighbours, &other.strain)
             && (transfers, fencing, supplies) == (&other.transfers, &other.fencing, &other.supplies)
             // A rejoin waits until the node reports a certain revision, so the revision matters then.

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
+use quorate_copies::tracking::{TRACES_BY_DEFAULT, WriteTracker};
 use quorate_executors::Instances;
 use quorate_guard::GuardClient;
 use quorate_host::layout::DataLayout;
@@ -46,6 +47,7 @@ pub(crate) struct LocalWork {
     /// The data of deleted services that this node still keeps.
     pub(crate) deleted: DeletedDataStore,
     pub(crate) standbys: StandbyWork,
+    pub(crate) tracker: Arc<WriteTracker>,
     pub(crate) supplies: quorate_supplies::SupplyBoard,
     pub(crate) usage: Mutex<NodeUsage>,
     pub(crate) transfers: Mutex<BTreeMap<OperationId, TransferReport>>,
@@ -64,11 +66,13 @@ impl LocalWork {
         guard: Arc<GuardClient>,
         runtime: tokio::runtime::Handle,
         keep_deleted: Millis,
+        trace_writes: Option<bool>,
         leftover_transfers: BTreeMap<OperationId, TransferReport>,
     ) -> Self {
         let deadlines_lifted = AtomicBool::new(guard.subscribe_status().borrow().deadlines_lifted);
         let deleted = DeletedDataStore::new(keep_deleted);
         Self {
+            tracker: WriteTracker::new(layout.root(), trace_writes.unwrap_or(TRACES_BY_DEFAULT)),
             layout,
             instances,
             guard,
@@ -127,6 +131,8 @@ impl LocalWork {
             transfers: lock(&self.transfers).values().cloned().collect(),
             fencing: lock(&self.fencing).clone(),
             freezes: self.standbys.list_freezes(),
+            first_copies: self.standbys.list_first_copies(),
+            missed_write: self.tracker.missed_write().map(|missed| missed.place),
             supplies: self.instances.as_ref().map(|_| self.supplies.list_reports()),
             ..NodeReport::new(node, boot)
         }

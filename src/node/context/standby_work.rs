@@ -54,6 +54,8 @@ impl FreezeHistory {
 #[derive(Default)]
 pub(crate) struct CopyAttempts {
     pub(crate) running_since: Option<BootMs>,
+    /// For a first copy in progress: how many percent have arrived, and when the latest piece did.
+    pub(crate) progress: Option<(u8, BootMs)>,
     pub(crate) failures: u32,
     pub(crate) last_error: Option<String>,
     pub(crate) retry_at: BootMs,
@@ -70,6 +72,13 @@ impl StandbyWork {
             .iter()
             .filter(|(_, standby)| has_failed(standby))
             .map(|(slot, _)| slot.clone())
+            .collect()
+    }
+
+    pub(crate) fn list_first_copies(&self) -> Vec<(SlotId, u8)> {
+        lock(&self.0)
+            .iter()
+            .filter_map(|(slot, standby)| Some((slot.clone(), lock(&standby.attempts).progress?.0)))
             .collect()
     }
 

@@ -129,6 +129,7 @@ pub(super) async fn change_folders(context: &Arc<NodeContext>, change: impl FnOn
             let find_mark =
                 || inspect(path, &left.slot, Some(left.token), None).map(|found| found.report.mark);
             (left.superseded && is_unknown)
+                || local_work.tracker.must_keep_source(&left.slot)
                 || ((state.data.contains_key(&left.slot) || state.open_recovery().is_some())
                     && state.must_keep_data(
                         me,

@@ -14,6 +14,7 @@ mod restricted_start;
 pub(super) mod standby_copies;
 pub(super) mod standby_source;
 pub(super) mod state_transfer;
+pub(super) mod write_tracking;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

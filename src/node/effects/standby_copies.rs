@@ -7,6 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, anyhow, bail, ensure};
 use bytes::Bytes;
 use quorate_copies::manifest::split_manifest;
+use quorate_copies::progress::CopyProgress;
 use quorate_copies::protocol::{StandbyAnswer, StandbyRequest};
 use quorate_copies::reader::StateReader;
 use quorate_copies::room::{find_announced_size, is_fault_of_own_disk};
@@ -116,6 +117,7 @@ fn record_outcome(context: &NodeContext, slot: &SlotId, outcome: anyhow::Result<
     let unfit_until = if is_unfit { Some(boot_now() + UNFIT_FOR) } else { earlier.unfit_until };
     *attempts = CopyAttempts {
         running_since: None,
+        progress: None,
         failures,
         last_error: Some(why),
         retry_at: boot_now() + delay,
@@ -205,6 +207,9 @@ fn refresh_copy(
         Ok(())
     };
     let mut answers = runtime.block_on(request_copy(context, slot, home, &spare.manifest()))?;
+    let standby = context.local_work.standby_slot(slot);
+    let mut progress = CopyProgress::default();
+    let mut percent = 0;
     let bytes = spare.receive(&owners, || {
         check_wanted()?;
         let next = runtime.block_on(async { timeout(STALL_TIMEOUT, answers.message()).await });
@@ -216,10 +221,20 @@ fn refresh_copy(
         {
             missing.make_room(context, Some(announced))?;
         }
+        if let StandbyAnswer::Piece(piece) = &answer {
+            progress.add_piece(piece);
+            // The second pass counts from zero again.
+            percent = progress.percent().max(percent);
+            lock(&standby.attempts).progress = (!has_copy).then(|| (percent, boot_now()));
+        }
         Ok(answer)
     })?;
     check_replacement(context, slot, home, (store, &spare))?;
     spare.commit(StandbyRecord { bytes, ..asked.clone() }, check_wanted)?;
+    let copy_ms = boot_now().duration_since(asked.asked_at).0;
+    tracing::debug!(%slot, sent_bytes = progress.sent, copy_ms, "standby copy made");
+    // The time that a long first copy took does not count against filling the spare.
+    *lock(&standby.attempts) = CopyAttempts { running_since: Some(boot_now()), ..CopyAttempts::default() };
     // After the first copy there is no spare yet, and a move to this node would begin with it.
     let _repeated_before_the_next_copy = spare.fill_from_copy(&reader);
     Ok(())
@@ -265,8 +280,9 @@ pub(super) fn report_copies(context: &NodeContext, state: &State) -> Vec<Standby
         let failure =
             attempts.last_error.clone().filter(|_| is_refusing || attempts.failures >= REPORTED_FAILURES);
         let limit = state.standby_policy(slot).map(|policy| policy.overdue_after());
-        let overrun =
-            limit.filter(|limit| attempts.running_since.is_some_and(|since| since + *limit < boot_now()));
+        // A first copy may take as long as it makes progress.
+        let waiting_since = attempts.progress.map(|(_, at)| at).or(attempts.running_since);
+        let overrun = limit.filter(|limit| waiting_since.is_some_and(|since| since + *limit < boot_now()));
         let failure =
             failure.or(overrun.map(|limit| format!("the current attempt has taken more than {limit}")));
         StandbyReport { slot: slot.clone(), copy, failure }

@@ -10,7 +10,7 @@ use quorate_copies::manifest::append_manifest_part;
 use quorate_copies::overrun::{CopyPurpose, FreezeOverrun, OverrunSeries};
 use quorate_copies::owners::IdMeaning;
 use quorate_copies::protocol::{CopyFormat, StandbyAnswer, StandbyRequest, StatePiece};
-use quorate_copies::reader::StateReader;
+use quorate_copies::reader::{PassOptions, StateReader};
 use quorate_copies::standby_sender::{Freezer, SnapshotFolder, send_frozen_folder};
 use quorate_guard::JointFreeze;
 use quorate_host::beneath::OpenFolder;
@@ -136,7 +136,8 @@ pub(super) fn send_copy(
         rules.check_links(&open()?)?;
         let mut freezer = GuardFreezer::new(context, slot, pause);
         freezer.share(purpose, |shared| {
-            send_frozen_folder(&reader, open, manifest, &work.layout.staging_root(), shared, send)
+            let options = PassOptions::new(manifest, true).with_tracker(&work.tracker);
+            send_frozen_folder(&reader, open, options, &work.layout.staging_root(), shared, send)
         })?;
         // A link may be made or removed during the passes, so neither check alone covers the moment of the freeze.
         rules.check_links(&open()?)?;
@@ -241,6 +242,7 @@ impl Freezer for GuardFreezer<'_> {
         let added = state.list_volume_writers(&self.slot.service).into_iter().find(|slot| !held.covers(slot));
         if let Some(ended) = held.thaw_at.map(|limit| limit.min(boot_now())) {
             self.excuse_health_checks(ended);
+            tracing::debug!(slot = %self.slot, freeze_ms = ended.duration_since(self.began).0, "frozen for a copy");
             lock(&work.standby_slot(self.slot).freezes).note_length(ended.duration_since(self.began));
         }
         work.runtime.block_on(work.guard.thaw_together(held))?;

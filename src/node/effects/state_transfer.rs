@@ -116,7 +116,8 @@ fn spawn_reader(
     let runtime = Handle::current();
     tokio::task::spawn_blocking(move || {
         let _held = permit;
-        let options = PassOptions::new(&manifest, wants_manifest);
+        let options =
+            PassOptions::new(&manifest, wants_manifest).for_move(&context.local_work.tracker, &request.slot);
         drop(manifest);
         let send = |piece| send_in_time(&runtime, &to, piece);
         if let Err(error) = read_state_folder(&context, &request, format, options, |piece| send(Ok(piece))) {

@@ -25,9 +25,13 @@ for count in itertools.count():
 
 #[test]
 fn a_busy_file_gets_a_backup_by_default_and_a_pause_that_is_too_short_names_it() {
-    let megabytes: u64 = std::env::var("QUORATE_MEGABYTES").map_or(256, |text| text.parse().unwrap());
+    let megabytes: u64 = std::env::var("QUORATE_MEGABYTES").map_or(96, |text| text.parse().unwrap());
     let storage = tempfile::tempdir().unwrap();
-    let cluster = Cluster::formed(1);
+    let cluster = Cluster::prepared(1);
+    // With the trace, even the short pause would do.
+    let file = std::fs::read_to_string(cluster.file(0)).unwrap();
+    std::fs::write(cluster.file(0), file.replace("service: {", "service: {trace_writes: false, ")).unwrap();
+    let cluster = cluster.form();
     cluster.done(0, &["settings", "set", "heartbeat.timeout=60s"]);
     put_secret(&cluster);
     let deploy = |backup| {
@@ -39,9 +43,9 @@ fn a_busy_file_gets_a_backup_by_default_and_a_pause_that_is_too_short_names_it()
     };
     deploy(json!(null));
     await_file(&cluster.data(0).join("instances/db.0/data/ready"), "yes\n");
-    deploy(json!({"repository": storage.path(), "pause": "30ms"}));
-    cluster
-        .await_text("alerts", &format!("table with {megabytes} MiB. Raise state.backup.pause from 30ms to"));
+    deploy(json!({"repository": storage.path(), "pause": "15ms"}));
+    cluster.await_text("alerts", &format!("table with {megabytes} MiB; large files are read in full"));
+    cluster.await_text("alerts", "service.trace_writes is false. Raise state.backup.pause from 15ms to");
 
     deploy(json!(storage.path()));
     let id = await_backups(&cluster, "db/0", 1);

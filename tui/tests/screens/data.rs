@@ -85,6 +85,7 @@ fn the_board_shows_the_age_of_a_standby_copy_and_marks_one_that_is_too_old() {
             node: node_id("n3"),
             taken_at: Some(WallMs(view.at.0 - age_ms)),
             lag_ms: None,
+            first_copy_percent: None,
             within_max_loss: trouble.is_none(),
             failure: None,
             trouble: trouble.map(str::to_owned),

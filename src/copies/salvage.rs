@@ -1,0 +1,51 @@
+//! Describes what an interrupted pass has written, so that the next one continues there.
+//!
+//! The manifest is made from the files as they are now, and has no stamps. So the source compares every block and sends
+//! all metadata again, and it does not matter where the pass ended or what a crash has lost of it.
+
+use std::collections::HashMap;
+use std::path::{Path, PathBuf};
+
+use anyhow::Context;
+use bytes::Bytes;
+use quorate_host::beneath::{OpenFolder, file_type};
+use rustix::fs::{FileType, syncfs};
+
+use crate::blocks::{BlockReader, BlockUse};
+use crate::index::{CopyIndex, ROOT};
+use crate::manifest::encode_manifest;
+use crate::pace::Pace;
+use crate::protocol::CopyFormat;
+use crate::steps::LeafKind;
+
+/// Keeps the folders and one name of each file, removes all other entries, and returns the manifest.
+pub(crate) fn salvage_draft(draft: &OpenFolder) -> anyhow::Result<Bytes> {
+    let mut index = CopyIndex::default();
+    let mut folders = HashMap::from([(PathBuf::new(), ROOT)]);
+    let mut blocks = BlockReader::default();
+    let mut pace = Pace::begin();
+    draft.visit_tree(|parent, path, stat| {
+        let name = path.file_name().unwrap_or_default();
+        let folder = *folders
+            .get(path.parent().unwrap_or(Path::new("")))
+            .context("an entry came before its folder")?;
+        match file_type(stat) {
+            FileType::Directory => {
+                folders.insert(path.to_owned(), index.add_folder(folder, name.into()));
+            }
+            FileType::RegularFile if stat.st_nlink == 1 => {
+                let leaf = index.add_leaf(folder, name.into(), LeafKind::File);
+                let size = stat.st_size.cast_unsigned();
+                index.leaves[leaf].blocks =
+                    blocks.send_file(&parent.open_file(name)?, size, &[], BlockUse::Manifest, &mut |_| {
+                        pace.rest();
+                        Ok(())
+                    })?;
+            }
+            _ => parent.remove_all(name)?,
+        }
+        Ok(())
+    })?;
+    syncfs(draft)?;
+    Ok(encode_manifest(&index, None, CopyFormat::Steps))
+}

@@ -1,0 +1,165 @@
+//! Finds the disk below a folder, and refuses every arrangement on which the trace has not been tested.
+
+use std::fs::File;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::{fmt, fs, io};
+
+use quorate_host::beneath::OpenFolder;
+use rustix::fs::{fstatfs, ioctl_getflags, major, minor};
+
+use super::volume::{LinearTarget, read_linear_table};
+
+const SECTOR_BYTES: u64 = 512;
+const EXT4: u32 = 0xEF53;
+const XFS: u32 = 0x5846_5342;
+/// The flags of a file that is compressed, encrypted, journalled, sealed by fs-verity, or accessed by DAX.
+const UNUSUAL_FILE_FLAGS: u32 = 0x4 | 0x800 | 0x4000 | 0x10_0000 | 0x200_0000;
+
+/// Why changed files have to be read in full.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Untraced {
+    SwitchedOff,
+    MissedWrite,
+    NotRoot,
+    NotStarted,
+    FileSystem,
+    MountOption(&'static str),
+    UnusualDisk(String),
+    UnusualFile,
+    ProbeFailed,
+    LostEvents,
+    Refused(String),
+}
+
+impl fmt::Display for Untraced {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::SwitchedOff => write!(f, "service.trace_writes is false"),
+            Self::MissedWrite => write!(f, "the trace of the disk has missed a write"),
+            Self::NotRoot => write!(f, "only root may trace a disk"),
+            Self::NotStarted => write!(f, "the trace of the disk has not started yet"),
+            Self::FileSystem => write!(f, "the file system is not ext4 or XFS with blocks of 4 KiB"),
+            Self::MountOption(option) => write!(f, "the file system is mounted with {option}"),
+            Self::UnusualDisk(name) => {
+                write!(f, "{name} is not a plain disk, a partition, or a linear LVM volume on one disk")
+            }
+            Self::UnusualFile => write!(f, "a file is encrypted, journalled or mounted by itself"),
+            Self::ProbeFailed => {
+                write!(f, "the trace or the statistics of the disk did not show a test write")
+            }
+            Self::LostEvents => write!(f, "the trace of the disk has lost events"),
+            Self::Refused(error) => write!(f, "the disk cannot be traced: {error}"),
+        }
+    }
+}
+
+impl From<io::Error> for Untraced {
+    fn from(error: io::Error) -> Self {
+        Self::Refused(error.to_string())
+    }
+}
+
+/// A whole disk, and the place of one file system on it.
+pub(super) struct Disk {
+    /// Its folder in sysfs.
+    folder: PathBuf,
+    /// Its number as the kernel writes it in events.
+    pub(super) number: u64,
+    pub(super) segments: Vec<Segment>,
+    /// The device number and the table of the logical volume, if there is one.
+    volume: Option<(u64, Vec<LinearTarget>)>,
+}
+
+/// A part of the file system that lies on the disk in one piece.
+pub(super) struct Segment {
+    /// Its first sector within the file system.
+    pub(super) start: u64,
+    on_disk: Range<u64>,
+}
+
+pub(super) fn find_disk(folder: &OpenFolder) -> Result<Disk, Untraced> {
+    if !rustix::process::geteuid().is_root() {
+        return Err(Untraced::NotRoot);
+    }
+    let system = fstatfs(folder).map_err(io::Error::from)?;
+    if ![EXT4, XFS].contains(&(system.f_type as u32)) || system.f_bsize != 4_096 {
+        return Err(Untraced::FileSystem);
+    }
+    let device = folder.stat()?.st_dev;
+    let number = format!("{}:{}", major(device), minor(device));
+    let place = Path::new("/sys/dev/block").join(&number).canonicalize()?;
+    let name = place.file_name().unwrap_or_default().to_string_lossy().into_owned();
+    let options = if system.f_type as u32 == EXT4 {
+        // The table of mounts leaves out the options that are stored in the file system.
+        fs::read_to_string(format!("/proc/fs/ext4/{name}/options"))?
+    } else {
+        let table = String::from_utf8_lossy(&fs::read("/proc/self/mountinfo")?).into_owned();
+        let mount = table.lines().find(|line| line.split(' ').nth(2) == Some(&number));
+        mount.and_then(|line| line.rsplit(' ').next()).ok_or(Untraced::FileSystem)?.to_owned()
+    };
+    if let Some(option) = ["data=journal", "rtdev"].into_iter().find(|option| options.contains(option)) {
+        return Err(Untraced::MountOption(option));
+    }
+    let whole = [LinearTarget { start: 0, length: u64::MAX, device: number, offset: 0 }];
+    let is_volume = fs::read_to_string(place.join("dm/uuid")).is_ok_and(|uuid| uuid.starts_with("LVM-"));
+    let table = if is_volume { read_linear_table(device)? } else { None };
+    let mut disks = Vec::new();
+    let mut segments = Vec::new();
+    for target in table.as_deref().unwrap_or(&whole) {
+        let mut disk = Path::new("/sys/dev/block").join(&target.device).canonicalize()?;
+        let mut first = target.offset;
+        if disk.join("partition").exists() {
+            first += read_number(&disk.join("start"), 0)?;
+            disk.pop();
+        }
+        disks.push(disk);
+        segments.push(Segment { start: target.start, on_disk: first..first.saturating_add(target.length) });
+    }
+    disks.dedup();
+    let [disk] = &disks[..] else { return Err(Untraced::UnusualDisk(name)) };
+    // Only a disk with a queue of requests has the event, and writes by DAX pass no queue.
+    if !disk.join("mq").exists() || disk.join("dm").exists() || read_number(&disk.join("queue/dax"), 0)? != 0
+    {
+        return Err(Untraced::UnusualDisk(name));
+    }
+    let number = read_number(&disk.join("dev"), 0)? << 20 | read_number(&disk.join("dev"), 1)?;
+    Ok(Disk { folder: disk.clone(), number, segments, volume: table.map(|table| (device, table)) })
+}
+
+impl Disk {
+    /// The bytes of the file system that lie in these sectors of the disk.
+    pub(super) fn locate_sectors(&self, sectors: Range<u64>) -> impl Iterator<Item = Range<u64>> {
+        self.segments.iter().filter_map(move |Segment { start, on_disk }| {
+            let within = |sector: u64| {
+                (start + sector.clamp(on_disk.start, on_disk.end) - on_disk.start) * SECTOR_BYTES
+            };
+            Some(within(sectors.start)..within(sectors.end)).filter(|bytes| !bytes.is_empty())
+        })
+    }
+
+    /// LVM can extend or move a volume while it is mounted.
+    pub(super) fn has_moved(&self) -> bool {
+        let Some((device, table)) = &self.volume else { return false };
+        read_linear_table(*device).ok().flatten().as_ref() != Some(table)
+    }
+
+    pub(super) fn count_written_sectors(&self) -> io::Result<u64> {
+        read_number(&self.folder.join("stat"), 6)
+    }
+
+    pub(super) fn may_be_writing(&self) -> bool {
+        !matches!(read_number(&self.folder.join("inflight"), 1), Ok(0))
+    }
+}
+
+/// True if the file's contents lie in its sectors as they are, and reach them by ordinary writes.
+pub(super) fn is_plain_file(file: &File) -> bool {
+    ioctl_getflags(file).is_ok_and(|flags| flags.bits() & UNUSUAL_FILE_FLAGS == 0)
+}
+
+fn read_number(path: &Path, position: usize) -> io::Result<u64> {
+    let text = fs::read_to_string(path)?;
+    let field = text.split([' ', ':', '\n']).filter(|field| !field.is_empty()).nth(position);
+    field.and_then(|field| field.parse().ok()).ok_or_else(|| io::ErrorKind::InvalidData.into())
+}

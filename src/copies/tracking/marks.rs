@@ -1,0 +1,80 @@
+//! The hashes of pages, and the marks that stand for the blocks of a tracked file in a manifest.
+//!
+//! A mark takes the place of a block's SHA-256. It names a ledger and a version of the block, from which that ledger
+//! knows the pages that have changed since. Any other reader can still check whether a whole block fits the mark.
+//! Earlier releases take it for the hash of other contents, and send the block.
+
+use ring::aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
+use ring::rand::{SystemRandom, generate};
+use sha2::{Digest as _, Sha256};
+
+use super::pages::{PAGE_BYTES, PAGES_PER_BLOCK};
+
+/// This tag, 8 bytes of the ledger's seed, 4 of the version, and 16 of a hash over the hashes of the pages.
+pub(crate) type BlockMark = [u8; 32];
+const TAG: &[u8; 4] = b"page";
+
+/// A page beyond the end of the file has zeros.
+pub(super) type PageHashes = [[u8; 8]; PAGES_PER_BLOCK];
+
+/// GMAC, used as a universal hash. It is many times faster than SHA-256. A service cannot aim at a collision, because
+/// it sees neither the key nor a hash; for the same reason the nonce may stay the same.
+pub(super) struct PageHasher {
+    pub(super) seed: [u8; 8],
+    key: LessSafeKey,
+}
+
+impl PageHasher {
+    pub(super) fn draw() -> Option<Self> {
+        Self::of_seed(generate(&SystemRandom::new()).ok()?.expose())
+    }
+
+    fn of_seed(seed: [u8; 8]) -> Option<Self> {
+        Some(Self { seed, key: LessSafeKey::new(UnboundKey::new(&AES_256_GCM, &Sha256::digest(seed)).ok()?) })
+    }
+
+    pub(super) fn hash<const BYTES: usize>(&self, bytes: &[u8]) -> [u8; BYTES] {
+        let nonce = Nonce::assume_unique_for_key([0; 12]);
+        let Ok(tag) = self.key.seal_in_place_separate_tag(nonce, Aad::from(bytes), &mut []) else {
+            unreachable!("a page is far below the limit of GCM")
+        };
+        let mut hash = [0; BYTES];
+        hash.copy_from_slice(&tag.as_ref()[..BYTES]);
+        hash
+    }
+
+    pub(super) fn build_mark(&self, version: u32, pages: &PageHashes) -> BlockMark {
+        let mut mark = BlockMark::default();
+        mark[..4].copy_from_slice(TAG);
+        mark[4..12].copy_from_slice(&self.seed);
+        mark[12..16].copy_from_slice(&version.to_le_bytes());
+        mark[16..].copy_from_slice(&self.hash::<16>(pages.as_flattened()));
+        mark
+    }
+
+    /// Returns `None` unless this ledger has made the mark.
+    pub(super) fn read_version(&self, mark: &BlockMark) -> Option<u32> {
+        parse_mark(mark).filter(|(seed, _)| *seed == self.seed).map(|(_, version)| version)
+    }
+}
+
+fn parse_mark(mark: &BlockMark) -> Option<([u8; 8], u32)> {
+    let (seed, rest) = mark.strip_prefix(TAG)?.split_first_chunk()?;
+    Some((*seed, u32::from_le_bytes(*rest.first_chunk()?)))
+}
+
+/// True if this is a mark of any ledger for these contents.
+pub(crate) fn is_mark_of(mark: &BlockMark, block: &[u8]) -> bool {
+    let Some((seed, version)) = parse_mark(mark) else { return false };
+    let Some(hasher) = PageHasher::of_seed(seed) else { return false };
+    let mut hashes = [[0; 8]; PAGES_PER_BLOCK];
+    for (hash, page) in hashes.iter_mut().zip(block.chunks(PAGE_BYTES as usize)) {
+        *hash = hasher.hash(page);
+    }
+    hasher.build_mark(version, &hashes) == *mark
+}
+
+/// True if a manifest's entry, which is a mark or a SHA-256, stands for these contents.
+pub(super) fn fits_block(entry: &BlockMark, block: &[u8]) -> bool {
+    if entry.starts_with(TAG) { is_mark_of(entry, block) } else { Sha256::digest(block)[..] == entry[..] }
+}

@@ -1,0 +1,127 @@
+//! Sets of the pages of a file, and reading many of them at once.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::ops::Range;
+use std::os::unix::fs::FileExt;
+use std::sync::Mutex;
+use std::{io, thread};
+
+use quorate_host::lock::lock;
+use rustix::fs::{OFlags, fcntl_setfl};
+
+use crate::blocks::BLOCK_BYTES;
+
+/// One bit for each page of a block.
+pub(super) type PageMask = u64;
+pub(super) const ALL_PAGES: PageMask = PageMask::MAX;
+pub(super) const PAGES_PER_BLOCK: usize = PageMask::BITS as usize;
+/// 16 KiB, the unit in which changes are sent.
+pub(super) const PAGE_BYTES: u64 = BLOCK_BYTES / PAGES_PER_BLOCK as u64;
+/// Direct reads need their memory, offset and length to be multiples of this.
+const ALIGNMENT: usize = 4_096;
+/// With one read at a time, a service that has many writes in flight outruns the copy.
+const MAX_READERS: usize = 8;
+const RUNS_PER_READER: usize = 8;
+
+/// Pages, by the offsets of their blocks.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct PageSet(pub(super) BTreeMap<u64, PageMask>);
+
+impl PageSet {
+    pub(super) fn add_range(&mut self, range: Range<u64>) {
+        let mut at = range.start;
+        while at < range.end {
+            let block = at - at % BLOCK_BYTES;
+            let end = range.end.min(block + BLOCK_BYTES);
+            let from_first = ALL_PAGES << ((at - block) / PAGE_BYTES);
+            let up_to_last = ALL_PAGES >> ((block + BLOCK_BYTES - end) / PAGE_BYTES);
+            *self.0.entry(block).or_default() |= from_first & up_to_last;
+            at = end;
+        }
+    }
+}
+
+/// The numbers of adjacent pages in a mask.
+pub(super) fn list_runs(mut mask: PageMask) -> impl Iterator<Item = Range<usize>> {
+    std::iter::from_fn(move || {
+        let first = mask.trailing_zeros();
+        let end = first + mask.checked_shr(first)?.trailing_ones();
+        mask &= ALL_PAGES.unbounded_shl(end);
+        Some(first as usize..end as usize)
+    })
+}
+
+/// Adjacent pages of one block, with their contents.
+pub(super) struct PageRun<'a> {
+    pub(super) block: u64,
+    pub(super) pages: Range<usize>,
+    pub(super) bytes: &'a mut [u8],
+    /// How many of the bytes the file had. The others are zeros.
+    pub(super) filled: usize,
+}
+
+impl PageRun<'_> {
+    pub(super) fn offset(&self) -> u64 {
+        self.block + self.pages.start as u64 * PAGE_BYTES
+    }
+
+    fn fill(&mut self, file: &File, is_direct: bool) -> io::Result<()> {
+        while self.filled < self.bytes.len() && (!is_direct || self.filled.is_multiple_of(ALIGNMENT)) {
+            let at = self.offset() + self.filled as u64;
+            match file.read_at(&mut self.bytes[self.filled..], at) {
+                Ok(0) => break,
+                Ok(count) => self.filled += count,
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+                Err(error) => return Err(error),
+            }
+        }
+        self.bytes[self.filled..].fill(0);
+        Ok(())
+    }
+}
+
+pub(super) fn aligned(buffer: &mut Vec<u8>, length: usize) -> &mut [u8] {
+    if buffer.len() < length + ALIGNMENT {
+        *buffer = vec![0; length.next_power_of_two() + ALIGNMENT];
+    }
+    let start = buffer.as_ptr().align_offset(ALIGNMENT);
+    &mut buffer[start..start + length]
+}
+
+pub(super) fn set_direct(file: &File, is_direct: bool) -> io::Result<()> {
+    Ok(fcntl_setfl(file, if is_direct { OFlags::DIRECT } else { OFlags::empty() })?)
+}
+
+/// A traced file is read directly, because a cached page can be older than a direct write.
+pub(super) fn read_pages<'a>(
+    file: &File,
+    wanted: &PageSet,
+    is_direct: bool,
+    buffer: &'a mut Vec<u8>,
+) -> io::Result<Vec<PageRun<'a>>> {
+    let count: u32 = wanted.0.values().map(|mask| mask.count_ones()).sum();
+    let mut free = aligned(buffer, count as usize * PAGE_BYTES as usize);
+    let mut runs = Vec::new();
+    for (&block, &mask) in &wanted.0 {
+        for pages in list_runs(mask) {
+            let (bytes, rest) = free.split_at_mut(pages.len() * PAGE_BYTES as usize);
+            free = rest;
+            runs.push(PageRun { block, pages, bytes, filled: 0 });
+        }
+    }
+    set_direct(file, is_direct)?;
+    let readers = (runs.len() / RUNS_PER_READER).min(MAX_READERS);
+    let queue = Mutex::new(runs.iter_mut());
+    let work = || std::iter::from_fn(|| lock(&queue).next()).try_for_each(|run| run.fill(file, is_direct));
+    thread::scope(|scope| {
+        // If a thread cannot be started, the others do its share.
+        let others: Vec<_> =
+            (1..readers).flat_map(|_| thread::Builder::new().spawn_scoped(scope, work)).collect();
+        work()?;
+        others
+            .into_iter()
+            .try_for_each(|other| other.join().map_err(|_| io::Error::other("a reader has crashed"))?)
+    })?;
+    Ok(runs)
+}

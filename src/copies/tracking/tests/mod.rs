@@ -1,0 +1,165 @@
+//! Tests tracking on disks that the tests make. `QUORATE_DISK` names a mounted one instead, as in a guest.
+
+mod drawn;
+mod faults;
+mod writes;
+
+use std::fs::{self, File};
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use quorate_host::beneath::OpenFolder;
+use tempfile::TempDir;
+
+use super::pages::PAGE_BYTES;
+use super::trace::SharedTrace;
+use super::{Untraced, WriteTracker};
+use crate::fidelity_tests::{Mounted, run_script};
+use crate::progress::CopyProgress;
+use crate::protocol::StatePiece;
+use crate::support_tests::{CopyPair, require_tree_tools};
+
+const MIB: u64 = 1 << 20;
+const EXT4: &str = "mkfs.ext4 -q -b 4096 -O has_journal";
+const XFS: &str = "mkfs.xfs -q -m reflink=1";
+
+/// A state folder on a disk of its own. The copies and the node's files lie elsewhere.
+struct TestDisk {
+    tracker: Arc<WriteTracker>,
+    state: TempDir,
+    _mount: Option<Mounted>,
+    outside: TempDir,
+}
+
+impl TestDisk {
+    fn new(mkfs: &str, options: &str) -> Self {
+        let outside = tempfile::tempdir().unwrap();
+        let mut mount = None;
+        let root = std::env::var_os("QUORATE_DISK").map(PathBuf::from).unwrap_or_else(|| {
+            require_tree_tools();
+            run_script(outside.path(), &format!("truncate -s 320M image && {mkfs} image"));
+            let root = outside.path().join("disk");
+            mount =
+                Some(Mounted::new(&format!("-o loop,{options} {}/image", outside.path().display()), &root));
+            root
+        });
+        let tracker = WriteTracker::new(outside.path(), true);
+        Self { tracker, state: tempfile::tempdir_in(root).unwrap(), _mount: mount, outside }
+    }
+
+    /// A disk with a file `table` of 8 MiB.
+    fn with_table() -> (Self, File) {
+        let disk = Self::new(EXT4, "rw");
+        let table = File::create_new(disk.state.path().join("table")).unwrap();
+        table.write_all_at(&vec![1; 8 * MIB as usize], 0).unwrap();
+        (disk, table)
+    }
+
+    fn create_pair(&self, name: &str) -> CopyPair {
+        let mut pair = CopyPair::new(self.outside.path(), name);
+        pair.source = self.state.path().to_owned();
+        pair.tracker = Some(self.tracker.clone());
+        // No file becomes calm, however slow the machine is.
+        pair.tuning.calm_seconds = 3_600;
+        pair
+    }
+
+    fn open(&self) -> OpenFolder {
+        OpenFolder::open(self.state.path()).unwrap()
+    }
+
+    fn trace(&self) -> SharedTrace {
+        self.tracker.find_trace(&self.open(), true).unwrap()
+    }
+}
+
+fn read_files(folder: &Path) -> Vec<(std::ffi::OsString, Vec<u8>)> {
+    let entries = fs::read_dir(folder).unwrap().map(Result::unwrap);
+    let mut files: Vec<_> =
+        entries.map(|entry| (entry.file_name(), fs::read(entry.path()).unwrap())).collect();
+    files.sort();
+    files
+}
+
+fn count_sent(pieces: &[StatePiece]) -> u64 {
+    let mut progress = CopyProgress::default();
+    pieces.iter().for_each(|piece| progress.add_piece(piece));
+    progress.sent
+}
+
+/// Makes a standby copy, requires it to equal its source, and returns the bytes that were sent.
+#[track_caller]
+fn copy_frozen(pair: &mut CopyPair) -> u64 {
+    let pieces = pair.read_frozen(|| (), |_| ()).unwrap();
+    let sent = count_sent(&pieces);
+    pair.write(pieces).unwrap();
+    assert!(read_files(&pair.source) == read_files(&pair.copy));
+    sent
+}
+
+/// The bytes that this thread has read by system calls.
+fn count_read() -> u64 {
+    fs::read_to_string("/proc/thread-self/io").unwrap().split_whitespace().nth(1).unwrap().parse().unwrap()
+}
+
+#[test]
+fn each_copy_gets_the_pages_that_it_lacks_and_a_traced_freeze_reads_no_others() {
+    for is_traced in [true, false] {
+        let (mut disk, table) = TestDisk::with_table();
+        disk.tracker = WriteTracker::new(disk.outside.path(), is_traced);
+        let mut one = disk.create_pair("one");
+        let mut other = disk.create_pair("other");
+        assert_eq!([copy_frozen(&mut one), copy_frozen(&mut other)], [8 * MIB; 2]);
+        table.write_all_at(b"row", 3 * MIB).unwrap();
+        assert_eq!(copy_frozen(&mut one), PAGE_BYTES);
+        table.write_all_at(b"row", 3 * MIB + 5 * PAGE_BYTES).unwrap();
+        assert_eq!([copy_frozen(&mut other), copy_frozen(&mut one)], [2 * PAGE_BYTES, PAGE_BYTES]);
+
+        let mut read = Vec::new();
+        let at_freeze = |_| {
+            table.write_all_at(b"row", 5 * MIB).unwrap();
+            read.push(count_read());
+        };
+        assert_eq!(count_sent(&one.read_frozen(|| (), at_freeze).unwrap()), PAGE_BYTES);
+        assert_eq!((read[1] - read[0]) / MIB, if is_traced { 0 } else { 8 });
+    }
+}
+
+#[test]
+fn a_copy_is_not_sent_again_when_tracking_begins_or_ends() {
+    let (disk, _table) = TestDisk::with_table();
+    let mut pair = disk.create_pair("db");
+    let sent = [None, Some(disk.tracker.clone()), None].map(|tracker| {
+        pair.tracker = tracker;
+        copy_frozen(&mut pair)
+    });
+    assert_eq!(sent, [8 * MIB, 0, 0]);
+}
+
+#[test]
+fn an_untested_file_system_is_copied_without_the_trace() {
+    for (mkfs, options, why) in [
+        (EXT4, "data=journal", Untraced::MountOption("data=journal")),
+        ("mkfs.ext4 -q -b 1024", "rw", Untraced::FileSystem),
+    ] {
+        let disk = TestDisk::new(mkfs, options);
+        assert_eq!(disk.tracker.check_folder(&disk.open()), Err(why));
+        fs::write(disk.state.path().join("table"), vec![1; 5 * MIB as usize]).unwrap();
+        copy_frozen(&mut disk.create_pair("db"));
+    }
+}
+
+#[test]
+#[ignore = "needs LVM, which the guest of tests/long.sh traced-guest has"]
+fn a_volume_is_followed_when_it_moves_and_is_not_traced_while_it_has_a_snapshot() {
+    let (disk, table) = TestDisk::with_table();
+    let mut pair = disk.create_pair("db");
+    copy_frozen(&mut pair);
+    for (command, is_traced) in [("$QUORATE_MOVE_VOLUME", true), ("$QUORATE_SNAPSHOT_VOLUME", false)] {
+        run_script(disk.outside.path(), command);
+        table.write_all_at(command.as_bytes(), 5 * MIB).unwrap();
+        assert_eq!(copy_frozen(&mut pair), PAGE_BYTES);
+        assert_eq!(disk.tracker.check_folder(&disk.open()).is_ok(), is_traced);
+    }
+}
