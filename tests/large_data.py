@@ -1,0 +1,209 @@
+#!/usr/bin/env python3
+"""Standby copies and a move of MariaDB under steady writes, on three nodes on loopback. Needs root.
+
+    tests/large_data.py PROGRAM [MIB] [SECONDS]
+
+The temporary folder needs room for three times the database. Exits with 1 if a goal is missed.
+"""
+
+import json
+import os
+import re
+import signal
+import socket
+import subprocess
+import sys
+import tempfile
+import time
+from collections.abc import Callable
+from pathlib import Path
+from statistics import median
+from typing import Any
+
+PROGRAM = os.path.abspath(sys.argv[1])
+MIB = int(sys.argv[2]) if len(sys.argv) > 2 else 1024
+SECONDS = int(sys.argv[3]) if len(sys.argv) > 3 else 30
+ROWS = MIB * 256
+CLIENTS = 4
+FOLDER = tempfile.TemporaryDirectory(prefix="quorate-large-data-")
+WORK = Path(FOLDER.name)
+CLIENT = ["mariadb", "--no-defaults", "-S", f"{WORK}/socket", "-N", "--delimiter=//", "-e"]
+SERVER = f"mariadbd --no-defaults --user=root --skip-networking --socket={WORK}/socket --pid-file={WORK}/pid"
+SERVICE = f"""[ -d "$QUORATE_STATE_DIR/mysql" ] ||
+  mariadb-install-db --no-defaults --user=root --datadir="$QUORATE_STATE_DIR" --skip-test-db
+date +%s.%N >{WORK}/started
+trap : TERM
+{SERVER} --datadir="$QUORATE_STATE_DIR" &
+wait; wait
+date +%s.%N >{WORK}/stopped"""
+# Each transaction moves one unit between two random rows, so the sum stays zero.
+SCHEMA = f"""create database d// use d// create table a(id int primary key, b int, pad varbinary(3600))//
+insert into a select seq, 0, repeat('x', 3600) from seq_0_to_{ROWS - 1}//
+create procedure work(k int, rest double) begin declare x, y int; loop
+set x = floor(rand() * {ROWS // CLIENTS}) * {CLIENTS} + k, y = floor(rand() * {ROWS // CLIENTS}) * {CLIENTS} + k;
+start transaction; update a set b = b - 1 where id = x; update a set b = b + 1 where id = y; commit;
+do sleep(rest); end loop; end"""
+# The seconds between two transactions of one client.
+REST = os.environ.get("QUORATE_REST", "0.04")
+
+# Closing this pipe ends the nodes, their guards and MariaDB.
+HELD, HOLD = os.pipe()
+nodes: list[subprocess.Popen[bytes]] = []
+others: list[subprocess.Popen[bytes]] = []
+missed: list[str] = []
+
+
+def run(*command: str) -> str:
+    done = subprocess.run(command, capture_output=True, text=True, check=False)
+    if done.returncode:
+        raise OSError(f"{command}: {done.stdout}{done.stderr}")
+    return done.stdout
+
+
+def quorate(*arguments: str) -> str:
+    return run(PROGRAM, "--data-dir", f"{WORK}/n1", *arguments)
+
+
+def wait_for(what: str, check: Callable[[], object], limit: int = 300) -> None:
+    deadline = time.monotonic() + limit
+    error = None
+    while time.monotonic() < deadline:
+        try:
+            if check():
+                return
+        except (OSError, IndexError) as failed:
+            error = failed
+        time.sleep(0.5)
+    raise TimeoutError(f"{what}: {error}")
+
+
+def report(text: str, is_met: bool = True) -> None:
+    print("ok    " if is_met else "MISSED", text, f"(load {os.getloadavg()[0]:.0f})", flush=True)
+    if not is_met:
+        missed.append(text)
+
+
+def find_port() -> int:
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        return int(listener.getsockname()[1])
+
+
+def start_node(name: str) -> None:
+    config = {"node_id": name, "data_dir": f"{WORK}/{name}", "bootstrap": not nodes, "service": {"trace_writes": True}}
+    ports = {"bind_addr": f"127.0.0.1:{find_port()}", "grpc_port": find_port(), "http_port": find_port()}
+    (WORK / f"{name}.yaml").write_text(json.dumps(config | ports))
+    token = ["--token", json.loads(quorate("join-token", "-o", "json"))["token"]] if nodes else []
+    command = [PROGRAM, "node", "--hold", "0", "--config", f"{WORK}/{name}.yaml", *token]
+    logging = {"QUORATE_LOG": "info,quorate_node::effects=debug"}
+    with (WORK / f"{name}.out").open("w") as log:
+        nodes.append(subprocess.Popen(command, stdin=HELD, stdout=log, stderr=log, env=os.environ | logging))
+    wait_for(f"{name} joins", lambda: [node["state"] for node in list_items("nodes")] == ["alive"] * len(nodes))
+
+
+def list_items(command: str) -> Any:
+    return json.loads(quorate(command, "-o", "json"))["items"]
+
+
+def deploy(**state: object) -> None:
+    service = {"name": "db", "state": {"dir": "data"} | state, "spec": {"command": ["sh", "-c", SERVICE]}}
+    limits = {"placement": {"constraints": ["node != n1"]}, "stop": {"grace": "2m"}}
+    (WORK / "db.yaml").write_text(json.dumps(service | limits))
+    quorate("deploy", "-f", f"{WORK}/db.yaml")
+
+
+def list_logged(node: str, field: str) -> list[int]:
+    return [int(value) for value in re.findall(rf"\b{field}\W+(\d+)", (WORK / node / "quorate.log").read_text())]
+
+
+def read_process(pid: object, file: str, field: str) -> int:
+    return int(re.findall(rf"^{field}:\s+(\d+)", Path(f"/proc/{pid}/{file}").read_text(), re.MULTILINE)[0])
+
+
+def count_commits() -> int:
+    return int(run(*CLIENT, "show global status like 'Com_commit'").split()[1])
+
+
+def count_written() -> int:
+    return read_process((WORK / "pid").read_text().strip(), "io", "write_bytes")
+
+
+def measure_commit_rate() -> float:
+    before, began = count_commits(), time.monotonic()
+    time.sleep(SECONDS)
+    return (count_commits() - before) / (time.monotonic() - began)
+
+
+def check_database(what: str) -> None:
+    wait_for("MariaDB answers", lambda: run(*CLIENT, "select 1"))
+    found = run(*CLIENT, "select sum(b), count(*) from d.a// check table d.a").split()
+    report(f"{what} has the right sum and passes CHECK TABLE", found[:2] + found[-1:] == ["0", str(ROWS), "OK"])
+
+
+def measure_copies() -> float:
+    """Returns the median seconds of a copy."""
+    alone = measure_commit_rate()
+    began = time.monotonic()
+    deploy(copies=1, every="5s")
+    wait_for("the first copy shows its progress", lambda: " % " in quorate("state", "db/0") or list_logged("n3", "sent_bytes"))
+    wait_for("the first copy", lambda: list_logged("n3", "sent_bytes"), 3600)
+    report(f"the first copy took {time.monotonic() - began:.0f} s")
+    # The next copies make up for the time in which the standby filled its second folder.
+    wait_for("both folders catch up", lambda: len(list_logged("n3", "sent_bytes")) >= 6, 3600)
+    skipped, written = len(list_logged("n3", "sent_bytes")), count_written()
+    beside = measure_commit_rate()
+    sent, written = list_logged("n3", "sent_bytes")[skipped:], count_written() - written
+    freezes, took = list_logged("n2", "freeze_ms"), list_logged("n3", "copy_ms")[skipped:]
+    failures = re.findall("cannot update the standby copy.*", (WORK / "n3/quorate.log").read_text())
+    report(f"{skipped + len(sent)} copies; failures: {failures}", not failures)
+    report(f"freezes: median {median(freezes)} ms, longest {max(freezes)} ms", median(freezes) < 50)
+    report(f"{len(sent)} copies in {SECONDS} s: median {median(took)} ms, longest {max(took)} ms", max(took) < 5000)
+    report(f"{sum(sent) >> 20} MiB sent for {written >> 20} MiB written", sum(sent) <= 3 * written)
+    report(f"{beside:.0f} commits a second, and {alone:.0f} without copies", beside >= 0.85 * alone)
+    return median(took) / 1000
+
+
+def measure_move() -> None:
+    # The source must not become the next standby, which would take twice the room again.
+    quorate("cordon", "n2")
+    quorate("migrate", "db/0", "--to", "n3", "--wait")
+    gap = float((WORK / "started").read_text()) - float((WORK / "stopped").read_text())
+    report(f"a move adds {gap:.2f} s to MariaDB's own stop and start", gap <= 1)
+    check_database("the moved database")
+    wait_for("the source is compared", lambda: not list((WORK / "n2/unchecked-moves").iterdir()), 3600)
+    report("the source of the move passed its comparison", not (WORK / "n2/missed-write").exists())
+
+
+def measure() -> None:
+    for name in "n1", "n2", "n3":
+        start_node(name)
+    quorate("cordon", "n3")
+    deploy()
+    wait_for("MariaDB answers", lambda: run(*CLIENT, "select 1"))
+    quorate("uncordon", "n3")
+    run(*CLIENT, SCHEMA)
+    for client in range(CLIENTS):
+        others.append(subprocess.Popen([*CLIENT, f"call d.work({client}, {REST})"], stderr=subprocess.DEVNULL))
+    copy_seconds = measure_copies()
+    measure_move()
+    memory = max(read_process(node.pid, "status", "VmHWM") for node in nodes) >> 10
+    report(f"the most memory of a node: {memory} MiB", memory < 200)
+    old = next((WORK / "n2").rglob("ibdata1")).parent
+    began = time.monotonic()
+    run("rsync", "-aI", "--inplace", "--no-whole-file", f"{WORK}/n3/instances/db.0/data/", str(old))
+    seconds = time.monotonic() - began
+    report(f"rsync takes {seconds:.1f} s, a copy {copy_seconds:.1f} s", MIB < 10_240 or copy_seconds <= seconds / 10)
+
+
+def clean_up() -> None:
+    os.close(HOLD)
+    for process in nodes + others:
+        process.wait()
+    FOLDER.cleanup()
+
+
+signal.signal(signal.SIGTERM, signal.default_int_handler)
+try:
+    measure()
+finally:
+    clean_up()
+sys.exit(bool(missed))
