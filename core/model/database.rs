@@ -16,6 +16,11 @@ pub const SETTINGS_FILE: &str = "database.json";
 pub const PASSWORD_FILE: &str = "password";
 /// The file in a member's folder with the server's key and certificates.
 pub const TLS_FILE: &str = "tls.pem";
+/// The variable with the address on which a member listens beside loopback, or `*`. A database that was deployed before
+/// release 0.12 does not have it.
+pub const LISTEN_VARIABLE: &str = "QUORATE_LISTEN";
+/// Set for a member that has to listen on all addresses, although its cluster and its floating addresses are private.
+pub const PRIVATE_CLIENTS_VARIABLE: &str = "QUORATE_PRIVATE_CLIENTS";
 /// The folder in the state folder that holds PostgreSQL's data.
 pub const POSTGRES_FOLDER: &str = "pg";
 

@@ -22,8 +22,10 @@ pub fn format_address(host: &str, port: u16) -> String {
 pub fn find_address(state: &State, spec: &ServiceSpec, node: &NodeId, drawn: &[u16]) -> (String, u16) {
     let main = spec.list_host_ports(drawn).into_iter().next().map(|(_, port)| port);
     let port = main.as_ref().map(|port| port.host).or_else(|| spec.find_offered_port());
+    let is_private = spec.listen.zip(main.as_ref()).is_some_and(|(listen, port)| listen.closes(port, drawn));
     let published = main.and_then(|port| port.address).filter(|it| !["0.0.0.0", "::"].contains(&it.as_str()));
-    let published = published.or_else(|| Some(spec.held_addresses().first()?.ip.to_string()));
+    let published =
+        published.or_else(|| Some(spec.held_addresses().first().filter(|_| !is_private)?.ip.to_string()));
     let host = published.or_else(|| Some(state.nodes.get(node)?.facts.endpoints.first()?.host.clone()));
     (host.unwrap_or_default(), port.unwrap_or_default())
 }

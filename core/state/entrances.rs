@@ -67,7 +67,7 @@ pub fn find_probe_duty<'a>(state: &'a State, observed: &Observed) -> ProbeDuty<'
         let mut entrances = finder.list_entrances(service, &endpoints);
         let has_address = entrances.iter().any(|entrance| entrance.kind == EntranceKind::FloatingAddress);
         if !entrances.is_empty()
-            && (has_address || spec.addresses.is_empty())
+            && (has_address || spec.addresses.is_empty() || is_only_on_node_address(spec))
             && endpoints.len() >= state.count_replicas(service) as usize
             && state.claims_of(name).all(|(_, claim)| claim.version == service.version)
         {
@@ -81,6 +81,16 @@ pub fn find_probe_duty<'a>(state: &'a State, observed: &Observed) -> ProbeDuty<'
 
 pub fn offers_tcp(spec: &ServiceSpec) -> bool {
     spec.list_host_ports(&[]).first().is_some_and(|(_, port)| port.transport == Transport::Tcp)
+}
+
+/// True if `listen` keeps the main port off the host's other addresses, including floating ones.
+pub fn is_only_on_node_address(spec: &ServiceSpec) -> bool {
+    match &spec.workload {
+        Workload::Container(container) => {
+            spec.listen.zip(container.ports.first()).is_some_and(|(listen, port)| listen.closes(port, &[]))
+        }
+        _ => spec.has_private_ports() && spec.addresses.is_empty(),
+    }
 }
 
 pub fn is_loopback(host: &str) -> bool {
@@ -133,7 +143,8 @@ impl<'a> EntranceFinder<'a> {
             });
         };
         let bound = spec.list_host_ports(&[]).into_iter().next().and_then(|(_, port)| port.address);
-        let is_on_all_addresses = matches!(bound.as_deref(), None | Some("0.0.0.0" | "::"));
+        let is_on_all_addresses =
+            matches!(bound.as_deref(), None | Some("0.0.0.0" | "::")) && !is_only_on_node_address(spec);
         // No other host reaches a port on loopback, so only its health check can judge it.
         for endpoint in endpoints.iter().filter(|endpoint| endpoint.port > 0 && !is_loopback(&endpoint.host))
         {

@@ -61,6 +61,8 @@ pub(super) fn read_services(
         // Earlier releases write `by_priority` into every file. It is all that their clusters do, so it needs no level.
         if state.level < FeatureLevel::PATIENCE {
             spec.patience = spec.patience.filter(|span| span.0 > 0);
+        } else {
+            spec.listen = spec.choose_listen(state.services.get(&spec.name).map(|record| &*record.spec));
         }
         // A file never has the recorded image, and must not count as changed for that.
         spec.image_pin = state.services.get(&spec.name).and_then(|record| record.spec.image_pin.clone());

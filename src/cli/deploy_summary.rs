@@ -11,7 +11,7 @@ use quorate_model::units::Millis;
 use quorate_proto::error::ApiError;
 use quorate_proto::view_service_client::ViewServiceClient;
 use quorate_proto::{ForecastLossRequest, ViewSelection};
-use quorate_state::entrances::{is_loopback, offers_tcp};
+use quorate_state::entrances::{is_loopback, is_only_on_node_address, offers_tcp};
 use quorate_state::format_address;
 use quorate_state::plan_report::JointLoss;
 use quorate_status::fates::forecast_instance;
@@ -176,7 +176,7 @@ fn describe_access(view: &ClusterView, service: &ServiceView, is_running: bool) 
     let Some(main) = spec.find_offered_port() else {
         return spec.addresses.first().map(|address| format!("{name} has the address {}.", address.ip));
     };
-    let is_open = ports.first().is_none_or(is_on_all_addresses);
+    let is_open = ports.first().is_none_or(is_on_all_addresses) && !is_only_on_node_address(spec);
     let is_udp = ports.first().is_some_and(|port| port.transport == Transport::Udp);
     let place = match floating {
         Some(ip) if main > 0 && is_open => format!("at {}", format_address(&ip, main)),

@@ -40,6 +40,7 @@ use tokio::time::timeout;
 
 use super::init::{node_dir, own_client};
 use super::install::is_unit_installed;
+use super::public_ports::{PublicPorts, find_public_ports};
 
 /// How long a port of another node may take to accept a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -273,6 +274,7 @@ async fn examine_node(client: &mut ApiClient) -> Result<Vec<Finding>, ApiError> 
         let reported = if is_of_log { check_reported_disk(node) } else { None };
         findings.extend(reported.or_else(|| check_disk(&node.resources.usage)));
         findings.extend(check_fencing(view, node));
+        findings.extend(find_public_ports(view, node).await.into_iter().flat_map(describe_public_ports));
     }
     findings.extend(
         view.nodes
@@ -289,6 +291,22 @@ async fn examine_node(client: &mut ApiClient) -> Result<Vec<Finding>, ApiError> 
     let checks = others.map(|node| examine_other(node));
     findings.extend(join_all(checks).await.into_iter().flatten());
     Ok(findings)
+}
+
+fn describe_public_ports(all: Vec<PublicPorts>) -> Vec<Finding> {
+    if all.is_empty() {
+        return vec![found(
+            Level::Ok,
+            "public",
+            "neither the node nor a service listens on the public side",
+            "",
+        )];
+    }
+    let describe = |PublicPorts { owner, open, remedy }| {
+        let open = Vec::from_iter(open.iter().map(ToString::to_string)).join(", ");
+        found(Level::Note, "public", format!("{owner} listens on the public side, at {open}"), remedy)
+    };
+    all.into_iter().map(describe).collect()
 }
 
 async fn check_isolation(client: &mut ApiClient) -> Option<Finding> {

@@ -1,7 +1,7 @@
 //! `quorate init` and `quorate join`: set up a cluster on several hosts without writing a configuration file.
 
 use std::ffi::OsString;
-use std::net::{IpAddr, SocketAddr, TcpListener, ToSocketAddrs};
+use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 use std::path::{Path, PathBuf};
 
 use anyhow::Context;
@@ -11,12 +11,12 @@ use quorate_cli::discovery::{is_beside_root_node, is_default_dir_chosen, sudo_pr
 use quorate_cli::output_format::{OutputFormat, print, print_json, print_note};
 use quorate_cli::{GlobalArgs, block_on, cluster, fetch};
 use quorate_host::local_discovery::{NodeLockFile, default_data_dir, is_node_dir};
-use quorate_host::own_address::{address_towards, find_own_address, interface_address};
+use quorate_host::own_address::{address_towards, find_own_address, find_private_address};
 use quorate_identity::data_dir::{read_identity, set_membership_aside};
 use quorate_model::ids::NodeId;
 use quorate_model::text::clean_line;
 use quorate_node::background::{
-    NewNode, change_bind_host, config_file, default_node_name, find_running_node, write_config_file,
+    NewNode, config_file, default_node_name, find_running_node, write_config_file,
 };
 use quorate_node::{TokenSource, find_config_path, read_config};
 use quorate_proto::error::{ApiError, ErrorCode};
@@ -29,18 +29,17 @@ use crate::commands::install::own_unit::{
     start_own_node, stop_own_node,
 };
 use crate::commands::install::{find_node_of_sudo_user, is_unit_active};
+use crate::commands::node_address::{
+    HostArgs, await_reached, change_address, explain_address, read_own_config,
+};
 use crate::commands::node_settings::NodeSettingArgs;
 use crate::commands::rejoin::{self, RejoinOutcome, RejoinRequest};
 
 /// The options that `quorate init` and `quorate join` share.
 #[derive(Debug, Clone, clap::Args)]
 pub(super) struct NewNodeArgs {
-    /// The address at which other hosts reach this one [default: detected]
-    #[arg(long, value_name = "ADDRESS", conflicts_with = "interface")]
-    address: Option<IpAddr>,
-    /// Listen on the address of this network interface
-    #[arg(long, value_name = "NAME")]
-    interface: Option<String>,
+    #[command(flatten)]
+    host: HostArgs,
     /// The node's name [default: this host's name]
     #[arg(long, value_name = "NAME")]
     name: Option<NodeId>,
@@ -97,11 +96,7 @@ pub(super) struct JoinArgs {
 
 impl NewNodeArgs {
     fn choose_host(&self, detect: impl FnOnce() -> anyhow::Result<IpAddr>) -> anyhow::Result<IpAddr> {
-        match (self.address, &self.interface) {
-            (Some(address), _) => check_own_address(address).map(|()| address),
-            (None, Some(interface)) => interface_address(interface),
-            (None, None) => detect(),
-        }
+        self.host.choose(self.settings.advertise, detect)
     }
 
     fn new_node(&self, host: IpAddr, token: Option<String>) -> NewNode {
@@ -178,19 +173,32 @@ impl NewNodeArgs {
         Ok(installed)
     }
 
-    /// True if `--address` or `--interface` was given.
     fn names_host(&self) -> bool {
-        self.address.is_some() || self.interface.is_some()
+        self.host.is_given() || self.settings.advertise.is_some()
     }
-}
 
-/// Runs before the node's file is written, which would otherwise keep ports that were chosen for a wrong address.
-fn check_own_address(address: IpAddr) -> anyhow::Result<()> {
-    TcpListener::bind((address, 0)).map(drop).with_context(|| {
-        format!(
-            "cannot listen on {address}; --address takes one of the addresses that `ip address` lists here"
-        )
-    })
+    /// Starts a member that is to listen on `host`, or applies the other options if it does so already.
+    fn move_member(
+        &self,
+        global: &GlobalArgs,
+        dir: &Path,
+        host: IpAddr,
+        running: Option<&NodeLockFile>,
+    ) -> anyhow::Result<NodeLockFile> {
+        let config = read_own_config(dir, host)?;
+        if let Some(name) = self.name.as_ref().filter(|name| **name != config.node) {
+            anyhow::bail!("the node here is {}, and keeps its name; leave out --name {name}", config.node);
+        }
+        let old = config.bind.host.parse::<IpAddr>().ok();
+        let opens = old.is_some_and(|old| old.is_loopback()) && !host.is_loopback();
+        if opens || (self.names_host() && old != Some(host)) {
+            self.edit_member_file(dir)?;
+            change_address(dir, &config, host, running)?;
+        } else if let Some(running) = running {
+            return self.change_member(global, dir, running.clone());
+        }
+        self.start(&self.new_node(host, None), dir)
+    }
 }
 
 /// A node keeps the name of an earlier attempt to join, which surprises a user who has renamed the host since.
@@ -237,40 +245,19 @@ pub(super) fn init_cluster(args: &InitArgs, global: &GlobalArgs) -> Result<(), A
     check_other_accounts(global, &dir)?;
     let running = find_running_node(&dir).map_err(|error| unreadable_dir_error(&error))?;
     let started = (|| {
-        let host = args.node.choose_host(find_own_address)?;
-        let file = config_file(&dir);
+        let host = args.node.choose_host(find_private_address)?;
         if !is_node_dir(&dir) {
             let node = args.node.start(&args.node.new_node(host, None), &dir)?;
             // The node creates its cluster before the unit restarts it.
             await_ready(global, &dir, &node);
             return Ok(node);
         }
-        anyhow::ensure!(
-            file.exists(),
-            "the node of {} has a file of its own elsewhere; set its bind_addr to {host} there and start it again",
-            dir.display()
-        );
-        let config = read_config(&file)?;
-        if let Some(name) = args.node.name.as_ref().filter(|name| **name != config.node) {
-            anyhow::bail!("the node here is {}, and keeps its name; leave out --name {name}", config.node);
-        }
-        let bind = config.bind;
-        let old = bind.host.parse::<IpAddr>().ok();
-        let opens = old.is_some_and(|old| old.is_loopback()) && !host.is_loopback();
-        if opens || (args.node.names_host() && old != Some(host)) {
-            args.node.edit_member_file(&dir)?;
-            TcpListener::bind((host, 0)).with_context(|| format!("cannot listen on {host}; nothing was changed"))?;
-            // The node's instances keep running under its guard during the restart.
-            running.iter().try_for_each(|node| stop_own_node(&dir, node.pid))?;
-            change_bind_host(&file, host, bind.port)?;
-        } else if let Some(running) = running.clone() {
-            return args.node.change_member(global, &dir, running);
-        }
-        args.node.start(&args.node.new_node(host, None), &dir)
+        args.node.move_member(global, &dir, host, running.as_ref())
     })()
     .map_err(|error| ApiError::from_error(&error))?;
     let installed = args.node.install(global, &dir, started, running.as_ref())?;
     let token = make_join_token(global, &dir, &installed.node)?;
+    explain_address(global.output, &dir);
     tell_how_to_join(global, &dir, &installed, token)
 }
 
@@ -336,6 +323,7 @@ pub(super) fn join_cluster(
     if text.is_none() && is_node_dir(&dir) && global.output == OutputFormat::Table {
         print_note("note: this starts the node as it was; if its cluster was restored since, add --rejoin");
     }
+    let is_new = !is_node_dir(&dir);
     let started = (|| {
         let members: Vec<SocketAddr> = join_token
             .iter()
@@ -352,20 +340,32 @@ pub(super) fn join_cluster(
         })
     })()
     .map_err(|error| start_error(&error))?;
-    report_join(global.output, &dir, &args.node.install(global, &dir, started, None)?)
+    let installed = args.node.install(global, &dir, started, None)?;
+    explain_address(global.output, &dir);
+    // Nobody connects to an agent before it has work.
+    if is_new && !args.agent {
+        await_reached(&dir, || rejoin::fetch_member_view(global, &dir))?;
+    }
+    report_join(global.output, &dir, &installed)
 }
 
-/// Handles `quorate join` on a running member that stays one. Only its settings can change.
+/// Handles `quorate join` on a running member that stays one. Only its settings and its address can change.
 fn keep_member(
     args: &NewNodeArgs,
     global: &GlobalArgs,
     dir: &Path,
     running: &NodeLockFile,
 ) -> Result<(), ApiError> {
-    if args.settings.is_empty() {
+    let has_new_host = args.host.differs_from(running) || args.settings.advertise.is_some();
+    if args.settings.is_empty() && !has_new_host {
         return Err(already_member(running, dir));
     }
-    let node = args.change_member(global, dir, running.clone()).map_err(|error| start_error(&error))?;
+    let changed = if has_new_host {
+        args.choose_host(find_own_address).and_then(|host| args.move_member(global, dir, host, Some(running)))
+    } else {
+        args.change_member(global, dir, running.clone())
+    };
+    let node = changed.map_err(|error| start_error(&error))?;
     report_join(global.output, dir, &args.install(global, dir, node, Some(running))?)
 }
 

@@ -1,16 +1,21 @@
 //! The options of `quorate init` and `quorate join` that set keys of the node's file.
 
+use std::net::IpAddr;
 use std::path::Path;
 
 use anyhow::{Context, ensure};
 use quorate_host::bounded_read::read_small_text;
 use quorate_model::access::Role;
+use quorate_model::ids::{Endpoint, Segment};
 use quorate_node::background::write_config_file;
 use quorate_node::parse_config;
 use serde_json::json;
 
 #[derive(Debug, Clone, Default, clap::Args)]
 pub(super) struct NodeSettingArgs {
+    /// Tell the other hosts this address, which a router translates to this host's (1:1 NAT)
+    #[arg(long, value_name = "ADDRESS")]
+    pub(super) advertise: Option<IpAddr>,
     /// Give the node a label for the placement rules of services; may be repeated
     #[arg(long, value_name = "KEY=VALUE", value_parser = parse_label)]
     label: Vec<(String, String)>,
@@ -29,7 +34,7 @@ fn parse_label(text: &str) -> Result<(String, String), String> {
 
 impl NodeSettingArgs {
     pub(super) fn is_empty(&self) -> bool {
-        self.label.is_empty() && !self.witness && self.allow_exec.is_none()
+        self.label.is_empty() && !self.witness && self.allow_exec.is_none() && self.advertise.is_none()
     }
 
     /// Returns the text of the file with these settings, or `None` if the file has them already.
@@ -68,6 +73,24 @@ impl NodeSettingArgs {
             wanted.labels.extend(self.label.iter().cloned());
             let pairs = wanted.labels.iter().map(|(key, value)| format!("{}: {}", json!(key), json!(value)));
             lines.push(("labels", format!("{{{}}}", Vec::from_iter(pairs).join(", "))));
+        }
+        if let Some(address) = self.advertise {
+            ensure!(
+                wanted.addresses.len() < 2,
+                "{} lists several addresses; change them there",
+                file.display()
+            );
+            let port = wanted.bind.port;
+            let segment = wanted
+                .addresses
+                .first()
+                .map_or_else(|| Segment::new("default"), |old| Ok(old.segment.clone()))?;
+            let line = format!("[{{segment: {segment}, host: \"{address}\", port: {port}}}]");
+            let addresses = vec![Endpoint { segment, host: address.to_string(), port }];
+            if wanted.addresses != addresses {
+                wanted.addresses = addresses;
+                lines.push(("addresses", line));
+            }
         }
         if self.witness && !wanted.witness {
             (wanted.witness, wanted.weight) = (true, 0);
@@ -132,6 +155,7 @@ mod tests {
     fn options_are_added_to_what_the_file_has_and_only_once() {
         let settings = NodeSettingArgs {
             label: vec![("zone".into(), "b: #1".into())],
+            advertise: None,
             witness: true,
             allow_exec: Some("admin".into()),
         };

@@ -7,7 +7,9 @@ use std::str::FromStr;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
-use quorate_model::database::{DatabaseSpec, PASSWORD_FILE, SETTINGS_FILE};
+use quorate_model::database::{
+    DatabaseSpec, LISTEN_VARIABLE, PASSWORD_FILE, PRIVATE_CLIENTS_VARIABLE, SETTINGS_FILE,
+};
 use quorate_model::primary::{HookAnswer, MemberProblem, MemberProblemKind};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
@@ -56,6 +58,9 @@ pub struct DatabaseMember {
     /// The address at which the other members reach this one.
     pub host: String,
     pub port: u16,
+    /// The value of [`LISTEN_VARIABLE`].
+    pub listen: Option<String>,
+    pub has_only_private_clients: bool,
     /// The members whose confirmations count.
     pub members: Vec<u32>,
     pub sync: u32,
@@ -88,6 +93,8 @@ impl DatabaseMember {
             account: read_variable("USER")?,
             host: read_variable("QUORATE_HOST")?,
             port: read_variable("QUORATE_PORT")?,
+            listen: read_variable(LISTEN_VARIABLE).ok(),
+            has_only_private_clients: std::env::var_os(PRIVATE_CLIENTS_VARIABLE).is_some(),
             members: members.split_whitespace().map(str::parse).collect::<Result<_, _>>()?,
             sync: read_variable("QUORATE_SYNC")?,
             term,
@@ -99,6 +106,18 @@ impl DatabaseMember {
     /// Such as `db/1`.
     pub fn slot(&self) -> String {
         format!("{}/{}", self.service, self.ordinal)
+    }
+
+    /// The addresses to listen on, unless that is all of them. The node's own comes first.
+    pub fn list_private_addresses(&self) -> Option<Vec<&str>> {
+        let own = self.listen.as_deref().filter(|address| *address != "*")?;
+        // Several nodes may share a host by their loopback addresses.
+        Some(if own.starts_with("127.") { vec![own] } else { vec![own, "127.0.0.1"] })
+    }
+
+    /// The address of this host at which the other members' connections arrive.
+    pub fn local_host(&self) -> &str {
+        self.list_private_addresses().map_or(&self.host, |addresses| addresses[0])
     }
 
     pub fn require_primary(&self) -> anyhow::Result<&Primary> {

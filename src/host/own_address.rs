@@ -4,17 +4,92 @@
 //! mark those. They are recognised by how tools add them: after the host's own address, and as a secondary address, an
 //! alias, or an address without a subnet.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs, UdpSocket};
 
 use anyhow::{Context, bail};
 
-use crate::network::{InterfaceAddress, list_interface_addresses};
+use crate::network::{InterfaceAddress, list_interface_addresses, read_link};
 
 /// An address reserved for documentation, used to look up the default route.
 const ELSEWHERE: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)), 9);
 
 /// How the bridges of Docker, Podman and libvirt are named. Every host has the same address on them.
 const ENGINE_BRIDGES: [&str; 5] = ["docker", "br-", "podman", "cni-", "virbr"];
+
+/// How other networks are named that end within a host.
+const GUEST_NETWORKS: [&str; 10] =
+    ["lxdbr", "lxcbr", "incusbr", "cni", "flannel", "cilium", "kube-", "veth", "vboxnet", "vmnet"];
+
+/// True if the internet does not route this address.
+pub fn is_private(address: IpAddr) -> bool {
+    match address {
+        // Tailscale and some providers use 100.64.0.0/10.
+        IpAddr::V4(ip) => ip.is_private() || ip.is_loopback() || matches!(ip.octets(), [100, 64..128, ..]),
+        IpAddr::V6(ip) => ip.is_unique_local() || ip.is_loopback(),
+    }
+}
+
+/// The addresses at which another host may reach this one.
+fn list_outer_addresses() -> Vec<InterfaceAddress> {
+    let mut all = list_addresses().unwrap_or_default();
+    all.retain(|one| {
+        let is_inner =
+            ENGINE_BRIDGES.iter().chain(&GUEST_NETWORKS).any(|name| one.interface.starts_with(name));
+        !is_inner && one.interface != "lo" && read_link(one.index).is_ok_and(|link| link.is_up)
+    });
+    all
+}
+
+/// The interfaces among which a user can choose, each with its lasting addresses.
+pub fn list_choices() -> Vec<(String, IpAddr)> {
+    let lasting = list_outer_addresses().into_iter().filter(|one| !one.is_transient);
+    lasting.map(|one| (one.interface, one.address)).collect()
+}
+
+/// The address for a new cluster: one on a private network, if the host has any.
+pub fn find_private_address() -> anyhow::Result<IpAddr> {
+    Ok(prefer_private(find_own_address()?, &list_outer_addresses()))
+}
+
+/// A private address without a subnet is a provider's, which probably translates a public one to it.
+fn is_on_lan(one: &InterfaceAddress) -> bool {
+    is_private(one.address) && one.prefix_length < if one.address.is_ipv4() { 32 } else { 128 }
+}
+
+/// A private address on the public interface does not count, because providers use those for their own purposes.
+fn prefer_private(of_default_route: IpAddr, all: &[InterfaceAddress]) -> IpAddr {
+    let Some(public) = all.iter().find(|one| one.address == of_default_route && !is_on_lan(one)) else {
+        return of_default_route;
+    };
+    let private = || all.iter().filter(|one| one.interface != public.interface && is_private(one.address));
+    let is_tunnel =
+        |name: &str| ["wg", "tailscale", "tun", "tap", "zt"].iter().any(|kind| name.starts_with(kind));
+    choose_address(private().filter(|one| !is_tunnel(&one.interface)))
+        .or_else(|| choose_address(private()).filter(|_| !is_private(of_default_route)))
+        .unwrap_or(of_default_route)
+}
+
+/// The addresses at which strangers may reach this host, if its node is known to the others as `advertised`.
+pub fn list_public_addresses(advertised: IpAddr) -> Vec<IpAddr> {
+    let of_default_route = address_towards(ELSEWHERE).filter(|address| *address != advertised);
+    let all = list_outer_addresses().into_iter().map(|one| one.address);
+    all.filter(|address| !is_private(*address) || Some(*address) == of_default_route).collect()
+}
+
+/// The address of this host at which traffic for `advertised` arrives, for a node that listens on `bound`.
+pub fn find_local_address(advertised: &str, bound: IpAddr) -> IpAddr {
+    let is_own = |address: &IpAddr| UdpSocket::bind((*address, 0)).is_ok();
+    if let Some(address) = advertised.parse().ok().filter(is_own) {
+        return address;
+    }
+    if !bound.is_unspecified() {
+        return bound;
+    }
+    // Debian resolves a host's own name to a loopback address.
+    let resolved = (advertised, 0).to_socket_addrs().into_iter().flatten().map(|address| address.ip());
+    let mut usable = resolved.filter(|address| !address.is_loopback() || advertised == "localhost");
+    usable.find(is_own).or_else(|| find_own_address().ok()).unwrap_or(Ipv4Addr::LOCALHOST.into())
+}
 
 /// Returns this host's own address on the route to `target`.
 pub fn address_towards(target: SocketAddr) -> Option<IpAddr> {
@@ -120,6 +195,23 @@ mod tests {
             address("eth0", "10.1.0.2/24", 9),
         ] {
             assert_eq!(choose_address([&floating, &own].into_iter()), Some(own.address), "{floating:?}");
+        }
+    }
+
+    #[test]
+    fn a_new_cluster_takes_the_private_network_unless_its_default_route_is_on_one() {
+        for (of_default_route, others, expected) in [
+            ("203.0.113.9/32", &[("enp7s0", "10.0.0.2/32"), ("wg0", "10.8.0.1/24")][..], "10.0.0.2"),
+            ("203.0.113.9/20", &[("eth0", "10.19.0.5/16"), ("eth1", "10.114.0.2/20")], "10.114.0.2"),
+            ("203.0.113.9/24", &[("tailscale0", "100.101.2.3/32")], "100.101.2.3"),
+            ("203.0.113.9/24", &[("eth1", "198.51.100.1/24")], "203.0.113.9"),
+            ("2001:db8::9/64", &[("eth1", "fd00::9/64")], "fd00::9"),
+            ("192.168.1.9/24", &[("eth1", "10.0.0.2/24")], "192.168.1.9"),
+            ("10.128.0.9/32", &[("wg0", "10.8.0.1/24")], "10.128.0.9"),
+        ] {
+            let mut all = vec![address("eth0", of_default_route, 1)];
+            all.extend(others.iter().map(|(interface, text)| address(interface, text, 2)));
+            assert_eq!(prefer_private(all[0].address, &all).to_string(), expected);
         }
     }
 

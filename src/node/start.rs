@@ -378,9 +378,12 @@ fn build_node(
             )
             .ok()
     };
+    let advertised = listeners.endpoints.first().map_or("", |endpoint| &endpoint.host);
+    let local_address = own_address::find_local_address(advertised, listeners.bind.local_addr()?.ip());
     let context =
         Arc::new(NodeContext {
             options: options.clone(),
+            local_address,
             replica: Replica {
                 audit: audit.clone(),
                 spec_meter: Mutex::default(),

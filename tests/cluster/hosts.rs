@@ -226,13 +226,57 @@ fn init_says_that_it_has_changed_the_address_of_a_node_without_a_quorum() {
     for at in [2, 3] {
         hosts.json(at, &["join", first["token"].as_str().unwrap(), "--name", &format!("n{at}")]).unwrap();
     }
-    await_some("three nodes vote", || {
-        let status = hosts.json(1, &["status"])?;
-        if status["standing"]["voters"] == 3 { Ok(()) } else { Err(status.to_string()) }
-    });
+    hosts.await_voters(3);
     hosts.power_off(2);
     hosts.power_off(3);
     assert!(run_tool(&format!("ip -n {} addr add 10.98.0.1/24 dev eth0", hosts.name(1))));
     let said = hosts.json(1, &["init", "--address", "10.98.0.1"]).unwrap_err();
     assert!(said.contains("now runs at 10.98.0.1:7000") && !said.contains("nothing was changed"), "{said}");
+}
+
+impl Hosts {
+    fn execute(&self, at: usize, line: &str) {
+        assert!(run_tool(&format!("ip netns exec {} {line}", self.name(at))), "{line}");
+    }
+
+    fn await_voters(&self, count: u64) {
+        await_some("all nodes vote", || {
+            let status = self.json(1, &["status"])?;
+            if status["standing"]["voters"] == count { Ok(()) } else { Err(status.to_string()) }
+        });
+    }
+}
+
+#[test]
+fn a_host_behind_nat_advertises_another_address_and_join_changes_that_of_a_member() {
+    let hosts = Hosts::new(3);
+    // The third host is known as 10.97.0.3, which none of its interfaces has.
+    for at in [1, 2] {
+        hosts.execute(at, "ip route add 10.97.0.3 via 10.99.0.3");
+    }
+    hosts.execute(3, "nft table ip router { chain incoming { type nat hook prerouting priority 0 ; ip daddr 10.97.0.3 dnat to 10.99.0.3 ; } ; }");
+    let first = hosts.json(1, &["init", "--name", "n1"]).unwrap();
+    let token = first["token"].as_str().unwrap();
+    hosts.json(2, &["join", token, "--name", "n2"]).unwrap();
+    hosts.json(3, &["join", token, "--name", "n3", "--advertise", "10.97.0.3"]).unwrap();
+    hosts.await_voters(3);
+    assert_eq!(hosts.json(1, &["nodes"]).unwrap()["items"][2]["endpoints"]["grpc"], "10.97.0.3:7001");
+
+    hosts.execute(2, "ip address add 10.99.0.22/24 dev eth0");
+    assert_eq!(hosts.json(2, &["join", "--address", "10.99.0.22"]).unwrap()["address"], "10.99.0.22:7000");
+}
+
+#[test]
+#[ignore = "long: tests/long.sh firewall"]
+fn join_names_the_ports_that_a_firewall_closes_and_finishes_once_they_are_open() {
+    let hosts = Hosts::new(2);
+    hosts.execute(2, "nft table ip wall { chain incoming { type filter hook input priority 0 ; iif eth0 ct state new drop ; } ; }");
+    let first = hosts.json(1, &["init", "--name", "n1"]).unwrap();
+    let said = hosts.json(2, &["join", first["token"].as_str().unwrap(), "--name", "n2"]).unwrap_err();
+    assert!(said.contains("not been reached at 10.99.0.2") && said.contains("7001 and 7002"), "{said}");
+    hosts.execute(2, "nft delete table ip wall");
+    await_some("the node has joined", || {
+        let nodes = hosts.json(2, &["nodes"])?;
+        if nodes["items"][1]["state"] == "alive" { Ok(()) } else { Err(nodes.to_string()) }
+    });
 }

@@ -220,3 +220,9 @@ on_isolation: 30s
 state: {dir: data, backup: {repository: /mnt/backup, secret: restic, schedule: "@hourly", keep: 3, pause: 2m, read_only: true}}
 configs: [{name: colour, as: file, path: archive, executable: true}]
 spec: {command: [archive]}
+---
+name: backend
+replicas: 0
+executor: docker
+listen: private
+spec: {image: backend, ports: ["8099:80"]}

@@ -82,4 +82,5 @@ spec_extras! {
     certificate_port: Option<String> = health.certificate_port, STACKS;
     backup: Option<Box<spec::DataBackupPolicy>> = state.backup, STACKS;
     patience: Option<Millis> = patience, PATIENCE;
+    listen: Option<spec::Listen> = listen, PATIENCE;
 }

@@ -187,13 +187,14 @@ pub(super) fn write_data_keys(project: &ComposeProject<'_>, services: &mut [Comp
     }
 }
 
-/// Writes `on_isolation`. The project's value applies to every service that has none of its own.
-pub(super) fn write_isolation_key(project: &ComposeProject<'_>, services: &mut [ComposeService]) {
-    const KEY: &str = "on_isolation";
+/// Writes the keys that a service file has too. The project's value applies to every service that has none of its own.
+pub(super) fn write_plain_keys(project: &ComposeProject<'_>, services: &mut [ComposeService]) {
     let extension = &project.extension;
     for service in services {
-        if let Some(field) = extension.find_own(&service.name, KEY).or(extension.top.get(KEY)) {
-            service.draft.set(KEY, field.to_yaml_value(), field);
+        for key in ["on_isolation", "listen"] {
+            if let Some(field) = extension.find_own(&service.name, key).or(extension.top.get(key)) {
+                service.draft.set(key, field.to_yaml_value(), field);
+            }
         }
     }
 }

@@ -9,7 +9,7 @@ use crate::context::{ImportContext, SourceKey};
 
 pub(super) const EXTENSION: &str = "x-quorate";
 const FOLDERS_KEY: &str = "folders_as_volumes";
-const KEYS: [&str; 11] = [
+const KEYS: [&str; 12] = [
     "copies",
     "max_loss",
     "every",
@@ -20,6 +20,7 @@ const KEYS: [&str; 11] = [
     "host",
     "port",
     "on_isolation",
+    "listen",
     FOLDERS_KEY,
 ];
 

@@ -91,7 +91,7 @@ pub(crate) fn translate_project(context: &ImportContext<'_>, files: &[InputFile]
     mounts::write_host_mounts(&project, &mut services);
     volumes::assign_volumes(&project, &mut services);
     extension::write_data_keys(&project, &mut services);
-    extension::write_isolation_key(&project, &mut services);
+    extension::write_plain_keys(&project, &mut services);
     placement::place_services(&project, &mut services);
     services.into_iter().map(|service| service.draft).collect()
 }

@@ -21,6 +21,7 @@ mod hooks;
 mod image;
 mod job;
 mod keys;
+mod listen;
 mod machine;
 mod misplaced;
 mod mounts;
@@ -65,6 +66,7 @@ pub use health::{DEFAULT_MIN_UPTIME, HealthCheck, HealthPolicy, HealthProbe, Htt
 pub use hooks::{Hook, HookStep, Hooks};
 pub use job::JobPolicy;
 pub use keys::SERVICE_KEYS;
+pub use listen::Listen;
 pub use mounts::{MountOptions, Relabel};
 pub use named_ports::{AUTO_PORTS, NamedPorts};
 pub use notes::{notes_on, notes_on_names, notes_on_networks, notes_on_unread_syntax};

@@ -40,7 +40,7 @@ macro_rules! visibility {
 visibility! {
     ServiceSpec {
         shown: name group labels runbook image_pin replicas exclusive priority keep_on_isolation patience starts_first
-            origin run;
+            origin run listen;
         filtered: workload container ports addresses assets hooks state job primary database resources placement
             relations health stop restart update
     }

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::field_values::{PRIORITY_NAMES, spell_plainly};
+use super::listen::{self, Listen};
 use super::process::{self, parse_optional};
 use super::relations::{self, insert_start_order, parse_replicas};
 use super::{
@@ -47,6 +48,8 @@ pub struct ServiceSpec {
     /// The image that a container's tag named at the deploy, if that could be found out.
     pub image_pin: Option<Arc<ImagePin>>,
     pub ports: NamedPorts,
+    /// `None` listens as [`Listen::All`] does. A deploy fills it in by [`Self::choose_listen`].
+    pub listen: Option<Listen>,
     /// The service's floating addresses. See [`Self::held_addresses`].
     pub addresses: Vec<FloatingAddress>,
     pub assets: ServiceAssets,
@@ -124,6 +127,7 @@ impl ServiceSpec {
             container: None,
             image_pin: None,
             ports: NamedPorts::default(),
+            listen: None,
             addresses: Vec::new(),
             assets: ServiceAssets::default(),
             hooks: Hooks::default(),
@@ -157,6 +161,7 @@ impl ServiceSpec {
             container: self.container.as_ref().and_then(ContainerOptions::instance_part),
             image_pin: self.image_pin.clone(),
             ports: self.ports.clone(),
+            listen: self.listen.filter(|_| self.has_private_ports()),
             addresses: self.addresses.clone(),
             assets: self.assets.fixed_part(),
             hooks: self.hooks.clone(),
@@ -190,6 +195,7 @@ pub(super) const KEYS: &[&[KeyDoc]] = &[
         key("name", "name", "required", "name: web", "Name of the service, unique in the cluster: 1 to 63 letters, digits, -, . and _").rank(1),
     ],
     address::KEYS,
+    listen::KEYS,
     &[
         key("executor", "process, docker, podman, systemd or libvirt", "`service.executor_type`", "executor: docker", "How the service is run. The default is service.executor_type on the node you are connected to").rank(3),
         key("spec", "mapping", "required", "spec: {command: [/usr/bin/web, --port, \"8080\"]}", "The program, container or virtual machine to run. Its keys depend on the executor").rank(10),
@@ -276,6 +282,7 @@ pub(super) fn plain_keys_yaml(spec: &ServiceSpec, sections: YamlMapBuilder) -> Y
     out.insert_if_some("exclusive", spec.exclusive.map(yaml_unquoted));
     out.insert("labels", yaml_text_map(&spec.labels));
     out.0.extend(sections.0);
+    out.insert_if_some("listen", spec.listen.map(yaml_text));
     // The default is left out, so that a node of an earlier release reads the file too.
     let on_isolation = match spec.patience {
         _ if spec.keep_on_isolation => Some(yaml_text("keep")),

@@ -73,6 +73,7 @@ pub(super) const STAND_INS: &[(&str, &str)] = &[
     ("KeeperOrder", r#""after""#),
     ("LinkFault", r#""silent""#),
     ("LinkVerdictKind", r#""link_down""#),
+    ("Listen", r#""all""#),
     ("MachineGraphics", r#""None""#),
     ("MachineNetwork", r#""None""#),
     ("MaxLoss", r#""all""#),

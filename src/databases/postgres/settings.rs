@@ -35,6 +35,10 @@ const ACTIVE: &str = "settings";
 const ACCEPTED: &str = "settings";
 /// Settings that this run has rejected, with the reason.
 const REJECTED: &str = "rejected";
+/// The key and the certificate that a member makes for itself.
+const OWN_TLS_FILE: &str = "own-tls.pem";
+const PRIVATE_SOURCES: &[&str] =
+    &["127.0.0.0/8", "::1/128", "10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "100.64.0.0/10", "fc00::/7"];
 
 pub const DEFAULTS: [(&str, &str); 7] = [
     ("listen_addresses", "*"),
@@ -66,6 +70,29 @@ impl Settings {
         self.spec.parameters.get("restore_command").map(String::as_str).filter(|command| !command.is_empty())
     }
 
+    /// True if the member makes its own certificate, because the service file says nothing about TLS.
+    fn has_own_certificate(&self, member: &DatabaseMember) -> bool {
+        let is_set = |name: &&str| self.spec.parameters.contains_key(*name);
+        member.listen.is_some()
+            && self.tls.is_none()
+            && !["ssl", "ssl_cert_file", "ssl_key_file"].iter().any(is_set)
+    }
+
+    /// These settings with the defaults of a database that was first deployed by release 0.12 or later.
+    fn with_network_defaults(&self, member: &DatabaseMember) -> Self {
+        let mut settings = self.clone();
+        let parameters = &mut settings.spec.parameters;
+        if let Some(addresses) = member.list_private_addresses() {
+            parameters.entry("listen_addresses".to_owned()).or_insert(addresses.join(","));
+        }
+        if self.has_own_certificate(member) {
+            let path = member.run.path(OWN_TLS_FILE).display().to_string();
+            parameters.insert("ssl".to_owned(), "on".to_owned());
+            parameters.extend(["ssl_cert_file", "ssl_key_file"].map(|name| (name.to_owned(), path.clone())));
+        }
+        settings
+    }
+
     fn render_parameters(&self, own_host: &str, tls_path: &str) -> String {
         let mut all: BTreeMap<&str, String> = DEFAULTS.map(|(name, value)| (name, value.to_owned())).into();
         if self.tls.is_some() {
@@ -84,22 +111,28 @@ impl Settings {
         all.iter().map(|(name, value)| format!("{name} = {}\n", quote_setting(value))).collect()
     }
 
-    fn render_access(&self, account: &str) -> String {
+    fn render_access(&self, account: &str, sources: &[&str]) -> String {
+        let admit = |user: &str| {
+            let lines =
+                sources.iter().map(|source| format!("host all,replication {user} {source} scram-sha-256"));
+            Vec::from_iter(lines).join("\n")
+        };
         let own = [
             Some(format!("local all,replication \"{account}\" peer")),
             self.tls.as_ref().map(|_| "hostnossl all,replication all all reject".to_owned()),
             // Only a primary whose promotion is complete lets replicas in.
             Some(format!("host all,replication @{LOCKED_OUT} all reject")),
-            Some("host all,replication quorate all scram-sha-256".to_owned()),
-            self.spec.access.is_empty().then(|| "host all,replication all all scram-sha-256".to_owned()),
+            Some(admit("quorate")),
+            self.spec.access.is_empty().then(|| admit("all")),
         ];
         own.iter().flatten().chain(&self.spec.access).map(|line| format!("{line}\n")).collect()
     }
 
     fn render_file(&self, pg: &Postgres, data: &Marks) -> String {
         let inherited = quote_setting(&data.path(INHERITED).to_string_lossy());
-        let parameters =
-            self.render_parameters(&pg.member.host, &pg.member.run.path(TLS_FILE).to_string_lossy());
+        let parameters = self
+            .with_network_defaults(&pg.member)
+            .render_parameters(pg.member.local_host(), &pg.member.run.path(TLS_FILE).to_string_lossy());
         format!("include '{ROOM_FILE}'\ninclude_if_exists {inherited}\n{parameters}include 'role.conf'\n")
     }
 
@@ -110,7 +143,13 @@ impl Settings {
             run.write_text(TLS_FILE, tls)?;
         }
         write_wal_limits(pg, data)?;
-        run.write_text("pg_hba.conf", &self.render_access(&pg.member.account))?;
+        let sources: &[&str] = if pg.member.has_only_private_clients { PRIVATE_SOURCES } else { &["all"] };
+        let mut access = self.render_access(&pg.member.account, sources);
+        if self.has_own_certificate(&pg.member) {
+            write_own_certificate(&pg.member)?;
+            access.insert_str(0, "hostnossl all,replication quorate all reject\n");
+        }
+        run.write_text("pg_hba.conf", &access)?;
         run.write_text("postgresql.conf", &self.render_file(pg, data)).map(drop)
     }
 
@@ -161,6 +200,15 @@ impl Settings {
     }
 }
 
+/// Replicas verify no certificate, so one from the cluster's authority would add nothing for them.
+fn write_own_certificate(member: &DatabaseMember) -> anyhow::Result<()> {
+    if !member.run.has(OWN_TLS_FILE) {
+        let made = rcgen::generate_simple_self_signed([member.host.clone()])?;
+        member.run.write_text(OWN_TLS_FILE, &(made.signing_key.serialize_pem() + &made.cert.pem()))?;
+    }
+    Ok(())
+}
+
 fn is_off(value: &str) -> bool {
     ["off", "false", "no", "0"].contains(&&*value.to_lowercase())
 }
@@ -209,6 +257,7 @@ fn filter_altered(text: &str) -> (String, Vec<String>) {
         let forbidden = parse_setting(line).filter(|(name, value)| {
             DatabaseKind::Postgres.owns_parameter(name)
                 || ["restore_command", "listen_addresses"].contains(&name.as_str())
+                || (name == "ssl" && is_off(value))
                 || (name == "wal_level" && value.eq_ignore_ascii_case("minimal"))
         });
         match forbidden {
@@ -410,7 +459,7 @@ mod tests {
 
     #[test]
     fn no_line_of_a_user_comes_before_those_of_the_replicas() {
-        let text = settings("access: ['host all all all reject']").render_access("postgres");
+        let text = settings("access: ['host all all all reject']").render_access("postgres", &["all"]);
         let last: Vec<_> = text.lines().rev().take(2).collect();
         assert_eq!(last, ["host all all all reject", "host all,replication quorate all scram-sha-256"]);
     }

@@ -95,13 +95,16 @@ impl Redis {
                         repl-timeout 20\nshutdown-timeout 3\n";
         let render_value = |value: &str| if value.is_empty() { "\"\"".to_owned() } else { value.to_owned() };
         let parameters = spec.parameters.iter().map(|(name, value)| match name.as_str() {
-            "bind" => format!("bind {}\n", add_own_address(value, &self.member.host)),
+            "bind" => format!("bind {}\n", add_own_address(value, self.member.local_host())),
             _ => format!("{name} {}\n", render_value(value)),
         });
         let chosen: String =
             parameters.chain(spec.access.iter().map(|rules| format!("user {rules}\n"))).collect();
+        // A later line replaces this one.
+        let private = self.member.list_private_addresses();
+        let bind = private.map(|addresses| format!("bind {}\n", addresses.join(" "))).unwrap_or_default();
         Ok(format!(
-            "{defaults}{chosen}port {}\nunixsocket \"{}\"\ndir \"{}\"\nuser default on #{} ~* &* +@all\n\
+            "{defaults}{bind}{chosen}port {}\nunixsocket \"{}\"\ndir \"{}\"\nuser default on #{} ~* &* +@all\n\
              replicaof 127.0.0.1 0\nreplica-read-only yes\nrepl-backlog-ttl 0\nappendonly yes\nappendfsync always\n\
              no-appendfsync-on-rewrite no\nsave \"\"\n",
             self.member.port,

@@ -125,7 +125,7 @@ pub struct NetworkInterface {
     pub(super) mac: Option<[u8; 6]>,
 }
 
-pub(super) fn read_link(index: u32) -> io::Result<NetworkInterface> {
+pub(crate) fn read_link(index: u32) -> io::Result<NetworkInterface> {
     let body = call_kernel(libc::RTM_GETLINK, 0, &LinkHeader { index, ..LinkHeader::default() })?.concat();
     parse_link(&body)
 }

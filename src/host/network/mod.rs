@@ -12,6 +12,6 @@ pub use floating::{
     HostInterfaces, has_floating_address, may_add_addresses, remove_floating_addresses,
     remove_unmarked_addresses, set_floating_address,
 };
-pub(crate) use interfaces::{InterfaceAddress, list_interface_addresses};
+pub(crate) use interfaces::{InterfaceAddress, list_interface_addresses, read_link};
 pub use interfaces::{NetworkInterface, list_own_macs};
 pub use probe::ask_network;

@@ -61,6 +61,8 @@ use crate::reporting::trace_export::SpanExporter;
 
 pub(super) struct NodeContext {
     pub(super) options: NodeOptions,
+    /// The address of this host at which traffic for the node's first address arrives.
+    pub(crate) local_address: std::net::IpAddr,
     pub(super) this: ThisNode,
     pub(super) replica: Replica,
     pub(super) leases: Leases,

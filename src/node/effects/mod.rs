@@ -10,6 +10,7 @@ pub(super) mod instance_logs;
 pub(super) mod live_migration;
 pub(super) mod migration_tunnel;
 pub(super) mod prepare_data;
+mod private_ports;
 mod restricted_start;
 pub(super) mod standby_copies;
 pub(super) mod standby_source;
@@ -138,6 +139,7 @@ async fn execute_effect(context: &Arc<NodeContext>, effect: Effect) -> Result<()
             let Some((start, _turn)) = super::assets::prepare_start(context, start).await else {
                 return Ok(());
             };
+            let start = private_ports::bind_private_ports(context, start);
             let started = instances()?.start_instance(start).await;
             if let (Some(operation), Ok(())) = (state_from, &started) {
                 live_migration::report_pause(&context.local_work, &context.wakeups, operation);

@@ -11,6 +11,7 @@ mod conversion;
 mod damage;
 mod disks;
 mod faults;
+mod listening;
 mod old_data;
 mod patroni;
 mod replica_set;
