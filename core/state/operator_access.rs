@@ -195,5 +195,7 @@ impl OperatorCheck<'_> {
 }
 
 fn uses_config(spec: &ServiceSpec, name: &AssetName) -> bool {
-    spec.assets.stored_configs().any(|config| config.name == *name) || spec.has_backup_secret(name)
+    spec.assets.stored_configs().any(|config| config.name == *name)
+        || spec.has_backup_secret(name)
+        || spec.list_attach_secrets().any(|secret| secret == name)
 }

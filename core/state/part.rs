@@ -205,6 +205,9 @@ impl PartSource {
             let newest = whole.configs.find_version(&policy.secret, 0);
             configs.extend(newest.map(|(number, _)| (policy.secret.clone(), number)));
         }
+        for name in part.services.values().flat_map(|service| service.spec.list_attach_secrets()) {
+            configs.extend(whole.configs.find_version(name, 0).map(|(number, _)| (name.clone(), number)));
+        }
         part.configs = whole.configs.select(&configs);
         part.artifacts = whole.artifacts.select(&artifacts);
     }

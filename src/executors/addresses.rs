@@ -8,6 +8,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use quorate_host::network::{
     HostInterfaces, ask_network, has_floating_address, list_own_macs, may_add_addresses,
 };
@@ -15,8 +16,9 @@ use quorate_host::ports::RunId;
 use quorate_host::subprocess::{ProgramCall, run_program};
 use quorate_host::ticks::aligned_interval;
 use quorate_model::address::{
-    AddressSighting, FloatingAddress, HostNetworks, NeighbourReport, ProbeHistory, WatchedAddress,
+    AddressSighting, FloatingAddress, HETZNER, HostNetworks, NeighbourReport, ProbeHistory, WatchedAddress,
 };
+use quorate_model::ids::AssetName;
 use quorate_model::observation::InstanceNote;
 
 use crate::instances::{Instances, InstancesShared};
@@ -29,9 +31,15 @@ const MAX_NETWORKS: usize = 64;
 const MAX_WATCHED_ADDRESSES: usize = 256;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(30);
-const RETRY_INTERVAL: Duration = Duration::from_secs(5);
+/// The pause after a failure doubles, because a provider limits the rate of calls.
+const FIRST_RETRY_DELAY: Duration = Duration::from_secs(2);
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(60);
 const ATTACH_TIMEOUT: Duration = Duration::from_secs(60);
 const MAX_OUTPUT_BYTES: usize = 400;
+
+/// Reads the newest version of a secret.
+pub(super) type SecretReader =
+    Box<dyn Fn(AssetName) -> BoxFuture<'static, anyhow::Result<Vec<u8>>> + Send + Sync>;
 
 /// This host's networks; `None` if the node may not add addresses, or the listing failed.
 pub(super) fn read_networks() -> Option<HostNetworks> {
@@ -54,6 +62,10 @@ pub(super) async fn watch_networks(shared: Arc<InstancesShared>) {
 }
 
 impl Instances {
+    pub fn read_secrets_with(&self, reader: SecretReader) {
+        let _ = self.shared.secret_reader.set(reader);
+    }
+
     /// The host's networks, and who answers on them for the floating addresses.
     pub fn report_networks(&self) -> (Option<HostNetworks>, NeighbourReport) {
         let inventory = self.shared.lock_inventory();
@@ -99,6 +111,7 @@ pub async fn explain_foreign_holder(addresses: &[FloatingAddress]) -> Option<Str
 /// Keeps the provider pointing at this host, until the task is dropped with its run. A late call from the previous holder is
 /// corrected by the next check.
 pub(super) async fn keep_attached(shared: Arc<InstancesShared>, run: RunId, address: FloatingAddress) {
+    let mut retry_delay = FIRST_RETRY_DELAY;
     loop {
         let failure = attach_address(&shared, &run, &address).await.err();
         let note =
@@ -111,7 +124,8 @@ pub(super) async fn keep_attached(shared: Arc<InstancesShared>, run: RunId, addr
         if previous.flatten() != note {
             shared.notify_change();
         }
-        tokio::time::sleep(if note.is_some() { RETRY_INTERVAL } else { CHECK_INTERVAL }).await;
+        tokio::time::sleep(if note.is_some() { retry_delay } else { CHECK_INTERVAL }).await;
+        retry_delay = if note.is_some() { MAX_RETRY_DELAY.min(retry_delay * 2) } else { FIRST_RETRY_DELAY };
     }
 }
 
@@ -121,10 +135,21 @@ async fn attach_address(
     address: &FloatingAddress,
 ) -> Result<(), String> {
     let Some((program, arguments)) = address.attach.split_first() else { return Ok(()) };
+    let secret = match &address.secret {
+        Some(name) => {
+            let read = shared.secret_reader.wait().await;
+            read(name.clone()).await.map_err(|error| format!("{error:#}"))?
+        }
+        None => Vec::new(),
+    };
+    let start_call = || match program.as_str() {
+        HETZNER => ProgramCall::new("/bin/sh").args(["-c", include_str!("attach-hetzner.sh"), HETZNER]),
+        _ => ProgramCall::new(program).args(arguments),
+    };
     let build_call = |action: &str| ProgramCall {
         max_output_bytes: MAX_OUTPUT_BYTES,
-        ..ProgramCall::new(program)
-            .args(arguments)
+        input: String::from_utf8_lossy(&secret).into_owned(),
+        ..start_call()
             .args([action])
             .env("QUORATE_ADDRESS", address.ip.to_string())
             .env("QUORATE_NODE", shared.node.to_string())

@@ -58,6 +58,7 @@ pub(super) struct InstancesShared {
     /// How long an instance must run before it counts as healthy, unless its service sets its own value.
     min_uptime: Millis,
     pub(super) engines: Vec<TrackedEngine>,
+    pub(super) secret_reader: tokio::sync::SetOnce<addresses::SecretReader>,
     inventory: Mutex<InstanceInventory>,
     changes: watch::Sender<u64>,
     /// Serialises refreshes, so that an older result never replaces a newer one.
@@ -82,6 +83,7 @@ impl Instances {
             node,
             min_uptime,
             engines: engines.into_iter().map(TrackedEngine::new).collect(),
+            secret_reader: tokio::sync::SetOnce::new(),
             inventory: Mutex::default(),
             changes: watch::Sender::new(0),
             refresh_lock: tokio::sync::Mutex::default(),

@@ -225,4 +225,5 @@ name: backend
 replicas: 0
 executor: docker
 listen: private
+address: {ip: 198.51.100.51, interface: absent0, attach: [/bin/false], secret: restic}
 spec: {image: backend, ports: ["8099:80"]}

@@ -14,6 +14,7 @@ declare -A TESTS_OF=(
   [trees]='^(drawn_copy_tests|fidelity_tests|tracking::tests)::'
   [loop]='^(power|hosts::state_disk|partition::primaries::faults)::'
   [netns]='^(partition::|hosts::|cluster::hosts::|cluster::dns::the_c_library)'
+  [hcloud]='^partition::floating::hetzner::'
   [keepalived]='^partition::floating::benchmark::'
   [faketime]='^(partition::clock::|cluster::disk_images::faketime_|cluster::elections::timed_never_two)'
   [fencing]='^cluster::fencing::(a_bmc_that|a_node_is_powered_off_through|when_no_level)'
@@ -208,6 +209,9 @@ install_collector() { tests/parts/foreign.sh collector; }
 # Java and Node.js, as services and as clients of the API.
 has_runtimes() { has javac node; }
 install_runtimes() { apt_install default-jdk-headless nodejs; }
+
+has_hcloud() { has hcloud; }
+install_hcloud() { apt_install hcloud-cli; }
 
 has_restic() { has restic; }
 install_restic() { apt_install restic; }

@@ -182,6 +182,7 @@ pub fn required_level(spec: &ServiceSpec) -> FeatureLevel {
             matches!(spec.state.capture(), Some((_, Some(_)))) && spec.find_snapshot_volume().is_some(),
             FeatureLevel::PATIENCE,
         ),
+        (spec.list_attach_secrets().next().is_some(), FeatureLevel::PATIENCE),
         (has_check_keys, FeatureLevel::RUN_ENDS),
         (spec.container_options().has_start_options(), FeatureLevel::STACKS),
         (!is_default(&spec.relations().starts), FeatureLevel::STACKS),

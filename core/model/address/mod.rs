@@ -14,6 +14,11 @@ pub use neighbours::{AddressSighting, MacAddress, NeighbourReport, ProbeHistory,
 pub use networks::{HostNetwork, HostNetworks, KnownNetworks};
 use serde::{Deserialize, Serialize};
 
+use crate::ids::AssetName;
+
+/// Stands in `attach` for the program that Quorate ships for Hetzner Cloud. Any other program has a full path.
+pub const HETZNER: &str = "hetzner";
+
 /// One entry under a service's key `address`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -25,10 +30,13 @@ pub struct FloatingAddress {
     /// A command that makes a cloud provider route the address to this host.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub attach: Vec<String>,
+    /// The secret that the command reads from its standard input.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub secret: Option<AssetName>,
 }
 
 impl From<IpAddr> for FloatingAddress {
     fn from(ip: IpAddr) -> Self {
-        Self { ip, interface: None, attach: Vec::new() }
+        Self { ip, interface: None, attach: Vec::new(), secret: None }
     }
 }

@@ -127,7 +127,8 @@ mod tests {
             ("10.0.1.255", None, "10.0.1.255 is the network or broadcast address"),
         ] {
             let interface = interface.map(str::to_owned);
-            let address = FloatingAddress { ip: ip.parse().unwrap(), interface, attach: Vec::new() };
+            let address =
+                FloatingAddress { ip: ip.parse().unwrap(), interface, attach: Vec::new(), secret: None };
             let chosen = networks.choose_network(&address).map_or_else(|why| why, |it| it.interface.clone());
             assert!(chosen.starts_with(expected), "{ip}: {chosen}");
         }

@@ -3,8 +3,9 @@
 use core::net::IpAddr;
 
 use super::Workload;
+use super::ports::read_word;
 use super::process::parse_command;
-use crate::address::{FloatingAddress, KnownNetworks};
+use crate::address::{FloatingAddress, HETZNER, KnownNetworks};
 use crate::document::{Field, Fields, KeyDoc, YamlValue, key, yaml_text, yaml_text_list};
 
 const MAX_ADDRESSES: usize = 16;
@@ -16,7 +17,8 @@ pub(super) const KEYS: &[KeyDoc] = &[
     key("address", "IP address, mapping or list", "none", "address: 10.0.0.50", "Floating IPv4 or IPv6 address that moves with the service. With several instances, the node of one healthy instance has it").rank(2),
     key("address.ip", "IP address", "required", "ip: 10.0.0.50", "The floating address"),
     key("address.interface", "name", "the interface in the address's subnet", "interface: eth0", "Network interface that gets the address"),
-    key("address.attach", "list", "none", "attach: [/usr/local/bin/attach-ip]", "Program that makes a cloud provider route the address to the node. It is called with check, and with attach if that fails"),
+    key("address.attach", "hetzner, or a list", "none", "attach: [/usr/local/bin/attach-ip]", "Program that makes a cloud provider route the address to the node. It is called with check, and with attach if that fails"),
+    key("address.secret", "name", "`hcloud-token` for hetzner", "secret: api-token", "Secret that the attach program reads from its standard input"),
 ];
 
 /// Parses `address`, which is one entry or a list.
@@ -68,17 +70,32 @@ fn parse_entry(item: &Field<'_>, known: &KnownNetworks) -> Option<FloatingAddres
         )
     });
     let attach = map.get("attach").and_then(|field| {
+        if read_word(&field).as_deref() == Some(HETZNER) {
+            return Some(vec![HETZNER.to_owned()]);
+        }
         let command = parse_command(&field)?;
         if command.first().is_some_and(|program| program.starts_with('/')) {
             return Some(command);
         }
         field.report_error(
             "the node runs this program itself, so it needs a full path",
-            "write attach: [/usr/local/bin/attach-ip]",
+            "write attach: [/usr/local/bin/attach-ip], or attach: hetzner",
         )
     });
     let ip = map.require("ip", remedy)?;
-    Some(FloatingAddress { ip: read_ip(&ip)?, interface, attach: attach.unwrap_or_default() })
+    let attach = attach.unwrap_or_default();
+    let is_hetzner = attach == [HETZNER];
+    let secret = match map.get("secret") {
+        Some(field) if map.get("attach").is_none() => {
+            field.report_error("only an attach program reads this secret", "add attach, or remove secret")
+        }
+        Some(field) => {
+            field.parse_with(256, "name a secret that `quorate config put` has stored", str::parse)
+        }
+        None => "hcloud-token".parse().ok().filter(|_| is_hetzner),
+    };
+    let interface = interface.or_else(|| is_hetzner.then(|| "eth0".to_owned()));
+    Some(FloatingAddress { ip: read_ip(&ip)?, interface, attach, secret })
 }
 
 fn parse_interface(text: &str) -> Result<String, String> {
@@ -106,10 +123,12 @@ fn parse_ip(text: &str) -> Result<(IpAddr, Option<u8>), String> {
 
 /// Writes `address` in its shortest form.
 pub(super) fn addresses_yaml(addresses: &[FloatingAddress]) -> Option<YamlValue> {
-    let write_entry = |FloatingAddress { ip, interface, attach }: &FloatingAddress| {
+    let write_entry = |FloatingAddress { ip, interface, attach, secret }: &FloatingAddress| {
         let mut keys = vec![("ip".to_owned(), yaml_text(ip))];
         keys.extend(interface.iter().map(|name| ("interface".to_owned(), yaml_text(name))));
-        keys.extend((!attach.is_empty()).then(|| ("attach".to_owned(), yaml_text_list(attach))));
+        let program = if *attach == [HETZNER] { yaml_text(HETZNER) } else { yaml_text_list(attach) };
+        keys.extend((!attach.is_empty()).then(|| ("attach".to_owned(), program)));
+        keys.extend(secret.iter().map(|name| ("secret".to_owned(), yaml_text(name))));
         if keys.len() == 1 { yaml_text(ip) } else { YamlValue::Map(keys) }
     };
     match addresses {
@@ -138,6 +157,8 @@ mod tests {
         let listed: Vec<String> = spec.held_addresses().iter().map(|it| it.ip.to_string()).collect();
         assert_eq!(listed, ["10.0.0.50", "fd00::50", "203.0.113.5"]);
         assert_eq!(parse_service(&spec.to_yaml(), &SpecDefaults::default()).unwrap(), spec);
+        let hetzner = parse("address: {ip: 203.0.113.5, attach: hetzner}").unwrap();
+        assert_eq!(parse_service(&hetzner.to_yaml(), &SpecDefaults::default()).unwrap(), hetzner);
     }
 
     #[test]

@@ -11,7 +11,7 @@ use super::{
     ServiceSpec, SpecOrigin, StopPolicy, UpdatePolicy, Workload,
 };
 use crate::address::{FloatingAddress, MIN_ADDRESS_GRACE};
-use crate::ids::{NameError, ServiceName};
+use crate::ids::{AssetName, NameError, ServiceName};
 use crate::units::Millis;
 
 impl ServiceName {
@@ -26,6 +26,11 @@ impl ServiceSpec {
     pub fn held_addresses(&self) -> &[FloatingAddress] {
         let is_single = self.replicas <= 1 && self.exclusive != Some(false) && !self.keep_on_isolation;
         if is_single && !self.is_on_every_node() && !self.has_primary() { &self.addresses } else { &[] }
+    }
+
+    /// The secrets of the `attach` programs. The node reads their newest versions, and no instance gets them.
+    pub fn list_attach_secrets(&self) -> impl Iterator<Item = &AssetName> {
+        self.addresses.iter().filter_map(|address| address.secret.as_ref())
     }
 
     /// True if an instance of this spec holds addresses. The service is then exclusive.

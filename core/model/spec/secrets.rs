@@ -64,7 +64,7 @@ visibility! {
     spec::MachineBoot { shown: kernel initrd arguments }
     spec::ResourceLimits { shown: cpu memory memory_high pids io_read io_write }
     spec::NamedPorts { shown: own published probed }
-    FloatingAddress { shown: ip interface attach }
+    FloatingAddress { shown: ip interface attach secret }
     spec::ServiceAssets { shown: artifact sgrid_variables failure; filtered: configs }
     spec::ConfigUse { shown: name version path on_change is_template check is_executable is_folder; filtered: text }
     spec::Hooks { shown: ; filtered: before_start after_stop }

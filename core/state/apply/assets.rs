@@ -44,6 +44,14 @@ impl EntryApplier<'_> {
                 "name it",
             ));
         }
+        if let Some(name) =
+            spec.list_attach_secrets().find(|name| self.state.configs.find_version(name, 0).is_none())
+        {
+            return Err(refused(
+                format!("{} needs the secret {name} for its address, and there is none", spec.name),
+                format!("store the provider's token: quorate config put {name} --secret -f FILE"),
+            ));
+        }
         self.check_backup_secret(spec)
     }
 
@@ -195,6 +203,14 @@ impl EntryApplier<'_> {
         {
             let because = format!("{} uses {name} for its backups", user.spec.name);
             return Err(refused(because, "deploy it without state.backup, or delete it"));
+        }
+        let live =
+            self.state.services.values().filter(|service| !service.deleting).map(|service| &service.spec);
+        for spec in live {
+            if spec.list_attach_secrets().any(|secret| secret == name) {
+                let because = format!("{} uses {name} for its address", spec.name);
+                return Err(refused(because, "deploy it without that address, or delete it"));
+            }
         }
         for (number, _) in self.state.configs.clone().versions_of(name) {
             self.state.configs.remove(&(name.clone(), number));

@@ -43,6 +43,7 @@ const ADDITIONS: &[Addition] = &[
     field(Level::STACKS, "ContainerOptions", "propagation"),
     field(Level::STACKS, "ConfigUse", "is_executable"),
     field(Level::STACKS, "ConfigUse", "is_folder"),
+    field(Level::PATIENCE, "FloatingAddress", "secret"),
     field(Level::PATIENCE, "DataBackupPolicy", "read_only"),
     field(Level::PATIENCE, "DataBackupPolicy", "own_pause"),
     // The row of the service that is waited for names what really has to happen.

@@ -21,6 +21,9 @@ pub(in crate::commands) struct CaddyArgs {
     /// A floating address that follows the front; may be repeated
     #[arg(long, value_name = "IP", value_delimiter = ',')]
     address: Vec<IpAddr>,
+    /// The provider that routes the address; for hetzner, store its API token as the secret hcloud-token
+    #[arg(long, requires = "address", value_parser = [quorate_model::address::HETZNER])]
+    provider: Option<String>,
     /// An e-mail address at which the certificate authority can reach you
     #[arg(long, value_name = "ADDRESS", value_parser = parse_email)]
     email: Option<String>,
@@ -78,7 +81,7 @@ fn indent_lines(text: &str, width: usize) -> String {
 }
 
 pub(super) fn fill_caddy(args: &CaddyArgs) -> String {
-    let CaddyArgs { name, address, email, acme_ca, acme_ca_root, backup } = args;
+    let CaddyArgs { name, address, provider, email, acme_ca, acme_ca_root, backup } = args;
     let issuer = [
         Some(acme_ca.as_ref().map_or_else(
             || "# Let's Encrypt. For another authority, add: dir URL".to_owned(),
@@ -103,7 +106,7 @@ pub(super) fn fill_caddy(args: &CaddyArgs) -> String {
     };
     include_str!("caddy.yaml")
         .replace("@NAME@", name.as_str())
-        .replace("@ADDRESS@", &format_address_line(address, "the front"))
+        .replace("@ADDRESS@", &format_address_line(address, provider.as_deref(), "the front"))
         .replace("@BACKUP@", &backup)
         .replace("@ROOT_CONFIG@\n", &root_config)
         .replace("@ISSUER@\n", &indent_lines(&issuer.join("\n"), 12))
@@ -124,6 +127,7 @@ mod tests {
         let text = fill_caddy(&CaddyArgs {
             name: "front".parse().unwrap(),
             address: Vec::new(),
+            provider: None,
             email: Some("ops@shop.example".to_owned()),
             acme_ca: Some("https://ca.example/dir".to_owned()),
             acme_ca_root: Some(root),

@@ -80,8 +80,11 @@ pub(super) fn print_recipe(recipe: &Recipe, output: OutputFormat) -> Result<(), 
     }
 }
 
-fn format_address_line(addresses: &[IpAddr], holder: &str) -> String {
-    let quoted: Vec<String> = addresses.iter().map(|address| format!("\"{address}\"")).collect();
+fn format_address_line(addresses: &[IpAddr], provider: Option<&str>, holder: &str) -> String {
+    let quoted = Vec::from_iter(addresses.iter().map(|address| match provider {
+        Some(provider) => format!("{{ip: \"{address}\", attach: {provider}}}"),
+        None => format!("\"{address}\""),
+    }));
     match &quoted[..] {
         [] => format!("# For one address that follows {holder}, add address: 10.0.0.50"),
         [one] => format!("address: {one}"),
@@ -91,7 +94,7 @@ fn format_address_line(addresses: &[IpAddr], holder: &str) -> String {
 
 fn fill_database(file: &str, args: &DatabaseArgs) -> String {
     file.replace("@NAME@", args.name.as_str())
-        .replace("@ADDRESS@", &format_address_line(&args.address, "the primary"))
+        .replace("@ADDRESS@", &format_address_line(&args.address, None, "the primary"))
         .replace("@PORT@", &args.port.to_string())
         .replace("@REPLICAS@", &args.replicas.to_string())
 }
@@ -105,7 +108,7 @@ fn fill_haproxy(HaproxyArgs { name, address, port }: &HaproxyArgs) -> String {
     };
     include_str!("haproxy.yaml")
         .replace("@NAME@", name.as_str())
-        .replace("@ADDRESS@", &format_address_line(address, "a healthy instance"))
+        .replace("@ADDRESS@", &format_address_line(address, None, "a healthy instance"))
         .replace("@PORT@", &port.to_string())
         .replace("@BIND@", bind)
 }

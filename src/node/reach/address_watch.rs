@@ -8,6 +8,7 @@ use quorate_host::network::may_add_addresses;
 use quorate_host::ticks::next_tick;
 use quorate_model::address::{KnownNetworks, ProbeHistory};
 
+use crate::assets::load_stored_config;
 use crate::context::NodeContext;
 
 const ROUND_INTERVAL: Duration = Duration::from_secs(2);
@@ -18,6 +19,11 @@ pub(crate) async fn watch_addresses(context: Arc<NodeContext>) {
     let Some(instances) = context.local_work.instances.as_ref().filter(|_| may_add_addresses()) else {
         return;
     };
+    let weak = Arc::downgrade(&context);
+    instances.read_secrets_with(Box::new(move |name| {
+        let node = weak.upgrade().ok_or_else(|| anyhow::anyhow!("the node is stopping"));
+        Box::pin(async move { load_stored_config(&*node?, &name, 0).await })
+    }));
     let mut history = ProbeHistory::default();
     loop {
         let state = context.applied_state();

@@ -2,6 +2,7 @@
 
 mod benchmark;
 mod faults;
+mod hetzner;
 mod holder;
 mod neighbours;
 pub mod site;
