@@ -14,6 +14,7 @@ mod restoring;
 #[cfg(test)]
 mod s3_fault_tests;
 mod saving;
+mod verifying;
 mod work_folder;
 
 pub use node::BackupNode;

@@ -126,9 +126,11 @@ impl<'a> Restic<'a> {
         Ok(Some(require_success(output)?.stdout.lines().map(str::to_owned).collect()))
     }
 
-    /// Fails if a snapshot needs data that the storage lacks. A new backup relies on what earlier ones have uploaded.
-    pub(crate) fn check(&self, bytes: u64) -> anyhow::Result<()> {
-        let arguments = ["check", "--quiet", "--no-lock", "--with-cache"];
+    /// Fails if a snapshot needs data that the storage lacks. With `(n, parts)`, also reads that part of the data.
+    pub(crate) fn check(&self, bytes: u64, part: Option<(u64, u64)>) -> anyhow::Result<()> {
+        let subset = part.map(|(number, parts)| format!("--read-data-subset={number}/{parts}"));
+        let mut arguments = vec!["check", "--quiet", "--no-lock", "--with-cache"];
+        arguments.extend(subset.as_deref());
         require_success(self.run(&arguments, &self.cache, transfer_time(bytes))?).map(drop)
     }
 

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use anyhow::Context;
+use anyhow::{Context, ensure};
 use quorate_model::data_backup::{BackupId, WantedBackup};
 use quorate_model::ids::{InstanceId, SlotId};
 use quorate_model::text::clean_line;
@@ -60,6 +60,13 @@ fn find_backup(node: &dyn BackupNode, id: &InstanceId, request: &RestoreRequest)
     // The operator still gets the backup that was shown, because a newer one may hold the damage that is to be undone.
     if request.if_latest {
         catalog.choose(slot, BackupPurpose::Restore(WantedBackup::Latest))?;
+        // Backups that have failed their check were not shown, and may be whole and much newer.
+        let failing = state.find_backups(slot).filter(|record| record.failure.is_some());
+        ensure!(
+            failing.is_none_or(|record| catalog.list_unrecorded(&record.backups).next().is_none()),
+            "the repository has newer backups that have not passed their check, so choose one by its id from \
+             `quorate state {slot}`"
+        );
     }
     let chosen = choose_complete_backup(slot, BackupPurpose::Restore(request.wanted), &restic, catalog)?;
     Ok(chosen.context("the repository has no complete backup")?.backup.id)

@@ -29,6 +29,7 @@ use crate::catalog::{BackupCatalog, FolderSize};
 use crate::restic::Restic;
 use crate::restic_run::ResticCaller;
 use crate::restore_requests::RestoreChecks;
+use crate::verifying::{FailedCheck, verify_repository};
 use crate::work_folder::{
     CACHE, STATE, count_entries, name_for_restoring, name_for_saving, open_work_root, work_root,
 };
@@ -41,6 +42,8 @@ const START_PATIENCE: Millis = Millis(30_000);
 /// The delay after a failure. It doubles with each further one, since each attempt may freeze the instance.
 const FIRST_RETRY: Millis = Millis(1_000);
 const LAST_RETRY: Millis = Millis(5 * 60_000);
+/// A check downloads data, which may cost money.
+const LAST_CHECK_RETRY: Millis = Millis(60 * 60_000);
 /// An attempt may fail just because the instance is starting or stopping, so the first failure is not reported.
 const REPORTED_FAILURES: u32 = 2;
 pub(crate) const MAX_FAILURE_CHARS: usize = 600;
@@ -160,9 +163,11 @@ fn attempt_backup(node: &dyn BackupNode, table: &AttemptTable, id: &InstanceId, 
         all.remove(slot);
     } else if let Some(attempts) = all.get_mut(slot) {
         let now = cluster_now();
+        let longest =
+            if outcome.is_err_and(|error| error.is::<FailedCheck>()) { LAST_CHECK_RETRY } else { LAST_RETRY };
         let until_next = policy.next_after(now).map_or(LAST_RETRY, |next| next.duration_since(now));
         let delay =
-            Millis(FIRST_RETRY.0 << (failures - 1).min(16)).min(until_next.clamp(FIRST_RETRY, LAST_RETRY));
+            Millis(FIRST_RETRY.0 << (failures - 1).min(16)).min(until_next.clamp(FIRST_RETRY, longest));
         (attempts.is_running, attempts.failures, attempts.retry_at) = (false, failures, boot_now() + delay);
     }
 }
@@ -214,17 +219,21 @@ pub(crate) fn make_backup(
         !is_misdated(newest, now) && policy.next_after(newest.at).is_some_and(|next| now < next)
     };
     // The node that had the instance before may have finished this backup after the move.
-    let (is_final, pruning_failure) = if catalog.newest_own().is_some_and(is_recent) {
-        (false, None)
+    let is_final = if catalog.newest_own().is_some_and(is_recent) {
+        false
     } else {
-        if known != Some(catalog.list_backups().as_slice()) {
+        // A backup that has not passed its check must not be shown as the newest.
+        let has_unchecked = known.is_some_and(|known| catalog.list_unrecorded(known).next().is_some());
+        if !has_unchecked && known != Some(catalog.list_backups().as_slice()) {
             record(BackupNews::Listed(catalog.list_backups()));
         }
         check_image_volumes(&state, slot, &catalog)?;
         let is_final = node.state().has_generation_ended(slot, id.token);
         catalog = save_state(node, id, &restic, &catalog)?;
-        (is_final, prune(node, id, &restic, &mut catalog).err().map(|error| format!("{error:#}")))
+        is_final
     };
+    verify_repository(&restic, &catalog, known.unwrap_or_default())?;
+    let pruning_failure = prune(node, id, &restic, &mut catalog).err().map(|error| format!("{error:#}"));
     let is_recorded = record(BackupNews::Made { backups: catalog.list_backups(), is_final, pruning_failure });
     ensure!(is_recorded, "the backup was made, but the cluster has not recorded it");
     Ok(())
@@ -366,11 +375,7 @@ fn prune(
     restic: &Restic<'_>,
     catalog: &mut BackupCatalog,
 ) -> anyhow::Result<()> {
-    if list_removable(node, id, catalog)?.is_empty() {
-        return Ok(());
-    }
     let bytes = catalog.newest_own().map_or(0, |newest| newest.bytes);
-    restic.check(bytes).context("the newer backups may be damaged")?;
     let surplus = list_removable(node, id, catalog)?;
     if surplus.is_empty() {
         return Ok(());

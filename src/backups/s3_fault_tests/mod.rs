@@ -20,6 +20,7 @@ use quorate_rig::parts::require;
 use relay::{Fault, Relay, RequestKind, S3Server};
 
 use crate::restic::BrokenRepository;
+use crate::verifying::FailedCheck;
 
 /// Its key has the cheapest parameters of scrypt. With a key from `restic init`, each call would compute for half a second.
 const EMPTY_REPOSITORY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/s3_fault_tests/empty_repository");
@@ -211,5 +212,31 @@ fn a_repository_that_has_lost_its_configuration_does_not_pass_for_a_missing_one(
         let error = node.prepare(DataSource::Local { newest: None }).unwrap_err();
         assert!(error.is::<BrokenRepository>(), "{error:#}");
         node.prepare(DataSource::Local { newest: None }).expect_err("a second attempt starts empty");
+    }
+}
+
+#[test]
+fn a_backup_that_builds_on_a_damaged_or_missing_file_fails_and_pushes_no_other_out() {
+    let damages: [fn(&Path); 2] = [
+        |pack| std::fs::remove_file(pack).unwrap(),
+        |pack| {
+            let mut bytes = std::fs::read(pack).unwrap();
+            bytes[20] ^= 1;
+            std::fs::remove_file(pack).unwrap();
+            std::fs::write(pack, bytes).unwrap();
+        },
+    ];
+    for damage in damages {
+        let backups = make_two_backups();
+        let list = |folder: &Path| folder.read_dir().unwrap().map(|entry| entry.unwrap().path());
+        let packs = list(&backups.path().join("db.0/data")).flat_map(|folder| list(&folder));
+        let mut packs = Vec::from_iter(packs);
+        // The two smallest hold the notes, and the others hold folders.
+        packs.sort_by_key(|pack| pack.metadata().unwrap().len());
+        packs[..2].iter().for_each(|pack| damage(pack));
+        let node = LoneNode::new("old", backups.path().to_str().unwrap(), || false);
+        let error = node.back_up("newer").unwrap_err();
+        assert!(error.is::<FailedCheck>(), "{error:#}");
+        assert_eq!(list(&backups.path().join("db.0/snapshots")).count(), 3);
     }
 }

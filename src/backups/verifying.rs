@@ -1,0 +1,53 @@
+//! Checks a repository before a new backup counts. restic uploads nothing that it believes the storage to have, so one lost
+//! or damaged file there spoils every later backup.
+
+use anyhow::Context;
+use quorate_model::data_backup::DataBackup;
+use quorate_model::units::WallMs;
+
+use crate::catalog::BackupCatalog;
+use crate::restic::Restic;
+
+/// Backups that are no larger together are read in full each time.
+const SMALL_BYTES: u64 = 64 << 20;
+/// One part is read a day. The number is prime, so that weekly backups get to every part too.
+const PARTS: u64 = 31;
+const DAY_MS: u64 = 24 * 3_600_000;
+
+#[derive(Debug, thiserror::Error)]
+#[error("the repository fails its check, so run `restic check --read-data` on it")]
+pub(crate) struct FailedCheck;
+
+/// The part follows from the last backup that has passed, so one with damage is read again until it is mended.
+fn choose_part(total_bytes: u64, passed: WallMs, newest: WallMs) -> Option<(u64, u64)> {
+    if total_bytes <= SMALL_BYTES {
+        return Some((1, 1));
+    }
+    let day = passed.0 / DAY_MS;
+    (day != newest.0 / DAY_MS).then_some((day % PARTS + 1, PARTS))
+}
+
+pub(crate) fn verify_repository(
+    restic: &Restic<'_>,
+    catalog: &BackupCatalog,
+    recorded: &[DataBackup],
+) -> anyhow::Result<()> {
+    let newest = catalog.newest_own().context("restic does not list the new snapshot")?;
+    let total_bytes = catalog.list_backups().iter().map(|backup| backup.bytes).fold(0, u64::saturating_add);
+    let passed = recorded.first().map(|backup| backup.at).unwrap_or_default();
+    restic.check(newest.bytes, choose_part(total_bytes, passed, newest.at)).context(FailedCheck)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_large_repository_gets_one_part_read_a_day_and_the_same_one_until_it_passes() {
+        let choose = |(passed, newest): (u64, u64)| {
+            choose_part(1 << 30, WallMs(passed * DAY_MS), WallMs(newest * DAY_MS + 1))
+        };
+        let parts = [(30, 30), (30, 31), (30, 35), (31, 32)].map(choose);
+        assert_eq!(parts, [None, Some((31, 31)), Some((31, 31)), Some((1, 31))]);
+    }
+}
