@@ -9,6 +9,7 @@
 #   tests/long.sh redis [FAILOVERS]           Redis through the same faults; 100 failovers
 #   tests/long.sh damaged-postgres [CASES]    power losses with drawn damage to one member's files, then a restore; 100 cases
 #   tests/long.sh damaged-redis [CASES]       the same damage to Redis; 50 cases
+#   tests/long.sh damaged-running             damage to the files of a PostgreSQL primary and replica while they run
 #   tests/long.sh patroni [ROUNDS]            the failover time of PostgreSQL, beside Patroni with etcd; 9 rounds
 #   tests/long.sh address [FAULTS]            nginx with a floating address through cuts, freezes, kills and moves; 300 faults
 #   tests/long.sh keepalived [ROUNDS]         the failover time of an address, beside keepalived; 15 rounds
@@ -233,6 +234,9 @@ case "${1:-}" in
   damaged-redis)
     export QUORATE_FAULTS="${2:-50}"
     test=primaries::damage::redis_prefers_intact_data
+    ;;
+  damaged-running)
+    test=primaries::damage::running_members_of_postgres_with_damaged_files_do_not_keep_or_get_the_role
     ;;
   patroni)
     export QUORATE_ROUNDS="${2:-9}" QUORATE_PATRONI=1

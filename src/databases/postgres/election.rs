@@ -22,7 +22,7 @@ use super::room::explain_full_disk;
 use super::server::is_adopting;
 use super::session::PsqlSession;
 use super::settings::{Settings, clean_altered};
-use super::tables::await_start_check;
+use super::tables::{await_start_check, check_recent_changes};
 use crate::interruption::{in_progress, unfit};
 use crate::member::{DatabaseMember, await_true, log, problem};
 use crate::reached::has_rebooted;
@@ -121,7 +121,11 @@ pub fn report_position(pg: &Postgres) -> anyhow::Result<HookAnswer> {
     }
     let mut session = pg.connect()?;
     await_start_check(pg, STEP_PATIENCE)?;
+    let was_following = matches!(pg.read_role()?, ServerRole::Replica { .. });
     detach(pg, &mut session)?;
+    if was_following {
+        check_recent_changes(pg);
+    }
     pg.member.state.remove(REWOUND)?;
     let identity = session.identify()?;
     let position = pg.find_position(identity.timeline, identity.lsn)?;

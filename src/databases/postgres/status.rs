@@ -123,6 +123,10 @@ fn check_member(pg: &Postgres, answer: &mut HookAnswer) -> anyhow::Result<()> {
     if member.is_primary && pg.read_server_phase()? == ServerPhase::Stopping {
         return unfit("PostgreSQL accepts no connection, because somebody has told it to shut down");
     }
+    // The server itself would notice that only after a minute.
+    if matches!(pg.data.path("global/pg_control").try_exists(), Ok(false)) {
+        return unfit("files of its data directory have been removed");
+    }
     let mut session = pg.connect()?;
     let identity = session.identify()?;
     let facts = read_facts(&mut session)?;

@@ -17,7 +17,7 @@ use rand::{RngExt, SeedableRng};
 use super::archive::{Archive, ArchiveHealth};
 use super::connection::{Dbms, PASSWORD};
 use super::old_data::{OldDamage, OldData};
-use super::replica_set::{ReplicaSet, prepare_hosts};
+use super::replica_set::{ReplicaSet, describe_postgres, prepare_hosts};
 use crate::partition::rig::setting;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -242,20 +242,6 @@ fn survive_cases(set: &mut ReplicaSet) -> OldData {
     old
 }
 
-/// A page of the serving primary is zeroed. It has to notice that, hand over, and get a new copy.
-fn damage_running_primary(set: &ReplicaSet, old: &OldData) {
-    let primary = set.await_whole();
-    let state = set.find_folder(primary).join("data");
-    old.prepare(set, primary, &state);
-    old.damage(OldDamage::ZeroedPage, &state, 3);
-    let since = Instant::now();
-    await_within(SOON * 3, "another member becomes the primary", || {
-        set.clients.primaries_since(since).into_iter().find(|host| *host != primary).ok_or_else(String::new)
-    });
-    set.await_whole();
-    old.await_intact(set);
-}
-
 /// An operator does not wait for the only member that has the newest writes. Returns the folder in which that one keeps them.
 fn lose_writes(set: &mut ReplicaSet, old: &OldData) -> PathBuf {
     let primary = set.await_whole();
@@ -317,7 +303,6 @@ fn postgres_prefers_intact_data_and_its_archive_can_be_restored() {
     abandon_timeline(&mut set, &archive, false);
     if setting("QUORATE_FAULTS").is_some() {
         abandon_timeline(&mut set, &archive, true);
-        damage_running_primary(&set, &old);
     }
     set.check_archive(&archive, set.await_whole());
     assert!(lose_writes(&mut set, &old).join("global/pg_control").exists());
@@ -337,4 +322,45 @@ fn redis_prefers_intact_data() {
         !lost.is_empty() && lost.iter().all(|number| kept.contains(&format!("\n{number}\r"))),
         "{lost:?}"
     );
+}
+
+#[test]
+#[ignore = "long: tests/long.sh damaged-running"]
+fn running_members_of_postgres_with_damaged_files_do_not_keep_or_get_the_role() {
+    let set = ReplicaSet::form(prepare_hosts(Dbms::Postgres), Dbms::Postgres);
+    set.deploy(&describe_postgres());
+    let first = set.await_whole();
+    set.exec("db", &["psql", "-Xc", "create database app oid 20000"]);
+    let old = OldData::write(&set, first);
+    set.site.0.done(0, &["restart", "db", "--wait"]);
+    for case in ["replica", "page", "map", "folder"] {
+        let primary = set.await_whole();
+        let damaged = if case == "replica" { (primary + 1) % 3 } else { primary };
+        let state = set.find_folder(damaged).join("data");
+        old.prepare(&set, primary, &state);
+        match case {
+            "replica" => {
+                old.damage(OldDamage::Shortened, &state, 3);
+                // It is refused if the member has already noticed.
+                set.site.0.run(0, &["switchover", "db", "--to", set.site.0.name(damaged), "--wait"]);
+                old.assert_intact(&set, set.clients.await_primary(|_| true));
+            }
+            "page" => old.damage(OldDamage::ZeroedPage, &state, 3),
+            "map" => fs::remove_file(state.join("pg/base/20000/pg_filenode.map")).unwrap(),
+            _ => await_some("the data are removed", || {
+                fs::remove_dir_all(state.join("pg")).map_err(|error| error.to_string())
+            }),
+        }
+        let since = Instant::now();
+        await_within(SOON * 3, &format!("{case}: another member is the primary"), || {
+            set.clients
+                .primaries_since(since)
+                .into_iter()
+                .find(|host| *host != damaged)
+                .ok_or_else(String::new)
+        });
+        println!("{case}: another primary after {:.1?}", since.elapsed());
+        set.await_whole();
+        old.await_intact(&set);
+    }
 }

@@ -13,16 +13,20 @@ use crate::postgres::wal::{WalSegment, format_lsn};
 /// Relations with lower numbers were made by `initdb`, and are never dropped.
 const FIRST_USER_RELATION: u32 = 16_384;
 
+/// The name of a database, and whether it allows connections. The shared catalogs are asked for in the usual one.
+pub fn find_database(pg: &Postgres, number: u32) -> anyhow::Result<Option<(String, bool)>> {
+    // A limit of -2 marks a database that is being dropped.
+    pg.connect()?.select(&format!(
+        "(select jsonb_build_array(datname, datallowconn) from pg_database
+        where datconnlimit <> -2 and (oid = {number} or ({number} = 0 and datname = current_database())))"
+    ))
+}
+
 /// Names the table or index of each file that is still in use.
 pub fn name_relations(pg: &Postgres, files: &[TableFile]) -> anyhow::Result<BTreeMap<TableFile, String>> {
     let mut names = BTreeMap::new();
     for database in BTreeSet::from_iter(files.iter().map(|file| file.database)) {
-        // A limit of -2 marks a database that is being dropped.
-        let found: Option<(String, bool)> = pg.connect()?.select(&format!(
-            "(select jsonb_build_array(datname, datallowconn) from pg_database
-            where datconnlimit <> -2 and (oid = {database} or ({database} = 0 and datname = current_database())))"
-        ))?;
-        let Some((name, is_open)) = found else { continue };
+        let Some((name, is_open)) = find_database(pg, database)? else { continue };
         let mut session = pg.connect_to_database(&name);
         let tablespace = if database == 0 { 1664 } else { 0 };
         for file in files.iter().filter(|file| file.database == database) {
@@ -66,7 +70,7 @@ fn read_wal(
     let history = pg.wal().read_history(session.identify()?.timeline)?;
     let size = pg.read_control()?.number("Bytes per WAL segment")?;
     // pg_waldump reads the files of one timeline only, and a record may continue in a file of the next.
-    let links = pg.member.run.below("wal-links");
+    let links = pg.member.run.below(&format!("wal-links-{}", std::process::id()));
     links.clear()?;
     for (timeline, from, to) in split_by_timeline(&history, from, to, size) {
         for start in (from - from % size..to).step_by(size as usize) {

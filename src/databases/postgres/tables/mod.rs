@@ -12,10 +12,11 @@ mod survey;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use self::excuses::{name_relations, retain_unexplained};
+use self::excuses::{find_database, name_relations, retain_unexplained};
 use self::pages::{TableFile, read_pages};
 use self::survey::{Occasion, Survey, TableRecord, survey_files};
 use super::files::{CHECKING_TABLES, DAMAGED_FILES, Postgres, ServerPhase, TABLE_RECORD, Work};
+use super::programs::ControlData;
 use crate::interruption::in_progress;
 use crate::member::{await_true, log};
 use crate::reached::has_rebooted;
@@ -47,9 +48,7 @@ pub fn start_checks(pg: &Postgres) -> anyhow::Result<()> {
     std::thread::Builder::new().name("tables".to_owned()).spawn(move || {
         loop {
             let began = Instant::now();
-            if let Err(error) = check_files(&pg, occasion, &mut allowance) {
-                log(format_args!("the files of the tables could not be checked: {error:#}"));
-            }
+            log_failure(check_files(&pg, occasion, &mut allowance));
             let _ = pg.member.run.remove(CHECKING_TABLES);
             let worked = if occasion == Occasion::Routine { began.elapsed() } else { Duration::ZERO };
             std::thread::sleep((worked * REST_FACTOR).clamp(ROUTINE_INTERVAL, ROUTINE_INTERVAL * 10));
@@ -83,17 +82,58 @@ fn await_server(pg: &Postgres) -> anyhow::Result<()> {
     await_true(Duration::MAX, is_ready).map(drop)
 }
 
+/// For a replica that an election asks: looks at what has changed since the parent's last check.
+pub fn check_recent_changes(pg: &Postgres) {
+    let check = || {
+        let control = pg.read_control()?;
+        let Some(earlier) = read_record(pg, &control)? else { return Ok(()) };
+        let mut allowance = RESTART_BYTES;
+        let survey = survey_files(&pg.data, &control, &earlier, Occasion::Restart, &mut allowance)?;
+        update_mark(pg, confirm_suspects(pg, &survey, earlier.redo, Occasion::Restart)?)
+    };
+    log_failure(check());
+}
+
+/// A check that cannot be made is no reason to keep a database from serving.
+fn log_failure(outcome: anyhow::Result<()>) {
+    if let Err(error) = outcome {
+        log(format_args!("the files of the tables could not be checked: {error:#}"));
+    }
+}
+
+fn read_record(pg: &Postgres, control: &ControlData) -> anyhow::Result<Option<TableRecord>> {
+    anyhow::ensure!(!control.is_untrustworthy(), "global/pg_control is damaged");
+    let system = control.number("Database system identifier")?;
+    // A record that is itself damaged counts as missing.
+    let record = pg.member.state.read::<TableRecord>(TABLE_RECORD).unwrap_or_default();
+    Ok(record.filter(|record| record.system == system))
+}
+
+/// Finds the small files without which a database admits no session.
+fn list_lost_maps(pg: &Postgres) -> anyhow::Result<DamagedFiles> {
+    let is_lost = |path: &str| {
+        pg.data.read_text(path).is_ok_and(|text| text.unwrap_or_default().bytes().all(|byte| byte == 0))
+    };
+    let mut lost = DamagedFiles::new();
+    for database in pg.data.below("base").list()?.iter().filter_map(|name| name.parse::<u32>().ok()) {
+        let paths = ["pg_filenode.map", "PG_VERSION"].map(|name| format!("base/{database}/{name}"));
+        let Some(path) = paths.into_iter().find(|path| is_lost(path)) else { continue };
+        await_server(pg)?;
+        // The database may have been created or dropped meanwhile.
+        if let Some((name, _)) = find_database(pg, database)?.filter(|_| is_lost(&path)) {
+            lost.insert(path, format!("the database {name}"));
+        }
+    }
+    Ok(lost)
+}
+
 fn check_files(pg: &Postgres, occasion: Occasion, allowance: &mut i64) -> anyhow::Result<()> {
     // New or rewound data are not consistent before that.
     if occasion == Occasion::Routine {
         await_server(pg)?;
     }
     let control = pg.read_control()?;
-    anyhow::ensure!(!control.is_untrustworthy(), "global/pg_control is damaged");
-    let system = control.number("Database system identifier")?;
-    // A record that is itself damaged counts as missing.
-    let earlier = pg.member.state.read::<TableRecord>(TABLE_RECORD).unwrap_or_default();
-    let earlier = earlier.filter(|record| record.system == system);
+    let earlier = read_record(pg, &control)?;
     let recorded = earlier.as_ref().map(|record| record.redo);
     let mut earlier = earlier.unwrap_or_default();
     let mut survey = survey_files(&pg.data, &control, &earlier, occasion, allowance)?;
@@ -149,5 +189,9 @@ fn update_mark(pg: &Postgres, found: DamagedFiles) -> anyhow::Result<()> {
         log(format_args!("found damage in {owner} (file {path})"));
     }
     damaged.extend(found);
+    if let Ok(maps) = list_lost_maps(pg) {
+        damaged.retain(|path, _| !path.starts_with("base/") || TableFile::parse(path).is_some());
+        damaged.extend(maps);
+    }
     if damaged.is_empty() { pg.data.remove(DAMAGED_FILES) } else { pg.data.write(DAMAGED_FILES, &damaged) }
 }
