@@ -52,6 +52,10 @@ impl crate::ChooseDataRequest {
     pub const START_EMPTY: &str = "empty";
     /// The `action` that accepts the data on which the instance runs.
     pub const KEEP_CURRENT: &str = "keep";
+    /// The `action` that has a backup made now.
+    pub const BACK_UP: &str = "back_up";
+    /// The `action` that erases an unused volume of a stack.
+    pub const ERASE_VOLUME: &str = "erase_volume";
 }
 
 impl crate::SecretStatus {

@@ -17,7 +17,7 @@ pub fn find_pinned_node(spec: &ServiceSpec) -> Option<String> {
 /// False for a container that could write to no path of its host, except to those that are now shipped with it or
 /// copied into its volumes.
 fn may_leave_data(old: &ServiceSpec, new: &ServiceSpec, origins: &ComposeOrigins) -> bool {
-    let Workload::Container(container) = &old.workload else { return true };
+    let Workload::Container(container) = &old.workload else { return old.stack.is_none() };
     container.mounts.iter().any(|mount| {
         let is_shipped = new.assets.configs.iter().any(|config| config.path.as_ref() == Some(&mount.target));
         let folder = VolumeSource::Folder(mount.source.clone());
@@ -41,7 +41,6 @@ impl Imported {
             let name = &old.name;
             let is_in_group = old.group.as_ref().is_some_and(|group| groups.contains(group));
             if is_in_group {
-                self.check_keeper(old)?;
                 self.check_leftover_job(old)?;
             }
             match by_name.get(name) {
@@ -120,21 +119,5 @@ Some(new) => self.check_node(old, new)?,
         ];
         let paths = self.missing_folders.iter().map(String::as_str);
         paths.filter(|path| ENDINGS.iter().any(|ending| path.ends_with(*ending))).collect()
-    }
-
-    fn check_keeper(&self, old: &ServiceSpec) -> Result<(), String> {
-        for volume in old.own_volumes() {
-            let keeper = self.services.iter().find(|new| new.own_volumes().any(|it| it.name == volume.name));
-            if let Some(new) = keeper.filter(|new| new.name != old.name) {
-                let prefix = old.group.as_ref().map(|group| format!("{group}-")).unwrap_or_default();
-                let short = old.name.as_str().strip_prefix(&prefix).unwrap_or(old.name.as_str());
-                return Err(format!(
-                    "{} has the data of the volume {}, and {} would start with an empty one; keep the service {short} and \
-                     write x-keeper: {short} under the volume, or rename the volume to start empty",
-                    old.name, volume.name, new.name
-                ));
-            }
-        }
-        Ok(())
     }
 }

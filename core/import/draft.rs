@@ -123,17 +123,6 @@ impl ServiceDraft {
         }
     }
 
-    /// Removes an item from a top-level list, and the key with its last item.
-    pub fn remove_item(&mut self, name: &str, item: &YamlValue) {
-        self.0.keys.retain_mut(|key| {
-            if key.name != name {
-                return true;
-            }
-            key.items.retain(|(other, _)| other != item);
-            !key.items.is_empty()
-        });
-    }
-
     pub fn pin_to_node(&mut self, node: &str) {
         self.push_once("placement.constraints", yaml_text(format!("node == {node}")), self.origin());
     }

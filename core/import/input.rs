@@ -15,6 +15,8 @@ pub struct InputFile {
 pub struct ImportOptions {
     /// The name of the Compose project, of a crontab's group, or of a unit's service.
     pub name: Option<String>,
+    /// True if the caller named a folder, so that `COMPOSE_FILE` chooses the files in it.
+    pub is_folder: bool,
     /// The active profiles of Compose.
     pub profiles: Vec<String>,
     /// The absolute paths of the files that replace `.env`.

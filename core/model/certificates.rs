@@ -3,15 +3,13 @@
 //! The node asks the front as a client would, so the result is true of any proxy and does not depend on how it stores
 //! its certificates.
 
-use core::net::IpAddr;
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use crate::routes::list_routes;
 use crate::units::{Millis, WallMs};
 
-/// The label by which a service names its hosts.
-const HOST_LABEL: &str = "host";
 /// An order usually takes seconds. A name has no alert for this long, unless the authority has refused it.
 const ORDER_TIME: Millis = Millis(120_000);
 /// ACME clients renew with a third of the lifetime left. With a sixth left, that has been failing for a while.
@@ -19,16 +17,10 @@ const EXPIRING_PART: u64 = 6;
 /// A report travels in every heartbeat, so it has only this many names.
 const MAX_REPORTED_NAMES: usize = 8;
 
-/// The names in a service's label `host` that need a certificate. The recipe for Caddy selects the same names.
+/// The names that a service answers for as a whole, without those of which it has only a path.
 pub fn list_host_names(labels: &BTreeMap<String, String>) -> BTreeSet<String> {
-    let is_name = |word: &&str| {
-        word.starts_with(|c: char| c.is_ascii_alphanumeric())
-            && word.chars().all(|c| c.is_ascii_alphanumeric() || ".-_".contains(c))
-            && !word.ends_with('.')
-            && word.parse::<IpAddr>().is_err()
-    };
-    let words = labels.get(HOST_LABEL).into_iter().flat_map(|label| label.split([',', ' ']));
-    words.filter(is_name).map(str::to_ascii_lowercase).collect()
+    let routes = list_routes(labels).into_iter().filter(|route| route.has_name() && route.path.is_empty());
+    routes.map(|route| route.host).collect()
 }
 
 /// The span in which a certificate is valid.

@@ -177,6 +177,8 @@ pub enum DataSource {
     },
     /// A backup, as an operator chose. The node downloads it first, and installs it in place of the empty folder.
     Backup(WantedBackup),
+    /// The volumes from the state folders that the services of a new stack have on this node.
+    Gathered,
 }
 
 /// What a node does with a slot's folders before it marks the one in place. Except for `KeepInPlace`, the folder
@@ -222,7 +224,7 @@ pub fn choose_preparation(
     let (step, base) = match source {
         DataSource::Generation(wanted) => take(wanted)?,
         DataSource::Copied { operation, generation } => (Preparation::InstallCopy(operation), generation),
-        DataSource::Empty | DataSource::Backup(_) => (Preparation::CreateEmpty, None),
+        DataSource::Empty | DataSource::Backup(_) | DataSource::Gathered => (Preparation::CreateEmpty, None),
         DataSource::Local { newest } => newest.and_then(take).unwrap_or(match in_place {
             Some(folder) => (Preparation::KeepInPlace, Some(folder.mark.generation)),
             None => (Preparation::CreateEmpty, None),

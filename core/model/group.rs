@@ -40,7 +40,7 @@ pub struct GroupDemand {
 
 impl GroupDemand {
     pub fn of_services<'a>(specs: impl Iterator<Item = &'a ServiceSpec>) -> Self {
-        specs.fold(Self::default(), |sum, spec| Self {
+        specs.filter(|spec| spec.stack.is_none()).fold(Self::default(), |sum, spec| Self {
             cpu: CpuMillis(sum.cpu.0.saturating_add(spec.resources.cpu.0.saturating_mul(spec.replicas))),
             memory: MemoryMib(
                 sum.memory.0.saturating_add(spec.resources.memory.0.saturating_mul(spec.replicas.into())),

@@ -67,6 +67,8 @@ impl ServiceSpec {
         }
         let mut needs = vec![HostNeed::Executor(self.workload.executor_kind())];
         match &self.workload {
+            // Its file can choose nothing about its idle process.
+            _ if self.stack.is_some() => needs.clear(),
             Workload::Process(_)
             | Workload::Unit(UnitWorkload { source: UnitSource::Transient { .. }, .. }) => {
                 let unnamed = HostNeed::Privilege("without spec.user it would run as the node's own account");
@@ -158,6 +160,7 @@ impl ContainerOptions {
             propagation,
             // Volumes and a group's network reach other services, so State's check of a deploy judges them.
             volumes: _,
+            volumes_in: _,
             cap_drop: _,
             tmpfs: _,
             extra_hosts: _,

@@ -32,7 +32,8 @@ pub(super) fn place_by_data(ctx: &mut PlanContext<'_>, slot: &SlotId, service: &
     let state = ctx.state;
     let choice = state.data.get(slot).and_then(|data| data.choice.as_ref());
     let chosen = choice.map(|choice| choice.copy.as_ref().map(|(node, _)| node));
-    let Some(node) = chosen.unwrap_or_else(|| state.find_data_node(slot)) else { return false };
+    let gathering = state.find_gathering_node(slot);
+    let Some(node) = gathering.or(chosen.unwrap_or_else(|| state.find_data_node(slot))) else { return false };
     let refusal = match check_fits(ctx, slot, service, node) {
         Ok(()) => {
             let because = match choice {
@@ -44,7 +45,10 @@ pub(super) fn place_by_data(ctx: &mut PlanContext<'_>, slot: &SlotId, service: &
         }
         Err(refusal) => refusal,
     };
-    if is_briefly_away(ctx, node) {
+    if gathering.is_some() && ctx.is_lost(node) {
+        return wait(ctx, slot, explain_unreachable_data(ctx, slot, node));
+    }
+    if is_briefly_away(ctx, node) || gathering.is_some() {
         let reason = WaitReason::HomeNotReady(node.clone(), refusal);
         return wait(ctx, slot, WaitCause::Other(reason));
     }

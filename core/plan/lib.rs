@@ -9,6 +9,7 @@ mod capacity;
 mod choices;
 mod consequences;
 mod context;
+mod conversion_room;
 mod data;
 mod data_move;
 mod data_placement;

@@ -280,6 +280,11 @@ impl LocalSlot<'_> {
             let data = self.state.find_keeper_data(keeper, &self.own.node)?;
             Arc::make_mut(&mut spec_to_run).run.keeper_data = Some(data);
         }
+        if let Some(owner) = spec.stack_owner() {
+            let run = &mut Arc::make_mut(&mut spec_to_run).run;
+            run.keeper_data = Some(self.state.find_keeper_data(owner, &self.own.node)?);
+            run.volume_ledger = Some(Box::new(self.state.stacks.get(owner)?.ledger.clone()));
+        }
         // If the folder is confirmed, the copy has already been moved into it.
         let takes_copy = data_generation.is_none() && (restart == 0 || self.all_starts_failed());
         Some(StartInstance {

@@ -4,10 +4,10 @@
 use core::net::IpAddr;
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_model::certificates::list_host_names;
 use quorate_model::ids::{NodeId, ServiceName, SlotId};
 use quorate_model::observation::{Health, InstancePhase, Observed};
 use quorate_model::primary::MemberProblemKind;
+use quorate_model::routes::{Route, list_routes};
 use quorate_model::session::SessionRecord;
 use quorate_model::units::Millis;
 use serde::Serialize;
@@ -82,7 +82,8 @@ pub fn list_names(state: &State) -> impl Iterator<Item = &ServiceName> {
 /// The host names of all services, which a front needs certificates for.
 pub fn list_hosts(state: &State) -> BTreeSet<String> {
     let deployed = state.services.values().filter(|service| !service.is_job());
-    deployed.flat_map(|service| list_host_names(&service.spec.labels)).collect()
+    let routes = deployed.flat_map(|service| list_routes(&service.spec.labels));
+    routes.filter(Route::has_name).map(|route| route.host).collect()
 }
 
 /// The catalogue at one moment.

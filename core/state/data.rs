@@ -85,6 +85,9 @@ impl State {
         node: &NodeId,
         operation: Option<OperationId>,
     ) -> Result<DataSource, &NodeId> {
+        if let Some(only) = self.find_gathering_node(slot).filter(|only| *only != node) {
+            return Err(only);
+        }
         match self.data.get(slot).and_then(|data| data.choice.as_ref()).map(|choice| &choice.copy) {
             Some(None) => {
                 return Ok(self.find_chosen_backup(slot).map_or(DataSource::Empty, DataSource::Backup));
@@ -93,6 +96,7 @@ impl State {
                 return Ok(DataSource::Generation(*generation));
             }
             Some(Some((chosen, _))) => return Err(chosen),
+            None if self.find_conversion_node(slot).is_some() => return Ok(DataSource::Gathered),
             None => {}
         }
         let Some(home) = self.data_home(slot) else {

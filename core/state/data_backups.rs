@@ -38,6 +38,9 @@ impl State {
     pub fn find_backup_time(&self, slot: &SlotId) -> Option<WallMs> {
         let policy = self.backup_policy(slot).filter(|policy| !policy.read_only)?;
         let Some(record) = self.find_backups(slot) else { return Some(WallMs(0)) };
+        if let Some(asked) = self.backup_requests.get(slot) {
+            return Some(*asked);
+        }
         if record.is_final {
             return None;
         }
@@ -88,6 +91,7 @@ impl State {
             return None;
         }
         match self.data_home(slot) {
+            None if pending.source == DataSource::Gathered => None,
             None => Some(BackupNeed::FirstStart),
             // A move counts too, because the data get a generation with it and no longer look new afterwards.
             Some(home) if home.generation == UNMARKED => Some(BackupNeed::ExistingData),

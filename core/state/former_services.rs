@@ -48,9 +48,12 @@ impl State {
     /// The names without a service that this command would deploy or purge.
     pub fn list_reused_names<'c>(&self, command: &'c Command) -> Vec<&'c ServiceName> {
         let mut names: Vec<&ServiceName> = match command {
-            Command::Deploy { spec } => vec![&spec.name],
+            Command::Deploy { spec } => {
+                spec.stack.iter().flat_map(|stack| &stack.services).chain([&spec.name]).collect()
+            }
             Command::DeployServices { specs } | Command::DeployWithData { specs, .. } => {
-                specs.iter().map(|spec| &spec.name).collect()
+                let of_stacks = specs.iter().flat_map(|spec| &spec.stack).flat_map(|stack| &stack.services);
+                specs.iter().map(|spec| &spec.name).chain(of_stacks).collect()
             }
             Command::PurgeService { service } => vec![service],
             _ => Vec::new(),

@@ -41,6 +41,7 @@ mod quotas;
 mod records;
 mod relations;
 mod rollouts;
+mod routes;
 mod runs;
 mod secret_change;
 mod sections;
@@ -48,6 +49,7 @@ mod service_files;
 mod shutdowns;
 mod slot_table;
 mod spare;
+mod stacks;
 mod standbys;
 mod supplies;
 mod table;
@@ -111,6 +113,7 @@ pub use records::recovery::RecoveryRecord;
 pub use records::rollouts::{RolloutProgress, RolloutStage};
 pub use records::runs::SlotRuns;
 pub use records::services::{Claim, EndedClaim, ServiceRecord, SlotRecord, StopOrder, VersionRecord};
+pub use records::stacks::{FormerFolder, StackRecord};
 pub use relations::BrokenRelation;
 use serde::{Deserialize, Serialize};
 pub use shutdowns::EXPECTED_RETURN;
@@ -194,6 +197,10 @@ pub struct State {
     pub data_backups: RecordTable<SlotId, SlotBackups>,
     /// The restores that wait for a look into the repository, or were refused after it.
     pub restore_requests: RecordTable<SlotId, RestoreRequest>,
+    /// The time of an operator's request for a backup, until that backup is made.
+    pub backup_requests: RecordTable<SlotId, quorate_model::units::WallMs>,
+    /// The volumes of each stack, by the service that owns them.
+    pub stacks: RecordTable<ServiceName, StackRecord>,
     /// Orders to erase the data of deleted services, by service.
     pub purges: RecordTable<ServiceName, PurgeRecord>,
     /// The services that were deleted while a node had rules for operators.

@@ -98,6 +98,12 @@ impl OperatorCheck<'_> {
             .chain(&relations.with)
             .chain(&relations.apart)
             .try_for_each(|other| self.check_service(other))?;
+        self.state
+            .list_host_sharers(spec)
+            .into_iter()
+            .try_for_each(|other| self.check_service(&other.name))?;
+        // A new stack takes the data of the services that it names.
+        spec.stack.iter().flat_map(|stack| &stack.services).try_for_each(|name| self.check_service(name))?;
         self.check_group_network(spec)?;
         // An instance can print what it is given, so a secret of an admin's service would not stay secret.
         for name in spec.assets.stored_configs().map(|config| &config.name) {
@@ -128,11 +134,20 @@ impl OperatorCheck<'_> {
         let Some(record) = self.state.services.get(name) else { return Ok(()) };
         self.check_service(name)?;
         self.check_group_network(&record.spec)?;
+        if record.spec.stack.is_some() {
+            return Err(OperatorDenial {
+                because: format!("a command in {name} would run as the node's own account"),
+                remedy: "name one of the stack's services",
+            });
+        }
         record.spec.borrowed_volumes().try_for_each(|(keeper, _)| self.check_service(keeper))
     }
 
     fn check_rollback(&self, name: &ServiceName, to: Option<Version>) -> Result<(), OperatorDenial> {
         self.check_service(name)?;
+        for (member, version) in self.state.stacks.get(name).into_iter().flat_map(|stack| &stack.replaced) {
+            self.check_rollback(member, Some(*version))?;
+        }
         // If there is no such version, `apply` refuses the rollback and says so.
         self.state
             .spec_for_rollback(name, to)
@@ -158,6 +173,16 @@ impl OperatorCheck<'_> {
     /// Checks the versions of a service that run, or that a failed rollout would bring back.
     fn check_service(&self, name: &ServiceName) -> Result<(), OperatorDenial> {
         let Some(record) = self.state.services.get(name) else { return Ok(()) };
+        if record.spec.stack.is_some() {
+            let members = self.state.list_stack_members(name);
+            if members.is_empty() && !record.spec.origin.restricted {
+                return Err(OperatorDenial {
+                    because: format!("{name} has the volumes of an admin's stack"),
+                    remedy: "this takes the role admin",
+                });
+            }
+            members.into_iter().try_for_each(|member| self.check_service(&member.spec.name))?;
+        }
         let claims = self.state.slots.range(slot_range(name)).flat_map(|(_, slot)| &slot.claims);
         let mut versions: BTreeSet<Version> = claims.map(|claim| claim.version).collect();
         versions.extend(self.state.last_good_version(name));

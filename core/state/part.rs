@@ -146,6 +146,9 @@ impl PartSource {
             list_arriving_slots(&operations, node).chain(self.standby_slots.get(node).into_iter().flatten());
         let followers = expected.flat_map(|slot| whole.list_followers(&slot.service));
         services.copy_from(&whole.services, followers.map(|follower| &follower.spec.name));
+        let stacks = whole.stacks.select(services.keys());
+        let members = stacks.keys().flat_map(|owner| whole.list_stack_members(owner));
+        services.copy_from(&whole.services, members.map(|member| &member.spec.name));
         let mut nodes = self.common.nodes.clone();
         let peers = operations.values().flat_map(|operation| list_migrating_nodes(&operation.kind));
         let data = whole.data.select(slots.iter().copied());
@@ -158,6 +161,8 @@ impl PartSource {
             standbys: whole.standbys.select(slots.iter().copied()),
             restore_requests: whole.restore_requests.select(slots.iter().copied()),
             data_backups: whole.data_backups.select(slots.iter().copied()),
+            stacks,
+            backup_requests: whole.backup_requests.select(slots.iter().copied()),
             ports: whole.ports.select(slots.iter().copied()),
             patience: whole.patience.select(slots.iter().copied()),
             slots: whole.slots.select(slots).into(),

@@ -56,6 +56,10 @@ pub struct PartUpdate {
     patience: RowChanges<SlotId, super::SlotPatience>,
     #[serde(deserialize_with = "deserialize_trailing")]
     restore_requests: RowChanges<SlotId, super::RestoreRequest>,
+    #[serde(deserialize_with = "deserialize_trailing")]
+    stacks: RowChanges<ServiceName, super::StackRecord>,
+    #[serde(deserialize_with = "deserialize_trailing")]
+    backup_requests: RowChanges<SlotId, quorate_model::units::WallMs>,
 }
 
 fn deserialize_trailing<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>(
@@ -109,6 +113,8 @@ impl PartUpdate {
             restore_requests: part.restore_requests.changes_since(&sent.restore_requests),
             data_backups: part.data_backups.changes_since(&sent.data_backups),
             runs: part.runs.changes_since(&sent.runs),
+            stacks: part.stacks.changes_since(&sent.stacks),
+            backup_requests: part.backup_requests.changes_since(&sent.backup_requests),
             max_loss: Some(part.max_loss).filter(|max_loss| *max_loss != sent.max_loss),
         }
     }
@@ -142,6 +148,8 @@ impl PartUpdate {
         part.ports.apply_changes(self.ports);
         part.patience.apply_changes(self.patience);
         part.data.apply_changes(self.data);
+        part.stacks.apply_changes(self.stacks);
+        part.backup_requests.apply_changes(self.backup_requests);
         part.standbys.apply_changes(self.standbys);
         part.restore_requests.apply_changes(self.restore_requests);
         part.data_backups.apply_changes(self.data_backups);

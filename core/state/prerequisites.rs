@@ -149,5 +149,6 @@ impl State {
 
 /// True if the service or its hook runs on the host itself.
 fn may_prepare_host(spec: &ServiceSpec) -> bool {
-    !spec.hooks.before_start.is_empty() || !matches!(spec.workload, Workload::Container(_))
+    !spec.hooks.before_start.is_empty()
+        || (spec.stack.is_none() && !matches!(spec.workload, Workload::Container(_)))
 }

@@ -126,7 +126,7 @@ impl State {
         if self.level < FeatureLevel::PATIENCE {
             return Ok(Arc::new(earlier));
         }
-        let protected = service.spec.protect_data_of(earlier);
+        let mut protected = service.spec.protect_data_of(earlier);
         // Going further back instead would start an older program than the operator expects.
         if protected == *service.spec && is_other(&found.spec) {
             return Err(Rejection::Refused {
@@ -136,6 +136,10 @@ impl State {
                 remedy: "deploy a file to change the protection, or name an earlier version by --to"
                     .to_owned(),
             });
+        }
+        // A host that another service has taken over stays with that service.
+        for (route, _) in self.list_contested_routes(&protected) {
+            quorate_model::routes::remove_route(&mut protected.labels, &route);
         }
         Ok(Arc::new(protected))
     }

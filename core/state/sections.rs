@@ -102,6 +102,8 @@ sections! {
     45 standbys Written::IfUsed,
     58 former_data Written::IfUsed,
     57 restore_requests Written::IfUsed,
+    60 stacks Written::IfUsed,
+    61 backup_requests Written::IfUsed,
     63 data_backups Written::IfUsed,
     47 on_isolation Written::IfUsed,
     48 patience Written::IfUsed,

@@ -45,6 +45,13 @@ impl State {
         let own = specs.iter().flat_map(|spec| notes_on(spec).into_iter().chain(facts.notes_on(spec)));
         own.chain(notes_on_names(&specs, others))
             .chain(notes_on_networks(&specs))
+            .chain(specs.iter().filter_map(|spec| self.note_on_conversion(spec)))
+            .chain(specs.iter().flat_map(|spec| {
+                let contested = self.list_contested_routes(spec).into_iter();
+                contested.map(|(route, other)| {
+                    format!("{} takes the host {route} over from {}", spec.name, other.name)
+                })
+            }))
             .chain(specs.iter().filter_map(|spec| self.note_on_first_volume(spec)))
             .collect()
     }

@@ -55,7 +55,7 @@ impl State {
     }
 
     /// A part has no index of referrers, but only few services.
-    fn list_possible_users(&self, keeper: &ServiceName) -> Vec<&ServiceRecord> {
+    pub(crate) fn list_possible_users(&self, keeper: &ServiceName) -> Vec<&ServiceRecord> {
         if self.scope.is_none() {
             return self.referrers_of(keeper).collect();
         }
@@ -96,7 +96,9 @@ impl State {
             self.claims_of(keeper).find(|(_, claim)| claim.node == *node && self.is_claim_active(claim))?;
         let spec = self.services.get(keeper)?.spec_of(claim.version);
         // A version without volumes gets its whole state folder, and could replace a volume with a link.
-        spec.own_volumes().next()?;
+        if spec.stack.is_none() {
+            spec.own_volumes().next()?;
+        }
         let generation = match self.data_readiness(slot, claim) {
             DataReadiness::Confirmed => Some(claim.token),
             DataReadiness::Unchecked => None,

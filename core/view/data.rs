@@ -17,6 +17,7 @@ use super::context::ViewContext;
 use super::copy_limits::{build_copy_limits, list_outdated_limits};
 use super::data_backups::build_backups;
 use super::data_model::{DataChoiceView, DataCopyKind, DataCopyView, DataView, DisplacedView};
+use super::stack_volumes::list_volumes;
 use super::standbys::{explain_missing_standbys, find_progress, list_standby_copies, list_standbys};
 
 /// Caches the data rows, and finds those that a change invalidates.
@@ -31,6 +32,7 @@ pub(super) struct DataRowTracker {
     seen_standbys: RecordTable<SlotId, SlotStandbys>,
     seen_backups: RecordTable<SlotId, SlotBackups>,
     seen_restores: RecordTable<SlotId, RestoreRequest>,
+    seen_requests: RecordTable<SlotId, quorate_model::units::WallMs>,
 }
 
 fn list_folders(report: Option<&Arc<NodeData>>) -> Option<&[DataFolder]> {
@@ -66,6 +68,12 @@ impl DataRowTracker {
         self.seen_backups = state.data_backups.clone();
         changes.slots.extend(state.restore_requests.changed_keys(&self.seen_restores).cloned());
         self.seen_restores = state.restore_requests.clone();
+        changes.slots.extend(state.backup_requests.changed_keys(&self.seen_requests).cloned());
+        self.seen_requests = state.backup_requests.clone();
+        let has_other_volumes = |slot: &SlotId| {
+            self.rows.get(slot).is_some_and(|row| row.volumes != list_volumes(state, &slot.service))
+        };
+        changes.slots.extend(state.stacks.keys().map(|owner| owner.first_slot()).filter(has_other_volumes));
         let has_other_figures = |slot: &&SlotId| {
             self.rows.get(*slot).is_some_and(|row| {
                 row.freeze_ms != find_freeze(ctx, slot)
@@ -193,6 +201,7 @@ impl DataRowTracker {
             copy_limits,
             backups: build_backups(state, slot),
             freeze_ms: find_freeze(ctx, slot),
+            volumes: list_volumes(state, &slot.service),
         })
     }
 

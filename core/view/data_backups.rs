@@ -45,6 +45,9 @@ pub struct DataBackupsView {
     /// True if no backups are made.
     #[serde(default)]
     pub read_only: bool,
+    /// True until the backup that an operator has asked for is made.
+    #[serde(default)]
+    pub is_requested: bool,
 }
 
 /// One backup.
@@ -151,5 +154,6 @@ pub(super) fn build_backups(state: &State, slot: &SlotId) -> Option<DataBackupsV
         checks_restore: state.find_open_restore(slot).is_some(),
         restore_refusal: state.restore_requests.get(slot).and_then(|request| request.refusal.clone()),
         read_only: policy.read_only,
+        is_requested: state.backup_requests.contains_key(slot),
     })
 }

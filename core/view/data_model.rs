@@ -47,6 +47,9 @@ pub struct DataView {
     /// For about how long the instance was frozen for its latest standby copy or backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub freeze_ms: Option<Millis>,
+    /// The volumes, if these are the data of a stack.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub volumes: Vec<crate::stack_volumes::VolumeView>,
 }
 
 /// What would keep the newest data of an instance from being copied, as the nodes last measured it.

@@ -38,6 +38,9 @@ pub fn explain_subjects(view: &ClusterView, subject: &str) -> Vec<Arc<Explanatio
         whole,
         find_instance_explanation(view, subject),
         find_service_explanation(view, subject),
+        view.find_stack(subject)
+            .filter(|it| it.name.as_str() != subject)
+            .and_then(|it| find_service_explanation(view, it.name.as_str())),
         explain_kind(view, "job", subject),
         find_node_explanation(view, subject),
         explain_operation(view, subject),
@@ -75,6 +78,9 @@ fn find_service_explanation(view: &ClusterView, name: &str) -> Option<Arc<Explan
     let position = service.problems.len().checked_sub(1).unwrap_or(usize::MAX).min(because.len());
     because.splice(position..position, list_last_exits(view, |slot| slot.service == service.name));
     because.splice(..0, list_problems_outside_row(view, &ProblemSubject::Service(service.name.clone())));
+    if service.spec.stack.is_some() {
+        return Some(Arc::new(crate::stacks::explain_stack(view, service, &shared)));
+    }
     Some(shared)
 }
 

@@ -125,7 +125,7 @@ pub(super) fn parse_change(state: &State, change: &Change) -> Result<Command, Ap
             Command::Drain { node: it.node.parse()?, max_in_flight }
         }
         Change::Migrate(it) => {
-            let slot = find_slot(state, &it.slot)?;
+            let slot = crate::lookup::find_slot_or_stack(state, &it.slot)?;
             let to = (!it.to.is_empty()).then(|| it.to.parse()).transpose()?;
             Command::Migrate { slot, to, parent: None }
         }

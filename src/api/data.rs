@@ -3,25 +3,64 @@
 use quorate_model::data_backup::WantedBackup;
 use quorate_model::ids::{ServiceName, SlotId};
 use quorate_model::level::FeatureLevel;
+use quorate_model::stack_volumes::RestoreScope;
+use quorate_model::units::WallMs;
 use quorate_proto::error::{ApiError, ErrorCode};
 use quorate_proto::{ChooseDataRequest, DeployServiceRequest, SwitchOverServiceRequest};
 use quorate_state::State;
 use quorate_state::command::{Command, DataChange, ExistingData};
 use quorate_view::{ClusterView, PrimaryPhase};
 
-use crate::lookup::find_slot;
+use crate::lookup::find_slot_or_stack;
 
 const USE_COPY: &str = ChooseDataRequest::USE_COPY;
 const RESTORE: &str = ChooseDataRequest::RESTORE;
 const START_EMPTY: &str = ChooseDataRequest::START_EMPTY;
 const KEEP_CURRENT: &str = ChooseDataRequest::KEEP_CURRENT;
+const BACK_UP: &str = ChooseDataRequest::BACK_UP;
+const ERASE_VOLUME: &str = ChooseDataRequest::ERASE_VOLUME;
 /// The values of a request's `action`.
-pub(super) const ACTIONS: [&str; 4] = [USE_COPY, START_EMPTY, KEEP_CURRENT, RESTORE];
+pub(super) const ACTIONS: [&str; 6] = [USE_COPY, START_EMPTY, KEEP_CURRENT, RESTORE, BACK_UP, ERASE_VOLUME];
 
 pub(super) fn data_command(state: &State, request: &ChooseDataRequest) -> Result<Command, ApiError> {
-    let ChooseDataRequest { slot, action, node, generation, backup, if_latest, options: _ } = request;
+    let ChooseDataRequest {
+        slot,
+        action,
+        node,
+        generation,
+        backup,
+        if_latest,
+        volumes,
+        allow_empty,
+        until_ms,
+        options: _,
+    } = request;
+    let found = find_slot_or_stack(state, slot);
+    let stack = found.as_ref().ok().and_then(|slot| state.find_stack_spec(&slot.service));
+    let scope = RestoreScope {
+        volumes: volumes
+            .iter()
+            .map(|name| stack.map_or(name.as_str(), |it| it.find_folder(name)).to_owned())
+            .collect(),
+        allows_empty: *allow_empty,
+        until: (*until_ms > 0).then_some(WallMs(*until_ms)),
+    };
+    let takes_scope = stack.is_some() && [RESTORE, ERASE_VOLUME].contains(&action.as_str());
     let usage_error = |message: String, remedy: &str| Err(ApiError::usage(message, remedy));
     let change = match action.as_str() {
+        _ if found.is_ok() && !takes_scope && scope != RestoreScope::default() => {
+            return usage_error(
+                "only the restore of a stack takes volumes, a time or allow_empty".to_owned(),
+                "remove them",
+            );
+        }
+        BACK_UP => DataChange::RequestBackup,
+        ERASE_VOLUME => match Vec::from_iter(&scope.volumes)[..] {
+            [name] => DataChange::EraseVolume(name.clone()),
+            _ => {
+                return usage_error(format!("{action} takes one volume"), "take it from the list of volumes");
+            }
+        },
         USE_COPY | START_EMPTY | KEEP_CURRENT if !backup.is_empty() => {
             return usage_error(format!("{action} takes no backup"), "remove it, or ask for restore");
         }
@@ -39,14 +78,34 @@ pub(super) fn data_command(state: &State, request: &ChooseDataRequest) -> Result
             );
         }
         RESTORE => match backup.parse() {
-            Ok(wanted) => build_restore(state, &find_slot(state, slot)?, wanted, *if_latest),
+            Ok(wanted) if stack.is_some() => {
+                DataChange::RestoreStack { wanted, if_latest: *if_latest, scope }
+            }
+            Ok(wanted) => build_restore(state, &found.clone()?, wanted, *if_latest),
             Err(why) => return usage_error(why, "take the id from the list of backups"),
         },
         START_EMPTY => DataChange::StartEmpty,
         KEEP_CURRENT => DataChange::KeepCurrent,
-        _ => return usage_error(format!("{action:?} is no action"), "use use_copy, restore, empty or keep"),
+        _ => {
+            return usage_error(
+                format!("{action:?} is no action"),
+                "use use_copy, restore, empty, keep, back_up or erase_volume",
+            );
+        }
     };
-    Ok(Command::ChangeData(find_slot(state, slot)?, change))
+    let found = found?;
+    // A caller from the time when each service had its own data must not replace those of all.
+    let named = slot.split('/').next().unwrap_or(slot);
+    if stack.is_some()
+        && action != BACK_UP
+        && ![found.service.as_str(), found.service.stack_name()].contains(&named)
+    {
+        return usage_error(
+            format!("the data of {named} belong to its whole stack"),
+            &format!("name {found}"),
+        );
+    }
+    Ok(Command::ChangeData(found, change))
 }
 
 /// An instance that has its data is not stopped before its node has found the backup.

@@ -28,6 +28,18 @@ pub(super) fn find_slot(state: &State, text: &str) -> Result<SlotId, ApiError> {
         .unwrap_or_else(|| SlotId { service: service.spec.name.clone(), ordinal: 0 }))
 }
 
+/// Like [`find_slot`], but a stack and each of its services stand for the owner of its volumes.
+pub(super) fn find_slot_or_stack(state: &State, text: &str) -> Result<SlotId, ApiError> {
+    let name = if text.contains('/') { text.parse::<SlotId>()?.service } else { text.parse()? };
+    state.find_stack_owner(&name).map_or_else(|| find_slot(state, text), |owner| Ok(owner.first_slot()))
+}
+
+/// The service of this name, or else the owner of the stack of this name.
+pub(super) fn find_service_or_stack(state: &State, text: &str) -> Result<ServiceName, ApiError> {
+    let name = text.parse()?;
+    Ok(if state.services.contains_key(&name) { name } else { state.find_stack_owner(&name).unwrap_or(name) })
+}
+
 /// Like [`find_slot`], but the name of a service with a primary stands for that primary.
 pub(super) fn find_slot_or_primary(state: &State, text: &str) -> Result<SlotId, ApiError> {
     let Some(record) = text.parse::<ServiceName>().ok().and_then(|name| state.primaries.get(&name)) else {

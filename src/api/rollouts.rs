@@ -11,7 +11,7 @@ use super::deploy;
 
 /// Builds a rollback. While the cluster may have older nodes, this is a plain deploy of the earlier spec.
 pub(super) fn rollback_command(state: &State, request: &RollBackServiceRequest) -> Result<Command, ApiError> {
-    let service: ServiceName = request.service.parse()?;
+    let service = crate::lookup::find_service_or_stack(state, &request.service)?;
     let to = request.to.map(Version);
     // Until the upgrade is finished, `apply` would also roll back the protection of data.
     if state.level < FeatureLevel::PATIENCE

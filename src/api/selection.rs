@@ -48,7 +48,21 @@ pub(super) async fn select_rows(
 ) -> Result<ViewPage, ApiError> {
     let mut view = keep_tables(whole, selection);
     if !selection.services.is_empty() {
-        keep_services(&mut view, &selection.services);
+        let mut names = selection.services.clone();
+        if selection.with_stacks {
+            for owner in selection.services.iter().filter_map(|name| whole.find_stack_of(name)) {
+                names.extend(
+                    whole
+                        .list_stack_members(&owner.name)
+                        .into_iter()
+                        .chain([owner])
+                        .map(|it| it.name.to_string()),
+                );
+            }
+            names.sort();
+            names.dedup();
+        }
+        keep_services(&mut view, &names);
     }
     if let Some(id) = selection.operation {
         keep_operations(&mut view, |operation| operation.id.0 == id);

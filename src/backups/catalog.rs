@@ -20,7 +20,7 @@ use anyhow::{Context, bail, ensure};
 use quorate_model::data_backup::{BackupId, DataBackup, WantedBackup};
 use quorate_model::ids::{Epoch, SlotId, Token};
 use quorate_model::job::format_utc;
-use quorate_model::spec::MAX_KEPT_BACKUPS;
+use quorate_model::spec::{BackupCalendar, MAX_KEPT_BACKUPS};
 use quorate_model::units::WallMs;
 use quorate_state::State;
 use serde::Deserialize;
@@ -249,10 +249,12 @@ impl BackupCatalog {
     }
 
     /// The snapshots that may go if `keep` backups are to stay.
-    pub(crate) fn list_surplus(&self, keep: u32) -> Vec<String> {
+    pub(crate) fn list_surplus(&self, keep: u32, calendar: BackupCalendar) -> Vec<String> {
         assert!(keep > 0, "the newest backup always stays");
         let prunable = self.own.iter().filter(|entry| entry.maker == self.us);
-        prunable.skip(keep as usize).map(|entry| entry.snapshot.clone()).collect()
+        let kept = calendar.select(&Vec::from_iter(prunable.clone().map(|entry| entry.backup.at)));
+        let older = prunable.enumerate().skip(keep as usize);
+        older.filter(|(index, _)| !kept.contains(index)).map(|(_, entry)| entry.snapshot.clone()).collect()
     }
 
     pub(crate) fn remove(&mut self, snapshots: &[String]) {
@@ -321,6 +323,10 @@ impl BackupCatalog {
         ))
     }
 
+    pub(crate) fn has_id(&self, id: BackupId) -> bool {
+        self.own.iter().chain(&self.others).any(|entry| entry.backup.id == id)
+    }
+
     fn find_by_id(&self, id: BackupId) -> anyhow::Result<&CatalogEntry> {
         let mut named = self.own.iter().chain(&self.others).filter(|entry| entry.backup.id == id);
         let Some(entry) = named.next() else {
@@ -374,12 +380,12 @@ mod tests {
             (maker("new", 3), "3.7", 6, 6),
         ];
         let seen = catalog(maker("new", 2), &rows);
-        assert_eq!(seen.list_surplus(1), ["00000004", "00000003"]);
+        assert_eq!(seen.list_surplus(1, BackupCalendar::default()), ["00000004", "00000003"]);
         let listed: Vec<_> =
             seen.list_backups().iter().map(|it| (it.id.0, it.other_cluster.is_some())).collect();
         assert_eq!(listed, [(5, false), (4, false), (3, false), (2, false), (6, true), (1, true)]);
         assert_eq!(seen.next_number(), 7);
-        assert!(catalog(maker("third", 1), &rows).list_surplus(1).is_empty());
+        assert!(catalog(maker("third", 1), &rows).list_surplus(1, BackupCalendar::default()).is_empty());
     }
 
     #[test]

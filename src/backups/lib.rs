@@ -6,6 +6,8 @@
 
 pub mod backup_folder;
 mod catalog;
+mod choosing;
+mod gathering;
 mod node;
 mod restic;
 mod restic_run;

@@ -62,6 +62,7 @@ struct ListedLine {
 )]
 pub(crate) struct BrokenRepository(String);
 
+#[derive(Clone)]
 pub(crate) struct Restic<'a> {
     /// The instance's repository.
     pub(crate) repository: String,
@@ -94,6 +95,33 @@ impl<'a> Restic<'a> {
         let variables = read_variables(node, state, policy)?;
         let us = BackupMaker::of_state(state);
         Ok(Self { repository: policy.repository_of(slot), program, variables, cache, us, caller })
+    }
+
+    /// For another repository in the same place.
+    pub(crate) fn with_repository(&self, repository: String) -> Self {
+        Self { repository, ..self.clone() }
+    }
+
+    /// The names directly in a snapshot's state folder.
+    pub(crate) fn list_top_names(&self, entry: &CatalogEntry) -> anyhow::Result<Vec<String>> {
+        let top = format!("/{STATE}");
+        let output = require_success(self.run(
+            &["ls", "--json", "--no-lock", &entry.snapshot, &top],
+            &self.cache,
+            SHORT_CALL,
+        )?)?;
+        let lines =
+            output.stdout.lines().filter_map(|line| serde_json::from_str::<serde_json::Value>(line).ok());
+        let paths = Vec::from_iter(
+            lines.filter_map(|line| Some(line["path"].as_str()?.strip_prefix(&top)?.to_owned())),
+        );
+        ensure!(
+            !paths.is_empty(),
+            "the snapshot {} cannot be read: {}",
+            entry.backup.id,
+            explain_failure(&output)
+        );
+        Ok(paths.iter().filter_map(|path| path.strip_prefix('/')).map(str::to_owned).collect())
     }
 
     pub(crate) fn empty_catalog(&self) -> BackupCatalog {

@@ -14,9 +14,10 @@ use tokio::task::{JoinHandle, spawn_blocking};
 
 use crate::BackupNode;
 use crate::catalog::BackupPurpose;
+use crate::choosing::{check_volumes, choose_backups};
 use crate::restic::Restic;
 use crate::restic_run::ResticCaller;
-use crate::restoring::{choose_complete_backup, read_catalog};
+use crate::restoring::read_catalog;
 use crate::saving::MAX_FAILURE_CHARS;
 
 /// The checks in progress. One whose answer gets lost is repeated, because its request stays open.
@@ -68,6 +69,7 @@ fn find_backup(node: &dyn BackupNode, id: &InstanceId, request: &RestoreRequest)
              `quorate state {slot}`"
         );
     }
-    let chosen = choose_complete_backup(slot, BackupPurpose::Restore(request.wanted), &restic, catalog)?;
-    Ok(chosen.context("the repository has no complete backup")?.backup.id)
+    let chosen = choose_backups(&state, slot, Some(request.wanted), &restic, catalog)?;
+    check_volumes(&state, slot, true, &chosen)?;
+    Ok(chosen.first().context("the repository has no complete backup")?.entry.backup.id)
 }

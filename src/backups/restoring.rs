@@ -13,25 +13,29 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, anyhow, ensure};
 use quorate_copies::room::measure_room;
+use quorate_host::beneath::OpenFolder;
 use quorate_host::data_folder::{FoundFolder, list_slot_folders};
 use quorate_host::file_modes::OWNER_ONLY;
-use quorate_host::layout::LeftData;
+use quorate_host::layout::{LeftData, slot_dir_name};
 use quorate_host::local_copy::LOST_AND_FOUND;
 use quorate_model::data::{DataSource, UNMARKED};
-use quorate_model::data_backup::{BackupNews, WantedBackup};
+use quorate_model::data_backup::BackupNews;
 use quorate_model::effect::PrepareData;
-use quorate_model::ids::{InstanceId, SlotId};
+use quorate_model::ids::InstanceId;
 use quorate_model::room::DiskAmount;
 use quorate_state::{BackupNeed, PendingData, State};
 use rustix::fs::{fsync, syncfs};
 
 use crate::BackupNode;
-use crate::catalog::{BackupCatalog, BackupPurpose, CatalogEntry};
+use crate::catalog::{BackupCatalog, BackupPurpose};
+use crate::choosing::{ChosenBackup, check_volumes, choose_backups};
+use crate::gathering::{copy_former_folders, keep_other_volumes, move_former_backup};
 use crate::restic::Restic;
 use crate::restic_run::ResticCaller;
 use crate::work_folder::{STATE, count_entries, name_for_restoring, open_work_root, work_root};
 
 const DRAFT: &str = "draft";
+const STATE_MODE: u32 = 0o755;
 
 /// Returns the folder that takes the place of an empty one in this preparation, or `None` if it needs no backup. Blocks
 /// for the whole download, and is safe to repeat.
@@ -44,6 +48,13 @@ pub fn fetch_backup(node: &dyn BackupNode, order: &PrepareData) -> anyhow::Resul
     let folder = work_root(node.layout()).join(name_for_restoring(&order.slot, order.generation));
     let complete = folder.join(STATE);
     if complete.try_exists()? {
+        return Ok(Some(complete));
+    }
+    if order.source == DataSource::Gathered {
+        let gather = |draft: &OpenFolder| {
+            copy_former_folders(node, &state, &order.slot, &draft.create_folder(STATE, STATE_MODE)?)
+        };
+        build_folder(node, order, gather).context("the volumes of its services cannot be gathered")?;
         return Ok(Some(complete));
     }
     Ok(download(node, order, &folder).context(describe_wait(order))?.then_some(complete))
@@ -77,14 +88,14 @@ fn check_existing_data(node: &dyn BackupNode, state: &State, order: &PrepareData
         node.explain_wait(&name_generation(order), why.map(|why| format!("{wait}: {why}")));
     };
     let caller = ResticCaller { is_wanted: &is_wanted, report_delay: &report_delay };
-    let catalog = Restic::open(node, state, (slot, policy), caller)
-        .and_then(|restic| read_catalog(node, state, &name_generation(order), &restic))
-        .context(wait)?;
+    let restic = Restic::open(node, state, (slot, policy), caller).context(wait)?;
+    let catalog = read_catalog(node, state, &name_generation(order), &restic).context(wait)?;
     catalog.require_whole().context(wait)?;
-    let chosen =
+    let own =
         catalog.choose(slot, BackupPurpose::FirstStart(&|generation| state.is_purged(slot, generation)));
     ensure!(
-        matches!(chosen, Ok(None)),
+        matches!(own, Ok(None))
+            && choose_backups(state, slot, None, &restic, catalog).context(wait)?.is_empty(),
         "its backups may be newer than the existing data that it was deployed with. To start on the newest backup, \
          run `quorate state {slot} --restore latest`; to start on the existing data, deploy once without the key backup"
     );
@@ -121,7 +132,9 @@ pub(crate) fn read_catalog(
 fn needs_backup(node: &dyn BackupNode, state: &State, order: &PrepareData) -> bool {
     let slot = &order.slot;
     let need = state.find_backup_need(slot, order.generation);
-    if !matches!(need, Some(BackupNeed::Chosen(_) | BackupNeed::FirstStart)) {
+    if order.source != DataSource::Gathered
+        && !matches!(need, Some(BackupNeed::Chosen(_) | BackupNeed::FirstStart))
+    {
         return false;
     }
     let folders = list_slot_folders(node.layout(), slot, &order.dir);
@@ -144,35 +157,6 @@ fn has_entries(folder: &Path) -> bool {
         .is_ok_and(|entries| entries.flatten().any(|entry| entry.file_name() != LOST_AND_FOUND))
 }
 
-/// Returns the backup for this purpose, or `None` if the instance starts empty. Passes over snapshots that lack files.
-pub(crate) fn choose_complete_backup(
-    slot: &SlotId,
-    purpose: BackupPurpose<'_>,
-    restic: &Restic<'_>,
-    mut catalog: BackupCatalog,
-) -> anyhow::Result<Option<CatalogEntry>> {
-    let mut passed_over = None;
-    loop {
-        let Some(entry) = catalog.choose(slot, purpose)?.cloned() else {
-            // The instance has had data, even if no backup has all of them.
-            return passed_over.map_or(Ok(None), |id| {
-                Err(anyhow!("the snapshot {id} lacks files, and there is no older one"))
-            });
-        };
-        if restic.is_complete(&entry)? {
-            return Ok(Some(entry));
-        }
-        let id = entry.backup.id;
-        ensure!(
-            !matches!(purpose, BackupPurpose::Restore(WantedBackup::Id(_))),
-            "that snapshot lacks files, so choose another from `quorate state {slot}`"
-        );
-        tracing::warn!(%slot, "the snapshot {id} lacks files, so it is not restored");
-        catalog.remove(&[entry.snapshot]);
-        passed_over = Some(id);
-    }
-}
-
 /// Returns false if there is nothing to restore.
 fn download(node: &dyn BackupNode, order: &PrepareData, folder: &Path) -> anyhow::Result<bool> {
     let slot = &order.slot;
@@ -186,12 +170,9 @@ fn download(node: &dyn BackupNode, order: &PrepareData, folder: &Path) -> anyhow
     let caller = ResticCaller { is_wanted: &is_wanted, report_delay: &report_delay };
     let restic = Restic::open(node, &state, (slot, policy), caller)?;
     let catalog = read_catalog(node, &state, &id, &restic)?;
-    let is_purged = |generation| state.is_purged(slot, generation);
-    let purpose = match order.source {
-        DataSource::Backup(wanted) => BackupPurpose::Restore(wanted),
-        _ => BackupPurpose::FirstStart(&is_purged),
-    };
-    let Some(entry) = choose_complete_backup(slot, purpose, &restic, catalog)? else {
+    let wanted = if let DataSource::Backup(wanted) = order.source { Some(wanted) } else { None };
+    let chosen = choose_backups(&state, slot, wanted, &restic, catalog)?;
+    let Some(ChosenBackup { entry, .. }) = chosen.first() else {
         // A drill with a mistyped repository must not seem to have worked.
         ensure!(
             !policy.read_only,
@@ -200,32 +181,65 @@ fn download(node: &dyn BackupNode, order: &PrepareData, folder: &Path) -> anyhow
         );
         return Ok(false);
     };
+    check_volumes(&state, slot, wanted.is_some(), &chosen)?;
     if state.find_restored_backup(slot, order.generation) != Some(&entry.backup) {
         // The download may take hours, and an earlier failure must not be shown for all that time.
         node.explain_wait(&id, None);
         node.record_news(&id, &restic.repository, BackupNews::Restoring(entry.backup.clone()));
     }
 
+    build_folder(node, order, |draft| {
+        let needed = DiskAmount { bytes: chosen.iter().map(|it| it.entry.backup.bytes).sum(), inodes: 0 };
+        let room = measure_room(node.layout(), &work_root(node.layout()), DiskAmount::default());
+        room.check(needed, DiskAmount::default()).map_err(|shortage| anyhow!("{shortage}"))?;
+        let path = folder.join(DRAFT);
+        let target = match &chosen[..] {
+            [only] if only.slot == *slot => restore_into(only, draft, &path)?,
+            former => {
+                let target = draft.create_folder(STATE, STATE_MODE)?;
+                for backup in former {
+                    let name = slot_dir_name(&backup.slot);
+                    let source =
+                        restore_into(backup, &draft.create_folder(&name, OWNER_ONLY)?, &path.join(&name))?;
+                    move_former_backup(&state, (slot, &target), (&backup.slot, &source))?;
+                }
+                target
+            }
+        };
+        if wanted.is_some() {
+            keep_other_volumes(node, &state, slot, &target)?;
+        }
+        Ok(())
+    })?;
+    Ok(true)
+}
+
+/// Returns the state folder that restic has written into `parent`.
+fn restore_into(backup: &ChosenBackup<'_>, parent: &OpenFolder, path: &Path) -> anyhow::Result<OpenFolder> {
+    let entry = &backup.entry;
+    backup.restic.restore(&entry.snapshot, path, entry.backup.bytes)?;
+    let count = count_entries(parent)?;
+    ensure!(count >= entry.entries, "restic has restored only {count} of {} entries", entry.entries);
+    parent.open_folder(STATE).context("the snapshot has no state folder")
+}
+
+/// Has `write` make a state folder in a draft, and gives that folder its final name once it is whole.
+fn build_folder(
+    node: &dyn BackupNode,
+    order: &PrepareData,
+    write: impl FnOnce(&OpenFolder) -> anyhow::Result<()>,
+) -> anyhow::Result<()> {
     let root = open_work_root(node.layout())?;
-    let name = name_for_restoring(slot, order.generation);
+    let name = name_for_restoring(&order.slot, order.generation);
     root.remove_all(&name)?;
-    let needed = DiskAmount { bytes: entry.backup.bytes, inodes: 0 };
-    let room = measure_room(node.layout(), &work_root(node.layout()), DiskAmount::default());
-    room.check(needed, DiskAmount::default()).map_err(|shortage| anyhow!("{shortage}"))?;
     let parent = root.create_folder(&name, OWNER_ONLY)?;
     let draft = parent.create_folder(DRAFT, OWNER_ONLY)?;
-    let restored = restic.restore(&entry.snapshot, &folder.join(DRAFT), entry.backup.bytes).and_then(|()| {
-        let count = count_entries(&draft)?;
-        ensure!(count >= entry.entries, "restic has restored only {count} of {} entries", entry.entries);
-        Ok(())
-    });
-    if let Err(error) = restored {
+    if let Err(error) = write(&draft) {
         // The part must not take up the disk until the next attempt.
         let _else_removed_by_the_next_attempt = root.remove_all(&name);
         return Err(error);
     }
-    syncfs(draft.open_folder(STATE).context("the snapshot has no state folder")?)?;
+    syncfs(&draft)?;
     draft.rename(STATE, &parent, STATE)?;
-    fsync(&parent)?;
-    Ok(true)
+    Ok(fsync(&parent)?)
 }

@@ -31,7 +31,8 @@ use crate::restic_run::ResticCaller;
 use crate::restore_requests::RestoreChecks;
 use crate::verifying::{FailedCheck, verify_repository};
 use crate::work_folder::{
-    CACHE, STATE, count_entries, name_for_restoring, name_for_saving, open_work_root, work_root,
+    CACHE, STATE, count_entries, name_for_restoring, name_for_saving, open_work_root, remove_excluded,
+    work_root,
 };
 
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
@@ -56,8 +57,8 @@ struct BackupAttempts {
     is_running: bool,
     failures: u32,
     retry_at: BootMs,
-    /// The policy and the version of the secret. An operator who changes either has probably mended the cause.
-    tried_with: (DataBackupPolicy, Option<u64>),
+    /// The policy, the version of the secret and the request. An operator who changes one has probably mended the cause.
+    tried_with: (DataBackupPolicy, Option<u64>, Option<WallMs>),
 }
 
 type AttemptTable = Mutex<BTreeMap<SlotId, BackupAttempts>>;
@@ -121,8 +122,11 @@ fn start_due_backups(node: &Arc<dyn BackupNode>, table: &Arc<AttemptTable>) {
     let mut due: Vec<_> = due.into_iter().collect();
     due.sort_by_key(|(slot, _)| all.get(*slot).map_or(now, |attempts| attempts.retry_at));
     for (slot, (id, policy)) in due {
-        let tried_with =
-            (policy.clone(), state.configs.find_version(&policy.secret, 0).map(|(version, _)| version));
+        let tried_with = (
+            policy.clone(),
+            state.configs.find_version(&policy.secret, 0).map(|(version, _)| version),
+            state.backup_requests.get(slot).copied(),
+        );
         let attempts = all.entry(slot.clone()).or_insert_with(|| BackupAttempts {
             due_since: now,
             is_running: false,
@@ -216,7 +220,9 @@ pub(crate) fn make_backup(
     catalog.remove(&incomplete);
     let now = cluster_now();
     let is_recent = |newest: &DataBackup| {
-        !is_misdated(newest, now) && policy.next_after(newest.at).is_some_and(|next| now < next)
+        !is_misdated(newest, now)
+            && state.backup_requests.get(slot).is_none_or(|asked| newest.at >= *asked)
+            && policy.next_after(newest.at).is_some_and(|next| now < next)
     };
     // The node that had the instance before may have finished this backup after the move.
     let is_final = if catalog.newest_own().is_some_and(is_recent) {
@@ -304,6 +310,9 @@ fn save_state(
     let origin = before.find_origin(&node.state(), &id.slot);
     let copy = root.create_folder(&name, OWNER_ONLY)?;
     let saved = copy_state(node, id, &copy).and_then(|(bytes, at)| {
+        let excluded =
+            node.state().backup_policy(&id.slot).map(|policy| policy.exclude.clone()).unwrap_or_default();
+        let bytes = bytes.saturating_sub(remove_excluded(&copy.open_folder(STATE)?, &excluded)?);
         let tags = before.build_tags(id.token, FolderSize { bytes, entries: count_entries(&copy)? }, origin);
         restic.save(&work_root(node.layout()).join(&name), &tags, at, bytes)
     });
@@ -360,7 +369,7 @@ fn list_removable(
     let state = node.state();
     let policy =
         state.backup_policy(&id.slot).filter(|_| node.is_current(&state) && is_source(node, &state, id));
-    let surplus = policy.map(|policy| catalog.list_surplus(policy.keep)).unwrap_or_default();
+    let surplus = policy.map(|policy| catalog.list_surplus(policy.keep, policy.calendar)).unwrap_or_default();
     ensure!(
         surplus.is_empty() || state.may_prune_backups(&id.slot),
         "the instance started empty, so all are kept until you choose its data with `quorate state {}`",

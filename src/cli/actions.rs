@@ -102,7 +102,7 @@ pub struct ScaleArgs {
   quorate migrate web/2 --to n3 --wait
   quorate migrate backup --to n2   move the data of an idle job or a stopped service")]
 pub struct MigrateArgs {
-    /// Instance to move, such as web/2; the name alone is enough if there is only one instance
+    /// Stack or instance to move, such as web/2; the name alone is enough if there is only one instance
     pub(super) slot: String,
     /// Name of the target node
     #[arg(long, value_name = "NODE")]
@@ -307,7 +307,13 @@ pub(super) async fn run_action(client: &mut ApiClient, command: ActionCommand) -
         args.check_confirmed()?;
     }
     let (change, done, wait) = build_action(client, command).await?;
+    let moved = if let Change::Migrate(request) = &change { Some(request.slot.clone()) } else { None };
     let answer = client.submit(change).await?;
+    let revision = answer.revision;
     let (wait_args, goal) = wait.unzip();
-    report_write(client, &done, answer, wait_args.as_ref().zip(goal)).await
+    report_write(client, &done, answer, wait_args.as_ref().zip(goal)).await?;
+    match moved.zip(wait_args) {
+        Some((subject, wait)) => crate::stacks::wait_for_members(client, &wait, &subject, revision).await,
+        None => Ok(()),
+    }
 }

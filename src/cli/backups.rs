@@ -1,21 +1,87 @@
 //! `quorate backups`: the status of the backups of the cluster's state, by node, and of data, by instance.
 
+use std::time::Duration;
+
 use quorate_model::backup::BackupStatus;
 use quorate_model::ids::NodeId;
 use quorate_model::job::format_utc;
 use quorate_model::level::FeatureLevel;
 use quorate_model::text::clean_line;
-use quorate_proto::ViewTable;
 use quorate_proto::error::ApiError;
+use quorate_proto::planned_change::Change;
+use quorate_proto::{ChooseDataRequest, ViewSelection, ViewTable};
 use quorate_state::plan_report::format_bytes;
 use quorate_view::{ClusterView, DataBackupsView, DataView};
 use serde_json::{Value, json};
 
 use crate::client::ApiClient;
+use crate::fetch::fetch_selection;
 use crate::list::{ListArgs, ListFormat, print_list};
+use crate::report::{WriteReport, report_write};
 use crate::table::{TextTable, format_duration};
 
-pub(super) async fn list_backups(client: &mut ApiClient, args: &ListArgs) -> Result<(), ApiError> {
+const POLL_INTERVAL: Duration = Duration::from_millis(300);
+
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Examples:
+  quorate backups
+  quorate backups shop --now       back a stack or an instance up, as before an upgrade")]
+pub struct BackupsArgs {
+    #[command(flatten)]
+    pub(super) list: ListArgs,
+    /// Make a backup of the named stack, service or instance, and wait until it is stored
+    #[arg(long, requires = "filter", conflicts_with_all = ["watch", "local"])]
+    pub(super) now: bool,
+}
+
+pub(super) async fn run_backups_command(client: &mut ApiClient, args: &BackupsArgs) -> Result<(), ApiError> {
+    match &args.list.filter {
+        Some(subject) if args.now => back_up_now(client, subject).await,
+        Some(_) | None => list_backups(client, &args.list).await,
+    }
+}
+
+async fn back_up_now(client: &mut ApiClient, subject: &str) -> Result<(), ApiError> {
+    let action = ChooseDataRequest::BACK_UP.to_owned();
+    let request = ChooseDataRequest { slot: subject.to_owned(), action, ..Default::default() };
+    let answer = client.submit(Change::ChooseData(request)).await?;
+    let (name, ordinal) = subject.split_once('/').unwrap_or((subject, "0"));
+    let fail = |why: &str| {
+        ApiError::failed(
+            format!("{subject} is not backed up: {why}"),
+            format!("see `quorate state {subject}`"),
+        )
+    };
+    loop {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        let selection = ViewSelection { with_stacks: true, ..ViewSelection::of_services(&[name]) };
+        let view = fetch_selection(client, false, selection).await?.view;
+        if view.revision.0 < answer.revision {
+            continue;
+        }
+        let instance = view
+            .find_stack_of(name)
+            .map_or_else(|| format!("{name}/{ordinal}"), |it| it.name.first_slot().to_string());
+        let data = view.data.get(&instance).ok_or_else(|| fail("it was deleted"))?;
+        let backups = data
+            .backups
+            .as_ref()
+            .filter(|it| !it.read_only)
+            .ok_or_else(|| fail("it no longer makes backups"))?;
+        if !backups.is_requested
+            && let Some(made) = backups.backups.first()
+        {
+            let what = format!("made the backup {} of {subject}", made.id);
+            let report = WriteReport { json: vec![("backup", json!(made))], ..WriteReport::from(&what) };
+            return report_write(client, report, answer, None).await;
+        }
+        if let Some(why) = backups.failure.as_ref().or(data.wait_reason.as_ref()) {
+            return Err(fail(why));
+        }
+    }
+}
+
+async fn list_backups(client: &mut ApiClient, args: &ListArgs) -> Result<(), ApiError> {
     print_list(
         client,
         args,

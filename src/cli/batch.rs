@@ -91,6 +91,7 @@ impl ServiceBatch {
         group: Option<&str>,
     ) -> Result<Self, ApiError> {
         let Some(group) = group else {
+            let names = &expand_stacks(verb, view, names)[..];
             let is_missing =
                 |name: &&String| view.list_specs().all(|spec| spec.name.as_str() != name.as_str());
             if let [kind, rest @ ..] = names
@@ -180,6 +181,23 @@ impl ServiceBatch {
     }
 }
 
+/// Replaces the name of each stack with its owner and the services that the command applies to.
+fn expand_stacks(verb: BatchVerb, view: &ClusterView, names: &[String]) -> Vec<String> {
+    let mut expanded = Vec::new();
+    for name in names {
+        match view.find_stack(name) {
+            Some(owner) if crate::stacks::names_stack(view, name) => {
+                let members = require_members(view, owner.name.stack_name()).unwrap_or_default().into_iter();
+                expanded.extend(
+                    members.filter(|it| explain_skip(verb, view, it).is_none()).map(|it| it.name.to_string()),
+                );
+            }
+            Some(_) | None => expanded.push(name.clone()),
+        }
+    }
+    expanded
+}
+
 /// Answers a line such as `delete deployment web`, whose first word is what another tool calls a kind of object.
 fn explain_kind(verb: BatchVerb, kind: &str, names: &[String]) -> Option<ApiError> {
     let command = verb.command();
@@ -235,8 +253,12 @@ fn add_after_prerequisites(
 /// Says why the command does not apply to a member of a group.
 fn explain_skip(verb: BatchVerb, view: &ClusterView, spec: &ServiceSpec) -> Option<String> {
     let name = &spec.name;
+    let stack = spec.stack_owner().and_then(|owner| view.services.get(owner)?.spec.stack.as_ref());
     match verb {
         BatchVerb::Delete | BatchVerb::Purge => None,
+        BatchVerb::Start if stack.is_some_and(|stack| !stack.services.contains(name)) => {
+            Some(format!("{name} is no longer in the stack's file, so it is not started"))
+        }
         BatchVerb::Stop if spec.job.is_some() => {
             Some(format!("{name} is a job and keeps its schedule; `quorate job pause {name}` pauses it"))
         }

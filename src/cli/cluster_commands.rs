@@ -107,8 +107,8 @@ pub enum ClusterCommand {
     History(past::HistoryArgs),
     /// Save the nodes' recorded history to a file, for replay on any machine
     Bundle(bundle::BundleArgs),
-    /// List the backups of instances' data and of the cluster's state
-    Backups(ListArgs),
+    /// List the backups of instances' data and of the cluster's state, or make one now
+    Backups(backups::BackupsArgs),
     /// List active alerts and who was notified
     Alerts(alerts::AlertsArgs),
     /// Mute alert notifications for a given duration
@@ -172,8 +172,8 @@ impl ClusterCommand {
             | Self::Jobs(list)
             | Self::Sessions(list)
             | Self::Groups(list)
-            | Self::Backups(list)
             | Self::Deleted(list) => !list.watch,
+            Self::Backups(args) => !args.now && !args.list.watch,
             Self::Alerts(args) => !args.test && !args.list.watch,
             Self::State(args) => !args.is_decision(),
             Self::Why(_) | Self::Versions(_) | Self::History(_) => true,
@@ -232,7 +232,7 @@ pub async fn run_cluster_command(global: &GlobalArgs, command: ClusterCommand) -
         ClusterCommand::WhatIf(args) => what_if::show_losses(client, &args).await,
         ClusterCommand::History(args) => past::show_history(client, &args).await,
         ClusterCommand::Bundle(args) => bundle::save_bundle(client, &args).await,
-        ClusterCommand::Backups(args) => backups::list_backups(client, &args).await,
+        ClusterCommand::Backups(args) => backups::run_backups_command(client, &args).await,
         ClusterCommand::Alerts(args) => alerts::show_alerts(client, args).await,
         ClusterCommand::Silence(args) => alerts::set_silence(client, args).await,
         ClusterCommand::Unsilence { key } => {

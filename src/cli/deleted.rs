@@ -72,6 +72,9 @@ pub(super) async fn delete_services(
     }
     let verb = if args.purge { BatchVerb::Purge } else { BatchVerb::Delete };
     let outcome = match &args.services[..] {
+        [name] if crate::stacks::is_stack(client, name).await => {
+            delete_several(client, verb, args, is_dry_run).await
+        }
         [_] if is_dry_run => {
             let batch = ServiceBatch::new(verb, args.services.clone(), []);
             batch.print_dry_run(client).await
@@ -135,7 +138,14 @@ async fn delete_several(
         return batch.print_dry_run(client).await;
     }
     if args.purge && !args.yes {
-        names.iter().try_for_each(|name| confirm_purge(&view, name))?;
+        // The members of a stack have no data of their own, so one question covers them.
+        let is_covered = |name: &&ServiceName| {
+            view.services
+                .get(*name)
+                .and_then(|it| it.spec.stack_owner())
+                .is_some_and(|owner| names.contains(owner))
+        };
+        names.iter().filter(|name| !is_covered(name)).try_for_each(|name| confirm_purge(&view, name))?;
     }
     let mut answer = batch.check_and_submit(client).await?;
     if !args.purge {
@@ -167,10 +177,14 @@ async fn delete_one(
             confirm_purge(view, &name)?;
         }
     }
-    let answer = client.submit(change).await?;
+    let mut answer = client.submit(change).await?;
+    let owner = before.as_ref().ok().and_then(|view| view.services.get(&name)?.spec.stack_owner());
+    answer.notes.extend(
+        owner.map(|it| format!("its volumes stay in its stack; see `quorate state {}`", it.stack_name())),
+    );
     let revision = answer.revision;
     let changed = answer.changed;
-    let data = if purge { " with all its data" } else { "" };
+    let data = if purge && owner.is_none() { " with all its data" } else { "" };
     report_write(client, &format!("deleting {service}{data}"), answer, None).await?;
     if let Ok(view) = &before
         && !purge

@@ -73,8 +73,11 @@ fn group_rows(view: &ClusterView) -> impl Iterator<Item = GroupRow<'_>> {
         .chain(view.jobs.values().filter_map(|job| job.group.as_ref()))
         .map(|name| (name, Vec::new()))
         .collect();
-    for (group, service) in
-        view.services.values().filter_map(|service| Some((service.group.as_ref()?, service)))
+    for (group, service) in view
+        .services
+        .values()
+        .filter(|it| it.spec.stack.is_none())
+        .filter_map(|service| Some((service.group.as_ref()?, service)))
     {
         groups.entry(group).or_default().push(service);
     }

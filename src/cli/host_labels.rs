@@ -2,25 +2,14 @@
 //! alert would ever mention it.
 
 use std::collections::BTreeMap;
-use std::net::Ipv4Addr;
 
-use quorate_model::certificates::list_host_names;
+use quorate_model::routes::{Route, list_host_words};
 use quorate_model::spec::ServiceSpec;
 use quorate_model::text::clean_line;
 
 /// Returns the words of the label `host` that a front can serve, and the others.
 pub(crate) fn split_hosts(labels: &BTreeMap<String, String>) -> (Vec<&str>, Vec<&str>) {
-    let label = labels.get("host").map_or("", String::as_str);
-    label.split([',', ' ']).filter(|word| !word.is_empty()).partition(|word| is_servable(word))
-}
-
-fn is_servable(word: &str) -> bool {
-    // The recipe for Caddy takes every word of digits and dots for an address.
-    if word.chars().all(|c| c.is_ascii_digit() || c == '.') {
-        return word.parse::<Ipv4Addr>().is_ok();
-    }
-    let alone = BTreeMap::from([("host".to_owned(), word.to_owned())]);
-    word == "*" || !list_host_names(&alone).is_empty()
+    list_host_words(labels).partition(|word| Route::parse(word).is_some())
 }
 
 /// This is a note and no error, because a front with a template of its own may read the label differently.
@@ -30,7 +19,7 @@ pub fn note_on_hosts(spec: &ServiceSpec) -> Option<String> {
         return None;
     }
     Some(format!(
-        "{}: a front cannot serve the host {}; write each name without a scheme, port, path, wildcard or final dot, \
+        "{}: a front cannot serve the host {}; write each name without a scheme, port, wildcard, or final dot or slash, \
          and an international name in its xn-- form",
         spec.name,
         clean_line(&bad.join(", "))

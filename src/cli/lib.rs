@@ -46,6 +46,7 @@ pub mod service_files;
 mod sessions;
 pub mod show;
 pub mod snapshots;
+mod stacks;
 mod state;
 mod stop_start;
 mod switchover;

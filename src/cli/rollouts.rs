@@ -14,6 +14,7 @@ use crate::client::ApiClient;
 use crate::fetch::fetch_any_selection;
 use crate::output_format::{OutputFormat, print, print_json};
 use crate::report::{report_deploy, report_write};
+use crate::stacks::{is_stack, list_running_members};
 use crate::table::{TextTable, format_time};
 use crate::wait::{WaitArgs, WaitGoal};
 
@@ -42,6 +43,7 @@ pub struct VersionsArgs {
 #[command(after_help = "Examples:
   quorate rollback web --wait
   quorate rollback web --to 3 --dry-run
+  quorate rollback shop            the services that a stack's last deploy replaced
 
 A rollback keeps the current number of instances. It does not wait for canaries, approval or a
 maintenance window.")]
@@ -116,7 +118,12 @@ impl RolloutCommand {
 pub(super) async fn roll_back_service(client: &mut ApiClient, args: &RollbackArgs) -> Result<(), ApiError> {
     let RolloutTarget { service, wait } = &args.target;
     let answer = client.submit(args.to_change()).await?;
-    report_deploy(client, &format!("rolling {service} back"), vec![service.clone()], answer, wait).await
+    let names = if is_stack(client, service).await {
+        list_running_members(client, service).await?
+    } else {
+        vec![service.clone()]
+    };
+    report_deploy(client, &format!("rolling {service} back"), names, answer, wait).await
 }
 
 pub(super) async fn steer_rollout(client: &mut ApiClient, command: &RolloutCommand) -> Result<(), ApiError> {

@@ -8,7 +8,7 @@ use quorate_model::text::clean_line;
 use quorate_proto::ViewTable;
 use quorate_proto::error::ApiError;
 use quorate_status::{ShellVoice, Situation, StatusLines, describe_tolerance};
-use quorate_view::table_cells::{instance_cells, serialized_name, service_cells};
+use quorate_view::table_cells::{instance_cells, serialized_name};
 use quorate_view::{ClusterView, NodeView, Outlook, Severity, unencrypted_nodes};
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -111,8 +111,8 @@ pub(super) async fn list_services(client: &mut ApiClient, args: &ListArgs) -> Re
 fn services_table(view: &ClusterView, filter: &str) -> String {
     let mut table =
         TextTable::new(["SERVICE", "PRIORITY", "EXCLUSIVE", "HEALTHY", "VERSION", "NODES", "VERDICT", "WHY"]);
-    for service in view.services.values() {
-        table.add_match(filter, service, service_cells(service));
+    for (service, cells) in crate::stacks::list_service_rows(view) {
+        table.add_match(filter, service, cells);
     }
     table.render_matches(filter, "no services: deploy one with `quorate deploy -f FILE`")
 }
@@ -129,7 +129,11 @@ pub(super) async fn list_instances(client: &mut ApiClient, args: &ListArgs) -> R
 fn instances_table(view: &ClusterView, filter: &str) -> String {
     let mut table =
         TextTable::new(["INSTANCE", "NODE", "STATE", "HEALTH", "TOKEN", "PID", "RESTARTS", "WAITS FOR"]);
-    for instance in view.instances.values() {
+    // The idle process of a stack is of interest only while the stack waits.
+    let is_idle = |it: &quorate_view::InstanceView| {
+        it.service.stack_name() != it.service.as_str() && it.state == quorate_view::InstanceState::Running
+    };
+    for instance in view.instances.values().filter(|instance| !is_idle(instance)) {
         let [slot, node, state, health, token, pid, restarts, waits] = instance_cells(instance);
         // A database's members are checked by their role, so "unchecked" would be untrue of them.
         let health = if instance.health == Health::Unchecked { "-".to_owned() } else { health };

@@ -7,6 +7,9 @@ use clap::{ArgGroup, Args};
 use quorate_formats::verdicts::without_referral;
 use quorate_model::data_backup::WantedBackup;
 use quorate_model::ids::{NodeId, ServiceName, SlotId, Token};
+use quorate_model::job::format_utc;
+use quorate_model::stack_volumes::RestoreScope;
+use quorate_model::units::WallMs;
 use quorate_proto::error::{ApiError, ErrorCode};
 use quorate_proto::planned_change::Change;
 use quorate_proto::{ChooseDataRequest, ViewSelection, ViewTable};
@@ -30,27 +33,37 @@ const MAX_NAMED: usize = 10;
 const CHECK_PATIENCE: Duration = Duration::from_secs(300);
 
 #[derive(Debug, Args)]
-#[command(group(ArgGroup::new("decision").args(["use_copy", "restore", "empty", "keep"]).requires("subject")))]
+#[command(group(ArgGroup::new("decision").args(["use_copy", "restore", "empty", "keep", "erase_volume"]).requires("subject")))]
 #[command(
-    after_help = "This command never erases data. A replaced folder is kept, and `quorate deleted` lists it.
+    after_help = "Only --erase-volume erases data. A replaced folder is kept, and `quorate deleted` lists it.
 
 Examples:
   quorate state                          show which nodes hold each instance's data
   quorate state db/0                     list all copies of the data, and your options
   quorate state db/0 --use-copy n2       start the instance with the copy on n2
   quorate state db/0 --restore latest    start the instance with its newest backup
+  quorate state shop --restore 2h --volume uploads
   quorate state db/0 --empty --confirm db/0
   quorate state db/0 --keep              keep the current data, and clear the alert"
 )]
 pub struct StateArgs {
-    /// A service or job, or one instance as SERVICE/ORDINAL
+    /// A stack, service or job, or one instance as SERVICE/ORDINAL
     subject: Option<String>,
     /// Start the instance with the data stored on NODE, even if there is a newer copy
     #[arg(long, value_name = "NODE[@GENERATION]", value_parser = parse_copy)]
     use_copy: Option<(NodeId, Option<Token>)>,
-    /// Start the instance with this backup: an id that `quorate state INSTANCE` lists, or latest
-    #[arg(long, value_name = "BACKUP")]
-    restore: Option<WantedBackup>,
+    /// Start the instance with this backup: an id that `quorate state INSTANCE` lists, latest, or the newest up to a time such as 2h or 2026-02-28T14:30
+    #[arg(long, value_name = "BACKUP", value_parser = parse_restore_point)]
+    restore: Option<RestorePoint>,
+    /// Restore only this volume of a stack, and keep the others as they are; may be repeated
+    #[arg(long, value_name = "NAME", requires = "restore", conflicts_with_all = ["use_copy", "empty", "keep", "erase_volume"])]
+    volume: Vec<String>,
+    /// Let the volumes of a stack that the backup lacks start empty
+    #[arg(long, requires = "restore")]
+    allow_empty: bool,
+    /// Erase a volume that no service of the stack uses any more
+    #[arg(long, value_name = "NAME")]
+    erase_volume: Option<String>,
     /// Start the instance with an empty state folder
     #[arg(long)]
     empty: bool,
@@ -67,6 +80,27 @@ pub struct StateArgs {
     wait: WaitArgs,
 }
 
+#[derive(Debug, Clone, Copy)]
+enum RestorePoint {
+    Backup(WantedBackup),
+    Until(WallMs),
+}
+
+fn parse_restore_point(text: &str) -> Result<RestorePoint, String> {
+    text.parse().map(RestorePoint::Backup).or_else(|not_an_id: String| {
+        // A mistyped id must not be read as a number of seconds or days.
+        if text.len() > 4 && text.bytes().all(|digit| digit.is_ascii_hexdigit())
+            || text.parse::<u64>().is_ok()
+        {
+            return Err(not_an_id);
+        }
+        let time = crate::args::parse_moment(text, quorate_host::system::wall_now());
+        // To the node, 0 means that no time was given.
+        time.map(|time| RestorePoint::Until(time.max(WallMs(1))))
+            .map_err(|remedy| format!("{not_an_id}; for a time, {remedy}"))
+    })
+}
+
 fn parse_copy(text: &str) -> Result<(NodeId, Option<Token>), String> {
     let (node, generation) = text.split_once('@').map_or((text, None), |(node, rest)| (node, Some(rest)));
     let wrong =
@@ -77,7 +111,11 @@ fn parse_copy(text: &str) -> Result<(NodeId, Option<Token>), String> {
 impl StateArgs {
     /// True if the command changes something instead of only showing data.
     pub(super) fn is_decision(&self) -> bool {
-        self.use_copy.is_some() || self.restore.is_some() || self.empty || self.keep
+        self.use_copy.is_some()
+            || self.restore.is_some()
+            || self.empty
+            || self.keep
+            || self.erase_volume.is_some()
     }
 
     pub(super) fn choose_output(&self, global: OutputFormat) -> OutputFormat {
@@ -109,6 +147,7 @@ pub(super) async fn run_state_command(client: &mut ApiClient, args: &StateArgs) 
 fn select_subject(args: &StateArgs) -> ViewSelection {
     ViewSelection {
         services: args.subject.iter().filter_map(|it| it.split('/').next()).map(str::to_owned).collect(),
+        with_stacks: true,
         ..ViewSelection::of_tables(&[
             ViewTable::Nodes,
             ViewTable::Services,
@@ -125,6 +164,8 @@ fn select_rows<'a>(view: &'a ClusterView, subject: Option<&str>) -> Result<Vec<&
         return Err(ApiError::failed(message, "upgrade it, or ask another node"));
     }
     let Some(subject) = subject else { return Ok(view.data.values().map(AsRef::as_ref).collect()) };
+    let stack = subject.split('/').next().and_then(|name| view.find_stack_of(name));
+    let subject = stack.map_or(subject, |owner| owner.name.as_str());
     let slot = subject.contains('/').then(|| subject.parse::<SlotId>()).transpose()?;
     let service: ServiceName =
         slot.as_ref().map_or_else(|| subject.parse(), |slot| Ok(slot.service.clone()))?;
@@ -166,6 +207,10 @@ fn overview_table(view: &ClusterView, rows: &[&DataView]) -> String {
             data.newest_copy().filter(|_| !data.waits).and_then(describe_trouble).map(str::to_owned),
             data.displaced.last().map(|displaced| displaced.describe()),
             data.choice.as_ref().map(|choice| choice.describe()),
+            data.volumes
+                .iter()
+                .find(|it| it.used_by.is_empty())
+                .map(|it| format!("nothing uses the volume {}", it.name)),
             data.copy_limits
                 .obstacles
                 .first()
@@ -234,7 +279,7 @@ fn instance_text(view: &ClusterView, data: &DataView) -> String {
             path,
         ]);
     }
-    let backups = list_instance_backups(view, data);
+    let backups = crate::stacks::format_volumes(data) + &list_instance_backups(view, data);
     text += &format!("\n{}{backups}\nwhat you can do:\n", table.render("no folder yet"));
     if let Some(lost) = data.newest_copy().filter(|copy| data.waits && !copy.reachable) {
         text += &format!("  wait\n      it starts with all its data when {} is back\n", lost.node);
@@ -285,21 +330,13 @@ impl<'a> Decision<'a> {
                 let change = DataChange::UseCopy { node: node.clone(), generation: copy.generation.parse()? };
                 (change, Some(copy.describe(view.at)))
             }
-            (None, Some(wanted)) => {
-                // While the instance has its data, its node may be backing up the very damage that is to be undone.
-                let newest = data
-                    .list_backups()
-                    .first()
-                    .filter(|backup| backup.other_cluster.is_none())
-                    .filter(|_| wanted == WantedBackup::Latest && !data.may_have_newer_backups());
-                let wanted = newest.map_or(wanted, |backup| WantedBackup::Id(backup.id));
-                (
-                    DataChange::RequestRestore { wanted, if_latest: newest.is_some() },
-                    Some(describe_backup(data, wanted)?),
-                )
+            (None, Some(point)) => {
+                choose_restore(view, data, args, point).map(|(change, start)| (change, Some(start)))?
             }
             (None, None) if args.empty => (DataChange::StartEmpty, Some("an empty folder".to_owned())),
-            (None, None) => (DataChange::KeepCurrent, None),
+            (None, None) => {
+                (args.erase_volume.clone().map_or(DataChange::KeepCurrent, DataChange::EraseVolume), None)
+            }
         };
         Ok(Self { data, change, start })
     }
@@ -307,6 +344,55 @@ impl<'a> Decision<'a> {
     fn to_request(&self) -> ChooseDataRequest {
         quorate_cockpit::messages::data_request(self.data.instance.clone(), &self.change).unwrap_or_default()
     }
+}
+
+/// Returns the change, and describes the data that the instance will start on.
+fn choose_restore(
+    view: &ClusterView,
+    data: &DataView,
+    args: &StateArgs,
+    point: RestorePoint,
+) -> Result<(DataChange, String), ApiError> {
+    let is_stack = view.find_stack_of(data.service.as_str()).is_some();
+    let mut scope = RestoreScope {
+        volumes: args.volume.iter().cloned().collect(),
+        allows_empty: args.allow_empty,
+        until: None,
+    };
+    let mut own = data.list_backups().iter().filter(|backup| backup.other_cluster.is_none());
+    let (wanted, if_latest) = match point {
+        // While the instance has its data, its node may be backing up the very damage that is to be undone.
+        RestorePoint::Backup(WantedBackup::Latest) if !data.may_have_newer_backups() => {
+            own.next().map_or((WantedBackup::Latest, false), |newest| (WantedBackup::Id(newest.id), true))
+        }
+        RestorePoint::Backup(wanted) => (wanted, false),
+        RestorePoint::Until(time) => match own.find(|backup| backup.at <= time) {
+            Some(backup) => (WantedBackup::Id(backup.id), false),
+            // Its node also looks into the repositories that its services once had.
+            None if is_stack => {
+                scope.until = Some(time);
+                (WantedBackup::Latest, false)
+            }
+            None => {
+                return Err(ApiError::not_found(
+                    format!(
+                        "this cluster has no backup of {} from {} or earlier",
+                        data.instance,
+                        format_utc(time)
+                    ),
+                    format!("see `quorate state {}`", data.instance),
+                ));
+            }
+        },
+    };
+    let mut start = describe_backup(data, wanted)?;
+    if let Some(time) = scope.until {
+        start = format!("the newest backup up to {}", format_utc(time));
+    }
+    if !args.volume.is_empty() {
+        start = format!("{start} for only {}", args.volume.join(", "));
+    }
+    Ok((DataChange::RestoreStack { wanted, if_latest, scope }, start))
 }
 
 /// The node that has the data looks for an id that is not listed, because another cluster may have made it since.
@@ -396,21 +482,33 @@ async fn decide(client: &mut ApiClient, args: &StateArgs) -> Result<(), ApiError
     let data = decision.data;
     let instance = &decision.data.instance;
     let what = match &decision.start {
+        None if args.erase_volume.is_some() => {
+            let what = format!(
+                "the volume {} of {instance} will be erased",
+                args.erase_volume.as_deref().unwrap_or_default()
+            );
+            confirm(instance, args.confirm.as_deref(), &what, "This cannot be undone.")?;
+            what
+        }
         Some(start) => {
             let instead = data.newest_copy().map(|copy| format!(" instead of {}", copy.describe(view.at)));
             let what = format!("{instance} will start on {start}{}", instead.unwrap_or_default());
-            confirm(instance, args.confirm.as_deref(), &what)?;
+            confirm(instance, args.confirm.as_deref(), &what, "A running instance is stopped for that.")?;
             what + &describe_missing_proof(&view, instance).unwrap_or_default()
         }
         None if data.choice.is_some() => format!("withdrew the choice of other data for {instance}"),
         None => format!("{instance} keeps its current data"),
     };
     let answer = client.submit(Change::ChooseData(decision.to_request())).await?;
-    if let Some(wanted) = args.restore {
+    if let DataChange::RestoreStack { wanted, .. } = decision.change {
         await_backup_check(client, args, instance, wanted).await?;
     }
-    let goal = if args.keep { WaitGoal::None } else { WaitGoal::DataChosen(instance.clone()) };
-    report_write(client, &what, answer, Some((&args.wait, goal))).await
+    if decision.start.is_none() {
+        return report_write(client, &what, answer, Some((&args.wait, WaitGoal::None))).await;
+    }
+    let revision = answer.revision;
+    report_write(client, &what, answer, Some((&args.wait, WaitGoal::DataChosen(instance.clone())))).await?;
+    crate::stacks::wait_for_members(client, &args.wait, instance, revision).await
 }
 
 /// Waits until the instance's node has looked for the backup, and fails with its reason if it refuses the restore.
@@ -445,13 +543,17 @@ async fn await_backup_check(
 }
 
 /// Requires the operator to type the instance's name, because the instance will start without its latest writes.
-fn confirm(instance: &str, given: Option<&str>, what: &str) -> Result<(), ApiError> {
+fn confirm(instance: &str, given: Option<&str>, what: &str, warning: &str) -> Result<(), ApiError> {
+    let is_named = |name: &str| {
+        name == instance
+            || ServiceName::of_stack(name).is_ok_and(|it| it.first_slot().to_string() == instance)
+    };
     let refuse = |why: String| {
         let remedy = format!("to confirm it without being asked, add --confirm {instance}");
         Err(ApiError::usage(format!("{why}; nothing was changed"), remedy))
     };
     match given {
-        Some(name) if name == instance => return Ok(()),
+        Some(name) if is_named(name) => return Ok(()),
         Some(name) => return refuse(format!("--confirm names {name}, but the instance is {instance}")),
         None if !std::io::stdin().is_terminal() => {
             return refuse(format!("confirmation is required, because {what}"));
@@ -460,10 +562,9 @@ fn confirm(instance: &str, given: Option<&str>, what: &str) -> Result<(), ApiErr
     }
     let mut stderr = std::io::stderr().lock();
     let mut typed = String::new();
-    let prompted =
-        write!(stderr, "{what}.\nA running instance is stopped for that. Type {instance} to confirm: ");
+    let prompted = write!(stderr, "{what}.\n{warning} Type {instance} to confirm: ");
     match prompted.and_then(|()| stderr.flush()).and_then(|()| std::io::stdin().read_line(&mut typed)) {
-        Ok(_) if typed.trim() == instance => Ok(()),
+        Ok(_) if is_named(typed.trim()) => Ok(()),
         _ => refuse(format!("not confirmed: you did not type {instance}")),
     }
 }

@@ -42,15 +42,16 @@ async fn change_services(
     is_dry_run: bool,
 ) -> Result<(), ApiError> {
     let StopStartArgs { services, group, wait } = args;
+    let is_single = matches!(&services[..], [name] if !crate::stacks::is_stack(client, name).await);
     let batch = match &services[..] {
-        [_] => ServiceBatch::new(verb, services.clone(), []),
+        [_] if is_single => ServiceBatch::new(verb, services.clone(), []),
         _ => ServiceBatch::select(verb, &fetch_services(client, false).await?, services, group.as_deref())?,
     };
     if is_dry_run {
         return batch.print_dry_run(client).await;
     }
     let answer = match &services[..] {
-        [service] => client.submit(verb.to_change(service)).await?,
+        [service] if is_single => client.submit(verb.to_change(service)).await?,
         _ => batch.check_and_submit(client).await?,
     };
     let names = batch.names;
@@ -58,8 +59,7 @@ async fn change_services(
         return report_deploy(client, &format!("starting {}", names.join(", ")), names, answer, wait).await;
     }
     let what = format!("stopping {}", names.join(", "));
-    let report =
-        if services.len() == 1 { WriteReport::from(&what) } else { WriteReport::of_services(&what, &answer) };
+    let report = if is_single { WriteReport::from(&what) } else { WriteReport::of_services(&what, &answer) };
     let goal = WaitGoal::All(names.into_iter().map(WaitGoal::Stopped).collect());
     report_write(client, report, answer, Some((wait, goal))).await
 }

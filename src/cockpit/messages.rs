@@ -46,7 +46,21 @@ pub fn data_request(slot: String, change: &DataChange) -> Option<ChooseDataReque
         }
         DataChange::StartEmpty => ChooseDataRequest::START_EMPTY,
         DataChange::KeepCurrent => ChooseDataRequest::KEEP_CURRENT,
+        DataChange::RestoreStack { wanted, if_latest, scope } => {
+            request.backup = wanted.to_string();
+            request.if_latest = *if_latest;
+            request.volumes.extend(scope.volumes.iter().cloned());
+            request.allow_empty = scope.allows_empty;
+            request.until_ms = scope.until.unwrap_or_default().0;
+            ChooseDataRequest::RESTORE
+        }
+        DataChange::RequestBackup => ChooseDataRequest::BACK_UP,
+        DataChange::EraseVolume(name) => {
+            request.volumes.push(name.clone());
+            ChooseDataRequest::ERASE_VOLUME
+        }
         DataChange::Confirm { .. }
+        | DataChange::RecordVolumes { .. }
         | DataChange::AnswerRestore { .. }
         | DataChange::RecordBackups { .. }
         | DataChange::Discover { .. }

@@ -105,8 +105,8 @@ enum LocalCommand {
     /// Run a node's native processes and enforce their deadlines; nodes start this automatically
     #[command(hide = true)]
     Guard(quorate_guard::GuardArgs),
-    /// Wait until stopped; this is the process of a service that only holds a floating address
-    #[command(hide = true)]
+    /// Wait until stopped; this is the process of a service that only holds a floating address or volumes
+    #[command(hide = true, alias = "hold-volumes")]
     HoldAddress,
     /// Render a template under a memory limit; nodes start this automatically
     #[command(hide = true)]

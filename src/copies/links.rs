@@ -77,6 +77,7 @@ impl LinkRules {
                     mounts: container.mounts.clone(),
                 })
             }
+            _ if spec.stack.is_some() => Some(ContainerPaths { state: Vec::new(), mounts: Vec::new() }),
             Workload::Process(_) | Workload::Unit(_) | Workload::Machine(_) => None,
         };
         // A link in a snapshot may lead into the state folder, which arrives with the snapshot.

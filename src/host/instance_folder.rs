@@ -31,6 +31,7 @@ impl InstanceOwner {
     pub fn of_workload(workload: &Workload, account: &Account) -> Self {
         match workload {
             Workload::Container(_) | Workload::Machine(_) => Self::Engine,
+            _ if workload.holds_volumes() => Self::Engine,
             Workload::Process(_) | Workload::Unit(_) if account.uid == own_uid() => Self::Node,
             Workload::Process(_) | Workload::Unit(_) => Self::Account(account.clone()),
         }

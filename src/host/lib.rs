@@ -42,6 +42,7 @@ pub mod signal;
 pub mod slot_folders;
 #[cfg(test)]
 mod slot_folders_tests;
+pub mod stack_folder;
 pub mod standard_streams;
 pub mod state_disk;
 pub mod subprocess;

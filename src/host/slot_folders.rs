@@ -121,7 +121,7 @@ impl<'a> SlotFolders<'a> {
             Preparation::KeepInPlace => self.follow_renamed_dir(&contents, &found[0], data)?,
             Preparation::CreateEmpty => {
                 ensure!(
-                    backup.is_some() || !matches!(source, DataSource::Backup(_)),
+                    backup.is_some() || !matches!(source, DataSource::Backup(_) | DataSource::Gathered),
                     "the backup is not downloaded"
                 );
                 self.replace(&contents, data, &backup.map_or(Incoming::Nothing, Incoming::Staged))?;
@@ -146,6 +146,12 @@ impl<'a> SlotFolders<'a> {
         let contents = self.read_contents(DataSource::Copied { operation, generation: None })?;
         self.clear_place(&contents, token, None)?;
         self.fill_place(DataMark::NONE, &Incoming::Staged(&self.layout.staging_dir(operation)))?;
+        Ok(self.own.as_folder().remove_all(MARK_FILE)?)
+    }
+
+    /// Moves the data aside, for a slot that no longer has a state folder.
+    pub fn give_up(&self, now: Token) -> anyhow::Result<()> {
+        self.clear_place(&self.read_contents(DataSource::Empty)?, now, None)?;
         Ok(self.own.as_folder().remove_all(MARK_FILE)?)
     }
 

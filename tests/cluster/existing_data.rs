@@ -58,11 +58,11 @@ fn the_volumes_and_folders_of_a_project_are_copied_in_once_and_follow_it_to_anot
         let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
         if output.status.success() { Ok(text) } else { Err(text) }
     };
-    let service = format!("{name}-db");
+    let service = format!("{name}.stack");
     let locate =
         |at: usize, volume: &str| cluster.data(at).join(format!("instances/{service}.0/volumes/{volume}"));
     let await_logs = |at: usize, expected: &str| {
-        for volume in ["rows", "folder-data", "image-cache"] {
+        for volume in ["rows", "folder-data", "db.image-cache"] {
             await_some(volume, || {
                 let log = fs::read_to_string(locate(at, volume).join("log")).unwrap_or_default();
                 if log == expected { Ok(()) } else { Err(log) }

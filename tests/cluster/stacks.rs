@@ -37,7 +37,7 @@ spec:
 ";
 
 /// `app` runs only once `fix` has prepared its volume, and has further data in the `VOLUME` of its image, as has `cache`.
-/// `worker` writes each number to `a` and then to `b`.
+/// `worker` writes each number to `a` and then to `b`, which is in another volume.
 const PROJECT: &str =
     "x-common: &common {image: IMAGE, pull_policy: never, init: true, stop_grace_period: 1s}
 services:
@@ -53,7 +53,7 @@ services:
     <<: *common
     restart: always
     volumes: ['files:/files']
-    command: sh -c 'touch /ready; while sleep 0.01; do echo >> /files/a; echo >> /files/b; done'
+    command: sh -c 'touch /ready; while sleep 0.01; do echo >> /files/a; echo >> /data/b; done'
   cache:
     <<: *common
     restart: always
@@ -81,29 +81,32 @@ fn a_project_with_an_init_container_and_two_writers_is_copied_and_drained_with_t
     cluster.done(0, &["deploy", "-f", project.to_str().unwrap(), "--wait"]);
     let source = cluster.place(&cluster.running(0, "shop-app", 1)[0]["node"]);
     let target = 1 - source;
-    let standby = StandbyStore::new(&DataLayout::new(cluster.data(target)), "shop-app/0".parse().unwrap());
+    let standby = StandbyStore::new(&DataLayout::new(cluster.data(target)), "shop.stack/0".parse().unwrap());
     await_some("a standby copy has the writes of the worker", || {
         let copy = standby.read_copy().map_err(|error| error.to_string())?.ok_or("no copy")?;
         let files = Path::new(&copy.to_found_folder().report.path).join("files");
         let count =
             |name| fs::metadata(files.join(name)).map(|file| file.len()).map_err(|error| error.to_string());
-        let counts = (count("a")?, count("b")?);
-        if counts.1 > 10 && counts.0 - counts.1 <= 1 { Ok(()) } else { Err(format!("{counts:?}")) }
+        let counts = (count("a")?, count("../worker.image-data/b")?);
+        if counts.1 > 10 && counts.0.wrapping_sub(counts.1) <= 1 {
+            Ok(())
+        } else {
+            Err(format!("{counts:?}"))
+        }
     });
 
     let drained = cluster.run(0, &["drain", &format!("n{}", source + 1), "--wait"]);
     assert!(drained.status.success(), "{drained:?}");
     let instances = cluster.data(target).join("instances");
     await_some("the cache has its data on the other node", || {
-        let visits =
-            fs::read_to_string(instances.join("shop-cache.0/volumes/image-data/visits")).unwrap_or_default();
+        let visits = fs::read_to_string(instances.join("shop.stack.0/volumes/cache.image-data/visits"))
+            .unwrap_or_default();
         if visits == format!("n{}\nn{}\n", source + 1, target + 1) { Ok(()) } else { Err(visits) }
     });
-    let files = instances.join("shop-app.0/volumes/files");
+    let files = instances.join("shop.stack.0/volumes/files");
     assert!(files.join("prepared").exists() && !files.join("too-early").exists());
-    for service in ["shop-worker", "shop-cache", "shop-app"] {
-        cluster.done(0, &["stop", service, "--wait"]);
-    }
+    cluster.await_text("services", "shop (stack)");
+    cluster.done(0, &["stop", "shop", "--wait"]);
     await_networks_removed(&cluster);
 }
 

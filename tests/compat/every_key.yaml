@@ -217,7 +217,8 @@ spec: {command: [send]}
 name: archive
 replicas: 0
 on_isolation: 30s
-state: {dir: data, backup: {repository: /mnt/backup, secret: restic, schedule: "@hourly", keep: 3, pause: 2m, read_only: true}}
+state: {dir: data, backup: {repository: /mnt/backup, secret: restic, schedule: "@hourly", keep: 3, pause: 2m, read_only: true,
+  keep_daily: 7, keep_weekly: 4, keep_monthly: 6, exclude: [cache], from: live}}
 configs: [{name: colour, as: file, path: archive, executable: true}]
 spec: {command: [archive]}
 ---
@@ -227,3 +228,17 @@ executor: docker
 listen: private
 address: {ip: 198.51.100.51, interface: absent0, attach: [/bin/false], secret: restic}
 spec: {image: backend, ports: ["8099:80"]}
+---
+name: notes.stack
+stack:
+  services: [notes-db]
+  volumes: [{name: rows, alias: pages, empty: true, per_instance: true}]
+  snapshot_in: notes-db
+---
+name: notes-db
+group: notes
+replicas: 0
+executor: docker
+needs: notes.stack
+placement: {with: notes.stack}
+spec: {image: db, pull: never, volumes_in: notes.stack, volumes: ["rows:/rows"]}

@@ -108,6 +108,8 @@ def list_differences(imported: Mapping, project: Mapping, paths: list[Path]) -> 
     group = project["name"]
     own = {}
     for service in yaml.safe_load_all(imported["text"]):
+        if "stack" in service:
+            continue
         # The first alias is the name in the Compose file, even if the service's own name had to be shortened.
         name = service["spec"].get("aliases", [service["name"].removeprefix(f"{group}-")])[0]
         own[name] = describe_own(service, imported, paths)

@@ -198,9 +198,9 @@ fn shorten_intervals(page: &str) -> String {
 
 /// Adds rows to the page in the stack's volume, and waits until they and the certificate are in backups.
 fn add_rows_and_await_backups(fleet: &Fleet, at: usize) {
-    let file = format!("{DATA_DIR}/instances/shop-web.0/volumes/pages/index.html");
+    let file = format!("{DATA_DIR}/instances/shop.stack.0/volumes/pages/index.html");
     let home = await_some("the stack has a host", || {
-        let state = fleet.json(at, &["state", "shop-web/0"])?;
+        let state = fleet.json(at, &["state", "shop.stack/0"])?;
         state["items"][0]["node"]
             .as_str()
             .and_then(|name| fleet.find_host(name))
@@ -208,7 +208,7 @@ fn add_rows_and_await_backups(fleet: &Fleet, at: usize) {
     });
     fleet.hosts[home].done(&["sh", "-c", r#"seq -f 'order %g' 1000 >>"$0""#, &file]);
     let now = wall_now().0;
-    for instance in ["shop-web/0", "front/0"] {
+    for instance in ["shop.stack/0", "front/0"] {
         await_some(&format!("{instance} has a new backup"), || {
             let state = fleet.json(at, &["state", instance])?;
             let newest = state["items"][0]["backups"]["backups"][0]["at"].as_u64();

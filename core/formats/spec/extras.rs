@@ -83,4 +83,6 @@ spec_extras! {
     backup: Option<Box<spec::DataBackupPolicy>> = state.backup, STACKS;
     patience: Option<Millis> = patience, PATIENCE;
     listen: Option<spec::Listen> = listen, PATIENCE;
+    stack: Option<Arc<spec::StackSpec>> = stack, PATIENCE;
+    volume_ledger: Option<Box<quorate_model::stack_volumes::VolumeLedger>> = run.volume_ledger, PATIENCE;
 }

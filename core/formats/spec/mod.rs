@@ -175,7 +175,12 @@ pub fn required_level(spec: &ServiceSpec) -> FeatureLevel {
             FeatureLevel::STACKS,
         ),
         (
-            spec.state.backup.as_ref().is_some_and(|policy| policy.read_only || policy.own_pause.is_some()),
+            spec.state.backup.as_ref().is_some_and(|policy| {
+                policy.read_only
+                    || policy.own_pause.is_some()
+                    || !is_default(&policy.calendar)
+                    || !policy.exclude.is_empty()
+            }),
             FeatureLevel::PATIENCE,
         ),
         (
@@ -183,6 +188,7 @@ pub fn required_level(spec: &ServiceSpec) -> FeatureLevel {
             FeatureLevel::PATIENCE,
         ),
         (spec.list_attach_secrets().next().is_some(), FeatureLevel::PATIENCE),
+        (spec.stack_owner().is_some(), FeatureLevel::PATIENCE),
         (has_check_keys, FeatureLevel::RUN_ENDS),
         (spec.container_options().has_start_options(), FeatureLevel::STACKS),
         (!is_default(&spec.relations().starts), FeatureLevel::STACKS),

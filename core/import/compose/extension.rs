@@ -4,18 +4,15 @@
 use std::cmp::Reverse;
 
 use quorate_model::document::{Field, yaml_text};
-use quorate_model::spec::RestartWhen;
+use quorate_model::routes::{Route, TAKEOVER_LABEL};
 
-use super::extension_keys::{EXTENSION, is_false, is_zero, list_addresses, list_scalars};
+use super::extension_keys::{EXTENSION, list_addresses};
 use super::keys::read_text;
 use super::project::ComposeProject;
 use super::published_ports::{PublishedPort, list_published_ports};
 use super::service::ComposeService;
 use crate::context::ImportContext;
-use crate::draft::yaml_plain;
 
-/// The keys that go under `state`.
-const DATA_KEYS: [&str; 6] = ["copies", "max_loss", "every", "pause", "backup", "snapshot"];
 const MAX_HOSTS: usize = 16;
 
 /// Writes `address` and `host`.
@@ -35,6 +32,9 @@ pub(super) fn write_access_keys(project: &ComposeProject<'_>, services: &mut [Co
         let port = find("port", routed);
         if let Some(field) = address {
             service.draft.set("address", field.to_yaml_value(), field);
+        }
+        if let Some(field) = host.and(find(TAKEOVER_LABEL, Some(at))) {
+            service.draft.set(&format!("labels.{TAKEOVER_LABEL}"), field.to_yaml_value(), field);
         }
         match (host, port) {
             (Some(host), port) => _ = write_host(project, service, host, port),
@@ -102,10 +102,12 @@ fn write_host(
     port: Option<&Field<'_>>,
 ) -> Option<()> {
     let names = Vec::from_iter(host.parse_list(MAX_HOSTS)?.iter().filter_map(read_text)).join(", ");
-    if !names.chars().all(|c| c.is_ascii_alphanumeric() || ".-_*, ".contains(c)) {
+    if !names.split([',', ' ']).all(|word| {
+        Route::parse(word).is_some() || word.chars().all(|c| c.is_ascii_alphanumeric() || ".-_*".contains(c))
+    }) {
         return host.report_error(
             "this is not a host name",
-            "write it without a scheme, port or path, as in shop.example",
+            "write it without a scheme or port, as in shop.example or shop.example/api",
         );
     }
     if matches!(service.networks.mode.as_deref(), Some("host" | "none")) {
@@ -148,45 +150,6 @@ fn guess_http_port(published: &[PublishedPort], exposed: Vec<u16>) -> Option<u16
     }
 }
 
-/// Writes the keys of `state`. None of them replaces an instance.
-pub(super) fn write_data_keys(project: &ComposeProject<'_>, services: &mut [ComposeService]) {
-    let extension = &project.extension;
-    for service in services {
-        check_keys_of_sharer(project, service);
-        let has_volumes = service.draft.has("state.dir");
-        let runs_once = service.is_step() && service.restart == Some(RestartWhen::Never);
-        let declines_copies = extension.find_own(&service.name, "copies").is_some_and(is_zero);
-        // A service on every node can have neither copies nor backups.
-        let may_have_data = service.replicas.is_some() && (has_volumes || !runs_once);
-        let has_snapshot = extension.find_own(&service.name, "snapshot").is_some();
-        let inherits = |key: &str| {
-            may_have_data && !(has_snapshot && key == "pause") && (!declines_copies || key == "backup")
-        };
-        let fields = DATA_KEYS.map(|key| {
-            extension.find_own(&service.name, key).or(extension.top.get(key).filter(|_| inherits(key)))
-        });
-        for (key, field) in DATA_KEYS.into_iter().zip(fields) {
-            // `backup: false` turns the project's backup off for one service.
-            let is_off = |field: &&Field<'_>| key == "backup" && is_false(field);
-            let Some(field) = field.filter(|field| !is_off(field)) else { continue };
-            service.draft.set(&format!("state.{key}"), field.to_yaml_value(), field);
-            if !has_volumes {
-                // Only a node knows whether the image has a VOLUME.
-                service.draft.set("state.from_image", yaml_plain(true), field);
-            }
-        }
-        if let [Some(copies), None, ..] = fields
-            && !is_zero(copies)
-        {
-            service.draft.set_text("state.max_loss", "0s");
-            let remedy = "to fail over by itself, add how much it may lose, such as max_loss: 5m";
-            project
-                .context
-                .note(copies, format!("without max_loss, the project waits for a dead node; {remedy}"));
-        }
-    }
-}
-
 /// Writes the keys that a service file has too. The project's value applies to every service that has none of its own.
 pub(super) fn write_plain_keys(project: &ComposeProject<'_>, services: &mut [ComposeService]) {
     let extension = &project.extension;
@@ -195,33 +158,6 @@ pub(super) fn write_plain_keys(project: &ComposeProject<'_>, services: &mut [Com
             if let Some(field) = extension.find_own(&service.name, key).or(extension.top.get(key)) {
                 service.draft.set(key, field.to_yaml_value(), field);
             }
-        }
-    }
-}
-
-/// A shared volume is copied and backed up only as its keeper's keys say, whichever service the file has them in.
-fn check_keys_of_sharer(project: &ComposeProject<'_>, service: &ComposeService) {
-    let Some(keeper) = &service.keeper else { return };
-    let extension = &project.extension;
-    for key in DATA_KEYS {
-        let Some(own) = extension.find_own(&service.name, key) else { continue };
-        let of_keeper = extension.services.get(keeper).and_then(|keys| keys.get(key));
-        let applied = of_keeper.or(extension.top.get(key));
-        let asks_for_protection = matches!(key, "copies" | "backup") && !is_zero(own) && !is_false(own);
-        let values = list_scalars(&own.to_yaml_value());
-        if applied.is_none() && asks_for_protection {
-            project.context.refuse(
-                own,
-                format!(
-                    "{} shares a volume that {keeper} keeps, and this key would not cover that volume",
-                    service.name
-                ),
-                format!("set {key} under {EXTENSION} of {keeper}, or at the top of the file"),
-            );
-        } else if applied.is_none_or(|field| list_scalars(&field.to_yaml_value()) != values) {
-            project
-                .context
-                .note(own, format!("the volumes that {keeper} keeps follow the keys of {keeper} instead"));
         }
     }
 }

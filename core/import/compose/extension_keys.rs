@@ -9,7 +9,7 @@ use crate::context::{ImportContext, SourceKey};
 
 pub(super) const EXTENSION: &str = "x-quorate";
 const FOLDERS_KEY: &str = "folders_as_volumes";
-const KEYS: [&str; 12] = [
+const KEYS: [&str; 13] = [
     "copies",
     "max_loss",
     "every",
@@ -18,6 +18,7 @@ const KEYS: [&str; 12] = [
     "backup",
     "address",
     "host",
+    quorate_model::routes::TAKEOVER_LABEL,
     "port",
     "on_isolation",
     "listen",
@@ -60,7 +61,7 @@ impl<'a> ProjectExtension<'a> {
         self.services.get(service)?.get(key)
     }
 
-    fn list_values(&self, key: &str) -> Vec<&Field<'a>> {
+    pub fn list_values(&self, key: &str) -> Vec<&Field<'a>> {
         [&self.top].into_iter().chain(self.services.values()).filter_map(|keys| keys.get(key)).collect()
     }
 

@@ -31,7 +31,8 @@ pub(super) fn convert_folders(project: &ComposeProject<'_>, services: &mut [Comp
                 // A mounted folder hides what the image has there.
                 no_copy: true,
                 is_anonymous: false,
-                keeper: None,
+                was: None,
+                may_start_empty: false,
                 origin: mount.origin,
             });
         }
@@ -144,7 +145,7 @@ fn name_folder(root: &str, path: &str) -> (String, String) {
 fn is_deployed_volume(project: &ComposeProject<'_>, name: &str) -> bool {
     let deployed = project.context.options.deployed.iter();
     let own = deployed.filter(|spec| spec.group.as_ref().is_some_and(|group| group.as_str() == project.name));
-    own.flat_map(|spec| spec.own_volumes()).any(|volume| volume.name == name)
+    own.flat_map(|spec| &spec.container_options().volumes).any(|volume| volume.name == name)
 }
 
 /// Every mount that reaches the folder has to become the same volume, or its containers would no longer see the same files.

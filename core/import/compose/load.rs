@@ -41,11 +41,21 @@ pub(super) fn load_project(context: &ImportContext<'_>, files: &[InputFile]) -> 
     let folder = parent_folder(&files.first()?.path);
     let mut loader =
         ProjectLoader { context, tags: MergeTags::default(), sources: VariableSources::default() };
-    let documents = Vec::from_iter(files.iter().flat_map(|file| loader.parse_file(file, folder)));
-    context.errors.is_empty().then_some(())?;
+    // The main file comes first, so that remarks about the whole project name it.
+    let mut documents = loader.parse_file(files.first()?, folder);
     let outer = VariableScope { values: context.options.variables.clone(), ..VariableScope::default() };
     let mut scope = loader.read_variables(folder, list_env_files(context, folder), &outer);
-    check_file_list(context, files, &scope.values);
+    let chosen = super::settings::choose_files(context, files, folder, &scope.values);
+    let main = &chosen.first()?.path;
+    let is_main_read = *main == files[0].path;
+    if !is_main_read {
+        documents.clear();
+    }
+    let folder = parent_folder(main);
+    documents.extend(
+        chosen.iter().skip(usize::from(is_main_read)).flat_map(|file| loader.parse_file(file, folder)),
+    );
+    context.errors.is_empty().then_some(())?;
     let name = loader.choose_name(&documents, folder, &scope.values)?;
     scope.values.insert("COMPOSE_PROJECT_NAME".to_owned(), name.clone());
     scope.files.remove("COMPOSE_PROJECT_NAME");
@@ -68,17 +78,6 @@ fn list_env_files(context: &ImportContext<'_>, folder: &str) -> Option<Vec<Strin
     }
     let is_disabled = find("COMPOSE_DISABLE_ENV_FILE").is_some_and(|text| text.starts_with(['1', 't', 'T']));
     is_disabled.then(Vec::new)
-}
-
-/// Compose reads the files that `COMPOSE_FILE` lists. Without one of them, a different project would be deployed.
-fn check_file_list(context: &ImportContext<'_>, files: &[InputFile], variables: &Variables) {
-    let mut listed = variables.get("COMPOSE_FILE").into_iter().flat_map(|list| list.split_terminator(':'));
-    if let Some(unread) =
-        listed.find(|path| files.iter().all(|file| file_name(&file.path) != file_name(path)))
-    {
-        let remedy = "name all of its files, or run the command with an empty COMPOSE_FILE";
-        context.refuse(SourceKey::at_line(1, ""), format!("COMPOSE_FILE also lists {unread}"), remedy);
-    }
 }
 
 /// Calls `visit` for every value, with the key that it is under.

@@ -20,7 +20,9 @@ mod ports;
 mod project;
 mod published_ports;
 mod service;
+mod settings;
 mod shipping;
+mod stack;
 mod start_order;
 mod variable_sources;
 mod variables;
@@ -89,9 +91,8 @@ pub(crate) fn translate_project(context: &ImportContext<'_>, files: &[InputFile]
     extension::write_access_keys(&project, &mut services);
     host_ties::add_key_ties(&project, &mut services);
     mounts::write_host_mounts(&project, &mut services);
-    volumes::assign_volumes(&project, &mut services);
-    extension::write_data_keys(&project, &mut services);
+    let mut owner = stack::build_stack(&project, &mut services);
     extension::write_plain_keys(&project, &mut services);
-    placement::place_services(&project, &mut services);
-    services.into_iter().map(|service| service.draft).collect()
+    placement::place_services(&project, &mut services, owner.as_mut());
+    owner.into_iter().chain(services.into_iter().map(|service| service.draft)).collect()
 }

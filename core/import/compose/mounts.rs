@@ -292,7 +292,8 @@ fn mount_from_host(mount: HostMount, service: &mut ComposeService) {
 }
 
 fn translate_volume(project: &ComposeProject<'_>, mount: ComposeMount<'_>, service: &mut ComposeService) {
-    let mut keeper = None;
+    let mut was = None;
+    let mut may_start_empty = false;
     let is_anonymous = mount.source.is_empty();
     if !is_anonymous {
         let Some(mut keys) = project.open_declaration("volumes", &mount.source, &mount.item) else { return };
@@ -300,9 +301,16 @@ fn translate_volume(project: &ComposeProject<'_>, mount: ComposeMount<'_>, servi
         if let Some(name) = keys.take_external_name(&mount.source) {
             return service.host_mounts.push(mount.to_host_mount(name));
         }
-        keeper = keys.take_text("x-keeper");
+        let mut own = keys.take_section(super::extension_keys::EXTENSION);
+        was = own.take_text("was");
+        may_start_empty = own.take_bool("empty") == Some(true);
         let source = VolumeSource::Declared { name: keys.take_text("name") };
-        project.context.origins.borrow_mut().volumes.insert(mount.source.clone(), source);
+        project
+            .context
+            .origins
+            .borrow_mut()
+            .volumes
+            .insert(was.as_ref().unwrap_or(&mount.source).clone(), source);
         let message = "kept by the cluster and moved with the services; the first deploy copies in what Compose has in \
                        these volumes on this host";
         project.context.note_about(&mount.item, message, &mount.source);
@@ -315,7 +323,8 @@ fn translate_volume(project: &ComposeProject<'_>, mount: ComposeMount<'_>, servi
         read_only,
         no_copy,
         is_anonymous,
-        keeper,
+        was,
+        may_start_empty,
         origin: (&item).into(),
     });
 }

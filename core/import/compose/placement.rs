@@ -1,5 +1,5 @@
-//! Keeps the services of a project on one node, since their network does not span nodes. They follow one of them, the
-//! root, unless something ties the project to a host.
+//! Keeps the services of a project on one node, since their network does not span nodes. They follow the owner of
+//! their volumes. In a project without one they follow one of themselves, the root.
 
 use quorate_model::spec::ServiceSpec;
 
@@ -9,12 +9,13 @@ use super::published_ports::list_published_ports;
 use super::service::ComposeService;
 use crate::context::SourceKey;
 use crate::deployed::find_pinned_node;
+use crate::draft::ServiceDraft;
 
 /// The most ties that a note names.
 const MAX_NAMED_TIES: usize = 4;
 
 impl ComposeProject<'_> {
-    fn list_deployed(&self) -> impl Iterator<Item = &ServiceSpec> {
+    pub(super) fn list_deployed(&self) -> impl Iterator<Item = &ServiceSpec> {
         let is_own =
             |spec: &&ServiceSpec| spec.group.as_ref().is_some_and(|group| group.as_str() == self.name);
         self.context.options.deployed.iter().filter(is_own)
@@ -31,10 +32,18 @@ impl ComposeProject<'_> {
     }
 }
 
-pub(super) fn place_services(project: &ComposeProject<'_>, services: &mut [ComposeService]) {
+pub(super) fn place_services(
+    project: &ComposeProject<'_>,
+    services: &mut [ComposeService],
+    owner: Option<&mut ServiceDraft>,
+) {
     let options = project.context.options;
     if let Some(node) = &options.node {
-        services.iter_mut().for_each(|service| service.draft.pin_to_node(node));
+        services
+            .iter_mut()
+            .map(|service| &mut service.draft)
+            .chain(owner)
+            .for_each(|draft| draft.pin_to_node(node));
         if let Some(at) = project.extension.find_copies() {
             project.context.note(
                 at,
@@ -45,17 +54,20 @@ pub(super) fn place_services(project: &ComposeProject<'_>, services: &mut [Compo
     }
     let mut placed = Vec::from_iter(services.iter_mut().filter(|service| service.replicas.is_some()));
     let root = find_root(project, &placed);
-    if let Some(node) = choose_pin(project, &placed, root.is_some()) {
+    if let Some(node) = choose_pin(project, &placed, owner.is_some() || root.is_some()) {
+        if let Some(owner) = owner {
+            owner.pin_to_node(&node);
+        }
         for service in &mut placed {
             service.draft.pin_to_node(&node);
             check_replicas(project, service);
         }
+    } else if owner.is_some() {
+        placed.iter().for_each(|service| check_replicas(project, service));
     } else if let Some(root) = root {
         let root = placed.remove(root);
         for service in placed.iter_mut().filter(|service| !root.earlier.contains(&service.name)) {
-            if !service.draft.has("placement.with") {
-                service.draft.set_text("placement.with", &project.qualify(&root.name));
-            }
+            service.draft.set_text("placement.with", &project.qualify(&root.name));
             check_replicas(project, service);
         }
     }
@@ -155,15 +167,14 @@ fn find_root(project: &ComposeProject<'_>, services: &[&mut ComposeService]) -> 
     let is_first = |service: &ComposeService| {
         services.iter().all(|other| other.is_step() || !service.earlier.contains(&other.name))
     };
-    // A new root would be placed on any node, and the running services would restart to follow it. After that, a service
-    // with data is preferred.
+    // A new root would be placed on any node, and the running services would restart to follow it.
     let rank = |service: &ComposeService| {
         let deployed = project.find_deployed(&service.name);
         let is_followed = deployed.is_some_and(|own| {
             own.relations().with.is_none()
                 && project.list_deployed().any(|other| other.relations().is_with(&own.name))
         });
-        (!is_followed, deployed.is_none(), !service.earlier.is_empty(), service.volumes.is_empty())
+        (!is_followed, deployed.is_none(), !service.earlier.is_empty())
     };
     let candidates = services.iter().enumerate().filter(|(_, it)| it.can_have_companions() && is_first(it));
     candidates.min_by_key(|(_, it)| rank(it)).map(|(at, _)| at)

@@ -45,8 +45,7 @@ pub(super) struct ComposeService {
     pub earlier: BTreeSet<String>,
     pub networks: ServiceNetworks,
     pub volumes: Vec<VolumeUse>,
-    /// The other service that keeps the volumes which this one shares.
-    pub keeper: Option<String>,
+
     /// The paths of the host and the external volumes that it mounts.
     pub host_mounts: Vec<HostMount>,
     /// What it uses of one particular host.
@@ -108,7 +107,7 @@ pub(super) fn translate_service<'a>(
         earlier: BTreeSet::new(),
         networks,
         volumes: Vec::new(),
-        keeper: None,
+
         host_mounts: Vec::new(),
         host_ties: Vec::new(),
         draft,

@@ -226,14 +226,3 @@ fn write_after(project: &ComposeProject<'_>, service: &mut ComposeService, earli
         }
     }
 }
-
-/// Records that the service at `later` waits for the one at `first`.
-pub(super) fn add_earlier(services: &mut [ComposeService], later: usize, first: usize) {
-    let name = services[later].name.clone();
-    let added = Vec::from_iter(services[first].earlier.iter().chain([&services[first].name]).cloned());
-    for service in
-        services.iter_mut().filter(|service| service.name == name || service.earlier.contains(&name))
-    {
-        service.earlier.extend(added.iter().cloned());
-    }
-}

@@ -96,25 +96,37 @@ fn a_path_of_the_host_keeps_the_project_on_that_host() {
 }
 
 #[test]
-fn a_volume_does_not_pass_to_another_keeper_unnoticed() {
-    let project = |names: &[&str], volume: &str| {
-        let services = names
-            .iter()
-            .map(|name| format!("  {name}: {{image: x, restart: always, volumes: ['files:/f']}}"));
-        import_text(&format!(
-            "services:\n{}\nvolumes: {{files: {volume}}}",
-            Vec::from_iter(services).join("\n")
-        ))
+fn the_variables_of_compose_choose_the_files_of_a_folder() {
+    let import_with = |env: &str| {
+        let files = [
+            ("compose.yaml", "services: {a: {image: main}}"),
+            ("compose.override.yaml", "services: {a: {image: override}}"),
+            ("live.yaml", "services: {a: {image: live}}"),
+            (".env", env),
+        ];
+        let found = [files[0], files[1]].map(|(name, text)| crate::InputFile {
+            path: format!("/srv/shop/{name}"),
+            text: text.to_owned(),
+        });
+        let options = ImportOptions { is_folder: true, ..default_options() };
+        let imported = crate::import_files(
+            crate::ForeignFormat::Compose,
+            &found,
+            &options,
+            Some(&super::ProjectFolder(&files)),
+        );
+        imported.map_or_else(|errors| describe(&errors), |imported| imported.text)
     };
-    let first = project(&["app"], "{}");
-    assert_has(
-        &project(&["web", "app"], "{}").compare_with(first.services.iter()).unwrap_err(),
-        &["x-keeper: app"],
-    );
-    let kept = project(&["web", "app"], "{x-keeper: app}");
-    assert_eq!(kept.compare_with(first.services.iter()), Ok(Vec::new()));
-    assert_has(find_document(&kept, "web"), &["needs: [shop-app]", "from: shop-app"]);
-    assert_has(&first.compare_with(kept.services.iter()).unwrap()[0], &["quorate delete shop-web"]);
+    for (env, words) in [
+        ("", "image: override"),
+        ("COMPOSE_FILE=compose.yaml", "image: main"),
+        ("COMPOSE_FILE=live.yaml:compose.yaml", "image: main"),
+        ("COMPOSE_PATH_SEPARATOR=,\nCOMPOSE_FILE=compose.yaml,live.yaml", "image: live"),
+        ("COMPOSE_FILE=gone.yaml", "does not exist"),
+        ("COMPOSE_COMPATIBILITY=true", "not supported"),
+    ] {
+        assert_has(&import_with(env), &[words]);
+    }
 }
 
 #[test]
@@ -241,7 +253,7 @@ fn only_the_projects_own_absolute_folders_become_volumes() {
         let files = [("compose.yaml", text.as_str())];
         assert_has(&import(&files).text, &["node == n1"]);
         let first = try_import(&files, &asked).unwrap();
-        assert_eq!(first.services[0].own_volumes().count(), usize::from(is_own), "{path}");
+        assert_eq!(first.services.last().unwrap().borrowed_volumes().count(), usize::from(is_own), "{path}");
         let again = ImportOptions { deployed: first.services.clone(), ..default_options() };
         assert_eq!(try_import(&files, &again).unwrap().services, first.services, "{path}");
     }

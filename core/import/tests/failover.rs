@@ -38,7 +38,7 @@ fn one_line_adds_copies_and_an_address_and_restarts_only_the_holder() {
     let plain = import_text(SHOP);
     let asked = import_text(&format!("x-quorate: {{copies: 1, max_loss: 5m, address: 10.0.0.50}}\n{SHOP}"));
     let db = find_spec(&asked, "db");
-    assert_eq!(db.state.standby.as_ref().map(|policy| policy.copies), Some(1));
+    assert_eq!(asked.services[0].state.standby.as_ref().map(|policy| policy.copies), Some(1));
     assert!(db.addresses.is_empty() && db.instance_part() == find_spec(&plain, "db").instance_part());
     assert_eq!(find_spec(&asked, "web").addresses[0].ip.to_string(), "10.0.0.50");
 }
@@ -49,22 +49,31 @@ fn a_service_overrides_the_project_and_a_later_document_the_earlier() {
         "x-quorate: {{copies: 1, max_loss: 5m}}\n{SHOP}---\nx-quorate: {{copies: 2}}\nservices: {{web: {{x-quorate: {{copies: 0}}}}}}"
     );
     let imported = import_text(&text);
-    let policy = find_spec(&imported, "db").state.standby.clone().unwrap();
+    let policy = imported.services[0].state.standby.clone().unwrap();
     assert_eq!((policy.copies, policy.max_loss.map(|loss| loss.0)), (2, Some(300_000)));
     assert_eq!(find_spec(&imported, "web").state.standby, None);
 }
 
 #[test]
-fn copies_of_a_shared_volume_have_to_be_asked_of_its_keeper() {
-    let text = "services:
-  db: {image: db, restart: always, volumes: ['files:/files']}
-  web: {image: web, restart: always, volumes: ['files:/files'], x-quorate: {copies: 2}}
-volumes: {files: {x-keeper: db}}
-";
-    assert_has(&refuse(text), &["line 3: ", "set copies under x-quorate of db"]);
-    let imported = import_text(&format!("{text}x-quorate: {{copies: 1}}"));
-    assert!(find_spec(&imported, "db").state.standby.is_some());
-    assert_has(&describe(&imported.notes), &["follow the keys of db"]);
+fn a_stack_gets_the_keys_that_protect_all_its_services() {
+    let project = |db: &str, cache: &str| {
+        format!(
+            "services:
+  db: {{image: db, volumes: [/rows], x-quorate: {{{db}}}}}
+  cache: {{image: cache, volumes: [/cache], x-quorate: {{{cache}}}}}"
+        )
+    };
+    for (db, cache, wanted) in [
+        ("copies: 1, max_loss: 1m", "copies: 2, max_loss: all", ["copies: 2", "max_loss: 1m"]),
+        ("backup: /b", "max_loss: all, backup: false", ["repository: /b", "max_loss: 0s"]),
+        ("", "copies: 1, max_loss: 5m", ["copies: 1", "max_loss: 0s"]),
+    ] {
+        let imported = import_text(&project(db, cache));
+        assert_has(&imported.services[0].to_yaml().replace('"', ""), &wanted);
+        assert_has(&describe(&imported.notes), &["protected together"]);
+    }
+    assert_has(&refuse(&project("backup: /a", "backup: /b")), &["backed up as a whole"]);
+    assert_has(&refuse(&project("backup: /a, snapshot: [dump]", "")), &["mounts all its volumes"]);
 }
 
 #[test]
@@ -145,9 +154,9 @@ fn a_deployed_mount_is_shipped_only_once_the_file_asks_for_a_failover() {
 
 #[test]
 fn a_deployed_project_keeps_its_root_and_its_node() {
-    let first = import_text(SHOP);
-    let grown =
-        SHOP.replace("services:", "services:\n  new: {image: a, restart: always, volumes: ['/data']}");
+    let plain = SHOP.replace("volumes: ['rows:/rows'], ", "");
+    let first = import_text(&plain);
+    let grown = plain.replace("services:", "services:\n  new: {image: a, restart: always}");
     let second = import_again(&[("compose.yaml", &grown)], &first.services);
     assert!(find_spec(&second, "new").relations().is_with(&find_spec(&first, "db").name));
 

@@ -13,7 +13,8 @@ fn a_folder_that_became_a_volume_stays_one() {
     let asking = format!("x-quorate: {{folders_as_volumes: true}}\n{SHOP}");
     let files = |text| [("compose.yaml", text), ("data/db/rows", "1"), ("conf/web.conf", "a")];
     let first = import(&files(asking.as_str()));
-    let names = Vec::from_iter(first.services.iter().flat_map(|spec| spec.own_volumes()).map(|it| &it.name));
+    let names =
+        Vec::from_iter(first.services[0].stack.iter().flat_map(|stack| &stack.volumes).map(|it| &it.name));
     assert_eq!(names, ["folder-data-db", "folder-up-cache"]);
     assert_eq!(first.origins.volumes["folder-data-db"], VolumeSource::Folder("/srv/shop/data/db".to_owned()));
     assert!(first.missing_folders.is_empty() && first.configs.len() == 1 && !first.assumes_local_node());

@@ -1,18 +1,21 @@
 //! The section `state.backup`: the restic repository that gets backups of each state folder, when, and how many stay.
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 
 use super::Hook;
-use super::field_values::{MAX_PATH_BYTES, is_default, normalize_absolute_path};
+use super::field_values::{MAX_PATH_BYTES, is_default, normalize_absolute_path, normalize_relative_path};
 use crate::document::{Field, YamlMapBuilder, YamlValue, yaml_text, yaml_unquoted};
-use crate::ids::{AssetName, SlotId};
+use crate::ids::{AssetName, ServiceName, SlotId};
 use crate::job::{Timetable, check_schedule};
-use crate::units::{Millis, WallMs};
+use crate::units::{DAY, Millis, WallMs};
 
 /// State lists the backups of each instance, so their number is limited.
 pub const MAX_KEPT_BACKUPS: u32 = 500;
 /// The longest time for which an instance is ever frozen.
 pub const MAX_BACKUP_PAUSE: Millis = Millis(600_000);
+const MAX_EXCLUDES: usize = 64;
 const DEFAULT_KEEP: u32 = 14;
 const DEFAULT_SCHEDULE: &str = "@daily";
 const DEFAULT_SECRET: &str = "backup";
@@ -39,13 +42,62 @@ pub struct DataBackupPolicy {
     /// `state.backup.pause`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub own_pause: Option<Millis>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub calendar: BackupCalendar,
+    /// Paths in the state folder whose contents are left out.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub exclude: Vec<String>,
+    /// The service or stack whose backups are read in place of its own.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub from: Option<ServiceName>,
+}
+
+/// For how many days, weeks and months the last backup stays, besides the newest ones.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct BackupCalendar {
+    pub daily: u32,
+    pub weekly: u32,
+    pub monthly: u32,
+}
+
+impl BackupCalendar {
+    /// The indexes of the backups that stay, given their times, newest first. Only periods with a backup count, so an
+    /// outage removes nothing.
+    pub fn select(self, times: &[WallMs]) -> BTreeSet<usize> {
+        let mut seen: [BTreeSet<u64>; 3] = Default::default();
+        let mut kept = BTreeSet::new();
+        for (index, at) in times.iter().enumerate() {
+            let day = at.0 / DAY.0;
+            let moment =
+                jiff::Timestamp::from_millisecond(at.0.cast_signed()).unwrap_or(jiff::Timestamp::MAX);
+            let day_of_month = jiff::tz::Offset::UTC.to_datetime(moment).day().unsigned_abs();
+            // Day 0 was a Thursday, and a week begins on Monday.
+            let periods = [
+                (day, self.daily),
+                ((day + 3) / 7, self.weekly),
+                (day + 31 - u64::from(day_of_month), self.monthly),
+            ];
+            for (seen, (period, count)) in seen.iter_mut().zip(periods) {
+                if seen.len() < count as usize && seen.insert(period) {
+                    kept.insert(index);
+                }
+            }
+        }
+        kept
+    }
 }
 
 impl DataBackupPolicy {
     /// Each instance has a repository of its own. Services that share a bucket then never wait for one another's locks,
     /// never create the same repository at once, and cannot prune one another's backups.
     pub fn repository_of(&self, slot: &SlotId) -> String {
-        format!("{}/{}.{}", self.repository, slot.service, slot.ordinal)
+        let own = &slot.service;
+        let name = match &self.from {
+            Some(other) => own.as_str().replacen(own.stack_name(), other.stack_name(), 1),
+            None => own.to_string(),
+        };
+        format!("{}/{name}.{}", self.repository, slot.ordinal)
     }
 
     /// The first scheduled time after this one.
@@ -61,6 +113,12 @@ impl DataBackupPolicy {
         out.insert("keep", yaml_unquoted(self.keep));
         out.insert_if_some("pause", self.own_pause.map(yaml_unquoted));
         out.insert_flag("read_only", self.read_only);
+        let BackupCalendar { daily, weekly, monthly } = self.calendar;
+        for (key, count) in [("keep_daily", daily), ("keep_weekly", weekly), ("keep_monthly", monthly)] {
+            out.insert_if_some(key, (count > 0).then(|| yaml_unquoted(count)));
+        }
+        out.insert_texts("exclude", &self.exclude);
+        out.insert_if_some("from", self.from.as_ref().map(yaml_text));
         out.into_value()
     }
 }
@@ -95,6 +153,19 @@ pub(super) fn parse_backup(
     let read_only = find("read_only").map_or(Some(false), |field| field.parse_bool());
     let own_pause = find("pause")
         .map_or(Some(None), |field| field.parse_duration(Millis(10)..=MAX_BACKUP_PAUSE).map(Some));
+    let count = |key| find(key).and_then(|field| field.parse_whole(0..=MAX_KEPT_BACKUPS)).unwrap_or(0);
+    let calendar = BackupCalendar {
+        daily: count("keep_daily"),
+        weekly: count("keep_weekly"),
+        monthly: count("keep_monthly"),
+    };
+    if keep? + calendar.daily + calendar.weekly + calendar.monthly > MAX_KEPT_BACKUPS {
+        return field
+            .report_error(format!("more than {MAX_KEPT_BACKUPS} backups would be kept"), "keep fewer");
+    }
+    let excluded = find("exclude").and_then(|field| field.parse_list(MAX_EXCLUDES)).unwrap_or_default();
+    let from: Option<ServiceName> =
+        find("from").and_then(|field| field.parse_with(256, "name a service or a stack", str::parse));
     Some(DataBackupPolicy {
         repository: repository?,
         secret: secret?,
@@ -102,8 +173,18 @@ pub(super) fn parse_backup(
         keep: keep?,
         pause,
         snapshot,
-        read_only: read_only?,
+        read_only: read_only? || from.is_some(),
+        calendar,
+        exclude: excluded.iter().filter_map(parse_excluded).collect(),
+        from,
         own_pause: own_pause?,
+    })
+}
+
+fn parse_excluded(field: &Field<'_>) -> Option<String> {
+    field.parse_with(MAX_PATH_BYTES, "write a path in the state folder, such as site/cache", |text| {
+        let path = normalize_relative_path(text).filter(|path| !path.contains(['*', '?']));
+        path.ok_or("this is not a relative path without wildcards")
     })
 }
 
@@ -163,10 +244,19 @@ mod tests {
     }
 
     #[test]
+    fn the_last_backup_of_each_day_week_and_month_stays() {
+        // Two backups a day, from Wednesday, 4 February 1970 backwards.
+        let times = Vec::from_iter((0..70).rev().map(|half| super::WallMs(half * super::DAY.0 / 2)));
+        let calendar = super::BackupCalendar { daily: 2, weekly: 3, monthly: 5 };
+        assert_eq!(Vec::from_iter(calendar.select(&times)), [0, 2, 6, 8, 20]);
+    }
+
+    #[test]
     fn the_written_form_reads_back_the_same_and_restarts_nothing() {
         let plain = parse("name: db", "max_loss: 0s").unwrap();
         for keys in [
             "backup: /mnt/backup/",
+            "backup: {repository: /b, from: live, keep_daily: 7, keep_monthly: 6, exclude: [a/b]}",
             "backup: {repository: /b, read_only: true, pause: 2m}",
             "backup: 's3:https://s3.example.org/bucket', pause: 1s",
             "backup: 'sftp://ann@host:2222//srv/restic', snapshot: [dump]",

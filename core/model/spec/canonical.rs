@@ -4,8 +4,8 @@ use std::fmt;
 
 use super::{
     ConfigUse, ContainerOptions, NamedPorts, ServiceSpec, Workload, address, assets, container,
-    container_options, health, job, machine, placement, ports, process, resources, restart, service, state,
-    stop, unit, update,
+    container_options, health, job, machine, placement, ports, process, resources, restart, service, stack,
+    state, stop, unit, update,
 };
 use crate::document::{YamlMapBuilder, YamlValue};
 use crate::image::WantedImage;
@@ -112,6 +112,7 @@ impl ServiceSpec {
         out.insert_if_some("database", self.database.as_ref().map(|it| it.to_yaml_value()));
         assets::insert_assets(&mut out, &self.assets);
         out.insert("spec", workload_yaml(&self.workload, &self.ports, self.container_options()));
+        out.insert_if_some("stack", self.stack.as_deref().map(stack::stack_yaml));
         out.insert_if_some("state", state::state_yaml(&self.state));
         out.insert("resources", resources::resources_yaml(self.resources));
         out.insert("placement", placement::placement_yaml(&self.placement, self.relations()));
@@ -122,7 +123,10 @@ impl ServiceSpec {
         out.insert("restart", restart::restart_yaml(self.restart));
         let update = self.update.map(|policy| update::update_yaml(policy, self.starts_first));
         out.insert_if_some("update", update);
-        let service = service::plain_keys_yaml(self, out);
+        let mut service = service::plain_keys_yaml(self, out);
+        if self.stack.is_some() {
+            service.0.retain(|(key, _)| stack::OWNER_KEYS.contains(&key.as_str()));
+        }
         match &self.job {
             Some(policy) => job::job_yaml(&self.name, policy, service).into_value(),
             None => service.into_value(),

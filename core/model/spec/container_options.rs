@@ -116,6 +116,9 @@ pub struct ContainerOptions {
     /// The propagation of mounts of the host, by their paths inside the container.
     #[serde(skip_serializing_if = "is_default")]
     pub propagation: BTreeMap<String, String>,
+    /// The owner of the stack that has all volumes of the container, also those of its image.
+    #[serde(skip_serializing_if = "is_default")]
+    pub volumes_in: Option<ServiceName>,
 }
 
 impl ContainerOptions {
@@ -167,6 +170,7 @@ pub(super) const KEYS: &[KeyDoc] = &[
     key("spec.volumes.read_only", "true or false", "false", "read_only: true", "Makes the mount read-only").only(CONTAINER),
     key("spec.volumes.from", "name", "this service", "from: app", "Service that keeps the volume. Name it in needs and placement.with too").only(CONTAINER),
     key("spec.volumes.no_copy", "true or false", "false", "no_copy: true", "Leaves an empty volume empty, instead of filling it from the image").only(CONTAINER),
+    key("spec.volumes_in", "name", "none", "volumes_in: shop.stack", "Stack that owns all volumes of the container, also those of its image. Name it in needs and placement.with too").only(CONTAINER).rank_last(),
     key("spec.tmpfs", "list", "none", "tmpfs: [/run, \"/tmp:size=64m\"]", "File systems in memory, each as PATH[:OPTIONS]").only(CONTAINER).rank(29),
     key("spec.read_only", "true or false", "false", "read_only: true", "Makes the root file system read-only").only(CONTAINER).rank(32),
     key("spec.keep_image_volumes", "true or false", "false", "keep_image_volumes: true", "Keeps the data in each VOLUME of the image, and moves them with the instance").only(CONTAINER).rank(41),
@@ -197,10 +201,18 @@ pub(super) fn parse_options(map: &Fields<'_>, network: Option<&str>, mounts: &[M
             .unwrap_or_default()
     };
     let flag = |key| map.get(key).and_then(|field| field.parse_bool()).unwrap_or(false);
+    let volumes_in: Option<ServiceName> = map
+        .get("volumes_in")
+        .and_then(|field| field.parse_with(256, "write volumes_in: GROUP.stack", str::parse));
+    let mut volumes = map.get("volumes").map(|field| parse_volumes(&field)).unwrap_or_default();
+    for volume in volumes.iter_mut().filter(|volume| volume.from.is_none()) {
+        volume.from.clone_from(&volumes_in);
+    }
     let options = ContainerOptions {
         joins_group: network == Some(GROUP_NETWORK),
         aliases: list("aliases", "db", check_host_name),
-        volumes: map.get("volumes").map(|field| parse_volumes(&field)).unwrap_or_default(),
+        volumes,
+        volumes_in,
         cap_add: list("cap_add", "NET_ADMIN", check_capability),
         cap_drop: list("cap_drop", "ALL", check_capability),
         ulimits: map.get("ulimits").and_then(|field| parse_ulimits(&field)).unwrap_or_default(),
@@ -250,6 +262,7 @@ pub(super) fn insert_container_options(out: &mut YamlMapBuilder, options: &Conta
     out.insert_texts("security_opt", &options.security_opt);
     out.insert_flag("privileged", options.privileged);
     out.insert_flag("keep_image_volumes", options.keep_image_volumes);
+    out.insert_if_some("volumes_in", options.volumes_in.as_ref().map(yaml_text));
     out.insert_flag("no_healthcheck", options.no_healthcheck);
     out.insert_if_some("pid", options.host_pids.then(|| yaml_text("host")));
     out.insert_if_some(
@@ -466,7 +479,7 @@ fn parse_volume_text(text: &str) -> Result<Volume, String> {
     })
 }
 
-fn check_volume_name(text: &str) -> Result<String, String> {
+pub(super) fn check_volume_name(text: &str) -> Result<String, String> {
     if is_engine_name(text) && text.len() <= MAX_NAME_BYTES {
         return Ok(text.to_owned());
     }

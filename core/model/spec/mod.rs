@@ -41,6 +41,7 @@ mod restart;
 mod runtime;
 mod secrets;
 mod service;
+mod stack;
 mod state;
 mod stop;
 #[cfg(test)]
@@ -57,7 +58,7 @@ mod written_tests;
 use std::fmt;
 
 pub use assets::{ConfigUse, OnChange, ServiceAssets};
-pub use backup::{DataBackupPolicy, MAX_BACKUP_PAUSE, MAX_KEPT_BACKUPS};
+pub use backup::{BackupCalendar, DataBackupPolicy, MAX_BACKUP_PAUSE, MAX_KEPT_BACKUPS};
 pub use cluster_facts::ClusterFacts;
 pub(crate) use container_options::check_capability;
 pub use container_options::{ContainerOptions, NO_NEW_PRIVILEGES, Volume};
@@ -80,6 +81,7 @@ pub use restart::{MoveAfter, RestartPolicy, RestartWhen};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 pub use service::{INCOMPLETE_LABEL, RunNotes, ServiceSpec, SpecOrigin};
+pub use stack::{StackSpec, StackVolume};
 pub use state::{DEFAULT_STATE_DIR, MAX_PAUSE, StandbyPolicy, StatePolicy};
 pub use stop::StopPolicy;
 pub use update::{OnFailure, UpdatePolicy};

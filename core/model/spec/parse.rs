@@ -4,15 +4,16 @@
 use std::collections::BTreeMap;
 
 use super::{
-    ClusterFacts, ContainerEngine, ContainerOptions, ExecutorKind, HealthPolicy, Placement, Priority,
-    SERVICE_KEYS, ServiceSpec, StatePolicy, Workload, address, assets, container, database, field_values,
-    health, hooks, job, machine, misplaced, named_ports, placement, primary, process, relation_rules,
-    relations, resources, restart, service, state, stop, unit, update,
+    ClusterFacts, ContainerEngine, ContainerOptions, ExecutorKind, HealthPolicy, MaxLoss, Placement,
+    Priority, SERVICE_KEYS, ServiceSpec, StatePolicy, StopPolicy, Workload, address, assets, container,
+    database, field_values, health, hooks, job, machine, misplaced, named_ports, placement, primary, process,
+    relation_rules, relations, resources, restart, service, stack, state, stop, unit, update,
 };
 use crate::document::{
     DocumentErrors, DocumentNode, DocumentValue, ErrorCollector, Field, Fields, parse_documents as parse_tree,
 };
 use crate::ids::ServiceName;
+use crate::units::Millis;
 
 const MAX_SERVICES: usize = 1_000;
 pub const EXECUTORS: [&str; 5] = ["process", "docker", "podman", "systemd", "libvirt"];
@@ -144,6 +145,9 @@ pub(super) fn parse_service_document(
 ) -> Option<ServiceSpec> {
     let document = database::add_implied_keys(document, &defaults.replicas, errors)?;
     let root = Field::root(&document, errors);
+    if field_values::find_entry(&root, "stack").is_some() {
+        return parse_stack_owner(&root, defaults);
+    }
     misplaced::check_spec_is_there(&root, &defaults.executor)?;
     let is_job = root.entries().iter().any(|(key, _)| *key == "job");
     let mut keys = root.list_keys();
@@ -231,6 +235,52 @@ pub(super) fn parse_service_document(
     Some(match job {
         Some(policy) => spec.into_job(policy),
         None => spec,
+    })
+}
+
+fn parse_stack_owner(root: &Field<'_>, defaults: &SpecDefaults) -> Option<ServiceSpec> {
+    let map = root.parse_fields(&stack::OWNER_KEYS)?;
+    let name = service::parse_name(&map.require("name", "write name: GROUP.stack")?)?;
+    let stack = stack::parse_stack(&map.get("stack")?)?;
+    let plain = service::parse_plain_keys(
+        &map,
+        Some(name.clone()),
+        Some(Workload::of_stack()),
+        defaults.priority,
+        1,
+    )?;
+    let group = name.stack_name().parse().ok().filter(|_| name.stack_name() != name.as_str());
+    if group.is_none() || (plain.group.is_some() && plain.group != group) {
+        return map.get("name")?.report_error("a stack is named after its group", "write name: GROUP.stack");
+    }
+    let mut state = match map.get("state") {
+        Some(field) => state::parse_state(&field, None, true, stack.snapshot_in.is_some())?,
+        None => StatePolicy::default(),
+    };
+    if state.from_image
+        || state.dir.get_or_insert_with(|| state::DEFAULT_STATE_DIR.to_owned()) != state::DEFAULT_STATE_DIR
+    {
+        return map
+            .get("state")?
+            .report_error("the folder of a stack has a fixed name", "remove dir and from_image");
+    }
+    // The cluster's own default may allow a start without the data.
+    if state.standby.as_ref().is_none_or(|policy| policy.max_loss.is_none()) {
+        state.max_loss.get_or_insert(MaxLoss::Nothing);
+    }
+    let placement = map.get("placement").map_or(Some(Placement::default()), |field| {
+        placement::parse_placement(&field, |_, constraint| Some(constraint))
+    })?;
+    Some(ServiceSpec {
+        group,
+        stack: Some(stack.into()),
+        state: StatePolicy { shared_paths: state::parse_shared_paths(&map)?, ..state },
+        exclusive: Some(true),
+        placement,
+        relations: relations::parse_relations(&map, false),
+        health: HealthPolicy { min_uptime: Some(Millis(0)), ..HealthPolicy::default() },
+        stop: StopPolicy { grace: Millis(1_000), ..StopPolicy::DEFAULT },
+        ..plain
     })
 }
 

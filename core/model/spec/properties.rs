@@ -90,7 +90,10 @@ impl ServiceSpec {
 
     /// True if an instance writes data to its host.
     pub fn keeps_data_on_host(&self) -> bool {
-        self.writes_to_host_folder() || self.state.dir.is_some() || self.borrowed_volumes().next().is_some()
+        self.writes_to_host_folder()
+            || self.state.dir.is_some()
+            || self.borrowed_volumes().next().is_some()
+            || self.stack_owner().is_some()
     }
 
     /// True if a container writes data to its host that no move takes along.
@@ -99,7 +102,10 @@ impl ServiceSpec {
             Workload::Container(container) => container.mounts.iter().any(|mount| !mount.read_only),
             Workload::Process(_) | Workload::Unit(_) | Workload::Machine(_) => false,
         };
-        mounts || (self.container_options().keep_image_volumes && self.state.dir.is_none())
+        mounts
+            || (self.container_options().keep_image_volumes
+                && self.state.dir.is_none()
+                && self.stack_owner().is_none())
     }
 
     /// The longest time from its start until an instance is known to be healthy or to have failed.

@@ -43,6 +43,10 @@ impl ServiceSpec {
         }
         if let Some(backup) = &mut state.backup {
             backup.keep = now.backup.iter().chain(&then.backup).map(|policy| policy.keep).fold(0, u32::max);
+            let earlier = then.backup.as_ref().map(|policy| policy.calendar).unwrap_or_default();
+            backup.calendar.daily = backup.calendar.daily.max(earlier.daily);
+            backup.calendar.weekly = backup.calendar.weekly.max(earlier.weekly);
+            backup.calendar.monthly = backup.calendar.monthly.max(earlier.monthly);
             backup.pause = pause;
             backup.snapshot = snapshot.cloned();
         }

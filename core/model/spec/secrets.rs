@@ -40,7 +40,7 @@ macro_rules! visibility {
 visibility! {
     ServiceSpec {
         shown: name group labels runbook image_pin replicas exclusive priority keep_on_isolation patience starts_first
-            origin run listen;
+            origin run listen stack;
         filtered: workload container ports addresses assets hooks state job primary database resources placement
             relations health stop restart update
     }
@@ -52,7 +52,7 @@ visibility! {
     spec::ContainerOptions {
         shown: joins_group aliases cap_add cap_drop ulimits tmpfs extra_hosts init read_only hostname shm_size sysctls dns
             devices group_add security_opt privileged keep_image_volumes no_healthcheck no_host_variables host_pids
-            propagation;
+            propagation volumes_in;
         filtered: volumes mount_options
     }
     spec::PortMapping { shown: address host container transport }
@@ -71,7 +71,10 @@ visibility! {
     spec::Hook { shown: command timeout }
     spec::StatePolicy { shown: dir max_loss shared_paths from_image; filtered: standby backup }
     spec::StandbyPolicy { shown: copies every pause max_loss; filtered: snapshot }
-    spec::DataBackupPolicy { shown: repository secret schedule keep pause own_pause read_only; filtered: snapshot }
+    spec::DataBackupPolicy {
+        shown: repository secret schedule keep pause own_pause read_only calendar exclude from;
+        filtered: snapshot
+    }
     spec::JobPolicy {
         shown: schedules time_zone spread after max_running replaces catch_up start_within timeout retries backoff
             retries_lost shards workers good_history bad_history

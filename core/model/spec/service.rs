@@ -10,10 +10,10 @@ use super::process::{self, parse_optional};
 use super::relations::{self, insert_start_order, parse_replicas};
 use super::{
     ContainerOptions, ExecutorKind, HealthPolicy, HookStep, Hooks, JobPolicy, KeeperData, NamedPorts,
-    Placement, PrimaryPolicy, Priority, Relations, Resources, RestartPolicy, ServiceAssets, StatePolicy,
-    StopPolicy, UpdatePolicy, Workload, address, assets, container, container_options, database, health,
-    hooks, job, machine, mounts, placement, ports, primary, resources, restart, runtime, state, stop, unit,
-    update,
+    Placement, PrimaryPolicy, Priority, Relations, Resources, RestartPolicy, ServiceAssets, StackSpec,
+    StatePolicy, StopPolicy, UpdatePolicy, Workload, address, assets, container, container_options, database,
+    health, hooks, job, machine, mounts, placement, ports, primary, resources, restart, runtime, stack,
+    state, stop, unit, update,
 };
 use crate::address::FloatingAddress;
 use crate::database::DatabaseSpec;
@@ -22,6 +22,7 @@ use crate::document::{
 };
 use crate::ids::{AssetName, GroupName, ServiceName, Token};
 use crate::image::ImagePin;
+use crate::stack_volumes::VolumeLedger;
 use crate::units::Millis;
 
 /// Marks a service from which keys were left out for an older client. A file with this label is refused, so that editing
@@ -56,6 +57,8 @@ pub struct ServiceSpec {
     /// The commands that run before and after the program.
     pub hooks: Hooks,
     pub state: StatePolicy,
+    /// Set if the service runs no program, and owns the volumes of a stack.
+    pub stack: Option<Arc<StackSpec>>,
 
     /// Set if the service is a job.
     pub job: Option<Arc<JobPolicy>>,
@@ -111,8 +114,10 @@ pub struct RunNotes {
     pub data_generation: Option<Token>,
     /// Set while a hook runs in place of the program.
     pub hook_step: Option<Box<HookStep>>,
-    /// Where the keeper's volumes are, for a step that does not wait until the keeper runs.
+    /// Where the keeper's volumes are, if no running container of the keeper shows that.
     pub keeper_data: Option<KeeperData>,
+    /// What the cluster knows about the volumes of the container's stack.
+    pub volume_ledger: Option<Box<VolumeLedger>>,
 }
 
 impl ServiceSpec {
@@ -132,6 +137,7 @@ impl ServiceSpec {
             assets: ServiceAssets::default(),
             hooks: Hooks::default(),
             state: StatePolicy::default(),
+            stack: None,
             job: None,
             primary: None,
             database: None,
@@ -229,6 +235,7 @@ pub(super) const KEYS: &[&[KeyDoc]] = &[
     hooks::KEYS,
     primary::KEYS,
     database::KEYS,
+    stack::KEYS,
     stop::KEYS,
     assets::KEYS,
     restart::KEYS,

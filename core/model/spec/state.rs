@@ -117,6 +117,11 @@ pub(super) const KEYS: &[KeyDoc] = &[
     key("state.backup.secret", "name", "`backup`", "secret: backup", "Secret with the variable RESTIC_PASSWORD, and for S3 with AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY"),
     key("state.backup.schedule", "schedule", "`@daily`", "schedule: \"30 2 * * *\"", "When a backup is made, written like the schedule of a job. Times are in UTC, unless the schedule begins with CRON_TZ=ZONE"),
     key("state.backup.keep", "number", "14", "keep: 30", "How many backups of each instance are kept, up to 500"),
+    key("state.backup.keep_daily", "number", "0", "keep_daily: 7", "For how many days the last backup of the day is kept too"),
+    key("state.backup.keep_weekly", "number", "0", "keep_weekly: 4", "For how many weeks the last backup of the week is kept too"),
+    key("state.backup.keep_monthly", "number", "0", "keep_monthly: 12", "For how many months the last backup of the month is kept too"),
+    key("state.backup.exclude", "list", "none", "exclude: [site/cache]", "Paths in the state folder that are left out. A folder is restored empty"),
+    key("state.backup.from", "name", "none", "from: shop", "Restore from the backups of this other service or stack, and make none, as for a staging copy"),
     key("state.backup.pause", "time", "1m", "pause: 5m", "Longest time for which the instance is frozen for a backup, up to 10m. The freeze ends as soon as the changed files are read"),
     key("state.backup.read_only", "true or false", "false", "read_only: true", "Restore from the repository, but make and remove no backups, as in a drill"),
 ];

@@ -172,7 +172,7 @@ impl ServiceSpec {
             group: self.group.clone(),
             relations: self.relations.clone(),
             assets: self.keep_database_password(earlier),
-            ..earlier.clone()
+            ..self.keep_stack_of(earlier)
         }
     }
 }

@@ -4,13 +4,15 @@
 //! keeper, and its other users need that keeper on their node. So the data still have one slot and one generation.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
 use super::relation_rules::refuse;
 use super::state::DEFAULT_STATE_DIR;
-use super::{KeeperOrder, RelationError, RestartWhen, ServiceSpec, Volume};
+use super::{KeeperOrder, RelationError, RestartWhen, ServiceSpec, Volume, Workload};
 use crate::ids::{ServiceName, Token};
+use crate::stack_volumes::{MountPoint, name_image_path};
 
 /// The state folder of a keeper that has its claim on this node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -26,20 +28,70 @@ impl Volume {
         self.from.is_none() && self.target.is_some() && !self.read_only
     }
 
-    /// The volume for a `VOLUME` of an image. The image chooses the path, so the name contains no separator, and no two
-    /// paths have the same name.
+    /// The volume for a `VOLUME` of an image.
     pub fn of_image(target: &str) -> Self {
-        let escape = |byte: u8| match byte {
-            b'/' => "-".to_owned(),
-            _ if byte.is_ascii_alphanumeric() => char::from(byte).to_string(),
-            _ => format!("_{byte:02x}"),
-        };
-        let name = format!("image{}", target.bytes().map(escape).collect::<String>());
-        Self { name, target: Some(target.to_owned()), ..Self::default() }
+        Self { name: name_image_path(target), target: Some(target.to_owned()), ..Self::default() }
     }
 }
 
 impl ServiceSpec {
+    /// The service that owns this container's volumes, if the container is in a stack.
+    pub fn stack_owner(&self) -> Option<&ServiceName> {
+        self.container_options().volumes_in.as_ref()
+    }
+
+    /// Each path at which the file mounts a volume, with that volume.
+    pub fn list_mount_points(&self, owner: &ServiceName) -> Vec<(MountPoint, &str)> {
+        let service = self.name.name_within(owner);
+        let mounted =
+            self.container_options().volumes.iter().filter_map(|it| Some((it.target.clone()?, &*it.name)));
+        mounted.map(|(path, name)| (MountPoint { service: service.to_owned(), path }, name)).collect()
+    }
+
+    /// True if a `VOLUME` of the image at this path would become a volume, because nothing else is mounted there.
+    pub fn may_get_image_volume(&self, path: &str) -> bool {
+        let Workload::Container(container) = &self.workload else { return false };
+        let options = self.container_options();
+        let mounts = container.mounts.iter().map(|mount| mount.target.as_str());
+        let volumes = options.volumes.iter().filter_map(|volume| volume.target.as_deref());
+        let in_memory = options.tmpfs.iter().filter_map(|text| text.split(':').next());
+        options.keep_image_volumes && mounts.chain(volumes).chain(in_memory).all(|target| target != path)
+    }
+
+    /// The volume that this service gets for a `VOLUME` of its image.
+    pub fn build_image_volume(&self, path: &str) -> Volume {
+        let own = Volume::of_image(path);
+        let Some(owner) = self.stack_owner() else { return own };
+        let at = MountPoint { service: self.name.name_within(owner).to_owned(), path: path.to_owned() };
+        Volume { name: at.name_image_volume(), from: Some(owner.clone()), ..own }
+    }
+
+    pub fn uses_stack_volume(&self, volume: &str) -> bool {
+        let is_of_image = MountPoint::of_image_volume(volume).is_some_and(|at| {
+            self.may_get_image_volume(&at.path) && self.build_image_volume(&at.path).name == volume
+        });
+        is_of_image || self.borrowed_volumes().any(|(_, name)| name == volume)
+    }
+
+    /// True if this service writes to a volume that the other one uses, as it would if it were that service renamed.
+    pub fn takes_volume_of(&self, other: &Self) -> bool {
+        let mut written = self.container_options().volumes.iter().filter(|volume| !volume.read_only);
+        self.name != other.name && written.any(|volume| other.uses_stack_volume(&volume.name))
+    }
+
+    /// An earlier version of this service, with its volumes where they are now.
+    pub(super) fn keep_stack_of(&self, earlier: &Self) -> Self {
+        let mut spec = earlier.clone();
+        if let Some(owner) = self.stack_owner() {
+            let options = Arc::make_mut(spec.container.get_or_insert_default());
+            options.volumes_in = Some(owner.clone());
+            options.volumes.retain(|volume| volume.target.is_some());
+            options.volumes.iter_mut().for_each(|volume| volume.from = Some(owner.clone()));
+            spec.state = self.state.clone();
+        }
+        spec
+    }
+
     /// The folder that holds the service's own volumes. It is a state folder unless all of them come from the image.
     pub fn volumes_dir(&self) -> &str {
         self.state.dir.as_deref().unwrap_or(DEFAULT_STATE_DIR)
@@ -54,7 +106,8 @@ impl ServiceSpec {
 
     /// The volume in which `state.snapshot` writes, because a container with volumes does not see its state folder.
     pub fn find_snapshot_volume(&self) -> Option<&Volume> {
-        self.own_volumes().find(|volume| volume.can_hold_snapshot())
+        let mut volumes = self.container_options().volumes.iter();
+        volumes.find(|it| it.from.as_ref() == self.stack_owner() && it.target.is_some() && !it.read_only)
     }
 
     /// The volumes in the service's own state folder.
@@ -73,7 +126,9 @@ impl ServiceSpec {
     /// True if the service mounts a volume of this keeper for writing.
     pub fn writes_to_volumes_of(&self, keeper: &ServiceName) -> bool {
         let volumes = &self.container_options().volumes;
-        volumes.iter().any(|volume| volume.from.as_ref() == Some(keeper) && !volume.read_only)
+        // Any container of a stack may have a `VOLUME` there.
+        self.stack_owner() == Some(keeper)
+            || volumes.iter().any(|volume| volume.from.as_ref() == Some(keeper) && !volume.read_only)
     }
 
     /// The keeper whose volumes this step uses without waiting for the keeper to be healthy.
@@ -94,6 +149,7 @@ impl ServiceSpec {
         self.container_options().keep_image_volumes
             && self.state.dir.is_none()
             && self.job.is_none()
+            && self.stack_owner().is_none()
             && !runs_once
     }
 
@@ -118,6 +174,11 @@ pub(super) fn check_borrowed_volumes<'a>(
     spec: &ServiceSpec,
     find: &dyn Fn(&ServiceName) -> Option<&'a ServiceSpec>,
 ) -> Result<(), RelationError> {
+    if let Some(owner) = spec.stack_owner() {
+        return find_conflict_in_member(spec, owner).map_or(Ok(()), |(why, remedy)| {
+            refuse(spec, format!("{} has its volumes in {owner}, {why}", spec.name), remedy)
+        });
+    }
     for (keeper, volume) in spec.borrowed_volumes() {
         let conflict = find_conflict_in_user(spec, keeper)
             .or_else(|| find_conflict_in_keeper(spec, find(keeper)?, volume));
@@ -176,6 +237,16 @@ fn check_keeper_order<'a>(
     Ok(())
 }
 
+fn find_conflict_in_member(spec: &ServiceSpec, owner: &ServiceName) -> Option<(&'static str, String)> {
+    if spec.state.dir.is_some() || spec.state.from_image {
+        Some(("so it has no state folder", format!("move state to {owner}")))
+    } else if spec.group.as_ref().is_none_or(|group| group.as_str() != owner.stack_name()) {
+        Some(("which is not the stack of its group", format!("write group: {}", owner.stack_name())))
+    } else {
+        find_conflict_in_user(spec, owner)
+    }
+}
+
 fn find_conflict_in_user(spec: &ServiceSpec, keeper: &ServiceName) -> Option<(&'static str, String)> {
     if *keeper == spec.name {
         Some(("which is the same service", "remove from".to_owned()))
@@ -202,7 +273,9 @@ fn find_conflict_in_keeper(
     volume: &str,
 ) -> Option<(&'static str, String)> {
     let name = &keeper.name;
-    if keeper.workload.executor_kind() != spec.workload.executor_kind() {
+    if keeper.stack.is_some() {
+        Some(("which is a stack", format!("write spec.volumes_in: {name}")))
+    } else if keeper.workload.executor_kind() != spec.workload.executor_kind() {
         Some(("which has another executor", "give both the same executor".to_owned()))
     } else if !keeper.own_volumes().any(|own| own.name == volume) {
         Some(("which keeps no such volume", format!("list {volume} in spec.volumes of {name}")))

@@ -26,6 +26,15 @@ pub(crate) fn explain_unplaced(ctx: &PlanContext<'_>, service: &ServiceRecord) -
             ))
         })
         .or_else(|| explain_stranded_dependant(ctx, service))
+        .or_else(|| {
+            let (writer, claim) = ctx.state.find_earlier_writer(spec)?;
+            let detail = RelationWait::EarlierWriter {
+                writer: writer.clone(),
+                service: spec.name.clone(),
+                node: claim.node.clone(),
+            };
+            Some(wait_for(&writer.service, detail))
+        })
 }
 
 /// Why an instance of the service could not start on this node now.

@@ -72,6 +72,10 @@ impl EntryApplier<'_> {
         let source = self.state.choose_data_source(slot, node, operation).map_err(|home| {
             refused(format!("the data of {slot} are on {home}"), format!("start it on {home}"))
         })?;
+        if let Some((writer, _)) = self.state.find_earlier_writer(&self.require_service(&slot.service)?.spec)
+        {
+            return Err(refused(format!("{writer} may still write to the data of {slot}"), "look again"));
+        }
         let choice = self.state.data.get(slot).and_then(|data| data.choice.as_ref());
         Ok(Some(PendingData {
             generation: self.state.current_token(),
@@ -110,9 +114,17 @@ impl EntryApplier<'_> {
                 self.choose_data(slot, Some((node.clone(), *generation)), None)
             }
             DataChange::StartEmpty => self.choose_data(slot, None, None),
+            DataChange::RestoreStack { wanted, if_latest, scope } => {
+                self.restore_stack(slot, *wanted, *if_latest, scope)
+            }
+            DataChange::RequestBackup => self.request_backup(slot),
+            DataChange::EraseVolume(name) => self.erase_volume(slot, name),
+            DataChange::RecordVolumes { generation, found } => self.record_volumes(slot, *generation, found),
             DataChange::Restore(wanted) => {
                 self.check_wanted_backup(slot, *wanted)?;
-                self.choose_data(slot, None, Some(*wanted))
+                let reply = self.choose_data(slot, None, Some(*wanted))?;
+                self.state.stacks.update(&slot.service, |stack| stack.restore = None);
+                Ok(reply)
             }
             DataChange::RecordBackups { generation, repository, news } => {
                 self.record_backups(slot, *generation, repository, news)
@@ -249,6 +261,7 @@ impl EntryApplier<'_> {
         };
         let mut data = self.state.data.get(slot).cloned().unwrap_or_default();
         let left = data.home.replace(self.build_home(&pending.node, generation)).filter(|home| !holds(home));
+        self.confirm_stack_data(&slot.service, pending.source, base.is_some() && left.is_none());
         data.pending = None;
         data.choice.take_if(|choice| choice.token <= generation && pending.chosen_by.is_some());
         let mut note = None;
@@ -353,6 +366,7 @@ impl EntryApplier<'_> {
             self.state.data.remove(&slot);
             self.state.standbys.remove(&slot);
             self.state.data_backups.remove(&slot);
+            self.state.backup_requests.remove(&slot);
             self.forget_restore_request(&slot);
             if let Some(home) =
                 home.filter(|home| home.is_marked && self.state.level >= FeatureLevel::SHUTDOWNS)

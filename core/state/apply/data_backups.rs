@@ -3,7 +3,8 @@
 use quorate_model::data_backup::{BackupId, BackupNews, WantedBackup};
 use quorate_model::ids::{SlotId, Token};
 use quorate_model::job::format_utc;
-use quorate_model::spec::ServiceSpec;
+use quorate_model::spec::{DataBackupPolicy, ServiceSpec};
+use quorate_model::units::WallMs;
 
 use super::{CommandResult, EntryApplier, refused};
 use crate::event::{Event, Severity};
@@ -28,11 +29,36 @@ impl EntryApplier<'_> {
         ))
     }
 
+    pub(super) fn require_backups(&self, slot: &SlotId) -> Result<&DataBackupPolicy, Rejection> {
+        let policy = self.state.backup_policy(slot);
+        policy.ok_or_else(|| {
+            refused(format!("{} has no backups", slot.service), "add state.backup to its file")
+        })
+    }
+
+    pub(super) fn request_backup(&mut self, slot: &SlotId) -> CommandResult {
+        if self.require_backups(slot)?.read_only {
+            return Err(refused(
+                format!("{} only reads its repository", slot.service),
+                "remove read_only and from",
+            ));
+        }
+        if !self.state.has_data_in_place(slot) {
+            return Err(refused(
+                format!("the data of {slot} are not in place"),
+                format!("see `quorate state {slot}`"),
+            ));
+        }
+        // A backup is dated in whole seconds, and one from just before the request must not pass for the answer.
+        self.state.backup_requests.insert(slot.clone(), WallMs((self.at.0 / 1_000 + 1) * 1_000));
+        // Whoever waits for this backup is to learn how its own attempt ends.
+        self.state.data_backups.update(slot, |record| record.failure = None);
+        Ok(Reply::Accepted)
+    }
+
     /// Refuses to restore a backup that is not known, because the instance would be stopped in vain.
     pub(super) fn check_wanted_backup(&self, slot: &SlotId, wanted: WantedBackup) -> Result<(), Rejection> {
-        if self.state.backup_policy(slot).is_none() {
-            return Err(refused(format!("{} has no backups", slot.service), "add state.backup to its file"));
-        }
+        self.require_backups(slot)?;
         let known = self.state.find_backups(slot).map_or(&[][..], |record| record.backups.as_slice());
         let remedy = format!("see `quorate state {slot}`");
         match wanted {
@@ -59,6 +85,7 @@ impl EntryApplier<'_> {
         let token = self.state.current_token();
         let request = RestoreRequest { token, wanted, if_latest, by: self.requester_name(), refusal: None };
         self.state.restore_requests.insert(slot.clone(), request);
+        self.state.stacks.update(&slot.service, |stack| stack.restore = None);
         let text = format!("{slot} keeps its data until its node has found {}", wanted.describe());
         self.emit_data_note(slot, Severity::Notice, text);
         Ok(Reply::Accepted)
@@ -159,6 +186,15 @@ impl EntryApplier<'_> {
                 let since = record.pruning_failure.as_ref().map_or(self.at, |(since, _)| *since);
                 record.backups.clone_from(backups);
                 record.is_final = *is_final && self.state.has_generation_ended(slot, generation);
+                if self
+                    .state
+                    .backup_requests
+                    .get(slot)
+                    .zip(backups.first())
+                    .is_some_and(|(asked, made)| made.at >= *asked)
+                {
+                    self.state.backup_requests.remove(slot);
+                }
                 record.failure = None;
                 record.pruning_failure = pruning_failure.clone().map(|why| (since, why));
             }

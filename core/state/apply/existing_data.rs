@@ -36,6 +36,14 @@ impl EntryApplier<'_> {
         for slot in &data.slots {
             check_has_state_folder(specs, slot)?;
             self.check_no_other_data(slot, node)?;
+            let stack =
+                specs.iter().find(|spec| spec.name == slot.service).and_then(|spec| spec.stack.as_ref());
+            if stack.is_some_and(|stack| !self.state.list_own_folders(&stack.services).is_empty()) {
+                return Err(refused(
+                    format!("the services of {} already have data in the cluster", slot.service.stack_name()),
+                    "to continue with those, deploy once without new volumes, or with --ignore-existing-data",
+                ));
+            }
         }
         let reply = self.within_quotas(|entry| entry.deploy_services(specs))?;
         for slot in &data.slots {

@@ -48,6 +48,7 @@ mod recovery;
 mod recovery_tests;
 mod relations;
 mod rollouts;
+mod routes;
 mod runs;
 mod secret_change;
 #[cfg(test)]
@@ -56,6 +57,8 @@ mod service_file_tests;
 mod service_tests;
 mod services;
 mod sessions;
+mod stack_conversion;
+mod stacks;
 mod standbys;
 #[cfg(test)]
 mod testkit;
@@ -221,7 +224,9 @@ impl EntryApplier<'_> {
             Command::AttestDead { node, reason } => self.attest_dead(node, reason),
             Command::Leave { node } => self.leave_cluster(node),
             Command::RemoveNode { node } => self.remove_node(node),
-            Command::Deploy { spec } => self.within_quotas(|entry| entry.deploy_service(spec)),
+            Command::Deploy { spec } => self.within_quotas(|entry| {
+                entry.with_volumes_and_routes(std::slice::from_ref(spec), |entry| entry.deploy_service(spec))
+            }),
             Command::Scale { service, replicas } => {
                 self.within_quotas(|entry| entry.scale_service(service, *replicas))
             }

@@ -28,6 +28,9 @@ impl EntryApplier<'_> {
                 ),
             )),
             Command::Restart { service } => self.check_not_held(service),
+            Command::Migrate { slot, .. } if self.state.find_conversion_node(slot).is_some() => {
+                Err(refused(format!("{slot} is still gathering its volumes"), "try again once it runs"))
+            }
             // Data without an instance have to be able to follow their slot.
             Command::Migrate { slot, .. } if self.find_idle_data(slot).is_some() => {
                 self.check_not_held(&slot.service)
@@ -110,6 +113,18 @@ impl EntryApplier<'_> {
     fn check_keepers_stay(&self, spec: &ServiceSpec) -> Result<(), Rejection> {
         let name = &spec.name;
         let Some(record) = self.state.services.get(name) else { return Ok(()) };
+        // A service that joins a stack is stopped by the same entry.
+        if spec.stack_owner().is_some() && record.spec.stack_owner().is_none() {
+            return Ok(());
+        }
+        if let Some(owner) = record.spec.stack_owner().filter(|owner| spec.stack_owner() != Some(owner)) {
+            return Err(refused(
+                format!("{name} has its volumes in {owner}, and would start without them"),
+                format!(
+                    "deploy its Compose file with release 0.12 or later, or first run `quorate delete {name}`"
+                ),
+            ));
+        }
         let running = self.state.claims_of(name).map(|(_, claim)| claim.version);
         let mut borrowed = running.flat_map(|version| record.spec_of(version).borrowed_volumes());
         borrowed.find(|(keeper, _)| !spec.is_tied_to(keeper)).map_or(Ok(()), |(keeper, volume)| {

@@ -230,6 +230,9 @@ impl EntryApplier<'_> {
     }
 
     pub(super) fn roll_back_on_request(&mut self, name: &ServiceName, to: Option<Version>) -> CommandResult {
+        if self.state.find_stack_spec(name).is_some() {
+            return self.roll_back_stack(name, to);
+        }
         self.restore_version(name, to, &describe_request(&self.requester_name()))
     }
 
@@ -238,13 +241,25 @@ impl EntryApplier<'_> {
         let spec = self.state.spec_for_rollback(name, to)?;
         self.check_spec(&spec, old.exclusive)?;
         self.check_deployed_relations(std::slice::from_ref(&spec))?;
-        if old.spec.has_same_instance_spec(&spec) {
-            return self.redeploy_service(&spec, old.exclusive, old, DeployCause::Rollback);
+        self.with_volumes_and_routes(std::slice::from_ref(&spec), |entry| {
+            entry.store_rollback(&spec, old, because)
+        })
+    }
+
+    fn store_rollback(
+        &mut self,
+        spec: &Arc<ServiceSpec>,
+        old: ServiceRecord,
+        because: &str,
+    ) -> CommandResult {
+        let name = &spec.name;
+        if old.spec.has_same_instance_spec(spec) {
+            return self.redeploy_service(spec, old.exclusive, old, DeployCause::Rollback);
         }
         let because = truncate_text(because, limits::TEXT_BYTES);
         let rollback = (self.state.revision, describe_rollback(old.version, &because));
         self.end_rollouts(name, &OperationResult::RolledBack(because));
-        let reply = self.redeploy_service(&spec, old.exclusive, old, DeployCause::Rollback)?;
+        let reply = self.redeploy_service(spec, old.exclusive, old, DeployCause::Rollback)?;
         self.state.rollouts.update(name, |progress| progress.rollback = Some(rollback));
         Ok(reply)
     }

@@ -52,6 +52,10 @@ impl EntryApplier<'_> {
 
     /// Deploys all of them or, if one is refused, none.
     pub(super) fn deploy_services(&mut self, specs: &[Arc<ServiceSpec>]) -> CommandResult {
+        self.with_volumes_and_routes(specs, |entry| entry.store_services(specs))
+    }
+
+    fn store_services(&mut self, specs: &[Arc<ServiceSpec>]) -> CommandResult {
         let before = self.state.clone();
         let events = self.events.len();
         let mut replies = Vec::with_capacity(specs.len());
@@ -322,6 +326,7 @@ impl EntryApplier<'_> {
             }
         }
         self.emit_event(Event::DataPurged(name.clone()));
+        self.forget_stacks_without_data();
         if self.state.services.contains_key(name) { self.delete_service(name) } else { Ok(Reply::Accepted) }
     }
 
@@ -368,6 +373,7 @@ impl EntryApplier<'_> {
         self.state.services.remove(name);
         self.state.rollouts.remove(name);
         self.state.primaries.remove(name);
+        self.forget_stacks_without_data();
         self.emit_event(Event::ServiceDeleted(name.clone()));
     }
 
@@ -401,6 +407,12 @@ impl EntryApplier<'_> {
         let name = &spec.name;
         let exclusive = exclusive || spec.holds_addresses();
         self.check_addresses(spec)?;
+        if spec.stack.is_some() && spec.replicas != 1 {
+            return Err(refused(
+                format!("{name} is a stack, and cannot be scaled"),
+                "scale one of its services",
+            ));
+        }
         self.check_job(spec)?;
         self.check_primary(spec)?;
         self.check_assets(spec)?;

@@ -3,9 +3,10 @@
 use quorate_model::data_backup::{BackupId, BackupNews, WantedBackup};
 use quorate_model::ids::{NodeId, SlotId, Token};
 use quorate_model::level::FeatureLevel;
+use quorate_model::stack_volumes::{FoundVolumes, RestoreScope};
 use serde::{Deserialize, Serialize};
 
-/// One such change. The first three, `Restore` and `RequestRestore` are decisions of an operator, the others are observations.
+/// One such change. Those with a command line are decisions of an operator, and the others are observations.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum DataChange {
     /// The next instance starts on this copy instead of the newest data.
@@ -49,6 +50,14 @@ pub enum DataChange {
     RequestRestore { wanted: WantedBackup, if_latest: bool },
     /// That node's answer to the request with this token.
     AnswerRestore { request: Token, found: Result<BackupId, String> },
+    /// An operator wants a backup of a stack restored, in whole or in part.
+    RestoreStack { wanted: WantedBackup, if_latest: bool, scope: RestoreScope },
+    /// An operator wants a backup made now.
+    RequestBackup,
+    /// An operator wants this unused volume of a stack erased.
+    EraseVolume(String),
+    /// The node with this generation of a stack's data has found these volumes in it.
+    RecordVolumes { generation: Token, found: FoundVolumes },
 }
 
 /// The data that a client has put into the state folders of one node before a deploy.
@@ -64,7 +73,12 @@ impl DataChange {
             Self::AssignStandbys(_) | Self::TakeStandby(_) => FeatureLevel::PRIMARIES,
             Self::Restore(_) | Self::RecordBackups { .. } => FeatureLevel::STACKS,
             Self::AdoptImageVolumes(_) => FeatureLevel::STACKS,
-            Self::RequestRestore { .. } | Self::AnswerRestore { .. } => FeatureLevel::PATIENCE,
+            Self::RequestRestore { .. }
+            | Self::AnswerRestore { .. }
+            | Self::RestoreStack { .. }
+            | Self::RequestBackup
+            | Self::EraseVolume(_)
+            | Self::RecordVolumes { .. } => FeatureLevel::PATIENCE,
             Self::UseCopy { .. }
             | Self::StartEmpty
             | Self::KeepCurrent
@@ -85,7 +99,16 @@ impl DataChange {
             Self::Restore(wanted) | Self::RequestRestore { wanted, .. } => {
                 Some(format!("state {slot} --restore {wanted}"))
             }
-            Self::Confirm { .. }
+            Self::RestoreStack { wanted, scope, .. } => {
+                let backup = scope.until.map_or_else(|| wanted.to_string(), quorate_model::job::format_utc);
+                let volumes = String::from_iter(scope.volumes.iter().map(|name| format!(" --volume {name}")));
+                let leave = if scope.allows_empty { " --allow-empty" } else { "" };
+                Some(format!("state {slot} --restore {backup}{volumes}{leave}"))
+            }
+            Self::RequestBackup => Some(format!("backups {slot} --now")),
+            Self::EraseVolume(name) => Some(format!("state {slot} --erase-volume {name}")),
+            Self::RecordVolumes { .. }
+            | Self::Confirm { .. }
             | Self::RecordBackups { .. }
             | Self::AnswerRestore { .. }
             | Self::Discover { .. }

@@ -139,6 +139,8 @@ worded! {
             "{service} runs with {host}, which runs on no node now";
         StopUnproven { dependant: SlotId, service: ServiceName, node: NodeId } =>
             "{dependant} needs {service}, and nothing proves yet that {dependant} has stopped on {node}";
+        EarlierWriter { writer: SlotId, service: ServiceName, node: NodeId } =>
+            "{service} takes over data of {writer}, which first has to stop on {node}";
         StopsBefore { first: SlotId, slot: SlotId, relation: String } =>
             "{first} stops before {slot}, because it {relation}";
         MovesBefore { first: SlotId, slot: SlotId } => "{first} moves before {slot}";

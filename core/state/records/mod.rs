@@ -19,3 +19,4 @@ pub(crate) mod recovery;
 pub(crate) mod rollouts;
 pub(crate) mod runs;
 pub(crate) mod services;
+pub(crate) mod stacks;

@@ -46,6 +46,10 @@ const ADDITIONS: &[Addition] = &[
     field(Level::PATIENCE, "FloatingAddress", "secret"),
     field(Level::PATIENCE, "DataBackupPolicy", "read_only"),
     field(Level::PATIENCE, "DataBackupPolicy", "own_pause"),
+    field(Level::PATIENCE, "DataBackupPolicy", "calendar"),
+    field(Level::PATIENCE, "DataBackupPolicy", "exclude"),
+    field(Level::PATIENCE, "DataBackupPolicy", "from"),
+    field(Level::PATIENCE, "ContainerOptions", "volumes_in"),
     // The row of the service that is waited for names what really has to happen.
     variant(Level::ADDRESSES, "FailoverTrigger", "relation", r#""loss""#),
     // Like the original, this is a warning that says nothing against the node's log.

@@ -52,9 +52,7 @@ fn list_unused_data(imported: &Imported, view: &ClusterView) -> BTreeSet<String>
         view.nodes.values().flat_map(|node| node.deleted_data.iter()).map(|folder| &folder.slot.service);
     deleted
         .filter(|name| groups.iter().any(|group| name.as_str().starts_with(&format!("{group}-"))))
-        .filter(|name| {
-            imported.services.iter().all(|spec| spec.name != **name || spec.own_volumes().next().is_none())
-        })
+        .filter(|name| imported.services.iter().all(|spec| spec.name != **name || !spec.keeps_data_on_host()))
         .map(|name| {
             format!(
                 "the deleted service {name} left data that no volume of this file uses; see `quorate deleted`"

@@ -6,9 +6,10 @@ use std::path::{Path, PathBuf};
 
 use quorate_host::local_discovery::{DemoFile, NodeLockFile, default_data_dir, default_demo_dir};
 use quorate_import::{Imported, VolumeSource, find_pinned_node};
-use quorate_model::ids::{NodeId, SlotId};
+use quorate_model::ids::{NodeId, ServiceName, SlotId};
 use quorate_model::level::FeatureLevel;
 use quorate_model::spec::{Mount, ServiceSpec, Volume, Workload};
+use quorate_model::stack_volumes::{MountPoint, find_volume_of_folder, name_instance_folder};
 use quorate_proto::DeployServiceRequest;
 use quorate_proto::error::ApiError;
 use quorate_state::plan_report::format_bytes;
@@ -73,8 +74,15 @@ impl FoundData {
 }
 
 fn place_volume(spec: &ServiceSpec, ordinal: u32, name: &str) -> VolumePlace {
-    let slot = SlotId { service: spec.name.clone(), ordinal };
-    VolumePlace { slot, dir: spec.volumes_dir().to_owned(), name: name.to_owned() }
+    let (slot, name) = match spec.stack_owner() {
+        Some(owner) => (owner.first_slot(), name_instance_folder(name, ordinal)),
+        None => (SlotId { service: spec.name.clone(), ordinal }, name.to_owned()),
+    };
+    VolumePlace { slot, dir: spec.volumes_dir().to_owned(), name }
+}
+
+fn list_volumes(spec: &ServiceSpec) -> impl Iterator<Item = &Volume> {
+    spec.container_options().volumes.iter()
 }
 
 fn list_mounts(spec: &ServiceSpec) -> &[Mount] {
@@ -84,17 +92,16 @@ fn list_mounts(spec: &ServiceSpec) -> &[Mount] {
     }
 }
 
-/// The name of the service's own volume that takes the place of a container's anonymous volume at `target`.
+/// The name of the volume that takes the place of a container's anonymous volume at `target`.
 fn name_anonymous_volume(spec: &ServiceSpec, target: &str) -> Option<String> {
     let is_target = |path: &str| Path::new(path) == Path::new(target);
     let options = spec.container_options();
     if let Some(volume) = options.volumes.iter().find(|it| it.target.as_deref().is_some_and(is_target)) {
-        return volume.from.is_none().then(|| volume.name.clone());
+        return Some(volume.name.clone());
     }
-    let is_covered = list_mounts(spec).iter().any(|mount| is_target(&mount.target))
-        || options.tmpfs.iter().filter_map(|text| text.split(':').next()).any(is_target);
-    let is_kept = spec.state.dir.is_some() || spec.may_adopt_image_volumes();
-    (is_kept && !is_covered).then(|| Volume::of_image(target).name)
+    let is_kept = spec.stack_owner().is_some() || spec.state.dir.is_some() || spec.may_adopt_image_volumes();
+    let target = target.trim_end_matches('/');
+    (is_kept && spec.may_get_image_volume(target)).then(|| spec.build_image_volume(target).name)
 }
 
 fn find_data(imported: &Imported, engine: &EngineContents, folder: &Path) -> Vec<FoundData> {
@@ -102,11 +109,20 @@ fn find_data(imported: &Imported, engine: &EngineContents, folder: &Path) -> Vec
     for spec in imported.services.iter().filter(|spec| spec.replicas > 0 || spec.is_on_every_node()) {
         let Some(group) = spec.group.as_ref().map(|group| group.as_str()) else { continue };
         let project = engine.find_project(group, folder);
-        for volume in spec.own_volumes() {
+        for volume in list_volumes(spec) {
             let place = place_volume(spec, 0, &volume.name);
+            if found.iter().any(|other| other.place == place) {
+                continue;
+            }
             match imported.origins.volumes.get(&volume.name) {
                 Some(VolumeSource::Declared { name }) => {
-                    let declared = engine.find_declared(project, &volume.name, name.as_deref());
+                    let mut of_stack =
+                        imported.services.iter().flat_map(|it| &it.stack).flat_map(|it| &it.volumes);
+                    let alias = of_stack.find(|it| it.name == volume.name).and_then(|it| it.alias.as_ref());
+                    let declared = alias
+                        .into_iter()
+                        .chain([&volume.name])
+                        .find_map(|key| engine.find_declared(project, key, name.as_deref()));
                     found.extend(declared.map(|volume| FoundData::in_volume(volume, place)));
                 }
                 Some(VolumeSource::Folder(path)) if !matches!(Path::new(path).try_exists(), Ok(false)) => {
@@ -251,16 +267,27 @@ impl IntakeSurvey<'_> {
 
     /// True if the service is deployed with this volume, so that this deploy changes nothing about the volume's data.
     fn is_deployed(&self, place: &VolumePlace) -> bool {
-        let Some((old, _)) = self.view.find_deployments(&place.slot.service) else { return false };
-        let lists = |spec: &ServiceSpec| spec.own_volumes().any(|volume| volume.name == place.name);
-        // A volume that no file lists is one of the image.
-        lists(old) || !self.find_new_spec(&place.slot).is_some_and(lists)
+        let Some(new) = self.find_new_spec(&place.slot) else { return false };
+        let name = find_volume_of_folder(&place.name).unwrap_or(&place.name);
+        let lists = |spec: &ServiceSpec| list_volumes(spec).any(|volume| volume.name == name);
+        if new.stack.is_none() {
+            // A volume that no file lists is one of the image.
+            return self.view.find_deployments(&new.name).is_some_and(|(old, _)| lists(old) || !lists(new));
+        }
+        // Before a conversion, the stack's volumes are those of its services.
+        let of_image = MountPoint::of_image_volume(name);
+        let has_it = |old: &ServiceSpec| {
+            lists(old) || of_image.as_ref().is_some_and(|at| at.service == old.name.name_within(&new.name))
+        };
+        let mut kept = self.view.data_of(&new.name).flat_map(|data| &data.volumes);
+        kept.any(|volume| volume.folder == name)
+            || self.view.list_specs().filter(|old| old.group == new.group).any(has_it)
     }
 
     fn list_unused_copies(&self) -> Vec<VolumePlace> {
         let Some(folders) = self.folders() else { return Vec::new() };
         let mut places = Vec::new();
-        for spec in &self.imported.services {
+        for spec in self.imported.services.iter().filter(|spec| spec.stack_owner().is_none()) {
             for ordinal in 0..spec.replicas {
                 let names = folders.list_copied(&SlotId { service: spec.name.clone(), ordinal });
                 places.extend(names.iter().map(|name| place_volume(spec, ordinal, name)));
@@ -276,7 +303,7 @@ impl IntakeSurvey<'_> {
         let mut new_volumes = Vec::new();
         for spec in services {
             let is_new = |volume: &&Volume| !self.is_deployed(&place_volume(spec, 0, &volume.name));
-            new_volumes.extend(spec.own_volumes().filter(is_new).map(|volume| (spec, &volume.name)));
+            new_volumes.extend(list_volumes(spec).filter(is_new).map(|volume| (spec, &volume.name)));
         }
         let is_on_disk = |(spec, name): &(&ServiceSpec, &String)| {
             spec.group
@@ -303,7 +330,7 @@ impl IntakeSurvey<'_> {
     /// A folder that a deployed service mounts has data, even if this host does not have them.
     fn check_replaced_mounts(&self, found: &[FoundData]) -> Result<(), ApiError> {
         for spec in &self.imported.services {
-            for volume in spec.own_volumes() {
+            for volume in list_volumes(spec) {
                 let Some(VolumeSource::Folder(path)) = self.imported.origins.volumes.get(&volume.name) else {
                     continue;
                 };
@@ -332,7 +359,7 @@ impl IntakeSurvey<'_> {
     fn describe_missing_folders(&self, found: &[FoundData]) -> Option<String> {
         let mut missing = Vec::new();
         for spec in &self.imported.services {
-            for volume in spec.own_volumes() {
+            for volume in list_volumes(spec) {
                 let place = place_volume(spec, 0, &volume.name);
                 if let Some(VolumeSource::Folder(path)) = self.imported.origins.volumes.get(&volume.name)
                     && !self.is_deployed(&place)
@@ -352,7 +379,8 @@ impl IntakeSurvey<'_> {
         let Some(folders) = self.folders() else { return Ok(()) };
         let services = &self.imported.services;
         for spec in services.iter().filter(|spec| self.view.find_deployments(&spec.name).is_none()) {
-            for (_, kept) in left_data(self.view, &spec.name) {
+            let owner = spec.group.as_ref().and_then(|group| ServiceName::of_stack(group.as_str()).ok());
+            for (_, kept) in owner.iter().chain([&spec.name]).flat_map(|name| left_data(self.view, name)) {
                 for name in folders.list_copied(&kept.slot) {
                     let Some(VolumeSource::Folder(path)) = self.imported.origins.volumes.get(&name) else {
                         continue;
@@ -361,7 +389,7 @@ impl IntakeSurvey<'_> {
                         let message = format!(
                             "{} was copied into a volume, and the deleted service {} has left newer data there",
                             shorten_path(path),
-                            spec.name
+                            kept.slot.service
                         );
                         return Err(refuse(message, "to continue with them, add --folders-as-volumes"));
                     }

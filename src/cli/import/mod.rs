@@ -135,7 +135,9 @@ impl TranslationArgs {
                 ))
             }
             Some(format) => {
-                Ok(GivenFiles::Foreign(ForeignFiles { format, files, options: Box::new(self.to_options()?) }))
+                let is_folder = matches!(paths, [only] if !is_standard_stream(only) && only.is_dir());
+                let options = Box::new(ImportOptions { is_folder, ..self.to_options()? });
+                Ok(GivenFiles::Foreign(ForeignFiles { format, files, options }))
             }
             None if *self != Self::default() => Err(ApiError::usage(
                 "this is not a Compose file, a crontab or a unit, so options such as --name do not apply",
@@ -182,6 +184,7 @@ impl TranslationArgs {
             user: self.user.clone().or_else(|| Some(system::Account::current().ok()?.name)),
             time_zone: host::find_time_zone(),
             deployed: Vec::new(),
+            is_folder: false,
         })
     }
 }

@@ -23,15 +23,13 @@ pub(super) async fn list_image_volumes(
     let image =
         engine.docker.inspect_image(&container.image).await.map_err(|error| describe_error(&error))?;
     let declared = image.config.and_then(|config| config.volumes).unwrap_or_default();
-    let mut paths: BTreeSet<PathBuf> =
+    let paths: BTreeSet<PathBuf> =
         declared.iter().map(|path| Path::new("/").join(path).components().collect()).collect();
-    let mounts = container.mounts.iter().map(|mount| mount.target.as_str());
-    let volumes = options.volumes.iter().filter_map(|volume| volume.target.as_deref());
-    let in_memory = options.tmpfs.iter().filter_map(|text| text.split(':').next());
-    for target in mounts.chain(volumes).chain(in_memory) {
-        paths.remove(Path::new(target));
-    }
-    Ok(paths.into_iter().map(|path| Volume::of_image(&path.display().to_string())).collect())
+    let paths = paths.iter().map(|path| path.display().to_string());
+    Ok(paths
+        .filter(|path| spec.may_get_image_volume(path))
+        .map(|path| spec.build_image_volume(&path))
+        .collect())
 }
 
 /// The note for an instance without a state folder, whose data do not follow it. It has no comma, since commas separate

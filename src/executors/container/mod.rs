@@ -203,7 +203,7 @@ impl ContainerShared {
         let reached = self.reachable_engine().await?;
         let spec = &self.locate_workload(&reached, start).await?;
         let of_image = image_volumes::list_image_volumes(&reached, &start.spec, spec).await?;
-        if start.spec.state.dir.is_some() || !of_image.is_empty() {
+        if start.spec.state.dir.is_some() || of_image.iter().any(|volume| volume.from.is_none()) {
             state::prepare_state_folder(
                 &environment.instance_folder,
                 start.spec.volumes_dir(),
@@ -211,7 +211,7 @@ impl ContainerShared {
             )
             .map_err(|error| format!("{error:#}"))?;
         }
-        let mut folders = volumes::open_volumes(&reached, &start.spec, &of_image, environment).await?;
+        let mut folders = volumes::open_volumes(&reached, start, &of_image, environment).await?;
         folders.retain(|folder| folder.find_fill_source().is_some());
         for folder in folders {
             let name = &folder.volume.name;
@@ -244,7 +244,7 @@ impl ContainerShared {
         let run = RunId::of_start(start);
         let name = run_name(&environment.owner, &run);
         let of_image = image_volumes::list_image_volumes(&reached, &start.spec, spec).await?;
-        let volumes = volumes::open_volumes(&reached, &start.spec, &of_image, environment).await?;
+        let volumes = volumes::open_volumes(&reached, start, &of_image, environment).await?;
         let _no_sweep = self.sweeper.postpone().await;
         if let Some(network) = networks::name_group_network(&environment.owner, &start.spec) {
             networks::ensure_network(&reached, &environment.owner, network).await?;

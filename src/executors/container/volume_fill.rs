@@ -43,7 +43,7 @@ type Download = BoxStream<'static, Result<bytes::Bytes, bollard::errors::Error>>
 impl VolumeFolder<'_> {
     /// The path in the image to fill the volume from, if that is due. A folder that the node cannot read is in use.
     pub(super) fn find_fill_source(&self) -> Option<&str> {
-        let names = self.state.open_folder(&self.volume.name).and_then(|folder| folder.read_names());
+        let names = self.state.open_folder(&self.name).and_then(|folder| folder.read_names());
         let is_due =
             names.is_ok_and(|names| names.is_empty()) || self.state.stat_entry(&self.fill_mark).is_ok();
         self.volume.target.as_deref().filter(|_| is_due && !self.volume.no_copy)
@@ -63,7 +63,7 @@ pub(super) async fn fill_volume(
     let filler = create_filler(engine, &spec.image, &environment.owner, &folder.state_path).await?;
     // Docker locks a container during a download, so the archive cannot be uploaded at the same time.
     let file = tempfile::tempfile_in(&environment.instance_folder)?;
-    let name = &folder.volume.name;
+    let name = &folder.name;
     let user = spec.user.as_deref().and_then(parse_ids);
     if has_path(&docker, &filler, source).await {
         let owners = match engine.engine {
@@ -80,7 +80,7 @@ pub(super) async fn fill_volume(
         let copy = file.try_clone()?;
         spawn_blocking(move || archive.write(download, copy)).await??;
         upload_archive(&docker, &filler, folder, file).await?;
-    } else if let Some(ids) = user.filter(|_| folder.volume.from.is_none() && !folder.volume.read_only) {
+    } else if let Some(ids) = user.filter(|_| folder.is_own && !folder.volume.read_only) {
         // An engine would leave this folder to root, and the container could not write to it.
         write_empty_folder(name, ids, &file)?;
         upload_archive(&docker, &filler, folder, file).await?;
@@ -184,7 +184,7 @@ async fn upload_archive(
         .map_err(|error| anyhow!(describe_error(&error)))?;
     // The files have to survive a power cut before the mark is removed.
     let state = folder.state.open_below(Path::new(""))?;
-    let name = folder.volume.name.clone();
+    let name = folder.name.clone();
     Ok(spawn_blocking(move || sync_small_volume(&state, &name).or_else(|_| rustix::fs::syncfs(&state)))
         .await??)
 }

@@ -8,14 +8,17 @@
 use std::io::ErrorKind;
 use std::path::{Component, Path, PathBuf};
 
-use anyhow::{Context, ensure};
+use anyhow::{Context, bail, ensure};
 use quorate_host::beneath::{OpenFolder, file_type};
 use quorate_host::data_folder::inspect;
 use quorate_host::instance_folder::{InstanceFolder, InstanceOwner};
 use quorate_host::layout::slot_dir_name;
 use quorate_host::ports::RunEnvironment;
+use quorate_host::stack_folder::find_volumes;
+use quorate_model::effect::StartInstance;
 use quorate_model::ids::{ServiceName, SlotId};
-use quorate_model::spec::{DEFAULT_STATE_DIR, KeeperData, Mount, ServiceSpec, Volume};
+use quorate_model::spec::{DEFAULT_STATE_DIR, KeeperData, Mount, Volume};
+use quorate_model::stack_volumes::{MountPoint, name_instance_folder};
 use rustix::fs::FileType;
 
 use crate::container::engine_access::ReachableEngine;
@@ -26,6 +29,10 @@ use crate::container::state::prepare_state_folder;
 /// A volume whose folder exists.
 pub(super) struct VolumeFolder<'a> {
     pub(super) volume: &'a Volume,
+    /// The name of its folder.
+    pub(super) name: String,
+    /// False if another container keeps the volume, and so decides who owns it.
+    pub(super) is_own: bool,
     /// The state folder that holds the volume.
     pub(super) state: OpenFolder,
     pub(super) state_path: PathBuf,
@@ -35,7 +42,7 @@ pub(super) struct VolumeFolder<'a> {
 
 impl VolumeFolder<'_> {
     pub(super) fn to_mount(&self) -> Option<Mount> {
-        let source = self.state_path.join(&self.volume.name).display().to_string();
+        let source = self.state_path.join(&self.name).display().to_string();
         Some(Mount { source, target: self.volume.target.clone()?, read_only: self.volume.read_only })
     }
 }
@@ -43,13 +50,14 @@ impl VolumeFolder<'_> {
 /// Returns the service's volumes and those of its image, after creating the folders that are missing.
 pub(super) async fn open_volumes<'a>(
     engine: &ReachableEngine,
-    spec: &'a ServiceSpec,
+    start: &'a StartInstance,
     of_image: &'a [Volume],
     environment: &RunEnvironment,
 ) -> Result<Vec<VolumeFolder<'a>>, String> {
+    let spec = &*start.spec;
     let mut folders = Vec::new();
     for (at, volume) in spec.container_options().volumes.iter().enumerate() {
-        let folder = open_volume(engine, spec, environment, volume).await;
+        let folder = open_volume(engine, start, environment, volume).await;
         folders.push(folder.map_err(|error| format!("spec.volumes[{at}]: {error:#}"))?);
     }
     for volume in of_image {
@@ -60,7 +68,7 @@ pub(super) async fn open_volumes<'a>(
                 earlier.display()
             ));
         }
-        let folder = open_volume(engine, spec, environment, volume).await;
+        let folder = open_volume(engine, start, environment, volume).await;
         folders.push(folder.map_err(|error| format!("spec.keep_image_volumes: {error:#}"))?);
     }
     Ok(folders)
@@ -68,10 +76,11 @@ pub(super) async fn open_volumes<'a>(
 
 async fn open_volume<'a>(
     engine: &ReachableEngine,
-    spec: &ServiceSpec,
+    start: &StartInstance,
     environment: &RunEnvironment,
     volume: &'a Volume,
 ) -> anyhow::Result<VolumeFolder<'a>> {
+    let spec = &*start.spec;
     let (holder, dir) = match &volume.from {
         Some(keeper) => match &spec.run.keeper_data {
             Some(data) => check_keeper_data(engine, environment, keeper, data)?,
@@ -83,24 +92,48 @@ async fn open_volume<'a>(
     let is_gone = || format!("{} is gone", state_path.display());
     let holder = InstanceFolder::open_if_exists(&holder, InstanceOwner::Engine)?.with_context(is_gone)?;
     let state = holder.open_state(&dir)?.with_context(is_gone)?;
-    let path = state_path.join(&volume.name);
-    match state.create_folder(&volume.name, 0o755) {
-        Ok(made) => engine.rootless.map_or(Ok(()), |account| made.set_owner(account.uid, account.gid))?,
+    let name = choose_folder(start, volume, &state)?;
+    let path = state_path.join(&name);
+    match state.create_folder(&name, 0o755) {
+        Ok(made) => {
+            engine.rootless.map_or(Ok(()), |account| made.set_owner(account.uid, account.gid))?;
+            // Once the cluster knows of the folder, its loss in a power cut would keep the container from starting.
+            rustix::fs::fsync(&state)?;
+        }
         Err(error) if error.kind() == ErrorKind::AlreadyExists => {
-            let is_folder = file_type(&state.stat_entry(&volume.name)?) == FileType::Directory;
+            let is_folder = file_type(&state.stat_entry(&name)?) == FileType::Directory;
             ensure!(is_folder, "{} is a link or a file, not a folder; move it away", path.display());
         }
         Err(error) => return Err(error).with_context(|| format!("cannot create {}", path.display())),
     }
     // No volume's name begins with a dot.
-    let fill_mark = format!(".filling-{}@{}", volume.name, spec.name);
+    let fill_mark = format!(".filling-{name}@{}", spec.name);
     if volume.no_copy {
         state.remove_all(&fill_mark)?;
     }
-    Ok(VolumeFolder { volume, state, state_path, fill_mark })
+    let is_own = volume.from.as_ref() == spec.stack_owner();
+    Ok(VolumeFolder { volume, name, is_own, state, state_path, fill_mark })
 }
 
-/// Like [`find_keeper`], for a step that starts before the keeper runs. It makes the check that the guard would make for the
+/// Names the volume's folder. In a stack, fails if the container would start without the data that this path had.
+fn choose_folder(start: &StartInstance, volume: &Volume, state: &OpenFolder) -> anyhow::Result<String> {
+    let spec = &start.spec;
+    let name = &volume.name;
+    let Some((owner, path)) = spec.stack_owner().zip(volume.target.clone()) else { return Ok(name.clone()) };
+    let mut ledger = spec.run.volume_ledger.clone().context("the volumes of its stack are not known")?;
+    let found = find_volumes(state)?;
+    ledger.record_found(&found);
+    let at = MountPoint { service: spec.name.name_within(owner).to_owned(), path };
+    if let Some((why, remedy)) =
+        ledger.choose_data(&at, name, Some(&found)).explain_refusal(owner.stack_name(), &at, name)
+    {
+        bail!("{why}; {remedy}");
+    }
+    let is_shared = !ledger.per_instance.contains(name) && spec.container_options().volumes.contains(volume);
+    Ok(name_instance_folder(name, if is_shared { 0 } else { start.id.slot.ordinal }))
+}
+
+/// Like [`find_keeper`], for a keeper without a running container. It makes the check that the guard would make for the
 /// keeper.
 fn check_keeper_data(
     engine: &ReachableEngine,

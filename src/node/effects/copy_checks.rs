@@ -12,8 +12,9 @@ use quorate_copies::survey::SurveyRules;
 use quorate_host::lock::lock;
 use quorate_host::system::Account;
 use quorate_model::data::{UNMARKED, find_generation};
-use quorate_model::ids::{NodeId, OperationId, SlotId};
+use quorate_model::ids::{NodeId, OperationId, ServiceName, SlotId};
 use quorate_model::room::DiskAmount;
+use quorate_model::spec::{ServiceSpec, Volume, Workload};
 use quorate_state::{MigrationPhase, OperationKind, OperationResult, State};
 
 use super::deleted_data::{erase_oldest_folder, look_once};
@@ -31,7 +32,26 @@ pub(super) fn survey_rules(
     let mut claims = state.slots.get(slot).into_iter().flat_map(|record| &record.claims);
     let claim = claims.find(|claim| claim.node == *context.node_id());
     let spec = claim.map_or(&service.spec, |claim| service.spec_of(claim.version));
+    let merged = merge_members(&state, &slot.service);
+    let spec = merged.as_ref().unwrap_or(spec);
     Ok(SurveyRules::new(&context.local_work.layout, slot, spec, &service.spec.state.shared_paths, account))
+}
+
+/// The containers of a stack as one that has all their volumes and mounts, so that a link is judged as they see it.
+fn merge_members(state: &State, owner: &ServiceName) -> Option<ServiceSpec> {
+    let members = state.list_stack_members(owner);
+    let mut merged = ServiceSpec::new(owner.clone(), members.first()?.spec.workload.clone());
+    for member in members {
+        if let (Workload::Container(all), Workload::Container(own)) =
+            (&mut merged.workload, &member.spec.workload)
+        {
+            all.mounts.extend(own.mounts.iter().cloned());
+        }
+        let volumes =
+            member.spec.container_options().volumes.iter().map(|it| Volume { from: None, ..it.clone() });
+        Arc::make_mut(merged.container.get_or_insert_default()).volumes.extend(volumes);
+    }
+    Some(merged)
 }
 
 /// Walks the state folders that are due. Blocks on the disk.

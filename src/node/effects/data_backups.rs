@@ -44,8 +44,16 @@ impl BackupNode for NodeContext {
     }
 
     fn is_healthy(&self, slot: &SlotId) -> bool {
-        let report = self.local_work.instances.as_ref().and_then(|all| all.list_slots().remove(slot));
-        report.and_then(|report| report.instance).is_some_and(|instance| instance.is_healthy())
+        let state = self.applied_state();
+        let reports = self.local_work.instances.as_ref().map(|all| all.list_slots()).unwrap_or_default();
+        let members = state.list_stack_members(&slot.service).into_iter().filter(|it| it.wanted_count() > 0);
+        let mut awaited = members
+            .map(|it| it.spec.name.first_slot())
+            .filter(|it| state.finished_run(it).is_none())
+            .chain([slot.clone()]);
+        awaited.all(|slot| {
+            reports.get(&slot).and_then(|it| it.instance.as_ref()).is_some_and(|it| it.is_healthy())
+        })
     }
 
     fn find_account(&self, slot: &SlotId) -> anyhow::Result<Account> {

@@ -12,6 +12,7 @@ pub(super) mod migration_tunnel;
 pub(super) mod prepare_data;
 mod private_ports;
 mod restricted_start;
+pub(super) mod stack_volumes;
 pub(super) mod standby_copies;
 pub(super) mod standby_source;
 pub(super) mod state_transfer;

@@ -102,10 +102,21 @@ pub(super) fn send_copy(
     let rules = survey_rules(context, slot, account.clone())?;
     let instances = local_instances(work)?;
     let standby = work.standby_slot(slot);
-    let moment = if let Some((hook, (run, _))) = snapshot_command.zip(instances.current_run(id)) {
+    // A stack runs its snapshot command in one of its containers.
+    let named = spec.stack.as_ref().and_then(|stack| stack.snapshot_in.as_ref());
+    let member = state.list_stack_members(&slot.service).into_iter().find(|it| Some(&it.spec.name) == named);
+    let in_member = member.and_then(|member| {
+        let (slot, claim) = state.claims_of(&member.spec.name).find(|(_, it)| it.node == home.node)?;
+        Some((InstanceId { slot: slot.clone(), token: claim.token }, member.spec_of(claim.version)))
+    });
+    // While that container is not placed, the others are frozen.
+    let snapshot_command = if spec.stack.is_some() && in_member.is_none() { None } else { snapshot_command };
+    let (writer, writer_spec) = in_member.unwrap_or((id.clone(), spec));
+    let moment = if let Some((hook, (run, _))) = snapshot_command.zip(instances.current_run(&writer)) {
         let _turn = lock(&standby.source_turn);
         let is_container = matches!(spec.workload, Workload::Container(_));
-        let volume = spec.find_snapshot_volume();
+        let volume = writer_spec.find_snapshot_volume();
+        ensure!(spec.stack.is_none() || volume.is_some(), "{} has no volume for a snapshot", writer.slot);
         let parent = match volume {
             Some(volume) => open()?.open_folder(&volume.name)?,
             None if is_container => open()?,

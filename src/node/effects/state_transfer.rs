@@ -187,6 +187,9 @@ pub(crate) fn state_account(
     let claims = state.slots.get(slot).into_iter().flat_map(|slot| &slot.claims);
     let claim = claims.into_iter().find(|claim| claim.node == *context.node_id());
     let workload = &claim.map_or(&service.spec, |claim| service.spec_of(claim.version)).workload;
+    // The files of a stack belong to the engine of its containers.
+    let members = state.list_stack_members(&slot.service);
+    let workload = members.first().map_or(workload, |member| &member.spec.workload);
     let name = match workload {
         Workload::Container(_) => live_migration::local_instances(&context.local_work)?
             .run_account(workload.executor_kind())

@@ -21,7 +21,7 @@ services:
     healthcheck: {test: [CMD-SHELL, 'test -e /ready'], interval: 300ms, retries: 200}
 "#;
 
-fn make_image(folder: &Path, tag: &str) -> Image {
+pub fn make_image(folder: &Path, tag: &str) -> Image {
     require_engine();
     let image = Image(format!("localhost/quorate-test/{tag}:{}", std::process::id()));
     let script = "mkdir -p root/bin && cp /bin/busybox root/bin/ && \
@@ -57,7 +57,7 @@ fn deploy_project(storage: &Path, image: &Image, volumes: &str) -> Cluster {
 
 #[track_caller]
 fn await_log(cluster: &Cluster, volume: &str, wanted: &str) {
-    await_file(&cluster.data(0).join(format!("instances/shop-db.0/volumes/{volume}/log")), wanted);
+    await_file(&cluster.data(0).join(format!("instances/shop.stack.0/volumes/{volume}/log")), wanted);
 }
 
 #[test]
@@ -65,11 +65,11 @@ fn a_new_cluster_restores_the_volume_that_only_the_image_names() {
     let storage = tempfile::tempdir().unwrap();
     let image = make_image(storage.path(), "own-volume");
     let lost = deploy_project(storage.path(), &image, "[]");
-    await_backups(&lost, "shop-db/0", 1);
+    await_backups(&lost, "shop.stack/0", 1);
     drop(lost);
 
     let new = deploy_project(storage.path(), &image, "[]");
-    await_log(&new, "image-data", "started\nstarted\n");
+    await_log(&new, "db.image-data", "started\nstarted\n");
 }
 
 #[test]
@@ -77,14 +77,17 @@ fn a_new_cluster_does_not_start_on_the_outdated_folder_beside_the_compose_file()
     let storage = tempfile::tempdir().unwrap();
     let image = make_image(storage.path(), "outdated-folder");
     let lost = deploy_project(storage.path(), &image, "['./data:/data']");
-    await_backups(&lost, "shop-db/0", 1);
+    await_backups(&lost, "shop.stack/0", 1);
     drop(lost);
 
     let new = deploy_project(storage.path(), &image, "['./data:/data']");
-    new.await_text("why shop-db", "run `quorate state shop-db/0 --restore latest`");
+    new.await_text("why shop", "run `quorate state shop.stack/0 --restore latest`");
     await_log(&new, "folder-data", "outdated\n");
-    new.expect_text("state shop-db/0 --restore latest --dry-run", "shop-db/0 would start on the backup of");
-    new.await_success("state shop-db/0 --restore latest --confirm shop-db/0");
+    new.expect_text(
+        "state shop.stack/0 --restore latest --dry-run",
+        "shop.stack/0 would start on the backup of",
+    );
+    new.await_success("state shop.stack/0 --restore latest --confirm shop.stack/0");
     await_log(&new, "folder-data", "outdated\nstarted\nstarted\n");
 }
 
@@ -114,8 +117,8 @@ fn the_snapshot_command_of_a_container_has_to_write_each_volume_and_is_what_a_re
     deploy("rows");
     cluster.await_text("alerts", "wrote nothing to $QUORATE_SNAPSHOT_DIR/files");
     deploy("rows files");
-    await_backups(&cluster, "shop-db/0", 1);
-    cluster.await_success("state shop-db/0 --restore latest --confirm shop-db/0");
+    await_backups(&cluster, "shop.stack/0", 1);
+    cluster.await_success("state shop.stack/0 --restore latest --confirm shop.stack/0");
     for volume in ["rows", "files"] {
         await_log(&cluster, volume, "dumped\nlive\n");
     }

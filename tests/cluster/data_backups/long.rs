@@ -330,32 +330,24 @@ fn the_commands_of_the_manual_bring_a_compose_project_back_after_all_hosts_are_l
         put_secret(&cluster);
         cluster.await_success(DEPLOY);
         let state = cluster.json(0, &["state"]).unwrap();
-        let volumes = state["items"].as_array().unwrap().iter().map(|row| {
-            let instance = row["instance"].as_str().unwrap().to_owned();
-            let folder = format!("instances/{}/volumes", instance.replace('/', "."));
-            let mut volumes =
-                fs::read_dir(cluster.data(cluster.place(&row["node"])).join(folder)).unwrap().flatten();
-            let volume =
-                volumes.find(|entry| ["rows", "uploads"].iter().any(|name| entry.file_name() == *name));
-            (instance, volume.unwrap().path())
-        });
-        let volumes: Vec<(String, PathBuf)> = volumes.collect();
-        assert_eq!(volumes.len(), 2, "{state}");
+        let folder =
+            cluster.data(cluster.place(&state["items"][0]["node"])).join("instances/shop.stack.0/volumes");
+        let volumes = ["rows", "uploads"].map(|name| (name, folder.join(name)));
         (cluster, volumes)
     };
 
     let (lost, volumes) = start();
-    for (instance, volume) in &volumes {
+    for (name, volume) in &volumes {
         await_file(&volume.join("starts"), "found \n");
-        fs::write(volume.join("note"), instance).unwrap();
+        fs::write(volume.join("note"), name).unwrap();
         // The first of them may have been copied already.
-        await_backups(&lost, instance, 2);
+        await_backups(&lost, "shop", 2);
     }
     drop(lost);
 
     let (new, volumes) = start();
-    for (instance, volume) in &volumes {
-        await_file(&volume.join("starts"), &format!("found \nfound {instance}\n"));
-        await_backups(&new, instance, 1);
+    for (name, volume) in &volumes {
+        await_file(&volume.join("starts"), &format!("found \nfound {name}\n"));
+        await_backups(&new, "shop", 1);
     }
 }

@@ -2,8 +2,9 @@
 //! the lanes leave out.
 
 mod busy_files;
-mod containers;
+pub mod containers;
 mod long;
+mod stacks;
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -28,7 +29,7 @@ const PUT_SECRET: &str = "config put backup --secret -f backup.env";
 /// Writes down what it finds at each start, so that a start on an empty folder would show.
 const NOTES: &str = r#"cd "$QUORATE_STATE_DIR"; echo "found $(cat note)" >> starts; exec sleep 999"#;
 
-fn put_secret(cluster: &Cluster) {
+pub fn put_secret(cluster: &Cluster) {
     require("restic", find_program("restic").is_some());
     cluster.write_text("backup.env", &SECRET.map(|(name, value)| format!("{name}={value}\n")).concat());
     cluster.await_success(PUT_SECRET);

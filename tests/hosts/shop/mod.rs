@@ -27,7 +27,7 @@ const FAILOVER: &str = "x-quorate:\n  copies: 1\n  max_loss: 5m\n  address: 10.6
 const MAX_LOSS: Duration = Duration::from_secs(300);
 /// Long enough for a slow pull and for two health checks of an image, on a busy machine.
 const PATIENCE: Duration = Duration::from_secs(300);
-const KEEPERS: [&str; 2] = ["shop-db/0", "shop-web/0"];
+const STACK: &str = "shop";
 
 /// Puts Docker's Compose plugin where the client finds it, and the project where an administrator would.
 const PREPARE_PROJECT: &str = r#"
@@ -77,13 +77,11 @@ fn read_data_row(fleet: &Fleet, viewer: usize, instance: &str) -> Result<Value, 
 
 #[track_caller]
 fn await_standbys(fleet: &Fleet, viewer: usize) {
-    for instance in KEEPERS {
-        await_within(PATIENCE, "a standby has a copy", || {
-            let row = read_data_row(fleet, viewer, instance)?;
-            let is_ready = row["standbys"][0]["within_max_loss"] == true && row["standby_trouble"].is_null();
-            if is_ready { Ok(()) } else { Err(row.to_string()) }
-        });
-    }
+    await_within(PATIENCE, "a standby has a copy", || {
+        let row = read_data_row(fleet, viewer, STACK)?;
+        let is_ready = row["standbys"][0]["within_max_loss"] == true && row["standby_trouble"].is_null();
+        if is_ready { Ok(()) } else { Err(row.to_string()) }
+    });
 }
 
 #[test]
@@ -149,7 +147,7 @@ fn a_compose_stack_brings_its_data_and_survives_a_drain_a_reboot_and_a_dead_host
         let row = read_data_row(&fleet, viewer, instance).unwrap();
         Duration::from_millis(row["displaced"][0]["lost_ms"].as_u64().unwrap_or_else(|| panic!("{row}")))
     };
-    let stated = KEEPERS.into_iter().map(read_loss).max().unwrap();
+    let stated = read_loss(STACK);
     let lost = customer.list_lost();
     let oldest = lost.iter().map(|(_, confirmed)| died.saturating_duration_since(*confirmed)).max();
     println!(

@@ -103,6 +103,7 @@ fn after_a_death() -> ClusterView {
         copy_limits: Default::default(),
         backups: None,
         freeze_ms: None,
+        volumes: Vec::new(),
     };
     view.data.insert(data.instance.clone(), Arc::new(data));
     fixtures::edit_service(&mut view, "orders-db", |service| {

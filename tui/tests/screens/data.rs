@@ -48,6 +48,7 @@ pub fn displaced() -> ClusterView {
         copy_limits: Default::default(),
         backups: None,
         freeze_ms: None,
+        volumes: Vec::new(),
         waits: false,
         wait_reason: None,
         choice: None,

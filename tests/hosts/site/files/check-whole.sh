@@ -5,4 +5,4 @@ refuse() { quorate -o json "$1" | jq -c "[.items[] | select($2)] | if . == [] th
 
 refuse instances '.state != "running" or (.health | IN("healthy", "unchecked") | not)'
 refuse services '.replicas.healthy < .replicas.wanted or any(.primary.members[]?; .ready | not)'
-refuse state '(.service | test("^(front|blog-)")) and .standbys[0].within_max_loss != true'
+refuse state '(.service | test("^(front|blog)")) and .standbys[0].within_max_loss != true'

@@ -1,0 +1,105 @@
+//! Keeps each route of a front to one service.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use quorate_model::routes::{TAKEOVER_LABEL, list_routes, remove_route};
+use quorate_model::spec::ServiceSpec;
+
+use super::{EntryApplier, refused};
+use crate::Rejection;
+use crate::event::{Event, Severity};
+
+impl EntryApplier<'_> {
+    /// Refuses a route that another service has, unless the spec takes it over. Comes before the specs are stored.
+    pub(super) fn claim_routes(&mut self, specs: &[Arc<ServiceSpec>]) -> Result<(), Rejection> {
+        self.check_routes_differ(specs)?;
+        let mut taken = Vec::new();
+        for spec in specs {
+            let named = spec.labels.get(TAKEOVER_LABEL).map(String::as_str);
+            for (route, other) in self.state.list_contested_routes(spec) {
+                let loser = &other.name;
+                if specs.iter().any(|new| new.name == *loser) {
+                    continue;
+                }
+                let is_named = named == Some(loser.as_str())
+                    || other.group.as_ref().is_some_and(|group| named == Some(group.as_str()));
+                let is_renamed =
+                    other.stack_owner() == spec.stack_owner() && self.state.has_left_stack(other);
+                if !is_named && !is_renamed {
+                    return Err(refused(
+                        format!("{} cannot have the host {route}, because {loser} has it", spec.name),
+                        format!(
+                            "choose another host, or write {TAKEOVER_LABEL}: {loser} beside host to take it over"
+                        ),
+                    ));
+                }
+                taken.push((route, loser.clone(), &spec.name));
+            }
+        }
+        for (route, loser, winner) in taken {
+            self.change_service(&loser, |record| {
+                remove_route(&mut Arc::make_mut(&mut record.spec).labels, &route)
+            });
+            let text = format!("{winner} takes the host {route} over from {loser}");
+            self.emit_event(Event::Noted {
+                subject: format!("service {loser}"),
+                level: Severity::Notice,
+                text,
+            });
+        }
+        Ok(())
+    }
+
+    fn check_routes_differ(&self, specs: &[Arc<ServiceSpec>]) -> Result<(), Rejection> {
+        let mut owners = BTreeMap::new();
+        for spec in specs.iter().filter(|spec| spec.job.is_none()) {
+            for route in list_routes(&spec.labels) {
+                let has_it = |name| {
+                    self.state
+                        .services
+                        .get(name)
+                        .is_some_and(|old| list_routes(&old.spec.labels).contains(&route))
+                };
+                if let Some(first) = owners.insert(route.clone(), &spec.name)
+                    && !(has_it(first) && has_it(&spec.name))
+                {
+                    return Err(refused(
+                        format!("both {first} and {} have the host {route}", spec.name),
+                        "give one of them another host, or a path such as shop.example/api",
+                    ));
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_model::ids::Version;
+    use quorate_model::level::FeatureLevel;
+
+    use super::super::testkit::{Cluster, service, spec};
+    use crate::command::Command;
+
+    #[test]
+    fn a_host_changes_its_owner_only_by_a_takeover_that_names_the_owner() {
+        let deploy = |name, labels| Command::Deploy { spec: spec(name, &format!("labels: {{{labels}}}")) };
+        let host_of =
+            |c: &Cluster, name| c.state.services.get(&service(name)).unwrap().spec.labels["host"].clone();
+        let mut c = Cluster::of(&["n1"]);
+        c.ok(Command::RaiseLevel { to: FeatureLevel::PATIENCE });
+        c.ok(deploy("web", "host: 'a.example b.example'"));
+        c.refused(deploy("staging", "host: A.example"));
+        c.ok(deploy("api", "host: a.example/api"));
+        c.ok(Command::Restart { service: service("web") });
+        c.ok(deploy("next", "host: a.example, takes_host_from: web"));
+        assert_eq!(host_of(&c, "web"), "b.example");
+        c.refused(deploy("copy", "host: a.example, takes_host_from: web"));
+        c.ok(Command::RollBack { service: service("web"), to: Some(Version(1)) });
+        assert_eq!(host_of(&c, "web"), "b.example");
+        let specs = ["one", "two"].map(|name| spec(name, "labels: {host: c.example}")).into();
+        c.refused(Command::DeployServices { specs });
+    }
+}

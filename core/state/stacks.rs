@@ -1,0 +1,199 @@
+//! Queries about stacks: their members, who uses which volume, and what a conversion or a restore needs.
+
+use std::collections::BTreeSet;
+
+use quorate_model::ids::{NodeId, ServiceName, SlotId};
+use quorate_model::spec::{ServiceSpec, StackSpec};
+use quorate_model::stack_volumes::{
+    FoundVolumes, MountPoint, RestoreScope, VolumeLedger, name_instance_folder,
+};
+
+use crate::{Claim, FormerFolder, ServiceRecord, StackRecord, State, slot_range};
+
+impl State {
+    pub fn find_stack_spec(&self, owner: &ServiceName) -> Option<&StackSpec> {
+        self.services.get(owner)?.spec.stack.as_deref()
+    }
+
+    /// The service that has the data which an operator means by this name of a stack or of one of its services.
+    pub fn find_stack_owner(&self, name: &ServiceName) -> Option<ServiceName> {
+        match self.services.get(name) {
+            Some(service) => service.spec.stack_owner().cloned(),
+            None => ServiceName::of_stack(name.as_str())
+                .ok()
+                .filter(|owner| self.find_stack_spec(owner).is_some()),
+        }
+    }
+
+    pub fn list_stack_members(&self, owner: &ServiceName) -> Vec<&ServiceRecord> {
+        let mut members = self.list_possible_users(owner);
+        members.retain(|member| member.spec.stack_owner() == Some(owner));
+        members
+    }
+
+    /// True for a member that the newest file of its stack no longer has.
+    pub(crate) fn has_left_stack(&self, spec: &ServiceSpec) -> bool {
+        let Some(owner) = spec.stack_owner() else { return false };
+        self.stacks.get(owner).is_some_and(|it| !it.ledger.services.contains(spec.name.name_within(owner)))
+    }
+
+    /// The services that mount this volume, in a version that runs or may start.
+    pub fn list_volume_users(&self, owner: &ServiceName, volume: &str) -> Vec<&ServiceName> {
+        let uses = |member: &&ServiceRecord| {
+            let name = &member.spec.name;
+            let running = self.claims_of(name).map(|(_, claim)| claim.version);
+            let versions = running.chain(self.kept_version(&name.first_slot()));
+            let mut specs = versions.map(|version| member.spec_of(version)).chain([&member.spec]);
+            specs.any(|spec| spec.uses_stack_volume(volume))
+        };
+        self.list_stack_members(owner).into_iter().filter(uses).map(|member| &member.spec.name).collect()
+    }
+
+    /// The ledger after a node has found these volumes. One that is in use and missing stays, so that nothing starts without it.
+    pub fn build_ledger_with(&self, owner: &ServiceName, found: &FoundVolumes) -> Option<VolumeLedger> {
+        let mut ledger = self.stacks.get(owner)?.ledger.clone();
+        ledger.record_found(found);
+        ledger.volumes.retain(|name, kept| {
+            found.contains_key(name) || (!kept.is_erasing && !self.list_volume_users(owner, name).is_empty())
+        });
+        Some(ledger)
+    }
+
+    /// The state folders that these services have, or left when they were deleted.
+    pub fn list_own_folders(&self, services: &[ServiceName]) -> Vec<FormerFolder> {
+        let mut folders = Vec::new();
+        for name in services {
+            let spec = self.services.get(name).map(|service| &service.spec);
+            let current = self
+                .data
+                .range(slot_range(name))
+                .filter_map(|(slot, data)| Some((slot, data.home.as_ref()?)));
+            let left = self.former_data.range(slot_range(name));
+            let left = left.filter(|(slot, home)| {
+                self.data_home(slot).is_none() && !self.is_purged(slot, home.generation)
+            });
+            folders.extend(current.chain(left).map(|(slot, home)| FormerFolder {
+                slot: slot.clone(),
+                dir:
+                    spec.map_or(quorate_model::spec::DEFAULT_STATE_DIR, |spec| spec.volumes_dir()).to_owned(),
+                home: home.clone(),
+                volumes: spec.iter().flat_map(|spec| spec.own_volumes()).map(|it| it.name.clone()).collect(),
+            }));
+        }
+        folders
+    }
+
+    /// The node with the folders that this stack has yet to gather.
+    pub fn find_conversion_node(&self, slot: &SlotId) -> Option<&NodeId> {
+        let stack = self.stacks.get(&slot.service).filter(|stack| stack.is_converting)?;
+        stack.former_folders.first().map(|folder| &folder.home.node)
+    }
+
+    pub fn find_restore_scope(&self, slot: &SlotId) -> Option<&RestoreScope> {
+        self.stacks.get(&slot.service)?.restore.as_ref().map(|(_, scope)| scope)
+    }
+
+    /// The only node that can put this stack's next folder together, because it has some of the volumes for it.
+    pub fn find_gathering_node(&self, slot: &SlotId) -> Option<&NodeId> {
+        if self.data.get(slot)?.choice.is_none() {
+            return self.find_conversion_node(slot);
+        }
+        self.find_chosen_backup(slot)?;
+        self.find_restore_scope(slot).filter(|scope| !scope.volumes.is_empty())?;
+        self.data_home(slot).map(|home| &home.node)
+    }
+
+    /// An instance that may still write to data which this service is about to take over from it.
+    pub fn find_earlier_writer(&self, spec: &ServiceSpec) -> Option<(&SlotId, &Claim)> {
+        if let Some(stack) = &spec.stack {
+            self.stacks.get(&spec.name).filter(|record| record.is_converting)?;
+            return stack.services.iter().flat_map(|name| self.claims_of(name)).next();
+        }
+        let members = self.list_stack_members(spec.stack_owner()?).into_iter();
+        let replaced = members.filter(|old| {
+            old.wanted_count() == 0 && self.has_left_stack(&old.spec) && spec.takes_volume_of(&old.spec)
+        });
+        replaced.flat_map(|old| self.claims_of(&old.spec.name)).next()
+    }
+
+    /// The name in a stack for a folder from the state folder of `former`. It is added to the names that are `taken`.
+    pub fn name_gathered_folder(
+        &self,
+        owner: &ServiceName,
+        former: &SlotId,
+        name: &str,
+        taken: &mut BTreeSet<String>,
+    ) -> Result<String, String> {
+        let stack = self.stacks.get(owner).ok_or("the stack is gone")?;
+        let service = former.service.name_within(owner);
+        let keeper = stack.former_folders.iter().find(|folder| folder.volumes.contains(name));
+        let known = stack.ledger.volumes.get(name);
+        let plain = name_instance_folder(name, former.ordinal);
+        // The others are an image's volumes, or were left behind by an earlier version of the service.
+        let keeps_name = match keeper {
+            _ if former.service == *owner => true,
+            Some(keeper) => keeper.slot.service == former.service,
+            None if name.starts_with("image-") => {
+                known.is_some_and(|it| it.mounts.iter().any(|at| at.service == service))
+            }
+            None => known.is_some() || !taken.contains(&plain),
+        };
+        let new = if keeps_name { plain } else { format!("{service}.{plain}") };
+        if !taken.insert(new.clone()) {
+            return Err(format!(
+                "{former} and another service both have a volume {name}; erase the outdated one with `quorate delete SERVICE --purge`"
+            ));
+        }
+        Ok(new)
+    }
+
+    /// Checks that a backup with these volumes leaves no path empty that had data. Without a scope, it is a first start.
+    pub fn check_restored_volumes(
+        &self,
+        owner: &ServiceName,
+        scope: Option<&RestoreScope>,
+        offered: &BTreeSet<String>,
+    ) -> Result<(), String> {
+        let Some(StackRecord { ledger, .. }) = self.stacks.get(owner) else { return Ok(()) };
+        let is_used = |name: &str| !self.list_volume_users(owner, name).is_empty();
+        let mut lacking = ledger.volumes.iter().filter(|(name, _)| !offered.contains(*name) && is_used(name));
+        let Some(scope) = scope else {
+            // Nothing says here where the volumes were mounted. The name of an image's volume does, so its start is checked.
+            let new = lacking.find(|(name, _)| !ledger.may_start_empty.contains(*name));
+            let unused =
+                offered.iter().find(|name| !is_used(name) && MountPoint::of_image_volume(name).is_none());
+            return new.zip(unused).map_or(Ok(()), |((new, _), unused)| {
+                Err(format!(
+                    "its data have a volume {unused} that nothing mounts, and no volume {new}; under the volume {new}, \
+                     write x-quorate: {{was: {unused}}} if it was renamed, or else x-quorate: {{empty: true}}"
+                ))
+            });
+        };
+        let missing = if scope.volumes.is_empty() {
+            // From a restore until the node's next report, it is unknown which volumes have data.
+            let is_known = ledger.volumes.values().any(|kept| kept.has_data);
+            lacking.find(|(_, kept)| kept.has_data || !is_known).map(|(name, _)| name)
+        } else {
+            scope.volumes.difference(offered).next()
+        };
+        match missing {
+            Some(name) if !scope.allows_empty => Err(format!(
+                "the backup has no volume {name}; name the volumes to restore with --volume, or add --allow-empty"
+            )),
+            Some(_) | None => Ok(()),
+        }
+    }
+
+    /// Says what the deploy of this spec does to the data of a stack's services, if it converts them.
+    pub(crate) fn note_on_conversion(&self, spec: &ServiceSpec) -> Option<String> {
+        let stack = spec.stack.as_ref().filter(|_| !self.stacks.contains_key(&spec.name))?;
+        let folders = self.list_own_folders(&stack.services);
+        let node = &folders.first()?.home.node;
+        let slots = Vec::from_iter(folders.iter().map(|folder| folder.slot.to_string())).join(", ");
+        Some(format!(
+            "this converts {} into a stack that owns its volumes: all its services stop while {node} copies the data of \
+             {slots} into one folder. The old folders are kept like deleted data, and the old backups can still be restored",
+            spec.name.stack_name()
+        ))
+    }
+}

@@ -1,0 +1,168 @@
+//! Chooses the backups that make up a state folder. That is one backup, except for a stack that goes back to a time when
+//! each of its services had a repository of its own.
+
+use std::collections::BTreeSet;
+
+use anyhow::{Context, anyhow, ensure};
+use quorate_model::data_backup::WantedBackup;
+use quorate_model::ids::{ServiceName, SlotId};
+use quorate_model::job::format_utc;
+use quorate_model::stack_volumes::find_volume_of_folder;
+use quorate_model::units::WallMs;
+use quorate_state::{StackRecord, State};
+
+use crate::catalog::{BackupCatalog, BackupPurpose, CatalogEntry};
+use crate::restic::Restic;
+
+pub(crate) struct ChosenBackup<'a> {
+    /// The instance that it was made of.
+    pub(crate) slot: SlotId,
+    pub(crate) restic: Restic<'a>,
+    pub(crate) entry: CatalogEntry,
+}
+
+/// `wanted` is `None` for a first start, which is on an empty folder if nothing is returned.
+pub(crate) fn choose_backups<'a>(
+    state: &State,
+    slot: &SlotId,
+    wanted: Option<WantedBackup>,
+    restic: &Restic<'a>,
+    catalog: BackupCatalog,
+) -> anyhow::Result<Vec<ChosenBackup<'a>>> {
+    let Some(stack) = state.stacks.get(&slot.service) else {
+        return choose_one(state, slot, wanted, restic, catalog).map(Vec::from_iter);
+    };
+    let asked = wanted.and(stack.restore.as_ref());
+    let until = asked.and_then(|(_, scope)| scope.until);
+    let offer = find_offer(slot, &catalog, wanted, until.filter(|_| wanted == Some(WantedBackup::Latest)))?;
+    if let Offer::Has(wanted) = offer {
+        return choose_one(state, slot, wanted, restic, catalog).map(Vec::from_iter);
+    }
+    let policy = state.backup_policy(slot).context("the stack no longer has state.backup")?;
+    let mut chosen = Vec::new();
+    // A copy under another name reads only the backups of the whole stack.
+    for former in list_former_slots(state, &slot.service, stack).iter().filter(|_| policy.from.is_none()) {
+        let restic = restic.with_repository(policy.repository_of(former));
+        let Some(catalog) = restic.list()? else { continue };
+        if let Offer::Has(wanted) = find_offer(former, &catalog, asked.map(|(it, _)| *it).or(wanted), until)?
+        {
+            chosen.extend(choose_one(state, former, wanted, &restic, catalog)?);
+        }
+    }
+    let missing = match (until, wanted) {
+        (Some(time), _) => format!("no backup from {} or earlier", format_utc(time)),
+        (None, Some(WantedBackup::Id(id))) => format!("no backup {id}"),
+        (None, _) => "no complete backup".to_owned(),
+    };
+    ensure!(wanted.is_none() || !chosen.is_empty(), "the repository has {missing}");
+    Ok(chosen)
+}
+
+/// Refuses backups that would leave a path of a stack without its data.
+pub(crate) fn check_volumes(
+    state: &State,
+    slot: &SlotId,
+    is_chosen: bool,
+    backups: &[ChosenBackup<'_>],
+) -> anyhow::Result<()> {
+    if !state.stacks.contains_key(&slot.service) {
+        return Ok(());
+    }
+    let mut folders = BTreeSet::new();
+    for backup in backups {
+        for name in backup
+            .restic
+            .list_top_names(&backup.entry)?
+            .iter()
+            .filter(|it| find_volume_of_folder(it).is_some())
+        {
+            state
+                .name_gathered_folder(&slot.service, &backup.slot, name, &mut folders)
+                .map_err(anyhow::Error::msg)?;
+        }
+    }
+    let volumes = folders.iter().filter_map(|name| find_volume_of_folder(name)).map(str::to_owned).collect();
+    let scope = is_chosen.then(|| state.find_restore_scope(slot).cloned().unwrap_or_default());
+    state.check_restored_volumes(&slot.service, scope.as_ref(), &volumes).map_err(anyhow::Error::msg)
+}
+
+/// A new cluster knows of no conversion, so it looks under the name of every service.
+fn list_former_slots(state: &State, owner: &ServiceName, stack: &StackRecord) -> BTreeSet<SlotId> {
+    let members = state.list_stack_members(owner).into_iter().flat_map(|member| state.replica_slots(member));
+    stack.former_folders.iter().map(|folder| folder.slot.clone()).chain(members).collect()
+}
+
+enum Offer {
+    /// The repository decides on this wish.
+    Has(Option<WantedBackup>),
+    Nothing,
+}
+
+fn find_offer(
+    slot: &SlotId,
+    catalog: &BackupCatalog,
+    wanted: Option<WantedBackup>,
+    until: Option<WallMs>,
+) -> anyhow::Result<Offer> {
+    let has_it = match (until, wanted) {
+        (Some(time), _) => {
+            catalog.require_whole()?;
+            let all = catalog.list_backups();
+            let earlier = Vec::from_iter(all.iter().filter(|backup| backup.at <= time));
+            let Some(newest) = earlier.first() else { return Ok(Offer::Nothing) };
+            ensure!(
+                newest.other_cluster.is_none()
+                    || earlier.iter().all(|it| it.other_cluster == newest.other_cluster),
+                "several clusters had made backups of {slot} by then, so choose one by its id"
+            );
+            return Ok(Offer::Has(Some(WantedBackup::Id(newest.id))));
+        }
+        (None, Some(WantedBackup::Id(id))) => catalog.require_whole().is_err() || catalog.has_id(id),
+        (None, _) => !matches!(catalog.choose(slot, BackupPurpose::FirstStart(&|_| false)), Ok(None)),
+    };
+    Ok(if has_it { Offer::Has(wanted) } else { Offer::Nothing })
+}
+
+fn choose_one<'a>(
+    state: &State,
+    slot: &SlotId,
+    wanted: Option<WantedBackup>,
+    restic: &Restic<'a>,
+    catalog: BackupCatalog,
+) -> anyhow::Result<Option<ChosenBackup<'a>>> {
+    // To erase a staging copy says nothing about the backups that it was made from.
+    let is_own = state.backup_policy(slot).is_none_or(|policy| policy.from.is_none());
+    let is_purged = |generation| is_own && state.is_purged(slot, generation);
+    let purpose = wanted.map_or(BackupPurpose::FirstStart(&is_purged), BackupPurpose::Restore);
+    let entry = choose_complete_backup(slot, purpose, restic, catalog)?;
+    Ok(entry.map(|entry| ChosenBackup { slot: slot.clone(), restic: restic.clone(), entry }))
+}
+
+/// Returns the backup for this purpose, or `None` if the instance starts empty. Passes over snapshots that lack files.
+fn choose_complete_backup(
+    slot: &SlotId,
+    purpose: BackupPurpose<'_>,
+    restic: &Restic<'_>,
+    mut catalog: BackupCatalog,
+) -> anyhow::Result<Option<CatalogEntry>> {
+    let mut passed_over = None;
+    loop {
+        let Some(entry) = catalog.choose(slot, purpose)?.cloned() else {
+            // The instance has had data, even if no backup has all of them.
+            return passed_over.map_or(Ok(None), |id| {
+                Err(anyhow!("the snapshot {id} lacks files, and there is no older one"))
+            });
+        };
+        if restic.is_complete(&entry)? {
+            return Ok(Some(entry));
+        }
+        let id = entry.backup.id;
+        ensure!(
+            !matches!(purpose, BackupPurpose::Restore(WantedBackup::Id(_))),
+            "that snapshot lacks files, so choose another from `quorate state {slot}`"
+        );
+        tracing::warn!(%slot, "the snapshot {id} lacks files, so it is not restored");
+        catalog.remove(&[entry.snapshot]);
+        passed_over = Some(id);
+    }
+}

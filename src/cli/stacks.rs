@@ -1,0 +1,108 @@
+//! Lets commands take the name of a stack, and lists a stack as one entry.
+
+use quorate_proto::error::ApiError;
+use quorate_proto::{ViewSelection, ViewTable};
+use quorate_view::table_cells::service_cells;
+use quorate_view::{ClusterView, DataView, ServiceView, Severity};
+
+use crate::client::ApiClient;
+use crate::fetch::fetch_selection;
+use crate::table::TextTable;
+use crate::wait::{WaitArgs, WaitGoal, wait_for_goal};
+
+/// A node adds the whole stack to a selection that names it or one of its services.
+async fn fetch_named(client: &mut ApiClient, name: &str) -> Result<ClusterView, ApiError> {
+    let tables = ViewSelection::of_tables(&[ViewTable::Services, ViewTable::Jobs]);
+    let selection = ViewSelection { services: vec![name.to_owned()], with_stacks: true, ..tables };
+    Ok(fetch_selection(client, true, selection).await?.view)
+}
+
+/// True if this is the name of a stack. A service of the same name comes first.
+pub(super) fn names_stack(view: &ClusterView, name: &str) -> bool {
+    view.find_stack(name).is_some()
+        && view.list_specs().all(|it| it.name.as_str() != name || it.stack.is_some())
+}
+
+/// Like [`names_stack`]. If the cluster cannot be asked, the command itself reports that.
+pub(super) async fn is_stack(client: &mut ApiClient, name: &str) -> bool {
+    fetch_named(client, name).await.is_ok_and(|view| names_stack(&view, name))
+}
+
+/// The services that should run in the stack of this service, instance or stack.
+pub(super) async fn list_running_members(
+    client: &mut ApiClient,
+    subject: &str,
+) -> Result<Vec<String>, ApiError> {
+    let name = subject.split('/').next().unwrap_or(subject);
+    let view = fetch_named(client, name).await?;
+    let owner = view.find_stack_of(name).filter(|owner| !owner.stopped);
+    let members = owner.into_iter().flat_map(|owner| view.list_stack_members(&owner.name));
+    Ok(members.filter(|it| it.replicas.wanted > 0).map(|it| it.name.to_string()).collect())
+}
+
+/// A stack has moved, or has other data, before its containers start. `--wait` is about those too.
+pub(super) async fn wait_for_members(
+    client: &mut ApiClient,
+    wait: &WaitArgs,
+    subject: &str,
+    revision: u64,
+) -> Result<(), ApiError> {
+    if !wait.wait {
+        return Ok(());
+    }
+    let members = list_running_members(client, subject).await?;
+    if members.is_empty() {
+        return Ok(());
+    }
+    wait_for_goal(client, wait, WaitGoal::Services(members), revision).await
+}
+
+/// The rows of the table of services. A stack has one that sums it up, and its services follow.
+pub(super) fn list_service_rows(view: &ClusterView) -> Vec<(&ServiceView, [String; 8])> {
+    let mut rows = Vec::new();
+    for service in view.services.values() {
+        if service.spec.stack_owner().is_some_and(|owner| view.services.contains_key(owner)) {
+            continue;
+        }
+        if service.spec.stack.is_none() {
+            rows.push((&**service, service_cells(service)));
+            continue;
+        }
+        let members = view.list_stack_members(&service.name);
+        let healthy: u32 = members.iter().map(|it| it.replicas.healthy).sum();
+        let wanted: u32 = members.iter().map(|it| it.replicas.wanted).sum();
+        let telling = view.find_telling_service(service);
+        let [_, priority, exclusive, _, _, nodes, ..] = service_cells(service);
+        let name = format!("{} (stack)", service.name.stack_name());
+        let why =
+            if telling.verdict.level > Severity::Ok { telling.why.verdict.clone() } else { String::new() };
+        let word = telling.verdict.word.to_string();
+        rows.push((
+            &**service,
+            [name, priority, exclusive, format!("{healthy}/{wanted}"), String::new(), nodes, word, why],
+        ));
+        rows.extend(members.into_iter().map(|member| (&**member, service_cells(member))));
+    }
+    rows
+}
+
+/// The table of a stack's volumes, after an empty line.
+pub(super) fn format_volumes(data: &DataView) -> String {
+    if data.volumes.is_empty() {
+        return String::new();
+    }
+    let mut table = TextTable::new(["VOLUME", "FOLDER", "USED BY"]);
+    for volume in &data.volumes {
+        let users = match &volume.used_by[..] {
+            _ if volume.is_erasing => "nothing; it is being erased".to_owned(),
+            [] => format!(
+                "nothing; to erase it: quorate state {} --erase-volume {}",
+                data.service.stack_name(),
+                volume.name
+            ),
+            users => Vec::from_iter(users.iter().map(ToString::to_string)).join(" "),
+        };
+        table.add_row([volume.name.clone(), volume.folder.clone(), users]);
+    }
+    format!("\n{}", table.render(""))
+}
