@@ -81,7 +81,7 @@ configs:
       }
       {% set found = namespace(names=[]) %}
       {% for name, service in services | items if service.labels.host is defined %}
-        {% for host in service.labels.host | words if host is hostname and host[-1] != "." and host | trim("0123456789.") %}
+        {% for host in service.labels.host | words | map("split", "/") | map("first") if host is hostname and ".." not in host and host[-1] != "." and host | trim("0123456789.") %}
           {% set found.names = found.names + [host | lower] %}
         {% endfor %}
       {% endfor %}
@@ -148,6 +148,23 @@ configs:
         bind unix/routes.sock
         route {
       {% set labelled = services | items | selectattr("1.labels.host", "defined") | list %}
+      {% set paths = namespace(routes=[]) %}
+      {% for name, service in services | items if service.labels.host is defined %}
+        {% for word in service.labels.host | words if "/" in word and word[-1] != "/" and word | split("/") | first is hostname %}
+          {% set paths.routes = paths.routes + [[word | length, word | lower, word | lower | split("/") | first, name]] %}
+        {% endfor %}
+      {% endfor %}
+      {# The longest path comes first. #}
+      {% for _, route, host, name in paths.routes | sort | reverse %}
+        {% set path = route[host | length:] %}
+          @path:{{ loop.index }} {
+            host {{ host }}
+            path {{ path }} {{ path }}/*
+          }
+          route @path:{{ loop.index }} {
+            {{ proxy(name) | trim | indent(6) }}
+          }
+      {% endfor %}
       {% for name, service in labelled %}
         {% set hosts = service.labels.host | words | select("hostname") | map("lower") | unique | list %}
         {% if hosts %}

@@ -56,6 +56,17 @@ configs:
       frontend http
         bind @BIND@
         http-request set-var(txn.host) req.hdr(host),field(1,:)
+      {% set paths = namespace(routes=[]) %}
+      {% for name, service in services | items if service.labels.host is defined %}
+        {% for word in service.labels.host | words if "/" in word and word[-1] != "/" and word | split("/") | first is hostname %}
+          {% set paths.routes = paths.routes + [[word | length, word | lower, word | lower | split("/") | first, name]] %}
+        {% endfor %}
+      {% endfor %}
+      {# The longest path comes first. #}
+      {% for _, route, host, name in paths.routes | sort | reverse %}
+        {% set path = route[host | length:] %}
+        use_backend service:{{ name }} if { var(txn.host) -m str -i {{ host }} } { path,concat(/) -m beg -i {{ path }}/ }
+      {% endfor %}
       {% set routes = namespace(has_default=false) %}
       {% for name, service in services | items if service.labels.host is defined %}
         {% for host in service.labels.host | words %}
