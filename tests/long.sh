@@ -33,6 +33,7 @@
 #   tests/long.sh arm64 [PROFILE]             the same program for arm64, and its demo under qemu-user
 #   tests/long.sh stack                       a Compose stack with its data on three engines, through a drain, a reboot and a death
 #   tests/long.sh registry                    pulls from a real registry that asks for a login, which is a secret of the cluster
+#   tests/long.sh stack-edits [CASES]         drawn edits of a Compose file on Docker, and 100 times as many in the simulator; 50
 #   tests/long.sh upgrades [ROUNDS]           a cluster at work, changed from the released program to this one and back;
 #                                             10 rounds
 #   tests/long.sh deploys [COUNT]             what `deploy --wait` says, against the processes; 200 deployments
@@ -136,6 +137,13 @@ case "${1:-}" in
     source tests/parts/list.sh
     for part in restic minio sshd docker; do "has_$part" || "install_$part"; done
     QUORATE_BACKUPS="${2:-50}" exec "${system_tests[@]}" -- --include-ignored --nocapture --test-threads 1 cluster::data_backups::long::
+    ;;
+  stack-edits)
+    # shellcheck source=tests/parts/list.sh
+    source tests/parts/list.sh
+    for part in restic docker released; do "has_$part" || "install_$part"; done
+    QUORATE_CASES=$((${2:-50} * 100)) "${system_tests[@]}" -- --nocapture cluster::stack_edits::
+    QUORATE_CASES="${2:-50}" exec "${system_tests[@]}" -- --ignored --nocapture --test-threads 1 cluster::stack_edits:: data_backups::stacks::
     ;;
   s3)
     # shellcheck source=tests/parts/list.sh

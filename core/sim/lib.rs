@@ -57,6 +57,7 @@ mod seed_tests;
 mod shrink;
 mod shutdowns;
 mod sick_hosts;
+mod stack_bed;
 #[cfg(test)]
 mod stack_tests;
 mod standbys;
@@ -76,6 +77,7 @@ pub use previews::try_previews;
 pub use scenario::Scenario;
 pub use script::Script;
 pub use shrink::{ShrunkWorld, shrink_world};
+pub use stack_bed::SimulatedStack;
 use world::SimWorld;
 
 pub use crate::coverage::CoverageEvent;

@@ -311,6 +311,40 @@ fn a_choice_of_data_does_not_let_a_stopped_keeper_overtake_its_writer() {
     Stack::new(1, &script, None).passes();
 }
 
+#[test]
+fn a_conversion_waits_for_the_old_writers_and_for_the_host_with_their_data() {
+    let member = |name: &str| {
+        parse(&format!(
+            "{{name: {name}, group: shop, executor: docker, needs: shop.stack, placement: {{with: shop.stack}}, \
+         spec: {{image: a, volumes_in: shop.stack, volumes: ['files:/files']}}}}"
+        ))
+    };
+    let owner = parse("{name: shop.stack, stack: {services: [app, worker], volumes: [files]}}");
+    let convert = Command::DeployServices { specs: vec![owner, member("app"), member("worker")] };
+    let new_leader = SimFault::CrashLeader { ms: 2_000 };
+    for (fault, after_ms) in
+        [REBOOT, CUT, new_leader].into_iter().flat_map(|it| [100, 3_050, 3_200].map(|ms| (it, ms)))
+    {
+        let script = sharing(NO_LOSS, NORMAL)
+            .with_request(RUNNING_MS, convert.clone())
+            .with_fault(RUNNING_MS + after_ms, fault);
+        let mut stack = Stack::new(1, &script, None);
+        let mut old_writers = 0;
+        let mut starts = Vec::new();
+        while stack.world.is_running() {
+            stack.world.run_observed_event(|event, _| match event {
+                TrueEvent::Spawned { host, process } if process.spec.stack.is_some() => {
+                    starts.push((*host, old_writers))
+                }
+                TrueEvent::Spawned { process, .. } if process.spec.group.is_none() => old_writers += 1,
+                TrueEvent::Ended { process, .. } if process.spec.group.is_none() => old_writers -= 1,
+                _ => {}
+            });
+        }
+        stack.passes().assert(starts.first() == Some(&(HOME, 0)) && old_writers == 0);
+    }
+}
+
 fn draw_request(random: &mut SimRandom, specs: &[Arc<ServiceSpec>]) -> Command {
     let mut spec = ServiceSpec::clone(&specs[random.draw_index(specs.len())]);
     let service = spec.name.clone();

@@ -81,6 +81,7 @@ mod segments;
 mod services;
 mod shared_host;
 mod shutdowns;
+mod stack_edits;
 mod stacks;
 mod standard_streams;
 mod standbys;

@@ -1,0 +1,107 @@
+//! The drawn edits in the simulator, with the real importer.
+
+use std::sync::Arc;
+
+use quorate_import::{ForeignFormat, ImportOptions, InputFile, import_files};
+use quorate_model::asset::ConfigBody;
+use quorate_model::env_file::EnvSyntax;
+use quorate_model::ids::ServiceName;
+use quorate_model::stack_volumes::RestoreScope;
+use quorate_sim::SimulatedStack;
+use quorate_state::command::{AssetChange, Command, DataChange};
+
+use super::StackBed;
+
+pub struct SimulatedBed(SimulatedStack);
+
+fn owner() -> ServiceName {
+    ServiceName::of_stack("shop").unwrap()
+}
+
+fn member(name: &str) -> ServiceName {
+    format!("shop-{name}").parse().unwrap()
+}
+
+impl SimulatedBed {
+    pub fn new(seed: u64) -> Self {
+        let mut bed = Self(SimulatedStack::new(seed, &owner()));
+        let bytes = b"RESTIC_PASSWORD=a".to_vec();
+        let body = Arc::new(ConfigBody { bytes, sealed_by: None, env_syntax: EnvSyntax::Literal });
+        let put = AssetChange::PutConfig { body, replaces: None, is_held: false };
+        bed.run(Command::ChangeAsset("backup".parse().unwrap(), put));
+        bed
+    }
+
+    fn run(&mut self, command: Command) {
+        self.0.ask(command).unwrap();
+        self.0.settle().unwrap();
+    }
+
+    /// The owner comes last by its name.
+    fn delete_all_but(&mut self, kept: &[ServiceName]) {
+        for service in self.0.state().services.keys().filter(|name| !kept.contains(name)) {
+            self.0.ask(Command::DeleteService { service: service.clone() }).unwrap();
+        }
+        self.0.settle().unwrap();
+    }
+}
+
+impl Drop for SimulatedBed {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            println!("{}", self.0.tell_story());
+        }
+    }
+}
+
+impl StackBed for SimulatedBed {
+    fn deploy(&mut self, compose: &str) -> Result<(), String> {
+        let deployed = self.0.state().services.values().map(|service| (*service.spec).clone()).collect();
+        let options = ImportOptions { deployed, ..ImportOptions::default() };
+        let file = InputFile { path: String::new(), text: compose.to_owned() };
+        let specs = import_files(ForeignFormat::Compose, &[file], &options, None).unwrap().services;
+        let names = Vec::from_iter(specs.iter().map(|spec| spec.name.clone()));
+        self.0.ask(Command::DeployServices { specs: specs.into_iter().map(Arc::new).collect() })?;
+        self.delete_all_but(&names);
+        Ok(())
+    }
+
+    fn take_down(&mut self) {
+        self.delete_all_but(&[]);
+    }
+
+    fn roll_back(&mut self) {
+        self.run(Command::RollBack { service: owner(), to: None });
+    }
+
+    fn migrate(&mut self) {
+        self.run(Command::Migrate { slot: owner().first_slot(), to: None, parent: None });
+    }
+
+    fn kill_host(&mut self) {
+        self.0.kill_host().unwrap();
+        self.0.settle().unwrap();
+    }
+
+    fn back_up(&mut self) {
+        self.0.back_up();
+    }
+
+    fn restore(&mut self, backup: usize, allows_empty: bool) -> Result<(), String> {
+        self.0.restore(backup, &RestoreScope { allows_empty, ..RestoreScope::default() })
+    }
+
+    fn erase(&mut self, volume: &str) -> Result<(), String> {
+        self.0.change_data(DataChange::EraseVolume(volume.to_owned()))?;
+        self.0.report_volumes()
+    }
+
+    fn read(&mut self, service: &str, path: &str) -> String {
+        self.0.read(&member(service), path).unwrap()
+    }
+
+    fn write(&mut self, texts: &[(&str, &str, String)]) {
+        texts.iter().for_each(|(service, path, text)| self.0.write(&member(service), path, text));
+        self.0.report_volumes().unwrap();
+    }
+}
