@@ -31,6 +31,7 @@ use quorate_host::file_modes::{OWNER_ONLY, make_folder};
 use quorate_host::file_owners::FileOwners;
 use quorate_host::layout::{DataLayout, STANDBY, parse_slot_dir_name, slot_dir_name};
 use quorate_host::local_copy::{LOST_AND_FOUND, copy_folder, discard_folder};
+use quorate_host::stack_folder::list_volume_folders;
 use quorate_host::state_disk::{check_state_disk, list_entries, list_state_roots};
 use quorate_model::data::{DataFolder, DataMark};
 use quorate_model::ids::{Revision, SlotId, Token};
@@ -382,6 +383,23 @@ impl SpareFolder<'_> {
             }
         }
         Ok(Some(Mismatch::Unrelated))
+    }
+
+    /// Names a guarded volume of a stack that has files in the copy and none in the spare.
+    pub fn find_emptied_volume(&self, is_guarded: impl Fn(&str) -> bool) -> anyhow::Result<Option<String>> {
+        let Some(side) = self.store.read_copy()?.map(|copy| copy.side) else { return Ok(None) };
+        let old = self.folder.open_folder(SIDES[side])?;
+        let new = self.folder.open_folder(SIDES[self.side])?;
+        for (name, volume) in list_volume_folders(&old)? {
+            let is_filled = |state: &OpenFolder| match state.open_folder(&name) {
+                Err(error) if is_gone(&error) => Ok(false),
+                opened => has_file(&opened?),
+            };
+            if is_guarded(&volume) && is_filled(&old)? && !is_filled(&new)? {
+                return Ok(Some(volume));
+            }
+        }
+        Ok(None)
     }
 
     /// Records that the spare does not become the copy, until State has these data at a later revision.

@@ -148,6 +148,26 @@ fn put_copy_aside(context: &NodeContext, store: &StandbyStore) -> anyhow::Result
     put_standby_aside(&context.local_work.layout, &copy.to_found_folder())
 }
 
+fn describe_mismatch(
+    state: &State,
+    slot: &SlotId,
+    spare: &SpareFolder<'_>,
+) -> anyhow::Result<Option<String>> {
+    if let Some(stack) = state.stacks.get(&slot.service) {
+        let emptied = spare.find_emptied_volume(|volume| {
+            !stack.ledger.may_start_empty.contains(volume)
+                && !state.list_volume_users(&slot.service, volume).is_empty()
+        })?;
+        if let Some(volume) = emptied {
+            return Ok(Some(format!("has no file left in the volume {volume}")));
+        }
+    }
+    Ok(spare.find_mismatch()?.map(|mismatch| match mismatch {
+        Mismatch::Emptied => "is empty now".to_owned(),
+        Mismatch::Unrelated => "has none of its earlier files".to_owned(),
+    }))
+}
+
 /// Fails if the spare would replace data by an empty or unrelated folder, unless an operator has accepted that since
 /// the first refusal. Even then the old copy is put aside, and not overwritten.
 fn check_replacement(
@@ -156,8 +176,8 @@ fn check_replacement(
     home: &DataHome,
     (store, spare): (&StandbyStore, &SpareFolder<'_>),
 ) -> anyhow::Result<()> {
-    let Some(mismatch) = spare.find_mismatch()? else { return Ok(()) };
     let state = context.applied_state();
+    let Some(what) = describe_mismatch(&state, slot, spare)? else { return Ok(()) };
     let is_purged = store.read_copy()?.is_some_and(|copy| state.is_purged(slot, copy.record.generation));
     match store.read_refusal()?.filter(|(generation, _)| *generation == home.generation) {
         _ if is_purged => return Ok(()),
@@ -165,10 +185,6 @@ fn check_replacement(
         Some(_) => {}
         None => spare.refuse(home.generation, home.since)?,
     }
-    let what = match mismatch {
-        Mismatch::Emptied => "is empty now",
-        Mismatch::Unrelated => "has none of its earlier files",
-    };
     bail!(
         "the state folder on {} {what}, so the last copy with the data is kept. To return to that copy: quorate state \
          {slot} --use-copy {}. If the change was intended: {}",

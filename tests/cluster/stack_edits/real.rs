@@ -9,6 +9,7 @@ use quorate_rig::wait::await_some;
 use serde_json::Value;
 
 use super::StackBed;
+use super::file::ComposeFile;
 use crate::cluster::data_backups::containers::make_image;
 use crate::cluster::data_backups::put_secret;
 use crate::cluster::rig::Cluster;
@@ -39,6 +40,11 @@ impl DockerBed {
             let row = self.cluster.json(viewer, &["state", "shop"])?["items"][0].take();
             if holds(&row) { Ok(row) } else { Err(row.to_string()) }
         })
+    }
+
+    fn await_new_copy(&self) -> Value {
+        let now = wall_now().0;
+        self.await_data(0, "a new standby copy", |row| row["standbys"][0]["taken_at"].as_u64() > Some(now))
     }
 
     fn locate(&self, service: &str, path: &str) -> PathBuf {
@@ -80,10 +86,7 @@ impl StackBed for DockerBed {
 
     fn kill_host(&mut self) {
         // The test writes from outside, where no freeze holds it, so an earlier copy may have half of a step.
-        let written = wall_now().0;
-        let before = self.await_data(0, "a new standby copy", |row| {
-            row["standbys"][0]["taken_at"].as_u64() > Some(written)
-        });
+        let before = self.await_new_copy();
         let host = self.cluster.place(&before["node"]);
         self.cluster.kill(host);
         self.await_data((host + 1) % 3, "the stack fails over", |row| row["node"] != before["node"]);
@@ -119,4 +122,18 @@ impl StackBed for DockerBed {
             texts.iter().all(|(_, _, text)| has_volume(row, text.split_once(':').unwrap().0))
         });
     }
+}
+
+#[test]
+#[ignore = "long: tests/long.sh stack-edits"]
+fn a_standby_keeps_its_copy_when_one_of_two_volumes_is_emptied() {
+    let mut bed = DockerBed::new();
+    bed.deploy(&ComposeFile::new().to_text()).unwrap();
+    bed.write(&[("s2", "/rows", "v1:a".to_owned()), ("s4", "/files", "v3:a".to_owned())]);
+    bed.await_new_copy();
+    fs::remove_file(bed.locate("s4", "/files")).unwrap();
+    bed.cluster.await_text("alerts", "has no file left in the volume v3");
+    bed.run("state shop --keep").unwrap();
+    bed.await_new_copy();
+    bed.take_down();
 }
