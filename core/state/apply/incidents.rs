@@ -67,6 +67,7 @@ impl EntryApplier<'_> {
             ["token", name] if knows_all_keys => {
                 name.parse().is_ok_and(|name| state.tokens.contains_key(&name))
             }
+            ["links", "mtu" | "packet_loss"] => knows_all_keys,
             ["node", name, _] if knows_all_keys => find_node(name).is_some(),
             ["service", name, _] if knows_all_keys => is_service(name),
             ["job"] if !state.jobs.is_empty() => true,
