@@ -9,7 +9,7 @@ mod capacity;
 mod choices;
 mod consequences;
 mod context;
-mod conversion_room;
+mod conversion_checks;
 mod data;
 mod data_move;
 mod data_placement;

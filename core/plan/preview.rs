@@ -24,7 +24,7 @@ use super::preview_data::{ReportedFolders, explain_passed_over_nodes, find_chose
 use super::preview_lines::{ForeseenLine, describe_command, describe_rewritten_files, describe_unforeseen};
 use super::preview_nodes::{list_command_nodes, list_wait_nodes};
 use super::{Planner, check_attestation, check_leaving};
-use crate::conversion_room::check_conversion_room;
+use crate::conversion_checks::check_conversion;
 use crate::forecast::{
     advance_time, age_watched_instances, as_leader, change_growing_lags, complete_all_work,
     forecast_verdicts, hear_alive_nodes, with_leader,
@@ -72,7 +72,7 @@ pub fn preview_commands(
         // The same checks that the leader makes before proposing.
         let checked = match command {
             Command::Leave { node } => check_leaving(&after, node),
-            Command::DeployServices { specs } => check_conversion_room(observed, &after, specs),
+            Command::DeployServices { specs } => check_conversion(observed, &after, specs),
             Command::AttestDead { node, .. } => check_attestation(observed, &after, node),
             _ => Ok(()),
         };

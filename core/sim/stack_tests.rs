@@ -334,7 +334,7 @@ fn a_conversion_waits_for_the_old_writers_and_for_the_host_with_their_data() {
         while stack.world.is_running() {
             stack.world.run_observed_event(|event, _| match event {
                 TrueEvent::Spawned { host, process } if process.spec.stack.is_some() => {
-                    starts.push((*host, old_writers))
+                    starts.push((*host, old_writers));
                 }
                 TrueEvent::Spawned { process, .. } if process.spec.group.is_none() => old_writers += 1,
                 TrueEvent::Ended { process, .. } if process.spec.group.is_none() => old_writers -= 1,

@@ -70,7 +70,9 @@ impl State {
                 .filter_map(|(slot, data)| Some((slot, data.home.as_ref()?)));
             let left = self.former_data.range(slot_range(name));
             let left = left.filter(|(slot, home)| {
-                self.data_home(slot).is_none() && !self.is_purged(slot, home.generation)
+                self.data_home(slot).is_none()
+                    && !self.is_purged(slot, home.generation)
+                    && self.nodes.get(&home.node).is_some_and(|node| node.disk == home.disk)
             });
             folders.extend(current.chain(left).map(|(slot, home)| FormerFolder {
                 slot: slot.clone(),

@@ -1,6 +1,6 @@
 //! Builds the commands for rollbacks and for controlling rollouts.
 
-use quorate_model::ids::{ServiceName, Version};
+use quorate_model::ids::Version;
 use quorate_model::level::FeatureLevel;
 use quorate_proto::error::{ApiError, ErrorCode};
 use quorate_proto::{FieldChange, RollBackServiceRequest, SteerRolloutRequest};

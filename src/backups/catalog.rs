@@ -262,6 +262,14 @@ impl BackupCatalog {
         self.others.retain(|entry| !snapshots.contains(&entry.snapshot));
     }
 
+    /// The catalog as it was at this time.
+    pub(crate) fn until(mut self, time: Option<WallMs>) -> Self {
+        for entries in [&mut self.own, &mut self.others] {
+            entries.retain(|entry| time.is_none_or(|time| entry.backup.at <= time));
+        }
+        self
+    }
+
     /// The one place that chooses a backup. Returns `None` only for a first start, which then is on an empty folder.
     pub(crate) fn choose(
         &self,

@@ -8,7 +8,6 @@ use quorate_model::data_backup::WantedBackup;
 use quorate_model::ids::{ServiceName, SlotId};
 use quorate_model::job::format_utc;
 use quorate_model::stack_volumes::find_volume_of_folder;
-use quorate_model::units::WallMs;
 use quorate_state::{StackRecord, State};
 
 use crate::catalog::{BackupCatalog, BackupPurpose, CatalogEntry};
@@ -34,8 +33,8 @@ pub(crate) fn choose_backups<'a>(
     };
     let asked = wanted.and(stack.restore.as_ref());
     let until = asked.and_then(|(_, scope)| scope.until);
-    let offer = find_offer(slot, &catalog, wanted, until.filter(|_| wanted == Some(WantedBackup::Latest)))?;
-    if let Offer::Has(wanted) = offer {
+    let catalog = catalog.until(until.filter(|_| wanted == Some(WantedBackup::Latest)));
+    if may_have(slot, &catalog, wanted) {
         return choose_one(state, slot, wanted, restic, catalog).map(Vec::from_iter);
     }
     let policy = state.backup_policy(slot).context("the stack no longer has state.backup")?;
@@ -44,8 +43,9 @@ pub(crate) fn choose_backups<'a>(
     for former in list_former_slots(state, &slot.service, stack).iter().filter(|_| policy.from.is_none()) {
         let restic = restic.with_repository(policy.repository_of(former));
         let Some(catalog) = restic.list()? else { continue };
-        if let Offer::Has(wanted) = find_offer(former, &catalog, asked.map(|(it, _)| *it).or(wanted), until)?
-        {
+        let catalog = catalog.until(until);
+        let wanted = asked.map(|(it, _)| *it).or(wanted);
+        if may_have(former, &catalog, wanted) {
             chosen.extend(choose_one(state, former, wanted, &restic, catalog)?);
         }
     }
@@ -92,35 +92,12 @@ fn list_former_slots(state: &State, owner: &ServiceName, stack: &StackRecord) ->
     stack.former_folders.iter().map(|folder| folder.slot.clone()).chain(members).collect()
 }
 
-enum Offer {
-    /// The repository decides on this wish.
-    Has(Option<WantedBackup>),
-    Nothing,
-}
-
-fn find_offer(
-    slot: &SlotId,
-    catalog: &BackupCatalog,
-    wanted: Option<WantedBackup>,
-    until: Option<WallMs>,
-) -> anyhow::Result<Offer> {
-    let has_it = match (until, wanted) {
-        (Some(time), _) => {
-            catalog.require_whole()?;
-            let all = catalog.list_backups();
-            let earlier = Vec::from_iter(all.iter().filter(|backup| backup.at <= time));
-            let Some(newest) = earlier.first() else { return Ok(Offer::Nothing) };
-            ensure!(
-                newest.other_cluster.is_none()
-                    || earlier.iter().all(|it| it.other_cluster == newest.other_cluster),
-                "several clusters had made backups of {slot} by then, so choose one by its id"
-            );
-            return Ok(Offer::Has(Some(WantedBackup::Id(newest.id))));
-        }
-        (None, Some(WantedBackup::Id(id))) => catalog.require_whole().is_err() || catalog.has_id(id),
-        (None, _) => !matches!(catalog.choose(slot, BackupPurpose::FirstStart(&|_| false)), Ok(None)),
-    };
-    Ok(if has_it { Offer::Has(wanted) } else { Offer::Nothing })
+/// False only if the repository certainly has no such backup.
+fn may_have(slot: &SlotId, catalog: &BackupCatalog, wanted: Option<WantedBackup>) -> bool {
+    match wanted {
+        Some(WantedBackup::Id(id)) => catalog.require_whole().is_err() || catalog.has_id(id),
+        _ => !matches!(catalog.choose(slot, BackupPurpose::FirstStart(&|_| false)), Ok(None)),
+    }
 }
 
 fn choose_one<'a>(

@@ -54,7 +54,10 @@ pub fn fetch_backup(node: &dyn BackupNode, order: &PrepareData) -> anyhow::Resul
         let gather = |draft: &OpenFolder| {
             copy_former_folders(node, &state, &order.slot, &draft.create_folder(STATE, STATE_MODE)?)
         };
-        build_folder(node, order, gather).context("the volumes of its services cannot be gathered")?;
+        build_folder(node, order, gather).with_context(|| {
+            let stack = order.slot.service.stack_name();
+            format!("its volumes cannot be gathered (if they are lost: quorate state {stack} --restore latest, or --empty)")
+        })?;
         return Ok(Some(complete));
     }
     Ok(download(node, order, &folder).context(describe_wait(order))?.then_some(complete))

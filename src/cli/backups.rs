@@ -72,7 +72,8 @@ async fn back_up_now(client: &mut ApiClient, subject: &str) -> Result<(), ApiErr
             && let Some(made) = backups.backups.first()
         {
             let what = format!("made the backup {} of {subject}", made.id);
-            let report = WriteReport { json: vec![("backup", json!(made))], ..WriteReport::from(&what) };
+            let mut report = WriteReport::from(&what);
+            report.json = vec![("backup", json!(made))];
             return report_write(client, report, answer, None).await;
         }
         if let Some(why) = backups.failure.as_ref().or(data.wait_reason.as_ref()) {

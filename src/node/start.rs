@@ -490,7 +490,7 @@ fn start_host_loops(context: &Arc<NodeContext>, sampler: HostUsageSampler) {
     work.spawn(effects::standby_copies::tend_copies(context.clone()));
     work.spawn(effects::write_tracking::tend_tracker(context.clone()));
     work.spawn(quorate_backups::tend_backups(context.clone()));
-    work.spawn(crate::effects::stack_volumes::tend_stacks(context.clone()));
+    work.spawn(effects::stack_volumes::tend_stacks(context.clone()));
 }
 
 /// Returns the arguments for a new guard. A guard that is already running keeps its own.

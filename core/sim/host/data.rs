@@ -61,6 +61,9 @@ impl SimNode {
             let stop = StopInstance { slot, token: *generation, signal: 15, grace: Millis(0), because };
             guard::receive_call(host, ctx, GuardCall::Stop(stop));
         }
+        if self.state.stacks.contains_key(&slot.service) && matches!(order.source, DataSource::Local { .. }) {
+            host.disk.folders.take_up(slot);
+        }
         let Poll::Ready(backup) = self.fetch_backup(host, ctx, order) else { return };
         let prepared = backup.and_then(|backup| prepare_folder(host, ctx, order, backup));
         let failure = prepared.err().map(|why| DataFailure {

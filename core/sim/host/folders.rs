@@ -136,6 +136,14 @@ impl SimFolders {
         }
     }
 
+    /// Puts the newest folder that a deletion has left back in place, unless another one is there.
+    pub(crate) fn take_up(&mut self, slot: &SlotId) {
+        let left = self.aside.iter().rposition(|aside| aside.slot == *slot && aside.deleted_under.is_some());
+        if let Some(index) = left.filter(|_| !self.in_place.contains_key(slot)) {
+            self.in_place.insert(slot.clone(), self.aside.remove(index).folder);
+        }
+    }
+
     /// The folders of deleted slots, as a node reports them.
     pub(crate) fn describe_deleted(&self) -> Vec<KeptFolder> {
         let describe = |aside: &AsideFolder| {

@@ -39,7 +39,7 @@ impl EntryApplier<'_> {
         }
         for (route, loser, winner) in taken {
             self.change_service(&loser, |record| {
-                remove_route(&mut Arc::make_mut(&mut record.spec).labels, &route)
+                remove_route(&mut Arc::make_mut(&mut record.spec).labels, &route);
             });
             let text = format!("{winner} takes the host {route} over from {loser}");
             self.emit_event(Event::Noted {

@@ -272,6 +272,16 @@ impl EntryApplier<'_> {
         }
         if std::mem::take(&mut record.is_converting) {
             self.forget_former_folders(&record.former_folders);
+            record.has_gathered = source == DataSource::Gathered;
+            for former in record.former_folders.iter().filter(|_| !record.has_gathered) {
+                let text = format!(
+                    "{} starts without the data that {} had on {}",
+                    owner.stack_name(),
+                    former.slot,
+                    former.home.node
+                );
+                self.emit_data_note(&owner.first_slot(), Severity::Warning, text);
+            }
         }
         self.state.stacks.insert(owner.clone(), record);
     }

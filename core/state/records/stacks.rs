@@ -18,6 +18,8 @@ pub struct StackRecord {
     pub former_folders: Vec<FormerFolder>,
     /// True until the stack has gathered those folders, or has started on other data.
     pub is_converting: bool,
+    /// True if it has gathered them. Otherwise they may be the only newest data, so they stay where they are.
+    pub has_gathered: bool,
     /// What an operator asked of the latest restore.
     pub restore: Option<(WantedBackup, RestoreScope)>,
     /// The services that the latest deploy replaced, each with the version that it had before.

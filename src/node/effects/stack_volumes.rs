@@ -76,7 +76,7 @@ fn report_volumes(
 
 fn list_outdated_folders(context: &NodeContext) -> Vec<FormerFolder> {
     let state = context.applied_state();
-    let converted = state.stacks.values().filter(|stack| !stack.is_converting);
+    let converted = state.stacks.values().filter(|stack| stack.has_gathered);
     let is_outdated = |former: &&FormerFolder| {
         BackupNode::is_current(context, &state)
             && state.services.get(&former.slot.service).is_some_and(|it| it.spec.stack_owner().is_some())

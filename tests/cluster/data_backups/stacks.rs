@@ -69,6 +69,7 @@ fn deploy_by_old_release(project: &str) -> Cluster {
 }
 
 #[test]
+#[ignore = "long: tests/long.sh stack-edits"]
 fn an_old_stack_is_converted_through_a_crash_and_restored_from_old_and_new_backups() {
     let storage = tempfile::tempdir().unwrap();
     let image = make_image(storage.path(), "converted");

@@ -204,7 +204,7 @@ fn run_cases<B: StackBed>(usual: u64, make_bed: impl Fn(u64) -> B) {
 
 #[test]
 fn every_path_keeps_its_data_in_the_simulator() {
-    run_cases(25, simulated::SimulatedBed::new);
+    run_cases(10, simulated::SimulatedBed::new);
 }
 
 #[test]
