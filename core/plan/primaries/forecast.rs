@@ -5,6 +5,7 @@ use quorate_model::observation::{InstancePhase, NodeReport, Observed};
 use quorate_model::primary::{
     DutyProgress, MemberData, MemberDuty, MemberProblemKind, MemberReport, ReplicationPosition,
 };
+use quorate_model::probes::EntranceKind;
 use quorate_model::units::Millis;
 use quorate_state::State;
 use quorate_state::plan_report::MemberFate;
@@ -77,6 +78,18 @@ fn find_problem<'a>(member: &'a MemberStanding<'_>, kind: MemberProblemKind) -> 
     member.problems().iter().find(|problem| problem.kind == kind).map(|problem| problem.text.as_str())
 }
 
+/// A replica only opens connections, so it follows its primary even from behind a firewall that would keep clients out.
+fn explain_unfit<'a>(observed: &Observed, member: &'a MemberStanding<'_>) -> Option<&'a str> {
+    let reports = observed.nodes.values().filter_map(|heard| heard.report.probes.as_ref());
+    let is_closed = reports.flat_map(|report| &report.unanswered).any(|(entrance, _)| {
+        entrance.kind == EntranceKind::Port
+            && entrance.service == member.slot.service
+            && Some(&entrance.node) == member.node
+    });
+    find_problem(member, MemberProblemKind::Unfit)
+        .or(is_closed.then_some("its port does not answer other nodes"))
+}
+
 /// What the loss of this member means for its service, given State and reports at the end of a forecast.
 pub(crate) fn find_member_fate(
     now: &State,
@@ -101,8 +114,7 @@ pub(crate) fn find_member_fate(
     } else if before.holder().is_some_and(|holder| holder.slot == *slot) {
         // An election goes by the data first, so any replica may win it.
         let mut replicas = before.members.iter().filter(|member| member.slot != *slot);
-        let unfit =
-            replicas.find_map(|member| Some((&member.slot, find_problem(member, MemberProblemKind::Unfit)?)));
+        let unfit = replicas.find_map(|member| Some((&member.slot, explain_unfit(observed, member)?)));
         if let Some((replica, text)) = unfit {
             return Some(MemberFate::NoPrimary { because: format!("{replica} may be elected, but {text}") });
         }
