@@ -319,7 +319,14 @@ pub(super) fn try_grant_slot(
         ctx.reserved.reserve_instance(slot, node, &service.spec);
         return ctx.report_waiting(Subject::Slot(slot.clone()), cause, None);
     }
-    let Some(record) = ctx.node_record(node).filter(|_| ctx.reserve_token(slot)) else { return };
+    let Some(record) = ctx.node_record(node) else { return };
+    if !ctx.reserve_token(slot) {
+        // A claim or a grant explains itself. A member that is being rebuilt has neither.
+        if ctx.slot_claims(slot).is_empty() && !ctx.grants.contains_key(slot) {
+            ctx.report_waiting(Subject::Slot(slot.clone()), WaitCause::Other(WaitReason::PlacedNext), None);
+        }
+        return;
+    }
     if operation.is_none() {
         ctx.reserved.reserve_instance(slot, node, &service.spec);
     }

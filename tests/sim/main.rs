@@ -93,6 +93,7 @@ scenarios! {
     one_way_cut
     paused_guest
     reboot_keeps_the_node
+    rebuild_after_a_failed_move
     recovery_during_a_delete
     recovery_during_a_live_migration
     recovery_finds_unknown_work

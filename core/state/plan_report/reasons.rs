@@ -41,6 +41,7 @@ worded! {
         TakingStandby { because: String } => "it is about to start, because {because}";
 
         // The start of an instance.
+        PlacedNext => "it will be placed as soon as another change to it has been recorded";
         AddressClaimed(ip: IpAddr, other: SlotId, node: NodeId) =>
             "{other} may still hold {ip} on {node}; see quorate why {other}";
         AddressConfigured { ip: IpAddr, interface: String, node: NodeId } =>
