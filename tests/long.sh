@@ -18,7 +18,7 @@
 #   tests/long.sh hosts [OPERATIONS]          hosts with systemd through reboots, power-offs, restarts and upgrades; 100
 #   tests/long.sh restarts [COUNT]            restarts of the unit on the host that has a floating address; 50
 #   tests/long.sh reboot [ROUNDS]             how long a reboot interrupts clients, beside a cut of the power; 9 rounds
-#   tests/long.sh firewall                    a host joins behind a closed firewall
+#   tests/long.sh firewall                    a host joins behind a closed firewall; PostgreSQL on the public side
 #   tests/long.sh site up                     holds three rented hosts with services and a client, to try things by hand
 #   tests/long.sh site table [ROW,..]         the downtime there in ten kinds of trouble, beside plain Compose
 #   tests/long.sh site distance [SECONDS]     the site with round trips of 150 ms and 5 % loss; 600 seconds
@@ -286,7 +286,7 @@ case "${1:-}" in
     for part in netns systemd postgres tutorial docker caddy restic; do "has_$part" || "install_$part"; done
     exec "${system_tests[@]}" -- --include-ignored --nocapture --test-threads 1 hosts::tutorial::
     ;;
-  firewall) exec "${system_tests[@]}" -- --ignored cluster::hosts::join_names_the_ports ;;
+  firewall) exec "${system_tests[@]}" -- --ignored cluster::hosts::join_names_the_ports partition::primaries::listening:: ;;
   site)
     test=availability::${2:-}
     case "${2:-}" in

@@ -366,6 +366,7 @@ fn keep_member(
         args.change_member(global, dir, running.clone())
     };
     let node = changed.map_err(|error| start_error(&error))?;
+    explain_address(global.output, dir);
     report_join(global.output, dir, &args.install(global, dir, node, Some(running))?)
 }
 

@@ -252,6 +252,13 @@ fn twelve_lines_lead_to_a_compose_stack_and_bring_it_back_after_all_hosts_are_wi
     fleet.share("root.pem", &authority.root);
     prepare_for_compose(&fleet);
     follow(&mut fleet, &lines);
+    let published = String::from_iter(
+        fleet.hosts.iter().map(|host| host.done(&["ss", "-Hltn", "sport ge :20000 and sport lt :30000"])),
+    );
+    assert!(
+        published.contains("10.61.1.") && !published.contains("0.0.0.0:2"),
+        "a back end is public: {published}"
+    );
     let curl = lines[first_look].command;
     let alive = (outlive_host(&mut fleet, curl) + 1) % HOSTS;
 

@@ -31,6 +31,7 @@ mod parse;
 mod placement;
 mod ports;
 mod primary;
+mod private_ports;
 mod process;
 mod properties;
 mod protection;

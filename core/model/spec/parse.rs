@@ -228,7 +228,7 @@ pub(super) fn parse_service_document(
     let is_exclusive = spec.exclusive == Some(true);
     let spec = primary::add_primary(&map, spec)?;
     let spec = database::add_database(&map, spec)?;
-    let spec = super::listen::add_listen(&map, spec)?;
+    let spec = super::private_ports::add_listen(&map, spec)?;
     if let Some((why, remedy)) = spec.find_start_first_conflict(is_exclusive) {
         return map.get("update")?.report_error(format!("start_first is not possible: {why}"), remedy);
     }

@@ -278,6 +278,10 @@ fn the_examples_of_the_keys_are_taken() {
             one(&format!("{step}\n{}", doc.example));
             continue;
         }
+        if doc.name() == "listen" {
+            one(&format!("name: a\ndatabase: postgres\n{}", doc.example));
+            continue;
+        }
         let needed =
             [if job::is_job_key(doc.name()) { "job: a" } else { "name: a" }, "spec: {command: [/a]}"]
                 .into_iter()

@@ -3,17 +3,22 @@
 use std::net::{IpAddr, TcpStream};
 use std::process::Command;
 
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::clients::CLIENT_HOST;
 use super::connection::Dbms;
 use super::replica_set::{describe_postgres, prepare_hosts};
+use crate::partition::floating::site::Site;
 use crate::partition::lab::address;
 use crate::partition::postgres::PROGRAMS;
 
-#[test]
-fn new_postgres_and_redis_are_closed_to_the_public_side() {
-    let mut site = prepare_hosts(Dbms::Postgres);
+/// The first host's addresses on the cluster's network and on the public one.
+fn list_sides() -> [IpAddr; 2] {
+    [address(0, 0).into(), IpAddr::from([203, 0, 113, 1])]
+}
+
+fn deploy_and_try_port(dbms: Dbms, services: &Value, port: u16) -> Site {
+    let mut site = prepare_hosts(dbms);
     site.0.form_of(&[0, 1, 2]);
     site.ip(0, "addr add 203.0.113.1/24 dev data");
     site.ip(CLIENT_HOST, "addr add 203.0.113.9/24 dev data");
@@ -21,23 +26,27 @@ fn new_postgres_and_redis_are_closed_to_the_public_side() {
     let path = file.to_str().unwrap();
     std::fs::write(&file, "secret").unwrap();
     site.0.done(0, &["config", "put", "db-password", "--secret", "-f", path]);
-    let mut floating = describe_postgres();
-    floating["database"]["password"] = "db-password".into();
-    let services = json!([
-        floating,
-        {"name": "plain", "spec": {"port": 5433}, "database": floating["database"]},
-        {"name": "cache", "database": {"kind": "redis", "password": "db-password"}},
-    ]);
     std::fs::write(&file, services.to_string()).unwrap();
     site.0.done(0, &["deploy", "-f", path, "--wait", "--timeout", "4m"]);
 
-    let sides = [IpAddr::from(address(0, 0)), IpAddr::from([203, 0, 113, 1])];
-    for port in [5433_u16, 6379] {
-        let answers =
-            sides.map(|ip| site.0.lab.within(CLIENT_HOST, || TcpStream::connect((ip, port)).is_ok()));
-        assert_eq!(answers, [true, false], "port {port}");
-    }
-    let [private, public] = sides.map(|ip| {
+    let connects = |ip: IpAddr| site.0.lab.within(CLIENT_HOST, || TcpStream::connect((ip, port)).is_ok());
+    assert_eq!(list_sides().map(connects), [true, false]);
+    site
+}
+
+#[test]
+fn a_new_redis_is_closed_to_the_public_side() {
+    deploy_and_try_port(Dbms::Redis, &json!({"name": "db", "database": "redis"}), 6379);
+}
+
+#[test]
+#[ignore = "long: tests/long.sh firewall"]
+fn a_new_postgres_is_closed_to_the_public_side_and_replicates_over_tls() {
+    let mut floating = describe_postgres();
+    floating["database"]["password"] = "db-password".into();
+    let plain = json!({"name": "plain", "spec": {"port": 5433}, "database": floating["database"]});
+    let site = deploy_and_try_port(Dbms::Postgres, &json!([floating, plain]), 5433);
+    let [private, public] = list_sides().map(|ip| {
         let login = format!("host={ip} user=postgres password=secret");
         let psql = || Command::new(format!("{PROGRAMS}/psql")).args(["-Xc", "select", &login]).output();
         site.0.lab.within(CLIENT_HOST, psql).unwrap()
