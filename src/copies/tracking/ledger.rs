@@ -132,7 +132,7 @@ impl FileLedger {
         buffer: &'a mut Vec<u8>,
     ) -> io::Result<Vec<PageRun<'a>>> {
         let began = earliest_next_time();
-        let mut runs = read_pages(file, wanted, self.is_traced, buffer)?;
+        let mut runs = read_pages(file, &self.extents, wanted, self.is_traced, buffer)?;
         // A range that has moved since the look may be back in its sectors by the next, so it stays stale.
         let mut moved = PageSet::default();
         if self.is_traced

@@ -10,6 +10,7 @@ use std::{io, thread};
 use quorate_host::lock::lock;
 use rustix::fs::{OFlags, fcntl_setfl};
 
+use super::extents::{Extent, list_data};
 use crate::blocks::BLOCK_BYTES;
 
 /// One bit for each page of a block.
@@ -23,6 +24,9 @@ const ALIGNMENT: usize = 4_096;
 /// With one read at a time, a service that has many writes in flight outruns the copy.
 const MAX_READERS: usize = 8;
 const RUNS_PER_READER: usize = 8;
+/// XFS fails a direct read of a hole that a write through `mmap` is just filling. Known holes are not read, but one may
+/// have been punched since the file was mapped.
+const DIRECT_RETRIES: u32 = 5;
 
 /// Pages, by the offsets of their blocks.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -57,7 +61,7 @@ pub(super) struct PageRun<'a> {
     pub(super) block: u64,
     pub(super) pages: Range<usize>,
     pub(super) bytes: &'a mut [u8],
-    /// How many of the bytes the file had. The others are zeros.
+    /// Where the file ended, if that was before its data did. Zeros follow.
     pub(super) filled: usize,
 }
 
@@ -66,19 +70,39 @@ impl PageRun<'_> {
         self.block + self.pages.start as u64 * PAGE_BYTES
     }
 
-    fn fill(&mut self, file: &File, is_direct: bool) -> io::Result<()> {
-        while self.filled < self.bytes.len() && (!is_direct || self.filled.is_multiple_of(ALIGNMENT)) {
-            let at = self.offset() + self.filled as u64;
-            match file.read_at(&mut self.bytes[self.filled..], at) {
-                Ok(0) => break,
-                Ok(count) => self.filled += count,
-                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                Err(error) => return Err(error),
+    /// Leaves the holes as they are.
+    fn fill(&mut self, file: &File, extents: &[Extent], is_direct: bool) -> io::Result<()> {
+        let first = self.offset();
+        self.filled = self.bytes.len();
+        for data in list_data(extents, first..first + self.bytes.len() as u64) {
+            let start = (data.start - first) as usize;
+            let end = (data.end - first) as usize;
+            let bytes = &mut self.bytes[start..end.next_multiple_of(ALIGNMENT)];
+            let reached = start + read_range(file, bytes, data.start, is_direct)?;
+            if reached < end {
+                self.filled = reached;
+                break;
             }
         }
         self.bytes[self.filled..].fill(0);
         Ok(())
     }
+}
+
+/// Returns fewer bytes only at the end of the file.
+fn read_range(file: &File, bytes: &mut [u8], offset: u64, is_direct: bool) -> io::Result<usize> {
+    let mut filled: usize = 0;
+    let mut retries = if is_direct { DIRECT_RETRIES } else { 0 };
+    while filled < bytes.len() && (!is_direct || filled.is_multiple_of(ALIGNMENT)) {
+        match file.read_at(&mut bytes[filled..], offset + filled as u64) {
+            Ok(0) => break,
+            Ok(count) => filled += count,
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+            Err(error) if retries > 0 && error.raw_os_error() == Some(libc::EIO) => retries -= 1,
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(filled)
 }
 
 pub(super) fn aligned(buffer: &mut Vec<u8>, length: usize) -> &mut [u8] {
@@ -96,6 +120,7 @@ pub(super) fn set_direct(file: &File, is_direct: bool) -> io::Result<()> {
 /// A traced file is read directly, because a cached page can be older than a direct write.
 pub(super) fn read_pages<'a>(
     file: &File,
+    extents: &[Extent],
     wanted: &PageSet,
     is_direct: bool,
     buffer: &'a mut Vec<u8>,
@@ -113,7 +138,8 @@ pub(super) fn read_pages<'a>(
     set_direct(file, is_direct)?;
     let readers = (runs.len() / RUNS_PER_READER).min(MAX_READERS);
     let queue = Mutex::new(runs.iter_mut());
-    let work = || std::iter::from_fn(|| lock(&queue).next()).try_for_each(|run| run.fill(file, is_direct));
+    let work =
+        || std::iter::from_fn(|| lock(&queue).next()).try_for_each(|run| run.fill(file, extents, is_direct));
     thread::scope(|scope| {
         // If a thread cannot be started, the others do its share.
         let others: Vec<_> =
