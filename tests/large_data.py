@@ -89,7 +89,7 @@ def find_port() -> int:
 
 
 def start_node(name: str) -> None:
-    config = {"node_id": name, "data_dir": f"{WORK}/{name}", "bootstrap": not nodes, "service": {"trace_writes": True}}
+    config = {"node_id": name, "data_dir": f"{WORK}/{name}", "bootstrap": not nodes}
     ports = {"bind_addr": f"127.0.0.1:{find_port()}", "grpc_port": find_port(), "http_port": find_port()}
     (WORK / f"{name}.yaml").write_text(json.dumps(config | ports))
     token = ["--token", json.loads(quorate("join-token", "-o", "json"))["token"]] if nodes else []

@@ -10,7 +10,7 @@ use quorate_cli::fetch::fetch_view;
 use quorate_cli::output_format::{OutputFormat, print, print_json};
 use quorate_cli::table::{format_duration, indent_lines};
 use quorate_cli::{GlobalArgs, RESTRICT_REMEDY, block_on, describe_unrestricted};
-use quorate_copies::tracking::{TRACES_BY_DEFAULT, Untraced, WriteTracker};
+use quorate_copies::tracking::{Untraced, WriteTracker};
 use quorate_formats::peer_errors::names_unwritable_disk;
 use quorate_host::beneath::OpenFolder;
 use quorate_host::closed_folders::{describe_opening, find_closed_folder};
@@ -170,7 +170,7 @@ fn check_accounts(dir: &Path) -> Option<Finding> {
 /// Probes the disk with the state folders as the node does before it copies a large file.
 fn check_write_trace(dir: &Path) -> Option<Finding> {
     let config = find_config_path(dir).and_then(|path| read_config(&path).ok());
-    let is_allowed = config.and_then(|config| config.trace_writes).unwrap_or(TRACES_BY_DEFAULT);
+    let is_allowed = config.is_none_or(|config| config.trace_writes);
     let tracker = WriteTracker::new(dir, is_allowed);
     let folder = OpenFolder::open(&DataLayout::new(dir).state_root()).ok()?;
     let is_of_root = rustix::fs::stat(dir).ok()?.st_uid == 0;

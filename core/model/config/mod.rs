@@ -75,8 +75,8 @@ pub struct Config {
     pub keep_deleted: Millis,
     /// How long instances and their data may take to move away when this host shuts down.
     pub handover_timeout: Millis,
-    /// Whether copies may use the block trace, if the file says so.
-    pub trace_writes: Option<bool>,
+    /// Whether copies may use the block trace.
+    pub trace_writes: bool,
     /// What the services of non-admins may use on this node; `None` means everything.
     pub operators: Option<OperatorRules>,
     /// The least role that may run commands inside the instances of this node; `None` if nobody may.
@@ -294,7 +294,7 @@ impl Config {
             min_uptime: DEFAULT_MIN_UPTIME,
             keep_deleted: Millis(30 * 86_400_000),
             handover_timeout: Millis(60_000),
-            trace_writes: None,
+            trace_writes: true,
             operators: None,
             exec_role: None,
             specs_quota: MemoryMib(256),

@@ -54,8 +54,6 @@ use self::ledger::FileLedger;
 use self::trace::{DiskTrace, SharedTrace};
 use crate::stamps::{FileStamp, InodeId};
 
-/// For a node whose file does not set `service.trace_writes`.
-pub const TRACES_BY_DEFAULT: bool = false;
 /// In the data directory: names the file in which the trace has missed a write.
 const MISSED_WRITE_FILE: &str = "missed-write";
 /// A trace ends, and a ledger may make way for another, if no copy has used it for this long.

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
-use quorate_copies::tracking::{TRACES_BY_DEFAULT, WriteTracker};
+use quorate_copies::tracking::WriteTracker;
 use quorate_executors::Instances;
 use quorate_guard::GuardClient;
 use quorate_host::layout::DataLayout;
@@ -66,13 +66,13 @@ impl LocalWork {
         guard: Arc<GuardClient>,
         runtime: tokio::runtime::Handle,
         keep_deleted: Millis,
-        trace_writes: Option<bool>,
+        trace_writes: bool,
         leftover_transfers: BTreeMap<OperationId, TransferReport>,
     ) -> Self {
         let deadlines_lifted = AtomicBool::new(guard.subscribe_status().borrow().deadlines_lifted);
         let deleted = DeletedDataStore::new(keep_deleted);
         Self {
-            tracker: WriteTracker::new(layout.root(), trace_writes.unwrap_or(TRACES_BY_DEFAULT)),
+            tracker: WriteTracker::new(layout.root(), trace_writes),
             layout,
             instances,
             guard,
