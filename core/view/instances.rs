@@ -54,7 +54,7 @@ fn claim_view(
         token: Some(claim.token.to_string()),
         version: claim.version,
         outlives_lease: ctx.state.find_keep_reason(slot, claim).is_some(),
-        observed: ctx.is_seen(&claim.node),
+        observed: ctx.is_seen(&claim.node) && !may_proof_be_outdated(ctx, claim),
         waiting: messages::waiting_views(ctx, slot, waiting),
         why: Arc::new(explain_instance(ctx, slot, claim, state, waiting)),
         ..blank_view(slot, service)
@@ -75,6 +75,12 @@ fn claim_view(
         row.state = InstanceState::Failed;
     }
     row
+}
+
+/// A fenced node that returns in the same boot, as one in a container does, may rejoin with its claims. A viewer without
+/// a quorum would not have heard of that.
+fn may_proof_be_outdated(ctx: &ViewContext<'_>, claim: &Claim) -> bool {
+    !ctx.can_decide() && ctx.is_proven_off(claim)
 }
 
 /// Fills in a row from the guard's report of the instance.
@@ -323,6 +329,11 @@ fn describe_restarts(report: &InstanceReport) -> Option<String> {
 /// Describes an instance's current state or, if its node is silent, its last reported state.
 fn describe_instance(ctx: &ViewContext<'_>, slot: &SlotId, claim: &Claim, state: InstanceState) -> String {
     let node = &claim.node;
+    if may_proof_be_outdated(ctx, claim) {
+        return format!(
+            "{slot} has probably stopped on {node}, which was off when this node last had a quorum"
+        );
+    }
     if !ctx.is_proven_off(claim) && without_quorum::has_probably_stopped(ctx, slot, claim) {
         return format!("{slot} has probably stopped on {node}, because the lease of {node} has ended");
     }

@@ -125,3 +125,20 @@ fn instances_whose_leases_have_ended_everywhere_are_not_counted_as_healthy() {
         view.verdict
     );
 }
+
+#[test]
+fn wording_without_a_quorum_an_instance_on_a_node_that_was_off_has_only_probably_stopped() {
+    let mut scene = Scene::new(&["n1", "n2", "n3"]);
+    scene.deploy("web", "");
+    scene.runs("web/0", "n2", InstancePhase::Running, Health::Healthy);
+    scene.lose("n2");
+    scene.ok(Command::AttestDead { node: id("n2"), reason: "seen off".to_owned() });
+    let is_certain = |scene: &Scene| {
+        let view = scene.view(None);
+        let row = view.instances.values().find(|row| row.id.is_some()).unwrap();
+        row.observed || !row.why.verdict.contains("probably")
+    };
+    assert!(is_certain(&scene));
+    scene.observed.raft.quorum_ack_age = None;
+    assert!(!is_certain(&scene));
+}
