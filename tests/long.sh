@@ -152,7 +152,7 @@ case "${1:-}" in
     for programs in "" "$parts_folder"/restic-new/{bin,sid/usr/bin}; do
       PATH="${programs:+$programs:}$PATH"
       restic version
-      QUORATE_ALL_FAULTS=1 cargo test -p quorate-backups --lib -- --nocapture s3_fault_tests::
+      cargo test -p quorate-backups --lib -- --include-ignored --nocapture s3_fault_tests::
     done
     exit
     ;;

@@ -1,5 +1,5 @@
-//! Fails each kind of request that the real restic sends to a real S3 server, in turn. The short form refuses those about
-//! snapshots. `tests/long.sh s3` sets `QUORATE_ALL_FAULTS`, and tries three releases of restic.
+//! Fails each kind of request that the real restic sends to a real S3 server, in turn. restic retries each for about a
+//! minute, so only `tests/long.sh s3` does that, with three releases of restic. The short tests damage a repository's files.
 
 mod node;
 mod relay;
@@ -141,20 +141,13 @@ fn run_case(
 }
 
 #[test]
+#[ignore = "long: tests/long.sh s3"]
 fn no_failing_request_leads_to_an_empty_start_a_lost_backup_or_a_false_success() {
-    let is_long = std::env::var_os("QUORATE_ALL_FAULTS").is_some();
-    let faults: &[Fault] = if is_long {
-        &[Fault::Forbidden, Fault::Unavailable, Fault::CutShort, Fault::Silent]
-    } else {
-        &[Fault::Forbidden]
-    };
+    let faults = [Fault::Forbidden, Fault::Unavailable, Fault::CutShort, Fault::Silent];
     let backups = make_two_backups();
     let server = S3Server::start();
     let mut cases = Vec::new();
-    for work in [Work::FirstStart, Work::Restore, Work::BackupAndRetention]
-        .into_iter()
-        .chain(is_long.then_some(Work::Creation))
-    {
+    for work in [Work::FirstStart, Work::Restore, Work::BackupAndRetention, Work::Creation] {
         let mut kinds = run_case(&server, backups.path(), &format!("{work:?}"), work, None);
         kinds.retain(|kind| match work {
             // The calls after `restic init` are those of any backup.
@@ -162,8 +155,6 @@ fn no_failing_request_leads_to_an_empty_start_a_lost_backup_or_a_false_success()
             // Every call opens the repository in the same way.
             _ => kind.call == 1 || !["location", "config", "keys"].contains(&kind.folder),
         });
-        // restic retries a download for twice as long as any other request.
-        kinds.retain(|kind| is_long || (kind.folder == "snapshots" && kind.verb != "GET"));
         assert!(kinds.len() >= 3, "{work:?}: {kinds:?}");
         for kind in kinds {
             cases.extend(faults.iter().map(|fault| (work, (kind.clone(), *fault))));
@@ -215,28 +206,32 @@ fn a_repository_that_has_lost_its_configuration_does_not_pass_for_a_missing_one(
     }
 }
 
+fn assert_backup_fails_after(damage: fn(&Path)) {
+    let backups = make_two_backups();
+    let list = |folder: &Path| folder.read_dir().unwrap().map(|entry| entry.unwrap().path());
+    let packs = list(&backups.path().join("db.0/data")).flat_map(|folder| list(&folder));
+    let mut packs = Vec::from_iter(packs);
+    // The two smallest hold the notes, and the others hold folders.
+    packs.sort_by_key(|pack| pack.metadata().unwrap().len());
+    packs[..2].iter().for_each(|pack| damage(pack));
+    let node = LoneNode::new("old", backups.path().to_str().unwrap(), || false);
+    let error = node.back_up("newer").unwrap_err();
+    assert!(error.is::<FailedCheck>(), "{error:#}");
+    assert_eq!(list(&backups.path().join("db.0/snapshots")).count(), 3);
+}
+
 #[test]
-fn a_backup_that_builds_on_a_damaged_or_missing_file_fails_and_pushes_no_other_out() {
-    let damages: [fn(&Path); 2] = [
-        |pack| std::fs::remove_file(pack).unwrap(),
-        |pack| {
-            let mut bytes = std::fs::read(pack).unwrap();
-            bytes[20] ^= 1;
-            std::fs::remove_file(pack).unwrap();
-            std::fs::write(pack, bytes).unwrap();
-        },
-    ];
-    for damage in damages {
-        let backups = make_two_backups();
-        let list = |folder: &Path| folder.read_dir().unwrap().map(|entry| entry.unwrap().path());
-        let packs = list(&backups.path().join("db.0/data")).flat_map(|folder| list(&folder));
-        let mut packs = Vec::from_iter(packs);
-        // The two smallest hold the notes, and the others hold folders.
-        packs.sort_by_key(|pack| pack.metadata().unwrap().len());
-        packs[..2].iter().for_each(|pack| damage(pack));
-        let node = LoneNode::new("old", backups.path().to_str().unwrap(), || false);
-        let error = node.back_up("newer").unwrap_err();
-        assert!(error.is::<FailedCheck>(), "{error:#}");
-        assert_eq!(list(&backups.path().join("db.0/snapshots")).count(), 3);
-    }
+fn a_backup_that_builds_on_a_damaged_file_fails_and_pushes_no_other_out() {
+    assert_backup_fails_after(|pack| {
+        let mut bytes = std::fs::read(pack).unwrap();
+        bytes[20] ^= 1;
+        std::fs::remove_file(pack).unwrap();
+        std::fs::write(pack, bytes).unwrap();
+    });
+}
+
+#[test]
+#[ignore = "long: tests/long.sh s3"]
+fn a_backup_that_builds_on_a_missing_file_fails_and_pushes_no_other_out() {
+    assert_backup_fails_after(|pack| std::fs::remove_file(pack).unwrap());
 }

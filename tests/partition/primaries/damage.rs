@@ -301,11 +301,14 @@ fn postgres_prefers_intact_data_and_its_archive_can_be_restored() {
     set.take_first_backup();
     let old = survive_cases(&mut set);
     abandon_timeline(&mut set, &archive, false);
-    if setting("QUORATE_FAULTS").is_some() {
+    let is_long = setting("QUORATE_FAULTS").is_some();
+    if is_long {
         abandon_timeline(&mut set, &archive, true);
     }
     set.check_archive(&archive, set.await_whole());
-    assert!(lose_writes(&mut set, &old).join("global/pg_control").exists());
+    if is_long {
+        assert!(lose_writes(&mut set, &old).join("global/pg_control").exists());
+    }
 }
 
 #[test]
