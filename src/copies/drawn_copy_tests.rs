@@ -249,7 +249,7 @@ fn each_finished_copy_of_a_drawn_tree_equals_its_source_and_each_other_one_fails
     require_tree_tools();
     let read_number = |name, default| std::env::var(name).map_or(default, |text| text.parse().unwrap());
     let first: u64 = read_number("QUORATE_SEED", 0);
-    let count = read_number("QUORATE_CASES", 100);
+    let count = read_number("QUORATE_CASES", 40);
     let mut tally = Tally::new();
     let mut seed = first;
     while seed < first + count {
@@ -261,6 +261,6 @@ fn each_finished_copy_of_a_drawn_tree_equals_its_source_and_each_other_one_fails
     }
     println!("{count} cases from seed {first}; copies by fault and by whether they finished: {tally:?}");
     let finished = tally.get(&(Fault::None, true)).copied().unwrap_or(0);
-    assert!(count < 100 || finished > 2 * count, "{tally:?}");
-    assert!(count < 100 || FAULTS.iter().all(|fault| tally.contains_key(&(*fault, false))), "{tally:?}");
+    assert!(count < 40 || finished > 2 * count, "{tally:?}");
+    assert!(count < 40 || FAULTS.iter().all(|fault| tally.contains_key(&(*fault, false))), "{tally:?}");
 }

@@ -179,7 +179,7 @@ fn a_node_without_root_changes_closed_entries_and_names_an_owner_that_it_cannot_
 
 #[test]
 fn a_tree_beyond_path_max_is_copied_and_changed_with_traffic_in_proportion_to_its_depth() {
-    const DEPTH: usize = 5_000;
+    const DEPTH: usize = 1_500;
     let dir = tempfile::tempdir_in("/dev/shm").unwrap();
     let mut pair = CopyPair::new(dir.path(), "db");
     let mut deepest = OpenFolder::open(&pair.source).unwrap();

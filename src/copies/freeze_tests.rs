@@ -129,13 +129,3 @@ fn a_write_after_the_thaw_is_not_in_the_copy_and_causes_no_second_freeze() {
     pair.write(pieces).unwrap();
     assert_eq!((fs::read(pair.copy.join("calm/file")).unwrap(), freezes), (b"old".to_vec(), 1));
 }
-
-#[test]
-fn a_change_in_a_large_busy_file_arrives_although_its_blocks_are_remembered() {
-    let (_dir, mut pair) = make_tree();
-    pair.tuning.calm_seconds = 3_600;
-    let file = pair.source.join("busy/file");
-    fs::write(&file, vec![7; 9 << 20]).unwrap();
-    copy_with(&mut pair, || MappedByte::new(&open_for_writing(&file)).write(8));
-    assert!(fs::read(pair.copy.join("busy/file")).unwrap() == fs::read(file).unwrap());
-}

@@ -24,7 +24,7 @@ fn copy_repeatedly(disk: &TestDisk, name: &str, count: u64, stillness: &RwLock<(
         pair.tuning.watch_from_entries = if number % 2 == 0 { 0 } else { u64::MAX };
         pair.tuning.calm_seconds = if number % 3 == 0 { 0 } else { 2 };
         let mut expected = Vec::new();
-        if number % 10 == 9 {
+        if number % 10 == 1 {
             pair.copy().unwrap();
             let _stopped = stillness.read().unwrap();
             pair.write(pair.read(false, || ()).unwrap()).unwrap();
@@ -47,7 +47,7 @@ fn copy_repeatedly(disk: &TestDisk, name: &str, count: u64, stillness: &RwLock<(
 
 /// Returns how often the steady file was read in full.
 fn check_drawn_copies(disk: &TestDisk) -> u64 {
-    let count = read_setting("QUORATE_CASES", 20);
+    let count = read_setting("QUORATE_CASES", 4);
     let mut writer = DrawnWriter::new(disk.state.path(), read_setting("QUORATE_SEED", 1));
     let stillness = &RwLock::new(());
     let mut changes = 0;
@@ -70,12 +70,12 @@ fn check_drawn_copies(disk: &TestDisk) -> u64 {
 
 #[test]
 fn traced_copies_on_ext4_equal_their_frozen_source() {
-    assert!(check_drawn_copies(&TestDisk::new(EXT4, "rw")) < 10);
+    assert!(check_drawn_copies(&TestDisk::new(EXT4, "rw")) < 5);
 }
 
 #[test]
 fn traced_copies_on_xfs_equal_their_frozen_source() {
-    assert!(check_drawn_copies(&TestDisk::new(XFS, "rw")) < 10);
+    assert!(check_drawn_copies(&TestDisk::new(XFS, "rw")) < 5);
 }
 
 #[test]

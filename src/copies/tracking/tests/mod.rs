@@ -34,9 +34,11 @@ struct TestDisk {
 
 impl TestDisk {
     fn new(mkfs: &str, options: &str) -> Self {
-        let outside = tempfile::tempdir().unwrap();
+        let given = std::env::var_os("QUORATE_DISK").map(PathBuf::from);
+        let outside =
+            if given.is_some() { tempfile::tempdir() } else { tempfile::tempdir_in("/dev/shm") }.unwrap();
         let mut mount = None;
-        let root = std::env::var_os("QUORATE_DISK").map(PathBuf::from).unwrap_or_else(|| {
+        let root = given.unwrap_or_else(|| {
             require_tree_tools();
             run_script(outside.path(), &format!("truncate -s 320M image && {mkfs} image"));
             let root = outside.path().join("disk");
