@@ -172,10 +172,7 @@ impl State {
             |data: &SlotData| data.home.is_none() && data.pending.is_none() && data.choice.is_none();
         let keeps_data =
             self.services.get(&slot.service).is_some_and(|service| service.spec.state.dir.is_some());
-        // A stack that may lose some minutes must not start empty because its node is down.
-        let max_loss = self.max_loss_of(&slot.service);
-        let is_stack = self.stacks.contains_key(&slot.service);
-        let may_lose = max_loss == MaxLoss::All || (max_loss != MaxLoss::Nothing && !is_stack);
+        let may_lose = self.max_loss_of(&slot.service) != MaxLoss::Nothing;
         (keeps_data && !may_lose && self.data.get(slot).is_none_or(is_unused)).then_some(home)
     }
 

@@ -370,6 +370,14 @@ fn describe_joint_start(node: &NodeId, instances: &[LostInstance]) -> String {
         .map(|time| format!(" in about {}", Millis(time.0.div_ceil(1_000).max(1) * 1_000).format_rounded()));
     let loss = instances.iter().filter_map(LostInstance::bounded_loss).max();
     let loss = loss.map(|loss| format!(", and lose {}", describe_lost_writes(Some(loss))));
+    let owners =
+        Vec::from_iter(instances.iter().filter_map(|instance| instance.slot.strip_suffix(".stack/0")));
+    if let ([stack], Some(loss)) = (&owners[..], &loss) {
+        let time = time.unwrap_or_default();
+        return format!(
+            "If {node} dies, the services of {stack} start from a standby copy on {place}{time}{loss}."
+        );
+    }
     format!(
         "If {node} dies, its {} instances start again on {place}{}{}.",
         instances.len(),

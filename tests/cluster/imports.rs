@@ -58,7 +58,10 @@ impl Guestbook {
     }
 
     fn sign(&self, word: &str) {
-        http_get(self.port, &format!("/cgi-bin/words?{word}")).unwrap();
+        // A busy disk may delay the answer. The page shows whether the word was stored.
+        if let Err(error) = http_get(self.port, &format!("/cgi-bin/words?{word}")) {
+            assert_eq!(error.kind(), std::io::ErrorKind::WouldBlock);
+        }
     }
 }
 

@@ -166,7 +166,7 @@ fn outlive_host(fleet: &mut Fleet, curl: &str) -> usize {
     let home = await_some("every folder has a new standby copy", || {
         let rows = fleet.list(0, "state")?;
         let are_copied = rows.iter().all(|row| row["standbys"][0]["taken_at"].as_u64() > Some(now));
-        let stack = rows.iter().find(|row| are_copied && row["service"] == "shop-web");
+        let stack = rows.iter().find(|row| are_copied && row["service"] == "shop.stack");
         stack.and_then(|row| fleet.find_host(row["node"].as_str()?)).ok_or_else(|| format!("{rows:?}"))
     });
     fleet.cut_power(home);

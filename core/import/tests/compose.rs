@@ -25,20 +25,19 @@ fn a_project_follows_its_database_and_waits_for_its_migration() {
   agent: {image: agent, deploy: {mode: global}}
 volumes: {data: }",
     );
-    let web =
-        ["after:\n  - shop-schema\n  - shop-db\n", "with: shop-db", "memory_limit: 1024", "restart: always"];
+    let web = [
+        "after:\n  - shop-schema\n  - shop-db\n",
+        "with: shop.stack",
+        "memory_limit: 1024",
+        "restart: always",
+    ];
     assert_has(find_document(&imported, "web"), &web);
-    assert_has(find_document(&imported, "schema"), &["restart: never", "with: shop-db"]);
+    assert_has(find_document(&imported, "schema"), &["restart: never", "with: shop.stack"]);
     assert_has(
         find_document(&imported, "db"),
-        &[
-            "- db\n    - pg\n    - sql\n",
-            "{name: data, target: /data}",
-            "withdraw",
-            "on_failure: hold",
-            "max_loss: \"0s\"",
-        ],
+        &["- db\n    - pg\n    - sql\n", "{name: data, target: /data}", "withdraw", "on_failure: hold"],
     );
+    assert_eq!(imported.services[0].own_max_loss(), Some(quorate_model::data::MaxLoss::Nothing));
     assert_has(find_document(&imported, "agent"), &["replicas: every_node\nspec:"]);
 }
 

@@ -282,6 +282,10 @@ fn the_examples_of_the_keys_are_taken() {
             one(&format!("name: a\ndatabase: postgres\n{}", doc.example));
             continue;
         }
+        if doc.name() == "stack" {
+            one(&format!("name: shop.stack\n{}", doc.example));
+            continue;
+        }
         let needed =
             [if job::is_job_key(doc.name()) { "job: a" } else { "name: a" }, "spec: {command: [/a]}"]
                 .into_iter()
