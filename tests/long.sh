@@ -141,9 +141,9 @@ case "${1:-}" in
   stack-edits)
     # shellcheck source=tests/parts/list.sh
     source tests/parts/list.sh
-    for part in restic docker released; do "has_$part" || "install_$part"; done
+    for part in restic docker released postgres; do "has_$part" || "install_$part"; done
     QUORATE_CASES=$((${2:-50} * 100)) "${system_tests[@]}" -- --nocapture cluster::stack_edits::
-    QUORATE_CASES="${2:-50}" exec "${system_tests[@]}" -- --ignored --nocapture --test-threads 1 cluster::stack_edits:: data_backups::stacks::
+    QUORATE_CASES="${2:-50}" exec "${system_tests[@]}" -- --ignored --nocapture --test-threads 1 cluster::stack_edits:: data_backups::stacks:: cluster::imports::
     ;;
   s3)
     # shellcheck source=tests/parts/list.sh

@@ -73,6 +73,7 @@ impl Drop for Guestbook {
 }
 
 #[test]
+#[ignore = "long: tests/long.sh stack-edits"]
 fn a_compose_file_answers_and_keeps_its_data_through_a_move() {
     require_engine();
     require("postgres", Path::new("/usr/lib/postgresql/15/bin/postgres").exists());

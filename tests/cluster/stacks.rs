@@ -230,6 +230,7 @@ fn a_compose_project_ships_its_files_and_says_what_a_death_would_mean() {
     let said = deploy("");
     assert!(said.contains(&format!(":{port}")) && said.contains("x-quorate: {copies: 1"), "{said}");
     await_page();
+    cluster.expect_text("plan -f site", "nothing changes");
     let before = cluster.running(0, "site-web", 1).remove(0);
     let said = deploy("x-quorate: {copies: 1, max_loss: 5m}\n");
     assert!(said.contains("standby copy"), "{said}");
