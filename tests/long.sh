@@ -54,6 +54,7 @@
 #   tests/long.sh mariadb [MIB]               standby copies and a move of a busy MariaDB, beside rsync; 1,024 MiB
 #   tests/long.sh drain [INSTANCES]           a drain under load, held to its dry run; 200 instances
 #   tests/long.sh incidents [ROUNDS]          kills, freezes, cuts and crashes, with one notification each; 20 rounds
+#   tests/long.sh planned                     rollouts, moves and shutdowns of three local nodes, which must notify nobody
 #   tests/long.sh metrics [DEPLOYS]           the size of /metrics over many deployments; 1,000
 #   tests/long.sh api [EXAMPLES]              schemathesis and drawn gRPC calls; 100 examples for each route
 #   tests/long.sh ticks [COUNT]               jobs over three leader kills and a cut; 1,000 ticks
@@ -160,6 +161,10 @@ case "${1:-}" in
     export QUORATE_INSTANCES="${2:-200}"
     folder=cluster
     test=moves::timed_a_long_drain_keeps_every_minimum_and_ends_where_and_when_it_was_foretold
+    ;;
+  planned)
+    folder=cluster
+    test=notifications::rollouts_moves_and_clean_reboots_notify_nobody
     ;;
   incidents)
     export QUORATE_ROUNDS="${2:-20}"

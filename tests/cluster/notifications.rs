@@ -170,6 +170,34 @@ fn a_service_that_keeps_dying_is_told_once_and_its_record_survives_a_restart() {
 }
 
 #[test]
+#[ignore = "long: tests/long.sh planned"]
+fn rollouts_moves_and_clean_reboots_notify_nobody() {
+    let (mut cluster, receiver) = watched_cluster("after: 8s");
+    cluster.deploy(0, "name: db\nstate: {dir: data, copies: 1, max_loss: 5m}\nspec: {command: [sh, -c, 'date >>data/starts; exec sleep 600']}");
+    // One host reboots three times, which would count as trouble that repeats if it were trouble.
+    for (away, viewer) in [(0, 1), (1, 0), (1, 2), (1, 0)] {
+        cluster.await_text("status", "HEALTHY");
+        cluster.done(viewer, &["restart", "web", "--wait"]);
+        cluster.done(viewer, &["migrate", "db/0", "--wait"]);
+        cluster.signal(away, Signal::POWER);
+        assert_eq!(cluster.ended(away).0, 0);
+        let curl = Curl::of_node(&cluster, viewer);
+        curl.await_json(&format!("GET /nodes/n{}", away + 1), |node| {
+            node["heard_ms"].as_u64() > Some(12_000)
+        });
+        let status = cluster.json(viewer, &["status"]).unwrap();
+        assert_eq!(status["verdict"]["word"], "reduced", "{} {}", status["verdict"], status["problems"]);
+        cluster.start(away, &[]);
+    }
+    cluster.await_text("status", "HEALTHY");
+    println!("{}", cluster.await_text("alerts --ended", ""));
+    // This proves that a notification would have arrived.
+    cluster.kill(2);
+    let first = await_message(&receiver, 1, "firing", "node/n3");
+    assert!(first["alerts"]["node/n2"].is_null(), "{first}");
+}
+
+#[test]
 fn both_sides_of_a_long_split_tell_of_the_same_incident() {
     let (cluster, receiver) = watched_cluster("after: 4s, cut_off_after: 10s");
     cluster.net().cut_off(&[2]);
