@@ -117,7 +117,7 @@ fn cause_incidents(rounds: std::ops::Range<usize>) {
 
 #[test]
 fn maintenance_and_silences_wake_nobody_and_a_broken_receiver_is_tried_again() {
-    let (mut cluster, receiver) = watched_cluster("after: 2s");
+    let (mut cluster, receiver) = watched_cluster("after: 4s");
     cluster.done(0, &["drain", "n3", "--wait"]);
     cluster.kill(2);
     // The node that was killed may have been the leader.
@@ -126,7 +126,7 @@ fn maintenance_and_silences_wake_nobody_and_a_broken_receiver_is_tried_again() {
     assert_prints(&cluster, "silence web --reason planned", 0, "silenced web for 1h");
     std::fs::write(cluster.dir.path().join("broken"), "").unwrap();
     let curl = Curl::of_node(&cluster, 1);
-    curl.await_json("GET /nodes/n3", |node| node["heard_ms"].as_u64() > Some(6_000));
+    curl.await_json("GET /nodes/n3", |node| node["heard_ms"].as_u64() > Some(8_000));
     // The alert is absent in the moments in which all instances of the crash loop are up.
     cluster.await_text("alerts", "service/web is silenced until");
     assert_eq!(receiver.bodies(), [Value::Null; 0]);
@@ -148,12 +148,12 @@ fn maintenance_and_silences_wake_nobody_and_a_broken_receiver_is_tried_again() {
 #[test]
 fn a_service_that_keeps_dying_is_told_once_and_its_record_survives_a_restart() {
     let receiver = PostReceiver::start();
-    let lines = format!("notify: {{after: 1s, receivers: [{{webhook: '{}'}}]}}\n", receiver.url);
+    let lines = format!("notify: {{after: 3s, receivers: [{{webhook: '{}'}}]}}\n", receiver.url);
     let mut cluster = Cluster::prepared(1).also(0, &lines).form();
     // Each outage is far shorter than `notify.after`, and each run is longer.
     cluster.deploy(
         0,
-        "name: leak\nrestart: {backoff: 100ms..100ms}\nspec: {command: [sh, -c, 'sleep 2.5; exit 3']}",
+        "name: leak\nrestart: {backoff: 100ms..100ms}\nspec: {command: [sh, -c, 'sleep 4; exit 3']}",
     );
     cluster.await_text("status", "UNSTABLE: leak: leak/0 has failed");
     await_message(&receiver, 1, "firing", "service/leak");
