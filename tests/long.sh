@@ -50,7 +50,6 @@
 #   tests/long.sh s3                          each kind of request to S3 fails in four ways, under three releases of restic
 #   tests/long.sh trees [CASES]               copies of drawn trees that change and fail meanwhile, beside rsync; 10,000
 #   tests/long.sh traced [COPIES]             copies under drawn writes by the block trace, on ext4 and on XFS; 1,000 each
-#   tests/long.sh traced-guest [COPIES]       the same and planted faults under Debian's kernel, on partitions and LVM; 40 each
 #   tests/long.sh mariadb [MIB]               standby copies and a move of a busy MariaDB, beside rsync; 1,024 MiB
 #   tests/long.sh drain [INSTANCES]           a drain under load, held to its dry run; 200 instances
 #   tests/long.sh incidents [ROUNDS]          kills, freezes, cuts and crashes, with one notification each; 20 rounds
@@ -112,16 +111,12 @@ case "${1:-}" in
   traced)
     QUORATE_CASES="${2:-1000}" exec cargo test -p quorate-copies --lib -- --nocapture tracking::tests::drawn::
     ;;
-  traced-guest | mariadb)
+  mariadb)
     # shellcheck source=tests/parts/list.sh
     source tests/parts/list.sh
     has_large-data || install_large-data
-    if [ "$1" = mariadb ]; then
-      [ -n "${QUORATE_PROGRAM:-}" ] || cargo build --release --bin quorate
-      exec tests/large_data.py "${QUORATE_PROGRAM:-target/release/quorate}" "${2:-1024}"
-    fi
-    program=$(cargo test -p quorate-copies --lib --no-run --message-format json | sed -n 's/.*"executable":"\([^"]*\)".*/\1/p')
-    exec tests/traced-guest.sh "$program" "${2:-40}"
+    [ -n "${QUORATE_PROGRAM:-}" ] || cargo build --release --bin quorate
+    exec tests/large_data.py "${QUORATE_PROGRAM:-target/release/quorate}" "${2:-1024}"
     ;;
   migrations)
     export QUORATE_ROUNDS="${2:-200}"

@@ -45,7 +45,7 @@ declare -A TESTS_OF=(
   [caddy]='^hosts::tutorial::twelve|^partition::https::'
   # Only `quorate bench` and tests/long.sh compare with etcd.
   [etcd]=''
-  # Only tests/long.sh copies MariaDB, and traces disks in a guest.
+  # Only tests/long.sh copies MariaDB.
   [large-data]=''
   [minio]='^s3_fault_tests::'
   # Only tests/long.sh tries other releases of restic.
@@ -106,8 +106,8 @@ install_loop() { apt_install e2fsprogs mount; }
 has_trees() { has_loop && has rsync setfacl debugfs mkfs.xfs; }
 install_trees() { apt_install rsync acl e2fsprogs xfsprogs mount; }
 
-has_large-data() { has_trees && has_cgroup2 && has mariadbd lvm sfdisk xz; }
-install_large-data() { install_trees && install_cgroup2 && apt_install mariadb-server lvm2 fdisk xz-utils; }
+has_large-data() { has_root && has mariadbd rsync; }
+install_large-data() { apt_install mariadb-server rsync; }
 
 has_netns() { has_root && has ip nft; }
 install_netns() { apt_install iproute2 nftables; }

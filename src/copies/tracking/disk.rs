@@ -8,8 +8,6 @@ use std::{fmt, fs, io};
 use quorate_host::beneath::OpenFolder;
 use rustix::fs::{fstatfs, ioctl_getflags, major, minor};
 
-use super::volume::{LinearTarget, read_linear_table};
-
 const SECTOR_BYTES: u64 = 512;
 const EXT4: u32 = 0xEF53;
 const XFS: u32 = 0x5846_5342;
@@ -42,7 +40,7 @@ impl fmt::Display for Untraced {
             Self::FileSystem => write!(f, "the file system is not ext4 or XFS with blocks of 4 KiB"),
             Self::MountOption(option) => write!(f, "the file system is mounted with {option}"),
             Self::UnusualDisk(name) => {
-                write!(f, "{name} is not a plain disk, a partition, or a linear LVM volume on one disk")
+                write!(f, "{name} is not a plain disk or partition")
             }
             Self::UnusualFile => write!(f, "a file is encrypted, journalled or mounted by itself"),
             Self::ProbeFailed => {
@@ -66,16 +64,8 @@ pub(super) struct Disk {
     folder: PathBuf,
     /// Its number as the kernel writes it in events.
     pub(super) number: u64,
-    pub(super) segments: Vec<Segment>,
-    /// The device number and the table of the logical volume, if there is one.
-    volume: Option<(u64, Vec<LinearTarget>)>,
-}
-
-/// A part of the file system that lies on the disk in one piece.
-pub(super) struct Segment {
-    /// Its first sector within the file system.
+    /// The sector at which the file system begins.
     pub(super) start: u64,
-    on_disk: Range<u64>,
 }
 
 pub(super) fn find_disk(folder: &OpenFolder) -> Result<Disk, Untraced> {
@@ -101,47 +91,25 @@ pub(super) fn find_disk(folder: &OpenFolder) -> Result<Disk, Untraced> {
     if let Some(option) = ["data=journal", "rtdev"].into_iter().find(|option| options.contains(option)) {
         return Err(Untraced::MountOption(option));
     }
-    let whole = [LinearTarget { start: 0, length: u64::MAX, device: number, offset: 0 }];
-    let is_volume = fs::read_to_string(place.join("dm/uuid")).is_ok_and(|uuid| uuid.starts_with("LVM-"));
-    let table = if is_volume { read_linear_table(device)? } else { None };
-    let mut disks = Vec::new();
-    let mut segments = Vec::new();
-    for target in table.as_deref().unwrap_or(&whole) {
-        let mut disk = Path::new("/sys/dev/block").join(&target.device).canonicalize()?;
-        let mut first = target.offset;
-        if disk.join("partition").exists() {
-            first += read_number(&disk.join("start"), 0)?;
-            disk.pop();
-        }
-        disks.push(disk);
-        segments.push(Segment { start: target.start, on_disk: first..first.saturating_add(target.length) });
-    }
-    disks.dedup();
-    let [disk] = &disks[..] else { return Err(Untraced::UnusualDisk(name)) };
+    let (disk, start) = if place.join("partition").exists() {
+        (place.join(".."), read_number(&place.join("start"), 0)?)
+    } else {
+        (place, 0)
+    };
     // Only a disk with a queue of requests has the event, and writes by DAX pass no queue.
     if !disk.join("mq").exists() || disk.join("dm").exists() || read_number(&disk.join("queue/dax"), 0)? != 0
     {
         return Err(Untraced::UnusualDisk(name));
     }
     let number = read_number(&disk.join("dev"), 0)? << 20 | read_number(&disk.join("dev"), 1)?;
-    Ok(Disk { folder: disk.clone(), number, segments, volume: table.map(|table| (device, table)) })
+    Ok(Disk { folder: disk, number, start })
 }
 
 impl Disk {
     /// The bytes of the file system that lie in these sectors of the disk.
-    pub(super) fn locate_sectors(&self, sectors: Range<u64>) -> impl Iterator<Item = Range<u64>> {
-        self.segments.iter().filter_map(move |Segment { start, on_disk }| {
-            let within = |sector: u64| {
-                (start + sector.clamp(on_disk.start, on_disk.end) - on_disk.start) * SECTOR_BYTES
-            };
-            Some(within(sectors.start)..within(sectors.end)).filter(|bytes| !bytes.is_empty())
-        })
-    }
-
-    /// LVM can extend or move a volume while it is mounted.
-    pub(super) fn has_moved(&self) -> bool {
-        let Some((device, table)) = &self.volume else { return false };
-        read_linear_table(*device).ok().flatten().as_ref() != Some(table)
+    pub(super) fn locate_sectors(&self, sectors: Range<u64>) -> Option<Range<u64>> {
+        let within = |sector: u64| sector.saturating_sub(self.start) * SECTOR_BYTES;
+        (sectors.end > self.start).then(|| within(sectors.start)..within(sectors.end))
     }
 
     pub(super) fn count_written_sectors(&self) -> io::Result<u64> {

@@ -37,7 +37,6 @@ pub(crate) mod sender;
 mod tests;
 mod trace;
 mod trace_buffer;
-mod volume;
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
@@ -175,13 +174,6 @@ impl WriteTracker {
             return Err(Untraced::SwitchedOff);
         }
         let device = folder.stat()?.st_dev;
-        if may_start {
-            let is_outdated = |known: &u64, entry: &mut TraceEntry| {
-                *known == device && entry.trace.as_ref().is_ok_and(|trace| lock(trace).disk.has_moved())
-            };
-            let ended: Vec<_> = lock(&self.traces).extract_if(is_outdated).collect();
-            drop(ended);
-        }
         if let Some(entry) = lock(&self.traces).get_mut(&device) {
             if entry.trace.is_ok() {
                 entry.expires_at = Instant::now() + IDLE_AFTER;

@@ -67,10 +67,6 @@ impl DiskTrace {
     /// now on, the file has these extents.
     pub(super) fn take_written(&mut self, file: u64, extents: &Arc<Vec<Extent>>) -> Option<PageSet> {
         self.drain();
-        if self.disk.has_moved() {
-            self.files.clear();
-            return None;
-        }
         let next = FollowedFile {
             extents: Arc::downgrade(extents),
             seen: self.recent.len(),

@@ -23,9 +23,9 @@ fn write_row(table: &File, at: u64) {
     write_back(table).unwrap();
 }
 
-/// From now on, all events arrive and add up, but seem to lie beyond the end of the file system.
+/// From now on, all events arrive and add up, but seem to lie before the start of the file system.
 fn misplace_events(disk: &TestDisk) {
-    lock(&disk.trace()).disk.segments.iter_mut().for_each(|segment| segment.start += 1 << 40);
+    lock(&disk.trace()).disk.start += 1 << 40;
 }
 
 #[test]
@@ -65,7 +65,7 @@ fn after_an_overrun_the_whole_file_is_read() {
 fn an_offset_that_is_wrong_by_one_sector_fails_the_probe() {
     let (disk, _table) = TestDisk::with_table();
     let mut found = find_disk(&disk.open()).unwrap();
-    found.segments.iter_mut().for_each(|segment| segment.start += 1);
+    found.start += 1;
     assert_eq!(DiskTrace::start(found, &disk.open()).err(), Some(Untraced::ProbeFailed));
 }
 

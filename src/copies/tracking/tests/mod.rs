@@ -1,4 +1,4 @@
-//! Tests tracking on disks that the tests make. `QUORATE_DISK` names a mounted one instead, as in a guest.
+//! Tests tracking on disks that the tests make. `QUORATE_DISK` names a mounted one instead.
 
 mod drawn;
 mod faults;
@@ -149,19 +149,5 @@ fn an_untested_file_system_is_copied_without_the_trace() {
         assert_eq!(disk.tracker.check_folder(&disk.open()), Err(why));
         fs::write(disk.state.path().join("table"), vec![1; 5 * MIB as usize]).unwrap();
         copy_frozen(&mut disk.create_pair("db"));
-    }
-}
-
-#[test]
-#[ignore = "needs LVM, which the guest of tests/long.sh traced-guest has"]
-fn a_volume_is_followed_when_it_moves_and_is_not_traced_while_it_has_a_snapshot() {
-    let (disk, table) = TestDisk::with_table();
-    let mut pair = disk.create_pair("db");
-    copy_frozen(&mut pair);
-    for (command, is_traced) in [("$QUORATE_MOVE_VOLUME", true), ("$QUORATE_SNAPSHOT_VOLUME", false)] {
-        run_script(disk.outside.path(), command);
-        table.write_all_at(command.as_bytes(), 5 * MIB).unwrap();
-        assert_eq!(copy_frozen(&mut pair), PAGE_BYTES);
-        assert_eq!(disk.tracker.check_folder(&disk.open()).is_ok(), is_traced);
     }
 }
