@@ -128,9 +128,13 @@ fn the_series_do_not_grow_with_deployments() {
 
 /// Moves a service with state from n2 to n3.
 fn trace_migration(endpoint: &str) -> Cluster {
-    let cluster = (0..3)
-        .fold(Cluster::prepared(3), |all, at| all.also(at, &format!("traces: {{endpoint: '{endpoint}'}}\n")))
-        .form();
+    let mut cluster = Cluster::prepared(3);
+    // A move to a node that is in doubt fails, and its repetition would be a second trace.
+    for member in &mut cluster.members {
+        member.timing = "heartbeat: {interval: 2s, timeout: 20s}\nservice: {min_uptime: 0s}\n";
+    }
+    let cluster =
+        (0..3).fold(cluster, |all, at| all.also(at, &format!("traces: {{endpoint: '{endpoint}'}}\n"))).form();
     // On a busy machine, n2 may be in doubt at the moment of the placement.
     ["n1", "n3"].into_iter().for_each(|node| cluster.done(0, &["cordon", node]));
     cluster.deploy(0, &workload("db", "state: data", &cluster.dir.path().join("db")));
