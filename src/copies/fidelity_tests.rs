@@ -29,7 +29,7 @@ pub(crate) fn run_script(folder: &Path, script: &str) -> String {
 }
 
 /// A file system that is unmounted when this value is dropped.
-pub(crate) struct Mounted(PathBuf);
+pub(crate) struct Mounted(pub(crate) PathBuf);
 
 impl Mounted {
     pub(crate) fn new(arguments: &str, at: &Path) -> Self {

@@ -40,7 +40,7 @@ impl fmt::Display for Untraced {
             Self::FileSystem => write!(f, "the file system is not ext4 or XFS with blocks of 4 KiB"),
             Self::MountOption(option) => write!(f, "the file system is mounted with {option}"),
             Self::UnusualDisk(name) => {
-                write!(f, "{name} is not a whole disk")
+                write!(f, "{name} is not a plain disk or partition")
             }
             Self::UnusualFile => write!(f, "a file is encrypted, journalled or mounted by itself"),
             Self::ProbeFailed => {
@@ -91,15 +91,18 @@ pub(super) fn find_disk(folder: &OpenFolder) -> Result<Disk, Untraced> {
     if let Some(option) = ["data=journal", "rtdev"].into_iter().find(|option| options.contains(option)) {
         return Err(Untraced::MountOption(option));
     }
-    // A partition has no queue of its own, so it is refused below.
-    let disk = place;
+    let (disk, start) = if place.join("partition").exists() {
+        (place.join(".."), read_number(&place.join("start"), 0)?)
+    } else {
+        (place, 0)
+    };
     // Only a disk with a queue of requests has the event, and writes by DAX pass no queue.
     if !disk.join("mq").exists() || disk.join("dm").exists() || read_number(&disk.join("queue/dax"), 0)? != 0
     {
         return Err(Untraced::UnusualDisk(name));
     }
     let number = read_number(&disk.join("dev"), 0)? << 20 | read_number(&disk.join("dev"), 1)?;
-    Ok(Disk { folder: disk, number, start: 0 })
+    Ok(Disk { folder: disk, number, start })
 }
 
 impl Disk {

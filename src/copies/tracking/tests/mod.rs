@@ -24,7 +24,7 @@ const MIB: u64 = 1 << 20;
 const EXT4: &str = "mkfs.ext4 -q -b 4096 -O has_journal";
 const XFS: &str = "mkfs.xfs -q -m reflink=1";
 
-/// A state folder on a disk of its own. The copies and the node's files lie elsewhere.
+/// A state folder on a partition of its own. The copies and the node's files lie elsewhere.
 struct TestDisk {
     tracker: Arc<WriteTracker>,
     state: TempDir,
@@ -40,10 +40,16 @@ impl TestDisk {
         let mut mount = None;
         let root = given.unwrap_or_else(|| {
             require_tree_tools();
-            run_script(outside.path(), &format!("truncate -s 320M image && {mkfs} image"));
+            // The kernel detaches the device once it is unmounted.
+            let script = format!(
+                "truncate -s 330M image; mkdir disk
+                device=$(losetup --partscan --find --show image); trap 'losetup --detach $device' EXIT
+                addpart $device 1 10240 655360
+                {mkfs} ${{device}}p1; mount -o {options} ${{device}}p1 disk"
+            );
+            run_script(outside.path(), &script);
             let root = outside.path().join("disk");
-            mount =
-                Some(Mounted::new(&format!("-o loop,{options} {}/image", outside.path().display()), &root));
+            mount = Some(Mounted(root.clone()));
             root
         });
         let tracker = WriteTracker::new(outside.path(), true);
