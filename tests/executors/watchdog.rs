@@ -22,8 +22,9 @@ use crate::rig::{Rig, alive, script, signal_process, until_so};
 /// they exist.
 const DRIVERS: [&str; 2] = ["/watchdog.ko", "/softdog.ko"];
 
-/// The margin for a deadline that must be met. A kill takes longer under emulation.
-const MARGIN: Millis = Millis(2_000);
+/// The margin for a deadline that must be met. A kill takes longer under emulation, and the device's timeout during the
+/// kill is about half of this.
+const MARGIN: Millis = Millis(8_000);
 
 /// How long before the deadline node, guard and twin die.
 const KILL_LEAD: Millis = Millis(200);
@@ -92,10 +93,12 @@ async fn holders_are_killed_at_once() {
     };
     let mut status = rig.guard().subscribe_status();
     status.wait_for(|status| status.unarmed.is_none()).await.unwrap();
+    println!("the device is open");
     // A deadline that is met must not reset the host.
     let pid = run(&rig, "1.5").await;
     let expiry = renew(&rig, 2_500).await;
     until_so("the deadline was met", || !alive(pid) && boot_now() > expiry + MARGIN + Millis(500)).await;
+    println!("the first deadline was met");
     renew(&rig, 60_000).await;
     let pid = run(&rig, "1.6").await;
     // The last lease is long, so that a device which kept its first timeout would reset the host far too late.
