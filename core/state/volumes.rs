@@ -47,7 +47,9 @@ impl State {
         let writes = |other: &&ServiceRecord| {
             other.versions.iter().any(|known| known.spec.writes_to_volumes_of(keeper))
         };
-        let writers = self.list_possible_users(keeper).into_iter().filter(writes);
+        // Once a keeper has joined a stack, its former writers refer to that stack instead.
+        let owner = self.services.get(keeper).and_then(|record| record.spec.stack_owner());
+        let writers = self.list_possible_users(owner.unwrap_or(keeper)).into_iter().filter(writes);
         writers
             .flat_map(|other| self.slots.range(slot_range(&other.spec.name)))
             .map(|(slot, _)| slot)
