@@ -12,6 +12,9 @@
 #   functional   real nodes and engines, in tests that wait for a condition; several run at a time
 #   deadline     tests whose names begin with `timed_`: they have a time limit, so each runs alone
 #   guests       tests that start an emulated machine; each runs alone
+#   heavy        the functional tests that need the most processor time
+#
+# QUORATE_HEAVY_UNTIL=MINUTES leaves the lane `heavy` out, and says so, if the steps before it have taken longer than that.
 #
 # Some tests need a part of the host, such as Docker or PostgreSQL: see tests/parts/list.sh. If a part is missing, its
 # tests are skipped and the part is named. QUORATE_REQUIRE=docker,postgres installs those parts and fails without them.
@@ -24,15 +27,15 @@ source tests/parts/list.sh
 
 case "$*" in
   '') steps=(format pure functional) ;;
-  full) steps=(format lints pure sim functional deadline guests) ;;
+  full) steps=(format lints pure sim functional deadline guests heavy) ;;
   *) steps=("$@") ;;
 esac
 for step in "${steps[@]}"; do
-  [[ "$step" =~ ^(format|lints|pure|sim|functional|deadline|guests)$ ]] ||
+  [[ "$step" =~ ^(format|lints|pure|sim|functional|deadline|guests|heavy)$ ]] ||
     { sed -n '2,/^set /s/^# \{0,1\}//p' "$0" >&2; exit 2; }
 done
 wants() { [[ " ${steps[*]} " == *" $1 "* ]]; }
-wants_nodes() { wants functional || wants deadline || wants guests; }
+wants_nodes() { wants functional || wants deadline || wants guests || wants heavy; }
 wants_tests() { wants pure || wants sim || wants_nodes; }
 fail() { echo "tests/all.sh: $*" >&2; exit 1; }
 
@@ -167,6 +170,8 @@ in_memory() { # COMMAND..
   if mount -t tmpfs -o mode=1777 quorate-tests "$folder" 2>/dev/null; then
     mounted=$folder
     TMPDIR=$folder "$@" || status=$?
+    umount --lazy "$folder" && rmdir "$folder"
+    mounted=
   else
     rmdir "$folder"
     "$@" || status=$?
@@ -198,24 +203,31 @@ timed parts finish_parts
 
 guests='test(/^(machines::|cgroup2::|partition::engines::(machine|moves)::|updates::an_updated_node|watchdog::a_host_whose)/)'
 deadline="test(/(^|::)timed_/) and not $guests"
+heavy='test(/^(hosts::(tutorial::twelve|sickness::|shutdowns::)|cluster::(rest::drawn_requests|imports::a_compose_file|monitoring::a_collector|notifications::each_incident)|partition::primaries::(administration::|backups::|damage::postgres)|cockpit::(tour|tape)::|demo::scenarios::the_drill)/)'
 real='binary(=system) or binary(=executors) or binary(=raft)'
+untimed="($real) and not ($deadline) and not $guests"
 if wants pure; then timed pure run_lane pure "not ($real or package(quorate-sim))"; fi
 if wants functional; then
-  # This lane waits for about a third of its time. That is enough for the lints and the simulator, which have no time limits.
+  # This lane and the next wait for much of their time. That is enough for the lints and the simulator, which have no time limits.
   if wants lints; then start_when_idle lints tests/lints.sh "${cargo_flags[@]}"; fi
   if wants sim; then start_when_idle sim "${nextest[@]}" --profile sim -E 'package(quorate-sim)'; fi
-  timed functional in_memory run_lane functional "($real) and not ($deadline) and not $guests"
-  for step in lints sim; do
-    if wants "$step"; then timed "$step" finish_idle_step "$step"; fi
-  done
+  timed functional in_memory run_lane functional "$untimed and not $heavy"
 fi
 if wants deadline; then timed deadline run_lane deadline "($real) and $deadline"; fi
+for step in "${!idle_steps[@]}"; do timed "$step" finish_idle_step "$step"; done
 if wants guests; then timed guests run_lane guests "($real) and $guests"; fi
+if wants heavy; then
+  if [ -n "${QUORATE_HEAVY_UNTIL:-}" ] && ((SECONDS > QUORATE_HEAVY_UNTIL * 60)); then
+    report+=("heavy        NOT RUN: the other steps took over $QUORATE_HEAVY_UNTIL minutes; run tests/all.sh heavy")
+  else
+    timed heavy in_memory run_lane functional "$untimed and $heavy"
+  fi
+fi
 
 printf '\n== times\n%-12s %6s %6s\n' step clock cpu
 printf '%s\n' "${report[@]}"
 printf '%-12s %s %s\n' total "$(minutes "$SECONDS")" "$(minutes $(($(busy_seconds) - busy_at_start)))"
 [ ${#skipped[@]} = 0 ] || echo "skipped: the tests that need ${skipped[*]}"
-[ "$*" != '' ] || echo "not run: lints, sim, deadline and guests; \`tests/all.sh full\` runs them too"
+[ "$*" != '' ] || echo "not run: lints, sim, deadline, guests and heavy; \`tests/all.sh full\` runs them too"
 if wants_nodes; then echo "not run: the tests that are marked as long; \`tests/long.sh\` lists and runs them"; fi
 [ ${#failed[@]} = 0 ] || fail "failed: ${failed[*]}"
