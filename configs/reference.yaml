@@ -67,7 +67,7 @@ heartbeat:
 raft:
   heartbeat_timeout:             # another way to give timing: election_min is this, raft_heartbeat a tenth of it
   election_timeout:              # and election_max is heartbeat_timeout plus this
-  snapshot_interval: 2m          # a snapshot after so long, if anything was written; this node only
+  snapshot_interval: 1d          # a snapshot after so long, if anything was written; this node only
   snapshot_entries: 10000        # or after so many entries; this node only
   snapshot_mib: 64               # or after so many MiB were written; this node only
 split_brain:

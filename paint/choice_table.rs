@@ -8,16 +8,47 @@ use ratatui::text::{Line, Span};
 use unicode_width::UnicodeWidthStr;
 
 use crate::format::{clean, wrap_text};
+use crate::labels::{LABEL_WIDTHS, Labels, READABLE_WIDTH};
 use crate::surface::Surface;
 use crate::theme::{TextRole, Theme};
 
 const GAP: usize = 2;
+/// The mark, and the spaces after the mark and the key.
+const KEY_PADDING: usize = 3;
 /// The widths of the first two columns if there is room. They keep the table still while its times count down.
 const STEADY_WIDTHS: [usize; 2] = [22, 24];
 const ADVISED: &str = "advised";
+const SHORT_LOSS_HEAD: &str = "lost writes";
 
 /// The parts of one line.
 type RowParts = Vec<(String, TextRole)>;
+
+/// Shortens long names, and the head of the losses, until each choice fits one row.
+pub fn fit_names(table: &ChoiceTable, labels: Labels<'_>, width: usize) -> ChoiceTable {
+    let room = width.saturating_sub(measure_keys(table) + KEY_PADDING);
+    if !labels.names.has_long_names() || fit_columns(table, room).is_some() {
+        return table.clone();
+    }
+    for limit in LABEL_WIDTHS {
+        let mut shortened = shorten_cells(table, labels, limit);
+        for loss_head in [table.loss_head, SHORT_LOSS_HEAD] {
+            shortened.loss_head = loss_head;
+            if fit_columns(&shortened, room).is_some() {
+                return shortened;
+            }
+        }
+    }
+    shorten_cells(table, labels, READABLE_WIDTH)
+}
+
+fn shorten_cells(table: &ChoiceTable, labels: Labels<'_>, limit: usize) -> ChoiceTable {
+    let mut table = table.clone();
+    let cells = table.rows.iter_mut().flat_map(|row| [&mut row.action, &mut row.comeback, &mut row.loss]);
+    for text in cells.chain([&mut table.comeback_head]).chain(table.others.as_mut()) {
+        *text = labels.shorten_names(text, limit);
+    }
+    table
+}
 
 /// Returns the number of rows that the table takes at this width.
 pub fn height(table: &ChoiceTable, width: u16) -> u16 {
@@ -44,9 +75,8 @@ pub fn table_lines(
 }
 
 fn lay_out(table: &ChoiceTable, chosen: Option<&ChoiceAction>, mark: &str, width: usize) -> Vec<RowParts> {
-    let key_width = table.rows.iter().map(|row| key_of(row).width()).max().unwrap_or(0);
-    // The mark and the key are each followed by a space.
-    let indent = key_width + 3;
+    let key_width = measure_keys(table);
+    let indent = key_width + KEY_PADDING;
     let room = width.saturating_sub(indent);
     let columns = fit_columns(table, room);
     let mut lines = Vec::new();
@@ -119,6 +149,10 @@ fn stack_outcome(
 fn wrap_indented(text: &str, role: TextRole, indent: usize, width: usize) -> Vec<RowParts> {
     let parts = wrap_text(&clean(text), width.saturating_sub(indent));
     parts.into_iter().map(|part| vec![(pad("", indent) + &part, role)]).collect()
+}
+
+fn measure_keys(table: &ChoiceTable) -> usize {
+    table.rows.iter().map(|row| key_of(row).width()).max().unwrap_or(0)
 }
 
 fn key_of(row: &ChoiceRow) -> &str {

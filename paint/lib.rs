@@ -13,6 +13,8 @@ mod frame_diff;
 pub mod graph;
 pub mod input;
 pub mod json_lines;
+pub mod labels;
+pub mod name_set;
 pub mod pane_heights;
 pub mod placement;
 pub mod program_style;

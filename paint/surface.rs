@@ -8,12 +8,14 @@ use ratatui::text::{Line, Span};
 use unicode_width::UnicodeWidthStr;
 
 use crate::format;
+use crate::labels::{ClusterNames, Labels};
 use crate::theme::{Glyphs, TextRole, Theme};
 
 /// A buffer with its theme, and the by-products of drawing. `Target` says what a click means.
 pub struct Surface<'a, Target> {
     pub buf: &'a mut Buffer,
     pub theme: &'a Theme,
+    pub labels: Labels<'a>,
     /// The number of table rows built, so that tests can check that only visible rows are built.
     pub rows_built: usize,
     pub cursor: Option<Position>,
@@ -22,8 +24,9 @@ pub struct Surface<'a, Target> {
 }
 
 impl<'a, Target> Surface<'a, Target> {
-    pub fn new(buf: &'a mut Buffer, theme: &'a Theme) -> Self {
-        Self { buf, theme, rows_built: 0, cursor: None, click_areas: Vec::new() }
+    pub fn new(buf: &'a mut Buffer, theme: &'a Theme, names: &'a ClusterNames) -> Self {
+        let labels = names.labels(theme.glyphs);
+        Self { buf, theme, labels, rows_built: 0, cursor: None, click_areas: Vec::new() }
     }
 
     pub fn on_click(&mut self, area: Rect, target: Target) {

@@ -25,6 +25,7 @@
 #   tests/long.sh site syncs [SECONDS]        the site with syncs of 1.5 s; 600 seconds
 #   tests/long.sh site greedy [SECONDS]       the site beside a service that fills the processors and the disk's queue; 600 seconds
 #   tests/long.sh site deaths [ROUNDS]        deaths of the leader's host there; 50 rounds
+#   tests/long.sh site uploads [DEATHS]       uploads to WordPress through deaths of its host, and a restore for every four; 20
 #   tests/long.sh site breakages [NAME,..]    what `status` and `what-if` say there, against what the client gets
 #   tests/long.sh site chores [SECONDS]       deploys, rollouts, moves and reboots there, which must notify nobody; 3600 seconds
 #   tests/long.sh tutorial                    the commands of docs/tutorial.md, from an account with sudo on three hosts,
@@ -47,7 +48,8 @@
 #   tests/long.sh copies [COUNT]              standby copies of SQLite and a mapped file, while nodes are killed; 500
 #   tests/long.sh backups [COUNT]             backups of SQLite to S3 through moves and failovers, broken repositories,
 #                                             SFTP, and the loss of all hosts; 50 backups
-#   tests/long.sh s3                          each kind of request to S3 fails in four ways, under three releases of restic
+#   tests/long.sh s3 [N]                      each kind of request to S3 fails in four ways, under three releases of restic;
+#                                             real nodes get every Nth case; 1
 #   tests/long.sh trees [CASES]               copies of drawn trees that change and fail meanwhile, beside rsync; 10,000
 #   tests/long.sh traced [COPIES]             copies under drawn writes by the block trace, on ext4 and on XFS; 1,000 each
 #   tests/long.sh mariadb [MIB]               standby copies and a move of a busy MariaDB, beside rsync; 1,024 MiB
@@ -149,6 +151,7 @@ case "${1:-}" in
       PATH="${programs:+$programs:}$PATH"
       restic version
       cargo test -p quorate-backups --lib -- --include-ignored --nocapture s3_fault_tests::
+      QUORATE_EVERY="${2:-${QUORATE_EVERY:-1}}" "${system_tests[@]}" -- --ignored --nocapture cluster::data_backups::s3_faults::
     done
     exit
     ;;
@@ -295,6 +298,7 @@ case "${1:-}" in
       chores) test=honesty::chores && export QUORATE_SECONDS="${3:-3600}" ;;
       table) [ -z "${3:-}" ] || export QUORATE_ROWS="$3" ;;
       distance | syncs | greedy) export QUORATE_SECONDS="${3:-600}" ;;
+      uploads) test=uploads::no_row_lacks_its_file && export QUORATE_ROUNDS="${3:-20}" ;;
       deaths) export QUORATE_ROUNDS="${3:-50}" ;;
       *) sed -n 's/^#\(   tests.long.sh site \)/\1/p' tests/long.sh >&2 && exit 2 ;;
     esac

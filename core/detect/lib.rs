@@ -11,6 +11,7 @@ mod partition;
 mod silence;
 #[cfg(test)]
 mod tests;
+mod waiting_clients;
 
 use std::collections::BTreeMap;
 
@@ -20,6 +21,7 @@ use quorate_model::ids::NodeId;
 use quorate_model::observation::{NodeVerdict, Observed, Verdicts};
 use quorate_model::sorted::SortedLookup;
 use quorate_state::{NodeRecord, NodeStanding, State};
+pub use waiting_clients::WaitingClients;
 
 /// A verdict on every admitted node, and on the links between them.
 pub fn detect(observed: &Observed, state: &State) -> Verdicts {

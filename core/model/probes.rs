@@ -5,11 +5,14 @@
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{NodeId, Segment, ServiceName, SlotId, Version};
+use crate::units::Millis;
 
 /// A report travels in every heartbeat, so each of its lists has at most this many entries.
 pub const MAX_FINDINGS: usize = 16;
 /// Keeps a service with many instances from hiding the others.
 const MAX_FINDINGS_PER_SERVICE: usize = 4;
+/// A program that leaves a connection in its queue for this long counts as hung.
+pub const ACCEPT_PATIENCE: Millis = Millis(10_000);
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -22,12 +25,15 @@ pub struct ProbeReport {
     /// The ports of this node's processes that refuse TCP because they are for UDP. A service file does not say that.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub udp_ports: Vec<u16>,
+    /// This node's instances that have no health check, and no longer accept connections.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub hung: Vec<SlotId>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub paths: Vec<PathTrouble>,
     /// What this host lacks for the processes that have standbys. Containers have prerequisites instead.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub lacks: Vec<(ServiceName, ProcessNeed)>,
-    /// Only the leader reports these.
+    /// The leader reports what the planner finds, and each node what only it can know of itself.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub unfit_standbys: Vec<UnfitStandby>,
 }
@@ -117,7 +123,7 @@ impl ProcessNeed {
     }
 }
 
-/// A node that keeps a copy of an instance's data, and could not start the instance.
+/// A node that would take an instance over, and could not.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UnfitStandby {
     pub slot: SlotId,

@@ -16,6 +16,11 @@ pub const MAX_KEPT_VOLUMES: usize = 512;
 /// The volumes in a state folder, each with whether anything is in it.
 pub type FoundVolumes = BTreeMap<String, bool>;
 
+/// True if a container sees every volume that has data, as it must to write a snapshot of the whole stack.
+pub fn sees_all_data(found: &FoundVolumes, is_mounted: impl Fn(&str) -> bool) -> bool {
+    found.iter().all(|(volume, has_entries)| !*has_entries || is_mounted(volume))
+}
+
 /// A path in the containers of one service.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct MountPoint {
@@ -222,6 +227,13 @@ pub struct RestoreScope {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_snapshot_may_leave_out_only_empty_volumes() {
+        let found = FoundVolumes::from([("rows".to_owned(), true), ("cache".to_owned(), false)]);
+        assert!(sees_all_data(&found, |volume| volume == "rows"));
+        assert!(!sees_all_data(&found, |volume| volume == "cache"));
+    }
 
     #[test]
     fn the_name_of_an_image_volume_tells_its_service_and_path() {

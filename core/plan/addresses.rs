@@ -9,7 +9,9 @@ use crate::context::PlanContext;
 
 /// True if the slot's instance holds an address. Such a slot depends on its node's links, so it is never steady.
 pub(super) fn holds_address(state: &State, slot: &SlotId) -> bool {
-    state.services.get(&slot.service).is_some_and(|service| service.spec.holds_addresses())
+    let Some(service) = state.services.get(&slot.service) else { return false };
+    let mut claims = state.slots.get(slot).into_iter().flat_map(|record| &record.claims);
+    service.spec.holds_addresses() || claims.any(|claim| service.spec_of(claim.version).holds_addresses())
 }
 
 /// Explains why clients could not reach the service through its addresses on this node. One of several instances needs only

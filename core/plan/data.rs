@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use quorate_model::data::{DataMark, DataReport};
+use quorate_model::data::{DataMark, DataReport, DataSource};
 use quorate_model::ids::{NodeId, SlotId, Token};
 use quorate_state::command::{Command, DataChange};
 use quorate_state::plan_report::WaitReason;
@@ -55,6 +55,19 @@ fn explain_outdated_claim(state: &State, slot: &SlotId, claim: &Claim) -> Option
     (!is_running_job).then(|| "an operator chose other data for it".to_owned())
 }
 
+/// A failover to a copy that turns out to be unusable is given up once the newest data are back. Nothing has run on that
+/// copy, because its generation was never confirmed.
+fn explain_failed_takeover(ctx: &PlanContext<'_>, slot: &SlotId, claim: &Claim) -> Option<String> {
+    let pending = ctx.pending_data(slot).filter(|it| it.generation == claim.token && claim.stop.is_none())?;
+    let home = ctx.state.data_home(slot).filter(|home| home.node != claim.node)?;
+    let is_takeover = pending.chosen_by.is_none() && matches!(pending.source, DataSource::Generation(_));
+    let folders = ctx.data_report(&home.node)?.folders_of(slot);
+    let is_back = ctx.check_usable(&home.node).is_ok()
+        && folders.iter().any(|folder| folder.mark.holds(home.marked_generation()));
+    (is_takeover && is_back && ctx.find_data_failure(slot).is_some())
+        .then(|| format!("its standby copy cannot be used, and {} is back with the newest data", home.node))
+}
+
 /// Stops outdated claims, and confirms the folders of the others.
 pub(super) fn follow_data(ctx: &mut PlanContext<'_>) {
     if ctx.state.data.is_empty() {
@@ -65,7 +78,8 @@ pub(super) fn follow_data(ctx: &mut PlanContext<'_>) {
             if ctx.is_ending(slot, claim) || ctx.is_lost(&claim.node) || ctx.has_used_token(slot) {
                 continue;
             }
-            if let Some(because) = explain_outdated_claim(ctx.state, slot, claim) {
+            let outdated = explain_outdated_claim(ctx.state, slot, claim);
+            if let Some(because) = outdated.or_else(|| explain_failed_takeover(ctx, slot, claim)) {
                 // A service that is being stopped anyway has no reason to overtake its dependants.
                 if !ctx.is_wanted(slot) {
                     stop_in_order(ctx, slot, claim, because);

@@ -61,6 +61,7 @@ mod scheduler;
 mod session_expiry;
 mod shutdown;
 mod siblings;
+mod standby_duties;
 mod standby_failover;
 mod standby_nodes;
 mod supplies;
@@ -69,6 +70,7 @@ mod surplus_claims;
 mod waiting;
 mod wrong_clocks;
 
+pub use crate::standby_duties::{list_standby_addresses, list_standby_network_users};
 pub use boot_watch::{BootVerdict, BootWatch};
 pub use consequences::list_changed_slots;
 pub use disks::{adds_data, has_sound_majority, may_keep_lease_without_disk};

@@ -34,7 +34,7 @@ use super::preview_data::ReportedFolders;
 use super::primaries::forecast::find_member_fate;
 use super::relations::stop_order::has_broken_relation;
 use crate::preview_lines::describe_unforeseen;
-use crate::readiness::find_start_obstacle;
+use crate::readiness::{find_admitted_obstacle, find_start_obstacle};
 
 /// Enough rounds for each priority to preempt the next lower one.
 const MAX_ROUNDS: usize = 16;
@@ -484,6 +484,8 @@ fn list_instances(
             if let Some(to) = &instance.to
                 && let Some(obstacle) =
                     find_start_obstacle(now, observed, spec, to, &|node| nodes.contains(node))
+                        .map(|obstacle| obstacle.to_string())
+                        .or_else(|| find_admitted_obstacle(observed, &spec.name, to).map(str::to_owned))
             {
                 instance.obstacle = format!("it could not start on {to}: {obstacle}");
                 instance.to = None;

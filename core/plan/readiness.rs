@@ -3,7 +3,7 @@
 
 use std::fmt;
 
-use quorate_model::ids::{NodeId, SlotId};
+use quorate_model::ids::{NodeId, ServiceName, SlotId};
 use quorate_model::image::WantedImage;
 use quorate_model::observation::{Observed, SupplyStage};
 use quorate_model::probes::{MAX_FINDINGS, ProcessNeed, UnfitStandby};
@@ -88,6 +88,18 @@ pub(super) fn find_process_lack<'a>(
 ) -> Option<&'a ProcessNeed> {
     let lacks = &observed.nodes.get(node)?.report.probes.as_ref()?.lacks;
     lacks.iter().find(|(service, _)| *service == spec.name).map(|(_, need)| need)
+}
+
+/// Why the node itself says that it could not take the service over. Only forecasts may read this: the leader's own
+/// findings are in the same list, and would otherwise confirm themselves for ever.
+pub(super) fn find_admitted_obstacle<'a>(
+    observed: &'a Observed,
+    service: &ServiceName,
+    node: &NodeId,
+) -> Option<&'a str> {
+    let unfit = &observed.nodes.get(node)?.report.probes.as_ref()?.unfit_standbys;
+    let own = unfit.iter().find(|found| found.node == *node && found.slot.service == *service)?;
+    Some(&own.obstacle)
 }
 
 /// The slots of which no standby could take over. Services that run together are listed once.

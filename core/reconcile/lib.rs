@@ -20,7 +20,7 @@ use quorate_model::units::BootMs;
 use quorate_state::State;
 pub use shutdown::{HostShutdown, ShutdownEnd, ShutdownInput, ShutdownStep, withhold_starts};
 pub use slots::list_idle_slots;
-pub use standby::{StandbyRules, StandbyStep};
+pub use standby::{FolderGrowth, StandbyRules, StandbyStep};
 
 /// The effects that bring this node in line with the committed State: stops first, starts last. Idempotent: an effect
 /// is repeated until the report shows that it is done.

@@ -8,6 +8,36 @@ use quorate_model::standby::{CopyLag, StandbyCopy, StandbyRecord};
 use quorate_model::units::{BootMs, Millis, WallMs};
 use quorate_state::{DataHome, State};
 
+/// The longest time between two copies of a folder that grows quickly.
+const EVERY_WHILE_GROWING: Millis = Millis(5_000);
+
+/// How the size of a folder has changed between its last two copies.
+///
+/// A database that is creating its first files often cannot start from them, and the first copy is made at just that
+/// time. Most have no health check that would tell, so such a copy is recognised by its growth, and is soon replaced.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum FolderGrowth {
+    #[default]
+    Settled,
+    Growing,
+}
+
+impl FolderGrowth {
+    pub fn between(earlier_bytes: Option<u64>, bytes: u64) -> Self {
+        match earlier_bytes {
+            Some(earlier) if bytes.saturating_sub(earlier) <= earlier / 10 => Self::Settled,
+            Some(_) | None => Self::Growing,
+        }
+    }
+
+    fn limit_interval(self, every: Millis) -> Millis {
+        match self {
+            Self::Settled => every,
+            Self::Growing => every.min(EVERY_WHILE_GROWING),
+        }
+    }
+}
+
 /// What one node knows at one moment.
 #[derive(Debug, Clone, Copy)]
 pub struct StandbyRules<'a> {
@@ -40,6 +70,7 @@ impl<'a> StandbyRules<'a> {
         self,
         slot: &SlotId,
         held: Option<&StandbyRecord>,
+        growth: FolderGrowth,
         lease: Option<&Lease>,
     ) -> Option<StandbyStep<'a>> {
         lease.filter(|lease| lease.is_live(self.now) && self.state.revision >= lease.revision)?;
@@ -54,7 +85,7 @@ impl<'a> StandbyRules<'a> {
             return Some(StandbyStep::Erase);
         }
         let home = self.find_source(slot)?;
-        let every = self.state.standby_policy(slot)?.every;
+        let every = growth.limit_interval(self.state.standby_policy(slot)?.every);
         let age =
             held.filter(|held| held.generation == home.generation).and_then(|held| self.measure_age(held));
         age.is_none_or(|age| age >= every).then_some(StandbyStep::Refresh(home))
@@ -152,4 +183,17 @@ fn round_age_up(age: Millis, every: Millis) -> Millis {
     let delay = (age - every).0;
     let step = 1_000 << (delay / 16_000).checked_ilog2().unwrap_or(0);
     every + Millis(delay.next_multiple_of(step))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn copies_follow_sooner_only_until_the_folder_has_stopped_growing() {
+        let wait = |earlier, bytes| FolderGrowth::between(earlier, bytes).limit_interval(Millis(60_000)).0;
+        assert_eq!([wait(None, 0), wait(Some(0), 1), wait(Some(100), 111)], [5_000; 3]);
+        assert_eq!([wait(Some(0), 0), wait(Some(100), 110), wait(Some(100), 1)], [60_000; 3]);
+        assert_eq!(FolderGrowth::Growing.limit_interval(Millis(200)), Millis(200));
+    }
 }

@@ -7,7 +7,7 @@ use quorate_model::data::MaxLoss;
 use quorate_model::ids::{NodeId, SlotId, Token};
 use quorate_model::spec::ServiceSpec;
 use quorate_state::command::{Command, DataChange};
-use quorate_state::plan_report::{DataWait, Plan, Subject, WaitCause};
+use quorate_state::plan_report::{DataWait, Plan, Subject, WaitCause, WaitReason};
 use quorate_state::{SlotData, State};
 
 use crate::host::SimHost;
@@ -86,7 +86,14 @@ pub(super) fn list_last_requests(hosts: &[SimHost], ctx: &SimContext) -> Vec<Com
         return Vec::new();
     };
     let decide = |(slot, data)| decide_on_slot(&node.state, &memory.plan, hosts, slot, data, ctx.now_us);
-    node.state.data.iter().filter_map(decide).collect()
+    let of_slots = memory.plan.waiting.iter().filter(|(subject, _)| matches!(subject, Subject::Slot(_)));
+    let moves = of_slots.flat_map(|(_, lines)| lines.iter()).filter_map(|line| match &line.cause {
+        WaitCause::Operator(WaitReason::MoveFailed { slot, .. }) => {
+            Some(Command::Migrate { slot: slot.clone(), to: None, parent: None })
+        }
+        _ => None,
+    });
+    node.state.data.iter().filter_map(decide).chain(moves).collect()
 }
 
 fn decide_on_slot(

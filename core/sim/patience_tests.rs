@@ -64,6 +64,15 @@ fn an_instance_that_is_not_exclusive_outlives_its_replacement() {
 }
 
 #[test]
+fn the_replicas_of_a_database_outlast_a_blip_and_its_primary_does_not() {
+    let script = Script::new(ClusterShape::default(), &["store"])
+        .with_request(500, Command::SetIsolationDefault(IsolationDefault::Auto))
+        .with_fault(CUT_MS, SimFault::Isolate { host: 0, ms: 8_000 })
+        .with_fault(CUT_MS, SimFault::Isolate { host: 1, ms: 8_000 });
+    expect_places(script, &[(2_500, "store/0", &[]), (2_500, "store/1", &[1]), (7_000, "store/1", &[])]);
+}
+
+#[test]
 fn a_rollout_ends_although_a_replaced_instance_may_still_run() {
     let keys = format!("exclusive: false, {ON_SECOND}");
     let script = cut_off(ClusterShape::default(), &keys, 16_000)

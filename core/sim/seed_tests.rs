@@ -6,7 +6,7 @@ use std::ops::Range;
 use crate::report::SeedsReport;
 use crate::{CoverageEvent, SimOptions, run};
 
-fn clean(seeds: Range<u64>) -> SeedsReport {
+fn run_without_violation(seeds: impl IntoIterator<Item = u64>) -> SeedsReport {
     let mut report = SeedsReport::default();
     for seed in seeds {
         let outcome = run(seed, &SimOptions::default());
@@ -22,6 +22,11 @@ fn clean(seeds: Range<u64>) -> SeedsReport {
         }
         report.add_outcome(outcome);
     }
+    report
+}
+
+fn clean(seeds: Range<u64>) -> SeedsReport {
+    let report = run_without_violation(seeds);
     // Clean runs prove nothing unless the dangerous situations actually occurred.
     let rare = [
         CoverageEvent::Crashes,
@@ -123,4 +128,24 @@ fn seeds_200_to_249_break_no_invariant() {
 #[test]
 fn seeds_250_to_299_break_no_invariant() {
     clean(250..300);
+}
+
+#[test]
+fn a_failover_to_a_missing_copy_ends_when_the_newest_data_return() {
+    run_without_violation([264_500_234]);
+}
+
+#[test]
+fn an_old_version_gives_up_its_address_on_a_dead_link() {
+    run_without_violation([264_501_291]);
+}
+
+#[test]
+fn an_instance_under_a_frozen_guard_is_not_shown_as_stopped() {
+    run_without_violation([264_502_275]);
+}
+
+#[test]
+fn replayed_moves_a_restore_and_advice_to_migrate_are_no_violations() {
+    run_without_violation([264_500_856, 264_501_278, 264_500_039]);
 }

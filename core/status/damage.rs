@@ -82,7 +82,7 @@ pub(crate) fn word_down(is_unsure: bool) -> &'static str {
     if is_unsure { "down or cut off" } else { "down" }
 }
 
-fn word_group(services: &[ServiceName], state: &str) -> FittedText {
+pub(crate) fn word_group(services: &[ServiceName], state: &str) -> FittedText {
     let is = pick(services.len(), "is", "are");
     let counted = count_noun(services.len(), "service");
     match services.len() {

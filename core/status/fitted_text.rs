@@ -66,6 +66,11 @@ impl FittedText {
         self.extend_forms(extra, |form| extra.is_empty() || form.width() <= NARROWEST_LINE)
     }
 
+    /// Adds a sentence that is never dropped. Without such a sentence, no form is left.
+    pub(crate) fn always_followed_by(self, extra: &Self) -> Self {
+        self.extend_forms(extra, |_| false)
+    }
+
     fn extend_forms(self, extra: &Self, may_stand_alone: impl Fn(&str) -> bool) -> Self {
         let mut forms = Vec::new();
         for form in self.forms {

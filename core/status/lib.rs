@@ -16,6 +16,7 @@ pub mod relation_text;
 mod remedy;
 pub mod rollouts;
 mod service_index;
+mod setbacks;
 mod situation;
 #[cfg(test)]
 mod tests;

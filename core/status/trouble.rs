@@ -191,11 +191,10 @@ fn find_instance_cause(
     instance: &InstanceView,
 ) -> Option<TroubleCause> {
     let Some(node) = instance.node.as_ref().and_then(|name| view.nodes.get(name)) else {
-        return instance
-            .waiting
-            .iter()
-            .any(quorate_view::WaitingView::fits_nowhere)
-            .then_some(TroubleCause::NoRoom);
+        // An address needs no room. It waits for an instance of its service, or for a network.
+        let lacks_room = service.spec.origin.address_of.is_none()
+            && instance.waiting.iter().any(quorate_view::WaitingView::fits_nowhere);
+        return lacks_room.then_some(TroubleCause::NoRoom);
     };
     let name = node.name.clone();
     if node.state != NodeState::Alive {

@@ -80,7 +80,17 @@ impl DataBackupView {
     }
 }
 
+/// A backup is listed only once it has passed its check, so the list may have a gap from the time when one was due.
+fn is_in_gap(time: WallMs, newest: WallMs, due_at: Option<WallMs>, is_requested: bool) -> bool {
+    newest < time && (is_requested || due_at.is_some_and(|due| due <= time))
+}
+
 impl DataBackupsView {
+    /// True if the repository may have a backup up to this time that is newer than all listed ones.
+    pub fn may_have_unchecked_until(&self, time: WallMs) -> bool {
+        self.backups.first().is_some_and(|newest| is_in_gap(time, newest.at, self.due_at, self.is_requested))
+    }
+
     /// What an alert says after `backup of db/0`, if one is due.
     pub fn describe_trouble(&self, now: WallMs) -> Option<String> {
         if let Some(why) = &self.failure {
@@ -156,4 +166,18 @@ pub(super) fn build_backups(state: &State, slot: &SlotId) -> Option<DataBackupsV
         read_only: policy.read_only,
         is_requested: state.backup_requests.contains_key(slot),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_time_is_in_doubt_once_a_backup_was_due_that_is_not_listed() {
+        let judge = |is_requested| {
+            [5, 10, 15, 20].map(|time| is_in_gap(WallMs(time), WallMs(10), Some(WallMs(20)), is_requested))
+        };
+        assert_eq!(judge(false), [false, false, false, true]);
+        assert_eq!(judge(true), [false, false, true, true]);
+    }
 }

@@ -144,7 +144,9 @@ fn find_suspect_change(ctx: &ViewContext<'_>, service: &ServiceRecord) -> Option
     let change = service
         .last_change()
         .filter(|change| matches!(change.cause, DeployCause::Deploy | DeployCause::Config))?;
-    let is_first = service.versions.last().is_some_and(|first| first == change);
+    // Without a version to go back to, nothing was changed that an operator could undo.
+    let is_first = service.versions.last().is_some_and(|first| first == change)
+        || service.versions.iter().all(|known| service.spec.rolled_back_to(&known.spec) == *service.spec);
     // A rollout names the version that fails by itself.
     if is_first
         || ctx.state.running_rollout(name).is_some()

@@ -130,8 +130,9 @@ fn instance_state(
     if report.phase.may_run() && !ctx.is_guard_answering(&claim.node) {
         return InstanceState::Unknown;
     }
-    // A silent node may have restarted the instance after its last report, and before it got the stop.
-    let is_exit_final = ctx.is_seen(&claim.node) || ctx.state.finished_run(slot).is_some();
+    // A silent node or guard may have restarted the instance after its last report, and before it got the stop.
+    let is_exit_final = (ctx.is_seen(&claim.node) && ctx.is_guard_answering(&claim.node))
+        || ctx.state.finished_run(slot).is_some();
     match &report.phase {
         InstancePhase::Exited(_) | InstancePhase::StartFailed(_) if claim.stop.is_some() && is_exit_final => {
             InstanceState::Stopped

@@ -38,6 +38,7 @@ mod headline;
 mod history;
 mod host_alerts;
 mod incident_tracker;
+pub mod incidents;
 mod instances;
 mod isolation_stops;
 mod job_model;

@@ -3,8 +3,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use quorate_model::ids::{NodeId, ServiceName, Version};
-use quorate_model::probes::{Entrance, EntranceKind, NoAnswer, ProbeReport, UnfitStandby, has_room_for};
+use quorate_model::ids::{NodeId, ServiceName, SlotId, Version};
+use quorate_model::probes::{
+    ACCEPT_PATIENCE, Entrance, EntranceKind, NoAnswer, ProbeReport, UnfitStandby, has_room_for,
+};
 use quorate_model::units::Millis;
 use quorate_state::entrances::Probers;
 use quorate_state::format_address;
@@ -24,6 +26,7 @@ pub(super) struct ServiceFindings {
     pub answering: Option<Version>,
     /// The entrances at which no prober gets an answer. One that does is enough, because the fault may be the other's.
     unanswered: BTreeMap<Entrance, (NoAnswer, Vec<NodeId>)>,
+    hung: Option<(SlotId, NodeId)>,
     unfit_standby: Option<UnfitStandby>,
 }
 
@@ -37,7 +40,10 @@ pub(super) fn gather_findings(ctx: &ViewContext<'_>) -> ProbeFindings {
     let probers = Probers::new(ctx.state, ctx.input.observed);
     let report_of = |node: &NodeId| find_probe_report(ctx, node);
     let mut findings = ProbeFindings::new();
-    for report in ctx.state.log_keepers().filter_map(|(node, _)| report_of(node)) {
+    for (reporter, report) in ctx.state.log_keepers().filter_map(|(node, _)| Some((node, report_of(node)?))) {
+        for slot in &report.hung {
+            findings.entry(slot.service.clone()).or_default().hung = Some((slot.clone(), reporter.clone()));
+        }
         for proof @ (service, version) in &report.answering {
             if probers
                 .of_service(service)
@@ -84,23 +90,31 @@ pub(super) fn list_probe_problems(
         let mut closed = ctx.probe_findings.get(front).into_iter().flat_map(|its| its.unanswered.keys());
         *front == row.name || closed.all(|other| other.host != entrance.host)
     };
-    let is_starting = |entrance: &Entrance| {
+    let is_starting = || {
         let mut claims = ctx.state.claims_of(&row.name);
-        entrance.version != row.version
-            || (row.spec.health.check.is_none()
-                && claims.any(|(_, claim)| ctx.wall_age(claim.granted_at) < START_PATIENCE))
+        row.spec.health.check.is_none()
+            && claims.any(|(_, claim)| ctx.wall_age(claim.granted_at) < START_PATIENCE)
     };
+    let hung = found.hung.as_ref().map(|(slot, node)| {
+        let cause =
+            format!("{slot} on {node} has not accepted a waiting connection within {ACCEPT_PATIENCE}");
+        let remedy =
+            format!("see quorate logs {slot}; with a health check, a hung instance would be restarted");
+        Problem::of_service(&row.name, ProblemKind::NoAnswer, cause)
+            .with_remedy(remedy)
+            .quiet_if(is_starting())
+    });
     let unanswered = found.unanswered.iter().find(|(entrance, _)| is_own(entrance));
     let unanswered = unanswered.map(|(entrance, (why, accusers))| {
         Problem::of_service(&row.name, ProblemKind::NoAnswer, describe_failure(entrance, *why, accusers))
             .with_remedy(advise(entrance, *why))
-            .quiet_if(is_starting(entrance))
+            .quiet_if(entrance.version != row.version || is_starting())
     });
     let unfit = found.unfit_standby.as_ref().map(|UnfitStandby { slot, node, obstacle, remedy }| {
         let cause = format!("{slot} could not fail over to its standby {node}: {obstacle}");
         Problem::of_service(&row.name, ProblemKind::UnfitStandby, cause).with_remedy(remedy)
     });
-    unanswered.into_iter().chain(unfit).collect()
+    hung.or(unanswered).into_iter().chain(unfit).collect()
 }
 
 fn describe_failure(entrance: &Entrance, why: NoAnswer, accusers: &[NodeId]) -> String {

@@ -17,6 +17,10 @@ const MIN_ATTACKS: u32 = 3;
 /// A series is over once this many attacks have failed to come. A fixed time would either miss a slow leak, or wake
 /// somebody for a program that failed a few times in its first seconds.
 const MISSED_ATTACKS: u64 = 3;
+/// One late answer makes an engine unavailable until its next survey. On a busy host that happens now and then, so it
+/// takes more outages of this length to make a problem.
+const BRIEF_OUTAGE: Millis = Millis(10_000);
+const MIN_BRIEF_OUTAGES: u32 = 10;
 
 /// Attacks that have followed one another.
 pub(super) struct Series {
@@ -61,6 +65,11 @@ fn is_counted(kind: &ProblemKind) -> bool {
     )
 }
 
+fn is_brief_engine_outage(ended: &EndedProblem) -> bool {
+    ended.problem.kind == ProblemKind::Engine
+        && ended.problem.since.is_some_and(|since| ended.ended_at.duration_since(since) < BRIEF_OUTAGE)
+}
+
 /// Lists the problems that keep coming back, by the view's record.
 pub(super) fn list_recurring_problems(view: &ClusterView) -> Vec<Problem> {
     let mut by_problem: BTreeMap<(&str, &str), Vec<&EndedProblem>> = BTreeMap::new();
@@ -86,6 +95,11 @@ pub(super) fn list_recurring_problems(view: &ClusterView) -> Vec<Problem> {
         let attacks =
             all.iter().filter(|ended| ended.problem.since >= start).map(|ended| (ended.ended_at, 1));
         let series = Series::find_ongoing(&Vec::from_iter(attacks), view.at)?;
+        let serious =
+            all.iter().filter(|ended| ended.ended_at >= series.first && !is_brief_engine_outage(ended));
+        if series.count < MIN_BRIEF_OUTAGES && serious.count() < MIN_ATTACKS as usize {
+            return None;
+        }
         let cause = match (&last.kind, &last.subject) {
             (ProblemKind::NodeLost, ProblemSubject::Node(node)) => {
                 format!("{node} was lost and came back {series}")

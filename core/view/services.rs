@@ -506,6 +506,14 @@ fn describe_isolation(ctx: &ViewContext<'_>, record: &ServiceRecord) -> String {
         Some(Patience::Unlimited(reason)) => {
             return format!("{name} keeps running on a node that is cut off, because {reason}");
         }
+        Some(Patience::For(span))
+            if record.spec.has_primary() && record.spec.replicas > 1 && record.spec.patience.is_none() =>
+        {
+            return format!(
+                "a node that is cut off stops the primary of {name} when its lease ends, and a replica {} later",
+                span.format_rounded()
+            );
+        }
         Some(Patience::For(span)) => {
             return format!(
                 "a node that is cut off stops {name} after {} without a lease (on_isolation)",

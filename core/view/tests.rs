@@ -11,6 +11,7 @@ mod fixed_ports;
 mod follow;
 mod incidents;
 mod other_releases;
+mod past_incidents;
 mod planned;
 mod problems;
 mod releases;

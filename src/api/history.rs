@@ -49,6 +49,11 @@ pub(super) async fn read_past(
     })
 }
 
+pub(super) async fn read_trouble_record(node_api: &dyn NodeApi) -> Result<Bytes, ApiError> {
+    let record = node_api.trouble_record();
+    read_in_turn(move || Ok(Bytes::from(serde_json::to_vec(&*record)?))).await
+}
+
 pub(super) async fn stream_history(
     node_api: &dyn NodeApi,
     since: WallMs,

@@ -10,8 +10,8 @@ use quorate_proto::error::ApiError;
 use quorate_proto::view_service_server::ViewService;
 use quorate_proto::{
     CallResult, ForecastLossRequest, ForecastLossResponse, GetOutlookRequest, GetOutlookResponse,
-    GetPastRequest, GetPastResponse, GetViewRequest, HistoryPart, ReadHistoryRequest, View, ViewChange,
-    ViewItem, ViewSelection, ViewTable, WatchViewRequest,
+    GetPastRequest, GetPastResponse, GetTroubleRecordRequest, GetTroubleRecordResponse, GetViewRequest,
+    HistoryPart, ReadHistoryRequest, View, ViewChange, ViewItem, ViewSelection, ViewTable, WatchViewRequest,
 };
 use quorate_view::delta::{ViewItems, diff_views_for_client};
 use quorate_view::{ClusterView, JsonAnswer};
@@ -58,6 +58,14 @@ impl ViewService for ViewsApi {
         let level = self.2.level_of(request.metadata());
         let json = history::read_past(&*self.0, request.into_inner(), level).await?;
         Ok(Response::new(GetPastResponse { json }))
+    }
+
+    async fn get_trouble_record(
+        &self,
+        _: Request<GetTroubleRecordRequest>,
+    ) -> CallResult<GetTroubleRecordResponse> {
+        let json = history::read_trouble_record(&*self.0).await?;
+        Ok(Response::new(GetTroubleRecordResponse { json }))
     }
 
     type ReadHistoryStream = Pin<Box<dyn Stream<Item = Result<HistoryPart, Status>> + Send>>;

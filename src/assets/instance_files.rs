@@ -32,6 +32,8 @@ const KNOWN_VERSIONS: &str = "versions";
 const CLEAN_COPY: &str = "clean";
 /// The file that lists the configurations written to the instance's persistent folder.
 const LASTING_CONFIGS: &str = "lasting";
+/// The private folder in which an artifact is unpacked.
+const UNPACKING: &str = "new";
 
 /// The artifact and configuration files of one instance.
 pub struct InstanceFiles<'a> {
@@ -140,7 +142,18 @@ impl<'a> InstanceFiles<'a> {
     }
 
     /// Removes the files of other versions, and prepares the slot's folder for this one.
-    pub fn clear_slot(&self, layout: &DataLayout, slot: &SlotId) -> io::Result<()> {
+    ///
+    /// The restart of an unhealthy instance is prepared while its process still serves. The files are then in use, so they
+    /// stay until they are overwritten. Both runs have the same claim, and therefore the same paths.
+    pub fn clear_slot(&self, layout: &DataLayout, slot: &SlotId, is_in_use: bool) -> io::Result<()> {
+        if is_in_use && self.slot_dir.exists() {
+            // Without their records, rendered files are checked and written again, as for any other start.
+            let folder = OpenFolder::open(&self.slot_dir)?;
+            for at in 0..self.spec.assets.configs.len() {
+                folder.remove_all(self.delivery_record(at).file_name().unwrap_or_default())?;
+            }
+            return folder.remove_all(UNPACKING);
+        }
         remove_slot_files(layout, slot, self.copy_dir.file_name())?;
         make_folder(&self.slot_dir, OWNER_ONLY)?;
         let lasting = self
@@ -161,7 +174,7 @@ impl<'a> InstanceFiles<'a> {
 
     /// Unpacks the artifact in a private folder, hands it to the instance's account, and renames it into place.
     pub fn unpack_artifact(&self, archive: impl Read) -> anyhow::Result<()> {
-        let closed = self.slot_dir.join("new");
+        let closed = self.slot_dir.join(UNPACKING);
         let files = closed.join("files");
         make_folder(&closed, OWNER_ONLY)?;
         unpack_archive(archive, &files)?;
@@ -278,6 +291,10 @@ impl<'a> InstanceFiles<'a> {
     pub fn write_config(&self, at: usize, path: &str, text: &[u8]) -> anyhow::Result<()> {
         let config = self.spec.assets.configs.get(at);
         if config.is_some_and(|config| config.is_folder) {
+            // Only the folder of a running container is still there, and its content cannot change under one claim.
+            if self.mounted_config(at).is_dir() {
+                return Ok(());
+            }
             return unpack_small_folder(text, &self.mounted_config(at))
                 .context("the configuration is not a stored folder");
         }
@@ -411,5 +428,36 @@ impl<'a> InstanceFiles<'a> {
             Workload::Process(_) | Workload::Unit(_) | Workload::Machine(_) => {}
         }
         spec
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_model::spec::{SpecDefaults, parse_service};
+
+    use super::*;
+    use crate::archive::pack_small_folder;
+
+    #[test]
+    fn configurations_stay_while_the_last_run_still_uses_them() {
+        let text = "name: web\nexecutor: podman\nspec: {image: web}\n\
+                    configs: [{name: site, path: /etc/site.conf}, {name: pages, as: folder, path: /srv/pages}]";
+        let spec = parse_service(text, &SpecDefaults::default()).unwrap();
+        let pages = tempfile::tempdir().unwrap();
+        fs::write(pages.path().join("index.html"), "hello").unwrap();
+        let archive = pack_small_folder(pages.path()).unwrap();
+        let root = tempfile::tempdir().unwrap();
+        let layout = DataLayout::new(root.path());
+        let slot: SlotId = "web/0".parse().unwrap();
+        let files = InstanceFiles::new(&layout, &slot, &spec, 1).unwrap();
+        let paths = [files.mounted_config(0), files.mounted_config(1).join("index.html")];
+        for is_in_use in [false, true, false] {
+            files.clear_slot(&layout, &slot, is_in_use).unwrap();
+            assert_eq!(paths.each_ref().map(|path| path.exists()), [is_in_use; 2]);
+            assert!(!files.is_delivered(0, b"listen"));
+            files.write_config(0, "/etc/site.conf", b"listen").unwrap();
+            files.note_delivered(0, Some(b"listen".as_slice())).unwrap();
+            files.write_config(1, "/srv/pages", &archive).unwrap();
+        }
     }
 }

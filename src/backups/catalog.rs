@@ -27,6 +27,14 @@ use serde::Deserialize;
 
 /// How many backups State lists beyond those that a service may keep, of this cluster and of others.
 const MORE_LISTED: usize = 100;
+/// Data that have shrunk by more than this factor were probably lost.
+const SUSPECT_SHRINKAGE: u64 = 100;
+/// A fall in size is sharp if it takes a tenth of the data, and at least this much. Tiny folders vary too widely.
+const LEAST_FALL_BYTES: u64 = 4096;
+/// How long an operator has to notice that a sharp fall was a loss.
+const FALL_KEPT_MS: u64 = 30 * 24 * 60 * 60 * 1000;
+/// Limits the extra backups of a folder that shrinks regularly.
+const MAX_KEPT_FALLS: usize = 3;
 
 /// A cluster, between two of its recoveries.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -253,8 +261,16 @@ impl BackupCatalog {
         assert!(keep > 0, "the newest backup always stays");
         let prunable = self.own.iter().filter(|entry| entry.maker == self.us);
         let kept = calendar.select(&Vec::from_iter(prunable.clone().map(|entry| entry.backup.at)));
+        // Backups of a folder that was wiped must not push out the last one that has the data.
+        let newest_bytes = self.newest_own().map_or(0, |newest| newest.bytes);
+        let last_full = prunable
+            .clone()
+            .position(|entry| entry.backup.bytes > newest_bytes.saturating_mul(SUSPECT_SHRINKAGE));
+        let around_falls = select_around_falls(&Vec::from_iter(prunable.clone().map(|entry| &entry.backup)));
+        let is_kept =
+            |index: &usize| kept.contains(index) || around_falls.contains(index) || Some(*index) == last_full;
         let older = prunable.enumerate().skip(keep as usize);
-        older.filter(|(index, _)| !kept.contains(index)).map(|(_, entry)| entry.snapshot.clone()).collect()
+        older.filter(|(index, _)| !is_kept(index)).map(|(_, entry)| entry.snapshot.clone()).collect()
     }
 
     pub(crate) fn remove(&mut self, snapshots: &[String]) {
@@ -313,6 +329,11 @@ impl BackupCatalog {
         {
             return Some(format!("the instance started empty after the backup {}", describe(before)));
         }
+        if newest.backup.bytes == 0
+            && let Some(before) = all().find(|entry| entry.backup.bytes > 0)
+        {
+            return Some(format!("the newest backup is empty, and the backup {} is not", describe(before)));
+        }
         let is_rival =
             |entry: &&CatalogEntry| match (&newest.backup.other_cluster, &entry.backup.other_cluster) {
                 // From outside, a drill looks just like a recovery.
@@ -347,6 +368,23 @@ impl BackupCatalog {
         );
         Ok(entry)
     }
+}
+
+/// The indexes of the backups on both sides of the largest recent falls in size. `backups` has the newest first.
+///
+/// The backup before a fall may be the last with the data. The one after it is the only record of the fall and its time,
+/// because the folder may grow again.
+fn select_around_falls(backups: &[&DataBackup]) -> BTreeSet<usize> {
+    let mut falls = Vec::new();
+    for (index, (after, before)) in backups.iter().zip(backups.iter().skip(1)).enumerate() {
+        let lost = before.bytes.saturating_sub(after.bytes);
+        let age = backups[0].at.0.saturating_sub(after.at.0);
+        if lost >= LEAST_FALL_BYTES.max(before.bytes / 10) && age <= FALL_KEPT_MS {
+            falls.push((Reverse(lost), index));
+        }
+    }
+    falls.sort_unstable();
+    falls.into_iter().take(MAX_KEPT_FALLS).flat_map(|(_, index)| [index, index + 1]).collect()
 }
 
 #[cfg(test)]
@@ -394,6 +432,45 @@ mod tests {
         assert_eq!(listed, [(5, false), (4, false), (3, false), (2, false), (6, true), (1, true)]);
         assert_eq!(seen.next_number(), 7);
         assert!(catalog(maker("third", 1), &rows).list_surplus(1, BackupCalendar::default()).is_empty());
+    }
+
+    #[test]
+    fn backups_of_a_wiped_folder_neither_push_out_nor_hide_the_last_full_one() {
+        let rows = [1, 2, 3, 4, 5].map(|number| (maker("new", 1), "1.5", number, number as u32));
+        let mut seen = catalog(maker("new", 1), &rows);
+        seen.own[..3].iter_mut().for_each(|entry| entry.backup.bytes = 0);
+        assert_eq!(seen.list_surplus(2, BackupCalendar::default()), ["00000003", "00000001"]);
+        assert!(seen.choose(&"db/0".parse().unwrap(), BackupPurpose::Restore(WantedBackup::Latest)).is_err());
+    }
+
+    /// Makes a backup a day with these sizes in MiB, and prunes after each with `keep: 1`. Returns the days that are left.
+    fn prune_daily(sizes: &[u64]) -> Vec<u64> {
+        let mut seen = BackupCatalog::empty(maker("new", 1));
+        for (day, size) in (1_u64..).zip(sizes) {
+            let mut entry = catalog(maker("new", 1), &[(maker("new", 1), "1.5", day, 1)]).own.remove(0);
+            entry.backup.at = WallMs(day * 86_400_000);
+            entry.backup.bytes = size << 20;
+            seen.own.insert(0, entry);
+            let surplus = seen.list_surplus(1, BackupCalendar::default());
+            seen.remove(&surplus);
+        }
+        seen.own.iter().rev().map(|entry| entry.number).collect()
+    }
+
+    #[test]
+    fn the_backup_before_a_sharp_fall_stays_for_thirty_days_although_the_folder_grows_again() {
+        assert_eq!(prune_daily(&[100, 100, 91, 91]), [4]);
+        let mut sizes = vec![100, 100, 90];
+        sizes.extend([120; 30]);
+        assert_eq!(prune_daily(&sizes), [2, 3, 33]);
+        sizes.push(120);
+        assert_eq!(prune_daily(&sizes), [34]);
+    }
+
+    #[test]
+    fn smaller_falls_neither_pile_up_nor_push_out_the_backup_before_a_sharp_fall() {
+        let sizes = [vec![500, 40], [60, 40].repeat(9)].concat();
+        assert_eq!(prune_daily(&sizes), [1, 2, 17, 18, 19, 20]);
     }
 
     #[test]

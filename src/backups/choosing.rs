@@ -7,7 +7,7 @@ use anyhow::{Context, anyhow, ensure};
 use quorate_model::data_backup::WantedBackup;
 use quorate_model::ids::{ServiceName, SlotId};
 use quorate_model::job::format_utc;
-use quorate_model::stack_volumes::find_volume_of_folder;
+use quorate_model::stack_volumes::{RestoreScope, find_volume_of_folder};
 use quorate_state::{StackRecord, State};
 
 use crate::catalog::{BackupCatalog, BackupPurpose, CatalogEntry};
@@ -39,15 +39,21 @@ pub(crate) fn choose_backups<'a>(
     }
     let policy = state.backup_policy(slot).context("the stack no longer has state.backup")?;
     let mut chosen = Vec::new();
+    let mut lacking = Vec::new();
     // A copy under another name reads only the backups of the whole stack.
     for former in list_former_slots(state, &slot.service, stack).iter().filter(|_| policy.from.is_none()) {
         let restic = restic.with_repository(policy.repository_of(former));
-        let Some(catalog) = restic.list()? else { continue };
-        let catalog = catalog.until(until);
+        let catalog = restic.list()?.unwrap_or_else(|| restic.empty_catalog()).until(until);
         let wanted = asked.map(|(it, _)| *it).or(wanted);
         if may_have(former, &catalog, wanted) {
             chosen.extend(choose_one(state, former, wanted, &restic, catalog)?);
+        } else {
+            lacking.push(policy.repository_of(former));
         }
+    }
+    // A cluster that has converted the stack knows its volumes, and `check_volumes` names any that is missing.
+    if !chosen.is_empty() && stack.former_folders.is_empty() {
+        check_lacking_backups(&slot.service, &lacking, asked.map(|(_, scope)| scope))?;
     }
     let missing = match (until, wanted) {
         (Some(time), _) => format!("no backup from {} or earlier", format_utc(time)),
@@ -56,6 +62,25 @@ pub(crate) fn choose_backups<'a>(
     };
     ensure!(wanted.is_none() || !chosen.is_empty(), "the repository has {missing}");
     Ok(chosen)
+}
+
+/// Refuses to restore only some services. Even one that mounts nothing may have had data in a `VOLUME` of its image, so
+/// only the operator can tell a lost repository from one that never existed.
+fn check_lacking_backups(
+    owner: &ServiceName,
+    repositories: &[String],
+    scope: Option<&RestoreScope>,
+) -> anyhow::Result<()> {
+    let is_accepted = scope.is_some_and(|scope| scope.allows_empty || !scope.volumes.is_empty());
+    let point = scope.and_then(|scope| scope.until).map_or_else(|| "latest".to_owned(), format_utc);
+    ensure!(
+        repositories.is_empty() || is_accepted,
+        "only some of its services have a backup. Bring the other repositories back, or start those services empty \
+         with `quorate state {} --restore {point} --allow-empty`. No backup was found in {}",
+        owner.stack_name(),
+        repositories.join(", ")
+    );
+    Ok(())
 }
 
 /// Refuses backups that would leave a path of a stack without its data.
@@ -141,5 +166,25 @@ fn choose_complete_backup(
         tracing::warn!(%slot, "the snapshot {id} lacks files, so it is not restored");
         catalog.remove(&[entry.snapshot]);
         passed_over = Some(id);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_stack_is_restored_without_one_of_its_repositories_only_if_the_operator_says_so() {
+        let owner = ServiceName::of_stack("shop").unwrap();
+        let lacking = ["/backups/shop-db.0".to_owned()];
+        let scopes = [
+            None,
+            Some(RestoreScope::default()),
+            Some(RestoreScope { allows_empty: true, ..RestoreScope::default() }),
+            Some(RestoreScope { volumes: ["files".to_owned()].into(), ..RestoreScope::default() }),
+        ];
+        let allowed = scopes.map(|scope| check_lacking_backups(&owner, &lacking, scope.as_ref()).is_ok());
+        assert_eq!(allowed, [false, false, true, true]);
+        check_lacking_backups(&owner, &[], None).unwrap();
     }
 }

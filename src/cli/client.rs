@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use futures::FutureExt;
+use quorate_cockpit::contexts::remember_nodes;
 use quorate_host::system;
 use quorate_model::ids::NodeId;
 use quorate_proto::error::{ApiError, ErrorCode};
@@ -22,6 +23,8 @@ use crate::output_format::OutputFormat;
 
 /// How long one node may take to accept a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+const CHECK_BEFORE_REPEATING: &str =
+    "check with `quorate audit` whether the change took effect before you repeat it";
 
 /// A connection that carries the secret.
 pub(super) type ClientConnection = InterceptedService<Channel, SecretInterceptor>;
@@ -29,9 +32,13 @@ pub(super) type ClientConnection = InterceptedService<Channel, SecretInterceptor
 pub struct ApiClient {
     endpoints: Vec<String>,
     bearer: SecretInterceptor,
+    /// The secret or token as text, which identifies the login that it came from.
+    credential: Option<String>,
     connection: Option<ClientConnection>,
     client_id: String,
     sequence: u64,
+    /// True once a call has succeeded that may have been a write.
+    may_have_written: bool,
     /// The plan digest from `--expect` that writes must match; empty if there is none.
     pub(super) expected_plan: String,
     /// The recorded view to show instead of the present one, if any.
@@ -69,8 +76,8 @@ impl ApiClient {
         })
     }
 
-    pub fn new(endpoints: Vec<String>, secret: Option<String>) -> Result<Self, ApiError> {
-        let secret = secret.map(|text| ClusterSecret::new(&text)).transpose().map_err(|error| {
+    pub fn new(endpoints: Vec<String>, credential: Option<String>) -> Result<Self, ApiError> {
+        let secret = credential.as_deref().map(ClusterSecret::new).transpose().map_err(|error| {
             ApiError::usage(
                 error.to_string(),
                 "use the unmodified secret file from the node's data directory",
@@ -79,9 +86,11 @@ impl ApiClient {
         Ok(Self {
             endpoints,
             bearer: SecretInterceptor::with_optional(secret),
+            credential,
             connection: None,
             client_id: format!("cli-{:016x}", rand::random::<u64>()),
             sequence: 0,
+            may_have_written: false,
             expected_plan: String::new(),
             past: PastArgs::default(),
             data_dir: None,
@@ -92,6 +101,13 @@ impl ApiClient {
     /// The endpoint that is tried first.
     pub fn endpoint(&self) -> &str {
         self.endpoints.first().map_or("HOST:PORT", String::as_str)
+    }
+
+    /// Keeps the addresses of this client's login current, from a view that has just arrived.
+    pub(super) fn refresh_login(&self, view: &ClusterView) {
+        if let Some(credential) = &self.credential {
+            remember_nodes(credential, self.endpoint(), view);
+        }
     }
 
     /// Returns the options for a new write: the operator, and a request id that identifies retries.
@@ -120,7 +136,10 @@ impl ApiClient {
         let mut attempts_left = self.endpoints.len();
         loop {
             match call(self.connect_any().boxed().await?).await {
-                Ok(response) => return Ok(response.into_inner()),
+                Ok(response) => {
+                    self.may_have_written = self.sequence > 0;
+                    return Ok(response.into_inner());
+                }
                 Err(status) => self.prepare_retry(&status, &mut attempts_left)?,
             }
         }
@@ -138,6 +157,13 @@ impl ApiClient {
         if status.code() == tonic::Code::Unimplemented && status.message().is_empty() {
             error.message = format!("{} runs an older release, which does not know this", self.endpoint());
             return error;
+        }
+        // The node speaks of this call alone, and not of the whole command. Nor can a command be repeated under its request id.
+        if error.code == ErrorCode::NoQuorum && self.may_have_written {
+            error.message = error.message_for_read();
+            CHECK_BEFORE_REPEATING.clone_into(&mut error.remedy);
+        } else if error.code == ErrorCode::Unknown && self.sequence > 0 {
+            CHECK_BEFORE_REPEATING.clone_into(&mut error.remedy);
         }
         // A transport error has an underlying cause; an error returned by the node has none.
         if let Some(cause) = root_cause(status) {
@@ -165,6 +191,7 @@ impl ApiClient {
             return Ok(connection.clone());
         }
         let mut why = String::new();
+        let mut refusal = None;
         for endpoint in self.endpoints.clone() {
             let adjust = |channel: Endpoint| {
                 channel
@@ -179,8 +206,10 @@ impl ApiClient {
                     return Ok(connection);
                 }
                 Err(error) => {
+                    // The address of a dead node may have passed to another cluster, so the rest are still tried.
                     if let Some(wrong) = WrongSecret::find(error.as_ref()) {
-                        return Err(ApiError::denied(wrong.to_string(), "use this cluster's"));
+                        refusal
+                            .get_or_insert_with(|| ApiError::denied(wrong.to_string(), "use this cluster's"));
                     }
                     let cause = error.root_cause().to_string();
                     let silent = cause.contains("deadline has elapsed");
@@ -188,6 +217,9 @@ impl ApiClient {
                     self.switch_endpoint();
                 }
             }
+        }
+        if let Some(refusal) = refusal {
+            return Err(refusal);
         }
         let mut error = no_node_error(&self.endpoints);
         if let Some(remedy) = advise_on_own_node(&self.endpoints, self.data_dir.as_deref()) {

@@ -10,8 +10,8 @@ use crate::list::ListArgs;
 use crate::snapshots::SnapshotCommand;
 use crate::{
     access, actions, alerts, artifacts, backups, bundle, catalogue, client, cluster, configs, deleted,
-    deploy, dry_run, exec, fence, groups, jobs, kv, links, lock, logs, past, rollouts, runs, sessions, show,
-    snapshots, state, stop_start, version, what_if, why,
+    deploy, dry_run, exec, fence, groups, incidents, jobs, kv, links, lock, logs, past, rollouts, runs,
+    sessions, show, snapshots, state, stop_start, version, what_if, why,
 };
 
 /// Commands that call a node of the cluster.
@@ -103,6 +103,8 @@ pub enum ClusterCommand {
     Group(groups::GroupCommand),
     /// Show what would happen if nodes, a zone or a network segment were lost
     WhatIf(what_if::WhatIfArgs),
+    /// List past incidents with their cause and downtime, or print the report of one
+    Incidents(incidents::IncidentsArgs),
     /// Show the time range of the recorded history, or what changed between two times
     History(past::HistoryArgs),
     /// Save the nodes' recorded history to a file, for replay on any machine
@@ -230,6 +232,7 @@ pub async fn run_cluster_command(global: &GlobalArgs, command: ClusterCommand) -
         ClusterCommand::Groups(args) => groups::list_groups(client, &args).await,
         ClusterCommand::Group(args) => groups::set_group(client, &args).await,
         ClusterCommand::WhatIf(args) => what_if::show_losses(client, &args).await,
+        ClusterCommand::Incidents(args) => incidents::show_incidents(client, &args).await,
         ClusterCommand::History(args) => past::show_history(client, &args).await,
         ClusterCommand::Bundle(args) => bundle::save_bundle(client, &args).await,
         ClusterCommand::Backups(args) => backups::run_backups_command(client, &args).await,

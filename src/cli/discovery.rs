@@ -9,6 +9,7 @@ use std::sync::OnceLock;
 use anyhow::Context;
 use quorate_cockpit::command_line::{check_input, with_cockpit};
 use quorate_cockpit::contexts::clusters_folder;
+use quorate_cockpit::saved_addresses::add_saved_addresses;
 use quorate_host::atomic_file::{Durability, replace_file};
 use quorate_host::bounded_read::{read_small_file, read_small_text};
 use quorate_host::file_modes::{OWNER_ONLY, make_folder};
@@ -199,10 +200,11 @@ impl KnownCluster {
 
     fn read(file: &Path) -> anyhow::Result<Option<Self>> {
         match read_small_file(file) {
-            Ok(text) => Ok(Some(
-                serde_json::from_slice(&text)
-                    .with_context(|| format!("{} is damaged; log in again", file.display()))?,
-            )),
+            Ok(text) => {
+                let Self { endpoints, token } = serde_json::from_slice::<Self>(&text)
+                    .with_context(|| format!("{} is damaged; log in again", file.display()))?;
+                Ok(Some(Self { endpoints: add_saved_addresses(file, &token, endpoints), token }))
+            }
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
             Err(error) => Err(error).with_context(|| format!("cannot read {}", file.display())),
         }

@@ -120,7 +120,9 @@ async fn request_view(
         .await?;
     let origin = view.origin.unwrap_or_default();
     let source = ReadSource::new(origin.source() == proto::Source::Local);
-    Ok(FetchedView { view: parse_answer(&view.json)?, source, age_ms: origin.age_ms, agent })
+    let view: ClusterView = parse_answer(&view.json)?;
+    client.refresh_login(&view);
+    Ok(FetchedView { view, source, age_ms: origin.age_ms, agent })
 }
 
 /// Reads the JSON of an answer. If a later release sent it, says once what this program cannot show.

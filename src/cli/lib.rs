@@ -27,6 +27,7 @@ pub mod fetch;
 mod groups;
 pub mod host_labels;
 pub mod import;
+mod incidents;
 mod jobs;
 mod kv;
 mod links;

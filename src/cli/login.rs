@@ -5,18 +5,21 @@ use std::fs;
 use std::io::{ErrorKind, IsTerminal};
 use std::path::{Path, PathBuf};
 
+use quorate_cockpit::saved_addresses::forget_addresses;
 use quorate_host::progress::print_progress;
 use quorate_host::token_file::read_token;
 use quorate_model::ids::TokenName;
-use quorate_proto::GetCallerRequest;
 use quorate_proto::access_service_client::AccessServiceClient;
 use quorate_proto::error::ApiError;
+use quorate_proto::{GetCallerRequest, ViewTable};
+use quorate_transport::is_token;
 use serde_json::json;
 
 use crate::block_on;
 use crate::client::{ApiClient, write_call};
 use crate::discovery::{KnownCluster, cluster_file, unknown_cluster_error};
-use crate::output_format::{OutputFormat, print, print_json};
+use crate::fetch::fetch_local_table;
+use crate::output_format::{OutputFormat, print, print_json, print_note};
 use crate::table::format_time;
 
 /// Arguments of `quorate login`.
@@ -27,7 +30,8 @@ use crate::table::format_time;
   quorate --context prod status
 
 By default, commands connect to the node on this host. If this host has no node, they connect to the
-cluster of your most recent login.")]
+cluster of your most recent login. A login learns the addresses of the other nodes, and tries them when
+the ones given here do not answer.")]
 pub struct LoginArgs {
     /// HOST:PORT of a node's gRPC port; several are tried in turn
     #[arg(required = true, value_name = "ENDPOINT", value_delimiter = ',')]
@@ -59,9 +63,14 @@ pub fn log_in(args: LoginArgs, output: OutputFormat) -> Result<(), ApiError> {
     let token = read_token(file).map_err(usage)?;
     let known = KnownCluster { endpoints: args.endpoints, token };
     let mut client = ApiClient::new(known.endpoints.clone(), Some(known.token.clone()))?;
-    let caller =
-        block_on(async { write_call!(client, AccessServiceClient::get_caller, GetCallerRequest {}) })?;
-    known.save(&cluster_file(&args.name).map_err(failed)?).map_err(failed)?;
+    let caller = block_on(async {
+        let caller = write_call!(client, AccessServiceClient::get_caller, GetCallerRequest {})?;
+        let login = cluster_file(&args.name).map_err(failed)?;
+        known.save(&login).map_err(failed)?;
+        forget_addresses(&login);
+        learn_addresses(&mut client, &known.token).await;
+        Ok(caller)
+    })?;
     if output == OutputFormat::Json {
         return print_json(&json!({
             "name": args.name, "cluster": caller.cluster_name, "token": caller.token, "role": caller.role,
@@ -76,11 +85,22 @@ pub fn log_in(args: LoginArgs, output: OutputFormat) -> Result<(), ApiError> {
     print(&format!("logged in to {}{by} with the role {}{until}\n", caller.cluster_name, caller.role))
 }
 
+/// Fetches the nodes, which saves their addresses. The login is valid without them.
+async fn learn_addresses(client: &mut ApiClient, token: &str) {
+    if !is_token(token) {
+        print_note(
+            "note: only a login with a token from `quorate token create` learns the other nodes' addresses",
+        );
+    } else if let Err(error) = fetch_local_table(client, ViewTable::Nodes).await {
+        print_note(&format!("note: the other nodes' addresses are not known yet: {}", error.message));
+    }
+}
+
 /// Removes a saved token from this host. The token stays valid until it expires or is revoked.
 pub fn log_out(args: &LogoutArgs, output: OutputFormat) -> Result<(), ApiError> {
     let file = cluster_file(&args.name).map_err(|error| ApiError::from_error(&error))?;
     match fs::remove_file(&file) {
-        Ok(()) => {}
+        Ok(()) => forget_addresses(&file),
         Err(error) if error.kind() == ErrorKind::NotFound => return Err(unknown_cluster_error(&args.name)),
         Err(error) => return Err(ApiError::from_error(&error.into())),
     }

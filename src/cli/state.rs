@@ -367,7 +367,10 @@ fn choose_restore(
         }
         RestorePoint::Backup(wanted) => (wanted, false),
         RestorePoint::Until(time) => match own.find(|backup| backup.at <= time) {
-            Some(backup) => (WantedBackup::Id(backup.id), false),
+            Some(backup) => {
+                refuse_unchecked_backups(data, time, &backup.describe())?;
+                (WantedBackup::Id(backup.id), false)
+            }
             // Its node also looks into the repositories that its services once had.
             None if is_stack => {
                 scope.until = Some(time);
@@ -393,6 +396,17 @@ fn choose_restore(
         start = format!("{start} for only {}", args.volume.join(", "));
     }
     Ok((DataChange::RestoreStack { wanted, if_latest, scope }, start))
+}
+
+/// A backup that has not passed its check may be whole, and much closer to the wanted time than the `checked` one.
+fn refuse_unchecked_backups(data: &DataView, time: WallMs, checked: &str) -> Result<(), ApiError> {
+    let Some(backups) = data.backups.as_ref().filter(|backups| backups.may_have_unchecked_until(time)) else {
+        return Ok(());
+    };
+    Err(ApiError::failed(
+        format!("{} may have unchecked backups that are closer to that time than {checked}", data.instance),
+        format!("choose a backup by its id; `restic -r {} snapshots` lists all", backups.repository),
+    ))
 }
 
 /// The node that has the data looks for an id that is not listed, because another cluster may have made it since.

@@ -5,19 +5,21 @@ use std::path::PathBuf;
 
 use anyhow::Context;
 use quorate_host::local_discovery::config_home;
-use serde::Deserialize;
+use quorate_view::ClusterView;
 
+use crate::saved_addresses::{SavedCluster, add_saved_addresses, refresh_logins};
 use crate::view_stream::AttachedNode;
-
-#[derive(Deserialize)]
-struct SavedCluster {
-    endpoints: Vec<String>,
-    token: String,
-}
 
 /// The folder with a file `NAME.json` for each saved cluster.
 pub fn clusters_folder() -> Option<PathBuf> {
     config_home().map(|home| home.join("clusters"))
+}
+
+/// Saves the nodes' addresses from a view that this endpoint sent, if the token is that of a login.
+pub fn remember_nodes(token: &str, endpoint: &str, view: &ClusterView) {
+    if let Some(folder) = clusters_folder() {
+        refresh_logins(&folder, token, endpoint, view);
+    }
 }
 
 pub(super) fn list_contexts() -> Vec<String> {
@@ -34,5 +36,5 @@ pub(super) fn open_context(name: &str) -> anyhow::Result<AttachedNode> {
     let bytes = fs::read(&file).with_context(|| format!("cannot read {}", file.display()))?;
     let saved: SavedCluster = serde_json::from_slice(&bytes)
         .with_context(|| format!("{} is damaged; log in again", file.display()))?;
-    AttachedNode::new(saved.endpoints, saved.token)
+    AttachedNode::new(add_saved_addresses(&file, &saved.token, saved.endpoints), saved.token)
 }

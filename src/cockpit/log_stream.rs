@@ -12,6 +12,7 @@ use quorate_proto::error::{ApiError, ErrorCode};
 use quorate_proto::log_lines::{LineCutter, LogRecord};
 use quorate_proto::service_service_client::ServiceServiceClient;
 use quorate_tui::{Feed, LogLine, Msg};
+use quorate_view::incidents::TimeSpan;
 use tokio::time::{sleep, timeout};
 
 use crate::node_channel::NodeChannel;
@@ -34,6 +35,8 @@ pub(super) struct LogSelection {
     /// The number of past lines to show.
     pub tail: u32,
     pub follow: bool,
+    /// Selects the lines of this time instead of the last ones.
+    pub during: Option<TimeSpan>,
 }
 
 /// Feeds lines until the output ends or its task is aborted.
@@ -124,6 +127,9 @@ async fn follow_slot(attached: &AttachedNode, feed: &Feed, selection: LogSelecti
             return "no node answers".to_owned();
         };
         match read_logs(channel, feed, &selection, &mut progress).await {
+            Ok(()) if selection.during.is_some() => {
+                return "only the time of the incident is shown".to_owned();
+            }
             Ok(()) => return format!("the output of {} ends here", selection.slot),
             // The attached node or the instance's node has died, or the instance has not started yet.
             Err(error)
@@ -161,7 +167,7 @@ async fn read_logs(
         follow: selection.follow,
         node: node.unwrap_or_default(),
         offset,
-        ..LogsRequest::default()
+        since_ms: selection.during.map_or(0, |span| span.from.0),
     };
     let mut stream =
         ServiceServiceClient::new(channel).logs(request).await.map_err(to_api_error)?.into_inner();
@@ -171,8 +177,12 @@ async fn read_logs(
         }
         progress.next = Some((answer.node.clone(), answer.offset + answer.chunk.len() as u64));
         let records = drop_continuations(progress.cutter.cut(&answer), &mut progress.is_in_long_line);
-        let lines = shown_lines(&selection.slot, records, &mut progress.has_shown);
-        if !lines.is_empty() && !feed.send(Msg::LogLines { stream: selection.stream, lines, ended: None }) {
+        let mut lines = shown_lines(&selection.slot, records, &mut progress.has_shown);
+        let end = selection.during.and_then(|span| lines.iter().position(|line| line.at > Some(span.until)));
+        lines.truncate(end.unwrap_or(lines.len()));
+        let is_closed =
+            !lines.is_empty() && !feed.send(Msg::LogLines { stream: selection.stream, lines, ended: None });
+        if is_closed || end.is_some() {
             return Ok(());
         }
     }

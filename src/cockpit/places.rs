@@ -90,6 +90,8 @@ pub(super) async fn fetch_rows(channel: NodeChannel, place: Place) -> Result<(Ve
         }
         // The cockpit builds these from the view.
         Place::Sessions | Place::Groups | Place::Backups | Place::Silences => Vec::new(),
+        // These come from several nodes, through `collect_incidents`.
+        Place::Incidents => Vec::new(),
     };
     Ok((rows, is_cut))
 }

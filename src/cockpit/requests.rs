@@ -13,13 +13,15 @@ use quorate_proto::service_service_client::ServiceServiceClient;
 use quorate_proto::view_service_client::ViewServiceClient;
 use quorate_proto::{DeployServiceRequest, FenceNodeRequest, RequestId, TestFenceRequest, WriteOptions};
 use quorate_state::command::Command;
-use quorate_tui::{CockpitRequest, Feed, FenceForecast, LogRequest, Msg, PlanPreview};
+use quorate_tui::{CockpitRequest, Feed, FenceForecast, LogRequest, Msg, Place, PlanPreview};
+use quorate_view::incidents::IncidentList;
 use quorate_view::{JsonAnswer, Outlook, OutlookQuery, PastView};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tonic::{Code, Response, Status};
 
+use crate::incidents::collect_incidents;
 use crate::node_channel::NodeChannel;
 use crate::plan_preview::{plan_to_fence_forecast, plan_to_preview};
 use crate::view_stream::{AttachedNode, MAX_VIEW_BYTES};
@@ -113,6 +115,11 @@ impl RequestSender {
                     feed.send(Msg::Past(past.map_err(|error| format!("no history of {node}: {error:#}"))));
                 });
             }
+            CockpitRequest::List(Place::Incidents) => {
+                self.reads.spawn(async move {
+                    feed.send(Msg::Incidents(fetch_incidents(attached).await));
+                });
+            }
             CockpitRequest::List(place) => {
                 self.reads.spawn(async move {
                     let fetch =
@@ -151,7 +158,8 @@ impl RequestSender {
             CockpitRequest::Attach(node) => {
                 tokio::spawn(async move {
                     if let Err(error) = attached.attach_to(&node).await {
-                        feed.send(Msg::Warning(format!("cannot attach to {node} from this host: {error}")));
+                        let remedy = "log in to its host and run `sudo quorate`";
+                        feed.send(Msg::Warning(format!("cannot attach to {node}; {remedy} ({error})")));
                     }
                 });
             }
@@ -176,11 +184,11 @@ impl RequestSender {
                     feed.send(Msg::CommandResult { id, outcome });
                 });
             }
-            CockpitRequest::Logs(LogRequest::Open { stream, target: slot, tail, follow }) => {
+            CockpitRequest::Logs(LogRequest::Open { stream, target: slot, tail, follow, during }) => {
                 let task = tokio::spawn(log_stream::follow_logs(
                     attached,
                     feed,
-                    log_stream::LogSelection { stream, slot, tail, follow },
+                    log_stream::LogSelection { stream, slot, tail, follow, during },
                 ));
                 if follow {
                     self.logs.insert(stream, task.abort_handle());
@@ -302,6 +310,15 @@ async fn fetch_outlook(attached: &AttachedNode, query: &OutlookQuery) -> Result<
     let answer = ask_node(attached, ANSWER_TIMEOUT, call).await.map_err(|error| error.to_string())?;
     let (outlook, _unknown) = Outlook::from_json(&answer.json).map_err(|error| error.to_string())?;
     Ok(Arc::new(outlook))
+}
+
+async fn fetch_incidents(attached: Arc<AttachedNode>) -> Result<Arc<IncidentList>, String> {
+    let view = attached.latest_view().ok_or("no node answers")?;
+    let connect = move |node: NodeId| {
+        let attached = attached.clone();
+        async move { attached.connect_to(&node).await.map_err(|error| ApiError::from_error(&error)) }
+    };
+    collect_incidents(&view, connect).await.map(Arc::new).map_err(|error| error.to_string())
 }
 
 async fn fetch_past(

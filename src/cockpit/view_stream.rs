@@ -20,7 +20,9 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::contexts::remember_nodes;
 use crate::node_channel::{NodeChannel, connect_node};
+use crate::saved_addresses::is_host_and_port;
 
 /// The maximum size of one message. Even the view of the largest supported cluster arrives in smaller pieces.
 pub(super) const MAX_VIEW_BYTES: usize = 16 << 20;
@@ -128,7 +130,7 @@ impl AttachedNode {
     fn learn_endpoints(&self, view: &ClusterView) {
         let mut endpoints = self.lock_endpoints();
         for address in view.nodes.values().filter_map(|node| node.endpoints.get("grpc")) {
-            if endpoints.len() < MAX_ENDPOINTS && !endpoints.contains(address) && !address.is_empty() {
+            if endpoints.len() < MAX_ENDPOINTS && !endpoints.contains(address) && is_host_and_port(address) {
                 endpoints.push(address.clone());
             }
         }
@@ -169,7 +171,12 @@ async fn follow_any_node(attached: &AttachedNode, feed: &Feed) {
                 lost = Some(endpoint.clone());
             }
             let from = lost.clone().unwrap_or(endpoint);
-            if !feed.send(Msg::Connection(ClusterConnection::Lost { from, why: format!("{error:#}") })) {
+            let mut why = format!("{error:#}");
+            // An `ApiError` comes from a node that was reached, where another address would not help.
+            if attached.latest_view().is_none() && !error.is::<ApiError>() {
+                why.push_str(". To try another node, quit and add --endpoint HOST:PORT to the command.");
+            }
+            if !feed.send(Msg::Connection(ClusterConnection::Lost { from, why })) {
                 return;
             }
         }
@@ -216,6 +223,7 @@ async fn follow_node(
         // Comparing every address with all known ones is too expensive to do for every view.
         if learnt.is_none_or(|(nodes, at)| nodes != view.nodes.len() || at.elapsed() > LEARN_INTERVAL) {
             attached.learn_endpoints(&view);
+            remember_nodes(&attached.secret_text, endpoint, &view);
             learnt = Some((view.nodes.len(), Instant::now()));
         }
         attached.view.send_replace(Some(view.clone()));

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use quorate_cli::client::{ApiClient, write_call};
-use quorate_cli::discovery::unreadable_dir_error;
+use quorate_cli::discovery::{resolve_access, sudo_prefix, unreadable_dir_error};
 use quorate_cli::fetch::fetch_view;
 use quorate_cli::output_format::{OutputFormat, print, print_json};
 use quorate_cli::table::{format_duration, indent_lines};
@@ -39,7 +39,8 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use super::init::{node_dir, own_client};
-use super::install::is_unit_installed;
+use super::install::own_unit::is_started_by_unit;
+use super::install::{is_unit_active, is_unit_installed};
 use super::public_ports::{PublicPorts, find_public_ports};
 
 /// How long a port of another node may take to accept a connection.
@@ -88,6 +89,11 @@ fn found(level: Level, about: &'static str, text: impl Into<String>, remedy: imp
 pub(super) fn examine_host(global: &GlobalArgs) -> Result<u8, ApiError> {
     let dir = node_dir(global);
     let running = find_running_node(&dir).map_err(|error| unreadable_dir_error(&error))?;
+    let has_node = running.is_some() || is_node_dir(&dir);
+    if !has_node && resolve_access(global).is_ok_and(|(endpoints, _)| !endpoints.is_empty()) {
+        let findings = block_on(async { Ok(examine_cluster(&mut ApiClient::from_options(global)?).await) })?;
+        return print_findings(&findings, global.output);
+    }
     let mut findings = Vec::new();
     match &running {
         None => findings.push(explain_missing_node(&dir)),
@@ -113,7 +119,11 @@ pub(super) fn examine_host(global: &GlobalArgs) -> Result<u8, ApiError> {
         findings.extend(check_state_disks(&DataLayout::new(&dir)));
         findings.extend(check_write_trace(&dir));
     }
-    match global.output {
+    print_findings(&findings, global.output)
+}
+
+fn print_findings(findings: &[Finding], output: OutputFormat) -> Result<u8, ApiError> {
+    match output {
         OutputFormat::Json => print_json(&json!({ "items": findings }))?,
         OutputFormat::Table => print(&findings.iter().map(format_finding).collect::<String>())?,
     }
@@ -234,14 +244,41 @@ fn describe_closed_folder(closed: &Path) -> Finding {
 
 fn check_start_at_boot(dir: &Path) -> Option<Finding> {
     // Without systemd, there is no way to ask whether the node starts at boot.
-    let installed = is_unit_installed()?;
-    Some(match installed {
-        true => found(Level::Ok, "boot", "systemd starts the node with this host", ""),
-        false => {
-            let remedy = super::rejoin::start_at_boot_advice(dir);
-            found(Level::Note, "boot", "no systemd unit starts the node at boot", remedy)
-        }
+    Some(if is_unit_installed()? {
+        found(Level::Ok, "boot", "systemd starts the node with this host", "")
+    } else if find_config_path(dir).is_some_and(|file| is_started_by_unit(&file)) && is_unit_active() {
+        let text = "quorate.service is disabled, so the node will not start after a reboot";
+        found(Level::Wrong, "boot", text, format!("enable it: {}systemctl enable quorate", sudo_prefix()))
+    } else {
+        let remedy = super::rejoin::start_at_boot_advice(dir);
+        found(Level::Note, "boot", "no systemd unit starts the node at boot", remedy)
     })
+}
+
+/// Runs the checks that make sense on a host without a node, such as a laptop with a login or a demo.
+async fn examine_cluster(client: &mut ApiClient) -> Vec<Finding> {
+    let text = "this account has no node on this host, so only the cluster is checked";
+    let remedy = "to check a node's host, run `sudo quorate doctor` there";
+    let mut findings = vec![found(Level::Note, "node", text, remedy)];
+    let view = match fetch_view(client, true).await {
+        Ok(seen) => seen.view,
+        Err(error) => {
+            findings.push(found(Level::Wrong, "cluster", error.message, error.remedy));
+            return findings;
+        }
+    };
+    findings.push(check_quorum(&view));
+    findings.extend(view.nodes.values().filter_map(|node| check_reported_disk(node)));
+    if view.standing.quorum {
+        findings.extend(check_settings(client).await);
+    }
+    findings
+}
+
+async fn check_settings(client: &mut ApiClient) -> Vec<Finding> {
+    let findings =
+        [check_timings(client).await, check_operators(client).await, check_isolation(client).await];
+    findings.into_iter().flatten().collect()
 }
 
 async fn examine_node(client: &mut ApiClient) -> Result<Vec<Finding>, ApiError> {
@@ -283,9 +320,7 @@ async fn examine_node(client: &mut ApiClient) -> Result<Vec<Finding>, ApiError> 
             .filter_map(|node| check_reported_disk(node)),
     );
     if view.standing.quorum {
-        findings.extend(check_timings(client).await);
-        findings.extend(check_operators(client).await);
-        findings.extend(check_isolation(client).await);
+        findings.extend(check_settings(client).await);
     }
     let others = view.nodes.values().filter(|node| node.name != *own_name && !node.agent);
     let checks = others.map(|node| examine_other(node));

@@ -152,7 +152,7 @@ fn describe_unused_option(given: &GivenCommand<'_>, names_cluster: bool) -> Opti
     let log_options = ["follow", "tail", "since", "timestamps", "grep", "node"];
     Some(match given.name.as_str() {
         "doctor" if names_cluster => {
-            "doctor examines this host's node, whatever --endpoint or --context names"
+            "doctor examines this host's node if it has one, whatever --endpoint or --context names"
         }
         "init" | "install" if names_cluster => {
             "this command sets up this host, whatever --endpoint or --context names"

@@ -14,7 +14,7 @@ const NODE_ACTIONS: &str = "NODE_ACTIONS";
 const GROUPS: &[(&str, &[&str])] = &[
     ("Get started", &["demo", "init", "join", "login", "logout"]),
     ("Inspect the cluster", &["status", "nodes", "services", "instances", "operations", "events", "logs"]),
-    ("Troubleshoot", &["why", "exec", "links", "doctor", "what-if", "history", "bundle"]),
+    ("Troubleshoot", &["why", "exec", "links", "doctor", "what-if", "incidents", "history", "bundle"]),
     (
         "Deploy",
         &["deploy", "plan", "check", "import", "explain", "recipe", "rollout", "rollback", "versions"],

@@ -11,6 +11,7 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
+use quorate_host::beneath::OpenFolder;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use rustix::fs::{XattrFlags, setxattr};
@@ -18,6 +19,7 @@ use rustix::fs::{XattrFlags, setxattr};
 use crate::drawn_tree_tests::DrawnTree;
 use crate::owners::IdMeaning;
 use crate::protocol::StatePiece;
+use crate::scrub::scrub_folder;
 use crate::steps::TreeStep;
 use crate::support_tests::{CopyPair, WithoutRootRights, await_calm, list_differences, require_tree_tools};
 
@@ -52,6 +54,8 @@ struct Case {
     seed: u64,
     tree: DrawnTree,
     pair: CopyPair,
+    /// Whether the last copy was a standby copy, and not a migration.
+    is_standby: bool,
 }
 
 impl Case {
@@ -66,7 +70,7 @@ impl Case {
         if tree.random.random_bool(0.5) {
             pair.ids = IdMeaning::Numbers;
         }
-        Self { seed, tree, pair }
+        Self { seed, tree, pair, is_standby: false }
     }
 
     /// Makes one copy, as a migration or as a standby copy, and says which fault it had.
@@ -87,7 +91,7 @@ impl Case {
     }
 
     fn read(&mut self, fault: Fault) -> anyhow::Result<Vec<StatePiece>> {
-        let is_standby = self.tree.random.random_bool(0.6);
+        self.is_standby = self.tree.random.random_bool(0.6);
         let change_chance = [0.0, 0.05, 0.3][self.tree.random.random_range(0..3)];
         let mut pieces_to_fault = self.tree.random.random_range(0..40_u32);
         let mut lost_rights = None;
@@ -121,7 +125,7 @@ impl Case {
                 advance_fault.borrow_mut()(true);
             }
         };
-        let pieces = if is_standby {
+        let pieces = if self.is_standby {
             self.pair.read_frozen(between, |_| stop_service())
         } else {
             read_migration(&mut self.pair, between, stop_service)
@@ -234,6 +238,9 @@ fn run_batch(seeds: std::ops::Range<u64>, is_on_disk: bool, tally: &mut Tally) {
             *tally.entry((fault, outcome.is_ok())).or_default() += 1;
             if outcome.is_err() {
                 left_out.push(format!("/{}", case.seed));
+            } else if case.is_standby {
+                let copy = OpenFolder::open(&case.pair.copy).unwrap();
+                scrub_folder(&copy, &case.pair.manifest, 0, usize::MAX).expect("a sound copy shows no rot");
             }
         }
         let mut differences =

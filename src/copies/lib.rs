@@ -39,6 +39,7 @@ pub mod reader;
 pub mod room;
 mod salvage;
 mod scope;
+mod scrub;
 mod seal;
 #[cfg(test)]
 mod second_pass_tests;
@@ -58,6 +59,7 @@ mod survey_tests;
 pub mod tracking;
 #[cfg(test)]
 mod transfer_tests;
+mod tree_search;
 pub mod tuning;
 mod unsynced;
 mod walk;

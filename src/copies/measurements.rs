@@ -20,9 +20,12 @@ use quorate_model::units::WallMs;
 
 use crate::survey::{Survey, SurveyRules};
 
-/// A folder is walked at most once in this interval, and at most 1/`USUAL_SHARE` of the time.
+/// A folder is walked at most once in this interval, and usually at most 1/`USUAL_SHARE` of the time.
 const USUAL_INTERVAL: Duration = Duration::from_secs(2);
 const USUAL_SHARE: u32 = 200;
+/// The share that may be used to keep the time of the last write true, by which operators choose among copies. Without it,
+/// one slow walk on a busy host would leave that time standing for many minutes.
+const WRITTEN_SHARE: u32 = 20;
 /// The share while an operator is probably waiting for the result.
 const PRESSING_SHARE: u32 = 5;
 /// While a folder keeps changing, the time of its last write is reported this coarsely.
@@ -169,8 +172,7 @@ fn is_due(
         return false;
     }
     let age = known.ended.elapsed();
-    let share = if interest.is_drained { PRESSING_SHARE } else { USUAL_SHARE };
-    if age >= USUAL_INTERVAL.max(known.took * share) {
+    if age >= choose_interval(known.took, interest) {
         return true;
     }
     if !interest.is_newest || known.last.obstacles.listed.is_empty() || age < known.took * PRESSING_SHARE {
@@ -180,6 +182,17 @@ fn is_due(
         .and_then(|(rules, owner)| known.last.is_partly_mended(&open_folder(folder, owner)?, &rules));
     // The next regular walk reports the error, if it lasts.
     is_mended.unwrap_or(false)
+}
+
+fn choose_interval(took: Duration, interest: FolderInterest) -> Duration {
+    let interval = if interest.is_drained {
+        took * PRESSING_SHARE
+    } else if interest.is_newest {
+        Duration::from_millis(WRITTEN_ERROR_MS).clamp(took * WRITTEN_SHARE, took * USUAL_SHARE)
+    } else {
+        took * USUAL_SHARE
+    };
+    interval.max(USUAL_INTERVAL)
 }
 
 /// Reports an idle folder exactly, and a folder that is being written to within a tenth of its size.
@@ -209,4 +222,16 @@ fn survey_newest(
 /// the link is judged.
 fn measure_older(folder: &FoundFolder) -> anyhow::Result<Survey> {
     Survey::take(&open_folder(folder, InstanceOwner::Node)?, None)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_newest_data_are_walked_each_minute_unless_that_is_too_expensive() {
+        let newest = FolderInterest { is_newest: true, ..FolderInterest::default() };
+        let seconds = |took_ms| choose_interval(Duration::from_millis(took_ms), newest).as_secs();
+        assert_eq!([1, 100, 2_400, 30_000].map(seconds), [2, 20, 60, 600]);
+    }
 }

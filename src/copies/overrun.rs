@@ -51,11 +51,18 @@ impl FreezeOverrun {
             CopyPurpose::Backup => ("state.backup.pause", MAX_BACKUP_PAUSE),
         };
         let least = self.needed.max(pause);
+        let cause = if self.needed.0 * 2 < pause.0 {
+            format!(
+                "freezing the instance took most of {pause}, probably because the host or its disk is busy"
+            )
+        } else {
+            self.to_string()
+        };
         if least >= limit {
-            return format!("{self}. {key} can be at most {limit}, so use state.snapshot");
+            return format!("{cause}. {key} can be at most {limit}, so use state.snapshot");
         }
         let advised = Millis((least.0 * 2).next_multiple_of(1_000)).min(limit);
-        format!("{self}. Raise {key} from {pause} to {advised}, or use state.snapshot")
+        format!("{cause}. Raise {key} from {pause} to {advised}, or use state.snapshot")
     }
 }
 
@@ -120,6 +127,7 @@ mod tests {
         let overrun = FreezeOverrun { needed: Millis(1_200), largest: None, full_walk: None, untraced: None };
         let pause = Millis(200);
         assert!(overrun.explain(CopyPurpose::Standby, pause).contains("state.pause from 200ms to 3s"));
+        assert!(overrun.explain(CopyPurpose::Standby, Millis(3_000)).starts_with("freezing the instance"));
         let mut series = OverrunSeries::default();
         let mut attempts = Vec::new();
         for now in (0..1_500_000).step_by(10_000).map(BootMs) {

@@ -30,6 +30,7 @@ use crate::scope::WalkScope;
 use crate::spool::StepSpool;
 use crate::stamps::{FileStamp, FileTime, earliest_next_time, latest_past_time};
 use crate::tracking::sender::Comparison;
+use crate::tree_search::has_bytes;
 use crate::walk::{CopySource, WalkPurpose};
 use crate::watcher::{FolderWatcher, WatchGap};
 
@@ -253,6 +254,7 @@ pub struct SnapshotFolder<'a> {
     path: PathBuf,
     /// The volumes that have data, which the command therefore has to write.
     used_volumes: Vec<OsString>,
+    state_has_bytes: bool,
 }
 
 /// Makes a folder with the owner and mode of `model`.
@@ -273,7 +275,12 @@ impl<'a> SnapshotFolder<'a> {
         parent.remove_all(SNAPSHOT_FOLDER)?;
         let name = format!("{number:x}");
         create_like(state, &create_like(state, parent, SNAPSHOT_FOLDER.as_ref())?, name.as_ref())?;
-        Ok(Self { parent, path: Path::new(SNAPSHOT_FOLDER).join(name), used_volumes: Vec::new() })
+        Ok(Self {
+            parent,
+            path: Path::new(SNAPSHOT_FOLDER).join(name),
+            used_volumes: Vec::new(),
+            state_has_bytes: has_bytes(state),
+        })
     }
 
     /// Adds an empty folder for each volume in the state folder, with that volume's owner and mode.
@@ -318,6 +325,11 @@ impl<'a> SnapshotFolder<'a> {
                 name.display()
             );
         }
+        // A dump that fails inside a pipe leaves an empty file, and the shell reports success.
+        ensure!(
+            !self.state_has_bytes || has_bytes(&root),
+            "state.snapshot wrote only empty files to $QUORATE_SNAPSHOT_DIR"
+        );
         // Each snapshot has new files, so stamps would be of no use.
         let options = PassOptions { purpose: WalkPurpose::HashesOnly, ..PassOptions::new(manifest, true) };
         reader.send_folder(Some(&root), options, send)

@@ -20,12 +20,13 @@
 use std::io::ErrorKind::{InvalidData, NotFound};
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError, mpsc};
 
 use anyhow::{Context, bail, ensure};
 use bytes::Bytes;
 use quorate_host::atomic_file::replace_beneath;
-use quorate_host::beneath::{OpenFolder, file_type, is_gone};
+use quorate_host::beneath::{OpenFolder, is_gone};
 use quorate_host::data_folder::FoundFolder;
 use quorate_host::file_modes::{OWNER_ONLY, make_folder};
 use quorate_host::file_owners::FileOwners;
@@ -37,14 +38,16 @@ use quorate_model::data::{DataFolder, DataMark};
 use quorate_model::ids::{Revision, SlotId, Token};
 use quorate_model::standby::StandbyRecord;
 use quorate_transport::message::{decode_message, encode_message};
-use rustix::fs::{FileType, fsync};
+use rustix::fs::fsync;
 use sha2::{Digest as _, Sha256};
 
 use crate::protocol::{StandbyAnswer, StatePiece};
 use crate::reader::{PassOptions, StateReader};
 use crate::room::is_fault_of_own_disk;
 use crate::salvage::salvage_draft;
+use crate::scrub::{BYTES_PER_COPY, BYTES_PER_START, scrub_folder};
 use crate::seal::{Seal, compute_seal};
+use crate::tree_search::has_file;
 use crate::writer::write_pass;
 
 const SIDES: [&str; 2] = ["a", "b"];
@@ -79,6 +82,8 @@ pub struct StandbyStore {
     copy_turn: Mutex<()>,
     /// Held for a whole transfer, and taken before `copy_turn`.
     spare_turn: Mutex<()>,
+    /// For each folder, the number of the next block to check for rot.
+    scrubbed: [AtomicUsize; 2],
 }
 
 /// The complete copy. It keeps that role for as long as this value exists.
@@ -106,7 +111,13 @@ fn take_turn(turn: &Mutex<()>) -> MutexGuard<'_, ()> {
 impl StandbyStore {
     /// Does not touch the disk.
     pub fn new(layout: &DataLayout, slot: SlotId) -> Self {
-        Self { slot, layout: layout.clone(), copy_turn: Mutex::default(), spare_turn: Mutex::default() }
+        Self {
+            slot,
+            layout: layout.clone(),
+            copy_turn: Mutex::default(),
+            spare_turn: Mutex::default(),
+            scrubbed: Default::default(),
+        }
     }
 
     /// The slot's folder. After a change of `state_disk`, it is on the former disk until the next copy.
@@ -267,14 +278,21 @@ impl HeldCopy<'_> {
     /// Fails if something else than a pass has changed the copy, so that it is no longer what the source sent.
     pub fn check_unchanged(&self) -> anyhow::Result<()> {
         let path = self.store.path();
-        ensure!(
-            is_unchanged(&OpenFolder::open(&path)?, self.side)?,
+        let folder = OpenFolder::open(&path)?;
+        let seal = path.join(seal_name(self.side));
+        let refusal = format!(
             "files in the standby copy {} were changed or removed since it was made; choose other data with `quorate \
              state {}`, or remove {} to start on this copy as it is",
             path.join(SIDES[self.side]).display(),
             self.store.slot,
-            path.join(seal_name(self.side)).display()
+            seal.display()
         );
+        ensure!(is_unchanged(&folder, self.side)?, "{refusal}");
+        if seal.try_exists()? {
+            let manifest = read_manifest(&folder, self.side).unwrap_or_default();
+            scrub_folder(&folder.open_folder(SIDES[self.side])?, &manifest, 0, BYTES_PER_START)
+                .context(refusal)?;
+        }
         Ok(())
     }
 
@@ -316,6 +334,25 @@ impl SpareFolder<'_> {
         // If a failover has taken the copy meanwhile, an instance may have written to it.
         self.folder.open_folder(SIDES[other]).context("the copy was taken")?;
         self.save_manifest(&manifest)
+    }
+
+    /// Checks the next part of the spare for rot, and returns the damage. The next pass then sends everything. This comes
+    /// after [`Self::fill_from_copy`], because the complete copy may be damaged too.
+    pub fn scrub(&self) -> anyhow::Result<Option<anyhow::Error>> {
+        let Some(manifest) = read_manifest(&self.folder, self.side) else { return Ok(None) };
+        let folder = self.folder.open_folder(SIDES[self.side])?;
+        let position = &self.store.scrubbed[self.side];
+        match scrub_folder(&folder, &manifest, position.load(Ordering::Relaxed), BYTES_PER_COPY) {
+            Ok(next) => {
+                position.store(next, Ordering::Relaxed);
+                Ok(None)
+            }
+            Err(damage) => {
+                self.forget_manifest()?;
+                self.folder.remove_all(SIDES[self.side])?;
+                Ok(Some(damage))
+            }
+        }
     }
 
     /// Writes the source's passes. Succeeds only if the source calls them complete, and returns the size of the files.
@@ -472,17 +509,6 @@ fn next_piece(next: &mut impl FnMut() -> anyhow::Result<StandbyAnswer>) -> anyho
             StandbyAnswer::Complete => bail!("the copy ended in the middle of a pass"),
         }
     }
-}
-
-/// True if there is anything but folders below this one.
-fn has_file(folder: &OpenFolder) -> anyhow::Result<bool> {
-    let mut is_found = false;
-    let search = folder.visit_tree(|_, _, stat| {
-        is_found = file_type(stat) != FileType::Directory;
-        ensure!(!is_found, "the search is over");
-        Ok(())
-    });
-    if is_found { Ok(true) } else { search.map(|()| false) }
 }
 
 fn read_second_record(folder: &OpenFolder) -> Option<(usize, StandbyRecord)> {

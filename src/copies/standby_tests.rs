@@ -15,7 +15,7 @@ use quorate_model::units::BootMs;
 use crate::progress::CopyProgress;
 use crate::protocol::StandbyAnswer;
 use crate::reader::{PassOptions, StateReader};
-use crate::standby_sender::{Freezer, send_frozen_folder};
+use crate::standby_sender::{Freezer, SnapshotFolder, send_frozen_folder};
 use crate::standby_store::StandbyStore;
 
 /// An instance that keeps one value in two files, and has changed only the first when the first pass reads them.
@@ -72,6 +72,7 @@ impl StandbyPair {
         let reader = StateReader::for_this_host(&account, &owners);
         let mut spare = self.store.open_spare()?;
         spare.fill_from_copy(&reader)?;
+        spare.scrub()?;
         let mut answers = Vec::new();
         let mut progress = CopyProgress::default();
         let open = || Ok(OpenFolder::open(&folder)?);
@@ -231,4 +232,43 @@ fn a_copy_that_was_damaged_is_not_started_on_and_is_repaired() {
             assert!(!copy.join("stray").exists());
         }
     }
+}
+
+#[test]
+fn rot_that_keeps_size_and_time_is_not_started_on_and_is_repaired() {
+    let mut pair = StandbyPair::new();
+    fs::write(pair.writer.folder.join("calm"), "rows").unwrap();
+    for value in ["one", "two"] {
+        pair.copy(value, usize::MAX).unwrap();
+    }
+    let copy = PathBuf::from(pair.copy_path().unwrap());
+    let paths = ["a", "b"].map(|side| copy.with_file_name(side).join("calm"));
+    for path in &paths {
+        let file = fs::File::options().write(true).open(path).unwrap();
+        let modified = file.metadata().unwrap().modified().unwrap();
+        file.write_all_at(b"c", 0).unwrap();
+        file.set_modified(modified).unwrap();
+    }
+    assert!(pair.store.find_copy().unwrap().check_unchanged().is_err());
+
+    for value in ["three", "four"] {
+        pair.copy(value, usize::MAX).unwrap();
+        pair.store.find_copy().unwrap().check_unchanged().unwrap();
+    }
+    assert_eq!(paths.map(|path| fs::read_to_string(path).unwrap()), ["rows", "rows"]);
+}
+
+#[test]
+fn a_snapshot_of_empty_files_is_refused_if_the_state_folder_has_data() {
+    let folder = tempfile::tempdir().unwrap();
+    let state = OpenFolder::open(folder.path()).unwrap();
+    let account = Account::current().unwrap();
+    let owners = FileOwners::load(&account);
+    let is_sent = |(rows, dump): (&str, &str)| {
+        fs::write(folder.path().join("table"), rows).unwrap();
+        let snapshot = SnapshotFolder::create(&state, &state, 1).unwrap();
+        fs::write(folder.path().join(snapshot.path()).join("dump"), dump).unwrap();
+        snapshot.send(&StateReader::for_this_host(&account, &owners), &[], |_| Ok(())).is_ok()
+    };
+    assert_eq!([("rows", "rows"), ("rows", ""), ("", "")].map(is_sent), [true, false, true]);
 }

@@ -5,6 +5,8 @@
 //! An `attach` program needs no deadline from the guard. A late call can only send traffic to a host that no longer
 //! answers, and the next check corrects that.
 
+use std::fs::File;
+use std::io::Read;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -36,6 +38,8 @@ const FIRST_RETRY_DELAY: Duration = Duration::from_secs(2);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(60);
 const ATTACH_TIMEOUT: Duration = Duration::from_secs(60);
 const MAX_OUTPUT_BYTES: usize = 400;
+const PROBE_MARK: &[u8] = b"# quorate: probe";
+const PROBE_MARK_BYTES: u64 = 4_096;
 
 /// Reads the newest version of a secret.
 pub(super) type SecretReader =
@@ -64,6 +68,17 @@ pub(super) async fn watch_networks(shared: Arc<InstancesShared>) {
 impl Instances {
     pub fn read_secrets_with(&self, reader: SecretReader) {
         let _ = self.shared.secret_reader.set(reader);
+    }
+
+    /// Asks the `attach` program whether it could work on this host. Succeeds without a call if it has not offered that.
+    pub async fn probe_attach(&self, address: &FloatingAddress) -> Result<(), String> {
+        let Some(program) = address.attach.first().cloned() else { return Ok(()) };
+        let is_offered = move || program == HETZNER || has_probe_mark(&program);
+        if !tokio::task::spawn_blocking(is_offered).await.unwrap_or(false) {
+            return Ok(());
+        }
+        let secret = read_secret(&self.shared, address).await?;
+        call_program(&self.shared, address, &secret, "probe", None).await
     }
 
     /// The host's networks, and who answers on them for the floating addresses.
@@ -134,39 +149,56 @@ async fn attach_address(
     run: &RunId,
     address: &FloatingAddress,
 ) -> Result<(), String> {
-    let Some((program, arguments)) = address.attach.split_first() else { return Ok(()) };
-    let secret = match &address.secret {
-        Some(name) => {
-            let read = shared.secret_reader.wait().await;
-            read(name.clone()).await.map_err(|error| format!("{error:#}"))?
-        }
-        None => Vec::new(),
-    };
-    let start_call = || match program.as_str() {
-        HETZNER => ProgramCall::new("/bin/sh").args(["-c", include_str!("attach-hetzner.sh"), HETZNER]),
-        _ => ProgramCall::new(program).args(arguments),
-    };
-    let build_call = |action: &str| ProgramCall {
-        max_output_bytes: MAX_OUTPUT_BYTES,
-        input: String::from_utf8_lossy(&secret).into_owned(),
-        ..start_call()
-            .args([action])
-            .env("QUORATE_ADDRESS", address.ip.to_string())
-            .env("QUORATE_NODE", shared.node.to_string())
-            .env("QUORATE_FENCING_TOKEN", run.instance.token.to_string())
-    };
-    if run_program(build_call("check"), ATTACH_TIMEOUT).await.is_ok_and(|output| output.status.success()) {
+    let secret = read_secret(shared, address).await?;
+    if call_program(shared, address, &secret, "check", Some(run)).await.is_ok() {
         return Ok(());
     }
     // This process may have been frozen while the address moved to another host.
     if !has_floating_address(address.ip).map_err(|error| error.to_string())? {
         return Err("the host does not have the address at the moment".to_owned());
     }
-    let output =
-        run_program(build_call("attach"), ATTACH_TIMEOUT).await.map_err(|error| error.to_string())?;
+    call_program(shared, address, &secret, "attach", Some(run)).await
+}
+
+async fn read_secret(shared: &InstancesShared, address: &FloatingAddress) -> Result<Vec<u8>, String> {
+    let Some(name) = &address.secret else { return Ok(Vec::new()) };
+    let read = shared.secret_reader.wait().await;
+    read(name.clone()).await.map_err(|error| format!("{error:#}"))
+}
+
+async fn call_program(
+    shared: &InstancesShared,
+    address: &FloatingAddress,
+    secret: &[u8],
+    action: &str,
+    run: Option<&RunId>,
+) -> Result<(), String> {
+    let Some((program, arguments)) = address.attach.split_first() else { return Ok(()) };
+    let start = match program.as_str() {
+        HETZNER => ProgramCall::new("/bin/sh").args(["-c", include_str!("attach-hetzner.sh"), HETZNER]),
+        _ => ProgramCall::new(program).args(arguments),
+    };
+    let call = ProgramCall {
+        max_output_bytes: MAX_OUTPUT_BYTES,
+        input: String::from_utf8_lossy(secret).into_owned(),
+        ..start
+            .args([action])
+            .env("QUORATE_ADDRESS", address.ip.to_string())
+            .env("QUORATE_NODE", shared.node.to_string())
+            .env("QUORATE_FENCING_TOKEN", run.map(|run| run.instance.token.to_string()).unwrap_or_default())
+    };
+    let output = run_program(call, ATTACH_TIMEOUT).await.map_err(|error| error.to_string())?;
     if output.status.success() {
         return Ok(());
     }
     Err(format!("{program} failed with {}: {}", output.status, output.describe_output())
         .replace(char::is_control, " "))
+}
+
+/// A program that ignores its last argument would take the address from its holder, even on `check`. The mark is in the
+/// file and not in the service, because each host may have another version of the program.
+fn has_probe_mark(program: &str) -> bool {
+    let mut head = Vec::new();
+    let read = File::open(program).and_then(|file| file.take(PROBE_MARK_BYTES).read_to_end(&mut head));
+    read.is_ok() && head.split(|byte| *byte == b'\n').any(|line| line == PROBE_MARK)
 }

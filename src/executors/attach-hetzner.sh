@@ -1,5 +1,5 @@
 #!/bin/sh
-# The program behind `attach: hetzner`. It is called with check or attach, and reads the API token from its standard input.
+# The program behind `attach: hetzner`. It is called with probe, check or attach, and reads the API token from its standard input.
 set -eu
 fail() { echo "$*" >&2; exit 2; }
 
@@ -32,7 +32,8 @@ server=$(echo "$listed" | find_rows "$(ip -o address show scope global | awk '{p
 [ -n "$server" ] || fail "no server in the token's project has an address of this host"
 
 case $1 in
+  probe) ;;
   check) [ "${floating#* }" = "${server#* }" ] ;;
   attach) hcloud floating-ip assign "${floating%% *}" "${server%% *}" ;;
-  *) fail "call this with check or attach" ;;
+  *) fail "call this with probe, check or attach" ;;
 esac

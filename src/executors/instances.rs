@@ -20,7 +20,7 @@ use quorate_model::ids::{InstanceId, NodeId, SlotId};
 use quorate_model::observation::{ExecutorFact, InstancePhase, InstanceReport, SlotReport, Unavailable};
 use quorate_model::primary::MemberOrder;
 use quorate_model::spec::{
-    ContainerEngine, ExecutorKind, HealthCheck, RestartWhen, UnitSource, UnitWorkload, Workload,
+    ContainerEngine, ExecutorKind, HealthCheck, RestartWhen, ServiceSpec, UnitSource, UnitWorkload, Workload,
 };
 use quorate_model::units::{BootMs, Millis};
 use tokio::sync::watch;
@@ -227,6 +227,16 @@ impl Instances {
         drop(inventory);
         let engines = self.shared.engines.iter().map(TrackedEngine::executor_fact);
         std::iter::once(process).chain(engines).collect()
+    }
+
+    /// Keeps the networks of these containers ready, and returns the failures. An unusable engine is left alone.
+    pub async fn reserve_networks(
+        &self,
+        engine: ContainerEngine,
+        users: &[(SlotId, &ServiceSpec)],
+    ) -> BTreeMap<SlotId, String> {
+        let Some((store, true)) = self.find_image_store(engine) else { return BTreeMap::new() };
+        store.reserve_networks(&self.shared.owner, users).await
     }
 
     /// Returns the images of a container engine, and whether that engine is usable now.

@@ -7,6 +7,7 @@
 //! sync_engine: guard's runs + engine's runs -> report_engine_started, report_engine_ended; unknown runs removed
 //! ```
 
+mod accept_queues;
 mod addresses;
 mod certificate_watch;
 mod container;
@@ -36,6 +37,7 @@ mod missing_driver;
 
 use std::sync::Arc;
 
+pub use accept_queues::list_waiting_clients;
 pub use addresses::explain_foreign_holder;
 pub use container::{ContainerExecutor, EngineAccess};
 pub use health_probe::run_as_instance;

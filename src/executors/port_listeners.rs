@@ -10,9 +10,9 @@ use quorate_host::lock::lock;
 use quorate_host::system::{ProcessStat, parse_proc_address, process_ids, read_text};
 
 /// The LISTEN state in /proc/net/tcp.
-const LISTENING: &str = "0A";
+pub(super) const LISTENING: &str = "0A";
 /// The SYN_RECV state. Older kernels list such connections among the listening sockets.
-const OPENING: &str = "03";
+pub(super) const OPENING: &str = "03";
 /// The maximum number of ancestors of a process that are checked.
 const MAX_ANCESTORS: usize = 32;
 

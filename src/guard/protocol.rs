@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 
 /// Raised whenever the messages below or their meaning change. Node and guard come from one binary, but a running guard
 /// outlives an upgrade.
-pub const PROTOCOL_VERSION: u16 = 16;
+pub const PROTOCOL_VERSION: u16 = 17;
 
 /// The longest frame; an inventory of thousands of instances stays well below.
 pub const MAX_FRAME: usize = 16 << 20;
@@ -178,7 +178,7 @@ pub enum GuardReply {
     /// The deadline is held, so the engine may start the instance. Names its control group, where there is one.
     Admitted(Option<String>),
     /// Every slot.
-    Inventory(#[serde(with = "quorate_formats::stored")] BTreeMap<SlotId, SlotReport>),
+    Inventory(#[serde(with = "quorate_formats::report::TaggedSlotsForm")] BTreeMap<SlotId, SlotReport>),
     /// How each running instance was started.
     Runs(#[serde(with = "quorate_formats::stored")] Vec<StartInstance>),
     /// What the host can do.

@@ -12,6 +12,7 @@ pub mod snapshot_extras;
 pub mod snapshot_file;
 #[cfg(test)]
 mod tests;
+mod trouble_file;
 mod writer;
 
 use std::fs;
@@ -27,6 +28,7 @@ use flate2::read::GzDecoder;
 use quorate_model::units::WallMs;
 use quorate_view::delta::{ViewAssembler, ViewItems};
 use quorate_view::{ClusterView, HistoryStep, PastView};
+pub use trouble_file::TroubleFile;
 pub use writer::HistoryWriter;
 
 /// The name of the history folder in a node's data directory.

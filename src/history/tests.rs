@@ -141,3 +141,18 @@ fn a_bundle_reads_back_and_a_damaged_one_says_what_is_wrong() {
         assert!(format!("{:#}", Bundle::read_file(&file).unwrap_err()).contains(why), "{why}");
     }
 }
+
+#[test]
+fn failed_writes_leave_no_segments_and_push_out_no_recorded_views() {
+    let dir = tempfile::tempdir().unwrap();
+    record(dir.path(), 16_000, [1]);
+    let mut writer = HistoryWriter::open(dir.path(), 16_000).unwrap();
+    for second in 2..100 {
+        // Like a full disk, this fails the write after the segment's file has been created.
+        fs::create_dir(dir.path().join(format!("{:08}-{second}000.news", second - 1))).unwrap();
+        assert!(writer.append_view(&view_at(second)).is_err());
+    }
+    assert_eq!(list_segments(dir.path()).unwrap().len(), 1);
+    writer.append_view(&view_at(100)).unwrap();
+    assert_eq!([99_000, 100_000].map(|at| find_second(dir.path(), at, HistoryStep::At)), [1, 100]);
+}

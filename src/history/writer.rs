@@ -61,6 +61,19 @@ impl HistoryWriter {
 
     /// Appends a view with its secrets masked. After an error, the next view starts a new segment.
     pub fn append_view(&mut self, view: &ClusterView) -> io::Result<()> {
+        let number_before = self.next_number;
+        let written = self.write_view(view);
+        // A full disk still lets files be created, so every attempt would leave a segment without a view.
+        if written.is_err()
+            && self.next_number != number_before
+            && let Some((path, _)) = self.segments.pop_back()
+        {
+            remove_segment(&path);
+        }
+        written
+    }
+
+    fn write_view(&mut self, view: &ClusterView) -> io::Result<()> {
         let is_news = self.last_view().is_none_or(|last| has_news(last, view));
         // The folder may be deleted at any time.
         let has_room = self
@@ -117,10 +130,14 @@ impl HistoryWriter {
         while total > self.max_bytes
             && let Some((oldest, size)) = self.segments.pop_front()
         {
-            // Either may be gone already.
-            let _ = (fs::remove_file(news_file(&oldest)), fs::remove_file(&oldest));
+            remove_segment(&oldest);
             total -= size;
         }
         Ok(path)
     }
+}
+
+fn remove_segment(path: &Path) {
+    // Either file may be missing.
+    let _ = (fs::remove_file(news_file(path)), fs::remove_file(path));
 }

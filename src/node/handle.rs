@@ -27,6 +27,7 @@ use quorate_state::command::{Command, NodeAdmission, Proposal};
 use quorate_state::plan_report::{JointLoss, Preview};
 use quorate_state::{Answer, Reply, ReportedData, State, catalogue};
 use quorate_transport::join_token::JoinToken;
+use quorate_view::incidents::TroubleRecord;
 use quorate_view::{ClusterView, LogProgressView, Outlook, OutlookQuery, request_span};
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
@@ -280,6 +281,10 @@ impl NodeApi for NodeHandle {
             })
         });
         async { forecast.await? }.boxed()
+    }
+
+    fn trouble_record(&self) -> Arc<TroubleRecord> {
+        lock(&self.0.views.trouble_record).clone()
     }
 
     fn history_folder(&self) -> std::path::PathBuf {

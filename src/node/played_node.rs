@@ -106,6 +106,7 @@ impl PlayedNode {
             up.send(packet).context("the leader ended the stream")
         };
         send(ToLeader::Hello(Box::new(self.hello)))?;
+        let level = peer_level::read_level(answer.metadata());
         if peer_level::can_omit_usage(answer.metadata()) {
             send(ToLeader::Watched(false))?;
         }
@@ -120,7 +121,7 @@ impl PlayedNode {
                     heartbeat += 1;
                     let (report, row) = observe();
                     send(ToLeader::ReachRow(Arc::new(row)))?;
-                    send(ToLeader::Heartbeat(Box::new(NodeReport { heartbeat, last_answered, ..report })))?;
+                    send(ToLeader::of_report(NodeReport { heartbeat, last_answered, ..report }, level))?;
                 }
                 packet = down.message() => {
                     let packet = packet?.context("the leader ended the stream")?;

@@ -17,6 +17,7 @@ use quorate_model::config::{Address, Config};
 use quorate_model::ids::{Endpoint, Segment};
 use quorate_model::lease::LeaseHolder;
 use quorate_model::spec::Resources;
+use quorate_model::units::BootMs;
 use quorate_raft::{RaftIntervals, RaftLimits, RaftNode, RaftOptions, RaftStatus};
 use quorate_transport::{ClusterSecret, DatagramSocket, Dialer, LocalEpoch};
 use tokio::net::TcpListener;
@@ -54,6 +55,8 @@ use quorate_identity::{data_dir, stored_copies};
 
 /// How long the guard may take to come up before the node gives up.
 const GUARD_TIMEOUT: Duration = Duration::from_secs(10);
+/// Even an engine that works may need this long for its first answer.
+const LEAST_ENGINE_WAIT: Duration = Duration::from_secs(1);
 
 /// A running node. Its instances keep running under the guard when the node stops or is dropped.
 pub struct Node {
@@ -240,6 +243,14 @@ pub(crate) async fn open_listeners(options: &NodeOptions) -> anyhow::Result<Node
     Ok(NodeListeners { bind, grpc, http, endpoints, lock_content })
 }
 
+/// An engine that hangs must not cost a restarting node its lease, and with it the instances of all other engines.
+fn choose_engine_wait(lease_end: Option<BootMs>, now: BootMs) -> Duration {
+    match lease_end.map(|end| Duration::from_millis(now.duration_until(end).0 / 2)) {
+        Some(half) if half >= LEAST_ENGINE_WAIT => half.min(GUARD_TIMEOUT),
+        _ => GUARD_TIMEOUT,
+    }
+}
+
 fn build_node(
     work: &tokio::runtime::Runtime,
     options: &NodeOptions,
@@ -309,6 +320,7 @@ fn build_node(
             limits: RaftLimits {
                 snapshot_entries: options.config.snapshot.entries,
                 snapshot_bytes: options.config.snapshot.size.to_bytes(),
+                snapshot_interval: Some(Duration::from_millis(options.config.snapshot.interval.0)),
                 ..RaftLimits::default()
             },
         };
@@ -346,7 +358,8 @@ fn build_node(
         let min_uptime = options.config.min_uptime;
         let instances = Instances::new(guard.clone(), create_executors(), layout.clone(), node, min_uptime);
         // Wait for the guard's first answer. Until then, the empty inventory would claim that nothing runs here.
-        if !work.block_on(instances.wait_for_first_survey(GUARD_TIMEOUT)) {
+        let has_answered = |wait| work.block_on(instances.wait_for_first_survey(wait));
+        if !has_answered(choose_engine_wait(held_until, system::boot_now())) && !has_answered(GUARD_TIMEOUT) {
             bail!("the guard did not tell what runs here within {} s", GUARD_TIMEOUT.as_secs());
         }
         Some(instances)
@@ -459,6 +472,7 @@ fn start_member_loops(context: &Arc<NodeContext>) {
     work.spawn(backups::save_backups(context.clone()));
     work.spawn(reach::address_announcement::announce_new_address(context.clone()));
     work.spawn(reach::service_watch::watch_entrances(context.clone()));
+    work.spawn(reach::service_watch::watch_accept_queues(context.clone()));
     work.spawn(fencing::survey_fence_tools(context.clone()));
     if let Some(parent) = context.options.config.parent.clone() {
         control.spawn(cell::join_parent(context.clone(), parent));
@@ -504,6 +518,17 @@ fn guard_arguments(config: &Config) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn engines_get_half_of_the_remaining_lease_unless_there_is_none_to_save() {
+        let wait = |lease_end: Option<u64>| choose_engine_wait(lease_end.map(BootMs), BootMs(100_000));
+        assert_eq!(wait(Some(105_000)), Duration::from_millis(2_500));
+        assert_eq!(wait(Some(102_000)), LEAST_ENGINE_WAIT);
+        assert_eq!(wait(Some(700_000)), GUARD_TIMEOUT);
+        for lease_end in [None, Some(95_000), Some(101_999)] {
+            assert_eq!(wait(lease_end), GUARD_TIMEOUT, "{lease_end:?}");
+        }
+    }
 
     #[test]
     fn a_port_open_on_every_address_is_told_by_one_that_others_reach() {

@@ -72,7 +72,7 @@ pub enum ChangeError {
         reason: String,
     },
     /// The outcome is unknown: the change may still take effect.
-    #[error("the outcome is unknown; see raft's status")]
+    #[error("the change has not finished in time; see `quorate raft status`")]
     Unknown,
 }
 

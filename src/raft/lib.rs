@@ -20,6 +20,7 @@ pub mod offline_recovery;
 mod proposal_queue;
 mod read_index;
 mod reverted_logs;
+mod snapshot_timer;
 mod snapshots;
 mod state_machine;
 mod status;

@@ -190,7 +190,9 @@ impl RaftHandle {
                 });
             }
         }
-        let timeout = shared.timing.get().leader_lost_after() * 2;
+        // The successor and then the voters store the vote, and each stores it again once it is won.
+        let syncs = Duration::from_millis(shared.sync_times.usual_ms() * 4);
+        let timeout = shared.timing.get().leader_lost_after() * 2 + syncs;
         self.run_change(async move {
             shared.raft.trigger().transfer_leader(id).await.map_err(|_| NotLeading::Shutdown)?;
             let led = status.wait_for(|status| status.leader == Some(id) && status.term > 0);

@@ -23,6 +23,7 @@ use super::status::{self, ContactTimes, RaftStanding};
 use super::types::Raft;
 use crate::batch_queue::batch_channel;
 use crate::log_retention::{MeteredMachine, purge_surplus};
+use crate::snapshot_timer::snapshot_on_time;
 use crate::state_machine::StateMachineAdapter;
 use crate::storage::log_store;
 use crate::storage::log_store::LogThread;
@@ -41,6 +42,8 @@ pub struct RaftLimits {
     pub snapshot_entries: u64,
     /// A snapshot is also taken after this many bytes of proposals.
     pub snapshot_bytes: u64,
+    /// A snapshot is also taken this long after the last one, if anything was written.
+    pub snapshot_interval: Option<Duration>,
     /// How many entries before a snapshot are retained for members that lag slightly.
     pub keep_entries: u64,
     /// How long a proposal may take before it times out.
@@ -59,6 +62,7 @@ impl Default for RaftLimits {
         Self {
             snapshot_entries: 10_000,
             snapshot_bytes: 64 * 1024 * 1024,
+            snapshot_interval: None,
             keep_entries: 250,
             propose_timeout: Duration::from_secs(5),
         }
@@ -242,6 +246,9 @@ async fn start_raft(
     runtime.spawn(heartbeats::send_heartbeats(shared.clone(), shared.standing.clone()));
     runtime.spawn(elections::run_election_timer(shared.clone()));
     runtime.spawn(purge_surplus(raft.clone(), surplus_index));
+    if let Some(interval) = limits.snapshot_interval {
+        runtime.spawn(snapshot_on_time(raft.clone(), interval));
+    }
     runtime.spawn(snapshot_on_growth(raft, bytes_since_snapshot, limits.snapshot_bytes));
     let inbox = Arc::new(RaftInbox::new(cluster, shared.clone()));
     Ok((RaftHandle { shared, proposer, reads, runtime }, inbox, log))

@@ -14,7 +14,7 @@ use http::Uri;
 use hyper_util::rt::TokioIo;
 use quorate_host::lock::lock;
 use quorate_model::ids::{ClusterId, Endpoint, Segment};
-use tokio::net::TcpStream;
+use tokio::net::{TcpStream, lookup_host};
 use tokio::time::Instant;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::{Channel, Endpoint as TonicEndpoint};
@@ -50,6 +50,9 @@ pub enum TrafficClass {
 /// How long an attempt may hang before the next segment is tried in parallel. Must be shorter than the timeout of
 /// Raft's requests, or a dead first segment would never be abandoned in time.
 const NEXT_SEGMENT_DELAY: Duration = Duration::from_millis(25);
+/// The kernel repeats a lost SYN only after one second, and then after two more. An election and the leases would each wait
+/// that long after the network has returned.
+const REDIAL_DELAY: Duration = Duration::from_millis(250);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// A connection is closed after this many consecutive unanswered calls that span at least twice `max_silence`.
 const MAX_UNANSWERED: u32 = 3;
@@ -346,7 +349,19 @@ async fn dial_endpoint(
     endpoint: Endpoint,
     address_overrides: AddressOverrides,
 ) -> io::Result<(TcpStream, Endpoint)> {
-    let stream = TcpStream::connect(address_overrides.dial_endpoint(&endpoint)).await;
+    let stream = keep_dialling(&address_overrides.dial_endpoint(&endpoint)).await;
     let stream = stream.map_err(|error| io::Error::new(error.kind(), format!("{endpoint}: {error}")))?;
     Ok((stream, endpoint))
+}
+
+/// Begins further attempts beside those that hang, until one of them gets an answer. The caller sets the time limit.
+async fn keep_dialling(address: &str) -> io::Result<TcpStream> {
+    let addresses = Vec::from_iter(lookup_host(address).await?);
+    let mut attempts = FuturesUnordered::new();
+    loop {
+        attempts.push(TcpStream::connect(addresses.as_slice()));
+        if let Ok(Some(outcome)) = tokio::time::timeout(REDIAL_DELAY, attempts.next()).await {
+            return outcome;
+        }
+    }
 }

@@ -176,3 +176,31 @@ fn who_logs_in_uses_the_cluster_from_anywhere() {
     assert!(at_home(&["logout", "prod"]).status.success());
     assert_eq!(at_home(&["--context", "prod", "nodes"]).status.code(), Some(4));
 }
+
+#[test]
+fn a_login_outlives_the_node_that_it_was_made_with() {
+    let mut cluster = Cluster::formed(3);
+    let (_, token) = create_token(&cluster, "ann", &["--role", "viewer"]);
+    let home = cluster.dir.path().join("home");
+    let at_home = |arguments: &[&str]| {
+        let mut command = quorate();
+        command.env("XDG_CONFIG_HOME", &home).env("XDG_STATE_HOME", &home);
+        let output = command.args(["-o", "json"]).args(arguments).output().unwrap();
+        serde_json::from_slice::<serde_json::Value>(&output.stdout).map_err(|_| format!("{output:?}"))
+    };
+    let endpoint = format!("127.0.0.1:{}", cluster.members[0].grpc);
+    let login = ["login", &endpoint, "--name", "prod", "--token-file", token.to_str().unwrap()];
+    await_some("n1 accepts the token", || at_home(&login));
+
+    cluster.kill(0);
+    let status = await_some("another node answers", || at_home(&["--context", "prod", "status"]));
+    assert!(status["me"] == "n2" || status["me"] == "n3", "{status}");
+    await_some("doctor checks the cluster from a host without a node", || {
+        let report = at_home(&["--context", "prod", "doctor"])?;
+        let has_checked = report["items"].as_array().unwrap().iter().any(|item| item["about"] == "quorum");
+        if has_checked { Ok(()) } else { Err(report.to_string()) }
+    });
+
+    at_home(&["logout", "prod"]).unwrap();
+    assert_eq!(std::fs::read_dir(home.join("quorate/clusters")).unwrap().count(), 0);
+}

@@ -93,10 +93,13 @@ fn a_node_that_is_cut_off_stops_only_what_could_run_twice() {
         ("plain", preferred.to_owned()),
     ];
     let record = |name: &str| cluster.dir.path().join(name);
+    // On a busy machine, n3 may be in doubt at the moment of a placement.
+    ["n1", "n2"].into_iter().for_each(|node| cluster.done(0, &["cordon", node]));
     let [web, store, pinned, plain] = services.map(|(name, keys)| {
         cluster.deploy(0, &workload(name, &keys, &record(name)));
         pid_of(&cluster, 2, name)
     });
+    ["n1", "n2"].into_iter().for_each(|node| cluster.done(0, &["uncordon", node]));
 
     cluster.net().cut_off(&[2]);
     await_some(

@@ -45,6 +45,7 @@ mod hostile;
 mod hosts;
 mod images;
 mod imports;
+mod incidents;
 mod install;
 mod jobs;
 mod joins;

@@ -214,3 +214,11 @@ fn a_snapshot_that_is_too_old_raises_an_alert_and_is_used_only_by_an_operator() 
     cluster.done(0, &["state", "db/0", "--use-copy", "n3", "--confirm", "db/0"]);
     await_visits(&cluster, STANDBY, &["n2", "n3"]);
 }
+
+#[test]
+fn the_first_copy_is_soon_replaced_because_it_may_show_half_created_data() {
+    let cluster = form_with_lease("60s");
+    let began = boot_now();
+    deploy_ledger(&cluster, json!({"every": "1h", "pause": "5s", "max_loss": "all"}));
+    check_next_copy(&cluster, BootMs(began.0 + 5_000));
+}

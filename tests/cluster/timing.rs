@@ -1,8 +1,10 @@
 //! Leases and elections on troubled hosts. Slow disks are played by a library that delays the syncs of the nodes and their guards.
 
 use std::process::Command;
+use std::time::Duration;
 
-use quorate_rig::wait::await_some;
+use quorate_model::observation::STRAIN_WINDOW;
+use quorate_rig::wait::{await_some, await_within};
 use rustix::process::Signal;
 use serde_json::Value;
 
@@ -63,16 +65,16 @@ fn slow_syncs_cost_neither_a_lease_nor_the_leader() {
 #[test]
 fn elections_end_on_slow_disks_and_an_alert_names_the_disk() {
     let cluster = form_with_slow_disks();
-    await_some("the alert is raised", || {
-        let next = &cluster.members[(cluster.leader(0)? + 1) % 3].name;
-        cluster.json(0, &["raft", "transfer", next])?;
+    // The alert needs three elections within its window, and each transfer takes about ten syncs.
+    await_within(Duration::from_millis(STRAIN_WINDOW.0) * 2, "the alert is raised", || {
         let node = cluster.node(0, 0)?;
-        let alerts = node["host_alerts"].as_array().into_iter().flatten();
-        alerts
-            .map(|alert| &alert["kind"])
-            .any(|kind: &Value| kind == "slow_disk")
-            .then_some(())
-            .ok_or(node.to_string())
+        if node["host_alerts"].as_array().into_iter().flatten().any(|alert| alert["kind"] == "slow_disk") {
+            return Ok(());
+        }
+        let next = &cluster.members[(cluster.leader(0)? + 1) % 3].name;
+        let outcome = cluster.json(0, &["raft", "transfer", next]).map(drop);
+        println!("transfer to {next}: {outcome:?}");
+        Err(node.to_string())
     });
 }
 
@@ -98,7 +100,7 @@ fn a_leader_whose_quorum_returns_waits_a_whole_lease_for_the_other_nodes() {
     let [early, late] = [1, 2].map(|step| (leader + step) % 3);
     cluster.signal(early, Signal::STOP);
     cluster.signal(late, Signal::STOP);
-    let lease = std::time::Duration::from_millis(2_500);
+    let lease = Duration::from_millis(2_500);
     std::thread::sleep(lease * 2);
     let returned = std::time::Instant::now();
     cluster.signal(early, Signal::CONT);

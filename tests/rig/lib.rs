@@ -6,5 +6,6 @@ pub mod judge;
 pub mod lists;
 pub mod parts;
 pub mod ports;
+pub mod s3;
 pub mod unit_host;
 pub mod wait;

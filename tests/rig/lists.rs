@@ -31,8 +31,8 @@ pub fn fetch_list(
     run_program: impl FnOnce(&[&str]) -> Result<Value, String>,
 ) -> Result<Value, String> {
     let is_local = source == ListSource::Local;
-    let response =
-        request(data_dir, &format!("{name}?local={is_local}")).map_err(|error| error.to_string())?;
+    let response = request(data_dir, "GET", &format!("{name}?local={is_local}"), "")
+        .map_err(|error| error.to_string())?;
     let (head, body) = response.split_once("\r\n\r\n").ok_or("the node closed the connection")?;
     let json: Value = serde_json::from_str(body).unwrap_or_default();
     if head.split(' ').nth(1) == Some("200") && json.is_object() {
@@ -46,15 +46,29 @@ pub fn fetch_list(
     }
 }
 
-fn request(data_dir: &Path, route: &str) -> Result<String, Box<dyn std::error::Error>> {
+/// Asks for a change by REST, for a test that cannot afford a program which polls until the change is done.
+#[track_caller]
+pub fn post_change(data_dir: &Path, route: &str, body: &Value) {
+    let response = request(data_dir, "POST", route, &body.to_string()).unwrap();
+    assert_eq!(response.split(' ').nth(1), Some("200"), "{route} {body}: {response}");
+}
+
+fn request(
+    data_dir: &Path,
+    method: &str,
+    route: &str,
+    body: &str,
+) -> Result<String, Box<dyn std::error::Error>> {
     let lock = NodeLockFile::read(data_dir)?.ok_or("the node has not started yet")?;
     let secret = std::fs::read_to_string(data_dir.join("secret"))?;
     let mut stream = TcpStream::connect(&lock.http)?;
     // The host of a frozen node accepts connections, but nothing answers them.
-    stream.set_read_timeout(Some(SOON / 6))?;
+    stream.set_read_timeout(Some(if body.is_empty() { SOON / 6 } else { SOON }))?;
     let request = format!(
-        "GET /api/v1/{route} HTTP/1.0\r\nHost: node\r\nAuthorization: Bearer {}\r\n\r\n",
-        secret.trim()
+        "{method} /api/v1/{route} HTTP/1.0\r\nHost: node\r\nAuthorization: Bearer {}\r\n\
+         Content-Type: application/json\r\nContent-Length: {}\r\n\r\n{body}",
+        secret.trim(),
+        body.len()
     );
     stream.write_all(request.as_bytes())?;
     let mut response = String::new();

@@ -3,6 +3,9 @@
 //! FIXTURE is a fixture of the tests, or a JSON file that `tests/long.sh states` has saved. `ascii` is for a terminal that
 //! knows no other letters, and `theme:NAME` prints true colours. A key is a name such as `3`, `j`, `enter` or `ctrl-s`, or
 //! one of `type:TEXT`, `wait:MS`, `size:WIDTHxHEIGHT` and `foresees`.
+//!
+//! `real` is a cluster of seven nodes and 40 services with long names, and `real_lost`, `real_drain` and `real_split` are
+//! its incidents.
 
 #[path = "../tests/fixtures/mod.rs"]
 mod fixtures;
@@ -12,6 +15,7 @@ mod keys;
 use std::error::Error;
 use std::sync::Arc;
 
+use fixtures::real_names::with_real_names;
 use keys::Keys;
 use quorate_paint::theme::{TerminalEnv, Theme};
 use quorate_tui::{ClusterConnection, CockpitSettings, Msg};
@@ -19,8 +23,8 @@ use quorate_view::{ClusterView, JsonAnswer, Outlook};
 use ratatui::buffer::{Buffer, Cell};
 use ratatui::style::{Color, Modifier};
 
-const USAGE: &str = "usage: screens healthy|lost|drain|empty|no_quorum|split|fenced|to_be_fenced|big|FILE.json \
-                     WIDTHxHEIGHT [ascii|theme:NAME] [KEYS..]";
+const USAGE: &str = "usage: screens healthy|lost|drain|empty|no_quorum|split|fenced|to_be_fenced|big|\
+                     real|real_lost|real_drain|real_split|FILE.json WIDTHxHEIGHT [ascii|theme:NAME] [KEYS..]";
 
 const MODIFIER_CODES: [(Modifier, u8); 6] = [
     (Modifier::BOLD, 1),
@@ -88,6 +92,10 @@ fn load_fixture(name: &str) -> Result<Fixture, Box<dyn Error>> {
         "fenced" => fixtures::fenced(),
         "to_be_fenced" => fixtures::to_be_fenced(),
         "big" => fixtures::big(1_000, 50_000),
+        "real" => with_real_names(&fixtures::healthy()),
+        "real_lost" => with_real_names(&fixtures::lost()),
+        "real_drain" => with_real_names(&fixtures::drain()),
+        "real_split" => with_real_names(&fixtures::split()),
         path if path.ends_with(".json") => {
             let saved: serde_json::Value = serde_json::from_slice(&std::fs::read(path)?)?;
             let (view, _) = ClusterView::from_json(saved["view"].to_string().as_bytes())?;

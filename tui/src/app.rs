@@ -10,6 +10,7 @@ use quorate_model::spec::SpecDefaults;
 use quorate_paint::chord::Chord;
 use quorate_paint::clock::LocalClock;
 use quorate_paint::graph::{LoadGraph, LoadKind};
+use quorate_paint::labels::ClusterNames;
 use quorate_paint::theme::{TerminalEnv, Theme, ThemeError};
 use quorate_status::Situation;
 use quorate_view::{
@@ -103,6 +104,7 @@ pub struct App {
     pub(crate) draft_spec: Option<String>,
     next_id: u64,
     pub(crate) board: Board,
+    pub(crate) names: ClusterNames,
     /// The node that sent the first view, which is the node that the quit command stops.
     pub(crate) first_node: Option<NodeId>,
     /// A service that was just deployed. The cursor moves to it when it appears, unless a key is pressed first.
@@ -206,6 +208,7 @@ impl App {
             draft_spec: None,
             next_id: 1,
             board: Board::default(),
+            names: ClusterNames::default(),
             first_node: None,
             awaited_service: None,
             outlook: Arc::default(),
@@ -261,6 +264,7 @@ impl App {
         }
         self.situation = situation;
         self.refresh_alerts(before.as_deref(), &view);
+        self.names.follow_view(before.as_deref(), &view);
         self.board.follow_view(before.as_deref(), &view);
         let urgent = self.list_urgent_services(&view);
         let has_urgent = !urgent.is_empty();

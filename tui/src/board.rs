@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_model::ids::{NodeId, ServiceName};
+use quorate_paint::labels::ClusterNames;
 use quorate_state::plan_report::Question;
 use quorate_status::departures::Departures;
 use quorate_view::delta::changed_rows;
@@ -18,6 +19,8 @@ use crate::table_model::TableId;
 
 const MIN_COLUMN_WIDTH: u16 = 11;
 const MAX_COLUMN_WIDTH: u16 = 48;
+/// The columns that long names of services leave to groups of nodes.
+const GROUP_COLUMNS: u16 = 4;
 /// The cursor, the sign of the state, the priority, and the gaps between the parts left of the nodes.
 const TITLE_PADDING: u16 = 11;
 /// The columns between two cells. The second one belongs to the cursor or the tint of the right cell.
@@ -174,7 +177,7 @@ impl Board {
         self.opened.pop().is_some()
     }
 
-    fn make_columns(&mut self, view: &ClusterView, width: u16) {
+    fn make_columns(&mut self, view: &ClusterView, names: &ClusterNames, width: u16) {
         let mut nodes: Vec<&NodeView> = match self.opened.last() {
             Some(group) => {
                 group.nodes.iter().filter_map(|node| view.nodes.get(node)).map(AsRef::as_ref).collect()
@@ -190,6 +193,15 @@ impl Board {
         let longest_name = self.longest_name.min(usize::from(width / 5)) as u16;
         self.name_width =
             longest_name.min(room.saturating_sub(MIN_COLUMN_WIDTH * planned)).max(longest_name.clamp(6, 7));
+        if names.has_long_services() {
+            // Nodes that are grouped anyway need few columns, and leave the rest to the names.
+            let is_grouped =
+                nodes.len() > usize::from(room.saturating_sub(self.name_width) / MIN_COLUMN_WIDTH);
+            let spare =
+                room.saturating_sub(MIN_COLUMN_WIDTH * if is_grouped { GROUP_COLUMNS } else { planned });
+            let wanted = self.longest_name.min(usize::from(width / 4)) as u16;
+            self.name_width = self.name_width.max(wanted.min(spare));
+        }
         room = room.saturating_sub(self.name_width);
         self.has_hour = width >= 100 && room > HOUR_WIDTH + ROOMY_COLUMN_WIDTH * planned;
         room -= if self.has_hour { HOUR_WIDTH + 1 } else { 0 };
@@ -325,7 +337,7 @@ impl App {
         let mut board = std::mem::take(&mut self.board);
         let width = self.size.0 - self.side_pane_width();
         if board.made_for != Some(width) {
-            board.make_columns(&view, width);
+            board.make_columns(&view, &self.names, width);
         }
         self.services_near_cursor().for_each(|service| board.fill_row(&view, &service.name));
         if board.cursor_column().is_none() {

@@ -3,8 +3,8 @@
 use quorate_model::access::Act;
 
 use crate::commands::{
-    ANY, BLOCKED, CommandEntry, Confirmation, DEMO, INSTANCE, JOB, LIST, LOG, NODE, OPERATION, PANES, PAST,
-    SERVICE, SIM, SUBJECTS,
+    ANY, BLOCKED, CommandEntry, Confirmation, DEMO, INCIDENT, INSTANCE, JOB, LIST, LOG, NODE, OPERATION,
+    PANES, PAST, SERVICE, SIM, SUBJECTS,
 };
 
 const fn view_command(
@@ -115,6 +115,8 @@ commands! {
     Raft: Look => view_command("raft", &["9"], ANY, "", "voters, leader and how far the log is"),
     Jobs: Look => view_command("jobs", &["0"], ANY, "", "jobs on a time line, and their runs"),
     Alerts: Look => view_command("alerts", &["!"], ANY, "", "list the nodes and services that need attention"),
+    Incidents: Look => CommandEntry { none_of: SIM, ..view_command("incidents", &["i"], ANY, "",
+        "list past incidents with their downtime") },
     SimPause: Look => sim_command("sim-pause", &["space"], "pause", "pause or resume the simulation"),
     SimStep: Look => sim_command("sim-step", &["."], "step", "step to the next event and pause"),
     SimFaster: Look => sim_command("sim-faster", &["+"], "", "speed up the simulation"),
@@ -152,7 +154,7 @@ commands! {
     Back: Look => view_command("back", &["esc"], ANY, "", "clear the filter, or return to the previous screen"),
     Why: Look => view_command("why", &["w"], NODE | SERVICE | JOB | INSTANCE | OPERATION, "why",
         "why it runs, stops or waits, and what is next"),
-    ShowLogs: Look => view_command("show-logs", &["l"], SERVICE | JOB | INSTANCE, "logs",
+    ShowLogs: Look => view_command("show-logs", &["l"], SERVICE | JOB | INSTANCE | INCIDENT, "logs",
         "follow the output of this service or instance"),
     RunJob: ChangeServices => job_command("run-job", &["r"], "run", "run this job now"),
     PauseJob: ChangeServices => job_command("pause-job", &["Z"], "pause", "pause the schedule; active runs continue"),

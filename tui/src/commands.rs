@@ -34,6 +34,8 @@ pub(crate) const BLOCKED: u16 = 1_024;
 pub(crate) const PAST: u16 = 2_048;
 /// A job or one of its runs is selected.
 pub(crate) const JOB: u16 = 4_096;
+/// A past incident is selected.
+pub(crate) const INCIDENT: u16 = 8_192;
 /// The kinds of things that can be selected.
 pub(crate) const SUBJECTS: u16 = NODE | SERVICE | INSTANCE | OPERATION | JOB;
 

@@ -18,6 +18,7 @@ use crate::msg::{CockpitRequest, DemoAction, SimAction};
 use crate::navigation::{
     change_table, go_back, go_to_screen, half_page, move_cursor, move_focus, move_sideways, show_logs,
 };
+use crate::places::Place;
 use crate::popup_state::picker::Picker;
 use crate::popup_state::{Help, Popup, Prompt, PromptKind, WhyPopup};
 use crate::rows::{RowSubject, TableRow};
@@ -123,6 +124,13 @@ fn dispatch_command(app: &mut App, cmd: UiCommand, by: Chord) -> Vec<CockpitRequ
         UiCommand::Jobs => go_to_screen(app, ScreenId::Jobs),
         UiCommand::Raft => go_to_screen(app, ScreenId::Raft),
         UiCommand::Alerts => app.open_picker(alert_picker(app), "nothing needs attention"),
+        UiCommand::Incidents => {
+            // The list exists only in the present, so this key also ends the replay of an incident.
+            if app.past.is_some() {
+                app.leave_past();
+            }
+            go_to_screen(app, ScreenId::Place(Place::Incidents));
+        }
         UiCommand::Left => move_sideways(app, -1),
         UiCommand::Right => move_sideways(app, 1),
         UiCommand::Fold => change_table(app, |table| table.is_unfolded = !table.is_unfolded),
@@ -200,6 +208,10 @@ fn dispatch_command(app: &mut App, cmd: UiCommand, by: Chord) -> Vec<CockpitRequ
         UiCommand::FreezeView => toggle_freeze(app),
         UiCommand::Theme => app.choose_theme(app.theme.next_name()),
         UiCommand::CopySummary => {
+            if let Some(report) = app.selected_incident() {
+                let text = report.to_markdown();
+                return copy_text(app, "report", text);
+            }
             return copy_text(
                 app,
                 "summary of the cluster",
@@ -271,6 +283,10 @@ fn dispatch_command(app: &mut App, cmd: UiCommand, by: Chord) -> Vec<CockpitRequ
 }
 
 pub(crate) fn open_selected(app: &mut App) -> Vec<CockpitRequest> {
+    if let Some(start) = app.selected_incident().map(|report| report.span.from) {
+        go_to_screen(app, ScreenId::Overview);
+        return app.go_to_time(start);
+    }
     if let Some(TableRow::Fold(fold)) = app.current_row().filter(|_| !app.board.cursor.is_on_node).cloned() {
         change_table(app, |table| table.toggle_fold(&fold));
         return Vec::new();

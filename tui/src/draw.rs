@@ -17,6 +17,7 @@ use crate::footer::{draw_keys, draw_message, draw_notice};
 use crate::header::{draw_tabs, draw_title};
 use crate::location::ScreenId;
 use crate::msg::ClusterConnection;
+use crate::places::Place;
 use crate::popup_state::Popup;
 use crate::rows::TableRow;
 use crate::{popups, rows, screens, status_lines, timeline};
@@ -72,7 +73,7 @@ pub(crate) fn find_click_target(app: &App, at: Position) -> Option<ClickTarget> 
 }
 
 fn draw_canvas<'a>(app: &'a App, buf: &'a mut Buffer) -> Canvas<'a> {
-    let mut canvas = Canvas::new(buf, &app.theme);
+    let mut canvas = Canvas::new(buf, &app.theme, &app.names);
     let area = canvas.buf.area;
     canvas.fill_area(area, TextRole::Base);
     let frame = FrameAreas::of(area);
@@ -148,6 +149,7 @@ fn draw_body(canvas: &mut Canvas<'_>, area: Rect, app: &App, view: &ClusterView)
         ScreenId::Events => screens::lists::draw_events(canvas, body, app, view),
         ScreenId::Instances => screens::lists::draw_instances(canvas, body, app, view),
         ScreenId::Agents => screens::lists::draw_agents(canvas, body, app, view),
+        ScreenId::Place(Place::Incidents) => screens::past_incidents::draw(canvas, body, app, view),
         ScreenId::Place(place) => screens::place::draw(canvas, body, app, view, *place),
         ScreenId::Logs => screens::logs::draw(canvas, body, app),
         ScreenId::Links => screens::links::draw(canvas, body, app, view),

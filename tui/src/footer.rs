@@ -3,6 +3,7 @@
 
 use quorate_paint::chord::Chord;
 use quorate_paint::format;
+use quorate_paint::surface::split_left;
 use quorate_paint::theme::TextRole;
 use quorate_view::ClusterKind;
 use ratatui::layout::Rect;
@@ -15,6 +16,7 @@ use crate::commands;
 use crate::commands::{LOG, PAST, SIM, UiCommand};
 use crate::keymap::KeyMatch;
 use crate::location::ScreenId;
+use crate::places::Place;
 use crate::rows::{RowSubject, level_glyph, level_role};
 
 /// Below this width, the key of the palette leaves its room to the keys for the selection.
@@ -26,6 +28,7 @@ type Button = (Line<'static>, Option<ClickTarget>);
 fn list_usual_commands(screen: &ScreenId, subject: &RowSubject) -> &'static [UiCommand] {
     use UiCommand as C;
     match (screen, subject) {
+        (ScreenId::Place(Place::Incidents), _) => &[C::ShowLogs, C::CopySummary],
         (ScreenId::Logs | ScreenId::Place(_) | ScreenId::Raft, _) => &[],
         (ScreenId::Links | ScreenId::Events, _) => &[C::Why],
         (ScreenId::Fencing, _) => &[C::Why, C::TestFence, C::Fence, C::Attest],
@@ -63,6 +66,9 @@ fn key_hint(canvas: &Canvas<'_>, app: &App, cmd: UiCommand, context: u16) -> Opt
     let label = match cmd {
         UiCommand::Follow if app.logs.is_following() => "hold",
         UiCommand::Leave if app.settings.leaving_ends_all => "end demo",
+        UiCommand::Actions if context & commands::INCIDENT != 0 => "replay",
+        UiCommand::CopySummary if context & commands::INCIDENT != 0 => "copy report",
+        UiCommand::CopySummary => return None,
         _ => entry.footer_text,
     };
     let asks_for_node = entry.needs_node() && !entry.is_available_in(app.command_context());
@@ -126,7 +132,7 @@ pub(crate) fn draw_notice(canvas: &mut Canvas<'_>, row: Rect, notice: &Notice) {
 }
 
 /// Draws what the message line shows between notices: the banner, the step of a demo, or how a single node gets company.
-/// A banner can have more than one row.
+/// Home adds the incidents of the last day. A banner can have more than one row.
 pub(crate) fn draw_message(canvas: &mut Canvas<'_>, area: Rect, app: &App) {
     if app.banner.is_empty() {
         let is_alone = app
@@ -135,8 +141,14 @@ pub(crate) fn draw_message(canvas: &mut Canvas<'_>, area: Rect, app: &App) {
             .is_some_and(|view| view.nodes.len() == 1 && view.cluster.kind == ClusterKind::Real);
         if let Some(step) = app.demo_step() {
             canvas.draw_text(area, 0, &format!(" {}", format::clean(&step)), TextRole::Accent);
-        } else if is_alone && app.past.is_none() {
-            canvas.draw_text(area, 0, " To add hosts, run `quorate join-token`", TextRole::Dim);
+            return;
+        }
+        let hint =
+            if is_alone && app.past.is_none() { " To add hosts, run `quorate join-token`" } else { "" };
+        canvas.draw_text(area, 0, hint, TextRole::Dim);
+        if let Some(texts) = app.summarize_last_day() {
+            let rest = split_left(area, hint.len() as u16, u16::from(is_alone)).1;
+            canvas.draw_text(rest, 0, format::first_fitting(&texts, rest.width), TextRole::Notice);
         }
         return;
     }

@@ -22,6 +22,7 @@ mod filter;
 mod folds;
 mod footer;
 mod header;
+mod incident_list;
 mod keymap;
 mod location;
 mod log_pane;

@@ -7,6 +7,7 @@ use quorate_model::access::Role;
 use quorate_model::ids::{NodeId, Revision};
 use quorate_model::units::WallMs;
 use quorate_state::command::Command;
+use quorate_view::incidents::{IncidentList, TimeSpan};
 use quorate_view::{ClusterView, HistoryStep, Outlook, OutlookQuery, PastView, Severity};
 
 use crate::memory::CockpitMemory;
@@ -82,6 +83,8 @@ pub enum Msg {
         /// True if there are more rows than these.
         is_cut: bool,
     },
+    /// The answer to [`CockpitRequest::List`] for [`Place::Incidents`], or why there is none.
+    Incidents(Result<Arc<IncidentList>, String>),
     /// The program of [`CockpitRequest::LendTerminal`] has ended: the edited text, if any, or the failure.
     TerminalReturned(Result<Option<String>, String>),
     /// All further views come from another cluster, which is saved under this name.
@@ -313,6 +316,8 @@ pub enum LogRequest {
         /// The most existing lines to send.
         tail: u32,
         follow: bool,
+        /// Send the lines of this time instead of the last ones.
+        during: Option<TimeSpan>,
     },
     Close {
         stream: u64,

@@ -1,5 +1,9 @@
 //! Navigation between screens, panes, rows and cells, including the way back.
 
+use quorate_model::units::Millis;
+use quorate_view::Severity;
+use quorate_view::incidents::{AffectedSubject, IncidentReport, TimeSpan};
+
 use crate::app::{App, can_focus};
 use crate::location::{Location, Pane, ScreenId};
 use crate::msg::{CockpitRequest, LogRequest};
@@ -13,6 +17,10 @@ use crate::target::name_run_output;
 const MAX_HISTORY: usize = 32;
 /// How long rows keep their order after the cursor has moved.
 const ORDER_HOLD_MS: u64 = 1_500;
+/// The log of an incident has this much before and after it.
+const LOG_MARGIN: Millis = Millis(30_000);
+/// The log of a longer incident ends here, because the pane drops its oldest lines, which would show the cause.
+const LONGEST_LOG: Millis = Millis(600_000);
 
 /// Switches to a screen, and records the current screen in the navigation history.
 pub(crate) fn go_to_screen(app: &mut App, screen: ScreenId) {
@@ -171,6 +179,9 @@ pub(crate) fn count_text_lines(app: &App) -> usize {
 
 /// Opens the log of the current subject.
 pub(crate) fn show_logs(app: &mut App) -> Vec<CockpitRequest> {
+    if let Some(report) = app.selected_incident().cloned() {
+        return show_incident_logs(app, &report);
+    }
     let slot = match app.current_subject() {
         RowSubject::Instance(key) => app.find_instance(&key).map(|i| i.slot.clone()),
         RowSubject::Service(name) => find_sole_failure(app).or_else(|| Some(name.to_string())),
@@ -178,11 +189,24 @@ pub(crate) fn show_logs(app: &mut App) -> Vec<CockpitRequest> {
         RowSubject::Node(_) | RowSubject::Operation(_) | RowSubject::Nothing => None,
     };
     slot.map_or_else(Vec::new, |slot| {
-        let requests = open_logs(app, slot);
+        let requests = open_logs(app, slot, None);
         app.popups.clear();
         go_to_screen(app, ScreenId::Logs);
         requests
     })
+}
+
+/// Opens the log of the service that was down longest, at the time of the incident.
+fn show_incident_logs(app: &mut App, report: &IncidentReport) -> Vec<CockpitRequest> {
+    let Some(service) = report.affected.iter().find_map(AffectedSubject::service) else {
+        app.show_notice(Severity::Notice, "this incident affected no service");
+        return Vec::new();
+    };
+    let TimeSpan { from, until } = report.span;
+    let during = TimeSpan { from: from - LOG_MARGIN, until: until.min(from + LONGEST_LOG) + LOG_MARGIN };
+    let requests = open_logs(app, service.to_string(), Some(during));
+    go_to_screen(app, ScreenId::Logs);
+    requests
 }
 
 /// Returns the one failing instance of the service under the board's cursor, whose output the others would bury. A
@@ -198,7 +222,7 @@ fn find_sole_failure(app: &App) -> Option<String> {
 const LOG_TAIL_LINES: u32 = 1_000;
 
 /// Returns the requests that close the current log and open another.
-fn open_logs(app: &mut App, slot: String) -> Vec<CockpitRequest> {
+fn open_logs(app: &mut App, slot: String, during: Option<TimeSpan>) -> Vec<CockpitRequest> {
     let mut requests: Vec<CockpitRequest> = app
         .logs
         .stream
@@ -211,7 +235,8 @@ fn open_logs(app: &mut App, slot: String) -> Vec<CockpitRequest> {
         stream,
         target: slot,
         tail: LOG_TAIL_LINES,
-        follow: true,
+        follow: during.is_none(),
+        during,
     }));
     requests
 }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use quorate_model::access::Act;
 use quorate_model::ids::{NodeId, Revision, ServiceName};
+use quorate_view::incidents::IncidentList;
 use quorate_view::{ClusterView, InstanceView, NodeState, Outlook, OutlookQuery};
 
 use crate::app::App;
@@ -29,6 +30,8 @@ const OUTLOOK_INTERVAL_MS: u64 = 2_000;
 const LAST_LINES_INTERVAL_MS: u64 = 15_000;
 const ANSWER_TIMEOUT_MS: u64 = 20_000;
 const PLACE_INTERVAL_MS: u64 = 3_000;
+/// Longer, because several nodes send their whole records.
+const INCIDENTS_INTERVAL_MS: u64 = 10_000;
 const LAST_LINES: u32 = 4;
 /// The number of past lines for the pane beside the board.
 const SIDE_PANE_LINES: u32 = 60;
@@ -69,6 +72,8 @@ pub(crate) struct QueryState {
     /// The place that was last fetched, and when it is due again.
     pub asked_place: Option<(Place, u64)>,
     content: Option<RowContent>,
+    pub incidents: Arc<IncidentList>,
+    pub incidents_due_ms: u64,
 }
 
 /// The content of the configuration that was selected last.
@@ -124,6 +129,7 @@ impl App {
             due.extend(self.ask_for_outlook());
             due.extend(self.ask_for_place());
             due.extend(self.ask_for_content());
+            due.extend(self.ask_for_incidents());
         }
         self.judge_live_log();
         let live_slot = self.find_live_slot();
@@ -294,6 +300,7 @@ impl App {
             target: slot,
             tail: SIDE_PANE_LINES,
             follow: true,
+            during: None,
         }))
     }
 
@@ -310,7 +317,7 @@ impl App {
             let stream = self.next_request_id();
             (self.queries.lines_asked_of, self.queries.lines_asked_ms) = (run, self.now_ms);
             self.queries.coming_lines.open_stream(stream, &target);
-            CockpitRequest::Logs(LogRequest::Open { stream, target, tail, follow: false })
+            CockpitRequest::Logs(LogRequest::Open { stream, target, tail, follow: false, during: None })
         })
     }
 
@@ -328,7 +335,8 @@ impl App {
     pub(crate) fn receive_place(&mut self, place: Place, rows: Result<Vec<PlaceRow>, String>, is_cut: bool) {
         if let Some((_, due_ms)) = self.queries.asked_place.as_mut().filter(|(asked, _)| *asked == place) {
             // A refusal may be written to the audit trail, so it is seldom asked for again.
-            *due_ms = self.now_ms + PLACE_INTERVAL_MS * if rows.is_ok() { 1 } else { 10 };
+            let interval = if place == Place::Incidents { INCIDENTS_INTERVAL_MS } else { PLACE_INTERVAL_MS };
+            *due_ms = self.now_ms + interval * if rows.is_ok() { 1 } else { 10 };
         }
         if !self.frozen {
             let table = self.table_mut(TableId::Place(place));

@@ -31,20 +31,25 @@ pub(crate) fn draw(canvas: &mut Canvas<'_>, area: Rect, app: &App, view: &Cluste
     let width = usize::from(area.width).saturating_sub(1);
     let gutter = if width >= GUTTER + NARROWEST_LINE { GUTTER } else { NARROW_GUTTER };
     let head = format!("{head:<gutter$}");
-    let happened = status.happened.fit(width.saturating_sub(head.chars().count()));
+    let labels = canvas.labels;
+    let happened = labels.fit_sentence(&status.happened, width.saturating_sub(head.chars().count()));
     let room = width.saturating_sub(gutter);
     let arrow = if status.advice.is_empty() { " " } else { glyphs.arrow };
+    // A command that the operator is to type needs its names in full.
+    let has_only_keys = !inputs.is_empty() && inputs.iter().all(|input| matches!(input, RemedyInput::Key(_)));
+    let advice = if has_only_keys {
+        labels.fit_sentence(&status.advice, room)
+    } else {
+        status.advice.fit(room).to_owned()
+    };
     let rows = [
         (canvas.styled_span(head, head_role), happened),
-        (Span::raw(" ".repeat(gutter)), status.cost.fit(room)),
-        (
-            canvas.styled_span(format!("{:>gutter$}", format!("{arrow} ")), TextRole::Dim),
-            status.advice.fit(room),
-        ),
+        (Span::raw(" ".repeat(gutter)), labels.fit_sentence(&status.cost, room)),
+        (canvas.styled_span(format!("{:>gutter$}", format!("{arrow} ")), TextRole::Dim), advice),
     ];
     for (row, (lead, text)) in (0..).zip(rows) {
         let mut spans = vec![lead];
-        spans.extend(highlight_inputs(canvas, &format::clean(text), &inputs));
+        spans.extend(highlight_inputs(canvas, &format::clean(&text), &inputs));
         canvas.draw_line(area, row, &Line::from(spans));
     }
 }

@@ -117,6 +117,9 @@ impl App {
         if matches!(self.focused_pane(), Pane::Table(_) | Pane::Versions) {
             context |= commands::LIST;
         }
+        if self.selected_incident().is_some() {
+            context |= commands::INCIDENT;
+        }
         if self.screen_panes().len() > 1 {
             context |= commands::PANES;
         }

@@ -2,6 +2,7 @@
 //! and clusters to look from, times to go to, and the operator's own commands.
 
 use crate::app::App;
+use crate::commands::find_by_name;
 use crate::location::ScreenId;
 use crate::places::command_lines::{CommandLine, FORMS, Impact, SHELL_ONLY, find_form};
 use crate::places::table::PLACES;
@@ -37,9 +38,9 @@ pub(crate) fn list_named_offers(app: &App) -> Vec<NamedOffer> {
         ),
         named(&["at"], "go back to a time: at 21:11, at -10m", OfferedAction::Complete),
     ];
-    offers.extend(
-        PLACES.iter().map(|it| named(it.names, it.help, OfferedAction::GoTo(ScreenId::Place(it.place)))),
-    );
+    // A place with a key is offered as a command of the registry.
+    let places = PLACES.iter().filter(|it| find_by_name(it.names[0]).is_none());
+    offers.extend(places.map(|it| named(it.names, it.help, OfferedAction::GoTo(ScreenId::Place(it.place)))));
     // A place or a command of the registry has each of these names.
     let taken = ["artifacts", "configs", "why", "leave", "switchover"];
     for form in FORMS.iter().filter(|form| !taken.contains(&form.words)) {

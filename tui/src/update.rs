@@ -61,6 +61,7 @@ pub fn update(app: &mut App, msg: Msg) -> Vec<CockpitRequest> {
         Msg::FenceForecast { id, outcome } => popups::fence::receive_forecast(app, id, outcome),
         Msg::CommandResult { id, outcome } => finish_request(app, id, outcome),
         Msg::Listed { place, rows, is_cut } => app.receive_place(place, rows, is_cut),
+        Msg::Incidents(outcome) => app.receive_incidents(outcome),
         Msg::TerminalReturned(outcome) => popups::editor::receive_edited(app, outcome),
         Msg::OtherCluster(name) => app.forget_cluster(&name),
         Msg::Tick => return ask_planner_if_due(app),

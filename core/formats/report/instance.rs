@@ -1,4 +1,4 @@
-//! How the report of an instance is sent, by the guard and between nodes. Its form has one text and one list of texts, and
+//! How the report of an instance is exchanged with releases before 0.12. Its form has one text and one list of texts, and
 //! a prefix says what each of them holds. So the wording here must not change.
 
 use std::borrow::Cow;

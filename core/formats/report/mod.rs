@@ -5,6 +5,7 @@ mod capabilities;
 mod data;
 mod extras;
 mod instance;
+mod tagged;
 #[cfg(test)]
 mod tests;
 
@@ -19,6 +20,7 @@ use quorate_model::observation::{
 };
 use serde::ser::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
+pub use tagged::{TaggedReportForm, TaggedReportsForm, TaggedSlotsForm};
 
 use crate::stored::HasStoredForm;
 

@@ -4,6 +4,7 @@ use quorate_model::data::DataReport;
 use quorate_model::ids::OperationId;
 use quorate_model::observation::{
     FenceAttemptReport, FenceOutcome, InstanceDetail, InstanceNote, InstancePhase, InstanceReport, NodeData,
+    SlotReport,
 };
 use quorate_model::primary::{MemberDuty, MemberReport};
 use quorate_model::spec::ExecutorKind;
@@ -108,4 +109,30 @@ fn each_level_of_a_data_report_adds_one_part() {
     assert_eq!(postcard::to_stdvec(&Message::<4>(data.clone().into())).unwrap(), bytes);
     assert_eq!(postcard::from_bytes::<Message<1>>(&bytes).unwrap().0.state_folders, None);
     assert_eq!(*postcard::from_bytes::<Message<4>>(&bytes).unwrap().0, data);
+}
+
+#[test]
+fn a_tagged_report_keeps_its_values_whatever_their_texts_say() {
+    #[derive(Debug, PartialEq, Serialize, Deserialize)]
+    struct Message(#[serde(with = "TaggedReportForm")] Box<NodeReport>);
+
+    let mut instance = InstanceReport::new("db/0@1.7".parse().unwrap(), InstancePhase::Running);
+    instance.detail = InstanceDetail::Message("it is running slowly".to_owned());
+    instance.notes = vec![
+        InstanceNote::Unenforced("member of no cgroup".to_owned()),
+        InstanceNote::AddressRemoved("fd00::5".parse().unwrap()),
+    ];
+    instance.member = Some(Box::new(MemberReport::pending("1.7".parse().unwrap(), MemberDuty::Position)));
+    instance.files = serde_json::from_str(r#"{"sources":3,"version":2,"stage":"refused"}"#).unwrap();
+    instance.certificates = serde_json::from_str(r#"{"names":1,"troubled":0,"worst":[]}"#).unwrap();
+    let slot = SlotReport { highest_token: "1.7".parse().unwrap(), instance: Some(instance) };
+    let mut report = empty_report();
+    report.slots.insert("db/0".parse().unwrap(), slot);
+    let message = Message(Box::new(report));
+    let bytes = postcard::to_stdvec(&message).unwrap();
+    assert_eq!(postcard::from_bytes::<Message>(&bytes).unwrap(), message);
+
+    let mut later = serde_json::to_value(&message).unwrap();
+    later["slots"][0][2]["notes"].as_array_mut().unwrap().push(json!(r#"{"later":1}"#));
+    assert_eq!(serde_json::from_value::<Message>(later).unwrap(), message);
 }

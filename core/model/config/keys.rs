@@ -68,7 +68,7 @@ pub static NODE_KEYS: KeyTable = KeyTable { keys: &[
     key("fencing.methods.timeout", "time", "3s", "timeout: 30s", "Timeout for each call to the fence device"),
     key("fencing.methods.attempts", "1 to 10", "2", "attempts: 3", "Number of attempts before the next method is tried"),
     key("fencing.methods.delay", "time", "0s", "delay: 5s", "Time to wait before each call to the fence device"),
-    key("raft.snapshot_interval", "time", "2m", "snapshot_interval: 2m", "Time after which the Raft log is compacted into a snapshot"),
+    key("raft.snapshot_interval", "time", "1d", "snapshot_interval: 2m", "Time after which the Raft log is compacted into a snapshot"),
     key("raft.snapshot_entries", "number", "10000", "snapshot_entries: 10000", "Number of new log entries that triggers a snapshot"),
     key("raft.snapshot_mib", "size", "64", "snapshot_mib: 64", "Amount of new log data that triggers a snapshot. A quarter of this amount is kept so that slow nodes can catch up"),
     key("raft.heartbeat_timeout", "time", "none", "heartbeat_timeout: 1s", "Shortest election timeout. Accepted for compatibility with pulsar; prefer timing.election_min"),

@@ -303,7 +303,7 @@ impl Config {
             reset_host: false,
             watchdog: None,
             arbiters: Vec::new(),
-            snapshot: SnapshotConfig { interval: Millis(120_000), entries: 10_000, size: MemoryMib(64) },
+            snapshot: SnapshotConfig { interval: Millis(86_400_000), entries: 10_000, size: MemoryMib(64) },
             log: LogConfig { level: LogLevel::Info, file: None },
             history_size: MemoryMib(256),
             backup: None,

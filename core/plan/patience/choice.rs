@@ -5,8 +5,9 @@
 //! even while its copies fail. No choice here is unsafe: too much patience delays a failover, and too little stops an
 //! instance needlessly.
 //!
-//! The replicas of a database keep their deadlines too. Any of them may be elected next, and would have to acknowledge a
-//! deadline first, which would lengthen every failover.
+//! The replicas of a database outlast a blip, so that they serve reads meanwhile and can be elected without a crash recovery.
+//! No election needs evidence against a replica. Their patience is limited all the same: a promotion does not wait until the
+//! member has given it up, so the next failover may have to wait for it, and so does the rebuild of a lost replica.
 
 use quorate_model::data::MaxLoss;
 use quorate_model::ids::{NodeId, SlotId};
@@ -21,6 +22,8 @@ use crate::placement::is_constraint_met;
 const BLIP: Millis = Millis(15_000);
 /// Whoever chose a short lease wants quick failovers, so the default is at most this many leases.
 const BLIP_LEASES: u64 = 3;
+/// The patience of a database's replica.
+const REPLICA_LEASES: u64 = 6;
 
 /// What the majority would do about an instance. Of instances that only run together, the greatest value counts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -105,8 +108,11 @@ fn find_own_response(
     if !service.exclusive && !uses_standby && !has_address {
         return MajorityResponse::Replaces;
     }
-    if spec.has_primary() && !is_single(service) {
-        return MajorityResponse::FailsOver(Millis(0));
+    if let Some(policy) = spec.primary.as_ref().filter(|_| !is_single(service)) {
+        let holder = state.primaries.get(&spec.name).and_then(|record| record.holder.as_ref());
+        let leases = if holder.is_some_and(|holder| holder.slot == *slot) { 0 } else { REPLICA_LEASES };
+        let patience = Millis(state.cluster.settings.terms.lease.0 * leases);
+        return MajorityResponse::FailsOver(patience.min(policy.rebuild_after));
     }
     let may_host = |(other, record): (&NodeId, &NodeRecord)| {
         other != node

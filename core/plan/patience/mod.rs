@@ -54,6 +54,7 @@ impl PatienceTracker {
         let slots: Vec<&SlotId> =
             state.slots.changed_keys(&seen.slots).chain(state.data.changed_keys(&seen.data)).collect();
         let mut services: BTreeSet<&ServiceName> = state.services.changed_keys(&seen.services).collect();
+        services.extend(state.primaries.changed_keys(&seen.primaries));
         let mut touched = services.clone();
         touched.extend(slots.iter().map(|slot| &slot.service));
         // A service that has left its companions changes their patience too.

@@ -7,7 +7,7 @@ use quorate_model::data::DataMark;
 use quorate_model::ids::{BootId, SlotId, Token};
 use quorate_model::standby::StandbyReport;
 use quorate_model::units::{BootMs, Millis};
-use quorate_reconcile::{StandbyRules, StandbyStep};
+use quorate_reconcile::{FolderGrowth, StandbyRules, StandbyStep};
 
 use crate::CoverageEvent;
 use crate::ground_truth::TrueEvent;
@@ -69,7 +69,7 @@ impl SimNode {
                 self.next_heartbeat = BootMs(0);
             }
             let held = folders.standbys.get(&slot).map(|held| &held.record);
-            match rules.choose_step(&slot, held, self.lease_holder.lease()) {
+            match rules.choose_step(&slot, held, FolderGrowth::Settled, self.lease_holder.lease()) {
                 Some(StandbyStep::PutAside) => folders.put_standby_aside(&slot, false, ctx.now_us),
                 Some(StandbyStep::Erase) => drop(folders.standbys.remove(&slot)),
                 Some(StandbyStep::Refresh(home)) if !self.arriving_copies.contains_key(&slot) => {

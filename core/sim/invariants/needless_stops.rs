@@ -65,6 +65,16 @@ impl NeedlessStopChecker {
                 self.follow_state(state, host, process, ctx.now_us);
             }
             let Some(watched) = self.0.get_mut(&process.serial) else { continue };
+            // A recovery may have dropped the claim and its patience, before there is a leader whose State would show it.
+            if state.is_none()
+                && host
+                    .node
+                    .as_ref()
+                    .is_some_and(|node| node.state.cluster.epoch > watched.entitlement.basis.0)
+            {
+                self.0.remove(&process.serial);
+                continue;
+            }
             if state.is_none() {
                 watched.in_touch_since_us = None;
             }
@@ -138,8 +148,13 @@ fn find_entitlement(state: &State, node: &NodeId, process: &SimProcess) -> Optio
 fn look_up_table(state: &State, node: &NodeId, slot: &SlotId) -> Option<Millis> {
     let service = state.services.get(&slot.service)?;
     let spec = &service.spec;
-    if state.on_isolation != IsolationDefault::Auto || spec.priority == Priority::Low || spec.has_primary() {
+    if state.on_isolation != IsolationDefault::Auto || spec.priority == Priority::Low {
         return None;
+    }
+    if let Some(policy) = &spec.primary {
+        let is_replica = state.primaries.get(&spec.name)?.serving()?.slot != *slot && spec.replicas > 1;
+        return is_replica
+            .then(|| Millis(6 * state.cluster.settings.terms.lease.0).min(policy.rebuild_after));
     }
     let is_pinned = spec
         .placement

@@ -63,6 +63,11 @@ pub(super) fn check_preemptions(
         {
             continue;
         }
+        // Not a preemption: the node could not prepare the folder, so nothing has run under this claim.
+        let folders = observed.deleted_data.get(&claim.node).and_then(|it| it.state_folders.as_ref());
+        if folders.is_some_and(|report| report.find_failure(slot, *token).is_some()) {
+            continue;
+        }
         // Not a preemption: an address holder reserves nothing, and follows the instances of its service.
         if service.spec.origin.address_of.is_some() {
             continue;

@@ -1,8 +1,8 @@
 //! Checks that an instance leaves a host on which it is broken, and that one which is broken everywhere comes to rest.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_model::ids::SlotId;
+use quorate_model::ids::{SlotId, Token};
 use quorate_model::spec::MoveAfter;
 use quorate_state::command::{Command, RunVerdict};
 use quorate_state::{ServiceRecord, State};
@@ -57,9 +57,10 @@ fn may_move(state: &State, service: &ServiceRecord) -> bool {
         && !state.is_held(&spec.name)
 }
 
-/// For each slot: how often it has left a node because of failures, since it last worked or was changed.
+/// For each slot: the failed runs after which it has left a node, since it last worked or was changed. A restarted leader
+/// replays its log, so the same run may be reported twice.
 #[derive(Clone, Default)]
-pub(super) struct MoveCounter(BTreeMap<SlotId, usize>);
+pub(super) struct MoveCounter(BTreeMap<SlotId, BTreeSet<(Token, u32)>>);
 
 impl MoveCounter {
     pub(super) fn check_event(&mut self, event: &TrueEvent, hosts: &[SimHost], now_us: u64) -> CheckResult {
@@ -76,11 +77,14 @@ impl MoveCounter {
                 });
             }
             TrueEvent::Accepted(command) => {
-                if let Command::RecordRunEnd { slot, verdict: RunVerdict::LeavesNode, .. } = &**command {
-                    let moves = self.0.entry(slot.clone()).or_default();
-                    *moves += 1;
+                if let Command::RecordRunEnd { slot, token, run, verdict: RunVerdict::LeavesNode, .. } =
+                    &**command
+                {
+                    let runs = self.0.entry(slot.clone()).or_default();
+                    runs.insert((*token, *run));
+                    let moves = runs.len();
                     // Each other host is tried once. A failover or a drain may put the instance back on one of them.
-                    if *moves > hosts.len() + 1 {
+                    if moves > hosts.len() + 1 {
                         return Err(format!("{slot} has moved {moves} times without ever working"));
                     }
                 }

@@ -9,11 +9,14 @@ use quorate_model::text::is_unsafe_in_terminal;
 use quorate_model::units::{Millis, WallMs};
 use quorate_state::plan_report::{ChoiceAction, Question};
 use quorate_view::{
-    ClusterView, DataFate, ExitView, FailoverTrigger, LostInstance, NodeLoss, NodeState, Outlook, Severity,
+    ClusterView, DataFate, ExitView, FailoverTrigger, LostInstance, NodeLoss, NodeState, Outlook, Problem,
+    ProblemKind, Severity,
 };
 use unicode_width::UnicodeWidthStr;
 
 use self::scenes::{FAULTS, LEDGER, build_cluster, node, service};
+use crate::narrator::Narrator;
+use crate::topics::hosts::HostTopic;
 use crate::{
     ChoiceTable, NARROWEST_LINE, Remedy, RemedyInput, ShellVoice, Situation, TroubleCause, Voice,
     describe_tolerance,
@@ -95,7 +98,7 @@ fn wording_of_a_lost_node_with_and_without_the_only_data() {
         [
             "NODE LOST",
             "n5 has been silent for 0:37. It may be down, frozen or cut off.",
-            "hello restarts on n3 in 0:04. No writes are lost.",
+            "hello restarts on n3 in 0:04. Waiting loses no writes.",
             "Bring n5 back. No fence is needed. Press K to see why.",
         ]
     );
@@ -104,6 +107,31 @@ fn wording_of_a_lost_node_with_and_without_the_only_data() {
     assert_eq!(cost, "ledger is down: its only data are on n5. hello is back in 0:03.");
     assert_eq!(advice, "Bring n5 back, or press K to start ledger empty.");
     assert!(read_lines(&view, 100, 0)[3].ends_with("Runbook: Call the payments team."));
+}
+
+#[test]
+fn wording_of_a_lost_node_names_the_writes_that_a_failover_left_behind() {
+    let mut view = build_view(scenes::lose_stateless_node);
+    scenes::leave_writes(&mut view);
+    assert_eq!(
+        read_lines(&view, 200, 0)[2],
+        "hello restarts on n3 in 0:04. ledger left up to 84 s of writes on n5."
+    );
+}
+
+#[test]
+fn wording_an_outage_comes_before_a_missing_replica() {
+    let mut view = build_view(scenes::lose_replica);
+    let cost = |view: &ClusterView, width: usize| read_lines(view, width, 0)[2].clone();
+    let replica = "hello/0 stays down: no other node fits it.";
+    assert_eq!(cost(&view, 200), format!("{replica} Waiting loses no writes."));
+    scenes::fail_attach(&mut view);
+    scenes::leave_writes(&mut view);
+    let rest = format!("db is probably unreachable. ledger left up to 84 s of writes on n5. {replica}");
+    assert_eq!(cost(&view, 200), rest);
+    assert_eq!(cost(&view, NARROWEST_LINE), "db is probably unreachable. Writes were left behind.");
+    scenes::edit_service(&mut view, LEDGER).replicas.healthy = 0;
+    assert_eq!(cost(&view, 200), format!("ledger is not serving. {rest}"));
 }
 
 #[test]
@@ -291,5 +319,23 @@ fn wording_an_instance_that_lost_its_lease_is_not_said_to_have_exited() {
     let mut instance = (**view.instances.values().next().unwrap()).clone();
     instance.state = quorate_view::InstanceState::Failed;
     instance.exit = Some(ExitView { kind: ExitKind::LeaseExpired, code: Some(0), signal: None, oom: false });
-    assert!(crate::topics::services::word_failure(&instance).richest().contains("the lease ran out"));
+    instance.output = vec!["unrelated".to_owned()];
+    let failure = crate::topics::services::word_failure(&instance);
+    assert!(failure.richest().contains("the lease ran out") && !failure.richest().contains("unrelated"));
+}
+
+#[test]
+fn wording_of_an_alarm_or_a_failing_backup_does_not_say_that_services_run() {
+    let view = build_view(scenes::silence_guard);
+    let narrator =
+        Narrator { view: &view, outlook: None, age_ms: 0, voice: &ShellVoice, level: Severity::Critical };
+    for (kind, cost) in [
+        (ProblemKind::Alarm, "This is probably a bug. The alarm itself stops no service."),
+        (ProblemKind::Backup, "A restore may lack recent changes."),
+        (ProblemKind::Diverged, "That node no longer acts as leader. This stops no service."),
+    ] {
+        let problem = Problem::of_node(&node(&view, 2), kind, "it failed".to_owned());
+        let lines = HostTopic::Plain(Box::new(problem)).word(&narrator).unwrap();
+        assert_eq!(lines.cost.fit(200), cost);
+    }
 }

@@ -21,9 +21,10 @@ use quorate_state::plan_report::{
 };
 use quorate_state::{ClusterSettings, Reply, State};
 use quorate_view::{
-    ClusterKind, ClusterView, HostAlert, InstanceState, LinkVerdictKind, LinkVerdictView, NodeState,
-    NodeView, PrimaryPhase, PrimaryView, RecoveryView, RollbackView, RolloutView, ServiceMemberView,
-    ServiceView, Severity, ShutdownView, SideView, VerdictWord, ViewInput,
+    AddressView, ClusterKind, ClusterView, DataView, DisplacedView, HostAlert, InstanceState,
+    LinkVerdictKind, LinkVerdictView, NodeState, NodeView, PrimaryPhase, PrimaryView, RecoveryView,
+    RollbackView, RolloutView, ServiceMemberView, ServiceView, Severity, ShutdownView, SideView, VerdictWord,
+    ViewInput,
 };
 
 const NOW: BootMs = BootMs(100_000);
@@ -219,6 +220,64 @@ pub fn lose_stateless_node(view: &mut ClusterView) {
     let wait = choose(view, ChoiceAction::Wait, &[(HELLO, restart(view, 4_000), WriteLoss::Nothing)]);
     let question = Question::LostNode { node: node(view, 5) };
     decide(view, question, vec![wait], ChoiceAction::Wait);
+}
+
+/// Two instances of `hello` serve, and the third fits nowhere.
+pub fn lose_replica(view: &mut ClusterView) {
+    lose_node(view);
+    let row = edit_service(view, HELLO);
+    row.replicas.wanted = 3;
+    row.replicas.healthy = 2;
+    row.verdict.level = Severity::Warning;
+    let down = Comeback::Down { until: DownCause::Placement };
+    let wait = choose(view, ChoiceAction::Wait, &[(HELLO, down, WriteLoss::Nothing)]);
+    let question = Question::LostNode { node: node(view, 5) };
+    decide(view, question, vec![wait], ChoiceAction::Wait);
+}
+
+/// `ledger` has failed over from n5 to a standby copy.
+pub fn leave_writes(view: &mut ClusterView) {
+    edit_service(view, LEDGER).verdict.level = Severity::Warning;
+    let left = DisplacedView {
+        node: node(view, 5),
+        generation: "1.54".to_owned(),
+        at: AT,
+        started_empty: false,
+        chosen_by: None,
+        lost_ms: Some(Millis(84_000)),
+        backup_at: None,
+    };
+    let data = DataView {
+        instance: slot(view, LEDGER),
+        service: service(view, LEDGER),
+        node: Some(node(view, 3)),
+        max_loss: "5m".to_owned(),
+        waits: false,
+        wait_reason: None,
+        choice: None,
+        displaced: vec![left],
+        copies: Vec::new(),
+        standbys: Vec::new(),
+        standby_trouble: None,
+        copy_limits: Default::default(),
+        backups: None,
+        freeze_ms: None,
+        volumes: Vec::new(),
+    };
+    view.data.insert(data.instance.clone(), Arc::new(data));
+}
+
+pub fn fail_attach(view: &mut ClusterView) {
+    let address = AddressView {
+        ip: "10.0.0.50".to_owned(),
+        node: Some(node(view, 3)),
+        observed: true,
+        held_by: service(view, DB),
+        trouble: Some(HOSTILE.to_owned()),
+    };
+    let row = edit_service(view, DB);
+    row.verdict.level = Severity::Warning;
+    row.addresses.push(address);
 }
 
 pub fn lose_only_data(view: &mut ClusterView) {
@@ -437,6 +496,9 @@ pub const FAULTS: &[fn(&mut ClusterView)] = &[
     lose_node,
     lose_stateless_node,
     lose_only_data,
+    lose_replica,
+    leave_writes,
+    fail_attach,
     split_as_majority,
     split_as_minority,
     lose_quorum,

@@ -100,6 +100,7 @@ impl HostTopic {
     }
 }
 
+/// The lines speak only of what this problem costs, because a service may be down for another reason.
 fn word_problem(narrator: &Narrator<'_>, problem: &Problem) -> StatusLines {
     let cause = quote_text(&problem.cause);
     let sentence = capitalize(&cause);
@@ -111,19 +112,19 @@ fn word_problem(narrator: &Narrator<'_>, problem: &Problem) -> StatusLines {
                 "The state of {node} differs from the majority's.",
                 "The state of a node differs from the majority's."
             ],
-            forms!["Its services keep running, but it no longer acts as leader."],
+            forms!["That node no longer acts as leader. This stops no service."],
             advise_on_node(narrator, node, "see how it can join again"),
         ),
         (ProblemKind::Alarm, _) => narrator.lines(
             "ALARM",
             forms!["{cause}.", "The cluster has found a state that should be impossible."],
-            forms!["This is probably a bug. Services keep running."],
+            forms!["This is probably a bug. The alarm itself stops no service."],
             narrator.advise(&Remedy::ShowEvents, "read the alarm, and please report it", "read the alarm"),
         ),
         (ProblemKind::Backup, ProblemSubject::Node(node)) => narrator.lines(
             "DEGRADED",
             forms!["{sentence}.", "The backups of {node} are in trouble.", "Backups are in trouble."],
-            forms!["Services run, but a restore may lack recent changes."],
+            forms!["A restore may lack recent changes."],
             read_alert(),
         ),
         (ProblemKind::Backup, ProblemSubject::Instance(instance)) => narrator.lines(
@@ -219,7 +220,7 @@ fn word_recovery(narrator: &Narrator<'_>) -> Option<StatusLines> {
 fn word_disk(narrator: &Narrator<'_>, node: &NodeId, trouble: &DiskTrouble) -> StatusLines {
     let (word, state, cost) = match trouble.condition {
         DiskCondition::NearlyFull => {
-            ("DISK LOW", "is nearly full", "Nothing has stopped yet. A full disk would refuse new data.")
+            ("DISK LOW", "is nearly full", "This stops nothing yet. A full disk would refuse new data.")
         }
         DiskCondition::Slow => {
             ("DISK SLOW", "is slow", "Changes may be slow, and that node may lose its lease.")
@@ -369,10 +370,15 @@ fn word_link(narrator: &Narrator<'_>, verdict: &LinkVerdictView) -> StatusLines 
         _ => forms!["Some nodes reach each other only through other nodes."],
     };
     let links = narrator.point_to(&Remedy::ShowLinks, "see the links");
+    let advice = if verdict.kind == LinkVerdictKind::Flapping {
+        forms!["Check the network, unless one of these nodes was restarted.", "Check the network."]
+    } else {
+        forms!["Check the network."]
+    };
     narrator.lines(
         "BAD LINK",
         happened,
         forms!["The quorum holds, but one more fault could split the cluster."],
-        forms!["Check the network."].followed_by(&links),
+        advice.followed_by(&links),
     )
 }

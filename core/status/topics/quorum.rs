@@ -104,13 +104,15 @@ impl QuorumTopic {
 
     pub fn word(&self, narrator: &Narrator<'_>) -> StatusLines {
         let mut lines = self.word_state(narrator);
-        // The other nodes are probably alive then, so a recovery or a repair of the network would be the wrong advice.
+        // The other nodes are probably alive then, so a recovery would be the wrong advice.
         if let Some(cause) = narrator.view.find_own_strain().and_then(|problem| problem.kind.strain_cause())
             && !matches!(self, Self::NoCluster | Self::Left)
         {
             let alerts = narrator.offer(&Remedy::ShowAlerts, "see the alert");
-            lines.advice = word_strain(&narrator.view.me, cause)
-                .followed_by(&forms!["That is the probable cause; {alerts}."]);
+            lines.advice = word_strain(&narrator.view.me, cause).followed_by(&forms![
+                "That is the probable cause; {alerts}. Check the network too.",
+                "That is the probable cause; {alerts}."
+            ]);
         }
         lines
     }

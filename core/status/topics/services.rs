@@ -204,6 +204,12 @@ pub(crate) fn find_failing_instance<'a>(
     })
 }
 
+/// The cause of such a failure lies with the node, and the instance's output says nothing about it.
+fn has_lost_lease(instance: &InstanceView) -> bool {
+    !(instance.state == InstanceState::Running && instance.health == Health::Unhealthy)
+        && instance.exit.as_ref().is_some_and(|exit| exit.kind == ExitKind::LeaseExpired)
+}
+
 /// Says how an instance fails, with its last words if they fit.
 pub(crate) fn word_failure(instance: &InstanceView) -> FittedText {
     let slot = &instance.slot;
@@ -226,7 +232,7 @@ pub(crate) fn word_failure(instance: &InstanceView) -> FittedText {
         None => "could not start".to_owned(),
     };
     let said = if is_unhealthy { Some(&instance.health_detail) } else { instance.output.last() };
-    let said = said.map(|text| quote_text(text)).filter(|text| !text.is_empty());
+    let said = said.map(|text| quote_text(text)).filter(|text| !text.is_empty() && !has_lost_lease(instance));
     FittedText::new(said.map(|said| format!("{slot} {how}{place}: {said}.")))
         .or(forms!["{slot} {how}{place}.", "An instance {how}."])
 }
@@ -240,12 +246,17 @@ fn word_service(narrator: &Narrator<'_>, service: &ServiceView) -> StatusLines {
     let mut lines = if let Some(data) = data().find(|data| data.waits && is_down) {
         word_unreachable_data(narrator, data)
     } else if let Some(instance) = find_failing_instance(narrator.view, name) {
-        let logs = narrator.advise(
-            &Remedy::Logs(name.clone()),
-            &format!("read the output of {name}"),
-            "read its output",
-        );
-        narrator.lines(state, word_failure(instance), word_health(service), logs)
+        let advice = match instance.node.as_ref().filter(|_| has_lost_lease(instance)) {
+            Some(node) => {
+                forms!["Wait until it has started again."].followed_by(&narrator.ask_about_node(node))
+            }
+            None => narrator.advise(
+                &Remedy::Logs(name.clone()),
+                &format!("read the output of {name}"),
+                "read its output",
+            ),
+        };
+        narrator.lines(state, word_failure(instance), word_health(service), advice)
     } else if let Some(repeats) = find_problem(ProblemKind::RepeatedExits).filter(|_| !is_down) {
         let cause = quote_text(&repeats.cause);
         let count = repeats.count.unwrap_or_default();

@@ -7,7 +7,6 @@ use quorate_model::ids::{NodeId, ServiceName};
 use quorate_state::plan_report::{Choice, ChoiceAction, Comeback, Decision, DownCause, Question, WriteLoss};
 use quorate_view::{
     ClusterKind, ClusterView, InstanceState, LinkVerdictKind, NodeState, NodeView, Severity, ShutdownView,
-    VerdictWord,
 };
 
 use crate::aftermath::{Aftermath, ManyDataWaits};
@@ -18,6 +17,7 @@ use crate::narrator::{Narrator, StatusLines};
 use crate::outcomes::{find_lead_slot, word_loss, word_outcome};
 use crate::phrases::{capitalize, count_noun, format_elapsed, name_some, pick};
 use crate::remedy::Remedy;
+use crate::setbacks::{Setbacks, find_displaced, join};
 use crate::trouble::{Trouble, TroubleCause, list_ailing_instances};
 
 /// Only this many of the services that are down are searched for one that needs an operator.
@@ -35,6 +35,7 @@ pub(crate) struct SilentNodes {
     instances: usize,
     damage: Damage,
     aftermath: Aftermath,
+    setbacks: Setbacks,
     many_waits: Option<ManyDataWaits>,
     /// The most urgent instance that waits for its data, and the node that has them.
     missing_data: Option<(String, NodeId)>,
@@ -87,6 +88,7 @@ impl SilentNodes {
             since_ms: measure_common_silence(view, shown),
             instances: shown.iter().map(|node| node.instances as usize).sum(),
             aftermath: Aftermath::of(view, &damage, silent.len()),
+            setbacks: Setbacks::find(view, troubles, &names),
             many_waits: ManyDataWaits::find(view, &damage, &names),
             missing_data: find_missing_data(view, &damage, &names),
             unproven: if view.decisions.is_empty() { find_unproven(view, &damage) } else { None },
@@ -339,17 +341,26 @@ impl SilentNodes {
 
     /// The cost while no key helps.
     fn word_waiting(&self, narrator: &Narrator<'_>) -> FittedText {
-        let mut outcomes =
-            list_node_decisions(narrator.view).map(|(_, it)| word_outcome(narrator, it, &ChoiceAction::Wait));
-        if let Some(outcome) = outcomes.find(|outcome| !outcome.is_empty()) {
+        let mut outcomes = list_node_decisions(narrator.view)
+            .map(|(_, it)| (it, word_outcome(narrator, it, &ChoiceAction::Wait)));
+        if let Some((decision, outcome)) = outcomes.find(|(_, outcome)| !outcome.is_empty()) {
             let mut waits =
                 list_node_decisions(narrator.view).filter_map(|(_, it)| it.find_choice(&ChoiceAction::Wait));
             let is_lossless = waits.all(|wait| {
                 wait.unlisted == 0 && wait.outcomes.iter().all(|it| it.loss == WriteLoss::Nothing)
             });
-            let comfort = FittedText::new(is_lossless.then(|| "No writes are lost.".to_owned()));
+            // The view forgets a loss that an operator has accepted, so only the future is promised.
+            let may_comfort = is_lossless && !self.setbacks.has_left_writes();
+            let comfort = FittedText::new(may_comfort.then(|| "Waiting loses no writes.".to_owned()));
             let fate = outcome.map(|outcome| format!("{outcome}.")).followed_by(&comfort);
-            return self.lead_with_count(fate).or(self.damage.word());
+            let is_grave = self.damage.is_wide()
+                || find_lead_slot(decision).is_some_and(|slot| self.setbacks.is_out(slot))
+                || decision.find_choice(&ChoiceAction::Wait).and_then(|it| find_worst_loss(it, 0)).is_some();
+            if !is_grave {
+                return self.setbacks.put_before(narrator, fate).or(self.damage.word());
+            }
+            let left = self.setbacks.word_left_writes(narrator);
+            return join(self.lead_with_count(fate), left).or(self.damage.word());
         }
         if self.state == NodeState::Suspect && self.damage.down.is_empty() && self.instances > 0 {
             let instances = count_noun(self.instances, "instance");
@@ -363,9 +374,13 @@ impl SilentNodes {
             });
         let voters = narrator.describe_spare_voters();
         if displaced.is_some() {
-            return FittedText::new(displaced).or(self.damage.word()).followed_by(&voters);
+            let cost = join(FittedText::new(displaced), self.setbacks.word_outages());
+            return cost.or(self.damage.word()).followed_by(&voters);
         }
-        let health = self.word_sole_degraded(narrator).or(self.damage.word());
+        let mut health = self.word_sole_degraded(narrator).or(self.damage.word());
+        if self.damage.down.is_empty() && !self.damage.degraded.is_empty() {
+            health = self.setbacks.put_before(narrator, health);
+        }
         if narrator.view.standing.voters_spare == 0 {
             health.followed_by(&voters).followed_by(&self.aftermath.word())
         } else {
@@ -505,19 +520,6 @@ fn find_unproven(view: &ClusterView, damage: &Damage) -> Option<(String, NodeId)
             && instance.waiting.iter().any(|wait| wait.kind == "evidence" && wait.until_ms.is_none())
     });
     unproven.find_map(|instance| Some((instance.slot.clone(), instance.node.clone()?)))
-}
-
-fn find_displaced(
-    view: &ClusterView,
-    troubles: &[Trouble],
-    silent: &BTreeSet<&NodeId>,
-) -> Option<(String, NodeId)> {
-    let services = troubles.iter().filter_map(|trouble| view.services.get(trouble.services.first()?));
-    let displaced = services.filter(|service| service.verdict.word == VerdictWord::Displaced);
-    displaced.flat_map(|service| view.data_of(&service.name)).find_map(|data| {
-        let left = data.displaced.last().filter(|left| silent.contains(&left.node))?;
-        Some((data.instance.clone(), left.node.clone()))
-    })
 }
 
 /// Offers a fence or an attestation: as a clause that names the node, and as sentences that do not.

@@ -2,7 +2,8 @@
 
 use quorate_model::access::{Role, TokenPurpose};
 use quorate_model::level::FeatureLevel;
-use quorate_model::observation::RunEnd;
+use quorate_model::observation::{ExecutorFact, RunEnd, Unavailable};
+use quorate_model::spec::ExecutorKind;
 use quorate_state::TokenRecord;
 use quorate_state::command::RunVerdict;
 
@@ -94,6 +95,24 @@ fn a_problem_that_keeps_coming_back_has_no_break_after_its_third_attack() {
     assert_eq!(explain_subject(&view, "n2").unwrap().because[0], problem.describe());
     look_later(&mut scene, &mut view, 300);
     assert_eq!(list_kinds(&view), []);
+}
+
+#[test]
+fn an_engine_may_answer_late_a_few_times_but_not_stay_away() {
+    let count_until_problem = |seconds: u64| {
+        let mut scene = Scene::new(&["n1", "n2", "n3"]);
+        let mut view = scene.view(None);
+        let silence = Unavailable { why: "it does not answer".to_owned(), remedy: "start it".to_owned() };
+        (1..20).find(|_| {
+            for (unavailable, after) in [(Some(silence.clone()), 200), (None, seconds)] {
+                let fact = ExecutorFact { unavailable, ..ExecutorFact::new(ExecutorKind::Docker, "26") };
+                scene.observed.nodes[&id("n2")].report.executors = vec![fact];
+                look_later(&mut scene, &mut view, after);
+            }
+            list_kinds(&view) == [ProblemKind::Recurring]
+        })
+    };
+    assert_eq!([5, 15].map(count_until_problem), [Some(10), Some(3)]);
 }
 
 #[test]

@@ -17,6 +17,7 @@ use quorate_state::catalogue::Listing;
 use quorate_state::command::{Command, Proposal};
 use quorate_state::plan_report::{JointLoss, Preview};
 use quorate_state::{Answer, KvChange, ReportedData, State};
+use quorate_view::incidents::TroubleRecord;
 use quorate_view::{ClusterView, Outlook, OutlookQuery};
 use tokio::sync::watch;
 
@@ -216,6 +217,9 @@ pub trait NodeApi: Send + Sync + 'static {
 
     /// Sends a test notification to each receiver of this node. Returns the outcomes by receiver name.
     fn test_receivers(&self) -> BoxFuture<'_, Vec<(String, Result<(), String>)>>;
+
+    /// The problems that this node has seen.
+    fn trouble_record(&self) -> Arc<TroubleRecord>;
 
     /// The folder in which this node records its views.
     fn history_folder(&self) -> std::path::PathBuf;

@@ -2,28 +2,27 @@
 //! minute, so only `tests/long.sh s3` does that, with three releases of restic. The short tests damage a repository's files.
 
 mod node;
-mod relay;
+mod traffic;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
-use std::process::Command;
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use node::{LoneNode, SECRET};
+use node::LoneNode;
 use quorate_host::lock::lock;
 use quorate_host::subprocess::find_program;
 use quorate_model::data::DataSource;
 use quorate_model::data_backup::WantedBackup;
 use quorate_rig::parts::require;
-use relay::{Fault, Relay, RequestKind, S3Server};
+use quorate_rig::s3::relay::{Fault, Relay};
+use quorate_rig::s3::{S3Server, copy_empty_repository, read_notes};
+use traffic::{CallRequest, Traffic};
 
 use crate::restic::BrokenRepository;
 use crate::verifying::FailedCheck;
 
-/// Its key has the cheapest parameters of scrypt. With a key from `restic init`, each call would compute for half a second.
-const EMPTY_REPOSITORY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/s3_fault_tests/empty_repository");
 /// Nearly all of a case's time passes between restic's retries.
 const CASES_AT_ONCE: usize = 64;
 /// The time after which a stalled restic is killed. It is the node's own limit for a call that moves no data.
@@ -43,28 +42,12 @@ enum Work {
 fn make_two_backups() -> tempfile::TempDir {
     require("restic", find_program("restic").is_some());
     let folder = tempfile::tempdir().unwrap();
-    let copied = Command::new("cp").args(["-r", EMPTY_REPOSITORY]).arg(folder.path().join("db.0")).status();
-    assert!(copied.unwrap().success());
+    copy_empty_repository(&folder.path().join("db.0"));
     let node = LoneNode::new("old", folder.path().to_str().unwrap(), || false);
     for note in ["older", "newer"] {
         node.back_up(note).unwrap();
     }
     folder
-}
-
-/// The note in each snapshot, by its short id, as plain restic reads it.
-fn read_notes(repository: &str) -> BTreeMap<String, String> {
-    let run = |arguments: &[&str]| {
-        let mut restic = Command::new("restic");
-        restic.envs(SECRET).args(["--no-cache", "--no-lock", "--quiet", "--repo", repository]);
-        let output = restic.args(arguments).output().unwrap();
-        assert!(output.status.success(), "{output:?}");
-        String::from_utf8(output.stdout).unwrap()
-    };
-    run(&["list", "snapshots"])
-        .lines()
-        .map(|id| (id[..8].to_owned(), run(&["dump", id, "/state/note"])))
-        .collect()
 }
 
 /// Does the work once, and judges the result. Returns the error if the work has admitted a failure.
@@ -112,23 +95,26 @@ fn run_case(
     backups: &Path,
     name: &str,
     work: Work,
-    rule: Option<(RequestKind, Fault)>,
-) -> BTreeSet<RequestKind> {
+    rule: Option<(CallRequest, Fault)>,
+) -> BTreeSet<CallRequest> {
     if work != Work::Creation {
         server.upload(backups, name);
     }
-    let relay = Relay::start(server.address, rule.clone());
-    let traffic = relay.traffic.clone();
+    let traffic = Arc::new(Mutex::new(Traffic::default()));
+    lock(&traffic).rule.clone_from(&rule);
+    let noted = traffic.clone();
+    let relay = Relay::start(server.address, move |kind| lock(&noted).note_request(kind));
+    let watched = traffic.clone();
     let patience = if matches!(rule, Some((_, Fault::Silent))) { SILENCE_PATIENCE } else { RETRY_PATIENCE };
-    let gives_up = move || lock(&traffic).find_stall().is_some_and(|since| since.elapsed() > patience);
+    let gives_up = move || lock(&watched).find_stall().is_some_and(|since| since.elapsed() > patience);
     let cluster = if matches!(work, Work::FirstStart) { "new" } else { "old" };
     let node = LoneNode::new(cluster, &format!("s3:http://{}/shop/{name}", relay.address), gives_up);
     let repository = format!("s3:http://{}/shop/{name}/db.0", server.address);
     let outcome = try_work(work, &node, &repository).map_err(|error| format!("{error:#}"));
     println!("{work:?} {rule:?}: {outcome:?}");
-    assert_eq!(lock(&relay.traffic).first_fault_at.is_some(), rule.is_some(), "the fault has to strike");
+    assert_eq!(lock(&traffic).first_fault_at.is_some(), rule.is_some(), "the fault has to strike");
     if outcome.is_err() {
-        lock(&relay.traffic).rule.take().expect("without a fault, the work succeeds");
+        lock(&traffic).rule.take().expect("without a fault, the work succeeds");
         let mut repeated = try_work(work, &node, &repository);
         if work == Work::Creation && repeated.as_ref().is_err_and(|error| error.is::<BrokenRepository>()) {
             println!("{work:?} {rule:?}: the remains are removed, as the error says");
@@ -137,13 +123,12 @@ fn run_case(
         }
         repeated.expect("the work succeeds once the storage does");
     }
-    lock(&relay.traffic).seen.clone()
+    lock(&traffic).seen.clone()
 }
 
 #[test]
 #[ignore = "long: tests/long.sh s3"]
 fn no_failing_request_leads_to_an_empty_start_a_lost_backup_or_a_false_success() {
-    let faults = [Fault::Forbidden, Fault::Unavailable, Fault::CutShort, Fault::Silent];
     let backups = make_two_backups();
     let server = S3Server::start();
     let mut cases = Vec::new();
@@ -157,7 +142,7 @@ fn no_failing_request_leads_to_an_empty_start_a_lost_backup_or_a_false_success()
         });
         assert!(kinds.len() >= 3, "{work:?}: {kinds:?}");
         for kind in kinds {
-            cases.extend(faults.iter().map(|fault| (work, (kind.clone(), *fault))));
+            cases.extend(Fault::ALL.iter().map(|fault| (work, (kind.clone(), *fault))));
         }
     }
     let queue = Mutex::new(cases.iter().enumerate());

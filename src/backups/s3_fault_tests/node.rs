@@ -18,17 +18,12 @@ use quorate_model::env_file::EnvSyntax;
 use quorate_model::ids::{AssetName, ClusterId, DiskId, InstanceId, NodeId, Revision, SlotId};
 use quorate_model::spec::{SpecDefaults, parse_service};
 use quorate_model::units::WallMs;
+use quorate_rig::s3::SECRET;
 use quorate_state::command::{Actor, AssetChange, Command, DataChange, Proposal};
 use quorate_state::{ClusterSettings, DataHome, PendingData, SlotBackups, SlotData, State};
 
 use crate::saving::make_backup;
 use crate::{BackupNode, fetch_backup};
-
-pub(super) const SECRET: [(&str, &str); 3] = [
-    ("RESTIC_PASSWORD", "correct-horse"),
-    ("AWS_ACCESS_KEY_ID", "quorate"),
-    ("AWS_SECRET_ACCESS_KEY", "battery-staple"),
-];
 
 pub(super) struct LoneNode {
     name: NodeId,

@@ -75,6 +75,6 @@ pub(crate) fn is_mark_of(mark: &BlockMark, block: &[u8]) -> bool {
 }
 
 /// True if a manifest's entry, which is a mark or a SHA-256, stands for these contents.
-pub(super) fn fits_block(entry: &BlockMark, block: &[u8]) -> bool {
+pub(crate) fn fits_block(entry: &BlockMark, block: &[u8]) -> bool {
     if entry.starts_with(TAG) { is_mark_of(entry, block) } else { Sha256::digest(block)[..] == entry[..] }
 }

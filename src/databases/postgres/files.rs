@@ -218,11 +218,11 @@ pub fn quote_setting(value: &str) -> String {
     format!("'{}'", value.replace('\\', "\\\\").replace('\'', "''"))
 }
 
-/// How to reach the primary as the role `quorate`. The short timeouts notice a host that has died.
+/// How to reach the primary as the role `quorate`. The keepalives notice a host that has died.
 pub fn describe_connection(primary: &Primary) -> String {
     let host = primary.host.replace('\\', "\\\\").replace('\'', "\\'");
     format!(
-        "host='{host}' port={} user=quorate connect_timeout=2 keepalives_idle=2 keepalives_interval=1 \
+        "host='{host}' port={} user=quorate connect_timeout=5 keepalives_idle=2 keepalives_interval=1 \
          tcp_user_timeout=10000",
         primary.port
     )

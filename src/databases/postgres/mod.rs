@@ -6,6 +6,7 @@
 
 mod access;
 mod archive;
+mod clients;
 mod damage;
 mod election;
 mod files;
@@ -18,6 +19,7 @@ mod programs;
 mod repair;
 mod room;
 mod server;
+mod server_log;
 mod session;
 mod settings;
 mod slots;

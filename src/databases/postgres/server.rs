@@ -19,6 +19,7 @@ use super::files::{
 use super::first_data::make_first_data;
 use super::limits::Limits;
 use super::repair::{Repair, clone_primary, remove_unfinished_data, repair_at_start};
+use super::server_log::ServerLog;
 use super::settings::{ALTERED, Settings, clean_altered};
 use super::tables::start_checks;
 use crate::member::{log, read_uptime};
@@ -116,6 +117,7 @@ pub fn is_adopting(pg: &Postgres, settings: &Settings) -> bool {
 
 struct Server {
     child: Child,
+    _log: ServerLog,
     limits: Limits,
     altered: String,
     was_ready: bool,
@@ -137,7 +139,11 @@ impl Server {
         clean_altered(data)?;
         pg.settings()?.write_files(pg, data)?;
         let wanted = pg.parameters()?.limits();
-        let highest = wanted.at_least(Limits::of_control(&pg.read_control()?)?);
+        let control = pg.read_control()?;
+        if !control.is_untrustworthy() {
+            pg.wal().pad_short_segments(control.number("Bytes per WAL segment")?)?;
+        }
+        let highest = wanted.at_least(Limits::of_control(&control)?);
         let is_promoting = member.run.has(RESTART_AS_PRIMARY);
         let (limits, mode): (_, &[&str]) = if is_promoting {
             member.run.remove(RESTART_AS_PRIMARY)?;
@@ -158,9 +164,11 @@ impl Server {
             // Otherwise the server would aim for a timeline that was only skipped.
             command.arg(format!("--recovery_target_timeline={}", pg.wal().read_newest_history()?.timeline));
         }
+        let (server_log, pipe) = ServerLog::start()?;
+        command.stderr(pipe);
         let child = command.args(mode).env("PGDATA", data.folder()).spawn().context("cannot run postgres")?;
         pg.note_work(&Work::Serving)?;
-        Ok(Self { child, limits, altered, was_ready: false, is_promoting })
+        Ok(Self { child, _log: server_log, limits, altered, was_ready: false, is_promoting })
     }
 
     fn await_end(&mut self, pg: &Postgres, parent: &Parent) -> anyhow::Result<ExitStatus> {

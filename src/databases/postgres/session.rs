@@ -4,6 +4,7 @@
 //! Every session is a replication connection. Those have a limit of their own, and work when clients have taken all others.
 
 use std::io::{BufRead, BufReader, ErrorKind, Read, Write};
+use std::net::{TcpStream, ToSocketAddrs};
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 use std::path::Path;
@@ -20,9 +21,14 @@ use crate::interruption::{Interruption, LOCAL_PATIENCE, in_progress, unfit};
 use crate::member::Primary;
 
 const REMOTE_PATIENCE: Duration = Duration::from_secs(5);
+/// An election waits for a hook that dials a dead primary. A login gets longer, because TLS and SCRAM take many round
+/// trips and, on a busy host, seconds of waiting for a processor.
+const DIAL_PATIENCE: Duration = Duration::from_secs(2);
 /// psql prints these words after each statement: the first with the outcome, and then the second.
 const OUTCOME: &str = "quorate-outcome";
 const END: &str = "quorate-end";
+const UNLOGGED_SESSION: &str = "set log_statement = none; set log_min_error_statement = panic; \
+    set log_min_duration_statement = -1; set log_min_duration_sample = -1; set log_transaction_sample_rate = 0";
 
 pub struct PsqlSession {
     psql: Child,
@@ -75,6 +81,12 @@ impl Postgres {
     }
 
     pub fn connect_to(&self, primary: &Primary) -> anyhow::Result<PsqlSession> {
+        let addresses = (primary.host.as_str(), primary.port).to_socket_addrs()?;
+        let mut dialled = Err(ErrorKind::AddrNotAvailable.into());
+        for address in addresses {
+            dialled = dialled.or_else(|_| TcpStream::connect_timeout(&address, DIAL_PATIENCE).map(drop));
+        }
+        dialled?;
         PsqlSession::open(self, &self.programs()?, &describe_connection(primary), false)
     }
 }
@@ -157,12 +169,13 @@ impl PsqlSession {
         parse().with_context(|| format!("IDENTIFY_SYSTEM has answered {row:?}"))
     }
 
-    /// Sets the password of a role, or with an empty name that of the session's own. psql sends only a hash, so no log
-    /// of the server can show the password.
+    /// Sets the password of a role, or with an empty name that of the session's own. psql sends only a hash. Even that
+    /// is kept out of the server's log, which viewers may read.
     pub fn set_password(&mut self, role: &str, password: &str) -> anyhow::Result<()> {
         let name = if role.is_empty() { "current_user".to_owned() } else { format!("'{role}'") };
         let read_hash = format!("(select rolpassword from pg_authid where rolname = {name})");
         let before: Option<String> = self.select(&read_hash)?;
+        self.execute(UNLOGGED_SESSION)?;
         self.exchange(&format!("\\password {role}\n{password}\n{password}"))?;
         // psql does not report the outcome of this command, but each new hash has a new salt.
         anyhow::ensure!(

@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use super::access::{keep_access, note_password_applied, write_password_file};
 use super::archive::find_archive_gap;
+use super::clients::list_client_problems;
 use super::damage::is_end_of_record;
 use super::election::restart_for_limits;
 use super::files::{
@@ -146,6 +147,9 @@ fn check_member(pg: &Postgres, answer: &mut HookAnswer) -> anyhow::Result<()> {
     }
     condition.problems.extend(list_slot_problems(&facts.slots, member.is_primary));
     condition.problems.extend(explain_pending_restart(pg, &facts)?);
+    if member.is_primary {
+        condition.problems.extend(list_client_problems(&mut session, &member.slot()));
+    }
     drop(session);
     condition.problems.extend(list_fitness_problems(pg));
     Ok(())

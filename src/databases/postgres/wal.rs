@@ -171,6 +171,20 @@ impl WalFolder {
         &self.0
     }
 
+    /// Fills files that were cut short with zeros. PostgreSQL reads only whole pages, and its receiver does not lengthen a
+    /// file beyond what it writes, so a replica would confirm WAL that it cannot replay.
+    pub fn pad_short_segments(&self, size: u64) -> anyhow::Result<()> {
+        for name in self.0.list()?.iter().filter(|name| WalSegment::parse(name, size).is_some()) {
+            let path = self.0.path(name);
+            if path.metadata()?.len() < size {
+                let file = File::options().write(true).open(path)?;
+                file.set_len(size)?;
+                file.sync_all()?;
+            }
+        }
+        Ok(())
+    }
+
     pub fn read_history(&self, timeline: u32) -> anyhow::Result<History> {
         Ok(History { timeline, text: self.0.read_text(&name_history_file(timeline))?.unwrap_or_default() })
     }
@@ -350,6 +364,20 @@ mod tests {
             assert_eq!((segment.name(size).as_str(), WalSegment::parse(name, size)), (name, Some(segment)));
         }
         assert_eq!(WalSegment::parse("00000003.history", MIB), None);
+    }
+
+    #[test]
+    fn only_segments_that_were_cut_short_are_padded() {
+        let folder = tempfile::tempdir().unwrap();
+        let wal = WalFolder::of(&Marks::durable(folder.path().to_owned()));
+        wal.0.clear().unwrap();
+        let names =
+            ["000000030000000000000001", "000000030000000000000001.000000D8.backup", "00000003.history"];
+        for name in names {
+            wal.0.write_text(name, "x").unwrap();
+        }
+        wal.pad_short_segments(MIB).unwrap();
+        assert_eq!(names.map(|name| wal.0.path(name).metadata().unwrap().len()), [MIB, 1, 1]);
     }
 
     #[test]

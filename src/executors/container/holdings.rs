@@ -1,13 +1,17 @@
 //! Answers what an engine has besides its images, for the checks that a node makes before a container comes to it.
 
+use std::collections::BTreeMap;
+
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use quorate_host::ports::EngineHoldings;
-use quorate_model::spec::Transport;
+use quorate_model::ids::SlotId;
+use quorate_model::spec::{ServiceSpec, Transport};
 use serde::Deserialize;
 
 use super::ContainerShared;
 use super::labels::SLOT_LABEL;
+use super::networks::{ensure_network, name_group_network};
 use super::preflight::{has_network, has_volume};
 use super::raw_api::{RawApiError, escape_query, get_json};
 
@@ -32,6 +36,40 @@ impl EngineHoldings for ContainerShared {
 
     fn has_network<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<bool, String>> {
         async move { has_network(&*self.reachable_engine().await?, name).await }.boxed()
+    }
+
+    fn reserve_networks<'a>(
+        &'a self,
+        owner: &'a str,
+        users: &'a [(SlotId, &'a ServiceSpec)],
+    ) -> BoxFuture<'a, BTreeMap<SlotId, String>> {
+        let mut wanted = BTreeMap::<String, Vec<SlotId>>::new();
+        for (slot, spec) in users {
+            if let Some(name) = name_group_network(owner, spec) {
+                wanted.entry(name).or_default().push(slot.clone());
+            }
+        }
+        let names = wanted.keys().cloned().collect();
+        async move {
+            let mut failures = BTreeMap::new();
+            let Some(reached) = self.last_reachable() else { return failures };
+            let is_reserved = self.sweeper.reserve(names).await;
+            self.sweeper.spawn_if_due(reached.clone(), owner);
+            for (name, slots) in wanted {
+                let outcome = if is_reserved {
+                    ensure_network(&reached, owner, name).await
+                } else {
+                    Err("its network was given up for a container that could not get one".to_owned())
+                };
+                if let Err(why) = outcome {
+                    for slot in slots {
+                        failures.insert(slot, why.clone());
+                    }
+                }
+            }
+            failures
+        }
+        .boxed()
     }
 
     fn is_published_by_instance(

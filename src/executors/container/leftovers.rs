@@ -1,11 +1,13 @@
 //! Removes what a node has made in its engine besides runs: networks that no run uses, and the containers through which
 //! an interrupted start was filling a volume.
 
-use std::sync::Arc;
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
 
 use quorate_host::layout::run_name_prefix;
+use quorate_host::lock::lock;
 use serde::Deserialize;
 use tokio::sync::{RwLock, RwLockReadGuard};
 
@@ -16,12 +18,17 @@ use crate::container::raw_api::{RawApiError, get_json};
 use crate::container::volume_fill::remove_filler;
 
 const SWEEP_TIMEOUT: Duration = Duration::from_secs(20);
+/// The time that a failed start gets to take the subnet of a network that was given up.
+const RESERVE_PAUSE: Duration = Duration::from_secs(60);
 
 /// Decides when to look for leftovers: once when the node starts, and after each change.
 #[derive(Default)]
 pub(super) struct LeftoverSweeper {
     is_swept: AtomicBool,
     changes: Arc<RwLock<()>>,
+    /// The networks that are kept for a failover, although no run uses them.
+    reserved: Mutex<BTreeSet<String>>,
+    given_up_at: Mutex<Option<Instant>>,
 }
 
 #[derive(Deserialize)]
@@ -38,22 +45,46 @@ impl LeftoverSweeper {
         held
     }
 
+    /// Replaces the reserved networks. Returns false if none may be reserved at the moment.
+    pub(super) async fn reserve(&self, mut names: BTreeSet<String>) -> bool {
+        let may_reserve = lock(&self.given_up_at).is_none_or(|at| at.elapsed() >= RESERVE_PAUSE);
+        if !may_reserve {
+            names.clear();
+        }
+        let has_changed = *lock(&self.reserved) != names;
+        if has_changed {
+            let _no_sweep = self.postpone().await;
+            *lock(&self.reserved) = names;
+        }
+        may_reserve
+    }
+
+    /// An engine has few subnets, and a container that has to start now comes before one that might.
+    pub(super) fn give_up_reserved(&self) {
+        if !std::mem::take(&mut *lock(&self.reserved)).is_empty() {
+            *lock(&self.given_up_at) = Some(Instant::now());
+        }
+    }
+
     pub(super) fn spawn_if_due(&self, engine: Arc<ReachableEngine>, owner: &str) {
         let Ok(no_changes) = self.changes.clone().try_write_owned() else { return };
         if self.is_swept.swap(true, Ordering::Relaxed) {
             return;
         }
         let owner = owner.to_owned();
+        let reserved = lock(&self.reserved).clone();
         tokio::spawn(async move {
             let _held = no_changes;
-            if let Ok(Err(error)) = tokio::time::timeout(SWEEP_TIMEOUT, sweep(&engine, &owner)).await {
+            if let Ok(Err(error)) =
+                tokio::time::timeout(SWEEP_TIMEOUT, sweep(&engine, &owner, &reserved)).await
+            {
                 tracing::debug!(error, "leftovers in the engine could not be listed");
             }
         });
     }
 }
 
-async fn sweep(engine: &ReachableEngine, owner: &str) -> Result<(), String> {
+async fn sweep(engine: &ReachableEngine, owner: &str, reserved: &BTreeSet<String>) -> Result<(), String> {
     let containers = list_containers(engine, owner).await?;
     for filler in containers.iter().filter(|container| container.label(FILLER_LABEL).is_some()) {
         remove_filler(&engine.docker, &filler.id).await;
@@ -63,7 +94,7 @@ async fn sweep(engine: &ReachableEngine, owner: &str) -> Result<(), String> {
         get_json(&engine.socket, &path).await.map_err(RawApiError::into_message)?;
     for ListedNetwork { name } in networks {
         let is_used = containers.iter().any(|container| container.label(NETWORK_LABEL) == Some(&name));
-        if !is_used && name.starts_with(&run_name_prefix(owner)) {
+        if !is_used && !reserved.contains(&name) && name.starts_with(&run_name_prefix(owner)) {
             // The engine refuses this if somebody has attached another container.
             drop(engine.docker.remove_network(&name).await);
         }

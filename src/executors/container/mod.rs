@@ -247,7 +247,9 @@ impl ContainerShared {
         let volumes = volumes::open_volumes(&reached, start, &of_image, environment).await?;
         let _no_sweep = self.sweeper.postpone().await;
         if let Some(network) = networks::name_group_network(&environment.owner, &start.spec) {
-            networks::ensure_network(&reached, &environment.owner, network).await?;
+            networks::ensure_network(&reached, &environment.owner, network)
+                .await
+                .inspect_err(|_| self.sweeper.give_up_reserved())?;
         }
         let options =
             CreateContainerOptions { name: Some(name.clone()), ..CreateContainerOptions::default() };

@@ -1,13 +1,14 @@
 //! The interfaces between a container engine's images ([`ImageStore`]) and the rest of the cluster ([`ImageSources`]).
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
-use quorate_model::ids::NodeId;
+use quorate_model::ids::{NodeId, SlotId};
 use quorate_model::image::WantedImage;
-use quorate_model::spec::Transport;
+use quorate_model::spec::{ServiceSpec, Transport};
 use serde::{Deserialize, Serialize};
 
 use super::PrepareProgress;
@@ -38,6 +39,12 @@ pub enum RegistryLogins {
 pub trait EngineHoldings: Send + Sync {
     fn has_volume<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<bool, String>>;
     fn has_network<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<bool, String>>;
+    /// Creates the networks of these services' groups, and keeps them until a call omits them. Returns the failures.
+    fn reserve_networks<'a>(
+        &'a self,
+        owner: &'a str,
+        users: &'a [(SlotId, &'a ServiceSpec)],
+    ) -> BoxFuture<'a, BTreeMap<SlotId, String>>;
     /// True if a container that a node has started publishes this port of the host.
     fn is_published_by_instance(
         &self,

@@ -226,17 +226,18 @@ impl<E: LinkEnd> Link<'_, E> {
         let mut request = tonic::Request::new(ReceiverStream::new(packets));
         peer_level::write_level(request.metadata_mut());
         let mut calls = member_calls(&self.route.dialer, leader.leader.0);
-        let down = match timeout(OPEN_TIMEOUT, calls.heartbeat(request)).await {
-            Ok(answer) => answer.map_err(|status| classify_failure(&name, &status).to_string())?.into_inner(),
+        let answer = match timeout(OPEN_TIMEOUT, calls.heartbeat(request)).await {
+            Ok(answer) => answer.map_err(|status| classify_failure(&name, &status).to_string())?,
             Err(_) => return Err(self.give_up_connection(leader)),
         };
         let end = self.end;
         let mut stream = LinkStream {
             link: self,
             leader,
+            leader_level: peer_level::read_level(answer.metadata()),
             node: hello.node.clone(),
             up,
-            down,
+            down: answer.into_inner(),
             part: State::empty(),
             sent_deleted_data: None,
             unanswered_since: None,
@@ -259,6 +260,7 @@ impl<E: LinkEnd> Link<'_, E> {
 struct LinkStream<'s, 'a, E> {
     link: &'s mut Link<'a, E>,
     leader: &'s LeaderHint,
+    leader_level: FeatureLevel,
     node: NodeId,
     up: mpsc::Sender<Packet>,
     down: Streaming<Packet>,
@@ -336,7 +338,7 @@ impl<E: LinkEnd> LinkStream<'_, '_, E> {
             self.send(&ToLeader::DiskTrouble(trouble))?;
         }
         let Some(report) = end.next_heartbeat() else { return Ok(false) };
-        self.send(&ToLeader::Heartbeat(Box::new(report))).map(|()| true)
+        self.send(&ToLeader::of_report(report, self.leader_level)).map(|()| true)
     }
 
     /// Returns true if a heartbeat is due at once.

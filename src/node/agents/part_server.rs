@@ -118,7 +118,7 @@ pub(crate) async fn serve_agent(
             }
             () = feed.news.notified() => [feed.next_update(false), None],
             message = from.recv() => match message {
-                Some(ToLeader::Heartbeat(report)) => {
+                Some(ToLeader::Heartbeat(report) | ToLeader::TaggedHeartbeat(report)) => {
                     context.receive_disks(&hello.node, std::mem::take(&mut disks));
                     let mut scope = PartScope::of_report(&report);
                     scope.slots.extend(deleted.iter().flat_map(|data| &data.folders).map(|folder| folder.slot.clone()));

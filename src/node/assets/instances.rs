@@ -275,8 +275,9 @@ impl LoadedAssets {
             files
                 .discard_changed_copy(id.token)
                 .context("the files of its last attempt cannot be removed")?;
+            let is_in_use = find_instance(&node, &id.slot).is_some_and(|instance| instance.phase.may_run());
             files
-                .clear_slot(&node.local_work.layout, &id.slot)
+                .clear_slot(&node.local_work.layout, &id.slot, is_in_use)
                 .context("the files of its last version cannot be removed")?;
             if self.package.is_some() {
                 let key = Supply::Artifact(id.slot.clone(), spec.clone()).key();

@@ -10,6 +10,7 @@ use quorate_host::layout::DataLayout;
 use quorate_host::lock::lock;
 use quorate_model::ids::SlotId;
 use quorate_model::units::{BootMs, Millis};
+use quorate_reconcile::FolderGrowth;
 
 #[derive(Default)]
 pub(crate) struct StandbyWork(Mutex<BTreeMap<SlotId, Arc<StandbySlot>>>);
@@ -17,6 +18,7 @@ pub(crate) struct StandbyWork(Mutex<BTreeMap<SlotId, Arc<StandbySlot>>>);
 pub(crate) struct StandbySlot {
     pub(crate) store: StandbyStore,
     pub(crate) attempts: Mutex<CopyAttempts>,
+    pub(crate) growth: Mutex<FolderGrowth>,
     /// On the node with the newest data: held during a snapshot, since several standbys may ask at once.
     pub(crate) source_turn: Mutex<()>,
     pub(crate) meeting: FreezeMeeting,
@@ -95,6 +97,7 @@ impl StandbyWork {
             Arc::new(StandbySlot {
                 store,
                 attempts: Mutex::default(),
+                growth: Mutex::default(),
                 source_turn: Mutex::default(),
                 meeting: FreezeMeeting::default(),
                 freezes: Mutex::default(),

@@ -6,6 +6,7 @@ use std::time::Duration;
 use quorate_host::system::{boot_now, wall_now};
 use quorate_model::ids::NodeId;
 use quorate_plan::Planner;
+use quorate_view::incidents::TroubleRecord;
 use quorate_view::{ClusterHistory, ClusterKind, ClusterView, DecisionMemo, ViewBuilder, initial_view};
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -17,6 +18,8 @@ pub(crate) struct Views {
     pub(crate) builder: Mutex<ViewBuilder>,
     /// The record of problems in the view that was built last, by whichever task.
     pub(crate) problem_log: Mutex<quorate_view::ProblemLog>,
+    /// As of the recorder's last view.
+    pub(crate) trouble_record: Mutex<Arc<TroubleRecord>>,
     pub(crate) decisions: Mutex<Arc<DecisionMemo>>,
     /// Held while decisions are computed.
     pub(crate) decision_work: Arc<tokio::sync::Mutex<DecisionWork>>,
@@ -38,6 +41,7 @@ impl Views {
         Self {
             latest: watch::Sender::new(Arc::new(initial_view(node, kind, boot_now(), wall_now()))),
             problem_log: Mutex::default(),
+            trouble_record: Mutex::default(),
             builder: Mutex::default(),
             decisions: Mutex::default(),
             decision_work: Arc::default(),

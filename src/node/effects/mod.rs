@@ -95,7 +95,7 @@ pub(super) fn run_effects(context: &Arc<NodeContext>, effects: Vec<Effect>) {
                 exporter.end_span(span, outcome.as_ref().err().map(ToString::to_string));
             }
             if let Err(error) = outcome {
-                tracing::warn!(effect = name, %error, "not done yet");
+                tracing::warn!(effect = name, %error, "this step has failed, and will be tried again");
                 // Without this delay, an effect that fails immediately would be retried in a tight loop.
                 tokio::time::sleep(RETRY_DELAY).await;
             }

@@ -22,7 +22,7 @@ use quorate_model::standby::{StandbyRecord, StandbyReport};
 use quorate_model::text::clean_line;
 use quorate_model::units::Millis;
 use quorate_proto::cluster::Packet;
-use quorate_reconcile::{StandbyRules, StandbyStep};
+use quorate_reconcile::{FolderGrowth, StandbyRules, StandbyStep};
 use quorate_state::{DataHome, State};
 use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
@@ -77,7 +77,9 @@ fn start_due_steps(context: &Arc<NodeContext>) -> bool {
             // A failover may be waiting for this report.
             context.local_work.runtime.block_on(look_once(context));
         }
-        let is_due = rules.choose_step(slot, held.as_ref(), context.leases.current().as_ref()).is_some();
+        let growth = *lock(&standby.growth);
+        let is_due =
+            rules.choose_step(slot, held.as_ref(), growth, context.leases.current().as_ref()).is_some();
         let mut attempts = lock(&standby.attempts);
         if is_due && attempts.running_since.is_none() && attempts.retry_at <= rules.now {
             attempts.running_since = Some(rules.now);
@@ -130,7 +132,13 @@ fn take_step(context: &Arc<NodeContext>, slot: &SlotId) -> anyhow::Result<()> {
     let standby = context.local_work.standby_slot(slot);
     let state = context.applied_state();
     let held = standby.store.read_copy()?.map(|copy| copy.record);
-    match rules_now(context, &state).choose_step(slot, held.as_ref(), context.leases.current().as_ref()) {
+    let growth = *lock(&standby.growth);
+    match rules_now(context, &state).choose_step(
+        slot,
+        held.as_ref(),
+        growth,
+        context.leases.current().as_ref(),
+    ) {
         None => Ok(()),
         Some(StandbyStep::Refresh(home)) => refresh_copy(context, slot, home, &standby.store),
         // The newest data do not continue a copy that this node has refused to replace by them.
@@ -206,13 +214,17 @@ fn refresh_copy(
     let reader = StateReader::for_this_host(&account, &owners);
     let mut spare = store.open_spare()?;
     let folder = &context.local_work.layout.standby_root();
-    let has_copy = store.find_copy().is_some();
+    let earlier_bytes = store.find_copy().map(|copy| copy.record.bytes);
+    let has_copy = earlier_bytes.is_some();
     let find_missing = || {
         let count = usize::from(!has_copy) + usize::from(spare.manifest().is_empty());
         IncomingCopies::new(context, slot, &home.node, folder.clone(), count)
     };
     find_missing().make_room(context, None)?;
     let _else_everything_is_sent = spare.fill_from_copy(&reader);
+    if let Some(damage) = spare.scrub()? {
+        tracing::warn!(%slot, "the standby copy is fetched again in full: {damage:#}");
+    }
     let mut missing = Some(find_missing());
     let asked = rules_now(context, &context.applied_state()).begin_copy(slot, home.generation, wall_now());
     let check_wanted = || {
@@ -247,6 +259,7 @@ fn refresh_copy(
     })?;
     check_replacement(context, slot, home, (store, &spare))?;
     spare.commit(StandbyRecord { bytes, ..asked.clone() }, check_wanted)?;
+    *lock(&standby.growth) = FolderGrowth::between(earlier_bytes, bytes);
     let copy_ms = boot_now().duration_since(asked.asked_at).0;
     tracing::debug!(%slot, sent_bytes = progress.sent, copy_ms, "standby copy made");
     // The time that a long first copy took does not count against filling the spare.

@@ -17,9 +17,11 @@ use quorate_host::beneath::OpenFolder;
 use quorate_host::cluster_time::cluster_now;
 use quorate_host::file_owners::FileOwners;
 use quorate_host::lock::lock;
+use quorate_host::stack_folder::find_volumes;
 use quorate_host::system::boot_now;
 use quorate_model::ids::{InstanceId, SlotId};
 use quorate_model::spec::Workload;
+use quorate_model::stack_volumes::sees_all_data;
 use quorate_model::units::{BootMs, Millis, WallMs};
 use quorate_proto::cluster::Packet;
 use tokio::sync::{Semaphore, mpsc};
@@ -109,7 +111,11 @@ pub(super) fn send_copy(
         let (slot, claim) = state.claims_of(&member.spec.name).find(|(_, it)| it.node == home.node)?;
         Some((InstanceId { slot: slot.clone(), token: claim.token }, member.spec_of(claim.version)))
     });
-    // While that container is not placed, the others are frozen.
+    // Volumes that were added to a snapshot would be from another moment. So the stack is frozen instead while that
+    // container cannot see them all, or is not placed.
+    let found = if in_member.is_some() { find_volumes(&open()?)? } else { Default::default() };
+    let in_member =
+        in_member.filter(|(_, member)| sees_all_data(&found, |volume| member.uses_stack_volume(volume)));
     let snapshot_command = if spec.stack.is_some() && in_member.is_none() { None } else { snapshot_command };
     let (writer, writer_spec) = in_member.unwrap_or((id.clone(), spec));
     let moment = if let Some((hook, (run, _))) = snapshot_command.zip(instances.current_run(&writer)) {

@@ -219,7 +219,7 @@ impl HeartbeatStream for LeaseClient {
             && self.sent_deleted_data.as_ref() != Some(&deleted_data))
         .then(|| ToLeader::of_stored_data(deleted_data.clone(), level));
         self.sent_deleted_data = Some(deleted_data);
-        let beat = ToLeader::Heartbeat(Box::new(context.next_heartbeat()));
+        let beat = ToLeader::of_report(context.next_heartbeat(), level);
         let is_watched = !can_omit_usage || (!is_own && context.is_watched());
         let watched = (Some(is_watched) != self.sent_watched).then_some(ToLeader::Watched(is_watched));
         self.sent_watched = Some(is_watched);
@@ -245,7 +245,7 @@ impl LeaseClient {
         let context = &self.context;
         let now = boot_now();
         match message {
-            FromLeader::Report(mut report) => {
+            FromLeader::Report(mut report) | FromLeader::TaggedReport(mut report) => {
                 let me = context.node_id().clone();
                 let is_leader = context.replica.is_leader();
                 let rows = std::mem::take(&mut report.rows);

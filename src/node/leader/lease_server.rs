@@ -214,7 +214,7 @@ pub(crate) async fn serve_heartbeat_stream(
         };
         let Some(up) = up else { return };
         let report = match up {
-            ToLeader::Heartbeat(report) => report,
+            ToLeader::Heartbeat(report) | ToLeader::TaggedHeartbeat(report) => report,
             ToLeader::Watched(is_watched) => {
                 feed.set_watched(is_watched);
                 if is_watched && context.replica.is_leader() {

@@ -130,7 +130,7 @@ pub(crate) fn describe_quorum(context: &NodeContext) -> String {
         return format!("{heard} on agent {}{why}", context.node_id());
     }
     format!(
-        "{} of {} voters decide, {heard} on {}{disks}",
+        "fewer than {} of {} voters have answered in time, {heard} on {}{disks}",
         status.members.voters.len() / 2 + 1,
         status.members.voters.len(),
         context.node_id()

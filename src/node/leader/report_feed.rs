@@ -66,13 +66,14 @@ impl ReportFeed {
                 }
             });
         let report = LeaderReport { rows, ..self.build_report(context, detail) };
-        deleted_data.into_iter().chain([FromLeader::Report(Box::new(report))]).collect()
+        deleted_data.into_iter().chain([FromLeader::of_report(report, self.level)]).collect()
     }
 
     /// Returns the changes to send to a watched node between two heartbeats, if there are any.
     pub(super) fn take_changes(&mut self, context: &NodeContext) -> Option<FromLeader> {
         let report = self.build_report(context, ReportDetail::Changes);
-        (!report.reports.is_empty() || report.waiting.is_some()).then(|| FromLeader::Report(Box::new(report)))
+        (!report.reports.is_empty() || report.waiting.is_some())
+            .then(|| FromLeader::of_report(report, self.level))
     }
 
     fn build_report(&mut self, context: &NodeContext, detail: ReportDetail) -> LeaderReport {

@@ -8,7 +8,7 @@ use quorate_model::ids::{NodeId, RaftId};
 use quorate_proto::TransferLeaderRequest;
 use quorate_proto::cluster_service_client::ClusterServiceClient;
 use quorate_proto::error::{ApiError, ErrorCode};
-use quorate_raft::{ChangeError, NotLeading};
+use quorate_raft::{ChangeError, NotLeading, RaftStatus};
 use quorate_state::NodeRecord;
 use tokio::time::timeout;
 
@@ -88,10 +88,7 @@ async fn ask_leader_to_hand_over(
     to: &NodeId,
     raft_id: RaftId,
 ) -> Result<(), SubmitError> {
-    let unknown = |why: String| SubmitError::OutcomeUnknown {
-        why: format!("the leader was asked: {why}"),
-        request: None,
-    };
+    let unknown = |why: String| SubmitError::OutcomeUnknown { why, request: None };
     let channel = peers.clients.peer_channel(leader_address).map_err(|error| unknown(error.to_string()))?;
     let answer = timeout(
         CALL_TIMEOUT,
@@ -100,16 +97,17 @@ async fn ask_leader_to_hand_over(
     .await;
     answer.map_err(|error| unknown(error.to_string()))?.map_err(|status| {
         let error = ApiError::from_status(&status);
+        if error.code == ErrorCode::Unknown {
+            return unknown(ChangeError::Unknown.to_string());
+        }
         if error.code != ErrorCode::Rejected {
             return unknown(error.message);
         }
         let because = error.reason().unwrap_or(&error.message).to_owned();
         SubmitError::Refused { because, remedy: error.remedy }
     })?;
-    // Wait until this node knows the new leader, so that its own answer names that leader.
-    drop(
-        timeout(NEWS_TIMEOUT, replica.raft.subscribe_standing().wait_for(|it| it.leader == Some(raft_id.0)))
-            .await,
-    );
+    // This node's own answer has to name the new leader. That one knows at first nothing of what the others lack.
+    let is_settled = |it: &RaftStatus| it.leader == Some(raft_id.0) && it.lag.values().all(|lag| *lag == 0);
+    drop(timeout(NEWS_TIMEOUT, replica.status.clone().wait_for(is_settled)).await);
     Ok(())
 }

@@ -5,7 +5,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_formats::report::{DataByNodeForm, DataForm};
+use quorate_formats::report::{DataByNodeForm, DataForm, TaggedReportForm, TaggedReportsForm};
 use quorate_host::ports::{InstanceLogChunk, InstanceLogStart, MigrationSocket, MigrationTarget};
 use quorate_model::host_trouble::HostTrouble;
 use quorate_model::ids::{
@@ -73,9 +73,17 @@ pub enum ToLeader {
     StoredCopies(#[serde(with = "DataForm::<3>")] Arc<NodeData>),
     /// In place of `StoredCopies`, for a leader that knows level 11.
     StoredSurveys(#[serde(with = "DataForm::<4>")] Arc<NodeData>),
+    /// In place of `Heartbeat`, for a leader that knows level 14.
+    TaggedHeartbeat(#[serde(with = "TaggedReportForm")] Box<NodeReport>),
 }
 
 impl ToLeader {
+    /// A heartbeat in the newest form that a leader of this level can read.
+    pub fn of_report(report: NodeReport, level: FeatureLevel) -> Self {
+        let report = Box::new(report);
+        if level >= FeatureLevel::PATIENCE { Self::TaggedHeartbeat(report) } else { Self::Heartbeat(report) }
+    }
+
     /// What a node has on its disk, as far as a leader of this level can read it.
     pub fn of_stored_data(data: Arc<NodeData>, level: FeatureLevel) -> Self {
         if level >= FeatureLevel::SHUTDOWNS {
@@ -113,6 +121,19 @@ pub enum FromLeader {
     Hosts(HostsReport),
     /// In place of `StoredCopies`, for nodes that know level 11.
     StoredSurveys(#[serde(with = "DataByNodeForm::<4>")] BTreeMap<NodeId, Arc<NodeData>>),
+    /// In place of `Report`, for nodes that know level 14.
+    TaggedReport(
+        #[serde(serialize_with = "TaggedLeaderReport::serialize", deserialize_with = "read_tagged_report")]
+        Box<LeaderReport>,
+    ),
+}
+
+impl FromLeader {
+    /// The reports in the newest form that a node of this level can read.
+    pub fn of_report(report: LeaderReport, level: FeatureLevel) -> Self {
+        let report = Box::new(report);
+        if level >= FeatureLevel::PATIENCE { Self::TaggedReport(report) } else { Self::Report(report) }
+    }
 }
 
 /// What the leader has found out about the hosts.
@@ -140,6 +161,22 @@ pub struct LeaderReport {
     pub quorum_ack_age: Option<Millis>,
     /// Which nodes reach which: rows that the node has not been sent, with their ages.
     pub rows: Vec<(Arc<ReachRow>, Millis)>,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(remote = "LeaderReport")]
+struct TaggedLeaderReport {
+    revision: Revision,
+    #[serde(with = "TaggedReportsForm")]
+    reports: Vec<NodeReport>,
+    ages: Vec<(NodeId, Millis, Option<Millis>)>,
+    waiting: Option<BTreeMap<Subject, Vec<Waiting>>>,
+    quorum_ack_age: Option<Millis>,
+    rows: Vec<(Arc<ReachRow>, Millis)>,
+}
+
+fn read_tagged_report<'de, D: Deserializer<'de>>(from: D) -> Result<Box<LeaderReport>, D::Error> {
+    TaggedLeaderReport::deserialize(from).map(Box::new)
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -311,6 +348,20 @@ mod tests {
     use quorate_transport::message::DecodeError;
 
     use super::*;
+
+    #[test]
+    fn reports_are_tagged_only_for_a_peer_that_can_read_them() {
+        let report = NodeReport::new("n1".parse().unwrap(), BootId::default());
+        let forwarded = LeaderReport { reports: vec![report.clone()], ..LeaderReport::default() };
+        for (level, is_tagged) in [(FeatureLevel::STACKS, false), (FeatureLevel::PATIENCE, true)] {
+            let up = ToLeader::of_report(report.clone(), level);
+            assert_eq!(matches!(up, ToLeader::TaggedHeartbeat(_)), is_tagged);
+            assert_eq!(decode_message::<ToLeader>(&encode_message(&up)), Ok(up));
+            let down = FromLeader::of_report(forwarded.clone(), level);
+            assert_eq!(matches!(down, FromLeader::TaggedReport(_)), is_tagged);
+            assert_eq!(decode_message::<FromLeader>(&encode_message(&down)), Ok(down));
+        }
+    }
 
     #[test]
     fn garbage_is_an_error_and_never_a_panic() {

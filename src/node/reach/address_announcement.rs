@@ -11,6 +11,7 @@ use quorate_host::system;
 use quorate_model::ids::{Endpoint, RaftId};
 use quorate_model::units::Millis;
 use quorate_proto::cluster::Packet;
+use quorate_raft::RaftStatus;
 use tokio::time::timeout;
 use tonic::Request;
 use tonic::metadata::MetadataMap;
@@ -39,7 +40,12 @@ enum Told {
     Nobody,
 }
 
-/// Runs until a leader is heard.
+fn hears_leader(status: &RaftStatus) -> bool {
+    status.leader_heard.is_some_and(|at| system::boot_now().duration_since(at) < LEADER_SILENCE)
+}
+
+/// Runs until Raft's membership has this node's address. To hear one leader is not enough, because the next one may be a
+/// node that has missed the announcement.
 pub(crate) async fn announce_new_address(context: Arc<NodeContext>) {
     let me = context.this.raft_id.0;
     let mut has_warned = false;
@@ -49,8 +55,11 @@ pub(crate) async fn announce_new_address(context: Arc<NodeContext>) {
             let status = context.replica.status.borrow();
             let known = status.members.endpoints.get(&me);
             let is_known = known.is_none_or(|known| *known == context.this.static_facts.endpoints);
-            if is_known || status.leader_heard.is_some() || *context.wakeups.stopping.borrow() {
+            if is_known || *context.wakeups.stopping.borrow() {
                 return;
+            }
+            if hears_leader(&status) {
+                continue;
             }
             status.members.clone()
         };
@@ -128,8 +137,7 @@ pub(crate) fn note_new_address(context: &NodeContext, metadata: &MetadataMap, re
         return;
     }
     let status = context.replica.status.borrow();
-    let has_leader =
-        status.leader_heard.is_some_and(|at| system::boot_now().duration_since(at) < LEADER_SILENCE);
+    let has_leader = hears_leader(&status);
     let is_other_member = id != context.this.raft_id.0 && request.cluster == context.this.identity.cluster;
     if let Some(outdated) = status.members.endpoints.get(&id).filter(|_| is_other_member && !has_leader) {
         context.peers.dialer.redirect_peer(id, outdated, &request.admission.facts.endpoints);

@@ -12,6 +12,7 @@ mod probe_server;
 mod protocol;
 pub(super) mod service_watch;
 mod strain_meter;
+mod takeover_watch;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,18 +1,20 @@
 //! Tries the entrances of services, and looks whether standbys could take over. The findings go into this node's report.
 
+use std::cell::LazyCell;
 use std::cmp::Reverse;
-use std::net::Ipv4Addr;
-use std::sync::Arc;
+use std::collections::BTreeMap;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use futures::future::join_all;
-use quorate_detect::{AnswerLog, detect};
-use quorate_executors::try_entrance;
+use quorate_detect::{AnswerLog, WaitingClients, detect};
+use quorate_executors::{list_waiting_clients, try_entrance};
 use quorate_host::lock::lock;
 use quorate_host::system::boot_now;
 use quorate_host::ticks::next_tick;
 use quorate_model::ids::{ServiceName, SlotId, Version};
-use quorate_model::probes::{Entrance, MAX_FINDINGS, NoAnswer, ProbeReport};
+use quorate_model::probes::{Entrance, MAX_FINDINGS, NoAnswer, ProbeReport, UnfitStandby};
 use quorate_model::spec::Workload;
 use quorate_state::entrances::find_probe_duty;
 use quorate_supplies::{is_udp_port_held, list_process_lacks};
@@ -20,6 +22,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::{sleep, sleep_until};
 
 use crate::context::NodeContext;
+use crate::reach::takeover_watch::{keep_networks, probe_attach_programs};
 use crate::reporting::decisions::read_thread_time;
 
 const CALM_INTERVAL: Duration = Duration::from_secs(5);
@@ -105,7 +108,62 @@ pub(crate) async fn watch_entrances(context: Arc<NodeContext>) {
     }
 }
 
+/// Lists the clients that wait at the main ports of this node's instances that have no health check.
+fn find_waiting_clients(context: &NodeContext) -> Vec<(SlotId, SocketAddr)> {
+    let state = context.applied_state();
+    let report = LazyCell::new(|| context.build_report(&state));
+    // Each network namespace is read once, through one of its processes.
+    let mut namespaces = BTreeMap::<u32, BTreeMap<u16, &SlotId>>::new();
+    for (slot, claim) in state.claims_on_node(context.node_id()).filter(|(_, claim)| claim.stop.is_none()) {
+        let Some(spec) = state.services.get(&slot.service).map(|it| it.spec_of(claim.version)) else {
+            continue;
+        };
+        if spec.health.check.is_some() || spec.database.is_some() {
+            continue;
+        }
+        let ports = spec.list_host_ports(state.ports_of(slot, claim.token));
+        let Some((_, port)) = ports.first() else { continue };
+        if !matches!(spec.workload, Workload::Container(_)) {
+            namespaces.entry(std::process::id()).or_default().insert(port.host, slot);
+        } else if let Some(pid) = report.slots.get(slot).and_then(|it| it.instance.as_ref()?.pid) {
+            namespaces.entry(pid).or_default().insert(port.container, slot);
+        }
+    }
+    let mut waiting = Vec::new();
+    for (pid, slots) in namespaces {
+        let clients = list_waiting_clients(pid, &slots.keys().copied().collect());
+        waiting.extend(clients.into_iter().map(|(port, client)| (slots[&port].clone(), client)));
+    }
+    waiting
+}
+
+pub(crate) async fn watch_accept_queues(context: Arc<NodeContext>) {
+    let mut clients = WaitingClients::default();
+    loop {
+        sleep_until(next_tick(CALM_INTERVAL)).await;
+        let shared = context.clone();
+        let look = move || {
+            let began = read_thread_time();
+            (find_waiting_clients(&shared), read_thread_time().saturating_sub(began))
+        };
+        let Ok((waiting, cost)) = spawn_blocking(look).await else { return };
+        let hung = clients.find_hung(waiting, boot_now());
+        update_report(&context, |report| report.hung = hung);
+        sleep(cost * REST_FACTOR).await;
+    }
+}
+
 pub(crate) async fn watch_standbys(context: Arc<NodeContext>) {
+    let networks = Mutex::default();
+    let addresses = Mutex::default();
+    tokio::join!(
+        keep_networks(&context, &networks),
+        probe_attach_programs(&context, &addresses),
+        report_standbys(context.clone(), [&addresses, &networks])
+    );
+}
+
+async fn report_standbys(context: Arc<NodeContext>, own_findings: [&Mutex<Vec<UnfitStandby>>; 2]) {
     let mut unfit_before: Vec<SlotId> = Vec::new();
     loop {
         sleep_until(next_tick(CALM_INTERVAL)).await;
@@ -127,6 +185,10 @@ pub(crate) async fn watch_standbys(context: Arc<NodeContext>) {
         let confirmed =
             std::mem::replace(&mut unfit_before, unfit.iter().map(|found| found.slot.clone()).collect());
         unfit.retain(|found| confirmed.contains(&found.slot));
+        for findings in own_findings {
+            unfit.extend_from_slice(&lock(findings));
+        }
+        unfit.truncate(MAX_FINDINGS);
         update_report(&context, |report| {
             report.lacks = lacks;
             report.unfit_standbys = unfit;

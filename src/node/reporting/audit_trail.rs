@@ -42,7 +42,7 @@ impl AuditTrail {
     /// Opens the audit file of this data directory, and continues after its last revision.
     pub(crate) fn open(root: &Path) -> Self {
         let path = root.join(AUDIT_FILE);
-        let newest = read_tail(&path).unwrap_or_default();
+        let newest = read_newest_records(&path).unwrap_or_default();
         let revision = |record: &Value| record["revision"].as_u64();
         let written = Revision(newest.iter().rev().find_map(revision).unwrap_or(0));
         let (lines, waiting) = sync_channel(MAX_WAITING);
@@ -92,7 +92,7 @@ fn write_lines(path: &Path, waiting: &Receiver<Value>) {
             [first].into_iter().chain(waiting.try_iter()).map(|line| format_line(&line)).collect();
         // The lines are kept until the disk has room again. Later ones wait in the channel.
         let mut has_failed = false;
-        while let Err(error) = rotate_file(path).and_then(|()| append_lines(path, &lines)) {
+        while let Err(error) = rotate_file(path, MAX_FILE_BYTES).and_then(|()| append_lines(path, &lines)) {
             if !std::mem::replace(&mut has_failed, true) {
                 tracing::error!(%error, "the audit file {} cannot be written", path.display());
             }
@@ -101,8 +101,9 @@ fn write_lines(path: &Path, waiting: &Receiver<Value>) {
     }
 }
 
-fn rotate_file(path: &Path) -> std::io::Result<()> {
-    if fs::metadata(path).is_ok_and(|about| about.len() > MAX_FILE_BYTES) {
+fn rotate_file(path: &Path, max_bytes: u64) -> std::io::Result<()> {
+    let _in_use = lock_audit_file();
+    if fs::metadata(path).is_ok_and(|about| about.len() > max_bytes) {
         fs::rename(path, older_file(path))?;
     }
     Ok(())
@@ -114,26 +115,43 @@ fn older_file(path: &Path) -> PathBuf {
 
 /// The newest lines, oldest first.
 pub(crate) fn read_newest(root: &Path, limit: usize) -> anyhow::Result<Vec<String>> {
-    let path = root.join(AUDIT_FILE);
-    let mut lines = read_tail(&older_file(&path))?;
-    lines.extend(read_tail(&path)?);
+    let lines = read_newest_records(&root.join(AUDIT_FILE))?;
     Ok(lines[lines.len().saturating_sub(limit)..].iter().map(Value::to_string).collect())
 }
 
-fn read_tail(path: &Path) -> anyhow::Result<Vec<Value>> {
+/// Returns consecutive records up to the newest, which may begin in the rotated file.
+fn read_newest_records(path: &Path) -> anyhow::Result<Vec<Value>> {
+    let older_path = older_file(path);
+    // One lock covers both reads, because a rotation between them would hide or repeat records.
     let in_use = lock_audit_file();
+    let current = read_tail(path)?;
+    // The rotated file adjoins only the start of the current one.
+    let older = if current.is_partial { FileTail::default() } else { read_tail(&older_path)? };
+    drop(in_use);
+    let mut records = parse_records(&older_path, &older.lines);
+    records.extend(parse_records(path, &current.lines));
+    Ok(records)
+}
+
+#[derive(Default)]
+struct FileTail {
+    lines: Vec<u8>,
+    /// True if the file has earlier lines too.
+    is_partial: bool,
+}
+
+fn read_tail(path: &Path) -> anyhow::Result<FileTail> {
     let mut file = match File::open(path) {
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(Vec::new()),
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(FileTail::default()),
         opened => opened.with_context(|| format!("cannot read {}", path.display()))?,
     };
     let from = file.metadata()?.len().saturating_sub(TAIL_BYTES);
     file.seek(SeekFrom::Start(from))?;
     let mut bytes = Vec::new();
     file.read_to_end(&mut bytes).with_context(|| format!("cannot read {}", path.display()))?;
-    drop(in_use);
     // The first line may be cut off.
     let start = if from > 0 { bytes.iter().position(|byte| *byte == b'\n').unwrap_or(0) } else { 0 };
-    Ok(parse_records(path, &bytes[start..]))
+    Ok(FileTail { lines: bytes.split_off(start), is_partial: from > 0 })
 }
 
 #[cfg(test)]
@@ -162,6 +180,43 @@ mod tests {
             }
             std::thread::yield_now();
         }
+    }
+
+    fn line(revision: u64) -> String {
+        format_line(&json!(record(revision)))
+    }
+
+    fn read_revisions(root: &Path) -> Vec<u64> {
+        written(root, 0).iter().map(|record| record["revision"].as_u64().unwrap()).collect()
+    }
+
+    #[test]
+    fn rotation_keeps_two_files_and_readers_see_both_in_order() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join(AUDIT_FILE);
+        for revision in 1..=8 {
+            rotate_file(&path, 2 * line(1).len() as u64).unwrap();
+            append_lines(&path, &line(revision)).unwrap();
+        }
+        assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 2);
+        assert_eq!(read_revisions(dir.path()), [4, 5, 6, 7, 8]);
+    }
+
+    #[test]
+    fn a_restart_just_after_a_rotation_continues_after_the_last_revision() {
+        let dir = tempfile::tempdir().unwrap();
+        fs::write(older_file(&dir.path().join(AUDIT_FILE)), line(6)).unwrap();
+        assert_eq!(AuditTrail::open(dir.path()).written, Revision(6));
+    }
+
+    #[test]
+    fn rotated_records_are_not_joined_to_newer_ones_across_unread_lines() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join(AUDIT_FILE);
+        let long = AuditRecord { what: "x".repeat(TAIL_BYTES as usize), ..record(2) };
+        fs::write(older_file(&path), line(1)).unwrap();
+        fs::write(&path, [format_line(&json!(long)), line(3)].concat()).unwrap();
+        assert_eq!(read_revisions(dir.path()), [3]);
     }
 
     #[test]

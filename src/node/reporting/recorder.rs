@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_history::{FOLDER, HistoryWriter, NodeHistory};
+use quorate_history::{FOLDER, HistoryWriter, NodeHistory, TroubleFile};
 use quorate_host::lock::lock;
 use quorate_model::units::WallMs;
 use quorate_view::{ClusterView, HistoryStep, Severity, has_news};
@@ -22,6 +22,8 @@ const AFTERMATH: Duration = Duration::from_secs(5);
 /// Views without significant changes are stored this far apart.
 const CALM_INTERVAL: Duration = Duration::from_secs(30);
 const TROUBLE_INTERVAL: Duration = Duration::from_secs(5);
+/// Nothing wakes this node when an instance on another node recovers, so the end of a problem is looked for.
+const OUTAGE_INTERVAL: Duration = Duration::from_secs(1);
 /// The recorder uses 1/`CORE_SHARE` of a core on average. It may spend the budget of `SAVING_TIME` at once, for an
 /// incident.
 const CORE_SHARE: u32 = 125;
@@ -32,6 +34,8 @@ struct ViewRecorder {
     viewer: QuietViewer,
     writer: HistoryWriter,
     has_failed: bool,
+    troubles: TroubleFile,
+    has_warned_of_troubles: bool,
 }
 
 /// Records until the node ends.
@@ -43,13 +47,25 @@ pub(crate) async fn record_views(context: Arc<NodeContext>) {
         Err(error) => return tracing::warn!(%error, "no history is recorded"),
     };
     let shared = context.clone();
-    drop(tokio::task::spawn_blocking(move || resume_problem_log(&shared)).await);
-    let mut recorder =
-        ViewRecorder { context: context.clone(), viewer: QuietViewer::default(), writer, has_failed: false };
+    let Ok(troubles) = tokio::task::spawn_blocking(move || resume_records(&shared)).await else { return };
+    let mut recorder = ViewRecorder {
+        context: context.clone(),
+        viewer: QuietViewer::default(),
+        writer,
+        has_failed: false,
+        troubles,
+        has_warned_of_troubles: false,
+    };
     let mut active_at = Instant::now();
     let mut paid_off_at = Instant::now();
     while !*context.wakeups.stopping.borrow() {
-        let wait = if active_at.elapsed() < AFTERMATH { Duration::ZERO } else { CALM_INTERVAL };
+        let wait = if active_at.elapsed() < AFTERMATH {
+            Duration::ZERO
+        } else if recorder.troubles.record.awaits_end() {
+            OUTAGE_INTERVAL
+        } else {
+            CALM_INTERVAL
+        };
         if timeout(wait, context.wakeups.activity.notified()).await.is_ok() {
             active_at = Instant::now();
         }
@@ -70,17 +86,38 @@ pub(crate) async fn record_views(context: Arc<NodeContext>) {
     }
 }
 
-/// Continues the record of problems in the last view of the node's previous process, if that view can be read.
-fn resume_problem_log(context: &NodeContext) {
-    let history = NodeHistory::open(&context.options.data_dir.join(FOLDER));
+/// Continues the records of problems of the node's previous process, as far as they can be read.
+fn resume_records(context: &NodeContext) -> TroubleFile {
+    let folder = context.options.data_dir.join(FOLDER);
+    let mut troubles = TroubleFile::new(&folder);
+    if let Err(error) = troubles.load() {
+        tracing::warn!(%error, "the record of incidents cannot be read, so a new one begins");
+    }
+    let history = NodeHistory::open(&folder);
+    let mut last_view_at = WallMs(0);
     if let Ok(Some(last)) = history.and_then(|history| history.find_view(WallMs(u64::MAX), HistoryStep::At)) {
         lock(&context.views.problem_log).resume(&last.view.problem_log);
+        last_view_at = last.view.at;
     }
+    troubles.record.interrupt(last_view_at);
+    *lock(&context.views.trouble_record) = Arc::new(troubles.record.clone());
+    troubles
 }
 
 impl ViewRecorder {
+    fn record_troubles(&mut self, view: &ClusterView) {
+        if let Err(error) = self.troubles.add_view(view)
+            && !std::mem::replace(&mut self.has_warned_of_troubles, true)
+        {
+            tracing::warn!(%error, "the record of incidents cannot be stored");
+        }
+        self.has_warned_of_troubles &= self.troubles.has_unsaved_changes();
+        *lock(&self.context.views.trouble_record) = Arc::new(self.troubles.record.clone());
+    }
+
     fn take_look(&mut self) {
         let view = self.viewer.take_look(&self.context);
+        self.record_troubles(&view);
         let interval =
             if view.verdict.level == Severity::Critical { TROUBLE_INTERVAL } else { CALM_INTERVAL };
         let is_due = |last: &ClusterView| {

@@ -1,5 +1,7 @@
 //! Tests nodes that crash, and the data that they find on disk when they restart.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use quorate_raft::{RaftLimits, RaftRole};
 
@@ -61,6 +63,17 @@ fn a_restart_from_snapshot_and_log_gives_the_same_state() {
     cluster.start(1);
     cluster.leader();
     assert_eq!(*cluster.nodes[&1].journal.lock().unwrap(), before);
+}
+
+#[test]
+fn a_single_write_reaches_a_snapshot_after_the_interval() {
+    let limits = RaftLimits { snapshot_interval: Some(Duration::from_millis(1)), ..RaftLimits::default() };
+    let cluster = Cluster::with(1, limits);
+    cluster.write("the only write");
+    cluster.wait("a snapshot covers the whole log", |cluster| {
+        let status = cluster.nodes[&1].status();
+        (status.snapshot > 0 && status.snapshot == status.last_log).then_some(())
+    });
 }
 
 #[test]

@@ -110,7 +110,7 @@ fn a_follower_that_gives_up_a_living_leader_does_not_depose_it() {
 }
 
 #[test]
-fn answers_that_take_longer_than_a_heartbeat_interval_still_count() {
+fn timed_answers_that_take_longer_than_a_heartbeat_interval_still_count() {
     let cluster = Cluster::of(3);
     let leader = cluster.leader();
     let term = cluster.nodes[&leader].status().term;

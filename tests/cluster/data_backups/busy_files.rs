@@ -6,7 +6,7 @@ use std::os::unix::fs::FileExt;
 use quorate_rig::wait::await_some;
 use serde_json::json;
 
-use super::{await_backups, await_file, put_secret, run_restic};
+use super::{await_file, await_first_backup, put_secret, run_restic};
 use crate::cluster::rig::Cluster;
 
 /// Writes a counter to the beginning of the file, and then to its end.
@@ -48,7 +48,7 @@ fn a_busy_file_gets_a_backup_by_default_and_a_pause_that_is_too_short_names_it()
     cluster.await_text("alerts", "service.trace_writes is false. Raise state.backup.pause from 15ms to");
 
     deploy(json!(storage.path()));
-    let id = await_backups(&cluster, "db/0", 1);
+    let id = await_first_backup(&cluster, "db/0");
     let freeze = await_some("the freeze is shown", || {
         let state = cluster.json(0, &["state", "db/0"])?;
         state["items"][0]["freeze_ms"].as_u64().ok_or_else(|| state.to_string())

@@ -4,7 +4,7 @@
 use std::path::Path;
 use std::process::Command;
 
-use super::{await_backups, await_file, put_secret};
+use super::{await_file, await_first_backup, put_secret};
 use crate::cluster::container::require_engine;
 use crate::cluster::foreign::run_to_success;
 use crate::cluster::rig::Cluster;
@@ -65,7 +65,7 @@ fn a_new_cluster_restores_the_volume_that_only_the_image_names() {
     let storage = tempfile::tempdir().unwrap();
     let image = make_image(storage.path(), "own-volume");
     let lost = deploy_project(storage.path(), &image, "[]");
-    await_backups(&lost, "shop.stack/0", 1);
+    await_first_backup(&lost, "shop.stack/0");
     drop(lost);
 
     let new = deploy_project(storage.path(), &image, "[]");
@@ -77,7 +77,7 @@ fn a_new_cluster_does_not_start_on_the_outdated_folder_beside_the_compose_file()
     let storage = tempfile::tempdir().unwrap();
     let image = make_image(storage.path(), "outdated-folder");
     let lost = deploy_project(storage.path(), &image, "['./data:/data']");
-    await_backups(&lost, "shop.stack/0", 1);
+    await_first_backup(&lost, "shop.stack/0");
     drop(lost);
 
     let new = deploy_project(storage.path(), &image, "['./data:/data']");
@@ -117,7 +117,7 @@ fn the_snapshot_command_of_a_container_has_to_write_each_volume_and_is_what_a_re
     deploy("rows");
     cluster.await_text("alerts", "wrote nothing to $QUORATE_SNAPSHOT_DIR/files");
     deploy("rows files");
-    await_backups(&cluster, "shop.stack/0", 1);
+    await_first_backup(&cluster, "shop.stack/0");
     cluster.await_success("state shop.stack/0 --restore latest --confirm shop.stack/0");
     for volume in ["rows", "files"] {
         await_log(&cluster, volume, "dumped\nlive\n");

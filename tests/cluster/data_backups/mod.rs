@@ -4,6 +4,7 @@
 mod busy_files;
 pub mod containers;
 mod long;
+mod s3_faults;
 mod stacks;
 
 use std::fs;
@@ -14,16 +15,12 @@ use std::process::Command;
 
 use quorate_host::subprocess::find_program;
 use quorate_rig::parts::require;
+use quorate_rig::s3::SECRET;
 use quorate_rig::wait::await_some;
 use serde_json::{Value, json};
 
 use crate::cluster::rig::Cluster;
 
-const SECRET: [(&str, &str); 3] = [
-    ("RESTIC_PASSWORD", "correct-horse"),
-    ("AWS_ACCESS_KEY_ID", "quorate"),
-    ("AWS_SECRET_ACCESS_KEY", "battery-staple"),
-];
 const PUT_SECRET: &str = "config put backup --secret -f backup.env";
 
 /// Writes down what it finds at each start, so that a start on an empty folder would show.
@@ -55,6 +52,15 @@ fn list_backups(cluster: &Cluster, instance: &str, are_own: bool) -> Result<Vec<
     let all = state["items"][0]["backups"]["backups"].as_array().ok_or_else(|| state.to_string())?;
     let listed = all.iter().filter(|backup| backup["other_cluster"].is_null() == are_own);
     Ok(listed.map(|backup| backup["id"].as_str().unwrap().to_owned()).collect())
+}
+
+/// Waits until this cluster has made a backup, which it may have done already, and returns the newest.
+#[track_caller]
+fn await_first_backup(cluster: &Cluster, instance: &str) -> String {
+    await_some("a backup is made", || {
+        let newest = list_backups(cluster, instance, true)?.into_iter().next();
+        newest.ok_or_else(|| format!("{:?}", cluster.json(0, &["backups"])))
+    })
 }
 
 /// Waits for so many backups that are not listed yet, and returns the newest.
@@ -105,7 +111,7 @@ fn a_backup_undoes_a_mistake_and_a_new_cluster_starts_from_it_without_pruning_it
     // restic leaves a socket out, which does not make the backup incomplete.
     UnixListener::bind(folder.join("socket")).unwrap();
     deploy_notes(&lost, "db", &backup("@yearly"));
-    let id = await_backups(&lost, "db/0", 1);
+    let id = await_first_backup(&lost, "db/0");
     assert_eq!(run_restic(&repository, &["dump", &id, "/state/note"]), "precious");
 
     fs::write(folder.join("note"), "mistake").unwrap();
@@ -152,7 +158,7 @@ fn a_drill_writes_nothing_and_a_restore_in_doubt_stops_nothing() {
     let (first, folder) = start(&Value::Null, "found \n");
     fs::write(folder.join("note"), "precious").unwrap();
     deploy_notes(&first, "db", &backup(false));
-    await_backups(&first, "db/0", 1);
+    await_first_backup(&first, "db/0");
     let pid = first.running(0, "db", 1)[0]["pid"].clone();
     let (drill, folder_of_drill) = start(&backup(true), "found \nfound precious\n");
 
@@ -165,7 +171,7 @@ fn a_drill_writes_nothing_and_a_restore_in_doubt_stops_nothing() {
 
     fs::write(folder_of_drill.join("note"), "moved").unwrap();
     deploy_notes(&drill, "db", &backup(false));
-    let id = await_backups(&drill, "db/0", 1);
+    let id = await_first_backup(&drill, "db/0");
     first.expect_failure("state db/0 --restore latest --confirm db/0", "several clusters");
     assert_eq!(first.running(0, "db", 1)[0]["pid"], pid);
     first.expect_text("state db/0", &format!("--restore {id}"));
@@ -203,7 +209,7 @@ fn a_snapshot_that_lacks_files_is_not_restored_even_if_it_could_not_be_removed()
     await_file(&folder.join("starts"), "found \n");
     fs::write(folder.join("note"), "precious").unwrap();
     deploy_notes(&lost, "db", &backup("@yearly"));
-    let whole = await_backups(&lost, "db/0", 1);
+    let whole = await_first_backup(&lost, "db/0");
 
     lost.write_text("bin/broken", "");
     deploy_notes(&lost, "db", &backup("@every 1s"));

@@ -45,7 +45,13 @@ impl Site {
     pub(super) fn judge_breakage(&mut self, name: &str) -> Vec<String> {
         self.await_healthy();
         let began = wall_now().0;
-        let Breakage { named, stake } = serde_json::from_str(&self.run_breakages(&["cause", name])).unwrap();
+        let caused = Command::new(self.fleet.shared("breakages.sh")).args(["cause", name]).output().unwrap();
+        // A run is long, so the remaining breakages are still judged.
+        let Ok(Breakage { named, stake }) = serde_json::from_slice(&caused.stdout) else {
+            println!("| {name} | | the script failed |");
+            self.run_breakages(&["mend"]);
+            return vec![format!("{name}: the script failed; see the record")];
+        };
         sleep(BREAKAGE_LENGTH);
         let recent = self.read_answers(wall_now().0 - TIME_TO_NOTICE_MS);
         let is_down =
@@ -72,13 +78,29 @@ impl Site {
             .collect()
     }
 
-    /// Does one round of planned work, which ends with a clean reboot of this host.
-    fn do_chores(&mut self, host: usize) {
-        self.run_breakages(&["chores"]);
+    /// Does one round of planned work, which ends with a clean reboot of this host. Returns false if a command failed.
+    fn do_chores(&mut self, host: usize) -> bool {
+        let status = Command::new(self.fleet.shared("breakages.sh")).arg("chores").status().unwrap();
         self.await_whole();
         self.act(&format!("note host {} reboots", host + 1));
         self.fleet.reboot(host);
         self.await_healthy();
+        status.success()
+    }
+
+    fn read_notifications(&self) -> String {
+        fs::read_to_string(self.fleet.shared("notifications")).unwrap()
+    }
+
+    /// Proves that a notification of any host would arrive, and that there has been no other since the last call.
+    fn check_only_tests_arrive(&self) {
+        for host in &self.fleet.hosts {
+            host.done(&["quorate", "alerts", "--test"]);
+        }
+        let received = self.read_notifications();
+        assert!(received.lines().all(|line| line.starts_with("test")), "{received}");
+        assert_eq!(received.lines().count(), HOSTS, "{received}");
+        fs::write(self.fleet.shared("notifications"), "").unwrap();
     }
 }
 
@@ -98,13 +120,20 @@ fn chores() {
     let mut site = Site::start(Size::Whole);
     site.run_breakages(&["add-receiver"]);
     site.await_healthy();
+    site.check_only_tests_arrive();
+    let mut failed_rounds = Vec::new();
     let end = Instant::now() + Duration::from_secs(setting("QUORATE_SECONDS").unwrap_or(3_600));
     for round in (0..).take_while(|_| Instant::now() < end) {
-        site.do_chores(round % HOSTS);
-        println!("round {} is done", round + 1);
+        // A run is long, so it continues after a failed command.
+        if !site.do_chores(round % HOSTS) {
+            failed_rounds.push(round + 1);
+        }
+        println!(
+            "round {} is done; failed: {failed_rounds:?}; notified: {:?}",
+            round + 1,
+            site.read_notifications()
+        );
     }
-    // This proves that a notification would have arrived.
-    site.fleet.hosts[0].done(&["quorate", "alerts", "--test"]);
-    let received = fs::read_to_string(site.fleet.shared("notifications")).unwrap();
-    assert!(received.starts_with("test") && received.lines().count() == 1, "{received}");
+    site.check_only_tests_arrive();
+    assert!(failed_rounds.is_empty(), "a command failed in the rounds {failed_rounds:?}; see the record");
 }

@@ -10,6 +10,7 @@ mod by_hand;
 mod honesty;
 mod judge;
 mod outcome;
+mod uploads;
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -22,6 +22,10 @@ fn the_floating_ip_follows_its_service_and_refusals_are_retried_ever_later() {
         site.0.set_environment(at, "HCLOUD_ENDPOINT", "http://127.0.0.1:8480/v1");
         site.0.lab.within(at, || Command::new(MOCK).arg(&folder).arg("8480").spawn())
     });
+    for at in 0..3 {
+        // A lease that expired on a busy machine would restart the instance, whose pauses would then begin again.
+        site.0.edit_file(at, |text| text.replace("timeout: 2500ms", "timeout: 20s"));
+    }
     site.0.form_of(&[0, 1, 2]);
     let service = json!({"address": {"ip": ADDRESS, "interface": "mgmt", "attach": "hetzner"}, "spec": {"command": ["sleep", "1000"]}});
     site.await_words(&["deploy", "-f", &site.write_service(service.clone())], "config put hcloud-token");

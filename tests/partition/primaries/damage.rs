@@ -256,8 +256,11 @@ fn lose_writes(set: &mut ReplicaSet, old: &OldData) -> PathBuf {
     set.site.0.done(lagging, &["switchover", "db", "--accept-loss", "--yes"]);
     set.clients.await_write();
     set.site.boot_host(intact);
+    // The alert alone proves nothing about this member: the lagging one raises it too if it was still starting at the choice.
+    let kept = set.find_folder(intact).join("data/lost-writes");
+    await_some("the member has put its data aside", || kept.exists().then_some(()).ok_or_else(String::new));
     set.site.await_words(&["alerts"], "had confirmed writes that the primary lacks");
-    set.find_folder(intact).join("data/lost-writes")
+    kept
 }
 
 /// A member is promoted and dies before a replica has followed it, and the next election gets no answer from the archive.

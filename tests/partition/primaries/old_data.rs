@@ -42,6 +42,13 @@ fn shorten(path: &Path, length: u64) {
     File::options().write(true).open(path).unwrap().set_len(length).unwrap();
 }
 
+/// Makes a member's record of its tables older than all its WAL, as a checkpoint on a busy server does.
+fn outdate_record(path: &Path) {
+    let mut record: serde_json::Value = serde_json::from_slice(&fs::read(path).unwrap()).unwrap();
+    *record.get_mut("redo").unwrap() = 1.into();
+    fs::write(path, record.to_string()).unwrap();
+}
+
 /// The last file of Redis's manifest that has this type.
 fn find_redis_file(state: &Path, kind: &str) -> PathBuf {
     let folder = state.join("appendonlydir");
@@ -99,6 +106,9 @@ impl OldData {
     /// `place` chooses where the damage is.
     pub fn damage(&self, damage: OldDamage, state: &Path, place: u64) {
         let Self::Table { path, earlier } = self else { return damage_redis(damage, state, place) };
+        if place.is_multiple_of(2) {
+            outdate_record(&state.join("tables"));
+        }
         let table = state.join(path);
         let page = place % (earlier.len() as u64 / PAGE_BYTES) * PAGE_BYTES;
         match damage {

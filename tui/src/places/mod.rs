@@ -37,6 +37,7 @@ pub enum Place {
     /// Active silences.
     Silences,
     Secrets,
+    Incidents,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]

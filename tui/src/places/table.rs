@@ -192,6 +192,14 @@ pub(crate) const PLACES: &[PlaceEntry] = &[
             ("delete all versions", "config delete {0}"),
         ],
     },
+    PlaceEntry {
+        place: Place::Incidents,
+        names: &["incidents"],
+        help: "list past incidents",
+        columns: &[("BEGAN", 22), ("LASTED", 7), ("CAUSE AND IMPACT", 0)],
+        empty: "No incidents are recorded.",
+        actions: &[],
+    },
 ];
 
 impl Place {

@@ -1,7 +1,7 @@
 //! The table of choices at the top of a popup. It is worded from the newest view for each frame, so its times count down.
 
 use quorate_model::ids::NodeId;
-use quorate_paint::choice_table::table_lines;
+use quorate_paint::choice_table::{fit_names, table_lines};
 use quorate_paint::format;
 use quorate_paint::theme::TextRole;
 use quorate_state::plan_report::{ChoiceAction, Decision};
@@ -29,8 +29,9 @@ pub(super) fn titled_lines(
     width: usize,
 ) -> Vec<Line<'static>> {
     let mut lines = Vec::new();
-    push_wrapped(&mut lines, &app.theme, width, table.title.fit(width), TextRole::Accent);
-    lines.extend(table_lines(table, chosen, &app.theme, width));
+    let labels = app.names.labels(app.theme.glyphs);
+    push_wrapped(&mut lines, &app.theme, width, &labels.fit_sentence(&table.title, width), TextRole::Accent);
+    lines.extend(table_lines(&fit_names(table, labels, width), chosen, &app.theme, width));
     lines
 }
 

@@ -146,7 +146,9 @@ pub(crate) fn draw(canvas: &mut Canvas<'_>, area: Rect, app: &App, picker: &Pick
     let skip =
         if picker.selected < picker.choices.len() { (picker.selected + 1).saturating_sub(rows) } else { 0 };
     let shown = || picker.choices.iter().enumerate().skip(skip).take(rows);
-    let names = shown().map(|(_, choice)| choice.name.len()).max().unwrap_or(0);
+    let labels = canvas.labels;
+    let label_of = |name: &str| labels.fit_text(name, usize::from(area.width / 2));
+    let names = shown().map(|(_, choice)| label_of(&choice.name).chars().count()).max().unwrap_or(0);
     let width =
         shown().map(|(_, choice)| names + choice.text.len() + 9).max().unwrap_or(0).clamp(72, 120) as u16;
     let width = if table.is_empty() { width } else { width.max(table_width) };
@@ -169,7 +171,7 @@ pub(crate) fn draw(canvas: &mut Canvas<'_>, area: Rect, app: &App, picker: &Pick
                 picker.digit_of(at).map_or_else(|| "   ".to_owned(), |digit| format!("{digit}  ")),
                 TextRole::Key,
             ),
-            canvas.styled_span(format!("{:<names$}  ", choice.name), TextRole::Title),
+            canvas.styled_span(format!("{:<names$}  ", label_of(&choice.name)), TextRole::Title),
             canvas.styled_span(format::clean(&choice.text), level_role(choice.level)),
         ]);
         canvas.draw_line(row, 0, &line);

@@ -156,7 +156,7 @@ fn count_graph_rows(app: &App) -> u16 {
 /// Lists the rows that each pane requests, the most important pane first.
 fn request_rows(
     app: &App,
-    decision: Option<&DecisionPane>,
+    decision: Option<&DecisionPane<'_>>,
     banner_rows: u16,
     width: u16,
 ) -> Vec<(LowerPane, PaneRows)> {
@@ -221,7 +221,10 @@ fn draw_running(canvas: &mut Canvas<'_>, area: Rect, app: &App, ctx: &CellContex
         let Some(primary) = &service.primary else { continue };
         let line = Line::from(vec![
             canvas.styled_span("  switchover ", TextRole::Title),
-            canvas.styled_span(format!("{}  ", service.name), TextRole::Base),
+            canvas.styled_span(
+                format!("{}  ", canvas.labels.fit_text(service.name.as_str(), usize::from(area.width / 4))),
+                TextRole::Base,
+            ),
             canvas.styled_span(
                 format::clean(&format!("{} {}", ctx.glyphs.notice, describe_switchover(primary))),
                 TextRole::Notice,

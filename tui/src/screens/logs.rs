@@ -15,6 +15,9 @@ use crate::canvas::Canvas;
 use crate::commands::UiCommand;
 use crate::log_pane::ShownLine;
 
+/// The name of a service is shown before each line up to this width, however narrow the screen is.
+const MIN_NAME_WIDTH: usize = 12;
+
 /// A character of a log line with its style.
 type StyledChar = (char, Style);
 
@@ -105,7 +108,15 @@ fn lay_out_line(canvas: &Canvas<'_>, app: &App, line: &ShownLine, area: Rect) ->
         line.at.map(|at| canvas.styled_span(format!("{} ", app.clock.clock_time(at)), TextRole::Dim)),
     );
     if !log.target.contains('/') {
-        head.push(canvas.styled_span(format!("{} ", line.slot), TextRole::Dim));
+        let room = usize::from(area.width / 5).max(MIN_NAME_WIDTH);
+        // The title names the service, so a long name need not be repeated on each line.
+        let slot = match line.slot.split_once('/') {
+            Some((service, ordinal)) if service == log.target && service.len() > room => {
+                format!("/{ordinal}")
+            }
+            _ => canvas.labels.shorten_names(&line.slot, room),
+        };
+        head.push(canvas.styled_span(format!("{slot} "), TextRole::Dim));
     }
     let indent = head.iter().map(Span::width).sum::<usize>();
     let room = usize::from(area.width).saturating_sub(indent).max(1);

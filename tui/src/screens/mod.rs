@@ -9,6 +9,7 @@ pub(crate) mod lists;
 pub(crate) mod logs;
 pub(crate) mod node;
 pub(crate) mod node_cards;
+pub(crate) mod past_incidents;
 pub(crate) mod place;
 pub(crate) mod raft;
 pub(crate) mod service;

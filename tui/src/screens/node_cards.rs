@@ -57,7 +57,8 @@ pub(crate) fn draw(canvas: &mut Canvas<'_>, area: Rect, app: &App, view: &Cluste
         let signs: String =
             signs.iter().filter(|(is_shown, _)| *is_shown).flat_map(|(_, sign)| [*sign, " "]).collect();
         let border = if level > Severity::Ok { level_role(level) } else { TextRole::Rule };
-        let title = format!("{signs}{}  {}", node.name, details::summarize_node(node, ctx));
+        let name = canvas.labels.fit_node(node.name.as_str(), usize::from(card.width / 2));
+        let title = format!("{signs}{name}  {}", details::summarize_node(node, ctx));
         let inner = canvas.draw_box(
             card,
             &title,

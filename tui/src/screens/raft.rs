@@ -45,7 +45,7 @@ pub(crate) fn draw(canvas: &mut Canvas<'_>, area: Rect, app: &App, view: &Cluste
     if let Some((text, role)) = trouble.or(newest) {
         canvas.draw_text(inner, 2, &format::clean(&text), role);
     }
-    let names = view.nodes.keys().map(|name| name.as_str().len()).max().unwrap_or(0).max(4);
+    let names = app.names.nodes.width_within(usize::from(area.width / 4)).max(4);
     let line = |[node, state, role, id, weight, behind]: [&str; 6]| {
         format!("{node:names$}  {state:11}{role:17}{id:>4}{weight:>8}  {behind}")
     };
@@ -58,7 +58,7 @@ pub(crate) fn draw(canvas: &mut Canvas<'_>, area: Rect, app: &App, view: &Cluste
         let role = nodes::raft_cell(node, &ctx);
         let behind = log.lag.get(&node.name).map_or_else(|| "-".to_owned(), u64::to_string);
         let text = line([
-            node.name.as_str(),
+            canvas.labels.fit_node(node.name.as_str(), names).as_str(),
             &state.text,
             &role.text,
             &node.raft_id.0.to_string(),

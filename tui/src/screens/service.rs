@@ -35,6 +35,9 @@ pub(crate) fn draw(canvas: &mut Canvas<'_>, area: Rect, app: &App, view: &Cluste
     let ctx = app.cell_context(view);
     let mut head = summary_lines(canvas, s, &ctx, usize::from(area.width));
     head.splice(1..1, registry_lines(canvas, view, s));
+    if let Some(text) = app.describe_availability(name) {
+        head.push(Line::from(canvas.styled_span(format!("  {text}"), TextRole::Dim)));
+    }
     let (top, rest) = split_top(area, (head.len() as u16 + 1).min(area.height / 2));
     let inner =
         canvas.draw_rule(top, &format!("3 SERVICE {name}"), "tab: instances, spec, versions, events", false);

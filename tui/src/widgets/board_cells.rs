@@ -161,6 +161,9 @@ impl<'a> RowCells<'a> {
         let least = if is_in_brackets { MIN_BRACKETED_NAME_WIDTH } else { MIN_NAME_WIDTH };
         if fits(&tight) {
             Some(tight)
+        } else if self.app.names.has_long_services() {
+            // Long names often begin alike, so a cut one would say less than the title of the row.
+            Some(label_all("", "")).filter(fits)
         } else if found.len() == 1 && name_width >= least {
             Some(label_all(&format::fit_width(name, name_width, self.ctx.glyphs.cut), ""))
         } else {
@@ -294,7 +297,11 @@ impl<'a> RowCells<'a> {
         let ordinals: String =
             slots.iter().filter_map(|slot| slot.get(name.len()..)).collect::<Vec<_>>().join(" ");
         let room = usize::from(width).saturating_sub(ordinals.len() + 2).max(MIN_BRACKETED_NAME_WIDTH);
-        let cut = format::fit_width(name, room, self.ctx.glyphs.cut);
+        let cut = if self.app.names.has_long_services() && name.len() > room {
+            String::new()
+        } else {
+            format::fit_width(name, room, self.ctx.glyphs.cut)
+        };
         let texts = [slots.join(" "), format!("{cut}{ordinals}"), slots.len().to_string()]
             .map(|text| format!("({text})"));
         Some(CellLabel::new(first_fitting(&texts, width), TextRole::Dim))

@@ -35,7 +35,7 @@ pub(crate) struct BoardGrid<'a> {
 /// The part of a row that stands left of the nodes.
 struct RowTitle<'a> {
     sign: &'a str,
-    name: &'a str,
+    label: String,
     role: TextRole,
     /// `None` for services of several priorities.
     priority: Option<Priority>,
@@ -115,7 +115,6 @@ impl BoardGrid<'_> {
     fn draw_title(&self, canvas: &mut Canvas<'_>, row: Rect, title: RowTitle<'_>) -> Rect {
         let board = &self.app.board;
         let cut = canvas.glyphs().cut;
-        let name = format::fit_name(title.name, usize::from(board.name_width), cut);
         let (priority, priority_role) = match title.priority {
             Some(priority) => (services::short_priority(priority), TextRole::for_priority(priority)),
             None => ("mix", TextRole::Dim),
@@ -124,7 +123,7 @@ impl BoardGrid<'_> {
         let count = pad_text(format::first_fitting(&counts, board.count_width), board.count_width, true, cut);
         let spans = vec![
             canvas.styled_span(
-                format!(" {} {} ", title.sign, pad_text(&name, board.name_width, false, cut)),
+                format!(" {} {} ", title.sign, pad_text(&title.label, board.name_width, false, cut)),
                 title.role,
             ),
             canvas.styled_span(format!("{priority:<5}"), priority_role),
@@ -160,7 +159,7 @@ impl BoardGrid<'_> {
                 Severity::Ok => " ",
                 _ => level_glyph(level, self.ctx.glyphs),
             },
-            name: service.name.as_str(),
+            label: canvas.labels.fit_service(service.name.as_str(), usize::from(board.name_width)),
             role: if level > Severity::Notice { level_role(level) } else { TextRole::Title },
             priority: Some(service.priority),
             healthy: service.replicas.healthy,
@@ -250,7 +249,9 @@ impl BoardGrid<'_> {
                 let area = split_left(split_left(row, 1, 0).1, row.width.saturating_sub(2), 0).0;
                 let glyph = level_glyph(trouble.level, self.ctx.glyphs);
                 let sentence = trouble.sentence();
-                let sentence = format::clean(sentence.fit(area.width.saturating_sub(6).into()));
+                let sentence = format::clean(
+                    &canvas.labels.fit_sentence(&sentence, area.width.saturating_sub(6).into()),
+                );
                 let text = format!("{glyph} {sentence} [{}]", fold.sign());
                 canvas.draw_text(area, 0, &text, level_role(trouble.level));
                 area
@@ -266,7 +267,7 @@ impl BoardGrid<'_> {
         let board = &self.app.board;
         let title = RowTitle {
             sign: fold.sign(),
-            name,
+            label: self.app.names.groups.label(name, usize::from(board.name_width), self.ctx.glyphs.cut),
             role: TextRole::Accent,
             priority: fold.common_priority(),
             healthy: fold.healthy,

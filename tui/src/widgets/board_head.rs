@@ -25,6 +25,10 @@ const CPU_SCALES: [u64; 4] = [10, 25, 50, 100];
 const MIN_UNSCALED_TOP: u64 = 25;
 /// The screen height from which a line separates the head from the services.
 const RULED_HEIGHT: u16 = 30;
+/// The dot before the name of a node, and a space.
+const DOT_WIDTH: usize = 2;
+/// A space and `LOST`.
+const CONDITION_WIDTH: usize = 5;
 
 /// Returns a column's area within some rows, without the gap before the next column.
 pub(crate) fn column_area(board: &Board, rows: Rect, at: usize) -> Rect {
@@ -55,13 +59,23 @@ pub(crate) struct BoardHead<'a> {
 
 impl BoardHead<'_> {
     pub fn height(&self) -> u16 {
-        2 + self.graph_rows + u16::from(self.app.size.1 >= RULED_HEIGHT)
+        self.count_name_rows() + 1 + self.graph_rows + u16::from(self.app.size.1 >= RULED_HEIGHT)
+    }
+
+    /// Long names take two rows, unless they fit one in full, or with a condition once their shared words are dropped.
+    fn count_name_rows(&self) -> u16 {
+        let board = &self.app.board;
+        let names = &self.app.names;
+        let needed = DOT_WIDTH + names.nodes.longest().min(names.nodes.longest_stem() + CONDITION_WIDTH);
+        let is_tight =
+            names.has_long_nodes() && needed > usize::from(board.column_width.saturating_sub(CELL_GAP));
+        1 + u16::from(is_tight && board.columns.iter().any(|column| column.single_node().is_some()))
     }
 
     /// `cursor_row` and `top_row` are the board's selected and first visible rows, which a click on a node keeps.
     pub fn draw(&self, canvas: &mut Canvas<'_>, area: Rect, cursor_row: usize, top_row: usize) {
         let board = &self.app.board;
-        let (names, rest) = split_top(area, 1);
+        let (names, rest) = split_top(area, self.count_name_rows());
         let (graphs, rest) = split_top(rest, self.graph_rows);
         let (losses, line) = split_top(rest, 1);
         let members: Vec<Vec<&NodeView>> = board
@@ -107,10 +121,20 @@ impl BoardHead<'_> {
             Severity::Ok if !node.observed || !self.ctx.certain => TextRole::Inferred,
             level => level_role(level),
         };
-        let name = node.name.as_str();
+        let has_two_rows = area.height > 1;
+        let room = usize::from(area.width).saturating_sub(DOT_WIDTH);
+        let mut name = canvas.labels.fit_node(node.name.as_str(), room);
+        let name_role = if level == Severity::Critical { TextRole::Critical } else { TextRole::Title };
+        if has_two_rows {
+            let upper_room = usize::from(area.width).saturating_sub(CONDITION_WIDTH);
+            let width = self.app.names.nodes.longest_stem().min(upper_room + room);
+            let lower;
+            (name, lower) = break_label(&canvas.labels.fit_node(node.name.as_str(), width), upper_room, room);
+            canvas.draw_text(area, 1, &lower, name_role);
+        }
         // A problem may take a column of the gap.
         let area = Rect { width: area.width + u16::from(level > Severity::Ok && !area.is_empty()), ..area };
-        let spare = area.width.saturating_sub(name.len() as u16 + 3);
+        let spare = area.width.saturating_sub(name.width() as u16 + 3);
         let notes: Vec<String> = if level > Severity::Ok {
             self.name_condition(node).into_iter().map(str::to_owned).collect()
         } else {
@@ -119,14 +143,15 @@ impl BoardHead<'_> {
         let note = first_fitting(&notes, spare);
         // The name is truncated to make room for a problem, but not for a role.
         let reserved = if level > Severity::Ok { note.width() + 3 } else { 2 };
-        let name =
-            format::fit_name(name, usize::from(area.width).saturating_sub(reserved).max(2), glyphs.cut);
+        let room = usize::from(area.width).saturating_sub(reserved).max(2);
+        if !has_two_rows {
+            name = canvas.labels.fit_node(node.name.as_str(), room);
+        }
+        // A label of two rows never changes, so there the dot makes room for a problem.
+        let dot = if has_two_rows && name.width() > room { String::new() } else { format!("{dot} ") };
         let spans = vec![
-            canvas.styled_span(format!("{dot} "), dot_role),
-            canvas.styled_span(
-                name,
-                if level == Severity::Critical { TextRole::Critical } else { TextRole::Title },
-            ),
+            canvas.styled_span(dot, dot_role),
+            canvas.styled_span(name, name_role),
             canvas.styled_span(
                 format!(" {note}"),
                 if level == Severity::Ok { TextRole::Dim } else { level_role(level) },
@@ -275,6 +300,19 @@ impl BoardHead<'_> {
     }
 }
 
+/// Breaks a label into two rows, at a hyphen if possible. The lower row is indented like the upper one, and one column
+/// less if the break is not at a hyphen, so that `ab-c` and `abc` differ.
+fn break_label(label: &str, upper_room: usize, lower_room: usize) -> (String, String) {
+    let mut breaks = label.match_indices('-').map(|(at, _)| (&label[..at], &label[at + 1..]));
+    if let Some((upper, lower)) =
+        breaks.find(|(upper, lower)| upper.width() <= upper_room && lower.width() <= lower_room)
+    {
+        return (upper.to_owned(), format!("  {lower}"));
+    }
+    let at = label.char_indices().nth(upper_room).map_or(label.len(), |(at, _)| at);
+    (label[..at].to_owned(), format!(" {}", &label[at..]))
+}
+
 /// Describes a node that is well, the longest form first. The last form is empty.
 fn list_roles(node: &NodeView, is_leader: bool) -> Vec<String> {
     let role = match (is_leader, node.witness) {
@@ -305,7 +343,13 @@ fn draw_group_name(canvas: &mut Canvas<'_>, area: Rect, column: &BoardColumn, me
     };
     let room =
         usize::from(area.width).saturating_sub(if worst > Severity::Ok { note.width() + 1 } else { 0 });
-    let name = format::fit_name(&column.title, room.max(2), canvas.glyphs().cut);
+    let cut = canvas.glyphs().cut;
+    let name = match &column.zone {
+        _ if column.title.width() <= room => column.title.clone(),
+        Some(zone) => format::clean(&canvas.labels.names.zones.label(zone, room.max(2), cut)),
+        // The title of a range is the name of its first node and two dots.
+        None => canvas.labels.limit_names(&column.title, room.saturating_sub(2).max(2)),
+    };
     let spans = vec![canvas.styled_span(name, TextRole::Title), canvas.styled_span(format!(" {note}"), role)];
     canvas.draw_line(area, 0, &Line::from(spans));
 }

@@ -2,6 +2,7 @@
 
 use quorate_paint::choice_table;
 use quorate_paint::format;
+use quorate_paint::labels::Labels;
 use quorate_paint::surface::indent_area;
 use quorate_status::ChoiceTable;
 use quorate_view::ClusterView;
@@ -10,30 +11,41 @@ use ratatui::layout::Rect;
 use crate::app::App;
 use crate::canvas::Canvas;
 
-pub(crate) struct DecisionPane {
+pub(crate) struct DecisionPane<'a> {
+    labels: Labels<'a>,
     table: ChoiceTable,
     /// The number of decisions about other instances.
     others: usize,
 }
 
-impl DecisionPane {
+impl<'a> DecisionPane<'a> {
     /// Returns `None` if there is nothing to decide, or if the node is too old to say.
-    pub fn of(app: &App, view: &ClusterView) -> Option<DecisionPane> {
+    pub fn of(app: &'a App, view: &ClusterView) -> Option<Self> {
         let table = ChoiceTable::of(app.situation.leading_decision()?, app.view_age_ms(), &app.voice());
-        Some(DecisionPane { table: table.reword_return(view), others: app.situation.more_decisions() })
+        Some(DecisionPane {
+            labels: app.names.labels(app.theme.glyphs),
+            table: table.reword_return(view),
+            others: app.situation.more_decisions(),
+        })
+    }
+
+    fn fit_table(&self, width: u16) -> ChoiceTable {
+        choice_table::fit_names(&self.table, self.labels, usize::from(width.saturating_sub(2)))
     }
 
     pub fn height(&self, width: u16) -> u16 {
-        choice_table::height(&self.table, width.saturating_sub(2)).saturating_add(1)
+        choice_table::height(&self.fit_table(width), width.saturating_sub(2)).saturating_add(1)
     }
 
     pub fn draw(&self, canvas: &mut Canvas<'_>, area: Rect) {
-        let title = format::clean(self.table.title.fit(usize::from(area.width.saturating_sub(6))));
+        let title = format::clean(
+            &self.labels.fit_sentence(&self.table.title, usize::from(area.width.saturating_sub(6))),
+        );
         let others = match self.others {
             0 => String::new(),
             count => format::count_noun(count, "more decision"),
         };
         let inner = canvas.draw_rule(area, &title, &others, false);
-        choice_table::draw(canvas, indent_area(inner, 1), &self.table);
+        choice_table::draw(canvas, indent_area(inner, 1), &self.fit_table(area.width));
     }
 }

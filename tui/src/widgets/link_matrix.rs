@@ -38,7 +38,10 @@ pub(crate) fn side_lines(
         let has_quorum = side_has_quorum(side);
         let me = if side.mine { " me" } else { "" };
         let doubt = if side.observed { "" } else { "?" };
-        let nodes = format::fit_width(&names(side), wide, canvas.glyphs().cut);
+        let mut nodes = names(side);
+        if nodes.width() > wide {
+            nodes = canvas.labels.fit_node_list(&nodes, wide);
+        }
         let quorum = if has_quorum { format!("YES{doubt}") } else { "no".to_owned() };
         let leader = match &side.leader {
             // Never show the role alone: a leader without a quorum decides nothing.
@@ -52,6 +55,7 @@ pub(crate) fn side_lines(
         let term = term.map_or_else(String::new, |term| format!(", term {term}"));
         // The fixed columns (side, voters and quorum) and the gaps take 23 cells.
         let room = usize::from(width).saturating_sub(wide + 23);
+        let leader = canvas.labels.fit_text(&leader, room.saturating_sub(3));
         let leader = format::fit_width(&format!("{leader}{heard}{term}"), room, canvas.glyphs().cut);
         let base = if side.observed { TextRole::Base } else { TextRole::Inferred };
         let (mark, role) = if has_quorum {
@@ -104,7 +108,7 @@ pub(crate) fn matrix_lines(
     let mut heading = vec![canvas.styled_span(format!(" {:lead$} ", "from to"), TextRole::Dim)];
     for to in &names[..shown] {
         heading.push(canvas.styled_span(
-            format!("{:cell$}", format::fit_width(to.as_str(), cell - 1, canvas.glyphs().cut)),
+            format!("{:cell$}", canvas.labels.fit_node(to.as_str(), cell - 1)),
             TextRole::Title,
         ));
     }
@@ -114,7 +118,7 @@ pub(crate) fn matrix_lines(
     let mut out = vec![Line::from(heading)];
     for from in names.iter().take(usize::from(height).saturating_sub(1)) {
         let me = if **from == view.me { " me" } else { "" };
-        let name = format::fit_width(&format!("{from}{me}"), lead, canvas.glyphs().cut);
+        let name = canvas.labels.fit_node(from.as_str(), lead - " me".len()) + me;
         let mut spans = vec![canvas.styled_span(format!(" {name:lead$} "), TextRole::Title)];
         let rows: Vec<&LinkRow> = view
             .links

@@ -8,6 +8,7 @@ pub(crate) mod details;
 pub(crate) mod explanation;
 pub(crate) mod fencing_summary;
 pub(crate) mod link_matrix;
+mod name_columns;
 pub(crate) mod node_evidence;
 pub(crate) mod side_pane;
 pub(crate) mod split_picture;

@@ -134,6 +134,7 @@ fn draw_node(canvas: &mut Canvas<'_>, area: Rect, app: &App, node: &NodeView, ct
     let instances = app.board.keys_on(&node.name).filter_map(|key| app.find_instance(key));
     for (row, instance) in (0..inner.height).zip(instances) {
         let (name, role) = instance_label(&instance.slot, " ", instance, ctx);
+        let name = canvas.labels.fit_text(&name, usize::from(inner.width / 2));
         let mut spans =
             vec![canvas.styled_span(pad_text(&name, inner.width / 2, false, ctx.glyphs.cut), role)];
         if instance.observed && instance.pid.is_some() {
@@ -155,7 +156,8 @@ fn draw_fold(canvas: &mut Canvas<'_>, area: Rect, app: &App, fold: &ServiceFold,
     let inner = indent_area(canvas.draw_rule(rest, "SERVICES", &fold.services.len().to_string(), false), 2);
     for (row, service) in (0..inner.height).zip(&fold.services) {
         let level = service.verdict.level;
-        let name = pad_text(service.name.as_str(), inner.width / 2, false, ctx.glyphs.cut);
+        let name = canvas.labels.fit_service(service.name.as_str(), usize::from(inner.width / 2));
+        let name = pad_text(&name, inner.width / 2, false, ctx.glyphs.cut);
         let spans = vec![
             canvas.styled_span(format!("{} ", level_glyph(level, ctx.glyphs)), level_role(level)),
             canvas.styled_span(name, TextRole::Title),

@@ -255,13 +255,13 @@ impl<'a> SplitPicture<'a> {
                 NodeState::Lost | NodeState::Fenced => format!(" ({})", nodes::state_name(node)),
                 NodeState::Alive | NodeState::Suspect => String::new(),
             };
+            let name = canvas.labels.shorten_names(node.name.as_str(), usize::from(width / 2));
             let reserved = if at + 1 < side.nodes.len() { 6 } else { 0 };
-            if at > 0 && line.width() + node.name.as_str().len() + note.len() + reserved > usize::from(width)
-            {
+            if at > 0 && line.width() + name.width() + note.len() + reserved > usize::from(width) {
                 line.push_span(canvas.styled_span(format!("+{}", side.nodes.len() - at), TextRole::Dim));
                 break;
             }
-            line.push_span(canvas.styled_span(node.name.as_str(), TextRole::Title));
+            line.push_span(canvas.styled_span(name, TextRole::Title));
             line.push_span(canvas.styled_span(format!("{note}  "), TextRole::Dim));
         }
         line
@@ -276,24 +276,36 @@ impl<'a> SplitPicture<'a> {
         width: u16,
     ) -> Line<'static> {
         let cut = canvas.glyphs().cut;
-        let label = pad_text(&label_of(resident, canvas.glyphs()), name_width, false, cut);
+        let whole = label_of(resident, canvas.glyphs());
+        let name = resident.service.name.as_str();
+        let room = (usize::from(name_width) + name.len()).saturating_sub(whole.width());
+        let label = if name.len() > room { canvas.labels.limit_names(&whole, room) } else { whole };
+        let label = pad_text(&label, name_width, false, cut);
         let is_selected = self.app.is_compact_split()
             && matches!(self.app.current_row(), Some(TableRow::Service(it)) if it.name == resident.service.name);
         let mut line = Line::from(vec![
             canvas.styled_span(label, if is_selected { TextRole::Selected } else { TextRole::Title }),
             priority_span(canvas, Some(resident.service.priority), width),
         ]);
-        if width >= 48 {
+        // Long names of nodes would leave a narrow box no room for the fate.
+        let has_long_nodes = self.app.names.has_long_nodes();
+        let least_width = if has_long_nodes { 70 } else { 48 };
+        if width >= least_width {
+            let hosts_width = width / if has_long_nodes { 5 } else { 6 };
             let mut hosts: Vec<&str> =
                 resident.instances.iter().filter_map(|it| Some(it.node.as_ref()?.as_str())).collect();
             hosts.sort_unstable();
             hosts.dedup();
+            let hosts = canvas.labels.fit_node_list(&hosts.join(" "), usize::from(hosts_width));
             line.push_span(
-                canvas.styled_span(pad_text(&hosts.join(" "), width / 6, false, cut) + " ", TextRole::Dim),
+                canvas.styled_span(pad_text(&hosts, hosts_width, false, cut) + " ", TextRole::Dim),
             );
         }
         let (texts, role) = self.describe_fate(side, resident);
-        let fate = format::first_fitting(&texts, width.saturating_sub(line.width() as u16));
+        let room = width.saturating_sub(line.width() as u16);
+        let texts: Vec<String> =
+            texts.iter().map(|text| canvas.labels.fit_text(text, usize::from(room))).collect();
+        let fate = format::first_fitting(&texts, room);
         line.push_span(canvas.styled_span(format::clean(fate), role));
         line
     }

@@ -2,6 +2,7 @@
 //! important are dropped first.
 
 use quorate_paint::format;
+use quorate_paint::labels::ClusterNames;
 use quorate_paint::surface::split_top;
 use quorate_paint::theme::TextRole;
 use ratatui::layout::Rect;
@@ -11,6 +12,7 @@ use unicode_width::UnicodeWidthStr;
 use crate::canvas::{Canvas, ClickTarget};
 use crate::rows::{Cell, CellContext, ColumnHeader, RowKind, TableRow};
 use crate::table_model::{TableId, TableModel};
+use crate::widgets::name_columns::NameColumn;
 
 /// Below this width a countdown takes two lines, to make room for its reason and consequence.
 const TWO_LINE_BELOW_WIDTH: u16 = 110;
@@ -18,6 +20,8 @@ const TWO_LINE_BELOW_WIDTH: u16 = 110;
 const WIDE_COUNTDOWN_WIDTH: u16 = 170;
 /// The width from which columns are two spaces apart, if the last column can spare that.
 const AIRY_WIDTH: u16 = 130;
+/// The width from which an operation always has its progress bar.
+const PROGRESS_WIDTH: u16 = 80;
 const MAX_COLUMN_WIDTH: usize = 60;
 /// The width of the cursor and mark glyphs.
 const GUTTER: u16 = 2;
@@ -92,7 +96,7 @@ pub(crate) fn draw(
     let columns = table.id.row_kind().column_headers().len();
     let cells_of = |row: &TableRow| (0..columns).map(|column| row.cell(column, ctx)).collect();
     let cells: Vec<Vec<Cell>> = table.rows[visible.clone()].iter().map(cells_of).collect();
-    let layout = lay_out_columns(table, &cells, area.width);
+    let layout = lay_out_columns(table, &cells, canvas.labels.names, area.width);
     draw_header(canvas, top, &layout, table);
     for (row, at) in visible.clone().enumerate() {
         canvas.rows_built += 1;
@@ -119,10 +123,17 @@ struct ColumnLayout {
     shown: Vec<(usize, u16)>,
     /// The spaces between two columns.
     gap: u16,
+    /// Set for each column whose names need more than its usual width.
+    named: Vec<Option<NameColumn>>,
 }
 
 /// Chooses the columns, which grow to fit their visible cells.
-fn lay_out_columns(table: &TableModel, cells: &[Vec<Cell>], width: u16) -> ColumnLayout {
+fn lay_out_columns(
+    table: &TableModel,
+    cells: &[Vec<Cell>],
+    names: &ClusterNames,
+    width: u16,
+) -> ColumnLayout {
     let kind = table.id.row_kind();
     let room = width.saturating_sub(GUTTER);
     let mut heads = kind.column_headers();
@@ -133,7 +144,18 @@ fn lay_out_columns(table: &TableModel, cells: &[Vec<Cell>], width: u16) -> Colum
     } else {
         MAX_COLUMN_WIDTH
     };
+    let named: Vec<_> = heads.iter().map(|head| NameColumn::of(head, kind, names, width)).collect();
+    for (head, column) in heads.iter_mut().zip(&named) {
+        head.width = head.width.max(column.map_or(0, NameColumn::width));
+        // The note of an operation gives way to a wide target, but its progress does not.
+        if head.title == "PROGRESS" && width >= PROGRESS_WIDTH {
+            head.drop_rank = 0;
+        }
+    }
     let needed = |column: usize| {
+        if let Some(fixed) = named[column] {
+            return fixed.width();
+        }
         cells.iter().map(|row| row[column].text.width().min(widest) as u16).max().unwrap_or(0)
     };
     if row_height(kind, width) == 2 {
@@ -202,11 +224,11 @@ fn lay_out_columns(table: &TableModel, cells: &[Vec<Cell>], width: u16) -> Colum
         }
     }
     shown.retain(|(column, width)| *column != last || (needed(last) > 0 && *width >= needed(last).min(12)));
-    ColumnLayout { heads, shown, gap }
+    ColumnLayout { heads, shown, gap, named }
 }
 
 fn draw_header(canvas: &mut Canvas<'_>, area: Rect, layout: &ColumnLayout, table: &TableModel) {
-    let ColumnLayout { heads, shown, gap } = layout;
+    let ColumnLayout { heads, shown, gap, .. } = layout;
     let glyphs = canvas.glyphs();
     let mut x = area.x + GUTTER;
     let mut spans =
@@ -239,7 +261,7 @@ fn row_line(
     cells: &[Cell],
     focused: bool,
 ) -> Line<'static> {
-    let ColumnLayout { heads, shown, gap } = layout;
+    let ColumnLayout { heads, shown, gap, named } = layout;
     let row = &table.rows[at];
     let g = canvas.glyphs();
     let cursor = if focused && at == table.cursor { g.cursor } else { " " };
@@ -250,18 +272,26 @@ fn row_line(
     ];
     for (index, (column, width)) in shown.iter().enumerate() {
         let cell = &cells[*column];
+        let fit_cell = |room: u16| {
+            let text = format::clean(&cell.text);
+            let text = match named[*column] {
+                Some(names) => names.fit_cell(&text, canvas.labels),
+                // The other sentences may quote a command, whose names must stay whole.
+                None if ["ACTION", "CHANGE"].contains(&heads[*column].title) => {
+                    canvas.labels.fit_text(&text, usize::from(room))
+                }
+                None => text,
+            };
+            pad_text(&text, room, heads[*column].align_right, g.cut)
+        };
         let later = &shown[index + 1..];
         // A change without a duration or an outcome may use their room.
         if table.id == TableId::Changes && later.iter().all(|(column, _)| cells[*column].text.is_empty()) {
             let room = later.iter().fold(*width, |room, (_, width)| room + width + gap);
-            let text = pad_text(&format::clean(&cell.text), room, heads[*column].align_right, g.cut);
-            spans.push(canvas.styled_span(text, cell.role));
+            spans.push(canvas.styled_span(fit_cell(room), cell.role));
             break;
         }
-        spans.push(canvas.styled_span(
-            pad_text(&format::clean(&cell.text), *width, heads[*column].align_right, g.cut),
-            cell.role,
-        ));
+        spans.push(canvas.styled_span(fit_cell(*width), cell.role));
         spans.push(Span::raw(&"  "[..usize::from(*gap)]));
     }
     Line::from(spans)

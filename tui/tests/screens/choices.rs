@@ -34,7 +34,7 @@ fn deciding(mut view: ClusterView, question: Question, choices: Vec<Choice>) -> 
 }
 
 /// Returns a view in which n2 is cut off, and its database keeps writing.
-fn cut_off() -> ClusterView {
+pub fn cut_off() -> ClusterView {
     let node = node_id("n2");
     let up_to = |ms| WriteLoss::UpTo { ms: Millis(ms) };
     let stays = Comeback::Stays { node: node.clone() };

@@ -15,15 +15,15 @@ const KEYS: &str = "1 1 1 2 3 4 5 6 7 8 9 j j k g G h left right right up down e
     backspace pagedown w p l m m d e S R r s a X D c u F t A x o O U f n K ! : ? / y y Y z W M Q ctrl-x ctrl-s ctrl-a ctrl-z é 日 { # \
     type:n2 type:web type:orders-db type::scale type::move type::drain";
 
-struct Dice(u64);
+pub struct Dice(pub u64);
 
 impl Dice {
-    fn below(&mut self, limit: usize) -> usize {
+    pub fn below(&mut self, limit: usize) -> usize {
         self.0 = self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         (self.0 >> 33) as usize % limit
     }
 
-    fn pick<T: Clone>(&mut self, all: &[T]) -> T {
+    pub fn pick<T: Clone>(&mut self, all: &[T]) -> T {
         all[self.below(all.len())].clone()
     }
 }

@@ -12,8 +12,10 @@ mod frame;
 mod hands;
 mod hints;
 mod home;
+mod incidents;
 #[path = "../keys/mod.rs"]
 mod keys;
+mod names;
 mod past;
 mod places;
 mod split;

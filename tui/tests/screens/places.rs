@@ -34,7 +34,7 @@ fn open_keys(cockpit: &mut Keys) {
 #[test]
 fn every_list_of_the_command_line_has_a_place() {
     let places = "artifacts configs:CONFIGS secrets catalogue sessions elections:SESSIONS members gossip:MEMBERS keyring agents \
-    cells:AGENTS groups backups tokens audit settings keys kv:KEYS silences instances pods:INSTANCES";
+    cells:AGENTS groups backups tokens audit settings keys kv:KEYS silences incidents instances pods:INSTANCES";
     for place in places.split(' ') {
         let (word, title) = place.split_once(':').unwrap_or((place, place));
         let screen = typed(&mut Keys::over(fixtures::healthy(), 80, 24), word).screen();

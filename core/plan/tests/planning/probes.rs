@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use quorate_detect::detect;
 use quorate_model::ids::Endpoint;
-use quorate_model::probes::{NoAnswer, PathFault, PathTrouble, ProbeReport, ProcessNeed};
+use quorate_model::probes::{NoAnswer, PathFault, PathTrouble, ProbeReport, ProcessNeed, UnfitStandby};
 use quorate_model::standby::CopyLag;
 use quorate_model::units::Millis;
 use quorate_plan::{Planner, list_unfit_standbys};
@@ -107,6 +107,21 @@ fn a_standby_without_the_program_is_promised_nothing_and_gets_a_successor() {
     report(&mut world, "n1", ProbeReport { lacks, ..ProbeReport::default() });
     assert_eq!(world.plan().commands.len(), 1);
     assert_unfit(&mut world, "caddy");
+}
+
+#[test]
+fn a_standby_that_calls_itself_unfit_is_promised_nothing_and_stays() {
+    let mut world = start_db();
+    let unfit_standbys = vec![UnfitStandby {
+        slot: "db/0".parse().unwrap(),
+        node: node("n1"),
+        obstacle: "no network".to_owned(),
+        remedy: "make room".to_owned(),
+    }];
+    report(&mut world, "n1", ProbeReport { unfit_standbys, ..ProbeReport::default() });
+    assert!(world.plan().commands.is_empty());
+    assert!(list_kinds(&world).contains(&ProblemKind::UnfitStandby));
+    assert!(!forecast(&mut Planner::default(), &world, "n2").is_survived());
 }
 
 #[test]

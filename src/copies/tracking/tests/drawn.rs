@@ -5,11 +5,13 @@ use std::sync::RwLock;
 use std::thread;
 use std::time::Duration;
 
+use quorate_host::beneath::OpenFolder;
 use quorate_host::lock::lock;
 use rustix::fs::stat;
 
 use super::writes::{DrawnWriter, STEADY};
 use super::{EXT4, TestDisk, XFS, read_files};
+use crate::scrub::scrub_folder;
 use crate::stamps::FileStamp;
 use crate::tracking::WriteTracker;
 
@@ -40,6 +42,8 @@ fn copy_repeatedly(disk: &TestDisk, name: &str, count: u64, stillness: &RwLock<(
                 }
             };
             pair.write(pair.read_frozen(|| (), at_freeze).unwrap()).unwrap();
+            // A sound copy that passed for a rotten one would block a failover.
+            scrub_folder(&OpenFolder::open(&pair.copy).unwrap(), &pair.manifest, 0, usize::MAX).unwrap();
         }
         assert!(read_files(&pair.copy) == expected, "copy {number} differs from its source");
     }

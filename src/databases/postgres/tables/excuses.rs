@@ -28,9 +28,8 @@ pub fn name_relations(pg: &Postgres, files: &[TableFile]) -> anyhow::Result<BTre
     for database in BTreeSet::from_iter(files.iter().map(|file| file.database)) {
         let Some((name, is_open)) = find_database(pg, database)? else { continue };
         let mut session = pg.connect_to_database(&name);
-        let tablespace = if database == 0 { 1664 } else { 0 };
         for file in files.iter().filter(|file| file.database == database) {
-            let ask = format!("pg_filenode_relation({tablespace}, {})::text", file.relation);
+            let ask = format!("{}::text", format_relation(*file));
             let answer: anyhow::Result<Option<String>> = match &mut session {
                 Ok(session) => session.select(&ask),
                 Err(error) => Err(anyhow::anyhow!("{error:#}")),
@@ -50,6 +49,19 @@ pub fn name_relations(pg: &Postgres, files: &[TableFile]) -> anyhow::Result<BTre
         }
     }
     Ok(names)
+}
+
+/// An SQL expression for the relation that has this file.
+fn format_relation(file: TableFile) -> String {
+    let tablespace = if file.database == 0 { 1664 } else { 0 };
+    format!("pg_filenode_relation({tablespace}, {})", file.relation)
+}
+
+/// The length of the file's relation at its last `VACUUM` or `ANALYZE`.
+fn count_pages(pg: &Postgres, file: TableFile) -> anyhow::Result<u64> {
+    let Some((name, _)) = find_database(pg, file.database)? else { return Ok(0) };
+    pg.connect_to_database(&name)?
+        .select(&format!("(select relpages from pg_class where oid = {})", format_relation(file)))
 }
 
 fn has_pages(pg: &Postgres, file: TableFile) -> bool {
@@ -75,6 +87,8 @@ fn read_wal(
     for (timeline, from, to) in split_by_timeline(&history, from, to, size) {
         for start in (from - from % size..to).step_by(size as usize) {
             let name = |timeline| WalSegment { timeline, start }.name(size);
+            // pg_waldump would wait five seconds for it, and so would an election.
+            anyhow::ensure!(pg.wal().files().has(&name(timeline)), "the WAL file {} is gone", name(timeline));
             std::os::unix::fs::symlink(pg.wal().files().path(&name(timeline)), links.path(&name(1)))?;
         }
     }
@@ -119,22 +133,28 @@ pub fn retain_unexplained(
     let is_wrong =
         |_: &TableFile, found: &mut PageFindings| !found.lost.is_empty() || !found.invalid.is_empty();
     let mut session = pg.connect()?;
-    let truncations = read_wal(pg, &mut session, recorded.min(redo), &["--rmgr=Storage"], |line| {
+    let excuse_truncation = |suspects: &mut BTreeMap<TableFile, PageFindings>, line: &str| {
         let Some((file, length)) = parse_truncation(line) else { return };
         for (_, found) in suspects.range_mut(segments(file)) {
             found.lost.retain(|page| *page < length);
             found.invalid.retain(|page| *page < length);
         }
+    };
+    let truncations = read_wal(pg, &mut session, recorded.min(redo), &["--rmgr=Storage"], |line| {
+        excuse_truncation(suspects, line);
     });
-    // Without the WAL since the record, a missing page proves nothing.
+    // A checkpoint may have recycled the WAL since the record.
     if truncations.is_err() {
-        suspects.values_mut().for_each(|found| found.lost.clear());
+        for (file, found) in suspects.iter_mut() {
+            found.retain_certain_losses(count_pages(pg, *file).unwrap_or(0));
+        }
     }
     suspects.retain(is_wrong);
     if suspects.is_empty() {
         return Ok(());
     }
     read_wal(pg, &mut session, redo, &[], |line| {
+        excuse_truncation(suspects, line);
         for (file, page) in parse_changed_pages(line) {
             for (_, found) in suspects.range_mut(segments(file)) {
                 found.lost.remove(&page);

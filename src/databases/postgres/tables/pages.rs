@@ -69,6 +69,18 @@ pub struct PageFindings {
     pub invalid: BTreeSet<u64>,
     /// These are now missing, zeroed or older.
     pub lost: BTreeSet<u64>,
+    /// No truncation has reached below this page since the earlier reading: it would have taken a page that is still there.
+    uncut: u64,
+    /// The page after the last one of the file.
+    end: u64,
+}
+
+impl PageFindings {
+    /// For use without the WAL: drops the lost pages that `VACUUM` may have cut off. It would have left the new length
+    /// in the catalog, which says that the relation has `counted` pages.
+    pub fn retain_certain_losses(&mut self, counted: u64) {
+        self.lost.retain(|page| *page < self.uncut || (self.end..counted).contains(page));
+    }
 }
 
 /// Clears the stored checksum, which is no part of the sum.
@@ -101,13 +113,15 @@ pub fn read_pages(
     let opened = match File::open(data.join(file.path())) {
         Err(error) if error.kind() == ErrorKind::NotFound => {
             let lost = earlier.written.iter().cloned().flatten().collect();
-            return Ok(PageFindings { lost, ..PageFindings::default() });
+            // A truncation leaves the first file in place.
+            let uncut = if file.segment == 0 { u64::MAX } else { 0 };
+            return Ok(PageFindings { lost, uncut, ..PageFindings::default() });
         }
         opened => opened?,
     };
     let first = u64::from(file.segment) * format.per_file;
     let end = first + opened.metadata()?.len() / format.bytes;
-    let mut found = PageFindings::default();
+    let mut found = PageFindings { end, ..PageFindings::default() };
     found.lost.extend(earlier.written.iter().flat_map(|pages| pages.start.max(end)..pages.end));
     let zeros = vec![0; format.bytes as usize];
     let mut page = zeros.clone();
@@ -126,6 +140,9 @@ pub fn read_pages(
         let change = (read_page_lsn(&page), number);
         if earlier.newest.is_some_and(|newest| newest.1 == number && change < newest) {
             found.lost.insert(number);
+        }
+        if earlier.newest.is_some_and(|newest| (1..=newest.0).contains(&change.0)) {
+            found.uncut = number + 1;
         }
         found.known.newest = found.known.newest.max(Some(change));
         match found.known.written.last_mut() {
@@ -156,6 +173,18 @@ mod tests {
             [(&[3, 0, 6, 2], &[]), (&[0, 0, 5, 2], &[10]), (&[1, 0], &[12, 13]), (&[1, 0, 4, 2], &[12])];
         for (pages, lost) in cases {
             assert_eq!(Vec::from_iter(read(pages, &known).lost), lost);
+        }
+        let without_wal: [(&[u8], u64, &[u64]); 5] = [
+            (&[0, 0, 5, 2], 0, &[10]),
+            (&[1, 0, 4, 7], 0, &[12]),
+            (&[1, 0], 15, &[12, 13]),
+            (&[1, 0], 12, &[]),
+            (&[1, 0, 0, 7], 14, &[]),
+        ];
+        for (pages, counted, lost) in without_wal {
+            let mut found = read(pages, &known);
+            found.retain_certain_losses(counted);
+            assert_eq!(Vec::from_iter(found.lost), lost);
         }
     }
 }

@@ -15,10 +15,19 @@ ask() { quorate -o json "$1" | on 1 jq -er "[$2][0]"; }
 host_of() { ask instances ".items[] | select(.service == \"$1\") | .node[-1:]"; }
 primary() { site holder $database; }
 others() { seq 3 | grep -vx "$1"; }
-sql() { for statement; do quorate exec db -- psql -XAtc "$statement"; done; }
+postgres_file() { on 1 sh -c "echo /usr/lib/postgresql/*/$1"; }
+# The nodes have default settings, which do not allow `quorate exec`.
+psql() { on 1 timeout 60 "$(postgres_file bin/psql)" -XAt -d "host=$database user=postgres password=site" "$@"; }
+sql() { for statement; do psql -c "$statement" || return; done; }
 later() { echo "${*@Q}" >>"$shared/mending"; }
 at_stake() { stake="[\"$1\", $2]"; }
-retry() { for _ in $(seq 90); do if "$@"; then return; else sleep 1; fi; done; false; }
+retry() {
+  local end=$((SECONDS + 120))
+  until "$@"; do
+    [ "$SECONDS" -lt "$end" ] || return 1
+    sleep 1
+  done
+}
 
 # These see only the processes of that host.
 pid_of() { on "$1" pgrep --oldest --full "^[^ ]*$2"; }
@@ -47,7 +56,6 @@ alter_system() {
   later sql "alter system reset $1" 'select pg_reload_conf()'
 }
 deploy() { quorate deploy -f - --wait --timeout 4m <<<"$1"; }
-postgres_file() { on 1 sh -c "echo /usr/lib/postgresql/*/$1"; }
 
 unroute() { # ADDRESS
   drop ip daddr "$1"
@@ -70,7 +78,8 @@ break_application_hangs() { pause "$(host_of blog-wordpress)" 'php -S'; named=bl
 break_its_database_hangs() { pause "$(host_of blog-db)" mariadbd; named=blog; }
 break_unchecked_server_hangs() { pause "$(host_of notes-web)" 'httpd -f -p 8081'; named=notes; }
 break_wrong_port() {
-  deploy '{name: typo, spec: {command: [/usr/bin/busybox, httpd, -f, -p, "8091"], port: 8090}}'
+  # With --wait, the deploy itself would wait for an answer.
+  quorate deploy -f - <<<'{name: typo, spec: {command: [/usr/bin/busybox, httpd, -f, -p, "8091"], port: 8090}}'
   later quorate delete typo --purge --yes
   named=:8090
 }
@@ -84,9 +93,9 @@ break_proxy_stops_reloading() {
   file=$(on "$host" readlink "/proc/$(pid_of "$host" 'caddy run .*routes')/cwd")/routes.caddy
   # Caddy 2.6 ignores every file that is older than one that it has seen, and later ones give up after a failed read.
   on "$host" sh -c 'touch -d tomorrow "$0"; sleep 2; mv "$0" "$0.hidden"; sleep 2; mv "$0.hidden" "$0"' "$file"
-  quorate scale web 2 --wait
-  later quorate restart front --wait
   later quorate scale web 3 --wait
+  later quorate restart front --wait
+  quorate scale web 2 --wait
   named='has not loaded'
 }
 break_packet_loss() { drop oifname private2 ip saddr != 10.61.2.4 numgen random mod 5 0; named='packets'; }
@@ -160,11 +169,15 @@ break_replicas_firewall() {
   at_stake commits "$(primary)"
   named=:5432
 }
+is_database_nearly_full() { [ "$(sql "select count(*) >= 90 from pg_stat_activity where usename = 'leak'")" = t ]; }
 break_connections_leak() {
   sql "create role leak login password 'leak'"
   later sql "select pg_terminate_backend(pid) from pg_stat_activity where usename = 'leak'" 'drop role leak'
-  on 1 systemd-run --quiet --collect -E PGPASSWORD=leak sh -c \
-    'for n in $(seq 110); do "$0" -h "$1" -U leak postgres -c "select pg_sleep(900)" & done; wait' "$(postgres_file bin/psql)" $database
+  # Logins that arrive all at once time out or crowd one another out, and would leave connections free.
+  on 1 systemd-run --quiet --collect --unit leak -E PGPASSWORD=leak sh -c \
+    'while sleep 0.3; do "$0" -h "$1" -U leak postgres -c "select pg_sleep(900)" & done' "$(postgres_file bin/psql)" $database
+  later on 1 systemctl stop leak
+  retry is_database_nearly_full
   named=max_connections
 }
 break_database_unreadable() {
@@ -174,7 +187,8 @@ break_database_unreadable() {
   host=$(others "$(primary)" | tail -1)
   file=$(on "$host" readlink "/proc/$(pid_of "$host" bin/postgres)/cwd")/base/$oid/pg_filenode.map
   retry on "$host" test -e "$file"
-  hide "$host" "$file"
+  # The member mends this by itself, with a new copy.
+  on "$host" rm "$file"
   at_stake commits "$(primary)"
   named='database app'
 }
@@ -182,8 +196,113 @@ break_units_disabled() {
   for host in 2 3; do
     on "$host" systemctl disable quorate
     later on "$host" systemctl enable quorate
+    # The status does not know about units.
+    on "$host" sh -c 'quorate -o json doctor | jq -e "$0"' 'any(.items[]; .about == "boot" and .level == "wrong")'
   done
   at_stake commits 1
+}
+
+# A migration has taken a lock and never commits.
+break_table_locked() {
+  on 1 systemd-run --quiet --collect --unit migration sh -c \
+    "{ echo 'begin; lock table visits;'; sleep 600; } | $(postgres_file bin/psql) -X 'host=$database user=postgres password=site application_name=migration'"
+  later on 1 systemctl stop migration
+  named='for a lock'
+}
+
+renew_password() {
+  psql -d "host=$database user=dba password=site dbname=postgres" -c "alter role postgres valid until 'infinity'"
+  sql 'drop role dba'
+}
+# The password's term ends, and the client's pool reconnects.
+break_password_expired() {
+  sql "create role dba superuser login password 'site'"
+  later renew_password
+  psql -c "alter role postgres valid until '2020-01-01'" \
+    -c "select pg_terminate_backend(pid) from pg_stat_activity where client_addr in ('10.61.1.4', '10.61.2.4')"
+  named='expired password'
+}
+
+# A reload of the network leaves MariaDB's container off its bridge.
+break_container_off_bridge() {
+  local host index pair
+  host=$(host_of blog-db)
+  index=$(on "$host" nsenter -n -t "$(pid_of "$host" mariadbd)" ip -j link show eth0 | on 1 jq -er '.[0].link_index')
+  pair=$(on "$host" ip -j link | on 1 jq -er ".[] | select(.ifindex == $index) | .ifname + \" \" + .master")
+  on "$host" ip link set "${pair% *}" nomaster
+  later on "$host" sh -c "ip link set ${pair% *} master ${pair#* } || true"
+}
+
+# Caddy has no file descriptors left.
+break_front_out_of_files() {
+  local host pids pid soft as='setpriv --reuid caddy --regid caddy --clear-groups'
+  host=$(site holder $front)
+  pids=$(on "$host" pgrep -x caddy)
+  for pid in $pids; do
+    soft=$(on "$host" awk '/open files/ {print $4}' "/proc/$pid/limits")
+    on "$host" sh -c "$as prlimit --pid $pid --nofile=3:"
+    later on "$host" sh -c "$as prlimit --pid $pid --nofile=$soft: || true"
+  done
+}
+
+# The servers of web still accept connections, but are at their limit of processes.
+break_cannot_fork() {
+  local host pid soft as='setpriv --reuid www-data --regid www-data --clear-groups'
+  for host in 1 2 3; do
+    pid=$(pid_of "$host" 'busybox httpd -f -p 8080')
+    soft=$(on "$host" awk '/processes/ {print $3}' "/proc/$pid/limits")
+    on "$host" sh -c "$as prlimit --pid $pid --nproc=1:"
+    later on "$host" sh -c "$as prlimit --pid $pid --nproc=$soft: || true"
+  done
+}
+
+restore_address() { on "$(site holder $front)" ip -o address | grep -F " $front/" || quorate restart front; }
+# A network manager removes the address that it does not know, once.
+break_address_flushed() {
+  local host address
+  host=$(site holder $front)
+  address=$(on "$host" ip -o address show eth0 | grep -o "$front/[0-9]*")
+  on "$host" ip address del "$address" dev eth0
+  later restore_address
+}
+
+# Only the primary's host can still call the provider's API.
+break_standby_api_unreachable() {
+  local holder host
+  holder=$(primary)
+  for host in $(others "$holder"); do firewall "$host" 'ip saddr 10.61.1.254 tcp sport 80 drop'; done
+  at_stake commits "$holder"
+  named='could not be attached'
+}
+
+# Routes to the company's networks cover Docker's address pools, so it can create no network.
+break_standby_pools_exhausted() {
+  local holder host net
+  holder=$(host_of blog-db)
+  for host in $(others "$holder"); do
+    for net in 172.16.0.0/12 192.168.0.0/16; do
+      on "$host" ip route add "$net" dev eth1
+      later on "$host" ip route del "$net" dev eth1
+    done
+  done
+  at_stake blog "$holder"
+}
+
+# Configuration management has renamed Caddy's account where it was idle.
+break_standby_account_renamed() {
+  local holder host
+  holder=$(site holder $front)
+  for host in $(others "$holder"); do
+    on "$host" sed -i 's/^caddy:/svc-caddy:/' /etc/passwd
+    later on "$host" sed -i 's/^svc-caddy:/caddy:/' /etc/passwd
+  done
+  at_stake front "$holder"
+}
+
+# The data that a failover has left behind are a problem until an operator chooses.
+keep_current_data() {
+  instances=$(quorate -o json state | on 1 jq -r '.items[] | select(.displaced | length > 0) | .instance') || return
+  for instance in $instances; do quorate state "$instance" --keep || return; done
 }
 
 do_chores() {
@@ -191,7 +310,7 @@ do_chores() {
   deploy "{name: extra, replicas: 2, spec: {command: [sh, -c, 'exec busybox httpd -f -p \$PORT'], port: auto}}"
   deploy "$(sed "s/text: web/text: web $RANDOM/" "$shared/web.yaml")"
   for service in blog-wordpress db; do quorate restart "$service" --wait --timeout 4m; done
-  for service in front notes-web; do quorate migrate "$service" --wait --timeout 4m; done
+  for service in front notes; do quorate migrate "$service" --wait --timeout 4m; done
   quorate switchover db --wait
   quorate delete extra --purge --yes
 }
@@ -219,6 +338,7 @@ case $1 in
   mend)
     site heal
     while read -ru 3 step; do eval "retry $step"; done 3< <(tac "$shared/mending")
+    retry keep_current_data
     ;;
   add-receiver) add_receiver ;;
   chores) do_chores >>"$shared/record.log" 2>&1 ;;

@@ -100,7 +100,8 @@ def keep_asking(service: str, host: int | None, ask: Callable[[], None], pause: 
 
 
 def watch_status(host: int) -> None:
-    command = [str(FOLDER / "site.sh"), "on", str(host + 1), "timeout", "10", "quorate", "status"]
+    # A host that shuts down stops all its processes for a moment. nsenter then stops too, and the host cannot end before it does.
+    command = ["timeout", "15", str(FOLDER / "site.sh"), "on", str(host + 1), "timeout", "10", "quorate", "status"]
     while True:
         lines: list[str] = []
         with contextlib.suppress(OSError):

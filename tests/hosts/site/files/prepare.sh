@@ -22,7 +22,7 @@ on_all <<'HOST'
 cat pebble.pem root.pem >>/etc/ssl/certs/ca-certificates.crt
 install slow-sync.so /usr/local/lib/
 echo /usr/local/lib/slow-sync.so >/etc/ld.so.preload
-printf '#!/bin/sh\nexec curl -fsS -m 5 "http://10.61.1.254/$1/$QUORATE_ADDRESS"\n' >/usr/local/bin/attach-ip
+printf '#!/bin/sh\n# quorate: probe\nexec curl -fsS -m 5 "http://10.61.1.254/$1/$QUORATE_ADDRESS"\n' >/usr/local/bin/attach-ip
 chmod +x /usr/local/bin/attach-ip
 # A test host may neither load modules nor raise limits.
 for unit in containerd docker; do

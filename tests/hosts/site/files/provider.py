@@ -38,7 +38,7 @@ class Api(http.server.BaseHTTPRequestHandler):
             holders[value] = caller
         elif verb == "routed":
             is_done = value in holders
-        else:
+        elif verb != "probe":
             is_done = verb == "check" and holders.get(value) == caller
         self.send_response_only(200 if is_done else 404)
         self.end_headers()

@@ -1,0 +1,218 @@
+//! Folds the records of several nodes into incidents. What any node saw has happened, and a time that none observed is
+//! unknown.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+use quorate_model::ids::{NodeId, ServiceName};
+use quorate_model::units::{Millis, WallMs};
+use quorate_state::event::Severity;
+
+use super::causes::{FOLLOWS_WITHIN, MergedEpisode, group_by_cause};
+use super::record::{Episode, LEAD_TIME, RecordedChange, TroubleRecord};
+use super::report::{AffectedSubject, IncidentList, IncidentReport, ServiceAvailability};
+use super::spans::{TimeSpan, unite_spans};
+use crate::model::{ClusterView, NodeState};
+use crate::problem::{ProblemKind, ProblemSubject};
+
+const MAX_ASKED_NODES: usize = 9;
+const AVAILABILITY_WINDOW: Millis = Millis(30 * 86_400_000);
+/// A problem has ended once the cluster was observed without it for this long.
+const SHORTEST_BREAK: Millis = Millis(2_000);
+const SHORTEST_TROUBLE: Millis = Millis(10_000);
+const SHORTEST_OUTAGE: Millis = Millis(2_000);
+/// A shorter time without a quorum is an election.
+const SHORTEST_QUORUM_LOSS: Millis = Millis(15_000);
+/// A shorter time without any view may be a mere restart of the only node.
+const SHORTEST_BLACKOUT: Millis = Millis(60_000);
+
+/// Chooses the nodes whose records are worth asking for: the viewer, and then live voters first.
+pub fn list_recording_nodes(view: &ClusterView) -> Vec<NodeId> {
+    let mut others: Vec<_> = view.nodes.values().filter(|node| !node.agent && node.name != view.me).collect();
+    others.sort_by_key(|node| (node.state != NodeState::Alive, !node.voter));
+    let others = others.into_iter().map(|node| node.name.clone());
+    std::iter::once(view.me.clone()).chain(others).take(MAX_ASKED_NODES).collect()
+}
+
+/// `missing_nodes` are those whose records could not be read.
+pub fn fold_incidents(records: &[TroubleRecord], missing_nodes: Vec<NodeId>) -> IncidentList {
+    let observed = unite_spans(records.iter().flat_map(|record| &record.observed).copied());
+    let merged = merge_episodes(list_episodes(records, &observed), &observed);
+    let changes = records.iter().flat_map(|record| &record.changes);
+    let changes: BTreeMap<_, _> = changes.map(|change| ((change.at, &change.subject), change)).collect();
+    let mut items: Vec<IncidentReport> =
+        group_by_cause(&merged).iter().filter_map(|group| build_report(group, &observed)).collect();
+    items.sort_by_key(|report| Reverse(report.span));
+    for report in &mut items {
+        report.changes =
+            changes.values().copied().filter(|change| is_relevant(change, report)).cloned().collect();
+    }
+    let losses = records.iter().flat_map(|record| &record.losses);
+    let losses: BTreeMap<_, _> = losses.map(|loss| ((loss.at, &loss.instance), loss)).collect();
+    for loss in losses.into_values() {
+        let subject = ProblemSubject::Service(loss.service.clone());
+        let found = items.iter_mut().find(|report| {
+            (report.span.from..=report.span.until + FOLLOWS_WITHIN).contains(&loss.at)
+                && report.affected.iter().any(|affected| affected.subject == subject)
+        });
+        if let Some(report) = found {
+            report.lost_writes.push(loss.clone());
+        }
+    }
+    let availability = measure_availability(records, &items, &observed);
+    items.retain(is_worth_listing);
+    IncidentList {
+        availability,
+        items,
+        recorded_since: observed.first().map(|span| span.from),
+        missing_nodes,
+    }
+}
+
+/// Every rollout and reboot shows a problem for a moment, and those would bury the real incidents.
+fn is_worth_listing(report: &IncidentReport) -> bool {
+    use ProblemKind as K;
+    report.ongoing
+        || report.span.length() >= SHORTEST_TROUBLE
+        || !report.lost_writes.is_empty()
+        || report.affected.iter().any(|row| row.down_ms + row.unanswered_ms >= SHORTEST_OUTAGE)
+        || matches!(
+            report.kind,
+            K::NodeLost | K::FailedDeploy | K::SuspectChange | K::RepeatedExits | K::Alarm
+        )
+}
+
+fn list_episodes(records: &[TroubleRecord], observed: &[TimeSpan]) -> Vec<Episode> {
+    let mut episodes = Vec::new();
+    for episode in records.iter().flat_map(|record| &record.episodes) {
+        match episode.kind {
+            // Either node may be at fault. If the silence lasts, a verdict follows.
+            ProblemKind::NodeUnheard => {}
+            // The cluster had a quorum for as long as any node had one.
+            ProblemKind::NoQuorum => {
+                let gaps = episode.span.list_gaps(observed).into_iter();
+                // The other nodes may not have taken their next view yet.
+                let is_certain = |gap: &TimeSpan| {
+                    !records.iter().any(|record| record.is_observing && record.until <= gap.from)
+                };
+                episodes.extend(
+                    gaps.filter(|gap| gap.length() >= SHORTEST_QUORUM_LOSS && is_certain(gap)).map(|span| {
+                        Episode {
+                            span,
+                            is_open: episode.is_open && span.until == episode.span.until,
+                            ..episode.clone()
+                        }
+                    }),
+                );
+            }
+            _ => episodes.push(episode.clone()),
+        }
+    }
+    let gaps = observed.windows(2).map(|pair| TimeSpan { from: pair[0].until, until: pair[1].from });
+    episodes.extend(gaps.filter(|gap| gap.length() >= SHORTEST_BLACKOUT).map(|span| Episode {
+        subject: ProblemSubject::Cluster,
+        kind: ProblemKind::Unspecified,
+        level: Severity::Warning,
+        cause: "No node observed the cluster".to_owned(),
+        count: None,
+        hosts: Vec::new(),
+        span,
+        is_open: false,
+    }));
+    episodes
+}
+
+fn merge_episodes(mut episodes: Vec<Episode>, observed: &[TimeSpan]) -> Vec<MergedEpisode> {
+    episodes.sort_by(|one, other| (one.identify(), one.span).cmp(&(other.identify(), other.span)));
+    let mut merged: Vec<MergedEpisode> = Vec::new();
+    for episode in episodes {
+        let continued = merged.last_mut().filter(|last| {
+            let pause = TimeSpan { from: last.whole.span.until, until: episode.span.from };
+            last.whole.identify() == episode.identify() && pause.measure_cover(observed) < SHORTEST_BREAK
+        });
+        match continued {
+            Some(last) => {
+                last.seen.push(episode.span);
+                // The node that saw it last knows best whether it lasts.
+                if episode.span.until >= last.whole.span.until {
+                    last.whole.span.until = episode.span.until;
+                    last.whole.is_open = episode.is_open;
+                }
+            }
+            None => merged.push(MergedEpisode { seen: vec![episode.span], whole: episode }),
+        }
+    }
+    merged
+}
+
+fn build_report(group: &[&MergedEpisode], observed: &[TimeSpan]) -> Option<IncidentReport> {
+    let cause = &group.first()?.whole;
+    let span = TimeSpan {
+        from: group.iter().map(|episode| episode.whole.span.from).min()?,
+        until: group.iter().map(|episode| episode.whole.span.until).max()?,
+    };
+    let describe = |subject: &ProblemSubject| {
+        let unite = |is_wanted: fn(&Episode) -> bool| {
+            let own =
+                group.iter().filter(|episode| episode.whole.subject == *subject && is_wanted(&episode.whole));
+            unite_spans(own.flat_map(|episode| &episode.seen).copied())
+        };
+        let down = unite(Episode::is_downtime);
+        AffectedSubject {
+            subject: subject.clone(),
+            down_ms: span.measure_cover(&down),
+            down,
+            unanswered_ms: span.measure_cover(&unite(|episode| episode.kind == ProblemKind::NoAnswer)),
+            degraded: unite(|episode| !episode.is_downtime()),
+        }
+    };
+    let subjects: BTreeSet<&ProblemSubject> = group.iter().map(|episode| &episode.whole.subject).collect();
+    let mut affected: Vec<AffectedSubject> = subjects.into_iter().map(describe).collect();
+    affected.sort_by_key(|row| (row.service().is_some(), Reverse(row.down_ms)));
+    Some(IncidentReport {
+        cause: cause.cause.clone(),
+        kind: cause.kind.clone(),
+        span,
+        ongoing: group.iter().any(|episode| episode.whole.is_open && !episode.whole.is_reminder()),
+        affected,
+        unknown: span.list_gaps(observed),
+        lost_writes: Vec::new(),
+        changes: Vec::new(),
+    })
+}
+
+/// True for whatever operators did meanwhile, what they did to the affected just before, and what the cluster did to those.
+fn is_relevant(change: &RecordedChange, report: &IncidentReport) -> bool {
+    let TimeSpan { from, until } = report.span;
+    let is_by_operator = change.by.is_some();
+    let lead = if is_by_operator { LEAD_TIME } else { SHORTEST_BREAK };
+    if !(from - lead..=until + SHORTEST_BREAK).contains(&change.at) {
+        return false;
+    }
+    let mut names = report.affected.iter().map(AffectedSubject::name);
+    (is_by_operator && change.at >= from)
+        || names.any(|name| change.subject.split([' ', '/']).any(|word| word == name))
+}
+
+fn measure_availability(
+    records: &[TroubleRecord],
+    reports: &[IncidentReport],
+    observed: &[TimeSpan],
+) -> BTreeMap<ServiceName, ServiceAvailability> {
+    let until = records.iter().map(|record| record.until).max().unwrap_or_default();
+    let mut first_seen: BTreeMap<&ServiceName, WallMs> = BTreeMap::new();
+    for (name, at) in records.iter().flat_map(|record| &record.services) {
+        let first = first_seen.entry(name).or_insert(*at);
+        *first = (*first).min(*at);
+    }
+    let measure = |(name, first): (&ServiceName, WallMs)| {
+        let window = TimeSpan { from: first.max(until - AVAILABILITY_WINDOW), until };
+        let rows =
+            reports.iter().flat_map(|report| &report.affected).filter(|row| row.service() == Some(name));
+        let down = unite_spans(rows.flat_map(|row| &row.down).copied());
+        let known_ms = window.measure_cover(&unite_spans(observed.iter().chain(&down).copied()));
+        let down_ms = window.measure_cover(&down);
+        (name.clone(), ServiceAvailability { known_ms, down_ms, unknown_ms: window.length() - known_ms })
+    };
+    first_seen.into_iter().map(measure).collect()
+}

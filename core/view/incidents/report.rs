@@ -1,0 +1,169 @@
+//! Incidents as people and scripts read them. Scripts rely on the field names.
+
+use std::collections::BTreeMap;
+
+use quorate_model::ids::{NodeId, ServiceName};
+use quorate_model::text::clean_line;
+use quorate_model::units::{Millis, WallMs};
+use quorate_state::describe_lost_writes;
+use serde::Serialize;
+
+use super::record::{LostWrites, RecordedChange};
+use super::spans::TimeSpan;
+use crate::problem::{ProblemKind, ProblemSubject};
+use crate::table_cells::{format_duration, format_time};
+use crate::wording::join_some;
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
+pub struct IncidentList {
+    /// Newest first.
+    pub items: Vec<IncidentReport>,
+    pub availability: BTreeMap<ServiceName, ServiceAvailability>,
+    pub recorded_since: Option<WallMs>,
+    /// The nodes that were asked for their records in vain.
+    pub missing_nodes: Vec<NodeId>,
+}
+
+/// The problems that share a cause, from the first one's start to the last one's end.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct IncidentReport {
+    pub cause: String,
+    pub kind: ProblemKind,
+    #[serde(flatten)]
+    pub span: TimeSpan,
+    pub ongoing: bool,
+    /// Services come last, the one with the longest downtime first.
+    pub affected: Vec<AffectedSubject>,
+    /// When no node with a quorum observed the cluster.
+    pub unknown: Vec<TimeSpan>,
+    pub lost_writes: Vec<LostWrites>,
+    pub changes: Vec<RecordedChange>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct AffectedSubject {
+    pub subject: ProblemSubject,
+    pub down_ms: Millis,
+    pub down: Vec<TimeSpan>,
+    /// For how long one of its ports, addresses or routes was known not to answer, although it ran.
+    pub unanswered_ms: Millis,
+    /// When it had any other problem.
+    pub degraded: Vec<TimeSpan>,
+}
+
+/// Covers the last 30 days, or the life of a younger service.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+pub struct ServiceAvailability {
+    /// Includes the downtime.
+    pub known_ms: Millis,
+    pub down_ms: Millis,
+    pub unknown_ms: Millis,
+}
+
+impl AffectedSubject {
+    pub fn service(&self) -> Option<&ServiceName> {
+        if let ProblemSubject::Service(name) = &self.subject { Some(name) } else { None }
+    }
+
+    pub fn name(&self) -> String {
+        match &self.subject {
+            ProblemSubject::Cluster => "cluster".to_owned(),
+            ProblemSubject::Links => "links".to_owned(),
+            ProblemSubject::Node(node) => node.to_string(),
+            ProblemSubject::Service(name) | ProblemSubject::Job(name) => name.to_string(),
+            ProblemSubject::Instance(slot) => clean_line(slot),
+            ProblemSubject::Operation(id) => id.to_string(),
+        }
+    }
+
+    pub fn describe_state(&self) -> String {
+        let down = format_duration(self.down_ms.0);
+        let unanswered = format_duration(self.unanswered_ms.0);
+        match (!self.down.is_empty(), self.unanswered_ms > Millis(0)) {
+            (true, true) => format!("down {down} + failed probes for {unanswered}"),
+            (true, false) => format!("down {down}"),
+            (false, true) => format!("failed probes for {unanswered}"),
+            (false, false) => "degraded".to_owned(),
+        }
+    }
+}
+
+impl LostWrites {
+    pub fn describe(&self) -> String {
+        if self.started_empty {
+            return format!("{} started without its data", self.instance);
+        }
+        format!("{} lost {}", self.instance, describe_lost_writes(self.lost_ms))
+    }
+}
+
+impl RecordedChange {
+    pub fn describe(&self) -> String {
+        self.by.as_ref().map_or_else(|| self.what.clone(), |by| format!("{by}: {}", self.what))
+    }
+}
+
+impl IncidentReport {
+    pub fn describe_length(&self) -> String {
+        if self.ongoing { "ongoing".to_owned() } else { format_duration(self.span.length().0) }
+    }
+
+    /// Lists the services that were down or did not answer, the longest first.
+    pub fn list_outages(&self) -> impl Iterator<Item = &AffectedSubject> {
+        let services = self.affected.iter().filter(|row| row.service().is_some());
+        services.filter(|row| !row.down.is_empty() || row.unanswered_ms > Millis(0))
+    }
+
+    /// Sums up the cost in a line. Lost writes come first, because the line may be cut off.
+    pub fn describe_impact(&self) -> String {
+        let mut parts = vec![
+            join_some(self.lost_writes.iter().map(LostWrites::describe)),
+            join_some(self.list_outages().map(|row| format!("{} {}", row.name(), row.describe_state()))),
+        ];
+        parts.retain(|part| !part.is_empty());
+        if !self.unknown.is_empty() {
+            parts.push(format!("{} unknown", format_duration(self.span.measure_cover(&self.unknown).0)));
+        }
+        if parts.is_empty() { "no downtime seen".to_owned() } else { parts.join("; ") }
+    }
+
+    pub fn to_markdown(&self) -> String {
+        let mut lines = vec![
+            format!("# Incident of {}\n", format_time(self.span.from.0)),
+            format!("- Cause: {}", quote_as_code(&self.cause)),
+            format!("- Duration: {}", self.describe_length()),
+        ];
+        if !self.ongoing {
+            lines.push(format!("- End: {}", format_time(self.span.until.0)));
+        }
+        lines.extend(self.unknown.iter().map(|gap| {
+            format!(
+                "- Unknown: nothing was observed for {} from {}",
+                format_duration(gap.length().0),
+                format_time(gap.from.0)
+            )
+        }));
+        lines.push("\n## Impact\n".to_owned());
+        lines.extend(self.lost_writes.iter().map(|loss| format!("- {}", quote_as_code(&loss.describe()))));
+        lines.extend(
+            self.affected
+                .iter()
+                .map(|row| format!("- {}: {}", quote_as_code(&row.name()), row.describe_state())),
+        );
+        if !self.changes.is_empty() {
+            lines.push("\n## Who did what\n".to_owned());
+        }
+        for change in &self.changes {
+            lines.push(format!("- {} {}", format_time(change.at.0), quote_as_code(&change.describe())));
+        }
+        lines.join("\n") + "\n"
+    }
+}
+
+/// Only a code span also keeps addresses and mentions from becoming links.
+fn quote_as_code(text: &str) -> String {
+    let longest_run = text.split(|c: char| c != '`').map(str::len).max().unwrap_or(0);
+    let fence = "`".repeat(longest_run + 1);
+    let padding = if longest_run > 0 { " " } else { "" };
+    format!("{fence}{padding}{}{padding}{fence}", clean_line(text))
+}

@@ -1,0 +1,64 @@
+//! Keeps a node's record of problems in a file beside its history. Like the history it is never synced, so that Raft's log
+//! does not wait for it. If a power cut damages it, the other nodes have their own.
+
+use std::fs::{self, OpenOptions};
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use quorate_host::file_modes::{OWNER_ONLY, make_folder, open_private};
+use quorate_view::ClusterView;
+use quorate_view::incidents::TroubleRecord;
+
+const FILE: &str = "incidents.json";
+/// The file is written whole, so a crash loop is held to 100 kB a second.
+const PAUSE_PER_BYTE: Duration = Duration::from_micros(10);
+
+pub struct TroubleFile {
+    folder: PathBuf,
+    pub record: TroubleRecord,
+    has_unsaved_changes: bool,
+    paused_until: Instant,
+}
+
+impl TroubleFile {
+    /// Starts with an empty record.
+    pub fn new(folder: &Path) -> Self {
+        Self {
+            folder: folder.to_owned(),
+            record: TroubleRecord::default(),
+            has_unsaved_changes: false,
+            paused_until: Instant::now(),
+        }
+    }
+
+    /// Reads the stored record, if there is one.
+    pub fn load(&mut self) -> io::Result<()> {
+        match fs::read(self.folder.join(FILE)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            bytes => self.record = serde_json::from_slice(&bytes?)?,
+        }
+        Ok(())
+    }
+
+    /// Adds a view to the record. What cannot be stored now is stored with a later view.
+    pub fn add_view(&mut self, view: &ClusterView) -> io::Result<()> {
+        self.has_unsaved_changes |= self.record.add_view(view);
+        if !self.has_unsaved_changes || Instant::now() < self.paused_until {
+            return Ok(());
+        }
+        let json = serde_json::to_vec(&self.record)?;
+        self.paused_until = Instant::now() + PAUSE_PER_BYTE * json.len() as u32;
+        make_folder(&self.folder, OWNER_ONLY)?;
+        let path = self.folder.join(FILE);
+        let draft = path.with_extension("new");
+        open_private(&draft, OpenOptions::new().create(true).truncate(true).write(true))?.write_all(&json)?;
+        fs::rename(draft, path)?;
+        self.has_unsaved_changes = false;
+        Ok(())
+    }
+
+    pub fn has_unsaved_changes(&self) -> bool {
+        self.has_unsaved_changes
+    }
+}

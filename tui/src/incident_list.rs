@@ -1,0 +1,104 @@
+//! The past incidents that the cockpit has fetched: their rows, and what other screens say of them.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use quorate_model::ids::ServiceName;
+use quorate_model::units::Millis;
+use quorate_paint::format;
+use quorate_view::incidents::{IncidentList, IncidentReport};
+use quorate_view::table_cells::format_duration;
+
+use crate::app::App;
+use crate::commands::UiCommand;
+use crate::location::ScreenId;
+use crate::msg::CockpitRequest;
+use crate::places::{Place, PlaceRow, PlaceValue};
+use crate::rows::TableRow;
+
+/// How often the incidents are fetched for screens that only sum them up.
+const SUMMARY_INTERVAL_MS: u64 = 60_000;
+const DAY: Millis = Millis(86_400_000);
+
+impl App {
+    pub(crate) fn ask_for_incidents(&mut self) -> Option<CockpitRequest> {
+        let is_shown =
+            self.view.is_some() && matches!(self.location.screen, ScreenId::Overview | ScreenId::Service(_));
+        if !is_shown || self.now_ms < self.queries.incidents_due_ms || self.explain_detached().is_some() {
+            return None;
+        }
+        self.queries.incidents_due_ms = self.now_ms + SUMMARY_INTERVAL_MS;
+        Some(CockpitRequest::List(Place::Incidents))
+    }
+
+    pub(crate) fn receive_incidents(&mut self, outcome: Result<Arc<IncidentList>, String>) {
+        let rows = match &outcome {
+            Ok(list) => Ok(list.items.iter().map(|report| self.build_incident_row(report)).collect()),
+            Err(why) => Err(why.clone()),
+        };
+        if !self.frozen {
+            self.queries.incidents = outcome.unwrap_or_default();
+        }
+        self.receive_place(Place::Incidents, rows, false);
+    }
+
+    fn build_incident_row(&self, report: &IncidentReport) -> PlaceRow {
+        let glyphs = self.theme.glyphs;
+        let labels = self.names.labels(glyphs);
+        // The cause may take half of the last column, so that it never pushes out the cost.
+        let width = usize::from(self.size.0.saturating_sub(36) / 2).max(20);
+        let cause =
+            format::fit_width(&labels.fit_text(&format::clean(&report.cause), width), width, glyphs.cut);
+        let what = format!("{cause:width$}  {}", labels.fit_text(&report.describe_impact(), width));
+        PlaceRow::new([PlaceValue::Time(report.span.from), report.describe_length().into(), what.into()])
+            .keyed_by(3)
+            .warn_if(report.ongoing)
+    }
+
+    pub(crate) fn selected_incident(&self) -> Option<&IncidentReport> {
+        if self.location.screen != ScreenId::Place(Place::Incidents) || self.named_subject.is_some() {
+            return None;
+        }
+        let table = self.focused_table()?;
+        let TableRow::Place(selected) = table.current_row()? else { return None };
+        let position = table.fetched.iter().flatten().flatten().position(|row| row == selected)?;
+        self.queries.incidents.items.get(position)
+    }
+
+    /// Words the incidents that ended in the last day for Home, the longest wording first. The status lines have the others.
+    pub(crate) fn summarize_last_day(&self) -> Option<Vec<String>> {
+        let now = self.view.as_ref().filter(|_| self.is_home() && self.past.is_none())?.at;
+        let all = self.queries.incidents.items.iter();
+        let recent: Vec<_> =
+            all.filter(|report| !report.ongoing && now.duration_since(report.span.until) < DAY).collect();
+        if recent.is_empty() {
+            return None;
+        }
+        let mut downtimes: BTreeMap<&ServiceName, u64> = BTreeMap::new();
+        for row in recent.iter().flat_map(|report| report.list_outages()).filter(|row| !row.down.is_empty()) {
+            *downtimes.entry(row.service()?).or_default() += row.down_ms.0;
+        }
+        let worst = downtimes.into_iter().max_by_key(|(_, ms)| *ms);
+        let outage = worst
+            .map(|(name, ms)| format!(", {name} unavailable for {}", format_duration(ms)))
+            .unwrap_or_default();
+        let loss = if recent.iter().all(|report| report.lost_writes.is_empty()) { "" } else { ", data loss" };
+        let start = format!(" Since yesterday: {}{loss}", format::count_noun(recent.len(), "incident"));
+        let key = self.keymap.name_key(UiCommand::Incidents);
+        Some(vec![format!("{start}{outage} (press {key})"), format!("{start} (press {key})")])
+    }
+
+    pub(crate) fn describe_availability(&self, service: &ServiceName) -> Option<String> {
+        let times = self.queries.incidents.availability.get(service).filter(|_| self.past.is_none())?;
+        // Rounded down, so that no outage reads as 100 %.
+        let share = ((times.known_ms - times.down_ms).0 * 100_000).checked_div(times.known_ms.0)?;
+        let mut text = format!("30 days: {}.{:03} % available", share / 1_000, share % 1_000);
+        text += &format!(" in {} observed", format_duration(times.known_ms.0));
+        for (time, word) in [(times.down_ms, "down"), (times.unknown_ms, "unknown")] {
+            if time.0 > 0 {
+                text += &format!(", {} {word}", format_duration(time.0));
+            }
+        }
+        Some(text)
+    }
+}

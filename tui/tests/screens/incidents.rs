@@ -1,0 +1,105 @@
+//! Tests the list of past incidents, its keys, and what other screens say of it.
+
+use quorate_model::units::{Millis, WallMs};
+use quorate_tui::{CockpitRequest, LogRequest, Msg};
+use quorate_view::incidents::{
+    AffectedSubject, IncidentList, IncidentReport, LostWrites, RecordedChange, ServiceAvailability, TimeSpan,
+};
+use quorate_view::{ClusterKind, ProblemKind, ProblemSubject};
+
+use crate::fixtures::{self, AT, node_id, service_name};
+use crate::keys::Keys;
+
+const START: WallMs = WallMs(AT - 3_600_000);
+
+fn seconds(from: u64, until: u64) -> TimeSpan {
+    TimeSpan { from: START + Millis(from * 1_000), until: START + Millis(until * 1_000) }
+}
+
+fn lost_node() -> IncidentReport {
+    let down = |subject: ProblemSubject, span: TimeSpan| AffectedSubject {
+        subject,
+        down_ms: span.length(),
+        down: vec![span],
+        unanswered_ms: Millis(0),
+        degraded: vec![seconds(0, 45)],
+    };
+    IncidentReport {
+        cause: "n2 was lost".to_owned(),
+        kind: ProblemKind::NodeLost,
+        span: seconds(0, 71),
+        ongoing: false,
+        affected: vec![
+            down(ProblemSubject::Node(node_id("n2")), seconds(0, 71)),
+            down(ProblemSubject::Service(service_name("web")), seconds(0, 33)),
+        ],
+        unknown: vec![seconds(55, 60)],
+        lost_writes: vec![LostWrites {
+            at: START + Millis(30_000),
+            service: service_name("web"),
+            instance: "web/0".to_owned(),
+            lost_ms: Some(Millis(4_000)),
+            started_empty: false,
+        }],
+        changes: vec![RecordedChange {
+            at: START + Millis(25_000),
+            by: Some("alice".to_owned()),
+            subject: "node n2".to_owned(),
+            what: "fenced n2".to_owned(),
+        }],
+    }
+}
+
+fn open_after(items: Vec<IncidentReport>) -> Keys {
+    let mut view = fixtures::healthy();
+    view.cluster.kind = ClusterKind::Real;
+    let times = ServiceAvailability {
+        known_ms: Millis(33_000_000),
+        down_ms: Millis(33_000),
+        unknown_ms: Millis(5_000),
+    };
+    let availability = view.services.keys().map(|name| (name.clone(), times)).collect();
+    let mut cockpit = Keys::over(view, 80, 24);
+    cockpit.take(Msg::Incidents(Ok(IncidentList { items, availability, ..IncidentList::default() }.into())));
+    cockpit
+}
+
+#[test]
+fn an_incident_is_drawn_as_a_timeline_at_any_size() {
+    let mut cockpit = open_after(vec![lost_node()]);
+    cockpit.press("i");
+    for (width, height) in [(1, 1), (12, 14), (500, 5)] {
+        cockpit.resize(width, height);
+        cockpit.draw();
+    }
+    cockpit.resize(80, 24);
+    insta::assert_snapshot!("incidents_80x24", cockpit.screen());
+}
+
+#[test]
+fn home_and_a_service_sum_up_what_happened() {
+    assert!(!open_after(Vec::new()).screen().contains("Since yesterday"));
+    let mut cockpit = open_after(vec![lost_node()]);
+    assert!(
+        cockpit.screen().contains("1 incident, data loss, web unavailable for 33s"),
+        "{}",
+        cockpit.screen()
+    );
+    assert!(cockpit.all(&["3", "enter", "enter"]).screen().contains("99.900 % available"));
+}
+
+#[test]
+fn the_selected_incident_is_replayed_copied_and_found_in_the_logs() {
+    let press = |key: &str| {
+        let later = IncidentReport { span: seconds(900, 910), ..lost_node() };
+        let mut cockpit = open_after(vec![later, lost_node()]);
+        cockpit.all(&["i", "j", key]);
+        cockpit.outs.pop()
+    };
+    assert!(matches!(press("enter"), Some(CockpitRequest::Past { at: START, .. })));
+    assert_eq!(press("y"), Some(CockpitRequest::Copy(lost_node().to_markdown())));
+    let Some(CockpitRequest::Logs(LogRequest::Open { target, during: Some(span), .. })) = press("l") else {
+        panic!("no log of that time was asked for");
+    };
+    assert!(target == "web" && span.from < START && START < span.until);
+}
