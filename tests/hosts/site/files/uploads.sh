@@ -39,6 +39,8 @@ case ${1:-} in
   upload)
     # No name is used twice, so a later upload cannot stand in for a lost file.
     while sleep 1; do
+      # PHP's server takes one request at a time. On a busy machine, a queue without end would starve the check.
+      [ "$(jobs -pr | wc -l)" -lt 4 ] || continue
       name=upload$(date +%s%N)
       media -F "file=@-;filename=$name.txt" <<<"$name" >>"$shared/uploads.log" 2>&1 &
     done
@@ -52,9 +54,9 @@ case ${1:-} in
   settle)
     # This is refused if no data were replaced.
     quorate state blog --keep || true
-    # Copies are a minute apart, so the next death finds one that was made under uploads, at a drawn age.
+    # The standby has a copy that was made under uploads. The next death finds it at a drawn age.
     RANDOM=$((${QUORATE_SEED:-0} + ${2:-0}))
-    await_uploads $((65 + RANDOM % 30))
+    await_uploads $((3 + RANDOM % 12))
     ;;
   restore)
     site note restore of the blog

@@ -4,5 +4,8 @@ services:
 x-quorate:
   host: blog.example
   copies: 1
+  every: 15s
+  # Three hosts share the processors, so the default would drop many copies.
+  pause: 3s
   max_loss: 5m
   backup: {repository: /run/host/shared/backups, schedule: "@yearly"}
