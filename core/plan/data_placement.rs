@@ -11,10 +11,10 @@ use quorate_state::{OperationKind, ServiceRecord};
 
 use crate::context::PlanContext;
 use crate::data::explain_unchecked_data;
-use crate::data_move::explain_stuck_data;
 use crate::place_faults::{DUE, MoveTime, PlaceFault, find_outage};
 use crate::placement::{PlacementRequest, choose_node};
 use crate::standby_failover::{explain_unused_standbys, fail_over_to_standby, find_expected_standby};
+use crate::stuck_data::explain_stuck_data;
 use crate::supply_reports::KeyedPrerequisites;
 use crate::{grants, preemption};
 

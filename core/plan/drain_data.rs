@@ -8,9 +8,9 @@ use quorate_state::command::Command;
 use quorate_state::plan_report::{Subject, Throttle, WaitCause, WaitReason};
 
 use crate::context::PlanContext;
-use crate::data_move::explain_stuck_data;
 use crate::drain::{DrainProgress, needs_help};
 use crate::placement::{PlacementRequest, choose_node};
+use crate::stuck_data::explain_stuck_data;
 
 /// Moves the needed data that no claim on the node covers. Returns whether any of them keep the drain from finishing.
 pub(super) fn move_idle_data(

@@ -26,7 +26,7 @@ use crate::relations::start_order::{explain_step_wait, explain_unmet};
 use crate::relations::stop_order::stop_dependants;
 use crate::standby_nodes::choose_standby_target;
 use crate::supplies::{MissingSupply, explain_fetching, find_missing_supply};
-use crate::{data_move, grants, live_migration};
+use crate::{data_move, grants, live_migration, stack_moves};
 
 /// Added to the time a start may take before the new instance counts as failed.
 pub(super) const START_MARGIN_MS: u64 = 10_000;
@@ -536,7 +536,7 @@ fn drive_verifying(ctx: &mut PlanContext<'_>, migration: &RunningMigration<'_>) 
     }
     let has_escaped_fault = migration.is_for_fault(ctx) && !ctx.is_ending(migration.slot(), claim);
     if ctx.is_healthy(migration.slot(), claim) || has_escaped_fault {
-        return migration.take_step(ctx, OperationStep::Finish);
+        return stack_moves::finish_after_members(ctx, migration, target);
     }
     let last_probe =
         ctx.reported_instance(migration.slot(), claim).map(|instance| instance.last_probe().to_owned());

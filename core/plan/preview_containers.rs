@@ -91,7 +91,8 @@ pub(super) fn list_container_notes(
             }
         }
         let is_container = matches!(service.spec.workload, Workload::Container(_));
-        if is_container && arrival.migration.is_none() && end.find_carrier(&arrival.slot.service).is_some() {
+        let follows = arrival.migration.is_none() && end.find_carrier(&arrival.slot.service).is_some();
+        if is_container && follows && service.spec.stack_owner().is_none() {
             open.followers.push(arrival.slot.to_string());
         }
         let Some(choice) = arrival.migration else { continue };

@@ -11,6 +11,7 @@ use quorate_model::observation::ExecutorFact;
 use quorate_model::spec::{ExecutorKind, Priority, ServiceSpec, SpecDefaults, parse_service};
 use quorate_model::units::Millis;
 use quorate_state::command::{AssetChange, Command, DataChange, ExistingData, HoldChange};
+use quorate_state::{OperationKind, OperationResult};
 
 use crate::faults::{SimFault, draw_faults};
 use crate::ground_truth::TrueEvent;
@@ -342,6 +343,59 @@ fn a_conversion_waits_for_the_old_writers_and_for_the_host_with_their_data() {
             });
         }
         stack.passes().assert(starts.first() == Some(&(HOME, 0)) && old_writers == 0);
+    }
+}
+
+/// Moves a stack away from `HOME`. Its second container starts after the first, and crashes on one host or on all.
+fn move_stack(crashes_on: Option<usize>, fault: Option<(u64, SimFault)>) -> Option<OperationResult> {
+    let member = |keys: &str| {
+        parse(&format!(
+            "{{{keys}, group: shop, executor: docker, needs: shop.stack, placement: {{with: shop.stack}}, \
+             spec: {{image: a, volumes_in: shop.stack, volumes: ['files:/files']}}, restart: {{move_after: never}}}}"
+        ))
+    };
+    let owner = parse(
+        "{name: shop.stack, stack: {services: [app, web], volumes: [files]}, placement: {affinity: [node == n2]}}",
+    );
+    let migrate = Command::Migrate { slot: owner.name.first_slot(), to: "n3".parse().ok(), parent: None };
+    // A container that fails everywhere must not block a drain.
+    let migrate = if crashes_on.is_some() { migrate } else { drain() };
+    let specs = vec![owner, member("name: app"), member("name: web, after: app")];
+    let mut script = deploying(Command::DeployServices { specs }).with_request(RUNNING_MS, migrate);
+    if let Some((after_ms, fault)) = fault {
+        script = script.with_fault(RUNNING_MS + after_ms, fault);
+    }
+    let mut stack = Stack::new(1, &script, None);
+    let crashing =
+        ServiceBehaviour { crash_ms: 100, crashes_on, min_uptime_ms: 500, ..ServiceBehaviour::default() };
+    stack.world.ctx.behaviours.insert(name("web"), crashing);
+    // Nothing crashes in a scripted world otherwise.
+    stack.world.ctx.no_random_faults = false;
+    // The planner asks whether a failure is recent, and simulated hosts date their runs from their boot.
+    for host in &mut stack.world.hosts {
+        host.wall_offset_ms -= host.wall_clock_at(0).0.cast_signed();
+    }
+    let stack = stack.passes();
+    println!("{}", stack.tell_story());
+    let mut operations = stack.world.hosts[0].node.as_ref()?.state.operations.values();
+    let migration = operations.find(|it| matches!(it.kind, OperationKind::Migration(_)))?;
+    migration.ended.as_ref().map(|end| end.result.clone())
+}
+
+#[test]
+fn a_stack_returns_only_if_a_container_fails_on_the_target_and_did_not_on_the_source() {
+    assert!(matches!(move_stack(Some(2), None), Some(OperationResult::RolledBack(_))));
+    assert_eq!(move_stack(Some(0), None), Some(OperationResult::Done));
+    assert_eq!(move_stack(None, None), Some(OperationResult::Done));
+}
+
+#[test]
+fn the_return_of_a_stack_ends_and_breaks_no_invariant_under_faults() {
+    let faults = [REBOOT, SimFault::Isolate { host: 2, ms: 4_000 }, SimFault::CrashLeader { ms: 2_000 }];
+    for fault in faults {
+        for after_ms in [800, 1_500, 2_200, 2_900] {
+            assert!(move_stack(Some(2), Some((after_ms, fault))).is_some());
+        }
     }
 }
 

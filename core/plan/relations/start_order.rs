@@ -3,7 +3,7 @@
 use quorate_model::ids::{NodeId, ServiceName, SlotId};
 use quorate_model::spec::ServiceSpec;
 use quorate_state::plan_report::{RelationWait, Unreadiness, WaitCause};
-use quorate_state::{Claim, ServiceRecord};
+use quorate_state::{Claim, MigrationPhase, ServiceRecord};
 
 use super::node_filter::list_host_nodes;
 use super::wait_for;
@@ -72,7 +72,13 @@ fn explain_unready(
     let is_needed = spec.relations().needs.contains(name);
     let awaits_end = other.spec.is_step() && !is_needed;
     let is_unawaited = spec.find_unawaited_keeper() == Some(name);
-    // An instance that is being verified after a move may still be rolled back.
+    // An instance that is being verified after a move may still be rolled back. A stack is verified by its members.
+    let may_roll_back = |slot: &SlotId| {
+        let awaits_members = spec.stack_owner() == Some(name)
+            && !ctx.has_used_token(slot)
+            && ctx.migration_of(slot).is_some_and(|(_, it)| it.phase == MigrationPhase::Verifying);
+        ctx.migration_since_switchover(slot).is_some() && !awaits_members
+    };
     let serves = |(slot, claim): (&SlotId, &Claim)| {
         let is_ready = if is_unawaited {
             ctx.is_alive(&claim.node) && ctx.state.find_keeper_data(name, &claim.node).is_some()
@@ -83,7 +89,7 @@ fn explain_unready(
             && ctx.is_staying(slot, claim)
             && is_ready
             && (!other.spec.has_primary() || node.is_some() || ctx.state.is_primary(slot, claim))
-            && !(is_needed && ctx.migration_since_switchover(slot).is_some())
+            && !(is_needed && may_roll_back(slot))
     };
     if !awaits_end && ctx.state.claims_of(name).any(serves) {
         return None;

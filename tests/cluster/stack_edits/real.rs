@@ -137,3 +137,34 @@ fn a_standby_keeps_its_copy_when_one_of_two_volumes_is_emptied() {
     bed.await_new_copy();
     bed.take_down();
 }
+
+/// Each start is noted in the volume. The container works only on the node of its first start.
+const HOMESICK: &str = "name: shop
+services:
+  web:
+    image: busybox
+    pull_policy: never
+    init: true
+    network_mode: none
+    volumes: ['files:/files']
+    command: sh -c 'echo $$QUORATE_NODE >> /files/text; read first < /files/text;
+      test $$first = $$QUORATE_NODE && echo > /ready && exec sleep 999'
+    healthcheck: {test: [CMD-SHELL, 'test -e /ready'], interval: 300ms, retries: 200}
+volumes: {files: {}}
+";
+
+#[test]
+#[ignore = "long: tests/long.sh stack-edits"]
+fn a_stack_returns_with_its_writes_when_a_container_fails_on_the_target() {
+    let mut bed = DockerBed::new();
+    bed.deploy(HOMESICK).unwrap();
+    let source = bed.read("web", "/files");
+    let refusal = bed.run("migrate shop --wait").unwrap_err();
+    assert!(refusal.contains("shop-web/0"), "{refusal}");
+    await_some("the source has the writes of the target", || {
+        let starts = bed.read("web", "/files");
+        let is_back = starts.ends_with(&source) && starts.lines().any(|node| node != source.trim());
+        if is_back { Ok(()) } else { Err(starts) }
+    });
+    bed.take_down();
+}
