@@ -133,7 +133,11 @@ fn an_old_stack_returns_after_it_was_deleted_and_after_its_cluster_was_lost() {
     put_secret(&new);
     let renamed = project.replace("files", "uploads");
     new.write_text("compose.yaml", &renamed);
+    let (repository, hidden) = (storage.path().join("shop-db.0"), storage.path().join("hidden"));
+    fs::rename(&repository, &hidden).unwrap();
     new.await_success("deploy -f compose.yaml");
+    new.await_text("why shop", "only some of its services have a backup");
+    fs::rename(hidden, repository).unwrap();
     new.await_text("why shop", "x-quorate: {was: files}");
     new.write_text("compose.yaml", &renamed.replace("uploads: {}", "uploads: {x-quorate: {was: files}}"));
     new.expect_text("deploy -f compose.yaml", "shop-web");
