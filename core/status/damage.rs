@@ -1,5 +1,7 @@
 //! Counts the services that a cause has brought down or degraded, and words that as a cost.
 
+use std::collections::BTreeSet;
+
 use quorate_model::ids::ServiceName;
 use quorate_model::spec::Priority;
 use quorate_view::{ClusterView, InstanceState};
@@ -30,9 +32,15 @@ impl Damage {
             damage.down.extend_from_slice(down);
             damage.degraded.extend_from_slice(degraded);
         }
+        damage.is_unsure = damage.down.iter().any(|name| may_still_serve(view, name));
+        // A stack that is down stands for its services.
+        let all_down = BTreeSet::from_iter(damage.down.clone());
+        damage.down.retain(|name| {
+            let owner = view.services.get(name).and_then(|service| service.spec.stack_owner());
+            owner.is_none_or(|owner| !all_down.contains(owner))
+        });
         let down = damage.down.iter().filter_map(|name| view.services.get(name));
         damage.critical = down.filter(|service| service.priority == Priority::Critical).count();
-        damage.is_unsure = damage.down.iter().any(|name| may_still_serve(view, name));
         damage
     }
 

@@ -6,7 +6,20 @@ use quorate_model::ids::ServiceName;
 
 use crate::model::{ClusterView, Explanation, ServiceView};
 
+/// The commands for which `shop` means the same as `shop.stack`.
+const STACK_COMMANDS: [&str; 8] =
+    ["why", "state", "migrate", "rollback", "backups", "start", "stop", "delete"];
+
 impl ClusterView {
+    /// Writes `shop` for `shop.stack` and `shop.stack/0`, unless a service or job has that name. It is the last step
+    /// before a person reads a text, because stored sentences and JSON have to keep the exact names.
+    pub fn shorten_stack_names(&self, text: &str) -> String {
+        shorten_names(text, |stack| {
+            let is_free = |name: ServiceName| self.find_deployments(&name).is_none();
+            self.find_stack(stack).is_some() && stack.parse::<ServiceName>().is_ok_and(is_free)
+        })
+    }
+
     /// The owner of the stack that is called `shop` or `shop.stack`.
     pub fn find_stack(&self, name: &str) -> Option<&Arc<ServiceView>> {
         let owner = ServiceName::of_stack(name.parse::<ServiceName>().ok()?.stack_name()).ok()?;
@@ -37,6 +50,21 @@ impl ClusterView {
     }
 }
 
+/// Changes only whole words, so paths, keys and the ids of instances stay as they are.
+fn shorten_names(text: &str, is_stack: impl Fn(&str) -> bool) -> String {
+    let is_gap = |c: char| c.is_whitespace() || "`(),;'".contains(c);
+    let mut shortened = String::with_capacity(text.len());
+    let mut before = ["", ""];
+    for piece in text.split_inclusive(is_gap) {
+        let word = piece.trim_end_matches(is_gap).trim_end_matches(['.', ':']);
+        let needs_owner = before[0] == "quorate" && !STACK_COMMANDS.contains(&before[1]);
+        let stack = ServiceName::find_stack_in(word).filter(|stack| !needs_owner && is_stack(stack));
+        shortened.extend([stack.unwrap_or(word), &piece[word.len()..]]);
+        before = [before[1], word];
+    }
+    shortened
+}
+
 /// `of_owner` has what concerns the stack's place and its data.
 pub(super) fn explain_stack(
     view: &ClusterView,
@@ -59,4 +87,20 @@ pub(super) fn explain_stack(
         }
     }
     why
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_stack_gets_its_short_name_only_where_that_means_the_same() {
+        let shorten = |text: &str| shorten_names(text, |stack| stack == "shop");
+        assert_eq!(
+            shorten("shop.stack/0: run `quorate state shop.stack/0 --keep` for shop.stack.\n"),
+            "shop: run `quorate state shop --keep` for shop.\n"
+        );
+        let exact = "/backups/shop.stack.0 data/shop.stack/0 shop.stack/0@1.7 my-shop.stack `quorate hold shop.stack` é";
+        assert_eq!(shorten(exact), exact);
+    }
 }

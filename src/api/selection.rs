@@ -51,6 +51,8 @@ pub(super) async fn select_rows(
         let mut names = selection.services.clone();
         if selection.with_stacks {
             for owner in selection.services.iter().filter_map(|name| whole.find_stack_of(name)) {
+                // A client has to know whether a service has taken the stack's short name.
+                names.push(owner.name.stack_name().to_owned());
                 names.extend(
                     whole
                         .list_stack_members(&owner.name)

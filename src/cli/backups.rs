@@ -128,7 +128,7 @@ fn backups_table(view: &ClusterView, filter: &str) -> String {
     for (data, it) in list_data_backups(view) {
         let newest = it.backups.first();
         let cells = [
-            data.instance.clone(),
+            crate::stacks::label_slot(&data.instance),
             if it.read_only { "read only".to_owned() } else { it.schedule.clone() },
             newest.map(|backup| format_duration(view.at.duration_since(backup.at).0)).unwrap_or_default(),
             newest.map(|backup| format_bytes(backup.bytes)).unwrap_or_default(),

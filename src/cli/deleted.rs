@@ -319,7 +319,13 @@ fn deleted_table(view: &ClusterView, filter: &str) -> String {
             let left =
                 if copy.is_some_and(|copy| copy.protected) { "kept".to_owned() } else { format_days(left) };
             let what = describe_origin(view, kept, copy).to_owned();
-            let row = [kept.slot.to_string(), node.name.to_string(), left, what, kept.path.clone()];
+            let row = [
+                crate::stacks::label_slot(&kept.slot.to_string()),
+                node.name.to_string(),
+                left,
+                what,
+                kept.path.clone(),
+            ];
             if row.iter().any(|cell| cell.contains(filter)) {
                 instance = instance.or(copy.map(|_| &kept.slot));
                 table.add_row(row);

@@ -18,6 +18,7 @@ use crate::client::ApiClient;
 use crate::fetch::{FetchedView, ReadSource, fetch_any_view, fetch_view, watch_view};
 use crate::list::{ListArgs, ListFormat, filter_rows, print_list};
 use crate::output_format::{OutputFormat, print, print_json};
+use crate::stacks::label_slot;
 use crate::table::{TextTable, format_duration, format_time};
 use crate::what_if::{LossTolerance, fetch_outlook};
 use crate::{alerts, backups, state};
@@ -114,6 +115,7 @@ fn services_table(view: &ClusterView, filter: &str) -> String {
     for (service, cells) in crate::stacks::list_service_rows(view) {
         table.add_match(filter, service, cells);
     }
+    table.shorten_stack_names(view);
     table.render_matches(filter, "no services: deploy one with `quorate deploy -f FILE`")
 }
 
@@ -137,7 +139,11 @@ fn instances_table(view: &ClusterView, filter: &str) -> String {
         let [slot, node, state, health, token, pid, restarts, waits] = instance_cells(instance);
         // A database's members are checked by their role, so "unchecked" would be untrue of them.
         let health = if instance.health == Health::Unchecked { "-".to_owned() } else { health };
-        table.add_match(filter, instance, [slot, node, state, health, token, pid, restarts, waits]);
+        table.add_match(
+            filter,
+            instance,
+            [label_slot(&slot), node, state, health, token, pid, restarts, waits],
+        );
     }
     table.render_matches(filter, "no instances: nothing is deployed")
 }
@@ -162,7 +168,7 @@ fn operations_table(view: &ClusterView, filter: &str) -> String {
             [
                 operation.id.to_string(),
                 serialized_name(&operation.kind),
-                operation.target.clone(),
+                label_slot(&operation.target),
                 operation.to.as_ref().map(ToString::to_string).unwrap_or_default(),
                 operation.phase.clone(),
                 format!("{}/{}", operation.done, operation.total),
@@ -291,7 +297,7 @@ fn status_text(view: &ClusterView, filter: &str, outlook: Option<&Outlook>) -> S
             unencrypted.join(", ")
         ));
     }
-    text.push('\n');
+    text = view.shorten_stack_names(&text) + "\n";
     if !view.countdowns.is_empty() {
         let mut table = TextTable::new(["IN", "SUBJECT", "ACTION", "WHY", "THEN"]);
         for countdown in &view.countdowns {
@@ -303,6 +309,7 @@ fn status_text(view: &ClusterView, filter: &str, outlook: Option<&Outlook>) -> S
                 countdown.then.clone(),
             ]);
         }
+        table.shorten_stack_names(view);
         text.push_str(&table.render(""));
         text.push('\n');
     }

@@ -1,5 +1,6 @@
 //! Lets commands take the name of a stack, and lists a stack as one entry.
 
+use quorate_model::ids::ServiceName;
 use quorate_proto::error::ApiError;
 use quorate_proto::{ViewSelection, ViewTable};
 use quorate_view::table_cells::service_cells;
@@ -26,6 +27,22 @@ pub(super) fn names_stack(view: &ClusterView, name: &str) -> bool {
 /// Like [`names_stack`]. If the cluster cannot be asked, the command itself reports that.
 pub(super) async fn is_stack(client: &mut ApiClient, name: &str) -> bool {
     fetch_named(client, name).await.is_ok_and(|view| names_stack(&view, name))
+}
+
+/// Shortens the name of the subject's stack in a text, for a command that has no view.
+pub(super) async fn shorten_name(client: &mut ApiClient, subject: &str, text: String) -> String {
+    if !text.split([' ', ':', ',', '\n']).any(|word| ServiceName::find_stack_in(word).is_some()) {
+        return text;
+    }
+    match fetch_named(client, subject.split('/').next().unwrap_or(subject)).await {
+        Ok(view) => view.shorten_stack_names(&text),
+        Err(_) => text,
+    }
+}
+
+/// The cell that names an instance in a list.
+pub(super) fn label_slot(slot: &str) -> String {
+    ServiceName::find_stack_in(slot).map_or_else(|| slot.to_owned(), |stack| format!("{stack} (stack)"))
 }
 
 /// The services that should run in the stack of this service, instance or stack.
@@ -73,7 +90,7 @@ pub(super) fn list_service_rows(view: &ClusterView) -> Vec<(&ServiceView, [Strin
         let wanted: u32 = members.iter().map(|it| it.replicas.wanted).sum();
         let telling = view.find_telling_service(service);
         let [_, priority, exclusive, _, _, nodes, ..] = service_cells(service);
-        let name = format!("{} (stack)", service.name.stack_name());
+        let name = label_slot(service.name.as_str());
         let why =
             if telling.verdict.level > Severity::Ok { telling.why.verdict.clone() } else { String::new() };
         let word = telling.verdict.word.to_string();

@@ -57,7 +57,8 @@ pub(super) async fn show_why(client: &mut ApiClient, args: &WhyArgs) -> Result<(
             print_json(&object)
         }
         OutputFormat::Table => {
-            let mut texts: Vec<String> = std::iter::once(&first).chain(&others).map(why_text).collect();
+            let reasons = Vec::from_iter(std::iter::once(&first).chain(&others).map(why_text)).join("\n");
+            let mut texts = vec![crate::stacks::shorten_name(client, subject, reasons).await];
             if !decisions.is_empty() {
                 texts.push(format!("{}\n", format_decisions(&decisions, recovery.as_ref()).trim_end()));
             }

@@ -67,6 +67,11 @@ impl ServiceName {
         self.as_str().strip_suffix(SUFFIX).unwrap_or(self.as_str())
     }
 
+    /// `shop` for `shop.stack` and for its slot `shop.stack/0`.
+    pub fn find_stack_in(name: &str) -> Option<&str> {
+        name.strip_suffix("/0").unwrap_or(name).strip_suffix(SUFFIX)
+    }
+
     /// `db` for `shop-db` in `shop.stack`. It is the same in a copy of the stack under another name.
     pub fn name_within(&self, owner: &Self) -> &str {
         let rest = self.as_str().strip_prefix(owner.stack_name()).and_then(|rest| rest.strip_prefix('-'));
