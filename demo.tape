@@ -31,15 +31,18 @@ Type "Kr"
 Wait+Screen@30s /revive node n2 of the demo/
 Sleep 2s
 Type "y"
-Wait+Screen@120s /to replay it/
+Wait+Screen@120s /to read what happened/
 Sleep 3s
 
-# Step 4: the incident, as the cockpit showed it.
-Type "["
+# Step 4: the incident, with its downtime and lost writes.
+Type "i"
+Wait+Screen@30s /incident that you made/
+Sleep 8s
+
+# The animation ends here. The test goes on with the replay.
+Hide
+Enter
 Wait+Screen@30s /step through time/
-Sleep 2s
-Type "<"
-Sleep 5s
 Type "z"
 
 # db keeps the data on which it runs now, which clears the alert.

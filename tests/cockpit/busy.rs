@@ -7,12 +7,13 @@ use super::screen::Screen;
 
 const PATIENCE: Duration = Duration::from_secs(180);
 /// What the tour shows, and the keys that follow.
-const TOUR: [(&str, &str); 11] = [
+const TOUR: [(&str, &str); 12] = [
     ("1/4 Press", "Kc"),
     ("cut node", "y"),
     ("3/4 Press", "Kr"),
     ("revive node", "y"),
-    ("to replay it", "["),
+    ("to read what happened", "i"),
+    ("incident that you made", "\r"),
     ("step through time", "z"),
     ("and clear the alert", "V"),
     ("WHICH DATA", "1"),

@@ -19,7 +19,7 @@ fn read(tape: &str) -> Result<Vec<Step>, String> {
         let (word, rest) = line.split_once(' ').unwrap_or((line, ""));
         let wrong = || format!("the tape has a line that is not understood: {line}");
         match word {
-            "Output" | "Require" | "Set" | "Sleep" => {}
+            "Output" | "Require" | "Set" | "Sleep" | "Hide" | "Show" => {}
             "Enter" => steps.push(Step::Keys("\r".to_owned())),
             "Right" => steps.push(Step::Keys("\x1b[C".to_owned())),
             "Escape" => steps.push(Step::Keys("\x1b".to_owned())),

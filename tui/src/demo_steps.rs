@@ -11,7 +11,11 @@ const MAX_COLUMNS: usize = 78;
 impl App {
     /// Returns the current step of the demo's tour, in at most 78 columns.
     pub(crate) fn demo_step(&self) -> Option<String> {
-        let step = self.tour.describe_next(self.guided_view()?, self.past.is_some())?;
+        let step = self.tour.describe_next(
+            self.guided_view()?,
+            self.past.is_some(),
+            self.selected_incident().is_some(),
+        )?;
         Some(format::fit_width(&self.keymap.fill_keys(&step), MAX_COLUMNS, self.theme.glyphs.cut))
     }
 

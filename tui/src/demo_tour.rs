@@ -1,5 +1,6 @@
 //! The four steps that lead a newcomer through a demo: cut off the node of the critical service, watch the failover,
-//! bring the node back, and replay it. The steps follow the cluster's state, so it does not matter how a node is lost.
+//! bring the node back, and read the incident. The steps follow the cluster's state, so it does not matter how a node is
+//! lost.
 
 use quorate_model::ids::{NodeId, ServiceName};
 use quorate_model::spec::Priority;
@@ -21,7 +22,7 @@ enum TourStage {
     /// This node was lost while it ran the service.
     NodeAway(NodeId),
     NodeBack,
-    Replayed,
+    Finished,
 }
 
 impl DemoTour {
@@ -47,13 +48,13 @@ impl DemoTour {
             TourStage::NodeAway(node) if node_state(view, node) <= Some(NodeState::Alive) => {
                 self.stage = TourStage::NodeBack;
             }
-            TourStage::NodeAway(_) | TourStage::NodeBack | TourStage::Replayed => {}
+            TourStage::NodeAway(_) | TourStage::NodeBack | TourStage::Finished => {}
         }
     }
 
-    pub fn note_replay(&mut self) {
+    pub fn note_incidents_opened(&mut self) {
         if self.stage == TourStage::NodeBack {
-            self.stage = TourStage::Replayed;
+            self.stage = TourStage::Finished;
         }
     }
 
@@ -68,10 +69,21 @@ impl DemoTour {
     }
 
     /// Returns what to do next, with `{command}` in place of each key.
-    pub fn describe_next(&self, view: &ClusterView, is_recorded: bool) -> Option<String> {
+    pub fn describe_next(
+        &self,
+        view: &ClusterView,
+        is_recorded: bool,
+        shows_incident: bool,
+    ) -> Option<String> {
         if is_recorded {
-            let keys = "4/4 {earlier} and {later} step through time, {previous-incident} jumps to the split, and {now} returns";
-            return (self.stage == TourStage::Replayed).then(|| keys.to_owned());
+            let keys = "{earlier} and {later} step through time, and {now} returns to the present";
+            return (self.stage == TourStage::Finished).then(|| keys.to_owned());
+        }
+        if shows_incident && self.stage == TourStage::Finished {
+            return Some(
+                "Done. The incident that you made is listed: {actions} replays it, {back} goes back"
+                    .to_owned(),
+            );
         }
         if !view.standing.quorum {
             return Some("Press {demo-restart} to bring a node back".to_owned());
@@ -95,14 +107,11 @@ impl DemoTour {
                 Some(format!("3/4 Press {{demo-restart}} to bring {node} back"))
             }
             TourStage::NodeAway(_) => Some(watch()),
-            TourStage::NodeBack if is_calm && has_alert => {
-                Some(format!("4/4 Press {{earlier}} to replay it; {{state}} on {name} clears the alert"))
-            }
-            TourStage::NodeBack if is_calm => Some("4/4 Press {earlier} to replay it".to_owned()),
-            TourStage::Replayed if is_calm && has_alert => {
+            TourStage::NodeBack if is_calm => Some("4/4 Press {incidents} to read what happened".to_owned()),
+            TourStage::Finished if is_calm && has_alert => {
                 Some(format!("Done. Press {{state}} on {name} to keep its current data and clear the alert"))
             }
-            TourStage::Unstarted | TourStage::BeforeSplit | TourStage::NodeBack | TourStage::Replayed => None,
+            TourStage::Unstarted | TourStage::BeforeSplit | TourStage::NodeBack | TourStage::Finished => None,
         }
     }
 }

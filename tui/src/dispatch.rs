@@ -129,6 +129,7 @@ fn dispatch_command(app: &mut App, cmd: UiCommand, by: Chord) -> Vec<CockpitRequ
             if app.past.is_some() {
                 app.leave_past();
             }
+            app.tour.note_incidents_opened();
             go_to_screen(app, ScreenId::Place(Place::Incidents));
         }
         UiCommand::Left => move_sideways(app, -1),

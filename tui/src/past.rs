@@ -38,7 +38,6 @@ impl App {
     /// Enters history mode, unless already in it, and holds back the live view.
     fn enter_past(&mut self, at: WallMs, asked_node: NodeId) -> &mut PastPosition {
         if self.past.is_none() {
-            self.tour.note_replay();
             self.held_view = self.held_view.take().or_else(|| self.view.clone());
             (self.frozen, self.outlook, self.queries.last_lines) = (true, Arc::default(), Default::default());
             // Leave the log screen: output is not recorded, and an open log would keep showing the present.

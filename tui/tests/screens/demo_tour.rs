@@ -46,8 +46,8 @@ fn the_steps_follow_the_state_and_their_keys_act_on_the_named_node() {
     assert_eq!(take_demo_actions(cockpit.all(&["K", "r", "y"])), [(DemoAction::Revive, "n2".to_owned())]);
 
     cockpit.take(Msg::View(Arc::new(failed_over(NodeState::Alive))));
-    assert_shows(&cockpit, &["4/4 Press [ to replay it"]);
-    cockpit.all(&["[", "z"]);
+    assert_shows(&cockpit, &["4/4 Press i to read what happened"]);
+    cockpit.all(&["i", "esc"]);
     assert!(!cockpit.screen().contains("4/4 Press"), "{}", cockpit.screen());
 }
 
