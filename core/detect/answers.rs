@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_model::ids::ServiceName;
-use quorate_model::probes::{Entrance, EntranceKind, NoAnswer, has_room_for};
+use quorate_model::probes::{Entrance, EntranceKind, FAILURE_PATIENCE, NoAnswer, has_room_for};
 use quorate_model::units::{BootMs, Millis};
 
 /// With more entrances than this, they take turns, and a failure is found later.
@@ -13,8 +13,6 @@ const PORT_INTERVAL: Millis = Millis(4_500);
 const ROUTE_INTERVAL: Millis = Millis(9_500);
 /// For another address of a host that has never answered, once the service has had the time to start.
 const CLOSED_INTERVAL: Millis = Millis(120_000);
-/// Long enough for a proxy to reload, for a provider to move an address, and for a dead node to be noticed.
-const FAILURE_PATIENCE: Millis = Millis(8_000);
 
 #[derive(Debug, Clone, Copy)]
 struct Failure {

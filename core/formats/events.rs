@@ -10,6 +10,8 @@ use crate::stored::stored_through;
 
 /// The reason for the choice of a primary that may lack acknowledged writes.
 pub const LOSS_ACCEPTED: &str = "an operator has accepted a loss";
+/// Ends the note on the choice of a primary that may lack acknowledged writes.
+pub const WRITES_LOST: &str = "; the writes that it lacks are lost";
 /// The only reason for the loss of a node whose host was shut down in order. State has no other mark for that.
 pub const SHUT_DOWN: &str = "its host has shut down";
 /// Ends the reason for the grant of a spare instance.
@@ -100,6 +102,10 @@ pub fn read_event_kind(sentence: &str) -> Option<EventKind> {
     let (_service, rest) = sentence.split_once(' ')?;
     read_beginning(&[(EventKind::SwitchoverDeclined, DECLINED), (EventKind::RebalanceSkipped, SKIPPED)], rest)
         .or_else(|| rest.contains(LOSS_ACCEPTED).then_some(EventKind::LossAccepted))
+}
+
+pub fn is_lossy_promotion(sentence: &str) -> bool {
+    sentence.ends_with(WRITES_LOST)
 }
 
 /// True if a name is one of the words of a sentence. Only its sentence records all the nodes that an event involves.

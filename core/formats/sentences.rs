@@ -13,11 +13,21 @@ const REQUEST: &str = " asked for it";
 const DIVERGED: &str = "DIVERGED STATE: at revision ";
 const FENCING_DELAY: &str = " is fenced after fencing.delay ";
 const DECLARED_LOST: &str = " was declared lost: ";
+const UPTIME_WAIT: &str = "it counts as healthy once it has run for ";
 const NAMESAKE: &str = " is alive with another data directory";
 
 /// The words of a sentence without their punctuation. A node or an instance that it names is one of them.
 pub fn list_words(sentence: &str) -> impl Iterator<Item = &str> {
     sentence.split(|c: char| c.is_whitespace() || matches!(c, ',' | ':' | ';' | '(' | ')'))
+}
+
+/// What a node reports of an instance that lacks only its minimum uptime to be healthy.
+pub fn describe_uptime_wait(min_uptime: Millis) -> String {
+    format!("{UPTIME_WAIT}{}", min_uptime.format_rounded())
+}
+
+pub fn is_uptime_wait(detail: &str) -> bool {
+    detail.starts_with(UPTIME_WAIT)
 }
 
 /// The audit trail's words for the revocation of a token.

@@ -96,9 +96,18 @@ pub struct MemberProblem {
     pub kind: MemberProblemKind,
     /// What is wrong and what to do, as a sentence without its subject, the member.
     pub text: String,
+    /// Set if it blocks or refuses clients: for how long it has done so when it is first reported.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stopped_clients_ms: Option<Millis>,
 }
 
 impl MemberProblem {
+    /// Marks a problem that has blocked or refused clients for this long.
+    #[must_use]
+    pub fn stopping_clients(self, time: Millis) -> Self {
+        Self { stopped_clients_ms: Some(time), ..self }
+    }
+
     /// True if the problem needs an operator.
     pub fn is_warning(&self) -> bool {
         !matches!(self.kind, MemberProblemKind::Restart | MemberProblemKind::Overridden)

@@ -11,6 +11,8 @@ use crate::units::Millis;
 pub const MAX_FINDINGS: usize = 16;
 /// Keeps a service with many instances from hiding the others.
 const MAX_FINDINGS_PER_SERVICE: usize = 4;
+/// Failed probes are reported after this time, in which a proxy can reload, an address can move, and a dead node is noticed.
+pub const FAILURE_PATIENCE: Millis = Millis(8_000);
 /// A program that leaves a connection in its queue for this long counts as hung.
 pub const ACCEPT_PATIENCE: Millis = Millis(10_000);
 

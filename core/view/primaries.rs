@@ -76,6 +76,7 @@ fn build_member(
     let disk = disk.filter(|trouble| trouble.is_unwritable()).map(|trouble| MemberProblem {
         kind: MemberProblemKind::Other,
         text: format!("is on a node that cannot write: {}", trouble.cause),
+        stopped_clients_ms: None,
     });
     let is_holder = set.holder().is_some_and(|holder| holder.slot == member.slot);
     let positions = set.holder().and_then(MemberStanding::position).zip(member.position());

@@ -151,7 +151,7 @@ pub fn log(line: Arguments<'_>) {
 }
 
 pub fn problem(kind: MemberProblemKind, text: impl Into<String>) -> MemberProblem {
-    MemberProblem { kind, text: text.into() }
+    MemberProblem { kind, text: text.into(), stopped_clients_ms: None }
 }
 
 pub fn digest_secret(text: &str) -> String {

@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use quorate_formats::report::read_note;
+use quorate_formats::sentences::describe_uptime_wait;
 use quorate_formats::spec::RunDigest;
 use quorate_host::ports::{EngineRun, RunId};
 use quorate_model::address::{HostNetworks, NeighbourReport};
@@ -183,10 +184,7 @@ impl InstanceInventory {
             instance.health = Health::Starting;
             // Prefer the previous run's last output, which is more informative.
             if instance.last_output().next().is_none() {
-                instance.detail = InstanceDetail::Message(format!(
-                    "it counts as healthy once it has run for {}",
-                    observed.min_uptime.format_rounded()
-                ));
+                instance.detail = InstanceDetail::Message(describe_uptime_wait(observed.min_uptime));
             }
         }
     }

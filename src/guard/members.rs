@@ -192,7 +192,8 @@ impl MemberWork {
             return false;
         }
         let text = format!("has not answered its status hook within {STATUS_PATIENCE}");
-        self.report.condition.problems = vec![MemberProblem { kind: MemberProblemKind::Other, text }];
+        self.report.condition.problems =
+            vec![MemberProblem { kind: MemberProblemKind::Other, text, stopped_clients_ms: None }];
         true
     }
 }

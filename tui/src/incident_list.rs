@@ -75,8 +75,8 @@ impl App {
             return None;
         }
         let mut downtimes: BTreeMap<&ServiceName, u64> = BTreeMap::new();
-        for row in recent.iter().flat_map(|report| report.list_outages()).filter(|row| !row.down.is_empty()) {
-            *downtimes.entry(row.service()?).or_default() += row.down_ms.0;
+        for row in recent.iter().flat_map(|report| report.list_outages()) {
+            *downtimes.entry(row.service()?).or_default() += (row.down_ms + row.unanswered_ms).0;
         }
         let worst = downtimes.into_iter().max_by_key(|(_, ms)| *ms);
         let outage = worst
@@ -94,7 +94,7 @@ impl App {
         let share = ((times.known_ms - times.down_ms).0 * 100_000).checked_div(times.known_ms.0)?;
         let mut text = format!("30 days: {}.{:03} % available", share / 1_000, share % 1_000);
         text += &format!(" in {} observed", format_duration(times.known_ms.0));
-        for (time, word) in [(times.down_ms, "down"), (times.unknown_ms, "unknown")] {
+        for (time, word) in [(times.down_ms, "down or failing"), (times.unknown_ms, "unknown")] {
             if time.0 > 0 {
                 text += &format!(", {} {word}", format_duration(time.0));
             }

@@ -1,7 +1,7 @@
 //! Keeps the record of each service's primary. The role is given only while nobody has it, and ends only with the
 //! holder's claim, whatever the planner proposes.
 
-use quorate_formats::events::describe_declined_switchover;
+use quorate_formats::events::{WRITES_LOST, describe_declined_switchover};
 use quorate_model::ids::{ServiceName, SlotId};
 use quorate_model::level::FeatureLevel;
 use quorate_model::primary::{MemberDuty, TERMS_PER_EPOCH};
@@ -268,7 +268,7 @@ impl EntryApplier<'_> {
         let spec = self.require_service(name)?.spec_of(claim.version);
         let address = find_address(self.state, spec, &node, self.state.ports_of(slot, *token));
         let (level, loss) = match candidate.may_lose {
-            true => (Severity::Warning, "; the writes that it lacks are lost"),
+            true => (Severity::Warning, WRITES_LOST),
             false => (Severity::Notice, ""),
         };
         self.note_primary(name, level, &format!("{slot} on {node} will be promoted: {because}{loss}"));

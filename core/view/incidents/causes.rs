@@ -1,16 +1,19 @@
-//! Groups problems by their probable cause, judged by when and where they began.
+//! Groups problems by their probable cause, judged by when and where they began. Time alone joins no two services: they
+//! also need a common node in trouble, a stack or a dependency.
 
 use quorate_model::units::Millis;
 use quorate_state::event::Severity;
 
-use super::record::Episode;
+use super::episode::Episode;
 use super::spans::TimeSpan;
 use crate::problem::{ProblemKind, ProblemSubject};
 
 /// An effect follows its cause within this time, and trouble that returns within it is the same incident.
-pub(super) const FOLLOWS_WITHIN: Millis = Millis(30_000);
+const FOLLOWS_WITHIN: Millis = Millis(30_000);
 /// Problems that begin this close together have no known order.
 const AT_ONCE: Millis = Millis(10_000);
+/// One problem turns into the next within this time.
+const NO_BREAK: Millis = Millis(5_000);
 
 /// One problem as all nodes saw it.
 pub(super) struct MergedEpisode {
@@ -31,7 +34,13 @@ pub(super) fn group_by_cause(merged: &[MergedEpisode]) -> Vec<Vec<&MergedEpisode
         let near = || placed.iter().rev().filter(|(other, _)| other.span.is_near(own.span, FOLLOWS_WITHIN));
         let found = near()
             .find(|(other, _)| is_effect_of(own, other))
-            .or_else(|| near().find(|(other, _)| is_same_trouble(own, other)));
+            .or_else(|| near().find(|(other, _)| is_same_trouble(own, other)))
+            // What a node's trouble did to a service does not come back after that trouble.
+            .or_else(|| {
+                near().find(|(other, group)| {
+                    is_relapse(own, other) && is_of_workload(own) == is_of_workload(&groups[*group][0].whole)
+                })
+            });
         let group = found.map_or(groups.len(), |(_, group)| *group);
         if group == groups.len() {
             groups.push(Vec::new());
@@ -61,13 +70,17 @@ fn begin_within(one: &Episode, other: &Episode, time: Millis) -> bool {
     one.span.from.0.abs_diff(other.span.from.0) <= time.0
 }
 
+fn begins_at_end(later: &Episode, earlier: &Episode) -> bool {
+    !earlier.is_open && later.span.from.0.abs_diff(earlier.span.until.0) <= NO_BREAK.0
+}
+
 /// True if trouble of a node, the links or the cluster explains the problem of a workload.
 fn is_effect_of(effect: &Episode, cause: &Episode) -> bool {
-    let names_own_cause = matches!(effect.kind, ProblemKind::FailedDeploy | ProblemKind::SuspectChange);
+    use ProblemKind as K;
     let start = TimeSpan { from: effect.span.from, until: effect.span.from };
     if !is_of_workload(effect)
         || is_of_workload(cause)
-        || names_own_cause
+        || matches!(effect.kind, K::FailedDeploy | K::SuspectChange | K::NoWrites)
         || !cause.span.is_near(start, AT_ONCE)
     {
         return false;
@@ -75,30 +88,54 @@ fn is_effect_of(effect: &Episode, cause: &Episode) -> bool {
     let is_prompt = begin_within(effect, cause, FOLLOWS_WITHIN);
     let is_on_host = matches!(&cause.subject, ProblemSubject::Node(node) if effect.hosts.contains(node));
     if is_lost_contact(cause) {
-        // A standby copy takes a while to become too old.
-        return is_prompt
-            || is_on_host
+        // Probes and standby copies depend on other nodes too, and a copy takes a while to become too old.
+        let needs_links = effect.kind == K::NoAnswer || (cause.kind == K::BadLink && effect.hosts.len() > 1);
+        return is_on_host
+            || (is_prompt && needs_links)
             || cause.subject == ProblemSubject::Cluster
-            || effect.kind == ProblemKind::Exposed;
+            || effect.kind == K::Exposed;
     }
     // A warning that has stood for days does not explain all that happens on its node.
     is_on_host && (is_prompt || cause.level == Severity::Critical)
 }
 
-fn is_same_trouble(one: &Episode, other: &Episode) -> bool {
-    let is_same_subject = one.subject == other.subject;
-    match (is_of_workload(one), is_of_workload(other)) {
-        (true, true) => is_same_subject || begin_within(one, other, AT_ONCE),
-        (false, false) if is_lost_contact(one) && is_lost_contact(other) => {
-            is_same_subject
-                || other.subject == ProblemSubject::Cluster
-                || begin_within(one, other, FOLLOWS_WITHIN)
+fn is_same_trouble(later: &Episode, earlier: &Episode) -> bool {
+    if !later.span.is_near(earlier.span, NO_BREAK) {
+        return false;
+    }
+    let is_same_subject = later.subject == earlier.subject;
+    let follows = begin_within(later, earlier, FOLLOWS_WITHIN) || begins_at_end(later, earlier);
+    let is_of_node = |episode: &Episode| matches!(episode.subject, ProblemSubject::Node(_));
+    match (is_of_workload(later), is_of_workload(earlier)) {
+        (true, true) if is_same_subject => {
+            follows || later.is_reminder() || earlier.is_reminder() || earlier.is_downtime()
+        }
+        (true, true) => {
+            follows && later.list_services().any(|name| earlier.list_services().any(|other| other == name))
+        }
+        (false, false) if is_lost_contact(later) && is_lost_contact(earlier) => {
+            let is_together = if is_of_node(later) && is_of_node(earlier) {
+                begin_within(later, earlier, AT_ONCE)
+            } else {
+                follows
+            };
+            is_same_subject || earlier.subject == ProblemSubject::Cluster || is_together
         }
         (false, false) => {
-            is_same_subject && (one.kind == other.kind || begin_within(one, other, FOLLOWS_WITHIN))
+            follows
+                && (is_same_subject || (later.subject == ProblemSubject::Links && is_lost_contact(earlier)))
         }
         _ => false,
     }
+}
+
+/// True if a problem has returned, and nobody has changed its subject in between.
+fn is_relapse(later: &Episode, earlier: &Episode) -> bool {
+    let is_alike = match later.kind {
+        ProblemKind::NoWrites => later.cause == earlier.cause,
+        _ => later.kind == earlier.kind || (later.is_absence() && earlier.is_absence()),
+    };
+    is_alike && later.subject == earlier.subject && later.deployed_at == earlier.deployed_at
 }
 
 /// The lowest rank explains most.

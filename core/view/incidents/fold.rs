@@ -4,14 +4,19 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
+use quorate_formats::events::describe_subject;
+use quorate_model::event_kinds::EventSubject;
 use quorate_model::ids::{NodeId, ServiceName};
 use quorate_model::units::{Millis, WallMs};
 use quorate_state::event::Severity;
 
-use super::causes::{FOLLOWS_WITHIN, MergedEpisode, group_by_cause};
-use super::record::{Episode, LEAD_TIME, RecordedChange, TroubleRecord};
+use super::causes::{MergedEpisode, group_by_cause};
+use super::consequences::{LostWrites, RecordedChange};
+use super::cut_off::{NOTICED_WITHIN, SHORTEST_CUT};
+use super::episode::Episode;
+use super::record::{LEAD_TIME, TroubleRecord};
 use super::report::{AffectedSubject, IncidentList, IncidentReport, ServiceAvailability};
-use super::spans::{TimeSpan, unite_spans};
+use super::spans::{TimeSpan, subtract_spans, unite_spans};
 use crate::model::{ClusterView, NodeState};
 use crate::problem::{ProblemKind, ProblemSubject};
 
@@ -19,6 +24,8 @@ const MAX_ASKED_NODES: usize = 9;
 const AVAILABILITY_WINDOW: Millis = Millis(30 * 86_400_000);
 /// A problem has ended once the cluster was observed without it for this long.
 const SHORTEST_BREAK: Millis = Millis(2_000);
+/// A loss of writes belongs to a problem of its service that is this close.
+const LOSS_WITHIN: Millis = Millis(5_000);
 const SHORTEST_TROUBLE: Millis = Millis(10_000);
 const SHORTEST_OUTAGE: Millis = Millis(2_000);
 /// A shorter time without a quorum is an election.
@@ -39,26 +46,34 @@ pub fn fold_incidents(records: &[TroubleRecord], missing_nodes: Vec<NodeId>) -> 
     let observed = unite_spans(records.iter().flat_map(|record| &record.observed).copied());
     let merged = merge_episodes(list_episodes(records, &observed), &observed);
     let changes = records.iter().flat_map(|record| &record.changes);
-    let changes: BTreeMap<_, _> = changes.map(|change| ((change.at, &change.subject), change)).collect();
-    let mut items: Vec<IncidentReport> =
-        group_by_cause(&merged).iter().filter_map(|group| build_report(group, &observed)).collect();
-    items.sort_by_key(|report| Reverse(report.span));
-    for report in &mut items {
-        report.changes =
-            changes.values().copied().filter(|change| is_relevant(change, report)).cloned().collect();
-    }
+    let changes: BTreeMap<_, _> =
+        changes.map(|change| ((change.at, describe_subject(&change.subject)), change)).collect();
     let losses = records.iter().flat_map(|record| &record.losses);
-    let losses: BTreeMap<_, _> = losses.map(|loss| ((loss.at, &loss.instance), loss)).collect();
-    for loss in losses.into_values() {
-        let subject = ProblemSubject::Service(loss.service.clone());
-        let found = items.iter_mut().find(|report| {
-            (report.span.from..=report.span.until + FOLLOWS_WITHIN).contains(&loss.at)
-                && report.affected.iter().any(|affected| affected.subject == subject)
+    let mut losses: BTreeMap<_, _> = losses.map(|loss| ((loss.at, &loss.instance), loss)).collect();
+    let mut items = Vec::new();
+    for group in group_by_cause(&merged) {
+        let Some(mut report) = build_report(&group, records, &observed) else { continue };
+        report.changes = changes
+            .values()
+            .copied()
+            .filter(|change| is_relevant(change, report.span, &group))
+            .cloned()
+            .collect();
+        losses.retain(|_, loss| {
+            let at = TimeSpan { from: loss.at, until: loss.at };
+            let is_own = group.iter().any(|MergedEpisode { whole, .. }| {
+                whole.span.is_near(at, LOSS_WITHIN) && whole.list_services().any(|name| *name == loss.service)
+            });
+            if is_own {
+                report.lost_writes.push((**loss).clone());
+            }
+            !is_own
         });
-        if let Some(report) = found {
-            report.lost_writes.push(loss.clone());
-        }
+        items.push(report);
     }
+    // An operator can also give up writes while nothing is wrong.
+    items.extend(losses.into_values().map(report_lone_loss));
+    items.sort_by_key(|report| Reverse(report.span));
     let availability = measure_availability(records, &items, &observed);
     items.retain(is_worth_listing);
     IncidentList {
@@ -66,6 +81,19 @@ pub fn fold_incidents(records: &[TroubleRecord], missing_nodes: Vec<NodeId>) -> 
         items,
         recorded_since: observed.first().map(|span| span.from),
         missing_nodes,
+    }
+}
+
+fn report_lone_loss(loss: &LostWrites) -> IncidentReport {
+    IncidentReport {
+        cause: format!("{} continued without its newest data", loss.instance),
+        kind: ProblemKind::Displaced,
+        span: TimeSpan { from: loss.at, until: loss.at },
+        ongoing: false,
+        affected: Vec::new(),
+        unknown: Vec::new(),
+        lost_writes: vec![loss.clone()],
+        changes: Vec::new(),
     }
 }
 
@@ -116,6 +144,8 @@ fn list_episodes(records: &[TroubleRecord], observed: &[TimeSpan]) -> Vec<Episod
         cause: "No node observed the cluster".to_owned(),
         count: None,
         hosts: Vec::new(),
+        related: Vec::new(),
+        deployed_at: None,
         span,
         is_open: false,
     }));
@@ -145,7 +175,25 @@ fn merge_episodes(mut episodes: Vec<Episode>, observed: &[TimeSpan]) -> Vec<Merg
     merged
 }
 
-fn build_report(group: &[&MergedEpisode], observed: &[TimeSpan]) -> Option<IncidentReport> {
+/// Only a node's own record tells a cut from its death.
+fn describe_cause(cause: &Episode, records: &[TroubleRecord]) -> String {
+    let ProblemSubject::Node(node) = &cause.subject else { return cause.cause.clone() };
+    let mut cuts = records.iter().filter(|it| it.node.as_ref() == Some(node)).flat_map(|it| &it.cut_off.cuts);
+    let is_same = |cut: &TimeSpan| {
+        cut.from <= cause.span.from + NOTICED_WITHIN && cause.span.measure_cover(&[*cut]) >= SHORTEST_CUT
+    };
+    if cause.is_absence() && cuts.any(is_same) {
+        format!("{node} was cut off from the other nodes")
+    } else {
+        cause.cause.clone()
+    }
+}
+
+fn build_report(
+    group: &[&MergedEpisode],
+    records: &[TroubleRecord],
+    observed: &[TimeSpan],
+) -> Option<IncidentReport> {
     let cause = &group.first()?.whole;
     let span = TimeSpan {
         from: group.iter().map(|episode| episode.whole.span.from).min()?,
@@ -157,20 +205,26 @@ fn build_report(group: &[&MergedEpisode], observed: &[TimeSpan]) -> Option<Incid
                 group.iter().filter(|episode| episode.whole.subject == *subject && is_wanted(&episode.whole));
             unite_spans(own.flat_map(|episode| &episode.seen).copied())
         };
-        let down = unite(Episode::is_downtime);
+        let runs = records.iter().flat_map(|record| record.cut_off.list_runs());
+        let runs = runs.filter(|(name, _)| matches!(subject, ProblemSubject::Service(own) if own == *name));
+        let missed = unite(Episode::is_downtime);
+        let down = subtract_spans(&missed, &unite_spans(runs.map(|(_, span)| *span)));
+        let unanswered = subtract_spans(&unite(Episode::fails_requests), &missed);
         AffectedSubject {
             subject: subject.clone(),
             down_ms: span.measure_cover(&down),
+            cut_off: subtract_spans(&missed, &down),
             down,
-            unanswered_ms: span.measure_cover(&unite(|episode| episode.kind == ProblemKind::NoAnswer)),
+            unanswered_ms: span.measure_cover(&unanswered),
+            unanswered,
             degraded: unite(|episode| !episode.is_downtime()),
         }
     };
     let subjects: BTreeSet<&ProblemSubject> = group.iter().map(|episode| &episode.whole.subject).collect();
     let mut affected: Vec<AffectedSubject> = subjects.into_iter().map(describe).collect();
-    affected.sort_by_key(|row| (row.service().is_some(), Reverse(row.down_ms)));
+    affected.sort_by_key(|row| (row.service().is_some(), Reverse(row.down_ms + row.unanswered_ms)));
     Some(IncidentReport {
-        cause: cause.cause.clone(),
+        cause: describe_cause(cause, records),
         kind: cause.kind.clone(),
         span,
         ongoing: group.iter().any(|episode| episode.whole.is_open && !episode.whole.is_reminder()),
@@ -182,16 +236,25 @@ fn build_report(group: &[&MergedEpisode], observed: &[TimeSpan]) -> Option<Incid
 }
 
 /// True for whatever operators did meanwhile, what they did to the affected just before, and what the cluster did to those.
-fn is_relevant(change: &RecordedChange, report: &IncidentReport) -> bool {
-    let TimeSpan { from, until } = report.span;
+fn is_relevant(
+    change: &RecordedChange,
+    TimeSpan { from, until }: TimeSpan,
+    group: &[&MergedEpisode],
+) -> bool {
     let is_by_operator = change.by.is_some();
     let lead = if is_by_operator { LEAD_TIME } else { SHORTEST_BREAK };
     if !(from - lead..=until + SHORTEST_BREAK).contains(&change.at) {
         return false;
     }
-    let mut names = report.affected.iter().map(AffectedSubject::name);
-    (is_by_operator && change.at >= from)
-        || names.any(|name| change.subject.split([' ', '/']).any(|word| word == name))
+    let concerns = |episode: &Episode| match (&change.subject, &episode.subject) {
+        (EventSubject::Node(changed), ProblemSubject::Node(node)) => changed == node,
+        (EventSubject::Operation(changed), ProblemSubject::Operation(id)) => changed == id,
+        (EventSubject::Service(changed), ProblemSubject::Job(job)) => changed == job,
+        (EventSubject::Service(changed), _) => episode.list_services().any(|name| name == changed),
+        (EventSubject::Cluster, ProblemSubject::Cluster) => true,
+        _ => false,
+    };
+    (is_by_operator && change.at >= from) || group.iter().any(|episode| concerns(&episode.whole))
 }
 
 fn measure_availability(
@@ -209,8 +272,10 @@ fn measure_availability(
         let window = TimeSpan { from: first.max(until - AVAILABILITY_WINDOW), until };
         let rows =
             reports.iter().flat_map(|report| &report.affected).filter(|row| row.service() == Some(name));
-        let down = unite_spans(rows.flat_map(|row| &row.down).copied());
-        let known_ms = window.measure_cover(&unite_spans(observed.iter().chain(&down).copied()));
+        let rows: Vec<&AffectedSubject> = rows.collect();
+        let down = unite_spans(rows.iter().flat_map(|row| row.down.iter().chain(&row.unanswered)).copied());
+        let seen = subtract_spans(observed, &unite_spans(rows.iter().flat_map(|row| &row.cut_off).copied()));
+        let known_ms = window.measure_cover(&unite_spans(seen.iter().chain(&down).copied()));
         let down_ms = window.measure_cover(&down);
         (name.clone(), ServiceAvailability { known_ms, down_ms, unknown_ms: window.length() - known_ms })
     };

@@ -2,12 +2,18 @@
 //! trouble happens while no log can be written. A client folds the records of several nodes into an [`IncidentList`].
 
 mod causes;
+mod consequences;
+mod cut_off;
+mod episode;
 mod fold;
+mod own_names;
 mod record;
 mod report;
+mod serving;
 mod spans;
 
+pub use consequences::{LostWrites, RecordedChange};
 pub use fold::{fold_incidents, list_recording_nodes};
-pub use record::{LostWrites, RecordedChange, TroubleRecord};
+pub use record::TroubleRecord;
 pub use report::{AffectedSubject, IncidentList, IncidentReport, ServiceAvailability};
 pub use spans::TimeSpan;

@@ -4,16 +4,22 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_model::ids::{NodeId, ServiceName};
-use quorate_model::text::clean_line;
+use quorate_model::probes::FAILURE_PATIENCE;
 use quorate_model::units::{Millis, WallMs};
 use quorate_state::event::Severity;
 use serde::{Deserialize, Serialize};
 
+use super::consequences::{LostWrites, RecordedChange, list_changes, list_losses};
+use super::cut_off::CutOffRecord;
+use super::episode::{Episode, begin_episode, begin_service_episode};
+use super::own_names::{is_added, list_represented, word_for_record};
+use super::serving::{
+    find_client_obstacle, find_service, is_down, is_serving, list_instances, measure_failed_checks,
+};
 use super::spans::TimeSpan;
 use crate::model::{ClusterView, NodeState, ServiceView};
 use crate::problem::{Problem, ProblemKind, ProblemSubject};
 use crate::problems::find_problems;
-use crate::wording::{join_some, join_with_and};
 use crate::words::VerdictWord;
 
 const MAX_EPISODES: usize = 2_000;
@@ -21,9 +27,8 @@ const MAX_OPEN: usize = 1_000;
 /// The limit for each of changes, losses and observed spans.
 const MAX_ENTRIES: usize = 1_000;
 const MAX_SERVICES: usize = 5_000;
-const MAX_HOSTS: usize = 8;
-const MAX_TEXT_BYTES: usize = 300;
-const MAX_NAME_BYTES: usize = 80;
+/// A new service may need this long for its replicas, its copies and its first answer.
+const FIRST_START: Millis = Millis(600_000);
 /// A running node takes views more often than this.
 const MAX_VIEW_GAP: Millis = Millis(90_000);
 /// A problem is taken to have outlasted its last view by at most this, so that a node that looks seldom adds no downtime.
@@ -46,65 +51,20 @@ pub struct TroubleRecord {
     pub(super) losses: Vec<LostWrites>,
     /// When each present service was first seen to run.
     pub(super) services: BTreeMap<ServiceName, WallMs>,
+    #[serde(default)]
+    pub(super) node: Option<NodeId>,
+    #[serde(default)]
+    pub(super) cut_off: CutOffRecord,
+    #[serde(skip)]
+    lapses: BTreeMap<ServiceName, Lapse>,
 }
 
-/// A problem, for as long as it was seen without a break. Every outage of a service has the kind `Down`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Episode {
-    pub subject: ProblemSubject,
-    pub kind: ProblemKind,
-    pub level: Severity,
-    pub cause: String,
-    pub count: Option<u32>,
-    /// For a service: the nodes of its instances at the start.
-    pub hosts: Vec<NodeId>,
-    pub span: TimeSpan,
-    pub is_open: bool,
-}
-
-/// Something that an operator or the cluster did.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RecordedChange {
-    pub at: WallMs,
-    pub by: Option<String>,
-    /// Named as in events.
-    pub subject: String,
-    pub what: String,
-}
-
-/// An instance continued without its newest data.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct LostWrites {
-    pub at: WallMs,
-    pub service: ServiceName,
-    pub instance: String,
-    /// The longest span of writes that it lacked, if that is known.
-    pub lost_ms: Option<Millis>,
-    pub started_empty: bool,
-}
-
-impl Episode {
-    pub(super) fn identify(&self) -> (&ProblemSubject, &str, Severity) {
-        (&self.subject, self.kind.as_str(), self.level)
-    }
-
-    /// True for a problem that is listed long after it happened, so that its end says nothing.
-    pub(super) fn is_reminder(&self) -> bool {
-        use ProblemKind as K;
-        matches!(self.kind, K::FailedDeploy | K::SuspectChange | K::RepeatedExits | K::Alarm)
-    }
-
-    pub(super) fn is_absence(&self) -> bool {
-        matches!(self.kind, ProblemKind::NodeUnheard | ProblemKind::NodeSuspect | ProblemKind::NodeLost)
-    }
-
-    pub(super) fn is_downtime(&self) -> bool {
-        self.kind == ProblemKind::Down || self.is_absence()
-    }
-
-    fn is_open_outage(&self) -> bool {
-        self.is_open && self.kind == ProblemKind::Down
-    }
+/// A service does not serve. That may be planned, as in a rollout; if a problem follows, all of it was an outage.
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct Lapse {
+    since: WallMs,
+    /// The ids of the instances that were merely out of sight at the start.
+    unseen: Vec<String>,
 }
 
 impl TroubleRecord {
@@ -121,6 +81,18 @@ impl TroubleRecord {
         }
         let mut has_changed = self.is_observing != is_complete;
         has_changed |= is_complete && self.add_services(view);
+        self.node = Some(view.me.clone());
+        if is_complete {
+            self.cut_off.note_return(view.at);
+            self.follow_lapses(view);
+        } else {
+            self.lapses.clear();
+            if self.is_observing {
+                self.cut_off.begin_cut(view.at);
+            }
+            // A fence may end this node at any moment.
+            has_changed |= self.cut_off.continue_cut(view).is_some_and(|length| length < CLOSE_WATCH);
+        }
         match self.observed.last_mut() {
             _ if !is_complete => {}
             Some(last) if self.is_observing => last.until = view.at,
@@ -139,6 +111,8 @@ impl TroubleRecord {
     /// own last view, since a record is not stored while only time passes.
     pub fn interrupt(&mut self, last_view_at: WallMs) {
         self.until = self.until.max(last_view_at);
+        self.lapses.clear();
+        self.cut_off.end_cut(self.until);
         if std::mem::take(&mut self.is_observing)
             && let Some(last) = self.observed.last_mut()
         {
@@ -156,56 +130,134 @@ impl TroubleRecord {
         let is_young =
             |known: &Episode| known.is_open && !known.is_reminder() && known.span.length() < CLOSE_WATCH;
         self.episodes.iter().any(|known| known.is_open_outage() || is_young(known))
+            || self.lapses.values().any(|lapse| self.until.duration_since(lapse.since) < CLOSE_WATCH)
+    }
+
+    fn has_run(&self, service: &ServiceView) -> bool {
+        self.services.contains_key(&service.name)
+            || (self.services.len() == MAX_SERVICES && !is_added(service))
+    }
+
+    fn follow_lapses(&mut self, view: &ClusterView) {
+        let mut earlier = std::mem::take(&mut self.lapses);
+        for service in view.services.values() {
+            let known = earlier.remove(&service.name);
+            if is_down(view, service) {
+                let lapse = known.unwrap_or_else(|| self.begin_lapse(view, service));
+                self.lapses.insert(service.name.clone(), lapse);
+            } else if let Some(Lapse { since, unseen }) = known {
+                // If only the node's process was away, it has no record of its own to show this.
+                let has_run_throughout = list_instances(view, &service.name).any(|it| {
+                    is_serving(service, it)
+                        && it.id.as_ref().is_some_and(|id| unseen.contains(id))
+                        && it.started_at.is_some_and(|at| at < since)
+                });
+                if has_run_throughout && service.primary.is_none() && !service.spec.needs_address_holder() {
+                    self.cut_off.add_run(service.name.clone(), TimeSpan { from: since, until: view.at });
+                }
+            }
+        }
+    }
+
+    fn begin_lapse(&self, view: &ClusterView, service: &ServiceView) -> Lapse {
+        // The silence of a replica's node stops nothing, unless writes wait for that replica.
+        let primary = service.primary.as_ref().filter(|_| service.verdict.word != VerdictWord::NoWrites);
+        let hosts = primary.and_then(|it| it.node.as_ref()).map_or(&service.nodes[..], std::slice::from_ref);
+        let silent_since = hosts.iter().filter_map(|node| self.find_silence(view, node)).max();
+        let failing_since = measure_failed_checks(view, service).map(|time| view.at - time);
+        let unseen = list_instances(view, &service.name).filter(|it| !it.observed);
+        Lapse {
+            since: failing_since.or(silent_since).unwrap_or(view.at),
+            unseen: unseen.filter_map(|it| it.id.clone()).collect(),
+        }
     }
 
     fn list_present(&self, view: &ClusterView, problems: &[Problem]) -> Vec<Episode> {
         use ProblemKind as K;
-        let mut present = Vec::new();
+        // A start is no problem, but an outage lasts until that start is over.
+        let lasts = |known: &&Episode| {
+            known.is_open_outage()
+                && matches!(&known.subject, ProblemSubject::Service(name) if self.lapses.contains_key(name))
+        };
+        let mut present: Vec<Episode> = self.episodes.iter().filter(lasts).cloned().collect();
         // Silence just after a start notifies nobody, but after a failover it is a part of the outage.
         let recorded = problems.iter().filter(|problem| !problem.quiet || problem.kind == K::NoAnswer);
-        let has_run =
-            |row: &ServiceView| self.services.contains_key(&row.name) || self.services.len() == MAX_SERVICES;
         for problem in recorded.take(MAX_OPEN) {
             if !self.is_observing && !matches!(problem.kind, K::NoQuorum | K::NodeUnheard | K::Disk) {
                 continue;
             }
-            let episode = begin_episode(view, problem);
-            let is_outage =
-                find_service(view, &problem.subject).is_some_and(|row| is_down(row) && has_run(row));
-            if is_outage {
-                present.push(Episode {
-                    kind: K::Down,
-                    level: Severity::Critical,
-                    count: None,
-                    ..episode.clone()
-                });
-            }
-            match problem.kind {
-                // These are chores or summaries, and no events.
-                K::Displaced | K::ExpiringToken | K::UnfitStandby | K::Recurring => {}
-                _ if episode.is_reminder() => {
-                    let from = problem.since.unwrap_or(view.at).min(view.at);
-                    let until = if problem.count.is_some() { view.at } else { from };
-                    present.push(Episode { span: TimeSpan { from, until }, ..episode });
-                }
-                _ if is_outage => {}
-                K::Down => present.push(Episode { kind: K::Degraded, ..episode }),
-                _ => present.push(episode),
-            }
-        }
-        // A start is no problem, but an outage lasts until that start is over.
-        let outages = self.episodes.iter().filter(|known| self.is_observing && known.is_open_outage());
-        present
-            .extend(outages.filter(|known| find_service(view, &known.subject).is_some_and(is_down)).cloned());
-        present.truncate(MAX_OPEN);
-        for episode in present.iter_mut().filter(|episode| !episode.is_reminder()) {
-            let silent_since = match &episode.subject {
-                ProblemSubject::Node(node) if episode.is_absence() => self.find_silence(view, node),
-                _ => episode.hosts.iter().filter_map(|node| self.find_silence(view, node)).max(),
+            let Some(row) = find_service(view, &problem.subject) else {
+                present.extend(self.date_episode(view, problem, begin_episode(view, problem)));
+                continue;
             };
-            episode.span.from = silent_since.unwrap_or(view.at);
+            for service in list_represented(view, row).into_iter().filter(|it| self.has_run(it)) {
+                self.add_service_problem(view, problem, service, &mut present);
+            }
         }
+        present.truncate(MAX_OPEN);
         present
+    }
+
+    fn add_service_problem(
+        &self,
+        view: &ClusterView,
+        problem: &Problem,
+        service: &ServiceView,
+        present: &mut Vec<Episode>,
+    ) {
+        use ProblemKind as K;
+        let mut episode = begin_service_episode(view, problem, service);
+        let since = |from: WallMs| TimeSpan { from, until: view.at };
+        // What is left of earlier trouble does not turn a planned restart into an outage.
+        let outage = self.lapses.get(&service.name).filter(|lapse| {
+            let is_leftover = is_chore(&problem.kind) || matches!(problem.kind, K::FailedDeploy | K::Exposed);
+            !is_leftover || service.verdict.level == Severity::Critical || problem.since >= Some(lapse.since)
+        });
+        if let Some(lapse) = outage {
+            let span = since(lapse.since);
+            present.push(Episode {
+                kind: K::Down,
+                level: Severity::Critical,
+                count: None,
+                span,
+                ..episode.clone()
+            });
+        } else if let Some((cause, delay)) = find_client_obstacle(service) {
+            let cause = word_for_record(view, &cause);
+            return present.push(Episode {
+                kind: K::NoWrites,
+                cause,
+                span: since(view.at - delay),
+                ..episode
+            });
+        }
+        if matches!(problem.kind, K::Down | K::NoWrites) {
+            episode.kind = K::Degraded;
+        }
+        let has_first_instances = || {
+            let first_seen = self.services.get(&service.name).copied();
+            list_instances(view, &service.name).all(|it| it.started_at <= first_seen)
+        };
+        let awaits_first_answer = problem.quiet && has_first_instances();
+        if episode.is_reminder() || (outage.is_none() && !awaits_first_answer) {
+            present.extend(self.date_episode(view, problem, episode));
+        }
+    }
+
+    /// Moves the start back to when the problem probably began. A chore has no such time, and is not recorded.
+    fn date_episode(&self, view: &ClusterView, problem: &Problem, mut episode: Episode) -> Option<Episode> {
+        let began = match &episode.subject {
+            _ if is_chore(&episode.kind) => return None,
+            _ if episode.is_reminder() => problem.since,
+            _ if episode.kind == ProblemKind::NoAnswer => Some(view.at - FAILURE_PATIENCE),
+            ProblemSubject::Node(node) if episode.is_absence() => self.find_silence(view, node),
+            _ => episode.hosts.iter().filter_map(|node| self.find_silence(view, node)).max(),
+        };
+        episode.span.from = began.unwrap_or(view.at).min(view.at);
+        if episode.is_reminder() && episode.count.is_none() {
+            episode.span.until = episode.span.from;
+        }
+        Some(episode)
     }
 
     /// Returns when a node fell silent, if it has just done so. Its instances have probably been gone since then.
@@ -253,10 +305,19 @@ impl TroubleRecord {
     }
 
     fn add_services(&mut self, view: &ClusterView) -> bool {
-        // A first start is no outage. Whatever is older than this record may have run before.
-        let has_run = |row: &ServiceView| {
-            self.observed.is_empty() || self.services.contains_key(&row.name) || !is_down(row)
+        // A first start is no incident, even if it fails. An old service may have run before this record began.
+        let has_started = |row: &ServiceView| {
+            let is_old =
+                row.versions.last().is_none_or(|first| view.at.duration_since(first.at) > FIRST_START);
+            let serves = row.replicas.healthy > 0 && !is_down(view, row);
+            if is_old {
+                serves || self.observed.is_empty()
+            } else {
+                serves && row.verdict.level == Severity::Ok
+            }
         };
+        let has_run =
+            |row: &ServiceView| !is_added(row) && (self.services.contains_key(&row.name) || has_started(row));
         let names =
             || view.services.values().filter(|row| has_run(row)).map(|row| &row.name).take(MAX_SERVICES);
         if self.services.keys().eq(names()) {
@@ -267,46 +328,23 @@ impl TroubleRecord {
         true
     }
 
-    /// Notes the changes and the losses of writes around recent trouble.
+    /// Notes the changes around recent trouble, and the losses of writes.
     fn add_consequences(&mut self, view: &ClusterView) -> bool {
         let recent =
             self.episodes.iter().filter(|known| view.at.duration_since(known.span.until) < MAX_VIEW_GAP);
-        let Some(since) = recent.map(|known| known.span.from - LEAD_TIME).min() else { return false };
-        let mut changes = BTreeMap::new();
-        for change in view.changes.iter().filter(|change| change.at >= since) {
-            let separator = if change.outcome.is_empty() { "" } else { ": " };
-            let recorded = RecordedChange {
-                at: change.at,
-                by: change.by.as_deref().map(|by| cut_text(by, MAX_NAME_BYTES)),
-                subject: cut_text(&change.subject, MAX_NAME_BYTES),
-                what: cut_text(&format!("{}{separator}{}", change.what, change.outcome), MAX_TEXT_BYTES),
-            };
-            changes.insert((change.at, &change.subject), recorded);
-        }
+        let since = recent.map(|known| known.span.from - LEAD_TIME).min();
         let mut has_changed = false;
-        for change in changes.into_values() {
+        for change in since.map(|since| list_changes(view, since)).unwrap_or_default() {
             if !self.changes.contains(&change) {
                 self.changes.retain(|known| known.at != change.at || known.subject != change.subject);
                 self.changes.push(change);
                 has_changed = true;
             }
         }
-        for data in view.data.values() {
-            for displaced in data.displaced.iter().filter(|displaced| displaced.at >= since) {
-                if !self
-                    .losses
-                    .iter()
-                    .any(|known| known.at == displaced.at && known.instance == data.instance)
-                {
-                    self.losses.push(LostWrites {
-                        at: displaced.at,
-                        service: data.service.clone(),
-                        instance: data.instance.clone(),
-                        lost_ms: displaced.lost_ms,
-                        started_empty: displaced.started_empty,
-                    });
-                    has_changed = true;
-                }
+        for loss in list_losses(view, view.at - LEAD_TIME) {
+            if !self.losses.iter().any(|known| known.at == loss.at && known.instance == loss.instance) {
+                self.losses.push(loss);
+                has_changed = true;
             }
         }
         has_changed
@@ -342,47 +380,8 @@ fn knows_whole_cluster(view: &ClusterView, problems: &[Problem]) -> bool {
         && !misses_leader
 }
 
-fn find_service<'a>(view: &'a ClusterView, subject: &ProblemSubject) -> Option<&'a ServiceView> {
-    let ProblemSubject::Service(name) = subject else { return None };
-    view.services.get(name).map(AsRef::as_ref)
-}
-
-fn is_down(service: &ServiceView) -> bool {
-    let is_wanted = service.replicas.wanted > 0 && !service.stopped && !service.deleting;
-    let refuses_writes = matches!(service.verdict.word, VerdictWord::NoWrites | VerdictWord::NoPrimary);
-    is_wanted && (service.replicas.healthy == 0 || refuses_writes)
-}
-
-fn begin_episode(view: &ClusterView, problem: &Problem) -> Episode {
-    // These problems are worded for one viewer at one moment.
-    let cause = match (&problem.kind, &problem.subject) {
-        (ProblemKind::Split, _) => {
-            let sides = view.links.sides.iter().map(|side| format!("({})", join_some(&side.nodes)));
-            format!("The network split into {}", join_with_and(sides))
-        }
-        (ProblemKind::NoQuorum, _) => "The cluster had no quorum".to_owned(),
-        (ProblemKind::NodeLost, ProblemSubject::Node(node)) => format!("{node} was lost"),
-        (ProblemKind::NodeSuspect, ProblemSubject::Node(node)) => format!("{node} did not answer"),
-        _ => problem.cause.clone(),
-    };
-    let hosts = find_service(view, &problem.subject).into_iter().flat_map(|service| &service.nodes);
-    Episode {
-        subject: problem.subject.clone(),
-        kind: problem.kind.clone(),
-        level: problem.level,
-        cause: cut_text(&cause, MAX_TEXT_BYTES),
-        count: problem.count,
-        hosts: hosts.take(MAX_HOSTS).cloned().collect(),
-        span: TimeSpan { from: view.at, until: view.at },
-        is_open: true,
-    }
-}
-
-fn cut_text(text: &str, max_bytes: usize) -> String {
-    let mut line = clean_line(text);
-    if line.len() > max_bytes {
-        line.truncate(line.floor_char_boundary(max_bytes));
-        line.push_str("...");
-    }
-    line
+/// True for tasks and summaries, which are no events.
+fn is_chore(kind: &ProblemKind) -> bool {
+    use ProblemKind as K;
+    matches!(kind, K::Displaced | K::ExpiringToken | K::UnfitStandby | K::Recurring)
 }

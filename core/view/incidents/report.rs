@@ -8,7 +8,7 @@ use quorate_model::units::{Millis, WallMs};
 use quorate_state::describe_lost_writes;
 use serde::Serialize;
 
-use super::record::{LostWrites, RecordedChange};
+use super::consequences::{LostWrites, RecordedChange};
 use super::spans::TimeSpan;
 use crate::problem::{ProblemKind, ProblemSubject};
 use crate::table_cells::{format_duration, format_time};
@@ -45,8 +45,11 @@ pub struct AffectedSubject {
     pub subject: ProblemSubject,
     pub down_ms: Millis,
     pub down: Vec<TimeSpan>,
-    /// For how long one of its ports, addresses or routes was known not to answer, although it ran.
+    /// For how long it ran, but a port, address or route did not answer, or its database blocked or refused clients.
     pub unanswered_ms: Millis,
+    pub unanswered: Vec<TimeSpan>,
+    /// When it kept running on a node that the cluster could not reach. Whether its clients could is unknown.
+    pub cut_off: Vec<TimeSpan>,
     /// When it had any other problem.
     pub degraded: Vec<TimeSpan>,
 }
@@ -56,6 +59,7 @@ pub struct AffectedSubject {
 pub struct ServiceAvailability {
     /// Includes the downtime.
     pub known_ms: Millis,
+    /// Includes the time in which requests failed.
     pub down_ms: Millis,
     pub unknown_ms: Millis,
 }
@@ -77,14 +81,18 @@ impl AffectedSubject {
     }
 
     pub fn describe_state(&self) -> String {
-        let down = format_duration(self.down_ms.0);
-        let unanswered = format_duration(self.unanswered_ms.0);
-        match (!self.down.is_empty(), self.unanswered_ms > Millis(0)) {
-            (true, true) => format!("down {down} + failed probes for {unanswered}"),
-            (true, false) => format!("down {down}"),
-            (false, true) => format!("failed probes for {unanswered}"),
-            (false, false) => "degraded".to_owned(),
-        }
+        let describe = |(words, spans): (&str, &Vec<TimeSpan>)| {
+            let total: u64 = spans.iter().map(|span| span.length().0).sum();
+            (total > 0).then(|| format!("{words} {}", format_duration(total)))
+        };
+        let absent = if self.service().is_some() { "down" } else { "away" };
+        let states = [
+            (absent, &self.down),
+            ("failed requests for", &self.unanswered),
+            ("ran cut off for", &self.cut_off),
+        ];
+        let parts: Vec<String> = states.into_iter().filter_map(describe).collect();
+        if parts.is_empty() { "degraded".to_owned() } else { parts.join(" + ") }
     }
 }
 
@@ -93,7 +101,8 @@ impl LostWrites {
         if self.started_empty {
             return format!("{} started without its data", self.instance);
         }
-        format!("{} lost {}", self.instance, describe_lost_writes(self.lost_ms))
+        let verb = if self.lost_ms.is_some() { "lost" } else { "may have lost" };
+        format!("{} {verb} {}", self.instance, describe_lost_writes(self.lost_ms))
     }
 }
 
@@ -116,9 +125,13 @@ impl IncidentReport {
 
     /// Sums up the cost in a line. Lost writes come first, because the line may be cut off.
     pub fn describe_impact(&self) -> String {
+        let mut services: Vec<&AffectedSubject> = self.list_outages().collect();
+        if services.is_empty() {
+            services.extend(self.affected.iter().filter(|row| row.service().is_some()));
+        }
         let mut parts = vec![
             join_some(self.lost_writes.iter().map(LostWrites::describe)),
-            join_some(self.list_outages().map(|row| format!("{} {}", row.name(), row.describe_state()))),
+            join_some(services.iter().map(|row| format!("{} {}", row.name(), row.describe_state()))),
         ];
         parts.retain(|part| !part.is_empty());
         if !self.unknown.is_empty() {

@@ -39,6 +39,11 @@ impl TimeSpan {
     }
 }
 
+/// Returns the parts of the spans that the others leave open. The others must be sorted.
+pub(super) fn subtract_spans(spans: &[TimeSpan], others: &[TimeSpan]) -> Vec<TimeSpan> {
+    spans.iter().flat_map(|span| span.list_gaps(others)).collect()
+}
+
 /// Sorts spans, and joins those that overlap.
 pub(super) fn unite_spans(spans: impl Iterator<Item = TimeSpan>) -> Vec<TimeSpan> {
     let mut sorted: Vec<TimeSpan> = spans.collect();

@@ -1,15 +1,48 @@
 //! Views become records, and the records of several nodes become incidents.
 
+use quorate_formats::events::WRITES_LOST;
+use quorate_formats::sentences::describe_uptime_wait;
+use quorate_model::event_kinds::EventSubject;
+use quorate_model::primary::{MemberProblem, MemberProblemKind};
+
 use super::problems::fill_disk;
 use super::*;
-use crate::ProblemKind;
 use crate::incidents::{IncidentList, TimeSpan, TroubleRecord, fold_incidents};
+use crate::model::{EventView, ServiceView};
+use crate::primary_model::{PrimaryPhase, PrimaryView, ServiceMemberView};
+use crate::{Problem, ProblemKind};
 
 fn serve_web() -> (Scene, Token) {
     let mut scene = Scene::new(&["n1", "n2", "n3"]);
     scene.deploy("web", "");
     let token = scene.runs("web/0", "n2", InstancePhase::Running, Health::Healthy);
     (scene, token)
+}
+
+fn begin_record(scene: &Scene) -> TroubleRecord {
+    let mut record = TroubleRecord::default();
+    record.add_view(&scene.view(None));
+    record
+}
+
+/// Records 20 calm seconds, 20 with the changed view, and 20 calm ones.
+fn record_change(scene: &Scene, change: impl FnOnce(&mut ClusterView)) -> TroubleRecord {
+    let mut views = [scene.view(None), scene.view(None)];
+    change(&mut views[1]);
+    let mut record = TroubleRecord::default();
+    for second in 0..60_usize {
+        let view = &mut views[second / 20 % 2];
+        view.at = AT + Millis(second as u64 * 1_000);
+        record.add_view(view);
+    }
+    record
+}
+
+fn add_problem<'a>(view: &'a mut ClusterView, service: &str, kind: ProblemKind) -> &'a mut ServiceView {
+    let name: ServiceName = service.parse().unwrap();
+    let row = Arc::make_mut(view.services.get_mut(&name).unwrap());
+    row.problems.push(Problem::of_service(&name, kind, format!("{name}/0 fails")));
+    row
 }
 
 /// Records a view each second, and returns true if any of them had to be stored.
@@ -49,7 +82,7 @@ fn a_first_start_is_no_downtime_and_a_blip_counts_but_is_not_listed() {
     watch(&mut scene, &mut record, 1);
     scene.deploy("web", "");
     let token = scene.runs("web/0", "n2", InstancePhase::Running, Health::Unhealthy);
-    for seconds in [5, 1] {
+    for seconds in [50, 1] {
         fail_for(&mut scene, token, &mut record, seconds);
         watch(&mut scene, &mut record, 60);
     }
@@ -106,7 +139,7 @@ fn an_old_warning_is_not_blamed_and_an_outage_that_returns_soon_is_one_incident(
 #[test]
 fn the_time_of_a_restart_is_unknown_unless_another_node_observed_it() {
     let (mut scene, token) = serve_web();
-    let mut restarted = TroubleRecord::default();
+    let mut restarted = begin_record(&scene);
     fail_for(&mut scene, token, &mut restarted, 1);
     restarted.interrupt(AT + Millis(5_000));
     scene.at = AT + Millis(45_000);
@@ -116,8 +149,8 @@ fn the_time_of_a_restart_is_unknown_unless_another_node_observed_it() {
     assert_eq!(list_downtimes(&alone), [(ProblemKind::Down, 10_000)]);
     assert_eq!(alone.items[0].unknown, [TimeSpan { from: AT + Millis(5_000), until: AT + Millis(45_000) }]);
 
-    let mut other = TroubleRecord::default();
     scene.at = AT;
+    let mut other = begin_record(&scene);
     fail_for(&mut scene, token, &mut other, 50);
     let both = fold_incidents(&[restarted, other], Vec::new());
     assert_eq!(list_downtimes(&both), [(ProblemKind::Down, 50_000)]);
@@ -127,10 +160,10 @@ fn the_time_of_a_restart_is_unknown_unless_another_node_observed_it() {
 #[test]
 fn forgotten_outages_become_unknown_time() {
     let (mut scene, token) = serve_web();
+    let mut record = begin_record(&scene);
     let healthy = scene.view(None);
     scene.report("web/0", "n2", token, InstancePhase::Running, Health::Unhealthy);
     let mut views = [scene.view(None), healthy];
-    let mut record = TroubleRecord::default();
     for second in 0..4_200_usize {
         let view = &mut views[second % 2];
         view.at = AT + Millis(second as u64 * 1_000);
@@ -143,9 +176,150 @@ fn forgotten_outages_become_unknown_time() {
 #[test]
 fn a_programs_words_stay_text_in_markdown() {
     let (mut scene, token) = serve_web();
-    let mut record = TroubleRecord::default();
+    let mut record = begin_record(&scene);
     fail_for(&mut scene, token, &mut record, 1);
     let mut report = fold_incidents(&[record], Vec::new()).items.remove(0);
     report.cause = "`<b>\n# [a](b)".to_owned();
     assert!(report.to_markdown().contains(" `` `<b> # [a](b) ``\n"));
+}
+
+#[test]
+fn services_that_fail_at_once_are_one_incident_only_if_one_depends_on_the_other() {
+    for (keys, count) in [("", 2), ("after: [web]", 1)] {
+        let (mut scene, _) = serve_web();
+        scene.state.level = quorate_model::level::FeatureLevel::PATIENCE;
+        scene.deploy("api", keys);
+        scene.runs("api/0", "n3", InstancePhase::Running, Health::Healthy);
+        let record = record_change(&scene, |view| {
+            add_problem(view, "web", ProblemKind::Degraded);
+            add_problem(view, "api", ProblemKind::Degraded);
+        });
+        assert_eq!(fold_incidents(&[record], Vec::new()).items.len(), count, "{keys}");
+    }
+}
+
+#[test]
+fn a_lost_node_explains_no_failure_elsewhere_and_a_namesake_is_not_its_change() {
+    let (mut scene, token) = serve_web();
+    scene.deploy("n3", "replicas: 0");
+    let mut record = begin_record(&scene);
+    scene.lose("n3");
+    watch(&mut scene, &mut record, 3);
+    fail_for(&mut scene, token, &mut record, 6);
+    let list = fold_incidents(&[record], Vec::new());
+    assert_eq!(list_downtimes(&list), [(ProblemKind::Down, 5_000), (ProblemKind::NodeLost, 0)]);
+    let subjects = Vec::from_iter(list.items[1].changes.iter().map(|change| &change.subject));
+    assert_eq!(subjects, [&EventSubject::Node(id("n3"))]);
+}
+
+#[test]
+fn a_service_that_kept_running_on_a_cut_off_node_was_not_down() {
+    let (mut scene, _) = serve_web();
+    let own = record_change(&scene, |view| {
+        view.me = id("n2");
+        view.standing.quorum = false;
+    });
+    let mut other = TroubleRecord::default();
+    watch(&mut scene, &mut other, 24);
+    let mut heard_again = scene.view(None);
+    scene.silent("n2", 6_000);
+    scene.lose("n2");
+    watch(&mut scene, &mut other, 16);
+    let measure = |records: &[TroubleRecord]| {
+        let web = fold_incidents(records, Vec::new()).availability[&slot("web/0").service];
+        (web.down_ms.0, web.unknown_ms.0)
+    };
+    assert_eq!(measure(std::slice::from_ref(&other)), (21_000, 0));
+    // The other record ends a second before n2 has a quorum again, so that second is unknown too.
+    assert_eq!(measure(&[other.clone(), own]), (0, 22_000));
+    heard_again.at = scene.at;
+    other.add_view(&heard_again);
+    assert_eq!(measure(&[other]), (0, 22_000));
+}
+
+#[test]
+fn an_outage_ends_before_the_minimum_uptime() {
+    let (mut scene, token) = serve_web();
+    let mut record = begin_record(&scene);
+    fail_for(&mut scene, token, &mut record, 3);
+    scene.report("web/0", "n2", token, InstancePhase::Running, Health::Starting);
+    watch(&mut scene, &mut record, 2);
+    let mut view = scene.view(None);
+    let row = Arc::make_mut(view.instances.get_mut(&format!("web/0@{token}")).unwrap());
+    row.health_detail = describe_uptime_wait(Millis(5_000));
+    for second in 0..5 {
+        view.at = scene.at + Millis(second * 1_000);
+        record.add_view(&view);
+    }
+    assert_eq!(
+        fold_incidents(&[record], Vec::new()).availability[&slot("web/0").service].down_ms,
+        Millis(5_000)
+    );
+}
+
+#[test]
+fn failed_probes_and_a_lock_count_from_before_they_were_reported() {
+    let (scene, _) = serve_web();
+    let unanswered = record_change(&scene, |view| {
+        add_problem(view, "web", ProblemKind::NoAnswer);
+    });
+    let lock = MemberProblem {
+        kind: MemberProblemKind::Login,
+        text: "is locked".to_owned(),
+        stopped_clients_ms: Some(Millis(15_000)),
+    };
+    let member = ServiceMemberView {
+        instance: "web/0".to_owned(),
+        node: None,
+        role: "primary".to_owned(),
+        ready: true,
+        lag: None,
+        detail: String::new(),
+        problems: vec![lock],
+    };
+    let primary = PrimaryView {
+        phase: PrimaryPhase::Serving,
+        term: 1,
+        sync: 0,
+        instance: Some("web/0".to_owned()),
+        node: None,
+        waiting: None,
+        switching: false,
+        resizing: false,
+        reloading: false,
+        members: vec![member],
+    };
+    let locked =
+        record_change(&scene, |view| add_problem(view, "web", ProblemKind::Degraded).primary = Some(primary));
+    for (record, time) in [(unanswered, Millis(28_000)), (locked, Millis(35_000))] {
+        let list = fold_incidents(&[record], Vec::new());
+        assert_eq!(list.items[0].affected[0].unanswered_ms, time);
+        assert_eq!(list.availability[&slot("web/0").service].down_ms, time);
+    }
+}
+
+#[test]
+fn a_promotion_that_gives_up_writes_is_listed_once() {
+    let (scene, _) = serve_web();
+    let record = record_change(&scene, |view| {
+        let subject = EventSubject::Service(add_problem(view, "web", ProblemKind::NoWrites).name.clone());
+        let text = format!("web/1 on n3 will be promoted{WRITES_LOST}");
+        let event = EventView { at: AT + Millis(20_000), subject, text, ..(*view.events[0]).clone() };
+        view.events.push(Arc::new(event));
+    });
+    let list = fold_incidents(&[record.clone(), record], Vec::new());
+    assert_eq!(Vec::from_iter(list.items.iter().map(|item| item.lost_writes.len())), [1]);
+}
+
+#[test]
+fn the_trouble_of_an_address_holder_belongs_to_its_service() {
+    let (mut scene, _) = serve_web();
+    scene.deploy("holder", "replicas: 0");
+    let record = record_change(&scene, |view| {
+        let row = add_problem(view, "holder", ProblemKind::Degraded);
+        Arc::make_mut(&mut row.spec).origin.address_of = Some(slot("web/0").service);
+    });
+    let list = fold_incidents(&[record], Vec::new());
+    assert_eq!(list.items[0].affected[0].name(), "web");
+    assert!(!serde_json::to_string(&list).unwrap().contains("holder"), "{list:?}");
 }

@@ -4,6 +4,7 @@
 
 use quorate_model::primary::{MemberProblem, MemberProblemKind as Kind};
 use quorate_model::text::clean_line;
+use quorate_model::units::Millis;
 use serde::Deserialize;
 
 use super::session::PsqlSession;
@@ -25,6 +26,9 @@ enum Blocker {
     Prepared,
     Process { pid: u32, role: String, application: String, state: String },
 }
+
+/// The queries below find only waits of this length.
+const LONG_WAIT: Millis = Millis(15_000);
 
 /// Reading `pg_locks` briefly stops the lock manager, so it is read only if this is true.
 const SELECT_MAY_WAIT: &str = "exists (select from pg_stat_activity
@@ -68,19 +72,27 @@ const SELECT_EXPIRED_ROLE: &str =
 
 /// Never fails, because a failed hook would cost the member its role. It changes the session's settings, so it comes last.
 pub fn list_client_problems(session: &mut PsqlSession, slot: &str) -> Vec<MemberProblem> {
-    let texts = explain_obstacles(session, slot).unwrap_or_else(|error| {
-        vec![format!("cannot be checked for locks and expired passwords: {error:#}")]
-    });
-    texts.iter().map(|text| problem(Kind::Login, clean_line(text))).collect()
+    find_obstacles(session, slot).unwrap_or_else(|error| {
+        vec![login_problem(&format!("cannot be checked for locks and expired passwords: {error:#}"))]
+    })
 }
 
-fn explain_obstacles(session: &mut PsqlSession, slot: &str) -> anyhow::Result<Vec<String>> {
+fn login_problem(text: &str) -> MemberProblem {
+    problem(Kind::Login, clean_line(text))
+}
+
+fn find_obstacles(session: &mut PsqlSession, slot: &str) -> anyhow::Result<Vec<MemberProblem>> {
     session.execute(BRIEF_SESSION)?;
     let (may_wait, expired): (bool, Option<ExpiredRole>) =
         session.select(&format!("jsonb_build_array({SELECT_MAY_WAIT}, {SELECT_EXPIRED_ROLE})"))?;
     let waits: Option<LockWaits> = if may_wait { session.select(SELECT_LOCK_WAITS)? } else { None };
-    let expiry = expired.map(|role| explain_expiry(role, slot));
-    Ok(waits.map(explain_lock_waits).into_iter().chain(expiry).collect())
+    let lock = waits.map(|waits| login_problem(&explain_lock_waits(waits)).stopping_clients(LONG_WAIT));
+    let expiry = expired.map(|role| {
+        // Another role may have been retired, and have no clients.
+        let stopped_clients_ms = role.is_own.then_some(Millis(0));
+        MemberProblem { stopped_clients_ms, ..login_problem(&explain_expiry(role, slot)) }
+    });
+    Ok(lock.into_iter().chain(expiry).collect())
 }
 
 fn explain_lock_waits(LockWaits { count, blocker }: LockWaits) -> String {

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use quorate_model::primary::{MemberProblem, MemberProblemKind as Kind};
 use quorate_model::text::clean_line;
+use quorate_model::units::Millis;
 use serde::{Deserialize, Serialize};
 
 use super::files::Postgres;
@@ -146,16 +147,16 @@ fn list_server_problems(pg: &Postgres, server: &ServerFacts) -> Vec<MemberProble
         problems.push(problem(Kind::Durability, clean_line(&text)));
     }
     if server.is_read_only {
-        problems.push(problem(
-            Kind::Other,
-            "refuses writes in every database; reset default_transaction_read_only",
-        ));
+        problems.push(
+            problem(Kind::Other, "refuses writes in every database; reset default_transaction_read_only")
+                .stopping_clients(Millis(0)),
+        );
     }
     if server.is_full {
-        problems.push(problem(
-            Kind::Other,
-            "has no connection left for a client; close some, or raise max_connections",
-        ));
+        problems.push(
+            problem(Kind::Other, "has no connection left for a client; close some, or raise max_connections")
+                .stopping_clients(Millis(0)),
+        );
     }
     problems
 }

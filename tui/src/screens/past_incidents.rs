@@ -98,9 +98,9 @@ fn choose_mark(
             .get(spans.partition_point(|span| span.until < cell.from))
             .is_some_and(|span| span.from <= cell.until)
     };
-    if touches(&row.down) {
+    if touches(&row.down) || touches(&row.unanswered) {
         (glyphs.critical, TextRole::Critical)
-    } else if touches(&report.unknown) {
+    } else if touches(&report.unknown) || touches(&row.cut_off) {
         (glyphs.dot, TextRole::Dim)
     } else if touches(&row.degraded) {
         (glyphs.warning, TextRole::Warning)

@@ -1,5 +1,6 @@
 //! Tests the list of past incidents, its keys, and what other screens say of it.
 
+use quorate_model::event_kinds::EventSubject;
 use quorate_model::units::{Millis, WallMs};
 use quorate_tui::{CockpitRequest, LogRequest, Msg};
 use quorate_view::incidents::{
@@ -22,6 +23,8 @@ fn lost_node() -> IncidentReport {
         down_ms: span.length(),
         down: vec![span],
         unanswered_ms: Millis(0),
+        unanswered: Vec::new(),
+        cut_off: Vec::new(),
         degraded: vec![seconds(0, 45)],
     };
     IncidentReport {
@@ -44,7 +47,7 @@ fn lost_node() -> IncidentReport {
         changes: vec![RecordedChange {
             at: START + Millis(25_000),
             by: Some("alice".to_owned()),
-            subject: "node n2".to_owned(),
+            subject: EventSubject::Node(node_id("n2")),
             what: "fenced n2".to_owned(),
         }],
     }

@@ -1,0 +1,115 @@
+//! One problem as a node records it, with what is needed to find its cause later.
+
+use quorate_model::ids::{NodeId, ServiceName};
+use quorate_model::units::WallMs;
+use quorate_state::event::Severity;
+use serde::{Deserialize, Serialize};
+
+use super::own_names::{find_own_name, word_for_record};
+use super::serving::list_instances;
+use super::spans::TimeSpan;
+use crate::model::{ClusterView, InstanceState, ServiceView};
+use crate::problem::{Problem, ProblemKind, ProblemSubject};
+use crate::wording::{join_some, join_with_and};
+
+const MAX_HOSTS: usize = 8;
+const MAX_RELATED: usize = 3;
+
+/// A problem, for as long as it was seen without a break. Every outage of a service has the kind `Down`, and
+/// `NoWrites` stands for a working primary that stops its clients.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Episode {
+    pub subject: ProblemSubject,
+    pub kind: ProblemKind,
+    pub level: Severity,
+    pub cause: String,
+    pub count: Option<u32>,
+    /// For a service: the nodes of its instances at the start.
+    pub hosts: Vec<NodeId>,
+    /// For a service: its stack, and the services that it depends on.
+    #[serde(default)]
+    pub related: Vec<ServiceName>,
+    /// For a service: when it was last changed.
+    #[serde(default)]
+    pub deployed_at: Option<WallMs>,
+    pub span: TimeSpan,
+    pub is_open: bool,
+}
+
+impl Episode {
+    pub(super) fn identify(&self) -> (&ProblemSubject, &str, Severity) {
+        (&self.subject, self.kind.as_str(), self.level)
+    }
+
+    /// True for a problem that is listed long after it happened, so that its end says nothing.
+    pub(super) fn is_reminder(&self) -> bool {
+        use ProblemKind as K;
+        matches!(self.kind, K::FailedDeploy | K::SuspectChange | K::RepeatedExits | K::Alarm)
+    }
+
+    pub(super) fn is_absence(&self) -> bool {
+        matches!(self.kind, ProblemKind::NodeUnheard | ProblemKind::NodeSuspect | ProblemKind::NodeLost)
+    }
+
+    pub(super) fn is_downtime(&self) -> bool {
+        self.kind == ProblemKind::Down || self.is_absence()
+    }
+
+    pub(super) fn fails_requests(&self) -> bool {
+        matches!(self.kind, ProblemKind::NoAnswer | ProblemKind::NoWrites)
+    }
+
+    /// Lists its own service and the related ones.
+    pub(super) fn list_services(&self) -> impl Iterator<Item = &ServiceName> {
+        let own = if let ProblemSubject::Service(name) = &self.subject { Some(name) } else { None };
+        own.into_iter().chain(&self.related)
+    }
+
+    pub(super) fn is_open_outage(&self) -> bool {
+        self.is_open && self.kind == ProblemKind::Down
+    }
+}
+
+pub(super) fn begin_episode(view: &ClusterView, problem: &Problem) -> Episode {
+    // These problems are worded for one viewer at one moment.
+    let cause = match (&problem.kind, &problem.subject) {
+        (ProblemKind::Split, _) => {
+            let sides = view.links.sides.iter().map(|side| format!("({})", join_some(&side.nodes)));
+            format!("The network split into {}", join_with_and(sides))
+        }
+        (ProblemKind::NoQuorum, _) => "The cluster had no quorum".to_owned(),
+        (ProblemKind::NodeLost, ProblemSubject::Node(node)) => format!("{node} was lost"),
+        (ProblemKind::NodeSuspect, ProblemSubject::Node(node)) => format!("{node} did not answer"),
+        _ => problem.cause.clone(),
+    };
+    Episode {
+        subject: problem.subject.clone(),
+        kind: problem.kind.clone(),
+        level: problem.level,
+        cause: word_for_record(view, &cause),
+        count: problem.count,
+        hosts: Vec::new(),
+        related: Vec::new(),
+        deployed_at: None,
+        span: TimeSpan { from: view.at, until: view.at },
+        is_open: true,
+    }
+}
+
+pub(super) fn begin_service_episode(view: &ClusterView, problem: &Problem, service: &ServiceView) -> Episode {
+    let related = service.spec.stack_owner().into_iter().chain(service.relations.own.required());
+    let mut episode = Episode {
+        subject: ProblemSubject::Service(service.name.clone()),
+        hosts: service.nodes.iter().take(MAX_HOSTS).cloned().collect(),
+        related: related.take(MAX_RELATED).map(|name| find_own_name(view, name)).collect(),
+        deployed_at: service.versions.first().map(|version| version.at),
+        ..begin_episode(view, problem)
+    };
+    // The service's own sentence begins with a count of instances, which would push the cause out of a list.
+    if matches!(problem.kind, ProblemKind::Down | ProblemKind::Degraded)
+        && let Some(failed) = list_instances(view, &service.name).find(|it| it.state == InstanceState::Failed)
+    {
+        episode.cause = word_for_record(view, &failed.why.verdict);
+    }
+    episode
+}

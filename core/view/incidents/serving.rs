@@ -1,0 +1,64 @@
+//! Judges from one view whether a service can serve its clients.
+
+use quorate_formats::sentences::is_uptime_wait;
+use quorate_model::ids::ServiceName;
+use quorate_model::observation::{ExitKind, Health};
+use quorate_model::units::Millis;
+
+use crate::model::{ClusterView, InstanceState, InstanceView, ServiceView};
+use crate::problem::ProblemSubject;
+use crate::words::VerdictWord;
+
+pub(super) fn find_service<'a>(view: &'a ClusterView, subject: &ProblemSubject) -> Option<&'a ServiceView> {
+    let ProblemSubject::Service(name) = subject else { return None };
+    view.services.get(name).map(AsRef::as_ref)
+}
+
+pub(super) fn list_instances<'a>(
+    view: &'a ClusterView,
+    name: &'a ServiceName,
+) -> impl Iterator<Item = &'a InstanceView> {
+    let rest = view.instances.range(format!("{name}/")..).map(|(_, row)| &**row);
+    rest.take_while(move |row| row.service == *name)
+}
+
+/// An instance answers during its minimum uptime too, although it does not count as healthy yet.
+pub(super) fn is_serving(service: &ServiceView, instance: &InstanceView) -> bool {
+    let is_unchecked = service.spec.health.check.is_none() && instance.health_detail.is_empty();
+    let is_only_young =
+        instance.health == Health::Starting && (is_unchecked || is_uptime_wait(&instance.health_detail));
+    instance.observed
+        && instance.state == InstanceState::Running
+        && (instance.health.is_good() || is_only_young)
+}
+
+pub(super) fn is_down(view: &ClusterView, service: &ServiceView) -> bool {
+    let is_wanted = service.replicas.wanted > 0 && !service.stopped && !service.deleting;
+    let refuses_writes = service.verdict.word == VerdictWord::NoWrites
+        || service.primary.as_ref().is_some_and(|primary| primary.waiting.is_some());
+    let lacks_address = service.addresses.iter().any(|address| !address.observed);
+    let has_instance =
+        service.replicas.healthy > 0 || list_instances(view, &service.name).any(|it| is_serving(service, it));
+    is_wanted && (refuses_writes || lacks_address || !has_instance)
+}
+
+/// Returns for how long the health check had been failing, if it has just made an instance unhealthy.
+pub(super) fn measure_failed_checks(view: &ClusterView, service: &ServiceView) -> Option<Millis> {
+    let check = service.spec.health.check.as_ref()?;
+    let has_failed = |it: &InstanceView| {
+        let was_killed = it.exit.as_ref().is_some_and(|exit| exit.kind == ExitKind::Unhealthy);
+        it.health == Health::Unhealthy || (it.state == InstanceState::Failed && was_killed)
+    };
+    let time = Millis(check.interval.0.saturating_mul(u64::from(check.failures.saturating_sub(1))));
+    list_instances(view, &service.name).any(has_failed).then_some(time)
+}
+
+/// Returns why the primary of a database stops its clients, and how late that is reported.
+pub(super) fn find_client_obstacle(service: &ServiceView) -> Option<(String, Millis)> {
+    let primary = service.primary.as_ref()?;
+    let member = primary.members.iter().find(|member| primary.instance.as_ref() == Some(&member.instance))?;
+    member
+        .problems
+        .iter()
+        .find_map(|it| Some((format!("{} {}", member.instance, it.text), it.stopped_clients_ms?)))
+}
