@@ -27,6 +27,7 @@
 #   tests/long.sh site deaths [ROUNDS]        deaths of the leader's host there; 50 rounds
 #   tests/long.sh site uploads [DEATHS]       uploads to WordPress through deaths of its host, and a restore for every four; 20
 #   tests/long.sh site breakages [NAME,..]    what `status` and `what-if` say there, against what the client gets
+#   tests/long.sh site incidents [NAME,..]    ten incidents there: their entries, against the causes and the client's downtime
 #   tests/long.sh site chores [SECONDS]       deploys, rollouts, moves and reboots there, which must notify nobody; 3600 seconds
 #   tests/long.sh tutorial                    the commands of docs/tutorial.md, from an account with sudo on three hosts,
 #                                             and those of docs/backups.md after all three are wiped
@@ -295,6 +296,7 @@ case "${1:-}" in
     case "${2:-}" in
       up) test=by_hand::up ;;
       breakages) test=honesty::breakages && { [ -z "${3:-}" ] || export QUORATE_ROWS="$3"; } ;;
+      incidents) test=incidents::each_has_one_true_entry && export QUORATE_ROWS="${3:-}" ;;
       chores) test=honesty::chores && export QUORATE_SECONDS="${3:-3600}" ;;
       table) [ -z "${3:-}" ] || export QUORATE_ROWS="$3" ;;
       distance | syncs | greedy) export QUORATE_SECONDS="${3:-600}" ;;

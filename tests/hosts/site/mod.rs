@@ -8,6 +8,7 @@
 mod availability;
 mod by_hand;
 mod honesty;
+mod incidents;
 mod judge;
 mod outcome;
 mod uploads;
@@ -79,6 +80,11 @@ fn build_network() -> Lab {
 impl Site {
     /// Sets the site up, and returns once it is whole.
     pub fn start(size: Size) -> Self {
+        Self::start_after(size, |_| {})
+    }
+
+    /// Like [`Self::start`], with a step of its own before the hosts form a cluster.
+    fn start_after(size: Size, prepare: fn(&Self)) -> Self {
         require("site", parts().join("site/.done").exists());
         let began = Instant::now();
         let (disks, extras) = match size {
@@ -96,6 +102,7 @@ impl Site {
         run(Command::new(shared.join("prepare.sh")).arg(parts().join("site/images")).args(extras));
         println!("the hosts are prepared after {:.0?}", began.elapsed());
 
+        prepare(&site);
         site.fleet.form("");
         site.fleet.hosts[0].done(&[&[format!("{SHARED}/deploy.sh").as_str()], extras].concat());
         let client =

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# What goes wrong on the site, and the ordinary work there: breakages.sh list|cause NAME|status|mend|add-receiver|chores
+# What goes wrong on the site, and the ordinary work there: breakages.sh list|cause NAME|status|mend|add-receiver|add-disk|chores
 #
 # Each function break_NAME causes one breakage and says by `later` how to mend it. It may set `named` to words that the status
 # has to contain, and name with `at_stake` the failover that the judge has to examine.
@@ -326,6 +326,24 @@ SETTINGS
   done
 }
 
+# The hosts share this machine's disk, so only a disk of its own can be filled.
+add_disk() {
+  truncate -s 4G "$shared/disk3"
+  mkfs.ext4 -q -m 0 -J size=8 "$shared/disk3"
+  # The folder is a mount point already, so systemd would skip a line in fstab.
+  on 3 tee /etc/systemd/system/node-disk.service <<'UNIT'
+[Unit]
+Before=quorate.service docker.service
+[Service]
+Type=oneshot
+RemainAfterExit=yes
+ExecStart=mount -o loop,noinit_itable /run/host/shared/disk3 /var/lib/quorate
+[Install]
+WantedBy=multi-user.target
+UNIT
+  on 3 systemctl enable --now node-disk
+}
+
 case $1 in
   list) sed -n 's/^break_\([a-z_]*\)().*/\1/p' "$0" ;;
   cause)
@@ -338,8 +356,10 @@ case $1 in
   mend)
     site heal
     while read -ru 3 step; do eval "retry $step"; done 3< <(tac "$shared/mending")
+    : >"$shared/mending"
     retry keep_current_data
     ;;
   add-receiver) add_receiver ;;
+  add-disk) add_disk ;;
   chores) do_chores >>"$shared/record.log" 2>&1 ;;
 esac

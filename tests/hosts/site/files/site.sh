@@ -32,6 +32,7 @@
 #   site heal                         ends all of those faults
 #   site power off|on HOST            cuts the power, or boots the host anew
 #   site judge NAME                   causes, judges and mends one breakage of breakages.sh
+#   site incidents [NAME..]           causes the incidents of incidents.py, and judges their entries
 #   site down                         removes the site
 set -euo pipefail
 shared=$(dirname "$(realpath "$0")")
@@ -182,6 +183,7 @@ case $verb in
     request "$1-$2"
     ;;
   judge) request "judge-${1:?name a breakage}" ;;
+  incidents) exec "$shared/incidents.py" "$@" ;;
   down) request down ;;
   help) usage ;;
   *) usage >&2 && exit 2 ;;
