@@ -1,6 +1,7 @@
 //! One problem as a node records it, with what is needed to find its cause later.
 
 use quorate_model::ids::{NodeId, ServiceName};
+use quorate_model::observation::ExitKind;
 use quorate_model::units::WallMs;
 use quorate_state::event::Severity;
 use serde::{Deserialize, Serialize};
@@ -110,6 +111,16 @@ pub(super) fn begin_service_episode(view: &ClusterView, problem: &Problem, servi
         && let Some(failed) = list_instances(view, &service.name).find(|it| it.state == InstanceState::Failed)
     {
         episode.cause = word_for_record(view, &failed.why.verdict);
+    }
+    // An exit code seldom says why.
+    if matches!(problem.kind, ProblemKind::Down | ProblemKind::Degraded | ProblemKind::RepeatedExits)
+        && service.primary.is_none()
+        && let Some(line) = list_instances(view, &service.name)
+            .filter(|it| it.exit.as_ref().is_some_and(|exit| exit.kind == ExitKind::Failed))
+            .filter(|it| it.state == InstanceState::Failed || problem.kind == ProblemKind::RepeatedExits)
+            .find_map(|it| it.output.last())
+    {
+        episode.cause = word_for_record(view, &format!("{}; its last output: {line}", episode.cause));
     }
     episode
 }
