@@ -1,5 +1,5 @@
-# Plays the demo for a picture: `vhs demo.tape`. A test plays the same tape against the real program.
-Output demo.gif
+# Plays the demo for the README: `packaging/animation.py`. A test plays the same tape against the real program.
+Output docs/demo.gif
 Require quorate
 
 Set Shell "bash"
@@ -9,22 +9,25 @@ Set Height 760
 Set Padding 12
 Set TypingSpeed 60ms
 
+Hide
 Type "quorate demo"
 Enter
 Wait+Screen@120s /Any one node may die/
 Wait+Screen@30s /to cut off n2/
-Sleep 5s
+Sleep 10s
+Show
+Sleep 4s
 
 # Step 1: the node of the critical service is cut off.
 Type "Kc"
 Wait+Screen@30s /cut node n2 of the demo/
-Sleep 3s
+Sleep 2s
 Type "y"
 
 # Step 2: db waits until n2 is fenced, and then starts on its standby copy.
 Wait+Screen@60s /Watch db fail over/
 Wait+Screen@120s /4 Press K r to bring n2 back/
-Sleep 5s
+Sleep 3s
 
 # Step 3: n2 is connected and started again.
 Type "Kr"
@@ -32,7 +35,7 @@ Wait+Screen@30s /revive node n2 of the demo/
 Sleep 2s
 Type "y"
 Wait+Screen@120s /to read what happened/
-Sleep 3s
+Sleep 2s
 
 # Step 4: the incident, with its downtime and lost writes.
 Type "i"
@@ -47,21 +50,16 @@ Type "z"
 
 # db keeps the data on which it runs now, which clears the alert.
 Wait+Screen@30s /and clear the alert/
-Sleep 2s
 Type "V"
 Wait+Screen@30s /WHICH DATA/
-Sleep 3s
 Type "1"
 Wait+Screen@30s /gives up the data that it left on n2/
-Sleep 3s
 Type "y"
 Wait+Screen@60s /Any one node may die/
-Sleep 5s
 
 # The end of the demo, with all that it started.
 Type "q"
 Wait+Screen@30s /end the demo and everything it started/
-Sleep 1s
 Type "y"
 Wait+Screen@60s /ending the demo/
-Sleep 2s
+Sleep 5s

@@ -11,7 +11,7 @@ if has_shellcheck; then
   find . -name target -prune -o -name '*.sh' -exec shellcheck --external-sources .ci/run packaging/{postinst,prerm} {} +
 fi
 if has_testers; then
-  "$(tests/parts/foreign.sh testers --built)/ruff" check --quiet --no-cache --select E,F,B --line-length 130 configs sdk tests
+  "$(tests/parts/foreign.sh testers --built)/ruff" check --quiet --no-cache --select E,F,B --line-length 130 configs packaging sdk tests
   "$(tests/parts/foreign.sh mypy --built)/mypy" --strict --cache-dir /dev/null sdk/python/{quorate,qcluster}
 fi
 # Without cargo-deny, tests/tidy checks the licences and sources.
