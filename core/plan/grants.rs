@@ -14,6 +14,7 @@ use quorate_state::{Claim, EndedClaim, OperationKind, ServiceRecord, slot_range}
 
 use crate::address_handover::explain_taken_address;
 use crate::context::PlanContext;
+use crate::host_units::explain_unit_wait;
 use crate::joint_standbys::rejoin_companions;
 use crate::placement::{PlacementChoice, PlacementRequest, choose_node};
 use crate::relations::node_filter::list_companions;
@@ -309,7 +310,9 @@ pub(super) fn try_grant_slot(
     if report_recovery_wait(ctx, slot, service) {
         return;
     }
-    if let Some(cause) = explain_taken_address(ctx, slot, service.version) {
+    if let Some(cause) =
+        explain_taken_address(ctx, slot, service.version).or_else(|| explain_unit_wait(ctx, service))
+    {
         return ctx.report_waiting(Subject::Slot(slot.clone()), cause, None);
     }
     // A migration has checked this before it stopped its source.

@@ -26,6 +26,7 @@ mod forecast_copies;
 mod forecast_times;
 mod grants;
 mod holds;
+mod host_units;
 mod image_traits;
 mod job_attempts;
 mod joint_standbys;

@@ -21,6 +21,7 @@ use super::rollback;
 use crate::context::PlanContext;
 use crate::fault_migrations::{choose_release_step, has_recovered, is_fault_move, may_release};
 use crate::holds::{explain_held_back, explain_held_move};
+use crate::host_units::explain_stray_unit;
 use crate::image_traits::awaits_image_check;
 use crate::relations::start_order::{explain_step_wait, explain_unmet};
 use crate::relations::stop_order::stop_dependants;
@@ -373,7 +374,8 @@ fn drive_copying(ctx: &mut PlanContext<'_>, migration: &RunningMigration<'_>) {
     }
     let name = &migration.slot().service;
     let unprepared = ctx.state.find_unfinished_step(name).map(|step| explain_step_wait(ctx, name, &step));
-    if let Some(cause) = explain_unmet(ctx, &migration.service.spec, target).or(unprepared) {
+    let obstacle = unprepared.or_else(|| explain_stray_unit(ctx, migration.service));
+    if let Some(cause) = explain_unmet(ctx, &migration.service.spec, target).or(obstacle) {
         return migration.fail(ctx, format!("{} could not start again: {cause}", migration.slot()));
     }
     if ctx.check_may_interrupt(migration.slot()).is_ok()

@@ -10,6 +10,7 @@ use crate::addresses::explain_configured_address;
 use crate::context::PlanContext;
 use crate::fault_migrations::list_group;
 use crate::holds::explain_held_move;
+use crate::host_units::explain_stray_unit;
 use crate::place_faults::FaultCause;
 use crate::placement::{PlacementRequest, choose_node};
 use crate::relations::start_order::explain_unmet;
@@ -141,7 +142,8 @@ fn check_target(
         if others.is_empty() { Busy } else { Lasting(StayReason::NoOtherNode(others)) }
     })?;
     let configured = || explain_configured_address(ctx, &service.spec).map(WaitCause::Operator);
-    if let Some(cause) = explain_unmet(ctx, &service.spec, &target.node).or_else(configured) {
+    let stray = || explain_stray_unit(ctx, service);
+    if let Some(cause) = explain_unmet(ctx, &service.spec, &target.node).or_else(configured).or_else(stray) {
         return Err(Lasting(StayReason::StartsNowhere(cause.into())));
     }
     // A node with any of the other faults is refused by placement, so those moves cannot go round in a circle.

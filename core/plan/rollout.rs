@@ -421,6 +421,9 @@ fn replace_claim(ctx: &mut PlanContext<'_>, rollout: &RunningRollout<'_>, slot: 
     if let Some(reason) = newest.and_then(|spec| crate::addresses::explain_configured_address(ctx, spec)) {
         return ctx.report_operation_waiting(id, slot, WaitCause::Operator(reason), None);
     }
+    if let Some(cause) = crate::host_units::explain_unit_wait(ctx, rollout.service) {
+        return ctx.report_operation_waiting(id, slot, cause, None);
+    }
     // The old instance keeps serving until its successor could start, such as after a migration step of the same file.
     if let Some(cause) = explain_unmet(ctx, &rollout.service.spec, &node) {
         return ctx.report_waiting(subject, cause, None);

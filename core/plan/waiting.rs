@@ -84,6 +84,9 @@ fn explain_claim(ctx: &mut PlanContext<'_>, slot: &SlotId, service: &ServiceReco
         let because = StopPurpose::Ordered(stop.because.clone());
         report_slot_waiting(ctx, slot, WaitCause::Stopping { node: node.clone(), because }, None);
     }
+    if let Some(reason) = explain_slow_stop(ctx, slot, service, claim) {
+        report_slot_waiting(ctx, slot, WaitCause::Other(reason), None);
+    }
     if let Some(reason) = explain_stuck_on_disk(ctx, slot, service, claim) {
         report_slot_waiting(ctx, slot, WaitCause::Operator(reason), None);
     }
@@ -104,6 +107,28 @@ fn explain_claim(ctx: &mut PlanContext<'_>, slot: &SlotId, service: &ServiceReco
         }
         Some(NodeVerdict::Alive) | None => {}
     }
+}
+
+/// Outside the guard's control groups, a stop ends only when the engine says so.
+fn explain_slow_stop(
+    ctx: &PlanContext<'_>,
+    slot: &SlotId,
+    service: &ServiceRecord,
+    claim: &Claim,
+) -> Option<WaitReason> {
+    claim.stop.as_ref()?;
+    let instance = ctx.reported_instance(slot, claim).filter(|it| !it.armed && it.phase.may_run())?;
+    let node = claim.node.clone();
+    let spec = service.spec_of(claim.version);
+    let kind = spec.workload.executor_kind();
+    if let Some(cause) = ctx.last_contact(&node)?.report.explain_unavailable(kind) {
+        return Some(WaitReason::CannotLetGo(node, kind, cause.clone()));
+    }
+    if let InstancePhase::Unknown(why) = &instance.phase {
+        return Some(WaitReason::PhaseUnknown { node, why: why.clone() });
+    }
+    let unit = spec.workload.host_unit().filter(|_| spec.keeps_stop_time_of_unit())?;
+    Some(WaitReason::UnitStopping { unit: unit.to_owned(), node })
 }
 
 /// A process that waits for a disk cannot be killed, and nothing but the disk or the host's end releases it.

@@ -24,6 +24,7 @@ mod fault_tolerance;
 mod file_canary;
 mod former_services;
 mod holds;
+mod host_units;
 mod invariants;
 mod jobs;
 mod level;

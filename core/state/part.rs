@@ -98,6 +98,8 @@ impl PartSource {
             cluster: ClusterRecord { kv_bytes: 0, ..whole.cluster.clone() },
             nodes: whole.nodes.select(whole.log_keepers().map(|(node, _)| node)),
             level: whole.level,
+            // Every host has to look whether these units run there already.
+            services: whole.services.select(whole.list_unit_services().map(|service| &service.spec.name)),
             max_loss: whole.max_loss,
             purges: whole.purges.clone(),
             tokens: whole.tokens.clone(),
@@ -183,6 +185,7 @@ impl PartSource {
             ..self.common.clone()
         };
         self.add_assets(&mut part);
+        part.services.copy_from(&whole.services, self.common.services.keys());
         part
     }
 

@@ -37,6 +37,7 @@ mod gaps;
 mod headline;
 mod history;
 mod host_alerts;
+mod host_units;
 mod incident_tracker;
 pub mod incidents;
 mod instances;

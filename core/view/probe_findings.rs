@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use quorate_model::ids::{NodeId, ServiceName, SlotId, Version};
+use quorate_model::observation::UnitFinding;
 use quorate_model::probes::{
     ACCEPT_PATIENCE, Entrance, EntranceKind, NoAnswer, ProbeReport, UnfitStandby, has_room_for,
 };
@@ -28,6 +29,8 @@ pub(super) struct ServiceFindings {
     unanswered: BTreeMap<Entrance, (NoAnswer, Vec<NodeId>)>,
     hung: Option<(SlotId, NodeId)>,
     unfit_standby: Option<UnfitStandby>,
+    /// The worst that a host has found about the service's installed unit.
+    pub unit: Option<(NodeId, UnitFinding)>,
 }
 
 pub(super) type ProbeFindings = BTreeMap<ServiceName, ServiceFindings>;
@@ -74,7 +77,24 @@ pub(super) fn gather_findings(ctx: &ViewContext<'_>) -> ProbeFindings {
             findings.entry(unfit.slot.service.clone()).or_default().unfit_standby = Some(unfit.clone());
         }
     }
+    add_unit_findings(ctx, &mut findings);
     findings
+}
+
+fn add_unit_findings(ctx: &ViewContext<'_>, findings: &mut ProbeFindings) {
+    let found = Vec::from_iter(ctx.state.list_unit_findings(ctx.input.observed));
+    if found.is_empty() {
+        return;
+    }
+    for service in ctx.state.list_unit_services().filter(|service| service.wanted_count() > 0) {
+        let of_service =
+            found.iter().copied().filter(|&(_, unit, _)| service.spec.workload.host_unit() == Some(unit));
+        if let Some((node, _, worst)) =
+            of_service.min_by_key(|&(_, _, finding)| *finding != UnitFinding::Stray)
+        {
+            findings.entry(service.spec.name.clone()).or_default().unit = Some((node.clone(), worst.clone()));
+        }
+    }
 }
 
 pub(super) fn list_probe_problems(

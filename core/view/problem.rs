@@ -71,6 +71,8 @@ words! {
         Displaced = "displaced", Exposed = "exposed", Withdrawn = "withdrawn",
         // Of a service whose instances may all be healthy.
         FailedDeploy = "failed_deploy", RepeatedExits = "repeated_exits", SuspectChange = "suspect_change",
+        // Of an exclusive service whose unit a host runs, or could run, without Quorate.
+        StrayUnit = "stray_unit", UnsafeUnit = "unsafe_unit",
         // A problem of another kind has come and gone several times.
         Recurring = "recurring",
         // Of a service, as the probes of other nodes find it.

@@ -16,8 +16,11 @@ use crate::words::VerdictWord;
 /// A finder words its causes without the name of the service in front.
 type Finder = fn(&ViewContext<'_>, &ServiceView, &[Arc<InstanceView>], &[Arc<DataView>]) -> Vec<Problem>;
 
-const FINDERS: &[Finder] =
-    &[crate::failures::find_failure_problems, crate::probe_findings::list_probe_problems];
+const FINDERS: &[Finder] = &[
+    crate::host_units::list_unit_problems,
+    crate::failures::find_failure_problems,
+    crate::probe_findings::list_probe_problems,
+];
 
 /// Lists the problems of an otherwise complete row, and has its verdict and its explanation follow them.
 pub(super) fn add_problems(
@@ -43,8 +46,8 @@ pub(super) fn add_problems(
         // A line may be cut off, so the worst trouble comes first.
         if verdict.level < problem.level {
             verdict.level = problem.level;
-            verdict.word =
-                if problem.level == Severity::Critical { VerdictWord::Down } else { VerdictWord::Degraded };
+            let is_down = problem.level == Severity::Critical && problem.kind != ProblemKind::StrayUnit;
+            verdict.word = if is_down { VerdictWord::Down } else { VerdictWord::Degraded };
             verdict.sentence = format!("{}; {}", problem.cause, verdict.sentence);
             why.verdict = format!("{}: {}", row.name, verdict.sentence);
         } else {

@@ -17,7 +17,9 @@ use quorate_host::ticks::aligned_interval;
 use quorate_model::effect::{StartInstance, StopInstance};
 use quorate_model::file_trials::FilesReport;
 use quorate_model::ids::{InstanceId, NodeId, SlotId};
-use quorate_model::observation::{ExecutorFact, InstancePhase, InstanceReport, SlotReport, Unavailable};
+use quorate_model::observation::{
+    ExecutorFact, InstancePhase, InstanceReport, SlotReport, Unavailable, UnitFinding,
+};
 use quorate_model::primary::MemberOrder;
 use quorate_model::spec::{
     ContainerEngine, ExecutorKind, HealthCheck, RestartWhen, ServiceSpec, UnitSource, UnitWorkload, Workload,
@@ -237,6 +239,12 @@ impl Instances {
     ) -> BTreeMap<SlotId, String> {
         let Some((store, true)) = self.find_image_store(engine) else { return BTreeMap::new() };
         store.reserve_networks(&self.shared.owner, users).await
+    }
+
+    /// Asks even if the executor is unavailable, because a node that may start no units can still see them.
+    pub async fn inspect_host_unit(&self, name: &str) -> Option<UnitFinding> {
+        let systemd = self.shared.engines.iter().find(|engine| engine.kind() == ExecutorKind::Systemd)?;
+        systemd.executor.inspect_host_unit(name).await
     }
 
     /// Returns the images of a container engine, and whether that engine is usable now.

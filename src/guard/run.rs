@@ -193,6 +193,14 @@ impl InstanceRun {
         process_ids().into_iter().filter(belongs).collect()
     }
 
+    /// The time after which an ordinary stop kills this run. The end of the lease can still shorten it.
+    pub fn choose_grace(&self, asked: Millis) -> Millis {
+        /// Ends even the stop of a unit with `TimeoutStopSec=infinity`.
+        const MAX_UNIT_STOP: Millis = Millis(86_400_000);
+        let spec = &self.record.start.spec;
+        if spec.keeps_stop_time_of_unit() && asked == spec.stop.grace { MAX_UNIT_STOP } else { asked }
+    }
+
     /// Begins a graceful stop: sends the signal, and sets the time at which all remaining processes are killed.
     pub fn ask_to_end(&mut self, kind: ExitKind, signal: i32, grace: Millis, now: BootMs) {
         self.record.ending = Some(RunEnding { kind, kill_at: now + grace });

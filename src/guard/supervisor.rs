@@ -425,7 +425,7 @@ impl Supervisor {
         let Some(run) = self.slots.get_mut(id).and_then(|slot| slot.run.as_mut()) else { return };
         if run.record.ending.is_none() {
             let stop = run.record.start.spec.stop;
-            run.ask_to_end(ExitKind::Unhealthy, stop.signal, stop.grace, now);
+            run.ask_to_end(ExitKind::Unhealthy, stop.signal, run.choose_grace(stop.grace), now);
             // If this fails, the run still ends here. A guard started meanwhile would take it over as running, and the
             // node would find it unhealthy again.
             let _ = self.runs.save(&run.record);
@@ -457,12 +457,13 @@ impl Supervisor {
         let Some(run) = self.slots.get_mut(id).and_then(|slot| slot.run.as_mut()) else { return };
         run.next_start = None;
         let has_stopped = run.settled_outcome().is_some();
+        let grace = run.choose_grace(stop.grace);
         match &mut run.record.ending {
             // The node repeats its stop, which must not interrupt `after_stop`.
             None if has_stopped => {}
-            Some(ending) => ending.kill_at = ending.kill_at.min(now + stop.grace),
+            Some(ending) => ending.kill_at = ending.kill_at.min(now + grace),
             None => {
-                run.ask_to_end(ExitKind::Stopped, stop.signal, stop.grace, now);
+                run.ask_to_end(ExitKind::Stopped, stop.signal, grace, now);
                 self.log.write_line(&format!("{}: stopping, {}", run.record.start.id, stop.because));
                 // If this fails, the run still ends here. A guard started meanwhile would take it over as running,
                 // until the node repeats the stop or the lease ends.

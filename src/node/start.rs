@@ -496,6 +496,7 @@ fn start_host_loops(context: &Arc<NodeContext>, sampler: HostUsageSampler) {
     work.spawn(effects::idle_slots::hide_idle_slots(context.clone()));
     work.spawn(assets::keep_copies(context.clone()));
     work.spawn(assets::tend_instances(context.clone()));
+    work.spawn(reach::unit_watch::watch_host_units(context.clone()));
     work.spawn(reach::address_watch::watch_addresses(context.clone()));
     work.spawn(reach::service_watch::watch_standbys(context.clone()));
     work.spawn(host_upkeep::release_freed_memory(context.clone()));

@@ -12,8 +12,11 @@ pub fn count_passes(output: &str) -> usize {
 pub fn assert_passes(command: &mut Command, test: &str) {
     // A daemon that the test leaves behind would keep a pipe open.
     let file = tempfile::NamedTempFile::new().unwrap();
-    let status =
-        command.args(["--exact", "--nocapture", test]).stdout(file.reopen().unwrap()).status().unwrap();
+    let status = command
+        .args(["--exact", "--include-ignored", "--nocapture", test])
+        .stdout(file.reopen().unwrap())
+        .status()
+        .unwrap();
     let output = std::fs::read(file.path()).unwrap();
     let output = String::from_utf8_lossy(&output);
     print!("{output}");

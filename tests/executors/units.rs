@@ -12,7 +12,7 @@ use quorate_executors::SystemdExecutor;
 use quorate_host::ports::{Executor, InstanceLogStart};
 use quorate_model::effect::StartInstance;
 use quorate_model::observation::{ExitKind, InstanceNote, InstancePhase};
-use quorate_model::spec::{SpecDefaults, parse_service};
+use quorate_model::spec::{SpecDefaults, StopPolicy, parse_service};
 use quorate_rig::unit_host;
 use quorate_rig::unit_host::UnitHost;
 use rustix::process::Signal;
@@ -386,4 +386,52 @@ async fn timed_deadlines_hold_without_the_manager_and_a_late_start_does_not_run(
         node.all().start_instance(shell("late", "1.5", "exec sleep 1000")).await.unwrap_err().to_string();
     assert!(error.contains("lease"), "{error}");
     assert!(units().is_empty());
+}
+
+/// Installs a unit with these settings, and describes a service that runs it with the default grace period.
+fn install_unit(name: &str, settings: &str) -> StartInstance {
+    fs::write(format!("/etc/systemd/system/{name}.service"), format!("[Service]\n{settings}\n")).unwrap();
+    systemctl(&["daemon-reload"]);
+    let mut start = unit(name, "1.5", json!({"unit": format!("{name}.service")}));
+    Arc::make_mut(&mut start.spec).stop = StopPolicy::DEFAULT;
+    start
+}
+
+#[tokio::test]
+async fn a_unit_without_a_lasting_process_ends_or_is_refused() {
+    if !inside("a_unit_without_a_lasting_process_ends_or_is_refused") {
+        return;
+    }
+    let program = "ExecStart=sh -c 'until rm /tmp/finish; do sleep 0.05; done'";
+    let once = install_unit("once", &format!("Type=oneshot\n{program}"));
+    let remains = install_unit("remains", &format!("RemainAfterExit=yes\n{program}"));
+    let both = install_unit("both", "Type=oneshot\nRemainAfterExit=yes\nExecStart=touch /tmp/ran");
+    let node = node().await;
+    assert!(refused(&node, both).await.contains("Type=oneshot"));
+    assert!(!Path::new("/tmp/ran").exists());
+    for (name, start) in [("once", once), ("remains", remains)] {
+        until("it is admitted", async || node.all().start_instance(start.clone()).await.ok()).await;
+        node.running(name).await;
+        fs::write("/tmp/finish", "").unwrap();
+        node.exited(name).await;
+    }
+    assert_eq!(node.exited("once").await.kind, ExitKind::Completed);
+}
+
+#[tokio::test]
+#[ignore = "outlasts the default grace period: tests/long.sh engines"]
+async fn a_unit_keeps_its_own_stop_time() {
+    if !inside("a_unit_keeps_its_own_stop_time") {
+        return;
+    }
+    let program =
+        "trap 'sleep 13; touch /tmp/flushed; exit' TERM; touch /tmp/ready; while sleep 0.1; do :; done";
+    let start =
+        install_unit("slow", &format!("TimeoutStopSec=300\nKillMode=mixed\nExecStart=sh -c \"{program}\""));
+    let node = node().await;
+    until("it is admitted", async || node.all().start_instance(start.clone()).await.ok()).await;
+    until_so("it handles the signal", || Path::new("/tmp/ready").exists()).await;
+    node.all().stop_instance(stop("slow", "1.6", StopPolicy::DEFAULT.grace.0)).await.unwrap();
+    node.emptied("slow").await;
+    assert!(Path::new("/tmp/flushed").exists());
 }

@@ -354,6 +354,35 @@ impl Cluster {
         self.done(at, &["deploy", "-f", file.to_str().unwrap()]);
     }
 
+    /// Deploys a service file with these further arguments.
+    #[track_caller]
+    pub fn deploy_file(&self, at: usize, text: &str, arguments: &[&str]) {
+        let file = self.dir.path().join("deployed.yaml");
+        std::fs::write(&file, text).unwrap();
+        self.done(at, &[&["deploy", "-f", file.to_str().unwrap()], arguments].concat());
+    }
+
+    /// Waits until a command prints this text, and returns all that it printed.
+    #[track_caller]
+    pub fn await_output(&self, at: usize, arguments: &[&str], wanted: &str) -> String {
+        await_some(&format!("{arguments:?} prints {wanted:?}"), || {
+            let output = self.run(at, arguments);
+            let text = String::from_utf8_lossy(&output.stdout).into_owned();
+            if text.contains(wanted) { Ok(text) } else { Err(format!("{output:?}")) }
+        })
+    }
+
+    /// Runs a shell script on a host, in the cluster's folder, and returns its output.
+    #[track_caller]
+    pub fn run_script(&self, at: usize, script: &str) -> String {
+        let mut command = self.host(at).command("sh");
+        command.args(["-ec", &format!("cd \"$0\"; {script}")]).arg(self.dir.path());
+        command.envs(self.members[at].environment.iter().cloned());
+        let output = self.lab.within(at, || command.output()).unwrap();
+        assert!(output.status.success(), "{script}: {output:?}");
+        String::from_utf8_lossy(&output.stdout).trim().to_owned()
+    }
+
     /// Returns the row of every instance, as node `at` reports them.
     pub fn instances(&self, at: usize) -> Result<Vec<Value>, String> {
         let all = self.list(at, "instances")?;

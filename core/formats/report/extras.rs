@@ -38,6 +38,7 @@ macro_rules! report_extras {
 report_extras! {
     patience: Option<quorate_model::patience::PatienceVersion>;
     supplies: Option<Vec<quorate_model::observation::SupplyReport>>;
+    units: Option<std::sync::Arc<quorate_model::observation::UnitSurvey>>;
     freezes: Vec<(quorate_model::ids::SlotId, quorate_model::units::Millis)>;
     first_copies: Vec<(quorate_model::ids::SlotId, u8)>;
     missed_write: Option<String>;

@@ -5,6 +5,7 @@
 //! and the time when each node was last heard, which a node checks before it fences another.
 
 mod exit;
+mod host_units;
 mod instance;
 mod outages;
 mod slot_reports;
@@ -15,6 +16,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 pub use exit::{ExitKind, ExitReason, RunEnd};
+pub use host_units::{UnitFinding, UnitSurvey};
 use imbl::OrdMap;
 pub use instance::{Health, InstanceDetail, InstanceNote, InstancePhase, InstanceReport};
 pub use outages::HostOutages;
@@ -71,6 +73,8 @@ pub struct NodeReport {
     pub fencing: FencingReport,
     /// `None` if the node fetches nothing ahead of a start, as in a cell or before release 0.11. Nothing waits for it then.
     pub supplies: Option<Vec<SupplyReport>>,
+    /// `None` if the node looks for no units, as on a witness, in a cell or before release 0.12.
+    pub units: Option<Arc<UnitSurvey>>,
     /// For about how long each instance was frozen for its latest standby copy or backup.
     pub freezes: Vec<(SlotId, Millis)>,
     /// How many percent of each first standby copy this node has received.
@@ -105,6 +109,7 @@ impl NodeReport {
             transfers: Vec::new(),
             fencing: FencingReport::default(),
             supplies: None,
+            units: None,
             freezes: Vec::new(),
             first_copies: Vec::new(),
             missed_write: None,
@@ -141,6 +146,7 @@ impl NodeReport {
             transfers,
             fencing,
             supplies,
+            units,
             freezes,
             first_copies,
             missed_write,
@@ -152,6 +158,7 @@ impl NodeReport {
         } = self;
         (node, boot, lease_epoch, wants_rejoin) == (&other.node, &other.boot, &other.lease_epoch, &other.wants_rejoin)
             && (pid, guard, patience, executors) == (&other.pid, &other.guard, &other.patience, &other.executors)
+            && *units == other.units
             && *freezes == other.freezes
             && *probes == other.probes
             && (first_copies, missed_write) == (&other.first_copies, &other.missed_write)

@@ -53,6 +53,11 @@ impl ServiceSpec {
         })
     }
 
+    /// True if systemd alone limits an ordinary stop, because the file of an installed unit sets no other grace period.
+    pub fn keeps_stop_time_of_unit(&self) -> bool {
+        self.workload.host_unit().is_some() && self.stop.grace == StopPolicy::DEFAULT.grace
+    }
+
     /// The grace period that the leader waits for before the silence of a node ends a claim.
     pub fn claim_grace(&self) -> Millis {
         let least = if self.holds_addresses() { MIN_ADDRESS_GRACE } else { Millis(0) };

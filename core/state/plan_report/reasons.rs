@@ -46,6 +46,14 @@ worded! {
             "{other} may still hold {ip} on {node}; see quorate why {other}";
         AddressConfigured { ip: IpAddr, interface: String, node: NodeId } =>
             "{ip} is already configured on {interface} of {node}, and not by Quorate; remove it there";
+        StrayUnit { unit: String, node: NodeId } =>
+            "{unit} already runs on {node}, and Quorate did not start it; run there: systemctl disable --now {unit}";
+        StrayUnitUnheard { unit: String, node: NodeId } =>
+            "{unit} ran on {node} without Quorate when that node was last heard; bring {node} back, fence it, or if you \
+             know that it is dead: quorate attest {node} --dead --reason WHY";
+        UnitUnchecked { unit: String, node: NodeId } => "{node} is checking whether {unit} already runs there";
+        UnitUnknown { unit: String, node: NodeId, why: String } =>
+            "{node} cannot tell whether {unit} already runs there: {why}; repair systemd or its bus on {node}";
         BecameExclusive { slot: SlotId, instances: usize } =>
             "{} became exclusive while {slot} had {instances} instances: none starts until one is left", slot.service;
         MakingRoom(node: NodeId, slots: Vec<SlotId>) =>
@@ -70,6 +78,8 @@ worded! {
         PhaseUnknown { node: NodeId, why: String } => "{node} cannot tell whether it runs: {why}";
         CannotRestart(node: NodeId, kind: ExecutorKind, cause: Unavailable) =>
             "{node} cannot start it again, because {kind} is unavailable there: {}; {}", cause.why, cause.remedy;
+        UnitStopping { unit: String, node: NodeId } =>
+            "systemd on {node} is stopping {unit}, which may take as long as its TimeoutStopSec allows";
         StuckOnDisk { slot: SlotId, node: NodeId, trouble: String } =>
             "{slot} has not ended, and {trouble}. If the process waits for that disk, it cannot be killed; repair the \
              disk, or power the host off: quorate fence {node} --reason WHY";

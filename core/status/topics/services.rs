@@ -239,7 +239,9 @@ pub(crate) fn word_failure(instance: &InstanceView) -> FittedText {
 
 fn word_service(narrator: &Narrator<'_>, service: &ServiceView) -> StatusLines {
     let name = &service.name;
-    let is_down = service.verdict.level == Severity::Critical;
+    let runs_twice = service.replicas.healthy > 0
+        && service.problems.iter().any(|problem| problem.kind == ProblemKind::StrayUnit);
+    let is_down = service.verdict.level == Severity::Critical && !runs_twice;
     let state = if is_down { "DOWN" } else { "DEGRADED" };
     let data = || narrator.view.data_of(name);
     let find_problem = |kind: ProblemKind| service.problems.iter().find(|problem| problem.kind == kind);
@@ -279,6 +281,9 @@ fn word_service(narrator: &Narrator<'_>, service: &ServiceView) -> StatusLines {
             VerdictWord::Misplaced => ("runs against a placement rule", word_health(service)),
             _ if service.addresses.iter().any(|address| address.trouble.is_some()) => {
                 ("has trouble with its address", forms!["Its clients may not reach it."])
+            }
+            _ if find_problem(ProblemKind::StrayUnit).is_some() => {
+                ("runs outside the cluster", forms!["Quorate will not stop that copy, or start another."])
             }
             _ if !is_down && find_problem(ProblemKind::NoAnswer).is_some() => {
                 ("does not answer other nodes", forms!["It runs, but its clients probably get no answer."])

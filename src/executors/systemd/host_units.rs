@@ -3,10 +3,16 @@
 
 use std::fs;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use quorate_host::ports::RunId;
+use quorate_model::observation::UnitFinding;
+use zbus::wire::OwnedObjectPath;
 
 use crate::systemd::bus::SystemdBus;
+
+const MARKS_ROOT: &str = "/run/quorate";
+const PROCESS_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Refuses a unit that is already active, or that anything other than this node could start.
 ///
@@ -25,11 +31,59 @@ pub(super) async fn check_unit(bus: &SystemdBus, name: &str) -> Result<(), Strin
     if let Some(why) = find_other_starter(bus, name).await.map_err(query_error)? {
         return Err(format!("spec.unit: {why}"));
     }
+    let remains: bool = bus.read_property(&unit, "Service", "RemainAfterExit").await.map_err(query_error)?;
+    if remains && is_oneshot(bus, &unit).await.map_err(query_error)? {
+        return Err(format!(
+            "spec.unit: {name} has Type=oneshot and RemainAfterExit=yes, so no process shows whether it runs; name the unit of the program itself"
+        ));
+    }
     let active: String = bus.read_property(&unit, "Unit", "ActiveState").await.map_err(query_error)?;
     if matches!(active.as_str(), "active" | "activating" | "reloading") {
         return Err(format!("spec.unit: {name} runs already, started by somebody else; stop it first"));
     }
     Ok(())
+}
+
+pub(super) async fn is_oneshot(bus: &SystemdBus, unit: &OwnedObjectPath) -> zbus::Result<bool> {
+    Ok(bus.read_property::<String>(unit, "Service", "Type").await? == "oneshot")
+}
+
+/// The start job of a oneshot unit lasts as long as its program, so such a unit counts as started once it has a process.
+/// For any other unit, this never returns.
+pub(super) async fn await_oneshot_process(bus: &SystemdBus, name: &str) -> u32 {
+    if let Ok(unit) = bus.manager().load_unit(name).await
+        && is_oneshot(bus, &unit).await.unwrap_or(false)
+    {
+        loop {
+            tokio::time::sleep(PROCESS_POLL_INTERVAL).await;
+            if let Ok(pid @ 1..) = bus.read_property::<u32>(&unit, "Service", "MainPID").await {
+                return pid;
+            }
+        }
+    }
+    std::future::pending().await
+}
+
+pub(super) async fn inspect_unit(bus: &SystemdBus, name: &str) -> zbus::Result<Option<UnitFinding>> {
+    // A run may begin or end while systemd answers, so the marks are read before and after.
+    let was_marked = is_marked(name);
+    let unit = bus.manager().load_unit(name).await?;
+    let active: String = bus.read_property(&unit, "Unit", "ActiveState").await?;
+    if !matches!(active.as_str(), "inactive" | "failed") && !was_marked && !is_marked(name) {
+        return Ok(Some(UnitFinding::Stray));
+    }
+    if bus.read_property::<String>(&unit, "Unit", "LoadState").await? != "loaded" {
+        return Ok(None);
+    }
+    Ok(find_other_starter(bus, name).await?.map(UnitFinding::OtherStarter))
+}
+
+/// True if any of the nodes on this host has started the unit.
+fn is_marked(name: &str) -> bool {
+    let owners = fs::read_dir(MARKS_ROOT).into_iter().flatten().flatten();
+    let mut marks =
+        owners.flat_map(|owner| UnitMarks::for_owner(&owner.file_name().to_string_lossy()).list_marks());
+    marks.any(|(_, unit)| unit == name)
 }
 
 /// Describes what else could start a unit, with a remedy. Returns `None` if only this node can.
@@ -69,7 +123,7 @@ pub(super) struct UnitMarks {
 impl UnitMarks {
     /// The marks of one node's runs. A reboot clears the marks and stops the units.
     pub(super) fn for_owner(owner: &str) -> Self {
-        Self { folder: PathBuf::from("/run/quorate").join(owner).join("units") }
+        Self { folder: PathBuf::from(MARKS_ROOT).join(owner).join("units") }
     }
 
     fn mark_path(&self, run: &RunId) -> PathBuf {

@@ -23,7 +23,7 @@ use quorate_host::ports::{
 };
 use quorate_host::system::Account;
 use quorate_model::effect::StartInstance;
-use quorate_model::observation::Unavailable;
+use quorate_model::observation::{Unavailable, UnitFinding};
 use quorate_model::spec::{ExecutorKind, UnitSource, UnitWorkload, Workload};
 use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
@@ -137,6 +137,18 @@ impl SystemdShared {
         })
     }
 
+    async fn inspect_host_unit(&self, name: &str) -> Option<UnitFinding> {
+        let why = match self.connect_bus().await {
+            Ok(bus) => match host_units::inspect_unit(&bus, name).await {
+                Ok(finding) => return finding,
+                Err(error) => self.drop_broken_bus(&error).await,
+            },
+            Err(why) => why,
+        };
+        // A host with another init runs no units. This is the test that sd_booted(3) makes.
+        Path::new("/run/systemd/system").exists().then_some(UnitFinding::Unknown(why))
+    }
+
     async fn prepare_start(&self, start: &StartInstance) -> Result<(), String> {
         let unit = unit_workload(start)?;
         match &unit.source {
@@ -187,13 +199,11 @@ impl SystemdShared {
                 marks
                     .insert(&run, name)
                     .map_err(|error| format!("cannot note down whose {name} is: {error}"))?;
-                self.check_started(
-                    &bus,
-                    bus.wait_for_job(manager.start_unit(name, "fail")).await,
-                    name,
-                    unit,
-                )
-                .await?;
+                let job = tokio::select! {
+                    job = bus.wait_for_job(manager.start_unit(name, "fail")) => job,
+                    pid = host_units::await_oneshot_process(&bus, name) => return Ok(Some(pid)),
+                };
+                self.check_started(&bus, job, name, unit).await?;
                 name.clone()
             }
         };
@@ -262,7 +272,12 @@ impl SystemdShared {
         // A unit counts as exited only once it is fully down, not while it is stopping or is active without a main
         // process.
         let sub: String = bus.read_property(&path, "Unit", "SubState").await.map_err(failed)?;
-        let remains_after_exit = active == "active" && sub == "exited" && is_transient;
+        let remains_after_exit = active == "active" && sub == "exited";
+        if remains_after_exit && !is_transient {
+            // With `RemainAfterExit=yes`, systemd would call the dead unit active for ever.
+            bus.manager().stop_unit(name, "replace").await.map_err(failed)?;
+            return Ok(EngineRunStage::Created);
+        }
         if !remains_after_exit && !matches!(active.as_str(), "inactive" | "failed") {
             return Ok(EngineRunStage::Created);
         }
@@ -282,6 +297,10 @@ impl SystemdShared {
         let status: i32 = bus.read_property(path, "Service", "ExecMainStatus").await?;
         let signal = CLD_KILLED.contains(&code).then_some(status);
         let code = if signal.is_none() && code != 0 { Some(status) } else { None };
+        // systemd forgets the exit code of an installed unit at once, unless the unit has failed.
+        let has_succeeded =
+            result == "success" && code.or(signal).is_none() && host_units::is_oneshot(bus, path).await?;
+        let code = if has_succeeded { Some(0) } else { code };
         Ok(EngineRunExit { code, signal, oom: result == "oom-kill", moved: false })
     }
 
@@ -464,6 +483,10 @@ impl Executor for SystemdExecutor {
         let since = if marked { UnitMarks::for_owner(owner).assigned_at(run) } else { None };
         let over = || self.shared.run_end_sender(run).subscribe();
         transient::is_journal_running().then(|| journal::stream_run_logs(unit, after, since, over()))
+    }
+
+    fn inspect_host_unit<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Option<UnitFinding>> {
+        self.shared.inspect_host_unit(name).boxed()
     }
 
     fn subscribe_changes(&self) -> watch::Receiver<u64> {

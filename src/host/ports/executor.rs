@@ -9,7 +9,7 @@ use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use quorate_model::effect::{StartInstance, StopInstance};
 use quorate_model::ids::{InstanceId, OperationId, SlotId, Token};
-use quorate_model::observation::{ExecutorFact, Health, InstanceUsage, SlotReport, Unavailable};
+use quorate_model::observation::{ExecutorFact, Health, InstanceUsage, SlotReport, Unavailable, UnitFinding};
 use quorate_model::primary::MemberOrder;
 use quorate_model::spec::ExecutorKind;
 use serde::{Deserialize, Serialize};
@@ -237,6 +237,10 @@ pub trait Executor: Send + Sync + 'static {
     /// The account that the engine's runs use, if it is not the node's.
     fn run_account(&self) -> Option<u32> {
         None
+    }
+    /// Looks whether the host runs an installed unit, or could run it, without a node.
+    fn inspect_host_unit<'a>(&'a self, _name: &'a str) -> BoxFuture<'a, Option<UnitFinding>> {
+        Box::pin(std::future::ready(None))
     }
     /// Returns the engine's images, if it runs containers.
     fn image_store(&self) -> Option<&dyn ImageStore> {

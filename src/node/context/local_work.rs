@@ -14,7 +14,7 @@ use quorate_host::ports::MigrationTarget;
 use quorate_model::ids::{BootId, NodeId, OperationId, SlotId};
 use quorate_model::lease::{LeaseRenewal, LeaseTerms};
 use quorate_model::observation::{
-    FencingReport, NodeReport, NodeUsage, SlotReport, TransferReport, Unavailable,
+    FencingReport, NodeReport, NodeUsage, SlotReport, TransferReport, Unavailable, UnitSurvey,
 };
 use quorate_model::spec::ExecutorKind;
 use quorate_model::units::Millis;
@@ -49,6 +49,7 @@ pub(crate) struct LocalWork {
     pub(crate) standbys: StandbyWork,
     pub(crate) tracker: Arc<WriteTracker>,
     pub(crate) supplies: quorate_supplies::SupplyBoard,
+    pub(crate) units: Mutex<Arc<UnitSurvey>>,
     pub(crate) usage: Mutex<NodeUsage>,
     pub(crate) transfers: Mutex<BTreeMap<OperationId, TransferReport>>,
     pub(crate) staged_manifests: StagedManifests,
@@ -82,6 +83,7 @@ impl LocalWork {
             deleted,
             standbys: StandbyWork::default(),
             supplies: Default::default(),
+            units: Mutex::default(),
             usage: Mutex::default(),
             transfers: Mutex::new(leftover_transfers),
             staged_manifests: Mutex::default(),
@@ -133,6 +135,7 @@ impl LocalWork {
             freezes: self.standbys.list_freezes(),
             first_copies: self.standbys.list_first_copies(),
             missed_write: self.tracker.missed_write().map(|missed| missed.place),
+            units: self.instances.as_ref().map(|_| lock(&self.units).clone()),
             supplies: self.instances.as_ref().map(|_| self.supplies.list_reports()),
             ..NodeReport::new(node, boot)
         }

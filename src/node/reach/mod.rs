@@ -13,6 +13,7 @@ mod protocol;
 pub(super) mod service_watch;
 mod strain_meter;
 mod takeover_watch;
+pub(super) mod unit_watch;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -16,6 +16,7 @@ mod fault_moves;
 mod fencing;
 mod full_disks;
 mod holds;
+mod host_units;
 mod job_slots;
 mod jobs;
 mod large;
