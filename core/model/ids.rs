@@ -300,6 +300,16 @@ pub struct Endpoint {
 }
 
 impl Endpoint {
+    /// The API port of a node on each of its segments. A node publishes that port with the host of its first segment,
+    /// unless it listens only on some other address; the result is then empty.
+    pub fn list_for_api(api_address: &str, endpoints: &[Self]) -> Vec<Self> {
+        let port = api_address.rsplit_once(':').and_then(|(_, port)| port.parse::<u16>().ok());
+        let Some(port) = port else { return Vec::new() };
+        let mut all = Vec::from_iter(endpoints.iter().map(|endpoint| Self { port, ..endpoint.clone() }));
+        all.dedup_by(|next, kept| next.host == kept.host);
+        if all.first().is_some_and(|first| first.address() == api_address) { all } else { Vec::new() }
+    }
+
     /// The address to dial: `host:port`, with brackets around an IPv6 address.
     pub fn address(&self) -> String {
         let Self { host, port, .. } = self;

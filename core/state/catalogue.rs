@@ -9,6 +9,7 @@ use quorate_model::observation::{Health, InstancePhase, Observed};
 use quorate_model::primary::MemberProblemKind;
 use quorate_model::routes::{Route, list_routes};
 use quorate_model::session::SessionRecord;
+use quorate_model::spec::{ServiceSpec, Workload};
 use quorate_model::units::Millis;
 use serde::Serialize;
 
@@ -39,6 +40,8 @@ pub enum Absence {
     NotKnown,
     /// It is a member that neither is the primary nor has caught up with one.
     LacksRole,
+    /// Its address is on a segment over which this node does not reach its node.
+    DeadLink,
     Other,
 }
 
@@ -84,6 +87,13 @@ pub fn list_hosts(state: &State) -> BTreeSet<String> {
     let deployed = state.services.values().filter(|service| !service.is_job());
     let routes = deployed.flat_map(|service| list_routes(&service.spec.labels));
     routes.filter(Route::has_name).map(|route| route.host).collect()
+}
+
+/// False if the service's file binds its main port to one address.
+fn may_listen_everywhere(spec: &ServiceSpec, drawn: &[u16]) -> bool {
+    let bound = spec.list_host_ports(drawn).into_iter().next().and_then(|(_, port)| port.address);
+    matches!(bound.as_deref(), None | Some("0.0.0.0" | "::"))
+        && !crate::entrances::is_only_on_node_address(spec)
 }
 
 /// The catalogue at one moment.
@@ -206,6 +216,7 @@ impl<'a> Catalogue<'a> {
     fn list_instances(&self, service: &ServiceRecord, suspects: &Suspects<'_>) -> Listing {
         let name = &service.spec.name;
         let mut listing = Listing::default();
+        let mut cut_off: Vec<ServiceEndpoint> = Vec::new();
         let leader = self
             .state
             .sessions_of(name)
@@ -247,7 +258,16 @@ impl<'a> Catalogue<'a> {
                     tags.retain(|tag| !ROLE_TAGS.iter().any(|role| tag.eq_ignore_ascii_case(role)));
                     tags.push(ROLE_TAGS[usize::from(self.state.is_primary(slot, claim))].to_owned());
                 }
-                listing.endpoints.push(ServiceEndpoint {
+                let (host, list) = match self.find_detour(node, &host) {
+                    None => (host, &mut listing.endpoints),
+                    Some(_) if !may_listen_everywhere(spec, drawn) => (host, &mut cut_off),
+                    // An engine publishes on every address, but a program may listen only on `HOST`.
+                    Some(other) if matches!(spec.workload, Workload::Container(_)) => {
+                        (other, &mut listing.endpoints)
+                    }
+                    Some(other) => (other, &mut cut_off),
+                };
+                list.push(ServiceEndpoint {
                     id,
                     node: Some(node.clone()),
                     host,
@@ -258,9 +278,35 @@ impl<'a> Catalogue<'a> {
                 });
             }
         }
+        // A doubtful endpoint is better than none, also for a caller who asks for a tag such as `primary`.
+        let (replaced, needed): (Vec<_>, Vec<_>) = cut_off
+            .into_iter()
+            .partition(|doubtful| listing.endpoints.iter().any(|other| other.tags == doubtful.tags));
+        listing.endpoints.extend(needed);
+        for endpoint in replaced {
+            let why = format!("{} does not reach its node on the segment of its address", self.observed.me);
+            listing.absent.push((endpoint.id, Absence::DeadLink, why));
+        }
         let has_unknown = listing.absent.iter().any(|(_, kind, _)| *kind == Absence::NotKnown);
         listing.is_stale |= has_unknown && listing.endpoints.is_empty();
         listing
+    }
+
+    /// Returns another address of the node, if this node's probes fail at `host` and are answered there.
+    fn find_detour(&self, node: &NodeId, host: &str) -> Option<String> {
+        let own = self.observed.reach.rows.get(&self.observed.me).filter(|known| !known.calm)?;
+        let endpoints = &self.state.nodes.get(node)?.facts.endpoints;
+        let mut is_down = false;
+        let mut detour = None;
+        for link in own.row.links.iter().filter(|link| link.to == *node) {
+            let Some(endpoint) = endpoints.iter().find(|it| it.segment == link.segment) else { continue };
+            if endpoint.host == host {
+                is_down |= !link.ok && link.misses > 0;
+            } else if link.ok && link.misses == 0 {
+                detour = detour.or(Some(&endpoint.host));
+            }
+        }
+        detour.filter(|_| is_down).cloned()
     }
 
     /// True if `host` is a loopback address of another host. A caller that dialled it would reach its own host instead.

@@ -110,8 +110,7 @@ async fn ask_members(request: &Request<'_>, log: &SurvivorLog) -> Vec<MemberStat
     let others = log.nodes.iter().filter(|node| node.keeps_log && node.name != request.me);
     let calls = others.map(|node| async move {
         let answer = async {
-            read_raft_status(&mut ApiClient::new(vec![node.api_address.clone()], request.secret.clone())?)
-                .await
+            read_raft_status(&mut ApiClient::new(node.api_addresses.clone(), request.secret.clone())?).await
         };
         MemberStatus { node: node.name.clone(), answer: answer.await }
     });
@@ -274,8 +273,8 @@ async fn request_agreement(
     let last = log.last;
     let mut agreed: Vec<&NodeId> = Vec::new();
     for node in args.survivors.iter().filter(|node| *node != me) {
-        let api = log.find_node(node).map(|known| known.api_address.clone()).unwrap_or_default();
-        let mut client = ApiClient::new(vec![api], secret.clone())?;
+        let api = log.find_node(node).map(|known| known.api_addresses.clone()).unwrap_or_default();
+        let mut client = ApiClient::new(api, secret.clone())?;
         let request = proto::AgreeRequest {
             confirm: log.cluster_name.clone(),
             reason: reason.to_owned(),

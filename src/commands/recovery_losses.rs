@@ -88,7 +88,7 @@ mod tests {
     fn two_hosts(has_state: bool) -> SurvivorLog {
         let node = |name: &str| KnownNode {
             name: name.parse().unwrap(),
-            api_address: String::new(),
+            api_addresses: Vec::new(),
             is_voter: name == "n1",
             keeps_log: true,
             is_cell: false,

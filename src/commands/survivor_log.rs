@@ -3,7 +3,7 @@
 
 use quorate_cli::client::{ApiClient, write_call};
 use quorate_cli::fetch::fetch_view;
-use quorate_model::ids::NodeId;
+use quorate_model::ids::{Endpoint, NodeId};
 use quorate_node::recovery::offline_recovery::StoppedNode;
 use quorate_proto as proto;
 use quorate_proto::cluster_service_client::ClusterServiceClient;
@@ -27,7 +27,7 @@ pub(super) struct SurvivorLog {
 #[derive(Debug)]
 pub(super) struct KnownNode {
     pub name: NodeId,
-    pub api_address: String,
+    pub api_addresses: Vec<String>,
     pub is_voter: bool,
     pub keeps_log: bool,
     pub is_cell: bool,
@@ -43,13 +43,19 @@ pub(super) struct KnownInstance {
     pub has_state: bool,
 }
 
+/// A voter that has only lost its first segment must not be taken for dead.
+fn list_api_addresses(published: &str, endpoints: &[Endpoint]) -> Vec<String> {
+    let all = Endpoint::list_for_api(published, endpoints);
+    std::iter::once(published.to_owned()).chain(all.iter().skip(1).map(Endpoint::address)).collect()
+}
+
 impl SurvivorLog {
     pub(super) fn of_stopped_node(stopped: &StoppedNode) -> Self {
         let state = stopped.cluster_state();
         let log = stopped.log_contents();
         let nodes = state.nodes.iter().map(|(name, record)| KnownNode {
             name: name.clone(),
-            api_address: record.facts.api_address.clone(),
+            api_addresses: list_api_addresses(&record.facts.api_address, &record.facts.endpoints),
             is_voter: log.voters.contains(&record.raft_id.0),
             keeps_log: record.keeps_log(),
             is_cell: record.facts.is_cell(),
@@ -82,7 +88,10 @@ impl SurvivorLog {
         let number = |key: &str| status[key].as_u64().unwrap_or_default();
         let nodes = view.nodes.values().map(|node| KnownNode {
             name: node.name.clone(),
-            api_address: node.endpoints.get("grpc").cloned().unwrap_or_default(),
+            api_addresses: list_api_addresses(
+                node.endpoints.get("grpc").map_or("", String::as_str),
+                &node.segments,
+            ),
             is_voter: node.voter,
             keeps_log: !node.agent && !node.cell,
             is_cell: node.cell,

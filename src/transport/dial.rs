@@ -7,9 +7,9 @@ use std::io;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
+use futures::{FutureExt, StreamExt};
 use http::Uri;
 use hyper_util::rt::TokioIo;
 use quorate_host::lock::lock;
@@ -27,7 +27,7 @@ use crate::address_overrides::AddressOverrides;
 use crate::peer_stream::PeerStream;
 use crate::probe_socket::ProbeSocket;
 use crate::segment_routing::{CancellableSocket, SegmentRoutes};
-use crate::tls::{MaybeTlsStream, TlsDialer};
+use crate::tls::{MaybeTlsStream, TlsChannelConnector, TlsDialer};
 
 /// A connection to a peer; calls on it carry the cluster secret.
 pub type PeerChannel = InterceptedService<Channel, SecretInterceptor>;
@@ -57,6 +57,16 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// A connection is closed after this many consecutive unanswered calls that span at least twice `max_silence`.
 const MAX_UNANSWERED: u32 = 3;
 
+/// The ways to the API port of a node that is on several segments. It changes whenever one of them breaks or recovers.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ApiRoute {
+    working: Vec<Endpoint>,
+    broken: Vec<Endpoint>,
+}
+
+/// By the published address of an API port: its node, and that port on each segment.
+type ApiPorts = BTreeMap<String, (u64, Vec<Endpoint>)>;
+
 /// The dial table of a node, and its connections. Clones share both.
 #[derive(Clone)]
 pub struct Dialer(Arc<DialerState>);
@@ -71,6 +81,7 @@ pub(super) struct DialerState {
     tls: TlsDialer,
     address_overrides: AddressOverrides,
     endpoints: Mutex<BTreeMap<u64, Arc<[Endpoint]>>>,
+    api_ports: Mutex<ApiPorts>,
     /// Peers that reported addresses other than those set for them, as `[outdated, current]`.
     moved_peers: Mutex<BTreeMap<u64, [Arc<[Endpoint]>; 2]>>,
     channels: Mutex<BTreeMap<(u64, TrafficClass), PeerChannel>>,
@@ -131,6 +142,7 @@ impl Dialer {
             secret,
             address_overrides,
             endpoints,
+            api_ports: Mutex::default(),
             moved_peers: Mutex::default(),
             channels,
             streams,
@@ -235,6 +247,38 @@ impl Dialer {
             )
         });
         peer_channel.clone()
+    }
+
+    /// Replaces the known API ports. Each node's published address comes first.
+    pub fn set_api_ports(&self, nodes: impl Iterator<Item = (u64, Vec<Endpoint>)>) {
+        let with_choice = nodes.filter(|(_, endpoints)| endpoints.len() > 1);
+        *lock(&self.0.api_ports) =
+            with_choice.map(|(peer, endpoints)| (endpoints[0].address(), (peer, endpoints))).collect();
+    }
+
+    /// `None` if the published address is the only way there.
+    pub fn find_api_route(&self, address: &str) -> Option<ApiRoute> {
+        let (peer, endpoints) = lock(&self.0.api_ports).get(address)?.clone();
+        let routes = lock(&self.0.segment_routes);
+        let (broken, working) =
+            endpoints.into_iter().partition(|endpoint| routes.is_broken(peer, &endpoint.segment));
+        Some(ApiRoute { working, broken })
+    }
+
+    /// Returns a connector that chooses among the segments as those of the traffic classes do. Its connections are not
+    /// closed when probes fail, because a large copy may itself be what crowds the probes out.
+    pub fn api_connector(&self, route: ApiRoute) -> TlsChannelConnector {
+        let inner = self.0.clone();
+        let endpoints = [route.working, route.broken].concat();
+        service_fn(Box::new(move |_: Uri| {
+            let inner = inner.clone();
+            let endpoints = endpoints.clone();
+            async move {
+                let (stream, endpoint) = connect_first(&endpoints, &inner.address_overrides).await?;
+                io::Result::Ok(TokioIo::new(inner.encrypt(stream, &endpoint).await?))
+            }
+            .boxed()
+        }))
     }
 
     /// Closes the connection of a traffic class. The next connection prefers another segment, if there is one.

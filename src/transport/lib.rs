@@ -35,7 +35,7 @@ pub use client_channel::connect_client;
 pub use cluster_ca::{export_ca_keys, inherit_ca_keys, resume_rotation, update_ca_file};
 pub use cluster_secret::{ClusterSecret, SecretError};
 pub use datagram::DatagramSocket;
-pub use dial::{Dialer, PeerChannel, TrafficClass};
+pub use dial::{ApiRoute, Dialer, PeerChannel, TrafficClass};
 pub use epoch::LocalEpoch;
 pub use peer_service::peer_service;
 pub use plain_callers::plain_callers;

@@ -49,6 +49,10 @@ impl SegmentRoutes {
         ordered
     }
 
+    pub fn is_broken(&self, peer: u64, segment: &Segment) -> bool {
+        self.broken_segments.contains(&(peer, segment.clone()))
+    }
+
     /// Notes a traffic class's new connection.
     pub fn register_connection(
         &mut self,

@@ -17,5 +17,6 @@ mod leaders;
 pub mod postgres;
 pub mod primaries;
 pub mod rig;
+mod segments;
 mod soak;
 mod split;

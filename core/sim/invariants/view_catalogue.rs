@@ -48,8 +48,9 @@ pub(super) fn check_catalogue(look: &Look<'_>) -> CheckResult {
                 host.guard_state.registry.get(&past.slot).is_none_or(|run| run.end_reason.is_some());
             let is_absent_as =
                 |wanted| listing.absent.iter().any(|(id, kind, _)| *id == slot && *kind == wanted);
-            // An instance whose engine hangs is left out as not known, as long as other endpoints remain.
-            let is_marked = !listing.endpoints.is_empty() && is_absent_as(Absence::NotKnown);
+            // An instance whose engine hangs or whose segment is down is left out, as long as other endpoints remain.
+            let is_marked = !listing.endpoints.is_empty()
+                && (is_absent_as(Absence::NotKnown) || is_absent_as(Absence::DeadLink));
             // A member is also left out while it is neither the primary nor a replica that has caught up.
             let lacks_role = look.state.primaries.contains_key(name) && is_absent_as(Absence::LacksRole);
             if is_wanted

@@ -37,7 +37,8 @@ impl Peers {
         leader_queue: LeaderQueue,
         overrides: &AddressOverrides,
     ) -> Self {
-        let clients = PeerClients::new(secret.clone(), overrides.clone(), dialer.tls().clone());
+        let clients = PeerClients::new(secret.clone(), overrides.clone(), dialer.tls().clone())
+            .with_segments_of(&dialer);
         Self {
             secret,
             epoch,

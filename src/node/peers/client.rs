@@ -1,5 +1,6 @@
 //! Connections to other nodes for everything but Raft. Members are dialled by Raft id through the dial table. Joins and
-//! bulk calls on the API port are dialled by address. Calls carry the cluster's secret, except on a bare channel.
+//! bulk calls on the API port are dialled by address, the latter over any segment of their node that works.
+//! Calls carry the cluster's secret, except on a bare channel.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -11,8 +12,8 @@ use quorate_proto::cluster::Packet;
 use quorate_proto::cluster::bulk_client::BulkClient;
 use quorate_proto::cluster::cluster_client::ClusterClient;
 use quorate_transport::{
-    AddressOverrides, ClusterSecret, Dialer, PeerChannel, SecretInterceptor, TlsDialer, TrafficClass,
-    WrongSecret,
+    AddressOverrides, ApiRoute, ClusterSecret, Dialer, PeerChannel, SecretInterceptor, TlsDialer,
+    TrafficClass, WrongSecret,
 };
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -35,7 +36,9 @@ pub(crate) struct PeerClients {
     secret: ClusterSecret,
     tls: TlsDialer,
     address_overrides: AddressOverrides,
-    channels: Mutex<BTreeMap<String, Channel>>,
+    /// `None` for clients that only dial the addresses they are given, as during a join.
+    dialer: Option<Dialer>,
+    channels: Mutex<BTreeMap<String, (Option<ApiRoute>, Channel)>>,
 }
 
 #[derive(Debug, Clone, thiserror::Error)]
@@ -53,7 +56,15 @@ pub(crate) enum CallError {
 
 impl PeerClients {
     pub(crate) fn new(secret: ClusterSecret, address_overrides: AddressOverrides, tls: TlsDialer) -> Self {
-        Self { secret, tls, address_overrides, channels: Mutex::default() }
+        Self { secret, tls, address_overrides, dialer: None, channels: Mutex::default() }
+    }
+
+    pub(crate) fn with_segments_of(self, dialer: &Dialer) -> Self {
+        Self { dialer: Some(dialer.clone()), ..self }
+    }
+
+    fn find_route(&self, address: &str) -> Option<ApiRoute> {
+        self.dialer.as_ref()?.find_api_route(address)
     }
 
     pub(crate) fn peer_channel(&self, address: &str) -> Result<PeerChannel, CallError> {
@@ -63,11 +74,15 @@ impl PeerClients {
     /// Returns a channel without the secret, for forwarding calls of other clients. Those must not gain the secret's
     /// rights.
     pub(crate) fn bare_channel(&self, address: &str) -> Result<Channel, CallError> {
+        let route = self.find_route(address);
         let mut channels = lock(&self.channels);
-        if let Some(known) = channels.get(address) {
+        // After a change of the route, a new call must not wait on a connection that may be dead.
+        if let Some((_, known)) = channels.get(address).filter(|(made_for, _)| *made_for == route) {
             return Ok(known.clone());
         }
-        Ok(channels.entry(address.to_owned()).or_insert(self.own_bare_channel(address)?).clone())
+        let channel = self.own_bare_channel(address)?;
+        channels.insert(address.to_owned(), (route, channel.clone()));
+        Ok(channel)
     }
 
     /// Like [`Self::own_bare_channel`], with the secret.
@@ -89,6 +104,12 @@ impl PeerClients {
             .connect_timeout(CONNECT_TIMEOUT)
             .http2_keep_alive_interval(Duration::from_secs(5))
             .keep_alive_timeout(Duration::from_secs(5));
+        if let Some((dialer, route)) = self.dialer.as_ref().zip(self.find_route(address)) {
+            // Nobody probes the links of agents, so only pings show that an idle connection has lost its segment.
+            return Ok(target
+                .keep_alive_while_idle(true)
+                .connect_with_connector_lazy(dialer.api_connector(route)));
+        }
         let dialled = self.address_overrides.dial_address(address);
         Ok(target.connect_with_connector_lazy(self.tls.connector_to(address, dialled)))
     }

@@ -44,13 +44,13 @@ impl AddressSync {
             self.members = members;
         }
         self.context.peers.requires_tls.store(state.requires_encryption, Ordering::Relaxed);
-        self.note_encrypting_nodes(state);
+        self.note_node_addresses(state);
         self.update_member_address(state);
         self.apply_raft_timing(state);
     }
 
-    /// Updates the addresses that the dialer must reach with TLS: those of all nodes since release 0.2.
-    fn note_encrypting_nodes(&mut self, state: &State) {
+    /// Updates the dialer's API ports, and the addresses that it must reach with TLS: those of all nodes since release 0.2.
+    fn note_node_addresses(&mut self, state: &State) {
         if self.seen_nodes.replace(state.nodes.hash()) == Some(state.nodes.hash()) {
             return;
         }
@@ -60,9 +60,14 @@ impl AddressSync {
             .filter(|record| FeatureLevel::of_release(&record.facts.release).has_tls())
             .map(|record| &record.facts);
         let addresses = encrypting.flat_map(|facts| {
-            facts.endpoints.iter().map(Endpoint::address).chain([facts.api_address.clone()])
+            let api = Endpoint::list_for_api(&facts.api_address, &facts.endpoints);
+            let all = facts.endpoints.iter().cloned().chain(api);
+            all.map(|endpoint| endpoint.address()).chain([facts.api_address.clone()])
         });
         self.context.peers.dialer.tls().set_encrypting(addresses.collect());
+        self.context.peers.dialer.set_api_ports(state.nodes.values().map(|record| {
+            (record.raft_id.0, Endpoint::list_for_api(&record.facts.api_address, &record.facts.endpoints))
+        }));
     }
 
     /// On the leader, updates Raft's address of one node that has moved.
