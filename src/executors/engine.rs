@@ -25,6 +25,8 @@ pub(super) struct EngineStatus {
     pub(super) last_version: String,
     pub(super) log_collectors: BTreeMap<RunId, LogCollector>,
     pub(super) asked_to_stop: Vec<RunId>,
+    /// Since when each container has lacked the process that its engine names.
+    pub(super) dead_since: BTreeMap<RunId, Instant>,
     pub(super) last_listed: Option<Instant>,
     /// True if the engine still has runs that should have been removed.
     pub(super) has_leftovers: bool,

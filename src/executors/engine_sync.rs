@@ -35,6 +35,7 @@ use quorate_model::observation::{InstancePhase, InstanceReport, Unavailable};
 use quorate_model::units::Millis;
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::dead_containers::remove_if_dead;
 use crate::engine::TrackedEngine;
 use crate::instances::InstancesShared;
 use crate::inventory::InstanceInventory;
@@ -398,6 +399,9 @@ async fn sync_runs(
             continue;
         }
         sync_run(shared, engine, run, item, found.get(run)).await;
+        if let Some(found) = found.get(run) {
+            remove_if_dead(shared, engine, found).await;
+        }
     }
     let is_wanted =
         |run: &RunId| held.contains_key(run) || shared.lock_inventory().starts_in_progress.contains_key(run);
@@ -412,14 +416,17 @@ async fn sync_runs(
         let mut known = engine.lock_status();
         known.has_leftovers = found.keys().any(|run| !held.contains_key(run));
         known.log_collectors.retain(|run, _| held.contains_key(run));
+        known.dead_since.retain(|run, _| held.contains_key(run));
         known.asked_to_stop.retain(|run| held.contains_key(run));
     }
     let kind = engine.kind();
     let mut inventory = shared.lock_inventory();
-    let InstanceInventory { engine_runs: all, starts, failed_starts: failed, .. } = &mut *inventory;
+    let InstanceInventory { engine_runs: all, starts, failed_starts: failed, stuck_runs, .. } =
+        &mut *inventory;
     failed.retain(|run, _| held.contains_key(run));
     let of_kind =
         |run: &RunId| starts.get(&run.instance).is_none_or(|item| item.spec.workload.executor_kind() == kind);
+    stuck_runs.retain(|run, _| !of_kind(run) || held.contains_key(run));
     all.retain(|run, _| !of_kind(run));
     all.extend(found);
 }

@@ -53,6 +53,8 @@ pub(super) struct InstanceInventory {
     /// Failed starts that may have left something in their engine, each with its error.
     pub(super) failed_starts: BTreeMap<RunId, String>,
     pub(super) engine_runs: BTreeMap<RunId, EngineRun>,
+    /// Dead containers that their engine does not remove, each with the cause and the remedy.
+    pub(super) stuck_runs: BTreeMap<RunId, String>,
     pub(super) last_outputs: LastOutputs,
     /// Engines that do not answer, and why.
     pub(super) unavailable_engines: BTreeMap<ExecutorKind, String>,
@@ -145,6 +147,9 @@ impl InstanceInventory {
             if let Some((health, detail)) = &found.health {
                 (instance.health, instance.detail) = (*health, InstanceDetail::Message(detail.clone()));
             }
+        }
+        if let Some(why) = self.stuck_runs.get(&run).filter(|_| instance.phase.may_run()) {
+            instance.phase = InstancePhase::Unknown(why.clone());
         }
         let kind = self.starts.get(&instance.id).map(|start| start.spec.workload.executor_kind());
         let Some(why) = kind.and_then(|kind| self.unavailable_engines.get(&kind)) else { return };

@@ -11,6 +11,7 @@ mod accept_queues;
 mod addresses;
 mod certificate_watch;
 mod container;
+mod dead_containers;
 mod engine;
 mod engine_sync;
 mod exec;

@@ -6,10 +6,11 @@ use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::{Path, PathBuf};
 
 /// The drop-ins, from the folder of units. Their names sort first, so that an administrator's own take precedence.
-pub(super) const DROP_INS: [&str; 3] = [
+pub(super) const DROP_INS: [&str; 4] = [
     "quorate.service.d/00-quorate.conf",
     "quorate.slice.d/00-quorate.conf",
     "quorate-.slice.d/00-quorate.conf",
+    "user@.service.d/00-quorate.conf",
 ];
 
 const DROP_IN_HEAD: &str =
@@ -60,8 +61,8 @@ fn quote(path: &Path) -> String {
 }
 
 /// Returns the texts of [`DROP_INS`], for a node that needs these folders.
-pub(super) fn drop_in_texts(folders: &[PathBuf]) -> [String; 3] {
-    [order_text(folders) + WEIGHTS, slice_text(), slice_text()]
+pub(super) fn drop_in_texts(folders: &[PathBuf]) -> [String; 4] {
+    [order_text(folders) + WEIGHTS, slice_text(), slice_text(), user_manager_text()]
 }
 
 /// systemd stops units in the reverse of their order, so the node hands over while all of these still work. `After=`
@@ -84,6 +85,11 @@ Wants=virt-guest-shutdown.target
 {}",
         mounts.concat()
     )
+}
+
+/// A rootless engine and its containers end with the manager of their account, so that has to outlast the hand-over.
+fn user_manager_text() -> String {
+    format!("{DROP_IN_HEAD}\n[Unit]\nBefore=quorate.service\n")
 }
 
 /// By default, systemd stops a slice as soon as a shutdown begins, and with it the containers and machines inside.

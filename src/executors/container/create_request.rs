@@ -33,7 +33,15 @@ pub(super) fn build_create_body(
     environment: &RunEnvironment,
     volumes: &[VolumeFolder<'_>],
 ) -> ContainerCreateBody {
-    let limits = spec.limits;
+    let mut limits = spec.limits;
+    // Without the controller, the runtime of a rootless engine fails the start instead of ignoring the limit.
+    if engine.rootless.is_some() {
+        let EnforcedLimits { cpu, memory, pids, .. } = engine.enforced_limits;
+        limits.cpu = limits.cpu.filter(|_| cpu);
+        limits.memory = limits.memory.filter(|_| memory);
+        limits.memory_high = limits.memory_high.filter(|_| memory);
+        limits.pids = limits.pids.filter(|_| pids);
+    }
     let disks = if engine.enforced_limits.io {
         find_disk_devices(&[&engine.data_root, &environment.instance_folder])
     } else {
@@ -44,8 +52,11 @@ pub(super) fn build_create_body(
     let stays_here = |volume: &&Volume| volume.from.is_none() && start.spec.state.dir.is_none();
     let local_volumes =
         volumes.iter().map(|folder| folder.volume).filter(stays_here).map(describe_local_volume);
-    let unenforced: Vec<String> =
-        unenforced_limits(&limits, enforced).into_iter().map(str::to_owned).chain(local_volumes).collect();
+    let unenforced: Vec<String> = unenforced_limits(&spec.limits, enforced)
+        .into_iter()
+        .map(str::to_owned)
+        .chain(local_volumes)
+        .collect();
     if !unenforced.is_empty() {
         all_labels.insert(UNENFORCED_LABEL.to_owned(), unenforced.join(","));
     }

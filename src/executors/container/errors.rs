@@ -86,6 +86,12 @@ fn explain_start_message(message: &str, spec: &ContainerWorkload) -> String {
         let field = if has(&["no command"]) { "command" } else { "cpu_limit" };
         return format!("spec.{field}: {short}");
     }
+    // Podman calls every missing file a command that was not found, also that of a controller.
+    if has(&["/sys/fs/cgroup", "cgroup config", "memory.max", "memory.swap.max", "cpu.max", "pids.max"]) {
+        return format!(
+            "the engine cannot set up the container's control group: {short}; delegate that controller to the engine's account, or remove the limit"
+        );
+    }
     if has(&[
         "executable file not found",
         "executable file `",

@@ -1,7 +1,7 @@
 //! Engines that crash, hang or answer too late. The tests that disturb an engine use a private daemon.
 
 use quorate_host::ports::ExecutorError;
-use quorate_host::system::boot_now;
+use quorate_host::system::{ProcessStat, boot_now};
 use quorate_model::effect::Isolation;
 use quorate_model::observation::{ExitKind, Health, InstancePhase};
 use quorate_model::units::Millis;
@@ -9,7 +9,7 @@ use rustix::process::Signal;
 use serde_json::json;
 
 use super::{Bed, Engine, Kind};
-use crate::rig::{alive, stop, until, until_so};
+use crate::rig::{alive, signal_process, stop, until, until_so};
 
 async fn own() -> Bed {
     Bed::over(Kind::Docker, Some(Engine::own_docker().await)).await
@@ -25,6 +25,19 @@ async fn a_docker_killed_under_load_loses_and_doubles_nothing() {
 async fn a_podman_killed_under_load_loses_and_doubles_nothing() {
     let bed = Bed::with_long_lease(Kind::Podman).await;
     killed_under_load(bed).await;
+}
+
+pub async fn one_that_dies_with_its_monitor_is_dead(kind: Kind) {
+    let bed = Bed::with_long_lease(kind).await;
+    bed.start(&bed.plain("web", "1.5", "exec sleep 1000")).await.unwrap();
+    let pid = bed.running("web").await;
+    let monitor = ProcessStat::read(pid).unwrap().parent;
+    assert_eq!(std::fs::read_to_string(format!("/proc/{monitor}/comm")).unwrap(), "conmon\n");
+    signal_process(monitor, Signal::KILL);
+    until_so("the monitor is gone", || !alive(monitor)).await;
+    signal_process(pid, Signal::KILL);
+    assert_ne!(bed.exited("web").await.kind, ExitKind::Completed);
+    bed.nothing_left().await;
 }
 
 async fn killed_under_load(mut bed: Bed) {

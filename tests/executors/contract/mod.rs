@@ -87,6 +87,7 @@ contract! {
         refusals::each_names_its_field_and_leaves_nothing
         pulls::it_is_pulled_with_the_login_of_its_repository;
     Rootless rootless:
+        faults::one_that_dies_with_its_monitor_is_dead
         exec::a_command_has_its_streams_and_ends_with_its_caller_or_instance
         stacks::a_volume_is_filled_from_the_image_once_and_can_be_shared
         stacks::a_volume_of_the_image_outlives_its_container_if_asked_to
