@@ -29,8 +29,13 @@ def answer(request):
     if call == "check_node":
         return check(request["config"].get("targets", "").split(), seconds)
     if call == "check":
-        own_port = data.get("environment", {}).get("PORT", "")
-        return check(data.get("arguments") or [f"localhost:{own_port}"], seconds)
+        if data.get("arguments"):
+            return check(data["arguments"], seconds)
+        environment = data.get("environment", {})
+        port = environment.get("PORT", "")
+        # A service may listen only on the address that it was given, or only on loopback.
+        outcome = check([f"{environment.get('HOST') or 'localhost'}:{port}"], seconds / 2)
+        return outcome if outcome["healthy"] else check([f"localhost:{port}"], seconds / 2)
     sys.exit(f"no call {call}")
 
 
