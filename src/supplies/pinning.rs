@@ -1,6 +1,7 @@
 //! Records in each deployed container service which image its tag names. Nodes find that out, not the client, so it
 //! works from any client and from a machine without an engine.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -131,15 +132,23 @@ fn choose_source(state: &State, file: &[Arc<ServiceSpec>], spec: &ServiceSpec, p
 
 async fn resolve_tag(node: &dyn SupplyNode, lookup: &TagLookup) -> Result<ImagePin, String> {
     let image = &lookup.image;
-    let engines = survey_engines(node, image).await;
+    let mut engines = survey_engines(node, image).await;
     if engines.is_empty() {
         return Err("no node's engine answers".to_owned());
     }
+    drop_unconfirmed_digests(node, image, &mut engines).await;
     if let Some(held) = choose_held_image(node.own_name(), lookup, &engines) {
         return Ok(pin_held_image(node, &engines, image, held).await);
     }
     if image.pull == PullPolicy::Never {
         return Err("no node has it, and pull is never".to_owned());
+    }
+    if lookup.recorded.as_ref().is_some_and(|pin| pin.digest.is_none())
+        && find_newest(&engines, |_| true).is_none()
+    {
+        return Err(
+            "it was built on a node, and no node that answers has the tag now; build it again, or pull it on a node to change to a registry's image".to_owned(),
+        );
     }
     let why = match pin_from_registry(node, &engines, image).await {
         Ok(pin) => return Ok(pin),
@@ -150,11 +159,56 @@ async fn resolve_tag(node: &dyn SupplyNode, lookup: &TagLookup) -> Result<ImageP
         // The tag in an engine may be older than the recorded image, which was pulled by its digest.
         let pinned = WantedImage { pin: Some(recorded.clone()), ..image.clone() };
         let holders = survey_engines(node, &pinned).await;
-        if find_newest(&holders, |_| true).is_none_or(|current| current.created >= held.created) {
+        // A recorded image that nobody has or can pull is worth less than any other.
+        if find_newest(&holders, |_| true)
+            .map_or(recorded.is_pullable, |current| current.created >= held.created)
+        {
             return Err(why);
         }
     }
     Ok(ImagePin { digest: held.digest.clone(), id: Some(held.id.clone()), is_pullable: false })
+}
+
+/// Afterwards, an image has a digest only if a registry has it. If a registry is merely down, its image counts as built
+/// here, which makes the nodes copy it. The next `--pull` asks again.
+async fn drop_unconfirmed_digests(
+    node: &dyn SupplyNode,
+    image: &WantedImage,
+    engines: &mut [SurveyedEngine],
+) {
+    let mut questions = BTreeMap::new();
+    for engine in engines.iter() {
+        if let Some(HeldImage { digest: Some(digest), has_unproven_digest: true, .. }) = &engine.held {
+            questions
+                .entry(digest.clone())
+                .or_insert_with(|| confirm_digest(node, engine.node.clone(), image, digest.clone()));
+        }
+    }
+    let confirmed = join_all(questions.into_values()).await;
+    for held in engines.iter_mut().filter_map(|engine| engine.held.as_mut()) {
+        if held.has_unproven_digest && !confirmed.contains(&held.digest) {
+            held.digest = None;
+        }
+    }
+}
+
+async fn confirm_digest(
+    node: &dyn SupplyNode,
+    holder: NodeId,
+    image: &WantedImage,
+    digest: String,
+) -> Option<String> {
+    // Podman puts its builds under `localhost/`.
+    if image.pull == PullPolicy::Never || image.name.starts_with("localhost/") {
+        return None;
+    }
+    let pin = ImagePin { digest: Some(digest.clone()), ..ImagePin::default() };
+    let pinned = WantedImage { pin: Some(pin), ..image.clone() };
+    timeout(REGISTRY_TIMEOUT / 2, ask_registry(node, &holder, &pinned, RegistryLogins::All))
+        .await
+        .ok()?
+        .ok()?;
+    Some(digest)
 }
 
 /// The image in an engine that the tag is taken to mean without asking a registry.
@@ -174,8 +228,15 @@ fn choose_held_image<'a>(
         return running.or(own).or(built);
     }
     // An image that was built here stays one, even if a registry has another under the same name.
-    let was_built = lookup.recorded.as_ref().is_some_and(|pin| pin.digest.is_none());
-    own.or(built).filter(|held| was_built && held.digest.is_none())
+    let is_built = |held: &&HeldImage| held.digest.is_none();
+    let newest = find_newest(engines, |_| true).filter(is_built);
+    match &lookup.recorded {
+        Some(pin) if pin.digest.is_none() => own.or(built).filter(is_built).or(newest),
+        // Release 0.11 has recorded the builds of the containerd store with their ID as a digest.
+        Some(pin) if pin.digest == pin.id && !pin.is_pullable => newest,
+        None if lookup.image.pull != PullPolicy::Always => own.or(built).filter(is_built),
+        Some(_) | None => None,
+    }
 }
 
 fn find_newest(engines: &[SurveyedEngine], is_wanted: impl Fn(&HeldImage) -> bool) -> Option<&HeldImage> {

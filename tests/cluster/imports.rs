@@ -67,7 +67,7 @@ impl Guestbook {
 
 impl Drop for Guestbook {
     fn drop(&mut self) {
-        let script = r#"docker ps -aq --filter "ancestor=$0" | xargs -r docker rm -f; docker rmi -f "$0""#;
+        let script = r#"docker ps -aq --filter "ancestor=$0" | xargs -r docker rm -f; docker rmi -f $(docker images -q "$0")"#;
         let _ = Command::new("sh").args(["-c", script, &self.image]).output();
     }
 }

@@ -216,6 +216,8 @@ impl Image {
 
 impl Drop for Image {
     fn drop(&mut self) {
-        let _ = Command::new("docker").args(["rmi", "-f", &self.0]).output();
+        // A node adds a tag that spells the ID.
+        let script = "docker rmi -f $0 localhost/quorate-copy:$(docker images -q --no-trunc $0 | tr : -)";
+        let _ = Command::new("sh").args(["-c", script, &self.0]).output();
     }
 }

@@ -18,7 +18,7 @@ declare -A TESTS_OF=(
   [keepalived]='^partition::floating::benchmark::'
   [faketime]='^(partition::clock::|cluster::disk_images::faketime_|cluster::elections::timed_never_two)'
   [fencing]='^cluster::fencing::(a_bmc_that|a_node_is_powered_off_through|when_no_level)'
-  [docker]='^hosts::tutorial::twelve|^(contract::(docker|faults|refusals)::|partition::engines::container::|updates::an_updated_node|demo::containers::|cluster::(stacks::|container_drains::|images::|existing_data::|data_backups::containers::|imports::a_compose|configs::a_container|fencing::a_node_in_a_container|state_folders::what_a_container))'
+  [docker]='^hosts::tutorial::twelve|^(contract::(docker|faults|refusals)::|partition::engines::(container|images)::|updates::an_updated_node|demo::containers::|cluster::(stacks::|container_drains::|images::|existing_data::|data_backups::containers::|imports::a_compose|configs::a_container|fencing::a_node_in_a_container|state_folders::what_a_container))'
   [postgres]='^hosts::|^cluster::imports::a_compose|^partition::(data_faults::|front::|primaries::.*postgres)'
   [pgbackrest]='^partition::primaries::(faults|backups|damage)::postgres'
   [postgres-new]='^partition::primaries::.*newest_postgres'
@@ -27,7 +27,7 @@ declare -A TESTS_OF=(
   [podman]='^(contract::(podman::|faults::a_podman)|updates::an_updated_node)'
   [podman-rootless]='^(contract::rootless::|cgroup2::limits_of_a_rootless)'
   [systemd]='^(units::|hosts::|cluster::(install|packages)::|partition::engines::unit::|updates::an_updated_node)'
-  [site]='^hosts::site::'
+  [site]='^hosts::site::|^partition::engines::images::'
   [cgroup2]='^(cgroup2::|watchdog::a_host_whose)'
   [libvirt]='^(machines::|partition::engines::(machine|moves)::)'
   [released]='^compat::(assets::|mixed::|rollouts::|upgrade::|every_key::old_|callers::the_(released|oldest)_command_line)|^partition::primaries::conversion::'
@@ -55,8 +55,7 @@ declare -A TESTS_OF=(
   # Only tests/long.sh compares with Patroni.
   [patroni]=''
   [tutorial]='^hosts::tutorial::'
-  # Only tests/long.sh pulls from a real registry.
-  [registry]=''
+  [registry]='^partition::engines::images::'
   # Only tests/long.sh builds for arm64.
   [arm64]=''
   # cargo-deny, for the step `lints`.

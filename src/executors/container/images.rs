@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bollard::auth::DockerCredentials;
+use bollard::models::ImageInspect;
 use bollard::query_parameters::{ImportImageOptions, TagImageOptions};
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt, TryStreamExt};
@@ -22,7 +23,9 @@ use super::{ContainerShared, credentials, pull};
 /// An engine answers a load only after the last byte, and may pack a whole image before it sends the first.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(6 * 3_600);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
-/// A loaded image has lost its digest, so it gets a tag in this repository that spells the digest.
+/// Each recorded image gets a tag in this repository that spells its digest or ID. An image without a tag is removed by
+/// `docker system prune`, and on the containerd store by the next build. The tag also finds a copy again, which has lost
+/// its digest, and has another ID if it came from Docker's other store.
 const COPIES_REPOSITORY: &str = "localhost/quorate-copy";
 const MAX_TAG_BYTES: usize = 128;
 
@@ -35,9 +38,9 @@ fn name_in_registry(image: &WantedImage) -> Option<String> {
     }
 }
 
-/// The tag by which a copy from another node is found again, if its ID is not known beforehand.
+/// The tag that keeps the image in an engine.
 fn name_copy(image: &WantedImage) -> Option<String> {
-    match image.digest() {
+    match image.digest().or(image.id()) {
         Some(digest) => {
             let tag: String = digest.replace(':', "-").chars().take(MAX_TAG_BYTES).collect();
             Some(format!("{COPIES_REPOSITORY}:{tag}"))
@@ -54,7 +57,7 @@ fn list_references(image: &WantedImage) -> Vec<String> {
     name_in_registry(image).into_iter().chain(image.id().map(str::to_owned)).chain(name_copy(image)).collect()
 }
 
-/// Returns the image if the engine has it, with the reference that names it there.
+/// Returns the image if the engine has it, with the reference that names it there. A recorded image gets its tag.
 pub(super) async fn locate_image(
     reached: &ReachableEngine,
     image: &WantedImage,
@@ -65,18 +68,39 @@ pub(super) async fn locate_image(
             Err(error) if http_status(&error) == Some(404) => continue,
             Err(error) => return Err(describe_error(&error)),
         };
-        let repository = credentials::full_repository(&image.name);
-        let digests = found.repo_digests.unwrap_or_default();
-        let own = digests.iter().find(|known| credentials::full_repository(known) == repository);
-        let created = found.created.and_then(|at| at.parse::<jiff::Timestamp>().ok());
-        let held = HeldImage {
-            id: found.id.unwrap_or_default(),
-            digest: own.and_then(|known| known.split_once('@')).map(|(_, digest)| digest.to_owned()),
-            created: created.map_or(0, jiff::Timestamp::as_second),
-        };
-        return Ok(Some((reference, held)));
+        let missing_tag = name_copy(image)
+            .filter(|tag| image.pin.is_some() && !found.repo_tags.iter().flatten().any(|known| known == tag));
+        // The image can run without the tag, and the next look tries again.
+        if let Some(tag) = missing_tag
+            && let Err(error) = add_tag(reached, &reference, &tag).await
+        {
+            tracing::warn!(error, "{} cannot be tagged, so a prune may remove it", image.name);
+        }
+        return Ok(Some((reference, describe_image(image, found))));
     }
     Ok(None)
+}
+
+fn describe_image(image: &WantedImage, found: ImageInspect) -> HeldImage {
+    let repository = credentials::full_repository(&image.name);
+    let digests = found.repo_digests.unwrap_or_default();
+    let own = digests.iter().find(|known| credentials::full_repository(known) == repository);
+    let digest = own.and_then(|known| known.split_once('@')).map(|(_, digest)| digest.to_owned());
+    let created = found.created.and_then(|at| at.parse::<jiff::Timestamp>().ok());
+    HeldImage {
+        // On Docker's containerd store, the ID is the digest.
+        has_unproven_digest: image.engine == ContainerEngine::Podman || digest == found.id,
+        id: found.id.unwrap_or_default(),
+        digest,
+        created: created.map_or(0, jiff::Timestamp::as_second),
+        layers: found.root_fs.and_then(|root| root.layers).unwrap_or_default(),
+    }
+}
+
+async fn add_tag(reached: &ReachableEngine, reference: &str, name: &str) -> Result<(), String> {
+    let (repository, tag) = name.rsplit_once(':').ok_or("the name has no tag")?;
+    let options = TagImageOptions { repo: Some(repository.to_owned()), tag: Some(tag.to_owned()) };
+    reached.docker.tag_image(reference, Some(options)).await.map_err(|error| describe_error(&error))
 }
 
 impl ContainerShared {
@@ -127,7 +151,7 @@ impl ContainerShared {
         let Some(sources) = self.sources.get() else { return Err(why) };
         let mut failure = None;
         for (node, held) in sources.find_holders(image).await {
-            match copy_image(reached, sources.as_ref(), &node, image, &held.id, report_progress).await {
+            match copy_image(reached, sources.as_ref(), &node, image, &held, report_progress).await {
                 Ok(()) => return Ok(()),
                 Err(error) => failure = Some(format!("; {node} has it, but the copy failed: {error}")),
             }
@@ -204,30 +228,31 @@ impl ContainerShared {
     }
 }
 
-/// Streams an image from another node's engine into this one. An ID is a hash of an image's content, so the copy is
-/// whole if the engine has that ID afterwards.
+/// Streams an image from another node's engine into this one. Docker's two stores hash different parts of an image for
+/// its ID, so the copy is recognised by its layers and its time of creation.
 async fn copy_image(
     reached: &ReachableEngine,
     sources: &dyn ImageSources,
     node: &NodeId,
     image: &WantedImage,
-    id: &str,
+    original: &HeldImage,
     report_progress: PrepareProgress<'_>,
 ) -> Result<(), String> {
     let words = format!("copies {} from {node}", image.name);
     report_progress(words.clone());
     let (received, total) = tokio::sync::watch::channel(0_usize);
-    let archive = sources.open_archive(node, image, id).await?;
+    let archive = sources.open_archive(node, image, &original.id).await?;
     let archive = archive.inspect_ok(move |bytes| received.send_modify(|sum| *sum += bytes.len()));
     let docker = reached.docker.clone().with_timeout(TRANSFER_TIMEOUT);
     let options = ImportImageOptions { quiet: true, platform: None };
     let body = bollard::body_try_stream(archive.map_err(std::io::Error::other));
     let mut events = docker.import_image(options, body, None).boxed();
+    let mut output = String::new();
     let mut ticks = tokio::time::interval(PROGRESS_INTERVAL);
     loop {
         tokio::select! {
             event = events.next() => match event {
-                Some(Ok(_)) => {}
+                Some(Ok(event)) => output.extend(event.stream),
                 Some(Err(error)) => return Err(describe_error(&error)),
                 None => break,
             },
@@ -237,16 +262,16 @@ async fn copy_image(
             }
         }
     }
-    let loaded = docker.inspect_image(id).await;
-    loaded
-        .map_err(|error| format!("the loaded image does not have the ID {id}: {}", describe_error(&error)))?;
-    // A plain `docker system prune` removes every image without a tag.
-    let name = name_copy(image).unwrap_or_else(|| format!("{COPIES_REPOSITORY}:{}", id.replace(':', "-")));
-    if let Some((repository, tag)) = name.rsplit_once(':') {
-        let options = TagImageOptions { repo: Some(repository.to_owned()), tag: Some(tag.to_owned()) };
-        docker.tag_image(id, Some(options)).await.map_err(|error| describe_error(&error))?;
+    let named = output.split_whitespace().filter(|word| word.starts_with("sha256:"));
+    let ids: Vec<&str> = std::iter::once(original.id.as_str()).chain(named).collect();
+    for id in ids {
+        let Ok(found) = docker.inspect_image(id).await else { continue };
+        let copy = describe_image(image, found);
+        if id == original.id || (copy.layers == original.layers && copy.created == original.created) {
+            return add_tag(reached, id, &name_copy(image).ok_or("the image has no name")?).await;
+        }
     }
-    Ok(())
+    Err(format!("the engine has loaded no image with the layers of {}", original.id))
 }
 
 impl ImageStore for ContainerShared {
@@ -312,7 +337,7 @@ mod tests {
     #[test]
     fn a_recorded_image_is_never_looked_up_by_its_tag() {
         assert_eq!(list("here:5000/web", None, None), ["here:5000/web"]);
-        assert_eq!(list("web:1", None, Some("sha256:b")), ["sha256:b"]);
+        assert_eq!(list("web:1", None, Some("sha256:b")), ["sha256:b", "localhost/quorate-copy:sha256-b"]);
         assert_eq!(
             list("here:5000/web:1", Some("sha256:a"), Some("sha256:b")),
             ["here:5000/web@sha256:a", "sha256:b", "localhost/quorate-copy:sha256-a"]

@@ -24,6 +24,12 @@ pub struct HeldImage {
     pub digest: Option<String>,
     /// When it was built, in seconds since 1970.
     pub created: i64,
+    /// True if this engine also gives a digest to an image that no registry has ever seen.
+    #[serde(default)]
+    pub has_unproven_digest: bool,
+    /// The hashes of its unpacked layers, which are the same in every engine. Nodes before 0.12 send none.
+    #[serde(default)]
+    pub layers: Vec<String>,
 }
 
 /// Which logins a registry may be sent.

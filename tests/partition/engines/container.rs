@@ -50,7 +50,8 @@ impl Drop for Image {
         for container in left.split_whitespace() {
             let _ = docker(&["rm", "-f", container]);
         }
-        let _ = docker(&["rmi", "-f", &self.0]);
+        // Only the ID also removes the tag that a node has added.
+        let _ = docker(&["images", "-q", &self.0]).and_then(|id| docker(&["rmi", "-f", &id]));
     }
 }
 

@@ -3,10 +3,12 @@
 //! recorded run times.
 
 mod container;
+mod container_hosts;
 #[cfg(feature = "libvirt")]
 mod daemon;
 #[cfg(feature = "libvirt")]
 mod emulators;
+mod images;
 #[cfg(feature = "libvirt")]
 mod machine;
 #[cfg(feature = "libvirt")]
