@@ -4,6 +4,7 @@
 
 mod container;
 mod container_hosts;
+mod contract;
 #[cfg(feature = "libvirt")]
 mod daemon;
 #[cfg(feature = "libvirt")]
