@@ -26,6 +26,8 @@ impl StartMark {
 pub struct LogRecord {
     /// The time at which the line started, in milliseconds since 1970, if known.
     pub at_ms: Option<u64>,
+    /// The place of the line's first byte among all that the slot wrote on its node.
+    pub offset: u64,
     /// The run that starts with this line, if any.
     pub start: Option<StartMark>,
     /// The line's bytes, without the line ending.
@@ -41,6 +43,7 @@ pub struct LineCutter {
     node: String,
     line: Vec<u8>,
     line_at: Option<u64>,
+    line_offset: u64,
     now: Option<u64>,
     start: Option<StartMark>,
 }
@@ -48,7 +51,15 @@ pub struct LineCutter {
 impl LineCutter {
     /// Creates a cutter that also splits lines longer than `max_line_bytes`.
     pub fn new(max_line_bytes: usize) -> Self {
-        Self { max_line_bytes, node: String::new(), line: Vec::new(), line_at: None, now: None, start: None }
+        Self {
+            max_line_bytes,
+            node: String::new(),
+            line: Vec::new(),
+            line_at: None,
+            line_offset: 0,
+            now: None,
+            start: None,
+        }
     }
 
     /// Returns the lines that end in this response.
@@ -71,6 +82,7 @@ impl LineCutter {
             }
             if self.line.is_empty() {
                 self.line_at = self.now;
+                self.line_offset = offset;
             }
             if *byte == b'\n' {
                 records.push(self.take_record(true));
@@ -103,7 +115,7 @@ impl LineCutter {
         if bytes.last() == Some(&b'\r') && is_whole {
             bytes.pop();
         }
-        LogRecord { at_ms: self.line_at, start: self.start.take(), bytes, is_whole }
+        LogRecord { at_ms: self.line_at, offset: self.line_offset, start: self.start.take(), bytes, is_whole }
     }
 }
 
@@ -132,6 +144,7 @@ mod tests {
         let whole = LineCutter::new(1_000).cut(&answer(0, text, notes.clone()));
         assert_eq!(texts(&whole), ["one", "two \u{e9}", ""]);
         assert_eq!(whole.iter().map(|record| record.at_ms).collect::<Vec<_>>(), [Some(7), Some(8), Some(9)]);
+        assert_eq!(whole.iter().map(|record| record.offset).collect::<Vec<_>>(), [0, 5, 12]);
         let mut cutter = LineCutter::new(1_000);
         let mut pieces = Vec::new();
         for (at, byte) in text.bytes().enumerate() {

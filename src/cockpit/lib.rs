@@ -13,6 +13,8 @@ pub mod contexts;
 pub mod desktop;
 pub mod incidents;
 mod job_control;
+mod log_pages;
+mod log_source;
 mod log_stream;
 pub mod messages;
 pub mod node_channel;

@@ -1,4 +1,4 @@
-//! Streams the output of one instance, or of all instances of a service, to the cockpit as lines.
+//! Streams the output of instances and services to the cockpit as lines.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -11,54 +11,54 @@ use quorate_proto::LogsRequest;
 use quorate_proto::error::{ApiError, ErrorCode};
 use quorate_proto::log_lines::{LineCutter, LogRecord};
 use quorate_proto::service_service_client::ServiceServiceClient;
-use quorate_tui::{Feed, LogLine, Msg};
-use quorate_view::incidents::TimeSpan;
+use quorate_tui::{Feed, LogLine, LogPosition, Msg};
 use tokio::time::{sleep, timeout};
 
 use crate::node_channel::NodeChannel;
 use crate::view_stream::AttachedNode;
 
 /// Longer lines are split at this length.
-const MAX_LINE_BYTES: usize = 16 * 1024;
+pub(super) const MAX_LINE_BYTES: usize = 16 * 1024;
 /// The delay before the output is requested again.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// The maximum number of instances followed. Each uses one of the node's limited streams, which all callers share.
 const MAX_FOLLOWED: usize = 32;
 const ATTACH_TIMEOUT: Duration = Duration::from_secs(10);
 
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Copy)]
 pub(super) struct LogSelection {
     /// The number of the stream, which its lines carry.
     pub stream: u64,
-    /// `SERVICE/ORDINAL`, or `SERVICE` for all its instances.
-    pub slot: String,
     /// The number of past lines to show.
     pub tail: u32,
     pub follow: bool,
-    /// Selects the lines of this time instead of the last ones.
-    pub during: Option<TimeSpan>,
 }
 
 /// Feeds lines until the output ends or its task is aborted.
-pub(super) async fn follow_logs(attached: Arc<AttachedNode>, feed: Feed, selection: LogSelection) {
+pub(super) async fn follow_logs(
+    attached: Arc<AttachedNode>,
+    feed: Feed,
+    targets: Vec<String>,
+    selection: LogSelection,
+) {
     let mut followed = BTreeSet::new();
     let mut running = FuturesUnordered::new();
     let mut ended = Vec::new();
     loop {
         // Check on every pass, because a service may have been scaled up.
-        for slot in matching_slots(&attached, &selection.slot) {
+        for slot in matching_slots(&attached, &targets) {
             if followed.len() > MAX_FOLLOWED || !followed.insert(slot.clone()) {
                 continue;
             }
-            let one = LogSelection { slot, ..selection.clone() };
             if followed.len() > MAX_FOLLOWED {
                 send_remark(
                     &feed,
-                    &one,
+                    selection,
+                    &slot,
                     &format!("only {MAX_FOLLOWED} instances are followed; open the others one by one"),
                 );
             } else {
-                running.push(follow_slot(&attached, &feed, one));
+                running.push(follow_slot(&attached, &feed, selection, slot));
             }
         }
         match timeout(RETRY_INTERVAL, running.next()).await {
@@ -72,17 +72,22 @@ pub(super) async fn follow_logs(attached: Arc<AttachedNode>, feed: Feed, selecti
     feed.send(Msg::LogLines { stream: selection.stream, lines: Vec::new(), ended: Some(ended.join("; ")) });
 }
 
-fn send_remark(feed: &Feed, selection: &LogSelection, remark: &str) {
+fn send_remark(feed: &Feed, selection: LogSelection, slot: &str, remark: &str) {
     let line = LogLine {
-        slot: selection.slot.clone(),
+        slot: slot.to_owned(),
         stderr: false,
         at: None,
+        position: None,
         text: format!("\u{1b}[2m-- {remark} --\u{1b}[0m"),
     };
     feed.send(Msg::LogLines { stream: selection.stream, lines: vec![line], ended: None });
 }
 
-fn matching_slots(attached: &AttachedNode, wanted: &str) -> Vec<String> {
+pub(super) fn matching_slots(attached: &AttachedNode, targets: &[String]) -> Vec<String> {
+    targets.iter().flat_map(|target| list_slots(attached, target)).collect()
+}
+
+fn list_slots(attached: &AttachedNode, wanted: &str) -> Vec<String> {
     let view = attached.latest_view().filter(|_| !wanted.contains(['/', '#']));
     let copies = view.map(|view| {
         let of = view
@@ -111,7 +116,7 @@ struct LogProgress {
 }
 
 /// Follows one slot, and reconnects when a node does not answer. Returns the reason why the output ended.
-async fn follow_slot(attached: &AttachedNode, feed: &Feed, selection: LogSelection) -> String {
+async fn follow_slot(attached: &AttachedNode, feed: &Feed, selection: LogSelection, slot: String) -> String {
     let mut progress = LogProgress {
         cutter: LineCutter::new(MAX_LINE_BYTES),
         is_in_long_line: false,
@@ -126,21 +131,19 @@ async fn follow_slot(attached: &AttachedNode, feed: &Feed, selection: LogSelecti
             }
             return "no node answers".to_owned();
         };
-        match read_logs(channel, feed, &selection, &mut progress).await {
-            Ok(()) if selection.during.is_some() => {
-                return "only the time of the incident is shown".to_owned();
-            }
-            Ok(()) => return format!("the output of {} ends here", selection.slot),
+        match read_logs(channel, feed, selection, &slot, &mut progress).await {
+            Ok(()) => return format!("the output of {slot} ends here"),
             // The attached node or the instance's node has died, or the instance has not started yet.
             Err(error)
                 if selection.follow
-                    && !selection.slot.contains('#')
+                    && !slot.contains('#')
                     && ![ErrorCode::Denied, ErrorCode::Usage, ErrorCode::NotFound].contains(&error.code) =>
             {
                 if error.code == ErrorCode::Rejected && !std::mem::replace(&mut has_explained, true) {
                     send_remark(
                         feed,
-                        &selection,
+                        selection,
+                        &slot,
                         &format!("waiting: {}", error.reason().unwrap_or(&error.message)),
                     );
                 }
@@ -155,40 +158,40 @@ async fn follow_slot(attached: &AttachedNode, feed: &Feed, selection: LogSelecti
 async fn read_logs(
     channel: NodeChannel,
     feed: &Feed,
-    selection: &LogSelection,
+    selection: LogSelection,
+    slot: &str,
     progress: &mut LogProgress,
 ) -> Result<(), ApiError> {
     let to_api_error = |status: tonic::Status| ApiError::from_status(&status);
     let (node, offset) = progress.next.clone().unzip();
     let request = LogsRequest {
-        slot: selection.slot.clone(),
+        slot: slot.to_owned(),
         // A node of release 0.1 ignores offsets, so it repeats one line instead.
         tail: if offset.is_some() { 1 } else { selection.tail },
         follow: selection.follow,
         node: node.unwrap_or_default(),
         offset,
-        since_ms: selection.during.map_or(0, |span| span.from.0),
+        since_ms: 0,
     };
     let mut stream =
         ServiceServiceClient::new(channel).logs(request).await.map_err(to_api_error)?.into_inner();
     while let Some(answer) = stream.message().await.map_err(to_api_error)? {
         if progress.next.as_ref().is_some_and(|(node, _)| *node != answer.node) {
-            send_remark(feed, selection, &format!("now on {}", answer.node));
+            send_remark(feed, selection, slot, &format!("now on {}", answer.node));
         }
         progress.next = Some((answer.node.clone(), answer.offset + answer.chunk.len() as u64));
         let records = drop_continuations(progress.cutter.cut(&answer), &mut progress.is_in_long_line);
-        let mut lines = shown_lines(&selection.slot, records, &mut progress.has_shown);
-        let end = selection.during.and_then(|span| lines.iter().position(|line| line.at > Some(span.until)));
-        lines.truncate(end.unwrap_or(lines.len()));
+        let lines = shown_lines(slot, &answer.node, records, &mut progress.has_shown);
         let is_closed =
             !lines.is_empty() && !feed.send(Msg::LogLines { stream: selection.stream, lines, ended: None });
-        if is_closed || end.is_some() {
+        if is_closed {
             return Ok(());
         }
     }
     let last =
         drop_continuations(progress.cutter.finish().into_iter().collect(), &mut progress.is_in_long_line);
-    let lines = shown_lines(&selection.slot, last, &mut progress.has_shown);
+    let node = progress.next.as_ref().map_or("", |(node, _)| node.as_str());
+    let lines = shown_lines(slot, node, last, &mut progress.has_shown);
     if !lines.is_empty() {
         feed.send(Msg::LogLines { stream: selection.stream, lines, ended: None });
     }
@@ -196,7 +199,7 @@ async fn read_logs(
 }
 
 /// Keeps only the first piece of a line that was split, so that one huge line does not push all others off the screen.
-fn drop_continuations(mut records: Vec<LogRecord>, is_in_long_line: &mut bool) -> Vec<LogRecord> {
+pub(super) fn drop_continuations(mut records: Vec<LogRecord>, is_in_long_line: &mut bool) -> Vec<LogRecord> {
     records.retain(|record| {
         let continues = std::mem::replace(is_in_long_line, record.bytes.len() >= MAX_LINE_BYTES);
         !continues || record.start.is_some()
@@ -205,20 +208,30 @@ fn drop_continuations(mut records: Vec<LogRecord>, is_in_long_line: &mut bool) -
 }
 
 /// Converts records to the cockpit's lines, with a marker between runs. `follows` is true if earlier lines were shown.
-fn shown_lines(slot: &str, records: Vec<LogRecord>, follows: &mut bool) -> Vec<LogLine> {
+pub(super) fn shown_lines(
+    slot: &str,
+    node: &str,
+    records: Vec<LogRecord>,
+    follows: &mut bool,
+) -> Vec<LogLine> {
     let mut lines = Vec::new();
     for record in records {
-        let line = |text: String| LogLine {
-            slot: slot.to_owned(),
-            stderr: false,
-            at: record.at_ms.map(WallMs),
-            text,
+        let at = record.at_ms.map(WallMs);
+        let line = |text: String, is_output: bool| {
+            let position = LogPosition {
+                at: at.unwrap_or_default(),
+                slot: slot.to_owned(),
+                node: node.to_owned(),
+                offset: record.offset,
+                is_output,
+            };
+            LogLine { slot: slot.to_owned(), stderr: false, at, position: Some(position), text }
         };
-        if let Some(start) = record.start.filter(|_| *follows) {
+        if let Some(start) = record.start.as_ref().filter(|_| *follows) {
             let text = start.describe(&clock_time(start.at_ms));
-            lines.push(line(format!("\u{1b}[2m-- {slot} {text} --\u{1b}[0m")));
+            lines.push(line(format!("\u{1b}[2m-- {slot} on {node} {text} --\u{1b}[0m"), false));
         }
-        lines.push(line(String::from_utf8_lossy(&record.bytes).into_owned()));
+        lines.push(line(String::from_utf8_lossy(&record.bytes).into_owned(), true));
         *follows = true;
     }
     lines
@@ -250,6 +263,7 @@ mod tests {
     fn a_mark_stands_between_two_runs() {
         let record = |text: &str, after: Option<&str>| LogRecord {
             at_ms: None,
+            offset: 0,
             start: after.map(|after| StartMark {
                 at_ms: 3_661_000,
                 run: RunStart { after: after.to_owned(), ..RunStart::default() },
@@ -259,9 +273,9 @@ mod tests {
         };
         let records =
             vec![record("one", Some("")), record("two", Some("ended with code 3")), record("x", None)];
-        let lines = shown_lines("web/0", records, &mut false);
+        let lines = shown_lines("web/0", "n1", records, &mut false);
         let texts: Vec<&str> = lines.iter().map(|line| line.text.as_str()).collect();
         assert_eq!((texts[0], texts[2], texts.len()), ("one", "two", 4));
-        assert!(texts[1].contains("web/0 started again at 01:01:01Z, after: ended with code 3"));
+        assert!(texts[1].contains("web/0 on n1 started again at 01:01:01Z, after: ended with code 3"));
     }
 }

@@ -19,13 +19,14 @@ use quorate_view::{JsonAnswer, Outlook, OutlookQuery, PastView};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio_util::task::AbortOnDropHandle;
 use tonic::{Code, Response, Status};
 
 use crate::incidents::collect_incidents;
 use crate::node_channel::NodeChannel;
 use crate::plan_preview::{plan_to_fence_forecast, plan_to_preview};
 use crate::view_stream::{AttachedNode, MAX_VIEW_BYTES};
-use crate::{DemoRequest, command_calls, command_line, desktop, log_stream, places, programs};
+use crate::{DemoRequest, command_calls, command_line, desktop, log_pages, log_stream, places, programs};
 
 /// The timeout for a request, including all retries.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(15);
@@ -44,6 +45,7 @@ pub(super) struct RequestSender {
     logs: BTreeMap<u64, AbortHandle>,
     /// The latest request for logs that are not followed. A new one cancels it.
     last_lines: Option<AbortHandle>,
+    log_page: Option<AbortOnDropHandle<()>>,
     /// The reads whose answers carry no request id, and would be taken for those of another cluster.
     reads: JoinSet<()>,
 }
@@ -63,6 +65,7 @@ impl RequestSender {
             sequence: 0,
             logs: BTreeMap::new(),
             last_lines: None,
+            log_page: None,
             reads: JoinSet::new(),
         }
     }
@@ -184,11 +187,12 @@ impl RequestSender {
                     feed.send(Msg::CommandResult { id, outcome });
                 });
             }
-            CockpitRequest::Logs(LogRequest::Open { stream, target: slot, tail, follow, during }) => {
+            CockpitRequest::Logs(LogRequest::Open { stream, targets, tail, follow }) => {
                 let task = tokio::spawn(log_stream::follow_logs(
                     attached,
                     feed,
-                    log_stream::LogSelection { stream, slot, tail, follow, during },
+                    targets,
+                    log_stream::LogSelection { stream, tail, follow },
                 ));
                 if follow {
                     self.logs.insert(stream, task.abort_handle());
@@ -201,6 +205,12 @@ impl RequestSender {
                     oldest.abort();
                 }
             }
+            CockpitRequest::Logs(LogRequest::ReadPage { id, query }) => {
+                self.log_page = Some(AbortOnDropHandle::new(tokio::spawn(async move {
+                    feed.send(Msg::LogPage { id, page: log_pages::read_page(attached, query).await });
+                })));
+            }
+            CockpitRequest::Logs(LogRequest::CancelPage) => drop(self.log_page.take()),
             CockpitRequest::Logs(LogRequest::Close { stream }) => {
                 if let Some(task) = self.logs.remove(&stream) {
                     task.abort();

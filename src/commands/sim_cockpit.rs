@@ -160,7 +160,9 @@ impl SimulationPlayer {
             CockpitRequest::Copy(text) => desktop::copy_through_tmux(text, self.feed.clone()),
             CockpitRequest::Remember(memory) => desktop::save_memory(&memory),
             // The cockpit handles quitting and repainting itself. The other requests do not apply to a simulation.
-            CockpitRequest::Logs(LogRequest::Close { .. })
+            CockpitRequest::Logs(
+                LogRequest::Close { .. } | LogRequest::ReadPage { .. } | LogRequest::CancelPage,
+            )
             | CockpitRequest::Repaint
             | CockpitRequest::Suspend
             | CockpitRequest::List(_)

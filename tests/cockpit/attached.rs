@@ -121,6 +121,37 @@ fn wording_home_foretells_a_death_and_the_log_follows_the_instance_through_it() 
 }
 
 #[test]
+fn wording_the_log_is_searched_and_scrolled_back_to_a_node_that_the_instance_has_left() {
+    let demo = HeadlessDemo::start();
+    let file = demo.home.path().join("talker.yaml");
+    for (node, script) in
+        [("n2", "echo deadlock found; seq -f 'early %g.' 30000"), ("n3", "seq -f 'late %g.' 30000")]
+    {
+        let spec = serde_json::json!({"name": "talker", "placement": {"constraints": [format!("node == {node}")]},
+            "exclusive": true, "spec": {"command": ["sh", "-c", format!("{script}; echo done on {node}; exec sleep 600")]}});
+        std::fs::write(&file, spec.to_string()).unwrap();
+        demo.run(&["deploy", "-f", file.to_str().unwrap(), "--wait"]);
+        await_some("the instance has written everything", || {
+            let last = demo.run(&["logs", "talker", "--tail", "1"]);
+            if last.contains(&format!("done on {node}")) { Ok(()) } else { Err(last) }
+        });
+    }
+    let mut screen = demo.attach(&[], &[]);
+    for (keys, text) in [
+        (":logs talker\r", "done on n3"),
+        ("/deadlock\r", "early 2."),
+        ("n", "no older line"),
+        ("G", "done on n3"),
+        ("/late 1.\r", "early 30000."),
+        ("g", "deadlock found"),
+        ("&0000.\r", "late 20000."),
+    ] {
+        screen.press(keys);
+        screen.shows(text);
+    }
+}
+
+#[test]
 fn places_list_and_change_the_cluster_and_other_nodes_and_logins_can_be_attached() {
     let demo = HeadlessDemo::start();
     let home = demo.home.path();

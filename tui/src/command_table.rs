@@ -3,8 +3,8 @@
 use quorate_model::access::Act;
 
 use crate::commands::{
-    ANY, BLOCKED, CommandEntry, Confirmation, DEMO, INCIDENT, INSTANCE, JOB, LIST, LOG, NODE, OPERATION,
-    PANES, PAST, SERVICE, SIM, SUBJECTS,
+    ANY, BLOCKED, CommandEntry, Confirmation, DEMO, GROUP, INCIDENT, INSTANCE, JOB, LIST, LOG, NODE,
+    OPERATION, PANES, PAST, SERVICE, SIM, SUBJECTS,
 };
 
 const fn view_command(
@@ -154,8 +154,8 @@ commands! {
     Back: Look => view_command("back", &["esc"], ANY, "", "clear the filter, or return to the previous screen"),
     Why: Look => view_command("why", &["w"], NODE | SERVICE | JOB | INSTANCE | OPERATION, "why",
         "why it runs, stops or waits, and what is next"),
-    ShowLogs: Look => view_command("show-logs", &["l"], SERVICE | JOB | INSTANCE | INCIDENT, "logs",
-        "follow the output of this service or instance"),
+    ShowLogs: Look => view_command("show-logs", &["l"], SERVICE | JOB | INSTANCE | INCIDENT | GROUP, "logs",
+        "follow the output of this service, instance or stack"),
     RunJob: ChangeServices => job_command("run-job", &["r"], "run", "run this job now"),
     PauseJob: ChangeServices => job_command("pause-job", &["Z"], "pause", "pause the schedule; active runs continue"),
     ResumeJob: ChangeServices => job_command("resume-job", &["C"], "resume", "resume the schedule"),

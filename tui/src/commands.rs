@@ -36,6 +36,8 @@ pub(crate) const PAST: u16 = 2_048;
 pub(crate) const JOB: u16 = 4_096;
 /// A past incident is selected.
 pub(crate) const INCIDENT: u16 = 8_192;
+/// The row of a group or stack is selected.
+pub(crate) const GROUP: u16 = 16_384;
 /// The kinds of things that can be selected.
 pub(crate) const SUBJECTS: u16 = NODE | SERVICE | INSTANCE | OPERATION | JOB;
 

@@ -1,22 +1,23 @@
 //! Runs a command, however it was given: checks that it applies, finds its subject, and calls the code for it.
 
+use quorate_model::units::WallMs;
 use quorate_paint::chord::Chord;
-use quorate_paint::format;
 use quorate_paint::input::TextInput;
 use quorate_view::{NodeState, Severity};
 
 use crate::action_menu::{build_menu, opens_directly};
 use crate::actions::cluster::{ask_cancel, ask_quit, ask_silence, leave_cockpit};
+use crate::actions::logs::{save_log, search_logs, show_logs};
 use crate::actions::{data, jobs, nodes, places, primaries, services, shell, versions};
 use crate::alerts::alert_picker;
-use crate::app::{App, RequestKind};
+use crate::app::App;
 use crate::command_table::ALL;
 use crate::commands::UiCommand;
 use crate::location::{Pane, ScreenId};
-use crate::log_pane::SearchDirection;
+use crate::log_lines::SearchDirection;
 use crate::msg::{CockpitRequest, DemoAction, SimAction};
 use crate::navigation::{
-    change_table, go_back, go_to_screen, half_page, move_cursor, move_focus, move_sideways, show_logs,
+    change_table, go_back, go_to_screen, half_page, move_cursor, move_focus, move_sideways,
 };
 use crate::places::Place;
 use crate::popup_state::picker::Picker;
@@ -173,6 +174,8 @@ fn dispatch_command(app: &mut App, cmd: UiCommand, by: Chord) -> Vec<CockpitRequ
         UiCommand::Up => move_cursor(app, -1),
         UiCommand::PageDown => move_cursor(app, half_page(app)),
         UiCommand::PageUp => move_cursor(app, -half_page(app)),
+        UiCommand::Top if app.focused_pane() == Pane::Log => app.logs.jump_to(WallMs(0)),
+        UiCommand::Bottom if app.focused_pane() == Pane::Log => app.logs.follow(),
         UiCommand::Top => move_cursor(app, isize::MIN / 2),
         UiCommand::Bottom => move_cursor(app, isize::MAX / 2),
         UiCommand::Actions if opens_directly(app) => return open_selected(app),
@@ -230,10 +233,9 @@ fn dispatch_command(app: &mut App, cmd: UiCommand, by: Chord) -> Vec<CockpitRequ
         UiCommand::SimNextNode => return vec![CockpitRequest::ControlSimulation(SimAction::NextNode)],
         UiCommand::ShowLogs => return show_logs(app),
         UiCommand::Shell => shell::ask_shell(app, by),
-        UiCommand::Follow => {
-            app.logs.lines_below = if app.logs.is_following() { 1.min(app.logs.lines.len()) } else { 0 };
-        }
+        UiCommand::Follow => app.logs.toggle_following(),
         UiCommand::Search => {
+            app.logs.cancel_search();
             let before = app.logs.search.clone();
             app.popups.push(Popup::Prompt(Prompt {
                 kind: PromptKind::Search { before },
@@ -366,28 +368,6 @@ fn toggle_freeze(app: &mut App) {
     }
 }
 
-fn search_logs(app: &mut App, direction: SearchDirection) {
-    if app.logs.search.is_empty() {
-        app.show_notice(Severity::Notice, "no search yet; / starts one");
-    } else if !app.logs.move_to_match(direction) {
-        let wanted = match direction {
-            SearchDirection::Older => "older",
-            SearchDirection::Newer => "newer",
-        };
-        app.show_notice(Severity::Notice, format!("no {wanted} line with {:?}", app.logs.search));
-    }
-}
-
 fn open_answer(app: &mut App, subject: RowSubject) {
     app.popups.push(Popup::Why(WhyPopup { subject, scroll: 0 }));
-}
-
-fn save_log(app: &mut App) -> Vec<CockpitRequest> {
-    let time =
-        app.view.as_ref().map(|view| format::date_time(view.at)).unwrap_or_default().replace(['-', ':'], "");
-    let name =
-        format!("{} {time}", app.logs.target).replace(|c: char| !c.is_ascii_alphanumeric(), "-") + ".log";
-    let what = format!("save {}", format::count_noun(app.logs.lines.len(), "line"));
-    let id = app.register_request(RequestKind::Other, what, format!("quorate logs {}", app.logs.target));
-    vec![CockpitRequest::SaveFile { id, name, text: app.logs.to_file_text() }]
 }

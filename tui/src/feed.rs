@@ -122,7 +122,7 @@ mod tests {
     use crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
 
     use super::*;
-    use crate::msg::LogLine;
+    use crate::log_lines::LogLine;
 
     fn far() -> Instant {
         Instant::now() + Duration::from_secs(60)
@@ -141,7 +141,8 @@ mod tests {
         let feed = Feed::default();
         feed.send(Msg::CommandResult { id: 1, outcome: Ok(String::new()) });
         for _ in 0..MAX_MESSAGES * 2 {
-            let line = LogLine { slot: "web/0".into(), stderr: false, at: None, text: "x".into() };
+            let line =
+                LogLine { slot: "web/0".into(), stderr: false, position: None, at: None, text: "x".into() };
             assert!(feed.send(Msg::LogLines { stream: 1, lines: vec![line], ended: None }));
         }
         let taken = feed.take_messages(Instant::now(), None);

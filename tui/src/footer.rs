@@ -45,7 +45,7 @@ fn list_usual_commands(screen: &ScreenId, subject: &RowSubject) -> &'static [UiC
             &[C::Why, C::ShowLogs, C::RunJob, C::Deploy, C::PauseJob, C::ResumeJob, C::CancelRun, C::Edit]
         }
         (_, RowSubject::Operation(_)) => &[C::Why, C::Cancel],
-        (_, RowSubject::Nothing) => &[C::Deploy],
+        (_, RowSubject::Nothing) => &[C::ShowLogs, C::Deploy],
     }
 }
 

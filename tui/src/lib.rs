@@ -25,6 +25,7 @@ mod header;
 mod incident_list;
 mod keymap;
 mod location;
+mod log_lines;
 mod log_pane;
 mod loss_text;
 mod memory;
@@ -61,10 +62,11 @@ pub use app::{App, CockpitSettings};
 pub use commands::command_reference;
 pub use draw::{DrawResult, draw, paint_app};
 pub use feed::Feed;
+pub use log_lines::{HALF_PAGE_LINES, LogLine, LogPage, LogPosition, LogSearch, PageQuery, SearchDirection};
 pub use memory::CockpitMemory;
 pub use msg::{
-    ClusterConnection, CockpitRequest, DemoAction, DisplacedSlot, FenceForecast, ForecastLine, LogLine,
-    LogRequest, Msg, PlanPreview, PreviewLine, Program, SimAction,
+    ClusterConnection, CockpitRequest, DemoAction, DisplacedSlot, FenceForecast, ForecastLine, LogRequest,
+    Msg, PlanPreview, PreviewLine, Program, SimAction,
 };
 pub use places::{Place, PlaceRow, PlaceValue};
 pub use plain::{PLAIN_LOSSES, PLAIN_SCREENS, plain_text};

@@ -1,82 +1,68 @@
-//! The state of the log screen: a bounded buffer of one service's or instance's output, merged by time, with
-//! scrolling, search and a filter.
+//! The state of the log screen: output merged by time, with scrolling, search and a filter.
+//!
+//! The pane shows either the live lines, which a stream fills, or a page that was read from the nodes. The live lines
+//! have gaps, since they begin with only the last lines of each instance on its current node. So scrolling back or
+//! searching asks for a page at once, and the next page replaces it before the cursor reaches its edge.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use quorate_model::units::WallMs;
 use quorate_paint::format;
-use quorate_paint::json_lines::to_readable;
-use quorate_view::{ClusterView, OutputLine};
+use quorate_view::ClusterView;
 
-use crate::msg::LogLine;
+use crate::log_lines::{
+    HALF_PAGE_LINES, LogLine, LogPage, LogPosition, LogSearch, PageQuery, SearchDirection, ShownLine,
+};
+use crate::msg::LogRequest;
 use crate::rows;
 use crate::rows::RowSubject;
 
-/// Lines kept.
+/// The next page is asked for when the cursor is this near to the edge of the shown one.
+const PAGE_MARGIN: usize = HALF_PAGE_LINES / 3;
+/// Live lines kept.
 const MAX_LINES: usize = 10_000;
 /// Bytes kept, over all lines.
 const MAX_BYTES: usize = 4 * 1024 * 1024;
-/// Longer lines are cut.
-const MAX_LINE_BYTES: usize = 4_096;
-/// A JSON object of up to this size is kept whole, because it cannot be read once it is cut.
-const MAX_JSON_BYTES: usize = 16 * 1024;
-const CUT_NOTE: &str = " [cut; quorate logs prints the whole line]";
 /// The columns that one key press scrolls sideways.
 const SIDEWAYS_STEP: isize = 20;
 
-/// The direction of a search. A search starts at the newest line, so `n` moves to an older one.
+/// Why a page is read, which decides where the cursor goes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum SearchDirection {
-    Older,
-    Newer,
+pub(crate) enum PagePurpose {
+    Scroll,
+    Jump(WallMs),
+    Search(SearchDirection),
 }
 
-/// A line as it is shown and searched.
-#[derive(Debug)]
-pub(crate) struct ShownLine {
-    pub slot: String,
-    pub stderr: bool,
-    pub at: Option<WallMs>,
-    pub output: OutputLine,
-    /// The text as it was written, if that was JSON.
-    json: Option<String>,
-}
-
-impl ShownLine {
-    fn new(line: LogLine) -> Self {
-        let LogLine { slot, stderr, at, mut text } = line;
-        let readable = if text.len() <= MAX_JSON_BYTES { to_readable(&text) } else { None };
-        if readable.is_none() && text.len() > MAX_LINE_BYTES {
-            // For a line that was overwritten repeatedly, such as a progress bar, keep the last version.
-            let from = text.rfind('\r').filter(|at| text.len() - at > 1).unwrap_or(0);
-            text.drain(..from);
-            if text.len() > MAX_LINE_BYTES {
-                text.truncate(text.floor_char_boundary(MAX_LINE_BYTES));
-                text.push_str(CUT_NOTE);
-            }
-        }
-        let output = OutputLine::parse(readable.as_ref().unwrap_or(&text));
-        Self { slot, stderr, at, output, json: readable.map(|_| text) }
-    }
-
-    /// Returns the approximate memory usage in bytes.
-    fn size(&self) -> usize {
-        self.output.text.len()
-            + self.json.as_ref().map_or(0, String::len)
-            + self.output.colours.iter().map(|(_, colour)| 32 + colour.len()).sum::<usize>()
-    }
+#[derive(Debug, Default)]
+pub(crate) struct ShownPage {
+    lines: Vec<Arc<ShownLine>>,
+    centre: LogPosition,
+    pub has_older: bool,
+    has_newer: bool,
 }
 
 #[derive(Debug, Default)]
 pub(crate) struct LogPane {
     /// The stream that is open.
     pub stream: Option<u64>,
-    /// As `SERVICE/ORDINAL` or `SERVICE`; empty while none was chosen.
+    /// The name of the instance, service or group; empty while none was chosen.
     pub target: String,
-    /// All lines, in order of time.
+    /// The slots and services whose pages can be read.
+    pub sources: Vec<String>,
+    pub page: Option<ShownPage>,
+    /// The page that is wanted and has not arrived.
+    pub wanted_page: Option<PagePurpose>,
+    /// The request for that page, once it was sent.
+    page_request: Option<u64>,
+    /// True while the nodes are being read, even for a page that is no longer wanted.
+    is_reading: bool,
+    /// The nodes whose lines the last page or search lacks.
+    pub unread: Vec<String>,
+    /// The live lines, in order of time.
     kept: VecDeque<Arc<ShownLine>>,
-    /// The lines that pass the filter.
+    /// The lines of the page, or else the live ones, that pass the filter.
     pub lines: VecDeque<Arc<ShownLine>>,
     /// Words that a line must have, and after `!` words that it must not have.
     pub filter: String,
@@ -84,7 +70,7 @@ pub(crate) struct LogPane {
     /// The number of lines dropped to stay within the limits.
     pub dropped: u64,
     pub end_reason: Option<String>,
-    /// The number of lines below the bottom of the screen; 0 while following the output.
+    /// The number of lines below the cursor.
     pub lines_below: usize,
     pub search: String,
     /// `None` while long lines are wrapped. Otherwise they are cut, and this many columns are hidden at the left.
@@ -94,26 +80,137 @@ pub(crate) struct LogPane {
 impl LogPane {
     pub fn open_stream(&mut self, stream: u64, slot: &str) {
         let hidden_columns = self.hidden_columns.map(|_| 0);
-        *self =
-            LogPane { stream: Some(stream), target: slot.to_owned(), hidden_columns, ..LogPane::default() };
+        *self = LogPane {
+            stream: Some(stream),
+            target: slot.to_owned(),
+            hidden_columns,
+            is_reading: self.is_reading,
+            ..LogPane::default()
+        };
     }
 
     pub fn is_following(&self) -> bool {
-        self.lines_below == 0
+        self.lines_below == 0 && self.page.is_none()
+    }
+
+    pub fn follow(&mut self) {
+        self.page = None;
+        self.unread.clear();
+        self.want_page(None);
+        self.apply_filter();
+    }
+
+    pub fn toggle_following(&mut self) {
+        if self.is_following() {
+            self.lines_below = self.lines.len().min(1);
+        } else {
+            self.follow();
+        }
+    }
+
+    pub fn cursor(&self) -> usize {
+        self.lines.len().saturating_sub(1 + self.lines_below)
+    }
+
+    fn cursor_position(&self) -> LogPosition {
+        let of_line = self.lines.iter().skip(self.cursor()).find_map(|line| line.position.clone());
+        let known = of_line.or_else(|| Some(self.page.as_ref()?.centre.clone()));
+        known.unwrap_or_else(|| LogPosition::before(WallMs(u64::MAX)))
+    }
+
+    /// Puts the cursor on a line, or else on the next one.
+    fn move_to(&mut self, wanted: &LogPosition) {
+        let positions = || self.lines.iter().map(|line| line.position.as_ref());
+        let exact = positions().position(|it| it.map(LogPosition::line_id) == Some(wanted.line_id()));
+        let found = exact.or_else(|| positions().position(|it| it >= Some(wanted)));
+        self.lines_below = found.map_or(0, |at| self.lines.len() - 1 - at);
+    }
+
+    /// Shows the first line from this time on, once it has been read.
+    pub fn jump_to(&mut self, at: WallMs) {
+        if self.sources.is_empty() {
+            return self.scroll_by(isize::MAX);
+        }
+        self.page = Some(ShownPage { centre: LogPosition::before(at), ..ShownPage::default() });
+        self.apply_filter();
+        self.want_page(Some(PagePurpose::Jump(at)));
+    }
+
+    pub fn want_page(&mut self, purpose: Option<PagePurpose>) {
+        self.wanted_page = purpose.filter(|_| !self.sources.is_empty());
+        self.page_request = None;
+    }
+
+    /// Returns the request for the wanted page, or the one that ends a read that nobody waits for.
+    pub fn take_request(&mut self, id: u64) -> Option<LogRequest> {
+        let Some(purpose) = self.wanted_page else {
+            return std::mem::take(&mut self.is_reading).then_some(LogRequest::CancelPage);
+        };
+        if self.page_request.is_some() {
+            return None;
+        }
+        self.page_request = Some(id);
+        self.is_reading = true;
+        let from = self.cursor_position();
+        let (from, search) = match purpose {
+            PagePurpose::Scroll => (from, None),
+            PagePurpose::Jump(at) => (LogPosition::before(at), None),
+            PagePurpose::Search(direction) => {
+                let known_match = self.find_live_match(&from, direction);
+                (from, Some(LogSearch { text: self.search.clone(), direction, known_match }))
+            }
+        };
+        let query = PageQuery { targets: self.sources.clone(), filter: self.filter.clone(), from, search };
+        Some(LogRequest::ReadPage { id, query })
+    }
+
+    fn find_live_match(&self, from: &LogPosition, direction: SearchDirection) -> Option<LogPosition> {
+        let matches = self.kept.iter().filter(|line| self.is_search_match(line) && line.passes(&self.filter));
+        let positions = matches.filter_map(|line| line.position.as_ref());
+        match direction {
+            SearchDirection::Older => positions.filter(|it| *it < from).max().cloned(),
+            SearchDirection::Newer => positions.filter(|it| *it > from).min().cloned(),
+        }
+    }
+
+    /// Shows the page that was wanted. Returns the direction of its search if that has found nothing.
+    pub fn receive_page(&mut self, id: u64, page: LogPage) -> Option<SearchDirection> {
+        self.page_request.take_if(|awaited| *awaited == id)?;
+        self.is_reading = false;
+        self.unread = page.unread;
+        let centre = match (self.wanted_page.take()?, page.centre) {
+            (PagePurpose::Search(direction), None) => return Some(direction),
+            (PagePurpose::Scroll, _) | (_, None) => self.cursor_position(),
+            (_, Some(centre)) => centre,
+        };
+        let lines = page.lines.into_iter().map(|line| Arc::new(ShownLine::new(line))).collect();
+        let mut shown =
+            ShownPage { lines, centre: centre.clone(), has_older: page.has_older, has_newer: page.has_newer };
+        shown.add_missing(&self.kept);
+        self.page = Some(shown);
+        self.apply_filter();
+        self.move_to(&centre);
+        None
     }
 
     pub fn append_lines(&mut self, lines: Vec<LogLine>, ended: Option<String>) {
         for line in lines.into_iter().map(ShownLine::new) {
             self.bytes += line.size();
             let line = Arc::new(line);
+            if let Some(page) = self.page.as_mut().filter(|page| !page.has_newer) {
+                page.has_newer = line.passes(&self.filter) && line.position.as_ref() > page.last_position();
+            }
             insert_by_time(&mut self.kept, line.clone());
-            if passes(&self.filter, &line) && insert_by_time(&mut self.lines, line) < self.lines_below {
+            if self.page.is_none()
+                && line.passes(&self.filter)
+                && insert_by_time(&mut self.lines, line) < self.lines_below
+            {
                 self.lines_below += 1;
             }
         }
         while self.kept.len() > MAX_LINES || self.bytes > MAX_BYTES {
             let Some(gone) = self.kept.pop_front() else { break };
-            if let Some(at) = passes(&self.filter, &gone)
+            if let Some(at) = (self.page.is_none() && gone.passes(&self.filter))
                 .then(|| self.lines.iter().position(|line| Arc::ptr_eq(line, &gone)))
                 .flatten()
             {
@@ -131,8 +228,27 @@ impl LogPane {
     }
 
     pub fn set_filter(&mut self, filter: &str) {
-        self.lines = self.kept.iter().filter(|line| passes(filter, line)).cloned().collect();
-        (self.filter, self.lines_below) = (filter.to_owned(), 0);
+        let position = self.cursor_position();
+        let has_moved = self.wanted_page.is_none();
+        filter.clone_into(&mut self.filter);
+        let Some(page) = &mut self.page else { return self.follow() };
+        // A half-typed filter must not lead the cursor away from the place at which the typing began.
+        if has_moved {
+            page.centre = position;
+        }
+        let centre = page.centre.clone();
+        self.apply_filter();
+        self.move_to(&centre);
+        self.want_page(Some(PagePurpose::Scroll));
+    }
+
+    fn apply_filter(&mut self) {
+        let passes = |line: &&Arc<ShownLine>| line.passes(&self.filter);
+        self.lines = match &self.page {
+            Some(page) => page.lines.iter().filter(passes).cloned().collect(),
+            None => self.kept.iter().filter(passes).cloned().collect(),
+        };
+        self.lines_below = 0;
     }
 
     /// Returns the lines that pass the filter as the content of a file, with JSON as it was written.
@@ -146,7 +262,21 @@ impl LogPane {
 
     /// Scrolls up for a positive `by`, and down for a negative one.
     pub fn scroll_by(&mut self, by: isize) {
+        let is_at_end = self.page.as_ref().is_none_or(|page| !page.has_newer && self.wanted_page.is_none());
         self.lines_below = self.lines_below.saturating_add_signed(by).min(self.lines.len().saturating_sub(1));
+        if by < 0 && self.lines_below == 0 && is_at_end {
+            return self.follow();
+        }
+        let needs_page = match &self.page {
+            None => by > 0,
+            // A node that could not be read may answer now.
+            Some(_) if by > 0 && self.cursor() == 0 && !self.unread.is_empty() => true,
+            Some(page) if by > 0 => page.has_older && self.cursor() < PAGE_MARGIN,
+            Some(page) => page.has_newer && self.lines_below < PAGE_MARGIN,
+        };
+        if needs_page && self.wanted_page.is_none() {
+            self.want_page(Some(PagePurpose::Scroll));
+        }
     }
 
     pub fn toggle_wrapping(&mut self) {
@@ -164,16 +294,39 @@ impl LogPane {
     }
 
     pub fn is_search_match(&self, line: &ShownLine) -> bool {
-        !self.search.is_empty() && line.output.text.to_lowercase().contains(&self.search.to_lowercase())
+        !self.search.is_empty() && line.contains(&self.search)
     }
 
-    /// Brings the nearest line with the search text in that direction to the bottom of the screen.
-    pub fn move_to_match(&mut self, direction: SearchDirection) -> bool {
-        let bottom = self.lines.len().saturating_sub(1 + self.lines_below);
+    /// Moves to the next match, or asks the nodes for it. Returns false if it is already known that there is none.
+    pub fn search_next(&mut self, direction: SearchDirection) -> bool {
+        if self.sources.is_empty() {
+            return self.move_to_match(direction);
+        }
+        let purpose = Some(PagePurpose::Search(direction));
+        if self.page.is_some() && self.wanted_page.is_none() && self.move_to_match(direction) {
+            return true;
+        }
+        if self.wanted_page != purpose {
+            self.want_page(purpose);
+        }
+        true
+    }
+
+    /// Returns false if the nodes were not being searched.
+    pub fn cancel_search(&mut self) -> bool {
+        let is_searching = matches!(self.wanted_page, Some(PagePurpose::Search(_)));
+        if is_searching {
+            self.want_page(None);
+        }
+        is_searching
+    }
+
+    fn move_to_match(&mut self, direction: SearchDirection) -> bool {
+        let cursor = self.cursor();
         let found = match direction {
-            SearchDirection::Older => (0..bottom).rev().find(|at| self.is_search_match(&self.lines[*at])),
+            SearchDirection::Older => (0..cursor).rev().find(|at| self.is_search_match(&self.lines[*at])),
             SearchDirection::Newer => {
-                (bottom + 1..self.lines.len()).find(|at| self.is_search_match(&self.lines[*at]))
+                (cursor + 1..self.lines.len()).find(|at| self.is_search_match(&self.lines[*at]))
             }
         };
         if let Some(at) = found {
@@ -187,13 +340,28 @@ impl LogPane {
     }
 }
 
-fn passes(filter: &str, line: &ShownLine) -> bool {
-    let has =
-        |word: &str| line.slot == word || line.output.text.to_lowercase().contains(&word.to_lowercase());
-    filter.split_whitespace().all(|word| match word.strip_prefix('!') {
-        Some(word) => word.is_empty() || !has(word),
-        None => has(word),
-    })
+impl ShownPage {
+    fn last_position(&self) -> Option<&LogPosition> {
+        self.lines.last()?.position.as_ref()
+    }
+
+    /// Adds the live lines of the page's time that the nodes did not send, such as the last ones of a node that has died.
+    fn add_missing(&mut self, live: &VecDeque<Arc<ShownLine>>) {
+        let first = self.lines.first().and_then(|line| line.position.as_ref());
+        let present: BTreeSet<_> =
+            self.lines.iter().filter_map(|line| line.position.as_ref()).map(LogPosition::line_id).collect();
+        let is_missing = |position: &LogPosition| {
+            (!self.has_older || Some(position) > first)
+                && (!self.has_newer || Some(position) < self.last_position())
+                && !present.contains(&position.line_id())
+        };
+        let missing: Vec<_> =
+            live.iter().filter(|line| line.position.as_ref().is_some_and(is_missing)).cloned().collect();
+        if !missing.is_empty() {
+            self.lines.extend(missing);
+            self.lines.sort_by(|one, other| one.position.cmp(&other.position));
+        }
+    }
 }
 
 /// Inserts a line before the later lines of other instances, and returns the number of lines after it. One instance's
@@ -209,10 +377,12 @@ fn insert_by_time(lines: &mut VecDeque<Arc<ShownLine>>, line: Arc<ShownLine>) ->
 
 #[cfg(test)]
 mod tests {
+    use quorate_view::OutputLine;
+
     use super::*;
 
     fn line(text: &str) -> LogLine {
-        LogLine { slot: "web/0".into(), stderr: false, at: None, text: text.into() }
+        LogLine { slot: "web/0".into(), stderr: false, position: None, at: None, text: text.into() }
     }
 
     #[test]

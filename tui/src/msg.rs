@@ -7,9 +7,10 @@ use quorate_model::access::Role;
 use quorate_model::ids::{NodeId, Revision};
 use quorate_model::units::WallMs;
 use quorate_state::command::Command;
-use quorate_view::incidents::{IncidentList, TimeSpan};
+use quorate_view::incidents::IncidentList;
 use quorate_view::{ClusterView, HistoryStep, Outlook, OutlookQuery, PastView, Severity};
 
+use crate::log_lines::{LogLine, LogPage, PageQuery};
 use crate::memory::CockpitMemory;
 use crate::places::{Place, PlaceRow};
 use crate::preferences::Preferences;
@@ -53,6 +54,11 @@ pub enum Msg {
         lines: Vec<LogLine>,
         /// Why the stream has ended, if it has.
         ended: Option<String>,
+    },
+    LogPage {
+        /// The number given in [`LogRequest::ReadPage`].
+        id: u64,
+        page: LogPage,
     },
     /// What a deployment would do.
     PlanPreview {
@@ -118,16 +124,6 @@ pub enum ClusterConnection {
         /// The node that is tried now.
         to: String,
     },
-}
-
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct LogLine {
-    /// The slot whose instance wrote it, as `SERVICE/ORDINAL`.
-    pub slot: String,
-    pub stderr: bool,
-    pub at: Option<WallMs>,
-    /// The line, without its line ending.
-    pub text: String,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -311,14 +307,19 @@ pub enum LogRequest {
     Open {
         /// Names the stream in [`Msg::LogLines`].
         stream: u64,
-        /// One slot, as `SERVICE/ORDINAL`, or all of `SERVICE`.
-        target: String,
+        /// Each is a slot, as `SERVICE/ORDINAL`, all of `SERVICE`, or a run, as `JOB#RUN`.
+        targets: Vec<String>,
         /// The most existing lines to send.
         tail: u32,
         follow: bool,
-        /// Send the lines of this time instead of the last ones.
-        during: Option<TimeSpan>,
     },
+    /// Read a part of what the nodes have kept. This cancels the last request of its kind.
+    ReadPage {
+        /// Comes back in [`Msg::LogPage`].
+        id: u64,
+        query: PageQuery,
+    },
+    CancelPage,
     Close {
         stream: u64,
     },

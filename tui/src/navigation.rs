@@ -1,26 +1,15 @@
 //! Navigation between screens, panes, rows and cells, including the way back.
 
-use quorate_model::units::Millis;
-use quorate_view::Severity;
-use quorate_view::incidents::{AffectedSubject, IncidentReport, TimeSpan};
-
 use crate::app::{App, can_focus};
 use crate::location::{Location, Pane, ScreenId};
-use crate::msg::{CockpitRequest, LogRequest};
 use crate::rows::RowSubject;
-use crate::rows::instances::is_failing;
 use crate::screens;
 use crate::table_model::{TableId, TableModel};
-use crate::target::name_run_output;
 
 /// The most screens kept in the navigation history.
 const MAX_HISTORY: usize = 32;
 /// How long rows keep their order after the cursor has moved.
 const ORDER_HOLD_MS: u64 = 1_500;
-/// The log of an incident has this much before and after it.
-const LOG_MARGIN: Millis = Millis(30_000);
-/// The log of a longer incident ends here, because the pane drops its oldest lines, which would show the cause.
-const LONGEST_LOG: Millis = Millis(600_000);
 
 /// Switches to a screen, and records the current screen in the navigation history.
 pub(crate) fn go_to_screen(app: &mut App, screen: ScreenId) {
@@ -93,6 +82,9 @@ pub(crate) fn go_back(app: &mut App) {
         table.set_filter("");
         table.marked.clear();
         app.refresh_tables();
+        return;
+    }
+    if app.location.screen == ScreenId::Logs && app.logs.cancel_search() {
         return;
     }
     if app.location.screen == ScreenId::Logs && !app.logs.filter.is_empty() {
@@ -175,68 +167,4 @@ pub(crate) fn count_text_lines(app: &App) -> usize {
         }
         _ => 0,
     }
-}
-
-/// Opens the log of the current subject.
-pub(crate) fn show_logs(app: &mut App) -> Vec<CockpitRequest> {
-    if let Some(report) = app.selected_incident().cloned() {
-        return show_incident_logs(app, &report);
-    }
-    let slot = match app.current_subject() {
-        RowSubject::Instance(key) => app.find_instance(&key).map(|i| i.slot.clone()),
-        RowSubject::Service(name) => find_sole_failure(app).or_else(|| Some(name.to_string())),
-        RowSubject::Job(name, run) => name_run_output(app, &name, run),
-        RowSubject::Node(_) | RowSubject::Operation(_) | RowSubject::Nothing => None,
-    };
-    slot.map_or_else(Vec::new, |slot| {
-        let requests = open_logs(app, slot, None);
-        app.popups.clear();
-        go_to_screen(app, ScreenId::Logs);
-        requests
-    })
-}
-
-/// Opens the log of the service that was down longest, at the time of the incident.
-fn show_incident_logs(app: &mut App, report: &IncidentReport) -> Vec<CockpitRequest> {
-    let Some(service) = report.affected.iter().find_map(AffectedSubject::service) else {
-        app.show_notice(Severity::Notice, "this incident affected no service");
-        return Vec::new();
-    };
-    let TimeSpan { from, until } = report.span;
-    let during = TimeSpan { from: from - LOG_MARGIN, until: until.min(from + LONGEST_LOG) + LOG_MARGIN };
-    let requests = open_logs(app, service.to_string(), Some(during));
-    go_to_screen(app, ScreenId::Logs);
-    requests
-}
-
-/// Returns the one failing instance of the service under the board's cursor, whose output the others would bury. A
-/// service that the operator has named is meant as a whole.
-fn find_sole_failure(app: &App) -> Option<String> {
-    let instances = app.instances_under(&app.current_subject());
-    let failing: Vec<_> = instances.iter().filter(|instance| is_failing(instance)).collect();
-    let is_narrowed = app.is_on_board() && app.named_subject.is_none() && instances.len() > 1;
-    (is_narrowed && failing.len() == 1).then(|| failing[0].slot.clone())
-}
-
-/// The number of existing lines requested when a log is opened.
-const LOG_TAIL_LINES: u32 = 1_000;
-
-/// Returns the requests that close the current log and open another.
-fn open_logs(app: &mut App, slot: String, during: Option<TimeSpan>) -> Vec<CockpitRequest> {
-    let mut requests: Vec<CockpitRequest> = app
-        .logs
-        .stream
-        .map(|stream| CockpitRequest::Logs(LogRequest::Close { stream }))
-        .into_iter()
-        .collect();
-    let stream = app.next_request_id();
-    app.logs.open_stream(stream, &slot);
-    requests.push(CockpitRequest::Logs(LogRequest::Open {
-        stream,
-        target: slot,
-        tail: LOG_TAIL_LINES,
-        follow: during.is_none(),
-        during,
-    }));
-    requests
 }

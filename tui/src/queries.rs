@@ -12,10 +12,11 @@ use quorate_view::{ClusterView, InstanceView, NodeState, Outlook, OutlookQuery};
 use crate::app::App;
 use crate::folds::FoldReason;
 use crate::location::ScreenId;
+use crate::log_lines::LogLine;
 use crate::log_pane::LogPane;
 use crate::loss_text::find_risky_nodes;
 use crate::memory::CockpitMemory;
-use crate::msg::{CockpitRequest, LogLine, LogRequest, Program};
+use crate::msg::{CockpitRequest, LogRequest, Program};
 use crate::places::from_view::find_builder;
 use crate::places::{Place, PlaceRow};
 use crate::popup_state::Popup;
@@ -130,6 +131,11 @@ impl App {
             due.extend(self.ask_for_place());
             due.extend(self.ask_for_content());
             due.extend(self.ask_for_incidents());
+        }
+        // A filter that is still being typed would have the nodes read again for each letter.
+        if self.popups.is_empty() {
+            let id = self.next_request_id();
+            due.extend(self.logs.take_request(id).map(CockpitRequest::Logs));
         }
         self.judge_live_log();
         let live_slot = self.find_live_slot();
@@ -297,10 +303,9 @@ impl App {
             Some(LiveLog { stream, slot: slot.clone(), line_count: 0, counted_from_ms: self.now_ms });
         Some(CockpitRequest::Logs(LogRequest::Open {
             stream,
-            target: slot,
+            targets: vec![slot],
             tail: SIDE_PANE_LINES,
             follow: true,
-            during: None,
         }))
     }
 
@@ -317,7 +322,7 @@ impl App {
             let stream = self.next_request_id();
             (self.queries.lines_asked_of, self.queries.lines_asked_ms) = (run, self.now_ms);
             self.queries.coming_lines.open_stream(stream, &target);
-            CockpitRequest::Logs(LogRequest::Open { stream, target, tail, follow: false, during: None })
+            CockpitRequest::Logs(LogRequest::Open { stream, targets: vec![target], tail, follow: false })
         })
     }
 

@@ -12,6 +12,7 @@ use quorate_view::{
 use crate::app::{App, can_focus};
 use crate::commands;
 use crate::commands::{Confirmation, UiCommand};
+use crate::folds::FoldReason;
 use crate::location::{Pane, ScreenId};
 use crate::popup_state::Popup;
 use crate::rows::instances::{is_placed, service_instances};
@@ -55,6 +56,14 @@ impl App {
             _ => self.focused_table(),
         };
         table?.current_row()
+    }
+
+    /// Returns the name of the group or stack whose own row is under the cursor.
+    pub(crate) fn selected_group(&self) -> Option<&str> {
+        let TableRow::Fold(fold) = self.current_row()? else { return None };
+        let FoldReason::Group(group) = &fold.reason else { return None };
+        let is_elsewhere = self.has_named_subject() || (self.is_on_board() && self.board.cursor.is_on_node);
+        (!is_elsewhere).then_some(group.as_str())
     }
 
     fn has_named_subject(&self) -> bool {
@@ -119,6 +128,9 @@ impl App {
         }
         if self.selected_incident().is_some() {
             context |= commands::INCIDENT;
+        }
+        if self.selected_group().is_some() {
+            context |= commands::GROUP;
         }
         if self.screen_panes().len() > 1 {
             context |= commands::PANES;
@@ -263,7 +275,7 @@ impl App {
                 self.focused_table().is_some_and(|table| table.total_rows > 0)
             }
             UiCommand::Follow | UiCommand::Search | UiCommand::SaveLog | UiCommand::WrapLog => {
-                !self.logs.lines.is_empty()
+                !self.logs.lines.is_empty() || self.logs.page.is_some()
             }
             UiCommand::SearchNext | UiCommand::SearchPrevious => !self.logs.search.is_empty(),
             UiCommand::Restart | UiCommand::Migrate | UiCommand::Shell => view.standing.quorum && placed(),

@@ -1,6 +1,8 @@
 //! Parses the text typed after `:`, such as `q`, `drain n3` or `scale web 5`, and offers its possible meanings. Neither
 //! enter nor a click confirms anything. So a typed or clicked command opens a dialog, even if its key acts at once.
 
+use std::collections::BTreeSet;
+
 use nucleo_matcher::pattern::{CaseMatching, Normalization, Pattern};
 use nucleo_matcher::{Config, Matcher, Utf32Str};
 use quorate_paint::input::TextInput;
@@ -180,15 +182,28 @@ fn offer_arguments(app: &App, entry: &CommandEntry, verb: &str, arguments: &[&st
                 return valued;
             }
             // An exact name is never treated as a prefix, even if the command cannot run: `n1` never means `n10`.
+            let has_groups = cmd == UiCommand::ShowLogs && named.is_none() && !begun.is_empty();
+            let services = app.view.iter().filter(|_| has_groups).flat_map(|view| view.services.values());
+            let groups: BTreeSet<&str> =
+                services.filter_map(|it| Some(it.group.as_ref()?.as_str())).collect();
+            let of_groups = groups.into_iter().filter(|name| is_begun(name)).map(|name| {
+                offer(name, "all its services together", OfferedAction::ShowGroupLogs(name.to_owned()))
+            });
             let subjects = named.map_or_else(|| list_subjects(app, cmd), |subject| vec![subject]);
-            let offers = subjects.into_iter().filter_map(|subject| {
-                let (name, _, state) = describe_subject(app, &subject).filter(|(name, ..)| is_begun(name))?;
-                Some(match app.can_run_on(cmd, &subject) || cmd == UiCommand::Fence {
+            let mut described: Vec<_> =
+                subjects.into_iter().filter_map(|it| Some((describe_subject(app, &it)?, it))).collect();
+            // A later word of a name finds it too, after the names that begin with the text.
+            described.retain(|((name, ..), _)| {
+                is_begun(name) || name.match_indices(['-', '.', '_']).any(|(at, _)| is_begun(&name[at + 1..]))
+            });
+            described.sort_by_key(|((name, ..), _)| !is_begun(name));
+            let offers = described.into_iter().map(|((name, _, state), subject)| {
+                match app.can_run_on(cmd, &subject) || cmd == UiCommand::Fence {
                     true => offer(&name, &state, OfferedAction::RunOn(cmd, subject)),
                     false => offer(&name, &format!("not possible now: {state}"), OfferedAction::Refused),
-                })
+                }
             });
-            offers.take(MAX_OFFERS).collect()
+            of_groups.chain(offers).take(MAX_OFFERS).collect()
         }
     }
 }

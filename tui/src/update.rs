@@ -5,6 +5,7 @@ use crossterm::event::{KeyCode, KeyEvent, KeyEventKind};
 use quorate_paint::chord::Chord;
 use quorate_view::Severity;
 
+use crate::actions::logs::receive_page;
 use crate::actions::places::run_own_command;
 use crate::app::{App, OpenRequest, RequestKind};
 use crate::commands::UiCommand;
@@ -54,6 +55,7 @@ pub fn update(app: &mut App, msg: Msg) -> Vec<CockpitRequest> {
             app.logs.append_lines(lines, ended);
         }
         Msg::LogLines { stream, lines, ended } => app.queries.receive_last_lines(stream, lines, ended),
+        Msg::LogPage { id, page } => receive_page(app, id, page),
         Msg::PlanPreview { id, outcome } => {
             popups::receive_plan(app, id, &outcome);
             return popups::dialog::finish_early_confirmation(app);

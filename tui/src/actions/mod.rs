@@ -5,6 +5,7 @@ pub(crate) mod cluster;
 pub(crate) mod confirm;
 pub(crate) mod data;
 pub(crate) mod jobs;
+pub(crate) mod logs;
 pub(crate) mod nodes;
 pub(crate) mod places;
 pub(crate) mod primaries;

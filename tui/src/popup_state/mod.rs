@@ -121,6 +121,7 @@ pub(crate) enum OfferedAction {
     Run(UiCommand),
     RunOn(UiCommand, RowSubject),
     GoTo(ScreenId),
+    ShowGroupLogs(String),
     Scale(ServiceName, u32),
     Move(SlotId, Option<NodeId>, NodeId),
     Theme(String),

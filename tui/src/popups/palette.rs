@@ -10,6 +10,7 @@ use quorate_view::Severity;
 use ratatui::layout::Rect;
 use ratatui::text::Line;
 
+use crate::actions::logs::show_group_logs;
 use crate::actions::places::{run_line, run_own_command};
 use crate::actions::services::{ask_migrate, ask_scale};
 use crate::app::App;
@@ -85,6 +86,7 @@ fn run_offer(app: &mut App, offer: Offer) -> Vec<CockpitRequest> {
         OfferedAction::Run(cmd) => return ask_for_subject(app, cmd),
         OfferedAction::RunOn(cmd, subject) => return run_on_subject(app, cmd, subject),
         OfferedAction::GoTo(screen) => navigation::go_to_screen(app, screen),
+        OfferedAction::ShowGroupLogs(group) => return show_group_logs(app, &group),
         OfferedAction::Scale(service, replicas) => ask_scale(app, service, replicas, Chord::ENTER),
         OfferedAction::Move(slot, from, to) => ask_migrate(app, slot, from, Some(to), Chord::ENTER),
         OfferedAction::RunLine(line) => return run_line(app, &line),

@@ -8,11 +8,12 @@ use quorate_view::Severity;
 use ratatui::layout::Rect;
 use ratatui::text::Line;
 
+use crate::actions::logs::search_logs;
 use crate::actions::places::run_line;
 use crate::actions::services::ask_scale;
 use crate::app::App;
 use crate::canvas::Canvas;
-use crate::log_pane::SearchDirection;
+use crate::log_lines::SearchDirection;
 use crate::msg::CockpitRequest;
 use crate::popup_state::{Popup, Prompt, PromptKind};
 
@@ -49,15 +50,10 @@ fn submit_prompt(app: &mut App, prompt: Prompt, chord: Chord) -> Vec<CockpitRequ
             run_line(app, &line)
         }
         PromptKind::Search { .. } => {
-            let is_there = app
-                .logs
-                .lines
-                .iter()
-                .nth_back(app.logs.lines_below)
-                .is_some_and(|line| app.logs.is_search_match(line));
-            if !prompt.input.text().is_empty() && !is_there && !app.logs.move_to_match(SearchDirection::Older)
-            {
-                app.show_notice(Severity::Notice, format!("no older line with {:?}", prompt.input.text()));
+            let is_there =
+                app.logs.lines.get(app.logs.cursor()).is_some_and(|line| app.logs.is_search_match(line));
+            if !prompt.input.text().is_empty() && !is_there {
+                search_logs(app, SearchDirection::Older);
             }
             Vec::new()
         }

@@ -4,6 +4,7 @@ use std::ops::Range;
 
 use quorate_paint::format;
 use quorate_paint::program_style::styled_parts;
+use quorate_paint::surface::split_top;
 use quorate_paint::theme::TextRole;
 use ratatui::layout::Rect;
 use ratatui::style::Style;
@@ -13,10 +14,14 @@ use unicode_width::UnicodeWidthChar;
 use crate::app::App;
 use crate::canvas::Canvas;
 use crate::commands::UiCommand;
-use crate::log_pane::ShownLine;
+use crate::log_lines::ShownLine;
+use crate::log_pane::{LogPane, PagePurpose};
 
 /// The name of a service is shown before each line up to this width, however narrow the screen is.
 const MIN_NAME_WIDTH: usize = 12;
+
+/// Tell the services of one log apart. None of them is the colour of an error.
+const WRITER_ROLES: [TextRole; 4] = [TextRole::Notice, TextRole::Ok, TextRole::Title, TextRole::Dim];
 
 /// A character of a log line with its style.
 type StyledChar = (char, Style);
@@ -35,53 +40,33 @@ pub(crate) fn draw(canvas: &mut Canvas<'_>, area: Rect, app: &App) {
         );
         return;
     }
-    let state = match (&log.end_reason, log.is_following()) {
-        (Some(why), _) => format!("ended: {why}"),
-        (None, true) => "following".to_owned(),
-        (None, false) => format!(
-            "held, {} below ({} follows)",
-            format::count_noun(log.lines_below, "line"),
-            app.keymap.name_key(UiCommand::Follow)
-        ),
-    };
-    let mut right = format::count_noun(log.lines.len(), "line");
-    if !log.filter.is_empty() {
-        right = format!("{} of {} lines with {:?}", log.lines.len(), log.count_kept(), log.filter);
+    let name = canvas.labels.fit_text(&log.target, usize::from(area.width / 3));
+    let title = format!("[6] LOGS {name}: {}", describe_state(app));
+    let mut inner = canvas.draw_rule(area, &title, &describe_selection(log), true);
+    if !log.unread.is_empty() {
+        let unread = format::name_some(&log.unread);
+        let text = format!("{} The output kept by {unread} was not read.", canvas.glyphs().warning);
+        let text = canvas.labels.fit_text(&format::clean(&text), usize::from(inner.width));
+        canvas.draw_text(inner, 0, &text, TextRole::Warning);
+        inner = split_top(inner, 1).1;
     }
-    if log.dropped > 0 {
-        right = format!("{right}, {} older dropped", log.dropped);
-    }
-    if !log.search.is_empty() {
-        right = format!("{right}, search {:?}", log.search);
-    }
-    if let Some(hidden) = log.hidden_columns {
-        right = format!("{right}, not wrapped, from column {}", hidden + 1);
-    }
-    let inner = canvas.draw_rule(area, &format!("[6] LOGS {}: {state}", log.target), &right, true);
     if log.lines.is_empty() {
-        let text = if log.count_kept() > 0 {
-            "  no line passes the filter"
-        } else if log.end_reason.is_some() {
-            "  it wrote nothing"
-        } else {
-            "  nothing yet"
-        };
-        canvas.draw_text(inner, 0, text, TextRole::Dim);
+        canvas.draw_text(inner, 0, &app.keymap.fill_keys(explain_emptiness(log)), TextRole::Dim);
         return;
     }
     let height = usize::from(inner.height);
-    let current = log.lines.len().saturating_sub(log.lines_below + 1);
-    // A search match is centred, so that the lines after it are visible.
-    let is_found = log.is_search_match(&log.lines[current]);
+    let current = log.cursor();
+    // The cursor is centred, so that the lines after it are visible.
+    let has_cursor = !log.is_following() || log.is_search_match(&log.lines[current]);
     let wrap = |at: usize| {
         let mut rows = lay_out_line(canvas, app, &log.lines[at], inner);
-        if is_found && at == current {
+        if has_cursor && at == current {
             rows[0].spans[0] = canvas.styled_span(format!("{} ", canvas.glyphs().cursor), TextRole::Selected);
         }
         rows
     };
     let after: Vec<Line<'_>> = (current + 1..log.lines.len()).flat_map(wrap).take(height).collect();
-    let above = height - if is_found { after.len().min(height / 2) } else { 0 };
+    let above = height - if has_cursor { after.len().min(height / 2) } else { 0 };
     // Fill upwards from the current line, because long lines wrap and the current line must be shown whole.
     let mut rows: Vec<Line<'_>> =
         (0..=current).rev().flat_map(|at| wrap(at).into_iter().rev()).take(above).collect();
@@ -90,6 +75,80 @@ pub(crate) fn draw(canvas: &mut Canvas<'_>, area: Rect, app: &App) {
     rows.truncate(height);
     canvas.rows_built += rows.len();
     canvas.draw_lines(inner, &rows, 0);
+}
+
+fn describe_state(app: &App) -> String {
+    let log = &app.logs;
+    let place = match (log.wanted_page, &log.page, &log.end_reason) {
+        (Some(PagePurpose::Search(_)), ..) => {
+            return app.keymap.fill_keys("searching the nodes ({back} cancels)");
+        }
+        (Some(_), ..) => "reading".to_owned(),
+        (None, Some(page), _) => match log.lines.get(log.cursor()).and_then(|line| line.at) {
+            Some(at) if log.cursor() == 0 && !page.has_older && log.unread.is_empty() => {
+                format!("begins {}", app.clock.date_time(at))
+            }
+            Some(at) => format!("at {}", app.clock.date_time(at)),
+            None => "held".to_owned(),
+        },
+        (None, None, Some(why)) => return format!("ended: {why}"),
+        (None, None, None) if log.is_following() => return "following".to_owned(),
+        (None, None, None) => format!("held, {} below", format::count_noun(log.lines_below, "line")),
+    };
+    format!("{place} ({} follows)", app.keymap.name_key(UiCommand::Follow))
+}
+
+fn describe_selection(log: &LogPane) -> String {
+    let mut parts = Vec::new();
+    match (&log.page, log.filter.as_str()) {
+        (Some(_), "") => {}
+        (Some(_), filter) => parts.push(format!("lines with {filter:?}")),
+        (None, "") => parts.push(format::count_noun(log.lines.len(), "line")),
+        (None, filter) => {
+            parts.push(format!("{} of {} lines with {filter:?}", log.lines.len(), log.count_kept()));
+        }
+    }
+    if log.dropped > 0 && log.sources.is_empty() {
+        parts.push(format!("{} older dropped", log.dropped));
+    }
+    if !log.search.is_empty() {
+        parts.push(format!("search {:?}", log.search));
+    }
+    parts.extend(log.hidden_columns.map(|hidden| format!("not wrapped, from column {}", hidden + 1)));
+    parts.join(", ")
+}
+
+fn explain_emptiness(log: &LogPane) -> &'static str {
+    let has_unread_pages = log.page.is_none() && !log.sources.is_empty();
+    match (log.filter.is_empty(), has_unread_pages) {
+        _ if log.wanted_page.is_some() => "",
+        (false, true) => "  no recent line passes the filter; {up} reads older ones",
+        (false, false) => "  no line passes the filter",
+        (true, _) if log.page.is_some() => "  no output was found",
+        (true, _) if log.end_reason.is_some() => "  it wrote nothing",
+        (true, _) => "  nothing yet",
+    }
+}
+
+/// Names the instance that wrote a line. The title names the service or its group, so a long name is not repeated.
+fn label_writer(canvas: &Canvas<'_>, log: &LogPane, slot: &str, width: u16) -> (String, TextRole) {
+    let room = usize::from(width / 5).max(MIN_NAME_WIDTH);
+    let Some((service, ordinal)) = slot.split_once('/') else {
+        return (canvas.labels.shorten_names(slot, room), TextRole::Dim);
+    };
+    if log.sources.len() <= 1 {
+        return (if service.len() > room { format!("/{ordinal}") } else { slot.to_owned() }, TextRole::Dim);
+    }
+    let prefix = format!("{}-", log.target);
+    let longest = log.sources.iter().map(String::len).max().unwrap_or(0);
+    let can_drop_prefix =
+        longest <= room + prefix.len() && log.sources.iter().all(|it| it.starts_with(&prefix));
+    let (name, name_width) = match service.strip_prefix(&prefix) {
+        Some(rest) if can_drop_prefix => (rest.to_owned(), longest - prefix.len()),
+        _ => (canvas.labels.fit_service(service, room), longest.min(room)),
+    };
+    let number = log.sources.iter().position(|source| source == service).unwrap_or(0);
+    (format!("{name:>name_width$}/{ordinal}"), WRITER_ROLES[number % WRITER_ROLES.len()])
 }
 
 /// Returns the rows of an output line, prefixed with its instance if the log covers a whole service.
@@ -108,15 +167,8 @@ fn lay_out_line(canvas: &Canvas<'_>, app: &App, line: &ShownLine, area: Rect) ->
         line.at.map(|at| canvas.styled_span(format!("{} ", app.clock.clock_time(at)), TextRole::Dim)),
     );
     if !log.target.contains('/') {
-        let room = usize::from(area.width / 5).max(MIN_NAME_WIDTH);
-        // The title names the service, so a long name need not be repeated on each line.
-        let slot = match line.slot.split_once('/') {
-            Some((service, ordinal)) if service == log.target && service.len() > room => {
-                format!("/{ordinal}")
-            }
-            _ => canvas.labels.shorten_names(&line.slot, room),
-        };
-        head.push(canvas.styled_span(format!("{slot} "), TextRole::Dim));
+        let (label, role) = label_writer(canvas, log, &line.slot, area.width);
+        head.push(canvas.styled_span(format!("{label} "), role));
     }
     let indent = head.iter().map(Span::width).sum::<usize>();
     let room = usize::from(area.width).saturating_sub(indent).max(1);

@@ -261,14 +261,19 @@ fn take_log_requests(cockpit: &mut Keys) -> Vec<LogRequest> {
 fn await_live_log(cockpit: &mut Keys, slot: &str) -> u64 {
     cockpit.wait(300);
     match &take_log_requests(cockpit)[..] {
-        [LogRequest::Open { stream, target, follow: true, .. }] if target == slot => *stream,
+        [LogRequest::Open { stream, targets, follow: true, .. }] if *targets == [slot] => *stream,
         other => panic!("{other:?}"),
     }
 }
 
 fn write_lines(cockpit: &mut Keys, stream: u64, count: usize) {
-    let line =
-        |number| LogLine { slot: "web/0".into(), stderr: false, at: None, text: format!("request {number}") };
+    let line = |number| LogLine {
+        slot: "web/0".into(),
+        stderr: false,
+        position: None,
+        at: None,
+        text: format!("request {number}"),
+    };
     cockpit.take(Msg::LogLines { stream, lines: (0..count).map(line).collect(), ended: None });
 }
 

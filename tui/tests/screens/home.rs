@@ -106,8 +106,14 @@ fn the_board_follows_an_instance_and_shows_its_last_output() {
     view.instances.insert("orders-db/0@1.900".into(), Arc::new(moved));
     cockpit.take(Msg::View(Arc::new(view)));
     for request in cockpit.press("right").app.take_queries() {
-        if let CockpitRequest::Logs(LogRequest::Open { stream, target: slot, .. }) = request {
-            let lines = vec![LogLine { slot, stderr: false, at: None, text: "checkpoint complete".into() }];
+        if let CockpitRequest::Logs(LogRequest::Open { stream, targets, .. }) = request {
+            let lines = vec![LogLine {
+                slot: targets[0].clone(),
+                stderr: false,
+                position: None,
+                at: None,
+                text: "checkpoint complete".into(),
+            }];
             cockpit.take(Msg::LogLines { stream, lines, ended: Some(String::new()) });
         }
     }
@@ -123,7 +129,7 @@ fn the_output_of_the_failing_instance_is_shown_instead_of_a_healthy_one() {
     Arc::make_mut(view.instances.get_mut("web/2@1.102").unwrap()).state = InstanceState::Failed;
     let mut cockpit = Keys::over(view, 200, 50);
     assert_shows(cockpit.press("j"), &["LOG of web/2"]);
-    let opens_it = |request: &CockpitRequest| matches!(request, CockpitRequest::Logs(LogRequest::Open { target, .. }) if target == "web/2");
+    let opens_it = |request: &CockpitRequest| matches!(request, CockpitRequest::Logs(LogRequest::Open { targets, .. }) if *targets == ["web/2"]);
     assert!(cockpit.press("l").outs.iter().any(opens_it));
 }
 

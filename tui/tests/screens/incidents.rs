@@ -2,7 +2,7 @@
 
 use quorate_model::event_kinds::EventSubject;
 use quorate_model::units::{Millis, WallMs};
-use quorate_tui::{CockpitRequest, LogRequest, Msg};
+use quorate_tui::{CockpitRequest, Msg};
 use quorate_view::incidents::{
     AffectedSubject, IncidentList, IncidentReport, LostWrites, RecordedChange, ServiceAvailability, TimeSpan,
 };
@@ -101,8 +101,6 @@ fn the_selected_incident_is_replayed_copied_and_found_in_the_logs() {
     };
     assert!(matches!(press("enter"), Some(CockpitRequest::Past { at: START, .. })));
     assert_eq!(press("y"), Some(CockpitRequest::Copy(lost_node().to_markdown())));
-    let Some(CockpitRequest::Logs(LogRequest::Open { target, during: Some(span), .. })) = press("l") else {
-        panic!("no log of that time was asked for");
-    };
-    assert!(target == "web" && span.from < START && START < span.until);
+    let (_, query) = crate::logs::take_page_query(open_after(vec![lost_node()]).all(&["i", "l"]));
+    assert_eq!((query.targets[0].as_str(), query.from.at), ("web", START));
 }

@@ -15,6 +15,7 @@ mod home;
 mod incidents;
 #[path = "../keys/mod.rs"]
 mod keys;
+mod logs;
 mod names;
 mod past;
 mod places;
@@ -23,7 +24,7 @@ mod steering;
 mod versions;
 
 use keys::Keys;
-use quorate_tui::{ClusterConnection, CockpitRequest, LogLine, Msg};
+use quorate_tui::{ClusterConnection, Msg};
 use quorate_view::{ClusterKind, ClusterView};
 
 const SIZES: [(u16, u16); 3] = [(80, 24), (120, 40), (200, 50)];
@@ -195,30 +196,6 @@ fn it_all_works_in_ascii_and_on_light_ground() {
 fn the_editor_with_what_is_wrong_and_what_would_change() {
     shown("editor_new", fixtures::healthy, &["d"]);
     shown("editor_change", fixtures::healthy, &["3", "e", "down", "down", "type:x"]);
-}
-
-#[test]
-fn logs_are_followed_searched_and_held() {
-    for (width, height) in SIZES {
-        let mut cockpit = Keys::over(fixtures::healthy(), width, height);
-        cockpit.all(&["3", "j", "l"]);
-        let Some(CockpitRequest::Logs(quorate_tui::LogRequest::Open { stream, target: slot, .. })) =
-            cockpit.outs.pop()
-        else {
-            panic!("no log was asked for: {:?}", cockpit.outs);
-        };
-        assert_eq!(slot, "web");
-        let line = |n: u32| LogLine {
-            slot: format!("web/{}", n % 3),
-            stderr: n.is_multiple_of(7),
-            at: Some(quorate_model::units::WallMs(fixtures::AT + u64::from(n) * 300)),
-            text: format!("request {n} took {} ms\u{1b}[31m", n * 3 % 40),
-        };
-        cockpit.take(Msg::LogLines { stream, lines: (0..100).map(line).collect(), ended: None });
-        cockpit.all(&["/", "type:request 77", "enter"]);
-        insta::assert_snapshot!(format!("logs_{width}x{height}"), cockpit.screen());
-        assert!(!cockpit.screen().contains('\u{1b}'));
-    }
 }
 
 #[test]

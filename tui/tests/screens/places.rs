@@ -204,6 +204,7 @@ fn logs_are_merged_by_time_filtered_and_saved() {
         let line = |(at, text): (u64, &str)| LogLine {
             slot: slot.into(),
             stderr: false,
+            position: None,
             at: Some(WallMs(AT + at * 1_000)),
             text: text.into(),
         };
@@ -236,7 +237,8 @@ fn a_long_log_line_takes_a_bounded_number_of_rows_or_scrolls_sideways() {
         r#"{"msg":"crashed\n  at inner\n  at outer"}"#.to_owned(),
         (0..700).map(|number| format!("w{number:03}")).collect::<Vec<_>>().join(" "),
     ];
-    let lines = texts.map(|text| LogLine { slot: "web/0".into(), stderr: false, at: None, text });
+    let lines =
+        texts.map(|text| LogLine { slot: "web/0".into(), stderr: false, position: None, at: None, text });
     cockpit.take(Msg::LogLines { stream, lines: lines.into(), ended: None });
     let screen = cockpit.screen();
     assert!(screen.lines().any(|line| line.trim() == "at inner"), "{screen}");
