@@ -1,5 +1,7 @@
 //! The names of a cluster, and their labels in cells, lists and sentences.
 
+use std::collections::BTreeSet;
+
 use quorate_status::FittedText;
 use quorate_view::ClusterView;
 use quorate_view::delta::changed_rows;
@@ -25,6 +27,8 @@ pub struct ClusterNames {
     /// The groups and zones are all that were seen. Only a search of the whole view could show that one is empty.
     pub groups: NameSet,
     pub zones: NameSet,
+    /// The owners of stacks and the holders of addresses.
+    helpers: BTreeSet<String>,
 }
 
 impl ClusterNames {
@@ -45,6 +49,11 @@ impl ClusterNames {
             } else if !new.jobs.contains_key(name) {
                 self.services.remove(name.as_str());
             }
+            if service.is_some_and(|it| it.spec.stack.is_some() || it.spec.origin.address_of.is_some()) {
+                self.helpers.insert(name.to_string());
+            } else {
+                self.helpers.remove(name.as_str());
+            }
             if let Some(group) = service.and_then(|service| service.group.as_ref()) {
                 self.groups.insert(group.as_str());
             }
@@ -56,6 +65,10 @@ impl ClusterNames {
                 self.services.remove(name.as_str());
             }
         }
+    }
+
+    pub fn has_helpers(&self) -> bool {
+        !self.helpers.is_empty()
     }
 
     pub fn has_long_nodes(&self) -> bool {
@@ -88,7 +101,21 @@ impl Labels<'_> {
     }
 
     pub fn fit_service(self, name: &str, width: usize) -> String {
-        self.names.services.label(name, width, self.mark)
+        self.word_helpers(name, self.names.services.label(name, width, self.mark))
+    }
+
+    /// Writes `shop.stack/0` as `shop stack`, and `db.address` as `db address`, since an operator has deployed no such
+    /// service. `fitted` is `text` with its names shortened. No name has a space, so the labels stay unique.
+    pub fn word_helpers(self, text: &str, mut fitted: String) -> String {
+        if !self.names.has_helpers() {
+            return fitted;
+        }
+        let helpers = text.split(ends_name).filter(|word| self.names.helpers.contains(*word));
+        for (_, kind) in helpers.filter_map(|name| name.rsplit_once('.')) {
+            fitted = fitted.replace(&format!(".{kind}/0"), &format!(" {kind}"));
+            fitted = fitted.replace(&format!(".{kind}"), &format!(" {kind}"));
+        }
+        fitted
     }
 
     /// Replaces each name in a text by its label of at most `width` columns.
@@ -134,6 +161,9 @@ impl Labels<'_> {
         if !self.names.has_long_nodes() {
             return fit_width(list, width, self.mark);
         }
+        if list.is_empty() {
+            return String::new();
+        }
         let total = list.split(' ').count();
         let label_width = self.names.nodes.longest_stem().min(width.saturating_sub(" +9".len()));
         let mut named = Vec::new();
@@ -166,9 +196,12 @@ impl Labels<'_> {
     }
 }
 
+fn ends_name(letter: char) -> bool {
+    !letter.is_ascii_alphanumeric() && !SEPARATORS.contains(&letter)
+}
+
 /// Offers each word that could be a name for replacement. A full stop after a name is not a part of it.
 pub fn replace_names(text: &str, replace: impl Fn(&str) -> Option<String>) -> String {
-    let ends_name = |letter: char| !letter.is_ascii_alphanumeric() && !SEPARATORS.contains(&letter);
     let mut replaced = String::with_capacity(text.len());
     for part in text.split_inclusive(ends_name) {
         let mut word = part.trim_end_matches(ends_name);

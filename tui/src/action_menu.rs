@@ -47,6 +47,7 @@ pub(crate) fn build_menu(app: &App) -> ActionMenu {
         (None, RowSubject::Operation(id)) => format!("operation {id}"),
         (None, _) => name_subject(app, &subject),
     };
+    let title = app.names.labels(app.theme.glyphs).word_helpers(&title, title.clone());
     ActionMenu { title, rows, selected: 0, begun_keys: String::new() }
 }
 
@@ -86,6 +87,7 @@ fn is_needless_repair(app: &App, cmd: UiCommand, subject: &RowSubject) -> bool {
 fn build_row(app: &App, cmd: UiCommand, subject: Option<RowSubject>) -> MenuRow {
     let (words, arguments) = describe_action(app, cmd, subject.as_ref());
     let shell_line = if arguments.is_empty() { arguments } else { format!("quorate {arguments}") };
+    let words = app.names.labels(app.theme.glyphs).word_helpers(&words, words.clone());
     MenuRow { cmd, subject, keys: app.keymap.keys_for(cmd), words, shell_line }
 }
 
@@ -122,6 +124,11 @@ fn describe_action(app: &App, cmd: UiCommand, subject: Option<&RowSubject>) -> (
     let verb = entry.typed_name();
     let row = |words: &str, arguments: String| (words.to_owned(), arguments);
     match cmd {
+        C::OpenDetail if app.selected_group().is_some() => row("list or fold its services", String::new()),
+        C::ShowLogs if app.selected_group().is_some() => row(
+            "follow the log of its services",
+            format!("logs --group {}", app.selected_group().unwrap_or_default()),
+        ),
         C::OpenDetail => row("open", String::new()),
         C::Alerts => row("list what needs attention", "alerts".to_owned()),
         C::Deploy => row("deploy a service", "deploy -f FILE".to_owned()),

@@ -105,10 +105,17 @@ impl Board {
             }
             let Some(service) = service else { continue };
             // A folded group counts the instances of many services.
-            let least = if new.services.len() > MAX_UNFOLDED { 100 } else { 1 };
+            let least = if new.services.len() > 2 * MAX_UNFOLDED {
+                100
+            } else if service.group.is_some() {
+                10
+            } else {
+                1
+            };
+            let name_width = measure_name(service);
             let count_width = 2 * (service.replicas.wanted.max(least).ilog10() as u16 + 1) + 1;
-            if name.as_str().len() > self.longest_name || count_width > self.longest_count {
-                self.longest_name = self.longest_name.max(name.as_str().len());
+            if name_width > self.longest_name || count_width > self.longest_count {
+                self.longest_name = self.longest_name.max(name_width);
                 self.longest_count = self.longest_count.max(count_width);
                 self.made_for = None;
             }
@@ -248,6 +255,15 @@ impl Board {
     }
 }
 
+/// Returns the width that a service's name needs in a plain list, and indented below the row of its group.
+fn measure_name(service: &ServiceView) -> usize {
+    let name = service.name.as_str();
+    match service.group.as_ref().map(|group| group.as_str()) {
+        Some(group) if !name.starts_with(group) => group.len().max(name.len()) + 2,
+        Some(_) | None => name.len(),
+    }
+}
+
 fn is_switching(service: &ServiceView) -> bool {
     let primary = service.primary.as_ref();
     primary.is_some_and(|primary| primary.switching || service.verdict.word == VerdictWord::Switching)
@@ -322,8 +338,7 @@ impl App {
     }
 
     pub(crate) fn services_near_cursor(&self) -> impl Iterator<Item = &ServiceView> {
-        let rows = self.rows_near_cursor();
-        rows.filter_map(|row| if let TableRow::Service(service) = row { Some(&**service) } else { None })
+        self.rows_near_cursor().filter_map(TableRow::board_service)
     }
 
     /// Returns the width of the pane right of the board, or 0 if there is none.
@@ -353,10 +368,11 @@ impl App {
     }
 
     fn board_service(&self) -> Option<&ServiceView> {
-        match self.tables.get(&TableId::Board)?.current_row()? {
-            TableRow::Service(service) if !self.board.cursor.is_on_node => Some(service),
-            _ => None,
-        }
+        self.tables
+            .get(&TableId::Board)?
+            .current_row()?
+            .board_service()
+            .filter(|_| !self.board.cursor.is_on_node)
     }
 
     /// Returns the subject under the cursor: a node, an instance, or the service if the cell lists no instance.

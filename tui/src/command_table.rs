@@ -236,7 +236,7 @@ commands! {
         "freeze the display; the cluster continues") },
     CopyShellLine: Look => view_command("copy-command", &["Y"], ANY, "", "copy the command line of the last action"),
     Wide: Look => view_command("wide", &["W"], LIST, "", "switch between plain tables and cards with details"),
-    Fold: Look => view_command("fold", &["="], LIST, "", "unfold the groups of a board with more than 40 services, or fold them again"),
+    Fold: Look => view_command("fold", &["="], LIST, "", "list the services without their groups and stacks, or with them again"),
     Dismiss: Look => view_command("dismiss", &["backspace"], ANY, "", "dismiss the banner of a failed deploy"),
     Mouse: Look => view_command("mouse", &["M"], ANY, "",
         "turn the mouse off to select text, or on again"),

@@ -290,7 +290,9 @@ pub(crate) fn open_selected(app: &mut App) -> Vec<CockpitRequest> {
         go_to_screen(app, ScreenId::Overview);
         return app.go_to_time(start);
     }
-    if let Some(TableRow::Fold(fold)) = app.current_row().filter(|_| !app.board.cursor.is_on_node).cloned() {
+    if let Some(TableRow::Fold(fold)) =
+        app.current_row().filter(|_| !(app.is_on_board() && app.board.cursor.is_on_node)).cloned()
+    {
         change_table(app, |table| table.toggle_fold(&fold));
         return Vec::new();
     }

@@ -1,13 +1,14 @@
-//! Folds services into one row, so that a list of many stays readable: the healthy services of a group, and the services
+//! Folds services into one row, so that a list of many stays readable: the services of a group or stack, and the services
 //! that are in trouble for the same reason.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 
-use quorate_model::ids::{NodeId, ServiceName};
+use quorate_model::ids::{GroupName, NodeId, ServiceName};
 use quorate_model::spec::Priority;
+use quorate_paint::theme::Glyphs;
 use quorate_status::{Trouble, TroubleCause};
-use quorate_view::{ServiceView, Severity};
+use quorate_view::ServiceView;
 
 use crate::rows::TableRow;
 
@@ -20,7 +21,7 @@ pub(crate) const MIN_FOLDED_TROUBLE: usize = 8;
 #[derive(Debug)]
 pub(crate) struct ServiceFold {
     pub reason: FoldReason,
-    /// Never empty.
+    /// The owner of a stack is not among them.
     pub services: Vec<Arc<ServiceView>>,
     /// The number of services of each priority.
     pub priorities: BTreeMap<Priority, usize>,
@@ -32,7 +33,7 @@ pub(crate) struct ServiceFold {
 
 #[derive(Debug)]
 pub(crate) enum FoldReason {
-    Group(String),
+    Group(GroupEntry),
     /// The services of an open fold follow it, each in its own row.
     Trouble {
         trouble: Trouble,
@@ -40,8 +41,34 @@ pub(crate) enum FoldReason {
     },
 }
 
+#[derive(Debug)]
+pub(crate) struct GroupEntry {
+    pub name: GroupName,
+    /// Set for a stack. The entry shows the owner's place and data, and takes its commands.
+    pub owner: Option<Arc<ServiceView>>,
+    /// The service that best tells how the group is doing.
+    pub telling: Arc<ServiceView>,
+    pub is_open: bool,
+    /// The number of rows below the entry that are its services.
+    pub listed: usize,
+    /// The longest name without the group's, if all begin with that.
+    pub longest_rest: Option<usize>,
+}
+
+impl GroupEntry {
+    /// Returns the name of one of its services without the group's, if all such names fit.
+    pub fn shorten_member<'a>(&self, name: &'a str, room: usize) -> Option<&'a str> {
+        name.get(self.name.as_str().len() + 1..)
+            .filter(|_| self.longest_rest.is_some_and(|longest| longest <= room))
+    }
+}
+
+pub(crate) fn group_id(name: &GroupName) -> String {
+    format!("group {name}")
+}
+
 impl ServiceFold {
-    fn new(reason: FoldReason, services: Vec<Arc<ServiceView>>) -> ServiceFold {
+    pub fn new(reason: FoldReason, services: Vec<Arc<ServiceView>>) -> ServiceFold {
         let mut priorities: BTreeMap<Priority, usize> = BTreeMap::new();
         let mut healthy = 0;
         let mut wanted = 0;
@@ -56,19 +83,31 @@ impl ServiceFold {
     /// Returns an id that is stable across views.
     pub fn id(&self) -> String {
         match &self.reason {
-            FoldReason::Group(name) => format!("group {name}"),
+            FoldReason::Group(group) => group_id(&group.name),
             FoldReason::Trouble { trouble, .. } => format!("trouble {:?}", trouble.cause),
         }
     }
 
-    /// The sign before the row: `+` if enter opens it, and `-` if enter closes it.
-    pub fn sign(&self) -> &'static str {
-        if matches!(self.reason, FoldReason::Trouble { is_open: true, .. }) { "-" } else { "+" }
+    pub fn stack_owner(&self) -> Option<&Arc<ServiceView>> {
+        self.group()?.owner.as_ref()
     }
 
-    /// The priority of the services, if they all have the same.
-    pub fn common_priority(&self) -> Option<Priority> {
-        self.priorities.keys().next().copied().filter(|_| self.priorities.len() == 1)
+    pub fn group(&self) -> Option<&GroupEntry> {
+        if let FoldReason::Group(group) = &self.reason { Some(group) } else { None }
+    }
+
+    /// The sign of the row, which tells whether enter opens or closes it.
+    pub fn sign(&self, glyphs: Glyphs) -> &'static str {
+        match &self.reason {
+            FoldReason::Group(group) if group.is_open => glyphs.opened,
+            FoldReason::Group(_) => glyphs.closed,
+            FoldReason::Trouble { is_open: true, .. } => "-",
+            FoldReason::Trouble { is_open: false, .. } => "+",
+        }
+    }
+
+    pub fn highest_priority(&self) -> Priority {
+        self.priorities.keys().next_back().copied().unwrap_or(Priority::Normal)
     }
 
     /// The number of services that have an instance on each node.
@@ -115,31 +154,4 @@ pub(crate) fn fold_by_cause(
         folded.extend(listed.into_iter().map(TableRow::Service));
     }
     folded
-}
-
-/// Returns the rows that need attention, then a row for each group, then the services without a group.
-pub(crate) fn fold_groups(rows: Vec<TableRow>, urgent: &[ServiceName]) -> Vec<TableRow> {
-    let mut groups: BTreeMap<String, Vec<Arc<ServiceView>>> = BTreeMap::new();
-    let mut kept = rows;
-    kept.retain(|row| {
-        let TableRow::Service(service) = row else { return true };
-        let is_calm = service.verdict.level == Severity::Ok && !urgent.contains(&service.name);
-        let Some(group) = service.group.as_ref().filter(|_| is_calm) else {
-            return true;
-        };
-        groups.entry(group.to_string()).or_default().push(service.clone());
-        false
-    });
-    let folds = groups.into_iter().map(|(name, services)| {
-        TableRow::Fold(Arc::new(ServiceFold::new(FoldReason::Group(name), services)))
-    });
-    let is_troubled = |row: &&TableRow| match row {
-        TableRow::Service(service) => {
-            service.verdict.level > Severity::Notice || urgent.contains(&service.name)
-        }
-        _ => true,
-    };
-    let at = kept.iter().take_while(is_troubled).count();
-    kept.splice(at..at, folds);
-    kept
 }

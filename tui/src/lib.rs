@@ -21,6 +21,7 @@ mod feed;
 mod filter;
 mod folds;
 mod footer;
+mod groups;
 mod header;
 mod incident_list;
 mod keymap;

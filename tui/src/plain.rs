@@ -71,6 +71,7 @@ fn describe_rows(id: TableId, view: &ClusterView) -> Vec<String> {
         clock: LocalClock::default(),
     };
     let mut table = TableModel::new(id);
+    table.is_unfolded = true;
     table.refresh_rows(&TableScope::All, &ctx, false);
     let mut heads: Vec<_> = id.row_kind().column_headers().into_iter().enumerate().collect();
     // A listener needs to hear the row's subject before its state.

@@ -16,7 +16,7 @@ use quorate_view::{
 
 use crate::app::App;
 use crate::commands::UiCommand;
-use crate::folds::{FoldReason, ServiceFold};
+use crate::folds::{FoldReason, GroupEntry, ServiceFold};
 use crate::loss_text;
 use crate::queries::MAX_FORECASTS;
 use crate::rows::{CellContext, RowSubject, instances, level_role, nodes};
@@ -325,6 +325,9 @@ pub(crate) fn forecast_node(app: &App, node: &NodeView, ctx: &CellContext<'_>) -
     if ctx.certain && node.state < NodeState::Lost {
         sentences = loss_text::describe_loss_briefly(&app.outlook, &node.name, ctx.view);
     }
+    for (text, _) in &mut sentences {
+        *text = app.names.labels(ctx.glyphs).word_helpers(text, text.clone());
+    }
     if !sentences.is_empty() {
         sentences.insert(0, (format!("If {} dies:", node.name), TextRole::Dim));
     }
@@ -345,8 +348,16 @@ pub(crate) fn describe_reservations(node: &NodeView) -> (String, TextRole) {
     (text, TextRole::Dim)
 }
 
+/// Says where a stack runs, and what happens to it and its data if that node dies.
+fn describe_stack(app: &App, owner: &ServiceView, ctx: &CellContext<'_>) -> Sentences {
+    let shown = app.instances_under(&RowSubject::Service(owner.name.clone()));
+    let sentences = describe_instances(app, owner, &shown, ctx).into_iter();
+    let renamed = sentences.map(|(text, role)| (ctx.view.shorten_stack_names(&text), role));
+    quote_runbook(owner).into_iter().chain(renamed).collect()
+}
+
 /// Returns the title of a fold and what it holds.
-pub(crate) fn describe_fold(app: &App, fold: &ServiceFold) -> (String, Sentences) {
+pub(crate) fn describe_fold(app: &App, fold: &ServiceFold, ctx: &CellContext<'_>) -> (String, Sentences) {
     let services = format::count_noun(fold.services.len(), "service");
     let priorities: Vec<String> =
         fold.priorities.iter().rev().map(|(priority, count)| format!("{count} {priority}")).collect();
@@ -360,7 +371,12 @@ pub(crate) fn describe_fold(app: &App, fold: &ServiceFold) -> (String, Sentences
         TextRole::Base,
     )];
     let (title, verb) = match &fold.reason {
-        FoldReason::Group(name) => (format!("group {name}: {services} without trouble"), "list"),
+        FoldReason::Group(GroupEntry { name, owner: Some(owner), .. }) => {
+            return (format!("stack {name}: {services}"), describe_stack(app, owner, ctx));
+        }
+        FoldReason::Group(GroupEntry { name, is_open, .. }) => {
+            (format!("group {name}: {services}"), if *is_open { "fold" } else { "list" })
+        }
         FoldReason::Trouble { is_open, .. } => {
             let worst = fold.services.first();
             let runbook =

@@ -6,17 +6,21 @@ use std::sync::Arc;
 
 use imbl::OrdMap;
 use quorate_formats::events::mentions;
-use quorate_model::ids::{NodeId, ServiceName};
+use quorate_model::ids::{GroupName, NodeId, ServiceName};
 use quorate_status::{Trouble, TroubleCause};
 use quorate_view::delta::changed_rows;
-use quorate_view::{ClusterView, EventView, ServiceView};
+use quorate_view::{ClusterView, EventView, ServiceView, Severity};
 use serde::{Deserialize, Serialize};
 
 use crate::filter::Filter;
-use crate::folds::{FoldReason, MAX_UNFOLDED, MIN_FOLDED_TROUBLE, ServiceFold, fold_by_cause, fold_groups};
+use crate::folds::{FoldReason, MAX_UNFOLDED, MIN_FOLDED_TROUBLE, ServiceFold, fold_by_cause, group_id};
+use crate::groups::gather_groups;
 use crate::places::from_view::find_builder;
 use crate::places::{Place, PlaceRow};
 use crate::rows::{self, CellContext, RowKind, SortKey, TableRow};
+
+/// With more services than this, groups close during trouble, so that healthy services push none of it off the screen.
+const MAX_OPEN_IN_TROUBLE: usize = 8;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) enum TableId {
@@ -111,6 +115,10 @@ pub(crate) struct TableModel {
     /// The troubles whose services share a row.
     troubles: Vec<Trouble>,
     opened_troubles: BTreeSet<TroubleCause>,
+    /// Whether each group that the operator has opened or closed is open.
+    toggled_groups: BTreeMap<GroupName, bool>,
+    /// The positions of the rows of groups.
+    pub group_rows: Vec<usize>,
     /// The services of the last view, if `rows` lists exactly these in the default order.
     listed_services: Option<OrdMap<ServiceName, Arc<ServiceView>>>,
 }
@@ -137,6 +145,8 @@ impl TableModel {
             urgent: Vec::new(),
             troubles: Vec::new(),
             opened_troubles: BTreeSet::new(),
+            toggled_groups: BTreeMap::new(),
+            group_rows: Vec::new(),
             listed_services: None,
         }
     }
@@ -172,10 +182,12 @@ impl TableModel {
         std::mem::replace(&mut self.urgent, urgent)
     }
 
-    /// Lists the services of a fold, or folds those of an open trouble again.
+    /// Lists the services of a fold, or folds them again.
     pub fn toggle_fold(&mut self, fold: &ServiceFold) {
         match &fold.reason {
-            FoldReason::Group(name) => self.set_filter(&format!("group:{name}")),
+            FoldReason::Group(group) => {
+                self.toggled_groups.insert(group.name.clone(), !group.is_open);
+            }
             FoldReason::Trouble { trouble, .. } => {
                 if !self.opened_troubles.remove(&trouble.cause) {
                     self.opened_troubles.insert(trouble.cause.clone());
@@ -192,7 +204,15 @@ impl TableModel {
         let newest = self.cursor == 0 && self.id.is_newest_first();
         let id = self.selected_id.as_ref().filter(|_| !newest);
         let found = id.and_then(|id| self.rows.iter().position(|row| row.has_id(id)));
-        self.select_row(found.unwrap_or(self.cursor));
+        // The cursor begins on the worst service, and not on the row of its group.
+        let needs_attention = |owner: &Arc<ServiceView>| {
+            owner.verdict.level > Severity::Ok || self.urgent.contains(&owner.name)
+        };
+        let skips_group = id.is_none()
+            && self
+                .find_group_above(1)
+                .is_some_and(|(_, fold)| !fold.stack_owner().is_some_and(needs_attention));
+        self.select_row(found.unwrap_or(self.cursor.max(usize::from(skips_group))));
         if !self.marked.is_empty() {
             let there: BTreeSet<String> = self.rows.iter().map(TableRow::id).collect();
             self.marked.retain(|id| there.contains(id));
@@ -217,7 +237,58 @@ impl TableModel {
     }
 
     fn may_fold(&self, service: &ServiceView) -> bool {
-        self.id == TableId::Board && service.group.is_some()
+        (self.has_groups() && service.group.is_some()) || rows::services::is_helper(service)
+    }
+
+    fn has_groups(&self) -> bool {
+        matches!(self.id, TableId::Board | TableId::Services)
+    }
+
+    /// Returns the group below which a row is listed, and the position of the group's own row.
+    pub fn find_group_above(&self, at: usize) -> Option<(usize, &ServiceFold)> {
+        let above = *self.group_rows[..self.group_rows.partition_point(|row| *row < at)].last()?;
+        let TableRow::Fold(fold) = self.rows.get(above)? else { return None };
+        (at <= above + fold.group()?.listed).then_some((above, &**fold))
+    }
+
+    /// Returns the row to draw at a visible position. The row of a group stays on top while its services scroll, since
+    /// it has a part of their names.
+    pub fn find_drawn_row(&self, at: usize, top: usize) -> usize {
+        let group = self.find_group_above(at).filter(|_| at == top && at != self.cursor);
+        group.map_or(at, |(above, _)| above)
+    }
+
+    fn arrange_groups(&self, rows: Vec<TableRow>, view: &ClusterView) -> Vec<TableRow> {
+        let has_trouble = !self.urgent.is_empty()
+            || (view.standing.quorum
+                && view.services.values().any(|it| it.verdict.level >= Severity::Warning));
+        let most_open = match self.id {
+            _ if has_trouble => MAX_OPEN_IN_TROUBLE,
+            TableId::Board => MAX_UNFOLDED,
+            _ => usize::MAX,
+        };
+        let is_few = view.services.values().filter(|it| !rows::services::is_helper(it)).count() <= most_open;
+        let is_pinned = |service: &ServiceView| {
+            self.urgent.contains(&service.name)
+                || self.marked.contains(service.name.as_str())
+                || self.selected_id.as_deref() == Some(service.name.as_str())
+        };
+        gather_groups(rows, view, |name| self.toggled_groups.get(name).copied().unwrap_or(is_few), is_pinned)
+    }
+
+    /// True for a helper about which there is nothing to tell. The owner of a stack stands for that stack.
+    fn is_hidden(&self, row: &TableRow, view: &ClusterView) -> bool {
+        match row {
+            TableRow::Service(service) => {
+                rows::services::is_quiet_helper(service)
+                    && !(service.spec.stack.is_some() && self.has_groups())
+                    && !self.urgent.contains(&service.name)
+            }
+            TableRow::Instance(instance) => {
+                self.id != TableId::ServiceInstances && rows::instances::is_quiet_helper(instance, view)
+            }
+            _ => false,
+        }
     }
 
     fn rebuild_rows(&mut self, about: &TableScope, ctx: &CellContext<'_>, keeps_order: bool) {
@@ -228,6 +299,7 @@ impl TableModel {
             && self.urgent.is_empty()
             && !ctx.view.services.values().any(|service| self.may_fold(service));
         let mut rows = build_rows(self.id, about, ctx.view);
+        rows.retain(|row| !self.is_hidden(row, ctx.view));
         rows.extend(self.fetched.iter().flatten().flatten().cloned().map(TableRow::Place));
         if self.is_timed_only {
             rows.retain(
@@ -250,13 +322,9 @@ impl TableModel {
                 rows.reverse();
             }
         }
-        if !self.is_unfolded && self.filter.is_empty() && self.sort.is_none() {
-            if !self.troubles.is_empty() {
-                rows = fold_by_cause(rows, &self.troubles, &self.opened_troubles);
-            }
-            if self.id == TableId::Board && self.total_rows > MAX_UNFOLDED {
-                rows = fold_groups(rows, &self.urgent);
-            }
+        let is_folded = !self.is_unfolded && self.filter.is_empty() && self.sort.is_none();
+        if is_folded && !self.troubles.is_empty() {
+            rows = fold_by_cause(rows, &self.troubles, &self.opened_troubles);
         }
         if keeps_order
             && !self.id.is_newest_first()
@@ -264,7 +332,16 @@ impl TableModel {
         {
             is_plain_list = false;
             let places: BTreeMap<String, usize> = self.rows.iter().map(TableRow::id).zip(0..).collect();
-            rows.sort_by_cached_key(|row| places.get(&row.id()).copied().unwrap_or(usize::MAX));
+            rows.sort_by_cached_key(|row| {
+                let group = if let TableRow::Service(service) = row { service.group.as_ref() } else { None };
+                places.get(&row.id()).or_else(|| places.get(&group_id(group?))).copied().unwrap_or(usize::MAX)
+            });
+        }
+        self.group_rows.clear();
+        if is_folded && self.has_groups() && !is_plain_list {
+            rows = self.arrange_groups(rows, ctx.view);
+            let is_group = |at: &usize| matches!(&rows[*at], TableRow::Fold(fold) if fold.group().is_some());
+            self.group_rows.extend((0..rows.len()).filter(is_group));
         }
         self.rows = rows;
         self.listed_services = is_plain_list.then(|| ctx.view.services.clone());
@@ -350,7 +427,7 @@ fn build_rows(id: TableId, about: &TableScope, view: &ClusterView) -> Vec<TableR
         }
         TableId::Jobs => {
             let mut list: Vec<_> = view.jobs.values().cloned().collect();
-            list.sort_by_key(|job| job.verdict.level < quorate_view::Severity::Warning);
+            list.sort_by_key(|job| job.verdict.level < Severity::Warning);
             list.into_iter().map(TableRow::Job).collect()
         }
         TableId::OpenRuns | TableId::JobRuns => {

@@ -12,10 +12,10 @@ use quorate_view::{
 use crate::app::{App, can_focus};
 use crate::commands;
 use crate::commands::{Confirmation, UiCommand};
-use crate::folds::FoldReason;
 use crate::location::{Pane, ScreenId};
 use crate::popup_state::Popup;
 use crate::rows::instances::{is_placed, service_instances};
+use crate::rows::services::is_helper;
 use crate::rows::{RowSubject, TableRow};
 use crate::spec_changes::earlier_versions;
 use crate::table_model::TableId;
@@ -61,9 +61,9 @@ impl App {
     /// Returns the name of the group or stack whose own row is under the cursor.
     pub(crate) fn selected_group(&self) -> Option<&str> {
         let TableRow::Fold(fold) = self.current_row()? else { return None };
-        let FoldReason::Group(group) = &fold.reason else { return None };
+        let group = fold.group()?;
         let is_elsewhere = self.has_named_subject() || (self.is_on_board() && self.board.cursor.is_on_node);
-        (!is_elsewhere).then_some(group.as_str())
+        (!is_elsewhere).then_some(group.name.as_str())
     }
 
     fn has_named_subject(&self) -> bool {
@@ -226,6 +226,9 @@ impl App {
         };
         match cmd {
             _ if self.explain_denial(cmd).is_some() => false,
+            UiCommand::Scale | UiCommand::Shell if self.service_under(subject).is_some_and(is_helper) => {
+                false
+            }
             UiCommand::Rollback => {
                 view.standing.quorum
                     && self

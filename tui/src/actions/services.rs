@@ -245,7 +245,16 @@ fn name_to_type(names: &[String]) -> String {
 }
 
 pub(crate) fn ask_about_services(app: &mut App, cmd: UiCommand, by: Chord) {
-    let names = selected_services(app);
+    let mut names = selected_services(app);
+    let is_stack = |name: &ServiceName| app.find_service(name).is_some_and(|it| it.spec.stack.is_some());
+    let stack = names.iter().find(|name| is_stack(name)).cloned();
+    if stack.is_some() && names.len() > 1 {
+        return app.show_notice(Severity::Notice, "a stack is changed on its own; unmark the other rows");
+    }
+    if let (UiCommand::Restart, Some(owner), Some(view)) = (cmd, &stack, &app.view) {
+        let running = view.list_stack_members(owner).into_iter().filter(|it| it.replicas.running > 0);
+        names = running.map(|it| it.name.clone()).collect();
+    }
     if names.is_empty() {
         return;
     }
@@ -265,6 +274,15 @@ pub(crate) fn ask_about_services(app: &mut App, cmd: UiCommand, by: Chord) {
         _ => Vec::new(),
     };
     let one = |service: &ServiceName| {
+        // The command line knows the order in which the services of a stack stop and start.
+        if stack.as_ref() == Some(service) {
+            return Some(ConfirmedAction::Program {
+                what: format!("{verb} all services of the stack {}", service.stack_name()),
+                shell_line: format!("quorate {verb} {service}"),
+                words: vec![verb.to_owned(), service.to_string()],
+                has_plan: true,
+            });
+        }
         let command = match cmd {
             UiCommand::Restart => Command::Restart { service: service.clone() },
             UiCommand::Delete => Command::DeleteService { service: service.clone() },
@@ -286,13 +304,14 @@ pub(crate) fn ask_about_services(app: &mut App, cmd: UiCommand, by: Chord) {
     };
     let actions: Vec<ConfirmedAction> = names.iter().filter_map(one).collect();
     let about: Vec<String> = names.iter().map(ToString::to_string).collect();
+    let shown = stack.map_or_else(|| about.clone(), |owner| vec![owner.stack_name().to_owned()]);
     let title = format!(
         "{} {}",
         verb.to_uppercase(),
-        if about.len() == 1 { about[0].clone() } else { format::count_noun(about.len(), "service") }
+        if shown.len() == 1 { shown[0].clone() } else { format::count_noun(shown.len(), "service") }
     );
     let mut dialog = Dialog::new(title, commands::entry_of(cmd).confirmation, by, actions);
-    dialog.name_to_type = name_to_type(&about);
+    dialog.name_to_type = name_to_type(&shown);
     if let (UiCommand::Stop, [service]) = (cmd, &names[..]) {
         dialog.choice = Some(ChoiceAction::StopService { service: service.clone() });
     }

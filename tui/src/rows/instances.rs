@@ -171,3 +171,11 @@ pub(crate) fn is_placed(instance: &InstanceView) -> bool {
     use InstanceState::{Failed, Running, Starting, Unknown};
     instance.node.is_some() && matches!(instance.state, Running | Starting | Failed | Unknown)
 }
+
+/// True for the instance of a helper that is in no trouble.
+pub(crate) fn is_quiet_helper(instance: &InstanceView, view: &ClusterView) -> bool {
+    // The name of a helper has a dot, which spares a long list most lookups.
+    instance.service.as_str().contains('.')
+        && alert_level(instance) < Severity::Warning
+        && view.services.get(&instance.service).is_some_and(|it| super::services::is_quiet_helper(it))
+}

@@ -8,7 +8,7 @@ use quorate_paint::theme::TextRole;
 use quorate_status::TroubleCause;
 use quorate_view::{ServiceView, Severity, VerdictWord};
 
-use crate::folds::{FoldReason, ServiceFold};
+use crate::folds::{FoldReason, GroupEntry, ServiceFold};
 use crate::rows::cells::{
     Cell, CellContext, Column, STALE_DATA_MS, ascending_key, descending_key, level_cell, number_column,
     text_column, text_key,
@@ -35,6 +35,16 @@ pub(crate) const COLUMNS: &[Column<ServiceView>] = &[
 
 pub(crate) fn alert_level(s: &ServiceView) -> Severity {
     s.verdict.level
+}
+
+/// True for a service that the cluster runs for another one: the owner of a stack, or the holder of an address.
+pub(crate) fn is_helper(s: &ServiceView) -> bool {
+    s.spec.stack.is_some() || s.spec.origin.address_of.is_some()
+}
+
+/// Without a quorum every service is unknown, which is no trouble of the helper's own.
+pub(crate) fn is_quiet_helper(s: &ServiceView) -> bool {
+    is_helper(s) && (alert_level(s) < Severity::Warning || s.verdict.word == VerdictWord::Unknown)
 }
 
 /// Sorts by severity, then by priority. Planned work does not reorder rows.
@@ -94,7 +104,10 @@ fn why_cell(s: &ServiceView, _: &CellContext<'_>) -> Cell {
 
 /// Returns the cell of a row that stands for several services.
 pub(crate) fn fold_cell(fold: &ServiceFold, column: usize, ctx: &CellContext<'_>) -> Cell {
-    let FoldReason::Trouble { trouble, .. } = &fold.reason else { return Cell::plain("") };
+    let trouble = match &fold.reason {
+        FoldReason::Group(group) => return group_cell(fold, group, column, ctx),
+        FoldReason::Trouble { trouble, .. } => trouble,
+    };
     match COLUMNS[column].header.title {
         "STATE" if trouble.cause == TroubleCause::NoQuorum => {
             level_cell("unknown", trouble.level, false, ctx)
@@ -103,12 +116,34 @@ pub(crate) fn fold_cell(fold: &ServiceFold, column: usize, ctx: &CellContext<'_>
             level_cell(if trouble.down > 0 { "down" } else { "degraded" }, trouble.level, ctx.certain, ctx)
         }
         "SERVICE" => Cell::new(
-            format!("{}{}", fold.sign(), format::count_noun(fold.services.len(), "service")),
+            format!("{}{}", fold.sign(ctx.glyphs), format::count_noun(fold.services.len(), "service")),
             TextRole::Accent,
         ),
-        "PRIORITY" => fold.common_priority().map_or_else(|| Cell::new("mixed", TextRole::Dim), priority_cell),
+        "PRIORITY" => priority_cell(fold.highest_priority()),
         "INSTANCES" => Cell::new(format!("{}/{}", fold.healthy, fold.wanted), TextRole::Warning),
         "WHY" => Cell::plain(trouble.sentence().richest()),
+        _ => Cell::plain(""),
+    }
+}
+
+fn group_cell(fold: &ServiceFold, group: &GroupEntry, column: usize, ctx: &CellContext<'_>) -> Cell {
+    match (COLUMNS[column].header.title, &group.owner) {
+        ("STATE", _) => state_cell(&group.telling, ctx),
+        ("SERVICE", _) => Cell::new(group.name.to_string(), TextRole::Accent),
+        ("PRIORITY", _) => priority_cell(fold.highest_priority()),
+        ("INSTANCES", _) => {
+            let role = if fold.healthy < fold.wanted { TextRole::Warning } else { TextRole::Base };
+            Cell::new(format!("{}/{}", fold.healthy, fold.wanted), role)
+        }
+        ("NODES", Some(owner)) => Cell::plain(nodes_text(owner)),
+        ("WHY", Some(owner)) if alert_level(owner) > Severity::Ok => why_cell(owner, ctx),
+        ("WHY", owner) => {
+            let kind = if owner.is_some() { "stack" } else { "group" };
+            Cell::new(
+                format!("{kind} of {}", format::count_noun(fold.services.len(), "service")),
+                TextRole::Dim,
+            )
+        }
         _ => Cell::plain(""),
     }
 }

@@ -114,7 +114,17 @@ impl TableRow {
             TableRow::Service(s) => s.name.as_str() == id,
             TableRow::Instance(i) => i.id.as_deref().unwrap_or(&i.slot) == id,
             TableRow::Job(j) => j.name.as_str() == id,
+            TableRow::Fold(fold) if fold.stack_owner().is_some_and(|it| it.name.as_str() == id) => true,
             _ => self.id() == id,
+        }
+    }
+
+    /// The service whose instances the board shows in this row.
+    pub fn board_service(&self) -> Option<&ServiceView> {
+        match self {
+            TableRow::Service(service) => Some(service),
+            TableRow::Fold(fold) => fold.stack_owner().map(AsRef::as_ref),
+            _ => None,
         }
     }
 
@@ -177,7 +187,10 @@ impl TableRow {
             TableRow::Event(e) => find_subject(&e.subject, view),
             TableRow::Job(j) => RowSubject::Job(j.name.clone(), None),
             TableRow::Run(r) => RowSubject::Job(r.job.clone(), Some(r.run)),
-            TableRow::Place(_) | TableRow::Fold(_) => RowSubject::Nothing,
+            TableRow::Fold(fold) => fold
+                .stack_owner()
+                .map_or(RowSubject::Nothing, |owner| RowSubject::Service(owner.name.clone())),
+            TableRow::Place(_) => RowSubject::Nothing,
             TableRow::Link(l) => RowSubject::Node(l.to.clone()),
         }
     }

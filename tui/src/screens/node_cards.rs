@@ -11,6 +11,7 @@ use ratatui::text::{Line, Span};
 
 use crate::app::App;
 use crate::canvas::{Canvas, ClickTarget};
+use crate::rows::instances::is_quiet_helper;
 use crate::rows::{CellContext, TableRow, level_role, nodes};
 use crate::screens::draw_table_with_details;
 use crate::table_model::TableId;
@@ -94,8 +95,10 @@ fn draw_card(canvas: &mut Canvas<'_>, area: Rect, app: &App, node: &NodeView, ct
         .keys_on(&node.name)
         .take(usize::from(area.width / 5))
         .filter_map(|key| app.find_instance(key))
+        .filter(|instance| !is_quiet_helper(instance, ctx.view))
     {
         let (text, role) = board_cells::instance_label(&instance.slot, " ", instance, ctx);
+        let text = canvas.labels.word_helpers(&instance.slot, text);
         if spans.iter().map(Span::width).sum::<usize>() + text.len() + 4 > usize::from(area.width) {
             spans.push(canvas.styled_span(format!(" {}", canvas.glyphs().cut), TextRole::Dim));
             break;

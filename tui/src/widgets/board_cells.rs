@@ -147,6 +147,10 @@ impl<'a> RowCells<'a> {
             found.iter().map(|instance| self.label_instance(instance, name, gap)).collect()
         };
         let fits = |labels: &Vec<CellLabel>| !labels.is_empty() && measure_labels(labels) <= room;
+        // Long names often begin alike, so a cut one would say less than the title of the row.
+        if self.app.names.has_long_services() {
+            return [" ", ""].into_iter().map(|gap| label_all("", gap)).find(fits);
+        }
         let name = self.service.name.as_str();
         let spaced = label_all(name, " ");
         if fits(&spaced) {
@@ -161,9 +165,6 @@ impl<'a> RowCells<'a> {
         let least = if is_in_brackets { MIN_BRACKETED_NAME_WIDTH } else { MIN_NAME_WIDTH };
         if fits(&tight) {
             Some(tight)
-        } else if self.app.names.has_long_services() {
-            // Long names often begin alike, so a cut one would say less than the title of the row.
-            Some(label_all("", "")).filter(fits)
         } else if found.len() == 1 && name_width >= least {
             Some(label_all(&format::fit_width(name, name_width, self.ctx.glyphs.cut), ""))
         } else {
@@ -171,12 +172,18 @@ impl<'a> RowCells<'a> {
         }
     }
 
+    /// Names the instance of a helper by what it holds.
+    fn name_helper(&self) -> Option<&'static str> {
+        let spec = &self.service.spec;
+        spec.stack.as_ref().map(|_| "data").or(spec.origin.address_of.as_ref().map(|_| "IP"))
+    }
+
     /// `name` stands for the service's name, and `gap` separates the signs from it.
     fn label_instance(&self, instance: &InstanceView, name: &str, gap: &str) -> CellLabel {
         let glyphs = self.ctx.glyphs;
         let board = &self.app.board;
         let ordinal = instance.slot.get(self.service.name.as_str().len()..).unwrap_or_default();
-        let name = format!("{name}{ordinal}");
+        let name = self.name_helper().map_or_else(|| format!("{name}{ordinal}"), str::to_owned);
         let data = self.find_newest_data(instance);
         let mut signs = self.list_signs(instance, data.is_some());
         if !signs.is_empty() {
@@ -193,6 +200,9 @@ impl<'a> RowCells<'a> {
             return CellLabel { signs, text: format!("({name}){doubt}"), role };
         }
         let (text, role) = instance_label(&name, gap, instance, self.ctx);
+        // A bare ordinal is easily missed among the dots of the empty cells.
+        let is_bare = signs.is_empty() && role == TextRole::Ok && !gap.is_empty() && text.starts_with('/');
+        let text = if is_bare { format!("{} {text}", glyphs.ok) } else { text };
         let is_recent =
             instance.started_at.is_none_or(|at| self.ctx.view.at.duration_since(at).0 < ARRIVAL_MS);
         let source = self.stranded.iter().find(|(slot, _)| is_recent && *slot == instance.slot);
@@ -236,6 +246,9 @@ impl<'a> RowCells<'a> {
             return CellLabel::new(format!("({})", cell.count), TextRole::Dim);
         }
         let level = cell.worst.unwrap_or(Severity::Ok);
+        if let Some(held) = self.name_helper() {
+            return CellLabel::new(format!("{} {held}", level_glyph(level, glyphs)), level_role(level));
+        }
         let is_here = |instance: &&InstanceView| {
             instance.node.as_ref().and_then(|node| board.column_with(node)) == Some(column)
         };
@@ -291,13 +304,16 @@ impl<'a> RowCells<'a> {
         if slots.is_empty() {
             return None;
         }
+        if let Some(held) = self.name_helper() {
+            return Some(CellLabel::new(format!("({held})"), TextRole::Dim));
+        }
         slots.sort_unstable();
         slots.dedup();
         let name = self.service.name.as_str();
         let ordinals: String =
             slots.iter().filter_map(|slot| slot.get(name.len()..)).collect::<Vec<_>>().join(" ");
         let room = usize::from(width).saturating_sub(ordinals.len() + 2).max(MIN_BRACKETED_NAME_WIDTH);
-        let cut = if self.app.names.has_long_services() && name.len() > room {
+        let cut = if self.app.names.has_long_services() {
             String::new()
         } else {
             format::fit_width(name, room, self.ctx.glyphs.cut)

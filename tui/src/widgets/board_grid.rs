@@ -4,6 +4,7 @@ use quorate_model::spec::Priority;
 use quorate_paint::format;
 use quorate_paint::surface::{split_left, split_top};
 use quorate_paint::theme::{Glyphs, TextRole};
+use quorate_status::Trouble;
 use quorate_status::rollouts::explain_failed_deploy;
 use quorate_view::{ServiceView, Severity, VerdictWord};
 use ratatui::layout::Rect;
@@ -12,7 +13,7 @@ use ratatui::text::Line;
 use crate::app::App;
 use crate::board::BoardColumn;
 use crate::canvas::{Canvas, ClickTarget};
-use crate::folds::{FoldReason, ServiceFold};
+use crate::folds::{FoldReason, GroupEntry, ServiceFold};
 use crate::location::BoardCursor;
 use crate::popup_state::dialog::BoardMove;
 use crate::rows::{CellContext, TableRow, level_glyph, level_role, services};
@@ -37,8 +38,7 @@ struct RowTitle<'a> {
     sign: &'a str,
     label: String,
     role: TextRole,
-    /// `None` for services of several priorities.
-    priority: Option<Priority>,
+    priority: Priority,
     healthy: u32,
     wanted: u32,
     note: (String, TextRole),
@@ -87,13 +87,21 @@ impl BoardGrid<'_> {
         }
         for (row, at) in body.rows().zip(visible.clone()) {
             let top = visible.start;
+            let at = self.table.find_drawn_row(at, top);
             canvas.rows_built += 1;
             canvas.on_click(row, ClickTarget::Cell { cursor: BoardCursor::default(), at, top });
             match &self.table.rows[at] {
                 TableRow::Service(service) => {
                     self.draw_service(canvas, row, service, (at, top), current == Some(at));
                 }
-                TableRow::Fold(fold) => self.draw_fold(canvas, row, fold, current == Some(at)),
+                TableRow::Fold(fold) => match &fold.reason {
+                    FoldReason::Group(group) => {
+                        self.draw_group(canvas, row, fold, group, (at, top), current == Some(at));
+                    }
+                    FoldReason::Trouble { trouble, .. } => {
+                        self.draw_trouble(canvas, row, fold, trouble, current == Some(at));
+                    }
+                },
                 _ => {}
             }
         }
@@ -115,10 +123,7 @@ impl BoardGrid<'_> {
     fn draw_title(&self, canvas: &mut Canvas<'_>, row: Rect, title: RowTitle<'_>) -> Rect {
         let board = &self.app.board;
         let cut = canvas.glyphs().cut;
-        let (priority, priority_role) = match title.priority {
-            Some(priority) => (services::short_priority(priority), TextRole::for_priority(priority)),
-            None => ("mix", TextRole::Dim),
-        };
+        let priority = services::short_priority(title.priority);
         let counts = [format!("{}/{}", title.healthy, title.wanted), title.healthy.to_string()];
         let count = pad_text(format::first_fitting(&counts, board.count_width), board.count_width, true, cut);
         let spans = vec![
@@ -126,7 +131,7 @@ impl BoardGrid<'_> {
                 format!(" {} {} ", title.sign, pad_text(&title.label, board.name_width, false, cut)),
                 title.role,
             ),
-            canvas.styled_span(format!("{priority:<5}"), priority_role),
+            canvas.styled_span(format!("{priority:<5}"), TextRole::for_priority(title.priority)),
             canvas.styled_span(
                 count,
                 if title.healthy < title.wanted { TextRole::Warning } else { TextRole::Dim },
@@ -147,29 +152,65 @@ impl BoardGrid<'_> {
         (at, top): (usize, usize),
         is_current: bool,
     ) {
-        let board = &self.app.board;
-        let level = match service.verdict.level {
-            level if !self.table.urgent.contains(&service.name) => level,
-            level if self.app.has_decision() => level.max(Severity::Warning),
-            level => level.max(Severity::Notice),
-        };
+        let level = self.find_level(service);
         let title = RowTitle {
-            sign: match level {
-                _ if self.table.marked.contains(service.name.as_str()) => self.ctx.glyphs.marked,
-                Severity::Ok => " ",
-                _ => level_glyph(level, self.ctx.glyphs),
-            },
-            label: canvas.labels.fit_service(service.name.as_str(), usize::from(board.name_width)),
+            sign: self.choose_sign(service.name.as_str(), level),
+            label: self.label_service(canvas, service, at),
             role: if level > Severity::Notice { level_role(level) } else { TextRole::Title },
-            priority: Some(service.priority),
+            priority: service.priority,
             healthy: service.replicas.healthy,
             wanted: service.replicas.wanted,
             note: self.write_note(service),
         };
         let name = self.draw_title(canvas, row, title);
-        if is_current && board.cursor_column().is_none() {
+        if is_current && self.app.board.cursor_column().is_none() {
             mark_cursor(canvas, name);
         }
+        self.draw_cells(canvas, row, service, (at, top), is_current);
+        if let Some(hour) = self.app.outlook.health.get(&service.name) {
+            self.draw_hour(canvas, row, hour);
+        }
+    }
+
+    fn find_level(&self, service: &ServiceView) -> Severity {
+        match service.verdict.level {
+            level if !self.table.urgent.contains(&service.name) => level,
+            level if self.app.has_decision() => level.max(Severity::Warning),
+            level => level.max(Severity::Notice),
+        }
+    }
+
+    fn choose_sign(&self, id: &str, level: Severity) -> &'static str {
+        match level {
+            _ if self.table.marked.contains(id) => self.ctx.glyphs.marked,
+            Severity::Ok => " ",
+            _ => level_glyph(level, self.ctx.glyphs),
+        }
+    }
+
+    /// Below the row of its group, a service does not repeat the group's name.
+    fn label_service(&self, canvas: &Canvas<'_>, service: &ServiceView, at: usize) -> String {
+        let name = service.name.as_str();
+        let width = usize::from(self.app.board.name_width);
+        let room = width.saturating_sub(2);
+        match self.table.find_group_above(at).and_then(|(_, fold)| fold.group()) {
+            Some(group) => match group.shorten_member(name, room) {
+                Some(rest) => format!("  {rest}"),
+                None => format!("  {}", canvas.labels.fit_service(name, room)),
+            },
+            None => canvas.labels.fit_service(name, width),
+        }
+    }
+
+    fn draw_cells(
+        &self,
+        canvas: &mut Canvas<'_>,
+        row: Rect,
+        service: &ServiceView,
+        (at, top): (usize, usize),
+        is_current: bool,
+    ) {
+        let board = &self.app.board;
         let cells = RowCells::new(self.app, self.ctx, service, self.moving);
         for (column, BoardColumn { nodes, .. }) in board.columns.iter().enumerate() {
             let mut rest = column_area(board, row, column);
@@ -199,9 +240,6 @@ impl BoardGrid<'_> {
             if let Some(area) = selected {
                 mark_cursor(canvas, area);
             }
-        }
-        if let Some(hour) = self.app.outlook.health.get(&service.name) {
-            self.draw_hour(canvas, row, hour);
         }
     }
 
@@ -233,6 +271,8 @@ impl BoardGrid<'_> {
         }
         let relations = quorate_status::relation_text::list_relations(&service.relations);
         let note = match relations.first() {
+            // A service of a stack needs its owner, which the row above it already tells.
+            _ if service.spec.stack_owner().is_some() => String::new(),
             Some((label, names)) => format!("{label} {names}"),
             None if service.exclusive => "exclusive".to_owned(),
             None => String::new(),
@@ -240,48 +280,81 @@ impl BoardGrid<'_> {
         (note, TextRole::Dim)
     }
 
-    fn draw_fold(&self, canvas: &mut Canvas<'_>, row: Rect, fold: &ServiceFold, is_current: bool) {
-        let title = match &fold.reason {
-            FoldReason::Group(name) => self.draw_group(canvas, row, fold, name),
-            FoldReason::Trouble { trouble, .. } => {
-                // The sentence belongs to no column, so the tint of a lost node does not cross it.
-                canvas.fill_area(row, TextRole::Base);
-                let area = split_left(split_left(row, 1, 0).1, row.width.saturating_sub(2), 0).0;
-                let glyph = level_glyph(trouble.level, self.ctx.glyphs);
-                let sentence = trouble.sentence();
-                let sentence = format::clean(
-                    &canvas.labels.fit_sentence(&sentence, area.width.saturating_sub(6).into()),
-                );
-                let text = format!("{glyph} {sentence} [{}]", fold.sign());
-                canvas.draw_text(area, 0, &text, level_role(trouble.level));
-                area
-            }
-        };
+    fn draw_trouble(
+        &self,
+        canvas: &mut Canvas<'_>,
+        row: Rect,
+        fold: &ServiceFold,
+        trouble: &Trouble,
+        is_current: bool,
+    ) {
+        // The sentence belongs to no column, so the tint of a lost node does not cross it.
+        canvas.fill_area(row, TextRole::Base);
+        let area = split_left(split_left(row, 1, 0).1, row.width.saturating_sub(2), 0).0;
+        let glyph = level_glyph(trouble.level, self.ctx.glyphs);
+        let sentence = canvas.labels.fit_sentence(&trouble.sentence(), area.width.saturating_sub(6).into());
+        let text = format!("{glyph} {} [{}]", format::clean(&sentence), fold.sign(self.ctx.glyphs));
+        canvas.draw_text(area, 0, &text, level_role(trouble.level));
         if is_current {
-            mark_cursor(canvas, title);
+            mark_cursor(canvas, area);
         }
     }
 
-    /// Draws the row of a group's healthy services, and returns the area of its name.
-    fn draw_group(&self, canvas: &mut Canvas<'_>, row: Rect, fold: &ServiceFold, name: &str) -> Rect {
+    fn draw_group(
+        &self,
+        canvas: &mut Canvas<'_>,
+        row: Rect,
+        fold: &ServiceFold,
+        group: &GroupEntry,
+        place: (usize, usize),
+        is_current: bool,
+    ) {
         let board = &self.app.board;
+        let glyphs = self.ctx.glyphs;
+        let of_owner = group.owner.as_ref().map_or(Severity::Ok, |owner| self.find_level(owner));
+        let level = group.telling.verdict.level.max(of_owner);
+        let room = usize::from(board.name_width.saturating_sub(2));
+        let name = self.app.names.groups.label(group.name.as_str(), room, glyphs.cut);
         let title = RowTitle {
-            sign: fold.sign(),
-            label: self.app.names.groups.label(name, usize::from(board.name_width), self.ctx.glyphs.cut),
-            role: TextRole::Accent,
-            priority: fold.common_priority(),
+            sign: self.choose_sign(&fold.id(), level),
+            label: format!("{} {name}", fold.sign(glyphs)),
+            role: if level > Severity::Notice { level_role(level) } else { TextRole::Accent },
+            priority: fold.highest_priority(),
             healthy: fold.healthy,
             wanted: fold.wanted,
-            note: (format::count_noun(fold.services.len(), "service"), TextRole::Dim),
+            note: match &group.owner {
+                Some(owner) if owner.verdict.level > Severity::Ok => self.write_note(owner),
+                Some(_) | None => (format::count_noun(fold.services.len(), "service"), TextRole::Dim),
+            },
         };
         let name = self.draw_title(canvas, row, title);
+        if is_current && (group.owner.is_none() || board.cursor_column().is_none()) {
+            mark_cursor(canvas, name);
+        }
+        match &group.owner {
+            Some(owner) => self.draw_cells(canvas, row, owner, place, is_current),
+            None if group.is_open => {}
+            None => self.draw_counts(canvas, row, fold, level),
+        }
+        if let Some(hour) = self.merge_hours(fold) {
+            self.draw_hour(canvas, row, &hour);
+        }
+    }
+
+    /// Draws the number of a group's services in each column.
+    fn draw_counts(&self, canvas: &mut Canvas<'_>, row: Rect, fold: &ServiceFold, level: Severity) {
+        let board = &self.app.board;
         let mut counts = vec![0_usize; board.columns.len()];
         for (node, count) in fold.count_by_node() {
             if let Some(column) = board.column_with(node) {
                 counts[column] += count;
             }
         }
-        let role = if self.ctx.certain { TextRole::Ok } else { TextRole::Inferred };
+        let role = match level {
+            _ if !self.ctx.certain => TextRole::Inferred,
+            Severity::Ok => TextRole::Ok,
+            _ => TextRole::Dim,
+        };
         for (column, count) in counts.into_iter().enumerate() {
             let area = column_area(board, row, column);
             match count {
@@ -292,16 +365,12 @@ impl BoardGrid<'_> {
                 _ => canvas.draw_text(area, 0, &count.to_string(), role),
             }
         }
-        if let Some(hour) = self.merge_hours(fold) {
-            self.draw_hour(canvas, row, &hour);
-        }
-        name
     }
 
     /// Returns the worst health of a fold's services in each period. `None` unless the history of each is known.
     fn merge_hours(&self, fold: &ServiceFold) -> Option<Vec<Option<Severity>>> {
         let mut worst: Vec<Option<Severity>> = Vec::new();
-        for service in &fold.services {
+        for service in fold.services.iter().chain(fold.stack_owner()) {
             let hour = self.app.outlook.health.get(&service.name)?;
             worst.resize(worst.len().max(hour.len()), None);
             for (merged, level) in worst.iter_mut().zip(hour) {

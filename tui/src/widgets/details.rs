@@ -36,7 +36,7 @@ pub(crate) fn draw(canvas: &mut Canvas<'_>, area: Rect, app: &App, ctx: &CellCon
     let mut right = describe_history(app, 0);
     let (title, graphs, sentences) = match (find_selected_fold(app), node, app.service_under(&subject)) {
         (Some(fold), ..) => {
-            let (title, sentences) = selection_text::describe_fold(app, fold);
+            let (title, sentences) = selection_text::describe_fold(app, fold, ctx);
             (title, Vec::new(), sentences)
         }
         (None, Some(node), _) => {

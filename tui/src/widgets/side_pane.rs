@@ -11,6 +11,7 @@ use ratatui::text::Line;
 use crate::app::App;
 use crate::canvas::Canvas;
 use crate::folds::ServiceFold;
+use crate::rows::instances::is_quiet_helper;
 use crate::rows::{CellContext, RowSubject, level_glyph, level_role, nodes};
 use crate::selection_text::{self, Sentences};
 use crate::widgets::board_cells::instance_label;
@@ -132,9 +133,11 @@ fn draw_node(canvas: &mut Canvas<'_>, area: Rect, app: &App, node: &NodeView, ct
     let rest = draw_why(canvas, rest, app, &RowSubject::Node(node.name.clone()), &sentences);
     let inner = indent_area(canvas.draw_rule(rest, "INSTANCES", &node.instances.to_string(), false), 2);
     let instances = app.board.keys_on(&node.name).filter_map(|key| app.find_instance(key));
+    let instances = instances.filter(|instance| !is_quiet_helper(instance, ctx.view));
     for (row, instance) in (0..inner.height).zip(instances) {
         let (name, role) = instance_label(&instance.slot, " ", instance, ctx);
-        let name = canvas.labels.fit_text(&name, usize::from(inner.width / 2));
+        let name =
+            canvas.labels.word_helpers(&name, canvas.labels.fit_text(&name, usize::from(inner.width / 2)));
         let mut spans =
             vec![canvas.styled_span(pad_text(&name, inner.width / 2, false, ctx.glyphs.cut), role)];
         if instance.observed && instance.pid.is_some() {
@@ -147,7 +150,7 @@ fn draw_node(canvas: &mut Canvas<'_>, area: Rect, app: &App, node: &NodeView, ct
 }
 
 fn draw_fold(canvas: &mut Canvas<'_>, area: Rect, app: &App, fold: &ServiceFold, ctx: &CellContext<'_>) {
-    let (title, sentences) = selection_text::describe_fold(app, fold);
+    let (title, sentences) = selection_text::describe_fold(app, fold, ctx);
     let inner = canvas.draw_rule(area, &title, "", false);
     let mut lines = Vec::new();
     push_section(&mut lines, canvas.theme, usize::from(inner.width), "", &sentences);

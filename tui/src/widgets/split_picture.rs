@@ -185,7 +185,8 @@ impl<'a> SplitPicture<'a> {
         let glyphs = canvas.glyphs();
         let shown = &residents[..self.count_named(at, side, residents, usize::from(list.height))];
         let name_width = shown.iter().map(|it| label_of(it, glyphs).width()).max().unwrap_or(0);
-        let name_width = (name_width as u16).clamp(MIN_NAME_WIDTH, (list.width / 3).max(13));
+        let share = if self.app.names.has_long_services() { list.width * 4 / 9 } else { list.width / 3 };
+        let name_width = (name_width as u16).clamp(MIN_NAME_WIDTH, share.max(13));
         for (row, resident) in (0..).zip(shown) {
             canvas.draw_line(list, row, &self.resident_line(canvas, side, resident, name_width, list.width));
             canvas.rows_built += 1;
@@ -280,6 +281,7 @@ impl<'a> SplitPicture<'a> {
         let name = resident.service.name.as_str();
         let room = (usize::from(name_width) + name.len()).saturating_sub(whole.width());
         let label = if name.len() > room { canvas.labels.limit_names(&whole, room) } else { whole };
+        let label = canvas.labels.word_helpers(name, label);
         let label = pad_text(&label, name_width, false, cut);
         let is_selected = self.app.is_compact_split()
             && matches!(self.app.current_row(), Some(TableRow::Service(it)) if it.name == resident.service.name);

@@ -10,6 +10,7 @@ use ratatui::text::{Line, Span};
 use unicode_width::UnicodeWidthStr;
 
 use crate::canvas::{Canvas, ClickTarget};
+use crate::places::Place;
 use crate::rows::{Cell, CellContext, ColumnHeader, RowKind, TableRow};
 use crate::table_model::{TableId, TableModel};
 use crate::widgets::name_columns::NameColumn;
@@ -25,6 +26,8 @@ const PROGRESS_WIDTH: u16 = 80;
 const MAX_COLUMN_WIDTH: usize = 60;
 /// The width of the cursor and mark glyphs.
 const GUTTER: u16 = 2;
+/// The sign of a group and a space.
+const GROUP_INDENT: u16 = 2;
 
 /// Draws a titled table. `empty` is the text shown if the table has no rows.
 pub(crate) fn draw_titled(
@@ -49,7 +52,8 @@ pub(crate) fn describe_table(table: &TableModel, ctx: &CellContext<'_>) -> Strin
     if !table.filter.is_empty() {
         parts.push(format!("/{} {} of {}", table.filter, table.rows.len(), table.total_rows));
     } else if table.total_rows > 0 {
-        parts.push(format!("{}/{}", table.cursor + 1, table.total_rows));
+        let total = if table.group_rows.is_empty() { table.total_rows } else { table.rows.len() };
+        parts.push(format!("{}/{total}", table.cursor + 1));
     }
     if let Some((column, _)) = table.sort {
         let arrow = if table.is_descending() { ctx.glyphs.down } else { ctx.glyphs.up };
@@ -95,10 +99,17 @@ pub(crate) fn draw(
     let visible = table.visible_rows(usize::from(body.height / tall));
     let columns = table.id.row_kind().column_headers().len();
     let cells_of = |row: &TableRow| (0..columns).map(|column| row.cell(column, ctx)).collect();
-    let cells: Vec<Vec<Cell>> = table.rows[visible.clone()].iter().map(cells_of).collect();
+    let drawn: Vec<usize> = visible.clone().map(|at| table.find_drawn_row(at, visible.start)).collect();
+    let mut cells: Vec<Vec<Cell>> = drawn.iter().map(|at| &table.rows[*at]).map(cells_of).collect();
+    if canvas.labels.names.has_helpers() && !matches!(table.id, TableId::Place(_)) {
+        // The last column has sentences.
+        for cell in cells.iter_mut().filter_map(|row| row.last_mut()) {
+            cell.text = ctx.view.shorten_stack_names(&cell.text);
+        }
+    }
     let layout = lay_out_columns(table, &cells, canvas.labels.names, area.width);
     draw_header(canvas, top, &layout, table);
-    for (row, at) in visible.clone().enumerate() {
+    for (row, at) in drawn.into_iter().enumerate() {
         canvas.rows_built += 1;
         let line = row_line(canvas, table, at, &layout, &cells[row], focused);
         let target = ClickTarget::Row { table: table.id, at, top: visible.start };
@@ -147,6 +158,9 @@ fn lay_out_columns(
     let named: Vec<_> = heads.iter().map(|head| NameColumn::of(head, kind, names, width)).collect();
     for (head, column) in heads.iter_mut().zip(&named) {
         head.width = head.width.max(column.map_or(0, NameColumn::width));
+        if head.title == "SERVICE" && !table.group_rows.is_empty() {
+            head.width += GROUP_INDENT;
+        }
         // The note of an operation gives way to a wide target, but its progress does not.
         if head.title == "PROGRESS" && width >= PROGRESS_WIDTH {
             head.drop_rank = 0;
@@ -281,6 +295,24 @@ fn row_line(
                     canvas.labels.fit_text(&text, usize::from(room))
                 }
                 None => text,
+            };
+            let text = match (heads[*column].title, row) {
+                ("SERVICE", TableRow::Fold(fold)) if fold.group().is_some() => {
+                    let width = usize::from(room.saturating_sub(GROUP_INDENT));
+                    format!("{} {}", fold.sign(g), canvas.labels.names.groups.label(&cell.text, width, g.cut))
+                }
+                ("SERVICE", _) if table.find_group_above(at).is_some() => {
+                    let group = table.find_group_above(at).and_then(|(_, fold)| fold.group());
+                    let width = usize::from(room.saturating_sub(GROUP_INDENT));
+                    format!(
+                        "  {}",
+                        group.and_then(|group| group.shorten_member(&cell.text, width)).unwrap_or(&text)
+                    )
+                }
+                ("WHY" | "EVENT" | "THEN" | "NOTE", _) => text,
+                // The other lists show what people have stored, letter for letter.
+                (_, TableRow::Place(_)) if table.id != TableId::Place(Place::Backups) => text,
+                _ => canvas.labels.word_helpers(&cell.text, text),
             };
             pad_text(&text, room, heads[*column].align_right, g.cut)
         };

@@ -120,8 +120,8 @@ fn many_services_fold_by_group_except_those_in_trouble() {
     }
     let mut cockpit = Keys::over(view, 80, 24);
     insta::assert_snapshot!("folded_80x24", cockpit.screen());
-    assert!(cockpit.all(&["G", "enter"]).screen().contains("/group:shop 75 of 150"));
-    let unfolded = cockpit.all(&["esc", "=", "g"]).screen();
+    assert!(cockpit.all(&["G", "enter"]).screen().contains("svc-00002"));
+    let unfolded = cockpit.all(&["=", "g"]).screen();
     assert!(unfolded.contains("svc-00000"), "{unfolded}");
 }
 
