@@ -2,6 +2,7 @@
 //! running operations, changes and events. A wide screen shows the selection beside the board instead.
 
 use quorate_paint::format;
+use quorate_paint::graph::LoadKind;
 use quorate_paint::pane_heights::{PaneRows, share_rows};
 use quorate_paint::surface::{split_bottom, split_left, split_top};
 use quorate_paint::theme::TextRole;
@@ -34,6 +35,8 @@ const MAX_SWITCHOVERS: usize = 3;
 /// The most rows for the nodes' cpu and memory together, on a calm screen and in an incident.
 const MAX_GRAPH_ROWS: u16 = 9;
 const MAX_INCIDENT_GRAPH_ROWS: u16 = 4;
+/// A graph of cpu that stays below this percentage is nearly empty even on the smallest scale.
+const MIN_DRAWN_PERCENT: u64 = 3;
 
 /// The panes below the board, from top to bottom.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -139,6 +142,12 @@ fn has_focus(app: &App, pane: LowerPane) -> bool {
     pane.table().is_some_and(|id| app.focused_pane() == Pane::Table(id))
 }
 
+/// A column of several nodes has no history, and so nothing that a tall graph could show.
+fn has_load_to_draw(app: &App) -> bool {
+    let mut nodes = app.board.columns.iter().filter_map(|column| app.find_node(column.single_node()?));
+    nodes.any(|node| app.graph_load(LoadKind::Cpu, &[node]).peak_percent() >= MIN_DRAWN_PERCENT)
+}
+
 /// Returns the rows for the nodes' graphs: what the screen can spare.
 fn count_graph_rows(app: &App) -> u16 {
     let body = app.size.1.saturating_sub(FRAME_HEIGHT);
@@ -148,7 +157,11 @@ fn count_graph_rows(app: &App) -> u16 {
     let selection = if app.side_pane_width() > 0 { 0 } else { 7 };
     // The board's other head rows, and a few changes.
     let fixed = 4 + 6;
-    let spare = body.saturating_sub(app.count_rows(TableId::Board) + selection + fixed);
+    let groups = app.tables.get(&TableId::Board).map_or(0, |table| table.group_rows.len().min(1_000) as u16);
+    let spare = body.saturating_sub(app.count_rows(TableId::Board) + groups + selection + fixed);
+    if !has_load_to_draw(app) {
+        return spare.clamp(1, 2);
+    }
     let most = if app.has_outage || app.has_decision() { MAX_INCIDENT_GRAPH_ROWS } else { MAX_GRAPH_ROWS };
     spare.max(body / 8).min(body / 3).min(most)
 }
