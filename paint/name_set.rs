@@ -59,6 +59,11 @@ impl NameSet {
         self.longest
     }
 
+    /// The words with which all names begin, without the last separator.
+    pub fn shared_prefix(&self) -> &str {
+        self.prefix.trim_end_matches(SEPARATORS)
+    }
+
     pub fn longest_stem(&self) -> usize {
         self.longest.saturating_sub(self.prefix.len() + self.suffix.len())
     }

@@ -7,7 +7,7 @@ use anyhow::Context;
 use quorate_host::local_discovery::config_home;
 use quorate_view::ClusterView;
 
-use crate::saved_addresses::{SavedCluster, add_saved_addresses, refresh_logins};
+use crate::saved_addresses::{SavedCluster, add_saved_addresses, is_login_for, refresh_logins};
 use crate::view_stream::AttachedNode;
 
 /// The folder with a file `NAME.json` for each saved cluster.
@@ -29,6 +29,13 @@ pub(super) fn list_contexts() -> Vec<String> {
         files.filter_map(|file| Some(file.file_name().to_str()?.strip_suffix(".json")?.to_owned())).collect();
     names.sort();
     names
+}
+
+/// Returns the name of the login that has this token and endpoint.
+pub(super) fn find_context(token: &str, endpoint: &str) -> Option<String> {
+    let folder = clusters_folder()?;
+    let is_used = |name: &String| is_login_for(&folder.join(format!("{name}.json")), token, endpoint);
+    list_contexts().into_iter().filter(is_used).min_by_key(|name| name == "default")
 }
 
 pub(super) fn open_context(name: &str) -> anyhow::Result<AttachedNode> {

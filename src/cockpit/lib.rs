@@ -81,6 +81,7 @@ pub async fn run(options: CockpitOptions) -> anyhow::Result<CockpitExit> {
         leaving_ends_all: options.leaving_ends_all,
         is_read_only: options.is_read_only,
         past: options.past,
+        context: contexts::find_context(&options.secret, first),
         ..load_settings(first)?
     };
     let preferences = settings.preferences.clone();

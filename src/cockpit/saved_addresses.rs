@@ -61,7 +61,7 @@ pub(super) fn refresh_logins(folder: &Path, token: &str, endpoint: &str, view: &
     }
 }
 
-fn is_login_for(file: &Path, token: &str, endpoint: &str) -> bool {
+pub(super) fn is_login_for(file: &Path, token: &str, endpoint: &str) -> bool {
     if file.extension().is_none_or(|extension| extension != "json") {
         return false;
     }

@@ -11,11 +11,11 @@ use quorate_paint::chord::Chord;
 use quorate_paint::clock::LocalClock;
 use quorate_paint::graph::{LoadGraph, LoadKind};
 use quorate_paint::labels::ClusterNames;
-use quorate_paint::theme::{TerminalEnv, Theme, ThemeError};
+use quorate_paint::theme::{Theme, ThemeError};
 use quorate_status::Situation;
 use quorate_view::{
-    ClusterKind, ClusterView, InstanceView, NodeState, NodeView, OperationView, Outlook, PastView,
-    ServiceView, Severity,
+    ClusterKind, ClusterView, InstanceView, NodeState, NodeView, OperationView, Outlook, ServiceView,
+    Severity,
 };
 
 use crate::board::Board;
@@ -23,44 +23,17 @@ use crate::demo_tour::DemoTour;
 use crate::keymap::Keymap;
 use crate::location::{Location, Pane, ScreenId};
 use crate::log_pane::LogPane;
-use crate::memory::CockpitMemory;
 use crate::msg::ClusterConnection;
 use crate::past::PastPosition;
 use crate::popup_state::Popup;
 use crate::popup_state::picker::Picker;
-use crate::preferences::Preferences;
 use crate::queries::QueryState;
 use crate::rows::cells::STALE_DATA_MS;
 use crate::rows::{CellContext, RowSubject};
+use crate::settings::CockpitSettings;
 use crate::side_fates::{FateCounts, count_fates};
 use crate::split::{Side, is_split, list_sides};
 use crate::table_model::{TableId, TableModel, TableScope};
-
-#[derive(Debug, Clone, Default)]
-pub struct CockpitSettings {
-    pub terminal_env: TerminalEnv,
-    pub preferences: Preferences,
-    /// The path of the preferences file, shown in the help.
-    pub preferences_path: String,
-    /// The state saved by the previous cockpit session.
-    pub memory: CockpitMemory,
-    /// True if this cockpit must change nothing, even if the cluster would allow it.
-    pub is_read_only: bool,
-    /// The name of the node that will send views, shown until the first view arrives.
-    pub attached_to: String,
-    /// True if leaving stops the node and everything that it started, as in a demo.
-    pub leaving_ends_all: bool,
-    /// The defaults for specs written in the editor.
-    pub spec_defaults: SpecDefaults,
-    /// A recorded view to begin with.
-    pub past: Option<PastView>,
-    /// True if the views come from a bundle, and there is no live cluster.
-    pub is_replay: bool,
-    /// The names of the clusters that `quorate login` has saved.
-    pub contexts: Vec<String>,
-    /// Stops this process until its shell continues it; `None` if the process is no job of a shell.
-    pub suspend_process: Option<fn()>,
-}
 
 /// A message for the operator, on the message line.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -309,6 +282,7 @@ impl App {
         let settings = CockpitSettings {
             memory: self.current_memory(),
             attached_to: other.to_owned(),
+            context: Some(other.to_owned()),
             ..self.settings.clone()
         };
         // This cannot fail: the theme names were validated when they were read.

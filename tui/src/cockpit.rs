@@ -14,10 +14,11 @@ use crossterm::event::{self, Event, KeyEventKind, MouseButton, MouseEventKind};
 use quorate_paint::background::{AnswerFilter, BACKGROUND_QUERY, TerminalInput, can_be_asked};
 use quorate_paint::terminal::{Painter, TerminalSession, discard_typed_input};
 
-use crate::app::{App, CockpitSettings};
+use crate::app::App;
 use crate::draw::paint_app;
 use crate::feed::Feed;
 use crate::msg::{CockpitRequest, Msg};
+use crate::settings::CockpitSettings;
 use crate::update::update;
 
 /// The name by which the panic hook knows the drawing thread.

@@ -4,7 +4,7 @@ use quorate_model::access::Role;
 use quorate_paint::format;
 use quorate_paint::surface::split_left;
 use quorate_paint::theme::TextRole;
-use quorate_view::{ClusterKind, ClusterView, VerdictWord};
+use quorate_view::{ClusterKind, ClusterView, NodeState, VerdictWord};
 use ratatui::layout::Rect;
 use ratatui::text::{Line, Span};
 use unicode_width::UnicodeWidthStr;
@@ -13,10 +13,13 @@ use crate::app::App;
 use crate::canvas::{Canvas, ClickTarget};
 use crate::commands::UiCommand;
 use crate::location::ScreenId;
-use crate::{commands, split};
+use crate::{commands, split, summary};
 
 /// More voters than this are only counted.
 const MAX_DOTS: u32 = 9;
+
+/// The room for the cluster, and for the node, in a narrow title.
+const SHORT_NAME_WIDTH: usize = 16;
 
 const TABS: [UiCommand; 10] = [
     UiCommand::Overview,
@@ -112,24 +115,35 @@ pub(crate) fn draw_title(canvas: &mut Canvas<'_>, area: Rect, app: &App, view: &
         ClusterKind::Demo => "DEMO ",
         ClusterKind::Sim => "SIM ",
     };
-    let cluster = match view.cluster.name.as_str() {
+    let cluster = match summary::name_cluster(app, view) {
         "demo" if kind == "DEMO " => "DEMO".to_owned(),
         name => format!("{kind}{}", format::clean(name)),
     };
     let sep = canvas.glyphs().separator;
     let count = format!("{} of {}", gauge.heard, gauge.voters);
+    // The vote of a lost node may have moved to another, which leaves every dot green.
+    let lost = view.nodes.values().filter(|node| !node.voter && node.state >= NodeState::Lost).count();
     let others = match view.nodes.len().saturating_sub(gauge.voters as usize) {
         0 => String::new(),
+        _ if lost > 0 => format!(" + {lost} lost"),
         others => format!(" + {}", format::count_noun(others, "non-voter")),
     };
     let long = format!(" {cluster} {sep} on {} {sep} {} ", view.me, gauge.word);
     let short = format!(" {kind}{} ", gauge.word);
+    let me = canvas.labels.shorten_names(view.me.as_str(), SHORT_NAME_WIDTH);
+    let named = format!(
+        " {} {sep} {} ",
+        format::fit_width(&cluster, SHORT_NAME_WIDTH, canvas.glyphs().cut),
+        gauge.word
+    );
     let forms = [
         (&long, format!("  {count} voters{others} {sep} {}", describe_leader(app, view))),
         (&long, format!("  {count} voters{others}")),
         (&long, format!("  {count}{others}")),
         (&long, format!("  {count}")),
-        (&short, format!(" {count} on {}", view.me)),
+        (&named, format!(" {count} on {me}")),
+        (&named, format!(" on {me}")),
+        (&short, format!(" {count} on {me}")),
     ];
     let right = list_notes(app, view, area.width);
     let room = usize::from(area.width).saturating_sub(right.iter().map(|(text, _)| text.width() + 2).sum());

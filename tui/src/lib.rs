@@ -45,6 +45,7 @@ mod remedies;
 mod rows;
 mod screens;
 mod selection_text;
+mod settings;
 mod side_fates;
 mod spec_changes;
 mod split;
@@ -59,7 +60,7 @@ mod typed_places;
 mod update;
 mod widgets;
 
-pub use app::{App, CockpitSettings};
+pub use app::App;
 pub use commands::command_reference;
 pub use draw::{DrawResult, draw, paint_app};
 pub use feed::Feed;
@@ -72,6 +73,7 @@ pub use msg::{
 pub use places::{Place, PlaceRow, PlaceValue};
 pub use plain::{PLAIN_LOSSES, PLAIN_SCREENS, plain_text};
 pub use preferences::{OwnCommand, Preferences};
+pub use settings::CockpitSettings;
 pub use update::update;
 
 pub use crate::cockpit::{Cockpit, CockpitExit};

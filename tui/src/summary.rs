@@ -3,10 +3,24 @@
 use quorate_paint::clock::LocalClock;
 use quorate_paint::format;
 use quorate_status::{ShellVoice, StatusLines};
-use quorate_view::Severity;
+use quorate_view::{ClusterView, Severity};
 
 use crate::app::App;
 use crate::rows::{nodes, operations};
+
+/// The names that a cluster and a login have unless somebody chose one.
+const UNNAMED_CLUSTER: &str = "quorate";
+const UNNAMED_CONTEXT: &str = "default";
+
+/// Returns the name of the operator's login, or else what the names of all nodes begin with, such as `prod`.
+pub(crate) fn name_cluster<'a>(app: &'a App, view: &'a ClusterView) -> &'a str {
+    let shared = app.names.nodes.shared_prefix();
+    match app.settings.context.as_deref() {
+        Some(context) if context != UNNAMED_CONTEXT => context,
+        _ if view.cluster.name == UNNAMED_CLUSTER && !shared.is_empty() => shared,
+        _ => &view.cluster.name,
+    }
+}
 
 /// Returns the status lines in full, for text that has no limit on its width.
 pub(crate) fn spell_out_status(status: &StatusLines) -> Vec<String> {
@@ -24,7 +38,7 @@ pub(crate) fn summarize_cluster(app: &App) -> Option<String> {
     out.extend([
         format!(
             "{} as {} sees it, {} revision {}",
-            view.cluster.name,
+            name_cluster(app, view),
             view.me,
             format::date_time(view.at),
             view.revision
