@@ -90,6 +90,8 @@ pub struct App {
     pub(crate) named_subject: Option<RowSubject>,
     /// The shell command equivalent to the last action.
     pub(crate) last_shell_line: String,
+    /// The commands that were run from the palette, the newest first.
+    pub(crate) typed_commands: Vec<String>,
     /// The nodes, services and jobs that need attention.
     pub(crate) alerts: Vec<RowSubject>,
     /// The number of alerts when they are folded by cause.
@@ -189,6 +191,7 @@ impl App {
             role: None,
             named_subject: None,
             last_shell_line: String::new(),
+            typed_commands: Vec::new(),
             alerts: Vec::new(),
             alert_count: 0,
             situation: Situation::default(),

@@ -50,7 +50,7 @@ fn new_offer(text: String, help: impl Into<String>, action: OfferedAction) -> Of
 
 /// Creates the palette with the offers for a typed text.
 pub(crate) fn build_palette(app: &App, input: TextInput) -> Palette {
-    Palette { offers: list_offers(app, input.text()), input, selected: 0 }
+    Palette { offers: list_offers(app, input.text()), input, selected: 0, recalled: 0 }
 }
 
 /// Lists the possible meanings of the typed text, most likely first.

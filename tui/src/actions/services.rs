@@ -119,37 +119,48 @@ pub(crate) fn build_deploy_dialog(
 }
 
 pub(crate) fn prompt_scale(app: &mut App) {
-    let Some(service) = selected_services(app).first().cloned() else { return };
-    let Some(now) = app.find_service(&service).map(|s| s.replicas.wanted) else { return };
-    app.popups.push(Popup::Prompt(Prompt {
-        kind: PromptKind::Scale { service, now },
-        input: TextInput::default(),
-    }));
+    let services = selected_services(app);
+    let found: Vec<_> = services.iter().filter_map(|name| app.find_service(name)).collect();
+    let label = match found[..] {
+        [] => return,
+        [one] => {
+            let name = app
+                .names
+                .labels(app.theme.glyphs)
+                .fit_service(one.name.as_str(), usize::from(app.size.0 / 2));
+            format!("instances of {name} (now {}): ", one.replicas.wanted)
+        }
+        _ => format!("instances of each of {} services: ", found.len()),
+    };
+    let kind = PromptKind::Scale { services, label };
+    app.popups.push(Popup::Prompt(Prompt { kind, input: TextInput::default() }));
 }
 
-pub(crate) fn ask_scale(app: &mut App, service: ServiceName, replicas: u32, by: Chord) {
-    let Some(s) = app.find_service(&service) else { return };
-    let now = s.replicas.wanted;
-    let what = format!("scale {service} from {now} to {}", format::count_noun(replicas as usize, "instance"));
-    let undo = format!("scale it back to {now}");
+pub(crate) fn ask_scale(app: &mut App, services: &[ServiceName], replicas: u32, by: Chord) {
+    let counts: Vec<(&ServiceName, u32)> =
+        services.iter().filter_map(|name| Some((name, app.find_service(name)?.replicas.wanted))).collect();
+    let (title, undo) = match counts[..] {
+        [] => return,
+        [(service, now)] => (format!("SCALE {service}"), format!("scale it back to {now}")),
+        _ => (format!("SCALE {} services", counts.len()), "scale each of them back".to_owned()),
+    };
+    let stopped: usize = counts.iter().map(|(_, now)| now.saturating_sub(replicas) as usize).sum();
     let mut notes = Vec::new();
-    if replicas == now {
+    if matches!(counts[..], [(_, now)] if now == replicas) {
         notes.push(("it has that many already".to_owned(), TextRole::Dim));
-    } else if replicas < now {
+    } else if stopped > 0 {
         notes.push((
-            format!("{} will be stopped", format::count_noun((now - replicas) as usize, "instance")),
+            format!("{} will be stopped", format::count_noun(stopped, "instance")),
             TextRole::Warning,
         ));
     }
-    let about = vec![service.to_string()];
-    let command = Command::Scale { service: service.clone(), replicas };
-    let dialog = Dialog::new(
-        format!("SCALE {service}"),
-        Confirmation::PressY,
-        by,
-        vec![command_action(what, command)],
-    )
-    .with_section("", notes);
+    let wanted = format::count_noun(replicas as usize, "instance");
+    let actions = counts.iter().map(|&(service, now)| {
+        let command = Command::Scale { service: service.clone(), replicas };
+        command_action(format!("scale {service} from {now} to {wanted}"), command)
+    });
+    let dialog = Dialog::new(title, Confirmation::PressY, by, actions.collect()).with_section("", notes);
+    let about: Vec<String> = services.iter().map(ToString::to_string).collect();
     ask_confirmation(app, dialog, &about, &undo);
 }
 

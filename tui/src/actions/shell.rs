@@ -10,13 +10,17 @@ use crate::app::App;
 use crate::commands::Confirmation;
 use crate::popup_state::dialog::{ConfirmedAction, Dialog};
 
-/// For a service, takes the first instance that runs, and prefers a node that allows a shell.
+/// For a service, takes the primary, as `quorate exec` does, or else a running instance on a node that allows a shell.
 pub(crate) fn ask_shell(app: &mut App, by: Chord) {
     let is_refused = |instance: &InstanceView| {
         instance.node.as_ref().and_then(|node| app.find_node(node)).is_some_and(|node| node.refuses_exec)
     };
     let instances = app.instances_under(&app.current_subject()).into_iter();
-    let running = instances.filter(|it| it.state == InstanceState::Running).min_by_key(|it| is_refused(it));
+    let service = app.service_under(&app.current_subject());
+    let primary = service.and_then(|service| service.primary.as_ref()?.instance.as_ref());
+    let running = instances
+        .filter(|it| it.state == InstanceState::Running)
+        .min_by_key(|it| (Some(&it.slot) != primary, is_refused(it)));
     let Some(InstanceView { slot, node: Some(node), .. }) = running else {
         return app.show_notice(Severity::Notice, "a shell needs a running instance");
     };

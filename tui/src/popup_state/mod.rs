@@ -88,8 +88,8 @@ pub(crate) enum PromptKind {
         before: String,
     },
     Scale {
-        service: ServiceName,
-        now: u32,
+        services: Vec<ServiceName>,
+        label: String,
     },
 }
 
@@ -104,6 +104,8 @@ pub(crate) struct Palette {
     pub input: TextInput,
     pub selected: usize,
     pub offers: Vec<Offer>,
+    /// How far back in the history the text is; 0 once it was edited.
+    pub recalled: usize,
 }
 
 /// One thing that the typed text may mean.

@@ -146,6 +146,12 @@ impl Picker {
     /// Returns the digit that picks a choice. A version is picked by its own number, so that `1` never means version 2.
     pub fn digit_of(&self, at: usize) -> Option<usize> {
         let number = match &self.choices.get(at)?.action {
+            // Scaling keeps the number of a version. The digit picks its newest deployment.
+            PickedAction::RollBack(..)
+                if self.choices[..at].iter().any(|it| it.name == self.choices[at].name) =>
+            {
+                return None;
+            }
             PickedAction::RollBack(_, version) => usize::try_from(version.version.0).ok()?,
             _ => at + 1,
         };
@@ -192,7 +198,11 @@ impl Picker {
         let others = view.nodes.values().filter(|n| Some(&n.name) != from.as_ref());
         let mut listed: Vec<PickerChoice> = others
             .map(|n| {
-                let (level, text) = assess_target(n, need.cpu.0, need.memory.0);
+                let (level, text) =
+                    match view.services.get(&slot.service).and_then(|it| find_broken_constraint(it, n)) {
+                        Some(rule) => (Severity::Critical, format!("it does not meet {rule}")),
+                        None => assess_target(n, need.cpu.0, need.memory.0),
+                    };
                 PickerChoice { name: n.name.to_string(), level, text, action: to(Some(n.name.clone())) }
             })
             .collect();
@@ -274,6 +284,11 @@ impl Picker {
         let verb = commands::entry_of(cmd).name.to_uppercase();
         Picker { title: format!("{verb} which node"), choices: choices.collect(), selected: 0 }
     }
+}
+
+pub(crate) fn find_broken_constraint(service: &ServiceView, node: &NodeView) -> Option<String> {
+    let mut rules = service.spec.placement.constraints.iter();
+    rules.find(|rule| !rule.is_met(node.name.as_str(), &node.labels)).map(ToString::to_string)
 }
 
 /// Assesses a node as a migration target. This checks only the obvious obstacles; the planner decides.

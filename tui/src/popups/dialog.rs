@@ -24,6 +24,7 @@ use crate::commands::Confirmation;
 use crate::msg::CockpitRequest;
 use crate::popup_state::Popup;
 use crate::popup_state::dialog::{BoardMove, ConfirmedAction, Dialog};
+use crate::popup_state::picker::find_broken_constraint;
 use crate::popups::dialog_layout::{DialogLayout, lay_out_dialog, name_field_width, name_label};
 use crate::popups::fence;
 
@@ -39,7 +40,12 @@ pub(crate) fn on_key(app: &mut App, mut dialog: Box<Dialog>, key: KeyEvent) -> V
     let step = isize::from(chord.is_any_of(&["right", "l", "L"]))
         - isize::from(chord.is_any_of(&["left", "h", "H"]));
     if let Some(BoardMove { slot, from, to }) = dialog.board_move.take_if(|_| step != 0) {
-        let nodes: Vec<&NodeId> = app.board.columns.iter().map(|column| &column.nodes[0]).collect();
+        let mut nodes: Vec<&NodeId> = app.board.columns.iter().map(|column| &column.nodes[0]).collect();
+        nodes.retain(|name| {
+            let pair = app.find_service(&slot.service).zip(app.find_node(name));
+            Some(*name) == from.as_ref()
+                || pair.is_none_or(|(service, node)| find_broken_constraint(service, node).is_none())
+        });
         let at = nodes.iter().position(|node| Some(*node) == to.as_ref().or(from.as_ref())).unwrap_or(0);
         let next = nodes.get((at as isize + step).rem_euclid(nodes.len().max(1) as isize) as usize);
         let to = next.copied().filter(|next| Some(*next) != from.as_ref()).cloned();

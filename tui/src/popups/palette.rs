@@ -22,6 +22,7 @@ use crate::typed_command::build_palette;
 use crate::{commands, navigation, summary};
 
 const VISIBLE_OFFERS: u16 = 12;
+const MAX_HISTORY: usize = 50;
 const EXAMPLES: &str = "drain NODE, scale SERVICE 5, move SERVICE NODE, instances, configs, attach NODE";
 
 /// Recomputes the palette's offers after its text has changed.
@@ -34,7 +35,18 @@ pub(crate) fn refresh_lines(app: &mut App) {
 pub(crate) fn on_key(app: &mut App, mut palette: Palette, key: KeyEvent) -> Vec<CockpitRequest> {
     match (key.code, palette.offers.get(palette.selected)) {
         (KeyCode::Esc, _) => return Vec::new(),
-        (KeyCode::Enter, Some(offer)) => return run_offer(app, offer.clone()),
+        (KeyCode::Enter, Some(offer)) => {
+            app.typed_commands.retain(|earlier| *earlier != offer.text);
+            app.typed_commands.insert(0, offer.text.clone());
+            app.typed_commands.truncate(MAX_HISTORY);
+            return run_offer(app, offer.clone());
+        }
+        (KeyCode::Up, _)
+            if palette.selected == 0 && (palette.recalled > 0 || palette.input.text().is_empty()) =>
+        {
+            palette = recall_command(app, (palette.recalled + 1).min(app.typed_commands.len()));
+        }
+        (KeyCode::Down, _) if palette.recalled > 0 => palette = recall_command(app, palette.recalled - 1),
         (KeyCode::Tab, Some(offer)) => {
             palette = build_palette(app, TextInput::with_text(&format!("{} ", offer.text)));
         }
@@ -47,8 +59,13 @@ pub(crate) fn on_key(app: &mut App, mut palette: Palette, key: KeyEvent) -> Vec<
     Vec::new()
 }
 
+fn recall_command(app: &App, recalled: usize) -> Palette {
+    let text = app.typed_commands[..recalled].last().map_or("", String::as_str);
+    Palette { recalled, ..build_palette(app, TextInput::with_text(text)) }
+}
+
 pub(crate) fn draw(canvas: &mut Canvas<'_>, area: Rect, palette: &Palette) {
-    let title = "COMMANDS   enter runs, tab completes, esc closes";
+    let title = "COMMANDS   enter runs, tab completes, up recalls, esc closes";
     let inner = canvas.draw_box(place_box(area, 100, VISIBLE_OFFERS + 3), title, TextRole::Accent);
     let typed = match palette.input.text() {
         "" => canvas.styled_span(EXAMPLES, TextRole::Inferred),
@@ -87,7 +104,7 @@ fn run_offer(app: &mut App, offer: Offer) -> Vec<CockpitRequest> {
         OfferedAction::RunOn(cmd, subject) => return run_on_subject(app, cmd, subject),
         OfferedAction::GoTo(screen) => navigation::go_to_screen(app, screen),
         OfferedAction::ShowGroupLogs(group) => return show_group_logs(app, &group),
-        OfferedAction::Scale(service, replicas) => ask_scale(app, service, replicas, Chord::ENTER),
+        OfferedAction::Scale(service, replicas) => ask_scale(app, &[service], replicas, Chord::ENTER),
         OfferedAction::Move(slot, from, to) => ask_migrate(app, slot, from, Some(to), Chord::ENTER),
         OfferedAction::RunLine(line) => return run_line(app, &line),
         OfferedAction::RunOwn(command) => return run_own_command(app, &command),

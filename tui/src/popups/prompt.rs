@@ -57,9 +57,9 @@ fn submit_prompt(app: &mut App, prompt: Prompt, chord: Chord) -> Vec<CockpitRequ
             }
             Vec::new()
         }
-        PromptKind::Scale { service, .. } => match prompt.input.text().trim().parse::<u32>() {
+        PromptKind::Scale { services, .. } => match prompt.input.text().trim().parse::<u32>() {
             Ok(replicas) => {
-                ask_scale(app, service.clone(), replicas, chord);
+                ask_scale(app, services, replicas, chord);
                 Vec::new()
             }
             Err(_) => {
@@ -113,12 +113,10 @@ pub(crate) fn draw(canvas: &mut Canvas<'_>, area: Rect, prompt: &Prompt) {
             "   enter continues, esc cancels",
         ),
         PromptKind::Search { .. } => ("search: ".to_owned(), "   enter finds older, n/N repeat, esc closes"),
-        PromptKind::Scale { service, now } => {
-            (format!("instances of {service} (now {now}): "), "   enter continues, esc cancels")
-        }
+        PromptKind::Scale { label, .. } => (label.clone(), "   enter continues, esc cancels"),
     };
     canvas.fill_area(bar, TextRole::Input);
-    let column = label.len() + prompt.input.cursor_column();
+    let column = label.chars().count() + prompt.input.cursor_column();
     let line = Line::from(vec![
         canvas.styled_span(label, TextRole::Key),
         canvas.styled_span(prompt.input.text().to_owned(), TextRole::Title),
