@@ -136,7 +136,7 @@ struct MergedLog {
 impl MergedLog {
     async fn open(attached: &AttachedNode, targets: &[String]) -> Self {
         let mut log = Self::default();
-        let channel = timeout(ANSWER_TIMEOUT, attached.wait_for_channel()).await.ok().flatten();
+        let channel = timeout(ANSWER_TIMEOUT, attached.open_bulk_channel()).await.ok().flatten();
         let Some(view) = attached.latest_view() else { return log };
         let slots = matching_slots(attached, targets);
         let mut openings = Vec::new();

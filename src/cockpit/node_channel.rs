@@ -23,3 +23,14 @@ pub async fn connect_node(endpoint: &str, secret: &SecretInterceptor) -> anyhow:
     let channel = channel.with_context(|| format!("cannot reach {endpoint}"))?;
     Ok(InterceptedService::new(channel, secret.clone()))
 }
+
+/// Connects for large reads. On a slow link they would delay the pings of the usual connection, and so end it.
+pub(super) async fn connect_for_bulk(
+    endpoint: &str,
+    secret: &SecretInterceptor,
+) -> anyhow::Result<NodeChannel> {
+    /// Bounds what a node sends in vain to a stream that is dropped.
+    const WINDOW_BYTES: u32 = 256 * 1024;
+    let adjust = |channel: Endpoint| channel.initial_stream_window_size(WINDOW_BYTES);
+    Ok(InterceptedService::new(connect_client(endpoint, secret, adjust).await?, secret.clone()))
+}

@@ -21,7 +21,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::contexts::remember_nodes;
-use crate::node_channel::{NodeChannel, connect_node};
+use crate::node_channel::{NodeChannel, connect_for_bulk, connect_node};
 use crate::saved_addresses::is_host_and_port;
 
 /// The maximum size of one message. Even the view of the largest supported cluster arrives in smaller pieces.
@@ -93,6 +93,12 @@ impl AttachedNode {
     pub(super) async fn wait_for_channel(&self) -> Option<NodeChannel> {
         let mut channels = self.channel.subscribe();
         channels.wait_for(Option::is_some).await.ok()?.clone()
+    }
+
+    /// Opens a second connection to the attached node, waiting until there is one.
+    pub(super) async fn open_bulk_channel(&self) -> Option<NodeChannel> {
+        self.wait_for_channel().await?;
+        connect_for_bulk(&self.current_endpoint()?, &self.secret).await.ok()
     }
 
     /// Returns a connection to this specific node.
