@@ -100,6 +100,10 @@ impl Labels<'_> {
         self.names.nodes.label(name, width, self.mark)
     }
 
+    pub fn fit_group(self, name: &str, width: usize) -> String {
+        self.names.groups.label(name, width, self.mark)
+    }
+
     pub fn fit_service(self, name: &str, width: usize) -> String {
         self.word_helpers(name, self.names.services.label(name, width, self.mark))
     }

@@ -55,6 +55,12 @@ impl NameSet {
         self.tags.contains_key(name)
     }
 
+    /// True if no other name begins with the first `length` letters of this one.
+    pub fn has_own_start(&self, name: &str, length: usize) -> bool {
+        let start = name.get(..length).unwrap_or(name);
+        self.tags.range(start.to_owned()..).nth(1).is_none_or(|(next, _)| !next.starts_with(start))
+    }
+
     pub fn longest(&self) -> usize {
         self.longest
     }

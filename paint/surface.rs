@@ -139,6 +139,7 @@ impl<'a, Target> Surface<'a, Target> {
         let dash = self.glyphs().horizontal;
         let role = if focused { TextRole::Accent } else { TextRole::Rule };
         let width = usize::from(area.width);
+        let title = &self.labels.fit_text(title, width.saturating_sub(6));
         let right = if right.width() + title.width() + 8 > width { "" } else { right };
         let title = format::fit_width(title, width.saturating_sub(6), self.glyphs().cut);
         let used = 4 + title.width() + if right.is_empty() { 0 } else { right.width() + 4 };
@@ -165,6 +166,7 @@ impl<'a, Target> Surface<'a, Target> {
         }
         let g = self.glyphs();
         let inner = usize::from(area.width) - 2;
+        let title = self.labels.fit_text(title, inner.saturating_sub(4));
         let title = format::fit_width(&format!(" {title} "), inner.saturating_sub(2), g.cut);
         let fill = g.horizontal.repeat(inner.saturating_sub(title.width() + 1));
         let top = Line::from(vec![

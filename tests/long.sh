@@ -352,6 +352,7 @@ case "${1:-}" in
   keys)
     export QUORATE_SECONDS="${2:-3600}"
     QUORATE_ROUNDS=500 cargo test --workspace --test screens -- drawn::
+    QUORATE_ROUNDS=5 cargo test --workspace --test screens -- labels::
     folder=cockpit
     test=attached::drawn_keys_pastes_and_sizes_change_nothing_on_any_terminal
     ;;

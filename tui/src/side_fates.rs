@@ -6,7 +6,7 @@ use quorate_model::spec::Priority;
 use quorate_paint::theme::TextRole;
 use quorate_view::{ClusterView, InstanceState, InstanceView, Severity};
 
-use crate::rows::instances::{alert_level, state_name};
+use crate::rows::instances::{alert_level, is_quiet_helper, state_name};
 use crate::rows::level_role;
 use crate::split::Side;
 
@@ -110,7 +110,8 @@ pub(crate) fn count_fates<'a>(
         return None;
     }
     let mut counts = FateCounts::new();
-    for instance in keys.into_iter().filter_map(|key| view.instances.get(key)) {
+    let found = keys.into_iter().filter_map(|key| view.instances.get(key));
+    for instance in found.filter(|it| !is_quiet_helper(it, view)) {
         *counts.entry((instance.priority, SideFate::of(view, side, instance))).or_default() += 1;
     }
     Some(counts)

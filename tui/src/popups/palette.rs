@@ -82,7 +82,10 @@ pub(crate) fn draw(canvas: &mut Canvas<'_>, area: Rect, palette: &Palette) {
         let role =
             if matches!(offer.action, OfferedAction::Refused) { TextRole::Dim } else { TextRole::Title };
         let line = Line::from(vec![
-            canvas.styled_span(format!("{:<16} ", offer.text), role),
+            canvas.styled_span(
+                format!("{:<16} ", canvas.labels.fit_text(&offer.text, usize::from(row.width * 3 / 4))),
+                role,
+            ),
             canvas.styled_span(format!("{:<7} ", offer.key), TextRole::Key),
             canvas.styled_span(format::clean(&offer.help), TextRole::Dim),
         ]);

@@ -166,9 +166,19 @@ impl<'a> RowCells<'a> {
         if fits(&tight) {
             Some(tight)
         } else if found.len() == 1 && name_width >= least {
-            Some(label_all(&format::fit_width(name, name_width, self.ctx.glyphs.cut), ""))
+            Some(label_all(&self.cut_name(name_width), ""))
         } else {
             Some(label_all("", "")).filter(|labels| !is_in_brackets && fits(labels))
+        }
+    }
+
+    /// Cuts the service's name at its end. The result is empty if it could be taken for another service.
+    fn cut_name(&self, width: usize) -> String {
+        let name = self.service.name.as_str();
+        if name.len() <= width || self.app.names.services.has_own_start(name, width.saturating_sub(1)) {
+            format::fit_width(name, width, self.ctx.glyphs.cut)
+        } else {
+            String::new()
         }
     }
 
@@ -313,11 +323,7 @@ impl<'a> RowCells<'a> {
         let ordinals: String =
             slots.iter().filter_map(|slot| slot.get(name.len()..)).collect::<Vec<_>>().join(" ");
         let room = usize::from(width).saturating_sub(ordinals.len() + 2).max(MIN_BRACKETED_NAME_WIDTH);
-        let cut = if self.app.names.has_long_services() {
-            String::new()
-        } else {
-            format::fit_width(name, room, self.ctx.glyphs.cut)
-        };
+        let cut = if self.app.names.has_long_services() { String::new() } else { self.cut_name(room) };
         let texts = [slots.join(" "), format!("{cut}{ordinals}"), slots.len().to_string()]
             .map(|text| format!("({text})"));
         Some(CellLabel::new(first_fitting(&texts, width), TextRole::Dim))

@@ -156,7 +156,11 @@ impl BoardGrid<'_> {
         let title = RowTitle {
             sign: self.choose_sign(service.name.as_str(), level),
             label: self.label_service(canvas, service, at),
-            role: if level > Severity::Notice { level_role(level) } else { TextRole::Title },
+            role: match self.table.find_group_above(at) {
+                _ if level > Severity::Notice => level_role(level),
+                Some(_) => TextRole::Base,
+                None => TextRole::Title,
+            },
             priority: service.priority,
             healthy: service.replicas.healthy,
             wanted: service.replicas.wanted,
@@ -314,7 +318,7 @@ impl BoardGrid<'_> {
         let of_owner = group.owner.as_ref().map_or(Severity::Ok, |owner| self.find_level(owner));
         let level = group.telling.verdict.level.max(of_owner);
         let room = usize::from(board.name_width.saturating_sub(2));
-        let name = self.app.names.groups.label(group.name.as_str(), room, glyphs.cut);
+        let name = canvas.labels.fit_group(group.name.as_str(), room);
         let title = RowTitle {
             sign: self.choose_sign(&fold.id(), level),
             label: format!("{} {name}", fold.sign(glyphs)),

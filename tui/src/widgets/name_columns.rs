@@ -3,6 +3,7 @@
 
 use quorate_paint::labels::{ClusterNames, Labels};
 
+use crate::places::Place;
 use crate::rows::{ColumnHeader, RowKind};
 
 /// No column gives a name less room, however narrow the table is.
@@ -16,6 +17,9 @@ pub(super) enum NameColumn {
     Single {
         label: usize,
         extra: usize,
+    },
+    Group {
+        width: usize,
     },
     NodeList {
         width: usize,
@@ -38,7 +42,11 @@ impl NameColumn {
             ("NODE", RowKind::Nodes | RowKind::Fencing) if has_wider_node => {
                 Self::Single { label: node, extra: " me".len() }
             }
-            ("NODE" | "ON", _) | ("FROM" | "TO", RowKind::Links) if has_wider_node => {
+            ("NODE" | "ON", _)
+            | ("FROM" | "TO", RowKind::Links)
+            | ("MEMBER", RowKind::Place(Place::Members))
+                if has_wider_node =>
+            {
                 Self::Single { label: node, extra: 0 }
             }
             ("SERVICE" | "JOB", _) if names.has_long_services() => Self::Single { label: service, extra: 0 },
@@ -46,8 +54,13 @@ impl NameColumn {
                 Self::Single { label: service, extra: "/100".len() }
             }
             ("NODES", RowKind::Services) if names.has_long_nodes() => Self::NodeList { width: share(6) },
+            ("GROUP", RowKind::Services | RowKind::Jobs | RowKind::Place(Place::Groups))
+                if names.groups.longest() > usual =>
+            {
+                Self::Group { width: names.groups.width_within(share(4)) }
+            }
             ("WHERE", _) if names.has_long_nodes() => Self::Single { label: node, extra: "2 on ".len() },
-            ("SUBJECT", _) if names.has_long_names() => {
+            ("SUBJECT" | "OF", _) | ("KEY", RowKind::Place(Place::Silences)) if names.has_long_names() => {
                 Self::Phrase { width: (service + "/10".len()).max("node ".len() + node) }
             }
             ("TARGET", _) if names.has_long_names() => {
@@ -61,13 +74,14 @@ impl NameColumn {
     pub fn width(self) -> u16 {
         match self {
             Self::Single { label, extra } => (label + extra) as u16,
-            Self::NodeList { width } | Self::Phrase { width } => width as u16,
+            Self::Group { width } | Self::NodeList { width } | Self::Phrase { width } => width as u16,
         }
     }
 
     pub fn fit_cell(self, text: &str, labels: Labels<'_>) -> String {
         match self {
             Self::Single { label, .. } => labels.limit_names(text, label),
+            Self::Group { width } => labels.fit_group(text, width),
             Self::NodeList { width } => labels.fit_node_list(text, width),
             Self::Phrase { width } => labels.fit_text(text, width),
         }

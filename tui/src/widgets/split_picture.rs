@@ -14,7 +14,7 @@ use unicode_width::UnicodeWidthStr;
 
 use crate::app::App;
 use crate::canvas::Canvas;
-use crate::rows::instances::service_instances;
+use crate::rows::instances::{is_quiet_helper, service_instances};
 use crate::rows::{TableRow, level_glyph, level_role, nodes, services};
 use crate::side_fates::{FateCounts, SideFate};
 use crate::split::{Side, list_sides};
@@ -93,7 +93,7 @@ impl<'a> SplitPicture<'a> {
     }
 
     fn uncount(&self, counts: &mut FateCounts, side: &Side<'_>, resident: &Resident<'_>) {
-        for instance in &resident.instances {
+        for instance in resident.instances.iter().filter(|it| !is_quiet_helper(it, self.view)) {
             if let Some(count) = counts.get_mut(&(instance.priority, SideFate::of(self.view, side, instance)))
             {
                 *count = count.saturating_sub(1);

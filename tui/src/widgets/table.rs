@@ -291,7 +291,10 @@ fn row_line(
             let text = match named[*column] {
                 Some(names) => names.fit_cell(&text, canvas.labels),
                 // The other sentences may quote a command, whose names must stay whole.
-                None if ["ACTION", "CHANGE"].contains(&heads[*column].title) => {
+                None if table.id.row_kind() == RowKind::Operations
+                    || ["ACTION", "CHANGE", "OUTCOME", "USED BY", "MISSING ON"]
+                        .contains(&heads[*column].title) =>
+                {
                     canvas.labels.fit_text(&text, usize::from(room))
                 }
                 None => text,
@@ -299,7 +302,7 @@ fn row_line(
             let text = match (heads[*column].title, row) {
                 ("SERVICE", TableRow::Fold(fold)) if fold.group().is_some() => {
                     let width = usize::from(room.saturating_sub(GROUP_INDENT));
-                    format!("{} {}", fold.sign(g), canvas.labels.names.groups.label(&cell.text, width, g.cut))
+                    format!("{} {}", fold.sign(g), canvas.labels.fit_group(&cell.text, width))
                 }
                 ("SERVICE", _) if table.find_group_above(at).is_some() => {
                     let group = table.find_group_above(at).and_then(|(_, fold)| fold.group());

@@ -1,5 +1,7 @@
 //! A cockpit driven by named keys, and its screen as text.
 
+pub mod colours;
+
 use std::sync::Arc;
 
 use crossterm::event::{KeyCode, KeyEvent, KeyModifiers};

@@ -47,7 +47,7 @@ pub fn cut_off() -> ClusterView {
 }
 
 /// Returns a view in which web/0 on n1 is the primary, web/1 lags and web/2 follows closely.
-fn with_primary(phase: PrimaryPhase) -> ClusterView {
+pub fn with_primary(phase: PrimaryPhase) -> ClusterView {
     let member = |ordinal: u32, lag| ServiceMemberView {
         instance: format!("web/{ordinal}"),
         node: Some(node_id(&format!("n{}", ordinal + 1))),

@@ -266,3 +266,18 @@ fn starting_a_node_of_the_demo_needs_no_quorum() {
     assert_shows(cockpit.all(&[":", "type:restart n1", "enter"]), &["revive node n1"]);
     assert!(!cockpit.screen().contains("will be refused"));
 }
+
+#[test]
+fn all_marked_services_are_scaled() {
+    let mut cockpit = Keys::over(healthy(), 120, 40);
+    cockpit.all(&["3", "j", "space", "space", "S", "4", "enter"]);
+    assert_shows(&cockpit, &["scale web from 3 to 4", "scale billing from 1 to 4"]);
+}
+
+#[test]
+fn the_up_arrow_recalls_typed_commands() {
+    let mut cockpit = Keys::over(healthy(), 120, 40);
+    cockpit.all(&[":", "type:drain n2", "enter", "esc", ":", "type:drain n3", "enter", "esc"]);
+    assert_shows(cockpit.all(&[":", "up", "up", "up"]), &[": drain n2"]);
+    assert_shows(cockpit.press("down"), &[": drain n3"]);
+}

@@ -53,6 +53,13 @@ fn lost_node() -> IncidentReport {
     }
 }
 
+pub fn list_with_names(node: &str, service: &str) -> Msg {
+    let mut report = IncidentReport { cause: format!("{node} was lost"), ..lost_node() };
+    report.affected[0].subject = ProblemSubject::Node(node_id(node));
+    report.affected[1].subject = ProblemSubject::Service(service_name(service));
+    Msg::Incidents(Ok(IncidentList { items: vec![report], ..IncidentList::default() }.into()))
+}
+
 fn open_after(items: Vec<IncidentReport>) -> Keys {
     let mut view = fixtures::healthy();
     view.cluster.kind = ClusterKind::Real;

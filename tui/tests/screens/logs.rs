@@ -128,6 +128,7 @@ fn a_log_opens_by_the_name_of_a_stack_or_by_a_word_of_a_service() {
     let mut cockpit = Keys::over(with_real_names(&fixtures::healthy()), 120, 36);
     let (_, targets) = take_opened(cockpit.all(&[":", "type:logs wiki", "enter"]));
     assert!(targets.len() == 8 && targets.iter().all(|name| name.starts_with("wiki-")), "{targets:?}");
+    assert_eq!(take_opened(cockpit.all(&[":", "type:logs shop-staging", "enter"])).1.len(), 8);
     let (_, targets) = take_opened(cockpit.all(&[":", "type:logs staging-ledger", "enter"]));
     assert_eq!(targets, ["shop-staging-ledger"]);
 }

@@ -15,11 +15,13 @@ mod home;
 mod incidents;
 #[path = "../keys/mod.rs"]
 mod keys;
+mod labels;
 mod logs;
 mod names;
 mod past;
 mod places;
 mod split;
+mod stacks;
 mod steering;
 mod versions;
 

@@ -1,15 +1,18 @@
 //! Tests the screens with long and similar names: those of a real cluster, and drawn ones. `QUORATE_ROUNDS` draws more
-//! names, and `QUORATE_SEED` draws others.
+//! names, and `QUORATE_SEED` draws others. `QUORATE_PICTURES` names a folder for the real cluster's screens in colour.
 
 use std::collections::BTreeSet;
+use std::path::Path;
 
 use quorate_paint::name_set::NameSet;
+use quorate_tui::{CockpitRequest, Msg};
 
 use crate::choices::cut_off;
 use crate::drawn::Dice;
 use crate::fixtures::real_names::{with_names, with_real_names};
 use crate::hands::assert_shows;
 use crate::keys::Keys;
+use crate::keys::colours::{format_in_colours, open_in_colours};
 use crate::{SIZES, fixtures};
 
 const STYLES: u64 = 5;
@@ -31,7 +34,44 @@ fn the_screens_of_a_cluster_with_real_names() {
             cockpit.press(tab).looks_out(&view);
             insta::assert_snapshot!(format!("{name}_{width}x{height}"), cockpit.screen());
         }
+        let Some(folder) = std::env::var_os("QUORATE_PICTURES") else { continue };
+        for (width, height) in SIZES {
+            for theme in ["dark", "light"] {
+                let mut cockpit = open_in_colours(view.clone(), width, height, theme).unwrap();
+                let text = format_in_colours(&cockpit.press(tab).looks_out(&view).draw().0);
+                std::fs::write(
+                    Path::new(&folder).join(format!("{name}-{width}x{height}-{theme}.ansi")),
+                    text,
+                )
+                .unwrap();
+            }
+        }
     }
+}
+
+#[test]
+fn the_title_and_the_summary_name_the_cluster() {
+    let view = with_real_names(&fixtures::lost());
+    for (width, height) in SIZES {
+        let mut cockpit = Keys::over(view.clone(), width, height);
+        assert!(cockpit.screen().starts_with(" prod │"), "{}", cockpit.screen());
+        cockpit.take(Msg::OtherCluster("europe".into()));
+        cockpit.take(Msg::View(view.clone().into()));
+        assert!(cockpit.screen().starts_with(" europe │"), "{}", cockpit.screen());
+        let copied = cockpit.press("y").outs.pop();
+        assert!(matches!(copied, Some(CockpitRequest::Copy(text)) if text.contains("europe")));
+    }
+}
+
+#[test]
+fn empty_graphs_give_their_rows_to_the_services() {
+    let mut view = with_real_names(&fixtures::healthy());
+    let count_rows = |cockpit: Keys| cockpit.screen().matches(" norm ").count();
+    let with_load = count_rows(Keys::over(view.clone(), 120, 40));
+    for name in view.nodes.clone().keys() {
+        fixtures::edit_node(&mut view, name.as_str(), |node| node.resources.usage.cpu_used.0 = 10);
+    }
+    assert_eq!(count_rows(Keys::over(view, 120, 40)), with_load + 3);
 }
 
 fn draw_names(dice: &mut Dice, style: u64, role: &str, count: usize) -> Vec<String> {
@@ -57,7 +97,7 @@ fn draw_names(dice: &mut Dice, style: u64, role: &str, count: usize) -> Vec<Stri
 }
 
 /// Draws the names of the nodes and of the services for each seed.
-fn draw_clusters() -> impl Iterator<Item = (Vec<String>, Vec<String>)> {
+pub fn draw_clusters() -> impl Iterator<Item = (Vec<String>, Vec<String>)> {
     let number = |name, default| std::env::var(name).map_or(default, |text| text.parse::<u64>().unwrap());
     (number("QUORATE_SEED", 0)..).take(number("QUORATE_ROUNDS", STYLES) as usize).map(|seed| {
         println!("seed {seed}");
@@ -147,7 +187,7 @@ fn drawn_names_have_unique_labels_that_stay_while_a_list_scrolls() {
     }
 }
 
-fn assert_has_row(screen: &str, texts: &[&str]) {
+pub fn assert_has_row(screen: &str, texts: &[&str]) {
     let has_all = |line: &str| texts.iter().all(|text| line.contains(text));
     assert!(screen.lines().any(has_all), "no row with {texts:?}:\n{screen}");
 }

@@ -12,7 +12,7 @@ use crate::fixtures;
 use crate::keys::Keys;
 
 /// Returns a view in which version 2 of `web` was rolled back for this reason.
-fn rolled_back(why: &str) -> ClusterView {
+pub fn rolled_back(why: &str) -> ClusterView {
     let mut view = fixtures::healthy();
     let other = fixtures::service("web", Priority::Low, 3, false, &[]).spec;
     fixtures::edit_service(&mut view, "web", |web| {
