@@ -13,8 +13,21 @@ use virt::enumutil::Enum;
 use virt::error::Error;
 use virt::sys;
 
+use crate::libvirt::DomainType;
 use crate::libvirt::connection::StillWanted;
 use crate::libvirt::domains::{error_message, find_domain, require_domain};
+
+/// The first QEMU that notices every write of an emulated guest while its memory is sent, as libvirt numbers versions.
+const FIRST_EXACT_EMULATOR: u32 = 9_000_000;
+
+/// True if the guest has to be paused while its memory is sent. An earlier QEMU marks a page as sent without resetting
+/// the emulated processor's cached right to write there. Later writes go unnoticed, and the guest arrives with outdated
+/// pages. With KVM, the kernel tracks the writes.
+fn needs_pause(xml: &str, emulator_version: u32) -> bool {
+    let is_on_hardware = roxmltree::Document::parse(xml)
+        .is_ok_and(|document| document.root_element().attribute("type") == Some(DomainType::Kvm.as_str()));
+    !is_on_hardware && emulator_version < FIRST_EXACT_EMULATOR
+}
 
 /// Live-migrates a domain through the sockets in `socket_folder`. The domain arrives paused on the target, as
 /// `target_name`. On success it no longer exists here; if it could not be sent, it continues to run here.
@@ -35,12 +48,12 @@ pub(super) fn send_domain(
         disks_uri: Some(format!("unix://{}", socket(MigrationSocket::Disks))),
         ..MigrateParameters::default()
     };
-    // Auto-converge throttles a machine that changes its memory faster than the memory can be sent.
-    let flags = sys::VIR_MIGRATE_LIVE
-        | sys::VIR_MIGRATE_PEER2PEER
-        | sys::VIR_MIGRATE_PAUSED
-        | sys::VIR_MIGRATE_NON_SHARED_INC
-        | sys::VIR_MIGRATE_AUTO_CONVERGE;
+    let mut flags = sys::VIR_MIGRATE_PEER2PEER | sys::VIR_MIGRATE_PAUSED | sys::VIR_MIGRATE_NON_SHARED_INC;
+    // Without these flags, libvirt still copies the disk while the guest runs, and pauses it only for the memory.
+    if !needs_pause(target_xml, connection.hyp_version().map_err(error_message)?) {
+        // Auto-converge throttles a machine that changes its memory faster than the memory can be sent.
+        flags |= sys::VIR_MIGRATE_LIVE | sys::VIR_MIGRATE_AUTO_CONVERGE;
+    }
     if !wanted() {
         return Err("it was called off".to_owned());
     }
@@ -119,5 +132,17 @@ fn runtime_while_sent_ms(domain: &Domain) -> u64 {
             sys::virTypedParamsFree(list, count);
         }
         elapsed.saturating_sub(downtime)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_guest_that_an_earlier_qemu_emulates_is_paused_for_its_memory() {
+        assert!(needs_pause("<domain type='qemu'/>", 7_002_022));
+        assert!(!needs_pause("<domain type='qemu'/>", 9_000_000));
+        assert!(!needs_pause("<domain type='kvm'/>", 7_002_022));
     }
 }

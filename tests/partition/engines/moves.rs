@@ -13,9 +13,14 @@ use crate::partition::rig::Cluster;
 /// A migration speed in MiB/s that is slow enough for the test to interrupt the copy.
 const SLOWLY: &str = "6";
 
+fn read_console(cluster: &Cluster, at: usize) -> String {
+    let bytes = std::fs::read(cluster.data(at).join("logs/vm.0/current")).unwrap_or_default();
+    String::from_utf8_lossy(&bytes).into_owned()
+}
+
 /// Returns the counter values that the guest printed on a host, in order.
 fn beats(cluster: &Cluster, at: usize) -> Vec<u64> {
-    let said = std::fs::read_to_string(cluster.data(at).join("logs/vm.0/current")).unwrap_or_default();
+    let said = read_console(cluster, at);
     said.lines().filter_map(|line| line.trim().strip_prefix("beat ")?.parse().ok()).collect()
 }
 
@@ -24,7 +29,7 @@ fn goes_on(cluster: &Cluster, at: usize) {
     let before = beats(cluster, at).len();
     await_some("the guest counts on", || {
         let now = beats(cluster, at).len();
-        if now > before + 2 { Ok(()) } else { Err(format!("{now} beats")) }
+        if now > before + 2 { Ok(()) } else { Err(format!("{now} beats in:\n{}", read_console(cluster, at))) }
     });
 }
 
@@ -47,8 +52,12 @@ fn longest_silence(cluster: &Cluster, done: impl FnOnce()) -> Duration {
             }
             longest
         });
-        done();
+        // The scope waits for the watcher, so a failure has to end it too.
+        let outcome = std::panic::catch_unwind(std::panic::AssertUnwindSafe(done));
         ends.store(true, Ordering::Relaxed);
+        if let Err(panic) = outcome {
+            std::panic::resume_unwind(panic);
+        }
         watching.join().unwrap()
     })
 }
@@ -124,7 +133,9 @@ fn a_machine_moves_while_it_runs_and_stays_where_it_is_when_its_move_is_cancelle
     let on = all.windows(2).all(|pair| pair[1] == pair[0] + 1);
     assert!(
         on && !there.is_empty() && !here.is_empty(),
-        "it does not count on where it was: {there:?} {here:?}"
+        "it does not count on where it was: {there:?} {here:?}\nsource:\n{}\ntarget:\n{}",
+        read_console(&cluster, home),
+        read_console(&cluster, to)
     );
     let history = operation(&cluster, moved).unwrap()["history"].to_string();
     println!("the guest, which speaks five times a second, was silent for {silence:?} at most; {history}");
