@@ -35,6 +35,7 @@
 #   tests/long.sh arm64 [PROFILE]             the same program for arm64, and its demo under qemu-user
 #   tests/long.sh stack                       a Compose stack with its data on three engines, through a drain, a reboot and a death
 #   tests/long.sh engines                     all five executors through kills, restarts, moves and cuts; Docker's two image stores
+#   tests/long.sh machine                     a virtual machine's disk through an edit, a drain, a reboot, a failover and a restore
 #   tests/long.sh registry                    pulls from a real registry that asks for a login, which is a secret of the cluster
 #   tests/long.sh stack-edits [CASES]         drawn edits of a Compose file on Docker, and 100 times as many in the simulator; 50
 #   tests/long.sh upgrades [ROUNDS]           a cluster at work, changed from the released program to this one and back;
@@ -329,6 +330,13 @@ case "${1:-}" in
     for part in netns systemd docker podman libvirt site registry; do "has_$part" || "install_$part"; done
     exec "${system_tests[@]}" --features libvirt --test executors -- --include-ignored --test-threads 1 \
       partition::engines::contract:: partition::engines::images:: units::a_unit_keeps
+    ;;
+  machine)
+    # shellcheck source=tests/parts/list.sh
+    source tests/parts/list.sh
+    for part in netns libvirt restic; do "has_$part" || "install_$part"; done
+    system_tests+=(--features libvirt)
+    test=engines::machine_life::a_guest_keeps_its_count_through_a_restart_an_edit_a_drain_a_reboot_a_failover_and_a_restore
     ;;
   registry)
     folder=cluster

@@ -66,7 +66,7 @@ impl ReportedEnd {
     /// The end of a run that still goes on, but that its node is about to replace because it fails its health check.
     pub fn from_failed_check(instance: &InstanceReport, spec: &ServiceSpec) -> Option<Self> {
         let fails = instance.phase == InstancePhase::Running && instance.health == Health::Unhealthy;
-        (fails && !spec.health.withdraws).then(|| Self {
+        (fails && !spec.health.withdraws && !instance.is_paused()).then(|| Self {
             run: instance.restarts,
             end: RunEnd::Exited(ExitReason { kind: ExitKind::Unhealthy, code: None, signal: None }),
             at: instance.started_at + instance.phase_age,

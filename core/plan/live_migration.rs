@@ -131,6 +131,9 @@ pub(super) fn drive_live_arrival(ctx: &mut PlanContext<'_>, migration: &RunningM
     if claim.stop.is_some() {
         return migration.fail(ctx, format!("{} was told to stop on {target}", migration.slot()));
     }
+    if let Some((_, why)) = ctx.find_data_failure(migration.slot()) {
+        return migration.roll_back(ctx, format!("{target} cannot put the machine's disk in place: {why}"));
+    }
     let paused = transfer_report(ctx, migration, target, PASS_RUNNING).and_then(|report| report.paused);
     match ctx.reported_instance(migration.slot(), claim) {
         // The pause time is reported shortly after the machine resumes.

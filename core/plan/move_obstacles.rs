@@ -119,6 +119,7 @@ fn check_may_leave(
         return Err(Lasting(StayReason::NeverMoves(name.clone(), slot.clone())));
     }
     let has_used_disk = matches!(spec.workload, Workload::Machine(_))
+        && spec.state.dir.is_none()
         && ctx.reported_instance(slot, claim).is_none_or(quorate_model::observation::InstanceReport::has_run);
     // Quorate cannot tell whether such a folder is shared. A file with an address or with the key says that it may move.
     let is_meant_to_move = spec.restart.move_after.is_some() || matches!(cause, Some(FaultCause::Link(_)));

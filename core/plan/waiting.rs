@@ -214,7 +214,7 @@ fn phase_wait_cause(
             );
             (WaitCause::Health { node, detail }, None)
         }
-        InstancePhase::Running if instance.health == Health::Unhealthy => {
+        InstancePhase::Running if instance.health == Health::Unhealthy && !instance.is_paused() => {
             let end = ExitReason { kind: ExitKind::Unhealthy, code: None, signal: None };
             let left =
                 end.should_restart(spec.restart.when).then(|| remaining_backoff(&end, spec, instance, age));

@@ -285,8 +285,9 @@ impl LocalSlot<'_> {
             run.keeper_data = Some(self.state.find_keeper_data(owner, &self.own.node)?);
             run.volume_ledger = Some(Box::new(self.state.stacks.get(owner)?.ledger.clone()));
         }
-        // If the folder is confirmed, the copy has already been moved into it.
-        let takes_copy = data_generation.is_none() && (restart == 0 || self.all_starts_failed());
+        // If the folder is confirmed, the copy has already been moved into it. A machine's memory is not in that copy.
+        let takes_copy =
+            (data_generation.is_none() || spec.is_machine()) && (restart == 0 || self.all_starts_failed());
         Some(StartInstance {
             id: InstanceId { slot: self.slot.clone(), token: claim.token },
             spec: spec_to_run,
@@ -393,6 +394,10 @@ impl LocalSlot<'_> {
             return moved_here.then_some(id);
         }
         spec.state.dir.as_ref()?;
+        // The disk of a machine that was stopped for its move is always installed before the start.
+        if spec.is_machine() {
+            return None;
+        }
         let is_rollback = match migration.phase {
             MigrationPhase::RollingBack | MigrationPhase::RolledBack => true,
             MigrationPhase::Planned
@@ -420,6 +425,7 @@ fn find_due_restart(instance: &InstanceReport, spec: &ServiceSpec, may_be_repair
         InstancePhase::StartFailed(_) => {
             (&failed, Millis(0), instance.restarts > 0 && instance.last_exit.is_some())
         }
+        InstancePhase::Running if instance.is_paused() => return None,
         InstancePhase::Running if instance.health == Health::Unhealthy && !spec.health.withdraws => {
             (&unhealthy, instance.phase_age, true)
         }

@@ -98,6 +98,10 @@ pub(super) fn draw_world(seed: u64, options: &SimOptions, random: &mut SimRandom
     if is_drawn && is_new && options.planted_bugs == Default::default() {
         crate::addresses::draw_addresses(seed, &mut services);
         crate::proxied::draw_keys(seed, &mut services);
+        // Most machines keep their disk.
+        if !seed.is_multiple_of(4) {
+            services.iter_mut().for_each(|spec| Arc::make_mut(spec).add_disk_folder());
+        }
         crate::standbys::draw_copies(seed, &mut services);
     }
     let device = |random: &mut SimRandom| SimFenceDevice {

@@ -124,7 +124,8 @@ impl State {
         if migration.phase == MigrationPhase::RollingBack {
             migration.target.as_ref().filter(|_| migration.passes >= PASS_BACK)
         } else {
-            Some(&migration.source).filter(|_| migration.passes >= PASS_STOPPED)
+            Some(&migration.source)
+                .filter(|_| migration.passes >= PASS_STOPPED || migration.has_left_source())
         }
     }
 

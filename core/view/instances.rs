@@ -291,6 +291,7 @@ fn explain_instance(
         InstanceNote::StateFolder(trouble) => format!("ITS STATE FOLDER ON {node} {trouble}"),
         InstanceNote::OldConfig(_) => format!("{slot} {}", write_note(note)),
         InstanceNote::ImageVolume(_)
+        | InstanceNote::Paused(_)
         | InstanceNote::AddressRemoved(_)
         | InstanceNote::AttachFailed { .. } => write_note(note).into_owned(),
     }));

@@ -4,6 +4,7 @@ use quorate_model::event_kinds::DeployCause;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use quorate_formats::spec::required_level;
 use quorate_formats::stored::Stored;
 use quorate_host::ports::Caller;
 use quorate_model::ids::{ClientId, Revision, ServiceName};
@@ -57,7 +58,16 @@ pub(super) fn read_services(
         spec.replicas = known.get(&spec.name).copied().unwrap_or(spec.replicas);
     }
     let is_admin = Caller::current().is_none_or(|caller| caller.is_admin());
+    let level_of = |spec: &ServiceSpec| {
+        required_level(&ServiceSpec { patience: spec.patience.filter(|span| span.0 > 0), ..spec.clone() })
+    };
+    // The file itself may raise the cluster's level.
+    let keeps_disks = state.level >= FeatureLevel::PATIENCE
+        || specs.iter().any(|spec| level_of(spec) >= FeatureLevel::PATIENCE);
     for spec in &mut specs {
+        if keeps_disks {
+            spec.add_disk_folder();
+        }
         // Earlier releases write `by_priority` into every file. It is all that their clusters do, so it needs no level.
         if state.level < FeatureLevel::PATIENCE {
             spec.patience = spec.patience.filter(|span| span.0 > 0);
@@ -149,7 +159,7 @@ pub(super) fn deploy_commands(
     let bytes: usize = specs.iter().map(|spec| codec::encode(&Stored(spec)).len()).sum();
     let level = specs
         .iter()
-        .map(|spec| quorate_formats::spec::required_level(spec))
+        .map(|spec| required_level(spec))
         .filter(|level| *level >= FeatureLevel::ROLLOUTS)
         .fold(state.level, FeatureLevel::max);
     if specs.len() == 1 || level < FeatureLevel::RUN_ENDS || bytes > MAX_ENTRY_BYTES {

@@ -44,7 +44,7 @@ pub struct ExecArgs {
     /// Has no effect; accepted for those who type `-it` by habit
     #[arg(short = 'i', hide = true)]
     _interactive: bool,
-    /// Program and arguments; a shell by default
+    /// Program and arguments; by default a shell, or the serial console of a virtual machine
     #[arg(trailing_var_arg = true)]
     command: Vec<String>,
 }

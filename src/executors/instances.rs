@@ -478,6 +478,8 @@ impl InstancesShared {
                 .map_or(0, |(from, until)| until.min(boot_now()).0.saturating_sub(from.max(probed_at).0));
             // A short freeze is no excuse, or frequent copies would hide an instance that hangs.
             let outcome = outcome.filter(|outcome| outcome.is_ok() || frozen_for <= check.timeout.0 / 2);
+            // Failures during a pause would get the machine killed as soon as it continues.
+            let outcome = outcome.filter(|_| !self.lock_inventory().is_paused(&run));
             let age = boot_now().duration_since(begun);
             let (changed, interval) = {
                 let mut inventory = self.lock_inventory();

@@ -161,6 +161,12 @@ impl InstanceInventory {
         instance.detail = InstanceDetail::Message(why.clone());
     }
 
+    /// True if the engine has paused this run.
+    pub(super) fn is_paused(&self, run: &RunId) -> bool {
+        let notes = self.engine_runs.get(run).into_iter().flat_map(|found| &found.unenforced);
+        notes.cloned().map(read_note).any(|note| matches!(note, InstanceNote::Paused(_)))
+    }
+
     fn apply_probe_health(&self, instance: &mut InstanceReport, now: BootMs) {
         let run = RunId { instance: instance.id.clone(), restart: instance.restarts };
         let Some(observed) = self.runs.get(&run) else {
@@ -179,7 +185,7 @@ impl InstanceInventory {
             instance.phase_age = instance.phase_age.min(now.duration_since(observed.begun));
         }
         instance.certificates.clone_from(&observed.certificates);
-        if let Some(task) = &observed.check {
+        if let Some(task) = observed.check.as_ref().filter(|_| !instance.is_paused()) {
             instance.health = task.tracker.health();
             if !task.tracker.last_detail().is_empty() {
                 instance.detail = InstanceDetail::Message(task.tracker.last_detail().to_owned());

@@ -10,8 +10,9 @@ use quorate_host::beneath::{OpenFolder, file_type};
 use quorate_host::data_folder::list_aside;
 use quorate_host::data_mark::{MARK_FILE, read_mark};
 use quorate_host::file_modes::{PASS_THROUGH, make_folder};
-use quorate_host::layout::{DISK_SUFFIX, DataLayout, INSTANCES, LeftData, slot_dir_name};
+use quorate_host::layout::{DataLayout, INSTANCES, LeftData, slot_dir_name};
 use quorate_host::local_copy::move_entry;
+use quorate_host::machine_files::{SEED_FILE, is_loose_disk};
 use quorate_host::mounts::{find_mount_below, is_same_mount};
 use quorate_host::state_disk::{
     choose_aside_path, choose_root_beside, find_linked_instance, forget_removed_instance, link_instance,
@@ -73,13 +74,13 @@ pub fn put_aside(layout: &DataLayout, slot: &SlotId, token: Token) -> anyhow::Re
     Ok(outcome)
 }
 
-/// True unless the folder is known to have nothing but a few empty folders. A virtual machine's disk does not count as
-/// data, because each placement gets a new one.
+/// True unless the folder is known to have nothing but a few empty folders. A machine's files outside of its state
+/// folder do not count as data, because each placement gets new ones.
 fn holds_data(folder: &OpenFolder) -> bool {
     let mut count = 0;
     let search = folder.visit_tree(|_, path, stat| {
         count += 1;
-        let is_disk = path.as_os_str().as_encoded_bytes().ends_with(DISK_SUFFIX.as_bytes());
+        let is_disk = is_loose_disk(path.as_os_str()) || path == Path::new(SEED_FILE);
         let is_data = file_type(stat) != FileType::Directory && !is_disk && path != Path::new(MARK_FILE);
         ensure!(!is_data && count <= MAX_SEARCHED_ENTRIES, "the search is over");
         Ok(())

@@ -386,6 +386,8 @@ impl Supervisor {
         if admission == Admission::Start
             && let Some(operation) = start.state_from
             && slot.history.state_from != start.state_from
+            // The disk of a machine is installed before its start, which only resumes it.
+            && !start.spec.keeps_machine_disk()
             && !self.layout.staging_dir(operation).is_dir()
         {
             let text =

@@ -28,6 +28,7 @@ pub mod local_copy;
 pub mod local_discovery;
 pub mod lock;
 pub mod log_index;
+pub mod machine_files;
 pub mod mounts;
 pub mod name_service;
 pub mod network;

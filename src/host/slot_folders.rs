@@ -31,6 +31,7 @@ use crate::folder_proof::{Doubt, FolderProof, is_empty};
 use crate::instance_folder::{InstanceFolder, InstanceOwner};
 use crate::layout::{DataLayout, LeftData};
 use crate::local_copy::{copy_contents, copy_folder, discard_folder, remove_contents, resolve_path};
+use crate::machine_files::remove_loose_names;
 use crate::mounts::{find_mount_below, share_mount};
 use crate::state_disk::{choose_aside_path, choose_root_beside, remove_link, sync_parent};
 
@@ -339,6 +340,9 @@ impl<'a> SlotFolders<'a> {
                  the state folder itself, or use state_disk",
                 point.display()
             );
+        }
+        if let Place::Folder(folder) = reach(self.own.as_folder(), &mark.dir)? {
+            remove_loose_names(self.own.as_folder(), &folder)?;
         }
         let root = choose_root_beside(self.layout, &self.holder)?;
         self.create_aside(&root, mark, next, |aside| self.own.move_state(&mark.dir, aside, &mark.dir))

@@ -191,6 +191,10 @@ spec:
   vm_image: /srv/absent.qcow2
   vm_memory: 64m
   vm_cpus: 2
+  vm_disk_size: 1g
+  vm_disposable: true
+  vm_user_data: "#cloud-config"
+  vm_network_config: "version: 2"
   vm_network: none
   vm_graphics: vnc
   boot: {kernel: /srv/vmlinuz, initrd: /srv/initrd, arguments: console=ttyS0}

@@ -2,6 +2,7 @@
 //! guests are emulated, because emulation works on every host.
 
 mod consoles;
+mod disks;
 
 use std::fs;
 use std::ops::Deref;
@@ -205,7 +206,7 @@ fn domains() -> Vec<String> {
     virsh(&["list", "--all", "--name"]).lines().filter(|line| !line.is_empty()).map(str::to_owned).collect()
 }
 
-/// Returns the path of the tiny guest's disk image, creating it once for each host. The guest never reads it.
+/// Returns the path of the tiny guest's disk image, creating it once for each host.
 fn image() -> String {
     let path = Path::new(FILES).join("disk.img");
     if !path.exists() {

@@ -77,6 +77,8 @@ struct Member {
 
 pub struct Cluster {
     pub dir: TempDir,
+    /// The program that the nodes run.
+    pub program: PathBuf,
     members: Vec<Member>,
     hold: Option<OwnedFd>,
     held: OwnedFd,
@@ -107,7 +109,7 @@ impl Cluster {
             environment: Vec::new(),
         });
         let members: Vec<Member> = members.collect();
-        let cluster = Self { dir, members, hold: Some(hold), held, lab };
+        let cluster = Self { dir, program: QUORATE.into(), members, hold: Some(hold), held, lab };
         for at in 0..count {
             std::fs::write(cluster.file(at), cluster.config(at)).unwrap();
         }
@@ -143,6 +145,12 @@ impl Cluster {
         for at in 0..self.members.len() {
             self.members[at].host = host(self, at);
         }
+    }
+
+    /// Gives a host a new engine, after a cut of the power has ended the old one.
+    #[cfg(feature = "libvirt")]
+    pub fn equip_again(&mut self, at: usize, host: impl Fn(&Self, usize) -> Host) {
+        self.members[at].host = host(self, at);
     }
 
     pub fn host(&self, at: usize) -> &Host {
@@ -235,7 +243,9 @@ impl Cluster {
             command.args(["unshare", "--mount", "sh", "-c", mount]).arg(boot_id);
         }
         command
-            .args(["sh", "-c", apart, QUORATE, "node", "--demo", "--hold", "0", "--config"])
+            .args(["sh", "-c", apart])
+            .arg(&self.program)
+            .args(["node", "--demo", "--hold", "0", "--config"])
             .arg(self.file(at))
             .args(arguments)
             .envs(self.members[at].environment.iter().cloned())

@@ -175,7 +175,7 @@ install_cgroup2() { install_with_qemu busybox-static cpio && tests/parts/guest-k
 
 has_libvirt() {
   has_root && has libvirtd virsh qemu-img qemu-system-x86_64 setpriv && pkg-config --exists libvirt &&
-    [ -e "$parts_folder/machines/.done" ]
+    [ -e "$parts_folder/machines/.has-disks" ]
 }
 install_libvirt() {
   install_with_qemu libvirt-daemon-system libvirt-daemon-driver-qemu libvirt-clients libvirt-dev seabios busybox-static \

@@ -28,6 +28,7 @@ const IMAGE_VOLUME: &str = "its image's VOLUME ";
 const REMOVAL: &str = "another program keeps removing ";
 const ATTACH: &str = "the provider may not route ";
 const CONFIG: &str = "keeps its previous ";
+const PAUSED: &str = "it is paused, and is not restarted: ";
 const STATE_FOLDER: &str = "its state folder ";
 
 #[derive(Serialize, Deserialize)]
@@ -131,6 +132,7 @@ pub fn write_note(note: &InstanceNote) -> Cow<'_, str> {
             format!("{REMOVAL}{ip} from its host; tell the network manager there to leave it alone")
         }
         InstanceNote::AttachFailed { ip, node, why } => format!("{ATTACH}{ip} to {node}: {why}"),
+        InstanceNote::Paused(why) => format!("{PAUSED}{why}"),
         InstanceNote::OldConfig(what) => format!("{CONFIG}{what}"),
         InstanceNote::StateFolder(what) => format!("{STATE_FOLDER}{what}"),
     })
@@ -140,6 +142,7 @@ pub fn read_note(text: String) -> InstanceNote {
     let after = |prefix: &str| text.strip_prefix(prefix).map(str::to_owned);
     let known = after(IMAGE_VOLUME)
         .map(InstanceNote::ImageVolume)
+        .or_else(|| after(PAUSED).map(InstanceNote::Paused))
         .or_else(|| after(CONFIG).map(InstanceNote::OldConfig))
         .or_else(|| after(STATE_FOLDER).map(InstanceNote::StateFolder))
         .or_else(|| read_address_note(&text));

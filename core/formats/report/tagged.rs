@@ -66,6 +66,7 @@ enum NoteForm {
     AttachFailed { ip: IpAddr, node: NodeId, why: String },
     OldConfig(String),
     StateFolder(String),
+    Paused(String),
 }
 
 #[derive(Serialize, Deserialize)]

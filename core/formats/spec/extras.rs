@@ -85,4 +85,5 @@ spec_extras! {
     listen: Option<spec::Listen> = listen, PATIENCE;
     stack: Option<Arc<spec::StackSpec>> = stack, PATIENCE;
     volume_ledger: Option<Box<quorate_model::stack_volumes::VolumeLedger>> = run.volume_ledger, PATIENCE;
+    machine: Option<Box<spec::MachineOptions>> = machine, PATIENCE;
 }

@@ -189,6 +189,7 @@ pub fn required_level(spec: &ServiceSpec) -> FeatureLevel {
         ),
         (spec.list_attach_secrets().next().is_some(), FeatureLevel::PATIENCE),
         (spec.stack_owner().is_some(), FeatureLevel::PATIENCE),
+        (spec.keeps_machine_disk(), FeatureLevel::PATIENCE),
         (has_check_keys, FeatureLevel::RUN_ENDS),
         (spec.container_options().has_start_options(), FeatureLevel::STACKS),
         (!is_default(&spec.relations().starts), FeatureLevel::STACKS),

@@ -76,9 +76,16 @@ pub enum InstanceNote {
     OldConfig(String),
     /// What is wrong with the state folder.
     StateFolder(String),
+    /// Why the engine has paused the virtual machine.
+    Paused(String),
 }
 
 impl InstanceReport {
+    /// True for a paused machine. It is unhealthy, but a restart would lose its memory and its pending writes.
+    pub fn is_paused(&self) -> bool {
+        self.notes.iter().any(|note| matches!(note, InstanceNote::Paused(_)))
+    }
+
     /// The report of an instance of which nothing else is known.
     pub fn new(id: InstanceId, phase: InstancePhase) -> Self {
         Self {

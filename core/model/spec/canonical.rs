@@ -111,7 +111,10 @@ impl ServiceSpec {
         out.insert_if_some("address", address::addresses_yaml(&self.addresses));
         out.insert_if_some("database", self.database.as_ref().map(|it| it.to_yaml_value()));
         assets::insert_assets(&mut out, &self.assets);
-        out.insert("spec", workload_yaml(&self.workload, &self.ports, self.container_options()));
+        out.insert(
+            "spec",
+            workload_yaml(&self.workload, &self.ports, self.container_options(), self.machine.as_deref()),
+        );
         out.insert_if_some("stack", self.stack.as_deref().map(stack::stack_yaml));
         out.insert_if_some("state", state::state_yaml(&self.state));
         out.insert("resources", resources::resources_yaml(self.resources));
@@ -134,7 +137,12 @@ impl ServiceSpec {
     }
 }
 
-fn workload_yaml(workload: &Workload, names: &NamedPorts, options: &ContainerOptions) -> YamlValue {
+fn workload_yaml(
+    workload: &Workload,
+    names: &NamedPorts,
+    options: &ContainerOptions,
+    machine_options: Option<&machine::MachineOptions>,
+) -> YamlValue {
     let mut out = YamlMapBuilder::default();
     match workload {
         Workload::Process(process) => process::insert_process(&mut out, process),
@@ -143,6 +151,9 @@ fn workload_yaml(workload: &Workload, names: &NamedPorts, options: &ContainerOpt
         }
         Workload::Unit(unit) => unit::insert_unit(&mut out, unit),
         Workload::Machine(machine) => machine::insert_machine(&mut out, machine),
+    }
+    if let Some(options) = machine_options {
+        machine::insert_machine_options(&mut out, options);
     }
     container_options::insert_container_options(&mut out, options);
     if !names.own.is_empty() {

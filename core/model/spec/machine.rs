@@ -1,6 +1,8 @@
 //! The `spec` of a virtual machine: its disk image, size, network, graphics and kernel.
 
-use super::field_values::{is_engine_name, parse_absolute_path, parse_memory};
+use serde::{Deserialize, Serialize};
+
+use super::field_values::{find_entry, is_engine_name, parse_absolute_path, parse_memory};
 use super::process::{LIMIT_KEYS, parse_optional};
 use super::workload::LIBVIRT;
 use super::{MachineBoot, MachineGraphics, MachineNetwork, MachineWorkload};
@@ -8,7 +10,11 @@ use crate::document::{
     Field, Fields, KeyDoc, YamlMapBuilder, YamlValue, key, quote_shortened, yaml_choice, yaml_text,
     yaml_unquoted,
 };
+use crate::units::MemoryMib;
 
+/// The state folder of every machine that keeps its disk.
+pub const MACHINE_STATE_DIR: &str = "disk";
+const MAX_CLOUD_INIT_BYTES: usize = 16 << 10;
 const GRAPHICS_NAMES: [(&str, MachineGraphics); 3] =
     [("none", MachineGraphics::None), ("vnc", MachineGraphics::Vnc), ("spice", MachineGraphics::Spice)];
 const MIN_MEMORY_MIB: u64 = 16;
@@ -18,9 +24,27 @@ const MAX_ARGUMENTS_BYTES: usize = 2_048;
 /// The longest name that an interface of a host may have.
 const MAX_BRIDGE_BYTES: usize = 15;
 
+/// The keys of a machine that [`MachineWorkload`] cannot take, because its stored form is fixed.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct MachineOptions {
+    /// True if each placement begins with a new disk.
+    pub disposable: bool,
+    /// A smaller disk is grown to this size before a boot.
+    pub disk_size: Option<MemoryMib>,
+    /// The `user-data` for cloud-init.
+    pub user_data: Option<String>,
+    /// The `network-config` for cloud-init.
+    pub network_config: Option<String>,
+}
+
 #[rustfmt::skip]
 pub(super) const KEYS: &[KeyDoc] = &[
-    key("spec.vm_image", "path", "required", "vm_image: /srv/images/web.qcow2", "Disk image of the virtual machine. It must be the same on every host").only(LIBVIRT),
+    key("spec.vm_image", "path", "required", "vm_image: /srv/images/web.qcow2", "Image from which the disk of the virtual machine is made at its first start").only(LIBVIRT),
+    key("spec.vm_disk_size", "size", "that of the image", "vm_disk_size: 20g", "Size to which the disk is grown before a boot. A disk never shrinks").only(LIBVIRT),
+    key("spec.vm_disposable", "true or false", "false", "vm_disposable: true", "Begins each placement with a new disk, instead of keeping the disk as the instance's state").only(LIBVIRT),
+    key("spec.vm_user_data", "text", "none", "vm_user_data: \"#cloud-config\"", "The user-data for cloud-init in the guest, up to 16 KiB").only(LIBVIRT),
+    key("spec.vm_network_config", "text", "none", "vm_network_config: \"version: 2\"", "The network-config for cloud-init in the guest, up to 16 KiB").only(LIBVIRT),
     key("spec.vm_memory", "size", "required", "vm_memory: 2g", "Memory of the virtual machine, at least 16 MiB. A plain number means MiB").only(LIBVIRT),
     key("spec.vm_cpus", "1 to 512", "1", "vm_cpus: 2", "Number of virtual CPUs").only(LIBVIRT),
     key("spec.vm_network", "none, user, bridge:NAME or network:NAME", "`network:default`", "vm_network: bridge:br0", "Network that the virtual machine is connected to").only(LIBVIRT),
@@ -58,6 +82,24 @@ pub(super) fn parse_machine(map: &Fields<'_>) -> Option<MachineWorkload> {
         graphics: graphics?,
         boot: boot?,
     })
+}
+
+/// Returns `None` if all keys have their defaults, or after an error.
+pub(super) fn parse_machine_options(service: &Fields<'_>) -> Option<Box<MachineOptions>> {
+    let spec = service.get("spec")?;
+    let find = |key: &str| find_entry(&spec, key);
+    let options = MachineOptions {
+        disposable: find("vm_disposable").and_then(|field| field.parse_bool()).unwrap_or(false),
+        disk_size: find("vm_disk_size").and_then(|field| parse_memory(&field, 1)),
+        user_data: find("vm_user_data").and_then(|field| field.parse_text(MAX_CLOUD_INIT_BYTES)),
+        network_config: find("vm_network_config").and_then(|field| field.parse_text(MAX_CLOUD_INIT_BYTES)),
+    };
+    if options.disposable
+        && let Some(state) = service.get("state")
+    {
+        return state.report_error("a disposable disk is not kept", "remove state, or spec.vm_disposable");
+    }
+    (options != MachineOptions::default()).then(|| Box::new(options))
 }
 
 /// Explains why a key of another executor does not apply to a virtual machine, and what to use instead.
@@ -128,6 +170,13 @@ pub(super) fn insert_machine(out: &mut YamlMapBuilder, machine: &MachineWorkload
     out.insert("vm_network", yaml_text(network));
     out.insert("vm_graphics", yaml_choice(&GRAPHICS_NAMES, &machine.graphics));
     out.insert_if_some("boot", machine.boot.as_ref().map(boot_yaml));
+}
+
+pub(super) fn insert_machine_options(out: &mut YamlMapBuilder, options: &MachineOptions) {
+    out.insert_if_some("vm_disk_size", options.disk_size.map(|size| yaml_unquoted(size.0)));
+    out.insert_flag("vm_disposable", options.disposable);
+    out.insert_if_some("vm_user_data", options.user_data.as_ref().map(yaml_text));
+    out.insert_if_some("vm_network_config", options.network_config.as_ref().map(yaml_text));
 }
 
 fn boot_yaml(boot: &MachineBoot) -> YamlValue {

@@ -162,6 +162,8 @@ pub(super) fn parse_service_document(
     let relations = relations::parse_relations(&map, is_job);
     let executor = service::parse_executor(&map, &defaults.executor);
     let (workload, container) = executor.and_then(|kind| parse_workload(&map, kind)).unzip();
+    let is_machine = executor == Some(ExecutorKind::Libvirt);
+    let machine = if is_machine { machine::parse_machine_options(&map) } else { None };
     let plain =
         service::parse_plain_keys(&map, name.clone(), workload.clone(), defaults.priority, current_replicas);
     let has_volumes = container.iter().flat_map(|it| &it.volumes).any(|volume| volume.from.is_none());
@@ -213,6 +215,7 @@ pub(super) fn parse_service_document(
         starts_first: map.get("update").and_then(|field| update::parse_order(&field)).unwrap_or(false),
         hooks: hooks::parse_hooks(&map, &workload)?,
         container: container.filter(|options| *options != ContainerOptions::default()).map(Into::into),
+        machine,
         update,
         relations,
         resources: resources?,

@@ -42,7 +42,7 @@ visibility! {
         shown: name group labels runbook image_pin replicas exclusive priority keep_on_isolation patience starts_first
             origin run listen stack;
         filtered: workload container ports addresses assets hooks state job primary database resources placement
-            relations health stop restart update
+            relations health stop restart update machine
     }
     spec::ProcessWorkload { shown: command working_dir user port; filtered: environment limits }
     spec::ContainerWorkload {
@@ -61,6 +61,7 @@ visibility! {
     spec::Volume { shown: name target read_only from no_copy }
     spec::UnitWorkload { shown: ; filtered: source limits }
     spec::MachineWorkload { shown: image memory cpus network graphics; filtered: boot }
+    spec::MachineOptions { shown: disposable disk_size; filtered: user_data network_config }
     spec::MachineBoot { shown: kernel initrd arguments }
     spec::ResourceLimits { shown: cpu memory memory_high pids io_read io_write }
     spec::NamedPorts { shown: own published probed }

@@ -46,6 +46,8 @@ pub struct ServiceSpec {
     pub workload: Workload,
     /// The options of a container, unless all have their defaults. See [`Self::container_options`].
     pub container: Option<Arc<ContainerOptions>>,
+    /// The options of a virtual machine, unless all have their defaults.
+    pub machine: Option<Box<machine::MachineOptions>>,
     /// The image that a container's tag named at the deploy, if that could be found out.
     pub image_pin: Option<Arc<ImagePin>>,
     pub ports: NamedPorts,
@@ -130,6 +132,7 @@ impl ServiceSpec {
             runbook: None,
             workload,
             container: None,
+            machine: None,
             image_pin: None,
             ports: NamedPorts::default(),
             listen: None,
@@ -165,13 +168,15 @@ impl ServiceSpec {
         Self {
             group: if self.container_options().joins_group { self.group.clone() } else { None },
             container: self.container.as_ref().and_then(ContainerOptions::instance_part),
+            machine: self.machine.clone(),
             image_pin: self.image_pin.clone(),
             ports: self.ports.clone(),
             listen: self.listen.filter(|_| self.has_private_ports()),
             addresses: self.addresses.clone(),
             assets: self.assets.fixed_part(),
             hooks: self.hooks.clone(),
-            state: self.state.instance_part(),
+            // A machine of an earlier release gets its state folder while it runs.
+            state: if self.is_machine() { StatePolicy::default() } else { self.state.instance_part() },
             job: self.job.clone(),
             primary: self.primary.as_deref().map(PrimaryPolicy::instance_part),
             database: self.database.as_ref().map(|database| Box::new(database.instance_part())),

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use super::backup::{DataBackupPolicy, parse_backup};
 use super::field_values::{MAX_PATH_BYTES, find_entry, normalize_absolute_path, normalize_relative_path};
 use super::hooks::parse_hook;
-use super::{Hook, UnitSource, UnitWorkload, Workload};
+use super::{Hook, MACHINE_STATE_DIR, UnitSource, UnitWorkload, Workload};
 use crate::data::MaxLoss;
 use crate::document::{Field, Fields, KeyDoc, YamlMapBuilder, YamlValue, key, yaml_text, yaml_unquoted};
 use crate::units::{DAY, Millis};
@@ -149,6 +149,10 @@ pub(super) fn parse_state(
             "mount one for writing, or remove this key",
         );
     }
+    let is_machine = matches!(workload, Some(Workload::Machine(_)));
+    if is_machine && let Some(snapshot) = map.get("snapshot") {
+        return snapshot.report_error("no command runs inside of a virtual machine", "remove this key");
+    }
     let backup = map.get("backup").and_then(|field| {
         // With standby copies, a mistake in these two keys has been reported already.
         let (pause, snapshot) = match &standby {
@@ -176,6 +180,7 @@ pub(super) fn parse_state(
         return Some(StatePolicy { max_loss, standby, backup, from_image: true, ..StatePolicy::default() });
     }
     let dir = match map.get("dir") {
+        None if is_machine => MACHINE_STATE_DIR.to_owned(),
         None if has_volumes => DEFAULT_STATE_DIR.to_owned(),
         _ => parse_state_dir(&map.require("dir", "write dir: data")?, workload)?,
     };
@@ -184,16 +189,15 @@ pub(super) fn parse_state(
 
 fn parse_state_dir(dir: &Field<'_>, workload: Option<&Workload>) -> Option<String> {
     let text = dir.parse_text(256)?;
-    let none = match workload {
-        Some(Workload::Machine(_)) => "a virtual machine",
-        Some(Workload::Unit(UnitWorkload { source: UnitSource::Existing(_), .. })) => {
-            "a unit that the host has already"
-        }
-        Some(Workload::Process(_) | Workload::Container(_) | Workload::Unit(_)) | None => "",
-    };
-    if !none.is_empty() {
+    if matches!(workload, Some(Workload::Machine(_))) && text != MACHINE_STATE_DIR {
         return dir.report_error(
-            format!("no folder of Quorate is given to {none}, so there is none to copy"),
+            "the folder with the disk of a virtual machine has a fixed name",
+            "remove state.dir",
+        );
+    }
+    if matches!(workload, Some(Workload::Unit(UnitWorkload { source: UnitSource::Existing(_), .. }))) {
+        return dir.report_error(
+            "no folder of Quorate is given to a unit that the host has already, so there is none to copy",
             "remove state, and keep what must move with it where every node reaches it",
         );
     }

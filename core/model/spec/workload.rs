@@ -221,7 +221,7 @@ pub enum UnitSource {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MachineWorkload {
-    /// The absolute host path of the disk image. Writes go to a per-instance overlay.
+    /// The absolute host path of the disk image. It is never written.
     pub image: String,
     pub memory: MemoryMib,
     pub cpus: u32,

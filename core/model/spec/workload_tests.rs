@@ -422,6 +422,7 @@ fn wrong_virtual_machines_are_refused_where_they_stand() {
             "http, tcp or grpc",
         ),
         (format!("{vm}state: {{dir: data}}"), "state.dir", "a virtual machine", "remove state"),
+        (format!("{vm}state: {{copies: 1, snapshot: [a]}}"), "state.snapshot", "no command", "remove"),
         (format!("{vm}stop: {{signal: SIGINT}}"), "stop.signal", "ACPI", "SIGTERM"),
         ("name: a\nexecutor: libvirt\n".to_owned(), "spec", "missing", "vm_image"),
     ]);

@@ -208,6 +208,7 @@ fn every_key_that_is_taken_is_explained_and_documented() {
     let page = concat!(
         include_str!("../../../docs/services.md"),
         include_str!("../../../docs/jobs.md"),
+        include_str!("../../../docs/machines.md"),
         include_str!("../../../docs/primaries.md"),
         include_str!("../../../docs/postgresql.md"),
         include_str!("../../../docs/artifacts.md")

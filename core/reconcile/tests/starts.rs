@@ -74,3 +74,14 @@ fn what_no_claim_covers_is_stopped_by_a_later_token_than_its_own() {
     case.state.slots.update(&slot(), |record| record.claims.clear());
     assert_eq!(case.stop().unwrap().token, token(20));
 }
+
+#[test]
+fn an_unhealthy_instance_is_not_restarted_while_it_is_paused() {
+    let unhealthy = Case::new("").claimed().instance(10, InstancePhase::Running).with(|instance| {
+        instance.health = Health::Unhealthy;
+        instance.phase_age = Millis(600_000);
+    });
+    assert!(unhealthy.start().is_some());
+    let note = quorate_model::observation::InstanceNote::Paused("the disk is full".to_owned());
+    assert!(unhealthy.with(|instance| instance.notes.push(note.clone())).start().is_none());
+}

@@ -224,7 +224,8 @@ pub(crate) fn spawn_process(host: &mut SimHost, ctx: &mut SimContext, slot: &Slo
     if let Some(operation) = arrived_by {
         // A machine that has stopped since it arrived restarts from the disk that arrived with it.
         host.guard_state.arrived_machines.remove(&operation);
-        let is_installed = host.disk.installed_copies.get(slot) == Some(&operation);
+        let is_installed =
+            spec.keeps_machine_disk() || host.disk.installed_copies.get(slot) == Some(&operation);
         if !is_installed && !host.disk.staged_copies.contains_key(&operation) {
             return mark_start_failed(host, slot, now, "the disk of the machine that came is gone");
         }

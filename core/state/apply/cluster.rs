@@ -3,6 +3,7 @@
 use quorate_model::backup::BackupStatus;
 use quorate_model::ids::{ClusterId, Epoch, NodeId};
 use quorate_model::lease::LeaseTerms;
+use quorate_model::level::FeatureLevel;
 use quorate_model::spec::OnFailure;
 
 use super::{CommandResult, EntryApplier, limits, operator_name, refused, truncate_text};
@@ -53,9 +54,15 @@ impl EntryApplier<'_> {
         if level > self.state.level {
             self.state.check_level(level)?;
             let recorded_data = self.state.records_data();
+            let kept_disks = self.state.level >= FeatureLevel::PATIENCE;
             self.state.level = level;
             if self.state.records_data() && !recorded_data {
                 self.record_existing_data();
+            }
+            if level >= FeatureLevel::PATIENCE && !kept_disks {
+                for name in self.state.services.keys().cloned().collect::<Vec<_>>() {
+                    self.adopt_machine_disks(&name);
+                }
             }
             self.at = proposal.proposed_at;
             self.operator = operator_name(&proposal.actor);

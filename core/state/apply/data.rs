@@ -36,6 +36,29 @@ impl EntryApplier<'_> {
         }
     }
 
+    /// Gives a machine that was deployed without a state folder that folder, without a new version. Each slot's disk is
+    /// taken to be where its instance ran last.
+    pub(super) fn adopt_machine_disks(&mut self, name: &ServiceName) {
+        if !self
+            .state
+            .services
+            .get(name)
+            .is_some_and(|record| record.spec.lacks_disk_folder() && !record.deleting)
+        {
+            return;
+        }
+        self.change_service(name, |record| {
+            for spec in record.versions.iter_mut().map(|known| &mut known.spec).chain([&mut record.spec]) {
+                std::sync::Arc::make_mut(spec).add_disk_folder();
+            }
+        });
+        for slot in super::services::slots_of(self.state, name) {
+            let Some((node, token)) = self.state.find_last_writer(&slot) else { continue };
+            let home = DataHome { is_marked: false, ..self.build_home(node, token) };
+            self.update_data(&slot, |data| data.home = Some(home));
+        }
+    }
+
     /// Gives the service a state folder, without a new version, and records that this instance has the slot's newest data.
     fn adopt_image_volumes(&mut self, slot: &SlotId, token: Token) -> CommandResult {
         let claim = self.require_claim(slot, token)?;

@@ -115,3 +115,22 @@ fn only_a_node_without_others_goes_on_under_another_host() {
     c.ok(Command::AdmitNode(admission("n2")));
     assert!(c.refused(moved("newer")).contains("another machine"));
 }
+
+#[test]
+fn a_running_machine_gets_a_state_folder_on_its_node_when_the_level_rises() {
+    let mut c = Cluster::of(&["n1", "n2"]);
+    for name in ["n1", "n2"] {
+        runs(&mut c, name, "0.12.0").unwrap();
+    }
+    let text = "name: vm\nexecutor: libvirt\nspec: {vm_image: /a, vm_memory: 16}";
+    c.ok(Command::Deploy {
+        spec: quorate_model::spec::parse_service(text, &Default::default()).unwrap().into(),
+    });
+    let token = c.grant("vm/0", "n1");
+    assert_eq!(c.state.data_home(&slot("vm/0")), None);
+    c.deploy("web", "on_isolation: 30s");
+    assert!(c.running().is_empty(), "the machine is not replaced");
+    let home = c.state.data_home(&slot("vm/0")).unwrap();
+    assert_eq!((&home.node, home.generation, home.is_marked), (&node("n1"), token, false));
+    assert!(c.state.services.get(&service("vm")).unwrap().spec.keeps_machine_disk());
+}

@@ -19,6 +19,25 @@ use crate::{
     SlotRecord, State, VersionRecord, codec,
 };
 
+/// Only `vm_disposable` gives up the disk of a machine.
+fn keep_machine_disk(
+    spec: &Arc<ServiceSpec>,
+    old: Option<&ServiceRecord>,
+) -> Result<Arc<ServiceSpec>, Rejection> {
+    let mut spec = spec.clone();
+    if old.is_some_and(|old| old.spec.keeps_machine_disk())
+        && spec.is_machine()
+        && !spec.has_disposable_disk()
+    {
+        if spec.starts_first {
+            let because = format!("with start_first, {} would start without its disk", spec.name);
+            return Err(refused(because, "remove update.order, or write spec.vm_disposable: true"));
+        }
+        Arc::make_mut(&mut spec).add_disk_folder();
+    }
+    Ok(spec)
+}
+
 impl EntryApplier<'_> {
     pub(super) fn require_service(&self, name: &ServiceName) -> Result<&ServiceRecord, Rejection> {
         self.state.services.get(name).ok_or_else(|| not_found("service", name))
@@ -41,11 +60,17 @@ impl EntryApplier<'_> {
         let spec = &old.as_ref().map_or_else(|| spec.clone(), |old| keep_address_holder(spec.clone(), old));
         let spec =
             &old.as_ref().map_or_else(|| add_folder_for_backups(spec), |old| old.keep_image_state(spec));
+        let spec = &keep_machine_disk(spec, old.as_ref())?;
         let stored = old.as_ref().map(|record| record.exclusive);
         let exclusive = spec.exclusive.or(stored).unwrap_or(spec.replicas <= 1 && !spec.is_on_every_node());
         self.check_spec(spec, exclusive)?;
         match old {
             None => self.deploy_new_service(spec, exclusive),
+            Some(old) if old.spec.lacks_disk_folder() && spec.keeps_machine_disk() => {
+                self.adopt_machine_disks(&spec.name);
+                let versions = self.require_service(&spec.name)?.versions.clone();
+                self.redeploy_service(spec, exclusive, ServiceRecord { versions, ..old }, DeployCause::Deploy)
+            }
             Some(old) => self.redeploy_service(spec, exclusive, old, DeployCause::Deploy),
         }
     }

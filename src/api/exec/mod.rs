@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use futures::stream::BoxStream;
 use futures::{StreamExt, stream};
-use quorate_host::ports::Caller;
+use quorate_host::ports::{Caller, DEFAULT_SHELL};
 use quorate_model::ids::{NodeId, SlotId, Token};
 use quorate_proto::error::{ApiError, ErrorCode};
 use quorate_proto::exec_host::ExecOrder;
@@ -25,7 +25,6 @@ use crate::{lookup, read, write};
 
 /// The audit trail holds the whole command, so its length is limited.
 const MAX_COMMAND_BYTES: usize = 16 << 10;
-const SHELL: [&str; 3] = ["/bin/sh", "-c", "command -v bash >/dev/null && exec bash; exec /bin/sh"];
 
 /// What a caller sends after the start.
 pub type ExecInputs = BoxStream<'static, ExecInput>;
@@ -63,7 +62,11 @@ impl ExecService for ExecApi {
             slot: slot.to_string(),
             token: token.to_string(),
             is_admin: Caller::current().is_none_or(|caller| caller.is_admin()),
-            command: if command.is_empty() { SHELL.map(str::to_owned).into() } else { command.clone() },
+            command: if command.is_empty() {
+                DEFAULT_SHELL.map(str::to_owned).into()
+            } else {
+                command.clone()
+            },
             terminal,
         };
         let host = self.0.find_exec_host(&node).map_err(|error| ApiError::from_error(&error))?;

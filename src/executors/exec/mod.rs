@@ -98,9 +98,8 @@ impl InstanceExec for InstancesShared {
             {
                 "started by a plugin"
             }
-            Workload::Process(_) | Workload::Container(_) => return Ok(start),
+            Workload::Process(_) | Workload::Container(_) | Workload::Machine(_) => return Ok(start),
             Workload::Unit(_) => "a systemd unit",
-            Workload::Machine(_) => "a virtual machine",
         };
         Err(format!("{} is {kind}, and commands run only in plain processes and in containers", id.slot))
     }

@@ -43,7 +43,29 @@ impl DomainMarks {
         fs::read_to_string(self.folder.join(&own)).ok().filter(|name| !name.is_empty()).unwrap_or(own)
     }
 
+    fn notes_path(&self, domain: &str) -> PathBuf {
+        self.folder.join(format!("notes-{domain}"))
+    }
+
+    /// Keeps lines for the reports of a domain, which the next process of the node has to repeat.
+    pub(super) fn write_notes(&self, domain: &str, notes: &[String]) -> std::io::Result<()> {
+        if notes.is_empty() {
+            return Ok(());
+        }
+        fs::create_dir_all(&self.folder)?;
+        fs::write(self.notes_path(domain), notes.join("\n"))
+    }
+
+    pub(super) fn read_notes(&self, domain: &str) -> Vec<String> {
+        fs::read_to_string(self.notes_path(domain)).unwrap_or_default().lines().map(str::to_owned).collect()
+    }
+
+    pub(super) fn remove_notes(&self, domain: &str) {
+        let _ = fs::remove_file(self.notes_path(domain));
+    }
+
     pub(super) fn remove(&self, run: &RunId) {
+        self.remove_notes(&self.domain_name(run));
         let _ = fs::remove_file(self.folder.join(run_name(&self.owner, run)));
         // The guard removes the parent folder once nothing runs.
         let _ = fs::remove_dir(&self.folder);

@@ -6,9 +6,9 @@ use std::path::Path;
 use quorate_host::layout::run_name;
 use quorate_host::ports::RunId;
 use quorate_model::spec::{MachineGraphics, MachineNetwork, MachineWorkload};
-use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
 
 use crate::libvirt::DomainType;
+use crate::libvirt::identity::MachineIdentity;
 
 /// The name space of the metadata that a domain carries.
 const INSTANCE_NAMESPACE: &str = "https://quorate.dev/libvirt/instance";
@@ -22,12 +22,33 @@ pub(super) struct DomainSpec<'a> {
     pub(super) domain_type: DomainType,
     /// The requirements of the host's architecture.
     pub(super) platform: &'a MachinePlatform,
-    /// Its disk.
-    pub(super) overlay: &'a Path,
+    pub(super) identity: MachineIdentity,
+    pub(super) disk: &'a Path,
+    pub(super) disk_format: DiskFormat,
+    /// The volume for cloud-init.
+    pub(super) seed: Option<&'a Path>,
+    /// Where an operator can connect to its serial console.
+    pub(super) console_socket: Option<&'a Path>,
     /// The file that its serial console is written to.
     pub(super) console: &'a Path,
     /// The resource partition that libvirt puts it in.
     pub(super) partition: Option<&'a str>,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(super) enum DiskFormat {
+    Raw,
+    Overlay,
+}
+
+impl DiskFormat {
+    pub(super) fn driver_xml(self) -> &'static str {
+        match self {
+            // Without `discard`, a live migration would fill the holes of the file.
+            DiskFormat::Raw => "<driver name='qemu' type='raw' discard='unmap'/>",
+            DiskFormat::Overlay => "<driver name='qemu' type='qcow2'/>",
+        }
+    }
 }
 
 /// How machines of an architecture are described.
@@ -78,26 +99,6 @@ impl MachinePlatform {
 
 const ARM64: &str = "aarch64";
 
-/// Derives a domain's UUID from its name, so that the UUID is stable and practically unique.
-pub(super) fn domain_uuid(name: &str) -> String {
-    let mut bytes = xxh3_128(name.as_bytes()).to_be_bytes();
-    // Set the bits of a version 8 (vendor-specific) UUID.
-    bytes[6] = bytes[6] & 0x0f | 0x80;
-    bytes[8] = bytes[8] & 0x3f | 0x80;
-    let hex: String = bytes.iter().fold(String::new(), |mut all, byte| {
-        let _ = write!(all, "{byte:02x}");
-        all
-    });
-    [&hex[..8], &hex[8..12], &hex[12..16], &hex[16..20], &hex[20..]].join("-")
-}
-
-/// The MAC address of a slot's network card. It is stable across restarts and new claims on this node, so that the
-/// network recognises the machine.
-fn mac_address(owner: &str, run: &RunId) -> String {
-    let [.., a, b, c] = xxh3_64(format!("{owner} {}", run.instance.slot).as_bytes()).to_be_bytes();
-    format!("52:54:00:{a:02x}:{b:02x}:{c:02x}")
-}
-
 pub(super) fn escape_xml(text: &str) -> String {
     let mut all = String::with_capacity(text.len());
     for one in text.chars() {
@@ -141,13 +142,12 @@ pub(super) fn build_domain_xml(spec: &DomainSpec<'_>) -> String {
          {features}{processor}\
          <on_poweroff>destroy</on_poweroff><on_reboot>restart</on_reboot><on_crash>destroy</on_crash>\
          <devices>\
-         <disk type='file' device='disk'><driver name='qemu' type='qcow2'/><source file='{overlay}'/>\
-         <target dev='vda' bus='virtio'/></disk>\
+         <disk type='file' device='disk'>{driver}<source file='{disk}'/>\
+         <target dev='vda' bus='virtio'/></disk>{seed}\
          <controller type='usb' model='none'/><memballoon model='none'/>\
-         <serial type='file'><source path='{console}' append='on'/><target port='0'/></serial>\
-         {network}{graphics}</devices></domain>",
+         {serial}{network}{graphics}</devices></domain>",
         name = escape_xml(&name),
-        uuid = domain_uuid(&name),
+        uuid = spec.identity.format_uuid(),
         title = escape_xml(&run.instance.to_string()),
         owner = escape_xml(owner),
         slot = escape_xml(&run.instance.slot.to_string()),
@@ -158,11 +158,32 @@ pub(super) fn build_domain_xml(spec: &DomainSpec<'_>) -> String {
         arch = platform.arch,
         processor = platform.processor_xml(spec.domain_type),
         boot = boot_xml(machine),
-        overlay = escape_path(spec.overlay),
-        console = escape_path(spec.console),
-        network = network_xml(machine, &mac_address(owner, run)),
+        driver = spec.disk_format.driver_xml(),
+        disk = escape_path(spec.disk),
+        seed = spec.seed.map_or_else(String::new, seed_xml),
+        serial = serial_xml(spec),
+        network = network_xml(machine, &spec.identity.format_mac()),
         graphics = graphics_xml(machine),
     )
+}
+
+fn seed_xml(path: &Path) -> String {
+    format!(
+        "<disk type='file' device='disk'><driver name='qemu' type='raw'/><source file='{}'/>\
+         <target dev='vdb' bus='virtio'/><readonly/></disk>",
+        escape_path(path)
+    )
+}
+
+fn serial_xml(spec: &DomainSpec<'_>) -> String {
+    let log = escape_path(spec.console);
+    match spec.console_socket.map(escape_path) {
+        Some(socket) => format!(
+            "<serial type='unix'><source mode='bind' path='{socket}'/><log file='{log}' append='on'/>\
+             <target port='0'/></serial>"
+        ),
+        None => format!("<serial type='file'><source path='{log}' append='on'/><target port='0'/></serial>"),
+    }
 }
 
 fn boot_xml(machine: &MachineWorkload) -> String {
@@ -223,7 +244,11 @@ mod tests {
             machine: &machine,
             domain_type,
             platform,
-            overlay: Path::new("/a.qcow2"),
+            identity: MachineIdentity::derive("0a", &run.instance.slot),
+            disk_format: DiskFormat::Overlay,
+            seed: None,
+            console_socket: None,
+            disk: Path::new("/a.qcow2"),
             console: Path::new("/console"),
             partition: None,
         })
@@ -271,7 +296,11 @@ mod tests {
             machine: &machine,
             domain_type: DomainType::Kvm,
             platform: &PC,
-            overlay: Path::new(nasty),
+            identity: MachineIdentity::derive("0a", &run.instance.slot),
+            disk_format: DiskFormat::Overlay,
+            seed: None,
+            console_socket: None,
+            disk: Path::new(nasty),
             console: Path::new(nasty),
             partition: Some("/quorate.slice/a\\x2db.slice"),
         });
@@ -289,14 +318,5 @@ mod tests {
             .flat_map(|node| node.attributes().filter(|one| one.value() == nasty).map(|one| one.name()))
             .collect();
         assert_eq!(attributes, ["file", "path"]);
-    }
-
-    #[test]
-    fn identities_are_those_of_the_names() {
-        let one = domain_uuid("quorate-0a-web.0-1.5-0");
-        assert_eq!((one.len(), &one[14..15]), (36, "8"));
-        assert!(matches!(&one[19..20], "8" | "9" | "a" | "b"), "{one}");
-        assert_eq!(one, domain_uuid("quorate-0a-web.0-1.5-0"));
-        assert_ne!(one, domain_uuid("quorate-0a-web.0-1.5-1"));
     }
 }

@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use quorate_formats::report::write_note;
 use quorate_host::layout::parse_run_name;
 use quorate_host::ports::{EngineRun, EngineRunStage, RunId};
-use quorate_model::observation::Health;
+use quorate_model::observation::{Health, InstanceNote};
 use virt::connect::Connect;
 use virt::domain::{Domain, DomainPausedReason, DomainState, DomainStateReason};
 use virt::enumutil::Enum;
@@ -17,6 +18,9 @@ use crate::libvirt::{domain_marks, migration_job};
 
 /// The XML namespace of the metadata that marks a domain as released.
 const RELEASED_NAMESPACE: &str = "https://quorate.dev/libvirt/released";
+
+/// A machine that a full disk has paused continues once this much is free.
+const RESUME_FREE_BYTES: u64 = 64 << 20;
 
 /// The emulator for machines of this host's architecture.
 pub(super) struct MachineEmulator {
@@ -161,8 +165,12 @@ pub(super) fn list_runs(
         let name = domain.name().ok()?;
         let run = names.get(&name).cloned().or_else(|| parse_run_name(owner, &name))?;
         let (stage, paused) = run_stage(domain, &name);
-        let health = paused.map(|why| (Health::Unhealthy, format!("paused: {why}")));
-        Some(EngineRun { run, stage, health, usage: None, unenforced: Vec::new() })
+        // The pause of a move is no fault, but health checks must not count during it either.
+        let fault = paused.filter(|_| !migration_job::is_paused_for_migration(domain).unwrap_or(true));
+        let health = fault.map(|why| (Health::Unhealthy, format!("paused: {why}")));
+        let mut notes = domain_marks::DomainMarks::for_owner(owner).read_notes(&name);
+        notes.extend(paused.map(|why| write_note(&InstanceNote::Paused(why.to_owned())).into_owned()));
+        Some(EngineRun { run, stage, health, usage: None, unenforced: notes })
     });
     Ok(own.collect())
 }
@@ -184,7 +192,13 @@ fn run_stage(domain: &Domain, name: &str) -> (EngineRunStage, Option<&'static st
         _ => DomainPausedReason::Unknown,
     };
     let why = match reason {
-        DomainPausedReason::IOError => "its disk failed; see to the space and health of the disk",
+        DomainPausedReason::IOError => {
+            // QEMU pauses only for lack of space, and then repeats the write. The guard has held this run all along.
+            if measure_free_bytes(domain).is_some_and(|free| free >= RESUME_FREE_BYTES) {
+                let _retried_by_the_next_listing = domain.resume();
+            }
+            "the host's disk is full; free space there, and the machine continues"
+        }
         DomainPausedReason::Watchdog => "its watchdog says that it hangs",
         DomainPausedReason::Crashed => "its system crashed",
         DomainPausedReason::Save | DomainPausedReason::Dump | DomainPausedReason::Snapshot => {
@@ -192,13 +206,22 @@ fn run_stage(domain: &Domain, name: &str) -> (EngineRunStage, Option<&'static st
         }
         // Either the final phase of a migration, or the migration failed in that phase and the domain must be resumed.
         DomainPausedReason::Migration if migration_job::is_leaving(domain) => {
-            return (EngineRunStage::Running(pid), None);
+            "its memory is being sent to another node"
         }
         DomainPausedReason::Migration => return (EngineRunStage::AwaitingRelease(pid), None),
         _ if !was_released(domain) => return (EngineRunStage::AwaitingRelease(pid), None),
         _ => "somebody paused it; run virsh resume to let it go on",
     };
     (EngineRunStage::Running(pid), Some(why))
+}
+
+/// The space that an emulator may still use on the file system of the domain's disk.
+fn measure_free_bytes(domain: &Domain) -> Option<u64> {
+    let text = domain.xml_desc(0).ok()?;
+    let document = roxmltree::Document::parse(&text).ok()?;
+    let disk = document.descendants().find(|node| node.has_tag_name("disk"))?;
+    let path = disk.children().find_map(|node| node.attribute("file"))?;
+    rustix::fs::statvfs(path).ok().map(|found| found.f_bavail.saturating_mul(found.f_frsize))
 }
 
 /// Asks the guest to shut down, if the domain exists.

@@ -1,4 +1,4 @@
-//! Disk images: their format, and the overlay that stores an instance's changes. Uses `qemu-img`, which supports every
+//! Disk images: their format, and the overlay that is a disposable disk. Uses `qemu-img`, which supports every
 //! format. Does not call libvirt.
 
 use std::ffi::{OsStr, OsString};
@@ -9,15 +9,16 @@ use std::process::Stdio;
 
 use quorate_host::beneath::{OpenFolder, file_type};
 use quorate_host::file_modes::{OWNER_FILE, restrict_mode};
-pub(super) use quorate_host::layout::DISK_SUFFIX as ENDING;
+use quorate_host::layout::DISK_SUFFIX as ENDING;
 use quorate_model::ids::Token;
+use quorate_model::units::MemoryMib;
 use rustix::fs::{AtFlags, FileType, linkat};
 use rustix::io::Errno;
 use serde::Deserialize;
 use tokio::process::Command;
 use xxhash_rust::xxh3::Xxh3;
 
-use crate::libvirt::live_migration::emulator_account;
+use crate::libvirt::places::emulator_account;
 
 /// Disks are made of blocks of this size.
 const SECTOR: u64 = 512;
@@ -25,6 +26,8 @@ const SECTOR: u64 = 512;
 #[derive(Deserialize)]
 struct DiskImageInfo {
     format: String,
+    #[serde(rename = "virtual-size")]
+    bytes: u64,
 }
 
 pub(super) fn has_qemu_img() -> bool {
@@ -32,7 +35,7 @@ pub(super) fn has_qemu_img() -> bool {
     std::env::split_paths(&path).any(|folder| folder.join("qemu-img").is_file())
 }
 
-async fn run_qemu_img(arguments: &[&OsStr]) -> Result<Vec<u8>, String> {
+pub(super) async fn run_qemu_img(arguments: &[&OsStr]) -> Result<Vec<u8>, String> {
     let mut command = Command::new("qemu-img");
     command.args(arguments).stdin(Stdio::null()).kill_on_drop(true);
     let out = command.output().await.map_err(|error| format!("cannot run qemu-img: {error}"))?;
@@ -45,6 +48,10 @@ async fn run_qemu_img(arguments: &[&OsStr]) -> Result<Vec<u8>, String> {
 
 /// The format of an image, or why it is not one.
 pub(super) async fn read_format(image: &str) -> Result<String, String> {
+    Ok(read_info(image).await?.format)
+}
+
+async fn read_info(image: &str) -> Result<DiskImageInfo, String> {
     let invalid = |why: String| format!("spec.vm_image: {image} {why}");
     let found =
         tokio::fs::metadata(image).await.map_err(|error| invalid(format!("cannot be read: {error}")))?;
@@ -64,7 +71,7 @@ pub(super) async fn read_format(image: &str) -> Result<String, String> {
             found.len()
         )));
     }
-    Ok(info.format)
+    Ok(info)
 }
 
 /// The disks of a slot's machines. The folder belongs to this node, but a service of another kind may have used it
@@ -109,6 +116,7 @@ pub(super) async fn prepare_overlay(
     folder: &Path,
     token: Token,
     image: &str,
+    size: Option<MemoryMib>,
     keeps_disk: bool,
 ) -> Result<PathBuf, String> {
     let disks = SlotDisks::open(folder)?;
@@ -133,7 +141,7 @@ pub(super) async fn prepare_overlay(
     }
     // Create the overlay under a temporary name, so that a partial one is never mistaken for a complete one.
     let fresh = format!("{token}.fresh");
-    create_overlay(&folder.join(&fresh), image).await?;
+    create_overlay(&folder.join(&fresh), image, size).await?;
     let named = disks
         .folder
         .remove_all(&own_name)
@@ -187,8 +195,9 @@ pub(super) async fn hash_image(image: &str) -> Result<String, String> {
 }
 
 /// Creates an overlay on top of an image, replacing any existing file. No other account may read the overlay.
-pub(super) async fn create_overlay(fresh: &Path, image: &str) -> Result<(), String> {
-    let format = read_format(image).await?;
+pub(super) async fn create_overlay(fresh: &Path, image: &str, size: Option<MemoryMib>) -> Result<(), String> {
+    let DiskImageInfo { format, bytes } = read_info(image).await?;
+    let bytes = bytes.max(size.map_or(0, |size| size.0 << 20)).to_string();
     let (parent, name) = fresh.parent().zip(fresh.file_name()).ok_or("the overlay has no name")?;
     let created = OpenFolder::open(parent)
         .and_then(|parent| parent.remove_all(name).and_then(|()| parent.create_file(name)));
@@ -203,7 +212,7 @@ pub(super) async fn create_overlay(fresh: &Path, image: &str) -> Result<(), Stri
         "-b".as_ref(),
         image.as_ref(),
     ];
-    run_qemu_img(&[&arguments[..], &[fresh.as_os_str()]].concat())
+    run_qemu_img(&[&arguments[..], &[fresh.as_os_str(), OsStr::new(&bytes)]].concat())
         .await
         .map_err(|why| format!("spec.vm_image: no overlay over {image} can be made: {why}"))?;
     Ok(())

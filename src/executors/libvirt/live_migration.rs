@@ -7,52 +7,46 @@
 //! one another.
 
 use std::os::fd::OwnedFd;
-use std::os::unix::fs::{MetadataExt, PermissionsExt, lchown};
+use std::os::unix::fs::PermissionsExt;
 use std::os::unix::net::UnixListener;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use futures::FutureExt;
+use anyhow::{Context, Error, bail, ensure};
 use futures::future::BoxFuture;
+use futures::{FutureExt, TryFutureExt};
 use quorate_host::beneath::OpenFolder;
-use quorate_host::instance_folder::{InstanceFolder, InstanceOwner};
-use quorate_host::instance_logs::open_instance_output;
-use quorate_host::layout::run_name_prefix;
+use quorate_host::mounts::is_same_mount;
 use quorate_host::ports::{
-    LiveMigrator, MigrationSocket, MigrationSockets, MigrationTarget, RunId, SendProgress,
+    ArrivalPlaces, DiskDescription, LiveMigrator, MigrationSocket, MigrationSockets, MigrationTarget, RunId,
+    SendProgress,
 };
-use quorate_model::ids::OperationId;
-use quorate_model::spec::{ServiceSpec, Workload};
+use quorate_model::ids::{OperationId, SlotId};
+use quorate_model::spec::{MACHINE_STATE_DIR, ServiceSpec, Workload};
 use tokio::time::{MissedTickBehavior, interval};
 
 use crate::libvirt::connection::LibvirtConnection;
 use crate::libvirt::domain_marks::DomainMarks;
-use crate::libvirt::{LibvirtExecutor, LibvirtShared, domains, image, migration_job, migration_xml};
+use crate::libvirt::kept_disk::KeptDisk;
+use crate::libvirt::launch::{prepare_devices, wanted_disk_size};
+use crate::libvirt::places::{
+    give_to_emulators, incoming_disk_paths, incoming_domain_name, make_machine_folder,
+};
+use crate::libvirt::{
+    LibvirtExecutor, LibvirtShared, describe_error, domains, image, migration_job, migration_xml,
+};
 
 /// The folder for migration sockets. The path is short because socket paths are limited in length, and the emulator
 /// account can traverse it.
 const MIGRATION_SOCKETS_DIR: &str = "/run/quorate-moves";
-/// A folder that the emulator account owns, used to find that account.
-const EMULATOR_OWNED_DIR: &str = "/var/lib/libvirt/qemu";
 /// The sockets of the monolithic and of the modular libvirt daemon.
 const LIBVIRT_SOCKETS: [&str; 2] = ["/run/libvirt/libvirt-sock", "/run/libvirt/virtqemud-sock"];
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// The name of an incoming machine's domain. The domain keeps this name while it is on this host.
-pub(super) fn incoming_domain_name(owner: &str, operation: OperationId) -> String {
-    format!("{}move-{operation}", run_name_prefix(owner))
-}
-
 fn socket_folder_name(owner: &str, operation: OperationId) -> String {
     format!("{owner}-{operation}")
-}
-
-/// The path of an incoming machine's disk, next to the overlays of its slot. The machine refers to the disk by this
-/// path while it runs here, including when it migrates again.
-pub(super) fn incoming_disk_path(folder: &Path, operation: OperationId) -> PathBuf {
-    folder.join(format!("move-{operation}{}", image::ENDING))
 }
 
 /// Returns the path of a socket folder. The name is validated because it may come from another node.
@@ -62,13 +56,6 @@ pub(super) fn socket_folder_path(target: &MigrationTarget) -> Result<PathBuf, St
         return Err(format!("{:?} names no folder of doors", target.socket_folder));
     }
     Ok(Path::new(MIGRATION_SOCKETS_DIR).join(&target.socket_folder))
-}
-
-/// Creates a machine's folder if it is missing, and lets emulators traverse it to reach their disk.
-pub(super) fn make_machine_folder(folder: &Path) -> Result<(), String> {
-    let made = InstanceFolder::open_or_create(folder, InstanceOwner::Engine)
-        .and_then(|own| Ok(own.allow_traversal(None)?));
-    made.map_err(|error| format!("{error:#}"))
 }
 
 /// Removes a folder for sockets with whatever an emulator has put there.
@@ -82,16 +69,6 @@ fn make_socket_folder(folder: &Path) -> std::io::Result<()> {
     let _ = folder.file_name().and_then(|name| name.to_str()).map(remove_socket_folder);
     std::fs::create_dir(folder)?;
     std::fs::set_permissions(folder, PermissionsExt::from_mode(0o711))
-}
-
-/// The uid and gid of the account that emulators run as.
-pub(super) fn emulator_account() -> Option<(u32, u32)> {
-    std::fs::metadata(EMULATOR_OWNED_DIR).ok().map(|owner| (owner.uid(), owner.gid()))
-}
-
-/// Makes the emulator account the owner of a file or folder.
-fn give_to_emulators(path: &Path) -> std::io::Result<()> {
-    emulator_account().map_or(Ok(()), |(uid, gid)| lchown(path, Some(uid), Some(gid)))
 }
 
 /// Listens on the migration sockets. The emulator account gets no access to the socket that leads to the other host's
@@ -150,6 +127,55 @@ impl Drop for AbortMigrationOnDrop {
 }
 
 impl LibvirtShared {
+    async fn prepare_target(
+        &self,
+        owner: &str,
+        operation: OperationId,
+        slot: &SlotId,
+        spec: &ServiceSpec,
+        places: ArrivalPlaces,
+    ) -> anyhow::Result<MigrationTarget> {
+        let Workload::Machine(machine) = &spec.workload else { bail!("{} is no virtual machine", spec.name) };
+        let folder = &places.instance_folder;
+        self.check_machine(machine).await.map_err(Error::msg)?;
+        make_machine_folder(folder)?;
+        let name = incoming_domain_name(owner, operation);
+        let size = wanted_disk_size(spec);
+        let [overlay, whole] = incoming_disk_paths(folder, operation);
+        let (disk, image_id) = match &places.kept_disk {
+            Some(incoming) => {
+                // Such a folder is filled by a copy, and the emulator would keep writing to the original.
+                let state = folder.join(MACHINE_STATE_DIR);
+                ensure!(
+                    !state.is_symlink() && (!state.exists() || is_same_mount(&state, folder)?),
+                    "a running machine cannot move into {}, which is a link or a mount; use state_disk instead, or stop the machine first",
+                    state.display()
+                );
+                let staged = KeptDisk::stage(owner, slot, incoming, &whole)?;
+                let differences = staged.list_differences(&machine.image, size).await?;
+                DomainMarks::for_owner(owner).write_notes(&name, &differences)?;
+                (whole, String::new())
+            }
+            None => {
+                image::create_overlay(&overlay, &machine.image, size).await.map_err(Error::msg)?;
+                (overlay, image::hash_image(&machine.image).await.map_err(Error::msg)?)
+            }
+        };
+        prepare_devices(slot, spec, folder, &places.log_folder)?;
+        let target = MigrationTarget {
+            name,
+            disk,
+            image_id,
+            log_folder: places.log_folder.join("current"),
+            socket_folder: socket_folder_name(owner, operation),
+        };
+        // The emulator that receives the machine makes its own sockets there.
+        let socket_folder = socket_folder_path(&target).map_err(Error::msg)?;
+        let created = make_socket_folder(&socket_folder).and_then(|()| give_to_emulators(&socket_folder));
+        created.with_context(|| format!("cannot make {}", socket_folder.display()))?;
+        Ok(target)
+    }
+
     async fn send_run(
         self: &Arc<Self>,
         name: String,
@@ -160,7 +186,7 @@ impl LibvirtShared {
         let Workload::Machine(machine) = &spec.workload else {
             return Err(format!("{} is no virtual machine", spec.name));
         };
-        if image::hash_image(&machine.image).await? != to.image_id {
+        if !to.takes_whole_disk() && image::hash_image(&machine.image).await? != to.image_id {
             let why = "is not the same on both nodes; copy it from one to the other";
             return Err(format!("spec.vm_image: {} {why}", machine.image));
         }
@@ -176,20 +202,13 @@ impl LibvirtShared {
         // Use a dedicated connection, because the call blocks for the whole migration.
         let link = LibvirtConnection::new(&self.uri);
         let domain_name = name.clone();
-        let target_name = to.name.clone();
+        let target = to.clone();
         let socket_folder = socket_folder_path(to)?;
         let over = MarkOverOnDrop(over);
         report_progress(0, 0);
         let mut sending = std::pin::pin!(link.run_on_thread(move |connection, wanted| {
             let _over = over;
-            migration_job::send_domain(
-                connection,
-                &domain_name,
-                &target_xml,
-                &target_name,
-                &socket_folder,
-                wanted,
-            )
+            migration_job::send_domain(connection, &domain_name, &target_xml, &target, &socket_folder, wanted)
         }));
         let mut progress_ticks = interval(POLL_INTERVAL);
         progress_ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -208,38 +227,24 @@ impl LibvirtShared {
 }
 
 impl LiveMigrator for LibvirtExecutor {
+    fn describe_disk(
+        &self,
+        owner: &str,
+        slot: &SlotId,
+        state_folder: &Path,
+    ) -> Result<DiskDescription, String> {
+        KeptDisk::open(owner, slot, state_folder).and_then(|disk| disk.describe()).map_err(describe_error)
+    }
+
     fn prepare_target<'a>(
         &'a self,
         owner: &'a str,
         operation: OperationId,
+        slot: &'a SlotId,
         spec: &'a ServiceSpec,
-        folder: PathBuf,
-        output: PathBuf,
+        places: ArrivalPlaces,
     ) -> BoxFuture<'a, Result<MigrationTarget, String>> {
-        async move {
-            let Workload::Machine(machine) = &spec.workload else {
-                return Err(format!("{} is no virtual machine", spec.name));
-            };
-            self.shared.check_machine(machine).await?;
-            make_machine_folder(&folder)?;
-            let disk = incoming_disk_path(&folder, operation);
-            image::create_overlay(&disk, &machine.image).await?;
-            open_instance_output(&output).map_err(|error| format!("cannot open the output file: {error}"))?;
-            let image = image::hash_image(&machine.image).await?;
-            let target = MigrationTarget {
-                name: incoming_domain_name(owner, operation),
-                disk,
-                image_id: image,
-                log_folder: output.join("current"),
-                socket_folder: socket_folder_name(owner, operation),
-            };
-            // The emulator that receives the machine makes its own sockets there.
-            let socket_folder = socket_folder_path(&target)?;
-            let created = make_socket_folder(&socket_folder).and_then(|()| give_to_emulators(&socket_folder));
-            created.map_err(|error| format!("cannot make {}: {error}", socket_folder.display()))?;
-            Ok(target)
-        }
-        .boxed()
+        self.shared.prepare_target(owner, operation, slot, spec, places).map_err(describe_error).boxed()
     }
 
     fn find_target_socket(&self, target: &MigrationTarget, kind: MigrationSocket) -> Result<OwnedFd, String> {
@@ -313,12 +318,13 @@ impl LiveMigrator for LibvirtExecutor {
             if DomainMarks::for_owner(owner).list_marks().values().any(|domain| *domain == name) {
                 return Ok(());
             }
+            DomainMarks::for_owner(owner).remove_notes(&name);
             self.shared
                 .query_connection
                 .run_on_thread(move |connection, _| domains::destroy_domain(connection, &name))
                 .await?;
-            if let Some(folder) = folder {
-                let _ = std::fs::remove_file(incoming_disk_path(&folder, operation));
+            for disk in folder.iter().flat_map(|folder| incoming_disk_paths(folder, operation)) {
+                let _ = std::fs::remove_file(disk);
             }
             Ok(())
         }

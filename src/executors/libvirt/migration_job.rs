@@ -6,7 +6,7 @@ use std::path::Path;
 use std::ptr::null_mut;
 use std::time::Duration;
 
-use quorate_host::ports::MigrationSocket;
+use quorate_host::ports::{MigrationSocket, MigrationTarget};
 use virt::connect::Connect;
 use virt::domain::{Domain, DomainPausedReason, DomainState, DomainStateReason, MigrateParameters};
 use virt::enumutil::Enum;
@@ -30,25 +30,30 @@ fn needs_pause(xml: &str, emulator_version: u32) -> bool {
 }
 
 /// Live-migrates a domain through the sockets in `socket_folder`. The domain arrives paused on the target, as
-/// `target_name`. On success it no longer exists here; if it could not be sent, it continues to run here.
+/// `target.name`. On success it no longer exists here; if it could not be sent, it continues to run here.
 pub(super) fn send_domain(
     connection: &Connect,
     name: &str,
     target_xml: &str,
-    target_name: &str,
+    target: &MigrationTarget,
     socket_folder: &Path,
     wanted: StillWanted<'_>,
 ) -> Result<(), String> {
     let domain = require_domain(connection, name)?;
     let socket = |socket: MigrationSocket| socket_folder.join(socket.file_name()).display().to_string();
     let parameters = MigrateParameters {
-        dest_name: Some(target_name.to_owned()),
+        dest_name: Some(target.name.clone()),
         dest_xml: Some(target_xml.to_owned()),
         uri: Some(format!("unix://{}", socket(MigrationSocket::Memory))),
         disks_uri: Some(format!("unix://{}", socket(MigrationSocket::Disks))),
         ..MigrateParameters::default()
     };
-    let mut flags = sys::VIR_MIGRATE_PEER2PEER | sys::VIR_MIGRATE_PAUSED | sys::VIR_MIGRATE_NON_SHARED_INC;
+    let disk_flag = if target.takes_whole_disk() {
+        sys::VIR_MIGRATE_NON_SHARED_DISK
+    } else {
+        sys::VIR_MIGRATE_NON_SHARED_INC
+    };
+    let mut flags = sys::VIR_MIGRATE_PEER2PEER | sys::VIR_MIGRATE_PAUSED | disk_flag;
     // Without these flags, libvirt still copies the disk while the guest runs, and pauses it only for the memory.
     if !needs_pause(target_xml, connection.hyp_version().map_err(error_message)?) {
         // Auto-converge throttles a machine that changes its memory faster than the memory can be sent.

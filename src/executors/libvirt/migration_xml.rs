@@ -3,10 +3,11 @@
 
 use std::ops::Range;
 
+use quorate_host::machine_files::SEED_FILE;
 use quorate_host::ports::MigrationTarget;
 use roxmltree::{Document, Node};
 
-use crate::libvirt::domain_xml::escape_xml;
+use crate::libvirt::domain_xml::{DiskFormat, escape_xml};
 
 /// Elements that apply only to this host: the run's metadata and its control group.
 const LOCAL_ELEMENTS: [&str; 2] = ["metadata", "resource"];
@@ -21,13 +22,26 @@ pub(super) fn rewrite_for_target(text: &str, to: &MigrationTarget) -> Result<Str
     changes.extend(local.map(|node| (node.range(), String::new())));
     let devices = domain.children().find(|node| node.has_tag_name("devices"));
     for device in devices.iter().flat_map(Node::children) {
-        let (attribute, path) = match device.tag_name().name() {
-            "disk" => ("file", &to.disk),
+        let find = |name: &str| device.children().find(|node| node.has_tag_name(name));
+        let (source, attribute, path) = match device.tag_name().name() {
+            "disk" if find("readonly").is_some() => {
+                (find("source"), "file", to.disk.with_file_name(SEED_FILE))
+            }
+            "disk" => {
+                // The overlay of an earlier release becomes a whole disk on its way.
+                if to.takes_whole_disk() {
+                    changes.extend(
+                        find("driver").map(|node| (node.range(), DiskFormat::Raw.driver_xml().to_owned())),
+                    );
+                    changes.extend(find("backingStore").map(|node| (node.range(), String::new())));
+                }
+                (find("source"), "file", to.disk.clone())
+            }
             // The console element duplicates the serial device.
-            "serial" | "console" => ("path", &to.log_folder),
+            "serial" | "console" if find("log").is_some() => (find("log"), "file", to.log_folder.clone()),
+            "serial" | "console" => (find("source"), "path", to.log_folder.clone()),
             _ => continue,
         };
-        let source = device.children().find(|node| node.has_tag_name("source"));
         let named = source.and_then(|source| source.attributes().find(|one| one.name() == attribute));
         let named =
             named.ok_or_else(|| format!("the {} of the machine has no file", device.tag_name().name()))?;
@@ -54,7 +68,7 @@ mod tests {
         let to = MigrationTarget {
             name: "n".to_owned(),
             disk: "/there/a'b.qcow2".into(),
-            image_id: String::new(),
+            image_id: "0a".to_owned(),
             log_folder: "/there/current".into(),
             socket_folder: "/run/doors".into(),
         };

@@ -5,26 +5,30 @@
 //! control group, and is resumed only afterwards, so a domain that a hung daemon starts too late never runs.
 
 mod acceleration;
+mod cloud_init;
 mod connection;
+mod console;
 mod domain_marks;
 mod domain_xml;
 mod domains;
+mod identity;
 mod image;
+mod kept_disk;
+mod launch;
 mod live_migration;
 mod migration_job;
 mod migration_xml;
+mod places;
 mod resource_partition;
 
 use std::path::Path;
 use std::sync::Arc;
 
-use futures::FutureExt;
 use futures::future::BoxFuture;
-use quorate_host::instance_logs::open_instance_output;
-use quorate_host::layout::run_name;
+use futures::{FutureExt, TryFutureExt};
 use quorate_host::ports::{
-    CgroupPlacement, EngineFact, EngineRun, EngineRunStage, Executor, LiveMigrator, PrepareProgress,
-    RunEnvironment, RunId,
+    CgroupPlacement, DEFAULT_SHELL, EngineFact, EngineRun, EngineRunStage, ExecCommand, Executor,
+    LiveMigrator, PrepareProgress, RunEnvironment, RunId, RunningExec,
 };
 use quorate_model::effect::StartInstance;
 use quorate_model::observation::Unavailable;
@@ -34,7 +38,6 @@ use tokio::sync::{OnceCell, watch};
 use self::domains::MachineEmulator;
 use crate::libvirt::connection::LibvirtConnection;
 use crate::libvirt::domain_marks::DomainMarks;
-use crate::libvirt::domain_xml::DomainSpec;
 
 /// The libvirt of the whole host.
 const SYSTEM_URI: &str = "qemu:///system";
@@ -153,9 +156,8 @@ impl LibvirtShared {
         })
     }
 
-    /// Checks whether this machine could run here.
+    /// Checks whether this machine could run here. Its image is checked when a disk is made from it.
     async fn check_machine(&self, machine: &MachineWorkload) -> Result<(), String> {
-        image::read_format(&machine.image).await?;
         if let Some(boot) = &machine.boot {
             check_readable("spec.boot.kernel", &boot.kernel)?;
             boot.initrd.as_ref().map_or(Ok(()), |initrd| check_readable("spec.boot.initrd", initrd))?;
@@ -200,66 +202,6 @@ impl LibvirtShared {
         }
     }
 
-    async fn launch_run(
-        &self,
-        start: &StartInstance,
-        environment: &RunEnvironment,
-    ) -> Result<Option<u32>, String> {
-        let run = RunId::of_start(start);
-        let machine = machine_workload(start)?;
-        let marks = DomainMarks::for_owner(&environment.owner);
-        let mark = |domain: &str| {
-            marks.insert(&run, domain).map_err(|error| format!("cannot note down {run}: {error}"))
-        };
-        live_migration::make_machine_folder(&environment.instance_folder)?;
-        if let Some(operation) = &environment.migration {
-            let domain = live_migration::incoming_domain_name(&environment.owner, *operation);
-            image::adopt_disk(
-                &environment.instance_folder,
-                run.instance.token,
-                &live_migration::incoming_disk_path(&environment.instance_folder, *operation),
-            )?;
-            if let Some(pid) = domain_marks::find_process(&domain) {
-                mark(&domain)?;
-                return Ok(Some(pid));
-            }
-            // The migrated machine has stopped since it arrived, so boot it again from the migrated disk.
-        }
-        let domain_type = self.domain_type().await?;
-        let overlay = image::prepare_overlay(
-            &environment.instance_folder,
-            run.instance.token,
-            &machine.image,
-            start.keeps_disk,
-        )
-        .await?;
-        open_instance_output(&environment.log_folder)
-            .map_err(|error| format!("cannot open the output file: {error}"))?;
-        let partition = environment.cgroup.as_deref().map(resource_partition::prepare_partition);
-        let xml = domain_xml::build_domain_xml(&DomainSpec {
-            owner: &environment.owner,
-            run: &run,
-            machine,
-            domain_type,
-            platform: &self.load_emulator().await?.platform,
-            overlay: &overlay,
-            console: &environment.log_folder.join("current"),
-            partition: partition.as_deref(),
-        });
-        let name = run_name(&environment.owner, &run);
-        mark(&name)?;
-        let domain_name = name.clone();
-        self.start_connection
-            .run_on_thread(move |connection, wanted| {
-                domains::create_domain(connection, &domain_name, &xml, wanted)
-            })
-            .await?;
-        match domain_marks::find_process(&name) {
-            Some(pid) => Ok(Some(pid)),
-            None => Err(format!("libvirt started {name} and its process is not to be found")),
-        }
-    }
-
     async fn list_runs(&self, owner: &str) -> Result<Vec<EngineRun>, String> {
         let owner_name = owner.to_owned();
         let marks = DomainMarks::for_owner(owner).list_marks();
@@ -299,6 +241,10 @@ fn machine_workload(start: &StartInstance) -> Result<&MachineWorkload, String> {
     }
 }
 
+fn describe_error(error: anyhow::Error) -> String {
+    format!("{error:#}")
+}
+
 fn check_readable(field: &str, path: &str) -> Result<(), String> {
     match std::fs::File::open(path).and_then(|file| file.metadata()) {
         Ok(found) if found.is_file() => Ok(()),
@@ -324,12 +270,21 @@ impl Executor for LibvirtExecutor {
         async move { self.shared.check_machine(machine_workload(start)?).await }.boxed()
     }
 
+    fn prepare_storage<'a>(
+        &'a self,
+        start: &'a StartInstance,
+        environment: &'a RunEnvironment,
+        report_progress: PrepareProgress<'a>,
+    ) -> BoxFuture<'a, Result<(), String>> {
+        self.shared.prepare_kept_disk(start, environment, report_progress).map_err(describe_error).boxed()
+    }
+
     fn launch_run<'a>(
         &'a self,
         start: &'a StartInstance,
         environment: &'a RunEnvironment,
     ) -> BoxFuture<'a, Result<Option<u32>, String>> {
-        self.shared.launch_run(start, environment).boxed()
+        self.shared.launch_run(start, environment).map_ok(Some).map_err(describe_error).boxed()
     }
 
     fn release_run<'a>(&'a self, owner: &'a str, run: &'a RunId) -> BoxFuture<'a, Result<(), String>> {
@@ -363,6 +318,28 @@ impl Executor for LibvirtExecutor {
         _command: &'a [String],
     ) -> BoxFuture<'a, Result<String, String>> {
         async move { Err(format!("{run}: nothing is run inside of a virtual machine")) }.boxed()
+    }
+
+    fn start_exec<'a>(
+        &'a self,
+        owner: &'a str,
+        run: &'a RunId,
+        command: ExecCommand,
+    ) -> BoxFuture<'a, Result<RunningExec, String>> {
+        async move {
+            if command.words != DEFAULT_SHELL {
+                let slot = &run.instance.slot;
+                return Err(format!(
+                    "no command runs in a virtual machine; `quorate exec {slot}` opens its console"
+                ));
+            }
+            let name = DomainMarks::for_owner(owner).domain_name(run);
+            let uuid = self.shared.query_connection.run_on_thread(move |connection, _| {
+                domains::require_domain(connection, &name)?.uuid_string().map_err(domains::error_message)
+            });
+            console::open_console(&uuid.await?, command.terminal.is_some()).await
+        }
+        .boxed()
     }
 
     fn subscribe_changes(&self) -> watch::Receiver<u64> {

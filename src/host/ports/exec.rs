@@ -9,6 +9,10 @@ use quorate_model::effect::StartInstance;
 use quorate_model::ids::InstanceId;
 use tokio::io::AsyncWrite;
 
+/// The command of an operator who has named none.
+pub const DEFAULT_SHELL: [&str; 3] =
+    ["/bin/sh", "-c", "command -v bash >/dev/null && exec bash; exec /bin/sh"];
+
 #[derive(Debug, Clone, Copy)]
 pub struct ExecWindow {
     pub columns: u16,

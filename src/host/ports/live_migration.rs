@@ -3,11 +3,11 @@
 
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixListener;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use quorate_model::ids::OperationId;
+use quorate_model::ids::{OperationId, SlotId};
 use quorate_model::spec::ServiceSpec;
 use serde::{Deserialize, Serialize};
 
@@ -20,12 +20,44 @@ pub struct MigrationTarget {
     pub name: String,
     /// The path of its disk there.
     pub disk: PathBuf,
-    /// The hash of the disk's backing image. The image is not sent, so the target must already have it.
+    /// The hash of the disk's backing image. The image is not sent, so the target must already have it. Empty if
+    /// the whole disk is sent.
     pub image_id: String,
     /// The folder for its output there.
     pub log_folder: PathBuf,
     /// The name of the folder for sockets, on both hosts.
     pub socket_folder: String,
+}
+
+impl MigrationTarget {
+    pub fn takes_whole_disk(&self) -> bool {
+        self.image_id.is_empty()
+    }
+}
+
+/// What a target has to know before it can receive a disk that is kept as state.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DiskDescription {
+    /// The size that the guest sees.
+    pub bytes: u64,
+    /// The engine's record beside the disk.
+    pub record: Vec<u8>,
+}
+
+#[derive(Debug)]
+pub struct IncomingDisk {
+    pub description: DiskDescription,
+    /// The folder that will become the state folder.
+    pub staging: PathBuf,
+}
+
+/// Where a target puts what arrives.
+#[derive(Debug)]
+pub struct ArrivalPlaces {
+    pub instance_folder: PathBuf,
+    pub log_folder: PathBuf,
+    /// `None` for a disposable disk.
+    pub kept_disk: Option<IncomingDisk>,
 }
 
 /// A unix socket that one engine opens for the other. The nodes tunnel its connections between the hosts.
@@ -68,14 +100,21 @@ pub type SendProgress<'a> = &'a (dyn Fn(u64, u64) + Send + Sync);
 
 /// Moves runs between hosts while they run.
 pub trait LiveMigrator: Send + Sync {
-    /// Prepares to receive a run with its disk in `folder`, and checks that this host can run it.
+    /// Describes the disk in a slot's state folder.
+    fn describe_disk(
+        &self,
+        owner: &str,
+        slot: &SlotId,
+        state_folder: &Path,
+    ) -> Result<DiskDescription, String>;
+    /// Prepares to receive a run and checks that this host can run it.
     fn prepare_target<'a>(
         &'a self,
         owner: &'a str,
         operation: OperationId,
+        slot: &'a SlotId,
         spec: &'a ServiceSpec,
-        folder: PathBuf,
-        output: PathBuf,
+        places: ArrivalPlaces,
     ) -> BoxFuture<'a, Result<MigrationTarget, String>>;
     /// Returns the target host's socket for a tunnelled connection, opened as a file and not connected.
     fn find_target_socket(&self, landing: &MigrationTarget, door: MigrationSocket)

@@ -9,7 +9,7 @@ mod live_migration;
 mod raft;
 
 pub use caller::{Caller, CallerStream};
-pub use exec::{ExecCommand, ExecEvent, ExecWindow, InstanceExec, RunningExec};
+pub use exec::{DEFAULT_SHELL, ExecCommand, ExecEvent, ExecWindow, InstanceExec, RunningExec};
 pub use executor::{
     AdmittedRun, CgroupPlacement, EngineFact, EngineLogPiece, EngineRun, EngineRunEnd, EngineRunExit,
     EngineRunStage, Executor, ExecutorError, Guard, PrepareProgress, RunEnvironment, RunId,
@@ -21,5 +21,6 @@ pub use raft::{
 };
 
 pub use crate::ports::live_migration::{
-    LiveMigrator, MigrationSocket, MigrationSockets, MigrationTarget, SendProgress,
+    ArrivalPlaces, DiskDescription, IncomingDisk, LiveMigrator, MigrationSocket, MigrationSockets,
+    MigrationTarget, SendProgress,
 };

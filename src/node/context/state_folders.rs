@@ -104,6 +104,17 @@ impl FolderInventory {
     }
 }
 
+/// Puts the overlay of a machine into its state folder, if the machine got that folder after its last start. On a node
+/// that the machine has left, the overlay becomes an older copy.
+pub(crate) fn adopt_earlier_disk(layout: &DataLayout, state: &State, slot: &SlotId) -> std::io::Result<()> {
+    let is_machine =
+        state.services.get(&slot.service).is_some_and(|service| service.spec.keeps_machine_disk());
+    if !is_machine || state.data_home(slot).is_none_or(|home| home.is_marked) {
+        return Ok(());
+    }
+    quorate_host::machine_files::adopt_overlay(&layout.instance_dir(slot))
+}
+
 fn list_folders(layout: &DataLayout, state: &State) -> Vec<FoundFolder> {
     let dir_of = |slot: &SlotId| {
         let service = state.services.get(&slot.service)?;
@@ -112,6 +123,9 @@ fn list_folders(layout: &DataLayout, state: &State) -> Vec<FoundFolder> {
     let entries = std::fs::read_dir(layout.instances_root()).into_iter().flatten().flatten();
     let in_place = entries.filter_map(|entry| {
         let slot = parse_slot_dir_name(entry.file_name().to_str()?)?;
+        if let Err(error) = adopt_earlier_disk(layout, state, &slot) {
+            tracing::warn!(%slot, %error, "cannot put the machine's disk into its state folder");
+        }
         // Most services have no state folder, so their instances need no inspection. One that had a state folder in
         // an earlier version still has its data.
         let dir = dir_of(&slot);

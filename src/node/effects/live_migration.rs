@@ -18,11 +18,12 @@ use anyhow::{Context, bail};
 use futures::StreamExt;
 use quorate_executors::Instances;
 use quorate_host::lock::lock;
-use quorate_host::ports::{LiveMigrator, MigrationTarget};
+use quorate_host::ports::{ArrivalPlaces, IncomingDisk, LiveMigrator, MigrationTarget};
+use quorate_host::state_disk;
 use quorate_model::effect::FetchState;
 use quorate_model::ids::{InstanceId, NodeId, OperationId, Token};
 use quorate_model::observation::{ExitKind, InstancePhase};
-use quorate_model::spec::{ExecutorKind, ServiceSpec};
+use quorate_model::spec::{ExecutorKind, MACHINE_STATE_DIR, ServiceSpec};
 use quorate_model::units::Millis;
 use quorate_state::{MigrationPhase, OperationKind};
 use tokio::net::UnixListener;
@@ -36,6 +37,7 @@ use crate::context::NodeContext;
 use crate::context::local_work::{IncomingMachine, LocalWork};
 use crate::context::peers::Peers;
 use crate::context::replica::Replica;
+use crate::context::state_folders::adopt_earlier_disk;
 use crate::context::wakeups::Wakeups;
 use crate::effects::migration_tunnel;
 use crate::effects::state_transfer::mark_staged;
@@ -54,6 +56,9 @@ const STATE_LAG_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// How long the source node may take to say whether a machine has left it.
 const DEPARTURE_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Stands in a request that only asks whether a machine has left.
+const NO_OPERATION: OperationId = OperationId(0);
 
 /// The most machines that may leave this node concurrently.
 const MAX_DEPARTURES: usize = 8;
@@ -128,12 +133,17 @@ async fn receive_from_source(
 ) -> anyhow::Result<()> {
     let layout = &context.local_work.layout;
     let owner = local_instances(&context.local_work)?.owner();
-    let folder = layout.instance_dir(&fetch.slot);
-    let output = layout.logs_dir(&fetch.slot);
     // The staging folder shows the guard that the instance's state is here.
     mark_staged(layout, fetch.operation)?;
+    let kept_disk =
+        if spec.keeps_machine_disk() { Some(expect_disk(context, fetch, id).await?) } else { None };
+    let places = ArrivalPlaces {
+        instance_folder: layout.instance_dir(&fetch.slot),
+        log_folder: layout.logs_dir(&fetch.slot),
+        kept_disk,
+    };
     let target = migrator
-        .prepare_target(owner, fetch.operation, spec, folder, output)
+        .prepare_target(owner, fetch.operation, &fetch.slot, spec, places)
         .await
         .map_err(anyhow::Error::msg)?;
     update_incoming(&context.local_work, fetch.operation, |incoming| incoming.target = Some(target.clone()));
@@ -158,23 +168,66 @@ async fn receive_from_source(
                 }
                 progress(done, total);
             }
+            LiveMigrationStatus::Disk(_) => {}
             LiveMigrationStatus::Left => return Ok(()),
             LiveMigrationStatus::Stays(why) => bail!("{}: {why}", fetch.from),
         }
     }
 }
 
+/// Asks the source about the machine's disk, and puts the instance's folder where state belongs. That folder cannot move
+/// once the emulator has opened the disk.
+async fn expect_disk(
+    context: &NodeContext,
+    fetch: &FetchState,
+    id: &InstanceId,
+) -> anyhow::Result<IncomingDisk> {
+    let mut statuses = request_machine(context, &fetch.from, id, fetch.operation, None).await?;
+    let silent = || format!("{} does not describe the machine's disk", fetch.from);
+    let packet = timeout(STALL_TIMEOUT, statuses.next()).await.ok().flatten().with_context(silent)?;
+    let status = decode_message(&packet.map_err(|status| peer_error(&fetch.from, &status))?.body)?;
+    let LiveMigrationStatus::Disk(description) = status else { bail!(silent()) };
+    let layout = context.local_work.layout.clone();
+    let staging = layout.staging_dir(fetch.operation);
+    let InstanceId { slot, token } = id.clone();
+    let _turn = context.local_work.deleted.folder_turns.write().await;
+    tokio::task::spawn_blocking(move || {
+        state_disk::forget_removed_instance(&layout, &slot)?;
+        state_disk::create_instance_on_disk(&layout, &slot)?;
+        state_disk::move_instance_to_disk(&layout, &slot, token)
+    })
+    .await??;
+    Ok(IncomingDisk { description, staging })
+}
+
+async fn describe_disk(
+    context: &NodeContext,
+    request: &LiveMigrationRequest,
+) -> anyhow::Result<LiveMigrationStatus> {
+    await_wanted_move(&context.replica, request).await?;
+    let layout = &context.local_work.layout;
+    let slot = &request.instance.slot;
+    adopt_earlier_disk(layout, &context.applied_state(), slot)?;
+    let instances = local_instances(&context.local_work)?;
+    let folder = layout.instance_dir(slot).join(MACHINE_STATE_DIR);
+    let described =
+        instances.live_migrator(ExecutorKind::Libvirt)?.describe_disk(instances.owner(), slot, &folder);
+    described.map(LiveMigrationStatus::Disk).map_err(anyhow::Error::msg)
+}
+
 /// True if the machine has left that node. Asks until the node is certain, and fails after `DEPARTURE_TIMEOUT`.
 async fn has_left(context: &NodeContext, node: &NodeId, id: &InstanceId) -> anyhow::Result<bool> {
     let certain = async {
         loop {
-            if let Ok(mut statuses) = request_machine(context, node, id, OperationId(0), None).await
+            if let Ok(mut statuses) = request_machine(context, node, id, NO_OPERATION, None).await
                 && let Some(Ok(packet)) = statuses.next().await
             {
                 match decode_message(&packet.body)? {
                     LiveMigrationStatus::Left => return Ok(true),
                     LiveMigrationStatus::Stays(_) => return Ok(false),
-                    LiveMigrationStatus::Begun | LiveMigrationStatus::Sent { .. } => {}
+                    LiveMigrationStatus::Begun
+                    | LiveMigrationStatus::Sent { .. }
+                    | LiveMigrationStatus::Disk(_) => {}
                 }
             }
             sleep(PROGRESS_INTERVAL).await;
@@ -256,15 +309,19 @@ pub(crate) async fn discard_incoming(
     Ok(())
 }
 
-/// Sends a machine to the requesting node for as long as that node listens. Without a target, only reports whether the
-/// machine has left.
+/// Sends a machine to the requesting node for as long as that node listens. Without a target, only describes its disk,
+/// or reports whether it has left.
 pub(crate) async fn serve_machine(
     context: Arc<NodeContext>,
     request: LiveMigrationRequest,
 ) -> Result<mpsc::Receiver<LiveMigrationStatus>, Status> {
     let (statuses, receive) = mpsc::channel(8);
     let Some(target) = request.target.clone() else {
-        let status = locate_sent_machine(&context.local_work, &request.instance).await;
+        let status = if request.operation == NO_OPERATION {
+            locate_sent_machine(&context.local_work, &request.instance).await
+        } else {
+            describe_disk(&context, &request).await
+        };
         let _ = statuses.send(status.map_err(|error| Status::unavailable(format!("{error:#}")))?).await;
         return Ok(receive);
     };
@@ -320,21 +377,25 @@ fn is_move_wanted(replica: &Replica, request: &LiveMigrationRequest) -> bool {
         && migration.target.as_ref() == Some(&request.to)
 }
 
+/// Waits for State to show the migration. Otherwise this node would restart the machine after it has left.
+async fn await_wanted_move(replica: &Replica, request: &LiveMigrationRequest) -> anyhow::Result<()> {
+    let move_is_known = async {
+        while !is_move_wanted(replica, request) {
+            sleep(POLL_INTERVAL).await;
+        }
+    };
+    let unknown =
+        || format!("operation {} does not move it there, as far as is known here", request.operation);
+    timeout(STATE_LAG_TIMEOUT, move_is_known).await.with_context(unknown)
+}
+
 async fn send_machine(
     context: &Arc<NodeContext>,
     request: &LiveMigrationRequest,
     target: &MigrationTarget,
     statuses: &mpsc::Sender<LiveMigrationStatus>,
 ) -> anyhow::Result<()> {
-    // Wait for State to show the migration. Otherwise this node would restart the machine after it has left.
-    let move_is_known = async {
-        while !is_move_wanted(&context.replica, request) {
-            sleep(POLL_INTERVAL).await;
-        }
-    };
-    let unknown =
-        || format!("operation {} does not move it there, as far as is known here", request.operation);
-    timeout(STATE_LAG_TIMEOUT, move_is_known).await.with_context(unknown)?;
+    await_wanted_move(&context.replica, request).await?;
     let instances = local_instances(&context.local_work)?;
     let (run, spec) = instances
         .current_run(&request.instance)

@@ -26,6 +26,7 @@ use super::{deleted_data, state_transfer};
 use crate::context::NodeContext;
 use crate::context::local_work::LocalWork;
 use crate::context::replica::Replica;
+use crate::context::state_folders::adopt_earlier_disk;
 
 /// `reconcile` requests a preparation until State has confirmed it. The preparation is repeated at most this often.
 const REPEAT_INTERVAL: Duration = Duration::from_secs(1);
@@ -99,6 +100,7 @@ fn prepare_folder(context: &NodeContext, order: &PrepareData, backup: Option<&Pa
         state_transfer::state_account(context, &order.slot).map_or(InstanceOwner::Node, |(_, owner)| owner);
     let PrepareData { slot, generation, .. } = order;
     state_disk::check_state_disk(layout)?;
+    adopt_earlier_disk(layout, &context.applied_state(), slot)?;
     let standby = context.local_work.standby_slot(slot);
     let copy = standby
         .store
@@ -176,6 +178,7 @@ pub(super) fn open_newest_data(
     owner: InstanceOwner,
 ) -> anyhow::Result<OpenFolder> {
     ensure!(home.node == *context.node_id(), "the newest data of {slot} are on {}", home.node);
+    adopt_earlier_disk(&context.local_work.layout, &context.applied_state(), slot)?;
     let found = list_slot_folders(&context.local_work.layout, slot, dir);
     let reports: Vec<DataFolder> = found.iter().map(|folder| folder.report.clone()).collect();
     let gone = || {

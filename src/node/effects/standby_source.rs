@@ -151,11 +151,18 @@ pub(super) fn send_copy(
         }
         open_staging(&work.layout)?;
         rules.check_links(&open()?)?;
+        let find_run = || instances.current_run(id).map(|(run, _)| run);
+        let run_before = find_run();
         let mut freezer = GuardFreezer::new(context, slot, pause);
         freezer.share(purpose, |shared| {
             let options = PassOptions::new(manifest, true).with_tracker(&work.tracker);
             send_frozen_folder(&reader, open, options, &work.layout.staging_root(), shared, send)
         })?;
+        // A machine may write through a name outside of the watched folder, which shows only while the disk is open.
+        ensure!(
+            !spec.is_machine() || (run_before.is_some() == may_run && find_run() == run_before),
+            "the machine started or stopped during the copy"
+        );
         // A link may be made or removed during the passes, so neither check alone covers the moment of the freeze.
         rules.check_links(&open()?)?;
         freezer.frozen_at

@@ -296,7 +296,7 @@ pub struct LiveMigrationRequest {
     pub instance: InstanceId,
     /// The requesting node, which will run the machine.
     pub to: NodeId,
-    /// Where the machine is to arrive there; `None` to ask only whether it has left.
+    /// Where the machine is to arrive there. `None` asks whether it has left if `operation` is 0, and otherwise for its disk.
     pub target: Option<MigrationTarget>,
 }
 
@@ -312,6 +312,8 @@ pub enum LiveMigrationStatus {
     Left,
     /// The machine was not sent, and stays on the source.
     Stays(String),
+    /// The disk of a machine that keeps it as state, which no release before 0.12 asks for.
+    Disk(quorate_host::ports::DiskDescription),
 }
 
 /// The first message of a connection between two engines.

@@ -5,7 +5,7 @@ use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
-use super::{Host, guest, inside_where};
+use super::{Host, inside_where, machine};
 use crate::rig::{slot, until_so};
 
 /// A virtlogd that is killed when this value is dropped.
@@ -36,7 +36,8 @@ async fn a_console_that_libvirt_rotates_loses_no_line() {
     let _logs = LogDaemon::begin();
     until_so("virtlogd listens", || Path::new("/run/libvirt/virtlogd-sock").exists()).await;
     let node = Host::new().await;
-    node.all().start_instance(guest("web", "1.5", "deaf")).await.unwrap();
+    let start = machine("web", "1.5", "deaf", serde_json::json!({"vm_disposable": true}));
+    node.all().start_instance(start).await.unwrap();
     // Each beat writes about ten bytes, and the file is rotated after 256 bytes.
     for beat in [20, 40, 60] {
         let all = node.says("web", &format!("beat {beat}\r")).await;

@@ -23,9 +23,17 @@ fn parts() -> PathBuf {
 
 /// Forms a cluster of three nodes, each with its own libvirt. Returns it with the folder of the guest's files.
 pub fn equipped() -> (Cluster, PathBuf) {
+    equip(Cluster::prepared(3))
+}
+
+pub fn start_libvirt(cluster: &Cluster, at: usize) -> Host {
+    Host::Machines(Daemon::begin(&cluster.lab, at, &parts().join("cache")))
+}
+
+/// Works like `equipped`, for a cluster that is prepared already.
+pub fn equip(mut cluster: Cluster) -> (Cluster, PathBuf) {
     let parts = parts();
-    let mut cluster = Cluster::prepared(3);
-    cluster.equip(|cluster, at| Host::Machines(Daemon::begin(&cluster.lab, at, &parts.join("cache"))));
+    cluster.equip(start_libvirt);
     cluster.form();
     await_some("every node has libvirt", || {
         let nodes = cluster.list(0, "nodes")?;
@@ -74,7 +82,8 @@ fn a_machine_cut_off_ends_by_its_deadline_with_its_node_or_its_libvirt_frozen_an
     let _watched = Emulators::watch(nodes, cluster.records());
     let mut reader = Reader::default();
     let home = 2;
-    deploy(&cluster, &mut reader, home, "guest", &guest(&cluster, &parts, "deaf"));
+    let disposable = guest(&cluster, &parts, "deaf").replace("vm_memory", "vm_disposable: true, vm_memory");
+    deploy(&cluster, &mut reader, home, "guest", &disposable);
     cut_off(&cluster, &mut reader, home, Frozen::Node);
     let home = cluster.home(&mut reader, "guest/0");
     cut_off(&cluster, &mut reader, home, Frozen::Engine);

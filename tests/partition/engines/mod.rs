@@ -13,6 +13,8 @@ mod images;
 #[cfg(feature = "libvirt")]
 mod machine;
 #[cfg(feature = "libvirt")]
+mod machine_life;
+#[cfg(feature = "libvirt")]
 mod moves;
 mod unit;
 

@@ -13,19 +13,19 @@ use crate::partition::rig::Cluster;
 /// A migration speed in MiB/s that is slow enough for the test to interrupt the copy.
 const SLOWLY: &str = "6";
 
-fn read_console(cluster: &Cluster, at: usize) -> String {
+pub fn read_console(cluster: &Cluster, at: usize) -> String {
     let bytes = std::fs::read(cluster.data(at).join("logs/vm.0/current")).unwrap_or_default();
     String::from_utf8_lossy(&bytes).into_owned()
 }
 
 /// Returns the counter values that the guest printed on a host, in order.
-fn beats(cluster: &Cluster, at: usize) -> Vec<u64> {
+pub fn beats(cluster: &Cluster, at: usize) -> Vec<u64> {
     let said = read_console(cluster, at);
     said.lines().filter_map(|line| line.trim().strip_prefix("beat ")?.parse().ok()).collect()
 }
 
 #[track_caller]
-fn goes_on(cluster: &Cluster, at: usize) {
+pub fn goes_on(cluster: &Cluster, at: usize) {
     let before = beats(cluster, at).len();
     await_some("the guest counts on", || {
         let now = beats(cluster, at).len();
@@ -95,7 +95,7 @@ fn half_way(cluster: &Cluster, id: u64) {
     });
 }
 
-fn slowly(cluster: &Cluster, at: usize) {
+pub fn slowly(cluster: &Cluster, at: usize) {
     let name = domains(cluster).unwrap().pop().unwrap();
     let mut command = cluster.host(at).command("virsh");
     let done =
@@ -108,7 +108,7 @@ fn a_machine_moves_while_it_runs_and_stays_where_it_is_when_its_move_is_cancelle
     let (mut cluster, parts) = equipped();
     let file = cluster.dir.path().join("vm.yaml");
     let placement = format!("placement: {{affinity: [\"node == {}\"]}}", cluster.name(1));
-    std::fs::write(&file, format!("name: vm\n{}\n{placement}\n", guest(&cluster, &parts, ""))).unwrap();
+    std::fs::write(&file, format!("name: vm\n{}\n{placement}\n", guest(&cluster, &parts, "writes"))).unwrap();
     cluster.done(0, &["deploy", "-f", file.to_str().unwrap()]);
     let home = await_some("the machine runs", || {
         let rows = cluster.instances(0)?;
@@ -146,6 +146,10 @@ fn a_machine_moves_while_it_runs_and_stays_where_it_is_when_its_move_is_cancelle
     let back = moves(&cluster, other);
     assert_eq!(result(&cluster, back), "done");
     goes_on(&cluster, other);
+    let printed = *beats(&cluster, other).iter().max().unwrap();
+    let disk = std::fs::read(cluster.data(other).join("instances/vm.0/disk/disk.raw")).unwrap();
+    let stored: u64 = String::from_utf8_lossy(&disk[..20]).lines().next().unwrap().parse().unwrap();
+    assert!(stored >= printed, "it does not write to its state folder: {stored} < {printed}");
     let (to, other) = (other, to);
 
     slowly(&cluster, to);
@@ -159,7 +163,7 @@ fn a_machine_moves_while_it_runs_and_stays_where_it_is_when_its_move_is_cancelle
         let left = domains(&cluster)?;
         let data = cluster.data(other);
         let staged = std::fs::read_dir(data.join("staging")).map_or(0, Iterator::count);
-        let disk = data.join(format!("instances/vm.0/move-{cancelled}.overlay.qcow2")).exists();
+        let disk = data.join(format!("instances/vm.0/move-{cancelled}.arrival.raw")).exists();
         if left.len() == 1 && staged == 0 && !disk {
             Ok(())
         } else {

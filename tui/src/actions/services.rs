@@ -225,12 +225,12 @@ pub(crate) fn ask_migrate(app: &mut App, slot: SlotId, from: Option<NodeId>, to:
     let mut notes = Vec::new();
     if let Some(s) = app.find_service(&slot.service) {
         let how = match &s.spec.state.dir {
+            _ if s.executor == ExecutorKind::Libvirt => {
+                "it moves live where it can, else it stops here first".to_owned()
+            }
             Some(dir) => format!(
                 "its state ({dir}) is copied, and again once it has stopped: it is down for that second copy"
             ),
-            None if s.executor == ExecutorKind::Libvirt => {
-                "it moves live where it can, else it stops here first".to_owned()
-            }
             None => "it stops here before it starts there".to_owned(),
         };
         notes.push((how, TextRole::Base));

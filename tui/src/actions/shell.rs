@@ -28,17 +28,31 @@ pub(crate) fn ask_shell(app: &mut App, by: Chord) {
         let text = format!("exec is off on {node}; there, run: sudo quorate join --allow-exec admin");
         return app.show_notice(Severity::Warning, text);
     }
+    let is_machine = service.is_some_and(|service| service.spec.is_machine());
+    let (title, how, way_back) = if is_machine {
+        (
+            "CONSOLE OF",
+            format!("this is its serial console on {node}"),
+            "ctrl-] returns here; the guest's login stays open",
+        )
+    } else {
+        (
+            "SHELL IN",
+            format!("it runs on {node} with the instance's rights"),
+            "exit or ctrl-d returns here; changes made in the shell stay",
+        )
+    };
     let notes = [
-        format!("it runs on {node} with the instance's rights, if exec.allow in that node's file permits it"),
+        format!("{how}, if exec.allow in that node's file permits it"),
         "the audit trail records that you opened it; it ends with the instance".to_owned(),
     ];
     let about = [slot.to_string()];
     let dialog = Dialog::new(
-        format!("SHELL IN {slot}"),
+        format!("{title} {slot}"),
         Confirmation::PressY,
         by,
         vec![ConfirmedAction::Shell(slot.to_string())],
     );
     let dialog = dialog.with_section("HOW", notes.map(|note| (note, TextRole::Base)).into());
-    ask_confirmation(app, dialog, &about, "exit or ctrl-d returns here; changes made in the shell stay");
+    ask_confirmation(app, dialog, &about, way_back);
 }
