@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Makes what is given out of Quorate, with checksums: a statically linked program, a tar.gz that holds it, and a Debian
-# package. The package's program uses the host's C library, so that it also finds accounts in LDAP.
+# package. The package's program uses the host's C library, so that it also finds accounts in LDAP, and can load libvirt.
 #
 #   packaging/package.sh [OPTIONS] FOLDER     builds for this host, and for arm64 if its toolchain is here
 #   packaging/package.sh FOLDER PROGRAM       packs this program instead
@@ -69,7 +69,10 @@ build() { # MACHINE FILE [OPTION OF RUSTC..]: the options reach only the last cr
     # Functions that came out alike are kept once, where the toolchain's own linker is used.
     set -- "$@" -C "link-arg=-Wl,--icf=all"
   fi
-  cargo rustc --profile "$profile" --locked --package quorate --bin quorate "${target[@]}" -- "$@"
+  # The program loads libvirt only where it runs machines, so the linker is told of a libvirt without a library.
+  has pkg-config || fail "pkg-config is missing; install it"
+  PKG_CONFIG_PATH=$PWD/packaging PKG_CONFIG_ALLOW_CROSS=1 cargo rustc --features libvirt \
+    --profile "$profile" --locked --package quorate --bin quorate "${target[@]}" -- "$@"
   if [ "$profile" = dev ]; then folder+=/debug; else folder+=/$profile; fi
   "$(tool_for "$machine" strip)" -o "$file" "$folder/quorate"
   size=$(stat -c %s "$file")
@@ -144,6 +147,7 @@ make_package() { # MACHINE PROGRAM
     fi
     cat <<CONTROL
 Recommends: restic
+Suggests: libvirt-daemon-system, qemu-system, qemu-utils
 Section: admin
 Priority: optional
 Description: A cluster node and the terminal cockpit over that cluster

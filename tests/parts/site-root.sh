@@ -27,9 +27,8 @@ cp /etc/hosts /etc/resolv.conf "$host/etc/"
 echo force-unsafe-io >"$host/etc/dpkg/dpkg.cfg.d/unsafe-io"
 cp -a "$host" "$apps"
 
-# A build of Quorate with the driver for virtual machines needs libvirt0.
 install_in "$host" systemd systemd-sysv dbus procps iproute2 iputils-ping nftables sudo curl jq less ca-certificates \
-  busybox-static docker.io docker-cli docker-compose postgresql caddy restic libvirt0
+  busybox-static docker.io docker-cli docker-compose postgresql caddy restic
 rm -rf "$host"/var/cache/apt/archives/*.deb "$host"/var/lib/apt/lists/*
 echo '127.0.0.1 localhost' >"$host/etc/hosts"
 : >"$host/etc/resolv.conf"

@@ -9,6 +9,8 @@ use tokio::sync::oneshot;
 use virt::connect::Connect;
 use virt::error::clear_error_callback;
 
+use crate::libvirt::library::load_library;
+
 /// The maximum number of queued calls. Further calls are refused.
 const MAX_WAITING: usize = 64;
 
@@ -28,8 +30,6 @@ impl LibvirtConnection {
     pub(super) fn new(uri: &str) -> Self {
         let (jobs, receiver) = sync_channel::<LibvirtJob>(MAX_WAITING);
         let work = move |receiver: Receiver<LibvirtJob>| {
-            // Callers report errors, so stop the library from printing them to the terminal.
-            clear_error_callback();
             let mut connection = None;
             while let Ok(job) = receiver.recv() {
                 job(&mut connection);
@@ -77,6 +77,9 @@ fn ensure_connected<'a>(cached: &'a mut Option<Connect>, uri: &str) -> Result<&'
     match cached {
         Some(connection) => Ok(connection),
         None => {
+            load_library().map_err(|missing| missing.why)?;
+            // Callers report errors, so stop the library from printing them to the terminal.
+            clear_error_callback();
             let opened = Connect::open(Some(uri)).map_err(|error| error.message().to_owned())?;
             Ok(cached.insert(opened))
         }

@@ -28,7 +28,7 @@ use quorate_model::spec::{MACHINE_STATE_DIR, ServiceSpec, Workload};
 use tokio::time::{MissedTickBehavior, interval};
 
 use crate::libvirt::connection::LibvirtConnection;
-use crate::libvirt::domain_marks::DomainMarks;
+use crate::libvirt::domain_marks::{DomainMarks, find_process};
 use crate::libvirt::kept_disk::KeptDisk;
 use crate::libvirt::launch::{prepare_devices, wanted_disk_size};
 use crate::libvirt::places::{
@@ -42,7 +42,7 @@ use crate::libvirt::{
 /// account can traverse it.
 const MIGRATION_SOCKETS_DIR: &str = "/run/quorate-moves";
 /// The sockets of the monolithic and of the modular libvirt daemon.
-const LIBVIRT_SOCKETS: [&str; 2] = ["/run/libvirt/libvirt-sock", "/run/libvirt/virtqemud-sock"];
+pub(super) const LIBVIRT_SOCKETS: [&str; 2] = ["/run/libvirt/libvirt-sock", "/run/libvirt/virtqemud-sock"];
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 fn socket_folder_name(owner: &str, operation: OperationId) -> String {
@@ -319,10 +319,13 @@ impl LiveMigrator for LibvirtExecutor {
                 return Ok(());
             }
             DomainMarks::for_owner(owner).remove_notes(&name);
-            self.shared
-                .query_connection
-                .run_on_thread(move |connection, _| domains::destroy_domain(connection, &name))
-                .await?;
+            // This is also called for services that are gone, on hosts that may have no libvirt.
+            if find_process(&name).is_some() || self.shared.emulator.initialized() {
+                self.shared
+                    .query_connection
+                    .run_on_thread(move |connection, _| domains::destroy_domain(connection, &name))
+                    .await?;
+            }
             for disk in folder.iter().flat_map(|folder| incoming_disk_paths(folder, operation)) {
                 let _ = std::fs::remove_file(disk);
             }

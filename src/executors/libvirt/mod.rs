@@ -15,6 +15,7 @@ mod identity;
 mod image;
 mod kept_disk;
 mod launch;
+mod library;
 mod live_migration;
 mod migration_job;
 mod migration_xml;
@@ -135,6 +136,13 @@ impl LibvirtShared {
         if !image::has_qemu_img() {
             return Err(unavailable("qemu-img is not on this host".to_owned(), "install qemu-utils"));
         }
+        // The library and those that it needs take memory, which a host that only has them installed should not pay.
+        if self.uri == SYSTEM_URI
+            && !live_migration::LIBVIRT_SOCKETS.iter().any(|path| Path::new(path).exists())
+        {
+            return Err(unreachable_error("it has no socket in /run/libvirt".to_owned()));
+        }
+        library::load_library()?;
         let version = self
             .query_connection
             .run_on_thread(|connection, _| domains::read_version(connection))
