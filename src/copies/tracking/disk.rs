@@ -8,6 +8,12 @@ use std::{fmt, fs, io};
 use quorate_host::beneath::OpenFolder;
 use rustix::fs::{fstatfs, ioctl_getflags, major, minor};
 
+use super::volume::{LogicalVolume, Segment};
+
+/// The oldest kernel that `tests/traced_guest.sh` boots.
+const OLDEST_KERNEL: [u32; 2] = [5, 10];
+/// How the tested drivers name their disks. The driver for SCSI also serves SATA.
+const TESTED_DISKS: [&str; 4] = ["nvme", "sd", "vd", "loop"];
 const SECTOR_BYTES: u64 = 512;
 const EXT4: u32 = 0xEF53;
 const XFS: u32 = 0x5846_5342;
@@ -21,6 +27,7 @@ pub enum Untraced {
     MissedWrite,
     NotRoot,
     NotStarted,
+    OldKernel,
     FileSystem,
     MountOption(&'static str),
     UnusualDisk(String),
@@ -37,10 +44,11 @@ impl fmt::Display for Untraced {
             Self::MissedWrite => write!(f, "the trace of the disk has missed a write"),
             Self::NotRoot => write!(f, "only root may trace a disk"),
             Self::NotStarted => write!(f, "the trace of the disk has not started yet"),
+            Self::OldKernel => write!(f, "Linux is older than {}.{}", OLDEST_KERNEL[0], OLDEST_KERNEL[1]),
             Self::FileSystem => write!(f, "the file system is not ext4 or XFS with blocks of 4 KiB"),
             Self::MountOption(option) => write!(f, "the file system is mounted with {option}"),
             Self::UnusualDisk(name) => {
-                write!(f, "{name} is not a plain disk or partition")
+                write!(f, "{name} is not a plain partition or volume on one NVMe, SCSI, SATA or virtio disk")
             }
             Self::UnusualFile => write!(f, "a file is encrypted, journalled or mounted by itself"),
             Self::ProbeFailed => {
@@ -64,13 +72,20 @@ pub(super) struct Disk {
     folder: PathBuf,
     /// Its number as the kernel writes it in events.
     pub(super) number: u64,
-    /// The sector at which the file system begins.
+    /// The sector at which the partition begins.
     pub(super) start: u64,
+    /// Where the file system lies within the partition.
+    segments: Vec<Segment>,
+    volume: Option<LogicalVolume>,
 }
 
 pub(super) fn find_disk(folder: &OpenFolder) -> Result<Disk, Untraced> {
     if !rustix::process::geteuid().is_root() {
         return Err(Untraced::NotRoot);
+    }
+    let release = fs::read_to_string("/proc/sys/kernel/osrelease")?;
+    if release.split('.').map_while(|part| part.parse::<u32>().ok()).lt(OLDEST_KERNEL) {
+        return Err(Untraced::OldKernel);
     }
     let system = fstatfs(folder).map_err(io::Error::from)?;
     if ![EXT4, XFS].contains(&(system.f_type as u32)) || system.f_bsize != 4_096 {
@@ -91,25 +106,54 @@ pub(super) fn find_disk(folder: &OpenFolder) -> Result<Disk, Untraced> {
     if let Some(option) = ["data=journal", "rtdev"].into_iter().find(|option| options.contains(option)) {
         return Err(Untraced::MountOption(option));
     }
+    // Other users of the device mapper are not asked, because the table of an encrypted disk may hold its key.
+    let is_volume = fs::read_to_string(place.join("dm/uuid")).is_ok_and(|id| id.starts_with("LVM-"));
+    let volume = if is_volume { Some(LogicalVolume::open(device)?) } else { None };
+    let segments = match &volume {
+        Some(volume) => volume.read_segments()?.unwrap_or_default(),
+        None => vec![Segment { device: number, sectors: 0..u64::MAX, first: 0 }],
+    };
+    let Some(below) = segments.first().filter(|first| segments.iter().all(|it| it.device == first.device))
+    else {
+        return Err(Untraced::UnusualDisk(name));
+    };
+    let place = Path::new("/sys/dev/block").join(&below.device).canonicalize()?;
     let (disk, start) = if place.join("partition").exists() {
-        (place.join(".."), read_number(&place.join("start"), 0)?)
+        (place.join("..").canonicalize()?, read_number(&place.join("start"), 0)?)
     } else {
         (place, 0)
     };
-    // Only a disk with a queue of requests has the event, and writes by DAX pass no queue.
-    if !disk.join("mq").exists() || disk.join("dm").exists() || read_number(&disk.join("queue/dax"), 0)? != 0
-    {
+    if !is_tested_disk(&disk)? {
         return Err(Untraced::UnusualDisk(name));
     }
     let number = read_number(&disk.join("dev"), 0)? << 20 | read_number(&disk.join("dev"), 1)?;
-    Ok(Disk { folder: disk, number, start })
+    Ok(Disk { folder: disk, number, start, segments, volume })
+}
+
+/// Only a disk with a queue of requests has the event. Writes by DAX pass no queue, and a zoned disk may choose their
+/// sectors itself.
+fn is_tested_disk(disk: &Path) -> io::Result<bool> {
+    let name = disk.file_name().unwrap_or_default().to_string_lossy();
+    Ok(TESTED_DISKS.iter().any(|prefix| name.starts_with(*prefix))
+        && disk.join("mq").exists()
+        && read_number(&disk.join("queue/dax"), 0)? == 0
+        && fs::read_to_string(disk.join("queue/zoned"))?.trim() == "none")
 }
 
 impl Disk {
     /// The bytes of the file system that lie in these sectors of the disk.
-    pub(super) fn locate_sectors(&self, sectors: Range<u64>) -> Option<Range<u64>> {
-        let within = |sector: u64| sector.saturating_sub(self.start) * SECTOR_BYTES;
-        (sectors.end > self.start).then(|| within(sectors.start)..within(sectors.end))
+    pub(super) fn locate_sectors(&self, sectors: Range<u64>) -> impl Iterator<Item = Range<u64>> {
+        self.segments.iter().filter_map(move |segment| {
+            let start = sectors.start.saturating_sub(self.start).max(segment.sectors.start);
+            let end = sectors.end.saturating_sub(self.start).min(segment.sectors.end);
+            let within = |sector: u64| (sector - segment.sectors.start + segment.first) * SECTOR_BYTES;
+            (start < end).then(|| within(start)..within(end))
+        })
+    }
+
+    pub(super) fn may_have_moved(&self) -> bool {
+        let Some(volume) = &self.volume else { return false };
+        !matches!(volume.read_segments(), Ok(Some(segments)) if segments == self.segments)
     }
 
     pub(super) fn count_written_sectors(&self) -> io::Result<u64> {

@@ -17,6 +17,7 @@
 //! - A trace is used only after it has reported exactly the writes to a probe file.
 //! - At each look, the events have to add up to the disk's own count of written sectors, and the buffer must not have
 //!   overrun. Otherwise every page is read again. Ledgers are never stored, so the same holds after a restart.
+//! - At each look, a logical `volume` has to lie where it did at the probe. Otherwise its trace ends.
 //! - The `sender` reads pages that the trace calls unchanged: all of them before a backup or a first copy counts, and
 //!   some for each later copy. The source of a move is compared afterwards (`moves`). A difference that no event
 //!   explains fails the copy, and switches the trace off until an operator removes the record of it.
@@ -37,6 +38,7 @@ pub(crate) mod sender;
 mod tests;
 mod trace;
 mod trace_buffer;
+mod volume;
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
@@ -129,11 +131,12 @@ impl WriteTracker {
         self.find_trace(folder, true).map(drop)
     }
 
-    /// Ends idle traces, and notices that a missed write was acknowledged. Call it every few seconds.
+    /// Ends idle and outdated traces, and notices that a missed write was acknowledged. Call it every few seconds.
     pub fn tidy_up(&self) {
         let is_over = |_: &u64, entry: &mut TraceEntry| {
             let is_in_use = entry.trace.as_ref().is_ok_and(|trace| Arc::strong_count(trace) > 1);
-            !is_in_use && entry.expires_at <= Instant::now()
+            let is_outdated = entry.trace.as_ref().is_ok_and(|trace| lock(trace).is_outdated);
+            is_outdated || (!is_in_use && entry.expires_at <= Instant::now())
         };
         // The kernel takes a while to end a trace, and a freeze must not wait for the lock meanwhile.
         let ended: Vec<_> = lock(&self.traces).extract_if(is_over).collect();

@@ -29,6 +29,8 @@ pub(super) type SharedTrace = Arc<Mutex<DiskTrace>>;
 pub(super) struct DiskTrace {
     pub(super) disk: Disk,
     pub(super) buffer: TraceBuffer,
+    /// True once the file system has been seen in other sectors. No event counts from then on.
+    pub(super) is_outdated: bool,
     /// The value of the disk's counter that the events explain.
     explained_sectors: u64,
     overruns: u64,
@@ -49,8 +51,15 @@ impl DiskTrace {
     pub(super) fn start(disk: Disk, folder: &OpenFolder) -> Result<SharedTrace, Untraced> {
         let buffer = TraceBuffer::create(disk.number)?;
         let explained_sectors = disk.count_written_sectors()?;
-        let trace =
-            Self { disk, buffer, explained_sectors, overruns: 0, recent: Vec::new(), files: HashMap::new() };
+        let trace = Self {
+            disk,
+            buffer,
+            is_outdated: false,
+            explained_sectors,
+            overruns: 0,
+            recent: Vec::new(),
+            files: HashMap::new(),
+        };
         let trace = Arc::new(Mutex::new(trace));
         let weak = Arc::downgrade(&trace);
         thread::Builder::new().name("disk-trace".to_owned()).spawn(move || {
@@ -77,7 +86,9 @@ impl DiskTrace {
     }
 
     fn drain(&mut self) {
-        if !matches!(self.collect_events(), Ok(true)) {
+        let is_complete = matches!(self.collect_events(), Ok(true));
+        self.is_outdated |= self.disk.may_have_moved();
+        if !is_complete || self.is_outdated {
             self.files.clear();
             self.recent.clear();
             self.overruns = self.buffer.count_overruns().unwrap_or(0);

@@ -2,6 +2,7 @@
 
 mod drawn;
 mod faults;
+mod volumes;
 mod writes;
 
 use std::fs::{self, File};
