@@ -38,7 +38,7 @@ wait; wait
 date +%s.%N >{WORK}/stopped"""
 # Each transaction moves one unit between two random rows, so the sum stays zero.
 SCHEMA = f"""create database d// use d// create table a(id int primary key, b int, pad varbinary(3600))//
-insert into a select seq, 0, repeat('x', 3600) from seq_0_to_{ROWS - 1}//
+insert into a select seq, 0, repeat(unhex(md5(seq)), 225) from seq_0_to_{ROWS - 1}//
 create procedure work(k int, rest double) begin declare x, y int; loop
 set x = floor(rand() * {ROWS // CLIENTS}) * {CLIENTS} + k, y = floor(rand() * {ROWS // CLIENTS}) * {CLIENTS} + k;
 start transaction; update a set b = b - 1 where id = x; update a set b = b + 1 where id = y; commit;
@@ -181,6 +181,7 @@ def measure() -> None:
     wait_for("MariaDB answers", lambda: run(*CLIENT, "select 1"))
     quorate("uncordon", "n3")
     run(*CLIENT, SCHEMA)
+    report(f"the table has {(WORK / 'n2/instances/db.0/data/d/a.ibd').stat().st_size >> 20} MiB")
     for client in range(CLIENTS):
         others.append(subprocess.Popen([*CLIENT, f"call d.work({client}, {REST})"], stderr=subprocess.DEVNULL))
     copy_seconds = measure_copies()

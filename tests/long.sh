@@ -55,6 +55,7 @@
 #                                             real nodes get every Nth case; 1
 #   tests/long.sh trees [CASES]               copies of drawn trees that change and fail meanwhile, beside rsync; 10,000
 #   tests/long.sh traced [COPIES]             copies under drawn writes by the block trace, on ext4 and on XFS; 1,000 each
+#   tests/long.sh traced-guests [COPIES]      the same under three kernels of Debian, on virtio, SCSI, NVMe and LVM; 4 each
 #   tests/long.sh mariadb [MIB]               standby copies and a move of a busy MariaDB, beside rsync; 1,024 MiB
 #   tests/long.sh drain [INSTANCES]           a drain under load, held to its dry run; 200 instances
 #   tests/long.sh incidents [ROUNDS]          kills, freezes, cuts and crashes, with one notification each; 20 rounds
@@ -115,6 +116,13 @@ case "${1:-}" in
     ;;
   traced)
     QUORATE_CASES="${2:-1000}" exec cargo test -p quorate-copies --lib -- --nocapture tracking::tests::drawn::
+    ;;
+  traced-guests)
+    # shellcheck source=tests/parts/list.sh
+    source tests/parts/list.sh
+    has_disk-kernels || install_disk-kernels
+    CARGO_TARGET_X86_64_UNKNOWN_LINUX_GNU_RUNNER="$PWD/tests/traced_guest.sh" QUORATE_CASES="${2:-4}" \
+      exec cargo test -p quorate-copies --lib
     ;;
   mariadb)
     # shellcheck source=tests/parts/list.sh

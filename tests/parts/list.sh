@@ -47,6 +47,7 @@ declare -A TESTS_OF=(
   [etcd]=''
   # Only tests/long.sh copies MariaDB.
   [large-data]=''
+  [disk-kernels]=''
   [minio]='^s3_fault_tests::'
   # Only tests/long.sh tries other releases of restic.
   [restic-new]=''
@@ -104,6 +105,9 @@ install_loop() { apt_install e2fsprogs mount; }
 # What the tests of state copies make, damage and compare their trees with.
 has_trees() { has_loop && has rsync setfacl debugfs mkfs.xfs; }
 install_trees() { apt_install rsync acl e2fsprogs xfsprogs mount; }
+
+has_disk-kernels() { has qemu-system-x86_64 busybox cpio strip lvm mkfs.xfs && [ -e "$parts_folder/disk-kernels/.done" ]; }
+install_disk-kernels() { install_with_qemu busybox-static cpio lvm2 xfsprogs xz-utils && tests/parts/disk-kernels.sh; }
 
 has_large-data() { has_root && has mariadbd rsync; }
 install_large-data() { apt_install mariadb-server rsync; }
