@@ -6,7 +6,7 @@ use std::cmp::Reverse;
 use quorate_model::document::{Field, yaml_text};
 use quorate_model::routes::{Route, TAKEOVER_LABEL};
 
-use super::extension_keys::{EXTENSION, list_addresses};
+use super::extension_keys::{EXTENSION, list_addresses, list_scalars};
 use super::keys::read_text;
 use super::project::ComposeProject;
 use super::published_ports::{PublishedPort, list_published_ports};
@@ -154,6 +154,12 @@ fn guess_http_port(published: &[PublishedPort], exposed: Vec<u16>) -> Option<u16
 pub(super) fn write_plain_keys(project: &ComposeProject<'_>, services: &mut [ComposeService]) {
     let extension = &project.extension;
     for service in services {
+        // These are services of the cluster, which Compose would refuse in `depends_on`.
+        if let Some(field) = extension.find_own(&service.name, "after").or(extension.top.get("after")) {
+            for name in list_scalars(&field.to_yaml_value()) {
+                service.draft.push_once("after", yaml_text(name), field);
+            }
+        }
         for key in ["on_isolation", "listen"] {
             if let Some(field) = extension.find_own(&service.name, key).or(extension.top.get(key)) {
                 service.draft.set(key, field.to_yaml_value(), field);

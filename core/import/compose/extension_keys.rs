@@ -9,7 +9,7 @@ use crate::context::{ImportContext, SourceKey};
 
 pub(super) const EXTENSION: &str = "x-quorate";
 const FOLDERS_KEY: &str = "folders_as_volumes";
-const KEYS: [&str; 13] = [
+const KEYS: [&str; 14] = [
     "copies",
     "max_loss",
     "every",
@@ -22,6 +22,7 @@ const KEYS: [&str; 13] = [
     "port",
     "on_isolation",
     "listen",
+    "after",
     FOLDERS_KEY,
 ];
 
