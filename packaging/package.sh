@@ -146,7 +146,7 @@ make_package() { # MACHINE PROGRAM
       echo "Depends: libc6 (>= ${glibc#GLIBC_}), libgcc-s1"
     fi
     cat <<CONTROL
-Recommends: restic
+Recommends: nftables, restic
 Suggests: libvirt-daemon-system, qemu-system, qemu-utils
 Section: admin
 Priority: optional

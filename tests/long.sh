@@ -19,6 +19,7 @@
 #   tests/long.sh restarts [COUNT]            restarts of the unit on the host that has a floating address; 50
 #   tests/long.sh reboot [ROUNDS]             how long a reboot interrupts clients, beside a cut of the power; 9 rounds
 #   tests/long.sh firewall                    a host joins behind a closed firewall; PostgreSQL on the public side
+#   tests/long.sh names [SERVICES]            names behind ufw with Docker and Podman, in a failover and rollouts; their cost among 1,000
 #   tests/long.sh site up                     holds three rented hosts with services and a client, to try things by hand
 #   tests/long.sh site table [ROW,..]         the downtime there in ten kinds of trouble, beside plain Compose
 #   tests/long.sh site distance [SECONDS]     the site with round trips of 150 ms and 5 % loss; 600 seconds
@@ -213,6 +214,10 @@ case "${1:-}" in
   front)
     export QUORATE_REQUESTS="${2:-100000}"
     test=front::no_request_fails_behind_haproxy_through_rollouts_and_drains
+    ;;
+  names)
+    export QUORATE_SERVICES="${2:-1000}"
+    exec "${system_tests[@]}" -- --ignored --nocapture --test-threads 1 partition::names::
     ;;
   https)
     export QUORATE_RENEWAL=1

@@ -1,10 +1,11 @@
 //! Decides what this node must do now, from State, its own report and its lease. The same effects are returned until
-//! they are done. Stopping needs no lease. This crate knows neither other nodes' instances nor how effects are
-//! executed.
+//! they are done. Stopping needs no lease. Only `names` knows of other nodes' instances, and nothing here knows how
+//! effects are executed.
 
 pub mod cell;
 mod data;
 mod members;
+pub mod names;
 mod operations;
 mod patience;
 mod shutdown;

@@ -5,6 +5,7 @@ use core::net::IpAddr;
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_model::ids::{NodeId, ServiceName, SlotId};
+use quorate_model::names::BackendStanding;
 use quorate_model::observation::{Health, InstancePhase, Observed};
 use quorate_model::primary::MemberProblemKind;
 use quorate_model::routes::{Route, list_routes};
@@ -184,6 +185,20 @@ impl<'a> Catalogue<'a> {
         listing.is_stale |= self.is_stale;
         listing.index = xxhash_rust::xxh3::xxh3_64(&codec::encode(&(listing.is_stale, &listing.endpoints)));
         listing
+    }
+
+    /// How fit the claim's instance is for connections to its service's name.
+    pub fn judge_backend(&self, slot: &SlotId, claim: &Claim) -> BackendStanding {
+        let Some((absence, _)) = self.explain_absence(slot, claim, &self.suspects) else {
+            return BackendStanding::Serving;
+        };
+        if self.state.nodes.get(&claim.node).is_none_or(|node| node.is_lost()) {
+            return BackendStanding::Orphaned;
+        }
+        let lacks_news = absence == Absence::NotKnown
+            || self.suspects.contains_key(&claim.node)
+            || self.is_in_doubt(claim, &self.suspects);
+        if lacks_news || claim.stop.is_some() { BackendStanding::Reserve } else { BackendStanding::Unfit }
     }
 
     /// True if a node runs an instance of the service under a grant that this node has not applied yet.

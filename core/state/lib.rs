@@ -102,6 +102,7 @@ pub use records::data::{
 pub use records::delegated::{DelegatedEnd, DelegatedRun, DelegatedSlot};
 pub use records::deleted_services::{FormerService, PurgeRecord};
 pub use records::jobs::{JobRecord, TIMELINE_STEP};
+pub use records::names::NameRecord;
 pub use records::nodes::{InventoryStatus, NodeRecord, NodeStanding};
 pub use records::operations::{
     DrainRecord, FencePhase, FenceRecord, MigrationPhase, MigrationRecord, Operation, OperationEnd,
@@ -172,6 +173,14 @@ pub struct State {
     pub artifacts: RecordTable<(AssetName, u64), AssetVersion<Package>>,
     /// Running and recent operations.
     pub operations: RecordTable<OperationId, Operation>,
+
+    // The names of services.
+    /// The range of their addresses; `None` if services have no names.
+    pub address_range: Option<quorate_model::names::AddressRange>,
+    /// How many addresses were drawn or skipped.
+    pub drawn_addresses: u64,
+    /// By whole host name.
+    pub names: RecordTable<String, NameRecord>,
 
     // Slots.
     /// All slots that are wanted or claimed, or were claimed while their service lives.

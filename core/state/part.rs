@@ -101,6 +101,7 @@ impl PartSource {
             // Every host has to look whether these units run there already.
             services: whole.services.select(whole.list_unit_services().map(|service| &service.spec.name)),
             max_loss: whole.max_loss,
+            address_range: whole.address_range,
             purges: whole.purges.clone(),
             tokens: whole.tokens.clone(),
             requires_encryption: whole.requires_encryption,

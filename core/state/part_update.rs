@@ -60,6 +60,8 @@ pub struct PartUpdate {
     stacks: RowChanges<ServiceName, super::StackRecord>,
     #[serde(deserialize_with = "deserialize_trailing")]
     backup_requests: RowChanges<SlotId, quorate_model::units::WallMs>,
+    #[serde(deserialize_with = "deserialize_trailing")]
+    address_range: Option<quorate_model::names::AddressRange>,
 }
 
 fn deserialize_trailing<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>(
@@ -115,6 +117,7 @@ impl PartUpdate {
             runs: part.runs.changes_since(&sent.runs),
             stacks: part.stacks.changes_since(&sent.stacks),
             backup_requests: part.backup_requests.changes_since(&sent.backup_requests),
+            address_range: part.address_range,
             max_loss: Some(part.max_loss).filter(|max_loss| *max_loss != sent.max_loss),
         }
     }
@@ -153,6 +156,7 @@ impl PartUpdate {
         part.standbys.apply_changes(self.standbys);
         part.restore_requests.apply_changes(self.restore_requests);
         part.data_backups.apply_changes(self.data_backups);
+        part.address_range = self.address_range;
         part.max_loss = self.max_loss.unwrap_or(part.max_loss);
     }
 }

@@ -107,6 +107,9 @@ sections! {
     63 data_backups Written::IfUsed,
     47 on_isolation Written::IfUsed,
     48 patience Written::IfUsed,
+    33 address_range Written::IfUsed,
+    34 drawn_addresses Written::IfUsed,
+    35 names Written::IfUsed,
 }
 
 impl State {
@@ -158,6 +161,8 @@ section_hashes! {
     FeatureLevel: |level| if *level == FeatureLevel::FIRST { 0 } else { hash_of(level) },
     Option<SecretChange>: |change| change.as_ref().map_or(0, hash_of),
     Option<Arc<Incident>>: |incident| incident.as_ref().map_or(0, |incident| incident.step),
+    Option<quorate_model::names::AddressRange>: |range| range.as_ref().map_or(0, hash_of),
+    u64: |count| if *count == 0 { 0 } else { hash_of(count) },
     bool: |is_on| u64::from(*is_on),
     OnFailure: |choice| u64::from(*choice == OnFailure::RollBack),
     IsolationDefault: |value| u64::from(*value == IsolationDefault::Auto),

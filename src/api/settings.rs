@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use quorate_model::names::{RANGE_SETTING, format_range};
 use quorate_model::patience::IsolationDefault;
 use quorate_model::settings::{
     SettingChange, explain_oversized_values, normalize_setting, spell_out_profile,
@@ -28,7 +29,8 @@ pub(super) fn list_settings(state: &State) -> impl Iterator<Item = (String, Stri
         .settings
         .named_values()
         .into_iter()
-        .chain(later.map(|(name, value)| (name, value.to_owned())));
+        .chain(later.map(|(name, value)| (name, value.to_owned())))
+        .chain([(RANGE_SETTING, format_range(state.address_range))]);
     all.map(|(name, value)| (name.to_owned(), value))
 }
 
@@ -36,7 +38,7 @@ pub(super) fn settings_command(request: &SetSettingsRequest) -> Result<Command, 
     let values: BTreeMap<&str, &str> =
         request.values.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
     let Some((&name, &value)) =
-        [ENCRYPTION_SETTING, ON_FAILURE_SETTING, MAX_LOSS_SETTING, IsolationDefault::SETTING]
+        [ENCRYPTION_SETTING, ON_FAILURE_SETTING, MAX_LOSS_SETTING, IsolationDefault::SETTING, RANGE_SETTING]
             .iter()
             .find_map(|name| values.get_key_value(name))
     else {
@@ -66,6 +68,10 @@ pub(super) fn settings_command(request: &SetSettingsRequest) -> Result<Command, 
         (MAX_LOSS_SETTING, _) => value.parse().map(Command::SetMaxLoss).map_err(|_| invalid("use 0s or all")),
         (IsolationDefault::SETTING, _) => {
             value.parse().map(Command::SetIsolationDefault).map_err(|_| invalid("use auto or by_priority"))
+        }
+        (RANGE_SETTING, "off") => Ok(Command::SetAddressRange(None)),
+        (RANGE_SETTING, _) => {
+            value.parse().map(|range| Command::SetAddressRange(Some(range))).map_err(invalid)
         }
         (_, switch @ ("on" | "off")) => Ok(Command::RequireEncryption { on: switch == "on" }),
         _ => Err(invalid("use on or off")),

@@ -1,6 +1,16 @@
 //! Measures how the cost of the planner, the view and `reconcile` grows with the size of the cluster.
 //!
 //! The clusters exist only in memory; no node process, disk or network is involved.
+//! A release build gave these figures with 50 instances on each node:
+//!
+//! | | 100 nodes | 300 nodes | 1,000 nodes |
+//! | --- | --- | --- | --- |
+//! | instances placed in a second | 43,000 | 66,000 | 55,000 |
+//! | a pass with nothing to do | 0.05 ms | 0.14 ms | 0.44 ms |
+//! | a pass after one service changed | 0.6 ms | 1.1 ms | 2.6 ms |
+//! | a pass after one node was lost | 6 ms | 12 ms | 22 ms |
+//! | the first view | 53 ms | 187 ms | 660 ms |
+//! | the view of one change | 0.16 ms | 0.25 ms | 0.51 ms |
 
 use std::collections::BTreeSet;
 use std::fmt::Write;

@@ -172,6 +172,7 @@ fn build_change(command: &Command) -> Option<Change> {
         | Command::SetGroupRules { .. }
         | Command::SetMaxLoss { .. }
         | Command::SetIsolationDefault(_)
+        | Command::SetAddressRange(_)
         | Command::ChangePatience(_)
         | Command::SetOnFailure { .. }
         | Command::Silence { .. }

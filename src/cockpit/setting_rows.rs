@@ -5,8 +5,14 @@ use quorate_tui::PlaceRow;
 
 /// The settings that no file can set, which the table of a node's keys therefore lacks. Each has its name, default,
 /// allowed values and meaning.
-const COMMAND_ONLY_SETTINGS: [[&str; 4]; 4] = [
+const COMMAND_ONLY_SETTINGS: [[&str; 4]; 5] = [
     ["encryption.required", "off", "on or off", "Whether other hosts must use TLS"],
+    [
+        "service.address_range",
+        "198.18.64.0/18",
+        "a private network, or off",
+        "The unused addresses behind NAME.quorate.internal. A change gives every service a new address",
+    ],
     [
         "split_brain.on_isolation",
         "auto",

@@ -24,6 +24,7 @@ use quorate_model::observation::NodeUsage;
 use quorate_model::patience::IsolationDefault;
 use quorate_model::settings::{ClusterSettings, SETTING_NAMES, SettingChange, normalize_setting};
 use quorate_model::units::MemoryMib;
+use quorate_names::{NameStatus, NameTrouble};
 use quorate_node::background::find_running_node;
 use quorate_node::{find_config_path, find_state_disk_trouble, read_config};
 use quorate_proto::access_service_client::AccessServiceClient;
@@ -102,6 +103,7 @@ pub(super) fn examine_host(global: &GlobalArgs) -> Result<u8, ApiError> {
             findings.push(found(Level::Ok, "node", text, ""));
             findings.extend(check_start_at_boot(&dir));
             findings.extend(check_accounts(&dir));
+            findings.push(check_names(NameStatus::read(&dir, node.pid).as_ref()));
             findings.extend(block_on(async { examine_node(&mut own_client(global, &dir)?).await })?);
         }
     }
@@ -120,6 +122,18 @@ pub(super) fn examine_host(global: &GlobalArgs) -> Result<u8, ApiError> {
         findings.extend(check_write_trace(&dir));
     }
     print_findings(&findings, global.output)
+}
+
+fn check_names(status: Option<&NameStatus>) -> Finding {
+    let (text, remedy) = super::host_names::describe_names(status);
+    let level = match status {
+        Some(NameStatus { trouble: Some(NameTrouble::Overlap(_) | NameTrouble::Failed(_)), .. }) => {
+            Level::Wrong
+        }
+        Some(NameStatus { trouble: None, range: Some(_), .. }) => Level::Ok,
+        _ => Level::Note,
+    };
+    found(level, "names", text, remedy)
 }
 
 fn print_findings(findings: &[Finding], output: OutputFormat) -> Result<u8, ApiError> {

@@ -169,6 +169,9 @@ impl NewNodeArgs {
             .map_err(|error| ApiError::from_error(&error))?;
         if earlier.is_none_or(|earlier| earlier.pid != installed.node.pid) {
             await_ready(global, dir, &installed.node);
+            if installed.is_installed {
+                super::host_names::mention_name_trouble(dir, installed.node.pid);
+            }
         }
         Ok(installed)
     }

@@ -247,6 +247,21 @@ impl Instances {
         systemd.executor.inspect_host_unit(name).await
     }
 
+    /// Sets the names of services that new containers get.
+    pub fn set_host_names(&self, names: &quorate_model::names::HostNames) {
+        for store in self.shared.engines.iter().filter_map(|tracked| tracked.executor.image_store()) {
+            store.set_host_names(names);
+        }
+    }
+
+    /// Returns how a run is connected, if it is a container and its engine says so.
+    pub async fn inspect_network(&self, run: &RunId) -> Option<quorate_host::ports::ContainerNetwork> {
+        let start = self.find_start(&run.instance)?;
+        let Workload::Container(container) = &start.spec.workload else { return None };
+        let (store, _) = self.find_image_store(container.engine)?;
+        store.inspect_network(&self.shared.owner, run).await.ok()?
+    }
+
     /// Returns the images of a container engine, and whether that engine is usable now.
     pub fn find_image_store(&self, engine: ContainerEngine) -> Option<(&dyn ImageStore, bool)> {
         let kind = match engine {

@@ -233,6 +233,7 @@ impl ControlLoop {
         if is_busy || context.views.latest.receiver_count() > 0 {
             self.last_activity = Instant::now();
         }
+        context.names.request_update();
         effects::run_effects(&context, effects);
         if !context.views.listings.is_empty() {
             self.last_activity = Instant::now();

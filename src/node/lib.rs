@@ -24,6 +24,7 @@ mod home_path;
 mod host_shutdown;
 mod leader;
 mod membership;
+mod names;
 mod options;
 pub mod pause;
 mod peer_level;

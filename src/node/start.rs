@@ -422,6 +422,7 @@ fn build_node(
             views: Views::new(&identity.node, options.cluster_kind),
             this: ThisNode::new(identity, raft_id, boot, facts),
             peers: Peers::new(key, local_epoch, dialer, datagrams, leader_queue, &options.address_overrides),
+            names: crate::context::names::NameBoard::new(options),
             wakeups: Wakeups::default(),
             disks: Default::default(),
             node_reports: Mutex::default(),
@@ -494,6 +495,7 @@ fn start_host_loops(context: &Arc<NodeContext>, sampler: HostUsageSampler) {
         work.spawn(node_facts::watch_plugin(context.clone(), plugin.clone()));
     }
     work.spawn(effects::idle_slots::hide_idle_slots(context.clone()));
+    work.spawn(crate::names::keep_names(context.clone()));
     work.spawn(assets::keep_copies(context.clone()));
     work.spawn(assets::tend_instances(context.clone()));
     work.spawn(reach::unit_watch::watch_host_units(context.clone()));

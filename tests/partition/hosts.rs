@@ -15,6 +15,8 @@ use crate::partition::lab::Lab;
 pub enum Host {
     /// A host with only a network namespace.
     Plain,
+    /// A host that also has the mount namespace of this process.
+    OwnFiles(std::process::Child),
     Units(UnitHost),
     #[cfg(feature = "libvirt")]
     Machines(Daemon),
@@ -31,6 +33,11 @@ impl Host {
     pub fn command(&self, program: &str) -> Command {
         let mut command = match self {
             Self::Plain => return Command::new(program),
+            Self::OwnFiles(holder) => {
+                let mut command = Command::new("nsenter");
+                command.args(["-t", &holder.id().to_string(), "-m", "-n"]);
+                command
+            }
             Self::Units(host) => host.command(),
             #[cfg(feature = "libvirt")]
             Self::Machines(daemon) => daemon.command(),
@@ -51,7 +58,7 @@ impl Host {
     /// Sends a signal to the engine, but not to its children.
     pub fn signal_engine(&self, signal: Signal) {
         let engine = match self {
-            Self::Plain => panic!("this host has no engine of its own"),
+            Self::Plain | Self::OwnFiles(_) => panic!("this host has no engine of its own"),
             Self::Units(host) => host.init,
             #[cfg(feature = "libvirt")]
             Self::Machines(daemon) => daemon.process(),

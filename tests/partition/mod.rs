@@ -14,6 +14,7 @@ mod hosts;
 mod https;
 pub mod lab;
 mod leaders;
+mod names;
 pub mod postgres;
 pub mod primaries;
 pub mod rig;

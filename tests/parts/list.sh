@@ -14,6 +14,9 @@ declare -A TESTS_OF=(
   [trees]='^(drawn_copy_tests|fidelity_tests|tracking::tests)::'
   [loop]='^(power|hosts::state_disk|partition::primaries::faults)::'
   [netns]='^(partition::|hosts::|cluster::hosts::|cluster::dns::the_c_library)'
+  [names]='^partition::names::'
+  # Only tests/long.sh tries names behind ufw.
+  [ufw]=''
   [hcloud]='^partition::floating::hetzner::'
   [keepalived]='^partition::floating::benchmark::'
   [faketime]='^(partition::clock::|cluster::disk_images::faketime_|cluster::elections::timed_never_two)'
@@ -26,7 +29,7 @@ declare -A TESTS_OF=(
   [redis]='^partition::primaries::.*redis'
   [podman]='^(contract::(podman::|faults::a_podman)|updates::an_updated_node)'
   [podman-rootless]='^(contract::rootless::|cgroup2::limits_of_a_rootless)'
-  [systemd]='^(units::|hosts::|cluster::(install|packages)::|partition::engines::unit::|updates::an_updated_node)'
+  [systemd]='^(units::|hosts::|cluster::(install|packages)::|partition::engines::unit::|partition::names::installed::|updates::an_updated_node)'
   [site]='^hosts::site::|^partition::engines::images::'
   [cgroup2]='^(cgroup2::|watchdog::a_host_whose)'
   [libvirt]='^(machines::|partition::engines::(machine|moves)::)'
@@ -114,6 +117,13 @@ install_large-data() { apt_install mariadb-server rsync; }
 
 has_netns() { has_root && has ip nft; }
 install_netns() { apt_install iproute2 nftables; }
+
+has_names() { has_netns && [ -x /bin/busybox ]; }
+install_names() { install_netns && apt_install busybox-static; }
+
+# The package leaves the firewall off. The tests turn it on only in their own namespaces.
+has_ufw() { has ufw; }
+install_ufw() { apt_install ufw; }
 
 has_keepalived() { [ -x /usr/sbin/keepalived ]; }
 install_keepalived() { apt_install keepalived; }

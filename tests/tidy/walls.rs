@@ -14,7 +14,7 @@ const ALLOWED: [(&str, &str); 15] = [
     ("paint", "model state view status"),
     ("tui", "model state view status import paint"),
     ("proto src/host src/databases", "model"),
-    ("src/assets src/executors src/fencing src/guard src/raft", "model host"),
+    ("src/assets src/executors src/fencing src/guard src/names src/raft", "model host"),
     ("src/transport", "model host proto"),
     ("src/supplies", "model state host proto transport"),
     ("src/copies", "model host transport"),

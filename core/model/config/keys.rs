@@ -28,6 +28,7 @@ pub static NODE_KEYS: KeyTable = KeyTable { keys: &[
     key("service.keep_deleted", "time", "30d", "keep_deleted: 7d", "How long this node keeps the data of deleted services. 0s erases the data immediately"),
     key("service.handover_timeout", "time", "1m", "handover_timeout: 5m", "How long instances and their data may take to move away when this host shuts down. Whatever is left then stops here"),
     key("service.trace_writes", "true or false", "true", "trace_writes: false", "Finds the changes of large files in the kernel's trace of disk writes, so that copies, backups and moves need not read those files in full"),
+    key("service.names", "true or false", "true under `quorate.service`", "names: false", "Makes NAME.quorate.internal work on this host, through nftables, a route and /etc/hosts. Only one node of a host may do so"),
     key("service.default_priority", "critical, high, normal or low", "`normal`", "default_priority: normal", "Priority of services that do not set one (cluster setting)"),
     key("operators.executors", "list", "`[process]`", "executors: [process, docker]", "Executors allowed for services deployed by non-admins. Setting any operators key turns on an allowlist: non-admins are denied everything that is not listed"),
     key("operators.users", "list", "none", "users: [app, \"1000\"]", "Accounts that services of non-admins may run as. For containers, list numeric user and group IDs"),

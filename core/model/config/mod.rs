@@ -77,6 +77,8 @@ pub struct Config {
     pub handover_timeout: Millis,
     /// Whether copies may use the block trace.
     pub trace_writes: bool,
+    /// Whether the node gives its host the names of services; `None` means only if it runs as the host's unit.
+    pub keeps_names: Option<bool>,
     /// What the services of non-admins may use on this node; `None` means everything.
     pub operators: Option<OperatorRules>,
     /// The least role that may run commands inside the instances of this node; `None` if nobody may.
@@ -295,6 +297,7 @@ impl Config {
             keep_deleted: Millis(30 * 86_400_000),
             handover_timeout: Millis(60_000),
             trace_writes: true,
+            keeps_names: None,
             operators: None,
             exec_role: None,
             specs_quota: MemoryMib(256),

@@ -146,6 +146,7 @@ impl<'a> ConfigFile<'a> {
                 .and_then(|field| field.parse_duration(Millis(0)..=Millis(15 * 60_000)))
                 .unwrap_or(defaults.handover_timeout),
             trace_writes: self.parse_switch("service.trace_writes", defaults.trace_writes),
+            keeps_names: self.get("service.names").and_then(|field| field.parse_bool()),
             operators: self.parse_operators(role == ConfiguredRole::Witness),
             exec_role: self.parse_exec_role(),
             specs_quota: self

@@ -28,6 +28,7 @@ mod kv;
 mod level_tests;
 pub mod limits;
 mod migration;
+mod names;
 mod node_slots;
 #[cfg(test)]
 mod node_tests;
@@ -155,6 +156,7 @@ impl State {
             };
         }
         self.revision = revision;
+        let earlier_services = self.services.clone();
         let mut entry = EntryApplier {
             state: self,
             at: WallMs(0),
@@ -174,6 +176,7 @@ impl State {
                 }
             })
             .collect();
+        entry.update_names(&earlier_services);
         entry.report_violations();
         let EntryApplier { events, kv_changes, audit, .. } = entry;
         AppliedEntry { answers, events, kv_changes, audit }
@@ -284,6 +287,7 @@ impl EntryApplier<'_> {
             Command::ChangeData(slot, change) => self.change_data(slot, change),
             Command::SetMaxLoss(max_loss) => self.set_max_loss(*max_loss),
             Command::SetIsolationDefault(value) => self.set_isolation_default(*value),
+            Command::SetAddressRange(range) => self.set_address_range(*range),
             Command::ChangePatience(changes) => self.change_patience(changes),
         }
     }
@@ -331,6 +335,7 @@ impl EntryApplier<'_> {
             | Command::SetOnFailure(_)
             | Command::SetMaxLoss(_)
             | Command::SetIsolationDefault(_)
+            | Command::SetAddressRange(_)
             | Command::SetGroupRules { .. }
             | Command::SetGroupLimits(..) => Some(("settings".to_owned(), state.cluster.settings_changed)),
             Command::AdmitNode(admission) | Command::AdmitByToken { admission, .. } => {

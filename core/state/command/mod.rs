@@ -373,6 +373,8 @@ pub enum Command {
     SetIsolationDefault(IsolationDefault),
     /// Changes how long instances keep running without a lease.
     ChangePatience(Vec<(InstanceId, PatienceChange)>),
+    /// Gives all services new addresses from this range, or takes their names away.
+    SetAddressRange(Option<quorate_model::names::AddressRange>),
 }
 
 /// How many instances a drain moves at a time, unless the operator chooses another number.

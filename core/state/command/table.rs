@@ -8,6 +8,7 @@ use quorate_formats::spec::required_level;
 use quorate_model::access::{Role, TokenPurpose};
 use quorate_model::ids::{AssetName, OperationId, ServiceName, Version};
 use quorate_model::level::FeatureLevel;
+use quorate_model::names::{RANGE_SETTING, format_range};
 use quorate_model::patience::IsolationDefault;
 use quorate_model::spec::ServiceSpec;
 
@@ -94,6 +95,11 @@ impl Command {
                 Level::PATIENCE,
                 Nothing,
                 format!("settings set {}={}", IsolationDefault::SETTING, value.name()),
+            ),
+            Self::SetAddressRange(range) => asked(
+                Level::PATIENCE,
+                Nothing,
+                format!("settings set {RANGE_SETTING}={}", format_range(*range)),
             ),
             Self::RequireEncryption { on } => {
                 let value = if *on { "on" } else { "off" };

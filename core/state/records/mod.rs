@@ -9,6 +9,7 @@ pub(crate) mod data;
 pub(crate) mod delegated;
 pub(crate) mod deleted_services;
 pub(crate) mod jobs;
+pub(crate) mod names;
 pub(crate) mod nodes;
 pub(crate) mod operations;
 pub(crate) mod part_scope;

@@ -53,6 +53,7 @@ enum Step {
         text: String,
     },
     RemoveUnit,
+    RemoveNames,
     RemoveDropIn(&'static str),
     /// Stop a node that runs in the background, so that systemd can start it instead.
     StopNode {
@@ -69,6 +70,9 @@ impl fmt::Display for Step {
             Self::WriteFile { name, text } => {
                 write!(f, "write {UNIT_DIR}/{name}")?;
                 text.lines().try_for_each(|line| write!(f, "\n    {line}"))
+            }
+            Self::RemoveNames => {
+                write!(f, "remove the names of services from /etc/hosts, the firewall and the routes")
             }
             Self::RemoveUnit => write!(f, "remove {UNIT_DIR}/{UNIT}"),
             Self::RemoveDropIn(name) => write!(f, "remove {UNIT_DIR}/{name}"),
@@ -107,6 +111,10 @@ impl Step {
                 let _ = path.parent().map(fs::remove_dir);
                 Ok(())
             }
+            Self::RemoveNames => tokio::runtime::Builder::new_current_thread()
+                .enable_all()
+                .build()?
+                .block_on(quorate_names::remove_traces()),
             Self::StopNode { dir, pid } => stop_node(dir, *pid),
             Self::Systemctl(arguments) => {
                 let output = Command::new("systemctl").args(*arguments).output();
@@ -314,6 +322,9 @@ pub(super) fn uninstall_unit(global: &GlobalArgs) -> Result<(), ApiError> {
                 .context("the unit is removed, but the node's services may keep running")
                 .map_err(|error| ApiError::from_error(&error))
         })?;
+    }
+    if quorate_names::has_traces() {
+        carry_out(&[Step::RemoveNames], global)?;
     }
     print(&format!("\nits services stop when its lease ends; its data stay in {}\n", dir.display()))
 }

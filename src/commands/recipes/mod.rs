@@ -25,14 +25,14 @@ pub(super) enum Recipe {
     /// Run PostgreSQL with a primary, synchronous replicas and automatic failover
     #[command(after_help = "Examples:
   quorate config put db-password --secret -f password.txt
-  quorate recipe postgres --address 10.0.0.50 | quorate deploy -f - --wait")]
+  quorate recipe postgres | quorate deploy -f - --wait")]
     #[command(mut_arg("name", |arg| arg.required(false).default_value("db")))]
     #[command(mut_arg("port", |arg| arg.required(false).default_value("5432")))]
     Postgres(DatabaseArgs),
     /// Run Redis with a primary, replicas and automatic failover
     #[command(after_help = "Examples:
   quorate config put redis-password --secret -f password.txt
-  quorate recipe redis --address 10.0.0.51 | quorate deploy -f - --wait")]
+  quorate recipe redis | quorate deploy -f - --wait")]
     #[command(mut_arg("name", |arg| arg.required(false).default_value("redis")))]
     #[command(mut_arg("port", |arg| arg.required(false).default_value("6379")))]
     Redis(DatabaseArgs),
@@ -43,7 +43,7 @@ pub(super) struct DatabaseArgs {
     /// The name of the service; its password is the configuration NAME-password
     #[arg(long)]
     name: ServiceName,
-    /// A floating address that follows the primary; may be repeated
+    /// A floating address that follows the primary, for clients outside the cluster; may be repeated
     #[arg(long, value_name = "IP", value_delimiter = ',')]
     address: Vec<IpAddr>,
     /// The port that clients connect to
@@ -94,7 +94,10 @@ fn format_address_line(addresses: &[IpAddr], provider: Option<&str>, holder: &st
 
 fn fill_database(file: &str, args: &DatabaseArgs) -> String {
     file.replace("@NAME@", args.name.as_str())
-        .replace("@ADDRESS@", &format_address_line(&args.address, None, "the primary"))
+        .replace(
+            "@ADDRESS@",
+            &format_address_line(&args.address, None, "the primary, for clients on other machines"),
+        )
         .replace("@PORT@", &args.port.to_string())
         .replace("@REPLICAS@", &args.replicas.to_string())
 }

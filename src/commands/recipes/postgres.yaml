@@ -1,6 +1,7 @@
 # PostgreSQL with one primary and synchronous replicas; see docs/postgresql.md. On each host, and then once:
 #   apt install postgresql && systemctl disable --now postgresql
 #   quorate config put @NAME@-password --secret -f FILE
+# On the cluster's hosts, @NAME@.quorate.internal leads to the primary, and replica.@NAME@.quorate.internal to the replicas.
 name: "@NAME@"
 replicas: @REPLICAS@
 @ADDRESS@

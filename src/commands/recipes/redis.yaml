@@ -1,6 +1,7 @@
 # Redis with one primary and its replicas; see docs/primaries.md. On each host, and then once:
 #   apt install redis-server && systemctl disable --now redis-server
 #   quorate config put @NAME@-password --secret -f FILE
+# On the cluster's hosts, @NAME@.quorate.internal leads to the primary, and replica.@NAME@.quorate.internal to the replicas.
 name: "@NAME@"
 replicas: @REPLICAS@
 @ADDRESS@

@@ -4,8 +4,10 @@ use std::collections::BTreeMap;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use quorate_host::ports::EngineHoldings;
+use quorate_host::lock::lock;
+use quorate_host::ports::{ContainerNetwork, EngineHoldings, RunId};
 use quorate_model::ids::SlotId;
+use quorate_model::names::HostNames;
 use quorate_model::spec::{ServiceSpec, Transport};
 use serde::Deserialize;
 
@@ -30,6 +32,19 @@ struct ListedPort {
 }
 
 impl EngineHoldings for ContainerShared {
+    fn set_host_names(&self, names: &HostNames) {
+        lock(&self.host_names).clone_from(names);
+    }
+
+    fn inspect_network<'a>(
+        &'a self,
+        owner: &'a str,
+        run: &'a RunId,
+    ) -> BoxFuture<'a, Result<Option<ContainerNetwork>, String>> {
+        async move { super::host_names::inspect_network(&*self.reachable_engine().await?, owner, run).await }
+            .boxed()
+    }
+
     fn has_volume<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<bool, String>> {
         async move { has_volume(&*self.reachable_engine().await?, name).await }.boxed()
     }

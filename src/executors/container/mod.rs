@@ -12,6 +12,7 @@ mod events;
 mod exec;
 mod fill_archive;
 mod holdings;
+mod host_names;
 mod image_check;
 mod image_owners;
 mod image_volumes;
@@ -82,6 +83,7 @@ struct ContainerShared {
     sweeper: leftovers::LeftoverSweeper,
     /// Fills take turns, so that services which share a volume do not both fill it.
     fill_turn: tokio::sync::Mutex<()>,
+    host_names: Mutex<quorate_model::names::HostNames>,
     sources: OnceLock<Arc<dyn ImageSources>>,
     /// By the references of each image that is being fetched.
     fetch_turns: Mutex<BTreeMap<Vec<String>, Weak<tokio::sync::Mutex<()>>>>,
@@ -98,6 +100,7 @@ impl ContainerExecutor {
             changes: watch::Sender::new(0),
             sweeper: leftovers::LeftoverSweeper::default(),
             fill_turn: tokio::sync::Mutex::default(),
+            host_names: Mutex::default(),
             sources: OnceLock::new(),
             fetch_turns: Mutex::default(),
         };
@@ -254,6 +257,7 @@ impl ContainerShared {
         let options =
             CreateContainerOptions { name: Some(name.clone()), ..CreateContainerOptions::default() };
         let body = create_request::build_create_body(&reached, start, spec, environment, &volumes);
+        let body = host_names::add_host_names(body, &lock(&self.host_names));
         match reached.docker.create_container(Some(options), body).await {
             Ok(created) => {
                 if !created.warnings.is_empty() {

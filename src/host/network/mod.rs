@@ -14,4 +14,5 @@ pub use floating::{
 };
 pub(crate) use interfaces::{InterfaceAddress, list_interface_addresses, read_link};
 pub use interfaces::{NetworkInterface, list_own_macs};
+pub use netlink::call_netlink;
 pub use probe::ask_network;

@@ -1,4 +1,4 @@
-//! Makes one blocking call to the kernel's routing socket (rtnetlink(7)). The guard has no runtime for anything else.
+//! Makes one blocking call to a netlink socket of the kernel (netlink(7)). The guard has no runtime for anything else.
 
 use std::io;
 
@@ -7,7 +7,9 @@ use netlink_packet_core::{
     NetlinkHeader,
 };
 use rustix::io::retry_on_intr;
-use rustix::net::{AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, recv, send, socket_with};
+use rustix::net::{
+    AddressFamily, Protocol, RecvFlags, SendFlags, SocketFlags, SocketType, recv, send, socket_with,
+};
 
 /// The kernel sends at most this much of a listing at once.
 const MAX_DATAGRAM_BYTES: usize = 32 * 1024;
@@ -17,20 +19,32 @@ const MAX_ATTEMPTS: usize = 8;
 
 /// Sends a request, and returns the bodies of the answers. A change needs the flag `NLM_F_ACK`.
 pub(super) fn call_kernel(kind: u16, flags: u16, body: &dyn Emitable) -> io::Result<Vec<Vec<u8>>> {
+    let mut bytes = vec![0; body.buffer_len()];
+    body.emit(&mut bytes);
+    call_netlink(None, kind, flags, &bytes)
+}
+
+/// The same for an encoded request. Without a protocol, it goes to the routing socket.
+pub fn call_netlink(
+    protocol: Option<Protocol>,
+    kind: u16,
+    flags: u16,
+    body: &[u8],
+) -> io::Result<Vec<Vec<u8>>> {
     let mut header = NetlinkHeader::default();
-    let mut request = vec![0; header.buffer_len() + body.buffer_len()];
+    let mut request = vec![0; header.buffer_len() + body.len()];
     header.length = request.len() as u32;
     header.message_type = kind;
     header.flags = NLM_F_REQUEST | flags;
     header.emit(&mut request);
-    body.emit(&mut request[header.buffer_len()..]);
-    let answer = (0..MAX_ATTEMPTS).find_map(|_| exchange(&request).transpose());
+    request[header.buffer_len()..].copy_from_slice(body);
+    let answer = (0..MAX_ATTEMPTS).find_map(|_| exchange(protocol, &request).transpose());
     answer.unwrap_or_else(|| Err(io::Error::other("the kernel's list changes too quickly to be read")))
 }
 
 /// Returns `None` if a listing changed while it was read. It may then lack an address that is still there.
-fn exchange(request: &[u8]) -> io::Result<Option<Vec<Vec<u8>>>> {
-    let socket = socket_with(AddressFamily::NETLINK, SocketType::RAW, SocketFlags::CLOEXEC, None)?;
+fn exchange(protocol: Option<Protocol>, request: &[u8]) -> io::Result<Option<Vec<Vec<u8>>>> {
+    let socket = socket_with(AddressFamily::NETLINK, SocketType::RAW, SocketFlags::CLOEXEC, protocol)?;
     retry_on_intr(|| send(&socket, request, SendFlags::empty()))?;
     let mut buffer = vec![0_u8; MAX_DATAGRAM_BYTES];
     let mut bodies = Vec::new();

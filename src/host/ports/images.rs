@@ -8,10 +8,11 @@ use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use quorate_model::ids::{NodeId, SlotId};
 use quorate_model::image::WantedImage;
+use quorate_model::names::HostNames;
 use quorate_model::spec::{ServiceSpec, Transport};
 use serde::{Deserialize, Serialize};
 
-use super::PrepareProgress;
+use super::{PrepareProgress, RunId};
 
 /// An image in the format of `docker save`.
 pub type ImageArchive = BoxStream<'static, Result<Bytes, String>>;
@@ -41,8 +42,25 @@ pub enum RegistryLogins {
     All,
 }
 
+/// How a running container is connected.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ContainerNetwork {
+    pub pid: u32,
+    pub address: Option<std::net::Ipv4Addr>,
+    /// The engine's file that the container sees as `/etc/hosts`.
+    pub hosts_file: Option<std::path::PathBuf>,
+}
+
 /// What an engine has besides its images.
 pub trait EngineHoldings: Send + Sync {
+    /// Sets the names of services that new containers get.
+    fn set_host_names(&self, names: &HostNames);
+    /// Returns `None` for a rootless engine.
+    fn inspect_network<'a>(
+        &'a self,
+        owner: &'a str,
+        run: &'a RunId,
+    ) -> BoxFuture<'a, Result<Option<ContainerNetwork>, String>>;
     fn has_volume<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<bool, String>>;
     fn has_network<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<bool, String>>;
     /// Creates the networks of these services' groups, and keeps them until a call omits them. Returns the failures.

@@ -14,7 +14,9 @@ pub use executor::{
     AdmittedRun, CgroupPlacement, EngineFact, EngineLogPiece, EngineRun, EngineRunEnd, EngineRunExit,
     EngineRunStage, Executor, ExecutorError, Guard, PrepareProgress, RunEnvironment, RunId,
 };
-pub use images::{EngineHoldings, HeldImage, ImageArchive, ImageSources, ImageStore, RegistryLogins};
+pub use images::{
+    ContainerNetwork, EngineHoldings, HeldImage, ImageArchive, ImageSources, ImageStore, RegistryLogins,
+};
 pub use instance_logs::{InstanceLogChunk, InstanceLogQuery, InstanceLogStart, LogNote, RunStart};
 pub use raft::{
     InboxError, PeerCall, PeerError, PeerInbox, PeerNetwork, PeerSender, RaftRole, SnapshotJob, StateMachine,

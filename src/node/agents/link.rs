@@ -10,6 +10,7 @@ use quorate_model::disk::DiskTrouble;
 use quorate_model::ids::{ClusterId, Endpoint, LeaseEpoch, NodeId};
 use quorate_model::lease::{LeaseAnswer, LeaseTerms};
 use quorate_model::level::FeatureLevel;
+use quorate_model::names::NameMap;
 use quorate_model::observation::{NodeData, NodeReport};
 use quorate_model::units::WallMs;
 use quorate_proto::cluster::Packet;
@@ -67,6 +68,10 @@ pub(crate) trait LinkEnd: Sync {
     fn exchange_time(&self, _: HostsReport) -> Option<WallMs> {
         None
     }
+    fn wants_names(&self) -> bool {
+        false
+    }
+    fn accept_names(&self, _: &NameMap) {}
     fn disk_trouble(&self) -> Option<DiskTrouble> {
         None
     }
@@ -239,6 +244,7 @@ impl<E: LinkEnd> Link<'_, E> {
             up,
             down: answer.into_inner(),
             part: State::empty(),
+            names: None,
             sent_deleted_data: None,
             unanswered_since: None,
             unheard_since: None,
@@ -266,6 +272,8 @@ struct LinkStream<'s, 'a, E> {
     down: Streaming<Packet>,
     /// The part built from the updates of this stream.
     part: State,
+    /// `None` until this stream has asked for them.
+    names: Option<NameMap>,
     sent_deleted_data: Option<(Arc<NodeData>, FeatureLevel)>,
     /// Since when a heartbeat has waited for its lease, and for any message at all.
     unanswered_since: Option<Instant>,
@@ -364,9 +372,18 @@ impl<E: LinkEnd> LinkStream<'_, '_, E> {
                     self.send(&ToLeader::WallClock(reading))?;
                 }
             }
+            FromLeader::Names(update) => {
+                let names = self.names.get_or_insert_default();
+                names.apply_update(*update);
+                end.accept_names(names);
+            }
             FromLeader::Part(update) => {
                 let nodes = self.part.nodes.hash();
                 update.apply_to(&mut self.part);
+                if self.names.is_none() && self.part.address_range.is_some() && end.wants_names() {
+                    self.names = Some(NameMap::default());
+                    self.send(&ToLeader::WantsNames)?;
+                }
                 return Ok(self.accept_part(nodes));
             }
             _ => {}

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use quorate_host::lock::lock;
 use quorate_host::system::boot_now;
 use quorate_model::lease::LeaseAnswer;
+use quorate_model::names::NameMap;
 use quorate_model::observation::{NodeData, NodeReport};
 use quorate_raft::{RaftStanding, RaftStatus};
 use quorate_state::State;
@@ -102,11 +103,25 @@ impl LinkEnd for OwnEnd {
             return;
         }
         self.published.parts.replace_part(part.clone());
+        if self.wants_names() && part.address_range.is_none() {
+            self.accept_names(&NameMap { as_of: Some(part.current_token()), ..NameMap::default() });
+        }
         if part.nodes.hash() != known.nodes.hash() {
             self.save_addresses(part);
         }
         if part.scope != known.scope {
             self.context.wakeups.control.notify_one();
+        }
+    }
+
+    fn wants_names(&self) -> bool {
+        self.context.names.owns_host
+    }
+
+    fn accept_names(&self, names: &NameMap) {
+        if names.as_of.is_some() {
+            self.context.names.map.send_replace(Arc::new(names.clone()));
+            self.context.names.request_update();
         }
     }
 

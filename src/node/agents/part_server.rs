@@ -1,14 +1,16 @@
 //! The leader's side of an agent's stream. The agent gets its part before each lease, and immediately when it has work
-//! to do. It learns nothing about other agents, so the cost of a stream does not depend on their number.
+//! to do. Unless it asks for the names of services, it learns nothing about other agents, so the cost of a stream does
+//! not depend on their number.
 
 use std::sync::Arc;
 
 use quorate_host::lock::lock;
 use quorate_model::ids::NodeId;
 use quorate_model::level::FeatureLevel;
+use quorate_model::names::NameMap;
 use quorate_model::observation::NodeData;
 use quorate_state::{PartScope, PartUpdate, State};
-use tokio::sync::{Notify, mpsc};
+use tokio::sync::{Notify, mpsc, watch};
 
 use crate::context::NodeContext;
 use crate::leader::host_watch::HostsFeed;
@@ -95,6 +97,25 @@ impl Drop for PartFeed<'_> {
     }
 }
 
+/// The names of services that one agent was sent.
+#[derive(Default)]
+struct NameFeed {
+    /// `None` until the agent asks.
+    maps: Option<watch::Receiver<Arc<NameMap>>>,
+    sent: Arc<NameMap>,
+}
+
+impl NameFeed {
+    async fn next_update(&mut self) -> Option<FromLeader> {
+        let maps = self.maps.as_mut()?;
+        maps.changed().await.ok()?;
+        let map = maps.borrow_and_update().clone();
+        let update = map.changes_since(&self.sent);
+        self.sent = map;
+        Some(FromLeader::Names(Box::new(update)))
+    }
+}
+
 /// Serves an agent that has identified itself, until either end closes the stream.
 pub(crate) async fn serve_agent(
     context: &NodeContext,
@@ -104,6 +125,7 @@ pub(crate) async fn serve_agent(
 ) {
     let mut feed = PartFeed::open(context, &hello.node);
     let mut hosts_feed = HostsFeed::new(level);
+    let mut name_feed = NameFeed::default();
     let (reply, mut answers) = mpsc::channel(2);
     let mut deleted = None::<Arc<NodeData>>;
     let mut is_answered = true;
@@ -116,6 +138,7 @@ pub(crate) async fn serve_agent(
                 is_answered = true;
                 [feed.next_update(false), Some(answer)]
             }
+            Some(update) = name_feed.next_update() => [Some(update), None],
             () = feed.news.notified() => [feed.next_update(false), None],
             message = from.recv() => match message {
                 Some(ToLeader::Heartbeat(report) | ToLeader::TaggedHeartbeat(report)) => {
@@ -142,6 +165,10 @@ pub(crate) async fn serve_agent(
                     lock(&context.node_reports).set_deleted_data(&hello.node, data.clone());
                     context.wakeups.control.notify_one();
                     deleted = Some(data);
+                    continue;
+                }
+                Some(ToLeader::WantsNames) => {
+                    name_feed.maps = Some(context.names.subscribe());
                     continue;
                 }
                 Some(ToLeader::WallClock(reading)) => {

@@ -18,6 +18,7 @@ pub(super) mod leases;
 pub(super) mod listings;
 pub(super) mod local_work;
 pub(super) mod loss_forecasts;
+pub(super) mod names;
 pub(super) mod node_reports;
 pub(super) mod onlookers;
 pub(super) mod peers;
@@ -68,6 +69,7 @@ pub(super) struct NodeContext {
     pub(super) leases: Leases,
     pub(super) leadership: Leadership,
     pub(super) views: Views,
+    pub(super) names: names::NameBoard,
     pub(super) peers: Peers,
     pub(super) wakeups: Wakeups,
     pub(super) disks: disks::Disks,
@@ -224,11 +226,12 @@ impl NodeContext {
         changes
     }
 
-    /// True if a client watches this node's view or a listing, or made a one-off read recently.
+    /// True if a client watches this node's view or a listing, or made a one-off read recently. The host's names count too.
     pub(crate) fn is_watched(&self) -> bool {
         self.views.latest.receiver_count() > 0
             || self.views.onlookers.has_recent_look()
             || !self.views.listings.is_empty()
+            || self.names.is_in_use()
     }
 
     /// Waits briefly for the reports that the leader held back while nobody watched this node.

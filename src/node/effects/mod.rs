@@ -10,7 +10,7 @@ pub(super) mod instance_logs;
 pub(super) mod live_migration;
 pub(super) mod migration_tunnel;
 pub(super) mod prepare_data;
-mod private_ports;
+pub(super) mod private_ports;
 mod restricted_start;
 pub(super) mod stack_volumes;
 pub(super) mod standby_copies;
@@ -136,6 +136,7 @@ async fn execute_effect(context: &Arc<NodeContext>, effect: Effect) -> Result<()
             if let Some(failed) = restricted_start::find_refusal(context, &start).await {
                 return instances()?.start_instance(failed).await;
             }
+            context.names.await_update().await;
             let state_from = start.state_from;
             let Some((start, _turn)) = super::assets::prepare_start(context, start).await else {
                 return Ok(());

@@ -32,7 +32,7 @@ pub(super) fn bind_private_ports(context: &NodeContext, start: StartInstance) ->
 
 /// An address that was missing when the node started, such as that of a tunnel, looked like NAT then. A private address is
 /// never replaced by a public one.
-fn choose_address(advertised: &str, found_at_start: IpAddr) -> IpAddr {
+pub(crate) fn choose_address(advertised: &str, found_at_start: IpAddr) -> IpAddr {
     let Ok(advertised) = advertised.parse::<IpAddr>() else { return found_at_start };
     let would_expose = is_private(advertised) && !is_private(found_at_start);
     if would_expose || UdpSocket::bind((advertised, 0)).is_ok() { advertised } else { found_at_start }

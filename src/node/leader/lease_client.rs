@@ -259,6 +259,7 @@ impl LeaseClient {
                     (report.reports, report.ages, report.waiting) = (Vec::new(), Vec::new(), None);
                 }
                 node_reports.receive_leader_report(&me, *report, now);
+                context.names.request_update();
                 if !is_leader
                     && (context.views.latest.receiver_count() > 0 || !context.views.listings.is_empty())
                 {
@@ -281,7 +282,7 @@ impl LeaseClient {
                     context.accept_hosts_report(report);
                 }
             }
-            FromLeader::Refused(_) | FromLeader::Removed | FromLeader::Part(_) => {}
+            FromLeader::Refused(_) | FromLeader::Removed | FromLeader::Part(_) | FromLeader::Names(_) => {}
         }
     }
 }

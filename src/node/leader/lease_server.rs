@@ -250,7 +250,9 @@ pub(crate) async fn serve_heartbeat_stream(
                 context.wakeups.control.notify_one();
                 continue;
             }
-            ToLeader::ReachRow(_) | ToLeader::Hello(_) | ToLeader::DiskTrouble(_) => return,
+            ToLeader::ReachRow(_) | ToLeader::Hello(_) | ToLeader::DiskTrouble(_) | ToLeader::WantsNames => {
+                return;
+            }
         };
         if let Err(end) = take_heartbeat(&context, (&hello, level), *report, &to).await {
             return drop(to.send(end).await);

@@ -75,6 +75,8 @@ pub enum ToLeader {
     StoredSurveys(#[serde(with = "DataForm::<4>")] Arc<NodeData>),
     /// In place of `Heartbeat`, for a leader that knows level 14.
     TaggedHeartbeat(#[serde(with = "TaggedReportForm")] Box<NodeReport>),
+    /// An agent asks for the names of services. Sent once, and only in a cluster that has them.
+    WantsNames,
 }
 
 impl ToLeader {
@@ -126,6 +128,8 @@ pub enum FromLeader {
         #[serde(serialize_with = "TaggedLeaderReport::serialize", deserialize_with = "read_tagged_report")]
         Box<LeaderReport>,
     ),
+    /// How the names differ from those sent before on this stream. This answers `WantsNames`.
+    Names(Box<quorate_model::names::NameMapUpdate>),
 }
 
 impl FromLeader {

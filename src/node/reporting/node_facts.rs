@@ -109,7 +109,13 @@ impl NodeFactsSync {
             None if is_founding && state.nodes.is_empty() && state.on_isolation != on_isolation => {
                 Some(Command::SetIsolationDefault(on_isolation))
             }
-            None if is_founding => Some(Command::AdmitNode(build_admission(context, facts))),
+            None if is_founding => {
+                let needs_range = state.nodes.is_empty() && state.address_range.is_none();
+                Some(match needs_range.then(quorate_names::choose_range).flatten() {
+                    Some(range) => Command::SetAddressRange(Some(range)),
+                    None => Command::AdmitNode(build_admission(context, facts)),
+                })
+            }
             None => None,
             Some(record) if record.disk != context.this.identity.disk => None,
             Some(record)

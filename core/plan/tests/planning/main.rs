@@ -25,6 +25,7 @@ mod leases;
 mod left_data;
 mod machines;
 mod membership;
+mod names;
 mod operations;
 mod outlook;
 mod preemption;

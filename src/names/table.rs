@@ -1,0 +1,112 @@
+//! The nftables table that translates the addresses of services.
+//!
+//! The table always has the same chains and no sets, and a change replaces only rules. A packet that passes meanwhile
+//! could miss both versions of a replaced hook or set, and its connection would be refused.
+
+use std::collections::BTreeSet;
+
+use quorate_host::network::call_netlink;
+use quorate_model::names::{AddressRange, Translations};
+use rustix::net::netlink::NETFILTER;
+
+use crate::messages::{NETFILTER_HEADER, push_attribute, read_attribute, run_tool};
+
+/// The last bits of an address choose one of these chains, so that a new connection passes few rules.
+const BUCKETS: u32 = 32;
+/// Patterns cover the first connection of a container whose network has only just been made.
+const ENGINE_BRIDGES: [&str; 4] = ["docker0", "br-*", "podman*", "cni-podman*"];
+/// The translation comes before that of the engines, which have the priorities -100 and 100.
+const HOOKS: [(&str, &str); 5] = [
+    ("from_host", "nat hook output priority -110"),
+    ("from_containers", "nat hook prerouting priority -110"),
+    ("source", "nat hook postrouting priority 90"),
+    ("rest_of_host", "filter hook output priority -5"),
+    ("rest_of_containers", "filter hook forward priority -5"),
+];
+// From linux/netfilter/nf_tables.h.
+const GET_TABLE: u16 = 0x0a01;
+const GET_GENERATION: u16 = 0x0a10;
+const TABLE_NAME: u16 = 1;
+const GENERATION_ID: u16 = 1;
+
+/// True for a bridge such as `br-lan`, which only looks like one of Docker's.
+fn is_lookalike(interface: &str) -> bool {
+    interface
+        .strip_prefix("br-")
+        .is_some_and(|id| id.len() != 12 || !id.bytes().all(|byte| byte.is_ascii_hexdigit()))
+}
+
+fn can_be_quoted(interface: &str) -> bool {
+    !interface.contains(['"', '*', '\\'])
+}
+
+/// `bridges` are those of this node's containers, and `interfaces` all that the host routes to.
+pub(crate) fn write_rules(
+    range: AddressRange,
+    translations: &Translations,
+    bridges: &BTreeSet<&str>,
+    interfaces: &BTreeSet<&str>,
+) -> String {
+    let mut lines = vec!["add table ip quorate".to_owned()];
+    lines.extend(HOOKS.map(|(chain, hook)| format!("add chain ip quorate {chain} {{ type {hook}; }}")));
+    lines.push("add chain ip quorate services".to_owned());
+    lines.extend((0..BUCKETS).map(|bucket| format!("add chain ip quorate services_{bucket}")));
+    lines.push("flush table ip quorate".to_owned());
+    let mut add = |rule: String| lines.push(format!("add rule ip quorate {rule}"));
+    add(format!("from_host ip daddr {range} goto services"));
+    add(format!("from_containers ip daddr != {range} return"));
+    for other in interfaces.difference(bridges).filter(|name| is_lookalike(name) && can_be_quoted(name)) {
+        add(format!("from_containers iifname \"{other}\" return"));
+    }
+    for bridge in bridges.iter().copied().filter(|name| can_be_quoted(name)).chain(ENGINE_BRIDGES) {
+        add(format!("from_containers iifname \"{bridge}\" goto services"));
+    }
+    // The answer has to return through this host, and a provider drops packets with a container's address.
+    add(format!("source ct original ip daddr {range} oifname != \"lo\" masquerade"));
+    for chain in ["rest_of_host", "rest_of_containers"] {
+        add(format!("{chain} ip daddr != {range} return"));
+        // A late packet of a sound connection is not translated, and a reset would end that connection.
+        add(format!("{chain} ct state invalid drop"));
+        add(format!("{chain} meta l4proto tcp reject with tcp reset"));
+        add(format!("{chain} reject"));
+    }
+    for bucket in 0..BUCKETS {
+        add(format!("services ip daddr & 0.0.0.{} == 0.0.0.{bucket} goto services_{bucket}", BUCKETS - 1));
+    }
+    for ((transport, dialled), targets) in &translations.targets {
+        let address = dialled.ip();
+        let head = format!(
+            "services_{} ip daddr {address} {transport} dport {}",
+            address.to_bits() % BUCKETS,
+            dialled.port()
+        );
+        for (index, target) in targets.iter().enumerate() {
+            add(match targets.len() - index {
+                1 => format!("{head} dnat to {target}"),
+                left => format!("{head} numgen random mod {left} == 0 dnat to {target}"),
+            });
+        }
+    }
+    lines.join("\n") + "\n"
+}
+
+/// The kernel applies all of the text or none of it.
+pub(crate) async fn load_rules(text: String) -> anyhow::Result<()> {
+    run_tool("nft", &["-f", "-"], text).await.map(drop)
+}
+
+/// A number that every change of any table raises by one.
+pub(crate) fn read_generation() -> Option<u32> {
+    let answers = call_netlink(Some(NETFILTER), GET_GENERATION, 0, &NETFILTER_HEADER).ok()?;
+    read_attribute(answers.first()?.get(NETFILTER_HEADER.len()..)?, &[GENERATION_ID]).map(u32::from_be_bytes)
+}
+
+pub(crate) fn has_table() -> bool {
+    let mut request = NETFILTER_HEADER.to_vec();
+    push_attribute(&mut request, TABLE_NAME, b"quorate\0");
+    call_netlink(Some(NETFILTER), GET_TABLE, 0, &request).is_ok()
+}
+
+pub(crate) async fn remove_table() -> anyhow::Result<()> {
+    if has_table() { load_rules("delete table ip quorate\n".to_owned()).await } else { Ok(()) }
+}

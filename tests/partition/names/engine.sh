@@ -1,0 +1,31 @@
+#!/usr/bin/env bash
+# Starts ufw and a container engine on a host of host.sh, and loads the image `tools`: engine.sh docker|podman [OPTION..]
+set -euo pipefail
+[ "$(findmnt -n -o SOURCE /etc)" = etc ]
+engine=$1
+shift
+sed -i 's/^IPT_SYSCTL=.*//' /etc/default/ufw
+ufw logging off
+ufw allow from 10.61.0.0/16
+ufw route allow from 10.61.0.0/16
+ufw --force enable
+if [ "$engine" = docker ]; then
+  echo '{}' >/run/daemon.json
+  setsid dockerd --config-file /run/daemon.json "$@" &>/run/engine.log &
+else
+  mkdir -p /run/podman
+  printf '%s\n' '[containers]' 'default_ulimits = ["nofile=1024:1024", "nproc=1024:1024"]' \
+    '[engine]' 'runtime = "runc"' 'cgroup_manager = "cgroupfs"' 'events_logger = "file"' 'lock_type = "file"' \
+    >/etc/containers/containers.conf
+  setsid podman system service --time 0 unix:///run/podman/podman.sock &>/run/engine.log &
+fi
+timeout 60 sh -c "until $engine info; do sleep 0.2; done" &>/dev/null || { cat /run/engine.log; exit 1; }
+
+root=/run/image psql=/usr/lib/postgresql/15/bin/psql
+mkdir -p "$root"/{bin,etc,www}
+cp /bin/busybox "$psql" "$root/bin/"
+cp /etc/passwd "$root/etc/"
+ldd "$psql" | grep -o '/[^ ]*' | xargs cp --parents --dereference --target-directory "$root"
+chroot "$root" /bin/busybox --install -s /bin
+head -c 2000000 /dev/zero >"$root/www/index.html"
+tar -C "$root" -c . | "$engine" import --change 'ENV PATH=/bin' - localhost/tools:1

@@ -1,0 +1,7 @@
+//! The names of services, on hosts that each have their own firewall, /etc and container engine.
+
+mod benchmark;
+mod containers;
+mod installed;
+mod named_hosts;
+mod processes;

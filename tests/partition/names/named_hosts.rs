@@ -1,0 +1,104 @@
+//! A cluster whose nodes own their hosts.
+
+use std::os::unix::fs::PermissionsExt;
+use std::process::Command;
+
+use quorate_rig::parts::require;
+use quorate_rig::wait::await_some;
+use rustix::process::{Pid, Signal, kill_process};
+use serde_json::Value;
+
+use crate::partition::hosts::Host;
+use crate::partition::rig::Cluster;
+
+const SCRIPTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/partition/names");
+
+pub struct NamedHosts {
+    pub cluster: Cluster,
+    /// The program of the hosts' container engine, once the nodes run with one.
+    engine: Option<&'static str>,
+}
+
+impl NamedHosts {
+    pub fn prepared(count: usize) -> Self {
+        require("names", std::fs::exists("/bin/busybox").unwrap());
+        let mut cluster = Cluster::prepared(count);
+        std::fs::set_permissions(cluster.dir.path(), PermissionsExt::from_mode(0o711)).unwrap();
+        cluster.equip(|cluster, at| {
+            let mut command = Command::new(format!("{SCRIPTS}/host.sh"));
+            command.arg(cluster.dir.path().join(format!("host-{at}")));
+            let holder = cluster.lab.within(at, || command.spawn()).unwrap();
+            await_some("the host has its own files", || {
+                let program = std::fs::read_to_string(format!("/proc/{}/comm", holder.id())).unwrap();
+                if program.trim() == "sleep" { Ok(()) } else { Err(program) }
+            });
+            cluster.edit_file(at, |file| file.replace("service: {", "service: {names: true, "));
+            Host::OwnFiles(holder)
+        });
+        Self { cluster, engine: None }
+    }
+
+    /// Three hosts behind ufw.
+    pub fn with_engine(engine: &'static str, options: &str) -> Self {
+        require("ufw", std::fs::exists("/usr/sbin/ufw").unwrap());
+        let mut hosts = Self::prepared(3);
+        for at in 0..3 {
+            hosts.shell(at, &format!("{SCRIPTS}/engine.sh {engine} {options}")).unwrap();
+        }
+        hosts.cluster.form();
+        hosts.engine = Some(engine);
+        hosts
+    }
+
+    pub fn shell(&self, at: usize, line: &str) -> Result<String, String> {
+        let mut command = self.cluster.host(at).command("sh");
+        command.env_clear().env("PATH", std::env::var_os("PATH").unwrap());
+        let output = command.args(["-ec", line]).output().unwrap();
+        let said = String::from_utf8_lossy(&output.stdout).trim().to_owned();
+        if output.status.success() { Ok(said) } else { Err(said + &String::from_utf8_lossy(&output.stderr)) }
+    }
+
+    #[track_caller]
+    pub fn await_output(&self, at: usize, line: &str, wanted: &str) {
+        await_some(&format!("`{line}` on host {at} prints {wanted:?}"), || {
+            let said = self.shell(at, line)?;
+            if said == wanted { Ok(()) } else { Err(said) }
+        });
+    }
+
+    pub fn write_file(&self, name: &str, text: &str) -> String {
+        let file = self.cluster.dir.path().join(name);
+        std::fs::write(&file, text).unwrap();
+        file.to_str().unwrap().to_owned()
+    }
+
+    #[track_caller]
+    pub fn deploy(&self, services: &[Value]) {
+        let text = Vec::from_iter(services.iter().map(Value::to_string)).join("\n---\n");
+        self.cluster.done(0, &["deploy", "--wait", "-f", &self.write_file("services.yaml", &text)]);
+    }
+
+    /// Looks a service up as the host's programs do.
+    pub fn resolve(&self, at: usize, service: &str) -> std::net::Ipv4Addr {
+        let found = await_some("the name is known", || {
+            self.shell(at, &format!("getent hosts {service}.quorate.internal"))
+        });
+        found.split_whitespace().next().unwrap().parse().unwrap()
+    }
+
+    pub fn kill_node(&mut self, at: usize) {
+        kill_process(Pid::from_raw(self.cluster.pid(at).cast_signed()).unwrap(), Signal::KILL).unwrap();
+        self.cluster.buried(at);
+    }
+}
+
+impl Drop for NamedHosts {
+    /// A container has a network of its own, so it would outlive its host.
+    fn drop(&mut self) {
+        let Some(engine) = self.engine else { return };
+        for at in 0..3 {
+            self.kill_node(at);
+            drop(self.shell(at, &format!("{engine} ps -aq | xargs -r {engine} rm -f")));
+        }
+    }
+}
