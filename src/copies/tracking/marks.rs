@@ -17,11 +17,13 @@ const TAG: &[u8; 4] = b"page";
 /// A page beyond the end of the file has zeros.
 pub(super) type PageHashes = [[u8; 8]; PAGES_PER_BLOCK];
 
-/// GMAC, used as a universal hash. It is many times faster than SHA-256. A service cannot aim at a collision, because
+/// GMAC, used as a universal hash. A service cannot aim at a collision, because
 /// it sees neither the key nor a hash; for the same reason the nonce may stay the same.
 pub(super) struct PageHasher {
     pub(super) seed: [u8; 8],
     key: LessSafeKey,
+    /// What turns the tag of an encrypted page into its hash.
+    correction: u64,
 }
 
 impl PageHasher {
@@ -30,12 +32,26 @@ impl PageHasher {
     }
 
     fn of_seed(seed: [u8; 8]) -> Option<Self> {
-        Some(Self { seed, key: LessSafeKey::new(UnboundKey::new(&AES_256_GCM, &Sha256::digest(seed)).ok()?) })
+        let key = LessSafeKey::new(UnboundKey::new(&AES_256_GCM, &Sha256::digest(seed)).ok()?);
+        let mut hasher = Self { seed, key, correction: 0 };
+        let zeros = [0; PAGE_BYTES as usize];
+        hasher.correction =
+            u64::from_le_bytes(hasher.seal(&zeros, &mut [])) ^ u64::from_le_bytes(hasher.hash(&zeros));
+        Some(hasher)
     }
 
-    pub(super) fn hash<const BYTES: usize>(&self, bytes: &[u8]) -> [u8; BYTES] {
+    /// ring authenticates plain data 16 bytes at a time, and is much faster if it encrypts them too. GCM is linear, so
+    /// for one key, nonce and length the two tags differ by a constant.
+    pub(super) fn hash(&self, page: &[u8]) -> [u8; 8] {
+        if page.len() != PAGE_BYTES as usize {
+            return self.seal(page, &mut []);
+        }
+        (u64::from_le_bytes(self.seal(&[], &mut page.to_vec())) ^ self.correction).to_le_bytes()
+    }
+
+    fn seal<const BYTES: usize>(&self, plain: &[u8], encrypted: &mut [u8]) -> [u8; BYTES] {
         let nonce = Nonce::assume_unique_for_key([0; 12]);
-        let Ok(tag) = self.key.seal_in_place_separate_tag(nonce, Aad::from(bytes), &mut []) else {
+        let Ok(tag) = self.key.seal_in_place_separate_tag(nonce, Aad::from(plain), encrypted) else {
             unreachable!("a page is far below the limit of GCM")
         };
         let mut hash = [0; BYTES];
@@ -48,7 +64,7 @@ impl PageHasher {
         mark[..4].copy_from_slice(TAG);
         mark[4..12].copy_from_slice(&self.seed);
         mark[12..16].copy_from_slice(&version.to_le_bytes());
-        mark[16..].copy_from_slice(&self.hash::<16>(pages.as_flattened()));
+        mark[16..].copy_from_slice(&self.seal::<16>(pages.as_flattened(), &mut []));
         mark
     }
 
@@ -77,4 +93,18 @@ pub(crate) fn is_mark_of(mark: &BlockMark, block: &[u8]) -> bool {
 /// True if a manifest's entry, which is a mark or a SHA-256, stands for these contents.
 pub(crate) fn fits_block(entry: &BlockMark, block: &[u8]) -> bool {
     if entry.starts_with(TAG) { is_mark_of(entry, block) } else { Sha256::digest(block)[..] == entry[..] }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_hash_of_a_page_is_its_gmac_as_in_stored_marks() {
+        let hasher = PageHasher::draw().unwrap();
+        let page: Vec<u8> = (0..PAGE_BYTES).map(|at| (at % 251) as u8).collect();
+        for bytes in [&page[..], &page[1..]] {
+            assert_eq!(hasher.hash(bytes), hasher.seal::<8>(bytes, &mut []));
+        }
+    }
 }
