@@ -23,6 +23,8 @@ pub enum CopyPurpose {
 pub struct FreezeOverrun {
     pub(crate) needed: Millis,
     pub(crate) largest: Option<(u64, PathBuf)>,
+    /// True if `largest` counts only the changes, because the trace has spared reading the rest.
+    pub(crate) is_traced: bool,
     /// Why unchanged entries had to be checked too.
     pub(crate) full_walk: Option<String>,
     pub(crate) untraced: Option<Untraced>,
@@ -32,7 +34,11 @@ impl fmt::Display for FreezeOverrun {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "reading the changed files takes {} ms", self.needed.0)?;
         if let Some((bytes, path)) = &self.largest {
-            write!(f, ", and the largest is {} with {} MiB", show_path(path), bytes.div_ceil(1 << 20))?;
+            if self.is_traced {
+                write!(f, ", and {} has the most changes, {} KiB", show_path(path), bytes.div_ceil(1 << 10))?;
+            } else {
+                write!(f, ", and the largest is {} with {} MiB", show_path(path), bytes.div_ceil(1 << 20))?;
+            }
         }
         if let Some(why) = &self.untraced {
             write!(f, "; large files are read in full, because {why}")?;
@@ -124,7 +130,13 @@ mod tests {
 
     #[test]
     fn overruns_are_repeated_ever_more_rarely_until_the_pause_changes() {
-        let overrun = FreezeOverrun { needed: Millis(1_200), largest: None, full_walk: None, untraced: None };
+        let overrun = FreezeOverrun {
+            needed: Millis(1_200),
+            largest: None,
+            is_traced: false,
+            full_walk: None,
+            untraced: None,
+        };
         let pause = Millis(200);
         assert!(overrun.explain(CopyPurpose::Standby, pause).contains("state.pause from 200ms to 3s"));
         assert!(overrun.explain(CopyPurpose::Standby, Millis(3_000)).starts_with("freezing the instance"));

@@ -29,7 +29,8 @@ use crate::reader::{PassOptions, StateReader};
 use crate::scope::WalkScope;
 use crate::spool::StepSpool;
 use crate::stamps::{FileStamp, FileTime, earliest_next_time, latest_past_time};
-use crate::tracking::sender::Comparison;
+use crate::steps::TreeStep;
+use crate::tracking::sender::{Comparison, TrackedFiles};
 use crate::tree_search::has_bytes;
 use crate::walk::{CopySource, WalkPurpose};
 use crate::watcher::{FolderWatcher, WatchGap};
@@ -186,9 +187,14 @@ impl SecondPass<'_> {
         let is_in_time = || thaw_at.is_none_or(|at| boot_now() < at);
         let began = boot_now();
         let mut tally = ReadTally::default();
+        let mut changes = ReadTally::default();
+        let gaps = self.source.tracked.as_ref().map(TrackedFiles::count_gaps);
         // The guard thaws by its own timer. The walk continues after that only to measure which pause would do.
         self.source.walk(&(self.open)()?, WalkPurpose::HashesOnly, scope, &mut |step| {
             tally.add_step(&step);
+            if !matches!(step, TreeStep::Kept(_)) {
+                changes.add_step(&step);
+            }
             if is_in_time() { self.spool.add_step(&step) } else { Ok(()) }
         })?;
         if is_in_time() {
@@ -199,9 +205,12 @@ impl SecondPass<'_> {
             format!("all {entries} entries of the state folder have to be checked, because {why}")
         });
         let untraced = self.source.tracked.as_ref().and_then(|tracked| tracked.obstacle.clone());
+        let has_gap = self.source.tracked.as_ref().map(TrackedFiles::count_gaps) > gaps;
+        let is_traced = self.source.relies_on_trace() && untraced.is_none() && !has_gap;
         Err(FreezeOverrun {
             needed: boot_now().duration_since(began),
-            largest: tally.largest,
+            largest: if is_traced { changes.largest } else { tally.largest },
+            is_traced,
             full_walk,
             untraced,
         }

@@ -97,6 +97,11 @@ impl TrackedFiles {
         !self.traced.is_empty()
     }
 
+    /// How often the traced files had to be read in full.
+    pub(crate) fn count_gaps(&self) -> u64 {
+        self.traced.values().map(|traced| traced.gaps).sum()
+    }
+
     /// The files that have to be compared in full before the copy counts.
     pub(crate) fn list_new_leaves(&self) -> impl Iterator<Item = LeafId> {
         self.traced.keys().copied().filter(|leaf| self.new_leaves.contains(leaf))
