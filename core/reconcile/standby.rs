@@ -11,6 +11,10 @@ use quorate_state::{DataHome, State};
 /// The longest time between two copies of a folder that grows quickly.
 const EVERY_WHILE_GROWING: Millis = Millis(5_000);
 
+/// About how fast a busy host copies a folder on its own disk.
+const REFILL_BYTES_PER_MS: u64 = 50_000;
+const LONGEST_REFILL_DELAY: Millis = Millis(30_000);
+
 /// How the size of a folder has changed between its last two copies.
 ///
 /// A database that is creating its first files often cannot start from them, and the first copy is made at just that
@@ -89,6 +93,15 @@ impl<'a> StandbyRules<'a> {
         let age =
             held.filter(|held| held.generation == home.generation).and_then(|held| self.measure_age(held));
         age.is_none_or(|age| age >= every).then_some(StandbyStep::Refresh(home))
+    }
+
+    /// When copies may resume after a move has taken the spare folder. The next one has to fill a new spare, which
+    /// competes with the stopped instance for the disk and is useless if the move succeeds. So it waits for about as long
+    /// as that would take, but uses up at most half of the loss that is allowed.
+    pub fn schedule_refill(self, slot: &SlotId, held: &StandbyRecord) -> BootMs {
+        let allowed = self.state.standby_policy(slot).map_or(0, |policy| policy.overdue_after().0 / 2);
+        let left = self.measure_age(held).map_or(0, |age| allowed.saturating_sub(age.0));
+        self.now + Millis((held.bytes / REFILL_BYTES_PER_MS).min(left)).min(LONGEST_REFILL_DELAY)
     }
 
     /// The record that a copy gets if the node asks for it now.

@@ -1,6 +1,7 @@
 //! Writes the contents of one file of a draft, over those that an earlier pass left.
 
 use std::fs::File;
+use std::os::fd::AsRawFd;
 use std::os::unix::fs::FileExt;
 
 use anyhow::{Context, ensure};
@@ -9,6 +10,15 @@ use rustix::io::Errno;
 
 /// A large file is synced after this many bytes. Raft's log is on the same disk, and would wait behind one large sync.
 const SYNC_BYTES: u64 = 8 << 20;
+/// The disk begins to write after this many bytes, so that it works while the next ones arrive.
+const WRITE_BACK_BYTES: u64 = 1 << 20;
+
+/// Does not wait. The next sync reports any error.
+#[expect(unsafe_code, reason = "rustix does not wrap this system call")]
+fn start_write_back(file: &File) {
+    // SAFETY: the call takes only numbers.
+    unsafe { libc::sync_file_range(file.as_raw_fd(), 0, 0, libc::SYNC_FILE_RANGE_WRITE) };
+}
 
 pub(crate) struct DraftFile {
     file: File,
@@ -44,6 +54,8 @@ impl DraftFile {
         if self.unsynced_bytes >= SYNC_BYTES {
             self.file.sync_data()?;
             self.unsynced_bytes = 0;
+        } else if self.unsynced_bytes % WRITE_BACK_BYTES < bytes.len() as u64 {
+            start_write_back(&self.file);
         }
         Ok(())
     }

@@ -336,7 +336,9 @@ pub(super) async fn stage_spare(
     };
     timeout(STALL_TIMEOUT, idle).await.ok()?;
     let stage = move || {
-        drop(standby.store.find_copy()?);
+        let held = standby.store.find_copy().map(|copy| copy.record)?;
+        let refill_at = rules_now(&context, &context.applied_state()).schedule_refill(&slot, &held);
+        lock(&standby.attempts).retry_at = refill_at;
         let staging = open_staging(&context.local_work.layout).ok()?;
         let spare = standby.store.open_spare().ok()?;
         spare.move_to(&staging, &operation.to_string()).ok()
