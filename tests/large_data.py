@@ -156,18 +156,20 @@ def measure_copies() -> float:
     failures = re.findall("cannot update the standby copy.*", (WORK / "n3/quorate.log").read_text())
     report(f"{skipped + len(sent)} copies; failures: {failures}", not failures)
     report(f"freezes: median {median(freezes)} ms, longest {max(freezes)} ms", median(freezes) < 50)
-    report(f"{len(sent)} copies in {SECONDS} s: median {median(took)} ms, longest {max(took)} ms", max(took) < 5000)
+    is_on_time = max(took) < 5000 and len(sent) >= SECONDS // 5 - 1
+    report(f"{len(sent)} copies in {SECONDS} s: median {median(took)} ms, longest {max(took)} ms", is_on_time)
     report(f"{sum(sent) >> 20} MiB sent for {written >> 20} MiB written", sum(sent) <= 3 * written)
     report(f"{beside:.0f} commits a second, and {alone:.0f} without copies", beside >= 0.85 * alone)
     return median(took) / 1000
 
 
 def measure_move() -> None:
-    # The source must not become the next standby, which would take twice the room again.
-    quorate("cordon", "n2")
     quorate("migrate", "db/0", "--to", "n3", "--wait")
+    # The source must not become the next standby, which would take twice the room again.
+    deploy()
     gap = float((WORK / "started").read_text()) - float((WORK / "stopped").read_text())
-    report(f"a move adds {gap:.2f} s to MariaDB's own stop and start", gap <= 1)
+    last = list_logged("n3", "pass=2 bytes")[-1]
+    report(f"a move adds {gap:.2f} s to MariaDB's own stop and start, for {last >> 20} MiB", gap <= 1)
     check_database("the moved database")
     wait_for("the source is compared", lambda: not list((WORK / "n2/unchecked-moves").iterdir()), 3600)
     report("the source of the move passed its comparison", not (WORK / "n2/missed-write").exists())
