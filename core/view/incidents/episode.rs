@@ -1,8 +1,9 @@
 //! One problem as a node records it, with what is needed to find its cause later.
 
+use quorate_model::event_kinds::{EventKind, EventSubject};
 use quorate_model::ids::{NodeId, ServiceName};
 use quorate_model::observation::ExitKind;
-use quorate_model::units::WallMs;
+use quorate_model::units::{Millis, WallMs};
 use quorate_state::event::Severity;
 use serde::{Deserialize, Serialize};
 
@@ -13,6 +14,7 @@ use crate::model::{ClusterView, InstanceState, ServiceView};
 use crate::problem::{Problem, ProblemKind, ProblemSubject};
 use crate::wording::{join_some, join_with_and};
 
+const RECENT_EXIT: Millis = Millis(5_000);
 const MAX_HOSTS: usize = 8;
 const MAX_RELATED: usize = 3;
 
@@ -97,6 +99,18 @@ pub(super) fn begin_episode(view: &ClusterView, problem: &Problem) -> Episode {
     }
 }
 
+/// A primary that exits is replaced at once, so only an event tells of it.
+fn describe_failure<'a>(view: &'a ClusterView, service: &'a ServiceView) -> Option<&'a str> {
+    let exit = view.events.iter().find(|event| {
+        view.at.duration_since(event.at) < RECENT_EXIT
+            && event.kind() == EventKind::RunEnded
+            && event.level >= Severity::Warning
+            && matches!(&event.subject, EventSubject::Slot(slot) if slot.service == service.name)
+    });
+    let failed = list_instances(view, &service.name).find(|it| it.state == InstanceState::Failed);
+    failed.map(|it| it.why.verdict.as_str()).or(exit.map(|event| event.text.as_str()))
+}
+
 pub(super) fn begin_service_episode(view: &ClusterView, problem: &Problem, service: &ServiceView) -> Episode {
     let related = service.spec.stack_owner().into_iter().chain(service.relations.own.required());
     let mut episode = Episode {
@@ -107,10 +121,10 @@ pub(super) fn begin_service_episode(view: &ClusterView, problem: &Problem, servi
         ..begin_episode(view, problem)
     };
     // The service's own sentence begins with a count of instances, which would push the cause out of a list.
-    if matches!(problem.kind, ProblemKind::Down | ProblemKind::Degraded)
-        && let Some(failed) = list_instances(view, &service.name).find(|it| it.state == InstanceState::Failed)
+    if matches!(problem.kind, ProblemKind::Down | ProblemKind::Degraded | ProblemKind::NoWrites)
+        && let Some(failure) = describe_failure(view, service)
     {
-        episode.cause = word_for_record(view, &failed.why.verdict);
+        episode.cause = word_for_record(view, failure);
     }
     // An exit code seldom says why.
     if matches!(problem.kind, ProblemKind::Down | ProblemKind::Degraded | ProblemKind::RepeatedExits)

@@ -297,7 +297,9 @@ impl TroubleRecord {
         for (position, known) in self.episodes.iter_mut().enumerate() {
             if known.is_open && !lasting.contains(&position) {
                 known.is_open = false;
-                known.span.until = self.until.min(known.span.until + MAX_OVERHANG);
+                if !known.is_reminder() {
+                    known.span.until = self.until.min(known.span.until + MAX_OVERHANG);
+                }
                 has_changed = true;
             }
         }
