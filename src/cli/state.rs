@@ -254,7 +254,9 @@ fn instance_text(view: &ClusterView, data: &DataView) -> String {
     let lines =
         wait.chain(describe_data(data, view.at)).chain([format!("state.max_loss is {}", data.max_loss)]);
     let progress = data.standbys.iter().filter_map(|standby| {
-        Some(format!("{} has received {} % of its first copy", standby.node, standby.first_copy_percent?))
+        let percent = standby.first_copy_percent?;
+        let rest = if percent < 100 { "" } else { ", which counts once it has caught up and been checked" };
+        Some(format!("{} has received {percent} % of its first copy{rest}", standby.node))
     });
     let freeze =
         data.freeze_ms.map(|span| format!("its latest copy or backup froze it for about {} ms", span.0));

@@ -61,6 +61,8 @@ impl FreezeOverrun {
             format!(
                 "freezing the instance took most of {pause}, probably because the host or its disk is busy"
             )
+        } else if self.needed < pause {
+            format!("{self}; freezing the instance took the rest of {pause}")
         } else {
             self.to_string()
         };
