@@ -13,7 +13,7 @@ use sha2::{Digest as _, Sha256};
 
 use crate::index::BlockHashes;
 use crate::steps::{StepSink, TreeStep};
-use crate::tracking::marks::is_mark_of;
+use crate::tracking::marks::{is_mark_of, list_page_entries};
 
 /// Files are compared in blocks of this size.
 pub(crate) const BLOCK_BYTES: u64 = 1 << 20;
@@ -29,6 +29,8 @@ pub(crate) enum BlockUse {
     LastPass,
     /// The hashes go into a manifest.
     Manifest,
+    /// Like `Manifest`, with the hashes of the pages too.
+    Pages,
 }
 
 /// Reads files, one after another.
@@ -70,6 +72,9 @@ impl BlockReader {
                     .filter(|known| is_mark_of(known, block))
                     .unwrap_or_else(|| Sha256::digest(block).into());
                 hashes.push((at, hash));
+                if purpose == BlockUse::Pages {
+                    hashes.extend(list_page_entries(at, block));
+                }
                 is_kept = known == Some(hash);
             }
             if is_kept {

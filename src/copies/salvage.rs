@@ -11,18 +11,22 @@ use bytes::Bytes;
 use quorate_host::beneath::{OpenFolder, file_type};
 use rustix::fs::{FileType, syncfs};
 
-use crate::blocks::{BlockReader, BlockUse};
+use crate::blocks::{BLOCK_BYTES, BlockReader, BlockUse};
 use crate::index::{CopyIndex, ROOT};
 use crate::manifest::encode_manifest;
 use crate::pace::Pace;
 use crate::protocol::CopyFormat;
 use crate::steps::LeafKind;
 
+/// So much of a draft gets the hashes of its pages, which take 44 MiB. The rest is compared block by block.
+const PAGED_BYTES: u64 = 64 << 30;
+
 /// Keeps the folders and one name of each file, removes all other entries, and returns the manifest.
 pub(crate) fn salvage_draft(draft: &OpenFolder) -> anyhow::Result<Bytes> {
     let mut index = CopyIndex::default();
     let mut folders = HashMap::from([(PathBuf::new(), ROOT)]);
     let mut blocks = BlockReader::default();
+    let mut budget = PAGED_BYTES;
     let mut pace = Pace::begin();
     draft.visit_tree(|parent, path, stat| {
         let name = path.file_name().unwrap_or_default();
@@ -36,8 +40,14 @@ pub(crate) fn salvage_draft(draft: &OpenFolder) -> anyhow::Result<Bytes> {
             FileType::RegularFile if stat.st_nlink == 1 => {
                 let leaf = index.add_leaf(folder, name.into(), LeafKind::File);
                 let size = stat.st_size.cast_unsigned();
+                let purpose = if (BLOCK_BYTES..budget).contains(&size) {
+                    budget -= size;
+                    BlockUse::Pages
+                } else {
+                    BlockUse::Manifest
+                };
                 index.leaves[leaf].blocks =
-                    blocks.send_file(&parent.open_file(name)?, size, &[], BlockUse::Manifest, &mut |_| {
+                    blocks.send_file(&parent.open_file(name)?, size, &[], purpose, &mut |_| {
                         pace.rest();
                         Ok(())
                     })?;

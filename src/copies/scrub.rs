@@ -28,6 +28,8 @@ pub(crate) fn scrub_folder(
     let Some(index) = decode_manifest(manifest, None, CopyFormat::Steps) else { return Ok(0) };
     let leaves = index.leaves.iter().enumerate();
     let blocks = leaves.flat_map(|(id, leaf)| leaf.blocks.iter().map(move |block| (id, block)));
+    // The other entries hold the hashes of pages.
+    let blocks = blocks.filter(|(_, block)| block.0.is_multiple_of(BLOCK_BYTES));
     let mut buffer = Vec::new();
     for (number, (leaf, (offset, hash))) in blocks.enumerate().skip(first) {
         if budget == 0 {

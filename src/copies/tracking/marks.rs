@@ -3,12 +3,15 @@
 //! A mark takes the place of a block's SHA-256. It names a ledger and a version of the block, from which that ledger
 //! knows the pages that have changed since. Any other reader can still check whether a whole block fits the mark.
 //! Earlier releases take it for the hash of other contents, and send the block.
+//!
+//! An interrupted first copy has no marks, and by the next attempt a busy file has changed in nearly every block. So its
+//! manifest also has the hashes of the pages. They follow their block, in entries at offsets where no block begins.
 
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
 use ring::rand::{SystemRandom, generate};
 use sha2::{Digest as _, Sha256};
 
-use super::pages::{PAGE_BYTES, PAGES_PER_BLOCK};
+use super::pages::{PAGE_BYTES, PAGES_PER_BLOCK, PageMask};
 
 /// This tag, 8 bytes of the ledger's seed, 4 of the version, and 16 of a hash over the hashes of the pages.
 pub(crate) type BlockMark = [u8; 32];
@@ -49,6 +52,14 @@ impl PageHasher {
         (u64::from_le_bytes(self.seal(&[], &mut page.to_vec())) ^ self.correction).to_le_bytes()
     }
 
+    fn hash_pages(&self, block: &[u8]) -> PageHashes {
+        let mut hashes = [[0; 8]; PAGES_PER_BLOCK];
+        for (hash, page) in hashes.iter_mut().zip(block.chunks(PAGE_BYTES as usize)) {
+            *hash = self.hash(page);
+        }
+        hashes
+    }
+
     fn seal<const BYTES: usize>(&self, plain: &[u8], encrypted: &mut [u8]) -> [u8; BYTES] {
         let nonce = Nonce::assume_unique_for_key([0; 12]);
         let Ok(tag) = self.key.seal_in_place_separate_tag(nonce, Aad::from(plain), encrypted) else {
@@ -83,11 +94,29 @@ fn parse_mark(mark: &BlockMark) -> Option<([u8; 8], u32)> {
 pub(crate) fn is_mark_of(mark: &BlockMark, block: &[u8]) -> bool {
     let Some((seed, version)) = parse_mark(mark) else { return false };
     let Some(hasher) = PageHasher::of_seed(seed) else { return false };
-    let mut hashes = [[0; 8]; PAGES_PER_BLOCK];
-    for (hash, page) in hashes.iter_mut().zip(block.chunks(PAGE_BYTES as usize)) {
-        *hash = hasher.hash(page);
+    hasher.build_mark(version, &hasher.hash_pages(block)) == *mark
+}
+
+/// The entries that follow the block at this offset: a mark, and the hashes that it stands for.
+pub(crate) fn list_page_entries(offset: u64, block: &[u8]) -> Vec<(u64, BlockMark)> {
+    let Some(hasher) = PageHasher::draw() else { return Vec::new() };
+    let hashes = hasher.hash_pages(block);
+    let mut entries = vec![hasher.build_mark(0, &hashes)];
+    entries.extend_from_slice(hashes.as_flattened().as_chunks::<32>().0);
+    (offset + 1..).zip(entries).collect()
+}
+
+/// Returns the pages in which a block differs from the copy, if the entries that follow it in the manifest tell.
+pub(super) fn compare_pages(following: &[(u64, BlockMark)], offset: u64, block: &[u8]) -> Option<PageMask> {
+    let (first, rest) = following.split_first().filter(|(first, _)| first.0 == offset + 1)?;
+    let hasher = PageHasher::of_seed(parse_mark(&first.1)?.0)?;
+    let mut stored: PageHashes = [[0; 8]; PAGES_PER_BLOCK];
+    for (part, (_, entry)) in stored.as_flattened_mut().chunks_mut(size_of::<BlockMark>()).zip(rest) {
+        part.copy_from_slice(entry);
     }
-    hasher.build_mark(version, &hashes) == *mark
+    let pairs = stored.into_iter().zip(hasher.hash_pages(block));
+    let changed = pairs.rev().fold(0, |mask: PageMask, (old, new)| mask << 1 | PageMask::from(old != new));
+    (hasher.build_mark(0, &stored) == first.1).then_some(changed)
 }
 
 /// True if a manifest's entry, which is a mark or a SHA-256, stands for these contents.

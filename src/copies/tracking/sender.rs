@@ -15,7 +15,7 @@ use quorate_host::lock::lock;
 use super::disk::is_plain_file;
 use super::extents::{list_data, write_back};
 use super::ledger::FileLedger;
-use super::marks::{BlockMark, fits_block};
+use super::marks::{BlockMark, compare_pages, fits_block};
 use super::pages::{ALL_PAGES, PAGE_BYTES, PageMask, PageRun, PageSet, list_runs};
 use super::trace::SharedTrace;
 use super::{Untraced, WriteTracker};
@@ -319,7 +319,7 @@ impl<'a> FileCursor<'a> {
                 break;
             }
             let earlier = self.take_earlier(block);
-            blocks.push((block, earlier));
+            blocks.push((block, earlier, self.earlier));
             let lacking = if earlier == Some(&record.mark) {
                 0
             } else {
@@ -333,13 +333,16 @@ impl<'a> FileCursor<'a> {
         }
         let runs = ledger.read(file, &wanted, self.is_frozen, buffer)?;
         let mut runs = runs.iter().peekable();
-        for ((block, earlier), (_, record)) in blocks.into_iter().zip(ledger.blocks.range(self.at..)) {
+        for ((block, earlier, following), (_, record)) in
+            blocks.into_iter().zip(ledger.blocks.range(self.at..))
+        {
             self.add_hole(block);
             while let Some(run) = runs.next_if(|run| run.block == block) {
                 let lacking = match earlier.map(|mark| (mark, ledger.hasher.read_version(mark))) {
                     Some((_, Some(version))) => record.find_newer_pages(version),
                     Some((mark, None)) if fits_block(mark, run.bytes) => 0,
-                    Some(_) | None => ALL_PAGES,
+                    Some(_) => compare_pages(following, block, run.bytes).unwrap_or(ALL_PAGES),
+                    None => ALL_PAGES,
                 };
                 self.add_pages(ledger, run, lacking);
             }

@@ -19,6 +19,7 @@ use super::{Untraced, WriteTracker};
 use crate::fidelity_tests::{Mounted, run_script};
 use crate::progress::CopyProgress;
 use crate::protocol::StatePiece;
+use crate::salvage::salvage_draft;
 use crate::support_tests::{CopyPair, require_tree_tools};
 
 const MIB: u64 = 1 << 20;
@@ -144,6 +145,19 @@ fn a_copy_is_not_sent_again_when_tracking_begins_or_ends() {
         copy_frozen(&mut pair)
     });
     assert_eq!(sent, [8 * MIB, 0, 0]);
+}
+
+#[test]
+fn an_interrupted_copy_of_a_busy_file_lacks_only_the_rest_and_the_changed_pages() {
+    let (disk, table) = TestDisk::with_table();
+    let mut pair = disk.create_pair("db");
+    copy_frozen(&mut pair);
+    File::options().write(true).open(pair.copy.join("table")).unwrap().set_len(6 * MIB + 100).unwrap();
+    pair.manifest = salvage_draft(&OpenFolder::open(&pair.copy).unwrap()).unwrap();
+    for block in 0..6 {
+        table.write_all_at(b"row", block * (MIB + PAGE_BYTES)).unwrap();
+    }
+    assert_eq!(copy_frozen(&mut pair), 2 * MIB + 6 * PAGE_BYTES);
 }
 
 #[test]
