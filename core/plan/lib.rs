@@ -195,6 +195,7 @@ fn run_pass(mut ctx: PlanContext<'_>) -> Plan {
     address_handover::move_stranded_addresses(&mut ctx);
     grants::grant_free_slots(&mut ctx);
     shutdown::release_emptied_nodes(&mut ctx);
+    rebalance::move_excluded_stack(&mut ctx);
     rebalance::drive_rebalancing(&mut ctx);
     standby_nodes::assign_standbys(&mut ctx);
     rollout_failure::roll_back_unplaceable(&mut ctx);

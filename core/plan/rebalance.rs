@@ -10,12 +10,13 @@ use quorate_model::ids::{NodeId, OperationId, Revision, ServiceName, SlotId};
 use quorate_model::observation::{Observed, Verdicts};
 use quorate_model::units::{BootMs, Millis};
 use quorate_state::command::{Command, RebalanceStep};
+use quorate_state::plan_report::Refusal;
 use quorate_state::{MigrationPhase, OperationKind, OperationResult, ServiceRecord, State};
 
 use crate::Planner;
 use crate::context::{PlanContext, PlanScope};
 use crate::holds::explain_held_move;
-use crate::placement::{PlacementRequest, find_best_score, sum_affinity};
+use crate::placement::{PlacementRequest, choose_node, find_best_score, sum_affinity};
 use crate::relations::node_filter::NodeFilter;
 use crate::relations::start_order::explain_unmet;
 use crate::siblings::{SiblingInstances, zone_of};
@@ -93,6 +94,32 @@ pub(super) fn drive_rebalancing(ctx: &mut PlanContext<'_>) {
     }
     if !balanced.is_empty() {
         ctx.push_command(Command::Rebalance(RebalanceStep::Finish(balanced)));
+    }
+}
+
+/// Moves a stack off a node that the constraints of a waiting member rule out. An ordinary service is placed again at its
+/// next start, but a stack's owner never restarts, so that member would stay down.
+pub(super) fn move_excluded_stack(ctx: &mut PlanContext<'_>) {
+    let found = ctx.refusals.iter().find_map(|(waiting, refusals)| {
+        let member = ctx.service_record(&waiting.service)?;
+        let owner = ctx.service_record(member.spec.stack_owner()?)?;
+        let (slot, claim) = ctx.state.claims_of(&owner.spec.name).next()?;
+        let is_excluded =
+            refusals.iter().any(|(node, why)| *node == claim.node && matches!(why, Refusal::Constraint(..)));
+        if !is_excluded || !is_calm(ctx) || !ctx.is_staying(slot, claim) {
+            return None;
+        }
+        let request = PlacementRequest {
+            excluded_node: Some(&claim.node),
+            ..PlacementRequest::moving(ctx.state, slot, &owner.spec)
+        };
+        let to = choose_node(ctx, &request).ok()?.node;
+        let may_move = explain_obstacle(ctx, owner, slot, &to, member.changed).is_none();
+        may_move.then(|| (slot.clone(), to))
+    });
+    if let Some((slot, to)) = found {
+        ctx.planned_moves.insert(slot.clone());
+        ctx.push_command(Command::Migrate { slot, to: Some(to), parent: None });
     }
 }
 

@@ -105,3 +105,24 @@ impl StackBed for SimulatedBed {
         self.0.report_volumes().unwrap();
     }
 }
+
+/// A project whose one service has the text `kept` in an anonymous volume.
+fn start_with_data() -> (SimulatedBed, &'static str) {
+    let file = "name: shop\nservices:\n  app: {image: a, restart: always, volumes: [/files]}\n";
+    let mut bed = SimulatedBed::new(1);
+    bed.deploy(file).unwrap();
+    bed.write(&[("app", "/files", "kept".to_owned())]);
+    (bed, file)
+}
+
+#[test]
+fn a_stack_follows_the_constraints_of_a_replaced_service() {
+    let (mut bed, file) = start_with_data();
+    for node in ["n2", "n3"] {
+        let keys =
+            format!("image: {node}, deploy: {{placement: {{constraints: [node.hostname == {node}]}}}}");
+        bed.deploy(&file.replace("image: a", &keys)).unwrap();
+        assert_eq!(bed.0.state().data_home(&owner().first_slot()).unwrap().node.as_str(), node);
+        assert_eq!(bed.read("app", "/files"), "kept");
+    }
+}
