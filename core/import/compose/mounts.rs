@@ -7,6 +7,7 @@ use quorate_model::asset::MAX_CONFIG_BYTES;
 use quorate_model::document::{Field, YamlValue, yaml_text};
 use quorate_model::spec::{MountOptions, Relabel};
 
+use super::extension_keys::{EXTENSION, list_scalars};
 use super::folder_volumes::convert_folders;
 use super::keys::{ComposeKeys, read_items, read_text};
 use super::limits::read_bytes;
@@ -292,16 +293,25 @@ fn mount_from_host(mount: HostMount, service: &mut ComposeService) {
 }
 
 fn translate_volume(project: &ComposeProject<'_>, mount: ComposeMount<'_>, service: &mut ComposeService) {
-    let mut was = None;
-    let mut may_start_empty = false;
+    let (was, may_start_empty);
     let is_anonymous = mount.source.is_empty();
-    if !is_anonymous {
+    let name = if is_anonymous {
+        make_name(&format!("{}-{}", service.name, mount.target))
+    } else {
+        mount.source.clone()
+    };
+    if is_anonymous {
+        // A refusal asks for these keys under the name that the volume has in the stack.
+        was =
+            project.find_volume_key(&name, "was").map(|field| list_scalars(&field.to_yaml_value()).concat());
+        may_start_empty = project.may_start_empty(&name);
+    } else {
         let Some(mut keys) = project.open_declaration("volumes", &mount.source, &mount.item) else { return };
         keys.take_default("driver", "local");
         if let Some(name) = keys.take_external_name(&mount.source) {
             return service.host_mounts.push(mount.to_host_mount(name));
         }
-        let mut own = keys.take_section(super::extension_keys::EXTENSION);
+        let mut own = keys.take_section(EXTENSION);
         was = own.take_text("was");
         may_start_empty = own.take_bool("empty") == Some(true);
         let source = VolumeSource::Declared { name: keys.take_text("name") };
@@ -315,8 +325,7 @@ fn translate_volume(project: &ComposeProject<'_>, mount: ComposeMount<'_>, servi
                        these volumes on this host";
         project.context.note_about(&mount.item, message, &mount.source);
     }
-    let ComposeMount { item, source, target, read_only, no_copy, .. } = mount;
-    let name = if is_anonymous { make_name(&format!("{}-{target}", service.name)) } else { source };
+    let ComposeMount { item, target, read_only, no_copy, .. } = mount;
     service.volumes.push(VolumeUse {
         name,
         target,

@@ -1,7 +1,9 @@
 //! A volume as one service of a project mounts it.
 
-use quorate_model::document::{YamlValue, yaml_text};
+use quorate_model::document::{Field, YamlValue, yaml_text};
 
+use super::extension_keys::EXTENSION;
+use super::project::ComposeProject;
 use crate::context::SourceKey;
 use crate::draft::yaml_plain;
 
@@ -40,5 +42,20 @@ impl VolumeUse {
         let name = ("name", yaml_text(self.was.as_ref().unwrap_or(&self.name)));
         let pairs = [name].into_iter().chain(keys.into_iter().flatten());
         YamlValue::Map(pairs.map(|(key, value)| (key.to_owned(), value)).collect())
+    }
+}
+
+impl<'a> ComposeProject<'a> {
+    /// One of our own keys under a declared volume, which no service has to mount by that name.
+    pub(super) fn find_volume_key(&self, volume: &str, key: &str) -> Option<Field<'a>> {
+        let (declaration, is_used) = self.declared.get(&("volumes", volume.to_owned()))?;
+        let (_, own) = declaration.entries().into_iter().find(|(name, _)| *name == EXTENSION)?;
+        let (_, field) = own.entries().into_iter().find(|(name, _)| *name == key)?;
+        is_used.set(true);
+        Some(field)
+    }
+
+    pub(super) fn may_start_empty(&self, volume: &str) -> bool {
+        self.find_volume_key(volume, "empty").and_then(|field| field.parse_bool()) == Some(true)
     }
 }

@@ -126,3 +126,13 @@ fn a_stack_follows_the_constraints_of_a_replaced_service() {
         assert_eq!(bed.read("app", "/files"), "kept");
     }
 }
+
+#[test]
+fn an_anonymous_volume_keeps_its_data_by_the_advice_of_the_refusal() {
+    let (mut bed, file) = start_with_data();
+    let renamed = file.replace("app:", "web:");
+    let refusal = bed.deploy(&renamed).unwrap_err();
+    assert!(refusal.contains("web-files") && refusal.contains("{was: app-files}"), "{refusal}");
+    bed.deploy(&(renamed + "volumes: {web-files: {x-quorate: {was: app-files}}}")).unwrap();
+    assert_eq!(bed.read("web", "/files"), "kept");
+}
