@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use quorate_model::document::{Field, yaml_text, yaml_text_list};
+use quorate_model::document::{Field, YamlValue, yaml_text, yaml_text_list};
 use quorate_model::ids::ServiceName;
 use quorate_model::units::Millis;
 
@@ -10,7 +10,7 @@ use super::extension_keys::{EXTENSION, is_false, is_zero, list_scalars};
 use super::project::ComposeProject;
 use super::service::ComposeService;
 use super::volumes::VolumeUse;
-use crate::draft::ServiceDraft;
+use crate::draft::{ServiceDraft, yaml_plain};
 
 /// The keys that go under `state`.
 const DATA_KEYS: [&str; 6] = ["copies", "max_loss", "every", "pause", "backup", "snapshot"];
@@ -33,6 +33,7 @@ pub(super) fn build_stack(
             .iter()
             .flat_map(|key| project.extension.list_values(key))
             .any(|it| !is_zero(it) && !is_false(it))
+        || project.declared.keys().any(|(_, name)| project.may_start_empty(name))
         || project.list_deployed().any(|spec| spec.stack.is_some());
     if !has_data {
         return None;
@@ -57,6 +58,18 @@ pub(super) fn build_stack(
         .collect();
     for volume in volumes.values() {
         draft.push("stack.volumes", volume.to_declaration(), &volume.origin);
+    }
+    // The path of a volume that is no longer mounted may now have a folder of the host.
+    for ((section, name), (field, _)) in &project.declared {
+        if *section != "volumes" || !project.may_start_empty(name) {
+            continue;
+        }
+        let was = project.find_volume_key(name, "was");
+        let folder = was.map_or_else(|| name.clone(), |was| list_scalars(&was.to_yaml_value()).concat());
+        if volumes.values().all(|volume| *volume.was.as_ref().unwrap_or(&volume.name) != folder) {
+            let keys = vec![("name".to_owned(), yaml_text(folder)), ("empty".to_owned(), yaml_plain(true))];
+            draft.push("stack.volumes", YamlValue::Map(keys), field);
+        }
     }
     write_data_keys(project, &members, &mut draft);
     // No service outlasts the owner on a node that is cut off. Without a value, it follows the most patient one.

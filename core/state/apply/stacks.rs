@@ -8,7 +8,7 @@ use quorate_model::ids::{ServiceName, SlotId, Token, Version};
 use quorate_model::image::WantedImage;
 use quorate_model::level::FeatureLevel;
 use quorate_model::routes::HOST_LABEL;
-use quorate_model::spec::{ServiceSpec, StackSpec, StackVolume};
+use quorate_model::spec::{ServiceSpec, StackSpec, StackVolume, Workload};
 use quorate_model::stack_volumes::{FoundVolumes, MAX_KEPT_VOLUMES, MountPoint, RestoreScope, VolumeLedger};
 
 use super::services::limit_exceeded;
@@ -327,6 +327,10 @@ fn check_mounts(
         refusal.map_or(Ok(()), |(because, remedy)| Err(refused(because, remedy)))
     };
     spec.list_mount_points(owner).iter().try_for_each(|(at, volume)| check(at, volume))?;
+    let earlier = old.map(|old| list_outside_mounts(owner, old)).unwrap_or_default();
+    for at in list_outside_mounts(owner, spec).iter().filter(|at| !earlier.contains(at)) {
+        check_outside_mount(&record.ledger, owner, at)?;
+    }
     let is_added = |path: &&String| {
         spec.may_get_image_volume(path) && !old.is_some_and(|old| old.may_get_image_volume(path))
     };
@@ -337,6 +341,31 @@ fn check_mounts(
     Ok(())
 }
 
+/// The paths at which a container gets a folder of its host, an external volume or a tmpfs.
+fn list_outside_mounts(owner: &ServiceName, spec: &ServiceSpec) -> Vec<MountPoint> {
+    let Workload::Container(container) = &spec.workload else { return Vec::new() };
+    let in_memory = spec.container_options().tmpfs.iter().filter_map(|text| text.split(':').next());
+    let paths = container.mounts.iter().map(|mount| mount.target.as_str()).chain(in_memory);
+    let service = spec.name.name_within(owner);
+    paths.map(|path| MountPoint { service: service.to_owned(), path: path.to_owned() }).collect()
+}
+
+/// The cluster cannot see whether such a mount has the path's data, so the operator has to release their volume.
+fn check_outside_mount(ledger: &VolumeLedger, owner: &ServiceName, at: &MountPoint) -> Result<(), Rejection> {
+    let left = ledger.volumes.iter().find(|(name, kept)| {
+        kept.mounts.contains(at) && !kept.is_erasing && !ledger.may_start_empty.contains(*name)
+    });
+    let Some((volume, _)) = left else { return Ok(()) };
+    let MountPoint { service, path } = at;
+    Err(refused(
+        format!(
+            "{service} of {} would mount something else at {path}, whose data are in the volume {volume}",
+            owner.stack_name()
+        ),
+        format!("copy the data there if you need them; then declare the volume {volume} with x-quorate: {{empty: true}}"),
+    ))
+}
+
 fn name_image(spec: &ServiceSpec) -> String {
     WantedImage::of_service(spec).map(|image| image.repository().to_owned()).unwrap_or_default()
 }
@@ -344,6 +373,8 @@ fn name_image(spec: &ServiceSpec) -> String {
 fn record_member(record: &mut StackRecord, owner: &ServiceName, spec: &ServiceSpec) {
     let ledger = &mut record.ledger;
     spec.list_mount_points(owner).iter().for_each(|(at, volume)| ledger.record_mount(at, volume));
+    let outside = list_outside_mounts(owner, spec);
+    ledger.volumes.values_mut().for_each(|kept| kept.mounts.retain(|at| !outside.contains(at)));
     // After a rollback, a path may have the volume of its image again.
     for at in list_image_mounts(ledger) {
         if at.service == spec.name.name_within(owner) && spec.may_get_image_volume(&at.path) {

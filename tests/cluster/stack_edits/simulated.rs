@@ -57,7 +57,7 @@ impl Drop for SimulatedBed {
 impl StackBed for SimulatedBed {
     fn deploy(&mut self, compose: &str) -> Result<(), String> {
         let deployed = self.0.state().services.values().map(|service| (*service.spec).clone()).collect();
-        let options = ImportOptions { deployed, ..ImportOptions::default() };
+        let options = ImportOptions { deployed, allows_any_node: true, ..ImportOptions::default() };
         let file = InputFile { path: String::new(), text: compose.to_owned() };
         let specs = import_files(ForeignFormat::Compose, &[file], &options, None).unwrap().services;
         let names = Vec::from_iter(specs.iter().map(|spec| spec.name.clone()));
@@ -135,4 +135,17 @@ fn an_anonymous_volume_keeps_its_data_by_the_advice_of_the_refusal() {
     assert!(refusal.contains("web-files") && refusal.contains("{was: app-files}"), "{refusal}");
     bed.deploy(&(renamed + "volumes: {web-files: {x-quorate: {was: app-files}}}")).unwrap();
     assert_eq!(bed.read("web", "/files"), "kept");
+}
+
+#[test]
+fn another_kind_of_mount_replaces_a_volume_only_if_the_operator_says_so() {
+    let (mut bed, file) = start_with_data();
+    let in_memory = file.replace("volumes:", "tmpfs:");
+    for edited in [&file.replace("/files", "'/srv/files:/files'"), &in_memory] {
+        let refusal = bed.deploy(edited).unwrap_err();
+        assert!(refusal.contains("app-files"), "{refusal}");
+    }
+    bed.deploy(&(in_memory + "volumes: {app-files: {x-quorate: {empty: true}}}")).unwrap();
+    bed.deploy(file).unwrap();
+    assert_eq!(bed.read("app", "/files"), "kept");
 }
