@@ -57,7 +57,7 @@ services:
   cache:
     <<: *common
     restart: always
-    command: sh -c 'echo $$QUORATE_NODE >> /data/visits; touch /ready; exec sleep 1000'
+    command: sh -c 'echo $$QUORATE_NODE $$HOSTNAME >> /data/visits; touch /ready; exec sleep 1000'
 volumes: {files: {x-keeper: app}}
 ";
 
@@ -101,7 +101,11 @@ fn a_project_with_an_init_container_and_two_writers_is_copied_and_drained_with_t
     await_some("the cache has its data on the other node", || {
         let visits = fs::read_to_string(instances.join("shop.stack.0/volumes/cache.image-data/visits"))
             .unwrap_or_default();
-        if visits == format!("n{}\nn{}\n", source + 1, target + 1) { Ok(()) } else { Err(visits) }
+        if visits == format!("n{} cache-instance0\nn{} cache-instance0\n", source + 1, target + 1) {
+            Ok(())
+        } else {
+            Err(visits)
+        }
     });
     let files = instances.join("shop.stack.0/volumes/files");
     assert!(files.join("prepared").exists() && !files.join("too-early").exists());

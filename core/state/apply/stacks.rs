@@ -362,7 +362,9 @@ fn check_outside_mount(ledger: &VolumeLedger, owner: &ServiceName, at: &MountPoi
             "{service} of {} would mount something else at {path}, whose data are in the volume {volume}",
             owner.stack_name()
         ),
-        format!("copy the data there if you need them; then declare the volume {volume} with x-quorate: {{empty: true}}"),
+        format!(
+            "copy the data there if you need them; then declare the volume {volume} with x-quorate: {{empty: true}}"
+        ),
     ))
 }
 

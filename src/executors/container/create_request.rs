@@ -16,7 +16,7 @@ use quorate_model::spec::{ContainerEngine, ContainerWorkload, ResourceLimits, Vo
 use crate::container::engine_access::{EnforcedLimits, ReachableEngine};
 use crate::container::image_volumes::describe_local_volume;
 use crate::container::labels::{MEMORY_KILLS_LABEL, UNENFORCED_LABEL, run_labels};
-use crate::container::networks::{build_aliases, name_group_network};
+use crate::container::networks::{build_aliases, choose_host_name, name_group_network};
 use crate::container::options::{set_propagation, translate_options};
 use crate::container::selinux::label_mounts;
 use crate::container::volumes::VolumeFolder;
@@ -71,8 +71,10 @@ pub(super) fn build_create_body(
     let state = environment.state_folder.as_deref().filter(|_| start.spec.mounts_whole_state());
     let mounts = set_propagation(build_mounts(spec, state, volumes), &start.spec);
     ContainerCreateBody {
-        hostname: start.spec.container_options().hostname.clone(),
-        networking_config: network.as_ref().and_then(|network| build_aliases(network, &start.spec)),
+        hostname: choose_host_name(&start.spec, start.id.slot.ordinal),
+        networking_config: network
+            .as_ref()
+            .and_then(|network| build_aliases(network, &start.spec, start.id.slot.ordinal)),
         image: Some(spec.image.clone()),
         cmd: non_empty_list(&spec.command),
         entrypoint: non_empty_list(&spec.entrypoint),

@@ -23,15 +23,27 @@ pub(super) fn name_group_network(owner: &str, spec: &ServiceSpec) -> Option<Stri
     })
 }
 
+/// An engine names a container's host by its id, which changes with every run. Programs such as RabbitMQ file their data
+/// under that name, so a container of a stack gets a lasting one. It is the same in a staging copy, and differs from the
+/// service's name, which has to lead to all replicas.
+pub(super) fn choose_host_name(spec: &ServiceSpec, ordinal: u32) -> Option<String> {
+    let options = spec.container_options();
+    options.hostname.clone().or_else(|| {
+        let owner = spec.stack_owner().filter(|_| options.joins_group)?;
+        let service = spec.name.name_within(owner).replace(['.', '_'], "-");
+        Some(format!("{service:.48}-instance{ordinal}"))
+    })
+}
+
 /// The names that a container answers to on this network.
-pub(super) fn build_aliases(network: &str, spec: &ServiceSpec) -> Option<NetworkingConfig> {
+pub(super) fn build_aliases(network: &str, spec: &ServiceSpec, ordinal: u32) -> Option<NetworkingConfig> {
     let options = spec.container_options();
     let mut aliases = options.aliases.clone();
     aliases.extend(options.joins_group.then(|| spec.name.to_string()));
     if aliases.is_empty() {
         return None;
     }
-    aliases.extend(options.hostname.clone());
+    aliases.extend(choose_host_name(spec, ordinal));
     aliases.sort();
     aliases.dedup();
     let endpoint = EndpointSettings { aliases: Some(aliases), ..EndpointSettings::default() };
