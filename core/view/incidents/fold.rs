@@ -59,6 +59,7 @@ pub fn fold_incidents(records: &[TroubleRecord], missing_nodes: Vec<NodeId>) -> 
             .filter(|change| is_relevant(change, report.span, &group))
             .cloned()
             .collect();
+        add_suspect_change(&mut report, &group[0].whole);
         losses.retain(|_, loss| {
             let at = TimeSpan { from: loss.at, until: loss.at };
             let is_own = group.iter().any(|MergedEpisode { whole, .. }| {
@@ -81,6 +82,20 @@ pub fn fold_incidents(records: &[TroubleRecord], missing_nodes: Vec<NodeId>) -> 
         items,
         recorded_since: observed.first().map(|span| span.from),
         missing_nodes,
+    }
+}
+
+/// The status suspects no change of a service that has failed before it too, but a failure right after one is worth noting.
+fn add_suspect_change(report: &mut IncidentReport, cause: &Episode) {
+    let is_suspect = |change: &&RecordedChange| {
+        change.by.is_some()
+            && Some(change.at) == cause.deployed_at
+            && change.at.0.abs_diff(cause.span.from.0) < SHORTEST_TROUBLE.0
+    };
+    if matches!(cause.kind, ProblemKind::Down | ProblemKind::Degraded | ProblemKind::RepeatedExits)
+        && let Some(change) = report.changes.iter().find(is_suspect)
+    {
+        report.cause = format!("{} (just after {})", report.cause, change.describe());
     }
 }
 

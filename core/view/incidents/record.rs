@@ -55,6 +55,9 @@ pub struct TroubleRecord {
     pub(super) node: Option<NodeId>,
     #[serde(default)]
     pub(super) cut_off: CutOffRecord,
+    /// The new services that have never had all their replicas and copies.
+    #[serde(default)]
+    incomplete: BTreeSet<ServiceName>,
     #[serde(skip)]
     lapses: BTreeMap<ServiceName, Lapse>,
 }
@@ -238,8 +241,9 @@ impl TroubleRecord {
             let first_seen = self.services.get(&service.name).copied();
             list_instances(view, &service.name).all(|it| it.started_at <= first_seen)
         };
-        let awaits_first_answer = problem.quiet && has_first_instances();
-        if episode.is_reminder() || (outage.is_none() && !awaits_first_answer) {
+        let is_first_start = (problem.quiet && has_first_instances())
+            || (episode.kind != K::NoAnswer && self.incomplete.contains(&service.name));
+        if episode.is_reminder() || (outage.is_none() && !is_first_start) {
             present.extend(self.date_episode(view, problem, episode));
         }
     }
@@ -308,15 +312,17 @@ impl TroubleRecord {
 
     fn add_services(&mut self, view: &ClusterView) -> bool {
         // A first start is no incident, even if it fails. An old service may have run before this record began.
+        let is_old = |row: &ServiceView| {
+            row.versions.last().is_none_or(|first| view.at.duration_since(first.at) > FIRST_START)
+        };
+        let is_incomplete = |row: &ServiceView| {
+            let was_complete = self.services.contains_key(&row.name) && !self.incomplete.contains(&row.name);
+            row.verdict.level != Severity::Ok && !was_complete && !is_old(row)
+        };
+        let incomplete = view.services.values().filter(|row| is_incomplete(row)).take(MAX_ENTRIES);
+        self.incomplete = incomplete.map(|row| row.name.clone()).collect();
         let has_started = |row: &ServiceView| {
-            let is_old =
-                row.versions.last().is_none_or(|first| view.at.duration_since(first.at) > FIRST_START);
-            let serves = row.replicas.healthy > 0 && !is_down(view, row);
-            if is_old {
-                serves || self.observed.is_empty()
-            } else {
-                serves && row.verdict.level == Severity::Ok
-            }
+            (row.replicas.healthy > 0 && !is_down(view, row)) || (is_old(row) && self.observed.is_empty())
         };
         let has_run =
             |row: &ServiceView| !is_added(row) && (self.services.contains_key(&row.name) || has_started(row));

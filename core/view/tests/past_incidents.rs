@@ -323,3 +323,16 @@ fn the_trouble_of_an_address_holder_belongs_to_its_service() {
     assert_eq!(list.items[0].affected[0].name(), "web");
     assert!(!serde_json::to_string(&list).unwrap().contains("holder"), "{list:?}");
 }
+
+#[test]
+fn a_new_service_that_still_lacks_a_replica_has_only_its_outage_listed() {
+    let mut scene = Scene::new(&["n1", "n2", "n3"]);
+    scene.deploy("web", "replicas: 2");
+    let token = scene.runs("web/0", "n2", InstancePhase::Running, Health::Healthy);
+    scene.runs("web/1", "n3", InstancePhase::Running, Health::Unhealthy);
+    let mut record = TroubleRecord::default();
+    watch(&mut scene, &mut record, 60);
+    fail_for(&mut scene, token, &mut record, 5);
+    watch(&mut scene, &mut record, 1);
+    assert_eq!(list_downtimes(&fold_incidents(&[record], Vec::new())), [(ProblemKind::Down, 5_000)]);
+}
