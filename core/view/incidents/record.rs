@@ -17,7 +17,7 @@ use super::serving::{
     find_client_obstacle, find_service, is_down, is_serving, list_instances, measure_failed_checks,
 };
 use super::spans::TimeSpan;
-use crate::model::{ClusterView, NodeState, ServiceView};
+use crate::model::{ClusterView, InstanceState, NodeState, ServiceView};
 use crate::problem::{Problem, ProblemKind, ProblemSubject};
 use crate::problems::find_problems;
 use crate::words::VerdictWord;
@@ -168,7 +168,8 @@ impl TroubleRecord {
         let hosts = primary.and_then(|it| it.node.as_ref()).map_or(&service.nodes[..], std::slice::from_ref);
         let silent_since = hosts.iter().filter_map(|node| self.find_silence(view, node)).max();
         let failing_since = measure_failed_checks(view, service).map(|time| view.at - time);
-        let unseen = list_instances(view, &service.name).filter(|it| !it.observed);
+        let unseen = list_instances(view, &service.name)
+            .filter(|it| !it.observed || it.state == InstanceState::Unknown);
         Lapse {
             since: failing_since.or(silent_since).unwrap_or(view.at),
             unseen: unseen.filter_map(|it| it.id.clone()).collect(),
