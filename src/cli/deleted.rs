@@ -72,7 +72,7 @@ pub(super) async fn delete_services(
     }
     let verb = if args.purge { BatchVerb::Purge } else { BatchVerb::Delete };
     let outcome = match &args.services[..] {
-        [name] if crate::stacks::is_stack(client, name).await => {
+        [name] if crate::stacks::is_stack(client, name).await? => {
             delete_several(client, verb, args, is_dry_run).await
         }
         [_] if is_dry_run => {

@@ -117,12 +117,10 @@ impl RolloutCommand {
 
 pub(super) async fn roll_back_service(client: &mut ApiClient, args: &RollbackArgs) -> Result<(), ApiError> {
     let RolloutTarget { service, wait } = &args.target;
+    let has_members = is_stack(client, service).await?;
     let answer = client.submit(args.to_change()).await?;
-    let names = if is_stack(client, service).await {
-        list_running_members(client, service).await?
-    } else {
-        vec![service.clone()]
-    };
+    let names =
+        if has_members { list_running_members(client, service).await? } else { vec![service.clone()] };
     report_deploy(client, &format!("rolling {service} back"), names, answer, wait).await
 }
 

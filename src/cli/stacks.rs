@@ -1,7 +1,7 @@
 //! Lets commands take the name of a stack, and lists a stack as one entry.
 
 use quorate_model::ids::ServiceName;
-use quorate_proto::error::ApiError;
+use quorate_proto::error::{ApiError, ErrorCode};
 use quorate_proto::{ViewSelection, ViewTable};
 use quorate_view::table_cells::service_cells;
 use quorate_view::{ClusterView, DataView, ServiceView, Severity};
@@ -24,9 +24,12 @@ pub(super) fn names_stack(view: &ClusterView, name: &str) -> bool {
         && view.list_specs().all(|it| it.name.as_str() != name || it.stack.is_some())
 }
 
-/// Like [`names_stack`]. If the cluster cannot be asked, the command itself reports that.
-pub(super) async fn is_stack(client: &mut ApiClient, name: &str) -> bool {
-    fetch_named(client, name).await.is_ok_and(|view| names_stack(&view, name))
+/// Like [`names_stack`]. A caller who is denied learns that from the command itself.
+pub(super) async fn is_stack(client: &mut ApiClient, name: &str) -> Result<bool, ApiError> {
+    match fetch_named(client, name).await {
+        Err(error) if error.code == ErrorCode::Denied => Ok(false),
+        fetched => Ok(names_stack(&fetched?, name)),
+    }
 }
 
 /// Shortens the name of the subject's stack in a text, for a command that has no view.

@@ -42,7 +42,7 @@ async fn change_services(
     is_dry_run: bool,
 ) -> Result<(), ApiError> {
     let StopStartArgs { services, group, wait } = args;
-    let is_single = matches!(&services[..], [name] if !crate::stacks::is_stack(client, name).await);
+    let is_single = matches!(&services[..], [name] if !crate::stacks::is_stack(client, name).await?);
     let batch = match &services[..] {
         [_] if is_single => ServiceBatch::new(verb, services.clone(), []),
         _ => ServiceBatch::select(verb, &fetch_services(client, false).await?, services, group.as_deref())?,
