@@ -148,6 +148,7 @@ fn rank_as_cause(episode: &Episode) -> u8 {
         _ if !is_of_workload(episode) => 4,
         ProblemKind::FailedDeploy | ProblemKind::SuspectChange => 5,
         ProblemKind::RepeatedExits => 6,
-        _ => 7,
+        ProblemKind::Down | ProblemKind::NoWrites | ProblemKind::NoAnswer => 7,
+        _ => 8,
     }
 }

@@ -127,10 +127,14 @@ fn is_worth_listing(report: &IncidentReport) -> bool {
 
 fn list_episodes(records: &[TroubleRecord], observed: &[TimeSpan]) -> Vec<Episode> {
     let mut episodes = Vec::new();
-    for episode in records.iter().flat_map(|record| &record.episodes) {
+    for (own, episode) in records.iter().flat_map(|record| record.episodes.iter().map(move |it| (record, it)))
+    {
+        let ends_at = |cut: &TimeSpan| cut.from.0.abs_diff(episode.span.until.0) < SHORTEST_BREAK.0;
         match episode.kind {
             // Either node may be at fault. If the silence lasts, a verdict follows.
             ProblemKind::NodeUnheard => {}
+            // A node blames the others just before it notices that it is cut off itself.
+            ProblemKind::NodeSuspect if own.cut_off.cuts.iter().any(ends_at) => {}
             // The cluster had a quorum for as long as any node had one.
             ProblemKind::NoQuorum => {
                 let gaps = episode.span.list_gaps(observed).into_iter();
