@@ -49,6 +49,7 @@ pub(super) fn read_services(
         .check_job_triggers(&specs, quorate_host::system::wall_now())
         .map_err(|why| ApiError::usage(why, ""))?;
     for spec in &mut specs {
+        check_awaited_restore(state, spec)?;
         spec.assets = state
             .pin_assets(&spec.name, &spec.assets)
             .map_err(|rejection| write::rejection_error(&rejection, state.revision))?;
@@ -80,6 +81,23 @@ pub(super) fn read_services(
         spec.image_pin = None;
     }
     Ok(specs.into_iter().map(Arc::new).collect())
+}
+
+/// Refuses to remove `state.backup.from` before the first start, which would find no backup and begin empty.
+fn check_awaited_restore(state: &State, spec: &ServiceSpec) -> Result<(), ApiError> {
+    let slot = spec.name.first_slot();
+    let Some(source) = state.backup_policy(&slot).and_then(|policy| policy.from.as_ref()) else {
+        return Ok(());
+    };
+    let is_settled = state.data.get(&slot).is_some_and(|data| data.home.is_some() || data.choice.is_some());
+    if is_settled || spec.state.backup.as_ref().is_some_and(|policy| policy.from.is_some()) {
+        return Ok(());
+    }
+    let name = spec.name.stack_name();
+    Err(ApiError::rejected_because(
+        format!("{name} still waits for the backup of {source}, and could start empty without backup.from"),
+        format!("keep that key until it has its data, or first run `quorate state {slot} --empty`"),
+    ))
 }
 
 /// Refuses an address that another machine has, because one typing mistake would take over a router. An address that a node
@@ -448,5 +466,41 @@ fn added_service(spec: &ServiceSpec) -> FieldChange {
             }
         },
         by_hand: false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_model::ids::{Token, Version};
+    use quorate_model::spec::{SpecDefaults, parse_service};
+    use quorate_state::{DataChoice, ServiceRecord, SlotData};
+
+    use super::*;
+
+    #[test]
+    fn the_source_of_an_awaited_restore_stays_until_other_data_are_chosen() {
+        let with = |keys: &str| {
+            let text = format!("{{name: db, spec: {{command: [a]}}, state: {{dir: data, {keys}}}}}");
+            parse_service(&text, &SpecDefaults::default()).unwrap()
+        };
+        let record = ServiceRecord {
+            spec: Arc::new(with("backup: {repository: /b, from: live}")),
+            version: Version(1),
+            exclusive: true,
+            exclusive_since: Revision(0),
+            stopped: false,
+            deleting: false,
+            versions: Vec::new(),
+            changed: Revision(0),
+        };
+        let own = with("backup: /b");
+        let mut state = State::default();
+        state.services.insert(own.name.clone(), record);
+        assert!(check_awaited_restore(&state, &own).is_err());
+        assert!(check_awaited_restore(&state, &with("backup: {repository: /b, from: other}")).is_ok());
+
+        let choice = DataChoice { copy: None, token: Token::default(), by: "ann".to_owned() };
+        state.data.insert(own.name.first_slot(), SlotData { choice: Some(choice), ..SlotData::default() });
+        assert!(check_awaited_restore(&state, &own).is_ok());
     }
 }
