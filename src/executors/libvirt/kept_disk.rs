@@ -133,6 +133,12 @@ impl<'a> KeptDisk<'a> {
                 base == image,
                 "spec.vm_image: the disk still depends on {base:?}; name that image for one more start"
             );
+            // An overlay has no hash of its base, and merging it with another image would corrupt the disk for good.
+            let changed = fs::metadata(image)?.modified()?;
+            ensure!(
+                overlay.metadata()?.created().ok().is_none_or(|created| changed <= created),
+                "spec.vm_image: {image} has changed since the disk was based on it; put the earlier image back, with its modification time, for one more start"
+            );
             format = "qcow2".to_owned();
             source = self.path.join(OVERLAY_FILE);
         }
