@@ -107,7 +107,7 @@ make_share() { # MACHINE PROGRAM: the files beside the program, which are the sa
     gossip/examples/shared_cache.rs tests/partition/front.yaml "$share/doc/quorate/"
   # Running the examples in a checkout leaves these behind.
   find "$share/doc/quorate" \( -name __pycache__ -o -name '*.member' \) -prune -exec rm -r {} +
-  cp LICENSE "$share/doc/quorate/copyright"
+  cat LICENSE packaging/NOTICE >"$share/doc/quorate/copyright"
   gzip -9n >"$share/doc/quorate/changelog.gz" <<CHANGELOG
 quorate ($version) unstable; urgency=medium
 
