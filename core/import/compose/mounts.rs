@@ -7,7 +7,7 @@ use quorate_model::asset::MAX_CONFIG_BYTES;
 use quorate_model::document::{Field, YamlValue, yaml_text};
 use quorate_model::spec::{MountOptions, Relabel};
 
-use super::extension_keys::{EXTENSION, list_scalars};
+use super::extension_keys::EXTENSION;
 use super::folder_volumes::convert_folders;
 use super::keys::{ComposeKeys, read_items, read_text};
 use super::limits::read_bytes;
@@ -302,8 +302,7 @@ fn translate_volume(project: &ComposeProject<'_>, mount: ComposeMount<'_>, servi
     };
     if is_anonymous {
         // A refusal asks for these keys under the name that the volume has in the stack.
-        was =
-            project.find_volume_key(&name, "was").map(|field| list_scalars(&field.to_yaml_value()).concat());
+        was = project.find_former_name(&name);
         may_start_empty = project.may_start_empty(&name);
     } else {
         let Some(mut keys) = project.open_declaration("volumes", &mount.source, &mount.item) else { return };

@@ -64,8 +64,7 @@ pub(super) fn build_stack(
         if *section != "volumes" || !project.may_start_empty(name) {
             continue;
         }
-        let was = project.find_volume_key(name, "was");
-        let folder = was.map_or_else(|| name.clone(), |was| list_scalars(&was.to_yaml_value()).concat());
+        let folder = project.find_former_name(name).unwrap_or_else(|| name.clone());
         if volumes.values().all(|volume| *volume.was.as_ref().unwrap_or(&volume.name) != folder) {
             let keys = vec![("name".to_owned(), yaml_text(folder)), ("empty".to_owned(), yaml_plain(true))];
             draft.push("stack.volumes", YamlValue::Map(keys), field);

@@ -3,6 +3,7 @@
 use quorate_model::document::{Field, YamlValue, yaml_text};
 
 use super::extension_keys::EXTENSION;
+use super::keys::read_text;
 use super::project::ComposeProject;
 use crate::context::SourceKey;
 use crate::draft::yaml_plain;
@@ -47,12 +48,16 @@ impl VolumeUse {
 
 impl<'a> ComposeProject<'a> {
     /// One of our own keys under a declared volume, which no service has to mount by that name.
-    pub(super) fn find_volume_key(&self, volume: &str, key: &str) -> Option<Field<'a>> {
+    fn find_volume_key(&self, volume: &str, key: &str) -> Option<Field<'a>> {
         let (declaration, is_used) = self.declared.get(&("volumes", volume.to_owned()))?;
         let (_, own) = declaration.entries().into_iter().find(|(name, _)| *name == EXTENSION)?;
         let (_, field) = own.entries().into_iter().find(|(name, _)| *name == key)?;
         is_used.set(true);
-        Some(field)
+        (!field.is_null()).then_some(field)
+    }
+
+    pub(super) fn find_former_name(&self, volume: &str) -> Option<String> {
+        read_text(&self.find_volume_key(volume, "was")?).filter(|name| !name.is_empty())
     }
 
     pub(super) fn may_start_empty(&self, volume: &str) -> bool {
