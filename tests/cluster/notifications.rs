@@ -157,10 +157,11 @@ fn a_service_that_keeps_dying_is_told_once_and_its_record_survives_a_restart() {
     );
     cluster.await_text("status", "UNSTABLE: leak: leak/0 has failed");
     await_message(&receiver, 1, "firing", "service/leak");
-    let status = Curl::of_node(&cluster, 0)
-        .await_json("GET /services/leak", |row| row["problems"][0]["count"].as_u64() >= Some(5));
-    assert_eq!(status["verdict"]["word"], "degraded");
-    cluster.expect_text("why leak", "UTC, leak/0 ended with code 3 on n1");
+    // The count rises at an exit, and the verdict may differ until the next run has started.
+    Curl::of_node(&cluster, 0).await_json("GET /services/leak", |row| {
+        row["problems"][0]["count"].as_u64() >= Some(5) && row["verdict"]["word"] == "degraded"
+    });
+    cluster.await_text("why leak", "UTC, leak/0 ended with code 3 on n1");
     cluster.deploy(0, "name: leak\nspec: {command: [sleep, '600']}");
     await_message(&receiver, 2, "resolved", "It lasted");
 

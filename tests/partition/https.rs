@@ -200,12 +200,14 @@ fn hide_instances(cluster: &Cluster, client: &Arc<ClientConfig>) {
     let change_rules = |rules: &str| {
         assert!(cluster.lab.within(front, || Command::new("nft").arg(rules).status()).unwrap().success());
     };
-    let instances = cluster.json(0, &["instances", "web"]).unwrap();
-    let hosts = (0..OUTSIDE).filter(|at| {
-        instances["items"].as_array().unwrap().iter().any(|row| row["node"] == cluster.name(*at))
+    // An instance that the rollout has replaced is listed until it has stopped.
+    let hosts = await_some("web is on exactly two hosts", || {
+        let instances = cluster.json(0, &["instances", "web"])?;
+        let rows = instances["items"].as_array().unwrap();
+        let hosts: Vec<usize> =
+            (0..OUTSIDE).filter(|at| rows.iter().any(|row| row["node"] == cluster.name(*at))).collect();
+        if rows.len() == 2 && hosts.len() == 2 { Ok(hosts) } else { Err(instances.to_string()) }
     });
-    let hosts = Vec::from_iter(hosts);
-    assert_eq!(hosts.len(), 2, "{instances}");
     let count_slow_answers = |hidden: usize, verdict: &str| {
         let both = format!("{{ {}, {} }}", address(hidden, 0), address(hidden, 1));
         let rule = format!("meta skuid caddy ip daddr {both} tcp flags == syn {verdict}");
