@@ -1,5 +1,7 @@
 //! Archives, `.env` files, schedules and scripts that were made for other tools, on a real node.
 
+use quorate_rig::wait::await_some;
+
 use crate::cluster::foreign::find_part;
 use crate::cluster::rig::Cluster;
 use crate::cluster::standard_streams::run_shell;
@@ -157,6 +159,12 @@ fn a_job_waits_for_the_rollout_of_its_group_and_goes_back_with_it() {
     cluster.running(0, "web", 1);
 
     deploy("second", "nightly runs version 1 until");
+    // A deploy between the old instance and the new one would find nothing to roll out.
+    await_some("the second version is placed", || {
+        let rows = cluster.instances(0, "web")?;
+        let is_placed = rows.iter().any(|row| row["version"] == 2 && row["pid"].is_u64());
+        if is_placed { Ok(()) } else { Err(format!("{rows:?}")) }
+    });
     deploy("third", "nightly runs version 1 until");
     expect_run("first");
     cluster.await_text("why nightly", "rollout promote nightly");
