@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use quorate_tui::{HALF_PAGE_LINES, LogLine, LogPage, LogPosition, PageQuery, SearchDirection};
+use quorate_tui::{HALF_PAGE_LINES, LinePosition, LogLine, LogPage, PageQuery, SearchDirection};
 use quorate_view::{ClusterView, NodeState};
 use tokio::time::timeout;
 
@@ -26,17 +26,17 @@ const MAX_BLOCK_BYTES: u64 = 4 * 1024 * 1024;
 
 /// The lines that are wanted on one side of a position.
 struct Wanted<'a> {
-    from: &'a LogPosition,
+    from: &'a LinePosition,
     direction: SearchDirection,
     filter: &'a str,
     /// Empty unless this is a search.
     text: &'a str,
     count: usize,
-    until: Option<&'a LogPosition>,
+    until: Option<&'a LinePosition>,
 }
 
 impl Wanted<'_> {
-    fn is_nearer(&self, one: &LogPosition, other: &LogPosition) -> bool {
+    fn is_nearer(&self, one: &LinePosition, other: &LinePosition) -> bool {
         if self.direction == SearchDirection::Older { one > other } else { one < other }
     }
 
@@ -55,7 +55,7 @@ struct Scan {
     /// The accepted lines that were not merged yet, the nearest first.
     found: VecDeque<LogLine>,
     /// The farthest line that was read; `None` once there is nothing more to read.
-    reached: Option<LogPosition>,
+    reached: Option<LinePosition>,
     has_failed: bool,
 }
 
@@ -74,7 +74,7 @@ impl Scan {
     }
 
     /// No line that this scan has yet to give is nearer than this.
-    fn next_position(&self) -> Option<&LogPosition> {
+    fn next_position(&self) -> Option<&LinePosition> {
         self.found.front().map_or(self.reached.as_ref(), |line| line.position.as_ref())
     }
 
@@ -102,7 +102,7 @@ impl Scan {
         if range.is_empty() {
             return Ok(false);
         }
-        let mut farthest: Option<LogPosition> = None;
+        let mut farthest: Option<LinePosition> = None;
         let found = &mut self.found;
         let take = |line: LogLine| {
             if !is_older || farthest.is_none() {
@@ -120,7 +120,7 @@ impl Scan {
         self.edge = Some(if is_older { range.start } else { range.end.max(first_sent) });
         if is_older && first_sent > range.start {
             // Output can also be missing in the middle, after a burst that was larger than all that is kept.
-            return Ok(self.source.find_offset(&LogPosition::default()).await? < range.start);
+            return Ok(self.source.find_offset(&LinePosition::default()).await? < range.start);
         }
         Ok(true)
     }

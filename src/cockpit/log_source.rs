@@ -8,7 +8,7 @@ use std::time::Duration;
 use quorate_proto::log_lines::LineCutter;
 use quorate_proto::service_service_client::ServiceServiceClient;
 use quorate_proto::{LogsRequest, LogsResponse};
-use quorate_tui::{LogLine, LogPosition};
+use quorate_tui::{LinePosition, LogLine};
 use tokio::time::timeout;
 use tonic::Streaming;
 
@@ -48,7 +48,7 @@ impl LogSource {
     }
 
     /// Returns the offset that divides the lines before a position of the merged log from the others.
-    pub async fn find_offset(&self, position: &LogPosition) -> anyhow::Result<u64> {
+    pub async fn find_offset(&self, position: &LinePosition) -> anyhow::Result<u64> {
         let since_ms = match (&self.slot, &self.node).cmp(&(&position.slot, &position.node)) {
             Ordering::Equal => return Ok(position.offset),
             Ordering::Less => position.at.0.saturating_add(1),

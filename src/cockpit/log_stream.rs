@@ -11,7 +11,7 @@ use quorate_proto::LogsRequest;
 use quorate_proto::error::{ApiError, ErrorCode};
 use quorate_proto::log_lines::{LineCutter, LogRecord};
 use quorate_proto::service_service_client::ServiceServiceClient;
-use quorate_tui::{Feed, LogLine, LogPosition, Msg};
+use quorate_tui::{Feed, LinePosition, LogLine, Msg};
 use tokio::time::{sleep, timeout};
 
 use crate::node_channel::NodeChannel;
@@ -218,7 +218,7 @@ pub(super) fn shown_lines(
     for record in records {
         let at = record.at_ms.map(WallMs);
         let line = |text: String, is_output: bool| {
-            let position = LogPosition {
+            let position = LinePosition {
                 at: at.unwrap_or_default(),
                 slot: slot.to_owned(),
                 node: node.to_owned(),

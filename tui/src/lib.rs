@@ -64,7 +64,7 @@ pub use app::App;
 pub use commands::command_reference;
 pub use draw::{DrawResult, draw, paint_app};
 pub use feed::Feed;
-pub use log_lines::{HALF_PAGE_LINES, LogLine, LogPage, LogPosition, LogSearch, PageQuery, SearchDirection};
+pub use log_lines::{HALF_PAGE_LINES, LinePosition, LogLine, LogPage, LogSearch, PageQuery, SearchDirection};
 pub use memory::CockpitMemory;
 pub use msg::{
     ClusterConnection, CockpitRequest, DemoAction, DisplacedSlot, FenceForecast, ForecastLine, LogRequest,

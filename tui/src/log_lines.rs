@@ -19,7 +19,7 @@ pub struct LogLine {
     pub stderr: bool,
     pub at: Option<WallMs>,
     /// `None` for a remark of the cockpit.
-    pub position: Option<LogPosition>,
+    pub position: Option<LinePosition>,
     /// The line, without its line ending.
     pub text: String,
 }
@@ -42,7 +42,7 @@ impl LogLine {
 
 /// Where a line is kept. The order of the fields is the order of a merged log.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct LogPosition {
+pub struct LinePosition {
     pub at: WallMs,
     pub slot: String,
     pub node: String,
@@ -51,7 +51,7 @@ pub struct LogPosition {
     pub is_output: bool,
 }
 
-impl LogPosition {
+impl LinePosition {
     /// The position before all lines of this time.
     pub fn before(at: WallMs) -> Self {
         Self { at, ..Self::default() }
@@ -69,7 +69,7 @@ pub struct PageQuery {
     pub targets: Vec<String>,
     pub filter: String,
     /// The centre of the page, or where its search begins.
-    pub from: LogPosition,
+    pub from: LinePosition,
     pub search: Option<LogSearch>,
 }
 
@@ -78,14 +78,14 @@ pub struct LogSearch {
     pub text: String,
     pub direction: SearchDirection,
     /// The nearest match that the cockpit has itself. The search ends there, even if the node of that line has died.
-    pub known_match: Option<LogPosition>,
+    pub known_match: Option<LinePosition>,
 }
 
 /// Consecutive lines of a merged log.
 #[derive(Debug, Clone, Default)]
 pub struct LogPage {
     /// `None` if a search has found nothing.
-    pub centre: Option<LogPosition>,
+    pub centre: Option<LinePosition>,
     /// Oldest first.
     pub lines: Vec<LogLine>,
     pub has_older: bool,
@@ -107,7 +107,7 @@ pub(crate) struct ShownLine {
     pub slot: String,
     pub stderr: bool,
     pub at: Option<WallMs>,
-    pub position: Option<LogPosition>,
+    pub position: Option<LinePosition>,
     pub output: OutputLine,
     /// The text as it was written, if that was JSON.
     pub json: Option<String>,

@@ -12,7 +12,7 @@ use quorate_paint::format;
 use quorate_view::ClusterView;
 
 use crate::log_lines::{
-    HALF_PAGE_LINES, LogLine, LogPage, LogPosition, LogSearch, PageQuery, SearchDirection, ShownLine,
+    HALF_PAGE_LINES, LinePosition, LogLine, LogPage, LogSearch, PageQuery, SearchDirection, ShownLine,
 };
 use crate::msg::LogRequest;
 use crate::rows;
@@ -38,7 +38,7 @@ pub(crate) enum PagePurpose {
 #[derive(Debug, Default)]
 pub(crate) struct ShownPage {
     lines: Vec<Arc<ShownLine>>,
-    centre: LogPosition,
+    centre: LinePosition,
     pub has_older: bool,
     has_newer: bool,
 }
@@ -112,16 +112,16 @@ impl LogPane {
         self.lines.len().saturating_sub(1 + self.lines_below)
     }
 
-    fn cursor_position(&self) -> LogPosition {
+    fn cursor_position(&self) -> LinePosition {
         let of_line = self.lines.iter().skip(self.cursor()).find_map(|line| line.position.clone());
         let known = of_line.or_else(|| Some(self.page.as_ref()?.centre.clone()));
-        known.unwrap_or_else(|| LogPosition::before(WallMs(u64::MAX)))
+        known.unwrap_or_else(|| LinePosition::before(WallMs(u64::MAX)))
     }
 
     /// Puts the cursor on a line, or else on the next one.
-    fn move_to(&mut self, wanted: &LogPosition) {
+    fn move_to(&mut self, wanted: &LinePosition) {
         let positions = || self.lines.iter().map(|line| line.position.as_ref());
-        let exact = positions().position(|it| it.map(LogPosition::line_id) == Some(wanted.line_id()));
+        let exact = positions().position(|it| it.map(LinePosition::line_id) == Some(wanted.line_id()));
         let found = exact.or_else(|| positions().position(|it| it >= Some(wanted)));
         self.lines_below = found.map_or(0, |at| self.lines.len() - 1 - at);
     }
@@ -131,7 +131,7 @@ impl LogPane {
         if self.sources.is_empty() {
             return self.scroll_by(isize::MAX);
         }
-        self.page = Some(ShownPage { centre: LogPosition::before(at), ..ShownPage::default() });
+        self.page = Some(ShownPage { centre: LinePosition::before(at), ..ShownPage::default() });
         self.apply_filter();
         self.want_page(Some(PagePurpose::Jump(at)));
     }
@@ -154,7 +154,7 @@ impl LogPane {
         let from = self.cursor_position();
         let (from, search) = match purpose {
             PagePurpose::Scroll => (from, None),
-            PagePurpose::Jump(at) => (LogPosition::before(at), None),
+            PagePurpose::Jump(at) => (LinePosition::before(at), None),
             PagePurpose::Search(direction) => {
                 let known_match = self.find_live_match(&from, direction);
                 (from, Some(LogSearch { text: self.search.clone(), direction, known_match }))
@@ -164,7 +164,7 @@ impl LogPane {
         Some(LogRequest::ReadPage { id, query })
     }
 
-    fn find_live_match(&self, from: &LogPosition, direction: SearchDirection) -> Option<LogPosition> {
+    fn find_live_match(&self, from: &LinePosition, direction: SearchDirection) -> Option<LinePosition> {
         let matches = self.kept.iter().filter(|line| self.is_search_match(line) && line.passes(&self.filter));
         let positions = matches.filter_map(|line| line.position.as_ref());
         match direction {
@@ -341,7 +341,7 @@ impl LogPane {
 }
 
 impl ShownPage {
-    fn last_position(&self) -> Option<&LogPosition> {
+    fn last_position(&self) -> Option<&LinePosition> {
         self.lines.last()?.position.as_ref()
     }
 
@@ -349,8 +349,8 @@ impl ShownPage {
     fn add_missing(&mut self, live: &VecDeque<Arc<ShownLine>>) {
         let first = self.lines.first().and_then(|line| line.position.as_ref());
         let present: BTreeSet<_> =
-            self.lines.iter().filter_map(|line| line.position.as_ref()).map(LogPosition::line_id).collect();
-        let is_missing = |position: &LogPosition| {
+            self.lines.iter().filter_map(|line| line.position.as_ref()).map(LinePosition::line_id).collect();
+        let is_missing = |position: &LinePosition| {
             (!self.has_older || Some(position) > first)
                 && (!self.has_newer || Some(position) < self.last_position())
                 && !present.contains(&position.line_id())

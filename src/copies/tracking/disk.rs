@@ -8,7 +8,7 @@ use std::{fmt, fs, io};
 use quorate_host::beneath::OpenFolder;
 use rustix::fs::{fstatfs, ioctl_getflags, major, minor};
 
-use super::volume::{LogicalVolume, Segment};
+use super::volume::{LogicalVolume, VolumeSegment};
 
 /// The oldest kernel that `tests/traced_guest.sh` boots.
 const OLDEST_KERNEL: [u32; 2] = [5, 10];
@@ -75,7 +75,7 @@ pub(super) struct Disk {
     /// The sector at which the partition begins.
     pub(super) start: u64,
     /// Where the file system lies within the partition.
-    segments: Vec<Segment>,
+    segments: Vec<VolumeSegment>,
     volume: Option<LogicalVolume>,
 }
 
@@ -111,7 +111,7 @@ pub(super) fn find_disk(folder: &OpenFolder) -> Result<Disk, Untraced> {
     let volume = if is_volume { Some(LogicalVolume::open(device)?) } else { None };
     let segments = match &volume {
         Some(volume) => volume.read_segments()?.unwrap_or_default(),
-        None => vec![Segment { device: number, sectors: 0..u64::MAX, first: 0 }],
+        None => vec![VolumeSegment { device: number, sectors: 0..u64::MAX, first: 0 }],
     };
     let Some(below) = segments.first().filter(|first| segments.iter().all(|it| it.device == first.device))
     else {

@@ -32,7 +32,7 @@ struct TableRequest {
 
 /// Adjacent sectors of a disk or partition that belong to a file system.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Segment {
+pub(super) struct VolumeSegment {
     /// The disk or partition, as `MAJOR:MINOR`.
     pub(super) device: String,
     pub(super) sectors: Range<u64>,
@@ -53,7 +53,7 @@ impl LogicalVolume {
     /// Returns `None` unless all segments are linear. Those of a thin, striped or cached volume are not, and neither
     /// are those of a volume that has a snapshot.
     #[expect(unsafe_code, reason = "rustix does not wrap this ioctl")]
-    pub(super) fn read_segments(&self) -> io::Result<Option<Vec<Segment>>> {
+    pub(super) fn read_segments(&self) -> io::Result<Option<Vec<VolumeSegment>>> {
         let mut request = TableRequest {
             version: [4, 0, 0],
             size: size_of::<TableRequest>() as u32,
@@ -74,7 +74,7 @@ impl LogicalVolume {
 }
 
 /// Each row is a `struct dm_target_spec`, followed by a text such as `8:2 2048`.
-fn parse_table(table: &[u8], count: u32) -> Option<Vec<Segment>> {
+fn parse_table(table: &[u8], count: u32) -> Option<Vec<VolumeSegment>> {
     let mut segments = Vec::new();
     let mut row = table;
     for _ in 0..count {
@@ -89,7 +89,11 @@ fn parse_table(table: &[u8], count: u32) -> Option<Vec<Segment>> {
         let (device, start) = CStr::from_bytes_until_nul(rest).ok()?.to_str().ok()?.split_once(' ')?;
         let start: u64 = start.parse().ok()?;
         let sectors = start..start + u64::from_ne_bytes(*length);
-        segments.push(Segment { device: device.to_owned(), sectors, first: u64::from_ne_bytes(*first) });
+        segments.push(VolumeSegment {
+            device: device.to_owned(),
+            sectors,
+            first: u64::from_ne_bytes(*first),
+        });
         row = table.get(u32::from_ne_bytes(*next) as usize..)?;
     }
     Some(segments)

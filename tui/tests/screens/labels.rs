@@ -25,7 +25,7 @@ const DIALOGS: &str = ":drain n2|:cordon n2|:fence n2|:fence n2,ctrl-e|:what-if 
     :move web|:move orders-db|5,:move orders-db|5,:move orders-db,2|3,D|3,enter|8,enter|3,o|0,r|0,Z|0,x|:,type:logs |d|?|Q";
 const JOBS: usize = 4;
 
-struct Walk {
+struct ScreenWalk {
     nodes: Vec<String>,
     services: Vec<String>,
     /// Every label that a name may have, with that name.
@@ -57,7 +57,7 @@ fn list_rows(screen: &str) -> Vec<String> {
     inside.take_while(|row| !row.starts_with('╰')).collect()
 }
 
-impl Walk {
+impl ScreenWalk {
     fn new(nodes: Vec<String>, services: Vec<String>, size: (u16, u16)) -> Self {
         let mut meanings = BTreeMap::new();
         let (of_services, of_jobs) = services.split_at(services.len() - JOBS);
@@ -282,14 +282,14 @@ fn make_job(name: &str, view: &ClusterView) -> JobView {
     }
 }
 
-fn walk_all(visit: impl Fn(&mut Walk)) {
+fn walk_all(visit: impl Fn(&mut ScreenWalk)) {
     let mut faults = BTreeMap::new();
     // A short run gives each cluster one of the sizes in turn.
     let sizes_each = if std::env::var_os("QUORATE_ROUNDS").is_some() { SIZES.len() } else { 1 };
     let mut sizes = SIZES.into_iter().cycle();
     for (nodes, services) in draw_clusters() {
         for size in sizes.by_ref().take(sizes_each) {
-            let mut walk = Walk::new(nodes.clone(), services.clone(), size);
+            let mut walk = ScreenWalk::new(nodes.clone(), services.clone(), size);
             visit(&mut walk);
             faults.append(&mut walk.faults);
         }

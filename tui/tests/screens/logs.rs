@@ -3,15 +3,15 @@
 use std::ops::Range;
 
 use quorate_model::units::WallMs;
-use quorate_tui::{CockpitRequest, LogLine, LogPage, LogPosition, LogRequest, Msg, PageQuery};
+use quorate_tui::{CockpitRequest, LinePosition, LogLine, LogPage, LogRequest, Msg, PageQuery};
 
 use crate::fixtures::real_names::with_real_names;
 use crate::hands::assert_shows;
 use crate::keys::Keys;
 use crate::{SIZES, fixtures};
 
-fn position(number: u64) -> LogPosition {
-    LogPosition {
+fn position(number: u64) -> LinePosition {
+    LinePosition {
         at: WallMs(fixtures::AT + number * 300),
         slot: format!("web/{}", number % 3),
         node: format!("n{}", 1 + number % 3),
