@@ -196,6 +196,19 @@ impl VolumeLedger {
         }
     }
 
+    /// Prepares for a backup or an older copy, of which nobody knows yet which volumes it has.
+    ///
+    /// It may bring back the erased volume of an image, at one of `image_paths`. That volume is entered without a mount,
+    /// because the operator has since given its path to another one. The node's next report drops it if it is not there.
+    pub fn expect_earlier_data(&mut self, image_paths: &BTreeSet<String>) {
+        let settled = self.volumes.values().filter(|kept| kept.has_data).flat_map(|kept| &kept.mounts);
+        let replaced = settled.filter(|at| image_paths.contains(&at.path)).map(MountPoint::name_image_volume);
+        for name in Vec::from_iter(replaced) {
+            self.volumes.entry(name).or_default();
+        }
+        self.volumes.values_mut().for_each(|kept| kept.has_data = false);
+    }
+
     /// Records the folders that a node has found. Those of an image's `VOLUME` become known only in this way.
     pub fn record_found(&mut self, found: &FoundVolumes) {
         for (name, has_entries) in found {
@@ -241,6 +254,22 @@ mod tests {
             let at = MountPoint { service: "db.image-a".to_owned(), path: path.to_owned() };
             assert_eq!(MountPoint::of_image_volume(&at.name_image_volume()), Some(at));
         }
+    }
+
+    #[test]
+    fn a_restored_image_volume_takes_back_its_path_only_from_a_volume_that_was_never_used() {
+        let at = MountPoint { service: "db".to_owned(), path: "/data".to_owned() };
+        let restored = FoundVolumes::from([(at.name_image_volume(), true)]);
+        let restore = |mut ledger: VolumeLedger| {
+            ledger.expect_earlier_data(&[at.path.clone()].into());
+            ledger.record_found(&restored);
+            ledger.choose_data(&at, "rows", Some(&restored))
+        };
+        let mut ledger = VolumeLedger::default();
+        ledger.record_mount(&at, "rows");
+        assert_eq!(restore(ledger.clone()), VolumeData::LeftIn(vec![at.name_image_volume()]));
+        ledger.record_found(&[("rows".to_owned(), true)].into());
+        assert_eq!(restore(ledger), VolumeData::New);
     }
 
     #[test]

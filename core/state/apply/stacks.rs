@@ -268,7 +268,7 @@ impl EntryApplier<'_> {
     pub(super) fn confirm_stack_data(&mut self, owner: &ServiceName, source: DataSource, is_continued: bool) {
         let Some(mut record) = self.state.stacks.get(owner).cloned() else { return };
         if !is_continued && source != DataSource::Gathered {
-            record.ledger.volumes.values_mut().for_each(|kept| kept.has_data = false);
+            record.ledger.expect_earlier_data(&record.image_paths.values().flatten().cloned().collect());
         }
         if std::mem::take(&mut record.is_converting) {
             self.forget_former_folders(&record.former_folders);
