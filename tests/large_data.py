@@ -94,7 +94,7 @@ def start_node(name: str) -> None:
     (WORK / f"{name}.yaml").write_text(json.dumps(config | ports))
     token = ["--token", json.loads(quorate("join-token", "-o", "json"))["token"]] if nodes else []
     command = [PROGRAM, "node", "--hold", "0", "--config", f"{WORK}/{name}.yaml", *token]
-    logging = {"QUORATE_LOG": "info,quorate_node::effects=debug"}
+    logging = {"QUORATE_LOG": "info,quorate_node::data=debug"}
     with (WORK / f"{name}.out").open("w") as log:
         nodes.append(subprocess.Popen(command, stdin=HELD, stdout=log, stderr=log, env=os.environ | logging))
     wait_for(f"{name} joins", lambda: [node["state"] for node in list_items("nodes")] == ["alive"] * len(nodes))

@@ -1,4 +1,5 @@
-//! What backups need of the node that they run in.
+//! What backups need of the node that they run in. It is a trait so that `s3_fault_tests` can run dozens of backups at
+//! once, each without a cluster.
 
 use std::sync::Arc;
 

@@ -410,7 +410,7 @@ impl NodeApi for NodeHandle {
     }
 
     fn spec_defaults(&self) -> SpecDefaults {
-        let networks = crate::reach::address_watch::list_known_networks(&self.0);
+        let networks = crate::network::address_watch::list_known_networks(&self.0);
         SpecDefaults {
             networks,
             ..self.0.options.config.spec_defaults(&self.0.applied_state().cluster.settings)

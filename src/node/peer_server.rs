@@ -24,14 +24,15 @@ use tonic::{Request, Response, Status, Streaming};
 
 use crate::agents::leader_search;
 use crate::context::NodeContext;
-use crate::effects::{instance_logs, live_migration, migration_tunnel, standby_source, state_transfer};
+use crate::data::{live_migration, migration_tunnel, standby_source, state_transfer};
+use crate::effects::instance_logs;
 use crate::leader::{lease_server, proposal_stream, proposals, sessions};
 use crate::peers::client::{decode_packet, encode_packet};
 use crate::peers::protocol::{
     AdmissionReply, AdmissionRequest, EnrollmentReply, FromLeader, InstanceLogPiece, InstanceLogRequest,
     LogChunkReply, LogChunkRequest, PeerRefusal, ToLeader, decode_message,
 };
-use crate::{peer_level, reach};
+use crate::{images, peer_level, reach};
 
 const REGISTER_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -229,11 +230,11 @@ impl Bulk for BulkCallServer {
     }
 
     async fn find_image(&self, request: Request<Packet>) -> CallResult<Packet> {
-        quorate_supplies::answer_question(&*self.0, request.get_ref()).await.map(Response::new)
+        images::answer_question(&self.0, request.get_ref()).await.map(Response::new)
     }
 
     async fn image(&self, request: Request<Packet>) -> CallResult<PacketStream> {
-        quorate_supplies::serve_archive(&*self.0, request.get_ref()).await.map(Response::new)
+        images::serve_archive(&self.0, request.get_ref()).await.map(Response::new)
     }
 
     async fn old_secret(&self, _: Request<Packet>) -> CallResult<Packet> {

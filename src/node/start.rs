@@ -24,7 +24,7 @@ use tokio::net::TcpListener;
 use tokio::sync::{mpsc, watch};
 
 use super::options::NodeOptions;
-use super::{effects, reach};
+use super::{data, effects, images, network, reach, supplies};
 use crate::agents::own_end::AgentState;
 use crate::agents::{cell, link, own_end, part_server};
 use crate::context::NodeContext;
@@ -39,7 +39,8 @@ use crate::context::replicated_state::ReplicatedState;
 use crate::context::this_node::ThisNode;
 use crate::context::views::Views;
 use crate::context::wakeups::Wakeups;
-use crate::effects::{deleted_data, fencing};
+use crate::data::deleted_data;
+use crate::effects::fencing;
 use crate::handle::NodeHandle;
 use crate::leader::{lease_client, lease_server, proposal_stream};
 use crate::membership::join;
@@ -368,7 +369,7 @@ fn build_node(
     let (pending_leases, lease_requests) = mpsc::channel(1_024);
     let (leader_queue, requests) = new_leader_queue();
     let keep_deleted = options.config.keep_deleted;
-    let transfers = effects::state_transfer::leftover_transfers(&layout);
+    let transfers = data::state_transfer::leftover_transfers(&layout);
     let local_work = LocalWork::new(
         layout,
         instances,
@@ -472,8 +473,8 @@ fn start_member_loops(context: &Arc<NodeContext>) {
     work.spawn(traces::trace_operations(context.clone()));
     work.spawn(backups::save_backups(context.clone()));
     work.spawn(reach::address_announcement::announce_new_address(context.clone()));
-    work.spawn(reach::service_watch::watch_entrances(context.clone()));
-    work.spawn(reach::service_watch::watch_accept_queues(context.clone()));
+    work.spawn(network::service_watch::watch_entrances(context.clone()));
+    work.spawn(network::service_watch::watch_accept_queues(context.clone()));
     work.spawn(fencing::survey_fence_tools(context.clone()));
     if let Some(parent) = context.options.config.parent.clone() {
         control.spawn(cell::join_parent(context.clone(), parent));
@@ -484,9 +485,8 @@ fn start_member_loops(context: &Arc<NodeContext>) {
 fn start_host_loops(context: &Arc<NodeContext>, sampler: HostUsageSampler) {
     let work = &context.local_work.runtime;
     let control = context.replica.raft.runtime();
-    let supplied: Arc<dyn quorate_supplies::SupplyNode> = context.clone();
-    quorate_supplies::connect_image_stores(&supplied);
-    work.spawn(quorate_supplies::keep_supplies(supplied, context.replica.table_changes.clone()));
+    images::connect_image_stores(context);
+    work.spawn(supplies::keep_supplies(context.clone(), context.replica.table_changes.clone()));
     control.spawn(effects::forward_renewals(context.clone()));
     control.spawn(control_loop::run(context.clone()));
     control.spawn(crate::disk::watch::watch_disk(context.clone()));
@@ -495,19 +495,19 @@ fn start_host_loops(context: &Arc<NodeContext>, sampler: HostUsageSampler) {
         work.spawn(node_facts::watch_plugin(context.clone(), plugin.clone()));
     }
     work.spawn(effects::idle_slots::hide_idle_slots(context.clone()));
-    work.spawn(crate::names::keep_names(context.clone()));
+    work.spawn(network::names::keep_names(context.clone()));
     work.spawn(assets::keep_copies(context.clone()));
     work.spawn(assets::tend_instances(context.clone()));
     work.spawn(reach::unit_watch::watch_host_units(context.clone()));
-    work.spawn(reach::address_watch::watch_addresses(context.clone()));
-    work.spawn(reach::service_watch::watch_standbys(context.clone()));
+    work.spawn(network::address_watch::watch_addresses(context.clone()));
+    work.spawn(network::service_watch::watch_standbys(context.clone()));
     work.spawn(host_upkeep::release_freed_memory(context.clone()));
     work.spawn(crate::disk::state_disk::watch_state_disk(context.clone()));
     work.spawn(deleted_data::tend_deleted_data(context.clone()));
-    work.spawn(effects::standby_copies::tend_copies(context.clone()));
-    work.spawn(effects::write_tracking::tend_tracker(context.clone()));
+    work.spawn(data::standby_copies::tend_copies(context.clone()));
+    work.spawn(data::write_tracking::tend_tracker(context.clone()));
     work.spawn(quorate_backups::tend_backups(context.clone()));
-    work.spawn(effects::stack_volumes::tend_stacks(context.clone()));
+    work.spawn(data::stack_volumes::tend_stacks(context.clone()));
 }
 
 /// Returns the arguments for a new guard. A guard that is already running keeps its own.

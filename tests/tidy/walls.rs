@@ -5,7 +5,7 @@ use crate::files::{none_of, root, sources};
 use crate::paths::{code_of, names_after};
 
 /// Crates, and the crates of this workspace that they may depend on. Only `node` and what is above it are free.
-const ALLOWED: [(&str, &str); 15] = [
+const ALLOWED: [(&str, &str); 14] = [
     ("core/model", ""),
     ("core/formats", "model"),
     ("core/state core/import", "model"),
@@ -16,7 +16,6 @@ const ALLOWED: [(&str, &str); 15] = [
     ("proto src/host src/databases", "model"),
     ("src/assets src/executors src/fencing src/guard src/names src/raft", "model host"),
     ("src/transport", "model host proto"),
-    ("src/supplies", "model state host proto transport"),
     ("src/copies", "model host transport"),
     ("src/backups", "model state host copies assets history"),
     ("src/api src/history", "model state view host proto history gossip"),

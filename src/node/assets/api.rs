@@ -60,7 +60,7 @@ impl AssetApi for NodeHandle {
         specs: Vec<Arc<ServiceSpec>>,
         pull: bool,
     ) -> BoxFuture<'a, PinnedSpecs> {
-        quorate_supplies::pin_images(&*self.0, state, specs, pull).boxed()
+        crate::images::pin_images(&self.0, state, specs, pull).boxed()
     }
 
     fn seal_config(&self, name: AssetName, text: Bytes) -> BoxFuture<'_, anyhow::Result<(Digest, Vec<u8>)>> {

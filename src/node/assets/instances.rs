@@ -24,12 +24,12 @@ use quorate_model::spec::{ConfigUse, OnChange, ServiceSpec};
 use quorate_model::units::Millis;
 use quorate_reconcile::reconcile;
 use quorate_state::{State, Supply, codec};
-use quorate_supplies::locate_staging;
 
 use super::file_follower::Followers;
 use super::transfer::fetch_chunks;
 use super::{load_key, rendered, with_store};
 use crate::context::NodeContext;
+use crate::supplies::locate_staging;
 
 const SIGNAL_SETUP_TIME: Millis = Millis(10_000);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -131,7 +131,7 @@ fn describe_unpacking(spec: &ServiceSpec) -> Option<String> {
 }
 
 /// Unpacks an artifact ahead of the start that needs it.
-pub(super) async fn stage_artifact(
+pub(crate) async fn stage_artifact(
     context: Arc<NodeContext>,
     slot: SlotId,
     spec: Arc<ServiceSpec>,

@@ -6,7 +6,6 @@ mod export;
 mod file_follower;
 mod instances;
 mod rendered;
-mod supplies;
 mod template_values;
 mod transfer;
 
@@ -15,7 +14,9 @@ use quorate_model::asset::Digest;
 
 pub(super) use self::copies::{keep_copies, list_keys};
 pub(super) use self::export::{ChunkReader, export_keys};
-pub(super) use self::instances::{load_stored_config, prepare_start, remove_files, tend_instances};
+pub(super) use self::instances::{
+    load_stored_config, prepare_start, remove_files, stage_artifact, tend_instances,
+};
 pub(super) use self::transfer::answer_peer;
 use super::context::NodeContext;
 
@@ -28,7 +29,7 @@ async fn with_store<T: Send + 'static>(
     tokio::task::spawn_blocking(move || work(&assets.store)).await?
 }
 
-async fn load_key(context: &NodeContext, key: Digest) -> anyhow::Result<Vec<u8>> {
+pub(super) async fn load_key(context: &NodeContext, key: Digest) -> anyhow::Result<Vec<u8>> {
     transfer::fetch_chunks(context, &[key], None).await?;
     with_store(context, move |store| Ok(store.read_chunk(&key)?)).await
 }

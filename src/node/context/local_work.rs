@@ -10,13 +10,13 @@ use quorate_executors::Instances;
 use quorate_guard::GuardClient;
 use quorate_host::layout::DataLayout;
 use quorate_host::lock::lock;
-use quorate_host::ports::MigrationTarget;
+use quorate_host::ports::{ImageStore, MigrationTarget};
 use quorate_model::ids::{BootId, NodeId, OperationId, SlotId};
 use quorate_model::lease::{LeaseRenewal, LeaseTerms};
 use quorate_model::observation::{
     FencingReport, NodeReport, NodeUsage, SlotReport, TransferReport, Unavailable, UnitSurvey,
 };
-use quorate_model::spec::ExecutorKind;
+use quorate_model::spec::{ContainerEngine, ExecutorKind};
 use quorate_model::units::Millis;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -24,6 +24,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::context::deleted_store::DeletedDataStore;
 use crate::context::standby_work::{StandbySlot, StandbyWork};
+use crate::context::supply_board::SupplyBoard;
 
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct GuardRenewal {
@@ -48,7 +49,7 @@ pub(crate) struct LocalWork {
     pub(crate) deleted: DeletedDataStore,
     pub(crate) standbys: StandbyWork,
     pub(crate) tracker: Arc<WriteTracker>,
-    pub(crate) supplies: quorate_supplies::SupplyBoard,
+    pub(crate) supplies: SupplyBoard,
     pub(crate) units: Mutex<Arc<UnitSurvey>>,
     pub(crate) usage: Mutex<NodeUsage>,
     pub(crate) transfers: Mutex<BTreeMap<OperationId, TransferReport>>,
@@ -92,6 +93,16 @@ impl LocalWork {
             running_effects: Mutex::default(),
             runtime,
         }
+    }
+
+    /// `None` on a witness.
+    pub(crate) fn image_store(&self, engine: ContainerEngine) -> Option<&dyn ImageStore> {
+        Some(self.instances.as_ref()?.find_image_store(engine)?.0)
+    }
+
+    pub(crate) fn is_engine_usable(&self, engine: ContainerEngine) -> bool {
+        let store = self.instances.as_ref().and_then(|all| all.find_image_store(engine));
+        store.is_some_and(|(_, is_usable)| is_usable)
     }
 
     pub(crate) fn standby_slot(&self, slot: &SlotId) -> Arc<StandbySlot> {

@@ -28,6 +28,7 @@ pub(super) mod replica;
 pub(super) mod replicated_state;
 pub(crate) mod standby_work;
 pub(super) mod state_folders;
+pub(super) mod supply_board;
 pub(super) mod this_node;
 pub(super) mod views;
 pub(super) mod wakeups;

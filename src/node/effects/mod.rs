@@ -1,22 +1,10 @@
 //! Carries out effects: starts and stops through the executors, state copies and fencings. An effect that is in
 //! progress is not started again. Its result shows in this node's next report.
 
-mod copy_checks;
-mod data_backups;
-pub(super) mod deleted_data;
 pub(super) mod fencing;
 pub(super) mod idle_slots;
 pub(super) mod instance_logs;
-pub(super) mod live_migration;
-pub(super) mod migration_tunnel;
-pub(super) mod prepare_data;
-pub(super) mod private_ports;
 mod restricted_start;
-pub(super) mod stack_volumes;
-pub(super) mod standby_copies;
-pub(super) mod standby_source;
-pub(super) mod state_transfer;
-pub(super) mod write_tracking;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -32,6 +20,8 @@ use quorate_view::effect_span;
 
 use crate::context::NodeContext;
 use crate::context::local_work::GuardRenewal;
+use crate::data::{deleted_data, live_migration, prepare_data, state_transfer};
+use crate::network::private_ports;
 use quorate_identity::data_dir;
 
 /// The delay before a failed effect may be tried again.

@@ -3,16 +3,13 @@
 
 pub(super) mod address_announcement;
 pub(super) mod address_sync;
-pub(super) mod address_watch;
 mod arbiter;
 mod large_packets;
 mod one_way_probe;
 mod probe;
 mod probe_server;
 mod protocol;
-pub(super) mod service_watch;
 mod strain_meter;
-mod takeover_watch;
 pub(super) mod unit_watch;
 
 use std::collections::BTreeMap;

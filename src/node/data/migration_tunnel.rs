@@ -14,7 +14,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
 
 use crate::context::local_work::LocalWork;
-use crate::effects::live_migration::local_instances;
+use crate::data::live_migration::local_instances;
 use crate::peers::client::{BulkCalls, decode_packet, encode_packet};
 use crate::peers::protocol::OpenMigrationSocket;
 

@@ -38,7 +38,7 @@ use tokio::time::timeout;
 use tonic::{Code, Status, Streaming};
 
 use crate::context::NodeContext;
-use crate::effects::{copy_checks, deleted_data, live_migration, prepare_data, standby_copies};
+use crate::data::{copy_checks, deleted_data, live_migration, prepare_data, standby_copies};
 use crate::peers::client::{BulkCalls, decode_packet, encode_packet};
 use crate::peers::protocol::decode_message;
 

@@ -12,10 +12,10 @@ use quorate_model::spec::{ServiceSpec, Workload};
 use quorate_state::State;
 use quorate_state::entrances::is_loopback;
 
-use crate::prerequisites::fails_to_bind;
+use super::prerequisites::fails_to_bind;
 
 /// Blocks, because it asks file systems and the name service.
-pub fn list_process_lacks(state: &State, me: &NodeId) -> Vec<(ServiceName, ProcessNeed)> {
+pub(crate) fn list_process_lacks(state: &State, me: &NodeId) -> Vec<(ServiceName, ProcessNeed)> {
     let host_of = |node: &NodeId| Some(&state.nodes.get(node)?.facts.endpoints.first()?.host);
     // A node that looked only while it is a standby would be chosen again as soon as it was replaced.
     let mut copied = Vec::from_iter(state.standbys.iter());

@@ -39,8 +39,8 @@ use crate::context::peers::Peers;
 use crate::context::replica::Replica;
 use crate::context::state_folders::adopt_earlier_disk;
 use crate::context::wakeups::Wakeups;
-use crate::effects::migration_tunnel;
-use crate::effects::state_transfer::mark_staged;
+use crate::data::migration_tunnel;
+use crate::data::state_transfer::mark_staged;
 use crate::peers::client::{BulkCalls, encode_packet};
 use crate::peers::protocol::{
     LiveMigrationRequest, LiveMigrationStatus, OpenMigrationSocket, decode_message,

@@ -15,8 +15,8 @@ use quorate_model::spec::{PullPolicy, ServiceSpec};
 use quorate_state::State;
 use tokio::time::timeout;
 
-use crate::node::SupplyNode;
-use crate::peers::{SurveyedEngine, ask_registry, survey_engines};
+use super::peers::{SurveyedEngine, ask_registry, survey_engines};
+use crate::context::NodeContext;
 
 /// The cockpit waits 15 s for the answer to a deploy.
 const REGISTRY_TIMEOUT: Duration = Duration::from_secs(8);
@@ -43,8 +43,8 @@ enum PinSource {
 
 /// Returns the specs with their images recorded, and notes for the operator. With `pull`, tags that an earlier deploy
 /// has resolved are resolved again.
-pub async fn pin_images(
-    node: &dyn SupplyNode,
+pub(crate) async fn pin_images(
+    context: &NodeContext,
     state: &State,
     mut specs: Vec<Arc<ServiceSpec>>,
     pull: bool,
@@ -65,7 +65,7 @@ pub async fn pin_images(
             lookups.push(lookup.clone());
         }
     }
-    let resolutions: Vec<_> = lookups.iter().map(|lookup| resolve_tag(node, lookup)).collect();
+    let resolutions: Vec<_> = lookups.iter().map(|lookup| resolve_tag(context, lookup)).collect();
     let outcomes = join_all(resolutions).await;
     for (lookup, outcome) in lookups.iter().zip(&outcomes) {
         notes.extend(outcome.as_ref().err().map(|why| describe_failure(lookup, why)));
@@ -90,7 +90,7 @@ pub async fn pin_images(
             Arc::make_mut(spec).image_pin = pin.map(Arc::new);
         }
     }
-    let hints: Vec<_> = kept.iter().map(|(image, pin)| note_rebuilt_image(node, image, pin)).collect();
+    let hints: Vec<_> = kept.iter().map(|(image, pin)| note_rebuilt_image(context, image, pin)).collect();
     for hint in join_all(hints).await.into_iter().flatten() {
         if !notes.contains(&hint) {
             notes.push(hint);
@@ -130,15 +130,15 @@ fn choose_source(state: &State, file: &[Arc<ServiceSpec>], spec: &ServiceSpec, p
     PinSource::Resolve(TagLookup { image, recorded, runs_on, is_refresh })
 }
 
-async fn resolve_tag(node: &dyn SupplyNode, lookup: &TagLookup) -> Result<ImagePin, String> {
+async fn resolve_tag(context: &NodeContext, lookup: &TagLookup) -> Result<ImagePin, String> {
     let image = &lookup.image;
-    let mut engines = survey_engines(node, image).await;
+    let mut engines = survey_engines(context, image).await;
     if engines.is_empty() {
         return Err("no node's engine answers".to_owned());
     }
-    drop_unconfirmed_digests(node, image, &mut engines).await;
-    if let Some(held) = choose_held_image(node.own_name(), lookup, &engines) {
-        return Ok(pin_held_image(node, &engines, image, held).await);
+    drop_unconfirmed_digests(context, image, &mut engines).await;
+    if let Some(held) = choose_held_image(context.node_id(), lookup, &engines) {
+        return Ok(pin_held_image(context, &engines, image, held).await);
     }
     if image.pull == PullPolicy::Never {
         return Err("no node has it, and pull is never".to_owned());
@@ -150,7 +150,7 @@ async fn resolve_tag(node: &dyn SupplyNode, lookup: &TagLookup) -> Result<ImageP
             "it was built on a node, and no node that answers has the tag now; build it again, or pull it on a node to change to a registry's image".to_owned(),
         );
     }
-    let why = match pin_from_registry(node, &engines, image).await {
+    let why = match pin_from_registry(context, &engines, image).await {
         Ok(pin) => return Ok(pin),
         Err(why) => why,
     };
@@ -158,7 +158,7 @@ async fn resolve_tag(node: &dyn SupplyNode, lookup: &TagLookup) -> Result<ImageP
     if let Some(recorded) = &lookup.recorded {
         // The tag in an engine may be older than the recorded image, which was pulled by its digest.
         let pinned = WantedImage { pin: Some(recorded.clone()), ..image.clone() };
-        let holders = survey_engines(node, &pinned).await;
+        let holders = survey_engines(context, &pinned).await;
         // A recorded image that nobody has or can pull is worth less than any other.
         if find_newest(&holders, |_| true)
             .map_or(recorded.is_pullable, |current| current.created >= held.created)
@@ -172,7 +172,7 @@ async fn resolve_tag(node: &dyn SupplyNode, lookup: &TagLookup) -> Result<ImageP
 /// Afterwards, an image has a digest only if a registry has it. If a registry is merely down, its image counts as built
 /// here, which makes the nodes copy it. The next `--pull` asks again.
 async fn drop_unconfirmed_digests(
-    node: &dyn SupplyNode,
+    context: &NodeContext,
     image: &WantedImage,
     engines: &mut [SurveyedEngine],
 ) {
@@ -181,7 +181,7 @@ async fn drop_unconfirmed_digests(
         if let Some(HeldImage { digest: Some(digest), has_unproven_digest: true, .. }) = &engine.held {
             questions
                 .entry(digest.clone())
-                .or_insert_with(|| confirm_digest(node, engine.node.clone(), image, digest.clone()));
+                .or_insert_with(|| confirm_digest(context, engine.node.clone(), image, digest.clone()));
         }
     }
     let confirmed = join_all(questions.into_values()).await;
@@ -193,7 +193,7 @@ async fn drop_unconfirmed_digests(
 }
 
 async fn confirm_digest(
-    node: &dyn SupplyNode,
+    context: &NodeContext,
     holder: NodeId,
     image: &WantedImage,
     digest: String,
@@ -204,7 +204,7 @@ async fn confirm_digest(
     }
     let pin = ImagePin { digest: Some(digest.clone()), ..ImagePin::default() };
     let pinned = WantedImage { pin: Some(pin), ..image.clone() };
-    timeout(REGISTRY_TIMEOUT / 2, ask_registry(node, &holder, &pinned, RegistryLogins::All))
+    timeout(REGISTRY_TIMEOUT / 2, ask_registry(context, &holder, &pinned, RegistryLogins::All))
         .await
         .ok()?
         .ok()?;
@@ -246,7 +246,7 @@ fn find_newest(engines: &[SurveyedEngine], is_wanted: impl Fn(&HeldImage) -> boo
 }
 
 async fn pin_held_image(
-    node: &dyn SupplyNode,
+    context: &NodeContext,
     engines: &[SurveyedEngine],
     image: &WantedImage,
     held: &HeldImage,
@@ -257,26 +257,26 @@ async fn pin_held_image(
         && let Some(engine) = engines.first()
     {
         let pinned = WantedImage { pin: Some(pin.clone()), ..image.clone() };
-        let question = ask_registry(node, &engine.node, &pinned, RegistryLogins::OfCluster);
+        let question = ask_registry(context, &engine.node, &pinned, RegistryLogins::OfCluster);
         pin.is_pullable = matches!(timeout(REGISTRY_TIMEOUT / 2, question).await, Ok(Ok(_)));
     }
     pin
 }
 
 async fn pin_from_registry(
-    node: &dyn SupplyNode,
+    context: &NodeContext,
     engines: &[SurveyedEngine],
     image: &WantedImage,
 ) -> Result<ImagePin, String> {
     let asking = async {
         let first = engines.first().ok_or_else(|| "no node's engine answers".to_owned())?;
-        let why = match ask_registry(node, &first.node, image, RegistryLogins::OfCluster).await {
+        let why = match ask_registry(context, &first.node, image, RegistryLogins::OfCluster).await {
             Ok(digest) => return Ok((digest, true)),
             Err(why) => why,
         };
         let mut questions = Vec::new();
         for engine in engines.iter().take(MAX_LOGIN_NODES) {
-            questions.push(ask_registry(node, &engine.node, image, RegistryLogins::All).boxed());
+            questions.push(ask_registry(context, &engine.node, image, RegistryLogins::All).boxed());
         }
         select_ok(questions).await.map(|(digest, _)| (digest, false)).map_err(|_| why)
     };
@@ -300,18 +300,21 @@ fn describe_failure(lookup: &TagLookup, why: &str) -> String {
 
 /// Somebody who has just built an image expects a deploy to run it.
 async fn note_rebuilt_image(
-    node: &dyn SupplyNode,
+    context: &NodeContext,
     image: &WantedImage,
     recorded: &ImagePin,
 ) -> Option<String> {
-    let store = node.image_store(image.engine).filter(|_| node.is_engine_usable(image.engine))?;
+    let store = context
+        .local_work
+        .image_store(image.engine)
+        .filter(|_| context.local_work.is_engine_usable(image.engine))?;
     let held = timeout(REGISTRY_TIMEOUT / 4, store.find_image(image)).await.ok()?.ok()??;
     let is_rebuilt = recorded.digest.is_none() && recorded.id.as_ref() != Some(&held.id);
     is_rebuilt.then(|| {
         format!(
             "{} on {} is no longer the deployed image; to roll it out, deploy with --pull",
             image.name,
-            node.own_name()
+            context.node_id()
         )
     })
 }

@@ -36,7 +36,7 @@ const DOWNLOAD_INTERVAL: Duration = Duration::from_secs(5);
 /// Shorter than the timeout of the node that requested the copy.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
 
-pub(super) async fn prepare_data(
+pub(crate) async fn prepare_data(
     context: &Arc<NodeContext>,
     order: PrepareData,
 ) -> Result<(), ExecutorError> {

@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::FutureExt;
 use quorate_host::beneath::OpenFolder;
 use quorate_host::layout::DataLayout;
 use quorate_host::ports::PrepareProgress;
@@ -17,8 +18,9 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::node::SupplyNode;
-use crate::prerequisites::is_met;
+use super::prerequisites::is_met;
+use crate::assets::stage_artifact;
+use crate::context::NodeContext;
 
 /// Limits how often a busy State is scanned.
 const SCAN_PAUSE: Duration = Duration::from_millis(50);
@@ -43,7 +45,7 @@ const FAILURE_HOLD: Duration = Duration::from_secs(10);
 const MAX_FAILURE_CHARACTERS: usize = 600;
 
 /// The folder in which an instance's artifact waits for its start. It is on the file system of the instances' copies.
-pub fn locate_staging(layout: &DataLayout, key: SupplyKey) -> PathBuf {
+pub(crate) fn locate_staging(layout: &DataLayout, key: SupplyKey) -> PathBuf {
     staging_root(layout).join(name_staging(key))
 }
 
@@ -63,27 +65,28 @@ struct SupplyTask {
 }
 
 /// Runs until `changes` closes. That channel signals the changes of State.
-pub async fn keep_supplies(node: Arc<dyn SupplyNode>, mut changes: watch::Receiver<u64>) {
+pub(crate) async fn keep_supplies(context: Arc<NodeContext>, mut changes: watch::Receiver<u64>) {
     let mut tasks: BTreeMap<SupplyKey, SupplyTask> = BTreeMap::new();
     // When each unpacked artifact was last wanted. `None` until those of an earlier process have been removed.
     let mut staged: Option<BTreeMap<SupplyKey, (ServiceName, Instant)>> = None;
     loop {
-        let state = node.read_state();
-        let is_current = node.is_current(&state);
+        let state = context.applied_state();
+        // A State that is still being replayed names images that nobody needs any more.
+        let is_current = context.leases.current().is_some_and(|lease| state.revision >= lease.revision);
         if is_current {
-            let wanted = list_wanted(node.as_ref(), &state);
+            let wanted = list_wanted(&context, &state);
             tasks.retain(|key, task| {
                 let is_recent = task.last_listed.is_some_and(|at| at.elapsed() < LACK_MEMORY);
                 wanted.contains_key(key)
-                    || (is_recent && state.scope.is_some() && node.board().is_absent(key))
+                    || (is_recent && state.scope.is_some() && context.local_work.supplies.is_absent(key))
             });
-            node.board().retain(|key| tasks.contains_key(key));
-            remove_unused_staging(node.layout(), &state, &wanted, &mut staged).await;
+            context.local_work.supplies.retain(|key| tasks.contains_key(key));
+            remove_unused_staging(&context.local_work.layout, &state, &wanted, &mut staged).await;
             for (key, WantedSupply { supply, since }) in wanted {
                 let last_listed = matches!(supply, Supply::Prerequisite(..)).then(Instant::now);
                 let task = tasks.entry(key).or_insert_with(|| {
                     let (since, watched) = watch::channel(since);
-                    let task = tokio::spawn(keep_supply(node.clone(), supply, watched));
+                    let task = tokio::spawn(keep_supply(context.clone(), supply, watched));
                     SupplyTask { since, last_listed, _task: AbortOnDropHandle::new(task) }
                 });
                 task.last_listed = last_listed;
@@ -99,19 +102,19 @@ pub async fn keep_supplies(node: Arc<dyn SupplyNode>, mut changes: watch::Receiv
     }
 }
 
-fn list_wanted(node: &dyn SupplyNode, state: &State) -> BTreeMap<SupplyKey, WantedSupply> {
-    let mut standing = state.list_standing_checks(node.own_name());
-    standing.extend(state.list_failover_images(node.own_name()).into_iter().map(Supply::Image));
+fn list_wanted(context: &NodeContext, state: &State) -> BTreeMap<SupplyKey, WantedSupply> {
+    let mut standing = state.list_standing_checks(context.node_id());
+    standing.extend(state.list_failover_images(context.node_id()).into_iter().map(Supply::Image));
     standing.retain(|supply| match supply {
         // Loading a large image can make the engine seem dead, and the transfer would then begin again.
-        Supply::Image(_) if node.board().is_fetching(&supply.key()) => true,
-        Supply::Image(image) | Supply::HeldImage(image) => node.is_engine_usable(image.engine),
-        Supply::Prerequisite(engine, _) => node.is_engine_usable(*engine),
+        Supply::Image(_) if context.local_work.supplies.is_fetching(&supply.key()) => true,
+        Supply::Image(image) | Supply::HeldImage(image) => context.local_work.is_engine_usable(image.engine),
+        Supply::Prerequisite(engine, _) => context.local_work.is_engine_usable(*engine),
         Supply::Artifact(..) => true,
     });
     let mut all: Vec<WantedSupply> =
         standing.into_iter().map(|supply| WantedSupply { supply, since: Revision(0) }).collect();
-    all.extend(state.list_awaited_supplies(node.own_name()));
+    all.extend(state.list_awaited_supplies(context.node_id()));
     // Of several entries for one supply, the map keeps the last.
     all.sort_by_key(|wanted| wanted.since);
     all.into_iter().map(|wanted| (wanted.supply.key(), wanted)).collect()
@@ -156,15 +159,16 @@ async fn remove_unused_staging(
     }
 }
 
-async fn keep_supply(node: Arc<dyn SupplyNode>, supply: Supply, mut since: watch::Receiver<Revision>) {
+async fn keep_supply(context: Arc<NodeContext>, supply: Supply, mut since: watch::Receiver<Revision>) {
     let key = supply.key();
-    let mut tried_at = node.read_state().revision;
+    let mut tried_at = context.applied_state().revision;
     let mut retry = FIRST_RETRY;
     let mut is_repetition = false;
     loop {
         let post = |stage: SupplyStage| {
-            if node.board().post(SupplyReport { key, tried_at, stage }) {
-                node.report_now();
+            if context.local_work.supplies.post(SupplyReport { key, tried_at, stage }) {
+                context.wakeups.early_heartbeat.notify_one();
+                context.wakeups.control.notify_one();
             }
         };
         let began = Instant::now();
@@ -173,7 +177,7 @@ async fn keep_supply(node: Arc<dyn SupplyNode>, supply: Supply, mut since: watch
                 post(SupplyStage::Fetching(words));
             }
         };
-        let stage = attempt_supply(&node, &supply, &report_progress).await;
+        let stage = attempt_supply(&context, &supply, &report_progress).await;
         let has_failed = matches!(stage, SupplyStage::Failed(_));
         retry = if has_failed { (retry * 2).min(LAST_RETRY) } else { FIRST_RETRY };
         let pause = match (&supply, &stage) {
@@ -186,7 +190,7 @@ async fn keep_supply(node: Arc<dyn SupplyNode>, supply: Supply, mut since: watch
         let last_try = tried_at;
         let is_asked_again = async { since.wait_for(|since| *since > last_try).await.is_ok() };
         match tokio::time::timeout(pause, is_asked_again).await {
-            Ok(true) => (tried_at, is_repetition) = (node.read_state().revision, false),
+            Ok(true) => (tried_at, is_repetition) = (context.applied_state().revision, false),
             Ok(false) => return,
             // A routine look keeps its revision, so that an unchanged outcome is no news for the leader.
             Err(_) => is_repetition = has_failed,
@@ -195,21 +199,22 @@ async fn keep_supply(node: Arc<dyn SupplyNode>, supply: Supply, mut since: watch
 }
 
 async fn attempt_supply(
-    node: &Arc<dyn SupplyNode>,
+    context: &Arc<NodeContext>,
     supply: &Supply,
     report_progress: PrepareProgress<'_>,
 ) -> SupplyStage {
-    let find_store = |engine| node.image_store(engine).ok_or_else(|| "it runs no containers".to_owned());
+    let find_store =
+        |engine| context.local_work.image_store(engine).ok_or_else(|| "it runs no containers".to_owned());
     let attempt = async {
         match supply {
             Supply::Image(image) => {
                 find_store(image.engine)?.fetch_image(image, report_progress).await.map(|()| true)
             }
             Supply::Artifact(slot, spec) => {
-                let folder = locate_staging(node.layout(), supply.key());
+                let folder = locate_staging(&context.local_work.layout, supply.key());
                 let staging =
-                    node.clone().stage_artifact(slot.clone(), spec.clone(), folder, report_progress);
-                staging.await.map(|()| true)
+                    stage_artifact(context.clone(), slot.clone(), spec.clone(), folder, report_progress);
+                staging.boxed().await.map(|()| true).map_err(|error| format!("{error:#}"))
             }
             Supply::Prerequisite(engine, prerequisite) => is_met(find_store(*engine)?, prerequisite).await,
             Supply::HeldImage(image) => {

@@ -9,14 +9,14 @@ use quorate_model::ids::Revision;
 use quorate_model::observation::{SupplyKey, SupplyReport, SupplyStage};
 
 #[derive(Default)]
-pub struct SupplyBoard {
+pub(crate) struct SupplyBoard {
     reports: Mutex<BTreeMap<SupplyKey, SupplyReport>>,
     /// The artifacts that starts are unpacking themselves, as after a failover, with the words for that.
     of_starts: Mutex<BTreeMap<SupplyKey, String>>,
 }
 
 impl SupplyBoard {
-    pub fn list_reports(&self) -> Vec<SupplyReport> {
+    pub(crate) fn list_reports(&self) -> Vec<SupplyReport> {
         let mut reports = lock(&self.reports).clone();
         for (key, words) in lock(&self.of_starts).iter() {
             let stage = SupplyStage::Fetching(words.clone());
@@ -26,7 +26,7 @@ impl SupplyBoard {
     }
 
     /// Reports a start's own work on a supply, until the returned value is dropped.
-    pub fn show_start(&self, key: SupplyKey, words: String) -> ShownStart<'_> {
+    pub(crate) fn show_start(&self, key: SupplyKey, words: String) -> ShownStart<'_> {
         lock(&self.of_starts).insert(key, words);
         ShownStart(self, key)
     }
@@ -51,7 +51,7 @@ impl SupplyBoard {
     }
 }
 
-pub struct ShownStart<'a>(&'a SupplyBoard, SupplyKey);
+pub(crate) struct ShownStart<'a>(&'a SupplyBoard, SupplyKey);
 
 impl Drop for ShownStart<'_> {
     fn drop(&mut self) {

@@ -76,7 +76,7 @@ pub(crate) async fn tend_deleted_data(context: Arc<NodeContext>) {
 
 /// Fails, after a pause, while the disk with a slot's folder is missing. The guard would forget the slot, and its data
 /// would be neither listed nor erased when the disk returns.
-pub(super) async fn require_disk(layout: &DataLayout, slot: &SlotId) -> Result<(), ExecutorError> {
+pub(crate) async fn require_disk(layout: &DataLayout, slot: &SlotId) -> Result<(), ExecutorError> {
     let mut checked = check_instance_disk(layout, slot);
     if checked.is_ok() && !layout.instance_dir(slot).exists() {
         checked = check_state_disk(layout).map_err(Into::into);
@@ -89,7 +89,7 @@ pub(super) async fn require_disk(layout: &DataLayout, slot: &SlotId) -> Result<(
 
 /// Asks the guard to set aside the data of a deleted service's slot. The slot stays in the report until the data are
 /// reported instead.
-pub(super) async fn put_aside(
+pub(crate) async fn put_aside(
     context: &Arc<NodeContext>,
     instances: &Instances,
     slot: SlotId,

@@ -6,19 +6,20 @@ use std::time::Duration;
 use futures::future::{BoxFuture, join_all};
 use futures::stream::BoxStream;
 use futures::{FutureExt, StreamExt, TryStreamExt};
+use quorate_assets::sealing::open_config;
 use quorate_host::ports::{HeldImage, ImageArchive, ImageSources, RegistryLogins};
-use quorate_model::ids::NodeId;
-use quorate_model::image::WantedImage;
+use quorate_model::ids::{AssetName, NodeId};
+use quorate_model::image::{LOGINS_SECRET, WantedImage};
 use quorate_model::spec::ContainerEngine;
 use quorate_proto::cluster::Packet;
-use quorate_proto::cluster::bulk_client::BulkClient;
-use quorate_transport::PeerChannel;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 use tonic::Status;
 
-use crate::node::SupplyNode;
+use crate::assets::load_key;
+use crate::context::NodeContext;
+use crate::peers::client::BulkCalls;
 
 const SURVEY_TIMEOUT: Duration = Duration::from_secs(5);
 /// In a larger cluster, the nodes with a log and those that run the image are asked first.
@@ -54,15 +55,18 @@ fn decode<T: DeserializeOwned>(packet: &Packet) -> Result<T, Status> {
     serde_json::from_slice(&packet.body).map_err(|error| Status::invalid_argument(error.to_string()))
 }
 
-pub async fn answer_question(node: &dyn SupplyNode, packet: &Packet) -> Result<Packet, Status> {
+pub(crate) async fn answer_question(context: &NodeContext, packet: &Packet) -> Result<Packet, Status> {
     let question: ImageQuestion = decode(packet)?;
-    let answer = answer_here(node, &question).await.map_err(Status::failed_precondition)?;
+    let answer = answer_here(context, &question).await.map_err(Status::failed_precondition)?;
     Ok(encode(&answer))
 }
 
-async fn answer_here(node: &dyn SupplyNode, question: &ImageQuestion) -> Result<ImageAnswer, String> {
+async fn answer_here(context: &NodeContext, question: &ImageQuestion) -> Result<ImageAnswer, String> {
     let image = &question.image;
-    let store = node.image_store(image.engine).filter(|_| node.is_engine_usable(image.engine));
+    let store = context
+        .local_work
+        .image_store(image.engine)
+        .filter(|_| context.local_work.is_engine_usable(image.engine));
     let store = store.ok_or("it has no such engine")?;
     let (held, digest) = match question.registry {
         Some(logins) => (None, Some(store.ask_registry(image, logins).await?)),
@@ -71,65 +75,69 @@ async fn answer_here(node: &dyn SupplyNode, question: &ImageQuestion) -> Result<
     Ok(ImageAnswer { held, digest, architecture: std::env::consts::ARCH.to_owned() })
 }
 
-pub async fn serve_archive(
-    node: &dyn SupplyNode,
+pub(crate) async fn serve_archive(
+    context: &NodeContext,
     packet: &Packet,
 ) -> Result<BoxStream<'static, Result<Packet, Status>>, Status> {
     let ArchiveRequest { engine, id } = decode(packet)?;
-    let store =
-        node.image_store(engine).ok_or_else(|| Status::failed_precondition("it has no such engine"))?;
+    let store = context
+        .local_work
+        .image_store(engine)
+        .ok_or_else(|| Status::failed_precondition("it has no such engine"))?;
     let archive = store.export_image(&id).await.map_err(Status::failed_precondition)?;
     Ok(archive.map_ok(|body| Packet { body }).map_err(Status::aborted).boxed())
 }
 
-fn connect(node: &dyn SupplyNode, other: &NodeId) -> Result<BulkClient<PeerChannel>, String> {
-    let state = node.read_state();
-    node.connect_peer(&state.nodes.get(other).ok_or("it has left the cluster")?.facts.api_address)
+/// Returns a client with a connection of its own, so that a large image holds up no other call.
+fn connect(context: &NodeContext, other: &NodeId) -> Result<BulkCalls, String> {
+    let state = context.applied_state();
+    let address = &state.nodes.get(other).ok_or("it has left the cluster")?.facts.api_address;
+    context.peers.clients.own_peer_channel(address).map(BulkCalls::new).map_err(|error| error.to_string())
 }
 
 async fn ask_node(
-    node: &dyn SupplyNode,
+    context: &NodeContext,
     asked: &NodeId,
     question: ImageQuestion,
 ) -> Result<ImageAnswer, String> {
-    if asked == node.own_name() {
-        return answer_here(node, &question).await;
+    if asked == context.node_id() {
+        return answer_here(context, &question).await;
     }
-    let answer = connect(node, asked)?.find_image(encode(&question)).await;
+    let answer = connect(context, asked)?.find_image(encode(&question)).await;
     answer.and_then(|answer| decode(answer.get_ref())).map_err(|status| status.message().to_owned())
 }
 
 /// Has a node ask the image's registry for its digest.
-pub(crate) async fn ask_registry(
-    node: &dyn SupplyNode,
+pub(super) async fn ask_registry(
+    context: &NodeContext,
     asked: &NodeId,
     image: &WantedImage,
     logins: RegistryLogins,
 ) -> Result<String, String> {
     let answer =
-        ask_node(node, asked, ImageQuestion { image: image.clone(), registry: Some(logins) }).await?;
+        ask_node(context, asked, ImageQuestion { image: image.clone(), registry: Some(logins) }).await?;
     answer.digest.ok_or_else(|| "the registry named no digest".to_owned())
 }
 
 /// What one node's engine has under the name of an image.
-pub(crate) struct SurveyedEngine {
+pub(super) struct SurveyedEngine {
     pub node: NodeId,
     pub held: Option<HeldImage>,
     architecture: String,
 }
 
 /// Returns the nodes whose engine answers, this one first.
-pub(crate) async fn survey_engines(node: &dyn SupplyNode, image: &WantedImage) -> Vec<SurveyedEngine> {
-    let surveys = list_nodes_to_ask(node, image).into_iter().map(|asked| async move {
+pub(super) async fn survey_engines(context: &NodeContext, image: &WantedImage) -> Vec<SurveyedEngine> {
+    let surveys = list_nodes_to_ask(context, image).into_iter().map(|asked| async move {
         let question = ImageQuestion { image: image.clone(), registry: None };
-        let answer = timeout(SURVEY_TIMEOUT, ask_node(node, &asked, question)).await.ok()?.ok()?;
+        let answer = timeout(SURVEY_TIMEOUT, ask_node(context, &asked, question)).await.ok()?.ok()?;
         Some(SurveyedEngine { node: asked, held: answer.held, architecture: answer.architecture })
     });
     join_all(surveys).await.into_iter().flatten().collect()
 }
 
-fn list_nodes_to_ask(node: &dyn SupplyNode, image: &WantedImage) -> Vec<NodeId> {
-    let state = node.read_state();
+fn list_nodes_to_ask(context: &NodeContext, image: &WantedImage) -> Vec<NodeId> {
+    let state = context.applied_state();
     let runs_image = |name: &NodeId| {
         let mut services =
             state.claims_on_node(name).filter_map(|(slot, _)| state.services.get(&slot.service));
@@ -141,24 +149,33 @@ fn list_nodes_to_ask(node: &dyn SupplyNode, image: &WantedImage) -> Vec<NodeId> 
         .filter(|(_, record)| !record.witness && !record.is_lost() && !record.facts.is_cell())
         .collect();
     hosts.sort_by_cached_key(|(name, record)| {
-        (*name != node.own_name(), !record.keeps_log() && !runs_image(name))
+        (*name != context.node_id(), !record.keeps_log() && !runs_image(name))
     });
     hosts.into_iter().take(MAX_SURVEYED_NODES).map(|(name, _)| name.clone()).collect()
 }
 
 /// Gives this node's engines their access to the cluster's logins and to the images of other nodes.
-pub fn connect_image_stores(node: &Arc<dyn SupplyNode>) {
+pub(crate) fn connect_image_stores(context: &Arc<NodeContext>) {
     let engines = [ContainerEngine::Docker, ContainerEngine::Podman];
-    for store in engines.into_iter().filter_map(|engine| node.image_store(engine)) {
-        store.connect_sources(Arc::new(ClusterSources(Arc::downgrade(node))));
+    for store in engines.into_iter().filter_map(|engine| context.local_work.image_store(engine)) {
+        store.connect_sources(Arc::new(ClusterSources(Arc::downgrade(context))));
     }
 }
 
+/// Returns the content of the secret with the registry logins, if there is one.
+async fn load_logins(context: &NodeContext) -> anyhow::Result<Option<Vec<u8>>> {
+    let name: AssetName = LOGINS_SECRET.parse()?;
+    let body = context.applied_state().configs.find_version(&name, 0).map(|(_, it)| it.content.clone());
+    let Some(body) = body else { return Ok(None) };
+    let Some(key) = body.sealed_by else { anyhow::bail!("it was stored without --secret") };
+    Ok(Some(open_config(&load_key(context, key).await?, &name, &body.bytes)?))
+}
+
 /// The node owns its engines' drivers, so they must not keep it alive.
-struct ClusterSources(Weak<dyn SupplyNode>);
+struct ClusterSources(Weak<NodeContext>);
 
 impl ClusterSources {
-    fn find_node(&self) -> Result<Arc<dyn SupplyNode>, String> {
+    fn find_node(&self) -> Result<Arc<NodeContext>, String> {
         self.0.upgrade().ok_or_else(|| "the node is stopping".to_owned())
     }
 }
@@ -166,17 +183,17 @@ impl ClusterSources {
 impl ImageSources for ClusterSources {
     fn read_logins(&self) -> BoxFuture<'_, Result<Option<Vec<u8>>, String>> {
         async move {
-            let node = self.find_node()?;
-            node.read_logins().await
+            let context = self.find_node()?;
+            load_logins(&context).await.map_err(|error| format!("{error:#}"))
         }
         .boxed()
     }
 
     fn find_holders<'a>(&'a self, image: &'a WantedImage) -> BoxFuture<'a, Vec<(NodeId, HeldImage)>> {
         async move {
-            let Ok(node) = self.find_node() else { return Vec::new() };
-            let mut engines = survey_engines(node.as_ref(), image).await;
-            engines.retain(|it| it.node != *node.own_name() && it.architecture == std::env::consts::ARCH);
+            let Ok(context) = self.find_node() else { return Vec::new() };
+            let mut engines = survey_engines(&context, image).await;
+            engines.retain(|it| it.node != *context.node_id() && it.architecture == std::env::consts::ARCH);
             engines.into_iter().filter_map(|it| Some((it.node, it.held?))).collect()
         }
         .boxed()

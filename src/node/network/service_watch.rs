@@ -17,13 +17,13 @@ use quorate_model::ids::{ServiceName, SlotId, Version};
 use quorate_model::probes::{Entrance, MAX_FINDINGS, NoAnswer, ProbeReport, UnfitStandby};
 use quorate_model::spec::Workload;
 use quorate_state::entrances::find_probe_duty;
-use quorate_supplies::{is_udp_port_held, list_process_lacks};
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, sleep_until};
 
 use crate::context::NodeContext;
-use crate::reach::takeover_watch::{keep_networks, probe_attach_programs};
+use crate::network::takeover_watch::{keep_networks, probe_attach_programs};
 use crate::reporting::decisions::read_thread_time;
+use crate::supplies::{is_udp_port_held, list_process_lacks};
 
 const CALM_INTERVAL: Duration = Duration::from_secs(5);
 /// The interval while something is in doubt, and after a change, when a deploy may be waiting for the outcome.

@@ -32,7 +32,7 @@ enum PathAnswer {
 }
 
 /// Fails if the node cannot tell.
-pub(crate) async fn is_met(engine: &dyn ImageStore, prerequisite: &Prerequisite) -> Result<bool, String> {
+pub(super) async fn is_met(engine: &dyn ImageStore, prerequisite: &Prerequisite) -> Result<bool, String> {
     match prerequisite {
         // A start refuses a path that the node may not look at, but it leaves devices to the engine.
         Prerequisite::Path(path) => Ok(look_for_path(path, Path::try_exists).await? == PathAnswer::Exists),
@@ -107,7 +107,7 @@ async fn is_held_by_stranger(
 
 /// The socket never listens, so it takes no connection. A server that starts at this moment can still bind if it sets
 /// `SO_REUSEADDR`, as servers usually do.
-pub(crate) fn fails_to_bind(address: SocketAddr, kind: ErrorKind) -> bool {
+pub(super) fn fails_to_bind(address: SocketAddr, kind: ErrorKind) -> bool {
     let bind = || {
         let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
         socket.set_reuseaddr(true)?;
@@ -117,7 +117,7 @@ pub(crate) fn fails_to_bind(address: SocketAddr, kind: ErrorKind) -> bool {
 }
 
 /// Reads the kernel's tables, because a bound UDP socket would take the port from a container that starts at this moment.
-pub async fn is_udp_port_held(wanted: SocketAddr) -> IoResult<bool> {
+pub(crate) async fn is_udp_port_held(wanted: SocketAddr) -> IoResult<bool> {
     for file in ["/proc/net/udp", "/proc/net/udp6"] {
         let table = match tokio::fs::read_to_string(file).await {
             Ok(table) => table,

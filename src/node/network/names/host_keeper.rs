@@ -43,7 +43,7 @@ pub(super) async fn give_host_back(data_dir: &Path) {
 
 fn find_own_addresses(context: &NodeContext) -> Option<(Ipv4Addr, Ipv4Addr)> {
     let advertised = &context.this.static_facts.endpoints.first()?.host;
-    match crate::effects::private_ports::choose_address(advertised, context.local_address) {
+    match crate::network::private_ports::choose_address(advertised, context.local_address) {
         IpAddr::V4(local) if !local.is_loopback() => Some((advertised.parse().ok()?, local)),
         _ => None,
     }

@@ -13,7 +13,7 @@ use quorate_state::State;
 
 use crate::context::NodeContext;
 
-pub(super) fn bind_private_ports(context: &NodeContext, start: StartInstance) -> StartInstance {
+pub(crate) fn bind_private_ports(context: &NodeContext, start: StartInstance) -> StartInstance {
     let Some(listen) = start.spec.listen else { return start };
     let local = choose_address(&start.host, context.local_address).to_string();
     let state = context.applied_state();

@@ -1,0 +1,14 @@
+//! The data of services on this node: state folders and the volumes of stacks, with their standby copies, moves and
+//! backups. `quorate_copies` reads and writes the copies, and `quorate_backups` runs restic.
+
+mod copy_checks;
+mod data_backups;
+pub(super) mod deleted_data;
+pub(super) mod live_migration;
+pub(super) mod migration_tunnel;
+pub(super) mod prepare_data;
+pub(super) mod stack_volumes;
+pub(super) mod standby_copies;
+pub(super) mod standby_source;
+pub(super) mod state_transfer;
+pub(super) mod write_tracking;
