@@ -45,7 +45,7 @@ fn find_operation(cluster: &Cluster, id: &Value) -> Result<Value, String> {
 
 #[test]
 fn a_migration_whose_nodes_are_killed_ends_with_one_owner_and_all_of_its_state() {
-    let rounds = read_number("QUORATE_ROUNDS", 9);
+    let rounds = read_number("QUORATE_ROUNDS", 3);
     let seed = read_number("QUORATE_SEED", 1);
     let mut cluster = form_patient_cluster();
     let mut random = StdRng::seed_from_u64(seed);

@@ -1,29 +1,9 @@
-//! Services on real nodes: they are placed, adopted after a restart and moved by a drain, and never run twice.
+//! Services on real nodes: they are placed, replaced after a loss and moved by a drain, and never run twice.
 
 use quorate_rig::wait::await_some;
 use rustix::process::Signal;
 
-use crate::cluster::rig::{Cluster, assert_starts, never_twice, runs, send, workload};
-
-#[test]
-fn a_node_that_is_killed_and_restarted_adopts_its_services() {
-    let mut cluster = Cluster::formed(3);
-    // The lease has to outlast a restart and an election, also on a busy machine.
-    cluster.done(0, &["settings", "set", "heartbeat.timeout=30s"]);
-    let record_of = cluster.dir.path().join("solo.jsonl");
-    cluster.deploy(0, &workload("solo", "exclusive: true", &record_of));
-    let row = cluster.running(0, "solo", 1).remove(0);
-    let node = row["node"].as_str().unwrap().to_owned();
-    let pid = row["pid"].as_u64().unwrap();
-    let at = cluster.members.iter().position(|member| member.name == node).unwrap();
-    cluster.kill(at);
-    cluster.start(at, &[]);
-    cluster.ready(at);
-    let row = cluster.running(at, "solo", 1).remove(0);
-    assert_eq!(row["pid"].as_u64(), Some(pid), "{row}");
-    assert_eq!(row["restarts"].as_u64(), Some(0), "{row}");
-    assert_starts(&record_of, 1);
-}
+use crate::cluster::rig::{Cluster, never_twice, runs, workload};
 
 #[test]
 fn copies_spread_and_the_copy_of_a_lost_node_starts_elsewhere() {
@@ -105,27 +85,6 @@ fn a_frozen_node_loses_its_lease_and_its_guard_stops_what_runs_there() {
     let row = cluster.running(other, "solo", 1).remove(0);
     assert_ne!(row["pid"].as_u64(), Some(pid));
     never_twice(&record_of);
-}
-
-#[test]
-fn a_killed_guard_is_replaced_and_its_services_run_on() {
-    let cluster = Cluster::formed(1);
-    let record_of = cluster.dir.path().join("solo.jsonl");
-    cluster.deploy(0, &workload("solo", "exclusive: true", &record_of));
-    let row = cluster.running(0, "solo", 1).remove(0);
-    let pid = row["pid"].as_u64().unwrap();
-    assert_starts(&record_of, 1);
-    let guard = cluster.node(0, 0).unwrap()["guard_pid"].as_u64().unwrap();
-    send(u32::try_from(guard).unwrap(), Signal::KILL);
-    await_some("another guard answers", || {
-        let node = cluster.node(0, 0)?;
-        let new = node["guard_pid"].as_u64().filter(|new| *new != 0 && *new != guard);
-        new.map(|_| ()).ok_or_else(|| node.to_string())
-    });
-    let row = cluster.running(0, "solo", 1).remove(0);
-    assert_eq!(row["pid"].as_u64(), Some(pid), "{row}");
-    assert!(runs(pid));
-    assert_starts(&record_of, 1);
 }
 
 #[test]

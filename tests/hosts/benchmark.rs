@@ -25,6 +25,7 @@ fn measure_interruption(stack: &mut Stack, take_down: impl FnOnce(&mut Fleet, us
 }
 
 #[test]
+#[ignore = "long: tests/long.sh reboot"]
 fn timed_a_reboot_interrupts_clients_for_less_time_than_a_cut_of_the_power() {
     let fleet = Fleet::with_package();
     fleet.form("");

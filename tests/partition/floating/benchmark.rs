@@ -66,7 +66,7 @@ fn timed_an_address_fails_over_about_as_quickly_as_with_keepalived() {
         child.wait().unwrap();
     }
 
-    let [lan, default] = ["lan", "default"].map(|profile| {
+    let measure_profile = |profile: &str| {
         let mut site = Site::prepared();
         site.use_profile(profile);
         site.0.form_of(&[0, 1, 2]);
@@ -95,10 +95,16 @@ fn timed_an_address_fails_over_about_as_quickly_as_with_keepalived() {
             site.boot_host(dead);
             time
         })
-    });
+    };
+    let lan = measure_profile("lan");
     println!("the profile lan takes {:.2} times as long as keepalived", lan / peer);
     // A single round varies by a heartbeat interval and an election.
-    assert!(lan < peer + 3.0 && default < 10.0, "{lan}, {default}");
+    assert!(lan < peer + 3.0, "{lan} beside {peer}");
+    // The short form leaves the default profile to `primaries::benchmark`, whose clients also use a floating address.
+    if setting("QUORATE_ROUNDS").is_some() {
+        let default = measure_profile("default");
+        assert!(default < 10.0, "{default}");
+    }
 }
 
 /// Makes the check fail on the host with the address. Returns the time until another host answers.
@@ -115,6 +121,7 @@ fn measure_failed_check(site: &Site, witnesses: &Witnesses) -> Duration {
 }
 
 #[test]
+#[ignore = "long: tests/long.sh checks"]
 fn timed_an_address_leaves_a_failing_check_as_quickly_as_with_keepalived() {
     require("keepalived", std::path::Path::new(KEEPALIVED).exists());
     let site = Site::prepared();
