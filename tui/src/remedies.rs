@@ -6,7 +6,7 @@ use std::cell::RefCell;
 use quorate_model::ids::{NodeId, ServiceName};
 use quorate_model::units::WallMs;
 use quorate_status::{Remedy, RemedyInput, RemedySubject, StatusLines, Voice};
-use quorate_view::ClusterView;
+use quorate_view::{ClusterKind, ClusterView};
 
 use crate::app::App;
 use crate::commands;
@@ -25,7 +25,10 @@ impl Voice for KeyVoice<'_> {
     fn find_input(&self, remedy: &Remedy) -> Option<RemedyInput> {
         let app = self.app;
         if let Remedy::Attach(node) = remedy {
-            return app.typed_input(&format!("attach {node}")).filter(|_| app.explain_detached().is_none());
+            // Without a login, the cockpit probably runs on the host that is cut off, and reaches no more than its node.
+            let is_demo = app.view.as_ref().is_some_and(|view| view.cluster.kind == ClusterKind::Demo);
+            let may_reach = (is_demo || app.settings.context.is_some()) && app.explain_detached().is_none();
+            return app.typed_input(&format!("attach {node}")).filter(|_| may_reach);
         }
         let (cmd, subject) = app.find_remedy_command(remedy)?;
         let key = app.keymap.keys_for(cmd).into_iter().next();

@@ -248,3 +248,14 @@ fn a_long_log_line_takes_a_bounded_number_of_rows_or_scrolls_sideways() {
     assert!(screen.contains("web/0 w004 w005") && !screen.contains("w030"), "{screen}");
     assert!(cockpit.press("W").screen().contains("web/0 w000 w001"));
 }
+
+#[test]
+fn a_cockpit_on_a_cut_off_host_does_not_advise_attaching_across_the_cut() {
+    for (context, advice) in [(None, "or act from n2"), (Some("prod".to_owned()), "type :attach n2")] {
+        let mut view = fixtures::split();
+        view.cluster.kind = quorate_view::ClusterKind::Real;
+        let mut cockpit = Keys::new(120, 40, CockpitSettings { context, ..CockpitSettings::default() });
+        cockpit.take(Msg::View(view.into()));
+        assert!(cockpit.screen().contains(advice), "{}", cockpit.screen());
+    }
+}
