@@ -14,7 +14,8 @@ use super::cut_off::CutOffRecord;
 use super::episode::{Episode, begin_episode, begin_service_episode};
 use super::own_names::{is_added, list_represented, word_for_record};
 use super::serving::{
-    find_client_obstacle, find_service, is_down, is_serving, list_instances, measure_failed_checks,
+    find_client_obstacle, find_service, is_down, is_only_process_gone, is_serving, list_instances,
+    measure_failed_checks,
 };
 use super::spans::TimeSpan;
 use crate::model::{ClusterView, InstanceState, NodeState, ServiceView};
@@ -166,7 +167,12 @@ impl TroubleRecord {
         // The silence of a replica's node stops nothing, unless writes wait for that replica.
         let primary = service.primary.as_ref().filter(|_| service.verdict.word != VerdictWord::NoWrites);
         let hosts = primary.and_then(|it| it.node.as_ref()).map_or(&service.nodes[..], std::slice::from_ref);
-        let silent_since = hosts.iter().filter_map(|node| self.find_silence(view, node)).max();
+        // Instances outlive their node's process until its lease ends, which is also when they drop out of sight.
+        let find_end = |node: &NodeId| {
+            let silence = self.find_silence(view, node)?;
+            Some(if is_only_process_gone(view, node) { view.at } else { silence })
+        };
+        let silent_since = hosts.iter().filter_map(find_end).max();
         let failing_since = measure_failed_checks(view, service).map(|time| view.at - time);
         let unseen = list_instances(view, &service.name)
             .filter(|it| !it.observed || it.state == InstanceState::Unknown);

@@ -1,8 +1,9 @@
 //! Judges from one view whether a service can serve its clients.
 
 use quorate_formats::sentences::is_uptime_wait;
-use quorate_model::ids::ServiceName;
+use quorate_model::ids::{NodeId, ServiceName};
 use quorate_model::observation::{ExitKind, Health};
+use quorate_model::reach::LinkFault;
 use quorate_model::units::Millis;
 
 use crate::model::{ClusterView, InstanceState, InstanceView, ServiceView};
@@ -40,6 +41,11 @@ pub(super) fn is_down(view: &ClusterView, service: &ServiceView) -> bool {
     let has_instance =
         service.replicas.healthy > 0 || list_instances(view, &service.name).any(|it| is_serving(service, it));
     is_wanted && (refuses_writes || lacks_address || !has_instance)
+}
+
+/// A host that refuses connections to its node's port is running and reachable.
+pub(super) fn is_only_process_gone(view: &ClusterView, node: &NodeId) -> bool {
+    view.links.rows.iter().any(|link| link.to == *node && !link.ok && link.fault == Some(LinkFault::Refused))
 }
 
 /// Returns for how long the health check had been failing, if it has just made an instance unhealthy.

@@ -4,6 +4,7 @@ use quorate_formats::events::WRITES_LOST;
 use quorate_formats::sentences::describe_uptime_wait;
 use quorate_model::event_kinds::EventSubject;
 use quorate_model::primary::{MemberProblem, MemberProblemKind};
+use quorate_model::reach::LinkFault;
 
 use super::problems::fill_disk;
 use super::*;
@@ -335,4 +336,22 @@ fn a_new_service_that_still_lacks_a_replica_has_only_its_outage_listed() {
     fail_for(&mut scene, token, &mut record, 5);
     watch(&mut scene, &mut record, 1);
     assert_eq!(list_downtimes(&fold_incidents(&[record], Vec::new())), [(ProblemKind::Down, 5_000)]);
+}
+
+#[test]
+fn instances_serve_for_a_lease_after_the_death_of_their_nodes_process() {
+    let (mut scene, _) = serve_web();
+    let mut record = TroubleRecord::default();
+    watch(&mut scene, &mut record, 20);
+    scene.silent("n2", 6_000);
+    scene.lose("n2");
+    let mut view = scene.view(None);
+    let link = serde_json::json!({
+        "from": "n1", "to": "n2", "segment": "lan", "ok": false, "fault": LinkFault::Refused,
+        "loss": 0, "misses": 9, "changes_ms": [], "age_ms": 0, "observed": true,
+    });
+    view.links.rows.push(serde_json::from_value(link).unwrap());
+    record.add_view(&view);
+    watch(&mut scene, &mut record, 11);
+    assert_eq!(list_downtimes(&fold_incidents(&[record], Vec::new())), [(ProblemKind::NodeLost, 10_000)]);
 }
