@@ -39,11 +39,40 @@ pub fn list_waiting_clients(pid: u32, ports: &BTreeSet<u16>) -> Vec<(u16, Socket
     waiting
 }
 
+/// True if this port is open in the network namespace of a process. Without a port, any counts that is not on loopback,
+/// where an engine's resolver listens.
+pub fn has_listener(pid: u32, port: Option<u16>) -> bool {
+    let is_wanted =
+        |address: SocketAddr| port.map_or(!address.ip().is_loopback(), |port| port == address.port());
+    for table in ["tcp", "tcp6"] {
+        let Ok(file) = File::open(format!("/proc/{pid}/net/{table}")) else { continue };
+        for line in BufReader::new(file).lines().skip(1).map_while(Result::ok) {
+            let fields: Vec<&str> = line.split_ascii_whitespace().collect();
+            let [_, local, _, state, ..] = fields[..] else { continue };
+            if state != LISTENING && state != OPENING {
+                break;
+            }
+            if parse_proc_address(local).map(SocketAddr::from).is_some_and(is_wanted) {
+                return true;
+            }
+        }
+    }
+    false
+}
+
 #[cfg(test)]
 mod tests {
     use std::net::{TcpListener, TcpStream};
 
     use super::*;
+
+    #[test]
+    fn the_port_of_a_client_is_not_open() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let client = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+        let ports = [listener.local_addr(), client.local_addr()].map(|address| address.unwrap().port());
+        assert_eq!(ports.map(|port| has_listener(std::process::id(), Some(port))), [true, false]);
+    }
 
     #[test]
     fn a_client_waits_until_it_is_accepted_even_if_it_has_given_up() {

@@ -38,7 +38,7 @@ mod missing_driver;
 
 use std::sync::Arc;
 
-pub use accept_queues::list_waiting_clients;
+pub use accept_queues::{has_listener, list_waiting_clients};
 pub use addresses::explain_foreign_holder;
 pub use container::{ContainerExecutor, EngineAccess};
 pub use health_probe::run_as_instance;

@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use quorate_host::file_modes::{OWNER_ONLY, make_folder, open_private};
-use quorate_view::ClusterView;
 use quorate_view::incidents::TroubleRecord;
+use quorate_view::{ClusterView, InstanceView};
 
 const FILE: &str = "incidents.json";
 /// The file is written whole, so a crash loop is held to 100 kB a second.
@@ -42,8 +42,13 @@ impl TroubleFile {
     }
 
     /// Adds a view to the record. What cannot be stored now is stored with a later view.
-    pub fn add_view(&mut self, view: &ClusterView) -> io::Result<()> {
+    pub fn add_view(
+        &mut self,
+        view: &ClusterView,
+        is_listening: impl Fn(&InstanceView) -> bool,
+    ) -> io::Result<()> {
         self.has_unsaved_changes |= self.record.add_view(view);
+        self.has_unsaved_changes |= self.record.add_listeners(view, is_listening);
         if !self.has_unsaved_changes || Instant::now() < self.paused_until {
             return Ok(());
         }

@@ -14,11 +14,11 @@ use super::cut_off::CutOffRecord;
 use super::episode::{Episode, begin_episode, begin_service_episode};
 use super::own_names::{is_added, list_represented, word_for_record};
 use super::serving::{
-    find_client_obstacle, find_service, is_down, is_only_process_gone, is_serving, list_instances,
-    measure_failed_checks,
+    find_client_obstacle, find_own_unchecked, find_service, is_down, is_only_process_gone, is_serving,
+    list_instances, measure_failed_checks,
 };
 use super::spans::TimeSpan;
-use crate::model::{ClusterView, InstanceState, NodeState, ServiceView};
+use crate::model::{ClusterView, InstanceState, InstanceView, NodeState, ServiceView};
 use crate::problem::{Problem, ProblemKind, ProblemSubject};
 use crate::problems::find_problems;
 use crate::words::VerdictWord;
@@ -37,6 +37,8 @@ const MAX_OVERHANG: Millis = Millis(1_000);
 const CLOSE_WATCH: Millis = Millis(600_000);
 /// The death of a node shows within this time.
 const MAX_BACKDATING: Millis = Millis(30_000);
+/// A program that opens no port within this time is taken to need none.
+const LISTENS_WITHIN: Millis = Millis(120_000);
 /// A change this long before a problem may have caused it.
 pub(super) const LEAD_TIME: Millis = Millis(600_000);
 
@@ -61,6 +63,9 @@ pub struct TroubleRecord {
     incomplete: BTreeSet<ServiceName>,
     #[serde(skip)]
     lapses: BTreeMap<ServiceName, Lapse>,
+    /// The outages that an instance without a health check has just ended on this node, if it is ready.
+    #[serde(skip)]
+    unproven_ends: BTreeMap<ServiceName, TimeSpan>,
 }
 
 /// A service does not serve. That may be planned, as in a rollout; if a problem follows, all of it was an outage.
@@ -111,11 +116,40 @@ impl TroubleRecord {
         has_changed
     }
 
+    /// Follows [`Self::add_view`]. A service without a health check counts as up once it runs, but if it opens its port
+    /// only later, its outage has lasted until then. Only its own node can tell. Returns true if an outage has grown.
+    pub fn add_listeners(
+        &mut self,
+        view: &ClusterView,
+        is_listening: impl Fn(&InstanceView) -> bool,
+    ) -> bool {
+        let mut has_changed = false;
+        for (name, outage) in std::mem::take(&mut self.unproven_ends) {
+            let instance = view.services.get(&name).and_then(|service| find_own_unchecked(view, service));
+            let subject = ProblemSubject::Service(name.clone());
+            let episode = self.episodes.iter_mut().rfind(|known| {
+                known.kind == ProblemKind::Down && known.subject == subject && known.span.until >= outage.from
+            });
+            let (Some(instance), Some(episode)) = (instance, episode) else { continue };
+            if view.at.duration_since(outage.until) > LISTENS_WITHIN {
+                continue;
+            }
+            if !is_listening(instance) {
+                self.unproven_ends.insert(name, outage);
+            } else if view.at > outage.until {
+                episode.span.until = view.at;
+                has_changed = true;
+            }
+        }
+        has_changed
+    }
+
     /// Ends all that is open, because the node has seen nothing after `last_view_at`. That may be later than the record's
     /// own last view, since a record is not stored while only time passes.
     pub fn interrupt(&mut self, last_view_at: WallMs) {
         self.until = self.until.max(last_view_at);
         self.lapses.clear();
+        self.unproven_ends.clear();
         self.cut_off.end_cut(self.until);
         if std::mem::take(&mut self.is_observing)
             && let Some(last) = self.observed.last_mut()
@@ -134,6 +168,7 @@ impl TroubleRecord {
         let is_young =
             |known: &Episode| known.is_open && !known.is_reminder() && known.span.length() < CLOSE_WATCH;
         self.episodes.iter().any(|known| known.is_open_outage() || is_young(known))
+            || !self.unproven_ends.is_empty()
             || self.lapses.values().any(|lapse| self.until.duration_since(lapse.since) < CLOSE_WATCH)
     }
 
@@ -150,6 +185,9 @@ impl TroubleRecord {
                 let lapse = known.unwrap_or_else(|| self.begin_lapse(view, service));
                 self.lapses.insert(service.name.clone(), lapse);
             } else if let Some(Lapse { since, unseen }) = known {
+                if find_own_unchecked(view, service).is_some() {
+                    self.unproven_ends.insert(service.name.clone(), TimeSpan { from: since, until: view.at });
+                }
                 // If only the node's process was away, it has no record of its own to show this.
                 let has_run_throughout = list_instances(view, &service.name).any(|it| {
                     is_serving(service, it)

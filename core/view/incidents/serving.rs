@@ -33,6 +33,17 @@ pub(super) fn is_serving(service: &ServiceView, instance: &InstanceView) -> bool
         && (instance.health.is_good() || is_only_young)
 }
 
+/// Returns the only instance that serves, if it runs on the viewer and nothing checks whether it is ready.
+pub(super) fn find_own_unchecked<'a>(
+    view: &'a ClusterView,
+    service: &'a ServiceView,
+) -> Option<&'a InstanceView> {
+    let mut serving = list_instances(view, &service.name).filter(|instance| is_serving(service, instance));
+    let own = serving.next().filter(|instance| instance.node.as_ref() == Some(&view.me))?;
+    let is_unchecked = service.spec.health.check.is_none() && service.primary.is_none();
+    (is_unchecked && serving.next().is_none()).then_some(own)
+}
+
 pub(super) fn is_down(view: &ClusterView, service: &ServiceView) -> bool {
     let is_wanted = service.replicas.wanted > 0 && !service.stopped && !service.deleting;
     let refuses_writes = service.verdict.word == VerdictWord::NoWrites

@@ -355,3 +355,20 @@ fn instances_serve_for_a_lease_after_the_death_of_their_nodes_process() {
     watch(&mut scene, &mut record, 11);
     assert_eq!(list_downtimes(&fold_incidents(&[record], Vec::new())), [(ProblemKind::NodeLost, 10_000)]);
 }
+
+#[test]
+fn an_outage_without_a_health_check_lasts_until_the_port_opens_if_it_ever_does() {
+    for (opens_after, down_ms) in [(0, 5_000), (7, 12_000), (125, 5_000)] {
+        let (mut scene, token) = serve_web();
+        let mut record = begin_record(&scene);
+        fail_for(&mut scene, token, &mut record, 5);
+        let mut view = scene.view(None);
+        view.me = id("n2");
+        for second in 0..130 {
+            view.at = scene.at + Millis(second * 1_000);
+            record.add_view(&view);
+            record.add_listeners(&view, |_| second >= opens_after);
+        }
+        assert_eq!(list_downtimes(&fold_incidents(&[record], Vec::new())), [(ProblemKind::Down, down_ms)]);
+    }
+}

@@ -4,10 +4,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_executors::has_listener;
 use quorate_history::{FOLDER, HistoryWriter, NodeHistory, TroubleFile};
 use quorate_host::lock::lock;
+use quorate_model::spec::Workload;
 use quorate_model::units::WallMs;
-use quorate_view::{ClusterView, HistoryStep, Severity, has_news};
+use quorate_view::{ClusterView, HistoryStep, InstanceView, Severity, has_news};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::decisions::{read_thread_time, refresh_for_history};
@@ -104,9 +106,31 @@ fn resume_records(context: &NodeContext) -> TroubleFile {
     troubles
 }
 
+/// True if an instance of this node has opened its main port, or if there is no telling.
+fn is_listening(context: &NodeContext, instance: &InstanceView) -> bool {
+    let state = context.applied_state();
+    let own = state.claims_on_node(context.node_id()).find(|(slot, _)| slot.service == instance.service);
+    let (Some((slot, claim)), Some(service)) = (own, state.services.get(&instance.service)) else {
+        return true;
+    };
+    let spec = service.spec_of(claim.version);
+    let ports = spec.list_host_ports(state.ports_of(slot, claim.token));
+    let port = ports.first().map(|(_, port)| port);
+    match &spec.workload {
+        // The database of a stack publishes no port.
+        Workload::Container(_) => {
+            instance.pid.is_none_or(|pid| has_listener(pid, port.map(|port| port.container)))
+        }
+        Workload::Process(_) | Workload::Unit(_) => {
+            port.is_none_or(|port| has_listener(std::process::id(), Some(port.host)))
+        }
+        Workload::Machine(_) => true,
+    }
+}
+
 impl ViewRecorder {
     fn record_troubles(&mut self, view: &ClusterView) {
-        if let Err(error) = self.troubles.add_view(view)
+        if let Err(error) = self.troubles.add_view(view, |instance| is_listening(&self.context, instance))
             && !std::mem::replace(&mut self.has_warned_of_troubles, true)
         {
             tracing::warn!(%error, "the record of incidents cannot be stored");
