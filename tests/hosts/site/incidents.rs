@@ -2,8 +2,9 @@
 //! `files/incidents.py` causes and judges them; only the power is switched here.
 
 use std::process::Command;
-use std::thread::sleep;
 use std::time::Duration;
+
+use quorate_rig::wait::await_within;
 
 use super::{Bystander, Site};
 
@@ -14,9 +15,9 @@ fn each_has_one_true_entry() {
     let names = std::env::var("QUORATE_ROWS").unwrap_or_default();
     let script = Command::new(site.fleet.shared("incidents.py")).args(names.split_terminator(',')).spawn();
     let mut script = Bystander(script.unwrap());
-    while script.0.try_wait().unwrap().is_none() {
+    let status = await_within(Duration::from_secs(1_800), "the script ends", || {
         site.work_power_switches();
-        sleep(Duration::from_millis(100));
-    }
-    assert!(script.0.wait().unwrap().success(), "see the lines with WRONG");
+        script.0.try_wait().unwrap().ok_or_else(|| "it runs".to_owned())
+    });
+    assert!(status.success(), "see the lines with WRONG");
 }
