@@ -192,8 +192,10 @@ impl MemberWork {
             return false;
         }
         let text = format!("has not answered its status hook within {STATUS_PATIENCE}");
-        self.report.condition.problems =
-            vec![MemberProblem { kind: MemberProblemKind::Other, text, stopped_clients_ms: None }];
+        let problems = &mut self.report.condition.problems;
+        // A slow hook is no sign that the clients are served again.
+        problems.retain(|problem| problem.stopped_clients_ms.is_some());
+        problems.insert(0, MemberProblem { kind: MemberProblemKind::Other, text, stopped_clients_ms: None });
         true
     }
 }

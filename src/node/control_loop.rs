@@ -71,7 +71,7 @@ struct ControlLoop {
     was_cut_off: bool,
     /// The decision hash of the State that the last pass used.
     seen_decision_hash: u64,
-    seen_findings: usize,
+    seen_findings: [usize; 4],
     /// When keys were last searched for expired ones, which is not done in every pass.
     last_expiry: Option<Instant>,
     view_pace: view_publisher::ViewPace,
@@ -101,7 +101,7 @@ pub(super) async fn run(context: Arc<NodeContext>) {
         last_pass: None,
         was_cut_off: false,
         seen_decision_hash: 0,
-        seen_findings: 0,
+        seen_findings: [0; 4],
         last_expiry: None,
         view_pace: view_publisher::ViewPace::default(),
         facts_sync: node_facts::NodeFactsSync::new(context.clone()),
@@ -172,12 +172,18 @@ fn is_calm(input: &PassInput, own: &NodeReport) -> bool {
         && !own.wants_rejoin
 }
 
-/// Counts the trouble that changes neither State nor an instance's health, and so would not wake the recorder.
-fn count_findings(own: &NodeReport) -> usize {
-    let members = own.slots.values().filter_map(|slot| slot.instance.as_ref()?.member.as_deref());
+/// Counts what this node finds wrong, by kind, so that one kind of trouble that turns into another is a change too.
+fn count_findings(own: &NodeReport, verdicts: &Verdicts) -> [usize; 4] {
+    let instances = || own.slots.values().filter_map(|slot| slot.instance.as_ref());
+    let members = instances().filter_map(|instance| instance.member.as_deref());
     let of_probes =
         own.probes.as_ref().map_or(0, |found| found.unanswered.len() + found.hung.len() + found.paths.len());
-    of_probes + members.map(|member| member.condition.problems.len()).sum::<usize>()
+    [
+        of_probes,
+        members.map(|member| member.condition.problems.len()).sum(),
+        instances().filter(|instance| !instance.is_healthy()).count(),
+        verdicts.nodes.values().filter(|verdict| **verdict != NodeVerdict::Alive).count(),
+    ]
 }
 
 impl ControlLoop {
@@ -226,7 +232,11 @@ impl ControlLoop {
         withhold_starts(&mut effects, *lock(&context.local_work.shutdown_phase));
         let input = Arc::new(PassInput { state, observed, verdicts });
         let is_busy = !effects.is_empty() || !is_calm(&input, &own);
-        let has_news = std::mem::replace(&mut self.seen_findings, count_findings(&own)) != self.seen_findings;
+        let findings = count_findings(&own, &input.verdicts);
+        let has_news = std::mem::replace(&mut self.seen_findings, findings) != findings;
+        if has_news {
+            context.wakeups.trouble.notify_one();
+        }
         if is_busy || is_changed || has_news || !lock(&context.node_reports).waiting.waiting.is_empty() {
             context.wakeups.activity.notify_one();
         }

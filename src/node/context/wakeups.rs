@@ -9,6 +9,8 @@ pub(crate) struct Wakeups {
     pub(crate) control: Notify,
     /// Signalled by each pass of the control loop that finds a change, or anything unhealthy or waiting.
     pub(crate) activity: Notify,
+    /// Signalled when trouble has begun or ended, which the recorder must see in time whatever its budget.
+    pub(crate) trouble: Notify,
     /// Asks for an early heartbeat: something on this node changed that the leader should know.
     pub(crate) early_heartbeat: Notify,
     pub(crate) stopping: watch::Sender<bool>,

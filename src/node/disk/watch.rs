@@ -114,6 +114,7 @@ fn publish(context: &NodeContext, trouble: Option<DiskTrouble>) {
     }
     context.wakeups.control.notify_one();
     context.wakeups.activity.notify_one();
+    context.wakeups.trouble.notify_one();
 }
 
 pub(super) fn describe_hang(condition: DiskCondition, folder: &Path, seconds: u32) -> DiskTrouble {

@@ -30,6 +30,26 @@ const OUTAGE_INTERVAL: Duration = Duration::from_secs(1);
 /// incident.
 const CORE_SHARE: u32 = 125;
 const SAVING_TIME: Duration = Duration::from_secs(120);
+/// For `URGENT_TIME` after trouble has begun or ended, the share is this instead. Otherwise one incident would use up the
+/// budget, and most of the next would pass between two views.
+const URGENT_CORE_SHARE: u32 = 25;
+const URGENT_TIME: Duration = Duration::from_secs(30);
+
+struct RecorderBudget {
+    paid_off_at: Instant,
+    urgent_until: Instant,
+}
+
+impl RecorderBudget {
+    /// Pays for a view. Returns the rest that must follow, and the further rest that new trouble may cut short.
+    fn spend(&mut self, cost: Duration, now: Instant) -> (Duration, Duration) {
+        // Urgent views leave no debt, which would blind the recorder afterwards.
+        self.paid_off_at = self.paid_off_at.clamp(now, now + SAVING_TIME) + cost * CORE_SHARE;
+        let rest = (self.paid_off_at - now).saturating_sub(SAVING_TIME);
+        let least = rest.min(cost * URGENT_CORE_SHARE);
+        (least, if now < self.urgent_until { Duration::ZERO } else { rest.saturating_sub(least) })
+    }
+}
 
 struct ViewRecorder {
     context: Arc<NodeContext>,
@@ -59,7 +79,7 @@ pub(crate) async fn record_views(context: Arc<NodeContext>) {
         has_warned_of_troubles: false,
     };
     let mut active_at = Instant::now();
-    let mut paid_off_at = Instant::now();
+    let mut budget = RecorderBudget { paid_off_at: active_at, urgent_until: active_at };
     while !*context.wakeups.stopping.borrow() {
         let wait = if active_at.elapsed() < AFTERMATH {
             Duration::ZERO
@@ -83,8 +103,12 @@ pub(crate) async fn record_views(context: Arc<NodeContext>) {
             (recorder, read_thread_time().saturating_sub(began))
         };
         let Ok((returned_recorder, cost)) = tokio::task::spawn_blocking(record).await else { return };
-        (recorder, paid_off_at) = (returned_recorder, paid_off_at.max(Instant::now()) + cost * CORE_SHARE);
-        sleep((paid_off_at - Instant::now()).saturating_sub(SAVING_TIME)).await;
+        recorder = returned_recorder;
+        let (least_rest, further_rest) = budget.spend(cost, Instant::now());
+        sleep(least_rest).await;
+        if timeout(further_rest, context.wakeups.trouble.notified()).await.is_ok() {
+            budget.urgent_until = Instant::now() + URGENT_TIME;
+        }
     }
 }
 
@@ -154,5 +178,23 @@ impl ViewRecorder {
             }
             self.has_failed = stored.is_err();
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn trouble_is_watched_closely_on_a_spent_budget_and_leaves_no_debt() {
+        let start = Instant::now();
+        let cost = Duration::from_millis(40);
+        let second = Duration::from_secs(1);
+        let mut budget =
+            RecorderBudget { paid_off_at: start + SAVING_TIME, urgent_until: start + URGENT_TIME };
+        for passed in 0..30 {
+            assert_eq!(budget.spend(cost, start + second * passed), (second, Duration::ZERO));
+        }
+        assert_eq!(budget.spend(cost, start + URGENT_TIME), (second, second * 4));
     }
 }
