@@ -172,6 +172,7 @@ impl SlotInterest for Planner {
 
 fn run_pass(mut ctx: PlanContext<'_>) -> Plan {
     // First, so that a run that completed is not mistaken for one that was interrupted.
+    stack_moves::record_recovered_members(&mut ctx);
     ended_runs::record_ended_runs(&mut ctx);
     // Before the rejoins, because a rejoin invalidates the proof that its node was fenced or attested dead.
     evidence::end_proven_claims(&mut ctx);

@@ -6,9 +6,9 @@
 use quorate_model::ids::{NodeId, SlotId};
 use quorate_model::observation::{ExitKind, RunEnd};
 use quorate_model::units::Millis;
-use quorate_state::ServiceRecord;
-use quorate_state::command::OperationStep;
+use quorate_state::command::{Command, OperationStep, RunVerdict};
 use quorate_state::plan_report::WaitCause;
+use quorate_state::{OperationKind, ServiceRecord};
 
 use crate::context::PlanContext;
 use crate::fault_migrations::is_fault_move;
@@ -18,8 +18,8 @@ use crate::placement::{PlacementRequest, choose_node};
 use crate::relations::start_order::{explain_unmet, explain_unplaced};
 use crate::supplies::explain_fetching;
 
-/// A failure that is this close to the beginning of a move still tells how the container did on the source.
-const RECENT_FAILURE: Millis = Millis(3 * 60_000);
+/// A container that has run for this long since its last failure works on the source.
+const RECOVERED_AFTER: Millis = Millis(3 * 60_000);
 
 /// How the containers do on the target. The greatest value decides.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
@@ -27,6 +27,35 @@ enum MemberArrival {
     Settled,
     Starting(SlotId),
     Failed(String),
+}
+
+/// Records which containers of a moving stack have got over their last failure. Only the age of a run tells that without
+/// comparing clocks, and it is no longer reported by the time that the move is judged.
+pub(super) fn record_recovered_members(ctx: &mut PlanContext<'_>) {
+    let state = ctx.state;
+    for (_, operation) in ctx.running_operations() {
+        let OperationKind::Migration(migration) = &operation.kind else { continue };
+        let members = state.list_stack_members(&migration.slot.service).into_iter();
+        for (slot, claim) in members.flat_map(|member| state.claims_of(&member.spec.name)) {
+            let Some(runs) = state.current_runs(slot).filter(|runs| runs.token == claim.token) else {
+                continue;
+            };
+            let has_recovered = ctx.is_healthy(slot, claim)
+                && ctx.reported_instance(slot, claim).is_some_and(|run| run.phase_age >= RECOVERED_AFTER);
+            if has_recovered && runs.failures > 0 && runs.verdict == RunVerdict::Restarts {
+                ctx.push_command(Command::RecordRunEnd {
+                    slot: slot.clone(),
+                    token: runs.token,
+                    run: runs.run,
+                    end: runs.end.clone(),
+                    at: runs.at,
+                    failures: 0,
+                    verdict: runs.verdict,
+                    output: runs.output.clone(),
+                });
+            }
+        }
+    }
 }
 
 /// Ends a migration whose own instance has arrived. A service that is no stack has no members to wait for.
@@ -76,12 +105,14 @@ fn can_return(ctx: &PlanContext<'_>, migration: &RunningMigration<'_>, target: &
 }
 
 fn has_failed_on_source(ctx: &PlanContext<'_>, migration: &RunningMigration<'_>, slot: &SlotId) -> bool {
+    let last_claim = ctx.state.slots.get(slot).and_then(|record| record.last_ended.as_ref());
     ctx.state.current_runs(slot).is_some_and(|runs| {
         let was_stopped = matches!(&runs.end, RunEnd::Exited(reason) if reason.kind == ExitKind::Killed);
         runs.node == migration.record.source
             && !runs.end.is_success()
             && !was_stopped
-            && runs.at + RECENT_FAILURE > migration.operation.begun_at
+            && runs.failures > 0
+            && last_claim.is_none_or(|claim| claim.token <= runs.token)
     })
 }
 

@@ -371,10 +371,6 @@ fn move_stack(crashes_on: Option<usize>, fault: Option<(u64, SimFault)>) -> Opti
     stack.world.ctx.behaviours.insert(name("web"), crashing);
     // Nothing crashes in a scripted world otherwise.
     stack.world.ctx.no_random_faults = false;
-    // The planner asks whether a failure is recent, and simulated hosts date their runs from their boot.
-    for host in &mut stack.world.hosts {
-        host.wall_offset_ms -= host.wall_clock_at(0).0.cast_signed();
-    }
     let stack = stack.passes();
     println!("{}", stack.tell_story());
     let mut operations = stack.world.hosts[0].node.as_ref()?.state.operations.values();

@@ -1,6 +1,7 @@
 //! Records how runs ended, so that finished work does not run again and operators can see failures.
 
 use quorate_model::ids::{NodeId, SlotId};
+use quorate_model::level::FeatureLevel;
 use quorate_model::observation::RunEnd;
 use quorate_model::units::{Millis, WallMs};
 
@@ -23,6 +24,14 @@ impl EntryApplier<'_> {
         let old = self.state.runs.get(slot).filter(|old| old.version == version).cloned();
         let is_duplicate = |old: &SlotRuns| (old.token, old.run) == (*token, *run) && old.verdict == *verdict;
         if old.as_ref().is_some_and(is_duplicate) {
+            // The same end without failures says that the instance has recovered since.
+            if *failures == 0
+                && self.state.level >= FeatureLevel::PATIENCE
+                && old.as_ref().is_some_and(|old| old.failures > 0)
+            {
+                self.state.runs.update(slot, |runs| runs.failures = 0);
+                return Ok(Reply::Accepted);
+            }
             return Ok(Reply::Unchanged);
         }
         let end = truncate_end(end);

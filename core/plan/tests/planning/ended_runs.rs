@@ -1,8 +1,11 @@
 //! Tests work that finishes, services that fail, and new versions that keep crashing.
 
+use std::sync::Arc;
+
 use quorate_model::ids::{NodeId, OperationId, Version};
 use quorate_model::level::FeatureLevel;
 use quorate_model::observation::{ExitKind, ExitReason, Health, InstancePhase, InstanceReport};
+use quorate_model::spec::{ExecutorKind, SpecDefaults, parse_service};
 use quorate_model::units::{Millis, WallMs};
 use quorate_state::OperationResult;
 use quorate_state::command::{Command, RunVerdict};
@@ -361,5 +364,33 @@ fn work_that_cannot_start_where_it_was_moved_goes_back_and_is_not_taken_for_done
             "{result:?}"
         );
         assert_eq!(world.at("job/0"), "n2");
+    }
+}
+
+#[test]
+fn the_move_of_a_stack_forgives_a_failure_by_the_age_of_the_next_run() {
+    for (age, failures) in [(Millis(30_000), 1), (Millis(600_000), 0)] {
+        let mut world = newest(&["n1", "n2"]);
+        for name in ["n1", "n2"] {
+            world.executor(name, ExecutorKind::Docker, None);
+        }
+        let owner = format!("name: shop.stack\nstack: {{services: [web], volumes: [files]}}\n{ON_N2}");
+        let web = "{name: web, group: shop, executor: docker, needs: shop.stack, placement: {with: shop.stack}, \
+                   spec: {image: a, volumes_in: shop.stack, volumes: ['files:/files']}}";
+        let specs = [owner.as_str(), web]
+            .map(|text| Arc::new(parse_service(text, &SpecDefaults::default()).unwrap()));
+        world.ask(Command::DeployServices { specs: specs.into() });
+        world.settle();
+        let run_again = |instance: &mut InstanceReport| {
+            instance.restarts = 1;
+            instance.last_exit = Some(ExitReason { kind: ExitKind::Failed, code: Some(1), signal: None });
+            instance.phase_age = age;
+        };
+        world.instance_on("n2", "web/0", run_again);
+        world.settle();
+        world.ask(Command::Migrate { slot: slot("shop.stack/0"), to: None, parent: None });
+        world.instance_on("n2", "web/0", run_again);
+        world.step();
+        assert_eq!(world.state.current_runs(&slot("web/0")).unwrap().failures, failures);
     }
 }
