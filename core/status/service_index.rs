@@ -24,7 +24,7 @@ impl ServiceIndex {
     pub fn follow_view(&mut self, view: &ClusterView) {
         let before = std::mem::replace(&mut self.services, view.services.clone());
         for (name, service) in changed_rows(Some(&before), &view.services) {
-            self.totals.replace(before.get(name).map(|old| old.replicas), service.map(|new| new.replicas));
+            self.totals.replace(before.get(name).map(Arc::as_ref), service);
             let is_notable = service.is_some_and(|service| {
                 service.verdict.level >= Severity::Warning || is_switching(service) || is_rolled_back(service)
             });

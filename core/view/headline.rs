@@ -365,7 +365,7 @@ fn jobs_part(view: &ClusterView, troubled: &[&Problem]) -> Option<HeadlinePart> 
 /// Summarises the services when none has a problem; some instances may still be starting or moving.
 fn healthy_services_part(view: &ClusterView, totals: &ServiceTotals) -> HeadlinePart {
     let ServiceTotals { healthy, wanted, .. } = *totals;
-    let sentence = match view.services.len() {
+    let sentence = match view.services.len().saturating_sub(totals.helpers) {
         0 => "No service is deployed".to_owned(),
         total => format!(
             "{}, {healthy} of {} healthy",

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use quorate_model::ids::ServiceName;
 
-use crate::model::{ClusterView, Explanation, ServiceView};
+use crate::model::{ClusterView, Explanation, ReplicaCounts, ServiceView};
 
 /// The commands for which `shop` means the same as `shop.stack`.
 const STACK_COMMANDS: [&str; 8] =
@@ -65,6 +65,50 @@ fn shorten_names(text: &str, is_stack: impl Fn(&str) -> bool) -> String {
     shortened
 }
 
+/// Writes `stack shop` for `shop.stack` and `shop.stack/0`. No service can be mistaken for that, so it needs no view, and
+/// also serves for a stack that is not deployed yet or any more. Commands and the quoted output of programs stay exact.
+pub fn word_stack_names(text: &str) -> String {
+    let is_gap = |c: char| c.is_whitespace() || "`(),;'".contains(c);
+    let mut worded = String::with_capacity(text.len());
+    let mut previous = "";
+    let mut is_command = false;
+    let mut is_output = false;
+    for piece in text.split_inclusive(is_gap) {
+        let word = piece.trim_end_matches(is_gap).trim_end_matches(['.', ':']);
+        let stack = ServiceName::find_stack_in(word).filter(|stack| stack.parse::<ServiceName>().is_ok());
+        match stack.filter(|_| !is_command && !is_output) {
+            Some(stack) => {
+                if matches!(previous, "service " | "stack ") {
+                    worded.truncate(worded.len() - previous.len());
+                }
+                worded.extend(["stack ", stack, &piece[word.len()..]]);
+            }
+            None => worded.push_str(piece),
+        }
+        previous = piece;
+        is_command = (is_command || word == "quorate") && !piece.ends_with(['`', ';', '\n']);
+        is_output = (is_output || word == "|") && !piece.ends_with('\n');
+    }
+    worded
+}
+
+impl ServiceView {
+    /// True for a service that Quorate adds by itself, such as `shop.stack` and `db.address`.
+    pub fn is_helper(&self) -> bool {
+        self.spec.stack.is_some() || self.spec.origin.address_of.is_some()
+    }
+
+    /// What the service adds to the cluster's totals. A helper counts only while it is missing, so that the cluster is not
+    /// called healthy without it.
+    pub fn count_for_totals(&self) -> ReplicaCounts {
+        let ReplicaCounts { wanted, healthy, .. } = self.replicas;
+        if self.is_helper() {
+            return ReplicaCounts { wanted: wanted.saturating_sub(healthy), ..ReplicaCounts::default() };
+        }
+        ReplicaCounts { healthy: healthy.min(wanted), ..self.replicas }
+    }
+}
+
 /// `of_owner` has what concerns the stack's place and its data.
 pub(super) fn explain_stack(
     view: &ClusterView,
@@ -102,5 +146,15 @@ mod tests {
         );
         let exact = "/backups/shop.stack.0 data/shop.stack/0 shop.stack/0@1.7 my-shop.stack `quorate hold shop.stack` é";
         assert_eq!(shorten(exact), exact);
+    }
+
+    #[test]
+    fn a_stack_is_called_a_stack_except_in_commands_paths_and_output() {
+        assert_eq!(
+            word_stack_names("service shop.stack: `quorate hold shop.stack` holds shop.stack/0."),
+            "stack shop: `quorate hold shop.stack` holds stack shop."
+        );
+        let exact = "data/shop.stack/0 shop.stack.0\n  | failed; see error.stack";
+        assert_eq!(word_stack_names(exact), exact);
     }
 }

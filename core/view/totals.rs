@@ -49,6 +49,8 @@ impl GrantedByNode {
 
 #[derive(Debug, Clone, Default)]
 pub(super) struct ServiceTotals {
+    /// The number of services that no operator has deployed.
+    pub helpers: usize,
     pub wanted: u32,
     /// The number of healthy instances, capped for each service at the wanted number.
     pub healthy: u32,
@@ -60,14 +62,18 @@ pub(super) struct ServiceTotals {
 impl ServiceTotals {
     pub fn replace_service(&mut self, old: Option<&ServiceView>, new: Option<&ServiceView>) {
         if let Some(old) = old {
-            self.wanted -= old.replicas.wanted;
-            self.healthy -= old.replicas.healthy.min(old.replicas.wanted);
+            let counts = old.count_for_totals();
+            self.helpers -= usize::from(old.is_helper());
+            self.wanted -= counts.wanted;
+            self.healthy -= counts.healthy;
             self.troubled.remove(&old.name);
             self.rolled_back.remove(&old.name);
         }
         if let Some(new) = new {
-            self.wanted += new.replicas.wanted;
-            self.healthy += new.replicas.healthy.min(new.replicas.wanted);
+            let counts = new.count_for_totals();
+            self.helpers += usize::from(new.is_helper());
+            self.wanted += counts.wanted;
+            self.healthy += counts.healthy;
             self.rolled_back.extend(describe_failed_deploy(new).map(|_| new.name.clone()));
             if new.verdict.level >= Severity::Warning {
                 self.troubled.insert(new.name.clone());

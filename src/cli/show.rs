@@ -202,7 +202,7 @@ pub(super) fn events_table(view: &ClusterView, filter: &str) -> String {
                 event.revision.to_string(),
                 serialized_name(&event.level),
                 event.describe_subject(),
-                event.text.clone(),
+                event.describe(),
                 event.by.clone().unwrap_or_default(),
             ],
         );

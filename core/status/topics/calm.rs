@@ -1,6 +1,6 @@
 //! The status lines when nothing has happened: what runs, and whether any one node may die.
 
-use quorate_view::{ClusterView, ReplicaCounts, Severity};
+use quorate_view::{ClusterView, ServiceView, Severity};
 
 use crate::fitted_text::{FittedText, forms};
 use crate::narrator::{Narrator, StatusLines};
@@ -11,16 +11,19 @@ use crate::tolerance::{describe_tolerance, is_fatal};
 /// The instances of all services.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct InstanceTotals {
+    /// The number of services that no operator has deployed.
+    helpers: usize,
     healthy: u64,
     wanted: u64,
 }
 
 impl InstanceTotals {
     /// Replaces the counts of one service.
-    pub fn replace(&mut self, old: Option<ReplicaCounts>, new: Option<ReplicaCounts>) {
-        let [old, new] = [old, new].map(Option::unwrap_or_default);
-        self.healthy =
-            self.healthy + u64::from(new.healthy.min(new.wanted)) - u64::from(old.healthy.min(old.wanted));
+    pub fn replace(&mut self, old: Option<&ServiceView>, new: Option<&ServiceView>) {
+        self.helpers += usize::from(new.is_some_and(ServiceView::is_helper));
+        self.helpers -= usize::from(old.is_some_and(ServiceView::is_helper));
+        let [old, new] = [old, new].map(|row| row.map(ServiceView::count_for_totals).unwrap_or_default());
+        self.healthy = self.healthy + u64::from(new.healthy) - u64::from(old.healthy);
         self.wanted = self.wanted + u64::from(new.wanted) - u64::from(old.wanted);
     }
 
@@ -49,7 +52,7 @@ impl InstanceTotals {
             1 => "The only node is alive".to_owned(),
             _ => format!("All {nodes} are alive"),
         };
-        let services = count_noun(view.services.len(), "service");
+        let services = count_noun(view.services.len().saturating_sub(self.helpers), "service");
         let noun = if self.wanted == 1 { "instance" } else { "instances" };
         let healthy = format!("{} {noun} healthy", format_share(self.healthy, self.wanted));
         let census = if view.services.is_empty() {

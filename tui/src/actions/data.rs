@@ -124,7 +124,7 @@ pub(crate) fn ask_about_data(app: &mut App, decision: DataDecision) {
     };
     let action = command_action(what, Command::ChangeData(slot, change));
     let mut dialog = Dialog::new(format!("DATA of {instance}"), confirmation, Chord::ENTER, vec![action]);
-    dialog.name_to_type.clone_from(&instance);
+    dialog.name_to_type = view.shorten_stack_names(&instance);
     dialog.choice = choice;
     ask_confirmation(app, dialog.with_section("DATA", notes), &[instance], &undo);
 }
