@@ -9,17 +9,19 @@ use quorate_model::spec::ServiceSpec;
 use quorate_model::units::Millis;
 use quorate_proto::error::ApiError;
 use quorate_proto::service_service_client::ServiceServiceClient;
-use quorate_proto::{DeployServiceRequest, PlanResponse};
+use quorate_proto::{DeployServiceRequest, PlanResponse, ViewSelection};
+use quorate_view::{VerdictWord, word_stack_names};
 use serde_json::json;
 
 use crate::client::{ApiClient, write_call};
 use crate::deleted;
 use crate::deploy_summary::{AcceptedDeploy, print_summary};
+use crate::fetch::fetch_selection;
 use crate::host_labels::note_on_hosts;
 use crate::import::deploy::ImportedDeploy;
 use crate::import::existing_data::DataIntake;
 use crate::import::{ForeignFiles, GivenFiles, TranslationArgs};
-use crate::output_format::{OutputFormat, print};
+use crate::output_format::{OutputFormat, print, print_note};
 use crate::prune::UnlistedServices;
 use crate::report::{WriteReport, describe_binding, print_plan, report_write};
 use crate::service_files::ServiceText;
@@ -94,7 +96,12 @@ impl FileArgs {
 
 pub(super) async fn deploy_services(client: &mut ApiClient, args: DeployArgs) -> Result<(), ApiError> {
     let DeployArgs { file: args, wait } = args;
-    let given = args.read_files()?;
+    let mut given = args.read_files()?;
+    let described = match &mut given {
+        GivenFiles::Own(text) => guess_services(text),
+        GivenFiles::Foreign(files) => files.guess_services(),
+    };
+    await_deletions(client, &described, &wait).await?;
     let is_compose = matches!(&given, GivenFiles::Foreign(files) if files.is_compose());
     let (text, leftovers, intake) = match given {
         GivenFiles::Own(text) => {
@@ -157,6 +164,41 @@ pub(super) async fn deploy_services(client: &mut ApiClient, args: DeployArgs) ->
     }
     print_summary(client, &accepted).await;
     Ok(())
+}
+
+/// Waits until those of the services that are being deleted are gone, because the cluster refuses them until then.
+async fn await_deletions(
+    client: &mut ApiClient,
+    services: &[ServiceSpec],
+    wait: &WaitArgs,
+) -> Result<(), ApiError> {
+    let names = Vec::from_iter(services.iter().map(|service| service.name.to_string()));
+    // The deploy itself reports a cluster that does not answer.
+    let Ok(Ok(deleted)) = tokio::time::timeout(PLAN_PATIENCE, list_deleting(client, &names)).await else {
+        return Ok(());
+    };
+    if deleted.is_empty() {
+        return Ok(());
+    }
+    let listed = word_stack_names(&deleted.join(", "));
+    if client.output == OutputFormat::Table {
+        print_note(&format!("waiting up to {} for the deletion of {listed}", wait.timeout));
+    }
+    let goal = WaitGoal::All(deleted.into_iter().map(WaitGoal::Gone).collect());
+    wait_for_goal(client, wait, goal, 0).await.map_err(|error| {
+        ApiError::rejected_because(
+            format!("nothing was deployed, because of the deletion of {listed}: {}", error.message),
+            "deploy again once that is complete; `quorate status` shows what it waits for",
+        )
+    })
+}
+
+async fn list_deleting(client: &mut ApiClient, names: &[String]) -> Result<Vec<String>, ApiError> {
+    let view = fetch_selection(client, false, ViewSelection::of_services(names)).await?.view;
+    let services = view.services.iter().filter(|(_, service)| service.deleting).map(|(name, _)| name);
+    let jobs = view.jobs.iter().filter(|(_, job)| job.verdict.word == VerdictWord::Deleting);
+    let all = services.chain(jobs.map(|(name, _)| name)).map(ToString::to_string);
+    Ok(all.filter(|name| names.contains(name)).collect())
 }
 
 /// Says whose failover the deploy takes away. A plan that fails or takes long does not hold the deploy up.

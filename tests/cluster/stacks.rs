@@ -246,3 +246,16 @@ fn a_compose_project_ships_its_files_and_says_what_a_death_would_mean() {
     await_page();
     cluster.done(0, &["stop", "site-web", "--wait"]);
 }
+
+#[test]
+fn a_deploy_waits_for_the_deletion_before_it() {
+    let cluster = Cluster::formed(1);
+    cluster.write_text(
+        "slow.yaml",
+        "name: slow\nstop: {grace: 4s}\nhealth: {min_uptime: 1s}\n\
+         spec: {command: [sh, -c, 'trap \"\" TERM; exec sleep 1000']}\n",
+    );
+    cluster.await_success("deploy -f slow.yaml --wait");
+    cluster.await_success("delete slow");
+    cluster.expect_text("deploy -f slow.yaml", "slow: new");
+}

@@ -195,11 +195,16 @@ impl ForeignFiles {
     }
 
     /// Translates the files without a cluster. Also returns the notes.
-    pub fn translate_here(self, data_dir: Option<&Path>) -> Result<(Imported, Vec<String>), ApiError> {
+    pub fn translate_here(mut self, data_dir: Option<&Path>) -> Result<(Imported, Vec<String>), ApiError> {
         self.translate(find_local_node(data_dir).unwrap_or_else(system::name))
     }
 
-    fn translate(mut self, local_node: String) -> Result<(Imported, Vec<String>), ApiError> {
+    /// The services that the files describe; none if they have a mistake.
+    pub(crate) fn guess_services(&mut self) -> Vec<quorate_model::spec::ServiceSpec> {
+        self.translate("any".to_owned()).map(|(imported, _)| imported.services).unwrap_or_default()
+    }
+
+    fn translate(&mut self, local_node: String) -> Result<(Imported, Vec<String>), ApiError> {
         self.options.local_node = local_node;
         let imported =
             import_files(self.format, &self.files, &self.options, Some(&LocalFiles)).map_err(|refusals| {
