@@ -18,6 +18,7 @@ use quorate_state::{Reply, State, VersionRecord, codec, slot_range};
 
 use crate::lookup::not_found_error;
 use crate::ports::NodeApi;
+use crate::successor_wait::await_successors;
 use crate::{env_notes, operator_access, read, what_if, write};
 
 /// The number of attempts when someone else changes the same service concurrently.
@@ -219,6 +220,7 @@ async fn deploy_services(
             None => (specs, Vec::new()),
         };
         check_new_addresses(node_api, &state, &specs).await?;
+        await_successors(node_api, &specs).await;
         let mut options = write::bind_to_state(Some(options.clone()), &state);
         if !options.expected_plan.is_empty() {
             what_if::check_expected_plan(node_api, &options, deploy_commands(&state, &specs, data.as_ref()))

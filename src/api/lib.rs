@@ -40,6 +40,7 @@ mod sessions;
 mod settings;
 mod snapshot_stream;
 mod stream_limit;
+mod successor_wait;
 mod views;
 mod what_if;
 mod write;
