@@ -33,6 +33,15 @@ impl ServiceSpec {
             self.state.dir = Some(MACHINE_STATE_DIR.to_owned());
         }
     }
+
+    /// Lets a rollback boot from the disk that the machine has now. Only `vm_disposable` gives a disk up, so an earlier
+    /// `start_first`, whose spare instance could not share the disk, does not return.
+    pub(super) fn keep_machine_disk_in(&self, earlier: &mut Self) {
+        if self.keeps_machine_disk() && earlier.is_machine() && !earlier.has_disposable_disk() {
+            earlier.starts_first = false;
+            earlier.add_disk_folder();
+        }
+    }
 }
 
 #[cfg(test)]

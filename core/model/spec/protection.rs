@@ -7,6 +7,7 @@ impl ServiceSpec {
     /// `earlier` with this spec's backups, standby copies and allowed loss. What this spec has given up of them returns.
     #[must_use]
     pub fn protect_data_of(&self, mut earlier: Self) -> Self {
+        self.keep_machine_disk_in(&mut earlier);
         let now = &self.state;
         let then = earlier.state.clone();
         let is_same_kind =

@@ -1,6 +1,6 @@
 //! Tests feature levels: when a cluster adopts the features of a new release, and which nodes it refuses afterwards.
 
-use quorate_model::ids::MachineId;
+use quorate_model::ids::{MachineId, Version};
 use quorate_model::level::FeatureLevel;
 
 use super::limits;
@@ -133,4 +133,21 @@ fn a_running_machine_gets_a_state_folder_on_its_node_when_the_level_rises() {
     let home = c.state.data_home(&slot("vm/0")).unwrap();
     assert_eq!((&home.node, home.generation, home.is_marked), (&node("n1"), token, false));
     assert!(c.state.services.get(&service("vm")).unwrap().spec.keeps_machine_disk());
+}
+
+#[test]
+fn a_rollback_to_a_version_with_start_first_keeps_the_disk_of_a_machine() {
+    let mut c = Cluster::of(&["n1"]);
+    runs(&mut c, "n1", "0.12.0").unwrap();
+    let versions = [(16, "update: {order: start_first}"), (32, "")].map(|(memory, more)| {
+        let text = format!("name: vm\nexclusive: false\nexecutor: libvirt\nspec: {{vm_image: /a, vm_memory: {memory}}}\n{more}");
+        let mut spec = quorate_model::spec::parse_service(&text, &Default::default()).unwrap();
+        spec.add_disk_folder();
+        c.ok(Command::Deploy { spec: spec.clone().into() });
+        spec
+    });
+    c.ok(Command::RollBack { service: service("vm"), to: Some(Version(1)) });
+    let spec = &c.state.services.get(&service("vm")).unwrap().spec;
+    assert_eq!(spec.workload, versions[0].workload);
+    assert!(spec.keeps_machine_disk() && !spec.starts_first);
 }
