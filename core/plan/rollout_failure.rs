@@ -176,7 +176,10 @@ fn explain_dead_instance(
         && instance.health == Health::Unhealthy
         && !is_healthy_elsewhere
     {
-        return Some(format!("fails its health check ({})", instance.last_probe()));
+        return Some(match instance.pause_reason() {
+            Some(why) => format!("is paused ({why})"),
+            None => format!("fails its health check ({})", instance.last_probe()),
+        });
     }
     if let Some(policy) = strict_policy(ctx, service) {
         let is_starting = instance.phase == InstancePhase::Starting

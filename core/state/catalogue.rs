@@ -372,7 +372,12 @@ impl<'a> Catalogue<'a> {
             }
             _ if has_old_data => "it does not apply the writes of the primary in time".to_owned(),
             (_, Some((InstancePhase::Running, Health::Healthy | Health::Unchecked))) => return None,
-            (_, Some((InstancePhase::Running, Health::Unhealthy))) => "it fails its health check".to_owned(),
+            (_, Some((InstancePhase::Running, Health::Unhealthy))) => {
+                match instance.and_then(|instance| instance.pause_reason()) {
+                    Some(why) => format!("it is paused: {why}"),
+                    None => "it fails its health check".to_owned(),
+                }
+            }
             (_, None | Some((InstancePhase::Starting | InstancePhase::Running, _))) => {
                 "it is starting".to_owned()
             }

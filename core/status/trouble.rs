@@ -206,6 +206,8 @@ fn find_instance_cause(
     match instance.state {
         InstanceState::Unknown => Some(TroubleCause::SilentGuard(name)),
         InstanceState::Failed => Some(TroubleCause::FailingOn(name)),
+        // A pause has its own remedy, which would be lost among the failures on the node.
+        InstanceState::Running if instance.pause_reason.is_some() => None,
         InstanceState::Running if instance.health == Health::Unhealthy => Some(TroubleCause::FailingOn(name)),
         InstanceState::Starting | InstanceState::Running if instance.restarts > 0 => {
             Some(TroubleCause::FailingOn(name))

@@ -96,6 +96,7 @@ fn with_report(row: InstanceView, report: &InstanceReport) -> InstanceView {
     InstanceView {
         health: report.health,
         health_detail: report.last_probe().to_owned(),
+        pause_reason: report.pause_reason().map(str::to_owned),
         output: report.last_output().map(str::to_owned).collect(),
         pid: report.pid,
         started_at: Some(report.started_at),
@@ -212,6 +213,7 @@ fn blank_view(slot: &SlotId, service: &ServiceRecord) -> InstanceView {
         waiting: Vec::new(),
         displaced: false,
         unenforced: Vec::new(),
+        pause_reason: None,
         file_update: None,
         observed: true,
         why: Arc::new(Explanation {
@@ -412,6 +414,9 @@ fn describe_present_state(
         }
         InstanceState::Running => {
             let report = ctx.instance_report(slot, claim);
+            if let Some(why) = report.and_then(InstanceReport::pause_reason) {
+                return format!("{slot} is paused on {node}: {why}");
+            }
             let detail = report.map(InstanceReport::last_probe).filter(|detail| !detail.is_empty());
             let with_detail =
                 |text: &str| detail.map_or(text.to_owned(), |detail| format!("{text}: {detail}"));
@@ -528,6 +533,7 @@ fn unclaimed_view(
         waiting: Vec::new(),
         displaced: false,
         unenforced: Vec::new(),
+        pause_reason: None,
         file_update: None,
         observed: ctx.is_seen(node),
         why: Arc::new(why),

@@ -463,6 +463,9 @@ pub struct InstanceView {
     pub health: Health,
     /// The output of the last health probe.
     pub health_detail: String,
+    /// Why a virtual machine is paused.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pause_reason: Option<String>,
     /// True if the guard and its twin can each kill the instance at its deadline.
     pub armed: bool,
     /// True if the leader lets the instance keep running when its node has no lease.

@@ -175,7 +175,10 @@ fn describe_condition(app: &App, instance: &InstanceView, ctx: &CellContext<'_>)
         InstanceState::Unknown => format!("is in an unknown state on {node}"),
         InstanceState::Failed => format!("has failed on {node}"),
         InstanceState::Running if instance.displaced => format!("runs on {node} without its newest data"),
-        InstanceState::Running => format!("runs on {node}, but fails its health check"),
+        InstanceState::Running => match &instance.pause_reason {
+            Some(why) => format!("is paused on {node}: {why}"),
+            None => format!("runs on {node}, but fails its health check"),
+        },
         state => format!("is {} on {node}", instances::state_name(state)),
     }
 }

@@ -83,7 +83,15 @@ pub enum InstanceNote {
 impl InstanceReport {
     /// True for a paused machine. It is unhealthy, but a restart would lose its memory and its pending writes.
     pub fn is_paused(&self) -> bool {
-        self.notes.iter().any(|note| matches!(note, InstanceNote::Paused(_)))
+        self.pause_reason().is_some()
+    }
+
+    /// Why the machine is paused, with the remedy if there is one.
+    pub fn pause_reason(&self) -> Option<&str> {
+        self.notes.iter().find_map(|note| match note {
+            InstanceNote::Paused(why) => Some(why.as_str()),
+            _ => None,
+        })
     }
 
     /// The report of an instance of which nothing else is known.

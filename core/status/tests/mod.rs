@@ -339,3 +339,19 @@ fn wording_of_an_alarm_or_a_failing_backup_does_not_say_that_services_run() {
         assert_eq!(lines.cost.fit(200), cost);
     }
 }
+
+#[test]
+fn wording_a_paused_machine_has_its_cause_and_its_remedy() {
+    let mut view = build_cluster(0, 0);
+    let key = view.instances.keys().next().unwrap().clone();
+    let instance = Arc::make_mut(view.instances.get_mut(&key).unwrap());
+    instance.health = quorate_view::Health::Unhealthy;
+    instance.pause_reason = Some("the host's disk is full; free space there to let it continue".to_owned());
+    let row = Arc::make_mut(view.services.get_mut(&instance.service).unwrap());
+    row.replicas.healthy = 0;
+    row.verdict.level = Severity::Critical;
+    row.verdict.word = quorate_view::VerdictWord::Down;
+    let [_, happened, _, advice] = read_lines(&view, NARROWEST_LINE, 0);
+    assert_eq!(happened, "db/0 is paused on n5.");
+    assert_eq!(advice, "The host's disk is full; free space there to let it continue.");
+}

@@ -14,7 +14,7 @@ use crate::damage::Damage;
 use crate::fitted_text::{FittedText, forms};
 use crate::narrator::{Narrator, StatusLines};
 use crate::outcomes::word_choice_loss;
-use crate::phrases::{count_noun, format_share, format_span, name_some, pick, quote_text};
+use crate::phrases::{capitalize, count_noun, format_share, format_span, name_some, pick, quote_text};
 use crate::remedy::{Remedy, RemedySubject};
 use crate::trouble::list_ailing_instances;
 
@@ -210,10 +210,19 @@ fn has_lost_lease(instance: &InstanceView) -> bool {
         && instance.exit.as_ref().is_some_and(|exit| exit.kind == ExitKind::LeaseExpired)
 }
 
+fn word_pause(instance: &InstanceView) -> FittedText {
+    let slot = &instance.slot;
+    let placed = instance.node.as_ref().map(|node| format!("{slot} is paused on {node}."));
+    FittedText::new(placed).or(forms!["{slot} is paused.", "A virtual machine is paused."])
+}
+
 /// Says how an instance fails, with its last words if they fit.
 pub(crate) fn word_failure(instance: &InstanceView) -> FittedText {
     let slot = &instance.slot;
     let place = instance.node.as_ref().map(|node| format!(" on {node}")).unwrap_or_default();
+    if let Some(why) = instance.pause_reason.as_deref().map(quote_text) {
+        return forms!["{slot} is paused{place}: {why}."].or(word_pause(instance));
+    }
     let is_unhealthy = instance.state == InstanceState::Running && instance.health == Health::Unhealthy;
     let how = match &instance.exit {
         _ if is_unhealthy => "fails its health check".to_owned(),
@@ -245,9 +254,16 @@ fn word_service(narrator: &Narrator<'_>, service: &ServiceView) -> StatusLines {
     let state = if is_down { "DOWN" } else { "DEGRADED" };
     let data = || narrator.view.data_of(name);
     let find_problem = |kind: ProblemKind| service.problems.iter().find(|problem| problem.kind == kind);
+    let failing = find_failing_instance(narrator.view, name);
     let mut lines = if let Some(data) = data().find(|data| data.waits && is_down) {
         word_unreachable_data(narrator, data)
-    } else if let Some(instance) = find_failing_instance(narrator.view, name) {
+    } else if let Some(instance) = failing
+        && let Some(why) = &instance.pause_reason
+    {
+        let why = capitalize(&quote_text(why));
+        let advice = forms!["{why}."].or(advise_asking_why(narrator, name));
+        narrator.lines(state, word_pause(instance), word_health(service), advice)
+    } else if let Some(instance) = failing {
         let advice = match instance.node.as_ref().filter(|_| has_lost_lease(instance)) {
             Some(node) => {
                 forms!["Wait until it has started again."].followed_by(&narrator.ask_about_node(node))

@@ -197,7 +197,7 @@ fn run_stage(domain: &Domain, name: &str) -> (EngineRunStage, Option<&'static st
             if measure_free_bytes(domain).is_some_and(|free| free >= RESUME_FREE_BYTES) {
                 let _retried_by_the_next_listing = domain.resume();
             }
-            "the host's disk is full; free space there, and the machine continues"
+            "the host's disk is full; free space there to let it continue"
         }
         DomainPausedReason::Watchdog => "its watchdog says that it hangs",
         DomainPausedReason::Crashed => "its system crashed",
