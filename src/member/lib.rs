@@ -12,8 +12,8 @@ use std::{fs, io};
 
 use quorate_api::ports::{LocalMember, name_gossip_event};
 use quorate_gossip::{
-    GossipClock, GossipDelegate, GossipEngine, GossipEvent, GossipHandle, Keyring, MemberConfig,
-    RejoinSnapshot, SocketTransport, StartValues, TokioClock, drive_engine,
+    GossipClock, GossipDelegate, GossipEngine, GossipEvent, GossipHandle, GossipTransport, Keyring,
+    MemberConfig, RejoinSnapshot, StartValues, TokioClock, drive_engine,
 };
 use quorate_host::atomic_file::{Durability, replace_file};
 use quorate_model::config::HandlerConfig;
@@ -35,12 +35,12 @@ struct MemberReactions {
 }
 
 /// Returns the member, and the future that runs it until it has left. Has to be called within a runtime.
-pub fn start_member(
+pub fn start_member<T: GossipTransport>(
     mut config: MemberConfig,
-    transport: SocketTransport,
+    transport: T,
     dir: &Path,
     handlers: &[HandlerConfig],
-) -> anyhow::Result<(LocalMember, impl Future<Output = ()> + use<>)> {
+) -> anyhow::Result<(LocalMember, impl Future<Output = ()> + use<T>)> {
     config.snapshot =
         RejoinSnapshot::from_text(&fs::read_to_string(dir.join(SNAPSHOT_FILE)).unwrap_or_default());
     let is_node = !config.shares_keys;

@@ -1,20 +1,24 @@
 //! Makes a node a gossip member, if its config file says so. The keys are derived from the cluster's secret, and other
 //! members are found through State. No decision depends on gossip.
 
+use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
+use std::task::Poll;
 use std::time::Duration;
 
 use anyhow::Context;
 use quorate_gossip::{
-    GossipEngine, GossipHandle, GossipKey, Keyring, MemberConfig, MemberStatus, SocketTransport,
+    GossipEngine, GossipHandle, GossipKey, GossipTransport, Keyring, MemberConfig, MemberStatus,
+    OutgoingPacket, SocketTransport,
 };
+use quorate_host::lock::lock;
 use quorate_host::own_address::find_own_address;
 use quorate_model::config::Config;
 use quorate_model::ids::Endpoint;
 use quorate_proto::GetOwnMemberRequest;
 use quorate_proto::gossip_service_client::GossipServiceClient;
-use quorate_transport::{ClusterSecret, SecretInterceptor, connect_client};
+use quorate_transport::ClusterSecret;
 use rand::seq::IndexedRandom;
 use tokio::net::lookup_host;
 use tokio::time::{Instant, sleep, timeout};
@@ -32,6 +36,29 @@ const ASKED_AT_ONCE: usize = 3;
 
 /// The open port of gossip, and the address by which others reach it.
 pub(super) struct GossipPort(SocketTransport, SocketAddr);
+
+/// For each address of a node on a broken segment, its address on one that works.
+type Detours = BTreeMap<IpAddr, IpAddr>;
+
+/// Sends packets around broken segments. A member keeps its one address, because a packet is judged by its seal and not by
+/// the way that it came.
+struct DetouringTransport {
+    sockets: SocketTransport,
+    detours: Arc<Mutex<Detours>>,
+}
+
+impl GossipTransport for DetouringTransport {
+    fn send_packet(&mut self, mut packet: OutgoingPacket) {
+        if let Some(detour) = lock(&self.detours).get(&packet.to.ip()) {
+            packet.to.set_ip(*detour);
+        }
+        self.sockets.send_packet(packet);
+    }
+
+    fn poll_packet(&mut self, context: &mut std::task::Context<'_>) -> Poll<Vec<u8>> {
+        self.sockets.poll_packet(context)
+    }
+}
 
 /// Opens the gossip port, if the config file has a `gossip:` section.
 pub(super) async fn open_port(config: &Config, endpoints: &[Endpoint]) -> anyhow::Result<Option<GossipPort>> {
@@ -71,6 +98,8 @@ pub(super) fn start_member(context: &Arc<NodeContext>, port: Option<GossipPort>)
     for error in section.handlers.iter().filter_map(|it| quorate_member::check_handler(it).err()) {
         tracing::warn!("{error:#}");
     }
+    let transport = DetouringTransport { sockets: transport, detours: Arc::default() };
+    tokio::spawn(follow_segments(context.clone(), transport.detours.clone()));
     let (member, running) =
         quorate_member::start_member(config, transport, &context.options.data_dir, &section.handlers)?;
     tokio::spawn(running);
@@ -92,6 +121,41 @@ fn derive_keyring(secret: &ClusterSecret) -> Keyring {
 pub(super) fn follow_secret(peers: &Peers) {
     if let Some(member) = peers.gossip.get() {
         member.handle.call_engine(|engine, now| engine.replace_keys(now, derive_keyring(&peers.secret)));
+    }
+}
+
+async fn follow_segments(context: Arc<NodeContext>, detours: Arc<Mutex<Detours>>) {
+    loop {
+        let mut found = Detours::new();
+        for (first, chosen) in list_diverted_nodes(&context) {
+            let working = resolve_host(&chosen.host).await;
+            for broken in resolve_host(&first.host).await {
+                // The socket has only one address family.
+                if let Some(detour) = working.iter().find(|ip| ip.is_ipv4() == broken.is_ipv4()) {
+                    found.insert(broken, *detour);
+                }
+            }
+        }
+        *lock(&detours) = found;
+        sleep(LOOK_INTERVAL).await;
+    }
+}
+
+/// The first endpoint of each node that is better reached at another, and that other endpoint.
+fn list_diverted_nodes(context: &NodeContext) -> Vec<(Endpoint, Endpoint)> {
+    let state = context.applied_state();
+    let diverted = state.nodes.values().filter_map(|record| {
+        let first = record.facts.endpoints.first()?;
+        let chosen = context.peers.dialer.choose_endpoint(record.raft_id.0, &record.facts.endpoints)?;
+        (chosen.host != first.host).then(|| (first.clone(), chosen))
+    });
+    diverted.collect()
+}
+
+async fn resolve_host(host: &str) -> Vec<IpAddr> {
+    match timeout(ASK_TIMEOUT, lookup_host((host, 0_u16))).await {
+        Ok(Ok(found)) => found.map(|address| address.ip()).collect(),
+        Ok(Err(_)) | Err(_) => Vec::new(),
     }
 }
 
@@ -127,8 +191,7 @@ async fn follow_state(context: Arc<NodeContext>, gossip: GossipHandle) {
         }
         if ask_at <= Instant::now() {
             let chosen: Vec<_> = unknown.sample(&mut rand::rng(), ASKED_AT_ONCE).collect();
-            let asked =
-                chosen.into_iter().map(|api| timeout(ASK_TIMEOUT, ask_address(&context.peers.secret, api)));
+            let asked = chosen.into_iter().map(|api| timeout(ASK_TIMEOUT, ask_address(&context.peers, api)));
             let found: Vec<_> =
                 futures::future::join_all(asked).await.into_iter().flatten().flatten().collect();
             gossip.call_engine(|engine, now| engine.join(now, &found));
@@ -140,10 +203,7 @@ async fn follow_state(context: Arc<NodeContext>, gossip: GossipHandle) {
 }
 
 /// Asks a node for its gossip address. State has only the address of the node's API.
-async fn ask_address(secret: &ClusterSecret, api: &str) -> Option<SocketAddr> {
-    let secret = SecretInterceptor::new(secret.clone());
-    let channel = connect_client(api, &secret, |endpoint| endpoint).await.ok()?;
-    let mut client =
-        GossipServiceClient::new(tonic::service::interceptor::InterceptedService::new(channel, secret));
+async fn ask_address(peers: &Peers, api: &str) -> Option<SocketAddr> {
+    let mut client = GossipServiceClient::new(peers.clients.own_peer_channel(api).ok()?);
     client.get_own_member(GetOwnMemberRequest {}).await.ok()?.into_inner().address.parse().ok()
 }

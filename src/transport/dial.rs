@@ -256,6 +256,11 @@ impl Dialer {
             with_choice.map(|(peer, endpoints)| (endpoints[0].address(), (peer, endpoints))).collect();
     }
 
+    /// The address of `peer` that a new connection would try first, for traffic that has no connection.
+    pub fn choose_endpoint(&self, peer: u64, endpoints: &[Endpoint]) -> Option<Endpoint> {
+        lock(&self.0.segment_routes).order_endpoints(peer, None, endpoints).into_iter().next()
+    }
+
     /// `None` if the published address is the only way there.
     pub fn find_api_route(&self, address: &str) -> Option<ApiRoute> {
         let (peer, endpoints) = lock(&self.0.api_ports).get(address)?.clone();

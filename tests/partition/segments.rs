@@ -24,10 +24,22 @@ fn await_only_host(cluster: &Cluster, at: usize, service: &str, host: &str) {
     });
 }
 
+/// A query fails unless it reaches every member that counts as alive.
+fn await_gossip(cluster: &Cluster, at: usize) {
+    await_some("a query reaches all three members", || {
+        let members = cluster.json(at, &["members", "--status", "alive"])?;
+        if members["items"].as_array().map(Vec::len) != Some(3) {
+            return Err(members.to_string());
+        }
+        let output = cluster.run(at, &["query", "anybody"]);
+        if output.status.success() { Ok(()) } else { Err(format!("{output:?}")) }
+    });
+}
+
 #[test]
 fn with_either_segment_down_commands_reach_other_nodes_and_data_move() {
     let mut cluster = Cluster::prepared(3);
-    (0..3).for_each(|at| cluster.edit_file(at, |text| text + "exec: {allow: admin}\n"));
+    (0..3).for_each(|at| cluster.edit_file(at, |text| text + "exec: {allow: admin}\ngossip: {port: 7946}\n"));
     cluster.form();
     cluster.deploy_file(0, WEB, &[]);
     cluster.deploy_file(0, NOTES, &[]);
@@ -56,6 +68,7 @@ fn with_either_segment_down_commands_reach_other_nodes_and_data_move() {
         cluster.done(third, &["publish", file.to_str().unwrap(), "--name", segment, "--version", "1"]);
         let follower = (await_some("there is a leader", || cluster.leader(third)) + 1) % 3;
         cluster.done(follower, &["raft", "transfer", cluster.name(follower)]);
+        await_gossip(&cluster, third);
         home = target;
     }
 }
