@@ -10,6 +10,7 @@
 #   tests/long.sh damaged-postgres [CASES]    power losses with drawn damage to one member's files, then a restore; 100 cases
 #   tests/long.sh damaged-redis [CASES]       the same damage to Redis; 50 cases
 #   tests/long.sh damaged-running             damage to the files of a PostgreSQL primary and replica while they run
+#   tests/long.sh segments                    the replication of PostgreSQL and Redis with each of two segments down
 #   tests/long.sh patroni [ROUNDS]            the failover time of PostgreSQL, beside Patroni with etcd; 9 rounds
 #   tests/long.sh address [FAULTS]            nginx with a floating address through cuts, freezes, kills and moves; 300 faults
 #   tests/long.sh keepalived [ROUNDS]         the failover time of an address, beside keepalived; 15 rounds
@@ -306,6 +307,7 @@ case "${1:-}" in
     exec "${system_tests[@]}" -- --include-ignored --nocapture --test-threads 1 hosts::tutorial::
     ;;
   firewall) exec "${system_tests[@]}" -- --ignored cluster::hosts::join_names_the_ports partition::primaries::listening:: ;;
+  segments) exec "${system_tests[@]}" -- --ignored --test-threads 1 partition::primaries::segments:: ;;
   site)
     test=availability::${2:-}
     case "${2:-}" in

@@ -19,6 +19,10 @@ pub const TLS_FILE: &str = "tls.pem";
 /// The variable with the address on which a member listens beside loopback, or `*`. A database that was deployed before
 /// release 0.12 does not have it.
 pub const LISTEN_VARIABLE: &str = "QUORATE_LISTEN";
+/// The variable with the private addresses of a member's node on its further segments, separated by spaces.
+pub const OTHER_HOSTS_VARIABLE: &str = "QUORATE_OTHER_HOSTS";
+/// The same for the primary's node.
+pub const PRIMARY_OTHER_HOSTS_VARIABLE: &str = "QUORATE_PRIMARY_OTHER_HOSTS";
 /// Set for a member that has to listen on all addresses, although its cluster and its floating addresses are private.
 pub const PRIVATE_CLIENTS_VARIABLE: &str = "QUORATE_PRIVATE_CLIENTS";
 /// The folder in the state folder that holds PostgreSQL's data.

@@ -157,6 +157,9 @@ impl PartSource {
         let data = whole.data.select(slots.iter().copied());
         nodes.copy_from(&whole.nodes, data.values().filter_map(|data| Some(&data.home.as_ref()?.node)));
         nodes.copy_from(&whole.nodes, peers.chain([node]));
+        // A replica needs the addresses of its primary's node on all segments.
+        let primaries = services.keys().filter_map(|name| whole.primaries.get(name)?.serving());
+        nodes.copy_from(&whole.nodes, primaries.map(|holder| &holder.node));
         let jobs = whole.jobs.select(services.keys());
         let runs = jobs.keys().flat_map(|job| whole.open_runs_of(job)).map(|(key, _)| key);
         let mut part = State {

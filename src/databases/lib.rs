@@ -14,6 +14,7 @@ mod parent;
 mod postgres;
 mod reached;
 mod redis;
+mod segments;
 
 use std::io::Write;
 use std::process::ExitCode;
@@ -39,7 +40,12 @@ pub fn run_if_member() -> Option<ExitCode> {
 
 fn run_action(kind: &str, action: &str) -> anyhow::Result<ExitCode> {
     rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o077));
-    let member = DatabaseMember::from_environment()?;
+    let mut member = DatabaseMember::from_environment()?;
+    if !matches!(action, "prepare" | "run") {
+        // A hook that writes to a hung disk could not even be killed.
+        parent::check_disk(&member)?;
+    }
+    segments::choose_primary_host(&mut member, action)?;
     let kind =
         DatabaseKind::ALL.into_iter().find(|known| known.name() == kind).context("unknown database")?;
     let database: Box<dyn Database> = match kind {
@@ -60,8 +66,6 @@ fn run_action(kind: &str, action: &str) -> anyhow::Result<ExitCode> {
         "status" => Database::status,
         _ => bail!("unknown action {action:?}"),
     };
-    // A hook that writes to a hung disk could not even be killed.
-    parent::check_disk(&member)?;
     report_outcome(&member, &*database, hook(&*database))
 }
 

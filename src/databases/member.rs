@@ -8,7 +8,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use quorate_model::database::{
-    DatabaseSpec, LISTEN_VARIABLE, PASSWORD_FILE, PRIVATE_CLIENTS_VARIABLE, SETTINGS_FILE,
+    DatabaseSpec, LISTEN_VARIABLE, OTHER_HOSTS_VARIABLE, PASSWORD_FILE, PRIMARY_OTHER_HOSTS_VARIABLE,
+    PRIVATE_CLIENTS_VARIABLE, SETTINGS_FILE,
 };
 use quorate_model::primary::{HookAnswer, MemberProblem, MemberProblemKind};
 use serde::{Deserialize, Serialize};
@@ -60,6 +61,9 @@ pub struct DatabaseMember {
     pub port: u16,
     /// The value of [`LISTEN_VARIABLE`].
     pub listen: Option<String>,
+    /// The addresses of this node on its further segments.
+    pub other_hosts: Vec<String>,
+    pub other_primary_hosts: Vec<String>,
     pub has_only_private_clients: bool,
     /// The members whose confirmations count.
     pub members: Vec<u32>,
@@ -74,6 +78,10 @@ pub struct DatabaseMember {
 fn read_variable<T: FromStr>(name: &str) -> anyhow::Result<T> {
     let value = std::env::var(name).ok().and_then(|text| text.parse().ok());
     value.with_context(|| format!("{name} is not set; only a node starts this command"))
+}
+
+fn read_words(name: &str) -> Vec<String> {
+    std::env::var(name).unwrap_or_default().split_whitespace().map(str::to_owned).collect()
 }
 
 impl DatabaseMember {
@@ -94,6 +102,8 @@ impl DatabaseMember {
             host: read_variable("QUORATE_HOST")?,
             port: read_variable("QUORATE_PORT")?,
             listen: read_variable(LISTEN_VARIABLE).ok(),
+            other_hosts: read_words(OTHER_HOSTS_VARIABLE),
+            other_primary_hosts: read_words(PRIMARY_OTHER_HOSTS_VARIABLE),
             has_only_private_clients: std::env::var_os(PRIVATE_CLIENTS_VARIABLE).is_some(),
             members: members.split_whitespace().map(str::parse).collect::<Result<_, _>>()?,
             sync: read_variable("QUORATE_SYNC")?,

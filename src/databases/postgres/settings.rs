@@ -82,7 +82,8 @@ impl Settings {
     fn with_network_defaults(&self, member: &DatabaseMember) -> Self {
         let mut settings = self.clone();
         let parameters = &mut settings.spec.parameters;
-        if let Some(addresses) = member.list_private_addresses() {
+        if let Some(mut addresses) = member.list_private_addresses() {
+            addresses.extend(member.other_hosts.iter().map(String::as_str));
             parameters.entry("listen_addresses".to_owned()).or_insert(addresses.join(","));
         }
         if self.has_own_certificate(member) {

@@ -100,9 +100,12 @@ impl Redis {
         });
         let chosen: String =
             parameters.chain(spec.access.iter().map(|rules| format!("user {rules}\n"))).collect();
+        // With the dash, Redis also starts while the interface of a further segment has no address.
+        let others = Vec::from_iter(self.member.other_hosts.iter().map(|host| format!(" -{host}"))).concat();
         // A later line replaces this one.
         let private = self.member.list_private_addresses();
-        let bind = private.map(|addresses| format!("bind {}\n", addresses.join(" "))).unwrap_or_default();
+        let bind =
+            private.map(|addresses| format!("bind {}{others}\n", addresses.join(" "))).unwrap_or_default();
         Ok(format!(
             "{defaults}{bind}{chosen}port {}\nunixsocket \"{}\"\ndir \"{}\"\nuser default on #{} ~* &* +@all\n\
              replicaof 127.0.0.1 0\nreplica-read-only yes\nrepl-backlog-ttl 0\nappendonly yes\nappendfsync always\n\

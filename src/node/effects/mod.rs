@@ -4,6 +4,7 @@
 pub(super) mod fencing;
 pub(super) mod idle_slots;
 pub(super) mod instance_logs;
+mod member_hosts;
 mod restricted_start;
 
 use std::sync::Arc;
@@ -132,6 +133,7 @@ async fn execute_effect(context: &Arc<NodeContext>, effect: Effect) -> Result<()
                 return Ok(());
             };
             let start = private_ports::bind_private_ports(context, start);
+            let start = member_hosts::add_to_start(&context.applied_state(), context.node_id(), start);
             let started = instances()?.start_instance(start).await;
             if let (Some(operation), Ok(())) = (state_from, &started) {
                 live_migration::report_pause(&context.local_work, &context.wakeups, operation);
@@ -146,7 +148,10 @@ async fn execute_effect(context: &Arc<NodeContext>, effect: Effect) -> Result<()
             }
             instances()?.stop_instance(stop).await
         }
-        Effect::OrderMember(order) => instances()?.order_member(order).await,
+        Effect::OrderMember(order) => {
+            let order = member_hosts::add_to_order(&context.applied_state(), context.node_id(), order);
+            instances()?.order_member(order).await
+        }
         Effect::HoldPatience(version, table) => local_work.guard.hold_patience(version, table).await,
         Effect::RenewLease { valid_until, .. } => {
             let margin = context.applied_state().cluster.settings.terms.kill_margin;

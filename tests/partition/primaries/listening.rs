@@ -31,6 +31,7 @@ fn deploy_and_try_port(dbms: Dbms, services: &Value, port: u16) -> Site {
 
     let connects = |ip: IpAddr| site.0.lab.within(CLIENT_HOST, || TcpStream::connect((ip, port)).is_ok());
     assert_eq!(list_sides().map(connects), [true, false]);
+    assert!(connects(address(0, 1).into()), "replicas may come over the second segment");
     site
 }
 

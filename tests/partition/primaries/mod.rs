@@ -15,3 +15,4 @@ mod listening;
 mod old_data;
 mod patroni;
 mod replica_set;
+mod segments;

@@ -187,7 +187,7 @@ impl ReplicaSet {
     /// Waits until every host has every confirmed write. No number is written twice, so a lost write makes the wait
     /// fail.
     #[track_caller]
-    fn await_confirmed_writes_everywhere(&self) {
+    pub fn await_confirmed_writes_everywhere(&self) {
         let confirmed = self.clients.confirmed_numbers();
         for host in 0..3 {
             await_some(&format!("{} has every confirmed write", self.site.0.name(host)), || {
