@@ -25,6 +25,8 @@ use crate::libvirt::image;
 
 const RECORD_FILE: &str = "machine.json";
 const DRAFT_FILE: &str = "draft";
+/// With this file, an operator confirms that an overlay belongs to an image that looks newer.
+const SAME_IMAGE_FILE: &str = "same-image";
 const MAX_RECORD_BYTES: u64 = 4 << 10;
 
 #[derive(Serialize, Deserialize)]
@@ -48,6 +50,13 @@ type ImageStamp = (u64, i64, i64);
 
 fn read_stamp(image: &str) -> std::io::Result<ImageStamp> {
     fs::metadata(image).map(|found| (found.ino(), found.ctime(), found.ctime_nsec()))
+}
+
+/// True if the image was written or created after the overlay. Downloads and copies often bring an old modification time
+/// along. The time of the inode's last change says nothing, because libvirt changes the image's owner.
+fn may_be_replaced(image: &fs::Metadata, overlay: &fs::Metadata) -> std::io::Result<bool> {
+    let based_at = overlay.created().or_else(|_| overlay.modified())?;
+    Ok(image.modified()? > based_at || image.created().is_ok_and(|created| created > based_at))
 }
 
 pub(super) struct KeptDisk<'a> {
@@ -112,6 +121,7 @@ impl<'a> KeptDisk<'a> {
         }
         self.write_record(&serde_json::to_vec(&record)?)?;
         self.folder.remove_all(OVERLAY_FILE)?;
+        self.folder.remove_all(SAME_IMAGE_FILE)?;
         let disk = File::options().write(true).open(self.path.join(DISK_FILE))?;
         let wanted = size.map_or(0, |size| size.0 << 20);
         if disk.metadata()?.len() < wanted {
@@ -134,10 +144,11 @@ impl<'a> KeptDisk<'a> {
                 "spec.vm_image: the disk still depends on {base:?}; name that image for one more start"
             );
             // An overlay has no hash of its base, and merging it with another image would corrupt the disk for good.
-            let changed = fs::metadata(image)?.modified()?;
             ensure!(
-                overlay.metadata()?.created().ok().is_none_or(|created| changed <= created),
-                "spec.vm_image: {image} has changed since the disk was based on it; put the earlier image back, with its modification time, for one more start"
+                !may_be_replaced(&fs::metadata(image)?, &overlay.metadata()?)?
+                    || self.open_file(SAME_IMAGE_FILE)?.is_some(),
+                "spec.vm_image: {image} is newer than the disk that is based on it; make sure that it has its earlier content, and then run: touch {}",
+                self.path.join(SAME_IMAGE_FILE).display()
             );
             format = "qcow2".to_owned();
             source = self.path.join(OVERLAY_FILE);

@@ -136,6 +136,49 @@ async fn an_overlay_becomes_a_disk_that_outlasts_its_token_its_image_and_a_full_
     assert!(refusal.contains("disk.raw"), "a lost disk must not be replaced by the image: {refusal}");
 }
 
+#[tokio::test]
+async fn a_disk_of_release_0_11_is_merged_only_with_its_own_image() {
+    if !inside_where("disks::a_disk_of_release_0_11_is_merged_only_with_its_own_image", &OWN_ACCOUNT) {
+        return;
+    }
+    let node = Host::new().await;
+    node.guard().renew_lease(boot_now() + Millis(900_000), Some(MARGIN)).await.unwrap();
+    let folder = node.rig.layout.instance_dir(&slot("web"));
+    fs::create_dir_all(&folder).unwrap();
+    // The image needs a file system that records when a file was created.
+    let images = tempfile::tempdir_in("/var/tmp").unwrap();
+    let base = images.path().join("base.img");
+    let write_base = |byte: u8| fs::write(&base, vec![byte; 1 << 20]).unwrap();
+    write_base(b'a');
+    // These are the names and the command of that release, for a machine that arrived by a live migration.
+    let arrived = folder.join("move-7.overlay.qcow2");
+    run("qemu-img", &["create", "-q", "-f", "qcow2", "-F", "raw", "-b", base.to_str().unwrap()], &arrived);
+    run("qemu-io", &["-f", "qcow2", "-c", "write -P 0x37 0 3"], &arrived);
+    fs::hard_link(&arrived, folder.join("1.3.overlay.qcow2")).unwrap();
+    let start = |token: &str| with_kept_disk(token, json!({"vm_image": base}));
+    let assert_refused = async |token: &str, stop_token: &str| {
+        let refusal = node.all().start_instance(start(token)).await.unwrap_err().to_string();
+        assert!(refusal.contains("same-image") && !folder.join("disk/disk.raw").exists(), "{refusal}");
+        power_off(&node, stop_token).await;
+    };
+
+    write_base(b'b');
+    assert_refused("1.5", "1.6").await;
+    fs::remove_file(&base).unwrap();
+    write_base(b'c');
+    fs::File::open(&base).unwrap().set_modified(std::time::UNIX_EPOCH).unwrap();
+    assert_refused("1.7", "1.8").await;
+
+    write_base(b'a');
+    fs::write(folder.join("disk/same-image"), "").unwrap();
+    node.all().start_instance(start("1.9")).await.unwrap();
+    power_off(&node, "1.10").await;
+    let disk = fs::read(folder.join("disk/disk.raw")).unwrap();
+    // The guest may have counted on.
+    assert!(disk.starts_with(b"7") && disk.ends_with(b"aaa"));
+    assert!(node.overlays("web").is_empty());
+}
+
 #[test]
 fn the_program_starts_without_the_library() {
     let needed = run("readelf", &["--dynamic"], Path::new(env!("CARGO_BIN_EXE_quorate")));
