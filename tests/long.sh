@@ -349,7 +349,7 @@ case "${1:-}" in
   machine)
     # shellcheck source=tests/parts/list.sh
     source tests/parts/list.sh
-    for part in netns libvirt restic; do "has_$part" || "install_$part"; done
+    for part in netns systemd libvirt restic; do "has_$part" || "install_$part"; done
     system_tests+=(--features libvirt)
     test=engines::machine_life::a_guest_keeps_its_count_through_a_restart_an_edit_a_drain_a_reboot_a_failover_and_a_restore
     ;;

@@ -7,7 +7,9 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
+use quorate_rig::unit_host;
 use quorate_rig::wait::{SOON, await_some, await_within};
+use rustix::process::{Pid, Signal, kill_process};
 
 use super::machine::{equip, guest, start_libvirt};
 use super::moves::{beats, goes_on, read_console, slowly};
@@ -16,8 +18,10 @@ use crate::partition::rig::Cluster;
 
 const BOOT_TIMEOUT: Duration = Duration::from_secs(240);
 
-fn unpack_package(folder: &Path) -> PathBuf {
-    let script = "\"$0\" . \"$1\" && dpkg-deb -x quorate_*.deb root && rm quorate_*.deb quorate-*";
+/// Installs the package into a copy of a small Debian, which has no libvirt. Returns the installed program.
+fn install_package(folder: &Path) -> PathBuf {
+    let script = r#"cp -a "$2" root && "$0" root/dist "$1" &&
+        chroot root sh -ec 'dpkg -i /dist/quorate_*.deb; quorate --version' && rm -r root/dist"#;
     let mut command = Command::new("sh");
     command.args([
         "-c",
@@ -25,6 +29,7 @@ fn unpack_package(folder: &Path) -> PathBuf {
         concat!(env!("CARGO_MANIFEST_DIR"), "/packaging/package.sh"),
         env!("CARGO_BIN_EXE_quorate"),
     ]);
+    command.arg(unit_host::root());
     let made =
         command.current_dir(folder).env("DPKG_DEB_COMPRESSOR_LEVEL", "0").env("GZIP", "-1").output().unwrap();
     assert!(made.status.success(), "{made:?}");
@@ -124,12 +129,22 @@ fn drain_live(cluster: &Cluster, home: usize) -> usize {
     target
 }
 
+/// Announces a shutdown to the node as an init without systemd does, and boots the host again once the node has ended.
+fn reboot_in_order(cluster: &mut Cluster, at: usize) {
+    kill_process(Pid::from_raw(cluster.pid(at).cast_signed()).unwrap(), Signal::POWER).unwrap();
+    cluster.buried(at);
+    cluster.lab.power_off(at);
+    cluster.equip_again(at, start_libvirt);
+    cluster.boot(at);
+    cluster.await_whole();
+}
+
 #[test]
 #[ignore = "long: tests/long.sh machine"]
 fn a_guest_keeps_its_count_through_a_restart_an_edit_a_drain_a_reboot_a_failover_and_a_restore() {
     let package = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::prepared(3);
-    cluster.program = unpack_package(package.path());
+    cluster.program = install_package(package.path());
     (0..3).for_each(|at| cluster.edit_file(at, |text| text + "exec: {allow: admin}\n"));
     let (mut cluster, parts) = equip(cluster);
     let keys = "vm_network: user, vm_disk_size: 32, vm_user_data: greetings";
@@ -147,7 +162,7 @@ fn a_guest_keeps_its_count_through_a_restart_an_edit_a_drain_a_reboot_a_failover
     let disk = fs::metadata(cluster.data(home).join("instances/vm.0/disk/disk.raw")).unwrap();
     assert!(disk.len() == 32 << 20 && disk.blocks() * 512 < 8 << 20, "the disk has lost its holes: {disk:?}");
 
-    assert_nothing_lost(&mut cluster, home, "a reboot", |cluster| {
+    assert_nothing_lost(&mut cluster, home, "a cut of the power", |cluster| {
         cluster.power_off(home);
         await_some("the node is lost", || {
             let row = cluster.node((home + 1) % 3, home)?;
@@ -158,11 +173,27 @@ fn a_guest_keeps_its_count_through_a_restart_an_edit_a_drain_a_reboot_a_failover
     });
     assert_eq!(read_identity(&cluster, home), identity);
 
-    // The copies are made of a machine that arrived live, and so writes to its disk under another name.
-    let home = (home + 1) % 3;
+    // With nowhere to go, the guest is shut down and waits for its host.
+    let [next, third] = [1, 2].map(|step| (home + step) % 3);
     cluster.await_whole();
-    cluster.done(0, &["migrate", "vm/0", "--to", cluster.name(home), "--wait"]);
-    goes_on(&cluster, home);
+    for at in [next, third] {
+        cluster.done(0, &["cordon", cluster.name(at)]);
+    }
+    let count_presses = |cluster: &Cluster| read_console(cluster, home).matches("POWER-BUTTON").count();
+    let presses = count_presses(&cluster);
+    assert_nothing_lost(&mut cluster, home, "a reboot", |cluster| reboot_in_order(cluster, home));
+    assert!(count_presses(&cluster) > presses, "{}", read_console(&cluster, home));
+
+    // Otherwise it leaves without a boot.
+    cluster.done(0, &["uncordon", cluster.name(next)]);
+    let boots = list_boots(&cluster, next).len();
+    reboot_in_order(&mut cluster, home);
+    goes_on(&cluster, next);
+    assert_eq!(list_boots(&cluster, next).len(), boots);
+    cluster.done(0, &["uncordon", cluster.name(third)]);
+
+    // The copies are made of a machine that arrived live, and so writes to its disk under another name.
+    let home = next;
     let secret = cluster.dir.path().join("backup.env");
     fs::write(&secret, "RESTIC_PASSWORD=for-a-test\n").unwrap();
     cluster.done(0, &["config", "put", "backup", "--secret", "-f", secret.to_str().unwrap()]);
