@@ -21,6 +21,7 @@
 #   tests/long.sh reboot [ROUNDS]             how long a reboot interrupts clients, beside a cut of the power; 9 rounds
 #   tests/long.sh firewall                    a host joins behind a closed firewall; PostgreSQL on the public side
 #   tests/long.sh names [SERVICES]            names behind ufw with Docker and Podman, in a failover and rollouts; their cost among 1,000
+#   tests/long.sh bed                         holds three empty hosts with two networks and all engines, to try things by hand
 #   tests/long.sh site up                     holds three rented hosts with services and a client, to try things by hand
 #   tests/long.sh site table [ROW,..]         the downtime there in ten kinds of trouble, beside plain Compose
 #   tests/long.sh site distance [SECONDS]     the site with round trips of 150 ms and 5 % loss; 600 seconds
@@ -308,6 +309,13 @@ case "${1:-}" in
     ;;
   firewall) exec "${system_tests[@]}" -- --ignored cluster::hosts::join_names_the_ports partition::primaries::listening:: ;;
   segments) exec "${system_tests[@]}" -- --ignored --test-threads 1 partition::primaries::segments:: ;;
+  bed)
+    # shellcheck source=tests/parts/list.sh
+    source tests/parts/list.sh
+    for part in netns systemd docker podman libvirt; do "has_$part" || "install_$part"; done
+    folder=hosts
+    test=bed::up
+    ;;
   site)
     test=availability::${2:-}
     case "${2:-}" in

@@ -133,6 +133,23 @@ impl Fleet {
         self.hosts[at].cut_power(&self.lab);
     }
 
+    /// Carries out what a script has asked for in the shared folder, and boots the hosts that reboot.
+    pub fn work_power_switches(&mut self) {
+        let requests = self.shared("requests");
+        for at in 0..HOSTS {
+            let [off, on] = ["off", "on"].map(|switch| requests.join(format!("{switch}-{}", at + 1)));
+            if off.exists() {
+                self.cut_power(at);
+                fs::remove_file(off).unwrap();
+            }
+            if on.exists() || self.hosts[at].awaits_reboot() {
+                self.cut_power(at);
+                self.boot(&[at]);
+                let _ = fs::remove_file(on);
+            }
+        }
+    }
+
     /// Replaces all hosts with empty ones. Only the shared folder stays.
     pub fn wipe(&mut self) {
         self.hosts.iter_mut().for_each(|host| host.wipe(&self.lab));

@@ -28,7 +28,7 @@ pub enum HostKind {
 }
 
 impl HostKind {
-    /// The lab's segment on which the nodes talk. A host is connected to all segments up to that one.
+    /// The lab's segment on which the nodes talk.
     pub fn cluster_segment(self) -> usize {
         match self {
             Self::Lan => 0,
@@ -87,7 +87,7 @@ impl Host {
         let console = File::create(self.disk.join("console")).unwrap();
         command.stdin(Stdio::null()).stdout(console.try_clone().unwrap()).stderr(console);
         // After a cut of the power, the namespace still has the addresses of the last boot.
-        for (segment, link) in SEGMENTS[..=self.kind.cluster_segment()].iter().enumerate() {
+        for (segment, link) in SEGMENTS.iter().enumerate() {
             lab.within(self.at, || Command::new("ip").args(["link", "set", link, "down"]).status()).unwrap();
             lab.plug(self.at, segment, true);
         }
@@ -159,7 +159,7 @@ impl Host {
 
     /// Ends every process at once. The cable is pulled first, or the kernel would tell the host's peers.
     pub fn cut_power(&mut self, lab: &Lab) {
-        (0..=self.kind.cluster_segment()).for_each(|segment| lab.plug(self.at, segment, false));
+        (0..SEGMENTS.len()).for_each(|segment| lab.plug(self.at, segment, false));
         self.end_boot();
     }
 

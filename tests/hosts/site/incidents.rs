@@ -16,7 +16,7 @@ fn each_has_one_true_entry() {
     let script = Command::new(site.fleet.shared("incidents.py")).args(names.split_terminator(',')).spawn();
     let mut script = Bystander(script.unwrap());
     let status = await_within(Duration::from_secs(1_800), "the script ends", || {
-        site.work_power_switches();
+        site.fleet.work_power_switches();
         script.0.try_wait().unwrap().ok_or_else(|| "it runs".to_owned())
     });
     assert!(status.success(), "see the lines with WRONG");
