@@ -5,10 +5,12 @@
 use core::net::{Ipv4Addr, SocketAddrV4};
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_model::ids::{InstanceId, NodeId, SlotId};
-use quorate_model::names::{BackendPort, BackendStanding, NameBackend, NameEntry, NameMap, Translations};
+use quorate_model::ids::{InstanceId, NodeId, ServiceName, SlotId};
+use quorate_model::names::{
+    BackendPort, BackendStanding, HostNames, NAME_SUFFIX, NameBackend, NameEntry, NameMap, Translations,
+};
 use quorate_model::spec::{ServiceSpec, Transport, Workload};
-use quorate_state::catalogue::Catalogue;
+use quorate_state::catalogue::{Catalogue, ServiceEndpoint};
 use quorate_state::{Claim, NameRecord, State, find_address, slot_range};
 
 /// Clients cannot know the automatic main port of a process, so they dial this one.
@@ -106,6 +108,38 @@ fn list_ports(state: &State, spec: &ServiceSpec, slot: &SlotId, claim: &Claim) -
         add(port.transport, dialled, (host, port.host), Some(port.container));
     }
     ports
+}
+
+fn find_dialled_main_port(spec: &ServiceSpec) -> Option<u16> {
+    match (&spec.workload, spec.list_host_ports(&[]).first()) {
+        (Workload::Container(_), Some((_, port))) => Some(port.container),
+        _ => spec.find_offered_port().map(|port| if port == 0 { DEFAULT_PORT } else { port }),
+    }
+}
+
+/// The address that a proxy can use in place of a service's `endpoints`, on a host where the names in `working` work.
+/// There is none if it would miss an instance, as on loopback, on a detour, or in a rollout that changes the port.
+pub fn find_proxy_target(
+    state: &State,
+    working: &HostNames,
+    name: &ServiceName,
+    endpoints: &[ServiceEndpoint],
+) -> Option<SocketAddrV4> {
+    let host_name = format!("{name}{NAME_SUFFIX}").to_ascii_lowercase();
+    let address = *working.get(&host_name)?;
+    state.names.get(&host_name).filter(|record| record.service == *name)?;
+    let service = state.services.get(name)?;
+    let dialled = find_dialled_main_port(&service.spec)?;
+    let mut hosts = BTreeSet::new();
+    for (slot, claim) in state.claims_of(name) {
+        let ports = list_ports(state, service.spec_of(claim.version), slot, claim);
+        let main = ports.iter().find(|port| port.transport == Transport::Tcp && port.dialled == dialled)?;
+        hosts.insert(main.target.ip().to_string());
+    }
+    endpoints
+        .iter()
+        .all(|endpoint| hosts.contains(&endpoint.host))
+        .then_some(SocketAddrV4::new(address, dialled))
 }
 
 /// The address at which to ask whether an orphaned back end still answers.

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use quorate_model::certificates::{CertificateState, CertificatesReport, NameCertificate};
+use quorate_model::certificates::{CertificateState, CertificatesReport, NameCertificate, PAIR_LABEL};
 use quorate_model::ids::SlotId;
 use quorate_model::job::format_utc;
 use quorate_state::ServiceRecord;
@@ -60,9 +60,10 @@ pub(super) fn add_to_explanation(
     why.because.extend(describe_report(report).into_iter().skip(usize::from(report.troubled > 0)));
     if report.troubled > 0 {
         let name = &record.spec.name;
+        let issuer = record.spec.labels.get(PAIR_LABEL).map_or(name.as_str(), String::as_str);
         let condition = format!(
             "the name's DNS record leads to {name}, and ports 80 and 443 are open. An ACME client then tries again \
-             by itself, or at once after: quorate restart {name}"
+             by itself, or at once after: quorate restart {issuer}"
         );
         let what = "the certificate can be ordered".to_owned();
         why.next.push(NextStepView { what, when_ms: None, condition: Some(condition) });

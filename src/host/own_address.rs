@@ -29,6 +29,14 @@ pub fn is_private(address: IpAddr) -> bool {
     }
 }
 
+/// An address that was missing when the node started, such as that of a tunnel, looked like NAT then. A private address is
+/// never replaced by a public one.
+pub fn choose_listen_address(advertised: &str, found_at_start: IpAddr) -> IpAddr {
+    let Ok(advertised) = advertised.parse::<IpAddr>() else { return found_at_start };
+    let would_expose = is_private(advertised) && !is_private(found_at_start);
+    if would_expose || UdpSocket::bind((advertised, 0)).is_ok() { advertised } else { found_at_start }
+}
+
 /// The addresses at which another host may reach this one.
 fn list_outer_addresses() -> Vec<InterfaceAddress> {
     let mut all = list_addresses().unwrap_or_default();
@@ -173,6 +181,20 @@ mod tests {
             is_unmarked: false,
             index: 1,
             added_at,
+        }
+    }
+
+    #[test]
+    fn an_address_that_comes_late_is_not_taken_for_nat() {
+        for (advertised, found_at_start, expected) in [
+            ("127.0.0.1", "10.0.0.1", "127.0.0.1"),
+            ("10.8.0.1", "203.0.113.1", "10.8.0.1"),
+            ("203.0.113.1", "10.0.0.1", "10.0.0.1"),
+        ] {
+            assert_eq!(
+                choose_listen_address(advertised, found_at_start.parse().unwrap()).to_string(),
+                expected
+            );
         }
     }
 

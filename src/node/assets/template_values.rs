@@ -4,10 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use quorate_assets::load_proof::DIGEST_PLACEHOLDER;
+use quorate_host::own_address::choose_listen_address;
 use quorate_host::system::boot_now;
+use quorate_model::certificates::PAIR_LABEL;
 use quorate_model::effect::StartInstance;
 use quorate_model::ids::ServiceName;
+use quorate_reconcile::names::find_proxy_target;
 use quorate_state::catalogue::{Listing, ServiceEndpoint, list_names};
+use quorate_transport::PairIdentity;
 use serde::Serialize;
 use serde_json::{Value, json};
 use tokio::sync::watch;
@@ -17,6 +21,7 @@ use crate::context::NodeContext;
 #[derive(PartialEq, Serialize)]
 struct ListedService {
     labels: BTreeMap<String, String>,
+    address: Option<Value>,
     endpoints: Vec<ServiceEndpoint>,
 }
 
@@ -24,6 +29,7 @@ struct ListedService {
 #[derive(Default)]
 pub(super) struct TemplateValues {
     services: BTreeMap<ServiceName, ListedService>,
+    pair: Option<PairIdentity>,
     /// True once a refresh has found no stale listing.
     pub(super) was_complete: bool,
     /// The leader keeps a node's reports current only while some listing is watched there.
@@ -35,7 +41,10 @@ impl TemplateValues {
     pub(super) async fn refresh(&mut self, context: &Arc<NodeContext>, own: &ServiceName) -> bool {
         if self.subscription.is_none() {
             self.subscription = Some(context.watch_listing(own.clone()).await);
+            context.names.await_update().await;
         }
+        let working = context.names.working.borrow().clone();
+        let secret = &context.peers.secret;
         let context = context.clone();
         let listed = tokio::task::spawn_blocking(move || {
             let state = context.applied_state();
@@ -51,12 +60,18 @@ impl TemplateValues {
         let services = listings.into_iter().map(|(name, listing)| {
             let deployed = state.services.get(&name).filter(|service| !service.is_job());
             let labels = deployed.map(|service| service.spec.labels.clone()).unwrap_or_default();
+            let address = find_proxy_target(&state, &working, &name, &listing.endpoints)
+                .map(|target| json!({"host": target.ip(), "port": target.port()}));
             let endpoints =
                 merge_endpoints(listing, self.services.get(&name).map_or(&[], |known| &known.endpoints));
-            (name, ListedService { labels, endpoints })
+            (name, ListedService { labels, address, endpoints })
         });
         let services = services.collect();
-        std::mem::replace(&mut self.services, services) != self.services
+        let partner = state.services.get(own).and_then(|service| service.spec.labels.get(PAIR_LABEL));
+        let pair =
+            partner.and_then(|partner| PairIdentity::derive(secret, [own.as_str(), partner.as_str()]).ok());
+        let has_new_pair = std::mem::replace(&mut self.pair, pair) != self.pair;
+        std::mem::replace(&mut self.services, services) != self.services || has_new_pair
     }
 
     pub(super) fn to_json(&self, context: &NodeContext, start: &StartInstance) -> Value {
@@ -72,10 +87,12 @@ impl TemplateValues {
             "id": start.id.slot.to_string(),
             "node": context.node_id(),
             "host": start.host,
+            "listen": choose_listen_address(&start.host, context.local_address),
             "port": start.spec.find_offered_port().unwrap_or_default(),
             "ports": start.spec.ports_by_name(&[]),
         });
-        json!({"services": services, "instance": instance, "file_digest": DIGEST_PLACEHOLDER})
+        let pair = self.pair.as_ref().map(|pair| json!({"certificate": pair.certificate, "key": pair.key}));
+        json!({"services": services, "instance": instance, "pair": pair, "file_digest": DIGEST_PLACEHOLDER})
     }
 }
 

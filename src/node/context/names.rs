@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_model::names::NameMap;
+use quorate_model::names::{HostNames, NameMap};
 use tokio::sync::watch;
 
 use crate::options::NodeOptions;
@@ -16,6 +16,8 @@ pub(crate) struct NameBoard {
     pub(crate) owns_host: bool,
     /// Only the streams of agents subscribe to it.
     pub(crate) map: watch::Sender<Arc<NameMap>>,
+    /// The names that work on this host.
+    pub(crate) working: watch::Sender<HostNames>,
     /// Counts the requests for an update.
     pub(crate) requested: watch::Sender<u64>,
     /// The last request that was carried out.
@@ -35,6 +37,7 @@ impl NameBoard {
         Self {
             owns_host: options.config.keeps_names.unwrap_or_else(is_unit_of_host),
             map: watch::Sender::default(),
+            working: watch::Sender::default(),
             requested: watch::Sender::default(),
             finished: watch::Sender::default(),
         }

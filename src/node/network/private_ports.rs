@@ -1,11 +1,10 @@
 //! Gives a start the address for its private ports. Only the node knows that address, because behind NAT it differs from
 //! the one in State.
 
-use std::net::{IpAddr, UdpSocket};
 use std::sync::Arc;
 
 use quorate_formats::spec::RunDigest;
-use quorate_host::own_address::is_private;
+use quorate_host::own_address::{choose_listen_address, is_private};
 use quorate_model::database::{LISTEN_VARIABLE, PRIVATE_CLIENTS_VARIABLE};
 use quorate_model::effect::StartInstance;
 use quorate_model::spec::{ServiceSpec, Workload};
@@ -15,7 +14,7 @@ use crate::context::NodeContext;
 
 pub(crate) fn bind_private_ports(context: &NodeContext, start: StartInstance) -> StartInstance {
     let Some(listen) = start.spec.listen else { return start };
-    let local = choose_address(&start.host, context.local_address).to_string();
+    let local = choose_listen_address(&start.host, context.local_address).to_string();
     let state = context.applied_state();
     let variables = list_database_variables(&state, &start.spec, &local);
     let mut spec = start
@@ -28,14 +27,6 @@ pub(crate) fn bind_private_ports(context: &NodeContext, start: StartInstance) ->
         }
     }
     StartInstance { spec: Arc::new(spec), ..start }
-}
-
-/// An address that was missing when the node started, such as that of a tunnel, looked like NAT then. A private address is
-/// never replaced by a public one.
-pub(crate) fn choose_address(advertised: &str, found_at_start: IpAddr) -> IpAddr {
-    let Ok(advertised) = advertised.parse::<IpAddr>() else { return found_at_start };
-    let would_expose = is_private(advertised) && !is_private(found_at_start);
-    if would_expose || UdpSocket::bind((advertised, 0)).is_ok() { advertised } else { found_at_start }
 }
 
 fn list_database_variables<'a>(
@@ -59,20 +50,4 @@ fn list_database_variables<'a>(
         variables.push((PRIVATE_CLIENTS_VARIABLE, "1"));
     }
     variables
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn an_address_that_comes_late_is_not_taken_for_nat() {
-        for (advertised, found_at_start, expected) in [
-            ("127.0.0.1", "10.0.0.1", "127.0.0.1"),
-            ("10.8.0.1", "203.0.113.1", "10.8.0.1"),
-            ("203.0.113.1", "10.0.0.1", "10.0.0.1"),
-        ] {
-            assert_eq!(choose_address(advertised, found_at_start.parse().unwrap()).to_string(), expected);
-        }
-    }
 }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_model::names::{NameMap, Translations};
 use quorate_model::observation::Health;
-use quorate_reconcile::names::{TranslatingHost, map_names};
+use quorate_reconcile::names::{TranslatingHost, find_proxy_target, map_names};
 use quorate_state::catalogue::Catalogue;
 use quorate_state::command::Command;
 
@@ -60,6 +60,24 @@ fn an_address_stays_with_its_service_and_is_used_again_only_after_all_others() {
     (3..=256).for_each(|number| deploy(&mut world, &format!("s{number}"), 0));
     let found = ["kept", "gone", "s3", "s254", "s255", "s256"].map(|name| find(&world, name));
     assert_eq!(found, [Some(1), None, Some(3), Some(254), Some(2), None]);
+}
+
+#[test]
+fn a_proxy_uses_the_address_only_while_it_leads_to_every_instance() {
+    let mut world = named_world();
+    deploy(&mut world, "web", 2);
+    let name = "web".parse().unwrap();
+    assert_eq!(find_proxy_target(&world.state, &BTreeMap::new(), &name, &[]), None);
+    let working = translate(&world, &mut NameMap::default()).names;
+    let find = |world: &World| {
+        let listing = Catalogue::new(&world.state, &world.observed).list_service(&name);
+        find_proxy_target(&world.state, &working, &name, &listing.endpoints).map(|target| target.port())
+    };
+    assert_eq!(find(&world), Some(80));
+    world.settle();
+    assert_eq!(find(&world), Some(80));
+    world.ask(world.deploy_whole("name: web\nreplicas: 2\nspec: {command: [a], port: 8080}"));
+    assert_eq!(find(&world), None);
 }
 
 #[test]

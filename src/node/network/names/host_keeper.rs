@@ -43,7 +43,7 @@ pub(super) async fn give_host_back(data_dir: &Path) {
 
 fn find_own_addresses(context: &NodeContext) -> Option<(Ipv4Addr, Ipv4Addr)> {
     let advertised = &context.this.static_facts.endpoints.first()?.host;
-    match crate::network::private_ports::choose_address(advertised, context.local_address) {
+    match quorate_host::own_address::choose_listen_address(advertised, context.local_address) {
         IpAddr::V4(local) if !local.is_loopback() => Some((advertised.parse().ok()?, local)),
         _ => None,
     }
@@ -118,6 +118,7 @@ impl HostKeeper {
         if let Some(instances) = &context.local_work.instances {
             instances.set_host_names(self.installation.names());
         }
+        context.names.working.send_replace(self.installation.names().clone());
         self.report_status(data_dir, NameStatus { pid: std::process::id(), range, trouble });
         self.last_update = Some((map, host, Instant::now()));
     }
