@@ -23,6 +23,7 @@
 #   tests/long.sh names [SERVICES]            names behind ufw with Docker and Podman, in a failover and rollouts; their cost among 1,000
 #   tests/long.sh bed                         holds three empty hosts with two networks and all engines, to try things by hand
 #   tests/long.sh site up                     holds three rented hosts with services and a client, to try things by hand
+#   tests/long.sh site tutorial               the tutorial there behind ufw: open ports, WebSockets, a renewal, no private network
 #   tests/long.sh site table [ROW,..]         the downtime there in ten kinds of trouble, beside plain Compose
 #   tests/long.sh site distance [SECONDS]     the site with round trips of 150 ms and 5 % loss; 600 seconds
 #   tests/long.sh site syncs [SECONDS]        the site with syncs of 1.5 s; 600 seconds
@@ -320,6 +321,7 @@ case "${1:-}" in
     test=availability::${2:-}
     case "${2:-}" in
       up) test=by_hand::up ;;
+      tutorial) test=rented::the_tutorial_needs_no_free_address_and_opens_only_the_front ;;
       breakages) test=honesty::breakages && { [ -z "${3:-}" ] || export QUORATE_ROWS="$3"; } ;;
       incidents) test=incidents::each_has_one_true_entry && export QUORATE_ROWS="${3:-}" ;;
       chores) test=honesty::chores && export QUORATE_SECONDS="${3:-3600}" ;;

@@ -12,7 +12,7 @@ use quorate_rig::wait::await_some;
 
 use super::fleet::{DATA_DIR, Fleet, HOSTS};
 use super::host::{Host, SHARED};
-use crate::partition::authority::{directory_url, start_authority};
+use crate::partition::authority::{directory_url, run_outside, start_authority};
 use crate::partition::postgres::PROGRAMS;
 
 const PAGE: &str = include_str!("../../docs/tutorial.md");
@@ -37,7 +37,7 @@ mkdir -p /etc/caddy /etc/ssl/certs /tmp/image/bin "$0/backups"
 echo :80 >/etc/caddy/Caddyfile
 systemctl enable --now caddy
 cat "$0/pebble.pem" "$0/root.pem" >/etc/ssl/certs/ca-certificates.crt
-echo '10.61.1.50 shop.example' >>/etc/hosts
+echo '127.0.0.1 shop.example' >>/etc/hosts
 cat >/etc/systemd/system/docker.service <<UNIT
 [Service]
 Type=notify
@@ -69,7 +69,9 @@ fn list_lines(page: &str) -> Vec<TypedLine<'_>> {
         let hosts = Vec::from_iter((0..HOSTS).filter(|at| head.contains(&format!("n{}", at + 1))));
         assert!(head.starts_with("# on ") && !hosts.is_empty(), "this block names no host: {block}");
         for at in hosts {
-            typed.extend(lines.lines().map(|line| match line.split_once(" # ") {
+            // These hosts have no ufw. `tests/long.sh site tutorial` types its lines too.
+            let lines = lines.lines().filter(|line| !line.contains(" ufw "));
+            typed.extend(lines.map(|line| match line.split_once(" # ") {
                 Some((command, printed)) => TypedLine { at, command: command.trim(), printed: Some(printed) },
                 None => TypedLine { at, command: line, printed: None },
             }));
@@ -149,9 +151,9 @@ fn follow(fleet: &mut Fleet, lines: &[TypedLine<'_>]) {
 
 #[test]
 fn the_tutorial_leads_from_empty_hosts_to_an_application_that_outlives_a_reboot() {
-    let page = PAGE.split_once(COMPOSE_PART).unwrap().0.replace("10.0.0.", "10.61.1.");
-    let lines = list_lines(&page);
-    let files = list_blocks(&page, "yaml");
+    let page = PAGE.split_once(COMPOSE_PART).unwrap().0;
+    let lines = list_lines(page);
+    let files = list_blocks(page, "yaml");
     assert_eq!(files.len(), 1, "the first part has one service file");
     let after_reboot = lines.iter().skip_while(|line| line.command != REBOOT);
     assert!(after_reboot.filter_map(|line| line.printed).any(|printed| printed == "visit 2"));
@@ -181,9 +183,9 @@ fn outlive_host(fleet: &mut Fleet, curl: &str) -> usize {
     home
 }
 
-/// Returns the rest of a page after this heading, with the lab's address, repository and authority.
+/// Returns the rest of a page after this heading, with the lab's repository and authority.
 fn adapt_to_lab(page: &str, heading: &str) -> String {
-    let part = page.split_once(heading).unwrap().1.replace("10.0.0.", "10.61.1.");
+    let part = page.split_once(heading).unwrap().1;
     let part = part.replace("s3:https://s3.example.org/shop", &format!("{SHARED}/backups"));
     part.replace("recipe caddy", &format!("recipe caddy --acme-ca {}", directory_url()))
 }
@@ -208,7 +210,7 @@ fn add_rows_and_await_backups(fleet: &Fleet, at: usize) {
     });
     fleet.hosts[home].done(&["sh", "-c", r#"seq -f 'order %g' 1000 >>"$0""#, &file]);
     let now = wall_now().0;
-    for instance in ["shop.stack/0", "front/0"] {
+    for instance in ["shop.stack/0", "front-issuer/0"] {
         await_some(&format!("{instance} has a new backup"), || {
             let state = fleet.json(at, &["state", instance])?;
             let newest = state["items"][0]["backups"]["backups"][0]["at"].as_u64();
@@ -250,6 +252,8 @@ fn twelve_lines_lead_to_a_compose_stack_and_bring_it_back_after_all_hosts_are_wi
     let mut fleet = prepare_hosts(&files);
     let authority = start_authority(&fleet.lab, &fleet.shared(""), Duration::from_secs(86_400));
     fleet.share("root.pem", &authority.root);
+    let set_record = r#"curl -sSf --noproxy '*' -d '{"ip": "10.61.1.2"}' 127.0.0.1:8055/set-default-ipv4"#;
+    run_outside(&fleet.lab, &fleet.shared(""), set_record).unwrap();
     prepare_for_compose(&fleet);
     follow(&mut fleet, &lines);
     let published = String::from_iter(
@@ -260,6 +264,11 @@ fn twelve_lines_lead_to_a_compose_stack_and_bring_it_back_after_all_hosts_are_wi
         "a back end is public: {published}"
     );
     let curl = lines[first_look].command;
+    let served = Vec::from_iter(fleet.hosts.iter().map(|host| {
+        type_line(host, curl).unwrap();
+        read_certificate(host)
+    }));
+    assert!(served.iter().all(|certificate| *certificate == served[0]), "{served:?}");
     let alive = (outlive_host(&mut fleet, curl) + 1) % HOSTS;
 
     add_rows_and_await_backups(&fleet, alive);

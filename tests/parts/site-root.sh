@@ -28,7 +28,7 @@ echo force-unsafe-io >"$host/etc/dpkg/dpkg.cfg.d/unsafe-io"
 cp -a "$host" "$apps"
 
 install_in "$host" systemd systemd-sysv dbus procps iproute2 iputils-ping nftables sudo curl jq less ca-certificates \
-  busybox-static docker.io docker-cli docker-compose postgresql caddy restic
+  busybox-static docker.io docker-cli docker-compose postgresql caddy restic ufw python3-psycopg2
 rm -rf "$host"/var/cache/apt/archives/*.deb "$host"/var/lib/apt/lists/*
 echo '127.0.0.1 localhost' >"$host/etc/hosts"
 : >"$host/etc/resolv.conf"

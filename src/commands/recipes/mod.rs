@@ -14,7 +14,7 @@ use quorate_proto::error::ApiError;
 pub(super) enum Recipe {
     /// Run Caddy with automatic HTTPS, and route requests to services by their label `host`
     #[command(after_help = "Examples:
-  quorate recipe caddy --address 10.0.0.50 | quorate deploy -f - --wait
+  quorate recipe caddy | quorate deploy -f - --wait
   quorate recipe caddy --acme-ca https://ca.example/acme/directory --email ops@shop.example > front.yaml")]
     Caddy(caddy::CaddyArgs),
     /// Run HAProxy on every node, and route requests to services by their label `host`

@@ -11,6 +11,7 @@ mod honesty;
 mod incidents;
 mod judge;
 mod outcome;
+mod rented;
 mod uploads;
 
 use std::fs;

@@ -93,9 +93,9 @@ break_proxy_stops_reloading() {
   file=$(on "$host" readlink "/proc/$(pid_of "$host" 'caddy run .*routes')/cwd")/routes.caddy
   # Caddy 2.6 ignores every file that is older than one that it has seen, and later ones give up after a failed read.
   on "$host" sh -c 'touch -d tomorrow "$0"; sleep 2; mv "$0" "$0.hidden"; sleep 2; mv "$0.hidden" "$0"' "$file"
-  later quorate scale web 3 --wait
+  later quorate delete route --purge --yes
   later quorate restart front --wait
-  quorate scale web 2 --wait
+  quorate deploy -f - <<<'{name: route, replicas: 0, labels: {host: "*"}, spec: {command: [/usr/bin/true]}}'
   named='has not loaded'
 }
 break_packet_loss() { drop oifname private2 ip saddr != 10.61.2.4 numgen random mod 5 0; named='packets'; }

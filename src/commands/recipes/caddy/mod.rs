@@ -5,10 +5,11 @@ use std::net::IpAddr;
 
 use clap::Args;
 use quorate_host::bounded_read::read_small_text;
-use quorate_model::ids::ServiceName;
+use quorate_model::ids::{AssetName, ServiceName};
 
 use super::format_address_line;
 
+const LETS_ENCRYPT: &str = "https://acme-v02.api.letsencrypt.org/directory";
 const ROOT_FILE: &str = "acme-root.pem";
 const PEM_BEGIN: &str = "-----BEGIN CERTIFICATE-----";
 const PEM_END: &str = "-----END CERTIFICATE-----";
@@ -18,7 +19,7 @@ pub(in crate::commands) struct CaddyArgs {
     /// The name of the service
     #[arg(long, default_value = "front")]
     name: ServiceName,
-    /// A floating address that follows the front; may be repeated
+    /// Run on one node, with this floating address, and not on all nodes; may be repeated
     #[arg(long, value_name = "IP", value_delimiter = ',')]
     address: Vec<IpAddr>,
     /// The provider that routes the address; for hetzner, store its API token as the secret hcloud-token
@@ -33,6 +34,9 @@ pub(in crate::commands) struct CaddyArgs {
     /// A PEM file with the root certificate of that directory's server, if the hosts do not trust it
     #[arg(long, value_name = "FILE", requires = "acme_ca", value_parser = read_root_file)]
     acme_ca_root: Option<String>,
+    /// A secret with a certificate of your own and its key, as PEM; may be repeated
+    #[arg(long, value_name = "SECRET")]
+    certificate: Vec<AssetName>,
     /// Back the certificates up to this restic repository, with the secret `backup`
     #[arg(long, value_name = "REPOSITORY")]
     backup: Option<String>,
@@ -81,12 +85,8 @@ fn indent_lines(text: &str, width: usize) -> String {
 }
 
 pub(super) fn fill_caddy(args: &CaddyArgs) -> String {
-    let CaddyArgs { name, address, provider, email, acme_ca, acme_ca_root, backup } = args;
+    let CaddyArgs { name, address, provider, email, acme_ca, acme_ca_root, certificate, backup } = args;
     let issuer = [
-        Some(acme_ca.as_ref().map_or_else(
-            || "# Let's Encrypt. For another authority, add: dir URL".to_owned(),
-            |url| format!("dir {url}"),
-        )),
         acme_ca_root.as_ref().map(|_| format!("trusted_roots {ROOT_FILE}")),
         email.as_ref().map(|email| format!("email {email}")),
     ];
@@ -104,7 +104,17 @@ pub(super) fn fill_caddy(args: &CaddyArgs) -> String {
         }
         None => "# For backups, add backup: REPOSITORY".to_owned(),
     };
-    include_str!("caddy.yaml")
+    let own_configs = Vec::from_iter(
+        certificate.iter().map(|name| format!("- {{name: \"{name}\", path: own/{name}.pem}}")),
+    );
+    let load_own = if certificate.is_empty() { "" } else { "load own" };
+    let file = if address.is_empty() { include_str!("every_node.yaml") } else { include_str!("single.yaml") };
+    file.replace("@ROUTES@\n", include_str!("routes.yaml"))
+        .replace("@PORT_CHECK@\n", include_str!("port_check.yaml"))
+        .replace("@FIND_NAMES@\n", include_str!("find_names.jinja"))
+        .replace("@OWN_CONFIGS@\n", &indent_lines(&own_configs.join("\n"), 2))
+        .replace("@LOAD_OWN@\n", &indent_lines(load_own, 10))
+        .replace("@DIRECTORY@", acme_ca.as_deref().unwrap_or(LETS_ENCRYPT))
         .replace("@NAME@", name.as_str())
         .replace("@ADDRESS@", &format_address_line(address, provider.as_deref(), "the front"))
         .replace("@BACKUP@", &backup)
@@ -116,34 +126,69 @@ pub(super) fn fill_caddy(args: &CaddyArgs) -> String {
 mod tests {
     use quorate_assets::template::render_template;
     use quorate_model::certificates::list_host_names;
-    use quorate_model::spec::{SpecDefaults, parse_service};
-    use serde_json::json;
+    use quorate_model::spec::{ServiceSpec, SpecDefaults, parse_services};
+    use serde_json::{Value, json};
 
     use super::*;
 
-    #[test]
-    fn caddy_orders_the_names_that_the_node_watches() {
+    const LABEL: &str = "b.example, A.example a.example *,10.0.0.5 dot.example. }{";
+
+    fn parse_recipe(address: Vec<IpAddr>) -> Vec<ServiceSpec> {
         let root = extract_certificates(&format!("a key\n{PEM_BEGIN}\r\nAAAA\r\n{PEM_END}\nmore")).unwrap();
         let text = fill_caddy(&CaddyArgs {
             name: "front".parse().unwrap(),
-            address: Vec::new(),
+            address,
             provider: None,
             email: Some("ops@shop.example".to_owned()),
             acme_ca: Some("https://ca.example/dir".to_owned()),
             acme_ca_root: Some(root),
+            certificate: vec!["bought".parse().unwrap()],
             backup: Some("s3:https://s3.example.org/shop".to_owned()),
         });
-        let spec = parse_service(&text, &SpecDefaults::default()).unwrap();
-        let file = |at: usize| spec.assets.configs[at].text.clone().unwrap();
-        assert_eq!(file(0), format!("{PEM_BEGIN}\nAAAA\n{PEM_END}\n"));
-        let label = "b.example, A.example a.example *,10.0.0.5 dot.example. }{";
+        parse_services(&text, &SpecDefaults::default()).unwrap()
+    }
+
+    fn render_file(specs: &[ServiceSpec], name: &str, address: &Value, instances: usize) -> String {
+        let endpoints = vec![json!({"host": "10.0.0.1", "port": 20_000}); instances];
         let values = json!({
-            "services": {"web": {"labels": {"host": label}, "endpoints": []}},
-            "instance": {"ports": {"health": 20_000}},
+            "services": {
+                "web": {"labels": {"host": LABEL}, "address": address, "endpoints": endpoints},
+                "front": {"labels": specs[0].labels},
+                "front-issuer": {"labels": {}, "address": address, "endpoints": endpoints},
+            },
+            "instance": {"listen": "10.0.0.1", "port": 20_000, "ports": {"http": 20_000, "copies": 1, "health": 2}},
+            "pair": {"certificate": ""},
+            "file_digest": "",
         });
-        let names = Vec::from_iter(list_host_names(&[("host".to_owned(), label.to_owned())].into()));
-        let rendered = render_template(&file(1), values).unwrap();
-        assert!(rendered.contains(&format!("\n{} {{\n", names.join(", "))), "{rendered}");
+        let mut configs = specs.iter().flat_map(|spec| spec.assets.configs.iter());
+        let config = configs.find(|config| config.name.as_str() == name).unwrap();
+        render_template(config.text.as_deref().unwrap(), values).unwrap()
+    }
+
+    #[test]
+    fn caddy_orders_the_names_that_the_node_watches() {
+        let names = Vec::from_iter(list_host_names(&[("host".to_owned(), LABEL.to_owned())].into()));
+        for (address, file) in
+            [(vec![IpAddr::from([10, 0, 0, 50])], "https.caddy"), (Vec::new(), "issuer.caddy")]
+        {
+            let specs = parse_recipe(address);
+            assert_eq!(
+                render_file(&specs, ROOT_FILE, &Value::Null, 1),
+                format!("{PEM_BEGIN}\nAAAA\n{PEM_END}\n")
+            );
+            let rendered = render_file(&specs, file, &Value::Null, 1);
+            assert!(rendered.contains(&format!("\n{} {{\n", names.join(", "))), "{rendered}");
+        }
+    }
+
+    #[test]
+    fn the_routes_follow_the_instances_only_of_a_service_without_an_address() {
+        let specs = parse_recipe(Vec::new());
+        for address in [json!({"host": "198.18.64.1", "port": 80}), Value::Null] {
+            let [none, two] =
+                [0, 2].map(|instances| render_file(&specs, "routes.caddy", &address, instances));
+            assert_eq!(none != two, address.is_null(), "{two}");
+        }
     }
 
     #[test]

@@ -1,0 +1,245 @@
+# HTTPS in front of every service with the label `host`, such as labels: {host: shop.example}; see docs/https.md.
+# Each node needs Caddy 2.6 or later: apt install caddy curl openssl && systemctl disable --now caddy
+name: "@NAME@"
+replicas: every_node
+exclusive: false
+on_isolation: keep
+priority: high
+labels: {paired_with: "@NAME@-issuer"}
+before_start:
+@PORT_CHECK@
+  - [sh, -c, "command -v curl && command -v openssl || { echo 'run on this host: apt install curl openssl'; exit 1; }"]
+spec:
+  # A reload closes Caddy's idle connections. So the Caddy that talks to clients has a file that never changes, and
+  # passes each request to a second one, which knows the routes.
+  command:
+    - sh
+    - -c
+    - |
+      umask 077
+      mkdir -p served fetched
+      export PASSWORD="$(openssl rand -hex 16)"
+      export LOGIN="$(printf 'front:%s' "$PASSWORD" | base64)"
+      while :; do sh fetch.sh || sleep 5; done &
+      caddy run --watch --adapter caddyfile --config routes.caddy &
+      exec caddy run --watch --adapter caddyfile --config https.caddy
+  user: caddy
+  environment: {XDG_CONFIG_HOME: ., XDG_DATA_HOME: .}
+  ports: {http: 80, https: 443, health: auto}
+health:
+  http: {port: health}
+  timeout: 2s
+  min_uptime: 1s
+  certificate_port: https
+stop: {grace: 5s}
+configs:
+@OWN_CONFIGS@
+  - {name: pair.crt, template: true, text: "{{ pair.certificate | verbatim }}"}
+  - {name: pair.key, template: true, text: "{{ pair.key | verbatim }}"}
+  - name: fetch.sh
+    template: true
+    text: |
+      # Copies the certificates from the issuer. This host serves its copies also while the issuer is away.
+@FIND_NAMES@
+      names="{{ names | join(" ") }}"
+      {% for issuer in (services["@NAME@-issuer"].endpoints if "@NAME@-issuer" in services else []) %}
+      rm -f fetched/*
+      curl --silent --fail --noproxy '*' --connect-timeout 2 --max-time 10 --cacert pair.crt --cert pair.crt --key pair.key \
+        --connect-to '::{{ issuer.host | with_port(issuer.ports.copies) }}' --output-dir fetched --remote-name-all --fail-early \
+        https://pair.invalid/failures $(for name in $names; do echo "https://pair.invalid/$name.crt https://pair.invalid/$name.key"; done) ||
+        { echo "cannot copy certificates from {{ issuer.id }}: curl ended with $?"; exit 1; }
+      # The node finds in this output why an order has failed. With one kind of challenge, Caddy logs that a step earlier.
+      touch failures fetched/failures
+      grep -vxFf failures fetched/failures | sed '/no solvers available/d; /validating authorization/s/"logger":"[^"]*"/"logger":"tls.obtain"/'
+      mv fetched/failures .
+      for name in $names; do
+        new=fetched/$name
+        [ -s "$new.crt" ] && cat "$new.crt" "$new.key" >"$new.pem" && ! cmp -s "$new.pem" "served/$name.pem" || continue
+        # During a renewal, the two files may not belong together.
+        public=$(openssl x509 -in "$new.crt" -noout -pubkey) && [ "$public" = "$(openssl pkey -in "$new.key" -pubout)" ] &&
+          sync "$new.pem" && mv "$new.pem" served/
+      done
+      for file in served/*.pem; do
+        name=${file#served/}
+        [ -e "fetched/${name%.pem}.crt" ] || rm -f "$file"
+      done
+      {% endfor %}
+      # An order takes a few seconds, so the pauses are short after a change of this file.
+      [ -n "$(find fetch.sh -newermt '-20 seconds')" ] && exec sleep 1
+      sleep 5
+  - name: https.caddy
+    template: true
+    check: [caddy, validate, --adapter, caddyfile, --config]
+    text: |
+      {
+        # Every account of the host could use the admin endpoint. Caddy watches this file instead.
+        admin off
+        auto_https disable_redirects
+        servers {
+          protocols h1 h2
+        }
+      }
+
+      (pass) {
+        reverse_proxy unix/routes.sock {
+          lb_try_duration 2s
+          # A new connection for each request, so that a reload of the routes closes none.
+          transport http {
+            keepalive off
+          }
+        }
+      }
+
+      http://:{{ instance.ports.health }} {
+        bind 127.0.0.1
+        # Caddy asks itself for the certificate at each handshake, so a renewal needs no reload.
+        @itself header Authorization "Basic {$LOGIN}"
+        handle @itself {
+          root * served
+          header Content-Type text/plain
+          templates {
+            between [[ ]]
+          }
+          respond `[[ .Req.URL.Query.Get "server_name" | lower | printf "%s.pem" | include ]]`
+        }
+        handle {
+          # This tells the node which file Caddy has loaded.
+          header +Quorate-Loaded {{ file_digest }}
+          reverse_proxy unix/health.sock {
+            transport http {
+              keepalive off
+            }
+          }
+        }
+        # This keeps each unknown name from being logged twice.
+        handle_errors {
+          respond 503
+        }
+      }
+
+      http:// {
+        # A challenge can arrive before this host has heard where the issuer is.
+        reverse_proxy /.well-known/acme-challenge/* unix/issuer.sock {
+          lb_try_duration 8s
+          transport http {
+            keepalive off
+          }
+        }
+        import pass
+      }
+
+      https:// {
+        tls {
+@LOAD_OWN@
+          get_certificate http http://front:{$PASSWORD}@127.0.0.1:{{ instance.ports.health }}/
+        }
+        import pass
+      }
+@ROUTES@
+---
+# Orders and renews the certificates for all hosts. Clients never talk to it.
+name: "@NAME@-issuer"
+priority: high
+labels: {paired_with: "@NAME@"}
+after: ["@NAME@"]
+# The certificates and the account's key. A copy of any age will do, because Caddy orders what it lacks.
+state:
+  dir: certificates
+  copies: 1
+  every: 15s
+  max_loss: all
+  @BACKUP@
+spec:
+  command: [sh, -c, ": >failures; exec caddy run --watch --adapter caddyfile --config issuer.caddy"]
+  user: caddy
+  environment: {XDG_CONFIG_HOME: ., XDG_DATA_HOME: .}
+  ports: {http: auto, copies: auto, health: auto}
+health:
+  http: {port: health}
+  timeout: 2s
+  min_uptime: 1s
+stop: {grace: 5s, isolated_grace: 0s}
+configs:
+@ROOT_CONFIG@
+@OWN_CONFIGS@
+  - {name: pair.crt, template: true, text: "{{ pair.certificate | verbatim }}"}
+  - {name: pair.key, template: true, text: "{{ pair.key | verbatim }}"}
+  - name: issuer.caddy
+    template: true
+    check: [caddy, validate, --adapter, caddyfile, --config]
+    text: |
+      {% set directory = "@DIRECTORY@" %}
+      {% set listen = "[" ~ instance.listen ~ "]" if ":" in instance.listen else instance.listen %}
+      # A new secret of the cluster changes this line, and so causes a reload: {{ pair.certificate }}
+      {
+        admin off
+        storage file_system "{$QUORATE_STATE_DIR}"
+        auto_https disable_redirects
+        http_port {{ instance.ports.http }}
+        https_port {{ instance.ports.copies }}
+        servers {
+          protocols h1
+          strict_sni_host on
+        }
+        log {
+          level error
+        }
+        log failures {
+          level error
+          format json
+          output file failures {
+            roll_size 1MiB
+            roll_keep 1
+          }
+        }
+      }
+
+      http://:{{ instance.ports.health }} {
+        bind 127.0.0.1
+        header Quorate-Loaded {{ file_digest }}
+        respond 200
+      }
+
+      # Caddy answers the authority's challenges here.
+      http:// {
+        bind {{ listen }}
+        respond 404
+      }
+
+      # Only the instances of @NAME@ have the key that this asks for.
+      pair.invalid {
+        bind {{ listen }}
+        tls pair.crt pair.key {
+          client_auth {
+            mode require_and_verify
+            trusted_ca_cert_file pair.crt
+          }
+        }
+        route {
+          file_server /failures
+          root * "{$QUORATE_STATE_DIR}/certificates"
+          @stored file /{{ (directory | split("/") | list)[2] | lower | replace(":", "-") | replace("[", "") | replace("]", "") }}*/*/{file}
+          route @stored {
+            rewrite * {file_match.relative}
+            file_server
+          }
+          respond 200
+        }
+      }
+@FIND_NAMES@
+      {# No challenge reaches an issuer that is not listed yet, and Caddy pauses for a minute after a failed order. #}
+      {% if names and services["@NAME@-issuer"].endpoints | selectattr("port", "eq", instance.port) | list %}
+
+      {{ names | join(", ") }} {
+        bind {{ listen }}
+        tls {
+@LOAD_OWN@
+          issuer acme {
+            dir {{ directory }}
+            disable_tlsalpn_challenge
+@ISSUER@
+          }
+        }
+        abort
+      }
+      {% endif %}
