@@ -80,7 +80,11 @@ pub(super) fn list_host_problems(ctx: &ViewContext<'_>, node: &NodeId, record: &
             "check those data, then remove the file missed-write from the data directory of {node}"
         ))
     });
-    alerts.chain(missed).chain(missing).chain(strain).collect()
+    let names = report.and_then(|report| report.broken_names.as_ref()).map(|broken| {
+        Problem::of_node(node, ProblemKind::BrokenNames, format!("On {node}, {}", broken.why))
+            .with_remedy(&broken.remedy)
+    });
+    alerts.chain(names).chain(missed).chain(missing).chain(strain).collect()
 }
 
 fn describe_strain(ctx: &ViewContext<'_>, node: &NodeId, strain: Strain) -> Problem {

@@ -127,7 +127,9 @@ pub(super) fn examine_host(global: &GlobalArgs) -> Result<u8, ApiError> {
 fn check_names(status: Option<&NameStatus>) -> Finding {
     let (text, remedy) = super::host_names::describe_names(status);
     let level = match status {
-        Some(NameStatus { trouble: Some(NameTrouble::Overlap(_) | NameTrouble::Failed(_)), .. }) => {
+        Some(NameStatus { trouble: Some(trouble), .. })
+            if trouble.breaks_names() || matches!(trouble, NameTrouble::Failed(_)) =>
+        {
             Level::Wrong
         }
         Some(NameStatus { trouble: None, range: Some(_), .. }) => Level::Ok,

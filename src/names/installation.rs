@@ -61,6 +61,7 @@ impl NameInstallation {
             return Err(NameTrouble::NotRoot);
         }
         find_program("nft").ok_or(NameTrouble::NoNftables)?;
+        read_generation().ok_or(NameTrouble::NoKernelSupport)?;
         let routes = list_routes().context("cannot read the routes").map_err(failed)?;
         let has_route = routes.iter().any(|route| route.is_own && route.network == range);
         let hidden = routes.iter().find(|route| !route.is_own && range.hides(route.network));
@@ -79,15 +80,17 @@ impl NameInstallation {
             self.written_files.clear();
             self.can_destroy = self.can_destroy || block_in_place(can_destroy_sockets);
         }
-        self.update_table(range, wanted, containers, &routes).await.map_err(failed)?;
+        let loaded = self.update_table(range, wanted, containers, &routes).await;
+        loaded.map_err(|error| NameTrouble::TableRefused(format!("{error:#}")))?;
         // None of these steps may keep the others from being done.
         let routed = if has_route { Ok(()) } else { add_route(range, own) };
         let routed = routed.and(remove_routes(&routes, Some(range))).context("cannot set the route");
         let reset = self.close_paths(wanted, containers);
         let admitted = self.update_firewall(range).await;
         let named = block_in_place(|| self.update_files(&wanted.names, containers));
-        routed.and(reset).and(admitted).and(named).map_err(failed)?;
+        named.map_err(|error| NameTrouble::HostsFileUnwritable(error.to_string()))?;
         overlap?;
+        routed.and(reset).and(admitted).map_err(failed)?;
         if self.can_destroy { Ok(()) } else { Err(NameTrouble::CannotDestroySockets) }
     }
 
@@ -135,7 +138,7 @@ impl NameInstallation {
         Ok(())
     }
 
-    fn update_files(&mut self, names: &HostNames, containers: &[AttachedContainer]) -> anyhow::Result<()> {
+    fn update_files(&mut self, names: &HostNames, containers: &[AttachedContainer]) -> std::io::Result<()> {
         if self.names != *names {
             self.names.clone_from(names);
             self.written_files.clear();
@@ -148,7 +151,7 @@ impl NameInstallation {
                 tracing::warn!(%error, "cannot write the names of services to {}", file.display());
             }
         }
-        write_host_names(names).context("cannot write /etc/hosts")
+        write_host_names(names)
     }
 }
 

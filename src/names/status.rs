@@ -8,19 +8,29 @@ use quorate_model::names::{AddressRange, RANGE_SETTING};
 use serde::{Deserialize, Serialize};
 
 const FILE: &str = "names-status.json";
+const DO_WITHOUT: &str = "to do without names there, set service.names: false in the node's file";
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum NameTrouble {
     NotRoot,
     NoNftables,
+    NoKernelSupport,
     /// The node's address is on loopback, is of IPv6, or is a host name.
     NoIpv4Address,
     Overlap(AddressRange),
     CannotDestroySockets,
+    TableRefused(String),
+    HostsFileUnwritable(String),
+    /// A step has failed that only some hosts need.
     Failed(String),
 }
 
 impl NameTrouble {
+    /// True if this is a problem of the cluster. A host that never could have names is none.
+    pub fn breaks_names(&self) -> bool {
+        matches!(self, Self::Overlap(_) | Self::TableRefused(_) | Self::HostsFileUnwritable(_))
+    }
+
     /// Returns what is wrong, and the remedy.
     pub fn explain(&self) -> (String, String) {
         let without = |why: &str, remedy: &str| {
@@ -29,17 +39,26 @@ impl NameTrouble {
         match self {
             Self::NotRoot => without("the node may not change the host's network", "run the node as root"),
             Self::NoNftables => without("nft is missing", "install the package nftables"),
+            Self::NoKernelSupport => without("the kernel has no nftables", "use a kernel with CONFIG_NF_TABLES"),
             Self::NoIpv4Address => without(
                 "the node advertises no IPv4 address that other hosts can reach",
-                "move it to a private network or a tunnel: quorate join --interface NAME",
+                "move it to a private network or a tunnel that has IPv4: quorate join --interface NAME",
             ),
             Self::Overlap(route) => (
-                format!("the addresses of services overlap this host's route to {route}"),
+                format!("the addresses of services overlap the host's route to {route}"),
                 format!("choose an unused range: quorate settings set {RANGE_SETTING}=RANGE"),
             ),
             Self::CannotDestroySockets => (
                 "a client that awaits an answer from a lost instance hangs, because the node cannot close its socket".to_owned(),
                 "use a kernel with CONFIG_INET_DIAG_DESTROY, or give clients a timeout".to_owned(),
+            ),
+            Self::TableRefused(why) => (
+                format!("the names of services fail, because their nftables table cannot be loaded: {why}"),
+                format!("run `nft delete table ip quorate`, or reboot if the kernel was upgraded; {DO_WITHOUT}"),
+            ),
+            Self::HostsFileUnwritable(why) => (
+                format!("the names of services are out of date, because /etc/hosts cannot be written: {why}"),
+                format!("make that file writable; {DO_WITHOUT}"),
             ),
             Self::Failed(why) => (
                 format!("the names of services may not work here: {why}"),

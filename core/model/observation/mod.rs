@@ -81,6 +81,8 @@ pub struct NodeReport {
     pub first_copies: Vec<(SlotId, u8)>,
     /// The file in which the trace of this node's disk has missed a write, until an operator acknowledges that.
     pub missed_write: Option<String>,
+    /// Set while the names of services fail on a host that has all they need.
+    pub broken_names: Option<Arc<Unavailable>>,
     /// Set while elections or expired leases repeat for a cause that this node has measured.
     pub strain: Option<Strain>,
     /// `None` if the node probes nothing, as in a cell or before release 0.12.
@@ -113,6 +115,7 @@ impl NodeReport {
             freezes: Vec::new(),
             first_copies: Vec::new(),
             missed_write: None,
+            broken_names: None,
             strain: None,
             probes: None,
         }
@@ -150,6 +153,7 @@ impl NodeReport {
             freezes,
             first_copies,
             missed_write,
+            broken_names,
             strain,
             probes,
             heartbeat: _,
@@ -160,7 +164,7 @@ impl NodeReport {
             && (pid, guard, patience, executors) == (&other.pid, &other.guard, &other.patience, &other.executors)
             && *units == other.units
             && *freezes == other.freezes
-            && *probes == other.probes
+            && (probes, broken_names) == (&other.probes, &other.broken_names)
             && (first_copies, missed_write) == (&other.first_copies, &other.missed_write)
             && (networks, neighbours, strain) == (&other.networks, &other.neighbours, &other.strain)
             && (transfers, fencing, supplies) == (&other.transfers, &other.fencing, &other.supplies)

@@ -194,6 +194,7 @@ impl NodeContext {
             revision: state.revision,
             pid: std::process::id(),
             strain: *lock(&self.leases.strain),
+            broken_names: lock(&self.names.fault).clone(),
             probes: Some(lock(&self.peers.probes).clone()),
             ..local
         }

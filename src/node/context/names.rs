@@ -1,9 +1,10 @@
 //! What the task that keeps the names of services shares with the rest of the node.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use quorate_model::names::{HostNames, NameMap};
+use quorate_model::observation::Unavailable;
 use tokio::sync::watch;
 
 use crate::options::NodeOptions;
@@ -22,6 +23,8 @@ pub(crate) struct NameBoard {
     pub(crate) requested: watch::Sender<u64>,
     /// The last request that was carried out.
     pub(crate) finished: watch::Sender<u64>,
+    /// What the node reports to the cluster while the names are broken here.
+    pub(crate) fault: Mutex<Option<Arc<Unavailable>>>,
 }
 
 /// A host can run many nodes, for trials or in a demo, but only one as its unit.
@@ -40,6 +43,7 @@ impl NameBoard {
             working: watch::Sender::default(),
             requested: watch::Sender::default(),
             finished: watch::Sender::default(),
+            fault: Mutex::default(),
         }
     }
 

@@ -66,6 +66,20 @@ impl NamedHosts {
         });
     }
 
+    /// Waits until a command of Quorate prints these words, wherever it breaks its lines.
+    #[track_caller]
+    pub fn await_words(&self, at: usize, command: &str, words: &str) {
+        let said = await_some(&format!("`{command}` says {words:?}"), || {
+            let said = String::from_utf8(self.cluster.run(at, &[command]).stdout).unwrap();
+            if Vec::from_iter(said.split_whitespace()).join(" ").contains(words) {
+                Ok(said)
+            } else {
+                Err(said)
+            }
+        });
+        println!("{said}");
+    }
+
     pub fn write_file(&self, name: &str, text: &str) -> String {
         let file = self.cluster.dir.path().join(name);
         std::fs::write(&file, text).unwrap();

@@ -80,10 +80,7 @@ fn a_name_works_on_every_host_through_faults_and_leaves_nothing_behind() {
     hosts.cluster.lab.heal();
     hosts.shell(0, "ip route add 10.62.7.0/24 dev data").unwrap();
     hosts.cluster.done(1, &["settings", "set", "service.address_range=10.62.0.0/16"]);
-    await_some("doctor names the route that the range would hide", || {
-        let said = String::from_utf8(hosts.cluster.run(0, &["doctor"]).stdout).unwrap();
-        if said.contains("10.62.7.0/24") { Ok(()) } else { Err(said) }
-    });
+    hosts.await_words(0, "doctor", "10.62.7.0/24");
     assert_eq!(hosts.shell(0, "nft list ruleset; ip route del 10.62.7.0/24").unwrap(), "");
     hosts.await_output(0, &fetch_line("web"), "n2");
 
@@ -91,6 +88,27 @@ fn a_name_works_on_every_host_through_faults_and_leaves_nothing_behind() {
     for (at, setup) in before.iter().enumerate() {
         hosts.await_output(at, HOST_SETUP, setup);
     }
+}
+
+#[test]
+fn broken_names_are_a_problem_until_the_host_is_mended() {
+    let mut hosts = NamedHosts::prepared(3);
+    // This host cannot have names at all, which is no problem.
+    hosts.shell(2, "mount --bind /dev/null $(command -v nft)").unwrap();
+    hosts.shell(1, "mount --bind -o ro /etc/hosts /etc/hosts").unwrap();
+    hosts.cluster.form();
+    hosts.deploy(&[describe_pinned_server("web", "n1")]);
+    hosts.await_words(0, "status", "/etc/hosts cannot be written");
+
+    let conflict =
+        "nft 'flush ruleset; table ip quorate { chain source { type filter hook input priority 0; }; }'";
+    hosts.shell(1, &format!("umount /etc/hosts; {conflict}")).unwrap();
+    let remedy = "nft delete table ip quorate";
+    hosts.await_words(0, "alerts", remedy);
+    hosts.shell(1, remedy).unwrap();
+    hosts.await_output(1, &fetch_line("web"), "n1");
+    hosts.await_words(2, "doctor", "nft is missing");
+    hosts.await_words(0, "status", "HEALTHY");
 }
 
 #[test]

@@ -8,7 +8,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_host::atomic_file::{Durability, replace_file};
+use quorate_host::lock::lock;
 use quorate_model::names::NameMap;
+use quorate_model::observation::Unavailable;
 use quorate_names::{NameInstallation, NameStatus, NameTrouble, remove_traces};
 use quorate_reconcile::names::TranslatingHost;
 use tokio::sync::watch;
@@ -21,6 +23,8 @@ const MAP_FILE: &str = "names.json";
 const FIRST_SURVEY_TIMEOUT: Duration = Duration::from_secs(2);
 /// While nothing changes, the host is not examined more often than this.
 const MIN_CHECK_GAP: Duration = Duration::from_millis(500);
+/// An update may fail while another program rewrites the firewall or the hosts file. That is no reason for an alert.
+const FAULT_DELAY: Duration = Duration::from_secs(2);
 
 pub(super) struct HostKeeper {
     installation: NameInstallation,
@@ -29,6 +33,7 @@ pub(super) struct HostKeeper {
     last_update: Option<(Arc<NameMap>, TranslatingHost, Instant)>,
     saved: Arc<NameMap>,
     status: Option<NameStatus>,
+    broken_since: Option<Instant>,
 }
 
 /// Removes the names from the host, if it was this node that put them there.
@@ -89,6 +94,7 @@ impl HostKeeper {
             last_update: None,
             saved,
             status: None,
+            broken_since: None,
         }
     }
 
@@ -118,7 +124,13 @@ impl HostKeeper {
         if let Some(instances) = &context.local_work.instances {
             instances.set_host_names(self.installation.names());
         }
-        context.names.working.send_replace(self.installation.names().clone());
+        let fault = trouble.as_ref().filter(|trouble| trouble.breaks_names() && !map.entries.is_empty());
+        self.report_fault(context, fault);
+        // A front then goes straight to the instances.
+        let lacks_table =
+            matches!(fault, Some(NameTrouble::TableRefused(_))) && lock(&context.names.fault).is_some();
+        let working = if lacks_table { BTreeMap::new() } else { self.installation.names().clone() };
+        context.names.working.send_replace(working);
         self.report_status(data_dir, NameStatus { pid: std::process::id(), range, trouble });
         self.last_update = Some((map, host, Instant::now()));
     }
@@ -129,6 +141,13 @@ impl HostKeeper {
         if !Arc::ptr_eq(&self.saved, map) && tokio::task::block_in_place(save).is_ok() {
             self.saved = map.clone();
         }
+    }
+
+    fn report_fault(&mut self, context: &NodeContext, fault: Option<&NameTrouble>) {
+        self.broken_since = fault.map(|_| self.broken_since.unwrap_or_else(Instant::now));
+        let has_lasted = self.broken_since.is_some_and(|since| since.elapsed() >= FAULT_DELAY);
+        let explained = fault.filter(|_| has_lasted).map(NameTrouble::explain);
+        *lock(&context.names.fault) = explained.map(|(why, remedy)| Arc::new(Unavailable { why, remedy }));
     }
 
     fn report_status(&mut self, data_dir: &Path, status: NameStatus) {
