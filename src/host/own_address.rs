@@ -12,6 +12,8 @@ use crate::network::{InterfaceAddress, list_interface_addresses, read_link};
 
 /// An address reserved for documentation, used to look up the default route.
 const ELSEWHERE: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)), 9);
+const ELSEWHERE_V6: SocketAddr =
+    SocketAddr::new(IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 0xffff, 0, 0, 0, 0, 1)), 9);
 
 /// How the bridges of Docker, Podman and libvirt are named. Every host has the same address on them.
 const ENGINE_BRIDGES: [&str; 5] = ["docker", "br-", "podman", "cni-", "virbr"];
@@ -56,7 +58,14 @@ pub fn list_choices() -> Vec<(String, IpAddr)> {
 
 /// The address for a new cluster: one on a private network, if the host has any.
 pub fn find_private_address() -> anyhow::Result<IpAddr> {
-    Ok(prefer_private(find_own_address()?, &list_outer_addresses()))
+    let all = list_outer_addresses();
+    let own = find_own_address()?;
+    // A host whose only default route is of IPv6 may have IPv4 addresses that lead to no other host.
+    let leads_out =
+        address_towards(ELSEWHERE).is_some() || all.iter().any(|one| one.address == own && is_on_lan(one));
+    let of_ipv6 = address_towards(ELSEWHERE_V6)
+        .filter(|address| !leads_out && all.iter().any(|one| one.address == *address));
+    Ok(prefer_private(of_ipv6.unwrap_or(own), &all))
 }
 
 /// A private address without a subnet is a provider's, which probably translates a public one to it.

@@ -182,6 +182,11 @@ fn hosts_that_have_only_ipv6_form_a_cluster() {
             assert!(run_tool(&format!("ip -n {} {change}", hosts.name(at))), "{change}");
         }
     }
+    // Neither a bridge for guests nor an address without a route leads to another host.
+    hosts.execute(1, "ip link add lxdbr0 up type bridge");
+    hosts.execute(1, "ip address add 10.98.0.1/24 dev lxdbr0");
+    hosts.execute(1, "ip address add 100.65.0.1/32 dev eth0");
+    hosts.execute(1, "ip -6 route add default via fd99::2");
     let first = hosts.json(1, &["init", "--name", "n1"]).unwrap();
     assert_eq!(first["address"], "[fd99::1]:7000");
     let joined = hosts.json(2, &["join", first["token"].as_str().unwrap(), "--name", "n2"]).unwrap();
