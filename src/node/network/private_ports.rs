@@ -1,6 +1,7 @@
 //! Gives a start the address for its private ports. Only the node knows that address, because behind NAT it differs from
 //! the one in State.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use quorate_formats::spec::RunDigest;
@@ -12,9 +13,14 @@ use quorate_state::State;
 
 use crate::context::NodeContext;
 
-pub(crate) fn bind_private_ports(context: &NodeContext, start: StartInstance) -> StartInstance {
+pub(crate) fn bind_private_ports(context: &NodeContext, mut start: StartInstance) -> StartInstance {
+    let local = choose_listen_address(&start.host, context.local_address);
+    let is_behind_nat = start.host.parse::<IpAddr>().is_ok_and(|advertised| advertised != local);
+    let local = local.to_string();
+    if is_behind_nat && listens_on_node_address(&start.spec) {
+        start.spec = Arc::new(start.spec.with_variables([("HOST".to_owned(), local.clone())]));
+    }
     let Some(listen) = start.spec.listen else { return start };
-    let local = choose_listen_address(&start.host, context.local_address).to_string();
     let state = context.applied_state();
     let variables = list_database_variables(&state, &start.spec, &local);
     let mut spec = start
@@ -27,6 +33,15 @@ pub(crate) fn bind_private_ports(context: &NodeContext, start: StartInstance) ->
         }
     }
     StartInstance { spec: Arc::new(spec), ..start }
+}
+
+/// True if the instance shares the host's network, and would be told in `HOST` to listen on the advertised address.
+fn listens_on_node_address(spec: &ServiceSpec) -> bool {
+    let has_own_network = matches!(&spec.workload, Workload::Container(container) if container.network.as_deref() != Some("host"));
+    !has_own_network
+        && spec.addresses.is_empty()
+        && !spec.container_options().no_host_variables
+        && spec.workload.environment().is_some_and(|variables| !variables.contains_key("HOST"))
 }
 
 fn list_database_variables<'a>(
