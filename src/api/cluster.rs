@@ -198,7 +198,7 @@ impl ClusterService for ClusterApi {
             .nodes
             .get(self.node_api.node_id())
             .and_then(|node| node.facts.endpoints.first())
-            .map_or_else(|| "ADDRESS".to_owned(), |endpoint| format!("{}:{}", endpoint.host, endpoint.port));
+            .map_or_else(|| "ADDRESS".to_owned(), |endpoint| endpoint.address());
         let command = format!("quorate node --config FILE --join {address} --token {token}");
         Ok(Response::new(JoinTokenResponse { token, command }))
     }
