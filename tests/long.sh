@@ -20,7 +20,7 @@
 #   tests/long.sh restarts [COUNT]            restarts of the unit on the host that has a floating address; 50
 #   tests/long.sh reboot [ROUNDS]             how long a reboot interrupts clients, beside a cut of the power; 9 rounds
 #   tests/long.sh firewall                    a host joins behind a closed firewall; PostgreSQL on the public side
-#   tests/long.sh names [SERVICES]            names behind ufw with Docker and Podman, in a failover and rollouts; their cost among 1,000
+#   tests/long.sh names [SERVICES]            names behind ufw, firewalld and NAT, with two Dockers and Podman; their cost among 1,000
 #   tests/long.sh bed                         holds three empty hosts with two networks and all engines, to try things by hand
 #   tests/long.sh site up                     holds three rented hosts with services and a client, to try things by hand
 #   tests/long.sh site tutorial               the tutorial there behind ufw: open ports, WebSockets, a renewal, no private network
@@ -219,6 +219,9 @@ case "${1:-}" in
     test=front::no_request_fails_behind_haproxy_through_rollouts_and_drains
     ;;
   names)
+    # shellcheck source=tests/parts/list.sh
+    source tests/parts/list.sh
+    for part in names ufw firewalld docker docker-new podman postgres; do "has_$part" || "install_$part"; done
     export QUORATE_SERVICES="${2:-1000}"
     exec "${system_tests[@]}" -- --ignored --nocapture --test-threads 1 partition::names::
     ;;

@@ -6,6 +6,7 @@
 #   foreign.sh formats      python-dotenv and cronsim, from PyPI
 #   foreign.sh imports      Compose from conda-forge, Debian's cron, which is only unpacked, and libraries from PyPI
 #   foreign.sh prometheus   prometheus and promtool, from Debian's package, which is only unpacked
+#   foreign.sh firewalld    Debian's package, which is only unpacked
 #   foreign.sh collector    otel-tui, which holds OpenTelemetry's collector, from conda-forge by micromamba
 #   foreign.sh minio        an S3 server, from conda-forge
 #   foreign.sh restic-new   a later restic, from conda-forge
@@ -38,10 +39,10 @@ if [ ! -e "$folder/.done" ]; then
       dpkg-deb --extract cron_*.deb cron && rm cron_*.deb
       ln -s ../compose/bin/docker-compose ../cron/usr/sbin/cron bin/
       ;;
-    prometheus)
+    prometheus | firewalld)
       mkdir -p "$folder" && cd "$folder"
-      apt-get download -qq prometheus || { apt-get update -qq && apt-get download -qq prometheus; }
-      dpkg-deb --extract prometheus_*.deb . && rm prometheus_*.deb
+      apt-get download -qq "$1" || { apt-get update -qq && apt-get download -qq "$1"; }
+      dpkg-deb --extract "$1"_*.deb . && rm "$1"_*.deb
       ln -sfn usr/bin bin
       ;;
     collector) micromamba create --quiet --yes --prefix "$folder" --channel conda-forge otel-tui=0.7.1 ;;

@@ -15,8 +15,10 @@ declare -A TESTS_OF=(
   [loop]='^(power|hosts::state_disk|partition::primaries::faults)::'
   [netns]='^(partition::|hosts::|cluster::hosts::|cluster::dns::the_c_library)'
   [names]='^partition::names::'
-  # Only tests/long.sh tries names behind ufw.
+  # Only tests/long.sh tries names behind these firewalls, and with the newest Docker.
   [ufw]=''
+  [firewalld]=''
+  [docker-new]=''
   [hcloud]='^partition::floating::hetzner::'
   [keepalived]='^partition::floating::benchmark::'
   [faketime]='^(partition::clock::|cluster::disk_images::faketime_|cluster::elections::timed_never_two)'
@@ -88,6 +90,17 @@ apt_install() { # PACKAGE..: only as root, and one at a time
   ) 9>"${TMPDIR:-/tmp}/quorate-apt.lock"
 }
 
+download_from_sid() { # FOLDER PACKAGE: puts a package of Debian unstable and its dependencies into FOLDER/archives
+  local sid=$1
+  mkdir -p "$sid"/{lists,archives}/partial "$sid/none" || return 1
+  echo 'deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] http://deb.debian.org/debian sid main' >"$sid/sources.list"
+  # With lists of its own, apt leaves the host's packages alone.
+  : >"$sid/status"
+  printf 'Dir::%s "%s";\n' Etc::SourceList "$sid/sources.list" Etc::SourceParts "$sid/none" State "$sid" \
+    State::status "$sid/status" Cache "$sid" >"$sid/apt.conf"
+  APT_CONFIG="$sid/apt.conf" apt_install --download-only "$2"
+}
+
 # A qemu-utils from backports conflicts with Debian 12's emulator.
 install_with_qemu() {
   apt_install --allow-downgrades qemu-system-x86 'qemu-utils=1:7.2*' "$@" 2>/dev/null ||
@@ -124,6 +137,18 @@ install_names() { install_netns && apt_install busybox-static; }
 # The package leaves the firewall off. The tests turn it on only in their own namespaces.
 has_ufw() { has ufw; }
 install_ufw() { apt_install ufw; }
+
+# It is only unpacked, because the package would turn the firewall on at the next boot.
+has_firewalld() { tests/parts/foreign.sh firewalld --built >/dev/null; }
+install_firewalld() { apt_install dbus polkitd iptables python3-firewall && tests/parts/foreign.sh firewalld; }
+
+# The engine of Debian unstable, which is only unpacked. It uses the host's runc, because its own needs a newer C library.
+has_docker-new() { [ -x "$parts_folder/docker-new/usr/sbin/dockerd" ]; }
+install_docker-new() {
+  local sid="$parts_folder/docker-new"
+  download_from_sid "$sid" docker.io && dpkg-deb --extract "$sid"/archives/containerd_*.deb "$sid" &&
+    dpkg-deb --extract "$sid"/archives/docker.io_*.deb "$sid"
+}
 
 has_keepalived() { [ -x /usr/sbin/keepalived ]; }
 install_keepalived() { apt_install keepalived; }
@@ -232,13 +257,7 @@ install_restic() { apt_install restic; }
 has_restic-new() { [ -x "$parts_folder/restic-new/bin/restic" ] && [ -x "$parts_folder/restic-new/sid/usr/bin/restic" ]; }
 install_restic-new() {
   local sid="$parts_folder/restic-new/sid"
-  tests/parts/foreign.sh restic-new && mkdir -p "$sid"/{lists,archives}/partial "$sid/none" || return 1
-  echo 'deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] http://deb.debian.org/debian sid main' >"$sid/sources.list"
-  # With lists of its own, apt leaves the host's packages alone.
-  : >"$sid/status"
-  printf 'Dir::%s "%s";\n' Etc::SourceList "$sid/sources.list" Etc::SourceParts "$sid/none" State "$sid" \
-    State::status "$sid/status" Cache "$sid" >"$sid/apt.conf"
-  APT_CONFIG="$sid/apt.conf" apt_install --download-only restic && dpkg-deb --extract "$sid"/archives/restic_*.deb "$sid"
+  tests/parts/foreign.sh restic-new && download_from_sid "$sid" restic && dpkg-deb --extract "$sid"/archives/restic_*.deb "$sid"
 }
 has_minio() { has curl && tests/parts/foreign.sh minio --built >/dev/null; }
 install_minio() { { has curl || apt_install curl; } && tests/parts/foreign.sh minio; }

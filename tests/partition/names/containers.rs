@@ -1,22 +1,22 @@
-//! Names between containers and processes behind ufw, and a Compose service that writes to the PostgreSQL recipe.
+//! Names between containers and processes behind a firewall, and a Compose service that writes to the PostgreSQL recipe.
 
 use std::collections::BTreeSet;
 
 use quorate_rig::wait::await_some;
 use serde_json::json;
 
-use super::named_hosts::NamedHosts;
+use super::named_hosts::{NamedHosts, SCRIPTS};
 use crate::partition::lab::address;
 
-const IMAGE: &str = "localhost/tools:1";
+pub const IMAGE: &str = "localhost/tools:1";
 
 fn find_container(engine: &str, service: &str) -> String {
     format!("$({engine} ps -q --filter label=quorate.service={service})")
 }
 
 /// Ten clients fetch 2 MB from a process and from a container. Most of them start before those names exist.
-fn check_twenty_paths(engine: &'static str, options: &str) {
-    let hosts = NamedHosts::with_engine(engine, options);
+pub fn check_twenty_paths(hosts: &NamedHosts, firewall: &str) {
+    let engine = hosts.engine.unwrap();
     let client = |name: &str, network: &str| {
         json!({
             "name": name, "group": "shop", "executor": engine, "replicas": "every_node", "stop": {"grace": "1s"},
@@ -28,7 +28,7 @@ fn check_twenty_paths(engine: &'static str, options: &str) {
     hosts.deploy(&[
         json!({
             "name": "process", "placement": placement,
-            "spec": {"command": ["sh", "-c", "exec busybox httpd -f -h /run/image/www -p $PORT"], "port": "auto"},
+            "spec": {"command": ["sh", "-c", "exec busybox httpd -f -h /run/image/www -p $HOST:$PORT"], "port": "auto"},
         }),
         json!({
             "name": "container", "executor": engine, "placement": placement, "stop": {"grace": "1s"},
@@ -39,8 +39,9 @@ fn check_twenty_paths(engine: &'static str, options: &str) {
     let mut clients = vec![(0, inside("container"))];
     clients
         .extend((0..3).flat_map(|at| [(at, String::new()), (at, inside("plain")), (at, inside("grouped"))]));
-    for change in ["true", "ufw reload; ufw disable; ufw --force enable"] {
-        (0..3).for_each(|at| drop(hosts.shell(at, change).unwrap()));
+    for change in ["check", "reload"] {
+        let change = format!("{SCRIPTS}/firewall.sh {change} {firewall}");
+        (0..3).for_each(|at| drop(hosts.shell(at, &change).unwrap()));
         for (at, client) in &clients {
             for server in ["process", "container"] {
                 let line =
@@ -49,6 +50,11 @@ fn check_twenty_paths(engine: &'static str, options: &str) {
             }
         }
     }
+}
+
+fn check_engine_behind(firewall: &str, engine: &'static str) {
+    let hosts = NamedHosts::prepared(3).form_behind(firewall, engine);
+    check_twenty_paths(&hosts, firewall);
     hosts.cluster.done(0, &["settings", "set", "service.address_range=off"]);
     hosts.await_output(0, "iptables -S | grep quorate-names | wc -l", "0");
 }
@@ -56,25 +62,49 @@ fn check_twenty_paths(engine: &'static str, options: &str) {
 #[test]
 #[ignore = "tests/long.sh names"]
 fn twenty_paths_work_with_docker() {
-    check_twenty_paths("docker", "");
+    check_engine_behind("ufw", "docker");
 }
 
 #[test]
 #[ignore = "tests/long.sh names"]
 fn twenty_paths_work_without_the_proxy_of_docker() {
-    check_twenty_paths("docker", "--userland-proxy=false");
+    check_engine_behind("ufw", "docker --userland-proxy=false");
+}
+
+#[test]
+#[ignore = "tests/long.sh names"]
+fn twenty_paths_work_with_the_newest_docker() {
+    check_engine_behind("ufw", "docker newest");
 }
 
 #[test]
 #[ignore = "tests/long.sh names"]
 fn twenty_paths_work_with_podman() {
-    check_twenty_paths("podman", "");
+    check_engine_behind("ufw", "podman");
+}
+
+#[test]
+#[ignore = "tests/long.sh names"]
+fn twenty_paths_work_under_firewalld_with_docker() {
+    check_engine_behind("firewalld", "docker");
+}
+
+#[test]
+#[ignore = "tests/long.sh names"]
+fn twenty_paths_work_under_firewalld_with_the_newest_docker() {
+    check_engine_behind("firewalld", "docker newest");
+}
+
+#[test]
+#[ignore = "tests/long.sh names"]
+fn twenty_paths_work_under_firewalld_with_podman() {
+    check_engine_behind("firewalld", "podman");
 }
 
 /// Prints the time of each row once it is committed. The pause keeps the client waiting for an answer most of the time.
 const INSERT: &str =
     "insert into rows select extract(epoch from clock_timestamp()) from pg_sleep(0.02) returning at;";
-const PSQL: &str = "env PGPASSWORD=secret psql -qAt -U postgres";
+pub const PSQL: &str = "env PGPASSWORD=secret psql -qAt -U postgres";
 
 fn find_primary(hosts: &NamedHosts) -> usize {
     await_some("the name leads to a primary", || {
@@ -87,14 +117,9 @@ fn find_primary(hosts: &NamedHosts) -> usize {
 #[test]
 #[ignore = "tests/long.sh names"]
 fn a_compose_service_waits_for_postgres_and_follows_its_failover_without_a_timeout() {
-    let hosts = NamedHosts::with_engine("docker", "");
+    let hosts = NamedHosts::prepared(3).form_behind("ufw", "docker");
     let cluster = &hosts.cluster;
-    cluster.done(
-        0,
-        &["config", "put", "db-password", "--secret", "-f", &hosts.write_file("password", "secret")],
-    );
-    let recipe = String::from_utf8(cluster.run(0, &["recipe", "postgres"]).stdout).unwrap();
-    cluster.done(0, &["deploy", "-f", &hosts.write_file("db.yaml", &recipe)]);
+    hosts.deploy_postgres();
     // The table is created only once, so no row appears if the container starts too early.
     let psql = format!("{PSQL} -h db.quorate.internal");
     let line = format!(

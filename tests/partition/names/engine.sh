@@ -1,14 +1,15 @@
 #!/usr/bin/env bash
-# Starts ufw and a container engine on a host of host.sh, and loads the image `tools`: engine.sh docker|podman [OPTION..]
+# Starts a container engine on a host of host.sh, and loads the image `tools`: engine.sh docker|podman [newest] [OPTION..]
 set -euo pipefail
 [ "$(findmnt -n -o SOURCE /etc)" = etc ]
 engine=$1
 shift
-sed -i 's/^IPT_SYSCTL=.*//' /etc/default/ufw
-ufw logging off
-ufw allow from 10.61.0.0/16
-ufw route allow from 10.61.0.0/16
-ufw --force enable
+if [ "${1:-}" = newest ]; then
+  programs=${QUORATE_PARTS:-/var/tmp/quorate-test-parts}/docker-new/usr
+  "$programs/sbin/dockerd" --version >/dev/null
+  PATH=$programs/sbin:$programs/bin:$PATH
+  shift
+fi
 if [ "$engine" = docker ]; then
   echo '{}' >/run/daemon.json
   setsid dockerd --config-file /run/daemon.json "$@" &>/run/engine.log &
@@ -28,4 +29,5 @@ cp /etc/passwd "$root/etc/"
 ldd "$psql" | grep -o '/[^ ]*' | xargs cp --parents --dereference --target-directory "$root"
 chroot "$root" /bin/busybox --install -s /bin
 head -c 2000000 /dev/zero >"$root/www/index.html"
-tar -C "$root" -c . | "$engine" import --change 'ENV PATH=/bin' - localhost/tools:1
+tar -C "$root" -c . | "$engine" import --change 'ENV PATH=/bin' - localhost/tools:1 >/dev/null
+"$engine" version --format "$engine {{if .Server}}{{.Server.Version}}{{else}}{{.Client.Version}}{{end}}"

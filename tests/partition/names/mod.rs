@@ -4,4 +4,5 @@ mod benchmark;
 mod containers;
 mod installed;
 mod named_hosts;
+mod networks;
 mod processes;

@@ -11,12 +11,12 @@ use serde_json::Value;
 use crate::partition::hosts::Host;
 use crate::partition::rig::Cluster;
 
-const SCRIPTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/partition/names");
+pub const SCRIPTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/partition/names");
 
 pub struct NamedHosts {
     pub cluster: Cluster,
     /// The program of the hosts' container engine, once the nodes run with one.
-    engine: Option<&'static str>,
+    pub engine: Option<&'static str>,
 }
 
 impl NamedHosts {
@@ -38,21 +38,30 @@ impl NamedHosts {
         Self { cluster, engine: None }
     }
 
-    /// Three hosts behind ufw.
-    pub fn with_engine(engine: &'static str, options: &str) -> Self {
-        require("ufw", std::fs::exists("/usr/sbin/ufw").unwrap());
-        let mut hosts = Self::prepared(3);
+    /// Forms a cluster of three hosts. `engine` has the arguments of engine.sh.
+    pub fn form_behind(mut self, firewall: &str, engine: &'static str) -> Self {
         for at in 0..3 {
-            hosts.shell(at, &format!("{SCRIPTS}/engine.sh {engine} {options}")).unwrap();
+            let line = format!("{SCRIPTS}/firewall.sh start {firewall}; {SCRIPTS}/engine.sh {engine}");
+            println!("{}", self.shell(at, &line).unwrap());
         }
-        hosts.cluster.form();
-        hosts.engine = Some(engine);
-        hosts
+        self.cluster.form();
+        self.engine = engine.split(' ').next();
+        self
+    }
+
+    /// Deploys the recipe as `db`, without waiting for it.
+    pub fn deploy_postgres(&self) {
+        let password = self.write_file("password", "secret");
+        self.cluster.done(0, &["config", "put", "db-password", "--secret", "-f", &password]);
+        let recipe = String::from_utf8(self.cluster.run(0, &["recipe", "postgres"]).stdout).unwrap();
+        self.cluster.done(0, &["deploy", "-f", &self.write_file("db.yaml", &recipe)]);
     }
 
     pub fn shell(&self, at: usize, line: &str) -> Result<String, String> {
         let mut command = self.cluster.host(at).command("sh");
-        command.env_clear().env("PATH", std::env::var_os("PATH").unwrap());
+        command
+            .env_clear()
+            .envs(std::env::vars_os().filter(|(name, _)| name == "PATH" || name == "QUORATE_PARTS"));
         let output = command.args(["-ec", line]).output().unwrap();
         let said = String::from_utf8_lossy(&output.stdout).trim().to_owned();
         if output.status.success() { Ok(said) } else { Err(said + &String::from_utf8_lossy(&output.stderr)) }
