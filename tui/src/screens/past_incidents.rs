@@ -15,6 +15,9 @@ use crate::places::Place;
 use crate::screens::{draw_table_pane, place};
 use crate::table_model::TableId;
 
+/// Full blocks would join the bars of neighbouring rows.
+const DOWN_LEVEL: usize = 7;
+
 pub(crate) fn draw(canvas: &mut Canvas<'_>, area: Rect, app: &App, view: &ClusterView) {
     let Some(report) = app.selected_incident() else {
         return place::draw(canvas, area, app, view, Place::Incidents);
@@ -28,7 +31,8 @@ pub(crate) fn draw(canvas: &mut Canvas<'_>, area: Rect, app: &App, view: &Cluste
     };
     draw_table_pane(canvas, top, app, &app.cell_context(view), id, &title, "");
     let glyphs = canvas.glyphs();
-    let legend = format!("{} down  {} degraded  {} unknown", glyphs.critical, glyphs.warning, glyphs.dot);
+    let legend =
+        format!("{} down  {} degraded  {} unknown", glyphs.levels[DOWN_LEVEL], glyphs.empty, glyphs.dot);
     let inner = indent_area(canvas.draw_rule(below, "TIMELINE", &legend, false), 2);
     let lines = build_lines(canvas, inner, app, report);
     canvas.draw_cut_lines(inner, &lines, 0);
@@ -91,7 +95,7 @@ fn choose_mark(
     report: &IncidentReport,
     row: &AffectedSubject,
     cell: TimeSpan,
-) -> (&'static str, TextRole) {
+) -> (String, TextRole) {
     let glyphs = canvas.glyphs();
     let touches = |spans: &[TimeSpan]| {
         spans
@@ -99,12 +103,12 @@ fn choose_mark(
             .is_some_and(|span| span.from <= cell.until)
     };
     if touches(&row.down) || touches(&row.unanswered) {
-        (glyphs.critical, TextRole::Critical)
+        (glyphs.levels[DOWN_LEVEL].to_string(), TextRole::Critical)
     } else if touches(&report.unknown) || touches(&row.cut_off) {
-        (glyphs.dot, TextRole::Dim)
+        (glyphs.dot.to_owned(), TextRole::Dim)
     } else if touches(&row.degraded) {
-        (glyphs.warning, TextRole::Warning)
+        (glyphs.empty.to_owned(), TextRole::Warning)
     } else {
-        (glyphs.steady, TextRole::Ok)
+        (glyphs.steady.to_owned(), TextRole::Ok)
     }
 }
