@@ -19,10 +19,12 @@ pub struct PairIdentity {
 
 impl PairIdentity {
     /// Every node derives the same bytes, because Ed25519 signs without randomness. The certificate signs itself, so it
-    /// means nothing to those who trust the cluster's CA.
-    pub fn derive(secret: &ClusterSecret, mut services: [&str; 2]) -> anyhow::Result<Self> {
+    /// means nothing to those who trust the cluster's CA. The account counts too, or a restricted operator could get the
+    /// key by taking the name of a deleted partner.
+    pub fn derive(secret: &ClusterSecret, account: &str, mut services: [&str; 2]) -> anyhow::Result<Self> {
         services.sort_unstable();
-        let (seed, _) = secret.derive_keys(format!("quorate pair {}", services.join(" ")).as_bytes());
+        let (seed, _) =
+            secret.derive_keys(format!("quorate pair {} {account}", services.join(" ")).as_bytes());
         let der = PrivatePkcs8KeyDer::from([&KEY_PREFIX[..], &seed[..]].concat());
         let key = KeyPair::from_pkcs8_der_and_sign_algo(&der, &PKCS_ED25519)?;
         let mut params = CertificateParams::new([SERVER_NAME.to_owned()])?;
@@ -37,12 +39,13 @@ mod tests {
 
     #[test]
     fn only_the_same_two_services_of_one_cluster_share_a_key() {
-        let derive = |secret: &str, services: [&str; 2]| {
-            PairIdentity::derive(&ClusterSecret::new(secret).unwrap(), services).unwrap()
+        let derive = |secret: &str, account: &str, services: [&str; 2]| {
+            PairIdentity::derive(&ClusterSecret::new(secret).unwrap(), account, services).unwrap()
         };
-        let shared = derive("the-secret-of-a-cluster", ["front", "issuer"]);
-        assert!(shared == derive("the-secret-of-a-cluster", ["issuer", "front"]));
-        assert_ne!(shared.key, derive("the-secret-of-a-cluster", ["other", "issuer"]).key);
-        assert_ne!(shared.key, derive("the-secret-of-another", ["front", "issuer"]).key);
+        let shared = derive("the-secret-of-a-cluster", "caddy", ["front", "issuer"]);
+        assert!(shared == derive("the-secret-of-a-cluster", "caddy", ["issuer", "front"]));
+        assert_ne!(shared.key, derive("the-secret-of-a-cluster", "app", ["front", "issuer"]).key);
+        assert_ne!(shared.key, derive("the-secret-of-a-cluster", "caddy", ["other", "issuer"]).key);
+        assert_ne!(shared.key, derive("the-secret-of-another", "caddy", ["front", "issuer"]).key);
     }
 }

@@ -9,9 +9,10 @@ use quorate_host::system::boot_now;
 use quorate_model::certificates::PAIR_LABEL;
 use quorate_model::effect::StartInstance;
 use quorate_model::ids::ServiceName;
+use quorate_model::spec::{ServiceSpec, Workload};
 use quorate_reconcile::names::find_proxy_target;
 use quorate_state::catalogue::{Listing, ServiceEndpoint, list_names};
-use quorate_transport::PairIdentity;
+use quorate_transport::{ClusterSecret, PairIdentity};
 use serde::Serialize;
 use serde_json::{Value, json};
 use tokio::sync::watch;
@@ -67,9 +68,7 @@ impl TemplateValues {
             (name, ListedService { labels, address, endpoints })
         });
         let services = services.collect();
-        let partner = state.services.get(own).and_then(|service| service.spec.labels.get(PAIR_LABEL));
-        let pair =
-            partner.and_then(|partner| PairIdentity::derive(secret, [own.as_str(), partner.as_str()]).ok());
+        let pair = state.services.get(own).and_then(|service| derive_pair(secret, &service.spec));
         let has_new_pair = std::mem::replace(&mut self.pair, pair) != self.pair;
         std::mem::replace(&mut self.services, services) != self.services || has_new_pair
     }
@@ -94,6 +93,12 @@ impl TemplateValues {
         let pair = self.pair.as_ref().map(|pair| json!({"certificate": pair.certificate, "key": pair.key}));
         json!({"services": services, "instance": instance, "pair": pair, "file_digest": DIGEST_PLACEHOLDER})
     }
+}
+
+fn derive_pair(secret: &ClusterSecret, spec: &ServiceSpec) -> Option<PairIdentity> {
+    let Workload::Process(process) = &spec.workload else { return None };
+    let services = [spec.name.as_str(), spec.labels.get(PAIR_LABEL)?.as_str()];
+    PairIdentity::derive(secret, process.user.as_deref().unwrap_or_default(), services).ok()
 }
 
 /// A stale listing may lack instances that still serve, so it removes no endpoint.
