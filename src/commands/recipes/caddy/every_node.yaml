@@ -42,7 +42,19 @@ configs:
       # Copies the certificates from the issuer. This host serves its copies also while the issuer is away.
 @FIND_NAMES@
       names="{{ names | join(" ") }}"
-      {% for issuer in (services["@NAME@-issuer"].endpoints if "@NAME@-issuer" in services else []) %}
+      {% set partner = services["@NAME@-issuer"] | default({"labels": {} }) %}
+      {% for issuer in (partner.endpoints if partner.labels.paired_with is defined else []) %}
+      for file in served/*.pem; do
+        name=${file#served/}
+        case " $names " in *" ${name%.pem} "*) ;; *) rm -f "$file" ;; esac
+      done
+      # A renewal is not urgent, so most rounds ask only for what is missing.
+      if [ -n "$(find compared -newermt '-30 seconds' 2>/dev/null)" ]; then
+        names=$(for name in $names; do [ -e "served/$name.pem" ] || echo "$name"; done)
+        [ -n "$names" ] || exec sleep 1
+      else
+        touch compared
+      fi
       rm -f fetched/*
       curl --silent --fail --noproxy '*' --connect-timeout 2 --max-time 10 --cacert pair.crt --cert pair.crt --key pair.key \
         --connect-to '::{{ issuer.host | with_port(issuer.ports.copies) }}' --output-dir fetched --remote-name-all --fail-early \
@@ -55,13 +67,11 @@ configs:
       for name in $names; do
         new=fetched/$name
         [ -s "$new.crt" ] && cat "$new.crt" "$new.key" >"$new.pem" && ! cmp -s "$new.pem" "served/$name.pem" || continue
+        # An issuer that has started on an old copy must not replace a valid certificate with an expired one.
+        openssl x509 -in "$new.crt" -noout -checkend 0 >/dev/null || continue
         # During a renewal, the two files may not belong together.
         public=$(openssl x509 -in "$new.crt" -noout -pubkey) && [ "$public" = "$(openssl pkey -in "$new.key" -pubout)" ] &&
           sync "$new.pem" && mv "$new.pem" served/
-      done
-      for file in served/*.pem; do
-        name=${file#served/}
-        [ -e "fetched/${name%.pem}.crt" ] || rm -f "$file"
       done
       {% endfor %}
       # An order takes a few seconds, so the pauses are short after a change of this file.

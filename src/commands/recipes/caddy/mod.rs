@@ -154,9 +154,9 @@ mod tests {
             "services": {
                 "web": {"labels": {"host": LABEL}, "address": address, "endpoints": endpoints},
                 "front": {"labels": specs[0].labels},
-                "front-issuer": {"labels": {}, "address": address, "endpoints": endpoints},
+                "front-issuer": {"labels": {"paired_with": "front"}, "address": address, "endpoints": endpoints},
             },
-            "instance": {"listen": "10.0.0.1", "port": 20_000, "ports": {"http": 20_000, "copies": 1, "health": 2}},
+            "instance": {"id": "front/0", "listen": "10.0.0.1", "port": 20_000, "ports": {"http": 20_000, "copies": 1, "health": 2}},
             "pair": {"certificate": ""},
             "file_digest": "",
         });

@@ -51,8 +51,8 @@
       respond "No instance of this service is healthy." 503
         {% endif %}
       {% endmacro %}
-      {% set issuer = services["@NAME@"].labels.paired_with | default(none) %}
-      {% if issuer and issuer in services %}
+      {% set issuer = services[instance.id | split("/") | first].labels.paired_with | default(none) %}
+      {% if issuer and issuer in services and services[issuer].labels.paired_with is defined %}
 
       http://:2 {
         bind unix/issuer.sock
