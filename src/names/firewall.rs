@@ -31,17 +31,17 @@ fn list_changes(listing: &str, range: Option<AddressRange>) -> Vec<String> {
     changes
 }
 
-/// Without a range, removes the rules.
-pub(crate) async fn admit_range(range: Option<AddressRange>) -> anyhow::Result<()> {
+/// Without a range, removes the rules. Returns what `iptables -S` printed before.
+pub(crate) async fn admit_range(range: Option<AddressRange>) -> anyhow::Result<String> {
     if find_program("iptables").is_none() {
-        return Ok(());
+        return Ok(String::new());
     }
     let listing = run_tool("iptables", &["-w", "1", "-S"], String::new()).await?;
     for change in list_changes(&listing, range) {
         let arguments: Vec<&str> = ["-w", "1"].into_iter().chain(change.split(' ')).collect();
         run_tool("iptables", &arguments, String::new()).await?;
     }
-    Ok(())
+    Ok(listing)
 }
 
 #[cfg(test)]

@@ -15,6 +15,7 @@ use crate::connections::{can_destroy_sockets, reset_connections};
 use crate::containers::AttachedContainer;
 use crate::firewall::admit_range;
 use crate::hosts_file::{has_host_names, write_container_names, write_host_names};
+use crate::podman::PodmanRules;
 use crate::routes::{HostRoute, add_route, list_routes, remove_routes};
 use crate::status::NameTrouble;
 use crate::table::{has_table, load_rules, read_generation, remove_table, write_rules};
@@ -29,6 +30,7 @@ pub struct NameInstallation {
     /// The generation of nftables, unless somebody else has changed a table.
     generation: Option<u32>,
     admitted: Option<AddressRange>,
+    podman: PodmanRules,
     open_paths: BTreeSet<TranslatedPath>,
     names: HostNames,
     /// The files of containers that have `names`.
@@ -86,7 +88,7 @@ impl NameInstallation {
         let routed = if has_route { Ok(()) } else { add_route(range, own) };
         let routed = routed.and(remove_routes(&routes, Some(range))).context("cannot set the route");
         let reset = self.close_paths(wanted, containers);
-        let admitted = self.update_firewall(range).await;
+        let admitted = self.update_firewall(range, containers).await;
         let named = block_in_place(|| self.update_files(&wanted.names, containers));
         named.map_err(|error| NameTrouble::HostsFileUnwritable(error.to_string()))?;
         overlap?;
@@ -118,9 +120,14 @@ impl NameInstallation {
         Ok(())
     }
 
-    async fn update_firewall(&mut self, range: AddressRange) -> anyhow::Result<()> {
+    async fn update_firewall(
+        &mut self,
+        range: AddressRange,
+        containers: &[AttachedContainer],
+    ) -> anyhow::Result<()> {
         if self.admitted != Some(range) {
-            admit_range(Some(range)).await?;
+            let listing = admit_range(Some(range)).await?;
+            block_in_place(|| self.podman.restore(&listing, containers));
             self.admitted = Some(range);
         }
         Ok(())
@@ -166,6 +173,6 @@ pub async fn remove_traces() -> anyhow::Result<()> {
     let named = write_host_names(&HostNames::new()).context("cannot write /etc/hosts");
     let routed =
         list_routes().and_then(|routes| remove_routes(&routes, None)).context("cannot remove the route");
-    let admitted = admit_range(None).await;
+    let admitted = admit_range(None).await.map(drop);
     remove_table().await.and(named).and(routed).and(admitted)
 }

@@ -7,6 +7,7 @@ mod firewall;
 mod hosts_file;
 mod installation;
 mod messages;
+mod podman;
 mod routes;
 mod status;
 mod table;

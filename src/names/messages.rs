@@ -41,13 +41,22 @@ pub(crate) fn read_bytes<const N: usize>(bytes: &[u8], offset: usize) -> Option<
 }
 
 pub(crate) async fn run_tool(name: &str, arguments: &[&str], input: String) -> anyhow::Result<String> {
+    run_tool_within(TOOL_TIMEOUT, name, arguments, input).await
+}
+
+pub(crate) async fn run_tool_within(
+    limit: Duration,
+    name: &str,
+    arguments: &[&str],
+    input: String,
+) -> anyhow::Result<String> {
     let program = find_program(name).with_context(|| format!("{name} is not installed"))?;
     let call = ProgramCall {
         input,
         max_output_bytes: MAX_OUTPUT_BYTES,
         ..ProgramCall::new(program).args(arguments)
     };
-    let output = run_program(call, TOOL_TIMEOUT).await?;
+    let output = run_program(call, limit).await?;
     ensure!(output.status.success(), "{name}: {:.MAX_ERROR_CHARS$}", output.describe_output());
     Ok(output.stdout)
 }

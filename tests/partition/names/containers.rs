@@ -44,8 +44,9 @@ pub fn check_twenty_paths(hosts: &NamedHosts, firewall: &str) {
         (0..3).for_each(|at| drop(hosts.shell(at, &change).unwrap()));
         for (at, client) in &clients {
             for server in ["process", "container"] {
-                let line =
-                    format!("{client} timeout 5 busybox wget -qO- http://{server}.quorate.internal/ | wc -c");
+                let line = format!(
+                    "{client} timeout 5 busybox wget -qO- http://{server}.quorate.internal/ >/run/page; wc -c </run/page"
+                );
                 hosts.await_output(*at, &line, "2000000");
             }
         }
