@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_model::ids::{NodeId, ServiceName};
 use quorate_model::probes::FAILURE_PATIENCE;
+use quorate_model::routes::list_routes;
 use quorate_model::units::{Millis, WallMs};
 use quorate_state::event::Severity;
 use serde::{Deserialize, Serialize};
@@ -228,6 +229,7 @@ impl TroubleRecord {
                 && matches!(&known.subject, ProblemSubject::Service(name) if self.lapses.contains_key(name))
         };
         let mut present: Vec<Episode> = self.episodes.iter().filter(lasts).cloned().collect();
+        present.extend(self.episodes.iter().filter_map(|known| continue_unrouted(view, known)));
         // Silence just after a start notifies nobody, but after a failover it is a part of the outage.
         let recorded = problems.iter().filter(|problem| !problem.quiet || problem.kind == K::NoAnswer);
         for problem in recorded.take(MAX_OPEN) {
@@ -418,6 +420,19 @@ impl TroubleRecord {
         self.changes.drain(..self.changes.len().saturating_sub(MAX_ENTRIES));
         self.losses.drain(..self.losses.len().saturating_sub(MAX_ENTRIES));
     }
+}
+
+/// After an outage, a front goes on failing requests until an instance has reached its minimum uptime.
+fn continue_unrouted(view: &ClusterView, known: &Episode) -> Option<Episode> {
+    if !known.is_open || !matches!(known.kind, ProblemKind::Down | ProblemKind::NoAnswer) {
+        return None;
+    }
+    let service = find_service(view, &known.subject)?;
+    let is_unrouted = service.replicas.healthy == 0
+        && list_instances(view, &service.name).any(|instance| is_serving(service, instance))
+        && !list_routes(&service.spec.labels).is_empty();
+    let span = TimeSpan { from: view.at, until: view.at };
+    is_unrouted.then(|| Episode { kind: ProblemKind::NoAnswer, span, ..known.clone() })
 }
 
 /// False also in the moments before a node that was cut off loses its quorum, when it would blame the others.

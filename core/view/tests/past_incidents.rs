@@ -372,3 +372,23 @@ fn an_outage_without_a_health_check_lasts_until_the_port_opens_if_it_ever_does()
         assert_eq!(list_downtimes(&fold_incidents(&[record], Vec::new())), [(ProblemKind::Down, down_ms)]);
     }
 }
+
+#[test]
+fn requests_through_a_front_fail_until_the_minimum_uptime() {
+    let (mut scene, token) = serve_web();
+    let mut record = begin_record(&scene);
+    fail_for(&mut scene, token, &mut record, 3);
+    let mut view = scene.view(None);
+    let row = Arc::make_mut(view.services.get_mut(&slot("web/0").service).unwrap());
+    row.replicas.healthy = 0;
+    Arc::make_mut(&mut row.spec).labels.insert("host".to_owned(), "www.example".to_owned());
+    for _ in 0..5 {
+        view.at = scene.at;
+        record.add_view(&view);
+        scene.at = scene.at + Millis(1_000);
+    }
+    watch(&mut scene, &mut record, 9);
+    let list = fold_incidents(&[record], Vec::new());
+    assert_eq!(list_downtimes(&list), [(ProblemKind::Down, 3_000)]);
+    assert_eq!(list.items[0].affected[0].unanswered_ms, Millis(5_000));
+}

@@ -26,6 +26,8 @@ NEEDS = {
     "front": ["front", "web"],
     "commits": ["db"],
 }
+# The client asks these at their own ports, so it does not see the requests that fail at the front.
+ROUTED = ["web", "blog"]
 SHORTEST_OUTAGE_MS = 1_500
 EXIT_TOLERANCE = 3
 PROBE_INTERVAL = 5
@@ -198,10 +200,12 @@ def settle() -> None:
     time.sleep(max(0, CALM_SECONDS - (now() - last_end) / 1_000))
 
 
-def sum_recorded(entries: list[Any], services: list[str]) -> float:
+def sum_recorded(entries: list[Any], asked: str) -> float:
+    services = NEEDS[asked]
+    states = ["down"] if asked in ROUTED else ["down", "unanswered"]
     rows = [row for entry in entries for row in entry["affected"] if row["subject"] in [{"service": it} for it in services]]
     total = covered = 0
-    for start, end in sorted((span["from"], span["until"]) for row in rows for span in row["down"] + row["unanswered"]):
+    for start, end in sorted((span["from"], span["until"]) for row in rows for state in states for span in row[state]):
         total += max(0, end - max(start, covered))
         covered = max(covered, end)
     return total / 1_000
@@ -235,8 +239,8 @@ def judge(name: str) -> bool:
         faults.append(f"no cause matches {pattern!r}")
     if re.search(r"\.(stack|address)\b", json.dumps(entries)):
         faults.append("it names a service that Quorate has added")
-    for asked, services in NEEDS.items():
-        recorded, measured = sum_recorded(entries, services), sum_measured(asked, began)
+    for asked in NEEDS:
+        recorded, measured = sum_recorded(entries, asked), sum_measured(asked, began)
         if recorded or measured:
             figures.append(f"{asked} {recorded:.1f} / {measured:.1f}")
         if abs(recorded - measured) > (PROBE_INTERVAL if name == "host_firewall" else EXIT_TOLERANCE):
