@@ -5,7 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use rustix::process::{Signal, getpgrp, getsid, kill_current_process_group};
+use quorate_host::system::ProcessStat;
+use rustix::process::{Signal, kill_current_process_group};
 use signal_hook::consts::SIGCONT;
 
 /// How long to wait for the signal to take effect. It has none if the process was started with it ignored.
@@ -14,7 +15,8 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(2);
 /// Returns the function that suspends this process, or `None` if no shell could continue it. A shell with job control
 /// leads the session, and gives each job a process group of its own.
 pub(super) fn find_suspender() -> Option<fn()> {
-    let is_job = getsid(None).is_ok_and(|session| session != getpgrp());
+    // After nsenter both ids are 0, which rustix's `getsid` and `getpgrp` take to be impossible.
+    let is_job = ProcessStat::read(std::process::id()).is_some_and(|own| own.session != own.group);
     is_job.then_some(suspend_until_continued as fn())
 }
 
