@@ -23,7 +23,7 @@ pub(crate) fn draw(canvas: &mut Canvas<'_>, area: Rect, app: &App, view: &Cluste
         return place::draw(canvas, area, app, view, Place::Incidents);
     };
     let id = TableId::Place(Place::Incidents);
-    let height = if app.is_wide { area.height } else { (app.count_rows(id) + 3).min(area.height * 2 / 5) };
+    let height = if app.is_wide { area.height } else { (app.count_rows(id) + 3).min(area.height / 2) };
     let (top, below) = split_top(area, height);
     let title = match &app.queries.incidents.missing_nodes[..] {
         [] => "INCIDENTS".to_owned(),
@@ -81,10 +81,12 @@ fn build_lines(canvas: &Canvas<'_>, area: Rect, app: &App, report: &IncidentRepo
             TextRole::Dim,
         ));
     }
-    for change in report.changes.iter().take(height) {
+    // Of the changes before the incident only the last is shown, or they would push out what was done about it.
+    let earlier = report.changes.partition_point(|change| change.at < report.span.from);
+    for change in report.changes.iter().skip(earlier.saturating_sub(1)).take(height) {
         lines.push(text_line(
             &format!("{}  {}", app.clock.clock_time(change.at), change.describe()),
-            TextRole::Base,
+            if change.at < report.span.from { TextRole::Dim } else { TextRole::Base },
         ));
     }
     lines

@@ -111,3 +111,29 @@ fn the_selected_incident_is_replayed_copied_and_found_in_the_logs() {
     let (_, query) = crate::logs::take_page_query(open_after(vec![lost_node()]).all(&["i", "l"]));
     assert_eq!((query.targets[0].as_str(), query.from.at), ("web", START));
 }
+
+#[test]
+fn a_long_cause_gets_the_free_room_and_old_changes_hide_no_newer_one() {
+    let cause = "db/0 has kept 1 statement waiting over 15 s for a lock";
+    let mut report = IncidentReport {
+        cause: cause.to_owned(),
+        lost_writes: Vec::new(),
+        unknown: Vec::new(),
+        ..lost_node()
+    };
+    let old = RecordedChange {
+        at: START - Millis(9_000),
+        what: "cordoned n2".to_owned(),
+        ..report.changes[0].clone()
+    };
+    report.changes.splice(..0, vec![old; 30]);
+    let mut cockpit = open_after(vec![lost_node()]);
+    cockpit.resize(120, 24);
+    cockpit.take(Msg::Incidents(Ok(IncidentList { items: vec![report], ..IncidentList::default() }.into())));
+    let screen = cockpit.press("i").screen();
+    assert_eq!(
+        [cause, "cordoned n2", "fenced n2"].map(|text| screen.matches(text).count()),
+        [2, 1, 1],
+        "{screen}"
+    );
+}
