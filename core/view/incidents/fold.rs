@@ -118,7 +118,7 @@ fn is_worth_listing(report: &IncidentReport) -> bool {
     report.ongoing
         || report.span.length() >= SHORTEST_TROUBLE
         || !report.lost_writes.is_empty()
-        || report.affected.iter().any(|row| row.down_ms + row.unanswered_ms >= SHORTEST_OUTAGE)
+        || report.list_outages().any(|row| row.down_ms + row.unanswered_ms >= SHORTEST_OUTAGE)
         || matches!(
             report.kind,
             K::NodeLost | K::FailedDeploy | K::SuspectChange | K::RepeatedExits | K::Alarm

@@ -343,6 +343,9 @@ impl TroubleRecord {
             } else if episode.count > known.count {
                 *known = Episode { span: TimeSpan { from: known.span.from, until: self.until }, ..episode };
                 has_changed = true;
+            } else if known.kind == ProblemKind::SuspectChange && known.deployed_at == episode.deployed_at {
+                // Only once the first exit is in the log does the problem say that it came after the change.
+                known.cause = episode.cause;
             }
         }
         for (position, known) in self.episodes.iter_mut().enumerate() {

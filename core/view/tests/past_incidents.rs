@@ -392,3 +392,20 @@ fn requests_through_a_front_fail_until_the_minimum_uptime() {
     assert_eq!(list_downtimes(&list), [(ProblemKind::Down, 3_000)]);
     assert_eq!(list.items[0].affected[0].unanswered_ms, Millis(5_000));
 }
+
+#[test]
+fn a_short_silence_that_stops_no_service_is_not_listed() {
+    for (seconds, count) in [(3, 0), (15, 1)] {
+        let (mut scene, _) = serve_web();
+        let mut record = begin_record(&scene);
+        let mut calm = scene.view(None);
+        scene.verdicts.nodes.insert(
+            id("n3"),
+            NodeVerdict::Suspect { because: vec!["silent".to_owned()], lost_in: Millis(1_000) },
+        );
+        watch(&mut scene, &mut record, seconds);
+        calm.at = scene.at;
+        record.add_view(&calm);
+        assert_eq!(fold_incidents(&[record], Vec::new()).items.len(), count);
+    }
+}
