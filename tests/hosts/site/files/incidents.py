@@ -76,10 +76,12 @@ def wait_until(what: str, holds: Callable[[], object], seconds: int = 180) -> No
     raise RuntimeError(f"waited in vain until {what} {said}")
 
 
-def list_successes(service: str, since: int) -> list[int]:
+def list_successes(service: str, since: int) -> list[tuple[int, int]]:
+    """Lists when requests were being served. A slow page is no outage, but a commit that waits is one."""
+    start = "ended" if service == "commits" else "sent"
     lines = (FOLDER / "answers.jsonl").read_text().split("\n")[:-1]
     answers = (json.loads(line) for line in lines if f'"service": "{service}"' in line and '"error": null' in line)
-    return [answer["ended"] for answer in answers if answer["ended"] >= since]
+    return [(answer[start], answer["ended"]) for answer in answers if answer["ended"] >= since]
 
 
 def await_answers(*services: str) -> None:
@@ -213,7 +215,8 @@ def sum_recorded(entries: list[Any], asked: str) -> float:
 
 def sum_measured(service: str, since: int) -> float:
     end = now()
-    pauses = (later - earlier for earlier, later in pairwise([since, *list_successes(service, since), end]))
+    served = [(since, since), *list_successes(service, since), (end, end)]
+    pauses = (later - earlier for (_, earlier), (later, _) in pairwise(served))
     return sum(pause for pause in pauses if pause > SHORTEST_OUTAGE_MS) / 1_000
 
 
