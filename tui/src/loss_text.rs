@@ -25,7 +25,9 @@ pub(crate) fn summarize_loss(loss: &NodeLoss, glyphs: Glyphs, width: u16) -> (Ve
         return mark(glyphs.critical, &forms, TextRole::Warning);
     }
     if let Some(worst) = loss.instances.iter().find(|instance| !instance.is_replaced()) {
-        let service = service_of(worst);
+        // The other replicas serve on, so one that merely has no place must not read as an outage of its service.
+        let lacks_place = worst.to.is_none() && worst.member.is_none() && worst.data.is_none();
+        let service = if lacks_place { worst.slot.as_str() } else { service_of(worst) };
         let harm = match worst.to {
             _ if worst.member.is_some() => "takes no writes",
             Some(_) if worst.is_untried => "gets an untried version",

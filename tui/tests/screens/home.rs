@@ -181,3 +181,13 @@ fn the_list_of_services_follows_each_kind_of_change_as_a_new_cockpit_shows_it() 
         before = shown;
     }
 }
+
+#[test]
+fn a_replica_that_would_fit_nowhere_is_no_outage_of_its_service() {
+    let mut outlook = fixtures::outlook(&healthy(), &OutlookQuery::default());
+    let lost = &mut Arc::make_mut(outlook.losses.get_mut(&node_id("n2")).unwrap()).instances;
+    lost.iter_mut().find(|instance| instance.slot == "web/1").unwrap().to = None;
+    let mut cockpit = Keys::over(healthy(), 120, 35);
+    cockpit.take(Msg::Outlook(Ok(Arc::new(outlook))));
+    assert_shows(&cockpit, &["! web/1 "]);
+}
