@@ -47,7 +47,7 @@ fn exchange(listener: &TcpListener, to: Ipv4Addr, connections: usize, chunks: us
 #[test]
 #[ignore = "tests/long.sh names"]
 fn timed_a_name_costs_less_than_a_tenth_among_many_services() {
-    let mut hosts = NamedHosts::prepared(2);
+    let mut hosts = NamedHosts::prepared(3);
     hosts.cluster.form();
     let count = setting("QUORATE_SERVICES").unwrap_or(1_000);
     let others =
@@ -57,7 +57,7 @@ fn timed_a_name_costs_less_than_a_tenth_among_many_services() {
     hosts.deploy(&[describe_idler("measured", &json!(PORT))]);
     hosts.await_output(0, "nft list table ip quorate | grep -c 'dnat to'", &count.to_string());
     let targets = [address(1, 0), hosts.resolve(0, "measured")];
-    (0..2).for_each(|at| hosts.kill_node(at));
+    (0..3).for_each(|at| hosts.kill_node(at));
     let lab = &hosts.cluster.lab;
     let listener = lab.within(1, || TcpListener::bind((targets[0], PORT))).unwrap();
     let ratios =
