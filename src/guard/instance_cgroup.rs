@@ -8,7 +8,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use quorate_host::signal;
-use quorate_host::system::{mean_cpu_use, read_counter, read_text};
+use quorate_host::system::{mean_cpu_use, read_counter, read_text, resident_kib};
 use quorate_model::observation::InstanceUsage;
 use quorate_model::spec::ResourceLimits;
 use quorate_model::units::{BootMs, CpuMillis, MemoryMib};
@@ -339,7 +339,7 @@ impl InstanceCgroup {
             Some(CgroupTree::V1(folder)) => read_number(folder, "memory.usage_in_bytes")
                 .unwrap_or(0)
                 .saturating_sub(read_counter(folder, "memory.stat", "total_inactive_file")),
-            None => 0,
+            None => self.list_processes().into_iter().filter_map(resident_kib).sum::<u64>() * 1_024,
         };
         let tasks = match self.controllers.get(&CgroupController::Pids) {
             Some(CgroupTree::V1(folder) | CgroupTree::V2(folder)) => {
@@ -586,5 +586,10 @@ mod tests {
             ..InstanceUsage::default()
         };
         assert_eq!(usage, wanted);
+
+        let mut unlimited = group;
+        unlimited.controllers.remove(&CgroupController::Memory);
+        fs::write(folder.path().join("cgroup.procs"), std::process::id().to_string()).unwrap();
+        assert!(unlimited.usage_between(None, None).memory > MemoryMib(0));
     }
 }
