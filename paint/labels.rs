@@ -145,6 +145,12 @@ impl Labels<'_> {
         self.shorten_to_fit(text, width, 0).unwrap_or_else(|| self.shorten_names(text, READABLE_WIDTH))
     }
 
+    /// Like `fit_text`, for a text whose end may be cut: its names always stay readable.
+    pub fn fit_prose(self, text: &str, width: usize) -> String {
+        self.shorten_to_fit(text, width, READABLE_WIDTH)
+            .unwrap_or_else(|| self.shorten_names(text, READABLE_WIDTH))
+    }
+
     /// Returns the richest wording that fits with shortened names, so that a long name does not push out a fact.
     pub fn fit_sentence(self, text: &FittedText, width: usize) -> String {
         let mut form = text.richest();
@@ -218,4 +224,20 @@ pub fn replace_names(text: &str, replace: impl Fn(&str) -> Option<String>) -> St
         replaced.push_str(&part[word.len()..]);
     }
     replaced
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn prose_keeps_a_short_name_whole_beside_long_ones() {
+        let mut names = ClusterNames::default();
+        names.services.insert("notes-web");
+        names.services.insert("customer-billing-worker");
+        let labels = Labels { names: &names, mark: "~" };
+        assert_eq!(labels.fit_text("notes-web is down", 14), "no~web is down");
+        assert_eq!(labels.fit_prose("notes-web is down", 14), "notes-web is down");
+        assert_eq!(labels.fit_prose("customer-billing-worker is down", 20), "custo~worker is down");
+    }
 }

@@ -1,8 +1,9 @@
 //! Shortens the names of one set, such as all nodes, so that no two of them get the same label.
 //!
 //! A name first loses the words with which all names begin and end; the rest is its stem. A stem that is too long is cut
-//! where the remainder matches no other name. If there is no such place, the label ends in a tag, such as `*c`. A label
-//! depends only on the set and the width, so it does not change with the rows that are on screen.
+//! where the remainder matches no other name. If there is no such place, it is cut on both sides of a word that tells
+//! it apart, or else the label ends in a tag, such as `*c`. A label depends only on the set and the width, so it does
+//! not change with the rows that are on screen.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,6 +14,8 @@ pub(crate) const SEPARATORS: [char; 3] = ['-', '.', '_'];
 /// Stands for the theme's mark in a remembered label. No name of a set contains it, since they are ASCII.
 const CUT: char = '…';
 const MIN_STEM_WIDTH: usize = 4;
+/// In a narrower label, two cuts leave too little to read.
+const MIN_WIDTH_FOR_TWO_CUTS: usize = 12;
 /// A cut counts as ambiguous if more names than this would have to be compared, which bounds the cost of a label.
 const MAX_COMPARED: usize = 256;
 const MAX_REMEMBERED: usize = 8_192;
@@ -131,7 +134,37 @@ impl NameSet {
                 return format!("{head}{CUT}{tail}");
             }
         }
-        append_tag(stem, tag, width)
+        self.cut_twice(stem, width).unwrap_or_else(|| append_tag(stem, tag, width))
+    }
+
+    /// Keeps the start, one inner word and the last words, if no other name has all three.
+    fn cut_twice(&self, stem: &str, width: usize) -> Option<String> {
+        if width < MIN_WIDTH_FOR_TWO_CUTS {
+            return None;
+        }
+        let start = format!("{}{}", self.prefix, &stem[..MIN_STEM_WIDTH]);
+        let names = self.tags.range(start.clone()..).map(|(name, _)| name.as_str());
+        let similar: Vec<&str> =
+            names.take_while(|name| name.starts_with(&start)).take(MAX_COMPARED + 1).collect();
+        if similar.len() > MAX_COMPARED {
+            return None;
+        }
+        for tail_at in list_word_starts(stem) {
+            let tail = &stem[tail_at..];
+            let end = format!("{tail}{}", self.suffix);
+            for word_at in list_word_starts(stem).take_while(|at| *at < tail_at) {
+                let word = stem[word_at..].split(SEPARATORS).next().unwrap_or_default();
+                let head_width = width.saturating_sub(word.len() + tail.len() + 2).min(word_at - 1);
+                if head_width < MIN_STEM_WIDTH {
+                    continue;
+                }
+                let rests = similar.iter().filter_map(|name| name[start.len()..].strip_suffix(end.as_str()));
+                if rests.filter(|rest| rest.contains(word)).take(2).count() == 1 {
+                    return Some(format!("{}{CUT}{word}{CUT}{tail}", &stem[..head_width]));
+                }
+            }
+        }
+        None
     }
 
     fn is_unambiguous(&self, head: &str, tail: &str) -> bool {
@@ -164,6 +197,9 @@ fn append_tag(stem: &str, tag: usize, width: usize) -> String {
     let places = std::iter::successors(Some(tag), |rest| (*rest >= 26).then_some(rest / 26));
     let letters: String = places.map(|rest| char::from(b'a' + (rest % 26) as u8)).collect();
     let kept = width.saturating_sub(letters.len() + 1).min(stem.len());
+    if kept > MIN_STEM_WIDTH && kept < stem.len() {
+        return format!("{CUT}{}*{letters}", &stem[stem.len() + 1 - kept..]);
+    }
     format!("{}*{letters}", stem[stem.len() - kept..].trim_start_matches(SEPARATORS))
 }
 
@@ -201,6 +237,7 @@ mod tests {
         let names = ["shop-production-api", "shop-staging-api", "wiki"];
         assert_eq!(label_all(names, 10), ["shop-p~api", "shop-s~api", "wiki"]);
         assert_eq!(label_all(["aaaaa1zzzzz", "aaaaa2zzzzz"], 5), ["zzz*a", "zzz*b"]);
+        assert_eq!(label_all(["aaaaaaa1zzzzzzz", "aaaaaaa2zzzzzzz"], 7), ["~zzzz*a", "~zzzz*b"]);
     }
 
     #[test]
@@ -213,5 +250,15 @@ mod tests {
         assert_eq!(set.label("prod-app-01", 8, "~"), "p~app-01");
         set.remove("test-app-01");
         assert_eq!(set.label("prod-app-01", 8, "~"), "app-01");
+    }
+
+    #[test]
+    fn names_that_differ_in_two_places_keep_both() {
+        let names = [(1, 'a'), (1, 'b'), (2, 'a')].map(|(zone, copy)| {
+            format!("customer-billing-reconciliation-eu-west-{zone}-worker-production-{copy}")
+        });
+        let [first, _, third, _] =
+            label_all([names[0].as_str(), names[1].as_str(), names[2].as_str(), "db"], 20);
+        assert_eq!([first, third], ["custo~1~production-a", "custo~2~production-a"]);
     }
 }

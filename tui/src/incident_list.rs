@@ -48,10 +48,10 @@ impl App {
         // The cost may take half of the last column, and the cause gets the rest.
         let half = usize::from(self.size.0.saturating_sub(36) / 2).max(20);
         let impact = report.describe_impact();
-        let impact = labels.fit_text(&impact, half);
+        let impact = labels.fit_prose(&impact, half);
         let width = half + half.saturating_sub(impact.chars().count());
         let cause =
-            format::fit_width(&labels.fit_text(&format::clean(&report.cause), width), width, glyphs.cut);
+            format::fit_width(&labels.fit_prose(&format::clean(&report.cause), width), width, glyphs.cut);
         let what = format!("{cause:width$}  {impact}");
         PlaceRow::new([PlaceValue::Time(report.span.from), report.describe_length().into(), what.into()])
             .keyed_by(3)

@@ -42,7 +42,7 @@ fn build_lines(canvas: &Canvas<'_>, area: Rect, app: &App, report: &IncidentRepo
     let width = usize::from(area.width).max(40);
     let height = usize::from(area.height);
     let text_line = |text: &str, role: TextRole| {
-        let shortened = canvas.labels.fit_text(&format::clean(text), width);
+        let shortened = canvas.labels.fit_prose(&format::clean(text), width);
         Line::from(canvas.styled_span(format::fit_width(&shortened, width, canvas.glyphs().cut), role))
     };
     let cause = format::wrap_text(&format::clean(&report.cause), width);
