@@ -22,7 +22,7 @@ use crate::batch::{fetch_services, require_members, suggest_group};
 use crate::client::{ApiClient, write_call};
 use crate::fetch::{fetch_local_table, fetch_selection};
 use crate::log_printer::{LineFormat, LogPrinter};
-use crate::output_format::{OutputFormat, print, print_bytes, print_json};
+use crate::output_format::{OutputFormat, print, print_bytes, print_json, print_note};
 use crate::table::TextTable;
 
 /// Longer lines are split at this length.
@@ -299,24 +299,34 @@ impl SlotReader {
     }
 }
 
-/// Opens a reader for each instance. Skips instances whose output is unavailable, and fails only if all are.
+/// Opens a reader for each instance. Names the instances whose output is unavailable, and fails only if all are.
 async fn open_readers(
     client: &mut ApiClient,
     args: &LogsArgs,
     slots: Vec<String>,
 ) -> Result<Vec<SlotReader>, ApiError> {
     let mut readers = Vec::new();
-    let mut refused = None;
+    let mut refused = Vec::new();
     for slot in slots {
         match call_logs(client, &args.request(&slot)).await {
             Ok(stream) => readers.push(SlotReader::new(slot, Some(stream))),
-            Err(error) => refused = refused.or(Some(error)),
+            Err(error) => refused.push((slot, error)),
         }
     }
-    match refused {
-        Some(error) if readers.is_empty() => Err(error),
-        _ => Ok(readers),
+    for note in explain_omissions(refused, readers.len())? {
+        print_note(&note);
     }
+    Ok(readers)
+}
+
+fn explain_omissions(mut refused: Vec<(String, ApiError)>, opened: usize) -> Result<Vec<String>, ApiError> {
+    if opened == 0 && !refused.is_empty() {
+        return Err(refused.remove(0).1);
+    }
+    Ok(refused
+        .iter()
+        .map(|(slot, error)| format!("note: {slot} is left out, because {}", error.message))
+        .collect())
 }
 
 /// Prints the past output of all instances, oldest line first.
@@ -434,5 +444,12 @@ mod tests {
         for wrong in ["", "soon", "25:00", "10", "2000-13-01"] {
             assert!(parse_since(wrong).is_err(), "{wrong}");
         }
+    }
+
+    #[test]
+    fn an_unreadable_instance_is_a_note_unless_none_can_be_read() {
+        let refused = || vec![("web/1".to_owned(), ApiError::not_found("n2 is away", "wait"))];
+        assert_eq!(explain_omissions(refused(), 2).unwrap(), ["note: web/1 is left out, because n2 is away"]);
+        assert_eq!(explain_omissions(refused(), 0).unwrap_err().message, "n2 is away");
     }
 }
