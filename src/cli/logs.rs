@@ -90,11 +90,18 @@ impl LogsArgs {
     }
 
     fn is_wanted(&self, record: &LogRecord) -> bool {
-        let Some(wanted) = &self.grep else { return true };
-        let text = OutputLine::parse(&String::from_utf8_lossy(&record.bytes)).text;
-        let ignores_case = !wanted.contains(char::is_uppercase);
-        if ignores_case { text.to_lowercase().contains(wanted) } else { text.contains(wanted) }
+        self.grep.as_deref().is_none_or(|wanted| shows_text(&record.bytes, wanted))
     }
+}
+
+fn shows_text(line: &[u8], wanted: &str) -> bool {
+    let mut text = String::from_utf8_lossy(line);
+    // Most lines are shown as they were written, and need no parsing.
+    if !line.iter().all(|byte| matches!(byte, b' '..=b'~')) {
+        text = OutputLine::parse(&text).text.into();
+    }
+    let ignores_case = !wanted.contains(char::is_uppercase);
+    if ignores_case { text.to_lowercase().contains(wanted) } else { text.contains(wanted) }
 }
 
 pub(super) async fn print_logs(client: &mut ApiClient, args: &LogsArgs) -> Result<(), ApiError> {
@@ -451,5 +458,11 @@ mod tests {
         let refused = || vec![("web/1".to_owned(), ApiError::not_found("n2 is away", "wait"))];
         assert_eq!(explain_omissions(refused(), 2).unwrap(), ["note: web/1 is left out, because n2 is away"]);
         assert_eq!(explain_omissions(refused(), 0).unwrap_err().message, "n2 is away");
+    }
+
+    #[test]
+    fn a_search_matches_what_a_terminal_would_show() {
+        assert!(shows_text(b"a Timeout", "timeout") && !shows_text(b"a timeout", "Timeout"));
+        assert!(shows_text(b"time\x1b[1mout", "timeout") && !shows_text(b"timeout\rdone", "timeout"));
     }
 }

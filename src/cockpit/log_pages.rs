@@ -9,11 +9,11 @@ use std::sync::Arc;
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use quorate_tui::{HALF_PAGE_LINES, LinePosition, LogLine, LogPage, PageQuery, SearchDirection};
+use quorate_tui::{Feed, HALF_PAGE_LINES, LinePosition, LogLine, LogPage, Msg, PageQuery, SearchDirection};
 use quorate_view::{ClusterView, NodeState};
 use tokio::time::timeout;
 
-use crate::log_source::{ANSWER_TIMEOUT, LogSource};
+use crate::log_source::{ANSWER_TIMEOUT, LogSource, PageProgress};
 use crate::log_stream::matching_slots;
 use crate::view_stream::AttachedNode;
 
@@ -33,6 +33,7 @@ struct Wanted<'a> {
     text: &'a str,
     count: usize,
     until: Option<&'a LinePosition>,
+    progress: &'a PageProgress,
 }
 
 impl Wanted<'_> {
@@ -115,7 +116,7 @@ impl Scan {
                 found.push_back(line);
             }
         };
-        let first_sent = self.source.read_range(range.clone(), take).await?;
+        let first_sent = self.source.read_range(range.clone(), wanted.text, wanted.progress, take).await?;
         self.reached = farthest.or(self.reached.take());
         self.edge = Some(if is_older { range.start } else { range.end.max(first_sent) });
         if is_older && first_sent > range.start {
@@ -228,7 +229,8 @@ async fn run_in_parallel<F: Future>(reads: Vec<F>) -> Vec<F::Output> {
     results
 }
 
-pub(super) async fn read_page(attached: Arc<AttachedNode>, query: PageQuery) -> LogPage {
+pub(super) async fn send_page(attached: Arc<AttachedNode>, query: PageQuery, id: u64, feed: Feed) {
+    let progress = PageProgress { id, feed: feed.clone() };
     let mut log = MergedLog::open(&attached, &query.targets).await;
     let older = Wanted {
         from: &query.from,
@@ -237,6 +239,7 @@ pub(super) async fn read_page(attached: Arc<AttachedNode>, query: PageQuery) -> 
         text: "",
         count: HALF_PAGE_LINES,
         until: None,
+        progress: &progress,
     };
     let mut page = LogPage { centre: Some(query.from.clone()), ..LogPage::default() };
     let mut found: Option<LogLine> = None;
@@ -259,5 +262,5 @@ pub(super) async fn read_page(attached: Arc<AttachedNode>, query: PageQuery) -> 
         page.lines.extend(newer);
     }
     page.unread = log.unread.into_iter().collect();
-    page
+    feed.send(Msg::LogPage { id, page });
 }

@@ -5,10 +5,10 @@ use std::cmp::Ordering;
 use std::ops::Range;
 use std::time::Duration;
 
-use quorate_proto::log_lines::LineCutter;
+use quorate_proto::log_lines::{LineCutter, LogRecord};
 use quorate_proto::service_service_client::ServiceServiceClient;
 use quorate_proto::{LogsRequest, LogsResponse};
-use quorate_tui::{LinePosition, LogLine};
+use quorate_tui::{Feed, LinePosition, LogLine, Msg};
 use tokio::time::timeout;
 use tonic::Streaming;
 
@@ -18,6 +18,12 @@ use crate::node_channel::NodeChannel;
 pub(super) const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 /// The views arrive on the same thread, and their connection ends if its pings wait for too long.
 const LINES_PER_TURN: usize = 256;
+
+/// Where a search reports how much it has read.
+pub(super) struct PageProgress {
+    pub id: u64,
+    pub feed: Feed,
+}
 
 pub(super) struct LogSource {
     /// To the attached node, which fetches the output from the others.
@@ -59,10 +65,13 @@ impl LogSource {
     }
 
     /// Passes on the lines that start within a range, oldest first. Returns the offset of the first byte that the node
-    /// sent, which lies after the start of the range if output was rotated away.
+    /// sent, which lies after the start of the range if output was rotated away. Lines without `text` may be left
+    /// out.
     pub async fn read_range(
         &self,
         range: Range<u64>,
+        text: &str,
+        progress: &PageProgress,
         mut take: impl FnMut(LogLine) + Send,
     ) -> anyhow::Result<u64> {
         // The byte before the range shows whether the range begins with a new line.
@@ -82,6 +91,12 @@ impl LogSource {
             let mut records = drop_continuations(records, &mut is_in_long_line);
             // Rotation may have taken the beginning of the oldest line.
             records.retain(|record| range.contains(&record.offset) && (first == 0 || record.offset > first));
+            drop_mismatches(&mut records, text);
+            if !text.is_empty()
+                && let Some(answer) = &answer
+            {
+                progress.feed.send(Msg::LogProgress { id: progress.id, bytes: answer.chunk.len() as u64 });
+            }
             for (number, line) in
                 shown_lines(&self.slot, &self.node, records, &mut true).into_iter().enumerate()
             {
@@ -94,5 +109,34 @@ impl LogSource {
                 return Ok(first);
             }
         }
+    }
+}
+
+/// Drops the records that cannot show a text, before lines are built of them. The first and the last stay, because they
+/// tell a search how far it has come.
+fn drop_mismatches(records: &mut Vec<LogRecord>, text: &str) {
+    if text.is_empty() {
+        return;
+    }
+    let text = text.to_lowercase();
+    let ends = [records.first(), records.last()].map(|end| end.map(|record| record.offset));
+    records.retain(|record| {
+        ends.contains(&Some(record.offset))
+            || record.start.is_some()
+            || LogLine::may_show(&String::from_utf8_lossy(&record.bytes), &text)
+    });
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_search_builds_only_the_lines_that_may_match_and_those_at_the_ends() {
+        let chunk = b"first\nhay\nNeedle\nnee\x1b[1mdle\nhay\nlast\n".to_vec();
+        let answer = LogsResponse { chunk: chunk.into(), ..LogsResponse::default() };
+        let mut records = LineCutter::new(MAX_LINE_BYTES).cut(&answer);
+        drop_mismatches(&mut records, "NEEDLE");
+        assert_eq!(records.iter().map(|record| record.offset).collect::<Vec<_>>(), [0, 10, 17, 32]);
     }
 }

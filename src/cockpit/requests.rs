@@ -206,9 +206,9 @@ impl RequestSender {
                 }
             }
             CockpitRequest::Logs(LogRequest::ReadPage { id, query }) => {
-                self.log_page = Some(AbortOnDropHandle::new(tokio::spawn(async move {
-                    feed.send(Msg::LogPage { id, page: log_pages::read_page(attached, query).await });
-                })));
+                self.log_page = Some(AbortOnDropHandle::new(tokio::spawn(log_pages::send_page(
+                    attached, query, id, feed,
+                ))));
             }
             CockpitRequest::Logs(LogRequest::CancelPage) => drop(self.log_page.take()),
             CockpitRequest::Logs(LogRequest::Close { stream }) => {

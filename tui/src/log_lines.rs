@@ -25,14 +25,18 @@ pub struct LogLine {
 }
 
 impl LogLine {
+    /// Most lines are shown as they were written, so a search can pass over them without parsing.
+    pub fn may_show(written: &str, lowercase_text: &str) -> bool {
+        let is_plain = !written.contains('{') && written.bytes().all(|byte| matches!(byte, b' '..=b'~'));
+        !is_plain || written.to_lowercase().contains(lowercase_text)
+    }
+
     /// True if the line, as it would be shown, passes the filter and has the text.
     pub fn is_match(&self, filter: &str, text: &str) -> bool {
         if filter.is_empty() && text.is_empty() {
             return true;
         }
-        // Most lines are shown as they were written, so a search can pass over them without parsing.
-        let is_plain = !self.text.contains('{') && self.text.bytes().all(|byte| matches!(byte, b' '..=b'~'));
-        if is_plain && !self.text.to_lowercase().contains(&text.to_lowercase()) {
+        if !Self::may_show(&self.text, &text.to_lowercase()) {
             return false;
         }
         let shown = ShownLine::new(self.clone());

@@ -54,6 +54,8 @@ pub(crate) struct LogPane {
     pub page: Option<ShownPage>,
     /// The page that is wanted and has not arrived.
     pub wanted_page: Option<PagePurpose>,
+    /// How much the search for the wanted page has read.
+    pub searched_bytes: u64,
     /// The request for that page, once it was sent.
     page_request: Option<u64>,
     /// True while the nodes are being read, even for a page that is no longer wanted.
@@ -137,6 +139,7 @@ impl LogPane {
     }
 
     pub fn want_page(&mut self, purpose: Option<PagePurpose>) {
+        self.searched_bytes = 0;
         self.wanted_page = purpose.filter(|_| !self.sources.is_empty());
         self.page_request = None;
     }
@@ -170,6 +173,12 @@ impl LogPane {
         match direction {
             SearchDirection::Older => positions.filter(|it| *it < from).max().cloned(),
             SearchDirection::Newer => positions.filter(|it| *it > from).min().cloned(),
+        }
+    }
+
+    pub fn count_searched(&mut self, id: u64, bytes: u64) {
+        if self.page_request == Some(id) {
+            self.searched_bytes += bytes;
         }
     }
 
@@ -426,5 +435,16 @@ mod tests {
         let progress = (0..1_000).map(|done| format!("\rloading {done}")).collect::<String>();
         pane.append_lines(vec![line(&progress)], None);
         assert_eq!(pane.lines[3].output.text, "loading 999");
+    }
+
+    #[test]
+    fn progress_counts_only_for_the_search_that_is_awaited() {
+        let mut pane = LogPane { page_request: Some(2), ..LogPane::default() };
+        for id in [1, 2, 2] {
+            pane.count_searched(id, 100);
+        }
+        assert_eq!(pane.searched_bytes, 200);
+        pane.want_page(None);
+        assert_eq!(pane.searched_bytes, 0);
     }
 }

@@ -55,6 +55,11 @@ pub enum Msg {
         /// Why the stream has ended, if it has.
         ended: Option<String>,
     },
+    /// The search for the page with this number has read so many more bytes.
+    LogProgress {
+        id: u64,
+        bytes: u64,
+    },
     LogPage {
         /// The number given in [`LogRequest::ReadPage`].
         id: u64,

@@ -55,6 +55,7 @@ pub fn update(app: &mut App, msg: Msg) -> Vec<CockpitRequest> {
             app.logs.append_lines(lines, ended);
         }
         Msg::LogLines { stream, lines, ended } => app.queries.receive_last_lines(stream, lines, ended),
+        Msg::LogProgress { id, bytes } => app.logs.count_searched(id, bytes),
         Msg::LogPage { id, page } => receive_page(app, id, page),
         Msg::PlanPreview { id, outcome } => {
             popups::receive_plan(app, id, &outcome);

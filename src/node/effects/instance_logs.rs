@@ -24,6 +24,8 @@ use crate::peers::protocol::{
 };
 
 const READ_BYTES: usize = 256 * 1024;
+/// A search drops its stream at the end of each block, so whatever was read ahead is wasted.
+const CHUNKS_AHEAD: usize = 1;
 const POLL_INTERVAL: Duration = Duration::from_millis(150);
 /// How long another node may take to open the stream.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
@@ -54,7 +56,7 @@ pub(crate) async fn stream_logs(
         }
         opened => opened?,
     };
-    let (send, receive) = mpsc::channel(8);
+    let (send, receive) = mpsc::channel(CHUNKS_AHEAD);
     tokio::spawn(forward_logs(context.clone(), request, node, chunks, send));
     Ok(Box::pin(ReceiverStream::new(receive)))
 }
@@ -206,7 +208,7 @@ pub(crate) fn stream_local_logs(
     context: Arc<NodeContext>,
     request: LogChunkRequest,
 ) -> mpsc::Receiver<LogChunkReply> {
-    let (send, receive) = mpsc::channel(8);
+    let (send, receive) = mpsc::channel(CHUNKS_AHEAD);
     tokio::spawn(async move {
         let mut from = request.from;
         while !send.is_closed() {

@@ -81,7 +81,11 @@ fn describe_state(app: &App) -> String {
     let log = &app.logs;
     let place = match (log.wanted_page, &log.page, &log.end_reason) {
         (Some(PagePurpose::Search(_)), ..) => {
-            return app.keymap.fill_keys("searching the nodes ({back} cancels)");
+            let progress = match log.searched_bytes {
+                0 => String::new(),
+                bytes => format!(", {} read", format::byte_size(bytes)),
+            };
+            return app.keymap.fill_keys(&format!("searching the nodes{progress} ({{back}} cancels)"));
         }
         (Some(_), ..) => "reading".to_owned(),
         (None, Some(page), _) => match log.lines.get(log.cursor()).and_then(|line| line.at) {
