@@ -70,7 +70,8 @@ impl LocalClock {
         Some(WallMs(local.checked_add_signed(-self.offset_ms(estimate))?).min(now))
     }
 
-    fn offset_ms(&self, at: WallMs) -> i64 {
+    /// How far this clock is ahead of UTC at that time.
+    pub fn offset_ms(&self, at: WallMs) -> i64 {
         i64::from(self.zone.to_offset(to_timestamp(at)).seconds()) * 1_000
     }
 

@@ -3,11 +3,12 @@
 use std::path::PathBuf;
 
 use clap::Args;
+use quorate_cockpit::time_zone::host_clock;
 use quorate_model::ids::{NodeId, SlotId, TokenName};
 use quorate_model::units::{Millis, WallMs};
 use quorate_proto::error::ApiError;
 
-use crate::output_format::OutputFormat;
+use crate::output_format::{OutputFormat, print_note};
 use crate::table::format_time;
 
 /// Options every command takes.
@@ -108,9 +109,32 @@ pub(super) fn parse_assignments<C: FromIterator<(String, String)>>(
     changes.iter().map(parse).collect()
 }
 
+/// Parses a time, and prints a note if the user may have meant the local time, which the cockpit shows.
+pub(super) fn read_moment(text: &str, now: WallMs) -> Result<WallMs, String> {
+    let at = parse_moment(text, now)?;
+    if let Some(note) = explain_missing_zone(text.trim(), at, host_clock().offset_ms(at)) {
+        print_note(&note);
+    }
+    Ok(at)
+}
+
+fn explain_missing_zone(text: &str, at: WallMs, offset_ms: i64) -> Option<String> {
+    let is_date = !text.contains(':') && text.parse::<jiff::civil::Date>().is_ok();
+    let local = if is_date { format!("{text}T00:00") } else { text.replace(' ', "T") };
+    let (_, after_hour) = local.split_once(':')?;
+    if offset_ms == 0 || after_hour.contains(['Z', '+', '-']) {
+        return None;
+    }
+    let sign = if offset_ms < 0 { '-' } else { '+' };
+    let minutes = offset_ms.unsigned_abs() / 60_000;
+    let offset = format!("{sign}{:02}:{:02}", minutes / 60, minutes % 60);
+    let read = format_time(at.0);
+    Some(format!("note: {text} is read in UTC, as {read}; for your local time, write {local}{offset}"))
+}
+
 /// Parses a time: `10m` or `-10m` (ago), `14:30` (the most recent one) or `2026-02-28T14:30`. Times are in UTC unless
 /// an offset follows.
-pub(super) fn parse_moment(text: &str, WallMs(now): WallMs) -> Result<WallMs, String> {
+fn parse_moment(text: &str, WallMs(now): WallMs) -> Result<WallMs, String> {
     let text = if text.trim() == "now" { "0s" } else { text.trim() };
     if let Ok(ago) = text.trim_start_matches('-').trim_end_matches(" ago").parse::<Millis>() {
         return Ok(WallMs(now.saturating_sub(ago.0)));
@@ -157,6 +181,18 @@ mod tests {
         assert_eq!(parse_count("12"), Ok(12));
         for wrong in ["+2", "2.5", "", "two", "99999999999"] {
             assert!(parse_count(wrong).is_err(), "{wrong}");
+        }
+    }
+
+    #[test]
+    fn a_time_without_a_zone_gets_a_hint_unless_the_host_is_in_utc() {
+        let hint = |text: &str, minutes: i64| explain_missing_zone(text, WallMs(0), minutes * 60_000);
+        assert!(hint("12:48", 330).unwrap().ends_with("write 12:48+05:30"));
+        assert!(hint("2026-02-28 12:48", -210).unwrap().ends_with("write 2026-02-28T12:48-03:30"));
+        assert!(hint("2026-02-28", 60).unwrap().ends_with("write 2026-02-28T00:00+01:00"));
+        assert_eq!(hint("12:48", 0), None);
+        for text in ["now", "-10m", "12:48Z", "12:48+05:30", "2026-02-28T12:48-08:00"] {
+            assert_eq!(hint(text, 330), None, "{text}");
         }
     }
 }

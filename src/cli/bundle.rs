@@ -15,7 +15,7 @@ use quorate_proto::error::ApiError;
 use quorate_proto::view_service_client::ViewServiceClient;
 use serde_json::json;
 
-use crate::args::parse_moment;
+use crate::args::read_moment;
 use crate::client::{ApiClient, write_call};
 use crate::fetch::fetch_present;
 use crate::output_format::{open_binary_output, report_written};
@@ -33,7 +33,7 @@ pub struct BundleArgs {
     file: PathBuf,
     /// Include at least everything since this time: 2h, 01:30 (UTC), 2026-02-28T01:30
     #[arg(long, value_name = "TIME", default_value = "24h", allow_hyphen_values = true)]
-    #[arg(value_parser = |text: &str| parse_moment(text, wall_now()))]
+    #[arg(value_parser = |text: &str| read_moment(text, wall_now()))]
     since: WallMs,
     /// Collect only the recordings of these nodes
     #[arg(long, value_name = "NODE,..", value_delimiter = ',')]

@@ -14,7 +14,7 @@ use quorate_proto::{AGENT_HEADER, ViewSelection, ViewTable};
 use quorate_view::delta::ViewAssembler;
 use quorate_view::{ClusterView, HistoryStep, JsonAnswer, PastView};
 
-use crate::args::{PastArgs, parse_moment};
+use crate::args::{PastArgs, read_moment};
 use crate::client::{ApiClient, write_call};
 use crate::output_format::print_note;
 use crate::table::{format_duration, format_time};
@@ -186,7 +186,7 @@ impl PastSource {
     pub(super) async fn fetch_view(&mut self, time: Option<&str>) -> Result<PastView, ApiError> {
         let now = if let Self::Bundle(bundle, _) = self { bundle.made_at } else { wall_now() };
         let parse = |text| {
-            parse_moment(text, now).map_err(|remedy| ApiError::usage(format!("{text:?} is no time"), remedy))
+            read_moment(text, now).map_err(|remedy| ApiError::usage(format!("{text:?} is no time"), remedy))
         };
         let asked = time.map(parse).transpose()?;
         // Screens show whole seconds, so a time without a fraction includes that entire second.

@@ -17,7 +17,7 @@ use quorate_view::ClusterView;
 use quorate_view::table_cells::job_cells;
 use serde_json::json;
 
-use crate::args::parse_moment;
+use crate::args::read_moment;
 use crate::client::{ApiClient, write_call};
 use crate::fetch::fetch_any_selection;
 use crate::list::{ListArgs, ListFormat, print_list};
@@ -192,7 +192,7 @@ fn print_next_times(
     policy: &JobPolicy,
     args: &NextTimesArgs,
 ) -> Result<(), ApiError> {
-    let after = args.after.as_ref().map_or(Ok(wall_now()), |text| parse_moment(text, wall_now()));
+    let after = args.after.as_ref().map_or(Ok(wall_now()), |text| read_moment(text, wall_now()));
     let after = after.map_err(|why| ApiError::usage(why, ""))?;
     for note in policy.schedules.iter().flat_map(|text| notes_on_schedule(text, &policy.time_zone)) {
         print_note(&format!("note: {note}"));

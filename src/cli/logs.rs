@@ -17,7 +17,7 @@ use quorate_view::{ClusterView, OutputLine};
 use serde_json::json;
 use tonic::{Status, Streaming};
 
-use crate::args::{parse_count, parse_moment};
+use crate::args::{parse_count, read_moment};
 use crate::batch::{fetch_services, require_members, suggest_group};
 use crate::client::{ApiClient, write_call};
 use crate::fetch::{fetch_local_table, fetch_selection};
@@ -69,7 +69,7 @@ pub struct LogsArgs {
 
 /// Parses an absolute or relative time into milliseconds since 1970.
 fn parse_since(text: &str) -> Result<u64, String> {
-    parse_moment(text, wall_now()).map(|at| at.0)
+    read_moment(text, wall_now()).map(|at| at.0)
 }
 
 impl LogsArgs {

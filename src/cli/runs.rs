@@ -10,7 +10,7 @@ use quorate_proto::{ListRunsRequest, Origin, RunLogsRequest};
 use quorate_view::{RunOutcome, RunView};
 use serde_json::json;
 
-use crate::args::parse_moment;
+use crate::args::read_moment;
 use crate::client::{ApiClient, write_call};
 use crate::fetch::ReadSource;
 use crate::log_printer::{LineFormat, LogPrinter};
@@ -67,7 +67,7 @@ async fn fetch_runs(
 
 pub(super) async fn list_runs(client: &mut ApiClient, args: RunsArgs) -> Result<(), ApiError> {
     let RunsArgs { job, run, state, on, since, limit, local } = args;
-    let since = since.map(|text| parse_moment(&text, quorate_host::system::wall_now())).transpose();
+    let since = since.map(|text| read_moment(&text, quorate_host::system::wall_now())).transpose();
     let since_ms =
         since.map_err(|why| ApiError::usage("--since is not a valid time", why))?.unwrap_or_default().0;
     let states = state.iter().map(|word| word.trim().to_lowercase().replace(['-', ' '], "_")).collect();

@@ -94,7 +94,7 @@ fn parse_restore_point(text: &str) -> Result<RestorePoint, String> {
         {
             return Err(not_an_id);
         }
-        let time = crate::args::parse_moment(text, quorate_host::system::wall_now());
+        let time = crate::args::read_moment(text, quorate_host::system::wall_now());
         // To the node, 0 means that no time was given.
         time.map(|time| RestorePoint::Until(time.max(WallMs(1))))
             .map_err(|remedy| format!("{not_an_id}; for a time, {remedy}"))

@@ -25,7 +25,7 @@ pub mod replay;
 mod requests;
 pub mod saved_addresses;
 mod setting_rows;
-mod time_zone;
+pub mod time_zone;
 mod user_config;
 mod view_stream;
 

@@ -11,7 +11,7 @@ static HOST_CLOCK: LazyLock<LocalClock> = LazyLock::new(|| {
 });
 
 /// Returns UTC if the zone cannot be found. Times then end in `Z`, so they are not mistaken for local ones.
-pub(super) fn host_clock() -> LocalClock {
+pub fn host_clock() -> LocalClock {
     HOST_CLOCK.clone()
 }
 
