@@ -338,7 +338,11 @@ pub(crate) fn copy_text(app: &mut App, what: &str, text: String) -> Vec<CockpitR
         app.show_notice(Severity::Notice, format!("there is no {what} to copy yet"));
         return Vec::new();
     }
-    app.show_notice(Severity::Notice, format!("{what} copied"));
+    // A terminal does not answer whether it has taken the text.
+    app.show_notice(
+        Severity::Notice,
+        format!("{what} sent to the terminal, which copies it if it allows OSC 52"),
+    );
     vec![CockpitRequest::Copy(text)]
 }
 

@@ -93,7 +93,9 @@ pub(crate) fn describe_instances(
         ordinary.iter().copied().find(|it| primary.is_some_and(|p| p.instance.as_ref() == Some(&it.slot)));
     let placement = match (primary, holder, &ordinary[..]) {
         (_, _, []) => None,
-        (Some(primary), Some(holder), _) => Some(describe_primary(primary, holder)),
+        (Some(primary), Some(holder), _) => {
+            Some(describe_primary(primary, holder, service.spec.database.is_some()))
+        }
         (_, _, [one]) => Some(describe_one(primary, one, ctx)),
         (_, _, several) => Some(describe_several(service, several, shown.len() - several.len(), ctx)),
     };
@@ -216,7 +218,7 @@ fn describe_notable(app: &App, instance: &InstanceView, ctx: &CellContext<'_>) -
     )
 }
 
-fn describe_primary(primary: &PrimaryView, holder: &InstanceView) -> String {
+fn describe_primary(primary: &PrimaryView, holder: &InstanceView, is_database: bool) -> String {
     let replicas: Vec<_> = primary.members.iter().filter(|member| member.instance != holder.slot).collect();
     let following = replicas.iter().filter(|member| member.ready).count();
     let who = match (following, replicas.len()) {
@@ -227,12 +229,18 @@ fn describe_primary(primary: &PrimaryView, holder: &InstanceView) -> String {
         (1, all) => format!("1 of {all} replicas follows"),
         (some, all) => format!("{some} of {all} replicas follow"),
     };
-    let lag = match replicas.iter().filter_map(|member| member.lag).max() {
+    let lag = describe_lag(replicas.iter().filter_map(|member| member.lag).max(), is_database);
+    format!("{} is the primary on {}. {who}{lag}.", holder.slot, name_node(holder))
+}
+
+/// The built-in databases count bytes. Another service's hooks choose their own unit.
+fn describe_lag(lag: Option<u64>, is_database: bool) -> String {
+    match lag {
         None => String::new(),
         Some(0) => ", with no lag".to_owned(),
-        Some(lag) => format!(", with a lag of up to {lag}"),
-    };
-    format!("{} is the primary on {}. {who}{lag}.", holder.slot, name_node(holder))
+        Some(lag) if is_database => format!(", with a lag of up to {}", format::byte_size(lag)),
+        Some(lag) => format!(", with an offset up to {lag} behind"),
+    }
 }
 
 fn describe_one(primary: Option<&PrimaryView>, instance: &InstanceView, ctx: &CellContext<'_>) -> String {
@@ -395,4 +403,15 @@ pub(crate) fn describe_fold(app: &App, fold: &ServiceFold, ctx: &CellContext<'_>
     let key = app.keymap.name_key(UiCommand::Actions);
     sentences.push((format!("Press {key} to {verb} {}.", format::name_some(&names)), TextRole::Dim));
     (title, sentences)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_lag_of_a_database_is_in_bytes() {
+        assert_eq!(describe_lag(Some(312), true), ", with a lag of up to 312B");
+        assert_eq!(describe_lag(Some(312), false), ", with an offset up to 312 behind");
+    }
 }

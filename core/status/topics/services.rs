@@ -379,7 +379,7 @@ fn word_displaced_data(narrator: &Narrator<'_>, data: &DataView) -> StatusLines 
         "DISPLACED",
         forms!["{name} has continued {how}.", "An instance has continued {how}."],
         forms!["{what} stayed behind {place}.", "Its newest writes stayed behind."],
-        narrator.advise(&remedy, "keep the current data, or to go back to those", "choose its data"),
+        narrator.advise(&remedy, "keep the current data, or return to the other copy", "choose its data"),
     )
 }
 
