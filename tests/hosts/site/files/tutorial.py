@@ -208,6 +208,14 @@ def check_own_certificate(recipe):
     say("all hosts serve the user's certificate")
 
 
+def check_replacing_a_single_front(recipe):
+    single = recipe.replace("recipe caddy", "recipe caddy --address 10.61.1.50")
+    on(1, "quorate delete front-issuer --purge --yes --wait && quorate delete front --purge --yes --wait")
+    on(1, single.replace("| sudo", "| sed /^address:/d | sudo"))
+    on(1, recipe)
+    await_true("all hosts have replaced a single front", 100, lambda: len(list_certificates("chat.example")) == 1)
+
+
 def main():
     page = Path(sys.argv[1]).read_text()
     for written, used in FOR_THE_LAB.items():
@@ -224,10 +232,12 @@ def main():
     names = ("Shop.example", "chat.example", "other.example")
     await_true("all hosts have the same certificates", 60, lambda: all(len(list_certificates(n)) == 1 for n in names))
     await_true("a failed order has its reason", 60, lambda: "acme:error" in on(2, "quorate why front"))
-    check_own_certificate(re.search("quorate recipe caddy.*", stack)[0])
+    recipe = re.search("quorate recipe caddy.*", stack)[0]
+    check_own_certificate(recipe)
     follow(parts["Deploy the database"] + application)
     check_ports()
     check_rollout_and_renewal()
+    check_replacing_a_single_front(recipe)
     check_isolation()
 
 
