@@ -89,6 +89,14 @@ impl NamedHosts {
         println!("{said}");
     }
 
+    #[track_caller]
+    pub fn await_health(&self) {
+        await_some("the cluster is healthy", || {
+            let status = self.cluster.json(0, &["status"])?;
+            if status["verdict"]["word"] == "healthy" { Ok(()) } else { Err(status["verdict"].to_string()) }
+        });
+    }
+
     pub fn write_file(&self, name: &str, text: &str) -> String {
         let file = self.cluster.dir.path().join(name);
         std::fs::write(&file, text).unwrap();

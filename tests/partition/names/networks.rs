@@ -38,7 +38,7 @@ fn names_and_a_database_work_behind_nat() {
     for at in 0..3 {
         hosts.await_output(at, &format!("{PSQL} -h db.quorate.internal -c '{COUNT_REPLICAS}'"), "2");
     }
-    hosts.await_words(0, "status", "HEALTHY");
+    hosts.await_health();
 }
 
 #[test]
@@ -76,5 +76,5 @@ fn with_only_ipv6_ports_are_private_and_doctor_says_why_there_are_no_names() {
         assert!(said.contains("refused"), "{said}");
     }
     hosts.await_words(0, "doctor", "advertises no IPv4 address");
-    hosts.await_words(0, "status", "HEALTHY");
+    hosts.await_health();
 }

@@ -108,7 +108,7 @@ fn broken_names_are_a_problem_until_the_host_is_mended() {
     hosts.shell(1, remedy).unwrap();
     hosts.await_output(1, &fetch_line("web"), "n1");
     hosts.await_words(2, "doctor", "nft is missing");
-    hosts.await_words(0, "status", "HEALTHY");
+    hosts.await_health();
 }
 
 #[test]
