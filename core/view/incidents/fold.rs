@@ -130,11 +130,18 @@ fn list_episodes(records: &[TroubleRecord], observed: &[TimeSpan]) -> Vec<Episod
     for (own, episode) in records.iter().flat_map(|record| record.episodes.iter().map(move |it| (record, it)))
     {
         let ends_at = |cut: &TimeSpan| cut.from.0.abs_diff(episode.span.until.0) < SHORTEST_BREAK.0;
+        let is_overruled = |cut: &TimeSpan| {
+            ends_at(cut)
+                && episode.span.length() < NOTICED_WITHIN
+                && cut.measure_cover(observed) >= SHORTEST_BREAK
+        };
         match episode.kind {
             // Either node may be at fault. If the silence lasts, a verdict follows.
             ProblemKind::NodeUnheard => {}
             // A node blames the others just before it notices that it is cut off itself.
             ProblemKind::NodeSuspect if own.cut_off.cuts.iter().any(ends_at) => {}
+            // It also takes their services for down. The nodes that kept the quorum know whether they were.
+            ProblemKind::Down if own.cut_off.cuts.iter().any(is_overruled) => {}
             // The cluster had a quorum for as long as any node had one.
             ProblemKind::NoQuorum => {
                 let gaps = episode.span.list_gaps(observed).into_iter();

@@ -409,3 +409,23 @@ fn a_short_silence_that_stops_no_service_is_not_listed() {
         assert_eq!(fold_incidents(&[record], Vec::new()).items.len(), count);
     }
 }
+
+#[test]
+fn an_outage_that_only_a_node_saw_as_it_was_being_cut_off_does_not_count() {
+    let (mut scene, token) = serve_web();
+    let other = record_change(&scene, |_| {});
+    let mut own = TroubleRecord::default();
+    watch(&mut scene, &mut own, 20);
+    fail_for(&mut scene, token, &mut own, 4);
+    let mut cut_off = scene.view(None);
+    cut_off.standing.quorum = false;
+    for second in 0..10 {
+        cut_off.at = scene.at + Millis(second * 1_000);
+        own.add_view(&cut_off);
+    }
+    let measure = |records: &[TroubleRecord]| {
+        fold_incidents(records, Vec::new()).availability[&slot("web/0").service].down_ms
+    };
+    assert_eq!(measure(std::slice::from_ref(&own)), Millis(4_000));
+    assert_eq!(measure(&[own, other]), Millis(0));
+}
