@@ -45,11 +45,11 @@ impl App {
     fn build_incident_row(&self, report: &IncidentReport) -> PlaceRow {
         let glyphs = self.theme.glyphs;
         let labels = self.names.labels(glyphs);
-        // The cost may take half of the last column, and the cause gets the rest.
+        // The cause and the cost each get half of the last column, and what the other leaves of its half.
         let half = usize::from(self.size.0.saturating_sub(36) / 2).max(20);
-        let impact = report.describe_impact();
-        let impact = labels.fit_prose(&impact, half);
-        let width = half + half.saturating_sub(impact.chars().count());
+        let room = half + half.saturating_sub(report.cause.chars().count());
+        let impact = labels.fit_prose(&report.describe_impact(), room);
+        let width = 2 * half - impact.chars().count().min(room);
         let cause =
             format::fit_width(&labels.fit_prose(&format::clean(&report.cause), width), width, glyphs.cut);
         let what = format!("{cause:width$}  {impact}");
