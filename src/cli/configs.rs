@@ -11,13 +11,15 @@ use quorate_proto::config_service_client::ConfigServiceClient;
 use quorate_proto::error::ApiError;
 use quorate_proto::{
     ConfigName, DeleteConfigRequest, DiffConfigRequest, GetConfigRequest, PutConfigRequest,
-    RollBackConfigRequest,
+    RollBackConfigRequest, ViewTable,
 };
 use quorate_state::plan_report::format_bytes;
 use serde_json::json;
 
+use crate::certificate_bundle::{BundleFault, find_bundle_fault};
 use crate::client::{ApiClient, write_call};
-use crate::output_format::{OutputFormat, print, print_json};
+use crate::fetch::fetch_local_table;
+use crate::output_format::{OutputFormat, print, print_json, print_note};
 use crate::report::{print_plan, report_deploy, report_write};
 use crate::table::{TextTable, format_time};
 use crate::terminal::UntrustedOutput;
@@ -47,6 +49,9 @@ pub enum ConfigCommand {
         /// Fail unless this version is currently the newest
         #[arg(long, value_name = "VERSION")]
         replaces: Option<u64>,
+        /// Store a front's certificate even if it has expired or its key does not match
+        #[arg(long)]
+        force: bool,
         #[command(flatten)]
         wait: WaitArgs,
     },
@@ -120,6 +125,30 @@ fn read_body(file: &Path) -> Result<Vec<u8>, ApiError> {
     }
 }
 
+/// True if a front of `quorate recipe caddy --certificate SECRET` serves this configuration.
+async fn is_served_by_front(client: &mut ApiClient, name: &str) -> bool {
+    // A caller may be allowed to store a configuration without being allowed to see the services.
+    let Ok(fetched) = fetch_local_table(client, ViewTable::Services).await else { return false };
+    let path = format!("own/{name}.pem");
+    let mut fronts = fetched.view.list_specs().filter(|spec| spec.health.certificate_port.is_some());
+    fronts.any(|spec| spec.assets.configs.iter().any(|config| config.path.as_ref() == Some(&path)))
+}
+
+async fn refuse_bad_certificate(client: &mut ApiClient, name: &str, body: &[u8]) -> Result<(), ApiError> {
+    let Some(fault) = find_bundle_fault(body) else { return Ok(()) };
+    if !is_served_by_front(client, name).await {
+        // Another program may want just such a file, for example to read old messages.
+        if fault != BundleFault::Incomplete && client.output == OutputFormat::Table {
+            print_note(&format!("in {name}, {}", fault.describe()));
+        }
+        return Ok(());
+    }
+    Err(ApiError::usage(
+        format!("{name} was not stored: {}", fault.describe()),
+        "correct the file, or add --force to store it anyway",
+    ))
+}
+
 fn print_untrusted(bytes: &[u8]) -> Result<(), ApiError> {
     let mut out = UntrustedOutput::to_stdout();
     out.write(bytes)?;
@@ -134,11 +163,15 @@ pub(super) async fn run_config_command(
     let output = client.output;
     let options = Some(client.write_options());
     let (what, answer, mut wait) = match command {
-        ConfigCommand::Put { name, file, secret, hold, replaces, wait } => {
+        ConfigCommand::Put { name, file, secret, hold, replaces, force, wait } => {
+            let body = read_body(&file)?;
+            if !force {
+                refuse_bad_certificate(client, &name, &body).await?;
+            }
             let request = PutConfigRequest {
                 config: name.clone(),
                 options,
-                value: read_body(&file)?.into(),
+                value: body.into(),
                 secret,
                 hold,
                 replaces,

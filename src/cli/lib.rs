@@ -10,6 +10,7 @@ mod backups;
 mod batch;
 mod bundle;
 mod catalogue;
+mod certificate_bundle;
 mod choices;
 pub mod client;
 pub mod cluster;
