@@ -75,6 +75,7 @@ async fn build_summary(client: &mut ApiClient, deploy: &AcceptedDeploy) -> Resul
         lines.truncate(MAX_SHOWN);
         lines.push(format!("`quorate catalogue` lists {more} more."));
     }
+    lines.extend(describe_public_ports(services.iter().map(|service| &*service.spec), deploy.is_compose));
     let movable = Vec::from_iter(services.into_iter().filter(|service| !service.spec.is_on_every_node()));
     let stack = DeployedStack { view: &view, services: movable, is_compose: deploy.is_compose };
     if !is_running {
@@ -149,6 +150,30 @@ fn is_running_newest(view: &ClusterView, service: &ServiceView) -> bool {
 
 fn is_on_all_addresses(port: &PortMapping) -> bool {
     matches!(port.address.as_deref(), None | Some("0.0.0.0" | "::"))
+}
+
+/// An endpoint names only the node's address, from which a reader would conclude that the port is private.
+fn describe_public_ports<'a>(
+    specs: impl Iterator<Item = &'a ServiceSpec>,
+    is_compose: bool,
+) -> Option<String> {
+    let mut open = Vec::new();
+    // A port behind a floating address cannot be private.
+    for spec in specs.filter(|spec| spec.addresses.is_empty()) {
+        let Workload::Container(container) = &spec.workload else { continue };
+        let mut ports = container.ports.iter().filter(|port| is_on_all_addresses(port));
+        if ports.any(|port| spec.listen.is_none_or(|listen| !listen.closes(port, &[]))) {
+            open.push(spec.name.as_str());
+        }
+    }
+    let place = if is_compose { " under x-quorate" } else { "" };
+    (!open.is_empty()).then(|| {
+        format!(
+            "Ports of {} are also open on any public address of the host, and Docker bypasses ufw. To close them, add \
+             listen: private{place}.",
+            open.join(", ")
+        )
+    })
 }
 
 /// The service's own floating address or, for a container, that of a service which always shares its node.
@@ -384,4 +409,24 @@ fn describe_joint_start(node: &NodeId, instances: &[LostInstance]) -> String {
         time.unwrap_or_default(),
         loss.unwrap_or_default()
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_model::spec::{SpecDefaults, parse_services};
+
+    use super::*;
+
+    #[test]
+    fn only_a_port_on_all_addresses_is_called_public() {
+        for (listen, port, is_public) in
+            [("auto", "8090:80", true), ("private", "8090:80", false), ("all", "127.0.0.1:8090:80", false)]
+        {
+            let text = format!(
+                "name: web\nexecutor: docker\nlisten: {listen}\nspec: {{image: a, ports: ['{port}']}}"
+            );
+            let specs = parse_services(&text, &SpecDefaults::default()).unwrap();
+            assert_eq!(describe_public_ports(specs.iter(), true).is_some(), is_public, "{text}");
+        }
+    }
 }
