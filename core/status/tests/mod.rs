@@ -188,7 +188,7 @@ fn wording_the_worst_topic_leads_and_the_others_are_counted() {
     assert_eq!(read_lines(&view, NARROWEST_LINE, 0)[0], "DISK LOW");
     scenes::stop_engine(&mut view);
     let [word, happened, cost, _] = read_lines(&view, NARROWEST_LINE, 0);
-    assert_eq!([word, happened], ["ENGINE DOWN", "Docker has stopped on n5. 1 more alert: press K"]);
+    assert_eq!([word, happened], ["ENGINE DOWN", "Docker is unusable on n5. 1 more alert: press K"]);
     assert!(cost.starts_with("ledger is down."), "{cost}");
 }
 

@@ -271,8 +271,8 @@ fn word_engine(
             format!("Check the host of {name}"),
         ),
         _ => (
-            format!("{product} has stopped on {name}"),
-            format!("{product} has stopped on a node"),
+            format!("{product} is unusable on {name}"),
+            format!("{product} is unusable on a node"),
             format!("Start {product} on {name} again"),
         ),
     };
