@@ -24,7 +24,7 @@ use crate::service_index::ServiceIndex;
 use crate::topics::calm::{InstanceTotals, word_verdict};
 use crate::topics::hosts::{HostTopic, list_disk_topics, list_engine_topics, list_other_topics};
 use crate::topics::quorum::QuorumTopic;
-use crate::topics::services::{ServiceTopic, lacks_primary};
+use crate::topics::services::{ServiceTopic, lacks_primary, runs_twice};
 use crate::topics::silence::SilentNodes;
 use crate::topics::work::{WorkTopic, find_failed_rollouts, find_notice, list_shutdowns, list_stuck_drains};
 use crate::trouble::{Trouble, TroubleCause, fold_troubles};
@@ -278,7 +278,14 @@ fn list_topics(
         };
         topics.push((problem.level, topic));
     }
-    topics.sort_by_key(|(level, _)| Reverse(*level));
+    // An outage can be waited out, but a second copy of an exclusive service may damage data for as long as it runs.
+    let is_second_copy = |topic: &StatusTopic| match topic {
+        StatusTopic::Service(ServiceTopic::Single(name)) => {
+            view.services.get(name).is_some_and(|it| runs_twice(it))
+        }
+        _ => false,
+    };
+    topics.sort_by_key(|(level, topic)| Reverse((*level, is_second_copy(topic))));
     // An open recovery is the reason why nodes are lost and services wait.
     if problems.iter().any(|problem| problem.kind == ProblemKind::Recovery) {
         topics.insert(0, (Severity::Warning, StatusTopic::Host(HostTopic::Recovery)));

@@ -193,6 +193,19 @@ fn wording_the_worst_topic_leads_and_the_others_are_counted() {
 }
 
 #[test]
+fn a_second_copy_of_an_exclusive_unit_comes_before_an_outage() {
+    let mut view = build_view(scenes::stop_engine);
+    let row = scenes::edit_service(&mut view, scenes::HELLO);
+    let cause = "hello.service runs on n1";
+    let problem = Problem::of_service(&row.name, ProblemKind::StrayUnit, cause.to_owned());
+    row.problems.push(problem.with_level(Severity::Critical));
+    row.verdict.level = Severity::Critical;
+    cause.clone_into(&mut row.verdict.sentence);
+    let [_, happened, ..] = read_lines(&view, NARROWEST_LINE, 0);
+    assert!(happened.contains(cause), "{happened}");
+}
+
+#[test]
 fn a_rollback_that_has_succeeded_is_a_warning_for_an_hour() {
     let mut view = build_view(scenes::roll_back);
     let level = |view: &ClusterView| Situation::of(view).word_lines(view, None, 0, &ShellVoice).level;

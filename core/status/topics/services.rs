@@ -40,6 +40,11 @@ pub(crate) fn lacks_primary(service: &ServiceView) -> bool {
             .is_some_and(|it| it.instance.is_none() && (it.term > 0 || !service.nodes.is_empty()))
 }
 
+pub(crate) fn runs_twice(service: &ServiceView) -> bool {
+    service.replicas.healthy > 0
+        && service.problems.iter().any(|problem| problem.kind == ProblemKind::StrayUnit)
+}
+
 impl ServiceTopic {
     /// Returns `None` if the view lacks the subject.
     pub fn word(&self, narrator: &Narrator<'_>) -> Option<StatusLines> {
@@ -248,9 +253,7 @@ pub(crate) fn word_failure(instance: &InstanceView) -> FittedText {
 
 fn word_service(narrator: &Narrator<'_>, service: &ServiceView) -> StatusLines {
     let name = &service.name;
-    let runs_twice = service.replicas.healthy > 0
-        && service.problems.iter().any(|problem| problem.kind == ProblemKind::StrayUnit);
-    let is_down = service.verdict.level == Severity::Critical && !runs_twice;
+    let is_down = service.verdict.level == Severity::Critical && !runs_twice(service);
     let state = if is_down { "DOWN" } else { "DEGRADED" };
     let data = || narrator.view.data_of(name);
     let find_problem = |kind: ProblemKind| service.problems.iter().find(|problem| problem.kind == kind);
