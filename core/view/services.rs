@@ -479,9 +479,9 @@ fn list_stuck_moves(
 fn describe_image(ServiceRecord { spec, version, .. }: &ServiceRecord) -> Option<String> {
     let image = quorate_model::image::WantedImage::of_service(spec)?;
     let pin = image.pin?;
-    let copies = if pin.is_pullable { "" } else { "; nodes copy it from one another" };
+    let copies = if pin.is_pullable { "" } else { "; a node can only get it from another that still has it" };
     Some(format!(
-        "version {version} runs the image {} that {} named at its deploy{copies}",
+        "version {version} is pinned to the image {} that {} named at its deploy{copies}",
         pin.format_short(),
         image.name
     ))
