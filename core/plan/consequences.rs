@@ -223,6 +223,12 @@ fn list_fatal_losses(state: &State, observed: &Observed, verdicts: &Verdicts) ->
     let mut forecast = observed.clone();
     let mut planner = Planner::default();
     complete_all_work(state, None, &mut forecast);
+    // Completing the work forgets which nodes have an image, so the others would seem to have no source for it.
+    for node in state.nodes.keys() {
+        if let (Some(completed), Some(actual)) = (forecast.nodes.get_mut(node), observed.nodes.get(node)) {
+            completed.report.supplies.clone_from(&actual.report.supplies);
+        }
+    }
     let staying = || state.nodes.iter().filter(|(_, record)| !record.leaving);
     if forecast.raft.voters.iter().any(|id| !staying().any(|(_, record)| record.raft_id == *id)) {
         // Other nodes replace the voters that are leaving.

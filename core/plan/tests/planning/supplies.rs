@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use quorate_model::ids::Version;
-use quorate_model::image::ImagePin;
+use quorate_model::image::{ImagePin, WantedImage};
 use quorate_model::observation::{SupplyReport, SupplyStage};
-use quorate_model::spec::{ExecutorKind, ServiceSpec};
+use quorate_model::spec::{ExecutorKind, ServiceSpec, SpecDefaults, parse_service};
 use quorate_state::command::Command;
 use quorate_state::plan_report::{StepKind, WaitCause, WaitReason};
 use quorate_state::{OperationResult, Supply};
@@ -57,6 +57,28 @@ fn migrate_db() -> Command {
 pub fn has_stopped_anything(world: &World) -> bool {
     world.state.slots.values().flat_map(|record| &record.claims).any(|claim| claim.stop.is_some())
         || world.log.iter().any(|command| matches!(command, Command::StopClaim { .. }))
+}
+
+#[test]
+fn a_preview_knows_that_a_survivor_can_provide_a_local_image() {
+    let mut world = World::of_this_release(&["n1", "n2", "n3"]);
+    for name in ["n1", "n2", "n3"] {
+        world.executor(name, ExecutorKind::Docker, None);
+    }
+    let pin = ImagePin { digest: None, id: Some("sha256:1".to_owned()), is_pullable: false };
+    let mut spec = parse_service(&describe_container("web", "web:1", ""), &SpecDefaults::default()).unwrap();
+    spec.image_pin = Some(Arc::new(pin));
+    let key = Supply::HeldImage(WantedImage::of_service(&spec).unwrap()).key();
+    world.ask(Command::Deploy { spec: Arc::new(spec) });
+    world.settle();
+    let others = Vec::from_iter(["n1", "n2", "n3"].into_iter().filter(|name| world.at("web/0") != *name));
+    let tried_at = world.state.revision;
+    for (holder, target) in [(others[0], others[1]), (others[1], others[0])] {
+        set_reports(&mut world, holder, vec![SupplyReport { key, tried_at, stage: SupplyStage::Ready }]);
+        set_reports(&mut world, target, vec![SupplyReport { key, tried_at, stage: SupplyStage::Absent }]);
+        let shown = super::what_if::preview(&world, &Command::Cordon { node: node(holder), on: true });
+        assert_eq!(shown.tolerance, None);
+    }
 }
 
 #[test]
