@@ -28,8 +28,9 @@ pub(super) struct EngineStatus {
     /// Since when each container has lacked the process that its engine names.
     pub(super) dead_since: BTreeMap<RunId, Instant>,
     pub(super) last_listed: Option<Instant>,
-    /// True if the engine still has runs that should have been removed.
-    pub(super) has_leftovers: bool,
+    /// True if the engine had runs after the last sync. The slot of a stopped run is empty before the run is removed,
+    /// and a late removal would kill an installed unit that an operator has started since.
+    pub(super) has_runs: bool,
 }
 
 impl TrackedEngine {

@@ -305,7 +305,7 @@ pub(super) async fn sync_engine(shared: Arc<InstancesShared>, index: usize) {
 fn should_sync(shared: &InstancesShared, engine: &TrackedEngine) -> bool {
     let busy = has_instances(shared, engine);
     let status = engine.lock_status();
-    busy || status.has_leftovers || status.last_listed.is_none_or(|at| at.elapsed() >= IDLE_POLL_INTERVAL)
+    busy || status.has_runs || status.last_listed.is_none_or(|at| at.elapsed() >= IDLE_POLL_INTERVAL)
 }
 
 /// True if the engine has an instance of this node.
@@ -414,7 +414,7 @@ async fn sync_runs(
     }
     {
         let mut known = engine.lock_status();
-        known.has_leftovers = found.keys().any(|run| !held.contains_key(run));
+        known.has_runs = !found.is_empty();
         known.log_collectors.retain(|run, _| held.contains_key(run));
         known.dead_since.retain(|run, _| held.contains_key(run));
         known.asked_to_stop.retain(|run| held.contains_key(run));

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use quorate_executors::SystemdExecutor;
+use quorate_host::layout::guard_name;
 use quorate_host::ports::{Executor, InstanceLogStart};
 use quorate_model::effect::StartInstance;
 use quorate_model::observation::{ExitKind, InstanceNote, InstancePhase};
@@ -356,6 +357,11 @@ async fn a_unit_of_the_host_is_managed_unless_anything_else_could_start_it() {
     node.emptied("own").await;
     assert!(fs::metadata("/tmp/stopped").is_ok(), "its own way to stop was taken");
     assert_eq!(systemctl(&["is-active", "own.service"]), "inactive");
+    // The unit is the operator's again at once, and not only when an idle engine is next asked.
+    let marks = format!("/run/quorate/{}/units", guard_name(node.rig.layout.root()));
+    let released =
+        until("it is released", async || fs::read_dir(&marks).unwrap().next().is_none().then_some(()));
+    tokio::time::timeout(Duration::from_secs(5), released).await.unwrap();
 }
 
 #[tokio::test]
