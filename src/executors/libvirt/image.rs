@@ -2,7 +2,7 @@
 //! format. Does not call libvirt.
 
 use std::ffi::{OsStr, OsString};
-use std::io::Read;
+use std::io::{Read, Seek, SeekFrom};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -10,6 +10,7 @@ use std::process::Stdio;
 use quorate_host::beneath::{OpenFolder, file_type};
 use quorate_host::file_modes::{OWNER_FILE, restrict_mode};
 use quorate_host::layout::DISK_SUFFIX as ENDING;
+use quorate_host::ports::PrepareProgress;
 use quorate_model::ids::Token;
 use quorate_model::units::MemoryMib;
 use rustix::fs::{AtFlags, FileType, linkat};
@@ -178,19 +179,37 @@ pub(super) fn adopt_disk(folder: &Path, token: Token, disk: &Path) -> Result<(),
 
 /// The hash of an image. Reads all of it.
 pub(super) async fn hash_image(image: &str) -> Result<String, String> {
+    hash_with_progress(image, &|_| {}).await
+}
+
+pub(super) async fn hash_with_progress(
+    image: &str,
+    report_progress: PrepareProgress<'_>,
+) -> Result<String, String> {
     let path = image.to_owned();
+    let (sender, mut percent) = tokio::sync::watch::channel(0_u64);
     let read = move || -> std::io::Result<String> {
         let mut file = std::fs::File::open(&path)?;
         let mut piece = vec![0; 1 << 20];
         let mut digest = Xxh3::new();
+        // The metadata of a block device have no length.
+        let total = file.seek(SeekFrom::End(0))?.max(1);
+        file.rewind()?;
         loop {
             match file.read(&mut piece)? {
                 0 => return Ok(format!("{:032x}", digest.digest128())),
                 count => digest.update(&piece[..count]),
             }
+            let reached = file.stream_position()? * 10 / total * 10;
+            sender.send_if_modified(|shown| std::mem::replace(shown, reached) != reached);
         }
     };
-    let read = tokio::task::spawn_blocking(read).await.map_err(|error| error.to_string())?;
+    let reading = tokio::task::spawn_blocking(read);
+    while percent.changed().await.is_ok() {
+        let reached = *percent.borrow_and_update();
+        report_progress(format!("reading {image} for its checksum: {reached}%"));
+    }
+    let read = reading.await.map_err(|error| error.to_string())?;
     read.map_err(|error| format!("spec.vm_image: {image} cannot be read: {error}"))
 }
 
@@ -240,6 +259,17 @@ mod tests {
         assert_eq!(adopt_and_read(1).unwrap(), "written");
         std::fs::remove_file(&came).unwrap();
         assert_eq!([adopt_and_read(2).ok(), adopt_and_read(2).ok()], [expected.clone(), expected]);
+    }
+
+    #[tokio::test]
+    async fn reading_an_image_reports_its_progress() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(file.path(), "disk").unwrap();
+        let lines = std::sync::Mutex::new(Vec::new());
+        let report = |line: String| lines.lock().unwrap().push(line);
+        let hash = hash_with_progress(file.path().to_str().unwrap(), &report).await.unwrap();
+        assert_eq!(hash, format!("{:032x}", xxhash_rust::xxh3::xxh3_128(b"disk")));
+        assert!(lines.lock().unwrap()[0].ends_with("100%"));
     }
 
     #[tokio::test]

@@ -116,8 +116,7 @@ impl<'a> KeptDisk<'a> {
                 self.path.join(DISK_FILE).display(),
                 self.slot
             );
-            report_progress(format!("making its disk from {image}"));
-            record.origin = Some(self.create_disk(image).await?);
+            record.origin = Some(self.create_disk(image, report_progress).await?);
         }
         self.write_record(&serde_json::to_vec(&record)?)?;
         self.folder.remove_all(OVERLAY_FILE)?;
@@ -130,10 +129,16 @@ impl<'a> KeptDisk<'a> {
         Ok(())
     }
 
-    async fn create_disk(&self, image: &str) -> anyhow::Result<ImageOrigin> {
+    async fn create_disk(
+        &self,
+        image: &str,
+        report_progress: PrepareProgress<'_>,
+    ) -> anyhow::Result<ImageOrigin> {
+        report_progress(format!("reading {image} for its checksum"));
         let mut format = image::read_format(image).await.map_err(anyhow::Error::msg)?;
         let stamp = read_stamp(image)?;
-        let hash = image::hash_image(image).await.map_err(anyhow::Error::msg)?;
+        let hash = image::hash_with_progress(image, report_progress).await.map_err(anyhow::Error::msg)?;
+        report_progress(format!("making its disk from {image}"));
         let mut source = PathBuf::from(image);
         if let Some(overlay) = self.open_file(OVERLAY_FILE)? {
             // Another emulator of the same account could change the header between the check and the conversion.
