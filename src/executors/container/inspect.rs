@@ -7,7 +7,7 @@ use std::path::Path;
 use quorate_host::ports::{EngineRun, EngineRunExit, EngineRunStage, RunId};
 use quorate_host::system::{ProcessStat, is_process_alive};
 use quorate_model::observation::Health;
-use quorate_model::spec::parse_signal;
+use quorate_model::spec::{ContainerEngine, parse_signal};
 use serde::Deserialize;
 use tokio::sync::watch;
 
@@ -16,11 +16,14 @@ use crate::container::image_check::{EarlyProbes, ImageCheck};
 use crate::container::labels::{
     FILLER_LABEL, MEMORY_KILLS_LABEL, OWN_CHECK_LABEL, UNENFORCED_LABEL, filter_by_owner, parse_run_labels,
 };
+use crate::container::oci_runtime::OciRuntime;
 use crate::container::raw_api::{RawApiError, escape_query};
 use crate::container::usage::{CpuReading, fill_usage};
 use crate::container::{errors, raw_api};
 
 const MAX_LIST_RETRIES: usize = 5;
+const LOST_MONITOR_NOTE: &str =
+    "logging, because Podman's conmon for this container has died; restart the instance";
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
@@ -271,6 +274,12 @@ pub(super) async fn list_runs(
     cache.containers = still_cached;
     cache.early_probes.retain(|run, _| runs.iter().any(|item| item.run == *run && is_undecided(item)));
     for item in &mut runs {
+        if engine.engine == ContainerEngine::Podman
+            && let EngineRunStage::Running(pid) = item.stage
+            && OciRuntime::has_lost_monitor(pid)
+        {
+            item.unenforced.push(LOST_MONITOR_NOTE.to_owned());
+        }
         if let Some(verdict) = cache.early_probes.get(&item.run).and_then(EarlyProbes::verdict) {
             item.health = Some(verdict);
         }

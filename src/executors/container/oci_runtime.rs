@@ -43,6 +43,13 @@ impl OciRuntime {
         Some(Self { account: rootless.filter(|owner| owner.uid != own_uid), ..found })
     }
 
+    /// True if the process was orphaned: its parent can be examined, and is no monitor.
+    pub(super) fn has_lost_monitor(main: u32) -> bool {
+        let Some(stat) = ProcessStat::read(main) else { return false };
+        read_proc_strings(stat.parent, "cmdline")
+            .is_some_and(|args| Self::parse_monitor_args(args, stat.parent).is_none())
+    }
+
     fn parse_monitor_args(args: Vec<OsString>, monitor_pid: u32) -> Option<Self> {
         let mut found = Self { monitor_pid, ..Self::default() };
         let mut args = args.into_iter().skip(1);

@@ -33,8 +33,11 @@ pub async fn one_that_dies_with_its_monitor_is_dead(kind: Kind) {
     let pid = bed.running("web").await;
     let monitor = ProcessStat::read(pid).unwrap().parent;
     assert_eq!(std::fs::read_to_string(format!("/proc/{monitor}/comm")).unwrap(), "conmon\n");
+    let is_noted = || bed.instance("web").is_some_and(|it| format!("{:?}", it.notes).contains("conmon"));
+    assert!(!is_noted());
     signal_process(monitor, Signal::KILL);
     until_so("the monitor is gone", || !alive(monitor)).await;
+    until_so("the loss of its output is noted", is_noted).await;
     signal_process(pid, Signal::KILL);
     assert_ne!(bed.exited("web").await.kind, ExitKind::Completed);
     bed.nothing_left().await;
