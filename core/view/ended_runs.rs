@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use quorate_model::event_kinds::DeployCause;
 use quorate_model::ids::SlotId;
 use quorate_model::observation::{ExitKind, ExitReason, InstanceReport, RunEnd};
 use quorate_model::units::Millis;
@@ -134,11 +135,18 @@ pub(super) fn steps_after_failed_rollout(service: &ServiceRecord) -> [NextStepVi
         when_ms: None,
         condition: Some(condition),
     };
+    // After a rollback, another one is accepted only with a version.
+    let to = match &service.versions[..] {
+        [newest, replaced, ..] if newest.cause == DeployCause::Rollback => {
+            format!(" --to {}", replaced.version)
+        }
+        _ => String::new(),
+    };
     [
         step(
             "the instances of this version are replaced",
             format!(
-                "you roll back: quorate rollback {}; or deploy a corrected file: quorate deploy -f FILE",
+                "you roll back: quorate rollback {}{to}; or deploy a corrected file: quorate deploy -f FILE",
                 service.spec.name
             ),
         ),

@@ -81,3 +81,15 @@ fn instances_that_one_lease_ended_are_one_change() {
     let subjects: Vec<&str> = view.changes.iter().take(3).map(|change| change.subject.as_str()).collect();
     assert_eq!(subjects, ["node n2", "web/1", "web/0"]);
 }
+
+#[test]
+fn the_way_back_from_a_failed_rollback_names_its_version() {
+    let mut s = Scene::new(&["n1"]);
+    s.state.level = quorate_model::level::FeatureLevel::NEWEST;
+    let service = slot("web/0").service;
+    s.deploy("web", "");
+    s.deploy("web", "resources: {cpu: 3}");
+    s.ok(Command::RollBack { service: service.clone(), to: None });
+    let [back, _] = crate::ended_runs::steps_after_failed_rollout(s.state.services.get(&service).unwrap());
+    assert!(back.condition.unwrap().contains("quorate rollback web --to 2;"));
+}
