@@ -28,6 +28,7 @@ await_uploads() {
   await check
   await has_rows $((rows + $1))
 }
+has_copy_since() { quorate -o json state blog | site on 1 jq -e ".items[0].standbys[0].taken_at > $1" >/dev/null; }
 
 case ${1:-} in
   prepare)
@@ -55,6 +56,8 @@ case ${1:-} in
     # This is refused if no data were replaced.
     quorate state blog --keep || true
     # The standby has a copy that was made under uploads. The next death finds it at a drawn age.
+    await has_rows 1
+    [ "${2:-1}" != 1 ] || await has_copy_since "$(date +%s%3N)"
     RANDOM=$((${QUORATE_SEED:-0} + ${2:-0}))
     await_uploads $((3 + RANDOM % 12))
     ;;
