@@ -237,7 +237,7 @@ impl TableModel {
     }
 
     fn may_fold(&self, service: &ServiceView) -> bool {
-        (self.has_groups() && service.group.is_some()) || rows::services::is_helper(service)
+        (self.has_groups() && service.group.is_some()) || service.is_helper()
     }
 
     fn has_groups(&self) -> bool {
@@ -267,7 +267,7 @@ impl TableModel {
             TableId::Board => MAX_UNFOLDED,
             _ => usize::MAX,
         };
-        let is_few = view.services.values().filter(|it| !rows::services::is_helper(it)).count() <= most_open;
+        let is_few = view.services.values().filter(|it| !it.is_helper()).count() <= most_open;
         let is_pinned = |service: &ServiceView| {
             self.urgent.contains(&service.name)
                 || self.marked.contains(service.name.as_str())

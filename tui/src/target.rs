@@ -15,7 +15,6 @@ use crate::commands::{Confirmation, UiCommand};
 use crate::location::{Pane, ScreenId};
 use crate::popup_state::Popup;
 use crate::rows::instances::{is_placed, service_instances};
-use crate::rows::services::is_helper;
 use crate::rows::{RowSubject, TableRow};
 use crate::spec_changes::earlier_versions;
 use crate::table_model::TableId;
@@ -226,7 +225,9 @@ impl App {
         };
         match cmd {
             _ if self.explain_denial(cmd).is_some() => false,
-            UiCommand::Scale | UiCommand::Shell if self.service_under(subject).is_some_and(is_helper) => {
+            UiCommand::Scale | UiCommand::Shell
+                if self.service_under(subject).is_some_and(ServiceView::is_helper) =>
+            {
                 false
             }
             UiCommand::Rollback => {

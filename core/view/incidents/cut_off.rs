@@ -7,7 +7,6 @@ use quorate_model::ids::ServiceName;
 use quorate_model::units::{Millis, WallMs};
 use serde::{Deserialize, Serialize};
 
-use super::own_names::is_added;
 use super::serving::{is_serving, list_instances};
 use super::spans::TimeSpan;
 use crate::model::{ClusterView, InstanceState, InstanceView};
@@ -55,7 +54,7 @@ impl CutOffRecord {
         let own = view
             .services
             .values()
-            .filter(|it| it.nodes.contains(&view.me) && it.primary.is_none() && !is_added(it));
+            .filter(|it| it.nodes.contains(&view.me) && it.primary.is_none() && !it.is_helper());
         for service in own.take(MAX_ENTRIES) {
             // On its return, a node reads that it was lost before it rejoins.
             let goes_on = |it: &InstanceView| {

@@ -8,10 +8,6 @@ use crate::model::{ClusterView, ServiceView};
 
 const MAX_TEXT_BYTES: usize = 300;
 
-pub(super) fn is_added(service: &ServiceView) -> bool {
-    service.spec.stack.is_some() || service.spec.origin.address_of.is_some()
-}
-
 /// Lists the operator's services that suffer from this one's trouble.
 pub(super) fn list_represented<'a>(view: &'a ClusterView, service: &'a ServiceView) -> Vec<&'a ServiceView> {
     let service = service
@@ -29,7 +25,7 @@ pub(super) fn list_represented<'a>(view: &'a ClusterView, service: &'a ServiceVi
 
 /// `shop` for `shop.stack`, and `db` for `db.address`.
 pub(super) fn find_own_name(view: &ClusterView, name: &ServiceName) -> ServiceName {
-    let added = view.services.get(name).filter(|service| is_added(service));
+    let added = view.services.get(name).filter(|service| service.is_helper());
     let own =
         added.and_then(|it| it.spec.origin.address_of.clone().or_else(|| name.stack_name().parse().ok()));
     own.unwrap_or_else(|| name.clone())
@@ -40,7 +36,7 @@ pub(super) fn word_for_record(view: &ClusterView, text: &str) -> String {
     let is_separator = |c: char| " ,:;()".contains(c);
     let rename = |word: &str| {
         let name: ServiceName = word.strip_suffix("/0").unwrap_or(word).parse().ok()?;
-        let service = view.services.get(&name).filter(|service| is_added(service))?;
+        let service = view.services.get(&name).filter(|service| service.is_helper())?;
         let of_address =
             service.spec.origin.address_of.as_ref().map(|owner| format!("the address of {owner}"));
         Some(of_address.unwrap_or_else(|| name.stack_name().to_owned()))

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use super::consequences::{LostWrites, RecordedChange, list_changes, list_losses};
 use super::cut_off::CutOffRecord;
 use super::episode::{Episode, begin_episode, begin_service_episode};
-use super::own_names::{is_added, list_represented, word_for_record};
+use super::own_names::{list_represented, word_for_record};
 use super::serving::{
     find_client_obstacle, find_own_unchecked, find_service, is_down, is_only_process_gone, is_serving,
     list_instances, measure_failed_checks,
@@ -175,7 +175,7 @@ impl TroubleRecord {
 
     fn has_run(&self, service: &ServiceView) -> bool {
         self.services.contains_key(&service.name)
-            || (self.services.len() == MAX_SERVICES && !is_added(service))
+            || (self.services.len() == MAX_SERVICES && !service.is_helper())
     }
 
     fn follow_lapses(&mut self, view: &ClusterView) {
@@ -374,8 +374,9 @@ impl TroubleRecord {
         let has_started = |row: &ServiceView| {
             (row.replicas.healthy > 0 && !is_down(view, row)) || (is_old(row) && self.observed.is_empty())
         };
-        let has_run =
-            |row: &ServiceView| !is_added(row) && (self.services.contains_key(&row.name) || has_started(row));
+        let has_run = |row: &ServiceView| {
+            !row.is_helper() && (self.services.contains_key(&row.name) || has_started(row))
+        };
         let names =
             || view.services.values().filter(|row| has_run(row)).map(|row| &row.name).take(MAX_SERVICES);
         if self.services.keys().eq(names()) {

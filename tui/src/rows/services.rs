@@ -37,14 +37,9 @@ pub(crate) fn alert_level(s: &ServiceView) -> Severity {
     s.verdict.level
 }
 
-/// True for a service that the cluster runs for another one: the owner of a stack, or the holder of an address.
-pub(crate) fn is_helper(s: &ServiceView) -> bool {
-    s.spec.stack.is_some() || s.spec.origin.address_of.is_some()
-}
-
 /// Without a quorum every service is unknown, which is no trouble of the helper's own.
 pub(crate) fn is_quiet_helper(s: &ServiceView) -> bool {
-    is_helper(s) && (alert_level(s) < Severity::Warning || s.verdict.word == VerdictWord::Unknown)
+    s.is_helper() && (alert_level(s) < Severity::Warning || s.verdict.word == VerdictWord::Unknown)
 }
 
 /// Sorts by severity, then by priority. Planned work does not reorder rows.
