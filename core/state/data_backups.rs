@@ -3,10 +3,10 @@
 use quorate_model::data::{DataSource, UNMARKED};
 use quorate_model::data_backup::{DataBackup, WantedBackup};
 use quorate_model::ids::{SlotId, Token};
-use quorate_model::spec::DataBackupPolicy;
+use quorate_model::spec::{DataBackupPolicy, ServiceSpec};
 use quorate_model::units::WallMs;
 
-use crate::{RestoreRequest, SlotBackups, State};
+use crate::{Rejection, RestoreRequest, SlotBackups, State, slot_range};
 
 /// Why a node has to read a slot's repository before it prepares the folder.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -97,6 +97,60 @@ impl State {
             Some(home) if home.generation == UNMARKED => Some(BackupNeed::ExistingData),
             Some(_) => None,
         }
+    }
+
+    /// Refuses to remove `state.backup`, or its key `from`, from under a first start, which would then begin empty.
+    /// It is asked before a deploy is proposed, because stored logs have such deploys.
+    pub fn check_awaited_restore(&self, spec: &ServiceSpec) -> Result<(), Rejection> {
+        let first = spec.name.first_slot();
+        let Some(old) = self.backup_policy(&first) else { return Ok(()) };
+        let name = spec.name.stack_name();
+        let because = match (&old.from, &spec.state.backup) {
+            (Some(source), new) if new.as_ref().is_none_or(|policy| policy.from.is_none()) => {
+                format!(
+                    "{name} still waits for the backup of {source}, and could start empty without backup.from"
+                )
+            }
+            // A conversion takes its data from the folders of the stack's services.
+            (None, None) if self.find_conversion_node(&first).is_none() => {
+                format!(
+                    "{name} may still get its data from a backup, and would start empty without the key backup"
+                )
+            }
+            _ => return Ok(()),
+        };
+        let mut slots = self.data.range(slot_range(&spec.name));
+        let command = match slots.find(|(_, data)| data.home.is_none() && data.choice.is_none()) {
+            Some((slot, _)) => format!("state {slot} --empty"),
+            // No data can be chosen for an instance that has never had a node.
+            None if old.from.is_some() && !self.data.contains_key(&first) => format!("delete {}", spec.name),
+            None => return Ok(()),
+        };
+        let remedy = format!("keep that key until it has its data, or first run `quorate {command}`");
+        Err(Rejection::Refused { because, remedy })
+    }
+
+    /// Decides whether a first start that has found no backup in the slot's repository may begin with an empty folder.
+    pub fn check_empty_first_start(&self, slot: &SlotId) -> Result<(), Rejection> {
+        let Some(policy) = self.backup_policy(slot) else { return Ok(()) };
+        let repository = policy.repository_of(slot);
+        let because = match self.data_backups.get(slot).filter(|record| !record.repository.is_empty()) {
+            // Only the operator knows which of the two names is the mistyped one.
+            Some(record) if record.repository != repository => {
+                format!(
+                    "{repository} has no backup, but its earlier repository {} may have one",
+                    record.repository
+                )
+            }
+            Some(record) if record.restored.is_some() => {
+                format!("{repository} no longer has the backup that was being restored")
+            }
+            // A drill with a mistyped repository must not seem to have worked.
+            _ if policy.read_only => format!("{repository} has no backup to read"),
+            _ => return Ok(()),
+        };
+        let remedy = format!("to start anyway, run `quorate state {slot} --empty`");
+        Err(Rejection::Refused { because, remedy })
     }
 
     /// The backup that this generation begins with, if its node has reported one.

@@ -86,7 +86,7 @@ impl State {
     }
 
     /// The node with the folders that this stack has yet to gather.
-    pub fn find_conversion_node(&self, slot: &SlotId) -> Option<&NodeId> {
+    pub(crate) fn find_conversion_node(&self, slot: &SlotId) -> Option<&NodeId> {
         let stack = self.stacks.get(&slot.service).filter(|stack| stack.is_converting)?;
         stack.former_folders.first().map(|folder| &folder.home.node)
     }

@@ -14,7 +14,7 @@ use quorate_model::spec::{ServiceSpec, diff_services};
 use quorate_proto::error::{ApiError, ErrorCode};
 use quorate_proto::{DeployedService, FieldChange, WriteOptions, WriteResponse};
 use quorate_state::command::{Command, ExistingData};
-use quorate_state::{Reply, State, VersionRecord, codec, slot_range};
+use quorate_state::{Reply, State, VersionRecord, codec};
 
 use crate::lookup::not_found_error;
 use crate::ports::NodeApi;
@@ -50,7 +50,9 @@ pub(super) fn read_services(
         .check_job_triggers(&specs, quorate_host::system::wall_now())
         .map_err(|why| ApiError::usage(why, ""))?;
     for spec in &mut specs {
-        check_awaited_restore(state, spec)?;
+        state
+            .check_awaited_restore(spec)
+            .map_err(|rejection| write::rejection_error(&rejection, state.revision))?;
         spec.assets = state
             .pin_assets(&spec.name, &spec.assets)
             .map_err(|rejection| write::rejection_error(&rejection, state.revision))?;
@@ -82,36 +84,6 @@ pub(super) fn read_services(
         spec.image_pin = None;
     }
     Ok(specs.into_iter().map(Arc::new).collect())
-}
-
-/// Refuses to remove `state.backup`, or its key `from`, from under a first start, which would then begin empty.
-fn check_awaited_restore(state: &State, spec: &ServiceSpec) -> Result<(), ApiError> {
-    let first = spec.name.first_slot();
-    let Some(old) = state.backup_policy(&first) else { return Ok(()) };
-    let name = spec.name.stack_name();
-    let reason = match (&old.from, &spec.state.backup) {
-        (Some(source), new) if new.as_ref().is_none_or(|policy| policy.from.is_none()) => {
-            format!(
-                "{name} still waits for the backup of {source}, and could start empty without backup.from"
-            )
-        }
-        // A conversion takes its data from the folders of the stack's services.
-        (None, None) if state.find_conversion_node(&first).is_none() => {
-            format!(
-                "{name} may still get its data from a backup, and would start empty without the key backup"
-            )
-        }
-        _ => return Ok(()),
-    };
-    let mut slots = state.data.range(slot_range(&spec.name));
-    let command = match slots.find(|(_, data)| data.home.is_none() && data.choice.is_none()) {
-        Some((slot, _)) => format!("state {slot} --empty"),
-        // No data can be chosen for an instance that has never had a node.
-        None if old.from.is_some() && !state.data.contains_key(&first) => format!("delete {}", spec.name),
-        None => return Ok(()),
-    };
-    let remedy = format!("keep that key until it has its data, or first run `quorate {command}`");
-    Err(ApiError::rejected_because(reason, remedy))
 }
 
 /// Refuses an address that another machine has, because one typing mistake would take over a router. An address that a node
@@ -481,61 +453,5 @@ fn added_service(spec: &ServiceSpec) -> FieldChange {
             }
         },
         by_hand: false,
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use quorate_model::ids::{Token, Version};
-    use quorate_model::spec::{SpecDefaults, parse_service};
-    use quorate_state::{DataChoice, ServiceRecord, SlotData};
-
-    use super::*;
-
-    fn with(keys: &str) -> ServiceSpec {
-        let text = format!("{{name: db, spec: {{command: [a]}}, state: {{dir: data, {keys}}}}}");
-        parse_service(&text, &SpecDefaults::default()).unwrap()
-    }
-
-    fn deployed(keys: &str) -> State {
-        let record = ServiceRecord {
-            spec: Arc::new(with(keys)),
-            version: Version(1),
-            exclusive: true,
-            exclusive_since: Revision(0),
-            stopped: false,
-            deleting: false,
-            versions: Vec::new(),
-            changed: Revision(0),
-        };
-        let mut state = State::default();
-        state.services.insert(record.spec.name.clone(), record);
-        state
-    }
-
-    #[test]
-    fn the_source_of_an_awaited_restore_stays_until_other_data_are_chosen() {
-        let own = with("backup: /b");
-        let mut state = deployed("backup: {repository: /b, from: live}");
-        assert!(check_awaited_restore(&state, &own).is_err());
-        assert!(check_awaited_restore(&state, &with("backup: {repository: /b, from: other}")).is_ok());
-
-        let choice = DataChoice { copy: None, token: Token::default(), by: "ann".to_owned() };
-        state.data.insert(own.name.first_slot(), SlotData { choice: Some(choice), ..SlotData::default() });
-        assert!(check_awaited_restore(&state, &own).is_ok());
-    }
-
-    #[test]
-    fn the_key_backup_stays_while_any_instance_awaits_its_first_data() {
-        let without = with("max_loss: 0s");
-        let mut state = deployed("backup: /b");
-        state.data.insert("db/1".parse().unwrap(), SlotData::default());
-        let refusal = check_awaited_restore(&state, &without).unwrap_err();
-        assert!(refusal.remedy.contains("quorate state db/1 --empty"));
-        assert!(check_awaited_restore(&state, &with("backup: /corrected")).is_ok());
-
-        let choice = DataChoice { copy: None, token: Token::default(), by: "ann".to_owned() };
-        state.data.insert("db/1".parse().unwrap(), SlotData { choice: Some(choice), ..SlotData::default() });
-        assert!(check_awaited_restore(&state, &without).is_ok());
     }
 }

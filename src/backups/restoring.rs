@@ -176,12 +176,7 @@ fn download(node: &dyn BackupNode, order: &PrepareData, folder: &Path) -> anyhow
     let wanted = if let DataSource::Backup(wanted) = order.source { Some(wanted) } else { None };
     let chosen = choose_backups(&state, slot, wanted, &restic, catalog)?;
     let Some(ChosenBackup { entry, .. }) = chosen.first() else {
-        // A drill with a mistyped repository must not seem to have worked.
-        ensure!(
-            !policy.read_only,
-            "{} has no backup to read; to start anyway, run `quorate state {slot} --empty`",
-            restic.repository
-        );
+        state.check_empty_first_start(slot).map_err(anyhow::Error::msg)?;
         return Ok(false);
     };
     check_volumes(&state, slot, wanted.is_some(), &chosen)?;

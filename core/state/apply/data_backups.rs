@@ -3,12 +3,13 @@
 use quorate_model::data_backup::{BackupId, BackupNews, WantedBackup};
 use quorate_model::ids::{SlotId, Token};
 use quorate_model::job::format_utc;
+use quorate_model::level::FeatureLevel;
 use quorate_model::spec::{DataBackupPolicy, ServiceSpec};
 use quorate_model::units::WallMs;
 
 use super::{CommandResult, EntryApplier, refused};
 use crate::event::{Event, Severity};
-use crate::{Rejection, Reply, RestoreRequest, SlotBackups};
+use crate::{BackupNeed, Rejection, Reply, RestoreRequest, SlotBackups, slot_range};
 
 impl EntryApplier<'_> {
     /// Refuses a service whose backups could never be made, because their secret is missing.
@@ -27,6 +28,34 @@ impl EntryApplier<'_> {
                 "write RESTIC_PASSWORD=... into a file, and run: quorate config put {name} -f FILE --secret"
             ),
         ))
+    }
+
+    /// Has each first start whose repository changes begin again, and remembers the repository that it was waiting for.
+    /// Must be called before the new spec is stored.
+    pub(super) fn redirect_first_starts(&mut self, new: &ServiceSpec) {
+        let Some(policy) = &new.state.backup else { return };
+        if self.state.level < FeatureLevel::PATIENCE {
+            return;
+        }
+        let awaiting = self.state.data.range(slot_range(&new.name)).filter(|(_, data)| data.home.is_none());
+        let slots: Vec<SlotId> = awaiting.map(|(slot, _)| slot.clone()).collect();
+        for slot in slots {
+            let earlier = self.state.backup_policy(&slot).map(|old| old.repository_of(&slot));
+            let Some(repository) = earlier.filter(|earlier| *earlier != policy.repository_of(&slot)) else {
+                continue;
+            };
+            // The node may have found nothing in the earlier repository, and be about to report an empty folder.
+            let need = self
+                .pending_data(&slot)
+                .and_then(|pending| self.state.find_backup_need(&slot, pending.generation));
+            if need == Some(BackupNeed::FirstStart) {
+                self.set_pending_data(&slot, None);
+            }
+            let record = self.state.data_backups.get(&slot).cloned().unwrap_or_default();
+            if record.repository.is_empty() {
+                self.state.data_backups.insert(slot, SlotBackups { repository, since: self.at, ..record });
+            }
+        }
     }
 
     pub(super) fn require_backups(&self, slot: &SlotId) -> Result<&DataBackupPolicy, Rejection> {

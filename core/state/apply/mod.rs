@@ -15,6 +15,8 @@ mod data_backups;
 mod data_moves;
 mod delegation;
 mod existing_data;
+#[cfg(test)]
+mod first_restore_tests;
 mod group_jobs;
 mod groups;
 mod holds;

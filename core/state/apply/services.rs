@@ -222,6 +222,7 @@ impl EntryApplier<'_> {
         } else if old.is_some_and(|old| old.version != version) {
             self.reset_job_progress(&record, cause);
         }
+        self.redirect_first_starts(&record.spec);
         record.versions.insert(0, self.new_version_record(version, &record.spec, cause));
         record.changed = self.state.revision;
         trim_versions(self.state, &name, &mut record);
