@@ -1,6 +1,7 @@
 //! Names the suspects in an answer to `why`: the last exits of a service, and the largest users of a full disk or a busy
 //! node. They take a walk over other rows, so they are found when somebody asks, and not for each view.
 
+use std::cell::LazyCell;
 use std::cmp::Reverse;
 
 use quorate_model::disk::DiskCondition;
@@ -22,9 +23,9 @@ const BUSY_PERCENT: u64 = 85;
 /// Describes the last failures of these slots, newest first, whichever nodes they were on.
 pub(super) fn list_last_exits(view: &ClusterView, is_own: impl Fn(&SlotId) -> bool) -> Vec<String> {
     let exits = view.events.iter().rev().filter(|event| {
-        matches!(&event.subject, EventSubject::Slot(slot) if is_own(slot))
+        event.level >= Severity::Warning
+            && matches!(&event.subject, EventSubject::Slot(slot) if is_own(slot))
             && event.kind() == EventKind::RunEnded
-            && event.level >= Severity::Warning
             && view.at.duration_since(event.at) < EXITS_WITHIN
     });
     exits.take(MAX_NAMED).map(|event| format!("at {}, {}", format_clock(event.at), event.text)).collect()
@@ -40,7 +41,8 @@ pub(super) fn list_largest_users(view: &ClusterView, node: &NodeView) -> Vec<Str
         .instances
         .values()
         .filter(|it| it.node.as_ref() == Some(&node.name) && it.state == InstanceState::Running);
-    let rows: Vec<_> = rows.collect();
+    // The cockpit asks in each frame, and only a strained node needs this walk.
+    let rows = LazyCell::new(|| rows.collect::<Vec<_>>());
     let has_problem = |kind: ProblemKind| node.problems.iter().any(|problem| problem.kind == kind);
     let condition = node.disk.as_ref().map(|trouble| trouble.condition);
     if condition.is_some_and(|condition| condition != DiskCondition::Slow) {

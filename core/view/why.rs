@@ -86,6 +86,12 @@ fn find_service_explanation(view: &ClusterView, name: &str) -> Option<Arc<Explan
 
 /// Describes the problems of a node or a service that the explanation in its row lacks.
 fn list_problems_outside_row(view: &ClusterView, subject: &ProblemSubject) -> Vec<String> {
+    // The cockpit asks in each frame, and the whole list takes a walk over all nodes, jobs and data.
+    let has_backups =
+        matches!(subject, ProblemSubject::Node(node) if view.cluster.backups.contains_key(node));
+    if !has_backups && view.cluster_problems.iter().all(|problem| problem.subject != *subject) {
+        return Vec::new();
+    }
     let problems = find_problems_among(view, &mut std::iter::empty());
     let is_lacking = |problem: &&Problem| match problem.kind {
         ProblemKind::Backup => true,

@@ -8,7 +8,7 @@ use quorate_paint::labels::ClusterNames;
 use quorate_state::plan_report::Question;
 use quorate_status::departures::Departures;
 use quorate_view::delta::changed_rows;
-use quorate_view::{ClusterView, NodeView, ServiceView, Severity, ShutdownView, VerdictWord};
+use quorate_view::{ClusterView, NodeState, NodeView, ServiceView, Severity, ShutdownView, VerdictWord};
 
 use crate::app::App;
 use crate::folds::MAX_UNFOLDED;
@@ -69,6 +69,7 @@ pub(crate) struct Board {
     /// The groups that were opened, the innermost last.
     pub opened: Vec<BoardColumn>,
     pub departures: Departures,
+    pub lost_non_voters: BTreeSet<NodeId>,
     /// The services that are switching their primary over.
     pub switching: BTreeSet<ServiceName>,
     /// The width for which the columns were computed; `None` after the nodes or the open group changed.
@@ -92,6 +93,11 @@ impl Board {
     pub fn follow_view(&mut self, old: Option<&ClusterView>, new: &ClusterView) {
         let changed_nodes = changed_rows(old.map(|old| &old.nodes), &new.nodes);
         for &(name, node) in &changed_nodes {
+            if node.is_some_and(|node| !node.voter && node.state >= NodeState::Lost) {
+                self.lost_non_voters.insert(name.clone());
+            } else {
+                self.lost_non_voters.remove(name);
+            }
             if old.and_then(|old| old.nodes.get(name)).map(|node| zone_of(node)) != node.map(zone_of) {
                 self.made_for = None;
             }

@@ -4,7 +4,7 @@ use quorate_model::access::Role;
 use quorate_paint::format;
 use quorate_paint::surface::split_left;
 use quorate_paint::theme::TextRole;
-use quorate_view::{ClusterKind, ClusterView, NodeState, VerdictWord};
+use quorate_view::{ClusterKind, ClusterView, VerdictWord};
 use ratatui::layout::Rect;
 use ratatui::text::{Line, Span};
 use unicode_width::UnicodeWidthStr;
@@ -122,7 +122,7 @@ pub(crate) fn draw_title(canvas: &mut Canvas<'_>, area: Rect, app: &App, view: &
     let sep = canvas.glyphs().separator;
     let count = format!("{} of {}", gauge.heard, gauge.voters);
     // The vote of a lost node may have moved to another, which leaves every dot green.
-    let lost = view.nodes.values().filter(|node| !node.voter && node.state >= NodeState::Lost).count();
+    let lost = app.board.lost_non_voters.len();
     let others = match view.nodes.len().saturating_sub(gauge.voters as usize) {
         0 => String::new(),
         _ if lost > 0 => format!(" + {lost} lost"),

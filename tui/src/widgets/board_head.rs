@@ -272,6 +272,8 @@ impl BoardHead<'_> {
         let losses = members
             .iter()
             .filter(|node| node.state < NodeState::Lost)
+            // A zone has a forecast of its own, so it matters only whether any of its nodes is left.
+            .take(if column.zone.is_some() { 1 } else { usize::MAX })
             .map(|node| (&node.name, outlook.losses.get(&node.name)));
         // For a group, show a loss that is not survived first, then an unknown one, then one that leaves data.
         let worst = losses.min_by_key(|(node, loss)| match loss {
