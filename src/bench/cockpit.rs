@@ -70,6 +70,10 @@ impl CockpitReport {
         {
             let _ = writeln!(text, "{screen:<18}{frame:>11.2}{slow_frame:>6.2}{view:>15.2}{slow_view:>6.2}");
         }
+        let slowest = self.frames.iter().max_by(|one, other| one.frame_ms[1].total_cmp(&other.frame_ms[1]));
+        if let Some(FrameFigures { screen, frame_ms: [_, slow_frame], .. }) = slowest {
+            let _ = writeln!(text, "the slowest screen: {screen}, with {slow_frame:.2} ms a frame at p99");
+        }
         let _ = writeln!(text, "the forecast of one node's death: {:.1} ms", self.forecast_ms);
         if !self.terminals.is_empty() {
             text.push_str(
