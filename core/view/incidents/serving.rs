@@ -54,9 +54,11 @@ pub(super) fn is_down(view: &ClusterView, service: &ServiceView) -> bool {
     is_wanted && (refuses_writes || lacks_address || !has_instance)
 }
 
-/// A host that refuses connections to its node's port is running and reachable.
+/// A host that refuses connections to its node's port is running and reachable. If another link to it fails in a
+/// different way, the refusal may come from a firewall in between.
 pub(super) fn is_only_process_gone(view: &ClusterView, node: &NodeId) -> bool {
-    view.links.rows.iter().any(|link| link.to == *node && !link.ok && link.fault == Some(LinkFault::Refused))
+    let mut broken = view.links.rows.iter().filter(|link| link.to == *node && !link.ok).peekable();
+    broken.peek().is_some() && broken.all(|link| link.fault == Some(LinkFault::Refused))
 }
 
 /// Returns for how long the health check had been failing, if it has just made an instance unhealthy.

@@ -338,22 +338,39 @@ fn a_new_service_that_still_lacks_a_replica_has_only_its_outage_listed() {
     assert_eq!(list_downtimes(&fold_incidents(&[record], Vec::new())), [(ProblemKind::Down, 5_000)]);
 }
 
-#[test]
-fn instances_serve_for_a_lease_after_the_death_of_their_nodes_process() {
+fn lose_host_with_faults(faults: [LinkFault; 2]) -> Vec<(ProblemKind, u64)> {
     let (mut scene, _) = serve_web();
     let mut record = TroubleRecord::default();
     watch(&mut scene, &mut record, 20);
     scene.silent("n2", 6_000);
     scene.lose("n2");
     let mut view = scene.view(None);
-    let link = serde_json::json!({
-        "from": "n1", "to": "n2", "segment": "lan", "ok": false, "fault": LinkFault::Refused,
-        "loss": 0, "misses": 9, "changes_ms": [], "age_ms": 0, "observed": true,
-    });
-    view.links.rows.push(serde_json::from_value(link).unwrap());
+    for (from, fault) in ["n1", "n3"].into_iter().zip(faults) {
+        let link = serde_json::json!({
+            "from": from, "to": "n2", "segment": "lan", "ok": false, "fault": fault,
+            "loss": 0, "misses": 9, "changes_ms": [], "age_ms": 0, "observed": true,
+        });
+        view.links.rows.push(serde_json::from_value(link).unwrap());
+    }
     record.add_view(&view);
     watch(&mut scene, &mut record, 11);
-    assert_eq!(list_downtimes(&fold_incidents(&[record], Vec::new())), [(ProblemKind::NodeLost, 10_000)]);
+    list_downtimes(&fold_incidents(&[record], Vec::new()))
+}
+
+#[test]
+fn instances_serve_for_a_lease_after_the_death_of_their_nodes_process() {
+    assert_eq!(
+        lose_host_with_faults([LinkFault::Refused, LinkFault::Refused]),
+        [(ProblemKind::NodeLost, 10_000)]
+    );
+}
+
+#[test]
+fn a_firewall_that_rejects_one_link_does_not_shorten_an_outage() {
+    assert_eq!(
+        lose_host_with_faults([LinkFault::Refused, LinkFault::Silent]),
+        [(ProblemKind::NodeLost, 16_000)]
+    );
 }
 
 #[test]
