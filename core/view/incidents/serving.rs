@@ -48,7 +48,11 @@ pub(super) fn is_down(view: &ClusterView, service: &ServiceView) -> bool {
     let is_wanted = service.replicas.wanted > 0 && !service.stopped && !service.deleting;
     let refuses_writes = service.verdict.word == VerdictWord::NoWrites
         || service.primary.as_ref().is_some_and(|primary| primary.waiting.is_some());
-    let lacks_address = service.addresses.iter().any(|address| !address.observed);
+    // An address may stay on the former primary's node until after the election, and leads to no primary there.
+    let primary_node = service.primary.as_ref().and_then(|primary| primary.node.as_ref());
+    let lacks_address = service.addresses.iter().any(|address| {
+        !address.observed || primary_node.is_some_and(|node| address.node.as_ref() != Some(node))
+    });
     let has_instance =
         service.replicas.healthy > 0 || list_instances(view, &service.name).any(|it| is_serving(service, it));
     is_wanted && (refuses_writes || lacks_address || !has_instance)

@@ -258,6 +258,41 @@ fn an_outage_ends_before_the_minimum_uptime() {
     );
 }
 
+fn serve_as_primary() -> PrimaryView {
+    PrimaryView {
+        phase: PrimaryPhase::Serving,
+        term: 1,
+        sync: 0,
+        instance: Some("web/0".to_owned()),
+        node: Some(id("n2")),
+        waiting: None,
+        switching: false,
+        resizing: false,
+        reloading: false,
+        members: Vec::new(),
+    }
+}
+
+#[test]
+fn a_database_is_down_until_its_address_has_followed_the_primary() {
+    let (scene, _) = serve_web();
+    for (holder, down_ms) in [("n2", 0), ("n3", 20_000)] {
+        let record = record_change(&scene, |view| {
+            let row = add_problem(view, "web", ProblemKind::Degraded);
+            row.primary = Some(serve_as_primary());
+            row.addresses = vec![crate::AddressView {
+                ip: "10.0.0.50".to_owned(),
+                node: Some(id(holder)),
+                observed: true,
+                held_by: row.name.address_holder().unwrap(),
+                trouble: None,
+            }];
+        });
+        let list = fold_incidents(&[record], Vec::new());
+        assert_eq!(list.availability[&slot("web/0").service].down_ms, Millis(down_ms), "{holder}");
+    }
+}
+
 #[test]
 fn failed_probes_and_a_lock_count_from_before_they_were_reported() {
     let (scene, _) = serve_web();
@@ -278,18 +313,7 @@ fn failed_probes_and_a_lock_count_from_before_they_were_reported() {
         detail: String::new(),
         problems: vec![lock],
     };
-    let primary = PrimaryView {
-        phase: PrimaryPhase::Serving,
-        term: 1,
-        sync: 0,
-        instance: Some("web/0".to_owned()),
-        node: None,
-        waiting: None,
-        switching: false,
-        resizing: false,
-        reloading: false,
-        members: vec![member],
-    };
+    let primary = PrimaryView { members: vec![member], ..serve_as_primary() };
     let locked =
         record_change(&scene, |view| add_problem(view, "web", ProblemKind::Degraded).primary = Some(primary));
     for (record, time) in [(unanswered, Millis(28_000)), (locked, Millis(35_000))] {
