@@ -351,7 +351,7 @@ impl Supervisor {
         let _ = self.runs.save(&record);
         let slot = run_id.instance.slot.clone();
         if let Some(slot) = self.slots.get_mut(&slot) {
-            slot.history.ended = None;
+            slot.history.note_started();
         }
         self.twin.note_change(&slot);
         self.twin.request_reload(boot_now());
@@ -394,6 +394,9 @@ impl Supervisor {
         self.twin.rearm_after(id);
         let how = outcome.as_ref().map_or_else(|_| "not started".to_owned(), describe_exit);
         self.log.write_line(&format!("{}: ended, {how}", run.record.start.id));
+        if outcome.is_err() {
+            slot.history.note_failed_start(run.record.start.restart);
+        }
         // After a clean stop the slot is reported as empty. Any other exit, including a stop that needed a kill, stays
         // visible until the next start or stop.
         let report_exit =

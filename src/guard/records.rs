@@ -52,6 +52,26 @@ pub struct SlotHistory {
     pub ended: Option<EndedRunRecord>,
 }
 
+impl SlotHistory {
+    /// How the run directly before the current one exited. There is no such exit after a failed start.
+    pub fn exit_of_previous_run(&self) -> Option<ExitReason> {
+        let has_start_failed = self.ended.as_ref().is_some_and(|ended| ended.outcome.is_err());
+        self.last_exit.clone().filter(|_| !has_start_failed)
+    }
+
+    pub fn note_started(&mut self) {
+        self.last_exit = self.exit_of_previous_run();
+        self.ended = None;
+    }
+
+    /// Forgets the exit of an earlier token. Beside a failed start, an exit means that this token has run here.
+    pub fn note_failed_start(&mut self, restart: u32) {
+        if restart == 0 {
+            self.last_exit = None;
+        }
+    }
+}
+
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EndedRunRecord {
     pub id: InstanceId,

@@ -20,7 +20,7 @@ impl Supervisor {
             .iter_mut()
             .filter(|(_, slot)| slot.was_accepted())
             .map(|(id, slot)| {
-                let last_exit = slot.history.last_exit.clone();
+                let last_exit = slot.history.exit_of_previous_run();
                 let instance = if let Some(run) = slot.run.as_mut() {
                     let record = &run.record;
                     let limits = record.start.spec.workload.limits();
@@ -89,7 +89,7 @@ fn report_starting(slot: &SupervisedSlot) -> Option<InstanceReport> {
         started_at: wall_now(),
         last_run_length: slot.history.last_ran,
         restarts: start.restart,
-        last_exit: slot.history.last_exit.clone(),
+        last_exit: slot.history.exit_of_previous_run(),
         ..InstanceReport::new(start.id.clone(), InstancePhase::Starting)
     })
 }

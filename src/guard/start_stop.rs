@@ -282,7 +282,7 @@ impl Supervisor {
 
     fn launch_run(&mut self, id: &SlotId, start: StartInstance) {
         let Some(slot) = self.slots.get_mut(id) else { return };
-        let previous_exit = slot.history.last_exit.clone();
+        let previous_exit = slot.history.exit_of_previous_run();
         let Some(run) = slot.run.as_mut() else { return };
         self.next_ticket += 1;
         let ticket = self.next_ticket;
@@ -328,7 +328,7 @@ impl Supervisor {
                 // A restart without a lease has to show the earlier run at each step.
                 let is_hook = run.hook_step().is_some();
                 if let Some(slot) = self.slots.get_mut(&id).filter(|_| !is_hook) {
-                    slot.history.ended = None;
+                    slot.history.note_started();
                 }
                 self.twin.note_change(&id);
                 self.log.write_line(&format!("{start}: started, pid {pid}"));
@@ -381,6 +381,7 @@ impl Supervisor {
     ) -> ExecutorError {
         self.log.write_line(&format!("{}: not started: {why}", start.id));
         let slot = self.slots.entry(id.clone()).or_default();
+        slot.history.note_failed_start(start.restart);
         slot.history.ended = Some(EndedRunRecord {
             id: start.id.clone(),
             boot: self.boot.clone(),

@@ -93,6 +93,24 @@ async fn ends_are_told_apart_and_stay_on_view() {
     assert_eq!((report.restarts, report.last_exit.unwrap().kind), (1, ExitKind::Failed));
 }
 
+#[tokio::test]
+async fn a_failed_start_does_not_inherit_the_exit_of_an_earlier_run() {
+    let rig = Rig::new().await;
+    for (name, token, restart) in [("edited", "1.7", 0), ("restarted", "1.5", 1)] {
+        rig.start(&script(name, "1.5", "exit 3")).await.unwrap();
+        rig.exited(name).await;
+        let mut missing = service(name, token, &["no-such-program-here"], json!({}), json!({}));
+        missing.restart = restart;
+        rig.start(&missing).await.unwrap_err();
+        assert_eq!(rig.instance(name).await.unwrap().has_run(), restart > 0, "{name}");
+        let mut repaired = script(name, token, "exec sleep 100");
+        repaired.restart = restart + 1;
+        rig.start(&repaired).await.unwrap();
+        rig.running(name).await;
+        assert_eq!(rig.instance(name).await.unwrap().last_exit, None, "{name}");
+    }
+}
+
 fn libc_segv() -> i32 {
     Signal::SEGV.as_raw()
 }
