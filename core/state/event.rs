@@ -93,7 +93,7 @@ pub enum Event {
     },
     NodeRejoined {
         node: NodeId,
-        /// Instances adopted without a restart.
+        /// The instances that it still had. The end of its lease may already be stopping some of them.
         adopted: u32,
     },
     NodeCordoned {
@@ -333,10 +333,10 @@ impl EventRecord {
             Event::NodeLost { node, because } => why(format!("{node} is lost"), &reword(&because.join("; "))),
             Event::NodeRejoined { node, adopted: 0 } => format!("{node} is back"),
             Event::NodeRejoined { node, adopted: 1 } => {
-                format!("{node} is back; 1 instance was adopted without a restart")
+                format!("{node} is back; 1 instance is still assigned to it")
             }
             Event::NodeRejoined { node, adopted } => {
-                format!("{node} is back; {adopted} instances were adopted without a restart")
+                format!("{node} is back; {adopted} instances are still assigned to it")
             }
             Event::NodeCordoned { node, on: true } => {
                 format!("{node} was cordoned: nothing new is placed there")
