@@ -10,7 +10,7 @@ const EVENT_PHRASES: &[(&str, &str)] = &[
     ("is healthy, and has to stay so", "is healthy, and is being monitored"),
     ("are healthy, and have to stay so", "are healthy, and are being monitored"),
     ("the machine goes on there", "the machine resumed there"),
-    ("the machine runs on while", "the machine keeps running while"),
+    ("the machine runs on while it is copied", "the machine will move with its memory, without a reboot"),
     ("the attempt proved nothing", "the attempt did not confirm that the node is off"),
     (" (lost after ", " (the limit is "),
     (" do not reach it", " cannot reach it"),
@@ -69,4 +69,18 @@ pub fn reword_rejection(text: &str) -> String {
 fn replace_phrases(text: &str, phrases: &[(&str, &str)]) -> String {
     let found = phrases.iter().filter(|(stored, _)| text.contains(stored));
     found.fold(text.to_owned(), |text, (stored, shown)| text.replace(stored, shown))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::reword_event;
+
+    /// An older QEMU pauses an emulated guest, and the step does not say whether this is one.
+    #[test]
+    fn a_live_move_does_not_promise_that_the_guest_keeps_running() {
+        assert_eq!(
+            reword_event("n2 is chosen; the machine runs on while it is copied"),
+            "n2 is chosen; the machine will move with its memory, without a reboot"
+        );
+    }
 }

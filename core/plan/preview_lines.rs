@@ -177,7 +177,7 @@ fn describe_step(kind: &OperationKind, step: &OperationStep) -> Option<ForeseenL
             Some(ForeseenLine::new(StepKind::Other, words))
         }
         (OperationKind::Migration(migration), OperationStep::Prepare { target, live }) => {
-            let how = if *live { ", and runs on meanwhile" } else { "" };
+            let how = if *live { ", without a reboot" } else { "" };
             let words = format!("moves from {} to {target}{how}", migration.source);
             Some(ForeseenLine::of_slot(StepKind::Move, &migration.slot, words))
         }
