@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
 
 use quorate_host::lock::lock;
 use quorate_host::ports::{EngineFact, Executor, RunId};
@@ -11,6 +12,8 @@ use quorate_model::spec::ExecutorKind;
 use tokio::time::Instant;
 
 use crate::log_collector::LogCollector;
+
+const POWER_BUTTON_INTERVAL: Duration = Duration::from_secs(3);
 
 pub(super) struct TrackedEngine {
     pub(super) executor: Arc<dyn Executor>,
@@ -24,7 +27,8 @@ pub(super) struct EngineStatus {
     /// The version that the engine reported last, even if it does not answer now.
     pub(super) last_version: String,
     pub(super) log_collectors: BTreeMap<RunId, LogCollector>,
-    pub(super) asked_to_stop: Vec<RunId>,
+    /// When each run was last asked to stop.
+    pub(super) asked_to_stop: BTreeMap<RunId, Instant>,
     /// Since when each container has lacked the process that its engine names.
     pub(super) dead_since: BTreeMap<RunId, Instant>,
     pub(super) last_listed: Option<Instant>,
@@ -76,8 +80,32 @@ impl TrackedEngine {
         ExecutorFact { kind: self.kind(), version, capabilities, live_migration_host, unavailable }
     }
 
+    /// True if a stopping run has to be asked to stop now.
+    pub(super) fn should_ask_to_stop(&self, run: &RunId) -> bool {
+        let since_request = self.lock_status().asked_to_stop.get(run).map(Instant::elapsed);
+        is_stop_request_due(self.kind(), since_request)
+    }
+
     /// Stops all log collectors, because their output will no longer be read.
     pub(super) fn stop_log_collectors(&self) {
         self.lock_status().log_collectors.clear();
+    }
+}
+
+/// A guest that is still booting misses its power button, so a machine is asked until it is off.
+fn is_stop_request_due(kind: ExecutorKind, since_request: Option<Duration>) -> bool {
+    since_request.is_none_or(|age| kind == ExecutorKind::Libvirt && age >= POWER_BUTTON_INTERVAL)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_machine_is_asked_to_stop_again() {
+        assert!(is_stop_request_due(ExecutorKind::Docker, None));
+        assert!(!is_stop_request_due(ExecutorKind::Docker, Some(POWER_BUTTON_INTERVAL)));
+        assert!(!is_stop_request_due(ExecutorKind::Libvirt, Some(Duration::ZERO)));
+        assert!(is_stop_request_due(ExecutorKind::Libvirt, Some(POWER_BUTTON_INTERVAL)));
     }
 }

@@ -417,7 +417,7 @@ async fn sync_runs(
         known.has_runs = !found.is_empty();
         known.log_collectors.retain(|run, _| held.contains_key(run));
         known.dead_since.retain(|run, _| held.contains_key(run));
-        known.asked_to_stop.retain(|run| held.contains_key(run));
+        known.asked_to_stop.retain(|run, _| held.contains_key(run));
     }
     let kind = engine.kind();
     let mut inventory = shared.lock_inventory();
@@ -474,11 +474,11 @@ async fn sync_run(
                 return abandon_start(shared, engine, run, why).await;
             }
             start_log_collector(shared, engine, run);
-            if one.phase == InstancePhase::Stopping && !engine.lock_status().asked_to_stop.contains(run) {
-                engine.lock_status().asked_to_stop.push(run.clone());
+            if one.phase == InstancePhase::Stopping && engine.should_ask_to_stop(run) {
+                engine.lock_status().asked_to_stop.insert(run.clone(), Instant::now());
                 let result = timeout(REPLY_TIMEOUT, engine.executor.ask_to_stop(&shared.owner, run)).await;
                 if !matches!(result, Ok(Ok(()))) {
-                    engine.lock_status().asked_to_stop.retain(|one| one != run);
+                    engine.lock_status().asked_to_stop.remove(run);
                 }
             }
         }
