@@ -16,7 +16,7 @@ use quorate_model::spec::ServiceSpec;
 use quorate_model::units::{BootMs, Millis};
 use quorate_state::{NodeRecord, ShutdownPhase, State};
 
-use crate::slots::ORPHAN_STOP;
+use crate::slots::{ORPHAN_STOP, choose_planned_grace};
 
 /// How long a node without a lease waits for one. It may have just started, or an election may be in progress. The last
 /// voter of a quorum waits as long for the other hosts, whose shutdowns may begin a moment later.
@@ -152,12 +152,12 @@ impl HostShutdown {
         let due =
             running.iter().filter(|it| it.phase != InstancePhase::Stopping && !has_dependant(&it.id.slot));
         let stops = due.map(|instance| {
-            let policy = find_spec(input.state, instance).map_or(ORPHAN_STOP, |spec| spec.stop);
+            let spec = find_spec(input.state, instance);
             StopInstance {
                 slot: instance.id.slot.clone(),
                 token: instance.id.token,
-                signal: policy.signal,
-                grace: policy.grace,
+                signal: spec.map_or(ORPHAN_STOP.signal, |spec| spec.stop.signal),
+                grace: spec.map_or(ORPHAN_STOP.grace, |spec| choose_planned_grace(input.state, spec)),
                 because: "the host is shutting down".to_owned(),
             }
         });
@@ -195,7 +195,7 @@ pub fn withhold_starts(effects: &mut Vec<Effect>, phase: Option<ShutdownPhase>) 
 }
 
 fn max_stop_time(spec: &ServiceSpec) -> Millis {
-    spec.stop.grace + spec.hooks.max_time_after()
+    spec.planned_grace() + spec.hooks.max_time_after()
 }
 
 /// The longest that an instance may take to stop on any node that is still shutting down.

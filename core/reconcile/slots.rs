@@ -141,6 +141,15 @@ fn claims_of_any_disk<'a>(
     claims.filter(|claim| claim.node == own.node && claim.boot == own.boot)
 }
 
+/// The grace period of a planned stop. A delegated service gets no extra time, because the parent cluster counts on
+/// its `stop.grace`.
+pub(super) fn choose_planned_grace(state: &State, spec: &ServiceSpec) -> Millis {
+    let planned = spec.planned_grace().min(state.cluster.settings.max_grace);
+    let is_delegated =
+        || state.delegated.iter().any(|(_, record)| record.service.as_ref() == Some(&spec.name));
+    if planned > spec.stop.grace && !is_delegated() { planned } else { spec.stop.grace }
+}
+
 /// One slot as this node sees it.
 struct LocalSlot<'a> {
     state: &'a State,
@@ -187,7 +196,28 @@ impl LocalSlot<'_> {
             return None;
         }
         let spec = self.service().map(|service| service.spec_of(claim.version));
-        Some(self.build_stop(order.token, spec.map(AsRef::as_ref), order.because.clone()))
+        let mut stop = self.build_stop(order.token, spec.map(AsRef::as_ref), order.because.clone());
+        if let Some(spec) = spec
+            && !self.is_stop_urgent()
+        {
+            stop.grace = choose_planned_grace(self.state, spec);
+        }
+        Some(stop)
+    }
+
+    /// True if a longer stop would prolong trouble: this node waits to rejoin, the instance may be running twice, or it
+    /// does not work. The guard keeps the earliest kill time of all repeated stops.
+    fn is_stop_urgent(&self) -> bool {
+        let node = self.state.nodes.get(&self.own.node);
+        let must_rejoin =
+            self.own.wants_rejoin || node.is_none_or(|record| record.is_lost() || !record.is_settled());
+        let may_run_twice = self.service().is_some_and(|service| service.exclusive)
+            && self.state.slots.get(self.slot).is_some_and(|record| record.claims.len() > 1);
+        let is_broken = self.instance().is_some_and(|instance| {
+            instance.is_paused()
+                || (instance.phase == InstancePhase::Running && instance.health == Health::Unhealthy)
+        });
+        must_rejoin || may_run_twice || is_broken
     }
 
     /// True if a claim without a stop order has this token. Called only when no claim of the current disk has it, so a

@@ -364,7 +364,7 @@ fn latest_migration_end(
 
 pub(super) fn max_one_way_time(spec: &ServiceSpec) -> Millis {
     const MARGIN: Millis = Millis(10_000);
-    spec.linger_time() + spec.stop.grace + spec.hooks.max_time_after() + spec.max_start_time() + MARGIN
+    spec.linger_time() + spec.planned_grace() + spec.hooks.max_time_after() + spec.max_start_time() + MARGIN
 }
 
 fn latest_drain_end(

@@ -58,6 +58,19 @@ impl ServiceSpec {
         self.workload.host_unit().is_some() && self.stop.grace == StopPolicy::DEFAULT.grace
     }
 
+    /// The longest grace period of a planned stop. A whole operating system needs more than the default of a program.
+    /// No deadline rests on this time, because the end of the lease shortens it to `isolation_grace`.
+    pub fn planned_grace(&self) -> Millis {
+        /// Outlasts the 90 seconds that systemd in a guest gives a unit to stop.
+        const MACHINE_GRACE: Millis = Millis(120_000);
+        let is_machine = matches!(self.workload, Workload::Machine(_));
+        if is_machine && self.stop.grace == StopPolicy::DEFAULT.grace {
+            MACHINE_GRACE
+        } else {
+            self.stop.grace
+        }
+    }
+
     /// The grace period that the leader waits for before the silence of a node ends a claim.
     pub fn claim_grace(&self) -> Millis {
         let least = if self.holds_addresses() { MIN_ADDRESS_GRACE } else { Millis(0) };

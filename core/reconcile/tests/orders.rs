@@ -1,13 +1,16 @@
 //! Tests how a node follows the cluster's orders to stop an instance and to fence another node.
 
+use std::sync::Arc;
+
 use quorate_model::effect::Effect;
 use quorate_model::fencing::FenceMethod;
 use quorate_model::ids::{LeaseEpoch, OperationId, Revision};
-use quorate_model::observation::{ExitKind, FenceAttemptReport, InstancePhase, SlotReport};
+use quorate_model::observation::{ExitKind, FenceAttemptReport, Health, InstancePhase, SlotReport};
+use quorate_model::spec::{SpecDefaults, parse_service};
 use quorate_model::units::Millis;
 use quorate_state::{FencePhase, FenceRecord, MigrationPhase, OperationKind, SlotRecord};
 
-use super::{Case, exit, node, slot, token};
+use super::{Case, exit, node, service_record, slot, token};
 
 #[test]
 fn a_stop_order_is_repeated_until_token_and_emptiness_acknowledge_it() {
@@ -27,6 +30,33 @@ fn an_order_to_stop_an_older_claim_leaves_the_newer_instance_alone() {
     let mut case = Case::new("").claimed().stop_ordered().instance(14, InstancePhase::Running);
     case.claim(|claim| claim.token = token(14));
     assert_eq!(case.stop(), None);
+}
+
+#[test]
+fn only_a_planned_stop_gives_a_machine_two_minutes() {
+    let machine = |more: &str| {
+        let text =
+            format!("name: db\nexecutor: libvirt\nspec: {{vm_image: /a.qcow2, vm_memory: 64}}\n{more}");
+        let spec = parse_service(&text, &SpecDefaults::default()).unwrap();
+        assert_eq!(spec.claim_grace(), spec.stop.grace, "a failover waits no longer");
+        let mut case = Case::new("").claimed().stop_ordered().instance(10, InstancePhase::Running);
+        case.state.services.insert(slot().service, service_record(Arc::new(spec)));
+        case
+    };
+    let seconds = |case: Case| case.stop().unwrap().grace.0 / 1_000;
+    assert_eq!(seconds(machine("")), 120);
+    assert_eq!(seconds(machine("stop: {grace: 3s}")), 3);
+    let unhealthy =
+        |phase| machine("").instance(10, phase).with(|instance| instance.health = Health::Unhealthy);
+    assert_eq!(seconds(unhealthy(InstancePhase::Running)), 10);
+    assert_eq!(seconds(unhealthy(InstancePhase::Stopping)), 120, "a guest that shuts down fails its checks");
+    assert_eq!(seconds(machine("").instance(8, InstancePhase::Running)), 10, "it has no claim");
+    let mut rejoining = machine("");
+    rejoining.own.wants_rejoin = true;
+    assert_eq!(seconds(rejoining), 10);
+    let mut limited = machine("");
+    limited.state.cluster.settings.max_grace = Millis(30_000);
+    assert_eq!(seconds(limited), 30);
 }
 
 #[test]
