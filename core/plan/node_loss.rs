@@ -270,8 +270,8 @@ fn find_fence_time(
     is_fenced.then(|| begins_after + estimate_fence_time(record))
 }
 
-/// True if a failover would start a version that is not healthy anywhere. A failover starts the newest version, even
-/// for a slot that a failed rollout left on an older one.
+/// True if a failover would start a version that is not healthy anywhere. A failover starts the newest version,
+/// unless the slot keeps an older one.
 fn is_untried(state: &State, observed: &Observed, slot: &SlotId) -> bool {
     let Some((service, own)) = state.services.get(&slot.service).zip(state.slots.get(slot)) else {
         return false;
@@ -453,7 +453,7 @@ fn list_instances(
             if !end.is_slot_wanted(slot) && !holds_up_job {
                 return None;
             }
-            let spec = &service.spec;
+            let spec = now.kept_version(slot).map_or(&service.spec, |kept| service.spec_of(kept));
             let mut claims = end.slots.get(slot).into_iter().flat_map(|it| &it.claims);
             let to = claims
                 .find(|claim| claim.stop.is_none() && !nodes.contains(&claim.node))

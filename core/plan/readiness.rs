@@ -161,7 +161,8 @@ fn find_standby_obstacle<'a>(
         Some(refusal) => return Some(StartObstacle::Refused(refusal)),
         None => {}
     }
-    let mut members = std::iter::once(root).chain(list_companions(state, &spec.name));
+    let members = std::iter::once(root).chain(list_companions(state, &spec.name));
     members
+        .filter_map(|member| state.service_to_start(&member.spec.name.first_slot()))
         .find_map(|member| find_start_obstacle(state, ctx.observed, &member.spec, node, &|dead| dead == home))
 }

@@ -7,13 +7,17 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 
+use quorate_formats::spec::RunDigest;
 use quorate_model::event_kinds::DeployCause;
 use quorate_model::group::GroupRules;
 use quorate_model::ids::{OperationId, ServiceName, SlotId, Version};
 use quorate_model::level::FeatureLevel;
 use quorate_model::spec::ServiceSpec;
 
-use super::{OperationKind, Rejection, RolloutStage, ServiceRecord, State, slot_range};
+use super::{
+    OperationKind, OperationResult, Rejection, RolloutProgress, RolloutStage, ServiceRecord, State,
+    slot_range,
+};
 use crate::command::RunVerdict;
 
 impl State {
@@ -29,7 +33,8 @@ impl State {
         self.groups.get(spec.group.as_ref()?)
     }
 
-    /// The version that a slot keeps through migrations and failovers until the newest version is promoted.
+    /// The version that a slot keeps through migrations and failovers until the newest version is promoted, and
+    /// after that version has failed.
     pub fn kept_version(&self, slot: &SlotId) -> Option<Version> {
         let progress = self.rollouts.get(&slot.service)?;
         progress.previous.filter(|_| {
@@ -86,6 +91,38 @@ impl State {
                 .map(|claim| claim.version)
                 .min(),
         }
+    }
+
+    /// The version that last worked, now that the newest has failed. A rollback has no way back while it runs, so that
+    /// two failing versions never replace each other in turn. It gets one here, for failovers and for the operator.
+    pub(super) fn find_working_version(
+        &self,
+        service: &ServiceRecord,
+        progress: &RolloutProgress,
+    ) -> Option<Version> {
+        let name = &service.spec.name;
+        let claimed = || self.claims_of(name).map(|(_, claim)| claim.version);
+        let is_other = |version: &Version| !service.spec_of(*version).has_same_instance_spec(&service.spec);
+        // The newest version has started nowhere, for example because its image is gone.
+        if claimed().all(|version| version != service.version && Some(version) != progress.previous) {
+            return claimed().filter(is_other).max().or(progress.previous);
+        }
+        if progress.rollback.is_none() {
+            return progress.previous;
+        }
+        let replaced = service.versions.iter().map(|known| known.version).find(is_other);
+        replaced.filter(|version| !self.was_given_up(name, *version))
+    }
+
+    /// True if the rollout of this version failed or was rolled back, as far as that is remembered.
+    fn was_given_up(&self, name: &ServiceName, version: Version) -> bool {
+        self.operations.values().any(|operation| {
+            let OperationKind::Rollout(rollout) = &operation.kind else { return false };
+            let result = operation.ended.as_ref().map(|end| &end.result);
+            rollout.service == *name
+                && rollout.version == version
+                && matches!(result, Some(OperationResult::Failed(_) | OperationResult::RolledBack(_)))
+        })
     }
 
     /// The spec that a rollback deploys. Without `to`, this is the last good version during an unfinished rollout, and

@@ -11,7 +11,9 @@ use quorate_model::observation::SupplyKey;
 use quorate_model::spec::{ContainerEngine, ServiceSpec};
 
 use crate::table::hash_of;
-use crate::{MigrationPhase, MigrationRecord, OperationKind, Prerequisite, ServiceRecord, State};
+use crate::{
+    MigrationPhase, MigrationRecord, OperationKind, Prerequisite, RolloutStage, ServiceRecord, State,
+};
 
 /// Limits the size of a heartbeat. What is beyond it is looked for only when a move has chosen the node.
 const MAX_STANDING_CHECKS: usize = 128;
@@ -94,10 +96,11 @@ impl State {
         supplies.extend(self.list_prerequisites(&service.spec));
         for follower in self.list_followers(&slot.service) {
             let first = SlotId { service: follower.spec.name.clone(), ordinal: 0 };
+            let Some(follower) = self.service_to_start(&first) else { continue };
             // A job's copy of an artifact is made for each attempt.
             let is_needed = |supply: &Supply| !follower.is_job() || matches!(supply, Supply::Image(_));
             supplies.extend(Supply::list_for(&first, &follower.spec).into_iter().filter(is_needed));
-            supplies.extend(self.list_follower_prerequisites(follower));
+            supplies.extend(self.list_follower_prerequisites(&follower));
         }
         supplies
     }
@@ -116,8 +119,8 @@ impl State {
     pub fn list_standing_checks(&self, node: &NodeId) -> Vec<Supply> {
         let Some(record) = self.nodes.get(node).filter(|_| self.scope.is_none()) else { return Vec::new() };
         let mut checks = BTreeMap::new();
-        for service in self.services.values().filter(|service| is_in_use(service) && !service.is_job()) {
-            let spec = &service.spec;
+        let services = self.services.values().filter(|service| is_in_use(service) && !service.is_job());
+        for spec in services.flat_map(|service| self.list_startable_specs(service)) {
             let Some(image) = WantedImage::of_service(spec) else { continue };
             if !spec.placement.constraints.iter().all(|rule| rule.is_met(node.as_str(), &record.facts.labels))
             {
@@ -179,8 +182,8 @@ impl State {
                 Supply::Artifact(..) | Supply::Prerequisite(..) | Supply::HeldImage(_) => None,
             })
             .collect();
-        for service in self.services.values().filter(|service| is_in_use(service)) {
-            let spec = &service.spec;
+        let services = self.services.values().filter(|service| is_in_use(service));
+        for spec in services.flat_map(|service| self.list_startable_specs(service)) {
             if spec.image_pin.as_ref().is_some_and(|pin| !pin.is_pullable)
                 && spec
                     .placement
@@ -192,6 +195,16 @@ impl State {
             }
         }
         images
+    }
+
+    /// The newest spec and, until its rollout has succeeded, the last good one.
+    fn list_startable_specs<'a>(
+        &self,
+        service: &'a ServiceRecord,
+    ) -> impl Iterator<Item = &'a Arc<ServiceSpec>> + use<'a> {
+        let unfinished = self.rollouts.get(&service.spec.name).filter(|it| it.stage != RolloutStage::Done);
+        let last_good = unfinished.and_then(|progress| progress.previous);
+        std::iter::once(&service.spec).chain(last_good.map(|version| service.spec_of(version)))
     }
 }
 

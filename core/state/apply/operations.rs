@@ -53,6 +53,9 @@ impl EntryApplier<'_> {
             self.state.operations.get(&id).map(|it| it.kind.clone())
         {
             self.note_rollout_end(&rollout.service, well);
+            if matches!(result, OperationResult::Failed(_)) {
+                self.confine_failed_version(&rollout.service, rollout.version);
+            }
             if well {
                 self.release_group_jobs(&rollout.service);
             }

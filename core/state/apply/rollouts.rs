@@ -107,6 +107,34 @@ impl EntryApplier<'_> {
         self.pause_rest_of_group(name);
     }
 
+    /// Takes the promotion of a failed version back, so that the slots which it has not reached keep their version
+    /// through moves and failovers. The others count as its canaries, because it may have converted their data.
+    pub(super) fn confine_failed_version(&mut self, name: &ServiceName, failed: Version) {
+        let Some(service) = self.state.services.get(name) else { return };
+        let Some(progress) = self.state.rollouts.get(name) else { return };
+        if self.state.level < FeatureLevel::PATIENCE
+            || service.version != failed
+            || progress.stage != RolloutStage::Replacing
+        {
+            return;
+        }
+        let Some(working) = self.state.find_working_version(service, progress) else { return };
+        let is_untouched = |slot: &SlotId| {
+            let claims = self.state.slots.get(slot).map_or(&[][..], |record| &record.claims);
+            let mut specs = claims.iter().map(|claim| service.spec_of(claim.version));
+            !claims.is_empty() && specs.all(|spec| spec.has_same_instance_spec(service.spec_of(working)))
+        };
+        let (untouched, reached): (Vec<SlotId>, Vec<SlotId>) =
+            self.state.replica_slots(service).partition(is_untouched);
+        self.state.rollouts.update(name, |progress| {
+            progress.previous = Some(working);
+            if !untouched.is_empty() {
+                progress.stage = RolloutStage::Canary;
+                progress.canaries = reached.iter().map(|slot| slot.ordinal).collect();
+            }
+        });
+    }
+
     /// Stops a claim. A stop planned by a rollout is refused if the rollout was paused or ended in the meantime.
     pub(super) fn stop_for_operation(
         &mut self,

@@ -293,6 +293,10 @@ impl EntryApplier<'_> {
     /// Begins a rollout for an outdated claim that a migration has granted. If the service was deployed while it had no
     /// claims, that deploy began no rollout.
     pub(super) fn begin_missed_rollout(&mut self, name: &ServiceName) {
+        // The rollout of an unpromoted version was not missed, even if it failed so long ago that it is forgotten.
+        if self.state.level >= FeatureLevel::PATIENCE && self.is_unpromoted(name) {
+            return;
+        }
         let Some(version) = self.state.services.get(name).map(|service| service.version) else { return };
         let is_its_rollout = |operation: &Operation| match &operation.kind {
             OperationKind::Rollout(rollout) => rollout.service == *name && rollout.version == version,

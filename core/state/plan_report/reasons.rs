@@ -215,7 +215,9 @@ pub fn describe_canary_choice(name: &ServiceName) -> String {
 
 fn describe_unfinished_version(name: &ServiceName, has_failed: bool) -> String {
     if has_failed {
-        return "which does not stay up: deploy the earlier file, or a mended one, first".to_owned();
+        return format!(
+            "which does not stay up: deploy a mended file, or try again with quorate restart {name}"
+        );
     }
     format!("whose rollout did not finish: quorate restart {name} finishes it, or deploy the earlier file")
 }

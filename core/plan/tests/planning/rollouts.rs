@@ -10,11 +10,11 @@ use quorate_model::observation::{ExitReason, Health};
 use quorate_model::spec::{OnFailure, SpecDefaults, parse_service, parse_services};
 use quorate_model::units::{CpuMillis, Millis, WallMs};
 use quorate_plan::plan_window_openings;
-use quorate_state::command::{Command, RolloutAction};
+use quorate_state::command::{Command, OperationStep, RolloutAction};
 use quorate_state::plan_report::Refusal;
 use quorate_state::{OperationResult, codec};
 
-use crate::world::{World, node};
+use crate::world::{World, node, slot};
 
 const BY_HAND: &str = "update: {approve: by_hand, healthy_for: 0s}";
 
@@ -116,6 +116,50 @@ fn it_holds_where_the_cluster_or_the_file_says_so_or_the_old_version_fails_too()
         steer(&mut world, "web", RolloutAction::Undo);
         assert_eq!(releases(&world, "web"), [1, 1, 1]);
     }
+}
+
+fn roll_back() -> Command {
+    Command::RollBack { service: "web".parse().unwrap(), to: None }
+}
+
+/// Lets the rollout that this command begins fail before it has replaced anything, as a missing image does.
+fn fail_at_once(world: &mut World, command: Command) {
+    world.ask(command);
+    let operation = world.state.running_rollout(&"web".parse().unwrap()).unwrap();
+    let step = OperationStep::Fail { because: "the image is gone".to_owned() };
+    carry_out(world, Command::Advance { operation, from_step: 0, step });
+}
+
+#[test]
+fn a_failover_after_a_failed_deploy_or_rollback_starts_the_version_that_last_worked() {
+    for command in [roll_back(), deployment(&file("web", 3, "exclusive: false"))] {
+        let mut world = rolling_world("exclusive: false");
+        fail_at_once(&mut world, command);
+        let moved = ["web/0", "web/1", "web/2"].into_iter().find(|slot| world.at(slot) == "n2").unwrap();
+        world.lose("n2");
+        world.pass(60_000);
+        world.settle();
+        assert!(world.at(moved).ends_with(['1', '3']), "{moved} has not failed over");
+        assert_eq!(releases(&world, "web"), [2, 2, 2]);
+        carry_out(&mut world, roll_back());
+        assert_eq!(world.state.services.get(&"web".parse().unwrap()).unwrap().spec.resources.cpu.0, 2);
+    }
+}
+
+#[test]
+fn two_failing_versions_do_not_replace_each_other_in_turn() {
+    let mut world = rolling_world("");
+    world.sick.extend(["n1", "n2", "n3"].map(node));
+    carry_out(&mut world, roll_back());
+    assert_eq!(releases(&world, "web"), [1, 2, 2]);
+    let kept = ["web/0", "web/1"].map(|name| world.state.kept_version(&slot(name)));
+    assert_eq!(kept, [None, Some(Version(2))]);
+    // While a version is healthy elsewhere, the node is blamed for its failure.
+    ["web/1", "web/2"].into_iter().for_each(|slot| report(&mut world, slot, Health::Unhealthy, 9));
+    carry_out(&mut world, roll_back());
+    assert!(matches!(world.result(3), Some(OperationResult::Failed(_))), "{:?}", world.result(3));
+    assert_eq!(releases(&world, "web"), [2, 2, 2]);
+    assert!(world.try_ask(roll_back()).result.is_err());
 }
 
 #[test]

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use quorate_model::ids::Version;
 use quorate_model::image::{ImagePin, WantedImage};
+use quorate_model::level::FeatureLevel;
 use quorate_model::observation::{SupplyReport, SupplyStage};
 use quorate_model::spec::{ExecutorKind, ServiceSpec, SpecDefaults, parse_service};
 use quorate_state::command::Command;
@@ -157,4 +158,24 @@ fn an_image_without_a_registry_is_kept_by_every_node_that_may_run_it() {
     let list =
         |name| Vec::from_iter(world.state.list_failover_images(&node(name)).into_iter().map(|it| it.name));
     assert_eq!([list("n1"), list("n2")], [vec!["built", "tied"], vec!["built"]]);
+}
+
+#[test]
+fn the_running_image_is_kept_for_a_failover_after_a_rollback_to_one_that_is_gone() {
+    let mut world = World::of_this_release(&["n1", "n2"]);
+    world.ask(Command::RaiseLevel { to: FeatureLevel::NEWEST });
+    world.executor("n1", ExecutorKind::Docker, None);
+    for release in 1..=2 {
+        let file = describe_container("web", &format!("web:{release}"), "");
+        let mut spec = parse_service(&file, &SpecDefaults::default()).unwrap();
+        let pin = ImagePin { digest: None, id: Some(format!("sha256:{release}")), is_pullable: false };
+        spec.image_pin = Some(Arc::new(pin));
+        world.ask(Command::Deploy { spec: Arc::new(spec) });
+        world.settle();
+    }
+    world.ask(Command::RollBack { service: slot("web/0").service, to: None });
+    report_images(&mut world, "n1", "web:1", &SupplyStage::Failed("it is gone".to_owned()));
+    world.settle();
+    assert_eq!(world.state.kept_version(&slot("web/0")), Some(Version(2)));
+    assert!(world.state.list_failover_images(&node("n2")).iter().any(|image| image.name == "web:2"));
 }
