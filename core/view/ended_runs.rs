@@ -7,7 +7,7 @@ use quorate_model::ids::SlotId;
 use quorate_model::observation::{ExitKind, ExitReason, InstanceReport, RunEnd};
 use quorate_model::units::Millis;
 use quorate_state::command::RunVerdict;
-use quorate_state::{ServiceRecord, SlotRuns};
+use quorate_state::{ServiceRecord, SlotRuns, State};
 
 use super::model::{ExitView, Explanation, FinishedView, InstanceState, InstanceView, NextStepView};
 use super::wording::{format_ago, join_with_and};
@@ -129,28 +129,29 @@ pub(super) fn failed_rollout(ctx: &ViewContext<'_>, service: &ServiceRecord) -> 
 }
 
 /// Returns the operator's options after a failed rollout.
-pub(super) fn steps_after_failed_rollout(service: &ServiceRecord) -> [NextStepView; 2] {
+pub(super) fn steps_after_failed_rollout(state: &State, service: &ServiceRecord) -> [NextStepView; 2] {
     let step = |what: &str, condition: String| NextStepView {
         what: what.to_owned(),
         when_ms: None,
         condition: Some(condition),
     };
-    // After a rollback, another one is accepted only with a version.
-    let to = match &service.versions[..] {
+    let name = &service.spec.name;
+    let rollback = match &service.versions[..] {
+        _ if state.spec_for_rollback(name, None).is_ok() => {
+            format!("roll back: quorate rollback {name}; or ")
+        }
+        // If no version is known to work, a second rollback has to name one.
         [newest, replaced, ..] if newest.cause == DeployCause::Rollback => {
-            format!(" --to {}", replaced.version)
+            format!("roll back: quorate rollback {name} --to {}; or ", replaced.version)
         }
         _ => String::new(),
     };
     [
         step(
             "the instances of this version are replaced",
-            format!(
-                "you roll back: quorate rollback {}{to}; or deploy a corrected file: quorate deploy -f FILE",
-                service.spec.name
-            ),
+            format!("you {rollback}deploy a corrected file: quorate deploy -f FILE"),
         ),
-        step("this version is tried again", format!("you ask for it: quorate restart {}", service.spec.name)),
+        step("this version is tried again", format!("you ask for it: quorate restart {name}")),
     ]
 }
 

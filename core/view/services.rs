@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use quorate_formats::report::write_note;
+use quorate_formats::spec::RunDigest;
 use quorate_model::data::MaxLoss;
 use quorate_model::ids::{NodeId, ServiceName, SlotId};
 use quorate_model::observation::InstanceNote;
@@ -238,9 +239,16 @@ fn headline_with_quorum(
     let failed = ended_runs::failed_rollout(ctx, record);
     if healthy >= wanted {
         let failed = failed.filter(|_| instances.iter().any(|instance| instance.version < record.version));
+        let is_uniform =
+            || instances.iter().all(|it| record.spec_of(it.version).has_same_instance_spec(&record.spec));
         return match (describe_rollout(ctx.state, record), failed) {
             (Some(rollout), _) => {
                 headline(Severity::Notice, VerdictWord::RollingOut, format!("{ready}; {rollout}"))
+            }
+            // Only a restart leaves older instances of the same spec, and whatever made it fail is over.
+            (None, Some(_)) if is_uniform() => {
+                let rest = format!("a restart did not reach them all: quorate restart {name}");
+                headline(Severity::Notice, VerdictWord::Healthy, format!("{ready}; {rest}"))
             }
             (None, Some(failed)) => {
                 headline(Severity::Warning, VerdictWord::Degraded, format!("{ready}; {failed}"))
@@ -402,7 +410,9 @@ fn explain_service(
         if !verdict.sentence.contains(&failed) {
             because.insert(0, failed);
         }
-        next.splice(0..0, ended_runs::steps_after_failed_rollout(record));
+        if verdict.word != VerdictWord::Healthy {
+            next.splice(0..0, ended_runs::steps_after_failed_rollout(ctx.state, record));
+        }
     }
     if ctx.quorum_advice.is_some() {
         next = messages::next_steps(ctx, &[]);

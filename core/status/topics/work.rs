@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use quorate_formats::spec::RunDigest;
 use quorate_model::event_kinds::OperationOutcome;
 use quorate_model::ids::{NodeId, OperationId, ServiceName};
 use quorate_state::plan_report::{ChoiceAction, Comeback, Question};
@@ -50,6 +51,16 @@ fn find_rollback_reason(service: &ServiceView) -> Option<&str> {
     service.rollout.as_ref()?.rollback.as_ref()?.failure()
 }
 
+/// True if all instances are healthy and run the newest spec. A warning then has another cause than the last rollout.
+fn has_recovered(view: &ClusterView, service: &ServiceView) -> bool {
+    let instances = view.instances.values().filter(|it| service_of(&it.slot) == service.name.as_str());
+    let mut other_specs = instances.filter_map(|instance| {
+        service.versions.iter().find(|known| known.version == instance.version)?.spec.as_ref()
+    });
+    service.replicas.healthy >= service.replicas.wanted
+        && other_specs.all(|spec| spec.has_same_instance_spec(&service.spec))
+}
+
 /// Returns the services whose newest version has failed, each with the operation that ended in that failure.
 pub(crate) fn find_failed_rollouts(view: &ClusterView) -> BTreeMap<ServiceName, Option<OperationId>> {
     let rollouts = view.operations.values().filter(|operation| operation.kind == OperationKindView::Rollout);
@@ -65,7 +76,11 @@ pub(crate) fn find_failed_rollouts(view: &ClusterView) -> BTreeMap<ServiceName, 
         let is_current = service.versions.first().is_none_or(|version| version.at <= operation.begun_at);
         if operation.result.is_none() && find_rollback_reason(service).is_some() {
             failed.insert(service.name.clone(), None);
-        } else if is_troubled && is_current && operation.outcome() == Some(OperationOutcome::Failed) {
+        } else if is_troubled
+            && is_current
+            && operation.outcome() == Some(OperationOutcome::Failed)
+            && !has_recovered(view, service)
+        {
             failed.insert(service.name.clone(), Some(operation.id));
         }
     }
@@ -277,7 +292,8 @@ fn word_failed_rollout(
         .or(forms!["A new version {state}."]);
     let decision = narrator.find_decision(&Question::FailedRollout { service: name.clone() });
     let rollback = ChoiceAction::RollBack { service: name.clone() };
-    let can_roll_back = decision.map_or(rollback_reason.is_none(), |it| it.find_choice(&rollback).is_some());
+    let has_way_back = service.rollout.as_ref().is_none_or(|rollout| rollout.previous.is_some());
+    let can_roll_back = decision.map_or(has_way_back, |it| it.find_choice(&rollback).is_some());
     let advice = if can_roll_back {
         narrator.advise(&Remedy::RollBack(name.clone()), &format!("roll {name} back"), "roll it back")
     } else if rollback_reason.is_some() {

@@ -90,6 +90,20 @@ fn the_way_back_from_a_failed_rollback_names_its_version() {
     s.deploy("web", "");
     s.deploy("web", "resources: {cpu: 3}");
     s.ok(Command::RollBack { service: service.clone(), to: None });
-    let [back, _] = crate::ended_runs::steps_after_failed_rollout(s.state.services.get(&service).unwrap());
+    let [back, _] =
+        crate::ended_runs::steps_after_failed_rollout(&s.state, s.state.services.get(&service).unwrap());
     assert!(back.condition.unwrap().contains("quorate rollback web --to 2;"));
+}
+
+#[test]
+fn a_failed_restart_is_no_warning_once_all_instances_are_healthy() {
+    let mut s = Scene::new(&["n1"]);
+    let service = slot("web/0").service;
+    s.deploy("web", "");
+    s.runs("web/0", "n1", InstancePhase::Running, Health::Healthy);
+    s.ok(Command::Restart { service: service.clone() });
+    let operation = s.state.running_rollout(&service).unwrap();
+    let step = OperationStep::Fail { because: "the database was away".to_owned() };
+    s.ok(Command::Advance { operation, from_step: 0, step });
+    assert_eq!(s.view(None).services.get(&service).unwrap().verdict.level, Severity::Notice);
 }
