@@ -36,6 +36,7 @@ use crate::health_tracker::HealthTracker;
 use crate::inventory::{HealthCheckTask, InstanceInventory, ObservedRun, strip_volatile_fields};
 use crate::last_output::{read_last_lines, read_log_end};
 use crate::port_listeners::{InstanceProcesses, ListenerSearch};
+use crate::shared_query::SharedQuery;
 use crate::{addresses, engine_sync, state_watch};
 
 /// How often the guard is polled for resource usage while nothing changes.
@@ -63,8 +64,7 @@ pub(super) struct InstancesShared {
     pub(super) secret_reader: tokio::sync::SetOnce<addresses::SecretReader>,
     inventory: Mutex<InstanceInventory>,
     changes: watch::Sender<u64>,
-    /// Serialises refreshes, so that an older result never replaces a newer one.
-    refresh_lock: tokio::sync::Mutex<()>,
+    refreshes: SharedQuery,
 }
 
 impl Instances {
@@ -88,7 +88,7 @@ impl Instances {
             secret_reader: tokio::sync::SetOnce::new(),
             inventory: Mutex::default(),
             changes: watch::Sender::new(0),
-            refresh_lock: tokio::sync::Mutex::default(),
+            refreshes: SharedQuery::default(),
         });
         let mut tasks = vec![AbortOnDropHandle::new(tokio::spawn(shared.clone().poll_guard()))];
         tasks.push(AbortOnDropHandle::new(tokio::spawn(state_watch::watch_state_folders(shared.clone()))));
@@ -323,7 +323,10 @@ impl InstancesShared {
 
     /// Queries the guard for its slots, runs and facts. Returns false if the slots or the runs could not be fetched.
     pub(super) async fn refresh_inventory(self: &Arc<Self>) -> bool {
-        let _lock = self.refresh_lock.lock().await;
+        self.refreshes.run(self.query_guard()).await
+    }
+
+    async fn query_guard(self: &Arc<Self>) -> bool {
         let had_report = self.lock_inventory().updated_at.is_some();
         let listing = self.guard.list_slots().await;
         let mut answered = listing.is_ok();

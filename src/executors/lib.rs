@@ -29,6 +29,7 @@ mod probe_address;
 mod probe_entrance;
 mod probe_http;
 mod probe_tls;
+mod shared_query;
 mod snapshot_command;
 mod state_watch;
 mod systemd;
