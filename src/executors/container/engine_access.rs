@@ -166,6 +166,24 @@ pub(super) fn engine_name(engine: ContainerEngine) -> &'static str {
 }
 
 impl ReachableEngine {
+    #[cfg(test)]
+    pub(super) fn assume_at(socket: &Path) -> Self {
+        Self {
+            engine: ContainerEngine::Docker,
+            docker: Docker::connect_with_unix(socket.to_str().unwrap(), 1, API_DEFAULT_VERSION).unwrap(),
+            socket: socket.to_path_buf(),
+            identity: (0, 0, 0, 0),
+            ping: PingReply { is_podman: false, version: String::new() },
+            uses_slice: false,
+            rootless: None,
+            podman_cgroups: None,
+            enforced_limits: EnforcedLimits { cpu: true, memory: true, pids: true, io: true },
+            has_selinux: false,
+            data_root: PathBuf::new(),
+            processors: None,
+        }
+    }
+
     /// True if the same engine still responds on the socket. Only pings, because a full info request costs Podman about
     /// a second.
     pub(super) async fn is_unchanged(&self) -> bool {

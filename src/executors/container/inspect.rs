@@ -1,7 +1,7 @@
 //! Finds the runs that an engine has for this node. Every sync lists the containers, but inspects only those that may
 //! have changed.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::path::Path;
 
 use quorate_host::ports::{EngineRun, EngineRunExit, EngineRunStage, RunId};
@@ -215,7 +215,10 @@ pub(super) async fn list_runs(
 ) -> Result<Vec<EngineRun>, String> {
     let listed = list_containers(engine, owner).await?;
     let mut runs = Vec::new();
-    let mut still_cached = HashMap::new();
+    // The cache is changed in place, so that a listing that times out keeps its progress. After a restart of the engine
+    // all containers have changed, and a busy host might never inspect them all within one timeout.
+    let ids: HashSet<String> = listed.iter().map(|item| item.id.clone()).collect();
+    cache.containers.retain(|id, _| ids.contains(id));
     for item in listed.into_iter().filter(|item| item.label(FILLER_LABEL).is_none()) {
         let labels = item.labels.unwrap_or_default();
         let Some(run) = parse_run_labels(&labels) else { continue };
@@ -226,7 +229,7 @@ pub(super) async fn list_runs(
             && cached.main_process.is_none_or(|(pid, since)| is_process_alive(pid, since))
         {
             runs.push(cached.engine_run.clone());
-            still_cached.insert(item.id, cached);
+            cache.containers.insert(item.id, cached);
             continue;
         }
         let inspected = match inspect_container(engine, &item.id).await {
@@ -265,13 +268,12 @@ pub(super) async fn list_runs(
         };
         runs.push(found.clone());
         if is_cacheable && inspected.state.status == item.state {
-            still_cached.insert(
+            cache.containers.insert(
                 item.id,
                 CachedContainer { state: item.state, health, main_process: main, engine_run: found },
             );
         }
     }
-    cache.containers = still_cached;
     cache.early_probes.retain(|run, _| runs.iter().any(|item| item.run == *run && is_undecided(item)));
     for item in &mut runs {
         if engine.engine == ContainerEngine::Podman
@@ -298,11 +300,9 @@ mod tests {
 
     use super::*;
 
-    /// Inspects a container on an engine that gives these answers in turn.
-    async fn fetch_from(answers: [(u16, &'static str); 2]) -> Result<InspectedContainer, RawApiError> {
-        let dir = tempfile::tempdir().unwrap();
-        let socket = dir.path().join("podman.sock");
-        let listener = UnixListener::bind(&socket).unwrap();
+    /// Plays an engine that gives these answers in turn.
+    fn spawn_engine(socket: &Path, answers: Vec<(u16, &'static str)>) {
+        let listener = UnixListener::bind(socket).unwrap();
         tokio::spawn(async move {
             for (status, body) in answers {
                 let (mut stream, _) = listener.accept().await.unwrap();
@@ -311,7 +311,34 @@ mod tests {
                 stream.write_all(answer.as_bytes()).await.unwrap();
             }
         });
+    }
+
+    async fn fetch_from(answers: [(u16, &'static str); 2]) -> Result<InspectedContainer, RawApiError> {
+        let dir = tempfile::tempdir().unwrap();
+        let socket = dir.path().join("podman.sock");
+        spawn_engine(&socket, answers.to_vec());
         fetch_container(&socket, "web").await
+    }
+
+    #[tokio::test]
+    async fn an_interrupted_listing_continues_with_the_containers_that_it_has_not_inspected() {
+        let listing = r#"[
+            {"Id":"a","State":"exited","Labels":{"quorate.slot":"web/0","quorate.token":"1.5","quorate.restart":"0"}},
+            {"Id":"b","State":"exited","Labels":{"quorate.slot":"web/1","quorate.token":"1.6","quorate.restart":"0"}}
+        ]"#;
+        let exited = r#"{"State":{"Status":"exited","Pid":0,"StartedAt":"2026-01-01T00:00:00Z"}}"#;
+        let busy = r#"{"message":"busy"}"#;
+        let dir = tempfile::tempdir().unwrap();
+        let socket = dir.path().join("docker.sock");
+        spawn_engine(
+            &socket,
+            vec![(200, listing), (200, exited), (500, busy), (200, listing), (200, exited)],
+        );
+        let engine = ReachableEngine::assume_at(&socket);
+        let mut cache = ContainerCache::default();
+        let changes = watch::Sender::new(0);
+        assert!(list_runs(&engine, "owner", &mut cache, &changes).await.is_err());
+        assert_eq!(list_runs(&engine, "owner", &mut cache, &changes).await.unwrap().len(), 2);
     }
 
     #[tokio::test]
