@@ -18,7 +18,7 @@ use crate::hosts_file::{has_host_names, write_container_names, write_host_names}
 use crate::podman::PodmanRules;
 use crate::routes::{HostRoute, add_route, list_routes, remove_routes};
 use crate::status::NameTrouble;
-use crate::table::{has_table, load_rules, read_generation, remove_table, write_rules};
+use crate::table::{TableRules, has_table, load_rules, read_generation, remove_table, write_rules};
 
 /// How often to look at what changes unannounced: the rules of the legacy iptables, and the files of containers.
 const REVIEW_INTERVAL: Duration = Duration::from_secs(30);
@@ -26,7 +26,7 @@ const REVIEW_INTERVAL: Duration = Duration::from_secs(30);
 /// What this process has installed.
 #[derive(Default)]
 pub struct NameInstallation {
-    rules: String,
+    rules: TableRules,
     /// The generation of nftables, unless somebody else has changed a table.
     generation: Option<u32>,
     admitted: Option<AddressRange>,
@@ -109,12 +109,15 @@ impl NameInstallation {
         let interfaces = BTreeSet::from_iter(routes.iter().map(|route| route.interface.as_str()));
         let rules = write_rules(range, wanted, &bridges, &interfaces);
         let generation = read_generation();
-        if generation != self.generation {
+        let commands = if generation != self.generation {
             self.admitted = None;
+            rules.write_whole()
         } else if rules == self.rules {
             return Ok(());
-        }
-        load_rules(rules.clone()).await?;
+        } else {
+            rules.write_changes(&self.rules)
+        };
+        load_rules(commands).await?;
         self.rules = rules;
         self.generation = generation.map(|number| number.wrapping_add(1));
         Ok(())

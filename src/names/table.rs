@@ -40,13 +40,41 @@ fn can_be_quoted(interface: &str) -> bool {
     !interface.contains(['"', '*', '\\'])
 }
 
+/// The table, as commands for `nft`.
+#[derive(Default, PartialEq, Eq)]
+pub(crate) struct TableRules {
+    /// Creates and empties all chains, and adds the rules that concern no single service.
+    common: String,
+    buckets: Vec<String>,
+}
+
+impl TableRules {
+    pub(crate) fn write_whole(&self) -> String {
+        [self.common.as_str(), self.buckets.concat().as_str()].concat()
+    }
+
+    /// Replaces only the chains that differ, because a failover would wait for `nft` to load thousands of rules.
+    pub(crate) fn write_changes(&self, loaded: &Self) -> String {
+        if self.common != loaded.common {
+            return self.write_whole();
+        }
+        let mut chains = Vec::new();
+        for (bucket, (new, old)) in self.buckets.iter().zip(&loaded.buckets).enumerate() {
+            if new != old {
+                chains.push(format!("flush chain ip quorate services_{bucket}\n{new}"));
+            }
+        }
+        chains.concat()
+    }
+}
+
 /// `bridges` are those of this node's containers, and `interfaces` all that the host routes to.
 pub(crate) fn write_rules(
     range: AddressRange,
     translations: &Translations,
     bridges: &BTreeSet<&str>,
     interfaces: &BTreeSet<&str>,
-) -> String {
+) -> TableRules {
     let mut lines = vec!["add table ip quorate".to_owned()];
     lines.extend(HOOKS.map(|(chain, hook)| format!("add chain ip quorate {chain} {{ type {hook}; }}")));
     lines.push("add chain ip quorate services".to_owned());
@@ -73,21 +101,23 @@ pub(crate) fn write_rules(
     for bucket in 0..BUCKETS {
         add(format!("services ip daddr & 0.0.0.{} == 0.0.0.{bucket} goto services_{bucket}", BUCKETS - 1));
     }
+    let mut buckets = vec![String::new(); BUCKETS as usize];
     for ((transport, dialled), targets) in &translations.targets {
         let address = dialled.ip();
+        let bucket = (address.to_bits() % BUCKETS) as usize;
         let head = format!(
-            "services_{} ip daddr {address} {transport} dport {}",
-            address.to_bits() % BUCKETS,
+            "add rule ip quorate services_{bucket} ip daddr {address} {transport} dport {}",
             dialled.port()
         );
         for (index, target) in targets.iter().enumerate() {
-            add(match targets.len() - index {
-                1 => format!("{head} dnat to {target}"),
-                left => format!("{head} numgen random mod {left} == 0 dnat to {target}"),
-            });
+            let rule = match targets.len() - index {
+                1 => format!("{head} dnat to {target}\n"),
+                left => format!("{head} numgen random mod {left} == 0 dnat to {target}\n"),
+            };
+            buckets[bucket].push_str(&rule);
         }
     }
-    lines.join("\n") + "\n"
+    TableRules { common: lines.join("\n") + "\n", buckets }
 }
 
 /// The kernel applies all of the text or none of it.
@@ -109,4 +139,37 @@ pub(crate) fn has_table() -> bool {
 
 pub(crate) async fn remove_table() -> anyhow::Result<()> {
     if has_table() { load_rules("delete table ip quorate\n".to_owned()).await } else { Ok(()) }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::{Ipv4Addr, SocketAddrV4};
+
+    use quorate_model::names::USUAL_RANGES;
+    use quorate_model::spec::Transport;
+
+    use super::*;
+
+    fn write_services(count: u64, bridge: &str) -> TableRules {
+        let range = USUAL_RANGES[0];
+        let target = SocketAddrV4::new(Ipv4Addr::new(10, 0, 0, 2), 8080);
+        let mut translations = Translations::default();
+        for number in 0..count {
+            let dialled = SocketAddrV4::new(range.address_at(number), 80);
+            translations.targets.insert((Transport::Tcp, dialled), vec![target]);
+        }
+        write_rules(range, &translations, &BTreeSet::from([bridge]), &BTreeSet::new())
+    }
+
+    #[test]
+    fn a_changed_service_replaces_only_its_chain() {
+        let loaded = write_services(33, "one");
+        assert_eq!(
+            write_services(32, "one").write_changes(&loaded),
+            "flush chain ip quorate services_1\n\
+             add rule ip quorate services_1 ip daddr 198.18.64.1 tcp dport 80 dnat to 10.0.0.2:8080\n"
+        );
+        let on_other_bridge = write_services(33, "other").write_changes(&loaded);
+        assert_eq!(on_other_bridge.matches("dnat to").count(), 33);
+    }
 }
