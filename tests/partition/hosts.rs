@@ -1,7 +1,7 @@
 //! The optional engine of a lab host: systemd as its init process, or its own libvirt. The engine ends with the host.
 //! This module does not know what runs there.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use quorate_rig::unit_host::{UnitHost, child_of};
@@ -10,6 +10,15 @@ use rustix::process::{Pid, Signal, kill_process};
 #[cfg(feature = "libvirt")]
 use crate::partition::engines::Daemon;
 use crate::partition::lab::Lab;
+
+/// The program of nodes and commands. QUORATE_PROGRAM names another build, such as a release.
+pub fn choose_program() -> PathBuf {
+    match std::env::var_os("QUORATE_PROGRAM") {
+        // A host with its own mounts has another working directory.
+        Some(path) => std::fs::canonicalize(path).expect("QUORATE_PROGRAM names a file"),
+        None => env!("CARGO_BIN_EXE_quorate").into(),
+    }
+}
 
 /// The kind of a lab host.
 pub enum Host {
@@ -25,8 +34,11 @@ pub enum Host {
 impl Host {
     /// Starts systemd on one of the lab's hosts. The folder `shared` is visible there at the same path.
     pub fn with_units(lab: &Lab, at: usize, root: &Path, shared: &Path) -> Self {
-        let program = Path::new(env!("CARGO_BIN_EXE_quorate")).parent().unwrap();
-        Self::Units(lab.within(at, || UnitHost::begin(root, &[program, shared], &["NETWORK"])))
+        let program = choose_program();
+        let workload = Path::new(env!("CARGO_BIN_EXE_quorate"));
+        let mut folders = vec![program.parent().unwrap(), workload.parent().unwrap(), shared];
+        folders.dedup();
+        Self::Units(lab.within(at, || UnitHost::begin(root, &folders, &["NETWORK"])))
     }
 
     /// Returns a command that runs `program` on this host.

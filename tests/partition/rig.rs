@@ -18,7 +18,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::partition::hosts::Host;
+use crate::partition::hosts::{Host, choose_program};
 use crate::partition::lab::{Lab, PREFIX, SEGMENTS, address, folder};
 
 /// The heartbeat interval and the lease: long enough for a busy machine, and short enough for a test.
@@ -109,7 +109,7 @@ impl Cluster {
             environment: Vec::new(),
         });
         let members: Vec<Member> = members.collect();
-        let cluster = Self { dir, program: QUORATE.into(), members, hold: Some(hold), held, lab };
+        let cluster = Self { dir, program: choose_program(), members, hold: Some(hold), held, lab };
         for at in 0..count {
             std::fs::write(cluster.file(at), cluster.config(at)).unwrap();
         }
@@ -542,7 +542,7 @@ pub fn standing(cluster: &Cluster, at: usize) -> Vec<String> {
 
 /// Returns a command for the real program, without the environment variables that select a cluster.
 pub fn quorate() -> Command {
-    let mut command = Command::new(QUORATE);
+    let mut command = Command::new(choose_program());
     command.env_remove("QUORATE_ENDPOINT").env_remove("QUORATE_DATA_DIR").env_remove("QUORATE_SECRET_FILE");
     command
 }

@@ -1,18 +1,18 @@
 //! Only an installed node changes its host unasked, and uninstalling it undoes that.
 
-use std::path::Path;
-
 use quorate_rig::unit_host::{self, UnitHost};
 use quorate_rig::wait::await_some;
 
-use crate::cluster::rig::QUORATE;
+use crate::partition::hosts::choose_program;
 use crate::partition::lab::Lab;
 
 #[test]
 fn names_come_with_the_unit_and_go_with_it() {
     let lab = Lab::new(1);
     let root = unit_host::root();
-    let folder = Path::new(QUORATE).parent().unwrap();
+    let program = choose_program();
+    let quorate = program.display();
+    let folder = program.parent().unwrap();
     let host = lab.within(0, || UnitHost::begin(&root, &[folder], &["NETWORK", "PROGRAMS"]));
     let shell = |line: &str| {
         let mut command = host.command();
@@ -35,16 +35,16 @@ fn names_come_with_the_unit_and_go_with_it() {
     shell("mount -t tmpfs own /usr/local/bin; echo 127.0.0.1 localhost >/etc/hosts; echo hello >/opt/index.html").unwrap();
     let before = read_setup();
 
-    shell(&format!("{QUORATE} init --no-install --name n1 --interface mgmt")).unwrap();
+    shell(&format!("{quorate} init --no-install --name n1 --interface mgmt")).unwrap();
     let web =
         "{name: web, health: {min_uptime: 0s}, spec: {command: [busybox, httpd, -f, -h, /opt], port: 80}}";
-    await_some("it is deployed", || shell(&format!("echo '{web}' | {QUORATE} deploy --wait -f -")));
+    await_some("it is deployed", || shell(&format!("echo '{web}' | {quorate} deploy --wait -f -")));
     assert_eq!(read_setup(), before);
 
-    shell(&format!("{QUORATE} install")).unwrap();
+    shell(&format!("{quorate} install")).unwrap();
     let answer =
         await_some("the name works", || shell("timeout 5 busybox wget -qO- http://web.quorate.internal/"));
     assert_eq!(answer, "hello\n");
-    shell(&format!("{QUORATE} uninstall")).unwrap();
+    shell(&format!("{quorate} uninstall")).unwrap();
     assert_eq!(read_setup(), before);
 }
