@@ -1,7 +1,7 @@
 //! Holds a deploy back for the moment between the end of a service's only instance and the grant of its successor.
 //!
-//! A deploy that finds no claim begins no rollout, so it would get neither an approval nor a rollback. `apply` has to keep
-//! that rule, or stored logs would replay differently.
+//! A deploy that finds no claim begins a rollout only if it needs approval, so it would get no rollback. `apply` cannot
+//! tell this moment from a long outage, whose repair must not wait for a window or hold up the rest of its group.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

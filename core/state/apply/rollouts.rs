@@ -1,6 +1,6 @@
 //! Applies rollout stages, operators' actions on rollouts, and rollbacks. Stages are recorded from feature level 6.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use quorate_formats::sentences::{describe_request, describe_rollback};
@@ -30,15 +30,37 @@ impl EntryApplier<'_> {
         // A restart, or a return to the last good version, needs no canaries and has no version to roll back to.
         let way_back = new.spec.rolled_back_to(old.spec_of(previous));
         let is_new = cause != DeployCause::Rollback && !way_back.has_same_instance_spec(&new.spec);
+        let canaries = if is_new && !is_running { self.choose_canaries_in_gap(new) } else { BTreeSet::new() };
         let stage = match self.state.group_rules(&new.spec) {
+            _ if !canaries.is_empty() => RolloutStage::Canary,
             _ if !is_new || !is_running => RolloutStage::Replacing,
             Some(rules) if !rules.is_open_at(self.at) => RolloutStage::Scheduled,
             Some(_) | None => first_working_stage(&new.spec),
         };
         self.pause_rest_of_group(name);
-        let progress =
-            RolloutProgress { stage, previous: is_new.then_some(previous), ..RolloutProgress::default() };
+        let progress = RolloutProgress {
+            stage,
+            canaries,
+            previous: is_new.then_some(previous),
+            ..RolloutProgress::default()
+        };
         self.state.rollouts.insert(name.clone(), progress);
+    }
+
+    /// A version needs its approval even if it arrives while all instances await their successors. Its canaries are
+    /// chosen at once, because it may be the repair of a version that cannot start.
+    fn choose_canaries_in_gap(&self, new: &ServiceRecord) -> BTreeSet<u32> {
+        let Some(policy) = new.spec.update.filter(|policy| policy.needs_approval) else {
+            return BTreeSet::new();
+        };
+        let mut slots = self.state.slots.range(slot_range(&new.spec.name));
+        let awaits_successor =
+            slots.any(|(slot, record)| record.last_ended.is_some() && self.state.is_slot_wanted(slot));
+        if !awaits_successor || self.state.level < FeatureLevel::PATIENCE {
+            return BTreeSet::new();
+        }
+        let ordinals: BTreeSet<u32> = self.state.replica_slots(new).map(|slot| slot.ordinal).collect();
+        ordinals.into_iter().rev().take(policy.canary as usize).collect()
     }
 
     /// True if the newest version is not yet allowed on all instances.

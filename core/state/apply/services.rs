@@ -286,7 +286,14 @@ impl EntryApplier<'_> {
             self.note_rollout_end(name, true);
             return Ok(Reply::Accepted);
         }
-        let rollout = RolloutRecord { service: name.clone(), version, total: total as u32 };
+        // Without any instance yet, the rollout has every slot before it.
+        let total =
+            if self.state.level >= FeatureLevel::PATIENCE && self.state.claims_of(name).next().is_none() {
+                self.state.count_replicas(self.require_service(name)?)
+            } else {
+                total as u32
+            };
+        let rollout = RolloutRecord { service: name.clone(), version, total };
         self.begin_operation(OperationKind::Rollout(rollout), String::new()).map(Reply::Began)
     }
 

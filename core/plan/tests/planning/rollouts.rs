@@ -88,6 +88,25 @@ fn a_canary_has_to_stay_healthy_and_then_the_others_follow_side_by_side() {
 }
 
 #[test]
+fn a_deploy_between_two_instances_needs_its_approval_but_that_of_a_stopped_service_does_not() {
+    for (is_wanted, expected) in [(true, [1, 1, 2]), (false, [2, 2, 2])] {
+        let mut world = upgraded_world();
+        carry_out(&mut world, deployment(&file("web", 1, BY_HAND)));
+        carry_out(&mut world, Command::StopService { service: "web".parse().unwrap() });
+        if is_wanted {
+            world.ask(deployment(&file("web", 1, BY_HAND)));
+        }
+        assert!(releases(&world, "web").is_empty());
+        carry_out(&mut world, deployment(&file("web", 2, BY_HAND)));
+        assert_eq!(releases(&world, "web"), expected);
+        if is_wanted {
+            steer(&mut world, "web", RolloutAction::Promote);
+            assert_eq!(releases(&world, "web"), [2, 2, 2]);
+        }
+    }
+}
+
+#[test]
 fn a_failed_canary_goes_back_to_the_last_good_version_and_touches_nothing_else() {
     for (health, age_s) in [(Health::Unhealthy, 2), (Health::Starting, 301)] {
         let mut world = rolling_world(BY_HAND);
