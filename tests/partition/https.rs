@@ -30,7 +30,18 @@ const SERVICES: &str = r#"
 name: web
 replicas: 2
 labels: {host: shop.example}
-spec: {command: [sh, -c, "exec python3 -m http.server $PORT"], port: auto}
+spec:
+  command:
+    - python3
+    - -c
+    - |
+      import http.server, os
+      class Handler(http.server.SimpleHTTPRequestHandler):
+          def do_POST(self):
+              assert self.rfile.read(3) == b"a=b"
+              self.do_GET()
+      http.server.ThreadingHTTPServer(("", int(os.environ["PORT"])), Handler).serve_forever()
+  port: auto
 health: {tcp: {}}
 stop: {linger: 4s}
 ---
@@ -220,6 +231,14 @@ fn hide_instances(cluster: &Cluster, client: &Arc<ClientConfig>) {
             assert_eq!(status, 200);
             began.elapsed() > Duration::from_secs(1)
         });
+        // These come first, so one of them meets the hidden instance before Caddy skips it.
+        let post = format!(
+            "curl -ksS --noproxy '*' -o /dev/null -w '%{{http_code}}' -d a=b \
+             --resolve shop.example:443:{ADDRESS} https://shop.example/"
+        );
+        for _ in 0..2 {
+            assert_eq!(run_outside(&cluster.lab, cluster.dir.path(), &post).unwrap(), "200");
+        }
         let count = slow.count();
         change_rules("delete table ip hide");
         count

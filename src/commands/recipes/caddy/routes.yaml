@@ -79,6 +79,10 @@
           }
           redir @plain https://{host}{uri} 308
       {% endif %}
+          # A failed attempt to connect closes the request's body, unless that is in memory. Reading it here puts it
+          # there in every version of Caddy. The limit of 1 MB is what a client can also occupy with headers.
+          @short header_regexp Content-Length ^[1-9][0-9]{0,5}$
+          vars @short body {http.request.body}
       {% set labelled = services | items | selectattr("1.labels.host", "defined") | list %}
       {% set paths = namespace(routes=[]) %}
       {% for name, service in services | items if service.labels.host is defined %}
