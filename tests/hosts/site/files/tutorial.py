@@ -212,6 +212,8 @@ def check_replacing_a_single_front(recipe):
     single = recipe.replace("recipe caddy", "recipe caddy --address 10.61.1.50")
     on(1, "quorate delete front-issuer --purge --yes --wait && quorate delete front --purge --yes --wait")
     on(1, single.replace("| sudo", "| sed /^address:/d | sudo"))
+    assert "quorate delete front" in on(1, f"! ({recipe}\n) 2>&1")
+    on(1, "quorate delete front --purge --yes --wait")
     on(1, recipe)
     await_true("all hosts have replaced a single front", 100, lambda: len(list_certificates("chat.example")) == 1)
 

@@ -1,0 +1,46 @@
+//! Refuses a deploy that would part a running HTTPS front from its certificates, as one forgotten option of the recipe does.
+
+use quorate_model::spec::ServiceSpec;
+use quorate_proto::error::ApiError;
+
+pub(super) fn check_certificates_stay(old: &ServiceSpec, new: &ServiceSpec) -> Result<(), ApiError> {
+    let keepers = old.find_certificate_keeper().zip(new.find_certificate_keeper());
+    let Some((before, after)) = keepers.filter(|(before, after)| before != after) else { return Ok(()) };
+    let name = &old.name;
+    let reason = format!(
+        "this would interrupt HTTPS until all certificates are ordered again, because {before} has them and \
+         {after} would start without them"
+    );
+    let addresses = Vec::from_iter(old.addresses.iter().map(|address| address.ip.to_string()));
+    let keep = if after == *name {
+        "print the recipe without --address".to_owned()
+    } else if addresses.is_empty() {
+        "deploy the file that it was deployed with".to_owned()
+    } else {
+        format!("print the recipe with --address {}", addresses.join(","))
+    };
+    let issuer = if before == *name { String::new() } else { format!("`quorate delete {before}` and ") };
+    let remedy =
+        format!("to keep {name} as it is, {keep}; to replace it, first run {issuer}`quorate delete {name}`");
+    Err(ApiError::rejected_because(reason, remedy))
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_model::spec::{SpecDefaults, parse_service};
+
+    use super::*;
+
+    #[test]
+    fn a_front_cannot_change_who_keeps_its_certificates() {
+        let [single, paired, other] = ["state: {dir: data}", "labels: {paired_with: issuer}", ""].map(|keys| {
+            let front = "name: front\nspec: {command: [a], ports: {https: 443}}\nhealth: {tcp: {port: https}, certificate_port: https}";
+            parse_service(&format!("{front}\n{keys}"), &SpecDefaults::default()).unwrap()
+        });
+        assert!(check_certificates_stay(&single, &paired).is_err());
+        assert!(check_certificates_stay(&paired, &single).is_err());
+        for (old, new) in [(&single, &single), (&paired, &paired), (&other, &paired)] {
+            assert!(check_certificates_stay(old, new).is_ok());
+        }
+    }
+}
