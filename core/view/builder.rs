@@ -325,6 +325,8 @@ impl ViewRows {
             self.always_built.push(name.clone());
         }
         if let Some(row) = &mut row {
+            // A front's verdict also depends on its issuer.
+            self.always_built.extend(row.spec.health.certificate_port.is_some().then(|| name.clone()));
             crate::service_problems::add_problems(ctx, row, &instances, &data);
             self.always_built.extend((!row.problems.is_empty()).then(|| name.clone()));
         }

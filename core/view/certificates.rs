@@ -3,8 +3,9 @@
 use std::sync::Arc;
 
 use quorate_model::certificates::{CertificateState, CertificatesReport, NameCertificate, PAIR_LABEL};
-use quorate_model::ids::SlotId;
+use quorate_model::ids::{ServiceName, SlotId};
 use quorate_model::job::format_utc;
+use quorate_model::observation::Health;
 use quorate_state::ServiceRecord;
 use quorate_state::event::Severity;
 
@@ -13,20 +14,44 @@ use crate::model::{Explanation, Headline, InstanceState, InstanceView, NextStepV
 use crate::wording::format_count;
 use crate::words::VerdictWord;
 
-/// The report of the running instance whose certificates are worst.
-fn find_report<'a>(
+/// The reports of the running instances, worst first.
+fn list_reports<'a>(
     ctx: &ViewContext<'a>,
     record: &ServiceRecord,
     instances: &[Arc<InstanceView>],
-) -> Option<&'a CertificatesReport> {
-    record.spec.health.certificate_port.as_ref()?;
+) -> Vec<&'a CertificatesReport> {
+    if record.spec.health.certificate_port.is_none() {
+        return Vec::new();
+    }
     let running = instances.iter().filter(|row| row.observed && row.state == InstanceState::Running);
     let reports = running.filter_map(|row| {
         let slot: SlotId = row.slot.parse().ok()?;
         let heard = ctx.input.observed.nodes.get(row.node.as_ref()?)?;
         heard.report.slots.get(&slot)?.instance.as_ref()?.certificates.as_deref()
     });
-    reports.min_by_key(|report| report.worst.first().map(|certificate| certificate.state))
+    let mut reports: Vec<&CertificatesReport> = reports.collect();
+    reports.sort_by_key(|report| report.worst.first().map(|certificate| certificate.state));
+    reports
+}
+
+/// The front's issuer, if an instance needs a certificate from it and it is not healthy.
+fn find_absent_issuer(
+    ctx: &ViewContext<'_>,
+    record: &ServiceRecord,
+    reports: &[&CertificatesReport],
+) -> Option<ServiceName> {
+    let worst = reports.first()?.worst.first()?.state;
+    let best = reports.last()?.worst.first()?.state;
+    // The issuer of a new front starts after it, so a wait that all instances share is no trouble yet.
+    let is_needed = worst.is_trouble() || (worst == CertificateState::Awaited && best > worst);
+    let issuer = record.spec.find_certificate_keeper().filter(|keeper| *keeper != record.spec.name)?;
+    let slot = issuer.first_slot();
+    let claims = ctx.state.slots.get(&slot).into_iter().flat_map(|record| &record.claims);
+    let is_healthy = claims
+        .filter(|claim| ctx.is_seen(&claim.node))
+        .filter_map(|claim| ctx.instance_report(&slot, claim))
+        .any(|instance| instance.phase.may_run() && instance.health == Health::Healthy);
+    (is_needed && !is_healthy).then_some(issuer)
 }
 
 pub(super) fn add_to_verdict(
@@ -35,12 +60,21 @@ pub(super) fn add_to_verdict(
     instances: &[Arc<InstanceView>],
     verdict: &mut Headline,
 ) {
-    let Some(report) = find_report(ctx, record, instances) else { return };
-    let Some(worst) = report.worst.first().filter(|worst| worst.state.is_trouble()) else { return };
+    let reports = list_reports(ctx, record, instances);
+    let Some(report) = reports.first() else { return };
+    let Some(worst) = report.worst.first() else { return };
+    let absent_issuer = find_absent_issuer(ctx, record, &reports);
+    if !worst.state.is_trouble() && absent_issuer.is_none() {
+        return;
+    }
     verdict.sentence = format!("{}; {}", verdict.sentence, describe_certificate(worst));
     if report.troubled > 1 {
         let others = format_count(report.troubled - 1, "more name needs", "more names need");
         verdict.sentence = format!("{}; {others} a new certificate", verdict.sentence);
+    }
+    if let Some(issuer) = absent_issuer {
+        verdict.sentence =
+            format!("{}; no host gets a certificate until {issuer} is healthy", verdict.sentence);
     }
     if verdict.level < Severity::Warning {
         verdict.word = VerdictWord::Degraded;
@@ -55,10 +89,17 @@ pub(super) fn add_to_explanation(
     instances: &[Arc<InstanceView>],
     why: &mut Explanation,
 ) {
-    let Some(report) = find_report(ctx, record, instances) else { return };
+    let reports = list_reports(ctx, record, instances);
+    let Some(report) = reports.first() else { return };
+    let absent_issuer = find_absent_issuer(ctx, record, &reports);
     // The verdict has the worst one already.
-    why.because.extend(describe_report(report).into_iter().skip(usize::from(report.troubled > 0)));
-    if report.troubled > 0 {
+    let told = usize::from(report.troubled > 0 || absent_issuer.is_some());
+    why.because.extend(describe_report(report).into_iter().skip(told));
+    if let Some(issuer) = absent_issuer {
+        let what = "each host copies the certificates that it lacks".to_owned();
+        let condition = format!("{issuer} is healthy; see: quorate why {issuer}");
+        why.next.push(NextStepView { what, when_ms: None, condition: Some(condition) });
+    } else if report.troubled > 0 {
         let name = &record.spec.name;
         let issuer = record.spec.labels.get(PAIR_LABEL).map_or(name.as_str(), String::as_str);
         let condition = format!(

@@ -9,6 +9,7 @@ mod decisions;
 mod disks;
 mod fixed_ports;
 mod follow;
+mod fronts;
 mod incidents;
 mod other_releases;
 mod past_incidents;

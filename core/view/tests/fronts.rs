@@ -1,0 +1,51 @@
+//! Tests the verdicts of an HTTPS front and of its issuer.
+
+use quorate_model::certificates::{CertificateState, CertificatesReport, NameCertificate};
+use quorate_model::level::FeatureLevel;
+
+use super::*;
+use crate::{VerdictWord, ViewBuilder};
+
+const COPIED: &str = "state: {dir: data, copies: 1, max_loss: all}";
+
+fn deploy_front(nodes: &[&str]) -> Scene {
+    let mut s = Scene::new(nodes);
+    for name in nodes {
+        let release = env!("CARGO_PKG_VERSION").to_owned();
+        s.ok(Command::UpdateNode(NodeFacts { release, ..admission(name).facts }));
+    }
+    s.ok(Command::RaiseLevel { to: FeatureLevel::STACKS });
+    let text = "{name: front, replicas: 2, labels: {paired_with: issuer}, spec: {command: [a], ports: {https: 443}}, \
+                health: {tcp: {port: https}, certificate_port: https}}";
+    s.ok(Command::Deploy { spec: Arc::new(parse_service(text, &SpecDefaults::default()).unwrap()) });
+    s.deploy("issuer", COPIED);
+    s
+}
+
+fn report_certificate(s: &mut Scene, at: &str, on: &str, state: CertificateState) {
+    let certificate = NameCertificate { state, name: "shop.example".to_owned(), failure: None };
+    let slots = &mut s.observed.nodes.get_mut(&id(on)).unwrap().report.slots;
+    let mut report = slots.get(&slot(at)).unwrap().clone();
+    report.instance.as_mut().unwrap().certificates =
+        Some(Box::new(CertificatesReport::new(vec![certificate])));
+    slots.insert(slot(at), report);
+}
+
+#[test]
+fn a_host_that_cannot_get_the_certificates_of_the_others_degrades_the_front() {
+    let mut s = deploy_front(&["n1", "n2", "n3"]);
+    let mut builder = ViewBuilder::default();
+    let mut is_degraded = |s: &Scene| {
+        builder.next_view(&s.input(None)).services[&slot("front/0").service].verdict.word
+            == VerdictWord::Degraded
+    };
+    for (at, on) in [("front/0", "n1"), ("front/1", "n2")] {
+        s.runs(at, on, InstancePhase::Running, Health::Healthy);
+        report_certificate(&mut s, at, on, CertificateState::Awaited);
+    }
+    assert!(!is_degraded(&s));
+    report_certificate(&mut s, "front/0", "n1", CertificateState::Valid { until: WallMs(AT.0 * 2) });
+    assert!(is_degraded(&s));
+    s.runs("issuer/0", "n3", InstancePhase::Running, Health::Healthy);
+    assert!(!is_degraded(&s));
+}
