@@ -28,7 +28,7 @@ pub(super) struct DataRowTracker {
     holders: BTreeMap<SlotId, BTreeSet<NodeId>>,
     seen_reports: BTreeMap<NodeId, Arc<NodeData>>,
     /// The cluster's `state.max_loss`, and whether State records data locations, as of the previous view.
-    seen_rules: Option<(MaxLoss, bool)>,
+    seen_rules: Option<(MaxLoss, bool, bool)>,
     seen_standbys: RecordTable<SlotId, SlotStandbys>,
     seen_backups: RecordTable<SlotId, SlotBackups>,
     seen_restores: RecordTable<SlotId, RestoreRequest>,
@@ -86,7 +86,7 @@ impl DataRowTracker {
         changes.slots.extend(
             state.standbys.keys().chain(state.data_backups.keys()).filter(has_other_figures).cloned(),
         );
-        let rules = Some((state.max_loss, state.records_data()));
+        let rules = Some((state.max_loss, state.records_data(), state.nodes.len() == 1));
         if std::mem::replace(&mut self.seen_rules, rules) != rules {
             changes
                 .slots

@@ -66,6 +66,16 @@ fn standby_view(ctx: &ViewContext<'_>, slot: &SlotId, node: &NodeId, policy: &St
     }
 }
 
+/// The recipe of a front asks for a copy whatever the cluster's size. Certificates can be ordered again, so that copy
+/// is missed only once there is a second node.
+fn keeps_certificates_alone(ctx: &ViewContext<'_>, slot: &SlotId) -> bool {
+    let mut keepers =
+        ctx.state.services.values().filter_map(|service| service.spec.find_certificate_keeper());
+    ctx.state.nodes.len() == 1
+        && ctx.state.max_loss_of(&slot.service) == MaxLoss::All
+        && keepers.any(|keeper| keeper == slot.service)
+}
+
 /// The text of the alert, if the instance has fewer sound standbys than its service asks for. A lost home has an alert
 /// of its own, and a standby that is drained or has shut down is planned work.
 pub(super) fn explain_missing_standbys(
@@ -83,7 +93,7 @@ pub(super) fn explain_missing_standbys(
     };
     let (sound, troubled): (Vec<_>, Vec<_>) =
         standbys.iter().partition(|it| it.trouble.is_none() || is_planned(&it.node));
-    if sound.len() >= wanted {
+    if sound.len() >= wanted || keeps_certificates_alone(ctx, slot) {
         return None;
     }
     let is_moving = state.operations.values().any(|operation| {

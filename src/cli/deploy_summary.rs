@@ -103,7 +103,8 @@ async fn fetch_deployed(client: &mut ApiClient, deploy: &AcceptedDeploy) -> Resu
         let view = fetch_selection(client, false, ViewSelection::of_services(&deploy.services)).await?.view;
         let is_copying = |data: &DataView| {
             // A standby's first attempt often fails because an instance is still starting, and is soon repeated.
-            let is_expected = data.standby_trouble.is_none() || !data.standbys.is_empty();
+            let is_expected =
+                (data.standby_trouble.is_none() && view.standing.voters > 1) || !data.standbys.is_empty();
             deploy.includes(&data.service) && is_expected && lacks_first_copy(&view, data)
         };
         let is_early = view.revision.0 < deploy.revision

@@ -49,3 +49,16 @@ fn a_host_that_cannot_get_the_certificates_of_the_others_degrades_the_front() {
     s.runs("issuer/0", "n3", InstancePhase::Running, Health::Healthy);
     assert!(!is_degraded(&s));
 }
+
+#[test]
+fn only_certificates_need_no_standby_on_a_single_node() {
+    for nodes in [&["n1"][..], &["n1", "n2"][..]] {
+        let mut s = deploy_front(nodes);
+        s.deploy("db", COPIED);
+        s.runs_with_data("issuer/0", "n1");
+        s.runs_with_data("db/0", "n1");
+        let view = s.view(None);
+        assert_eq!(view.data["issuer/0"].standby_trouble.is_some(), nodes.len() > 1);
+        assert!(view.data["db/0"].standby_trouble.is_some());
+    }
+}
