@@ -115,7 +115,7 @@ impl FileWriter<'_> {
             // A check is the service's own command, and the steps before it may have outlasted the claim.
             ensure!(is_wanted(), "the start was called off");
             let written = self
-                .write_if_changed(at, config)
+                .write_if_changed(at, config, configs)
                 .await
                 .with_context(|| format!("configs: {}", config.name))?;
             if let Some(text) = written {
@@ -177,11 +177,10 @@ impl FileWriter<'_> {
         let mut written = Vec::new();
         let mut signals = BTreeSet::new();
         let mut trouble = None;
-        for (at, config) in
-            self.spec.configs_from(sources).iter().enumerate().filter(|(_, it)| !it.is_plain())
-        {
+        let configs = self.spec.configs_from(sources);
+        for (at, config) in configs.iter().enumerate().filter(|(_, it)| !it.is_plain()) {
             let OnChange::Rewrite(signal) = config.on_change else { continue };
-            match self.write_if_changed(at, config).await {
+            match self.write_if_changed(at, config, &configs).await {
                 Ok(None) => {}
                 Ok(Some(text)) => {
                     written.push((at, text));
@@ -208,11 +207,16 @@ impl FileWriter<'_> {
     }
 
     /// Returns the new content, or `None` if the instance already has it.
-    async fn write_if_changed(&self, at: usize, config: &ConfigUse) -> anyhow::Result<Option<Arc<[u8]>>> {
+    async fn write_if_changed(
+        &self,
+        at: usize,
+        config: &ConfigUse,
+        all: &[ConfigUse],
+    ) -> anyhow::Result<Option<Arc<[u8]>>> {
         let path = config.path.clone().context("it is not a file")?;
         let mut text = load_config(self.context, config).await?;
         if config.is_template {
-            text = self.render_text(&text).await.map_err(|why| self.hide_secret(config, why))?;
+            text = self.render_text(&text, &all[..at]).await.map_err(|why| self.hide_secret(config, why))?;
         }
         let text: Arc<[u8]> = text.into();
         let own = text.clone();
@@ -233,10 +237,10 @@ impl FileWriter<'_> {
         .await
     }
 
-    async fn render_text(&self, source: &[u8]) -> anyhow::Result<Vec<u8>> {
+    async fn render_text(&self, source: &[u8], earlier: &[ConfigUse]) -> anyhow::Result<Vec<u8>> {
         let source = str::from_utf8(source).context("save the template as UTF-8")?;
         let call = ProgramCall {
-            input: serde_json::to_string(&(source, self.values.to_json(self.context, self.start)))?,
+            input: serde_json::to_string(&(source, self.values.to_json(self.context, self.start, earlier)))?,
             max_output_bytes: MAX_RENDERED_BYTES,
             ..ProgramCall::new("/proc/self/exe").args(["render-template"])
         };

@@ -9,7 +9,7 @@ use quorate_host::system::boot_now;
 use quorate_model::certificates::PAIR_LABEL;
 use quorate_model::effect::StartInstance;
 use quorate_model::ids::ServiceName;
-use quorate_model::spec::{ServiceSpec, Workload};
+use quorate_model::spec::{ConfigUse, ServiceSpec, Workload};
 use quorate_reconcile::names::find_proxy_target;
 use quorate_state::catalogue::{Listing, ServiceEndpoint, list_names};
 use quorate_transport::{ClusterSecret, PairIdentity};
@@ -73,7 +73,13 @@ impl TemplateValues {
         std::mem::replace(&mut self.services, services) != self.services || has_new_pair
     }
 
-    pub(super) fn to_json(&self, context: &NodeContext, start: &StartInstance) -> Value {
+    /// `earlier` are the configurations that the service lists before the template.
+    pub(super) fn to_json(
+        &self,
+        context: &NodeContext,
+        start: &StartInstance,
+        earlier: &[ConfigUse],
+    ) -> Value {
         let mut services = json!(self.services);
         let lists = services
             .as_object_mut()
@@ -91,7 +97,16 @@ impl TemplateValues {
             "ports": start.spec.ports_by_name(&[]),
         });
         let pair = self.pair.as_ref().map(|pair| json!({"certificate": pair.certificate, "key": pair.key}));
-        json!({"services": services, "instance": instance, "pair": pair, "file_digest": DIGEST_PLACEHOLDER})
+        // A plain file is written by another task, so a template could name its version too early.
+        let checked = earlier.iter().filter(|config| config.is_stored() && !config.is_plain());
+        let versions = BTreeMap::from_iter(checked.map(|config| (config.name.as_str(), config.version)));
+        json!({
+            "services": services,
+            "instance": instance,
+            "pair": pair,
+            "versions": versions,
+            "file_digest": DIGEST_PLACEHOLDER,
+        })
     }
 }
 

@@ -104,16 +104,23 @@ pub(super) fn fill_caddy(args: &CaddyArgs) -> String {
         }
         None => "# For backups, add backup: REPOSITORY".to_owned(),
     };
+    // A file with a check reaches one instance first. The check of the Caddyfile then reads the certificate in full.
+    let reloaded = "on_change: rewrite, check: [grep, -q, PRIVATE KEY]";
     let own_configs = Vec::from_iter(
-        certificate.iter().map(|name| format!("- {{name: \"{name}\", path: own/{name}.pem}}")),
+        certificate.iter().map(|name| format!("- {{name: \"{name}\", path: own/{name}.pem, {reloaded}}}")),
     );
-    let load_own = if certificate.is_empty() { "" } else { "load own" };
+    let mut load_own = Vec::from_iter(certificate.iter().map(|name| {
+        format!("# A new version changes this file's digest, which causes a reload: {{{{ versions[\"{name}\"] }}}}")
+    }));
+    if !certificate.is_empty() {
+        load_own.push("load own".to_owned());
+    }
     let file = if address.is_empty() { include_str!("every_node.yaml") } else { include_str!("single.yaml") };
     file.replace("@ROUTES@\n", include_str!("routes.yaml"))
         .replace("@PORT_CHECK@\n", include_str!("port_check.yaml"))
         .replace("@FIND_NAMES@\n", include_str!("find_names.jinja"))
         .replace("@OWN_CONFIGS@\n", &indent_lines(&own_configs.join("\n"), 2))
-        .replace("@LOAD_OWN@\n", &indent_lines(load_own, 10))
+        .replace("@LOAD_OWN@\n", &indent_lines(&load_own.join("\n"), 10))
         .replace("@DIRECTORY@", acme_ca.as_deref().unwrap_or(LETS_ENCRYPT))
         .replace("@NAME@", name.as_str())
         .replace("@ADDRESS@", &format_address_line(address, provider.as_deref(), "the front"))
@@ -158,6 +165,7 @@ mod tests {
             },
             "instance": {"id": "front/0", "listen": "10.0.0.1", "port": 20_000, "ports": {"http": 20_000, "copies": 1, "health": 2}},
             "pair": {"certificate": ""},
+            "versions": {"bought": 4_711},
             "file_digest": "",
         });
         let mut configs = specs.iter().flat_map(|spec| spec.assets.configs.iter());
@@ -188,6 +196,15 @@ mod tests {
             let [none, two] =
                 [0, 2].map(|instances| render_file(&specs, "routes.caddy", &address, instances));
             assert_eq!(none != two, address.is_null(), "{two}");
+        }
+    }
+
+    #[test]
+    fn a_new_own_certificate_changes_the_file_of_a_running_front() {
+        for address in [vec![IpAddr::from([10, 0, 0, 50])], Vec::new()] {
+            let specs = parse_recipe(address);
+            assert!(specs.iter().all(|spec| spec.name_tried_files().contains("bought")));
+            assert!(render_file(&specs, "https.caddy", &Value::Null, 1).contains("4711\n"));
         }
     }
 

@@ -198,14 +198,24 @@ def check_isolation():
     site("heal")
 
 
-def check_own_certificate(recipe):
-    name = "-subj /CN=own -addext 'subjectAltName=DNS:*.own.example'"
+def store_own_certificate(subject):
+    name = f"-subj /CN={subject} -addext 'subjectAltName=DNS:*.own.example'"
     certificate = on(1, f"openssl req -x509 -newkey rsa:2048 -nodes -keyout own.key {name} | tee own.crt")
     TRUST.load_verify_locations(cadata=certificate)
     on(1, "cat own.crt own.key | quorate config put bought --secret -f -")
+    return ssl.PEM_cert_to_DER_cert(certificate)
+
+
+def check_own_certificate(recipe):
+    first = store_own_certificate("first")
     on(1, recipe.replace("recipe caddy", "recipe caddy --certificate bought"))
-    assert list_certificates("chat.own.example") == {ssl.PEM_cert_to_DER_cert(certificate)}
+    assert list_certificates("chat.own.example") == {first}
     say("all hosts serve the user's certificate")
+    find_front = "pgrep -f '^[^ ]*caddy run .*https.caddy'"
+    pids = [on(host, find_front) for host in HOSTS]
+    second = store_own_certificate("second")
+    await_true("all hosts serve its next version", 90, lambda: list_certificates("chat.own.example") == {second})
+    assert pids == [on(host, find_front) for host in HOSTS]
 
 
 def check_replacing_a_single_front(recipe):
