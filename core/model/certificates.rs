@@ -7,9 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use crate::ids::ServiceName;
 use crate::routes::list_routes;
-use crate::spec::ServiceSpec;
 use crate::units::{Millis, WallMs};
 
 /// The label by which two services name each other to share a key, as a front and the issuer of its certificates do.
@@ -25,17 +23,6 @@ const MAX_REPORTED_NAMES: usize = 8;
 pub fn list_host_names(labels: &BTreeMap<String, String>) -> BTreeSet<String> {
     let routes = list_routes(labels).into_iter().filter(|route| route.has_name() && route.path.is_empty());
     routes.map(|route| route.host).collect()
-}
-
-impl ServiceSpec {
-    /// For an HTTPS front, the service whose state folder has its certificates: the front itself, or its issuer.
-    pub fn find_certificate_keeper(&self) -> Option<ServiceName> {
-        self.health.certificate_port.as_ref()?;
-        if self.state.dir.is_some() {
-            return Some(self.name.clone());
-        }
-        self.labels.get(PAIR_LABEL)?.parse().ok()
-    }
 }
 
 /// The span in which a certificate is valid.

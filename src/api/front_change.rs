@@ -33,10 +33,12 @@ mod tests {
 
     #[test]
     fn a_front_cannot_change_who_keeps_its_certificates() {
-        let [single, paired, other] = ["state: {dir: data}", "labels: {paired_with: issuer}", ""].map(|keys| {
-            let front = "name: front\nspec: {command: [a], ports: {https: 443}}\nhealth: {tcp: {port: https}, certificate_port: https}";
-            parse_service(&format!("{front}\n{keys}"), &SpecDefaults::default()).unwrap()
-        });
+        let [single, paired, other] =
+            ["state: {dir: data}", "labels: {paired_with: issuer}", ""].map(|keys| {
+                let front = "name: front\nspec: {command: [a], ports: {https: 443}}\n\
+                         health: {tcp: {port: https}, certificate_port: https}";
+                parse_service(&format!("{front}\n{keys}"), &SpecDefaults::default()).unwrap()
+            });
         assert!(check_certificates_stay(&single, &paired).is_err());
         assert!(check_certificates_stay(&paired, &single).is_err());
         for (old, new) in [(&single, &single), (&paired, &paired), (&other, &paired)] {

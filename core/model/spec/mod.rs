@@ -16,6 +16,7 @@ mod container_options;
 mod container_tests;
 mod database;
 mod field_values;
+mod front;
 mod health;
 mod hooks;
 mod image;
