@@ -15,7 +15,7 @@ use crate::problem::{Problem, ProblemKind, ProblemSubject};
 use crate::wording::{join_some, join_with_and};
 
 const RECENT_EXIT: Millis = Millis(5_000);
-const MAX_HOSTS: usize = 8;
+pub(super) const MAX_HOSTS: usize = 8;
 const MAX_RELATED: usize = 3;
 
 /// A problem, for as long as it was seen without a break. Every outage of a service has the kind `Down`, and

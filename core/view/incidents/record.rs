@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::consequences::{LostWrites, RecordedChange, list_changes, list_losses};
 use super::cut_off::CutOffRecord;
-use super::episode::{Episode, begin_episode, begin_service_episode};
+use super::episode::{Episode, MAX_HOSTS, begin_episode, begin_service_episode};
 use super::own_names::{list_represented, word_for_record};
 use super::serving::{
     find_client_obstacle, find_own_unchecked, find_service, is_down, is_only_process_gone, is_serving,
@@ -67,6 +67,9 @@ pub struct TroubleRecord {
     /// The outages that an instance without a health check has just ended on this node, if it is ready.
     #[serde(skip)]
     unproven_ends: BTreeMap<ServiceName, TimeSpan>,
+    /// The nodes of each service in the last complete view.
+    #[serde(skip)]
+    last_hosts: BTreeMap<ServiceName, Vec<NodeId>>,
 }
 
 /// A service does not serve. That may be planned, as in a rollout; if a problem follows, all of it was an outage.
@@ -110,7 +113,11 @@ impl TroubleRecord {
         }
         self.is_observing = is_complete;
         self.until = view.at;
-        let present = self.list_present(view, &problems);
+        let mut present = self.list_present(view, &problems);
+        if is_complete {
+            present.splice(0..0, self.list_failovers(view));
+            present.truncate(MAX_OPEN);
+        }
         has_changed |= self.add_episodes(present);
         has_changed |= is_complete && self.add_consequences(view);
         self.drop_oldest();
@@ -151,6 +158,7 @@ impl TroubleRecord {
         self.until = self.until.max(last_view_at);
         self.lapses.clear();
         self.unproven_ends.clear();
+        self.last_hosts.clear();
         self.cut_off.end_cut(self.until);
         if std::mem::take(&mut self.is_observing)
             && let Some(last) = self.observed.last_mut()
@@ -219,6 +227,48 @@ impl TroubleRecord {
             since: failing_since.or(silent_since).unwrap_or(view.at),
             unseen: unseen.filter_map(|it| it.id.clone()).collect(),
         }
+    }
+
+    /// A service that is not exclusive gets a new node as soon as its own is lost, so no view may show it with a problem.
+    fn list_failovers(&mut self, view: &ClusterView) -> Vec<Episode> {
+        let services = view.services.values().filter(|it| self.has_run(it) && it.nodes.len() <= MAX_HOSTS);
+        let hosts = services.map(|it| (it.name.clone(), it.nodes.clone())).collect();
+        let earlier = std::mem::replace(&mut self.last_hosts, hosts);
+        let failovers = earlier.into_iter().filter_map(|(name, hosts)| {
+            let service = view.services.get(&name).filter(|service| service.nodes != hosts)?;
+            let span = self.measure_failover(view, service, &hosts)?;
+            let problem =
+                Problem::of_service(&name, ProblemKind::Down, format!("{name} lost all its instances"));
+            Some(Episode {
+                level: Severity::Critical,
+                hosts,
+                span,
+                ..begin_service_episode(view, &problem, service)
+            })
+        });
+        failovers.collect()
+    }
+
+    /// Returns how long a service has been without an instance, if all its former hosts have just been lost.
+    fn measure_failover(
+        &self,
+        view: &ClusterView,
+        service: &ServiceView,
+        hosts: &[NodeId],
+    ) -> Option<TimeSpan> {
+        let find_death = |host: &NodeId| {
+            view.nodes.get(host).filter(|node| node.state == NodeState::Lost && node.name != view.me)?;
+            self.find_silence(view, host).filter(|_| !is_only_process_gone(view, host))
+        };
+        let deaths: Option<Vec<WallMs>> = hosts.iter().map(find_death).collect();
+        let from = deaths?.into_iter().max()?;
+        let until = if self.lapses.contains_key(&service.name) {
+            view.at
+        } else {
+            let serving = list_instances(view, &service.name).filter(|it| is_serving(service, it));
+            serving.map(|it| it.started_at.unwrap_or(view.at)).min()?.min(view.at)
+        };
+        (from < until).then_some(TimeSpan { from, until })
     }
 
     fn list_present(&self, view: &ClusterView, problems: &[Problem]) -> Vec<Episode> {

@@ -119,6 +119,29 @@ fn a_lost_node_is_one_incident_that_begins_at_its_last_heartbeat() {
 }
 
 #[test]
+fn a_failover_between_two_views_is_downtime_and_a_move_from_a_live_node_is_not() {
+    for (is_lost, expected) in [(true, vec![(ProblemKind::NodeLost, 7_000)]), (false, Vec::new())] {
+        let (mut before, _) = serve_web();
+        let mut record = TroubleRecord::default();
+        watch(&mut before, &mut record, 20);
+        let mut after = Scene::new(&["n1", "n2", "n3"]);
+        after.at = before.at;
+        after.deploy("web", "");
+        let token = after.runs("web/0", "n3", InstancePhase::Running, Health::Healthy);
+        if is_lost {
+            after.silent("n2", 6_000);
+            after.lose("n2");
+        }
+        let mut view = after.view(None);
+        Arc::make_mut(view.instances.get_mut(&format!("web/0@{token}")).unwrap()).started_at = Some(after.at);
+        record.add_view(&view);
+        after.at = after.at + Millis(1_000);
+        watch(&mut after, &mut record, 10);
+        assert_eq!(list_downtimes(&fold_incidents(&[record], Vec::new())), expected);
+    }
+}
+
+#[test]
 fn an_old_warning_is_not_blamed_and_an_outage_that_returns_soon_is_one_incident() {
     let (mut scene, token) = serve_web();
     let mut record = TroubleRecord::default();
