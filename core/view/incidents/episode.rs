@@ -35,6 +35,9 @@ pub(super) struct Episode {
     /// For a service: when it was last changed.
     #[serde(default)]
     pub deployed_at: Option<WallMs>,
+    /// For a database: one of its members had just failed.
+    #[serde(default)]
+    pub has_member_failed: bool,
     pub span: TimeSpan,
     pub is_open: bool,
 }
@@ -94,6 +97,7 @@ pub(super) fn begin_episode(view: &ClusterView, problem: &Problem) -> Episode {
         hosts: Vec::new(),
         related: Vec::new(),
         deployed_at: None,
+        has_member_failed: false,
         span: TimeSpan { from: view.at, until: view.at },
         is_open: true,
     }
@@ -125,6 +129,7 @@ pub(super) fn begin_service_episode(view: &ClusterView, problem: &Problem, servi
         && let Some(failure) = describe_failure(view, service)
     {
         episode.cause = word_for_record(view, failure);
+        episode.has_member_failed = service.primary.is_some();
     }
     // An exit code seldom says why.
     if matches!(problem.kind, ProblemKind::Down | ProblemKind::Degraded | ProblemKind::RepeatedExits)

@@ -51,6 +51,7 @@ pub fn fold_incidents(records: &[TroubleRecord], missing_nodes: Vec<NodeId>) -> 
     let losses = records.iter().flat_map(|record| &record.losses);
     let mut losses: BTreeMap<_, _> = losses.map(|loss| ((loss.at, &loss.instance), loss)).collect();
     let mut items = Vec::new();
+    let mut unlisted = Vec::new();
     for group in group_by_cause(&merged) {
         let Some(mut report) = build_report(&group, records, &observed) else { continue };
         report.changes = changes
@@ -70,13 +71,17 @@ pub fn fold_incidents(records: &[TroubleRecord], missing_nodes: Vec<NodeId>) -> 
             }
             !is_own
         });
-        items.push(report);
+        if is_worth_listing(&report, &group) {
+            items.push(report);
+        } else {
+            unlisted.push(report);
+        }
     }
     // An operator can also give up writes while nothing is wrong.
     items.extend(losses.into_values().map(report_lone_loss));
     items.sort_by_key(|report| Reverse(report.span));
-    let availability = measure_availability(records, &items, &observed);
-    items.retain(is_worth_listing);
+    let availability =
+        measure_availability(records, &Vec::from_iter(items.iter().chain(&unlisted)), &observed);
     IncidentList {
         availability,
         items,
@@ -113,9 +118,12 @@ fn report_lone_loss(loss: &LostWrites) -> IncidentReport {
 }
 
 /// Every rollout and reboot shows a problem for a moment, and those would bury the real incidents.
-fn is_worth_listing(report: &IncidentReport) -> bool {
+fn is_worth_listing(report: &IncidentReport, group: &[&MergedEpisode]) -> bool {
     use ProblemKind as K;
+    // However quick its failover is, the crash of a primary ends every session.
+    let has_primary_crashed = group.iter().any(|it| it.whole.kind == K::Down && it.whole.has_member_failed);
     report.ongoing
+        || has_primary_crashed
         || report.span.length() >= SHORTEST_TROUBLE
         || !report.lost_writes.is_empty()
         || report.list_outages().any(|row| row.down_ms + row.unanswered_ms >= SHORTEST_OUTAGE)
@@ -172,6 +180,7 @@ fn list_episodes(records: &[TroubleRecord], observed: &[TimeSpan]) -> Vec<Episod
         hosts: Vec::new(),
         related: Vec::new(),
         deployed_at: None,
+        has_member_failed: false,
         span,
         is_open: false,
     }));
@@ -189,6 +198,7 @@ fn merge_episodes(mut episodes: Vec<Episode>, observed: &[TimeSpan]) -> Vec<Merg
         match continued {
             Some(last) => {
                 last.seen.push(episode.span);
+                last.whole.has_member_failed |= episode.has_member_failed;
                 // The node that saw it last knows best whether it lasts.
                 if episode.span.until >= last.whole.span.until {
                     last.whole.span.until = episode.span.until;
@@ -285,7 +295,7 @@ fn is_relevant(
 
 fn measure_availability(
     records: &[TroubleRecord],
-    reports: &[IncidentReport],
+    reports: &[&IncidentReport],
     observed: &[TimeSpan],
 ) -> BTreeMap<ServiceName, ServiceAvailability> {
     let until = records.iter().map(|record| record.until).max().unwrap_or_default();

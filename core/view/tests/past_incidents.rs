@@ -9,7 +9,7 @@ use quorate_model::reach::LinkFault;
 use super::problems::fill_disk;
 use super::*;
 use crate::incidents::{IncidentList, TimeSpan, TroubleRecord, fold_incidents};
-use crate::model::{EventView, ServiceView};
+use crate::model::{EventView, InstanceState, ServiceView};
 use crate::primary_model::{PrimaryPhase, PrimaryView, ServiceMemberView};
 use crate::{Problem, ProblemKind};
 
@@ -293,6 +293,23 @@ fn serve_as_primary() -> PrimaryView {
         resizing: false,
         reloading: false,
         members: Vec::new(),
+    }
+}
+
+#[test]
+fn the_crash_of_a_primary_is_listed_however_short_it_was_and_a_switchover_is_not() {
+    for (state, entries) in [(InstanceState::Failed, 1), (InstanceState::Stopping, 0)] {
+        let (mut scene, token) = serve_web();
+        let mut record = begin_record(&scene);
+        let mut view = scene.view(None);
+        let row = add_problem(&mut view, "web", ProblemKind::NoWrites);
+        row.primary = Some(serve_as_primary());
+        row.replicas.healthy = 0;
+        Arc::make_mut(view.instances.get_mut(&format!("web/0@{token}")).unwrap()).state = state;
+        record.add_view(&view);
+        scene.at = scene.at + Millis(1_000);
+        watch(&mut scene, &mut record, 5);
+        assert_eq!(fold_incidents(&[record], Vec::new()).items.len(), entries);
     }
 }
 
