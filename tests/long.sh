@@ -79,7 +79,7 @@
 #   tests/long.sh storage [FAULTS]            Raft's files under power losses, failed calls and damage; 10,000 faults
 #
 # QUORATE_SEED repeats the timings and faults of a run, which prints its own; QUORATE_KEEP=1 keeps the
-# folder of a run that failed. QUORATE_PROGRAM names another build for nodes on loopback and for tests/hosts, such as a release.
+# folder of a run that failed. QUORATE_PROGRAM names another build for the nodes, such as a release.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
