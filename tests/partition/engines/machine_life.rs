@@ -14,6 +14,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use super::machine::{equip, guest, start_libvirt};
 use super::moves::{beats, goes_on, read_console, slowly};
 use crate::cockpit::screen::Screen;
+use crate::partition::hosts::choose_program;
 use crate::partition::rig::Cluster;
 
 const BOOT_TIMEOUT: Duration = Duration::from_secs(240);
@@ -23,13 +24,8 @@ fn install_package(folder: &Path) -> PathBuf {
     let script = r#"cp -a "$2" root && "$0" root/dist "$1" &&
         chroot root sh -ec 'dpkg -i /dist/quorate_*.deb; quorate --version' && rm -r root/dist"#;
     let mut command = Command::new("sh");
-    command.args([
-        "-c",
-        script,
-        concat!(env!("CARGO_MANIFEST_DIR"), "/packaging/package.sh"),
-        env!("CARGO_BIN_EXE_quorate"),
-    ]);
-    command.arg(unit_host::root());
+    command.args(["-c", script, concat!(env!("CARGO_MANIFEST_DIR"), "/packaging/package.sh")]);
+    command.arg(choose_program()).arg(unit_host::root());
     let made =
         command.current_dir(folder).env("DPKG_DEB_COMPRESSOR_LEVEL", "0").env("GZIP", "-1").output().unwrap();
     assert!(made.status.success(), "{made:?}");
