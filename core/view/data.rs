@@ -27,7 +27,7 @@ pub(super) struct DataRowTracker {
     /// The nodes that report a folder of each slot.
     holders: BTreeMap<SlotId, BTreeSet<NodeId>>,
     seen_reports: BTreeMap<NodeId, Arc<NodeData>>,
-    /// The cluster's `state.max_loss`, and whether State records data locations, as of the previous view.
+    /// As of the previous view: `state.max_loss`, whether State records data locations, and whether a node is alone.
     seen_rules: Option<(MaxLoss, bool, bool)>,
     seen_standbys: RecordTable<SlotId, SlotStandbys>,
     seen_backups: RecordTable<SlotId, SlotBackups>,
