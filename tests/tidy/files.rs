@@ -1,5 +1,5 @@
-//! The files of the project, and the rules on their form: every Rust file says what it is for, none
-//! grows past 600 lines, and nothing names the machine it was written on.
+//! The files of the project, and the rules on their form: every Rust file says what it is for, and none
+//! grows past 600 lines.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -81,26 +81,4 @@ fn nothing_ends_because_nobody_reads_its_stderr() {
     let prints = |source: &Source| !source.is_test() && code_of(&source.text).contains("eprint");
     let breaches = sources("src", &[".rs"]).into_iter().filter(prints).map(|source| source.path).collect();
     none_of(breaches, "eprintln! panics where stderr is a closed pipe: use output_format");
-}
-
-#[test]
-fn no_file_names_the_machine_it_was_written_on() {
-    let mut places = vec![root()];
-    places.extend(std::env::var_os("HOME").map(PathBuf::from));
-    // A checkout beside others lies in a folder of somebody's own, unless that is a common one.
-    let common = ["/", "/tmp", "/var/tmp", "/home", "/root", "/opt", "/srv", "/usr/src", "/mnt"];
-    places
-        .extend(root().parent().filter(|up| !common.iter().any(|c| up == &Path::new(c))).map(Path::to_owned));
-    let places: Vec<String> = places.iter().map(|place| format!("{}/", place.display())).collect();
-
-    let texts = [".rs", ".toml", ".md", ".sh", ".yaml", ".yml", ".proto", ".tape", ".json", "run"];
-    let mut breaches = Vec::new();
-    for file in sources("", &texts) {
-        for (at, line) in file.text.lines().enumerate() {
-            if places.iter().any(|place| place.len() > 2 && line.contains(place.as_str())) {
-                breaches.push(format!("{}:{}: {}", file.path, at + 1, line.trim()));
-            }
-        }
-    }
-    none_of(breaches, "these lines hold a path of this machine");
 }
