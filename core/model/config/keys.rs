@@ -115,7 +115,7 @@ pub static NODE_KEYS: KeyTable = KeyTable { keys: &[
     key("plugin.plugins.user", "account", "the node's", "user: nobody", "Account that runs the plugin. When the plugin starts a service, the service's account is used instead"),
     key("plugin.plugins.config", "mapping", "none", "config: {gateway: 10.0.0.1}", "Settings passed to the plugin with every call"),
     key("heartbeat.interval", "time", "1s", "interval: 1s", "Time between the heartbeats that each node sends to the leader (cluster setting)"),
-    key("heartbeat.timeout", "time", "5s", "timeout: 5s", "Duration of a node's lease. A node that cannot reach the leader for this long begins to stop its services, according to their priority (cluster setting)"),
+    key("heartbeat.timeout", "time", "5s", "timeout: 5s", "Duration of a node's lease. A node that cannot reach the leader for this long starts nothing new, and treats each service as its on_isolation says (cluster setting)"),
     key("timing.profile", "default, lan, fast or wan", "`default`", "profile: lan", "Preset for all heartbeat and election times (cluster setting)"),
     key("timing.kill_margin", "time", "200ms", "kill_margin: 200ms", "Time allowed for killing an instance, which is added to the wait before a failover (cluster setting)"),
     key("timing.clock_drift", "percent", "1", "clock_drift: 1", "Maximum percentage by which a node's clock may run fast or slow (cluster setting)"),

@@ -230,7 +230,7 @@ pub(super) const KEYS: &[&[KeyDoc]] = &[
     relations::ORDER_KEYS,
     &[
         key("on_isolation", "auto, by_priority, keep or a time", "`auto`", "on_isolation: 30s", "What a node does with the instances when it is cut off and its lease expires: stop them only if they could run twice (auto), stop them at once (by_priority) or after this time, or leave them running (keep). Exclusive services cannot use keep").rank(21),
-        key("labels", "mapping", "none", "labels: {team: shop}", "Labels for your own use").rank(9),
+        key("labels", "mapping", "none", "labels: {team: shop}", "Labels by which to select services. The label host also publishes the service through a front").rank(9),
     ],
     state::KEYS,
     resources::KEYS,
