@@ -44,6 +44,12 @@ pub fn describe_rollback(version: Version, because: &str) -> String {
     format!("version {version}{ROLLBACK}{because}")
 }
 
+/// Rewords the sentence of a rollback that has ended without replacing all instances. The result is shown, never stored.
+pub fn describe_unfinished_rollback(sentence: &str) -> Option<String> {
+    let (version, because) = sentence.split_once(ROLLBACK)?;
+    Some(format!("the rollback of {version} did not finish; its reason was: {because}"))
+}
+
 /// The reason in the sentence of a rollback.
 pub fn read_rollback_reason(sentence: &str) -> Option<&str> {
     sentence.split_once(ROLLBACK).map(|(_, because)| because)

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use quorate_formats::sentences::{is_request, read_rollback_reason};
+use quorate_formats::sentences::{describe_unfinished_rollback, is_request, read_rollback_reason};
 use quorate_formats::spec::RunDigest;
 use quorate_formats::verdicts::write_failed_deploy;
 use quorate_model::event_kinds::DeployCause;
@@ -43,7 +43,7 @@ pub struct RollbackView {
 }
 
 impl RollbackView {
-    /// Why the rollout failed. `None` if an operator asked for the rollback.
+    /// Why the rollout failed. `None` if an operator asked for the rollback, or if the rollback did not finish.
     pub fn failure(&self) -> Option<&str> {
         read_rollback_reason(&self.sentence).filter(|because| !is_request(because))
     }
@@ -92,13 +92,27 @@ pub(super) fn add_rollout_trouble(
 
 pub(super) fn rollout_view(state: &State, name: &ServiceName) -> Option<RolloutView> {
     let progress = state.rollouts.get(name)?;
+    let operation = state.running_rollout(name);
+    let rollback = progress.rollback.clone().map(|(revision, stored)| {
+        let is_unfinished =
+            operation.is_none() && progress.stage != RolloutStage::Done && runs_earlier_spec(state, name);
+        let reworded = if is_unfinished { describe_unfinished_rollback(&stored) } else { None };
+        RollbackView { revision, sentence: reworded.unwrap_or(stored) }
+    });
     Some(RolloutView {
-        operation: state.running_rollout(name),
+        operation,
         stage: progress.stage,
         paused: progress.is_paused,
         previous: progress.previous,
-        rollback: progress.rollback.clone().map(|(revision, sentence)| RollbackView { revision, sentence }),
+        rollback,
     })
+}
+
+/// True if an instance of the service keeps running in a version that differs from the newest.
+fn runs_earlier_spec(state: &State, name: &ServiceName) -> bool {
+    let Some(service) = state.services.get(name) else { return false };
+    let mut staying = state.claims_of(name).filter(|(_, claim)| claim.stop.is_none());
+    staying.any(|(_, claim)| !service.spec_of(claim.version).has_same_instance_spec(&service.spec))
 }
 
 /// What the running rollout of a service does or waits for.

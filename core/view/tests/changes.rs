@@ -96,6 +96,23 @@ fn the_way_back_from_a_failed_rollback_names_its_version() {
 }
 
 #[test]
+fn wording_a_version_that_still_runs_after_a_failed_rollback_is_not_called_rolled_back() {
+    let mut s = Scene::new(&["n1"]);
+    s.state.level = quorate_model::level::FeatureLevel::NEWEST;
+    let service = slot("web/0").service;
+    s.deploy("web", "");
+    s.deploy("web", "resources: {cpu: 3}");
+    s.runs("web/0", "n1", InstancePhase::Running, Health::Healthy);
+    s.ok(Command::RollBack { service: service.clone(), to: None });
+    let operation = s.state.running_rollout(&service).unwrap();
+    let step = OperationStep::Fail { because: "the image is gone".to_owned() };
+    s.ok(Command::Advance { operation, from_step: 0, step });
+    let why = why_text(&s.view(None), "web");
+    assert!(why.contains("the rollback of version 2 did not finish"), "{why}");
+    assert!(!why.contains("was rolled back"), "{why}");
+}
+
+#[test]
 fn a_failed_restart_is_no_warning_once_all_instances_are_healthy() {
     let mut s = Scene::new(&["n1"]);
     let service = slot("web/0").service;
