@@ -23,6 +23,7 @@ mod delegated;
 mod fault_tolerance;
 mod file_canary;
 mod former_services;
+mod front_change;
 mod holds;
 mod host_units;
 mod invariants;

@@ -16,7 +16,6 @@ use quorate_proto::{DeployedService, FieldChange, WriteOptions, WriteResponse};
 use quorate_state::command::{Command, ExistingData};
 use quorate_state::{Reply, State, VersionRecord, codec};
 
-use crate::front_change::check_certificates_stay;
 use crate::lookup::not_found_error;
 use crate::ports::NodeApi;
 use crate::successor_wait::await_successors;
@@ -53,10 +52,8 @@ pub(super) fn read_services(
     for spec in &mut specs {
         state
             .check_awaited_restore(spec)
+            .and_then(|()| state.check_certificates_stay(spec))
             .map_err(|rejection| write::rejection_error(&rejection, state.revision))?;
-        if let Some(old) = state.services.get(&spec.name).filter(|old| !old.stopped && !old.deleting) {
-            check_certificates_stay(&old.spec, spec)?;
-        }
         spec.assets = state
             .pin_assets(&spec.name, &spec.assets)
             .map_err(|rejection| write::rejection_error(&rejection, state.revision))?;

@@ -7,7 +7,6 @@
 
 pub mod dns;
 pub mod exec;
-mod front_change;
 pub mod ports;
 pub mod rest;
 

@@ -25,6 +25,11 @@ pub(super) fn rollback_command(state: &State, request: &RollBackServiceRequest) 
             "finish the upgrade of the cluster first, or deploy the earlier file with today's section state",
         ));
     }
+    if let Ok(earlier) = state.spec_for_rollback(&service, to) {
+        state
+            .check_certificates_stay(&earlier)
+            .map_err(|why| crate::write::rejection_error(&why, state.revision))?;
+    }
     if state.level >= FeatureLevel::ROLLOUTS {
         return Ok(Command::RollBack { service, to });
     }
@@ -51,4 +56,50 @@ pub(super) fn list_spec_changes(state: &State, command: &Command) -> Vec<FieldCh
         _ => None,
     };
     spec.map(|spec| deploy::list_changes(state, &spec)).unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use quorate_model::event_kinds::DeployCause;
+    use quorate_model::ids::Revision;
+    use quorate_model::spec::{SpecDefaults, parse_service};
+    use quorate_model::units::WallMs;
+    use quorate_state::{ServiceRecord, VersionRecord};
+
+    use super::*;
+
+    #[test]
+    fn a_rollback_does_not_part_a_running_front_from_its_certificates() {
+        let front = "name: front\nspec: {command: [a], ports: {https: 443}}\nhealth: {tcp: {port: https}, certificate_port: https}";
+        let versions =
+            [(2, "state: {dir: data}"), (1, "labels: {paired_with: issuer}")].map(|(number, keys)| {
+                let spec = parse_service(&format!("{front}\n{keys}"), &SpecDefaults::default()).unwrap();
+                VersionRecord {
+                    version: Version(number),
+                    spec: Arc::new(spec),
+                    at: WallMs(0),
+                    by: "ann".to_owned(),
+                    cause: DeployCause::Deploy,
+                }
+            });
+        let request = RollBackServiceRequest { service: "front".to_owned(), to: None, options: None };
+        let is_allowed = [false, true].map(|stopped| {
+            let record = ServiceRecord {
+                spec: versions[0].spec.clone(),
+                version: Version(2),
+                exclusive: true,
+                exclusive_since: Revision(0),
+                stopped,
+                deleting: false,
+                versions: versions.to_vec(),
+                changed: Revision(0),
+            };
+            let mut state = State { level: FeatureLevel::NEWEST, ..State::default() };
+            state.services.insert(record.spec.name.clone(), record);
+            rollback_command(&state, &request).is_ok()
+        });
+        assert_eq!(is_allowed, [false, true]);
+    }
 }

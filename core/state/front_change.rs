@@ -1,13 +1,22 @@
-//! Refuses a deploy that would part a running HTTPS front from its certificates, as one forgotten option of the recipe does.
+//! Refuses a change that would part a running HTTPS front from its certificates, as one forgotten option of the recipe does.
 
 use quorate_model::spec::ServiceSpec;
-use quorate_proto::error::ApiError;
 
-pub(super) fn check_certificates_stay(old: &ServiceSpec, new: &ServiceSpec) -> Result<(), ApiError> {
+use crate::{Rejection, State};
+
+impl State {
+    /// It is asked before a deploy or a rollback is proposed, because stored logs have such changes.
+    pub fn check_certificates_stay(&self, new: &ServiceSpec) -> Result<(), Rejection> {
+        let running = self.services.get(&new.name).filter(|old| !old.stopped && !old.deleting);
+        running.map_or(Ok(()), |old| check_same_keeper(&old.spec, new))
+    }
+}
+
+fn check_same_keeper(old: &ServiceSpec, new: &ServiceSpec) -> Result<(), Rejection> {
     let keepers = old.find_certificate_keeper().zip(new.find_certificate_keeper());
     let Some((before, after)) = keepers.filter(|(before, after)| before != after) else { return Ok(()) };
     let name = &old.name;
-    let reason = format!(
+    let because = format!(
         "this would interrupt HTTPS until all certificates are ordered again, because {before} has them and \
          {after} would start without them"
     );
@@ -22,7 +31,7 @@ pub(super) fn check_certificates_stay(old: &ServiceSpec, new: &ServiceSpec) -> R
     let issuer = if before == *name { String::new() } else { format!("`quorate delete {before}` and ") };
     let remedy =
         format!("to keep {name} as it is, {keep}; to replace it, first run {issuer}`quorate delete {name}`");
-    Err(ApiError::rejected_because(reason, remedy))
+    Err(Rejection::Refused { because, remedy })
 }
 
 #[cfg(test)]
@@ -33,16 +42,14 @@ mod tests {
 
     #[test]
     fn a_front_cannot_change_who_keeps_its_certificates() {
-        let [single, paired, other] =
-            ["state: {dir: data}", "labels: {paired_with: issuer}", ""].map(|keys| {
-                let front = "name: front\nspec: {command: [a], ports: {https: 443}}\n\
-                         health: {tcp: {port: https}, certificate_port: https}";
-                parse_service(&format!("{front}\n{keys}"), &SpecDefaults::default()).unwrap()
-            });
-        assert!(check_certificates_stay(&single, &paired).is_err());
-        assert!(check_certificates_stay(&paired, &single).is_err());
+        let [single, paired, other] = ["state: {dir: data}", "labels: {paired_with: issuer}", ""].map(|keys| {
+            let front = "name: front\nspec: {command: [a], ports: {https: 443}}\nhealth: {tcp: {port: https}, certificate_port: https}";
+            parse_service(&format!("{front}\n{keys}"), &SpecDefaults::default()).unwrap()
+        });
+        assert!(check_same_keeper(&single, &paired).is_err());
+        assert!(check_same_keeper(&paired, &single).is_err());
         for (old, new) in [(&single, &single), (&paired, &paired), (&other, &paired)] {
-            assert!(check_certificates_stay(old, new).is_ok());
+            assert!(check_same_keeper(old, new).is_ok());
         }
     }
 }
