@@ -53,6 +53,7 @@ mod slot_table;
 mod spare;
 mod stacks;
 mod standbys;
+mod successors;
 mod supplies;
 mod table;
 mod tokens;

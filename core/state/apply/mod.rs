@@ -64,6 +64,8 @@ mod stack_conversion;
 mod stacks;
 mod standbys;
 #[cfg(test)]
+mod successor_tests;
+#[cfg(test)]
 mod testkit;
 #[cfg(test)]
 mod tests;
