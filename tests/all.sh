@@ -12,6 +12,7 @@
 #   functional   real nodes and engines, in tests that wait for a condition; several run at a time
 #   deadline     tests whose names begin with `timed_`: they have a time limit, so each runs alone
 #   guests       tests that start an emulated machine; each runs alone
+#   compat       tests that run the programs of earlier releases, which `full` builds from the history
 #   heavy        the functional tests that need the most processor time
 #
 # QUORATE_HEAVY_UNTIL=MINUTES leaves the lane `heavy` out, and says so, if the steps before it have taken longer than that.
@@ -27,15 +28,15 @@ source tests/parts/list.sh
 
 case "$*" in
   '') steps=(format pure functional) ;;
-  full) steps=(format lints pure sim functional deadline guests heavy) ;;
+  full) steps=(format lints pure sim functional deadline guests compat heavy) ;;
   *) steps=("$@") ;;
 esac
 for step in "${steps[@]}"; do
-  [[ "$step" =~ ^(format|lints|pure|sim|functional|deadline|guests|heavy)$ ]] ||
+  [[ "$step" =~ ^(format|lints|pure|sim|functional|deadline|guests|compat|heavy)$ ]] ||
     { sed -n '2,/^set /s/^# \{0,1\}//p' "$0" >&2; exit 2; }
 done
 wants() { [[ " ${steps[*]} " == *" $1 "* ]]; }
-wants_nodes() { wants functional || wants deadline || wants guests || wants heavy; }
+wants_nodes() { wants functional || wants deadline || wants guests || wants compat || wants heavy; }
 wants_tests() { wants pure || wants sim || wants_nodes; }
 fail() { echo "tests/all.sh: $*" >&2; exit 1; }
 
@@ -122,10 +123,9 @@ install_parts() { # PART..
   done
 }
 
-finish_parts() {
-  wait "$installing"
+check_parts() { # PART..
   local part
-  for part in "${!TESTS_OF[@]}"; do
+  for part; do
     "has_$part" && continue
     is_required "$part" && fail "the required part $part is missing; tests/parts/list.sh says what it consists of"
     [ -n "${TESTS_OF[$part]}" ] || continue
@@ -183,6 +183,8 @@ timed tools install_tools
 # Every command uses the same features, because each other set would be compiled again.
 cargo_flags=("${locked[@]}" --workspace --features system-tests)
 if is_required libvirt || has_libvirt; then cargo_flags+=(--features libvirt); fi
+# The earlier releases come later, because they reuse the compiled dependencies.
+mapfile -t host_parts < <(printf '%s\n' "${!TESTS_OF[@]}" | grep -vx released)
 early=()
 for part in "${required[@]}"; do [ "$part" = released ] || early+=("$part"); done
 install_parts "${early[@]}" &
@@ -194,28 +196,31 @@ if wants format; then timed format cargo fmt --all --check; fi
 if wants_tests; then timed compile compile; fi
 wait "$installing"
 [[ " ${failed[*]} " != *" compile "* ]] || fail "the tests do not compile"
-# The earlier releases reuse the dependencies that were just compiled.
-{ if is_required released || [ "$*" = full ]; then install_parts released; fi; } &
-installing=$!
 if wants sim && ! wants functional; then timed sim run_lane sim 'package(quorate-sim)'; fi
 if wants lints && ! wants functional; then timed lints tests/lints.sh "${cargo_flags[@]}"; fi
-timed parts finish_parts
+timed parts check_parts "${host_parts[@]}"
 
 guests='test(/^(machines::|cgroup2::|partition::engines::(machine|moves)::|updates::an_updated_node|watchdog::a_host_whose)/)'
 deadline="test(/(^|::)timed_/) and not $guests"
 heavy='test(/^(hosts::(tutorial::twelve|sickness::|shutdowns::)|cluster::(rest::drawn_requests|imports::a_compose_file|monitoring::a_collector|notifications::each_incident)|partition::primaries::(administration::|backups::|damage::postgres)|cockpit::(tour|tape)::|demo::scenarios::the_drill)/)'
 real='binary(=system) or binary(=executors) or binary(=raft)'
-untimed="($real) and not ($deadline) and not $guests"
+compat="test(/${TESTS_OF[released]}/)"
+untimed="($real) and not ($deadline) and not $guests and not $compat"
 if wants pure; then timed pure run_lane pure "not ($real or package(quorate-sim))"; fi
+# The lanes functional, deadline and guests wait for much of their time. That is enough for the steps without time limits.
+if ! has_released && { is_required released || [ "$*" = full ]; }; then
+  start_when_idle releases bash -c 'source tests/parts/list.sh; install_released || true'
+fi
 if wants functional; then
-  # This lane and the next wait for much of their time. That is enough for the lints and the simulator, which have no time limits.
   if wants lints; then start_when_idle lints tests/lints.sh "${cargo_flags[@]}"; fi
   if wants sim; then start_when_idle sim "${nextest[@]}" --profile sim -E 'package(quorate-sim)'; fi
   timed functional in_memory run_lane functional "$untimed and not $heavy"
 fi
 if wants deadline; then timed deadline run_lane deadline "($real) and $deadline"; fi
-for step in "${!idle_steps[@]}"; do timed "$step" finish_idle_step "$step"; done
 if wants guests; then timed guests run_lane guests "($real) and $guests"; fi
+for step in "${!idle_steps[@]}"; do timed "$step" finish_idle_step "$step"; done
+if wants compat || is_required released; then check_parts released; fi
+if wants compat && has_released; then timed compat in_memory run_lane functional "($real) and $compat"; fi
 if wants heavy; then
   if [ -n "${QUORATE_HEAVY_UNTIL:-}" ] && ((SECONDS > QUORATE_HEAVY_UNTIL * 60)); then
     report+=("heavy        NOT RUN: the other steps took over $QUORATE_HEAVY_UNTIL minutes; run tests/all.sh heavy")
@@ -228,6 +233,6 @@ printf '\n== times\n%-12s %6s %6s\n' step clock cpu
 printf '%s\n' "${report[@]}"
 printf '%-12s %s %s\n' total "$(minutes "$SECONDS")" "$(minutes $(($(busy_seconds) - busy_at_start)))"
 [ ${#skipped[@]} = 0 ] || echo "skipped: the tests that need ${skipped[*]}"
-[ "$*" != '' ] || echo "not run: lints, sim, deadline, guests and heavy; \`tests/all.sh full\` runs them too"
+[ "$*" != '' ] || echo "not run: lints, sim, deadline, guests, compat and heavy; \`tests/all.sh full\` runs them too"
 if wants_nodes; then echo "not run: the tests that are marked as long; \`tests/long.sh\` lists and runs them"; fi
 [ ${#failed[@]} = 0 ] || fail "failed: ${failed[*]}"

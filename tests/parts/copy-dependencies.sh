@@ -5,6 +5,8 @@ set -euo pipefail
 from=$1/debug
 to=$2/debug
 [ -d "$from/.fingerprint" ] || exit 0
+# Cargo holds this lock while it writes to the folder, as it does when the lints run beside this script.
+if [ -e "$from/.cargo-lock" ]; then exec 9<"$from/.cargo-lock" && flock --shared 9; fi
 mkdir -p "$to/deps"
 find "$from/deps" -maxdepth 1 -type f \( -name 'lib*' -o -name '*.d' \) -not -name '*quorate*' -print0 |
   xargs -0 -r cp -a --reflink=auto -t "$to/deps"

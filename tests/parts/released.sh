@@ -38,7 +38,7 @@ rm -rf "$folder"
 trap 'rm -rf "$folder/source"' EXIT
 tests/parts/released-source.sh "$commit" "$folder/source"
 # With a test as well, since that makes the dependencies those of the tests here.
-build=(env -u CARGO_TARGET_DIR CARGO_INCREMENTAL=0 cargo build --workspace --bin quorate --test tidy)
+build=(env -u CARGO_TARGET_DIR CARGO_INCREMENTAL=0 cargo build --quiet --workspace --bin quorate --test tidy)
 (cd "$folder/source" && { "${build[@]}" --offline || "${build[@]}"; }) >&2
 mv "$folder/source/target/debug/quorate" "$folder/quorate"
 touch "$folder/.done"
