@@ -283,10 +283,16 @@ case "${1:-}" in
     test=floating::faults::never_do_two_hosts_answer_for_an_address
     ;;
   keepalived)
+    # shellcheck source=tests/parts/list.sh
+    source tests/parts/list.sh
+    has_keepalived || install_keepalived
     export QUORATE_ROUNDS="${2:-15}"
     test=floating::benchmark::timed_an_address_fails_over_about_as_quickly_as_with_keepalived
     ;;
   checks)
+    # shellcheck source=tests/parts/list.sh
+    source tests/parts/list.sh
+    has_keepalived || install_keepalived
     export QUORATE_ROUNDS="${2:-15}"
     test=floating::benchmark::timed_an_address_leaves_a_failing_check_as_quickly_as_with_keepalived
     ;;

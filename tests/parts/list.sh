@@ -20,7 +20,8 @@ declare -A TESTS_OF=(
   [firewalld]=''
   [docker-new]=''
   [hcloud]='^partition::floating::hetzner::'
-  [keepalived]='^partition::floating::benchmark::'
+  # Only tests/long.sh compares with keepalived.
+  [keepalived]=''
   [faketime]='^(partition::clock::|cluster::disk_images::faketime_|cluster::elections::timed_never_two)'
   [fencing]='^cluster::fencing::(a_bmc_that|a_node_is_powered_off_through|when_no_level)'
   [docker]='^hosts::tutorial::twelve|^(contract::(docker|faults|refusals)::|partition::engines::(container|images)::|updates::an_updated_node|demo::containers::|cluster::(stacks::|container_drains::|images::|existing_data::|data_backups::containers::|imports::a_compose|configs::a_container|fencing::a_node_in_a_container|state_folders::what_a_container))'

@@ -49,6 +49,7 @@ fn measure_death(site: &Site, witnesses: &Witnesses) -> (usize, Duration) {
 }
 
 #[test]
+#[ignore = "long: tests/long.sh keepalived"]
 fn timed_an_address_fails_over_about_as_quickly_as_with_keepalived() {
     require("keepalived", std::path::Path::new(KEEPALIVED).exists());
     let site = Site::prepared();
@@ -100,11 +101,8 @@ fn timed_an_address_fails_over_about_as_quickly_as_with_keepalived() {
     println!("the profile lan takes {:.2} times as long as keepalived", lan / peer);
     // A single round varies by a heartbeat interval and an election.
     assert!(lan < peer + 3.0, "{lan} beside {peer}");
-    // The short form leaves the default profile to `primaries::benchmark`, whose clients also use a floating address.
-    if setting("QUORATE_ROUNDS").is_some() {
-        let default = measure_profile("default");
-        assert!(default < 10.0, "{default}");
-    }
+    let default = measure_profile("default");
+    assert!(default < 10.0, "{default}");
 }
 
 /// Makes the check fail on the host with the address. Returns the time until another host answers.
