@@ -1,6 +1,7 @@
 //! `quorate explain`: the keys of service files and of nodes' files, from the tables that their parsers use.
 
 use clap::Args;
+use quorate_cockpit::setting_rows::describe_setting;
 use quorate_model::config::NODE_KEYS;
 use quorate_model::document::{KeyDoc, nearest_word};
 use quorate_model::spec::SERVICE_KEYS;
@@ -17,7 +18,7 @@ use crate::output_format::{OutputFormat, print, print_json};
   quorate explain spec.memory_limit
   quorate explain data_dir")]
 pub struct ExplainArgs {
-    /// Key of a service file or a node file; by default all keys are listed
+    /// Key of a service file or a node file, or a cluster setting; by default all keys are listed
     key: Option<String>,
 }
 
@@ -28,7 +29,10 @@ type FoundKey = (&'static str, &'static KeyDoc);
 pub fn explain_keys(args: &ExplainArgs, output: OutputFormat) -> Result<(), ApiError> {
     let found = match &args.key {
         None => all_keys().collect(),
-        Some(key) => find_keys(key)?,
+        Some(key) => match find_keys(key) {
+            Ok(found) => found,
+            Err(unknown) => return print(&explain_setting(key, output).ok_or(unknown)?),
+        },
     };
     if output == OutputFormat::Json {
         let items = found.iter().map(|(file, doc)| {
@@ -47,6 +51,24 @@ pub fn explain_keys(args: &ExplainArgs, output: OutputFormat) -> Result<(), ApiE
         }
     }
     print(&text)
+}
+
+/// Describes a cluster setting that no file can set.
+fn explain_setting(name: &str, output: OutputFormat) -> Option<String> {
+    let [default, allowed, meaning] = describe_setting(name)?;
+    let example = format!("quorate settings set {name}={default}");
+    Some(match output {
+        OutputFormat::Json => {
+            let item = json!({
+                "file": "none", "key": name, "executors": [], "type": allowed,
+                "default": default, "example": example, "meaning": meaning,
+            });
+            format!("{}\n", json!({ "items": [item] }))
+        }
+        OutputFormat::Table => format!(
+            "A cluster setting, which no file can set:\n  {name}  ({allowed}; default: {default})\n      {meaning}\n      {example}\n"
+        ),
+    })
 }
 
 fn all_keys() -> impl Iterator<Item = FoundKey> {
@@ -115,6 +137,16 @@ mod tests {
     use quorate_proto::error::ErrorCode;
 
     use super::*;
+
+    #[test]
+    fn a_setting_that_no_file_has_is_explained_too() {
+        for name in ["encryption.required", "service.address_range"] {
+            let args = ExplainArgs { key: Some(name.to_owned()) };
+            assert!(explain_keys(&args, OutputFormat::Table).is_ok(), "{name}");
+            let text = explain_setting(name, OutputFormat::Json).unwrap();
+            assert_eq!(serde_json::from_str::<serde_json::Value>(&text).unwrap()["items"][0]["key"], name);
+        }
+    }
 
     #[test]
     fn a_key_is_found_by_its_path_its_end_or_with_spec_before_it() {

@@ -24,7 +24,7 @@ mod programs;
 pub mod replay;
 mod requests;
 pub mod saved_addresses;
-mod setting_rows;
+pub mod setting_rows;
 pub mod time_zone;
 mod user_config;
 mod view_stream;

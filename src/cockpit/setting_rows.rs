@@ -40,7 +40,7 @@ pub(super) fn setting_row(name: String, value: String) -> PlaceRow {
 }
 
 /// Returns a setting's default, allowed values and meaning.
-fn describe_setting(name: &str) -> Option<[&'static str; 3]> {
+pub fn describe_setting(name: &str) -> Option<[&'static str; 3]> {
     if let Some([_, description @ ..]) = COMMAND_ONLY_SETTINGS.iter().find(|setting| setting[0] == name) {
         return Some(*description);
     }
