@@ -158,7 +158,9 @@ fn describe_service(spec: &ServiceSpec) -> String {
             next.unwrap_or_default()
         );
     }
-    let health = if spec.health.check.is_some() { "" } else { ", healthy as long as it runs" };
+    // The members of a database are judged by their replication.
+    let is_checked = spec.health.check.is_some() || spec.has_primary();
+    let health = if is_checked { "" } else { ", healthy as long as it runs" };
     format!(
         "{}: {} {}, {}{health}",
         spec.name,
@@ -246,6 +248,16 @@ mod tests {
         let between = now();
         let _ = quorate_model::config::parse(text);
         (between - begun).max(now() - between)
+    }
+
+    #[test]
+    fn wording_a_database_is_not_said_to_be_healthy_just_because_it_runs() {
+        let files = ["name: web\nspec: {command: [a]}", "name: db\nreplicas: 3\ndatabase: redis"];
+        let is_unchecked = files.map(|file| {
+            let specs = parse_services(file, &SpecDefaults::default()).unwrap();
+            super::describe_service(&specs[0]).contains("as long as it runs")
+        });
+        assert_eq!(is_unchecked, [true, false]);
     }
 
     #[test]
