@@ -208,7 +208,8 @@ async fn run_demo(args: DemoStartArgs, output: OutputFormat) -> anyhow::Result<(
                 () = end_signal.wait_for_any() => Ok(()),
             };
             if !args.headless && !result.as_ref().is_err_and(taken_ports::is_port_taken) {
-                print_progress("ending the demo");
+                let nodes = demo.dir().join("nodes");
+                print_progress(&format!("ending the demo; its logs and data stay in {}", nodes.display()));
             }
             let ended = demo.shut_down().await;
             result.and(ended)
