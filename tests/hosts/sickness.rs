@@ -20,6 +20,8 @@ use crate::partition::rig::setting;
 const ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 61, 2, 50);
 const DATA_DISK: &str = "/var/lib/quorate";
 const LIMIT: Duration = Duration::from_secs(30);
+/// A failover that loses writes first waits this long. Only a hung disk makes one necessary.
+const PATIENCE: Duration = Duration::from_secs(15);
 
 /// An nginx that answers with its node and token, fails its check while the host has `/run/faults/check`, and logs each
 /// request where it keeps its data.
@@ -267,9 +269,11 @@ fn each_service_leaves_a_sick_host_or_says_why_it_waits() {
                 }
                 Outcome::Moves => {
                     let took = ward.await_answer(kind, began, (sick, false));
+                    let limit =
+                        if (cause, kind) == (Cause::Disk, Kind::Standby) { LIMIT + PATIENCE } else { LIMIT };
                     // In the gate, other tests compete for the processors.
                     assert!(
-                        took < LIMIT || setting("QUORATE_FAULTS").is_none(),
+                        took < limit || setting("QUORATE_FAULTS").is_none(),
                         "{cause:?}, {kind:?}: {took:?}"
                     );
                     format!("answers elsewhere after {took:.1?}")
