@@ -177,7 +177,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let looks = dir.path().join("looks");
         let body = format!(
-            r#"[ "$1" = status ] || exit 0; echo x >> {0}; [ $(wc -l < {0}) -ge 3 ] && echo off || echo on"#,
+            r#"[ "$1" = status ] || exit 0; echo x >> '{0}'; [ $(wc -l < '{0}') -ge 3 ] && echo off || echo on"#,
             looks.display()
         );
         let outcome = fence(&script(&body, 10_000)).await;
@@ -201,8 +201,8 @@ mod tests {
         let metadata = r#"<resource-agent><parameters><parameter name="power_timeout"><content default="20"/></parameter>
             </parameters><actions><action name="off"/><action name="status"/></actions></resource-agent>"#;
         let body = format!(
-            "#!/bin/sh\ncase \"$(head -n 1)\" in\n*metadata) echo '{metadata}';;\n*off) sleep {seconds}; touch {0}/off;;\n\
-             *) [ -e {0}/off ] || {{ echo 'Status: ON'; exit 0; }}; echo 'Status: OFF'; exit 2;;\nesac\n",
+            "#!/bin/sh\ncase \"$(head -n 1)\" in\n*metadata) echo '{metadata}';;\n*off) sleep {seconds}; touch '{0}/off';;\n\
+             *) [ -e '{0}/off' ] || {{ echo 'Status: ON'; exit 0; }}; echo 'Status: OFF'; exit 2;;\nesac\n",
             dir.display()
         );
         std::fs::write(&path, body).unwrap();
@@ -242,7 +242,7 @@ mod tests {
         std::fs::set_permissions(&file, std::fs::Permissions::from_mode(0o600)).unwrap();
         let seen = dir.path().join("seen");
         let body = format!(
-            r#"cat > {0}.$1; tr '\0' ' ' < /proc/$$/cmdline >> {0}.argv; env >> {0}.argv; cat {0}.$1 >&2; echo off"#,
+            r#"cat > '{0}'.$1; tr '\0' ' ' < /proc/$$/cmdline >> '{0}'.argv; env >> '{0}'.argv; cat '{0}'.$1 >&2; echo off"#,
             seen.display()
         );
         let mut method = script(&body, 10_000);

@@ -103,7 +103,7 @@ mod tests {
     fn agent(dir: &Path, metadata: &str) -> String {
         let path = dir.join("fence_x");
         let calls = dir.join("calls");
-        let text = format!("#!/bin/sh\necho x >> {}\ncat <<'END'\n{metadata}\nEND\n", calls.display());
+        let text = format!("#!/bin/sh\necho x >> '{}'\ncat <<'END'\n{metadata}\nEND\n", calls.display());
         std::fs::write(&path, text).unwrap();
         std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o755)).unwrap();
         path.to_str().unwrap().to_owned()

@@ -342,7 +342,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("child");
         let children = "sleep 300 & echo $!; setsid sleep 300 & echo $!; (setsid sleep 300 & echo $!)";
-        let mut call = script(&format!("exec > {}; {children}; wait", file.display()));
+        let mut call = script(&format!("exec > '{}'; {children}; wait", file.display()));
         crate::descendants::adopt_orphans(&mut call.command);
         let ended = run_program(call, Duration::from_millis(500)).await;
         assert!(ended.err().unwrap().to_string().contains("did not end within 500 ms"));
@@ -357,7 +357,7 @@ mod tests {
     async fn a_cancelled_call_kills_everything_that_the_program_started() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("child");
-        let call = script(&format!("sleep 300 & echo $! > {}; wait", file.display()));
+        let call = script(&format!("sleep 300 & echo $! > '{}'; wait", file.display()));
         let started = async {
             loop {
                 if let Ok(child) = std::fs::read_to_string(&file).unwrap_or_default().trim().parse::<i32>() {

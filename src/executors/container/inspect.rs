@@ -300,6 +300,11 @@ mod tests {
 
     use super::*;
 
+    /// The path of a socket may have only 107 bytes, which a long TMPDIR leaves no room for.
+    fn make_socket_folder() -> tempfile::TempDir {
+        tempfile::tempdir_in("/tmp").unwrap()
+    }
+
     /// Plays an engine that gives these answers in turn.
     fn spawn_engine(socket: &Path, answers: Vec<(u16, &'static str)>) {
         let listener = UnixListener::bind(socket).unwrap();
@@ -314,7 +319,7 @@ mod tests {
     }
 
     async fn fetch_from(answers: [(u16, &'static str); 2]) -> Result<InspectedContainer, RawApiError> {
-        let dir = tempfile::tempdir().unwrap();
+        let dir = make_socket_folder();
         let socket = dir.path().join("podman.sock");
         spawn_engine(&socket, answers.to_vec());
         fetch_container(&socket, "web").await
@@ -328,7 +333,7 @@ mod tests {
         ]"#;
         let exited = r#"{"State":{"Status":"exited","Pid":0,"StartedAt":"2026-01-01T00:00:00Z"}}"#;
         let busy = r#"{"message":"busy"}"#;
-        let dir = tempfile::tempdir().unwrap();
+        let dir = make_socket_folder();
         let socket = dir.path().join("docker.sock");
         spawn_engine(
             &socket,
