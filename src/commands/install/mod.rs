@@ -326,7 +326,13 @@ pub(super) fn uninstall_unit(global: &GlobalArgs) -> Result<(), ApiError> {
     if quorate_names::has_traces() {
         carry_out(&[Step::RemoveNames], global)?;
     }
-    print(&format!("\nits services stop when its lease ends; its data stay in {}\n", dir.display()))
+    // The directory may be a link to another disk, and deleting only the link would leave the secret behind.
+    let dir = dir.canonicalize().unwrap_or(dir);
+    print(&format!(
+        "\nany instances that still run here stop when the node's lease expires; the node's data and the cluster's secret \
+         stay in {}\n",
+        dir.display()
+    ))
 }
 
 fn check_host(global: &GlobalArgs) -> Result<(), ApiError> {
