@@ -143,6 +143,7 @@ impl Supervisor {
         };
         (run.record, run.launch_error) = (record, None);
         (run.exit, run.pidfd, run.awaiting_output_since, run.leftovers_since) = (None, None, None, None);
+        run.is_output_late = false;
         (run.is_child, run.killed_while_alive, run.went_on) = (true, false, false);
         self.changed = true;
         self.try_launch(id, now);

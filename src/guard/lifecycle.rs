@@ -42,6 +42,10 @@ const OUTPUT_TIMEOUT: Millis = Millis(500);
 /// Replaces `OUTPUT_TIMEOUT` while the log writer has not opened the pipe. Starting the writer is slow on a busy host.
 const FIRST_OUTPUT_TIMEOUT: Millis = Millis(3_000);
 
+/// A run that has waited this long for its output is reported as stopping. As a running one, it would reach its minimum
+/// uptime and become healthy after its exit.
+const LATE_OUTPUT: Millis = Millis(200);
+
 impl Supervisor {
     /// Does everything that is due.
     pub fn tick(&mut self) {
@@ -289,7 +293,12 @@ impl Supervisor {
             OutputProgress::Read => OUTPUT_TIMEOUT,
             OutputProgress::Done => return false,
         };
-        now.duration_since(*run.awaiting_output_since.get_or_insert(now)) < timeout
+        let waited = now.duration_since(*run.awaiting_output_since.get_or_insert(now));
+        if waited >= LATE_OUTPUT && !run.is_output_late {
+            run.is_output_late = true;
+            self.changed = true;
+        }
+        waited < timeout
     }
 
     /// Records that the engine has started an admitted run. A virtual machine starts paused and may be outside its

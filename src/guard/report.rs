@@ -33,6 +33,7 @@ impl Supervisor {
                     let phase = match &record.ending {
                         None if run.settled_outcome().is_some() => InstancePhase::Stopping,
                         None if !run.has_started() || run.hook_step().is_some() => InstancePhase::Starting,
+                        None if run.is_output_late => InstancePhase::Stopping,
                         None => InstancePhase::Running,
                         Some(_) => InstancePhase::Stopping,
                     };

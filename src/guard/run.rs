@@ -91,6 +91,8 @@ pub struct InstanceRun {
     pub awaiting_exit_since: Option<BootMs>,
     /// When the guard began to wait for the last output to reach the log.
     pub awaiting_output_since: Option<BootMs>,
+    /// True once that wait is so long that the run must no longer be reported as running.
+    pub is_output_late: bool,
     /// When the run's floating addresses are announced next.
     pub addresses: crate::addresses::AddressUpkeep,
     /// The last reading. `usage` is computed from this reading and the one before it.
@@ -133,6 +135,7 @@ impl InstanceRun {
             engine_end: None,
             awaiting_exit_since: None,
             awaiting_output_since: None,
+            is_output_late: false,
             addresses: Default::default(),
             last_reading: None,
             measured_at: BootMs(0),

@@ -481,7 +481,8 @@ impl GuardServer {
         // On a slow host, let the twin start first: an instance's start may wait for the twin, while output can wait in
         // its pipe.
         let latest = *self.writer_waits_until.get_or_insert(now + TWIN_HEAD_START);
-        if now < latest && !self.connections.iter().any(|one| one.peer == PeerKind::Twin) {
+        let has_twin = self.connections.iter().any(|one| one.peer == PeerKind::Twin);
+        if now < latest && !has_twin && self.supervisor.twin.is_possible() {
             return;
         }
         self.next_writer_check = now + WRITER_CHECK_INTERVAL;

@@ -77,6 +77,11 @@ impl TwinMonitor {
         }
     }
 
+    /// False on a host where no twin can run.
+    pub fn is_possible(&self) -> bool {
+        self.unavailable.is_none()
+    }
+
     /// Registers a newly connected twin and asks it to load these slots.
     pub fn note_connected(&mut self, pid: u32, slots: Vec<SlotId>, now: BootMs) {
         (self.pid, self.last_reply, self.reply_owed_since) = (pid, 0, None);
