@@ -11,7 +11,7 @@ parts_folder="${QUORATE_PARTS:-/var/tmp/quorate-test-parts}"
 declare -A TESTS_OF=(
   [root]='^(cluster::accounts::|cluster::full_disk::|cluster::operators::|cluster::(disk_images|gossip|plugins|room|state_disks)::root_|cluster::logs::a_worker_under|cluster::configs::a_link_of_a_service|cluster::state_folders::a_migration_(takes_along|with_something)|folders::|lifecycle::(whoever_it_runs_as|without_root)|transfer_tests::only_what_an_account)'
   # Without control groups a node is never armed, so the tests that wait for a guarded deadline need them too.
-  [cgroups]='^(limits::|twin::|watchdog::a_node_whose|contract::\w+::(one_that_takes_too_much_memory|timed_a_quarter|its_use_is_seen)|cluster::(holders::|primaries::|agents::agents_keep|artifacts::a_start_that_outlasts|relations::a_stack_keeps_its_order|standbys::(a_node_that_is_killed|an_instance_fails_over|a_snapshot_that_is_too_old)|state_disks::data_stay))'
+  [cgroups]='^(limits::|twin::|watchdog::a_node_whose|contract::\w+::(one_that_takes_too_much_memory|timed_a_quarter|its_use_is_seen)|cluster::(holders::|primaries::|agents::agents_keep|artifacts::a_start_that_outlasts|relations::a_stack_keeps_its_order|standbys::(a_node_that_is_killed|an_instance_fails_over|a_snapshot_that_is_too_old)|state_disks::data_stay)|cockpit::states::)'
   [trees]='^(drawn_copy_tests|fidelity_tests|tracking::tests)::'
   [loop]='^(power|hosts::state_disk|partition::primaries::faults)::'
   [netns]='^(partition::|hosts::|cluster::hosts::|cluster::dns::the_c_library)'
@@ -228,16 +228,18 @@ has_released() { for release in last middle oldest; do tests/parts/released.sh -
 install_released() { for release in last middle oldest; do tests/parts/released.sh "$release" || return 1; done; }
 
 # A Python client generated from the API of release 0.5.
-has_python() { tests/parts/python.sh --built >/dev/null; }
+has_python() { [ -x "$(tests/parts/python.sh --built)" ]; }
 install_python() { { python3 -c 'import ensurepip' 2>/dev/null || apt_install python3-venv; } && tests/parts/python.sh; }
 
 # Other makers' programs: see foreign.sh.
-has_testers() { tests/parts/foreign.sh testers --built >/dev/null && tests/parts/foreign.sh mypy --built >/dev/null; }
+# An environment that root has made may lead to a Python that other accounts cannot run.
+has_environment() { local bin && bin=$(tests/parts/foreign.sh "$1" --built) && [ -x "$bin/python" ]; } # PART
+has_testers() { has_environment testers && has_environment mypy; }
 install_testers() {
   { python3 -c 'import ensurepip' 2>/dev/null || apt_install python3-venv; } &&
     tests/parts/foreign.sh testers && tests/parts/foreign.sh mypy
 }
-has_formats() { has bsdtar xz zstd pzstd && tests/parts/foreign.sh formats --built >/dev/null; }
+has_formats() { has bsdtar xz zstd pzstd && has_environment formats; }
 install_formats() { apt_install libarchive-tools xz-utils zstd python3-venv && tests/parts/foreign.sh formats; }
 has_imports() { has_root && tests/parts/foreign.sh imports --built >/dev/null; }
 install_imports() { apt_install python3-venv && tests/parts/foreign.sh imports; }
