@@ -262,6 +262,7 @@ pub fn assert_calm_start(progress: &str) {
     let alarming = ["fail", "error", "FATAL", "raise", "ended", "cannot"];
     assert!(!alarming.iter().any(|word| progress.contains(word)), "{progress}");
     // A short stage may pass between two views, so any of them will do.
-    let stages = ["choosing the primary", "prepares the first data", "the replicas catch up"];
+    let stages =
+        ["choosing the primary", "becomes the primary", "prepares the first data", "the replicas catch up"];
     assert!(stages.iter().any(|stage| progress.contains(stage)), "{progress}");
 }
