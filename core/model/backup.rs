@@ -100,7 +100,7 @@ pub struct SavedBackup {
 impl SavedBackup {
     /// Names what a restore from this backup will not bring back. `level` is that of the node that saved it.
     pub fn list_missing(&self, level: FeatureLevel) -> Vec<&'static str> {
-        let lacks = |gap: BackupGap| level < FeatureLevel::DATA || gap.is_in(&self.file);
+        let lacks = |gap: BackupGap| level < FeatureLevel::V0_6 || gap.is_in(&self.file);
         let all = [
             (lacks(BackupGap::Artifacts), "artifacts"),
             (lacks(BackupGap::Keys), "the key of secrets"),
@@ -158,11 +158,11 @@ mod tests {
         let missing = |file: &str, level| {
             SavedBackup { at: WallMs(0), revision: Revision(1), file: file.to_owned() }.list_missing(level)
         };
-        assert!(missing("/a.no-keys/c@n1@time.snapshot", FeatureLevel::DATA).is_empty());
+        assert!(missing("/a.no-keys/c@n1@time.snapshot", FeatureLevel::V0_6).is_empty());
         assert_eq!(
-            missing("c@n1@time.no-keys.snapshot", FeatureLevel::DATA),
+            missing("c@n1@time.no-keys.snapshot", FeatureLevel::V0_6),
             ["the key of secrets", "tokens"]
         );
-        assert_eq!(missing("c@n1@time.snapshot", FeatureLevel::JOBS).len(), 3);
+        assert_eq!(missing("c@n1@time.snapshot", FeatureLevel::V0_5).len(), 3);
     }
 }

@@ -148,7 +148,7 @@ impl NodeFacts {
 
     /// The level that a cluster needs to admit this node.
     pub fn required_level(&self) -> FeatureLevel {
-        if self.is_agent { FeatureLevel::JOBS } else { FeatureLevel::FIRST }
+        if self.is_agent { FeatureLevel::V0_5 } else { FeatureLevel::FIRST }
     }
 
     pub fn is_cell(&self) -> bool {

@@ -6,51 +6,51 @@ use std::fmt;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// A level. Its number is that of its stored format, and its name is that of its main feature.
+/// A level. Its number is that of its stored format, and its name is that of the first release that knows it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 pub struct FeatureLevel(pub u8);
 
 /// Each level with the first release that knows it, in order.
 const LEVEL_RELEASES: [(FeatureLevel, (u32, u32)); 12] = [
     (FeatureLevel::FIRST, (0, 1)),
-    (FeatureLevel::RUN_ENDS, (0, 2)),
-    (FeatureLevel::TOKENS, (0, 3)),
-    (FeatureLevel::ROLLOUTS, (0, 4)),
-    (FeatureLevel::JOBS, (0, 5)),
-    (FeatureLevel::DATA, (0, 6)),
-    (FeatureLevel::ADDRESSES, (0, 7)),
-    (FeatureLevel::PRIMARIES, (0, 8)),
-    (FeatureLevel::SHUTDOWNS, (0, 9)),
-    (FeatureLevel::FAULT_MOVES, (0, 10)),
-    (FeatureLevel::STACKS, (0, 11)),
-    (FeatureLevel::PATIENCE, (0, 12)),
+    (FeatureLevel::V0_2, (0, 2)),
+    (FeatureLevel::V0_3, (0, 3)),
+    (FeatureLevel::V0_4, (0, 4)),
+    (FeatureLevel::V0_5, (0, 5)),
+    (FeatureLevel::V0_6, (0, 6)),
+    (FeatureLevel::V0_7, (0, 7)),
+    (FeatureLevel::V0_8, (0, 8)),
+    (FeatureLevel::V0_9, (0, 9)),
+    (FeatureLevel::V0_10, (0, 10)),
+    (FeatureLevel::V0_11, (0, 11)),
+    (FeatureLevel::V0_12, (0, 12)),
 ];
 
 impl FeatureLevel {
     /// The level of release 0.1.
     pub const FIRST: Self = Self(3);
     /// The level of release 0.2: the log records how runs end, nodes encrypt, and a file is deployed in one entry.
-    pub const RUN_ENDS: Self = Self(4);
+    pub const V0_2: Self = Self(4);
     /// The level of release 0.3: tokens with roles, and changes of the cluster's secret.
-    pub const TOKENS: Self = Self(5);
+    pub const V0_3: Self = Self(5);
     /// The level of release 0.4: rollouts in stages, rollbacks, groups, plugins, backups and incidents.
-    pub const ROLLOUTS: Self = Self(6);
+    pub const V0_4: Self = Self(6);
     /// The level of release 0.5: jobs, sessions, assets, agents and cells.
-    pub const JOBS: Self = Self(7);
+    pub const V0_5: Self = Self(7);
     /// The level of release 0.6: State records where the data of each slot are.
-    pub const DATA: Self = Self(8);
+    pub const V0_6: Self = Self(8);
     /// The level of release 0.7: floating addresses, relations between services, named ports and templates.
-    pub const ADDRESSES: Self = Self(9);
+    pub const V0_7: Self = Self(9);
     /// The level of release 0.8: primaries, standby copies, and the networks and volumes of containers.
-    pub const PRIMARIES: Self = Self(10);
+    pub const V0_8: Self = Self(10);
     /// The level of release 0.9: a host that shuts down hands its work over first.
-    pub const SHUTDOWNS: Self = Self(11);
+    pub const V0_9: Self = Self(11);
     /// The level of release 0.10: `restart.move_after`, and migrations that end because they are no longer needed.
-    pub const FAULT_MOVES: Self = Self(12);
+    pub const V0_10: Self = Self(12);
     /// The level of release 0.11: a version names its image, and services back up their data.
-    pub const STACKS: Self = Self(13);
+    pub const V0_11: Self = Self(13);
     /// The level of release 0.12: a node without a lease stops only what could run twice.
-    pub const PATIENCE: Self = Self(14);
+    pub const V0_12: Self = Self(14);
     /// The highest one that this release knows.
     pub const NEWEST: Self = LEVEL_RELEASES[LEVEL_RELEASES.len() - 1].0;
 
@@ -115,7 +115,7 @@ mod tests {
         let level = |release| FeatureLevel::of_release(release).0;
         assert_eq!(["0.1.0", "0.1.9", "", "main"].map(level), [3; 4]);
         assert_eq!(["0.2.0", "0.2.0-rc1", "0.3.1", "1.0.0"].map(level), [4, 4, 5, 14]);
-        assert_eq!(FeatureLevel::RUN_ENDS.first_release(), "0.2");
+        assert_eq!(FeatureLevel::V0_2.first_release(), "0.2");
         assert_eq!(FeatureLevel::of_release(env!("CARGO_PKG_VERSION")), FeatureLevel::NEWEST);
     }
 }

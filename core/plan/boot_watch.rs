@@ -116,7 +116,7 @@ impl BootWatch {
             .map(|(recorded, new)| recorded == new);
         // While an older release is a member, the doubt cannot be recorded. A host whose disk was merely moved would
         // then be refused without an alert.
-        if is_same_hardware == Some(false) && state.check_level(FeatureLevel::SHUTDOWNS).is_ok() {
+        if is_same_hardware == Some(false) && state.check_level(FeatureLevel::V0_9).is_ok() {
             new_boot.sign = Some(CloneSign::OtherHardware);
         } else if let Some(known) = state.clones.get(node).filter(|known| known.boots.contains(boot)) {
             new_boot.sign = Some(known.second_host.sign);

@@ -111,7 +111,7 @@ impl ReportedEnd {
 
 /// Records the run ends that State does not have yet.
 pub(super) fn record_ended_runs(ctx: &mut PlanContext<'_>) {
-    if ctx.state.level < FeatureLevel::RUN_ENDS {
+    if ctx.state.level < FeatureLevel::V0_2 {
         return;
     }
     for (slot, record) in ctx.open_records() {
@@ -141,7 +141,7 @@ pub(super) fn has_unrecorded_end(state: &State, observed: &Observed, slot: &Slot
 /// True if the claim's work has completed and will not restart, but the cluster's feature level is too low to record
 /// that. Such an instance keeps its claim.
 pub(super) fn has_finished_unrecorded(ctx: &PlanContext<'_>, slot: &SlotId, claim: &Claim) -> bool {
-    if ctx.state.level >= FeatureLevel::RUN_ENDS || claim.stop.is_some() {
+    if ctx.state.level >= FeatureLevel::V0_2 || claim.stop.is_some() {
         return false;
     }
     let phase = ctx.reported_instance(slot, claim).map(|instance| &instance.phase);

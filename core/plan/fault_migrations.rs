@@ -63,7 +63,7 @@ pub(super) fn may_release(ctx: &PlanContext<'_>, migration: &MigrationRecord) ->
 
 /// The step that ends a migration whose cause is gone. Below its level, such a migration can only be marked as failed.
 pub(super) fn choose_release_step(ctx: &PlanContext<'_>, record: &MigrationRecord) -> OperationStep {
-    if ctx.state.level >= FeatureLevel::FAULT_MOVES {
+    if ctx.state.level >= FeatureLevel::V0_10 {
         return OperationStep::Finish;
     }
     OperationStep::Fail {

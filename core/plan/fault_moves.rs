@@ -198,7 +198,7 @@ fn check_migration(ctx: &PlanContext<'_>, mover: PlacedInstance<'_>) -> Result<(
     let mut in_flight = ctx.planned_moves.len();
     let mut failures = 0;
     // Below that level, a migration that was released is recorded as failed.
-    let released = if ctx.state.level < FeatureLevel::FAULT_MOVES { MAX_RELEASED_MOVES } else { 0 };
+    let released = if ctx.state.level < FeatureLevel::V0_10 { MAX_RELEASED_MOVES } else { 0 };
     let most_failures = MAX_FAILED_MOVES + released;
     for (id, operation) in ctx.state.operations.iter() {
         let OperationKind::Migration(record) = &operation.kind else { continue };

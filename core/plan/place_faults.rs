@@ -163,7 +163,7 @@ fn find_failed_runs<'a>(
     instance: &InstanceReport,
 ) -> Option<PlaceFault<'a>> {
     // Without a record of the nodes that were tried, the moves would never end.
-    if ctx.state.level < FeatureLevel::RUN_ENDS || claim.version != service.version {
+    if ctx.state.level < FeatureLevel::V0_2 || claim.version != service.version {
         return None;
     }
     let spec = &*service.spec;

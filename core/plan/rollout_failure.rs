@@ -145,7 +145,7 @@ pub(super) fn explain_dead_version(
             let why = explain_dead_instance(ctx, &slot, service, claim, instance, is_healthy_elsewhere)?;
             // If the version is healthy elsewhere, the node may be at fault, so another node tries first.
             let moves = is_healthy_elsewhere
-                && ctx.state.level >= FeatureLevel::RUN_ENDS
+                && ctx.state.level >= FeatureLevel::V0_2
                 && can_go_elsewhere(ctx, PlacedInstance { slot: &slot, service, claim });
             let why = format!("{slot} {why} on {}", claim.node);
             (!moves).then(|| with_output(why, instance.last_output()))

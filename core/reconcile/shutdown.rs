@@ -211,7 +211,7 @@ fn find_longest_other_stop(state: &State) -> Millis {
 /// True if the leader's release knows nothing of shutdowns, and so will order nothing.
 fn has_older_leader(input: &ShutdownInput<'_>) -> bool {
     let leader = input.raft.leader.as_ref().and_then(|leader| input.state.nodes.get(leader));
-    leader.is_some_and(|record| FeatureLevel::of_release(&record.facts.release) < FeatureLevel::SHUTDOWNS)
+    leader.is_some_and(|record| FeatureLevel::of_release(&record.facts.release) < FeatureLevel::V0_9)
 }
 
 /// The spec under which the instance was started, as far as State still knows it.

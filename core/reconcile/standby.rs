@@ -146,14 +146,14 @@ impl<'a> StandbyRules<'a> {
     /// The lag to report for a copy that the node refuses to replace.
     pub fn describe_held_lag(self, lag: CopyLag) -> CopyLag {
         match lag {
-            CopyLag::Growing(age) if self.state.level >= FeatureLevel::SHUTDOWNS => CopyLag::Held(age),
+            CopyLag::Growing(age) if self.state.level >= FeatureLevel::V0_9 => CopyLag::Held(age),
             CopyLag::Growing(_) | CopyLag::Final(_) | CopyLag::Unknown | CopyLag::Held(_) => lag,
         }
     }
 
     /// The commands with which an operator accepts a state folder that a standby refuses to copy.
     pub fn describe_acceptance(self, slot: &SlotId) -> String {
-        if self.state.level >= FeatureLevel::SHUTDOWNS {
+        if self.state.level >= FeatureLevel::V0_9 {
             format!("quorate state {slot} --keep")
         } else {
             format!("quorate version --finish-upgrade, and then quorate state {slot} --keep")

@@ -130,7 +130,7 @@ impl SimOperator {
         if let Some(command) = super::jobs::draw_command(ctx, hosts.len(), state) {
             self.add_request(ctx, command, None);
         }
-        let random = self.rollout_random.as_mut().filter(|_| state.level >= FeatureLevel::ROLLOUTS);
+        let random = self.rollout_random.as_mut().filter(|_| state.level >= FeatureLevel::V0_4);
         if let Some(command) = random.and_then(|random| rollouts::draw_command(random, &self.services, state))
         {
             self.add_request(ctx, command, None);
@@ -144,7 +144,7 @@ impl SimOperator {
         {
             self.add_request(ctx, command, None);
         }
-        let random = self.patience_random.as_mut().filter(|_| state.level >= FeatureLevel::PATIENCE);
+        let random = self.patience_random.as_mut().filter(|_| state.level >= FeatureLevel::V0_12);
         if let Some(command) =
             random.and_then(|random| super::patience::draw_command(random, &self.services, state))
         {

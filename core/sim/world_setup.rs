@@ -298,7 +298,7 @@ fn bootstrap_proposals(
     };
     let level = FeatureLevel::of_release(release);
     let raise = (level > FeatureLevel::FIRST).then_some(Command::RaiseLevel { to: level });
-    let keep_data = (level >= FeatureLevel::DATA).then_some(Command::SetMaxLoss(max_loss));
+    let keep_data = (level >= FeatureLevel::V0_6).then_some(Command::SetMaxLoss(max_loss));
     let founding = std::iter::once(bootstrap).chain(raise).chain(keep_data);
     let commands = founding.chain(host_setups.iter().enumerate().map(admit));
     let actor = Actor::Operator { name: "sim".to_owned(), from: "sim".to_owned() };

@@ -77,7 +77,7 @@ impl State {
                     None => refuse(
                         format!("needs the configuration {name}, and there is none"),
                         // Answers are stored, so the advice of earlier levels has to stay as it is.
-                        match self.level >= FeatureLevel::STACKS {
+                        match self.level >= FeatureLevel::V0_11 {
                             true => format!(
                                 "run `quorate config put {name} -f FILE`, with --secret if it holds a password or a key"
                             ),

@@ -121,7 +121,7 @@ mod tests {
     fn a_state_that_uses_nothing_new_is_stored_as_the_first_release_did() {
         let mut state = State::empty();
         assert_eq!(encode_state(&state), encode(&FirstFields(&state)));
-        state.level = FeatureLevel::RUN_ENDS;
+        state.level = FeatureLevel::V0_2;
         let bytes = encode_state(&state);
         assert_eq!(bytes[0], 4);
         assert_eq!(decode_state(&bytes).unwrap(), state);

@@ -34,7 +34,7 @@ impl MigrationRecord {
 impl State {
     /// Does the cluster record where data are? An upgraded one begins to when the upgrade is finished.
     pub fn records_data(&self) -> bool {
-        self.level >= FeatureLevel::DATA
+        self.level >= FeatureLevel::V0_6
     }
 
     /// What an instance of this service may lose unless it has a recent standby copy: by its own file, or else by the

@@ -95,7 +95,7 @@ impl State {
         if self.former_services.contains_key(name) {
             self.former_services.remove(name);
         }
-        if self.level < FeatureLevel::DATA || !self.has_operator_rules() {
+        if self.level < FeatureLevel::V0_6 || !self.has_operator_rules() {
             return;
         }
         let was_restricted = self.services.get(name).is_some_and(|record| record.spec.origin.restricted);

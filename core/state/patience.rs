@@ -48,7 +48,7 @@ impl State {
     /// False if the claim has no deadline anyway, or if its deadline is a promise between a cell and its parent.
     pub fn may_have_patience(&self, slot: &SlotId, claim: &Claim) -> bool {
         let service = self.services.get(&slot.service);
-        self.level >= FeatureLevel::PATIENCE
+        self.level >= FeatureLevel::V0_12
             && self.is_claim_active(claim)
             && service.is_some_and(|service| !service.spec_of(claim.version).may_run_without_lease())
             && self.find_delegation(&slot.service).is_none()
@@ -83,7 +83,7 @@ impl State {
     /// True if a recovery went back to a level that cannot record patience. The node's guard then has to give up its table
     /// before the node rejoins.
     pub fn must_drop_patience(&self, report: &NodeReport) -> bool {
-        self.level < FeatureLevel::PATIENCE
+        self.level < FeatureLevel::V0_12
             && self.cluster.recovery.is_some()
             && self.has_unknown_patience(report)
             && self.nodes.get(&report.node).is_some_and(|node| node.is_lost() || !node.is_settled())

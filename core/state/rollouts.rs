@@ -160,7 +160,7 @@ impl State {
             remedy: format!("see `quorate versions {name}`"),
         })?;
         let earlier = service.spec.rolled_back_to(&found.spec);
-        if self.level < FeatureLevel::PATIENCE {
+        if self.level < FeatureLevel::V0_12 {
             return Ok(Arc::new(earlier));
         }
         let mut protected = service.spec.protect_data_of(earlier);

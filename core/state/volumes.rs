@@ -119,7 +119,7 @@ impl State {
         } else {
             service.spec.may_adopt_image_volumes()
         };
-        if !is_due || self.level < FeatureLevel::STACKS || !self.is_claim_active(claim) {
+        if !is_due || self.level < FeatureLevel::V0_11 || !self.is_claim_active(claim) {
             return false;
         }
         // The next grant would put the folder of such a version in the place of the volumes.

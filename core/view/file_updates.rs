@@ -24,9 +24,7 @@ pub(super) fn find_file_update(
 ) -> Option<FileUpdateView> {
     let wanted = service.spec_of(claim.version).file_sources()?.digest();
     let release = &state.nodes.get(&claim.node)?.facts.release;
-    if instance.phase != InstancePhase::Running
-        || FeatureLevel::of_release(release) < FeatureLevel::FAULT_MOVES
-    {
+    if instance.phase != InstancePhase::Running || FeatureLevel::of_release(release) < FeatureLevel::V0_10 {
         return None;
     }
     let note = instance.notes.iter().find(|note| matches!(note, InstanceNote::OldConfig(_)));

@@ -312,7 +312,7 @@ fn is_retry_silenced(view: &ClusterView, incident: &Incident) -> bool {
 }
 
 fn can_record(view: &ClusterView) -> bool {
-    let knows_incidents = |release: &str| FeatureLevel::of_release(release) >= FeatureLevel::ROLLOUTS;
+    let knows_incidents = |release: &str| FeatureLevel::of_release(release) >= FeatureLevel::V0_4;
     view.standing.quorum && view.nodes.values().all(|node| knows_incidents(&node.release))
 }
 

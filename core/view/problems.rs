@@ -76,7 +76,7 @@ pub(super) fn list_problems(
         let is_from_older_node = view
             .nodes
             .get(&view.me)
-            .is_some_and(|me| FeatureLevel::of_release(&me.release) < FeatureLevel::PATIENCE);
+            .is_some_and(|me| FeatureLevel::of_release(&me.release) < FeatureLevel::V0_12);
         let reads_sentences = is_from_older_node && view.verdict.level == Severity::Critical;
         view.nodes.values().for_each(|node| add_node_problems(view, node, reads_sentences, &mut problems));
         problems.extend(list_backup_problems(view));

@@ -66,7 +66,7 @@ pub(super) fn rejected_error(why: impl Display) -> ApiError {
 pub(super) async fn load_state_for_assets(node_api: &dyn NodeApi) -> Result<Arc<State>, ApiError> {
     let state = read::load_state(node_api, false).await?;
     state
-        .check_level(FeatureLevel::JOBS)
+        .check_level(FeatureLevel::V0_5)
         .map_err(|rejection| write::rejection_error(&rejection, state.revision))?;
     Ok(state)
 }

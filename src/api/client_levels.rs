@@ -16,9 +16,9 @@ use quorate_proto::{CLIENT_LEVEL_HEADER, OLD_CLIENT_HEADER};
 use tonic::metadata::MetadataMap;
 
 /// The level of 0.8, the only release that selects tables and does not name its level.
-const SELECTING_LEVEL: FeatureLevel = FeatureLevel::PRIMARIES;
+const SELECTING_LEVEL: FeatureLevel = FeatureLevel::V0_8;
 /// The level of 0.5. The clients of 0.6 and 0.7 make the same calls, and can read whatever 0.5 can.
-const OLDEST_LEVEL: FeatureLevel = FeatureLevel::JOBS;
+const OLDEST_LEVEL: FeatureLevel = FeatureLevel::V0_5;
 const MAX_REMEMBERED: usize = 256;
 
 /// A client's host and token. `None` stands for the cluster's secret.

@@ -238,7 +238,7 @@ impl ConfigsApi {
         {
             return false;
         }
-        state.level >= FeatureLevel::ADDRESSES
+        state.level >= FeatureLevel::V0_7
     }
 
     async fn prepare_put(&self, request: &PutConfigRequest) -> Result<ConfigWrite, ApiError> {

@@ -112,11 +112,7 @@ pub(super) fn data_command(state: &State, request: &ChooseDataRequest) -> Result
 fn build_restore(state: &State, slot: &SlotId, wanted: WantedBackup, if_latest: bool) -> DataChange {
     let is_undecided = state.data.get(slot).is_some_and(|data| data.choice.is_none());
     let has_repository = state.backup_policy(slot).is_some();
-    if state.level >= FeatureLevel::PATIENCE
-        && has_repository
-        && is_undecided
-        && state.has_data_in_place(slot)
-    {
+    if state.level >= FeatureLevel::V0_12 && has_repository && is_undecided && state.has_data_in_place(slot) {
         DataChange::RequestRestore { wanted, if_latest }
     } else if if_latest && !state.has_data_in_place(slot) {
         DataChange::Restore(WantedBackup::Latest)

@@ -67,14 +67,14 @@ pub(super) fn read_services(
         required_level(&ServiceSpec { patience: spec.patience.filter(|span| span.0 > 0), ..spec.clone() })
     };
     // The file itself may raise the cluster's level.
-    let keeps_disks = state.level >= FeatureLevel::PATIENCE
-        || specs.iter().any(|spec| level_of(spec) >= FeatureLevel::PATIENCE);
+    let keeps_disks =
+        state.level >= FeatureLevel::V0_12 || specs.iter().any(|spec| level_of(spec) >= FeatureLevel::V0_12);
     for spec in &mut specs {
         if keeps_disks {
             spec.add_disk_folder();
         }
         // Earlier releases write `by_priority` into every file. It is all that their clusters do, so it needs no level.
-        if state.level < FeatureLevel::PATIENCE {
+        if state.level < FeatureLevel::V0_12 {
             spec.patience = spec.patience.filter(|span| span.0 > 0);
         } else {
             spec.listen = spec.choose_listen(state.services.get(&spec.name).map(|record| &*record.spec));
@@ -165,9 +165,9 @@ pub(super) fn deploy_commands(
     let level = specs
         .iter()
         .map(|spec| required_level(spec))
-        .filter(|level| *level >= FeatureLevel::ROLLOUTS)
+        .filter(|level| *level >= FeatureLevel::V0_4)
         .fold(state.level, FeatureLevel::max);
-    if specs.len() == 1 || level < FeatureLevel::RUN_ENDS || bytes > MAX_ENTRY_BYTES {
+    if specs.len() == 1 || level < FeatureLevel::V0_2 || bytes > MAX_ENTRY_BYTES {
         return specs.iter().map(|spec| Command::Deploy { spec: spec.clone() }).collect();
     }
     vec![Command::DeployServices { specs: specs.to_vec() }]

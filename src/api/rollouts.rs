@@ -14,7 +14,7 @@ pub(super) fn rollback_command(state: &State, request: &RollBackServiceRequest) 
     let service = crate::lookup::find_service_or_stack(state, &request.service)?;
     let to = request.to.map(Version);
     // Until the upgrade is finished, `apply` would also roll back the protection of data.
-    if state.level < FeatureLevel::PATIENCE
+    if state.level < FeatureLevel::V0_12
         && let Ok(earlier) = state.spec_for_rollback(&service, to)
         && let Some(record) = state.services.get(&service)
         && record.spec.protect_data_of((*earlier).clone()) != *earlier
@@ -30,7 +30,7 @@ pub(super) fn rollback_command(state: &State, request: &RollBackServiceRequest) 
             .check_certificates_stay(&earlier)
             .map_err(|why| crate::write::rejection_error(&why, state.revision))?;
     }
-    if state.level >= FeatureLevel::ROLLOUTS {
+    if state.level >= FeatureLevel::V0_4 {
         return Ok(Command::RollBack { service, to });
     }
     let spec = state

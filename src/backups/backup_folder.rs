@@ -142,7 +142,7 @@ mod tests {
             origin: node.clone(),
         };
         let mut state = State::empty();
-        state.level = FeatureLevel::JOBS;
+        state.level = FeatureLevel::V0_5;
         let version = AssetVersion { content: package.into(), at: WallMs(0), by: String::new() };
         state.artifacts.insert(("app".parse().unwrap(), 1), version);
         let (header, body) = SnapshotHeader::of_state(&state, &node, WallMs(0));

@@ -168,11 +168,11 @@ pub fn required_level(spec: &ServiceSpec) -> FeatureLevel {
     let has_check_keys =
         spec.health.check.as_ref().is_some_and(|check| check.host.is_some() || !is_default(&check.http));
     let uses = [
-        (spec.has_ports_to_resolve(), FeatureLevel::ADDRESSES),
-        (!spec.assets.configs.iter().all(ConfigUse::is_plain), FeatureLevel::ADDRESSES),
+        (spec.has_ports_to_resolve(), FeatureLevel::V0_7),
+        (!spec.assets.configs.iter().all(ConfigUse::is_plain), FeatureLevel::V0_7),
         (
             spec.assets.configs.iter().any(|config| config.is_executable || config.is_folder),
-            FeatureLevel::STACKS,
+            FeatureLevel::V0_11,
         ),
         (
             spec.state.backup.as_ref().is_some_and(|policy| {
@@ -181,21 +181,21 @@ pub fn required_level(spec: &ServiceSpec) -> FeatureLevel {
                     || !is_default(&policy.calendar)
                     || !policy.exclude.is_empty()
             }),
-            FeatureLevel::PATIENCE,
+            FeatureLevel::V0_12,
         ),
         (
             matches!(spec.state.capture(), Some((_, Some(_)))) && spec.find_snapshot_volume().is_some(),
-            FeatureLevel::PATIENCE,
+            FeatureLevel::V0_12,
         ),
-        (spec.list_attach_secrets().next().is_some(), FeatureLevel::PATIENCE),
-        (spec.stack_owner().is_some(), FeatureLevel::PATIENCE),
-        (spec.keeps_machine_disk(), FeatureLevel::PATIENCE),
-        (has_check_keys, FeatureLevel::RUN_ENDS),
-        (spec.container_options().has_start_options(), FeatureLevel::STACKS),
-        (!is_default(&spec.relations().starts), FeatureLevel::STACKS),
-        (spec.container_options().host_pids, FeatureLevel::STACKS),
-        (!spec.container_options().propagation.is_empty(), FeatureLevel::STACKS),
-        (spec.required_plugins().next().is_some(), FeatureLevel::ROLLOUTS),
+        (spec.list_attach_secrets().next().is_some(), FeatureLevel::V0_12),
+        (spec.stack_owner().is_some(), FeatureLevel::V0_12),
+        (spec.keeps_machine_disk(), FeatureLevel::V0_12),
+        (has_check_keys, FeatureLevel::V0_2),
+        (spec.container_options().has_start_options(), FeatureLevel::V0_11),
+        (!is_default(&spec.relations().starts), FeatureLevel::V0_11),
+        (spec.container_options().host_pids, FeatureLevel::V0_11),
+        (!spec.container_options().propagation.is_empty(), FeatureLevel::V0_11),
+        (spec.required_plugins().next().is_some(), FeatureLevel::V0_4),
     ];
     let levels = uses.into_iter().filter_map(|(is_used, level)| is_used.then_some(level));
     levels.chain(SpecExtras::list_used_levels(spec)).max().unwrap_or(FeatureLevel::FIRST)

@@ -26,20 +26,20 @@ fn a_later_key_is_one_more_label_and_needs_its_level() {
     let plain = parse(PROCESS, before);
     assert_eq!((store(&plain).labels.len(), required_level(&plain)), (0, Level::FIRST));
     for (keys, level, replaces_instances) in [
-        ("health: {http: {port: 1, scheme: https}}", Level::RUN_ENDS, true),
-        ("health: {http: {port: 1, headers: {Host: a}}}", Level::RUN_ENDS, true),
-        ("health: {http: {port: 1}, host: a}", Level::RUN_ENDS, true),
-        ("health: {http: {port: 1}, min_uptime: 0s}", Level::RUN_ENDS, false),
-        ("health: {http: {port: 1}, on_failure: withdraw}", Level::ADDRESSES, false),
-        ("runbook: call the shop", Level::RUN_ENDS, false),
-        ("group: shop", Level::ROLLOUTS, false),
-        ("stop: {linger: 1s}", Level::JOBS, false),
-        ("stop: {isolated_grace: 1s}", Level::ADDRESSES, true),
-        ("address: 10.0.0.50", Level::ADDRESSES, true),
-        ("before_start: [[a, b]]", Level::ADDRESSES, true),
-        ("update: {order: start-first}", Level::ADDRESSES, false),
-        ("configs: [{name: a, template: true, text: b}]", Level::ADDRESSES, true),
-        ("restart: {move_after: 2}", Level::FAULT_MOVES, false),
+        ("health: {http: {port: 1, scheme: https}}", Level::V0_2, true),
+        ("health: {http: {port: 1, headers: {Host: a}}}", Level::V0_2, true),
+        ("health: {http: {port: 1}, host: a}", Level::V0_2, true),
+        ("health: {http: {port: 1}, min_uptime: 0s}", Level::V0_2, false),
+        ("health: {http: {port: 1}, on_failure: withdraw}", Level::V0_7, false),
+        ("runbook: call the shop", Level::V0_2, false),
+        ("group: shop", Level::V0_4, false),
+        ("stop: {linger: 1s}", Level::V0_5, false),
+        ("stop: {isolated_grace: 1s}", Level::V0_7, true),
+        ("address: 10.0.0.50", Level::V0_7, true),
+        ("before_start: [[a, b]]", Level::V0_7, true),
+        ("update: {order: start-first}", Level::V0_7, false),
+        ("configs: [{name: a, template: true, text: b}]", Level::V0_7, true),
+        ("restart: {move_after: 2}", Level::V0_10, false),
     ] {
         let spec = parse(
             PROCESS,
@@ -55,12 +55,9 @@ fn a_later_key_is_one_more_label_and_needs_its_level() {
 fn jobs_containers_and_databases_are_read_back() {
     let job = parse_service(&format!("job: web\n{PROCESS}"), &SpecDefaults::default()).unwrap();
     for (spec, level) in [
-        (job, FeatureLevel::JOBS),
-        (
-            parse("executor: docker\nspec: {image: web, network: group}", "group: shop"),
-            FeatureLevel::PRIMARIES,
-        ),
-        (parse("database: postgres", ""), FeatureLevel::SHUTDOWNS),
+        (job, FeatureLevel::V0_5),
+        (parse("executor: docker\nspec: {image: web, network: group}", "group: shop"), FeatureLevel::V0_8),
+        (parse("database: postgres", ""), FeatureLevel::V0_9),
     ] {
         assert_eq!((store(&spec).labels.len(), required_level(&spec)), (1, level));
     }
@@ -70,7 +67,7 @@ fn jobs_containers_and_databases_are_read_back() {
 fn shared_paths_replace_no_instance() {
     let [plain, shared] =
         ["", ", shared: [/srv]"].map(|more| parse(PROCESS, &format!("state: {{dir: data{more}}}")));
-    assert_eq!((plain.run_digest(), required_level(&shared)), (shared.run_digest(), FeatureLevel::SHUTDOWNS));
+    assert_eq!((plain.run_digest(), required_level(&shared)), (shared.run_digest(), FeatureLevel::V0_9));
 }
 
 #[test]
@@ -78,7 +75,7 @@ fn a_started_spec_keeps_its_digest() {
     let spec = parse("spec: {command: [web], ports: {http: auto}}", "");
     let started = spec.with_ports(&[21]).with_variables([("A".to_owned(), "b".to_owned())]);
     assert_eq!((started.run_digest(), started.find_offered_port()), (spec.run_digest(), Some(21)));
-    assert_eq!((store(&started).labels.len(), required_level(&spec)), (1, FeatureLevel::ADDRESSES));
+    assert_eq!((store(&started).labels.len(), required_level(&spec)), (1, FeatureLevel::V0_7));
 }
 
 #[test]

@@ -27,7 +27,7 @@ pub(crate) struct PatienceTracker {
 
 impl PatienceTracker {
     pub fn next_command(&mut self, state: &State, observed: &Observed) -> Option<Command> {
-        if state.level < FeatureLevel::PATIENCE {
+        if state.level < FeatureLevel::V0_12 {
             return None;
         }
         self.open_changed_slots(state);

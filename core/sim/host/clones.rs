@@ -46,7 +46,7 @@ fn is_recognisable(clone: &SimClone, state: &State, memory: &LeaderMemory, now: 
         });
     let has_other_hardware = clone.marks.hardware.is_some()
         && record.facts.hardware.is_some()
-        && state.check_level(FeatureLevel::SHUTDOWNS).is_ok();
+        && state.check_level(FeatureLevel::V0_9).is_ok();
     is_original_heard || has_other_hardware || state.is_doubted_boot(node, &clone.boot)
 }
 

@@ -29,7 +29,7 @@ const KEEP_ASIDE_US: u64 = 1_500_000;
 impl SimNode {
     /// What goes to the leader beside a heartbeat. Releases before 0.6 report no folders.
     pub(crate) fn report_folders(&self, host: &SimHost, now: BootMs) -> Option<Arc<NodeData>> {
-        if self.level < FeatureLevel::DATA {
+        if self.level < FeatureLevel::V0_6 {
             return None;
         }
         let all = &host.disk.folders;

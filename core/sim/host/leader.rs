@@ -367,7 +367,7 @@ impl SimNode {
         plan.commands.extend(memory.planner.next_patience_change(&self.state, &believed));
         plan.commands.extend(plan_key_expiry(&self.state, &mut memory.ttl_clock, now));
         let clone_records = memory.boot_watch.plan_records(&self.state, now);
-        if self.state.check_level(FeatureLevel::SHUTDOWNS).is_ok() {
+        if self.state.check_level(FeatureLevel::V0_9).is_ok() {
             plan.commands.extend(clone_records);
         }
         for command in &plan.commands {

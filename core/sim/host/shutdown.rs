@@ -27,7 +27,7 @@ impl SimHost {
         ctx.count_event(CoverageEvent::Shutdowns);
         self.shutdown = Some(SimShutdown { off_ms, signalled_us: None });
         let now = self.clock_at(ctx.now_us);
-        match self.node.as_mut().filter(|node| node.level >= FeatureLevel::SHUTDOWNS) {
+        match self.node.as_mut().filter(|node| node.level >= FeatureLevel::V0_9) {
             Some(node) => node.shutdown = Some(HostShutdown::begin(now, HANDOVER_TIMEOUT)),
             None => self.kill_node(ctx),
         }

@@ -133,7 +133,7 @@ fn check_wanted_slots(
             // Finished work keeps its claim if the feature level cannot record that it is done, or if the version that
             // should replace it is held back.
             let policy = service.spec_of(claim.version).restart.when;
-            let has_ended = (state.level < FeatureLevel::RUN_ENDS || claim.version < service.version)
+            let has_ended = (state.level < FeatureLevel::V0_2 || claim.version < service.version)
                 && policy != RestartWhen::Always
                 && why().is_some_and(|lines| {
                     lines.iter().any(|line| matches!(line.cause, WaitCause::Ended { .. }))
@@ -206,9 +206,9 @@ fn has_lost_rollout(state: &State, service: &ServiceName) -> bool {
     let raised = state
         .events
         .iter()
-        .find(|record| matches!(record.event, Event::LevelRaised(level) if level >= FeatureLevel::TOKENS));
+        .find(|record| matches!(record.event, Event::LevelRaised(level) if level >= FeatureLevel::V0_3));
     let is_early = |revision| {
-        state.level < FeatureLevel::TOKENS || raised.is_some_and(|raised| revision <= raised.revision)
+        state.level < FeatureLevel::V0_3 || raised.is_some_and(|raised| revision <= raised.revision)
     };
     let mut stops =
         state.events.iter().filter(|record| record.event == Event::ServiceStopped(service.clone()));

@@ -161,7 +161,7 @@ mod tests {
 
     fn deployed(keys: &str) -> Cluster {
         let mut cluster = Cluster::of(&["n1", "n2"]);
-        cluster.ok(Command::RaiseLevel { to: FeatureLevel::ADDRESSES });
+        cluster.ok(Command::RaiseLevel { to: FeatureLevel::V0_7 });
         cluster.deploy("web", keys);
         cluster.grant("web/0", "n1");
         cluster

@@ -50,7 +50,7 @@ fn only_a_migration_grants_an_older_version_and_a_rollout_follows_it() {
     for (version, rollouts) in [(Version(1), 1), (Version(2), 0)] {
         let (mut c, id) = between_nodes();
         c.deploy("db", "stop: {grace: 1s}");
-        c.state.level = FeatureLevel::TOKENS;
+        c.state.level = FeatureLevel::V0_3;
         assert_eq!(c.running(), [id]);
         let grant = c.grant_of("db/0", "n2", Some(id));
         assert!(c.refused(in_version(grant.clone(), Version(9))).contains("is wanted in version"));

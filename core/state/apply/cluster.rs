@@ -54,12 +54,12 @@ impl EntryApplier<'_> {
         if level > self.state.level {
             self.state.check_level(level)?;
             let recorded_data = self.state.records_data();
-            let kept_disks = self.state.level >= FeatureLevel::PATIENCE;
+            let kept_disks = self.state.level >= FeatureLevel::V0_12;
             self.state.level = level;
             if self.state.records_data() && !recorded_data {
                 self.record_existing_data();
             }
-            if level >= FeatureLevel::PATIENCE && !kept_disks {
+            if level >= FeatureLevel::V0_12 && !kept_disks {
                 for name in self.state.services.keys().cloned().collect::<Vec<_>>() {
                     self.adopt_machine_disks(&name);
                 }

@@ -235,7 +235,7 @@ impl EntryApplier<'_> {
     fn keep_current_data(&mut self, slot: &SlotId) -> CommandResult {
         let data = self.require_data(slot)?;
         // A standby that refuses to copy an emptied folder waits until the newest data are recorded again.
-        let tells_standbys = self.state.level >= FeatureLevel::SHUTDOWNS
+        let tells_standbys = self.state.level >= FeatureLevel::V0_9
             && data.choice.is_none()
             && !self.state.standby_nodes(slot).is_empty();
         // Withdrawing a choice gives up nothing, so the same command does not give up displaced data too.
@@ -391,9 +391,7 @@ impl EntryApplier<'_> {
             self.state.data_backups.remove(&slot);
             self.state.backup_requests.remove(&slot);
             self.forget_restore_request(&slot);
-            if let Some(home) =
-                home.filter(|home| home.is_marked && self.state.level >= FeatureLevel::SHUTDOWNS)
-            {
+            if let Some(home) = home.filter(|home| home.is_marked && self.state.level >= FeatureLevel::V0_9) {
                 self.state.former_data.insert(slot, home);
             }
         }

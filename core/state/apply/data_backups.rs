@@ -34,7 +34,7 @@ impl EntryApplier<'_> {
     /// Must be called before the new spec is stored.
     pub(super) fn redirect_first_starts(&mut self, new: &ServiceSpec) {
         let Some(policy) = &new.state.backup else { return };
-        if self.state.level < FeatureLevel::PATIENCE {
+        if self.state.level < FeatureLevel::V0_12 {
             return;
         }
         let awaiting = self.state.data.range(slot_range(&new.name)).filter(|(_, data)| data.home.is_none());

@@ -133,7 +133,7 @@ mod tests {
     fn existing_data_are_the_only_start_and_never_replace_others() {
         const STATE: &str = "state: {dir: data, max_loss: 0s}";
         let mut c = Cluster::of(&["n1", "n2"]);
-        c.ok(Command::RaiseLevel { to: FeatureLevel::STACKS });
+        c.ok(Command::RaiseLevel { to: FeatureLevel::V0_11 });
         c.refused(deploy("", "n2"));
         assert!(c.state.services.is_empty());
         c.ok(deploy(STATE, "n2"));

@@ -29,7 +29,7 @@ impl EntryApplier<'_> {
 
     /// Adds the changed jobs, and the changed services without instances, to the running rollouts of their groups.
     pub(super) fn join_group_rollouts(&mut self, before: &State, specs: &[Arc<ServiceSpec>]) {
-        if self.state.level < FeatureLevel::ADDRESSES {
+        if self.state.level < FeatureLevel::V0_7 {
             return;
         }
         for spec in specs.iter().filter(|spec| spec.job.is_some() || spec.replicas == 0) {

@@ -60,7 +60,7 @@ impl EntryApplier<'_> {
         let find_node = |name: &str| state.nodes.get(&name.parse().ok()?);
         let is_service = |name: &str| name.parse().is_ok_and(|name| state.services.contains_key(&name));
         let is_job = |name: &str| name.parse().is_ok_and(|name| state.jobs.contains_key(&name));
-        let knows_all_keys = state.level >= FeatureLevel::PATIENCE && key.len() <= limits::TEXT_BYTES;
+        let knows_all_keys = state.level >= FeatureLevel::V0_12 && key.len() <= limits::TEXT_BYTES;
         let is_known = match key.splitn(3, '/').collect::<Vec<_>>()[..] {
             [kind] if kind == ALL_ALERTS || ALERT_KINDS.contains(&kind) => true,
             ["parent" | "token"] if knows_all_keys && find_node(key).is_none() && !is_service(key) => true,
@@ -86,7 +86,7 @@ impl EntryApplier<'_> {
             },
             ["service", name] => is_service(name),
             ["node" | "backup" | "plugin", name] => find_node(name).is_some(),
-            ["node", name, "disk"] if state.level >= FeatureLevel::DATA => find_node(name).is_some(),
+            ["node", name, "disk"] if state.level >= FeatureLevel::V0_6 => find_node(name).is_some(),
             ["plugin", name, plugin] => {
                 find_node(name).is_some_and(|node| node.facts.plugins.contains_key(plugin))
             }

@@ -93,7 +93,7 @@ impl EntryApplier<'_> {
             return limit("bytes of a key with its value", settings.kv_max_value_bytes, remedy);
         }
         // A store that is beyond a lowered quota must be able to shrink.
-        let is_exempt = new <= old && self.state.level >= FeatureLevel::DATA;
+        let is_exempt = new <= old && self.state.level >= FeatureLevel::V0_6;
         if !is_exempt && self.state.cluster.kv_bytes.saturating_sub(old) + new > settings.kv_quota_bytes {
             let remedy = "delete keys, or raise kv.quota_mib";
             return limit("bytes of all keys and values", settings.kv_quota_bytes, remedy);
@@ -139,7 +139,7 @@ mod tests {
             if_revision: None,
         };
         let mut cluster = Cluster::of(&["n1"]);
-        cluster.ok(Command::RaiseLevel { to: FeatureLevel::DATA });
+        cluster.ok(Command::RaiseLevel { to: FeatureLevel::V0_6 });
         cluster.ok(put(1_000));
         cluster.state.cluster.settings.kv_quota_bytes = 100;
         cluster.ok(put(900));

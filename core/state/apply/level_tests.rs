@@ -35,7 +35,7 @@ fn what_a_new_release_brings_waits_for_the_last_node_and_then_shuts_out_older_on
     runs(&mut c, "n2", "0.1.0").unwrap();
     runs(&mut c, "n2", "0.2.0").unwrap();
     c.ok(with_runbook());
-    assert_eq!(c.state.level, FeatureLevel::RUN_ENDS);
+    assert_eq!(c.state.level, FeatureLevel::V0_2);
     let refused = runs(&mut c, "n2", "0.1.0").unwrap_err().to_string();
     assert!(refused.contains("n2 runs 0.1.0") && refused.contains("start n2 with release 0.2"), "{refused}");
 }

@@ -51,7 +51,7 @@ impl EntryApplier<'_> {
         // A service that was deleted and deployed again finds each node's data under the ordinal that they had.
         let find_left_data = |slot: &SlotId| {
             let home = state.former_data.get(slot).filter(|home| !state.is_purged(slot, home.generation))?;
-            (state.level >= FeatureLevel::FAULT_MOVES).then_some(&home.node)
+            (state.level >= FeatureLevel::V0_10).then_some(&home.node)
         };
         let former =
             state.former_data.range(slot_range(name)).map(|(slot, _)| slot).filter(|slot| is_free(slot));

@@ -255,7 +255,7 @@ impl EntryApplier<'_> {
 
     /// Below this level, older releases apply the same log and take the announcement for any other fact.
     fn knows_shutdowns(&self) -> bool {
-        self.state.level >= FeatureLevel::SHUTDOWNS
+        self.state.level >= FeatureLevel::V0_9
     }
 
     pub(super) fn rejoin_node(
@@ -483,7 +483,7 @@ impl State {
     /// True if a node's data directory may be used on another host. This is allowed only in a single-node cluster,
     /// where no other node relies on the old host's promises. The operator vouches that nothing runs there.
     pub fn may_node_change_host(&self) -> bool {
-        self.nodes.len() == 1 && self.level >= FeatureLevel::TOKENS
+        self.nodes.len() == 1 && self.level >= FeatureLevel::V0_3
     }
 }
 

@@ -85,7 +85,7 @@ impl EntryApplier<'_> {
             }
             (OperationStep::Finish, _)
                 if migration.is_source_untouched()
-                    && self.state.level >= quorate_model::level::FeatureLevel::FAULT_MOVES =>
+                    && self.state.level >= quorate_model::level::FeatureLevel::V0_10 =>
             {
                 let why = format!("{} can stay on {}", migration.slot, migration.source);
                 self.finish_operation(id, step, OperationResult::Released(why))

@@ -45,7 +45,7 @@ fn an_operators_service_needs_one_node_that_allows_it_and_an_admins_needs_all() 
     assert!(!may(&cluster, &deploy_as(&cluster, "root", false)));
     let of_operator = deploy_as(&cluster, "app", false);
     assert!(may(&cluster, &of_operator));
-    assert_eq!(of_operator.required_level(), FeatureLevel::DATA);
+    assert_eq!(of_operator.required_level(), FeatureLevel::V0_6);
 
     // The same file from an admin may run on n2 as well, where an operator may not use that account.
     cluster.ok(deploy_as(&cluster, "app", true));

@@ -194,7 +194,7 @@ impl EntryApplier<'_> {
 
     /// False if the primary's end has to be proven first. A request made now might take effect hours later.
     fn may_retire_at_once(&self, holder: &RoleHolder) -> bool {
-        self.state.level >= FeatureLevel::SHUTDOWNS
+        self.state.level >= FeatureLevel::V0_9
             && self.state.nodes.get(&holder.node).is_some_and(|record| !record.is_lost())
             && self.require_claim(&holder.slot, holder.token).is_ok_and(|claim| claim.stop.is_none())
     }
@@ -261,7 +261,7 @@ impl EntryApplier<'_> {
         }
         // The planner may have chosen just before an operator put a member on an older copy. The new record would
         // forget that, and the next election would count on writes that this member no longer has.
-        if record.restored.is_some() && !accepts_loss && self.state.level >= FeatureLevel::SHUTDOWNS {
+        if record.restored.is_some() && !accepts_loss && self.state.level >= FeatureLevel::V0_9 {
             return Err(describe_outdated(name));
         }
         let node = claim.node.clone();

@@ -31,7 +31,7 @@ fn a_purge_takes_all_that_is_there_and_nothing_that_comes_later() {
     assert!(!c.state.is_purged(&slot("db/0"), first));
     c.deploy("db", "");
     let second = deleted(&mut c, purge("db"));
-    assert_eq!(c.state.level, FeatureLevel::RUN_ENDS);
+    assert_eq!(c.state.level, FeatureLevel::V0_2);
     assert!(c.state.is_purged(&slot("db/0"), first) && c.state.is_purged(&slot("db/0"), second));
     assert!(!c.state.is_purged(&slot("web/0"), first));
     // A node that stops an instance of the service only now does so under a newer token.

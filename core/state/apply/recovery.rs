@@ -112,7 +112,7 @@ impl EntryApplier<'_> {
     /// with no node left to take their instances.
     fn keep_leaving_survivors(&mut self, survivors: &BTreeSet<NodeId>) {
         let is_leaving = |id: &NodeId| self.state.nodes.get(id).is_some_and(|record| record.leaving);
-        if self.state.level < FeatureLevel::DATA || !survivors.iter().all(is_leaving) {
+        if self.state.level < FeatureLevel::V0_6 || !survivors.iter().all(is_leaving) {
             return;
         }
         for id in survivors {
@@ -142,7 +142,7 @@ impl EntryApplier<'_> {
         if self.state.is_left_behind(record) {
             return Err(refused(
                 describe_left_behind(id, record.recovery_epoch, self.state.recovery_epoch()),
-                if self.state.level >= FeatureLevel::DATA { REJOIN_REMEDY } else { OLD_REJOIN_REMEDY },
+                if self.state.level >= FeatureLevel::V0_6 { REJOIN_REMEDY } else { OLD_REJOIN_REMEDY },
             ));
         }
         Ok(())

@@ -392,7 +392,7 @@ fn a_node_that_was_leaving_and_joins_anew_is_not_cordoned_for_good() {
 #[test]
 fn the_only_survivor_stays_although_it_was_leaving() {
     let mut c = Cluster::of(&["n1", "n2"]);
-    c.ok(Command::RaiseLevel { to: quorate_model::level::FeatureLevel::DATA });
+    c.ok(Command::RaiseLevel { to: quorate_model::level::FeatureLevel::V0_6 });
     c.ok(Command::Leave { node: node("n2") });
     c.ok(Command::Drain { node: node("n2"), max_in_flight: 1 });
     c.ok(forced(&["n2"]));

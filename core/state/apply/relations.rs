@@ -87,7 +87,7 @@ impl EntryApplier<'_> {
             }
         }
         check_relations(&affected, &find).map_err(|error| refused(error.because, error.remedy))?;
-        if state.level >= FeatureLevel::STACKS {
+        if state.level >= FeatureLevel::V0_11 {
             return Ok(());
         }
         // A node of an earlier release freezes only the keeper for a copy.

@@ -18,7 +18,7 @@ use crate::{
 
 impl EntryApplier<'_> {
     pub(super) fn has_rollout_stages(&self) -> bool {
-        self.state.level >= FeatureLevel::ROLLOUTS
+        self.state.level >= FeatureLevel::V0_4
     }
 
     /// Resets the rollout progress for a new version. Must be called before the new record is stored.
@@ -56,7 +56,7 @@ impl EntryApplier<'_> {
         let mut slots = self.state.slots.range(slot_range(&new.spec.name));
         let awaits_successor =
             slots.any(|(slot, record)| record.last_ended.is_some() && self.state.is_slot_wanted(slot));
-        if !awaits_successor || self.state.level < FeatureLevel::PATIENCE {
+        if !awaits_successor || self.state.level < FeatureLevel::V0_12 {
             return BTreeSet::new();
         }
         let ordinals: BTreeSet<u32> = self.state.replica_slots(new).map(|slot| slot.ordinal).collect();
@@ -134,7 +134,7 @@ impl EntryApplier<'_> {
     pub(super) fn confine_failed_version(&mut self, name: &ServiceName, failed: Version) {
         let Some(service) = self.state.services.get(name) else { return };
         let Some(progress) = self.state.rollouts.get(name) else { return };
-        if self.state.level < FeatureLevel::PATIENCE
+        if self.state.level < FeatureLevel::V0_12
             || service.version != failed
             || progress.stage != RolloutStage::Replacing
         {

@@ -89,7 +89,7 @@ mod tests {
         let host_of =
             |c: &Cluster, name| c.state.services.get(&service(name)).unwrap().spec.labels["host"].clone();
         let mut c = Cluster::of(&["n1"]);
-        c.ok(Command::RaiseLevel { to: FeatureLevel::PATIENCE });
+        c.ok(Command::RaiseLevel { to: FeatureLevel::V0_12 });
         c.ok(deploy("web", "host: 'a.example b.example'"));
         c.refused(deploy("staging", "host: A.example"));
         c.ok(deploy("api", "host: a.example/api"));

@@ -26,7 +26,7 @@ impl EntryApplier<'_> {
         if old.as_ref().is_some_and(is_duplicate) {
             // The same end without failures says that the instance has recovered since.
             if *failures == 0
-                && self.state.level >= FeatureLevel::PATIENCE
+                && self.state.level >= FeatureLevel::V0_12
                 && old.as_ref().is_some_and(|old| old.failures > 0)
             {
                 self.state.runs.update(slot, |runs| runs.failures = 0);

@@ -79,7 +79,7 @@ fn several_services_are_deployed_all_or_none() {
     let file = |more: &str| Command::DeployServices {
         specs: vec![named("api", ""), named("web", "priority: high"), named("worker", more)],
     };
-    c.ok(Command::RaiseLevel { to: FeatureLevel::RUN_ENDS });
+    c.ok(Command::RaiseLevel { to: FeatureLevel::V0_2 });
     let before = c.state.clone();
     let refusal = c.refused(file("stop: {grace: 1h}"));
     assert!(refusal.contains("worker"), "{refusal}");

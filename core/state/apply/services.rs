@@ -216,7 +216,7 @@ impl EntryApplier<'_> {
         let old_policy = old.and_then(|old| old.spec.job.clone());
         // A job has no rollout: its next attempt takes the new version, unless its group holds it back.
         let raised = old.is_some_and(|old| old.version != version && !old.is_job());
-        let starts_again = old.is_some_and(|old| old.stopped) && self.state.level >= FeatureLevel::TOKENS;
+        let starts_again = old.is_some_and(|old| old.stopped) && self.state.level >= FeatureLevel::V0_3;
         if raised {
             self.reset_progress(&record, cause);
         } else if old.is_some_and(|old| old.version != version) {
@@ -245,7 +245,7 @@ impl EntryApplier<'_> {
         if cause != DeployCause::Restart {
             self.keep_unchanged_instances(&name, &record);
             // The holder was kept for instances of an older version, and there may be none left now.
-            if self.state.level >= FeatureLevel::FAULT_MOVES {
+            if self.state.level >= FeatureLevel::V0_10 {
                 self.update_address_holder(&name);
             }
         }
@@ -287,12 +287,12 @@ impl EntryApplier<'_> {
             return Ok(Reply::Accepted);
         }
         // Without any instance yet, the rollout has every slot before it.
-        let total =
-            if self.state.level >= FeatureLevel::PATIENCE && self.state.claims_of(name).next().is_none() {
-                self.state.count_replicas(self.require_service(name)?)
-            } else {
-                total as u32
-            };
+        let total = if self.state.level >= FeatureLevel::V0_12 && self.state.claims_of(name).next().is_none()
+        {
+            self.state.count_replicas(self.require_service(name)?)
+        } else {
+            total as u32
+        };
         let rollout = RolloutRecord { service: name.clone(), version, total };
         self.begin_operation(OperationKind::Rollout(rollout), String::new()).map(Reply::Began)
     }
@@ -301,7 +301,7 @@ impl EntryApplier<'_> {
     /// claims, that deploy began no rollout.
     pub(super) fn begin_missed_rollout(&mut self, name: &ServiceName) {
         // The rollout of an unpromoted version was not missed, even if it failed so long ago that it is forgotten.
-        if self.state.level >= FeatureLevel::PATIENCE && self.is_unpromoted(name) {
+        if self.state.level >= FeatureLevel::V0_12 && self.is_unpromoted(name) {
             return;
         }
         let Some(version) = self.state.services.get(name).map(|service| service.version) else { return };
@@ -309,7 +309,7 @@ impl EntryApplier<'_> {
             OperationKind::Rollout(rollout) => rollout.service == *name && rollout.version == version,
             OperationKind::Migration(_) | OperationKind::Drain(_) | OperationKind::Fence(_) => false,
         };
-        if self.state.level >= FeatureLevel::TOKENS && !self.state.operations.values().any(is_its_rollout) {
+        if self.state.level >= FeatureLevel::V0_3 && !self.state.operations.values().any(is_its_rollout) {
             // At the limit of operations, the old instance stays until the next deployment.
             let _ = self.begin_rollout(name, version);
         }

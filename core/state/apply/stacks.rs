@@ -28,7 +28,7 @@ impl EntryApplier<'_> {
                 || spec.labels.contains_key(HOST_LABEL)
                 || self.state.stacks.contains_key(&spec.name)
         };
-        if self.state.level < FeatureLevel::PATIENCE || !specs.iter().any(is_concerned) {
+        if self.state.level < FeatureLevel::V0_12 || !specs.iter().any(is_concerned) {
             return store(self);
         }
         self.all_or_nothing(|entry, before| {

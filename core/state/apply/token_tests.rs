@@ -23,7 +23,7 @@ fn a_name_stands_for_one_token_until_it_is_revoked() {
     let mut c = Cluster::of(&["n1"]);
     let viewer = TokenPurpose::Calls(Role::Viewer);
     c.ok(create("ci", 1, viewer, None));
-    assert_eq!(c.state.level, FeatureLevel::TOKENS);
+    assert_eq!(c.state.level, FeatureLevel::V0_3);
     assert_eq!(c.ok(create("ci", 1, viewer, None)), Reply::Unchanged, "the answer was lost");
     assert!(c.refused(create("ci", 2, viewer, None)).contains("there is a token ci"));
     assert_eq!(codec::decode_state(&codec::encode_state(&c.state)).unwrap(), c.state);

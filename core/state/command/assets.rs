@@ -30,8 +30,8 @@ pub enum AssetChange {
 impl AssetChange {
     pub(super) fn required_level(&self) -> FeatureLevel {
         match self {
-            Self::PutConfig { body, .. } if body.env_syntax == EnvSyntax::Dotenv => FeatureLevel::ADDRESSES,
-            _ => FeatureLevel::JOBS,
+            Self::PutConfig { body, .. } if body.env_syntax == EnvSyntax::Dotenv => FeatureLevel::V0_7,
+            _ => FeatureLevel::V0_5,
         }
     }
 

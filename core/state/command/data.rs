@@ -70,21 +70,21 @@ pub struct ExistingData {
 impl DataChange {
     pub(super) fn required_level(&self) -> FeatureLevel {
         match self {
-            Self::AssignStandbys(_) | Self::TakeStandby(_) => FeatureLevel::PRIMARIES,
-            Self::Restore(_) | Self::RecordBackups { .. } => FeatureLevel::STACKS,
-            Self::AdoptImageVolumes(_) => FeatureLevel::STACKS,
+            Self::AssignStandbys(_) | Self::TakeStandby(_) => FeatureLevel::V0_8,
+            Self::Restore(_) | Self::RecordBackups { .. } => FeatureLevel::V0_11,
+            Self::AdoptImageVolumes(_) => FeatureLevel::V0_11,
             Self::RequestRestore { .. }
             | Self::AnswerRestore { .. }
             | Self::RestoreStack { .. }
             | Self::RequestBackup
             | Self::EraseVolume(_)
-            | Self::RecordVolumes { .. } => FeatureLevel::PATIENCE,
+            | Self::RecordVolumes { .. } => FeatureLevel::V0_12,
             Self::UseCopy { .. }
             | Self::StartEmpty
             | Self::KeepCurrent
             | Self::Confirm { .. }
             | Self::Discover { .. }
-            | Self::Displace { .. } => FeatureLevel::DATA,
+            | Self::Displace { .. } => FeatureLevel::V0_6,
         }
     }
 

@@ -37,8 +37,8 @@ pub enum PrimaryStep {
 impl PrimaryChange {
     pub(super) fn required_level(&self) -> FeatureLevel {
         match self {
-            Self::Request(_) | Self::Step(..) => FeatureLevel::PRIMARIES,
-            Self::RestartMember(_) => FeatureLevel::SHUTDOWNS,
+            Self::Request(_) | Self::Step(..) => FeatureLevel::V0_8,
+            Self::RestartMember(_) => FeatureLevel::V0_9,
         }
     }
 

@@ -86,32 +86,28 @@ impl Command {
                 asked(Level::FIRST, Nothing, format!("settings set {}", changes.join(" ")))
             }
             Self::SetOnFailure(choice) => {
-                asked(Level::ROLLOUTS, Nothing, format!("settings set update.on_failure={}", choice.name()))
+                asked(Level::V0_4, Nothing, format!("settings set update.on_failure={}", choice.name()))
             }
             Self::SetMaxLoss(max_loss) => {
-                asked(Level::DATA, Nothing, format!("settings set state.max_loss={max_loss}"))
+                asked(Level::V0_6, Nothing, format!("settings set state.max_loss={max_loss}"))
             }
             Self::SetIsolationDefault(value) => asked(
-                Level::PATIENCE,
+                Level::V0_12,
                 Nothing,
                 format!("settings set {}={}", IsolationDefault::SETTING, value.name()),
             ),
-            Self::SetAddressRange(range) => asked(
-                Level::PATIENCE,
-                Nothing,
-                format!("settings set {RANGE_SETTING}={}", format_range(*range)),
-            ),
+            Self::SetAddressRange(range) => {
+                asked(Level::V0_12, Nothing, format!("settings set {RANGE_SETTING}={}", format_range(*range)))
+            }
             Self::RequireEncryption { on } => {
                 let value = if *on { "on" } else { "off" };
-                asked(Level::TOKENS, Nothing, format!("settings set encryption.required={value}"))
+                asked(Level::V0_3, Nothing, format!("settings set encryption.required={value}"))
             }
-            Self::SetGroupRules { group, .. } => {
-                asked(Level::ROLLOUTS, Nothing, format!("group set {group}"))
-            }
-            Self::SetGroupLimits(group, ..) => asked(Level::JOBS, Nothing, format!("group set {group}")),
+            Self::SetGroupRules { group, .. } => asked(Level::V0_4, Nothing, format!("group set {group}")),
+            Self::SetGroupLimits(group, ..) => asked(Level::V0_5, Nothing, format!("group set {group}")),
             Self::RaiseLevel { to } => {
                 let words = format!("finish the upgrade to release {}", to.first_release());
-                asked((*to).max(Level::RUN_ENDS), Nothing, words)
+                asked((*to).max(Level::V0_2), Nothing, words)
             }
 
             // Nodes
@@ -121,11 +117,11 @@ impl Command {
                 format!("admit node {}", admission.facts.node),
             ),
             Self::AdmitByToken { admission, .. } => {
-                let level = admission.facts.required_level().max(Level::TOKENS);
+                let level = admission.facts.required_level().max(Level::V0_3);
                 asked(level, Nothing, format!("admit node {}", admission.facts.node))
             }
             Self::UpdateNode(_) => recorded(Level::FIRST),
-            Self::ChangeClones(..) => recorded(Level::SHUTDOWNS),
+            Self::ChangeClones(..) => recorded(Level::V0_9),
             Self::TakeInventory { .. } | Self::MarkLost { .. } | Self::Rejoin { .. } => planned(Level::FIRST),
             Self::Cordon { node, on: true } => asked(Level::FIRST, Nothing, format!("cordon {node}")),
             Self::Cordon { node, on: false } | Self::Uncordon { node } => {
@@ -147,12 +143,12 @@ impl Command {
                 asked(required_level(spec), specs, format!("deploy {}", spec.name))
             }
             Self::DeployServices { specs } => {
-                let level = specs.iter().map(|spec| required_level(spec)).fold(Level::RUN_ENDS, Level::max);
+                let level = specs.iter().map(|spec| required_level(spec)).fold(Level::V0_2, Level::max);
                 let names: Vec<&str> = specs.iter().map(|spec| spec.name.as_str()).collect();
                 asked(level, Influence::NewSpecs(specs), format!("deploy {}", names.join(", ")))
             }
             Self::DeployWithData { specs, data } => {
-                let level = specs.iter().map(|spec| required_level(spec)).fold(Level::STACKS, Level::max);
+                let level = specs.iter().map(|spec| required_level(spec)).fold(Level::V0_11, Level::max);
                 let names: Vec<&str> = specs.iter().map(|spec| spec.name.as_str()).collect();
                 let words = format!("deploy {} with existing data on {}", names.join(", "), data.node);
                 asked(level, Influence::NewSpecs(specs), words)
@@ -166,28 +162,24 @@ impl Command {
                 asked(Level::FIRST, Service(service), format!("delete {service}"))
             }
             Self::PurgeService { service } => {
-                asked(Level::RUN_ENDS, Service(service), format!("delete {service} --purge"))
+                asked(Level::V0_2, Service(service), format!("delete {service} --purge"))
             }
             Self::RollBack { service, to } => {
                 let version = to.map(|to| format!(" --to {to}")).unwrap_or_default();
-                asked(
-                    Level::ROLLOUTS,
-                    Influence::Rollback(service, *to),
-                    format!("rollback {service}{version}"),
-                )
+                asked(Level::V0_4, Influence::Rollback(service, *to), format!("rollback {service}{version}"))
             }
             Self::SteerRollout { service, action } => {
                 let is_undo = *action == RolloutAction::Undo;
                 let influence = if is_undo { Influence::UndoneRollout(service) } else { Service(service) };
-                asked(Level::ROLLOUTS, influence, format!("rollout {} {service}", action.name()))
+                asked(Level::V0_4, influence, format!("rollout {} {service}", action.name()))
             }
             Self::ChangeHold(service, change) => {
-                asked(Level::ADDRESSES, Service(service), change.to_command_line(service))
+                asked(Level::V0_7, Service(service), change.to_command_line(service))
             }
             Self::ChangePrimary(service, change) => {
                 asked(change.required_level(), Service(service), change.to_command_line(service))
             }
-            Self::Rebalance(step) => asked(Level::ADDRESSES, Nothing, step.to_command_line()),
+            Self::Rebalance(step) => asked(Level::V0_7, Nothing, step.to_command_line()),
             Self::ChangeAsset(name, change) => {
                 let influence = match change {
                     AssetChange::PutConfig { .. } | AssetChange::DeleteConfig => Influence::Config(name),
@@ -198,9 +190,9 @@ impl Command {
 
             // Instances and operations
             Self::Grant { .. } | Self::StopClaim { .. } | Self::EndClaim { .. } => planned(Level::FIRST),
-            Self::RecordRunEnd { .. } => recorded(Level::RUN_ENDS),
+            Self::RecordRunEnd { .. } => recorded(Level::V0_2),
             Self::RecordExec(record) => {
-                asked(Level::PRIMARIES, Influence::Inside(&record.slot.service), record.describe())
+                asked(Level::V0_8, Influence::Inside(&record.slot.service), record.describe())
             }
             Self::ChangeData(slot, change) => {
                 asked(change.required_level(), Service(&slot.service), change.to_command_line(slot))
@@ -219,43 +211,43 @@ impl Command {
                     | OperationStep::Pause
                     | OperationStep::Resume,
                 ..
-            } => planned(Level::ROLLOUTS),
+            } => planned(Level::V0_4),
             Self::Advance { .. } => planned(Level::FIRST),
 
             // Jobs, sessions, keys and cells
-            Self::SteerJob(job, action) => asked(Level::JOBS, Service(job), action.to_command_line(job)),
+            Self::SteerJob(job, action) => asked(Level::V0_5, Service(job), action.to_command_line(job)),
             Self::ChangeSession(SessionChange::Evict(group, identifier)) => {
-                asked(Level::JOBS, Nothing, format!("evict {group} {identifier}"))
+                asked(Level::V0_5, Nothing, format!("evict {group} {identifier}"))
             }
             // Earlier releases logged every delegation at the level of cells, and their logs have to replay.
             Self::ChangeDelegation(DelegationStep {
                 action: DelegationAction::Start { spec, .. }, ..
-            }) if required_level(spec) >= Level::ADDRESSES => recorded(required_level(spec)),
-            Self::AdvanceRun(_) | Self::ChangeSession(_) | Self::ChangeDelegation(_) => recorded(Level::JOBS),
+            }) if required_level(spec) >= Level::V0_7 => recorded(required_level(spec)),
+            Self::AdvanceRun(_) | Self::ChangeSession(_) | Self::ChangeDelegation(_) => recorded(Level::V0_5),
             Self::KvPut { .. } | Self::KvDelete { .. } | Self::KvExpire { .. } => recorded(Level::FIRST),
 
             // Access
             Self::CreateToken { name, token } => {
                 let is_for_programs = token.purpose == TokenPurpose::Calls(Role::Program);
-                let level = if is_for_programs { Level::JOBS } else { Level::TOKENS };
+                let level = if is_for_programs { Level::V0_5 } else { Level::V0_3 };
                 asked(level, Nothing, format!("create token {name} ({})", token.purpose))
             }
-            Self::RevokeToken { name } => asked(Level::TOKENS, Nothing, describe_revocation(name)),
+            Self::RevokeToken { name } => asked(Level::V0_3, Nothing, describe_revocation(name)),
             Self::ChangeSecret { .. } => {
-                asked(Level::TOKENS, Nothing, "change the cluster's secret".to_owned())
+                asked(Level::V0_3, Nothing, "change the cluster's secret".to_owned())
             }
-            Self::ConfirmSecret { .. } => recorded(Level::TOKENS),
-            Self::EndOldSecret => asked(Level::TOKENS, Nothing, "end the old secret".to_owned()),
+            Self::ConfirmSecret { .. } => recorded(Level::V0_3),
+            Self::EndOldSecret => asked(Level::V0_3, Nothing, "end the old secret".to_owned()),
 
             // Alerts and backups
             Self::Silence { key, span, .. } if span.0 == 0 => {
-                asked(Level::ROLLOUTS, Nothing, format!("unsilence {key}"))
+                asked(Level::V0_4, Nothing, format!("unsilence {key}"))
             }
             Self::Silence { key, span, reason } => {
-                asked(Level::ROLLOUTS, Nothing, with_reason(format!("silence {key} --for {span}"), reason))
+                asked(Level::V0_4, Nothing, with_reason(format!("silence {key} --for {span}"), reason))
             }
-            Self::ChangePatience(_) => recorded(Level::PATIENCE),
-            Self::RecordIncident(_) | Self::RecordBackup { .. } => recorded(Level::ROLLOUTS),
+            Self::ChangePatience(_) => recorded(Level::V0_12),
+            Self::RecordIncident(_) | Self::RecordBackup { .. } => recorded(Level::V0_4),
         }
     }
 }

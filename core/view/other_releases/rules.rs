@@ -26,34 +26,34 @@ const fn variant(level: Level, owner: &'static str, name: &'static str, json: &'
 
 /// Every variant and every field of a spec that was added after release 0.5.
 pub(super) fn list_additions() -> impl Iterator<Item = Addition> {
-    let keys = EXTRA_LEVELS.iter().filter(|(_, level)| *level > Level::JOBS);
+    let keys = EXTRA_LEVELS.iter().filter(|(_, level)| *level > Level::V0_5);
     keys.map(|(name, level)| field(*level, "SpecExtras", name)).chain(ADDITIONS.iter().copied())
 }
 
 /// The additions other than the extra keys of a stored spec. A new field of a view's row needs no line, because all
 /// clients ignore it.
 const ADDITIONS: &[Addition] = &[
-    field(Level::ADDRESSES, "ConfigUse", "text"),
-    field(Level::ADDRESSES, "ConfigUse", "is_template"),
-    field(Level::ADDRESSES, "ConfigUse", "check"),
-    field(Level::STACKS, "ContainerOptions", "mount_options"),
-    field(Level::STACKS, "ContainerOptions", "no_host_variables"),
-    field(Level::STACKS, "Relations", "starts"),
-    field(Level::STACKS, "ContainerOptions", "host_pids"),
-    field(Level::STACKS, "ContainerOptions", "propagation"),
-    field(Level::STACKS, "ConfigUse", "is_executable"),
-    field(Level::STACKS, "ConfigUse", "is_folder"),
-    field(Level::PATIENCE, "FloatingAddress", "secret"),
-    field(Level::PATIENCE, "DataBackupPolicy", "read_only"),
-    field(Level::PATIENCE, "DataBackupPolicy", "own_pause"),
-    field(Level::PATIENCE, "DataBackupPolicy", "calendar"),
-    field(Level::PATIENCE, "DataBackupPolicy", "exclude"),
-    field(Level::PATIENCE, "DataBackupPolicy", "from"),
-    field(Level::PATIENCE, "ContainerOptions", "volumes_in"),
+    field(Level::V0_7, "ConfigUse", "text"),
+    field(Level::V0_7, "ConfigUse", "is_template"),
+    field(Level::V0_7, "ConfigUse", "check"),
+    field(Level::V0_11, "ContainerOptions", "mount_options"),
+    field(Level::V0_11, "ContainerOptions", "no_host_variables"),
+    field(Level::V0_11, "Relations", "starts"),
+    field(Level::V0_11, "ContainerOptions", "host_pids"),
+    field(Level::V0_11, "ContainerOptions", "propagation"),
+    field(Level::V0_11, "ConfigUse", "is_executable"),
+    field(Level::V0_11, "ConfigUse", "is_folder"),
+    field(Level::V0_12, "FloatingAddress", "secret"),
+    field(Level::V0_12, "DataBackupPolicy", "read_only"),
+    field(Level::V0_12, "DataBackupPolicy", "own_pause"),
+    field(Level::V0_12, "DataBackupPolicy", "calendar"),
+    field(Level::V0_12, "DataBackupPolicy", "exclude"),
+    field(Level::V0_12, "DataBackupPolicy", "from"),
+    field(Level::V0_12, "ContainerOptions", "volumes_in"),
     // The row of the service that is waited for names what really has to happen.
-    variant(Level::ADDRESSES, "FailoverTrigger", "relation", r#""loss""#),
+    variant(Level::V0_7, "FailoverTrigger", "relation", r#""loss""#),
     // Like the original, this is a warning that says nothing against the node's log.
-    variant(Level::SHUTDOWNS, "DiskCondition", "no_state_disk", r#""nearly_full""#),
+    variant(Level::V0_9, "DiskCondition", "no_state_disk", r#""nearly_full""#),
 ];
 
 /// For each enum that a client reads: the JSON of the variant that it shows in place of one from a later release. Where

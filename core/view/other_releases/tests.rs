@@ -155,7 +155,7 @@ fn every_variant_and_key_that_0_8_lacks_has_a_rule_for_old_clients() {
         for name in members.iter().filter(|name| !released.contains(name.as_str())) {
             let rule = list_additions().find(|rule| rule.owner == owner && rule.name == name);
             assert!(
-                rule.is_some_and(|rule| rule.level > FeatureLevel::PRIMARIES),
+                rule.is_some_and(|rule| rule.level > FeatureLevel::V0_8),
                 "clients of 0.8 cannot read {name} of {owner}: add a line to ADDITIONS in other_releases/rules.rs"
             );
         }

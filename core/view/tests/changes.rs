@@ -34,7 +34,7 @@ fn a_failed_deploy_stays_in_the_headline_until_the_next_one() {
         let facts = s.state.nodes.get(&id(name)).unwrap().facts.clone();
         s.ok(Command::UpdateNode(NodeFacts { release: "0.6.0".to_owned(), ..facts }));
     }
-    s.state.level = quorate_model::level::FeatureLevel::ROLLOUTS;
+    s.state.level = quorate_model::level::FeatureLevel::V0_4;
     let name: ServiceName = "api".parse().unwrap();
     s.deploy("api", "");
     s.runs("api/0", "n1", InstancePhase::Running, Health::Healthy);

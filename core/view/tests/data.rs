@@ -27,7 +27,7 @@ pub(super) fn recording_cluster() -> Scene {
         s.observed.nodes.get_mut(&id(name)).unwrap().report.executors.clone_from(&executors);
         s.ok(Command::UpdateNode(NodeFacts { capacity, release, executors, ..admission(name).facts }));
     }
-    s.ok(Command::RaiseLevel { to: FeatureLevel::DATA });
+    s.ok(Command::RaiseLevel { to: FeatureLevel::V0_6 });
     s.ok(Command::SetMaxLoss(MaxLoss::Nothing));
     s
 }

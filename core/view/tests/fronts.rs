@@ -14,7 +14,7 @@ fn deploy_front(nodes: &[&str]) -> Scene {
         let release = env!("CARGO_PKG_VERSION").to_owned();
         s.ok(Command::UpdateNode(NodeFacts { release, ..admission(name).facts }));
     }
-    s.ok(Command::RaiseLevel { to: FeatureLevel::STACKS });
+    s.ok(Command::RaiseLevel { to: FeatureLevel::V0_11 });
     let text = "{name: front, replicas: 2, labels: {paired_with: issuer}, spec: {command: [a], ports: {https: 443}}, \
                 health: {tcp: {port: https}, certificate_port: https}}";
     s.ok(Command::Deploy { spec: Arc::new(parse_service(text, &SpecDefaults::default()).unwrap()) });

@@ -111,11 +111,8 @@ fn an_old_client_gets_everything_but_what_it_cannot_read() {
     let whole = serde_json::to_value(&view).unwrap();
     assert_eq!(sent(FeatureLevel::NEWEST), whole);
     let labels = |view: &Value| view["services"]["web"]["spec"]["labels"].clone();
-    assert_eq!(
-        Vec::from_iter(labels(&sent(FeatureLevel::PRIMARIES)).as_object().unwrap().keys()),
-        ["later keys"]
-    );
-    let old = sent(FeatureLevel::JOBS);
+    assert_eq!(Vec::from_iter(labels(&sent(FeatureLevel::V0_8)).as_object().unwrap().keys()), ["later keys"]);
+    let old = sent(FeatureLevel::V0_5);
     assert_eq!(labels(&old)["later keys"], r#"{"runbook":"call the shop"}"#);
     assert_eq!(labels(&old)["keys not shown"], "hooks; upgrade this program to see or edit them");
     assert_eq!(old["instances"], whole["instances"]);
@@ -123,6 +120,6 @@ fn an_old_client_gets_everything_but_what_it_cannot_read() {
     let loss: JointLoss = serde_json::from_value(forecast(&json!("relation"), &Value::Null)).unwrap();
     let trigger =
         |level| serde_json::from_slice::<JointLoss>(&loss.to_json(level)).unwrap().loss.instances[0].after;
-    assert_eq!(trigger(FeatureLevel::JOBS), FailoverTrigger::Loss);
-    assert_eq!(trigger(FeatureLevel::PRIMARIES), FailoverTrigger::Relation);
+    assert_eq!(trigger(FeatureLevel::V0_5), FailoverTrigger::Loss);
+    assert_eq!(trigger(FeatureLevel::V0_8), FailoverTrigger::Relation);
 }

@@ -211,7 +211,7 @@ fn a_programs_words_stay_text_in_markdown() {
 fn services_that_fail_at_once_are_one_incident_only_if_one_depends_on_the_other() {
     for (keys, count) in [("", 2), ("after: [web]", 1)] {
         let (mut scene, _) = serve_web();
-        scene.state.level = quorate_model::level::FeatureLevel::PATIENCE;
+        scene.state.level = quorate_model::level::FeatureLevel::V0_12;
         scene.deploy("api", keys);
         scene.runs("api/0", "n3", InstancePhase::Running, Health::Healthy);
         let record = record_change(&scene, |view| {

@@ -14,7 +14,7 @@ use crate::{ProblemKind, ViewBuilder, find_problems};
 /// `web/0` runs again, after it has ended at each of these seconds. As the planner does, this records one end a minute.
 fn end_runs(kind: ExitKind, seconds: &[u64]) -> Scene {
     let mut scene = Scene::new(&["n1", "n2", "n3"]);
-    scene.state.level = FeatureLevel::RUN_ENDS;
+    scene.state.level = FeatureLevel::V0_2;
     scene.deploy("web", "");
     let token = scene.runs("web/0", "n2", InstancePhase::Running, Health::Healthy);
     let reason = ExitReason { kind, code: None, signal: None };

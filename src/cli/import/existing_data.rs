@@ -480,7 +480,7 @@ impl IntakeSurvey<'_> {
             .view
             .nodes
             .get(name)
-            .is_some_and(|it| FeatureLevel::of_release(&it.release) < FeatureLevel::STACKS)
+            .is_some_and(|it| FeatureLevel::of_release(&it.release) < FeatureLevel::V0_11)
         {
             return obstacle(&format!("{name} runs an older release"), "upgrade the cluster first");
         }

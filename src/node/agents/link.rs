@@ -340,7 +340,7 @@ impl<E: LinkEnd> LinkStream<'_, '_, E> {
             self.send(&ToLeader::of_stored_data(data, level))?;
             self.sent_deleted_data = deleted_data;
         }
-        if self.part.level >= FeatureLevel::DATA
+        if self.part.level >= FeatureLevel::V0_6
             && let Some(trouble) = end.disk_trouble()
         {
             self.send(&ToLeader::DiskTrouble(trouble))?;

@@ -46,7 +46,7 @@ pub(crate) async fn watch_state_disk(context: Arc<NodeContext>) {
         let publish = |trouble: Option<DiskTrouble>| {
             let is_readable = |trouble: &DiskTrouble| {
                 trouble.condition != DiskCondition::NoStateDisk
-                    || context.applied_state().level >= FeatureLevel::SHUTDOWNS
+                    || context.applied_state().level >= FeatureLevel::V0_9
             };
             *lock(&context.disks.of_state) = trouble.filter(is_readable);
         };

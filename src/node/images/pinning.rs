@@ -50,8 +50,8 @@ pub(crate) async fn pin_images(
     pull: bool,
 ) -> (Vec<Arc<ServiceSpec>>, Vec<String>) {
     let mut notes = Vec::new();
-    if state.check_level(FeatureLevel::STACKS).is_err() {
-        let release = FeatureLevel::STACKS.first_release();
+    if state.check_level(FeatureLevel::V0_11).is_err() {
+        let release = FeatureLevel::V0_11.first_release();
         notes.extend(pull.then(|| format!("--pull has no effect until every node runs release {release}")));
         return (specs, notes);
     }

@@ -129,7 +129,7 @@ fn list_voters<'a>(context: &NodeContext, state: &'a State) -> Vec<&'a NodeId> {
 /// False if a voter runs a release that sends the time of its clock only while there are jobs, and in a new cluster
 /// whose founder is not admitted yet.
 fn do_voters_tell_time(context: &NodeContext, state: &State) -> bool {
-    let older: BTreeSet<&NodeId> = state.nodes_below(FeatureLevel::SHUTDOWNS).map(|(node, _)| node).collect();
+    let older: BTreeSet<&NodeId> = state.nodes_below(FeatureLevel::V0_9).map(|(node, _)| node).collect();
     let voters = list_voters(context, state);
     !voters.is_empty() && voters.into_iter().all(|voter| !older.contains(voter))
 }
@@ -196,7 +196,7 @@ pub(crate) fn add_clone_records(context: &NodeContext, state: &State, commands: 
     }
     let records = lock(&context.leadership.boot_watch).plan_records(state, boot_now());
     // While an older release is a member, the doubt stays in this leader's memory.
-    if !records.is_empty() && state.check_level(FeatureLevel::SHUTDOWNS).is_ok() {
+    if !records.is_empty() && state.check_level(FeatureLevel::V0_9).is_ok() {
         commands.extend(records);
     }
 }
@@ -214,7 +214,7 @@ impl HostsFeed {
 
     /// Returns the report, if it has changed or is due again.
     pub(crate) fn take_due(&mut self, context: &NodeContext) -> Option<FromLeader> {
-        if self.level < FeatureLevel::SHUTDOWNS {
+        if self.level < FeatureLevel::V0_9 {
             return None;
         }
         let now = boot_now();

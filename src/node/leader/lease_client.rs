@@ -226,7 +226,7 @@ impl HeartbeatStream for LeaseClient {
         if !is_watched && !is_own {
             context.views.onlookers.is_held_back.send_replace(true);
         }
-        let tells_time = !context.applied_state().jobs.is_empty() || level >= FeatureLevel::SHUTDOWNS;
+        let tells_time = !context.applied_state().jobs.is_empty() || level >= FeatureLevel::V0_9;
         let clock = tells_time.then(|| ToLeader::WallClock(quorate_host::system::wall_now()));
         let messages = [clock, watched, row.map(ToLeader::ReachRow), hashes, stored_data, Some(beat)];
         for message in messages {

@@ -59,9 +59,9 @@ impl ReportFeed {
             deleted_data.filter(|_| self.level > FeatureLevel::FIRST).map(|(version, deleted_data)| {
                 self.sent_deleted = version;
                 match self.level {
-                    level if level < FeatureLevel::DATA => FromLeader::DeletedData(deleted_data),
-                    level if level < FeatureLevel::PRIMARIES => FromLeader::StoredData(deleted_data),
-                    level if level < FeatureLevel::SHUTDOWNS => FromLeader::StoredCopies(deleted_data),
+                    level if level < FeatureLevel::V0_6 => FromLeader::DeletedData(deleted_data),
+                    level if level < FeatureLevel::V0_8 => FromLeader::StoredData(deleted_data),
+                    level if level < FeatureLevel::V0_9 => FromLeader::StoredCopies(deleted_data),
                     _ => FromLeader::StoredSurveys(deleted_data),
                 }
             });
@@ -83,7 +83,7 @@ impl ReportFeed {
         let mut report =
             lock(&context.node_reports).build_leader_report(&mut self.cursor, &self.node, detail, now);
         for line in report.waiting.iter_mut().flat_map(|waiting| waiting.values_mut()).flatten() {
-            if self.level >= FeatureLevel::PATIENCE {
+            if self.level >= FeatureLevel::V0_12 {
                 line.cause.add_tag();
             } else {
                 line.cause.remove_tag();

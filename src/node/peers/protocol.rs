@@ -83,16 +83,16 @@ impl ToLeader {
     /// A heartbeat in the newest form that a leader of this level can read.
     pub fn of_report(report: NodeReport, level: FeatureLevel) -> Self {
         let report = Box::new(report);
-        if level >= FeatureLevel::PATIENCE { Self::TaggedHeartbeat(report) } else { Self::Heartbeat(report) }
+        if level >= FeatureLevel::V0_12 { Self::TaggedHeartbeat(report) } else { Self::Heartbeat(report) }
     }
 
     /// What a node has on its disk, as far as a leader of this level can read it.
     pub fn of_stored_data(data: Arc<NodeData>, level: FeatureLevel) -> Self {
-        if level >= FeatureLevel::SHUTDOWNS {
+        if level >= FeatureLevel::V0_9 {
             Self::StoredSurveys(data)
-        } else if level >= FeatureLevel::PRIMARIES {
+        } else if level >= FeatureLevel::V0_8 {
             Self::StoredCopies(data)
-        } else if level >= FeatureLevel::DATA {
+        } else if level >= FeatureLevel::V0_6 {
             Self::StoredData(data)
         } else {
             Self::DeletedData(data)
@@ -136,7 +136,7 @@ impl FromLeader {
     /// The reports in the newest form that a node of this level can read.
     pub fn of_report(report: LeaderReport, level: FeatureLevel) -> Self {
         let report = Box::new(report);
-        if level >= FeatureLevel::PATIENCE { Self::TaggedReport(report) } else { Self::Report(report) }
+        if level >= FeatureLevel::V0_12 { Self::TaggedReport(report) } else { Self::Report(report) }
     }
 }
 
@@ -359,7 +359,7 @@ mod tests {
     fn reports_are_tagged_only_for_a_peer_that_can_read_them() {
         let report = NodeReport::new("n1".parse().unwrap(), BootId::default());
         let forwarded = LeaderReport { reports: vec![report.clone()], ..LeaderReport::default() };
-        for (level, is_tagged) in [(FeatureLevel::STACKS, false), (FeatureLevel::PATIENCE, true)] {
+        for (level, is_tagged) in [(FeatureLevel::V0_11, false), (FeatureLevel::V0_12, true)] {
             let up = ToLeader::of_report(report.clone(), level);
             assert_eq!(matches!(up, ToLeader::TaggedHeartbeat(_)), is_tagged);
             assert_eq!(decode_message::<ToLeader>(&encode_message(&up)), Ok(up));

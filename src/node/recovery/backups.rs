@@ -34,7 +34,7 @@ pub(crate) async fn save_backups(context: Arc<NodeContext>) {
         .applied_state()
         .nodes
         .get(context.node_id())
-        .is_some_and(|record| FeatureLevel::of_release(&record.facts.release) < FeatureLevel::DATA);
+        .is_some_and(|record| FeatureLevel::of_release(&record.facts.release) < FeatureLevel::V0_6);
     // Wait for a lease, so that this node's State is current.
     while context.leases.current().is_none() {
         sleep(Duration::from_secs(1)).await;

@@ -195,7 +195,7 @@ fn current_facts(context: &NodeContext, state: &State, own: &NodeReport) -> Node
         .describe_parent_trouble(state)
         .map(|why| why.chars().filter(|character| !character.is_control()).take(MAX_TROUBLE_CHARS).collect());
     // Only a cluster that could refuse unencrypted callers needs to know about them.
-    if state.level >= FeatureLevel::TOKENS {
+    if state.level >= FeatureLevel::V0_3 {
         facts.plain_callers = Some(plain_callers()).filter(|callers| !callers.is_empty());
     }
     facts

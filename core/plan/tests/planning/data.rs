@@ -292,7 +292,7 @@ fn finishing_an_upgrade_records_where_data_are_and_changes_nothing_else() {
     world.settle();
     let claim = world.claim("db/0").clone();
     assert!(world.state.data.is_empty());
-    world.ask(Command::RaiseLevel { to: FeatureLevel::DATA });
+    world.ask(Command::RaiseLevel { to: FeatureLevel::V0_6 });
     world.settle();
     assert_eq!((world.claim("db/0"), world.state.max_loss), (&claim, MaxLoss::All));
     assert_eq!(

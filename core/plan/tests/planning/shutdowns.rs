@@ -16,7 +16,7 @@ fn announce(world: &mut World, name: &str, phase: Option<ShutdownPhase>) {
 /// Returns a world in which this service runs, and the node of its first instance. The leader takes no work.
 fn running(text: &str, first: &str) -> (World, String) {
     let mut world = World::of_this_release(&["n1", "n2", "n3", "n4"]);
-    world.ask(Command::RaiseLevel { to: quorate_model::level::FeatureLevel::PRIMARIES });
+    world.ask(Command::RaiseLevel { to: quorate_model::level::FeatureLevel::V0_8 });
     world.ask(Command::Cordon { node: node("n1"), on: true });
     world.deploy(text);
     world.settle();

@@ -90,7 +90,7 @@ fn the_log_refuses_a_takeover_beyond_the_limit_or_beside_live_data() {
 #[test]
 fn a_volume_that_is_added_before_the_first_start_rules_out_the_copies_but_not_the_check_of_the_backups() {
     let mut world = World::of_this_release(&["n1", "n2", "n3"]);
-    world.ask(Command::RaiseLevel { to: FeatureLevel::STACKS });
+    world.ask(Command::RaiseLevel { to: FeatureLevel::V0_11 });
     world.ask(put_config(1, None));
     let file = "name: db\nspec: {command: [run]}\n\
                 state: {dir: data, copies: 1, max_loss: 1m, backup: {repository: /b, secret: app}}";

@@ -24,7 +24,7 @@ const TIES: &str = "needs: [app]\nplacement: {with: app}";
 
 fn docker_world() -> World {
     let mut world = World::of_this_release(&NODES);
-    world.ask(Command::RaiseLevel { to: FeatureLevel::STACKS });
+    world.ask(Command::RaiseLevel { to: FeatureLevel::V0_11 });
     world.ask(Command::SetMaxLoss(MaxLoss::Nothing));
     for name in NODES {
         world.executor(name, ExecutorKind::Docker, None);

@@ -46,60 +46,24 @@ macro_rules! recording_in {
 
 static RELEASES: [Release; 11] = [
     Release { name: "0.1", level: FeatureLevel(3), commands: 29, steps: 12, files: recording_in!(".") },
-    Release {
-        name: "0.2",
-        level: FeatureLevel::RUN_ENDS,
-        commands: 33,
-        steps: 12,
-        files: recording_in!("0.2"),
-    },
-    Release {
-        name: "0.3",
-        level: FeatureLevel::TOKENS,
-        commands: 40,
-        steps: 12,
-        files: recording_in!("0.3"),
-    },
-    Release {
-        name: "0.4",
-        level: FeatureLevel::ROLLOUTS,
-        commands: 47,
-        steps: 16,
-        files: recording_in!("0.4"),
-    },
-    Release { name: "0.5", level: FeatureLevel::JOBS, commands: 53, steps: 16, files: recording_in!("0.5") },
-    Release { name: "0.6", level: FeatureLevel::DATA, commands: 55, steps: 16, files: recording_in!("0.6") },
-    Release {
-        name: "0.7",
-        level: FeatureLevel::ADDRESSES,
-        commands: 57,
-        steps: 16,
-        files: recording_in!("0.7"),
-    },
-    Release {
-        name: "0.8",
-        level: FeatureLevel::PRIMARIES,
-        commands: 59,
-        steps: 16,
-        files: recording_in!("0.8"),
-    },
-    Release {
-        name: "0.9",
-        level: FeatureLevel::SHUTDOWNS,
-        commands: 60,
-        steps: 16,
-        files: recording_in!("0.9"),
-    },
+    Release { name: "0.2", level: FeatureLevel::V0_2, commands: 33, steps: 12, files: recording_in!("0.2") },
+    Release { name: "0.3", level: FeatureLevel::V0_3, commands: 40, steps: 12, files: recording_in!("0.3") },
+    Release { name: "0.4", level: FeatureLevel::V0_4, commands: 47, steps: 16, files: recording_in!("0.4") },
+    Release { name: "0.5", level: FeatureLevel::V0_5, commands: 53, steps: 16, files: recording_in!("0.5") },
+    Release { name: "0.6", level: FeatureLevel::V0_6, commands: 55, steps: 16, files: recording_in!("0.6") },
+    Release { name: "0.7", level: FeatureLevel::V0_7, commands: 57, steps: 16, files: recording_in!("0.7") },
+    Release { name: "0.8", level: FeatureLevel::V0_8, commands: 59, steps: 16, files: recording_in!("0.8") },
+    Release { name: "0.9", level: FeatureLevel::V0_9, commands: 60, steps: 16, files: recording_in!("0.9") },
     Release {
         name: "0.10",
-        level: FeatureLevel::FAULT_MOVES,
+        level: FeatureLevel::V0_10,
         commands: 60,
         steps: 16,
         files: recording_in!("0.10"),
     },
     Release {
         name: "0.11",
-        level: FeatureLevel::STACKS,
+        level: FeatureLevel::V0_11,
         commands: 61,
         steps: 16,
         files: recording_in!("0.11"),
@@ -195,7 +159,7 @@ fn kind<T: serde::Serialize>(value: &T) -> u8 {
 
 #[test]
 fn a_cluster_from_before_rollbacks_holds_a_failed_rollout() {
-    for release in RELEASES.iter().filter(|release| release.level < FeatureLevel::ROLLOUTS) {
+    for release in RELEASES.iter().filter(|release| release.level < FeatureLevel::V0_4) {
         for log in release.read_logs().logs {
             assert_eq!(codec::decode_state(&log.stored).unwrap().on_failure, OnFailure::Hold);
         }
