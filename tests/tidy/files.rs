@@ -71,7 +71,7 @@ fn no_rust_file_is_longer_than_600_lines() {
 
 #[test]
 fn folders_are_at_most_two_levels_deep_in_a_crate() {
-    let files = ["core", "paint", "tui", "src"].into_iter().flat_map(|folder| sources(folder, &[".rs"]));
+    let files = ["core", "tui", "src"].into_iter().flat_map(|folder| sources(folder, &[".rs"]));
     let deep = files.filter(|file| file.path.split('/').count() > 5);
     none_of(deep.map(|file| file.path).collect(), "bring these files up");
 }

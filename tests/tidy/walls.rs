@@ -11,7 +11,7 @@ const ALLOWED: [(&str, &str); 14] = [
     ("core/state core/import", "model"),
     ("core/detect core/plan core/reconcile core/view", "model state"),
     ("core/status", "model state view"),
-    ("paint", "model state view status"),
+    ("tui/paint", "model state view status"),
     ("tui", "model state view status import paint"),
     ("proto src/host src/databases", "model"),
     ("src/assets src/executors src/fencing src/guard src/names src/raft", "model host"),
@@ -69,7 +69,7 @@ fn core_touches_no_file_network_clock_thread_or_random_order() {
 #[test]
 fn the_cockpit_sees_only_the_view_and_the_words() {
     let mut breaches = Vec::new();
-    for file in ["paint", "tui/src"].into_iter().flat_map(|folder| sources(folder, &[".rs"])) {
+    for file in ["tui/paint", "tui/src"].into_iter().flat_map(|folder| sources(folder, &[".rs"])) {
         let code = code_of(&file.text);
         for name in names_after(&code, "quorate_state") {
             if !["command", "plan_report"].contains(&name.as_str()) {

@@ -11,14 +11,14 @@ pub use glyphs::{Glyphs, WITHOUT_GLYPHS};
 
 /// The themes inside the binary.
 const EMBEDDED: [&str; 8] = [
-    include_str!("../../themes/dark.toml"),
-    include_str!("../../themes/light.toml"),
-    include_str!("../../themes/contrast.toml"),
-    include_str!("../../themes/safe.toml"),
-    include_str!("../../themes/paper.toml"),
-    include_str!("../../themes/frost.toml"),
-    include_str!("../../themes/ember.toml"),
-    include_str!("../../themes/dusk.toml"),
+    include_str!("../../../themes/dark.toml"),
+    include_str!("../../../themes/light.toml"),
+    include_str!("../../../themes/contrast.toml"),
+    include_str!("../../../themes/safe.toml"),
+    include_str!("../../../themes/paper.toml"),
+    include_str!("../../../themes/frost.toml"),
+    include_str!("../../../themes/ember.toml"),
+    include_str!("../../../themes/dusk.toml"),
 ];
 
 /// What a piece of text means; the theme decides what that looks like.
