@@ -136,8 +136,8 @@ check_parts() { # PART..
 
 # Also lists the test programs. The lanes run from that list, so they never wait for Cargo's lock, which the lints may hold.
 compile() {
-  cargo test "${cargo_flags[@]}" --no-run --quiet &&
-    cargo nextest list "${cargo_flags[@]}" --cargo-quiet --list-type binaries-only --message-format json >"$work/programs.json" &&
+  cargo test --profile lanes "${cargo_flags[@]}" --no-run --quiet &&
+    cargo nextest list --cargo-profile lanes "${cargo_flags[@]}" --cargo-quiet --list-type binaries-only --message-format json >"$work/programs.json" &&
     cargo metadata "${locked[@]}" --format-version 1 --all-features --filter-platform host-tuple >"$work/metadata.json"
 }
 

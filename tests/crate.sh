@@ -32,5 +32,5 @@ features=(--features quorate/system-tests)
 if has_libvirt; then features+=(--features quorate/libvirt); fi
 export RUSTC_WRAPPER=${RUSTC_WRAPPER:-$PWD/tests/rustc.sh}
 # The tests of whole nodes run the examples of the SDK and the gossip library.
-[ "$package" != quorate ] || cargo build --workspace --examples "${features[@]}"
-exec cargo nextest run -p quorate -p "$package" "${targets[@]}" "${features[@]}" "$@"
+[ "$package" != quorate ] || cargo build --profile lanes --workspace --examples "${features[@]}"
+exec cargo nextest run --cargo-profile lanes -p quorate -p "$package" "${targets[@]}" "${features[@]}" "$@"

@@ -6,7 +6,7 @@ cd "$(dirname "$0")/.."
 # shellcheck source=tests/parts/list.sh
 source tests/parts/list.sh
 
-cargo clippy "$@" --all-targets --quiet -- -D warnings
+cargo clippy --profile lanes "$@" --all-targets --quiet -- -D warnings
 if has_shellcheck; then
   find . -name target -prune -o -name '*.sh' -exec shellcheck --external-sources .ci/run packaging/{postinst,prerm} {} +
 fi
@@ -18,4 +18,4 @@ fi
 if has_deny; then
   cargo deny --all-features --offline check --hide-inclusion-graph licenses bans sources
 fi
-cargo test "$@" --doc --quiet
+cargo test --profile lanes "$@" --doc --quiet

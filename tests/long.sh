@@ -87,7 +87,7 @@ cd "$(dirname "$0")/.."
 export QUORATE_SEED="${QUORATE_SEED:-$(od -An -N4 -tu4 /dev/urandom | tr -d ' ')}"
 echo "QUORATE_SEED=$QUORATE_SEED" >&2
 
-system_tests=(cargo test --workspace --features system-tests --test system)
+system_tests=(cargo test --profile lanes --workspace --features system-tests --test system)
 folder=partition
 case "${1:-}" in
   seeds)
@@ -98,7 +98,7 @@ case "${1:-}" in
     exec cargo run --release --bin quorate -- sim --previews --seeds "$QUORATE_SEED..$((QUORATE_SEED + ${2:-1000} - 1))"
     ;;
   choices)
-    QUORATE_COUNT="${2:-5000}" exec cargo test -p quorate-sim --test scenarios -- --nocapture choices::
+    QUORATE_COUNT="${2:-5000}" exec cargo test --profile lanes -p quorate-sim --test scenarios -- --nocapture choices::
     ;;
   cells)
     exec cargo run --release --bin quorate -- sim --cells --seeds "$QUORATE_SEED..$((QUORATE_SEED + ${2:-3000} - 1))"
@@ -113,20 +113,20 @@ case "${1:-}" in
       exec "${system_tests[@]}" -- --include-ignored --nocapture "formats::imports::$1"
     ;;
   storage)
-    QUORATE_FAULTS="${2:-10000}" exec cargo test -p quorate-raft --lib -- --nocapture fault_tests::
+    QUORATE_FAULTS="${2:-10000}" exec cargo test --profile lanes -p quorate-raft --lib -- --nocapture fault_tests::
     ;;
   trees)
-    QUORATE_CASES="${2:-10000}" exec cargo test -p quorate-copies --lib -- --nocapture drawn_copy_tests::
+    QUORATE_CASES="${2:-10000}" exec cargo test --profile lanes -p quorate-copies --lib -- --nocapture drawn_copy_tests::
     ;;
   traced)
-    QUORATE_CASES="${2:-1000}" exec cargo test -p quorate-copies --lib -- --nocapture tracking::tests::drawn::
+    QUORATE_CASES="${2:-1000}" exec cargo test --profile lanes -p quorate-copies --lib -- --nocapture tracking::tests::drawn::
     ;;
   traced-guests)
     # shellcheck source=tests/parts/list.sh
     source tests/parts/list.sh
     has_disk-kernels || install_disk-kernels
     CARGO_TARGET_X86_64_UNKNOWN_LINUX_GNU_RUNNER="$PWD/tests/traced_guest.sh" QUORATE_CASES="${2:-4}" \
-      exec cargo test -p quorate-copies --lib
+      exec cargo test --profile lanes -p quorate-copies --lib
     ;;
   mariadb)
     # shellcheck source=tests/parts/list.sh
@@ -165,7 +165,7 @@ case "${1:-}" in
     for programs in "" "$parts_folder"/restic-new/{bin,sid/usr/bin}; do
       PATH="${programs:+$programs:}$PATH"
       restic version
-      cargo test -p quorate-backups --lib -- --include-ignored --nocapture s3_fault_tests::
+      cargo test --profile lanes -p quorate-backups --lib -- --include-ignored --nocapture s3_fault_tests::
       QUORATE_EVERY="${2:-${QUORATE_EVERY:-1}}" "${system_tests[@]}" -- --ignored --nocapture cluster::data_backups::s3_faults::
     done
     exit
@@ -206,7 +206,7 @@ case "${1:-}" in
     # shellcheck source=tests/parts/list.sh
     source tests/parts/list.sh
     has_etcd || install_etcd
-    cargo build --workspace --examples
+    cargo build --profile lanes --workspace --examples
     test=elections::timed_never_two_programs_believe_that_they_lead
     ;;
   requests)
@@ -393,8 +393,8 @@ case "${1:-}" in
     ;;
   keys)
     export QUORATE_SECONDS="${2:-3600}"
-    QUORATE_ROUNDS=500 cargo test --workspace --test screens -- drawn::
-    QUORATE_ROUNDS=5 cargo test --workspace --test screens -- labels::
+    QUORATE_ROUNDS=500 cargo test --profile lanes --workspace --test screens -- drawn::
+    QUORATE_ROUNDS=5 cargo test --profile lanes --workspace --test screens -- labels::
     folder=cockpit
     test=attached::drawn_keys_pastes_and_sizes_change_nothing_on_any_terminal
     ;;

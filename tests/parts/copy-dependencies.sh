@@ -2,8 +2,8 @@
 # Copies the compiled dependencies, if there are any, from one of Cargo's target folders to another:
 # copy-dependencies.sh FROM TO. Cargo uses only those that fit its compiler, profile and features.
 set -euo pipefail
-from=$1/debug
-to=$2/debug
+from=$1/lanes
+to=$2/lanes
 [ -d "$from/.fingerprint" ] || exit 0
 # Cargo holds this lock while it writes to the folder, as it does when the lints run beside this script.
 if [ -e "$from/.cargo-lock" ]; then exec 9<"$from/.cargo-lock" && flock --shared 9; fi

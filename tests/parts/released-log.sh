@@ -35,6 +35,6 @@ cp -p tests/parts/released-log/committed.rs "$core/sim/"
 cp -p tests/parts/released-log/drawn.rs "$core/state/apply/random_tests/"
 cp tests/parts/released-log/{main,choose,writer,release_*}.rs core/state/tests/released/format.rs "$example/"
 cp "$written" "$example/introduced.rs"
-(cd "$work" && env -u CARGO_TARGET_DIR CARGO_INCREMENTAL=0 cargo build --quiet --workspace --example released-log)
-"$work/target/debug/examples/released-log" "$folder"
+(cd "$work" && env -u CARGO_TARGET_DIR CARGO_INCREMENTAL=0 cargo build --profile lanes --quiet --workspace --example released-log)
+"$work/target/lanes/examples/released-log" "$folder"
 rm -rf "$work"

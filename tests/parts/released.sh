@@ -3,7 +3,7 @@
 #   released.sh --built [RELEASE]     the same, but fails where it is not built yet
 #   released.sh --commit [RELEASE]    which commit that is
 # RELEASE is `last` (the default), `middle`, `oldest` or a commit.
-# It takes what this checkout has compiled of its dependencies: run it after `cargo test --workspace --no-run`.
+# It takes what this checkout has compiled of its dependencies: run it after `cargo test --profile lanes --workspace --no-run`.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 
@@ -38,8 +38,8 @@ rm -rf "$folder"
 trap 'rm -rf "$folder/source"' EXIT
 tests/parts/released-source.sh "$commit" "$folder/source"
 # With a test as well, since that makes the dependencies those of the tests here.
-build=(env -u CARGO_TARGET_DIR CARGO_INCREMENTAL=0 cargo build --quiet --workspace --bin quorate --test tidy)
+build=(env -u CARGO_TARGET_DIR CARGO_INCREMENTAL=0 cargo build --profile lanes --quiet --workspace --bin quorate --test tidy)
 (cd "$folder/source" && { "${build[@]}" --offline || "${build[@]}"; }) >&2
-mv "$folder/source/target/debug/quorate" "$folder/quorate"
+mv "$folder/source/target/lanes/quorate" "$folder/quorate"
 touch "$folder/.done"
 echo "$folder/quorate"
