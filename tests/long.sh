@@ -28,11 +28,11 @@
 #   tests/long.sh site distance [SECONDS]     the site with round trips of 150 ms and 5 % loss; 600 seconds
 #   tests/long.sh site syncs [SECONDS]        the site with syncs of 1.5 s; 600 seconds
 #   tests/long.sh site greedy [SECONDS]       the site beside a service that fills the processors and the disk's queue; 600 seconds
-#   tests/long.sh site deaths [ROUNDS]        deaths of the leader's host there; 50 rounds
 #   tests/long.sh site uploads [DEATHS]       uploads to WordPress through deaths of its host, and a restore for every four; 20
 #   tests/long.sh site breakages [NAME,..]    what `status` and `what-if` say there, against what the client gets
 #   tests/long.sh site incidents [NAME,..]    ten incidents there: their entries, against the causes and the client's downtime
-#   tests/long.sh site chores [SECONDS]       deploys, rollouts, moves and reboots there, which must notify nobody; 3600 seconds
+#   tests/long.sh site year SEED [STEPS]      one site through drawn releases, edits, reboots, deaths, cuts, restores and new hosts;
+#                                             40 steps, or a list such as death:shop,restore. Odd seeds use a tunnel
 #   tests/long.sh tutorial                    the commands of docs/tutorial.md, from an account with sudo on three hosts,
 #                                             and those of docs/backups.md after all three are wiped
 #   tests/long.sh static [PROFILE]            the static program's demo in an empty chroot; built with the profile release
@@ -83,6 +83,7 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
+[ "${1:-} ${2:-}" != "site year" ] || QUORATE_SEED=${3:-${QUORATE_SEED:-}}
 # The short forms have fixed seeds, so that a change never fails for an old bug. New seeds are drawn here.
 export QUORATE_SEED="${QUORATE_SEED:-$(od -An -N4 -tu4 /dev/urandom | tr -d ' ')}"
 echo "QUORATE_SEED=$QUORATE_SEED" >&2
@@ -154,7 +155,9 @@ case "${1:-}" in
   stack-edits)
     # shellcheck source=tests/parts/list.sh
     source tests/parts/list.sh
-    for part in restic docker released postgres; do "has_$part" || "install_$part"; done
+    for part in restic docker postgres; do "has_$part" || "install_$part"; done
+    "${system_tests[@]}" --no-run
+    tests/parts/released.sh keepers
     QUORATE_CASES=$((${2:-50} * 100)) "${system_tests[@]}" -- --nocapture cluster::stack_edits::
     QUORATE_CASES="${2:-50}" exec "${system_tests[@]}" -- --ignored --nocapture --test-threads 1 cluster::stack_edits:: data_backups::stacks:: cluster::imports::
     ;;
@@ -333,11 +336,13 @@ case "${1:-}" in
       tutorial) test=rented::the_tutorial_needs_no_free_address_and_opens_only_the_front ;;
       breakages) test=honesty::breakages && { [ -z "${3:-}" ] || export QUORATE_ROWS="$3"; } ;;
       incidents) test=incidents::each_has_one_true_entry && export QUORATE_ROWS="${3:-}" ;;
-      chores) test=honesty::chores && export QUORATE_SECONDS="${3:-3600}" ;;
       table) [ -z "${3:-}" ] || export QUORATE_ROWS="$3" ;;
       distance | syncs | greedy) export QUORATE_SECONDS="${3:-600}" ;;
       uploads) test=uploads::no_row_lacks_its_file && export QUORATE_ROUNDS="${3:-20}" ;;
-      deaths) export QUORATE_ROUNDS="${3:-50}" ;;
+      year)
+        test=year::no_write_is_lost_nothing_runs_twice_and_the_verdict_is_true
+        export QUORATE_STEPS="${4:-40}"
+        ;;
       *) sed -n 's/^#\(   tests.long.sh site \)/\1/p' tests/long.sh >&2 && exit 2 ;;
     esac
     # shellcheck source=tests/parts/list.sh

@@ -205,9 +205,9 @@ has_systemd() { has_root && [ -e "$parts_folder/unit-root/.done" ]; }
 install_systemd() { apt_install debootstrap debian-archive-keyring && tests/parts/unit-root.sh; }
 
 # Debian 13 and the images for the site in tests/hosts, with what its client and its certificate authority need.
-has_site() { has_netns && has_caddy && has_tutorial && [ -c /dev/net/tun ] && [ -e "$parts_folder/site/.done" ]; }
+has_site() { has rsync && has_netns && has_caddy && has_tutorial && [ -c /dev/net/tun ] && [ -e "$parts_folder/site/.done" ]; }
 install_site() {
-  install_netns && install_caddy && install_tutorial && apt_install debootstrap debian-archive-keyring && tests/parts/site-root.sh
+  install_netns && install_caddy && install_tutorial && apt_install rsync debootstrap debian-archive-keyring && tests/parts/site-root.sh
 }
 
 # An emulated guest that has only version 2 of control groups, and a watchdog.

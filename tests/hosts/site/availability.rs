@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 use quorate_host::system::wall_now;
 use quorate_rig::wait::await_some;
 
-use super::outcome::Service::{self, Blog, Commits, Control, Db, Front, Notes, Web};
-use super::outcome::{Outcome, Snapshot};
+use super::outcome::Outcome;
+use super::outcome::Service::{self, Blog, Commits, Control, Notes, Web};
 use super::{Site, Size};
 use crate::hosts::host::Host;
 use crate::partition::rig::setting;
@@ -207,38 +207,4 @@ fn syncs() {
 #[ignore = "long: tests/long.sh site greedy"]
 fn greedy() {
     endure(Trouble::GreedyService);
-}
-
-/// Keeps the leader's host off until its successor calls it lost. By then every lease of the old leader has run out.
-fn kill_leader(site: &mut Site, before: &Snapshot) {
-    let dead = before.leader;
-    let forecast = site.forecast_death(dead);
-    assert_none(&site.kill_as_foretold(dead, &forecast));
-    await_some("a new leader calls the old one lost", || {
-        let status = site.await_status();
-        let is_lost = status["standing"]["term"] != before.term && status["nodes"][dead]["state"] == "lost";
-        if is_lost { Ok(()) } else { Err(status["nodes"][dead].to_string()) }
-    });
-    // A test host boots within seconds, and its return would cut the database's failover short.
-    site.await_answers([Commits]);
-    site.fleet.boot(&[dead]);
-}
-
-#[test]
-#[ignore = "long: tests/long.sh site deaths"]
-fn deaths() {
-    let mut site = start_table(Size::Whole);
-    let mut faults = Vec::new();
-    for round in 1..=setting("QUORATE_ROUNDS").unwrap_or(50) {
-        let before = site.snapshot();
-        let dead = before.leader;
-        kill_leader(&mut site, &before);
-        let outcome = site.await_outcome(before);
-        print_row(&site, &format!("death {round}, of host {}", dead + 1), &outcome);
-        let mut found = outcome.list_losses(&[Control, Web, Notes, Blog, Front, Db], Some(dead));
-        let expired = outcome.list_expired_leases().into_iter().filter(|at| *at != dead);
-        found.extend(expired.map(|at| format!("the lease of host {} expired", at + 1)));
-        faults.extend(found.iter().map(|fault| format!("death {round}: {fault}")));
-    }
-    assert_none(&faults);
 }

@@ -1,9 +1,8 @@
-//! Leads the judge through the kinds of breakage in `files/breakages.sh`, and through ordinary work that must notify nobody.
+//! Leads the judge through the kinds of breakage in `files/breakages.sh`.
 
-use std::fs;
 use std::process::Command;
 use std::thread::sleep;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use quorate_host::system::wall_now;
 use quorate_rig::wait::await_within;
@@ -12,8 +11,6 @@ use serde::Deserialize;
 use super::judge::{TIME_TO_NOTICE_MS, find_promise, list_false_health};
 use super::outcome::Service;
 use super::{PATIENCE, Site, Size, run};
-use crate::hosts::fleet::HOSTS;
-use crate::partition::rig::setting;
 
 /// Long enough for the client to read each host's status twice after the judge's limit.
 const BREAKAGE_LENGTH: Duration = Duration::from_millis(TIME_TO_NOTICE_MS + 7_000);
@@ -77,31 +74,6 @@ impl Site {
             .inspect(|fault| println!("  WRONG {fault}"))
             .collect()
     }
-
-    /// Does one round of planned work, which ends with a clean reboot of this host. Returns false if a command failed.
-    fn do_chores(&mut self, host: usize) -> bool {
-        let status = Command::new(self.fleet.shared("breakages.sh")).arg("chores").status().unwrap();
-        self.await_whole();
-        self.act(&format!("note host {} reboots", host + 1));
-        self.fleet.reboot(host);
-        self.await_healthy();
-        status.success()
-    }
-
-    fn read_notifications(&self) -> String {
-        fs::read_to_string(self.fleet.shared("notifications")).unwrap()
-    }
-
-    /// Proves that a notification of any host would arrive, and that there has been no other since the last call.
-    fn check_only_tests_arrive(&self) {
-        for host in &self.fleet.hosts {
-            host.done(&["quorate", "alerts", "--test"]);
-        }
-        let received = self.read_notifications();
-        assert!(received.lines().all(|line| line.starts_with("test")), "{received}");
-        assert_eq!(received.lines().count(), HOSTS, "{received}");
-        fs::write(self.fleet.shared("notifications"), "").unwrap();
-    }
 }
 
 #[test]
@@ -112,28 +84,4 @@ fn breakages() {
     println!("| breakage | down for the client | status |");
     let faults = Vec::from_iter(names.trim().split([',', '\n']).flat_map(|name| site.judge_breakage(name)));
     assert!(faults.is_empty(), "\n{}", faults.join("\n"));
-}
-
-#[test]
-#[ignore = "long: tests/long.sh site chores"]
-fn chores() {
-    let mut site = Site::start(Size::Whole);
-    site.run_breakages(&["add-receiver"]);
-    site.await_healthy();
-    site.check_only_tests_arrive();
-    let mut failed_rounds = Vec::new();
-    let end = Instant::now() + Duration::from_secs(setting("QUORATE_SECONDS").unwrap_or(3_600));
-    for round in (0..).take_while(|_| Instant::now() < end) {
-        // A run is long, so it continues after a failed command.
-        if !site.do_chores(round % HOSTS) {
-            failed_rounds.push(round + 1);
-        }
-        println!(
-            "round {} is done; failed: {failed_rounds:?}; notified: {:?}",
-            round + 1,
-            site.read_notifications()
-        );
-    }
-    site.check_only_tests_arrive();
-    assert!(failed_rounds.is_empty(), "a command failed in the rounds {failed_rounds:?}; see the record");
 }

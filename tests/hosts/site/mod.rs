@@ -13,6 +13,7 @@ mod judge;
 mod outcome;
 mod rented;
 mod uploads;
+mod year;
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -34,6 +35,7 @@ use crate::partition::lab::{Lab, ON_DISK, folder};
 const FILES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/hosts/site/files");
 /// Long enough for a failover of the blog and its next standby copy, on a busy machine.
 const PATIENCE: Duration = Duration::from_secs(240);
+const CERTIFICATE_LIFETIME: Duration = Duration::from_secs(90 * 86_400);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Size {
@@ -78,6 +80,18 @@ fn build_network() -> Lab {
     lab
 }
 
+/// Boots hosts that have the package and the site's files, and starts the certificate authority and the provider.
+fn rent_hosts(disks: &Path, certificate_lifetime: Duration) -> (Fleet, Authority, Bystander) {
+    require("site", parts().join("site/.done").exists());
+    let fleet = Fleet::with_package_on(disks, HostKind::Rented, build_network());
+    let shared = fleet.shared("");
+    run(Command::new("cp").arg("-rT").arg(FILES).arg(&shared));
+    let authority = start_authority(&fleet.lab, &shared, certificate_lifetime);
+    fleet.share("root.pem", &authority.root);
+    let provider = fleet.lab.within_switch(|| Command::new(shared.join("provider.py")).spawn());
+    (fleet, authority, Bystander(provider.unwrap()))
+}
+
 impl Site {
     /// Sets the site up, and returns once it is whole.
     pub fn start(size: Size) -> Self {
@@ -86,20 +100,14 @@ impl Site {
 
     /// Like [`Self::start`], with a step of its own before the hosts form a cluster.
     fn start_after(size: Size, prepare: fn(&Self)) -> Self {
-        require("site", parts().join("site/.done").exists());
         let began = Instant::now();
         let (disks, extras) = match size {
             Size::Small => (folder(), &[][..]),
             Size::Whole => (PathBuf::from(ON_DISK), &["blog"][..]),
         };
-        let fleet = Fleet::with_package_on(&disks, HostKind::Rented, build_network());
+        let (fleet, authority, provider) = rent_hosts(&disks, CERTIFICATE_LIFETIME);
         let shared = fleet.shared("");
-        run(Command::new("cp").arg("-rT").arg(FILES).arg(&shared));
-        let authority = start_authority(&fleet.lab, &shared, Duration::from_secs(90 * 86_400));
-        fleet.share("root.pem", &authority.root);
-        let mut site = Self { bystanders: Vec::new(), _authority: authority, fleet, size };
-        let provider = site.fleet.lab.within_switch(|| Command::new(shared.join("provider.py")).spawn());
-        site.bystanders.push(Bystander(provider.unwrap()));
+        let mut site = Self { bystanders: vec![provider], _authority: authority, fleet, size };
         run(Command::new(shared.join("prepare.sh")).arg(parts().join("site/images")).args(extras));
         println!("the hosts are prepared after {:.0?}", began.elapsed());
 

@@ -4,13 +4,10 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use quorate_rig::parts::require;
 use quorate_rig::unit_host::parts;
 
-use super::{Bystander, FILES, build_network, run};
-use crate::hosts::fleet::Fleet;
-use crate::hosts::host::HostKind;
-use crate::partition::authority::{OUTSIDE, start_authority};
+use super::{rent_hosts, run};
+use crate::partition::authority::OUTSIDE;
 use crate::partition::lab::ON_DISK;
 
 /// Short enough to see a renewal, and long enough to outlast the loss of the private network.
@@ -19,14 +16,8 @@ const LIFETIME: Duration = Duration::from_secs(240);
 #[test]
 #[ignore = "long: tests/long.sh site tutorial"]
 fn the_tutorial_needs_no_free_address_and_opens_only_the_front() {
-    require("site", parts().join("site/.done").exists());
-    let fleet = Fleet::with_package_on(Path::new(ON_DISK), HostKind::Rented, build_network());
+    let (fleet, _authority, _provider) = rent_hosts(Path::new(ON_DISK), LIFETIME);
     let shared = fleet.shared("");
-    run(Command::new("cp").arg("-rT").arg(FILES).arg(&shared));
-    let authority = start_authority(&fleet.lab, &shared, LIFETIME);
-    fleet.share("root.pem", &authority.root);
-    let provider = fleet.lab.within_switch(|| Command::new(shared.join("provider.py")).spawn());
-    let _provider = Bystander(provider.unwrap());
     run(Command::new(shared.join("prepare.sh")).arg(parts().join("site/images")));
     let mut reader = Command::new(shared.join("tutorial.py"));
     reader.arg(concat!(env!("CARGO_MANIFEST_DIR"), "/docs/tutorial.md"));

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# What goes wrong on the site, and the ordinary work there: breakages.sh list|cause NAME|status|mend|add-receiver|add-disk|chores
+# What goes wrong on the site: breakages.sh list|cause NAME|status|mend|add-disk
 #
 # Each function break_NAME causes one breakage and says by `later` how to mend it. It may set `named` to words that the status
 # has to contain, and name with `at_stake` the failover that the judge has to examine.
@@ -305,27 +305,6 @@ keep_current_data() {
   for instance in $instances; do quorate state "$instance" --keep || return; done
 }
 
-do_chores() {
-  site note a deploy, three rollouts, two moves, a switchover and a deletion
-  deploy "{name: extra, replicas: 2, spec: {command: [sh, -c, 'exec busybox httpd -f -p \$PORT'], port: auto}}"
-  deploy "$(sed "s/text: web/text: web $RANDOM/" "$shared/web.yaml")"
-  for service in blog-wordpress db; do quorate restart "$service" --wait --timeout 4m; done
-  for service in front notes; do quorate migrate "$service" --wait --timeout 4m; done
-  quorate switchover db --wait
-  quorate delete extra --purge --yes
-}
-
-add_receiver() {
-  install -m 666 /dev/null "$shared/notifications"
-  for host in 1 2 3; do
-    on "$host" tee -a /var/lib/quorate/node/node.yaml <<'SETTINGS'
-notify: {receivers: [{command: [sh, -c, 'echo "$QUORATE_STATUS: $QUORATE_TITLE" >>/run/host/shared/notifications']}]}
-SETTINGS
-    on "$host" systemctl restart quorate
-    retry on "$host" quorate kv put restarted "$host"
-  done
-}
-
 # The hosts share this machine's disk, so only a disk of its own can be filled.
 add_disk() {
   truncate -s 4G "$shared/disk3"
@@ -359,7 +338,5 @@ case $1 in
     : >"$shared/mending"
     retry keep_current_data
     ;;
-  add-receiver) add_receiver ;;
   add-disk) add_disk ;;
-  chores) do_chores >>"$shared/record.log" 2>&1 ;;
 esac

@@ -18,18 +18,11 @@ on_all() { # with a script on stdin
 cc -shared -fPIC -o slow-sync.so slow-sync.c
 printf '127.0.0.1 localhost\n10.61.1.50 www.example blog.example\n' >hosts
 on_all <<'HOST'
-{ cat hosts; echo "127.0.1.1 $(hostname)"; } >/etc/hosts
-cat pebble.pem root.pem >>/etc/ssl/certs/ca-certificates.crt
 install slow-sync.so /usr/local/lib/
 echo /usr/local/lib/slow-sync.so >/etc/ld.so.preload
 printf '#!/bin/sh\n# quorate: probe\nexec curl -fsS -m 5 "http://10.61.1.254/$1/$QUORATE_ADDRESS"\n' >/usr/local/bin/attach-ip
 chmod +x /usr/local/bin/attach-ip
-# A test host may neither load modules nor raise limits.
-for unit in containerd docker; do
-  mkdir -p "/etc/systemd/system/$unit.service.d"
-  printf '[Service]\nExecStartPre=\nLimitNOFILE=%s\nOOMScoreAdjust=0\n' "$(ulimit -Hn)" >"/etc/systemd/system/$unit.service.d/test.conf"
-done
-systemctl --quiet enable --now containerd docker
+./prepare-host.sh
 HOST
 
 # An image is made once, so that it has the same id everywhere, as after a pull.

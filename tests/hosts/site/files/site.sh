@@ -22,6 +22,7 @@
 #   site record [-f]                  shows each change in the client's answers and in `quorate status`, and each fault
 #   site note TEXT..                  adds a line to that record
 #   site processes                    lists the services' main processes
+#   site is-on HOST                   prints yes or no
 #   site holder ADDRESS               prints the host to which the provider routes an address
 #   site cut public|private [HOST..]  drops the hosts' packets; the client keeps its way into the private network
 #   site delay MS [PERCENT]           sets the round trip on the private network, and its loss in each direction
@@ -133,6 +134,10 @@ case $verb in
   record) tail -n +1 "$@" "$shared/record.log" ;;
   note) note "$@" ;;
   processes) for host in 1 2 3; do list_processes "$host"; done ;;
+  is-on)
+    choose_hosts "${1:-}"
+    if grep -qs . "$group$1/init.scope/cgroup.procs"; then echo yes; else echo no; fi
+    ;;
   holder) beside provider ip route show "${1:?name an address}" | grep -oP 'dev [a-z]+\K\d' ;;
   cut)
     [[ ${1:-} =~ ^(public|private)$ ]] || fail "name the network: public or private"

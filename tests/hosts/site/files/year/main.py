@@ -1,0 +1,105 @@
+#!/usr/bin/python3
+"""One site lives through drawn steps, and is never reset: main.py SEED COUNT|STEP,..
+
+It runs on the client's network. With an odd seed, the nodes talk through a tunnel. A run continues after a find for as
+long as the site becomes whole again. Add a step in steps.py, and a check in checks.py.
+"""
+
+import contextlib
+import os
+import random
+import sys
+import threading
+import time
+
+from checks import CHECKS
+from hosts import Failure, say
+from owner import Owner
+from project import APPLICATIONS
+from steps import DECK
+from turn import Turn
+from witness import Witness
+
+
+def draw_steps(seed, count):
+    """Deals from a shuffled deck, so that every step comes once before any comes again."""
+    draw = random.Random(seed)
+    names = []
+    while len(names) < count:
+        names += draw.sample(sorted(DECK), len(DECK))
+    return names[:count]
+
+
+def attempt(turn, act):
+    try:
+        act(turn)
+    except Failure as failure:
+        turn.report(str(failure))
+        for command in ("status", "instances", "state"):
+            with contextlib.suppress(Failure):
+                print(turn.owner.quorate(command), flush=True)
+        return False
+    return True
+
+
+def judge(turn):
+    for check in CHECKS:
+        for find in check(turn):
+            turn.report(find)
+
+
+def describe_cost(turn):
+    parts = []
+    for name in APPLICATIONS:
+        if failed := sum(sent >= turn.began for sent in turn.witness.failures[name]):
+            pause = max(end - start for start, end in turn.witness.list_pauses(name, turn.began))
+            parts.append(f"{name} failed {failed} requests and paused for {pause:.0f} s")
+    return f"  {time.time() - turn.began:.0f} s at a load of {os.getloadavg()[0]:.0f}; {', '.join(parts) or 'no request failed'}"
+
+
+def live(seed, names, owner):
+    """Takes the steps, and returns whether the judge found nothing."""
+    witness = Witness()
+    if not attempt(Turn(0, None, owner, witness), Turn.settle):
+        return False
+    turns = []
+    for number, name in enumerate(names, 1):
+        say(f"step {number}: {name}")
+        turn = Turn(number, random.Random(f"{seed}/{number}"), owner, witness)
+        turns.append(turn)
+        attempt(turn, DECK[name])
+        is_usable = attempt(turn, Turn.settle)
+        attempt(turn, judge)
+        say(describe_cost(turn))
+        if not is_usable:
+            break
+    finds = sum(len(turn.finds) for turn in turns)
+    writes = sum(map(len, witness.writes.values()))
+    say(f"seed {seed}: {len(turns)} of {len(names)} steps, {writes} acknowledged writes, {finds} finds")
+    if finds:
+        for turn, name in zip(turns, names, strict=False):
+            print(f"{turn.number:3} {name}", *turn.finds, sep="\n      WRONG ")
+        print(f"Repeat it with: tests/long.sh site year {seed} {','.join(names[: len(turns)])}")
+    return not finds
+
+
+def give_up(failure):
+    """A witness that has died would see no fault, so it ends the run."""
+    threading.__excepthook__(failure)
+    os._exit(1)
+
+
+def main():
+    seed = int(sys.argv[1])
+    names = draw_steps(seed, int(sys.argv[2])) if sys.argv[2].isdigit() else sys.argv[2].split(",")
+    if unknown := set(names) - set(DECK):
+        sys.exit(f"There is no step {', '.join(sorted(unknown))}. The steps are: {', '.join(DECK)}")
+    threading.excepthook = give_up
+    owner = Owner(has_tunnel=seed % 2 == 1)
+    say(f"seed {seed}, {'with' if owner.has_tunnel else 'without'} a tunnel: {','.join(names)}")
+    owner.set_up()
+    sys.exit(0 if live(seed, names, owner) else 1)
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,168 @@
+"""The site's owner, who sets it up as the tutorial says and types the commands of the manual."""
+
+import json
+import time
+import urllib.request
+
+from hosts import HOSTS, SHARED, SHARED_ON_HOST, Failure, await_true, do_together, host_of, name_of, site, type_on
+from project import APPLICATIONS, BACKUPS, Project
+
+WAIT = "--wait --timeout 4m"
+AS_FROM_SHELL = "systemd-run --wait --pipe --quiet -p KillMode=process -E HOME=/root"
+RECEIVER = ["sh", "-c", f'echo "$(date +%s) $QUORATE_STATUS $QUORATE_TITLE" >>{SHARED_ON_HOST}/notifications']
+# The services that own a state folder with a standby copy.
+DATA_OF = {"shop": "shop.stack", "notes": "notes", "issuer": "front-issuer"}
+
+
+class Owner:
+    def __init__(self, has_tunnel):
+        self.has_tunnel = has_tunnel
+        self.project = Project()
+        self.off = set()
+        self.cut_off = set()
+
+    def choose_desk(self):
+        """Returns the host on which the owner types."""
+        return min(set(HOSTS) - self.off - self.cut_off, default=1)
+
+    def quorate(self, line):
+        return type_on(self.choose_desk(), f"quorate {line}")
+
+    def ask(self, *words):
+        return json.loads(site("on", self.choose_desk(), "quorate", "-o", "json", *words, seconds=30))
+
+    def list(self, table):
+        return await_true(f"`quorate {table}` answers", lambda: self.ask(table))["items"]
+
+    def read_data(self, name):
+        return next(row for row in self.list("state") if row["service"] == DATA_OF[name])
+
+    def read_copy_time(self, name):
+        return max((standby.get("taken_at") or 0 for standby in self.read_data(name).get("standbys", [])), default=0) / 1000
+
+    def await_copy(self, name):
+        now = time.time()
+        await_true(f"{name} has a new standby copy", lambda: self.read_copy_time(name) > now)
+
+    def find_host(self, role):
+        """Returns the host of `leader`, `primary`, `standby` (that of the shop), or a name in DATA_OF."""
+        if role == "leader":
+            return host_of(await_true("there is a leader", lambda: self.ask("status")["standing"]["leader"]))
+        if role == "primary":
+            return host_of(next(row for row in self.list("services") if row["name"] == "db")["primary"]["node"])
+        if role == "standby":
+            return host_of(self.read_data("shop")["standbys"][0]["node"])
+        return host_of(self.read_data(role)["node"])
+
+    def read_nodes(self):
+        return {host_of(row["name"]): row for row in self.list("nodes")}
+
+    def await_lost(self, host):
+        await_true(f"host {host} counts as lost", lambda: self.read_nodes()[host]["state"] in ("lost", "fenced"))
+
+    def power_off(self, host):
+        self.off.add(host)
+        site("power", "off", host)
+
+    def power_on(self, host):
+        site("power", "on", host)
+        self.off.remove(host)
+
+    def cut(self, *hosts):
+        self.cut_off.update(hosts)
+        site("cut", "private", *hosts)
+
+    def end_faults(self):
+        site("heal")
+        self.cut_off.clear()
+        do_together(self.power_on, sorted(self.off))
+
+    def build_image(self):
+        """Makes the shop's image on one host. Quorate has to bring it to the others."""
+        release = self.project.releases["shop"]
+        type_on(self.choose_desk(), f"docker import -c 'ENV RELEASE={release}' busybox.tar shop:{release}")
+
+    def deploy(self, application, options=""):
+        self.quorate(f"deploy -f {self.project.save(application)} {options} {WAIT}")
+
+    def install(self, host):
+        type_on(host, "./prepare-host.sh; command -v quorate || dpkg -i quorate_*.deb")
+        type_on(host, "ufw allow 22,80,443/tcp")
+        type_on(host, f"year/tunnel.sh {host}" if self.has_tunnel else "ufw allow from 10.61.2.0/24")
+        # Debian enables the unit, but the site's hosts come with no unit enabled.
+        type_on(host, "ufw --force enable; systemctl enable ufw")
+
+    def start_node(self, host, command):
+        type_on(host, f"{AS_FROM_SHELL} quorate {command} {'--interface wg0' if self.has_tunnel else ''}")
+        setting = f"notify: {json.dumps({'receivers': [{'command': RECEIVER}]})}\n"
+        site("on", host, "tee", "-a", "/var/lib/quorate/node/node.yaml", text=setting)
+        type_on(host, "systemctl restart quorate")
+        await_true(f"host {host} can notify", lambda: type_on(host, "quorate alerts --test"))
+
+    def join(self, host):
+        member = min(set(HOSTS) - {host})
+        answer = await_true("there is a token", lambda: site("on", member, "quorate", "-o", "json", "join-token"))
+        self.start_node(host, f"join {json.loads(answer)['token']}")
+
+    def set_up(self):
+        (SHARED / "backups").mkdir()
+        (SHARED / "notifications").touch()
+        publish_names()
+        do_together(self.install, HOSTS)
+        site("heal")
+        self.start_node(1, "init")
+        for host in HOSTS[1:]:
+            self.join(host)
+        await_true("all nodes vote", self.check_nodes)
+        self.quorate("config put db-password --secret -f - <<<site")
+        self.quorate("config put backup --secret -f - <<<RESTIC_PASSWORD=site")
+        self.build_image()
+        recipes = ["postgres", f"caddy --backup {BACKUPS} --acme-ca https://10.61.1.4:14000/dir"]
+        do_together(self.quorate, [f"recipe {recipe} | quorate deploy -f - {WAIT}" for recipe in recipes])
+        do_together(self.deploy, APPLICATIONS)
+
+    def check_nodes(self):
+        nodes = self.read_nodes()
+        for host in HOSTS:
+            node = nodes.get(host)
+            if not (node and node["state"] == "alive" and node["voter"] and node["armed"]):
+                raise Failure(f"{name_of(host)} is not ready: {node}")
+        return True
+
+    def check_whole(self):
+        """Raises a Failure unless every node and instance is healthy and every standby has a copy."""
+        for row in self.list("services"):
+            members = (row.get("primary") or {}).get("members", [])
+            if row["replicas"]["healthy"] < row["replicas"]["wanted"] or not all(member["ready"] for member in members):
+                raise Failure(f"{row['name']} is not healthy: {row['replicas']} {members}")
+        for row in self.list("state"):
+            standbys = row.get("standbys", [])
+            has_copy = any(standby["lag_ms"] is not None and not standby["trouble"] for standby in standbys)
+            if row["service"] in DATA_OF.values() and not has_copy:
+                raise Failure(f"{row['instance']} has no standby copy: {standbys}")
+        return self.check_nodes()
+
+    def use_standby_copies(self):
+        """Starts each instance that waits for its data on its standby copy."""
+        for row in self.list("state"):
+            if row["service"] in DATA_OF.values() and row["waits"] and row.get("standbys", []) and not row.get("choice"):
+                self.quorate(f"state {row['instance']} --use-copy {row['standbys'][0]['node']} --confirm {row['instance']}")
+
+    def keep_current_data(self):
+        """Answers each alert about data that were left behind, and returns the services that had one."""
+        displaced = [row for row in self.list("state") if row.get("displaced", [])]
+        for row in displaced:
+            self.quorate(f"state {row['instance']} --keep")
+        return {row["service"] for row in displaced}
+
+
+def publish_names():
+    """Gives each application an A record for every host, at the authority's name server and on the hosts."""
+    addresses = [f"10.61.1.{host}" for host in HOSTS]
+    lines = ["127.0.0.1 localhost\n"]
+    opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+    for name in APPLICATIONS:
+        records = json.dumps({"host": f"{name}.example", "addresses": addresses})
+        opener.open("http://127.0.0.1:8055/add-a", records.encode()).close()
+        lines += [f"{address} {name}.example\n" for address in addresses]
+    (SHARED / "hosts").write_text("".join(lines))

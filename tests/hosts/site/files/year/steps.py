@@ -1,0 +1,231 @@
+"""What happens to the site. A function with `@step` gets a Turn, and enters the deck once for each of its variants.
+
+A step begins on a whole site, and may leave hosts off or cut off. It may lose no write unless it tells the Turn so.
+It draws only from `turn.draw`, and names hosts by their role, so that a seed means the same wherever the services run.
+"""
+
+import contextlib
+import time
+
+from hosts import HOSTS, Failure, Snapshot, await_true, name_of, reboot_host, say, shut_down_host, wipe_disk
+from owner import WAIT
+from project import APPLICATIONS
+from witness import fetch, list_processes
+
+# A forecast ends with the start of a program, which then needs a while on a shared machine.
+WARM_UP = 45
+DECK = {}
+
+
+def step(*variants):
+    def add(function):
+        for variant in variants:
+            DECK[f"{function.__name__}:{variant}"] = lambda turn, variant=variant: function(turn, variant)
+        if not variants:
+            DECK[function.__name__] = function
+        return function
+
+    return add
+
+
+@step(*APPLICATIONS)
+def release(turn, application):
+    turn.owner.project.releases[application] = turn.number
+    if application == "shop":
+        turn.owner.build_image()
+    turn.owner.deploy(application)
+
+
+@step()
+def release_and_roll_back(turn):
+    application = turn.draw.choice(APPLICATIONS)
+    earlier = turn.owner.project.releases[application]
+    release(turn, application)
+    turn.witness.await_writes(application)
+    turn.owner.quorate(f"rollback {application} {WAIT}")
+    turn.owner.project.releases[application] = earlier
+
+
+@step()
+def change_replicas(turn):
+    project = turn.owner.project
+    project.web_replicas = 3 if project.web_replicas == 2 else 2
+    turn.owner.deploy("web")
+
+
+@step()
+def rename_volume(turn):
+    turn.owner.project.volume = f"orders{turn.number}"
+    turn.owner.deploy("shop")
+
+
+@step()
+def rename_and_restart_old_name(turn):
+    owner = turn.owner
+    old = owner.project.worker
+    owner.project.worker = f"worker{turn.number}"
+    owner.deploy("shop")
+    # An old script may be refused, but must not bring the old worker back beside the new one.
+    for verb in ("start", "restart"):
+        with contextlib.suppress(Failure):
+            owner.quorate(f"{verb} shop-{old} --wait --timeout 20s")
+    turn.witness.await_writes("shop")
+    owner.deploy("shop", "--prune")
+
+
+@step()
+def move(turn):
+    for service in turn.draw.sample(["shop", "notes", "front-issuer"], 2):
+        turn.owner.quorate(f"migrate {service} {WAIT}")
+
+
+@step("switchover", "restart")
+def database(turn, verb):
+    turn.owner.quorate(f"{verb} db {WAIT}")
+
+
+@step("notes", "primary", "leader")
+def reboot(turn, role):
+    reboot_host(turn.owner.find_host(role))
+
+
+@step()
+def slow_reboot(turn):
+    """A test host boots within seconds, which would hide a failed handover. This one stays off until the shop is back."""
+    host = turn.owner.find_host("shop")
+    turn.owner.off.add(host)
+    shut_down_host(host)
+    turn.witness.await_writes("web", "shop")
+
+
+def foretell_failovers(owner, host):
+    """Returns the seconds within which `what-if` expects each application back. A whole site has to fail these over."""
+    instances = owner.ask("what-if", name_of(host))["loss"]["instances"]
+    prefixes = {"shop": "shop", "web": ("web", "db")}
+    return {
+        name: max((row.get("back_in_ms", 0) for row in instances if row["slot"].startswith(prefix)), default=0) / 1000
+        for name, prefix in prefixes.items()
+    }
+
+
+def await_failovers(turn, host):
+    def has_left():
+        return {"shop", "primary"} <= {process.program for process in list_processes() if process.host != host}
+
+    turn.owner.await_lost(host)
+    await_true(f"the shop and the primary run without host {host}", has_left)
+    turn.witness.await_writes("web", "shop")
+
+
+@step("shop", "primary", "leader")
+def death(turn, role):
+    host = turn.strike(role)
+    turn.allow_start_on_copy(host, "shop")
+    promises = foretell_failovers(turn.owner, host)
+    turn.owner.power_off(host)
+    died = time.time()
+    await_failovers(turn, host)
+    for name, promised in promises.items():
+        took = turn.witness.list_writes(name, died)[0].acknowledged - died
+        line = f"`what-if` expected {name} back in {promised:.0f} s, and it took {took:.0f} s"
+        if took > promised + WARM_UP:
+            turn.report(line)
+        else:
+            say(f"  {line}")
+
+
+@step()
+def death_under_hold(turn):
+    """A held service does not fail over, so it loses nothing."""
+    owner = turn.owner
+    host = turn.strike("shop")
+    failover_time = foretell_failovers(owner, host)["shop"]
+    owner.quorate("hold shop-web --for 1h --reason maintenance")
+    try:
+        turn.witness.await_writes("shop", count=2)
+        owner.power_off(host)
+        owner.await_lost(host)
+        overdue = time.time() + failover_time
+        await_true("a failover is overdue", lambda: time.time() > overdue or owner.find_host("shop") != host)
+        owner.power_on(host)
+        await_true("all nodes are back", owner.check_nodes)
+    finally:
+        owner.quorate("unhold shop-web")
+
+
+@step("shop", "primary")
+def cut(turn, role):
+    host = turn.strike(role)
+    turn.allow_start_on_copy(host, "shop")
+    turn.owner.cut(host)
+    await_failovers(turn, host)
+
+
+@step()
+def cut_all(turn):
+    """The private network is gone until the leases have run out."""
+    turn.struck.update(HOSTS)
+    turn.owner.cut(*HOSTS)
+    await_true("the primary steps down", lambda: all(process.program != "primary" for process in list_processes()))
+
+
+@step()
+def restore(turn):
+    turn.allow_loss("shop", time.time())
+    turn.owner.quorate("backups shop --now")
+    turn.witness.await_writes("shop", count=2)
+    mistake = turn.witness.writes["shop"][-1]
+    turn.owner.quorate(f"state shop --restore latest --confirm shop {WAIT}")
+    turn.displaced |= turn.owner.keep_current_data()
+    if mistake.key in await_true("the shop answers", lambda: fetch(1, "shop")).keys:
+        turn.report("the restored shop has a write that came after its backup")
+
+
+def recover_from_copies(turn):
+    """Waits until the applications with a state folder run again, and gives those that wait their standby copy."""
+    since = time.time()
+
+    def are_served():
+        turn.owner.use_standby_copies()
+        return turn.owner.check_whole() and all(turn.witness.list_writes(name, since) for name in APPLICATIONS)
+
+    await_true("all applications run again", are_served)
+
+
+@step()
+def replace_host(turn):
+    """A host dies for good, and an empty one takes its name and addresses."""
+    owner = turn.owner
+    host = turn.strike(turn.draw.choice(["shop", "notes", "primary", "standby"]))
+    turn.allow_start_on_copy(host, "shop", "notes")
+    owner.power_off(host)
+    wipe_disk(host)
+    owner.await_lost(host)
+    owner.quorate(f"attest {name_of(host)} --dead --reason replaced")
+    await_failovers(turn, host)
+    owner.use_standby_copies()
+    owner.power_on(host)
+    owner.install(host)
+    owner.join(host)
+
+
+@step()
+def revert_host(turn):
+    """The host of the notes returns to a snapshot that is older than their standby copy."""
+    owner = turn.owner
+    host = turn.strike("notes")
+    snapshot = Snapshot(host)
+    taken = time.time()
+    await_true("the site is whole after the snapshot", owner.check_whole)
+    turn.witness.await_writes("notes", count=2)
+    owner.await_copy("notes")
+    turn.allow_start_on_copy(host, "shop", "notes")
+    if owner.read_copy_time("shop") < taken:
+        turn.may_lose_silently.add("shop")
+    owner.power_off(host)
+    snapshot.revert()
+    owner.await_lost(host)
+    turn.witness.await_writes("web")
+    owner.power_on(host)
+    await_true("all nodes are back", owner.check_nodes)
+    recover_from_copies(turn)
