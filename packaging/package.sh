@@ -96,6 +96,8 @@ make_share() { # MACHINE PROGRAM: the files beside the program, which are the sa
   local quorate=("$2")
   [ "$1" = "$host" ] || quorate=("$(emulator_for "$1")" -L "/usr/$1-linux-gnu" "$2")
   version=$("${quorate[@]}" --version | cut -d' ' -f2)
+  # For dpkg, only a tilde sorts a development build before its release.
+  debian_version=${version/-/\~}
   mkdir -p "$share"/{bash-completion/completions,zsh/vendor-completions,fish/vendor_completions.d,man/man1,doc/quorate}
   "${quorate[@]}" completions bash >"$share/bash-completion/completions/quorate"
   "${quorate[@]}" completions zsh >"$share/zsh/vendor-completions/_quorate"
@@ -109,7 +111,7 @@ make_share() { # MACHINE PROGRAM: the files beside the program, which are the sa
   find "$share/doc/quorate" \( -name __pycache__ -o -name '*.member' \) -prune -exec rm -r {} +
   cat LICENSE packaging/NOTICE >"$share/doc/quorate/copyright"
   gzip -9n >"$share/doc/quorate/changelog.gz" <<CHANGELOG
-quorate ($version) unstable; urgency=medium
+quorate ($debian_version) unstable; urgency=medium
 
   * Release $version. CHANGELOG.md says what to know before an upgrade.
 
@@ -137,7 +139,7 @@ make_package() { # MACHINE PROGRAM
   lay_out "$root/usr" "$2"
   {
     echo "Package: quorate"
-    echo "Version: $version"
+    echo "Version: $debian_version"
     echo "Architecture: ${ARCH_OF[$1]:-$(dpkg --print-architecture)}"
     echo "Maintainer: $maintainer"
     echo "Installed-Size: $(du -sk "$root/usr" | cut -f1)"

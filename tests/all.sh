@@ -55,7 +55,7 @@ if [ "${CI:-}" = true ]; then
   locked=(--locked)
   empty_lane=fail
   # Nobody attaches a debugger in CI, and a panic names its line without debug information.
-  export CARGO_PROFILE_DEV_DEBUG=0
+  export CARGO_PROFILE_LANES_DEBUG=0
   # CI builds once, so incremental data would be wasted.
   export CARGO_INCREMENTAL=0
 fi

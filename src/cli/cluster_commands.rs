@@ -186,9 +186,6 @@ impl ClusterCommand {
 
 /// Runs a command, or only prints its plan if `--dry-run` was given.
 pub async fn run_cluster_command(global: &GlobalArgs, command: ClusterCommand) -> Result<(), ApiError> {
-    if matches!(&command, ClusterCommand::Version(args) if !args.needs_cluster()) {
-        return version::print_own_version(global.output);
-    }
     if let ClusterCommand::Job(jobs::JobCommand::Next(args)) = &command
         && args.is_schedule()
     {

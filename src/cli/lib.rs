@@ -54,7 +54,7 @@ mod stop_start;
 mod switchover;
 pub mod table;
 mod terminal;
-mod version;
+pub mod version;
 mod wait;
 mod wait_stages;
 mod what_if;

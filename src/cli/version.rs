@@ -15,7 +15,7 @@ use crate::table::TextTable;
 
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
-  quorate version                      this program's release
+  quorate version                      this program's release and commit
   quorate version --cluster            every node's release, and which one to upgrade next
   quorate version --finish-upgrade     finalize the upgrade; no downgrade is possible afterwards")]
 pub struct VersionArgs {
@@ -28,16 +28,18 @@ pub struct VersionArgs {
 }
 
 impl VersionArgs {
-    pub(super) fn needs_cluster(&self) -> bool {
+    pub fn needs_cluster(&self) -> bool {
         self.cluster || self.finish_upgrade
     }
 }
 
-pub(super) fn print_own_version(output: OutputFormat) -> Result<(), ApiError> {
-    let version = env!("CARGO_PKG_VERSION");
+/// Prints what only the binary's own crate knows of its build.
+pub fn print_own_version(version: &str, commit: Option<&str>, output: OutputFormat) -> Result<(), ApiError> {
     match output {
-        OutputFormat::Json => print_json(&json!({ "version": version })),
-        OutputFormat::Table => print(&format!("quorate {version}\n")),
+        OutputFormat::Json => print_json(&json!({ "version": version, "commit": commit })),
+        OutputFormat::Table => {
+            print(&format!("quorate {version} (commit {})\n", commit.unwrap_or("unknown")))
+        }
     }
 }
 

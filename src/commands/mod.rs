@@ -47,7 +47,7 @@ use parsing::ParseFailure;
 
 /// Run services on a cluster of hosts, and operate the cluster from a terminal UI, the cockpit.
 #[derive(Debug, Parser)]
-#[command(name = "quorate", version, propagate_version = true, max_term_width = 100)]
+#[command(name = "quorate", version = env!("BUILD_VERSION"), propagate_version = true, max_term_width = 100)]
 #[command(after_help = "Examples:
   quorate demo                         start three nodes on this host and open the cockpit
   quorate node --config node.yaml      run a node without a cockpit
@@ -216,6 +216,10 @@ fn run_command(cli: Cli, token: Option<OsString>) -> Result<u8, ApiError> {
         )),
         Some(CliCommand::Local(command)) => run_local_command(command, global, token),
         Some(CliCommand::Gossip(command)) => gossip::run_gossip_command(global, command).map(|()| 0),
+        Some(CliCommand::Ask(ClusterCommand::Version(args))) if !args.needs_cluster() => {
+            let commit = option_env!("BUILD_COMMIT");
+            quorate_cli::version::print_own_version(env!("BUILD_VERSION"), commit, global.output).map(|()| 0)
+        }
         Some(CliCommand::Ask(ClusterCommand::Raft(RaftCommand::Recover(args)))) => {
             block_on(forced_quorum::recover_quorum(&global, &args).boxed_local()).map(|()| 0)
         }
