@@ -26,6 +26,7 @@ pub(super) fn next_transfer(ctx: &PlanContext<'_>) -> Option<MembershipStep> {
     let must_step_down = own.witness
         || own.leaving
         || has_shut_down
+        || (ctx.is_shutting_down(me) && !super::membership::is_voter(ctx, own.raft_id))
         || misses_own_heartbeats
         || diverged
         || is_fenced

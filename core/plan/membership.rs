@@ -92,6 +92,7 @@ fn voter_standing(ctx: &PlanContext<'_>, node: &NodeId, record: &NodeRecord) -> 
     match (is_voter(ctx, record.raft_id), record.is_lost()) {
         // A leader that is to be fenced gives up its vote. As the only voter, it would have nobody to hand over to.
         (true, _) if *node == ctx.observed.me && ctx.forced_fence(node).is_some() => Some(1),
+        (true, _) if *node == ctx.observed.me && is_handing_over_only_vote(ctx) => Some(1),
         (true, false) => Some(GOOD_VOTER),
         // A leader that is about to rejoin, as after a recovery, keeps its vote: a replacement may be gone by then.
         (true, true) if *node == ctx.observed.me => Some(GOOD_VOTER),
@@ -103,6 +104,16 @@ fn voter_standing(ctx: &PlanContext<'_>, node: &NodeId, record: &NodeRecord) -> 
         }
         (false, true) => None,
     }
+}
+
+/// True if this leader is the only voter and has finished moving its work for a shutdown. If it took the vote along, that
+/// work would lose its lease on the other node.
+fn is_handing_over_only_vote(ctx: &PlanContext<'_>) -> bool {
+    let me = &ctx.observed.me;
+    ctx.observed.raft.voters.len() == 1
+        && ctx.is_shutting_down(me)
+        && !ctx.is_handing_over(me)
+        && ctx.state.log_keepers().any(|(_, record)| record.can_inherit_vote())
 }
 
 fn next_voters(ctx: &PlanContext<'_>) -> Option<MembershipStep> {

@@ -51,7 +51,7 @@ impl PlanContext<'_> {
 
     /// True if the node has shut down so recently that its data are worth waiting for.
     pub(crate) fn is_expected_back(&self, node: &NodeId) -> bool {
-        self.state.has_shut_down(node) && self.silent_for(node) < EXPECTED_RETURN
+        self.state.is_return_awaited(node) && self.silent_for(node) < EXPECTED_RETURN
     }
 }
 

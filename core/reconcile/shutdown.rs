@@ -1,8 +1,8 @@
 //! Decides what a node does while its host shuts down: how long it waits for the leader to move its work, when it stops
 //! its instances by itself, and when it exits. Every wait here is bounded, because the host goes down regardless.
 //!
-//! The node handles the shutdown itself when it gets SIGTERM. A second systemd unit with `ExecStop` would need a
-//! command of its own, and would be missing on hosts whose unit an earlier release wrote.
+//! The node handles the shutdown itself when it gets SIGTERM, so it also hands over under a unit that an
+//! administrator or an earlier release wrote.
 //!
 //! Without orders from the leader, the node stops its instances without raising their tokens. If the host stays up
 //! after all, their claims can start them again.
@@ -29,6 +29,8 @@ const FINAL_WAIT: Millis = Millis(30_000);
 const FOLLOWER_WAIT: Millis = Millis(300);
 /// How long a kill, or a change of leader, may take.
 const MARGIN: Millis = Millis(3_000);
+/// How long an only voter stays to hand over its vote. That takes three entries and an election, perhaps on slow disks.
+const VOTE_WAIT: Millis = Millis(20_000);
 
 #[derive(Debug, Clone)]
 pub struct HostShutdown {
@@ -41,6 +43,8 @@ pub struct HostShutdown {
     last_progress: (usize, BootMs),
     /// When the node first saw that the cluster has let it go.
     released_at: Option<BootMs>,
+    /// True if the node has been the only voter during this shutdown.
+    was_only_voter: bool,
 }
 
 /// What the node knows at one moment.
@@ -84,6 +88,7 @@ impl HostShutdown {
             is_on_its_own: false,
             last_progress: (usize::MAX, now),
             released_at: None,
+            was_only_voter: false,
         }
     }
 
@@ -104,6 +109,7 @@ impl HostShutdown {
         if is_released {
             self.released_at.get_or_insert(now);
         }
+        self.was_only_voter |= input.raft.leading && input.raft.voters.len() == 1;
         let has_waited = now >= self.began + QUORUM_WAIT;
         let has_lease = input.lease.is_some_and(|lease| lease.is_live(now));
         let is_unled = (has_waited && !has_lease) || has_older_leader(input);
@@ -169,6 +175,9 @@ impl HostShutdown {
     fn is_needed_as_voter(&self, input: &ShutdownInput<'_>, released_at: BootMs) -> bool {
         let ShutdownInput { state, own, raft, now, .. } = *input;
         let is_voter = |record: &NodeRecord| raft.voters.contains(&record.raft_id);
+        if self.was_only_voter && now < released_at + VOTE_WAIT && is_vote_moving(input) {
+            return true;
+        }
         let has_quorum = input.quorum_silence.is_some_and(|age| age < state.cluster.settings.terms.lease);
         if !has_quorum || !state.nodes.get(&own.node).is_some_and(is_voter) {
             return false;
@@ -184,6 +193,15 @@ impl HostShutdown {
         let has_successor = alive().any(|record| is_voter(record) && !is_leaving(record));
         raft.leading && if has_successor { now < released_at + MARGIN } else { alive().any(is_leaving) }
     }
+}
+
+/// True until the node that should get the only vote leads. Raft shows the new voter before that node has the entry, and
+/// without the entry it could elect nobody.
+fn is_vote_moving(input: &ShutdownInput<'_>) -> bool {
+    let ShutdownInput { state, own, raft, .. } = *input;
+    let mut others = state.log_keepers().filter(|(node, _)| **node != own.node);
+    raft.leader.as_ref().is_none_or(|leader| *leader == own.node)
+        && others.any(|(_, record)| record.can_inherit_vote() || raft.voters.contains(&record.raft_id))
 }
 
 /// Removes the starts from `effects` once the node is only stopping. It would otherwise restart the instances that it has

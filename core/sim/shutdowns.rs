@@ -42,8 +42,9 @@ pub(super) fn forget_shutdowns<'a>(ctx: &SimContext, state: &'a State) -> Cow<'a
         return Cow::Borrowed(state);
     }
     let mut forgetful = state.clone();
-    for node in state.nodes.keys().filter(|node| state.has_shut_down(node)) {
+    for node in state.nodes.keys().filter(|node| state.is_return_awaited(node)) {
         forgetful.nodes.update(node, |record| {
+            record.facts.shutdown = None;
             if let NodeStanding::Lost { because, .. } = &mut record.standing {
                 because.clear();
             }
@@ -93,6 +94,29 @@ mod tests {
         assert_eq!(report.violations, []);
         assert!(report.counts.contains_key(&CoverageEvent::Handovers));
         assert!(!report.counts.contains_key(&CoverageEvent::LossesAllowed));
+    }
+
+    #[test]
+    fn a_host_that_loses_its_network_during_its_shutdown_is_awaited_too() {
+        let cut_short = |planted_bugs, cut_ms| {
+            let options = shut_down_with_data(planted_bugs);
+            let mut script = Script::clone(options.script.as_ref().unwrap());
+            for step in &mut script.steps {
+                if let StepAction::Fault(SimFault::ShutDown { ms, .. }) = &mut step.deed {
+                    *ms = 9_000;
+                }
+            }
+            let script = script.with_fault(cut_ms, SimFault::Isolate { host: 0, ms: 9_000 });
+            run(1, &SimOptions { script: Some(Arc::new(script)), ..options })
+        };
+        let mut losses_with_bug = 0;
+        for cut_ms in (4_050..4_600).step_by(50) {
+            assert_eq!(cut_short(PlantedBugs::default(), cut_ms).violations, [], "cut at {cut_ms} ms");
+            let broken = cut_short(PlantedBugs::with_bug(BugKind::ShutdownIsLoss), cut_ms);
+            let is_loss = broken.violations.iter().any(|violation| violation.invariant == NO_LOSS);
+            losses_with_bug += u32::from(is_loss && broken.counts.contains_key(&CoverageEvent::StopsAlone));
+        }
+        assert!(losses_with_bug > 0, "no cut fell between the announcement and the end of the handover");
     }
 
     #[test]

@@ -22,6 +22,17 @@ impl NodeRecord {
         (*boot == self.boot).then_some(*phase)
     }
 
+    /// True if the node is lost after it announced a shutdown, and nobody has powered it off or declared it dead. Its host
+    /// is probably rebooting, even if it ran out of time or lost its network before the handover was complete.
+    pub fn may_be_rebooting(&self) -> bool {
+        self.shutdown_phase().is_some() && self.is_lost() && self.proof().is_none() && self.is_settled()
+    }
+
+    /// True if the node will stay and run services, so that an only voter which shuts down should give it the vote.
+    pub fn can_inherit_vote(&self) -> bool {
+        !self.is_lost() && !self.witness && !self.leaving && self.shutdown_phase().is_none()
+    }
+
     /// The command that records the end of this node's shutdown. It ends the node's lease.
     pub fn complete_shutdown(&self) -> Command {
         let because = vec![SHUT_DOWN.to_owned()];
@@ -33,6 +44,11 @@ impl State {
     /// The phase of the node's shutdown, if it has announced one.
     pub fn shutdown_phase(&self, node: &NodeId) -> Option<ShutdownPhase> {
         self.nodes.get(node)?.shutdown_phase()
+    }
+
+    /// True if the node's data are awaited for [`EXPECTED_RETURN`], whatever loss their services allow.
+    pub fn is_return_awaited(&self, node: &NodeId) -> bool {
+        self.has_shut_down(node) || self.nodes.get(node).is_some_and(NodeRecord::may_be_rebooting)
     }
 
     /// True from the end of the node's shutdown until it rejoins, or is fenced or attested dead. A node that fell silent

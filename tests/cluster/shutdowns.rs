@@ -87,6 +87,27 @@ fn a_shutdown_moves_a_critical_instance_with_every_write_and_raises_no_alert() {
 }
 
 #[test]
+fn the_only_voter_of_two_nodes_hands_over_its_vote() {
+    let mut cluster = Cluster::prepared(2);
+    cluster.start(0, &[]);
+    cluster.ready(0);
+    cluster.join(1);
+    cluster.ready(1);
+    for (leaving, staying) in [(0, 1), (1, 0)] {
+        await_some("the other node can take over", || {
+            let row = cluster.node(leaving, staying)?;
+            if row["schedulable"] == true && row["voter"] == false { Ok(()) } else { Err(row.to_string()) }
+        });
+        cluster.signal(leaving, Signal::POWER);
+        assert_eq!(cluster.ended(leaving).0, 0);
+        cluster.put(staying, "voter", &staying.to_string());
+        cluster.start(leaving, &[]);
+        cluster.ready(leaving);
+        assert_eq!(cluster.get(leaving, "voter"), staying.to_string());
+    }
+}
+
+#[test]
 fn nodes_that_shut_down_together_keep_their_quorum_until_every_stop_is_recorded() {
     let mut cluster = Cluster::formed(3);
     let journal = deploy_counter(&cluster);

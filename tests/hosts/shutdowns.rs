@@ -26,6 +26,11 @@ const SLOW: Ipv4Addr = Ipv4Addr::new(10, 61, 1, 52);
 /// A fence device that only writes down its calls.
 const FENCE: &str = "#!/bin/sh\necho \"$QUORATE_FENCE_TARGET $1\" >>\"$0.calls\"\necho on\n";
 
+/// Stands for a tunnel of which Quorate knows nothing: it is ordered as `wg-quick@.service` is, and its stop ends the network.
+const TUNNEL: &str = "[Unit]\nAfter=network-online.target\n\
+                      [Service]\nType=oneshot\nRemainAfterExit=yes\nExecStop=ip link set mgmt down\n\
+                      [Install]\nWantedBy=multi-user.target\n";
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Operation {
     Reboot,
@@ -87,6 +92,11 @@ impl Trial {
         let fleet = Fleet::with_package();
         fs::write(fleet.shared("fence.calls"), "").unwrap();
         fleet.form(&format!("fencing: {{methods: [[{{exec: [{}]}}]]}}", fleet.share("fence", FENCE)));
+        let tunnel = fleet.share("tunnel.service", TUNNEL);
+        for host in &fleet.hosts {
+            host.done(&["install", "-m", "644", &tunnel, "/etc/systemd/system"]);
+            host.done(&["systemctl", "enable", "--now", "tunnel.service"]);
+        }
         let mut services = describe_recorders(&fleet.share("recorder.sh", include_str!("recorder.sh")));
         services.push(describe_slow_service());
         let trial = Self { stack: Stack::deploy(fleet, &services) };

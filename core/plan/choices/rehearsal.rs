@@ -321,7 +321,7 @@ impl Rehearsal {
             let waits =
                 state.claims_on_node(node).filter_map(|(_, claim)| find_silence_wait(state, claim, record));
             silences.extend(waits.filter(|wait| *wait > silent_for).map(|wait| wait - silent_for));
-            if state.has_shut_down(node) {
+            if state.is_return_awaited(node) {
                 deadlines.push(EXPECTED_RETURN - silent_for);
             }
         }

@@ -29,7 +29,10 @@ pub(super) fn check_grants(event: &TrueEvent, hosts: &[SimHost]) -> CheckResult 
         let Some(home) = data.home.as_ref().map(|home| &home.node).filter(|home| *home != node) else {
             continue;
         };
-        if state.has_shut_down(home) && hosts.iter().any(|host| host.name == *home && host.has_handed_over) {
+        let Some(host) = hosts.iter().find(|host| host.name == *home) else { continue };
+        let is_cut_short =
+            host.node.is_none() && state.nodes.get(home).is_some_and(|it| it.may_be_rebooting());
+        if is_cut_short || (state.has_shut_down(home) && host.has_handed_over) {
             return Err(format!(
                 "{slot} is granted to {node}, but its newest data are on {home}, which has shut down"
             ));

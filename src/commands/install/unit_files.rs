@@ -6,12 +6,16 @@ use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::{Path, PathBuf};
 
 /// The drop-ins, from the folder of units. Their names sort first, so that an administrator's own take precedence.
-pub(super) const DROP_INS: [&str; 4] = [
+/// The unit that begins the handover is written and removed with them.
+pub(super) const DROP_INS: [&str; 5] = [
+    HANDOVER_UNIT,
     "quorate.service.d/00-quorate.conf",
     "quorate.slice.d/00-quorate.conf",
     "quorate-.slice.d/00-quorate.conf",
     "user@.service.d/00-quorate.conf",
 ];
+
+const HANDOVER_UNIT: &str = "quorate-handover.service";
 
 const DROP_IN_HEAD: &str =
     "# An upgrade of Quorate replaces this file. Put your own settings into another one beside it.";
@@ -61,8 +65,8 @@ fn quote(path: &Path) -> String {
 }
 
 /// Returns the texts of [`DROP_INS`], for a node that needs these folders.
-pub(super) fn drop_in_texts(folders: &[PathBuf]) -> [String; 4] {
-    [order_text(folders) + WEIGHTS, slice_text(), slice_text(), user_manager_text()]
+pub(super) fn drop_in_texts(folders: &[PathBuf]) -> [String; 5] {
+    [handover_text(), order_text(folders) + WEIGHTS, slice_text(), slice_text(), user_manager_text()]
 }
 
 /// systemd stops units in the reverse of their order, so the node hands over while all of these still work. `After=`
@@ -81,9 +85,33 @@ After=time-set.target chrony.service chronyd.service
 After=dbus.socket dbus.service
 After=containerd.service docker.socket docker.service podman.socket podman.service
 After=libvirtd.service virtqemud.service libvirt-guests.service virt-guest-shutdown.target
-Wants=virt-guest-shutdown.target
+Wants=virt-guest-shutdown.target {HANDOVER_UNIT}
 {}",
         mounts.concat()
+    )
+}
+
+/// The handover needs whatever carries the node's traffic: a tunnel, a routing daemon, or an administrator's script. No list
+/// could name them all, and ordering the node itself after all services would let any of them delay its start. So this unit
+/// starts after all that are enabled, and therefore stops before them. It then stops the node out of turn, after the
+/// services that are ordered to use the node. Their own timeouts bound the wait.
+fn handover_text() -> String {
+    format!(
+        r#"{DROP_IN_HEAD}
+[Unit]
+Description=Quorate's handover at shutdown
+After=multi-user.target graphical.target
+StopWhenUnneeded=yes
+
+[Service]
+Type=oneshot
+RemainAfterExit=yes
+TimeoutStopSec=infinity
+ExecStop=-/bin/sh -c '[ "$$(systemctl is-system-running)" = stopping ] || exit 0; \
+  for unit in $$(systemctl show --property=Before --value quorate.service) quorate.service; do \
+    case $$unit in *.service) systemctl stop --job-mode=ignore-dependencies -- "$$unit";; esac; \
+  done'
+"#
     )
 }
 
