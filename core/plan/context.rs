@@ -208,7 +208,7 @@ impl<'a> PlanContext<'a> {
     pub fn can_be_preempted(&self, slot: &SlotId, claim: &Claim) -> bool {
         claim.stop.is_none()
             && !self.is_moving(slot)
-            && !self.state.is_held(&slot.service)
+            && self.state.find_data_holder(&slot.service).is_none()
             && !self.state.carries_others(&slot.service)
             && !self.reserved_tokens.contains(slot)
             && !self.interrupted.contains(slot)

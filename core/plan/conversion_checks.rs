@@ -5,7 +5,7 @@ use std::sync::Arc;
 use quorate_model::observation::Observed;
 use quorate_model::room::DiskAmount;
 use quorate_model::spec::ServiceSpec;
-use quorate_state::{Rejection, State};
+use quorate_state::{Act, Rejection, State, advise};
 
 pub(crate) fn check_conversion(
     observed: &Observed,
@@ -34,8 +34,9 @@ fn find_unrecorded_data(observed: &Observed, state: &State, spec: &ServiceSpec) 
     })?;
     Some(Rejection::Refused {
         because: format!("the deleted service {name} left data, and would start without them in the stack"),
-        remedy: format!(
-            "first deploy the file once with the program of release 0.11, or erase them with `quorate delete {name} --purge`"
+        remedy: advise!(
+            "first deploy the file once with the program of release 0.11, or erase them with `{purge}`",
+            purge = Act::Purge(name.clone())
         ),
     })
 }
@@ -54,7 +55,7 @@ fn check_room(observed: &Observed, state: &State, specs: &[Arc<ServiceSpec>]) ->
                 "to convert {} into a stack, {node} has to copy its volumes: {shortage}",
                 spec.name.stack_name()
             ),
-            remedy: format!("free space on {node}, or first move the services to a node with more"),
+            remedy: format!("free space on {node}, or first move the services to a node with more").into(),
         })
     };
     specs

@@ -29,6 +29,9 @@ impl<'a> PlanContext<'a> {
     /// Why the node cannot prepare the slot's folder, if it has tried and failed.
     pub fn find_data_failure(&self, slot: &SlotId) -> Option<(&'a NodeId, &'a str)> {
         let pending = self.pending_data(slot)?;
+        if self.state.would_start_on_reverted_data(slot) {
+            return Some((&pending.node, "its data went back to an earlier state"));
+        }
         Some((&pending.node, self.data_report(&pending.node)?.find_failure(slot, pending.generation)?))
     }
 }
@@ -43,6 +46,9 @@ fn explain_outdated_claim(state: &State, slot: &SlotId, claim: &Claim) -> Option
     let data = state.data.get(slot).filter(|_| claim.stop.is_none())?;
     let readiness = state.data_readiness(slot, claim);
     if readiness == DataReadiness::Superseded {
+        if state.find_reverted_home(slot).is_some_and(|home| home.generation == claim.token) {
+            return Some("its data went back to an earlier state".to_owned());
+        }
         return Some(format!("the data that it was to use are no longer those of {slot}"));
     }
     let choice = data.choice.as_ref().filter(|choice| claim.token <= choice.token)?;
@@ -107,6 +113,9 @@ pub(super) fn confirm_if_prepared(ctx: &mut PlanContext<'_>, slot: &SlotId) {
     let Some(pending) = ctx.pending_data(slot).filter(|it| ctx.check_usable(&it.node).is_ok()) else {
         return;
     };
+    if ctx.state.would_start_on_reverted_data(slot) {
+        return;
+    }
     let report = ctx.data_report(&pending.node);
     if let Some(mark) = report.and_then(|report| report.find_prepared(slot, pending.generation)) {
         let change = DataChange::Confirm { generation: mark.generation, base: mark.base };

@@ -8,6 +8,7 @@ use quorate_state::{MigrationPhase, PASS_STOPPED};
 use crate::context::PlanContext;
 use crate::data::{confirm_if_prepared, explain_unchecked_data};
 use crate::fault_migrations::{choose_release_step, may_release};
+use crate::holds::explain_held_data;
 use crate::migration::{RunningMigration, record_copy_pass};
 use crate::placement::{PlacementRequest, choose_node};
 
@@ -60,6 +61,10 @@ fn explain_obsolete_data_move(ctx: &PlanContext<'_>, migration: &RunningMigratio
     let lost = [source, record.target.as_ref()].into_iter().flatten().find(|node| ctx.is_lost(node));
     if migration.operation.cancelling {
         Some("cancelled".to_owned())
+    } else if let Some(hold) =
+        explain_held_data(ctx.state, &slot.service).filter(|_| record.is_source_untouched())
+    {
+        Some(hold.to_string())
     } else if let Some(node) = lost {
         Some(format!("{node} is lost"))
     } else if let Some(target) =

@@ -10,7 +10,9 @@ use quorate_state::plan_report::{
 use quorate_state::{OperationKind, ServiceRecord};
 
 use crate::context::PlanContext;
+use crate::copy_trust::explain_revert;
 use crate::data::explain_unchecked_data;
+use crate::holds::explain_held_data;
 use crate::place_faults::{DUE, MoveTime, PlaceFault, find_outage};
 use crate::placement::{PlacementRequest, choose_node};
 use crate::standby_failover::{explain_unused_standbys, fail_over_to_standby, find_expected_standby};
@@ -51,6 +53,14 @@ pub(super) fn place_by_data(ctx: &mut PlanContext<'_>, slot: &SlotId, service: &
     if is_briefly_away(ctx, node) || gathering.is_some() {
         let reason = WaitReason::HomeNotReady(node.clone(), refusal);
         return wait(ctx, slot, WaitCause::Other(reason));
+    }
+    // All that follows, except making room at home, would move the data or give them up.
+    if let Some(hold) = explain_held_data(state, &slot.service).filter(|_| choice.is_none()) {
+        let room = preemption::make_room(ctx, slot, service, &[(node.clone(), refusal)]);
+        return wait(ctx, slot, room.map_or(hold, WaitCause::Other));
+    }
+    if let Some(cause) = explain_revert(ctx, slot).filter(|_| choice.is_none() && !ctx.is_lost(node)) {
+        return wait(ctx, slot, cause);
     }
     if let Some(cause) = explain_shutdown_wait(ctx, slot, service, node).filter(|_| choice.is_none()) {
         return wait(ctx, slot, cause);
@@ -258,7 +268,12 @@ pub(super) fn explain_tie_to(ctx: &PlanContext<'_>, slot: &SlotId, node: &NodeId
 }
 
 fn explain_unreachable_data(ctx: &PlanContext<'_>, slot: &SlotId, node: &NodeId) -> WaitCause {
+    // The return of that node would start nothing.
+    if let Some(cause) = explain_revert(ctx, slot) {
+        return cause;
+    }
     let home = match (ctx.node_record(node), ctx.observed.disks.get(node).filter(|it| it.is_unwritable())) {
+        _ if ctx.state.awaits_rejoin(node) => UnreachableData::LeftBehind(node.clone()),
         (Some(_), Some(trouble)) => UnreachableData::CannotWrite(node.clone(), trouble.clone()),
         (Some(_), None) => UnreachableData::Lost(node.clone()),
         (None, _) => UnreachableData::Left(node.clone()),
@@ -268,6 +283,9 @@ fn explain_unreachable_data(ctx: &PlanContext<'_>, slot: &SlotId, node: &NodeId)
 
 /// Why the node of a claim cannot prepare its folder, if it has tried and failed.
 pub(super) fn explain_failed_preparation(ctx: &PlanContext<'_>, slot: &SlotId) -> Option<WaitCause> {
+    if ctx.state.would_start_on_reverted_data(slot) {
+        return explain_revert(ctx, slot);
+    }
     let (node, why) = ctx.find_data_failure(slot)?;
     let home = ctx.state.data_home(slot).filter(|home| home.node == *node);
     let has_new_disk = home.zip(ctx.node_record(node)).is_some_and(|(home, record)| home.disk != record.disk);

@@ -47,7 +47,7 @@ fn move_slot_data(
     if ctx.is_moving(slot) || ctx.state.is_data_in_use(slot) {
         return wait(ctx, Throttle::DataRemain(slot.clone(), node.clone()));
     }
-    if let Some(hold) = crate::holds::explain_hold(ctx.state, &slot.service) {
+    if let Some(hold) = crate::holds::explain_held_data(ctx.state, &slot.service) {
         return wait(ctx, Throttle::Behind(hold.into()));
     }
     if ctx.is_lost(node) {

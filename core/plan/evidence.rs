@@ -85,7 +85,10 @@ pub(super) fn explain_kept_claim(ctx: &PlanContext<'_>, slot: &SlotId, claim: &C
         && !ctx.heard_recently(&claim.node)
         && !ctx.is_ending(slot, claim)
         && ctx.state.find_keep_reason(slot, claim).is_some();
-    is_stuck.then(|| WaitCause::Operator(WaitReason::StopUnproven(slot.clone(), claim.node.clone())))
+    is_stuck.then(|| {
+        let way_back = ctx.state.advise_return(&claim.node).into();
+        WaitCause::Operator(WaitReason::StopUnproven(slot.clone(), claim.node.clone(), way_back))
+    })
 }
 
 fn find_evidence(ctx: &PlanContext<'_>, slot: &SlotId, claim: &Claim) -> Option<Evidence> {

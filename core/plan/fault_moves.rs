@@ -248,7 +248,7 @@ fn check_bystanders(ctx: &PlanContext<'_>, mover: PlacedInstance<'_>) -> Result<
     for (slot, claim) in ctx.state.claims_on_node(node) {
         let Some(spec) = ctx.service_record(&slot.service).map(|service| &service.spec) else { continue };
         let has_own_data = spec.state.dir.is_some() && !spec.has_primary() && !spec.is_on_every_node();
-        let must_stay = ctx.state.is_held(&slot.service)
+        let must_stay = ctx.state.find_data_holder(&slot.service).is_some()
             || spec.restart.move_after == Some(MoveAfter::NEVER)
             || (has_own_data && is_tied_by_data(ctx, slot));
         if must_stay && ctx.is_healthy(slot, claim) {

@@ -391,6 +391,8 @@ fn restore_power(
         None if by.is_some_and(|by| ctx.may_be_fencing(by)) => {
             return report_fence_progress(ctx, id, fence);
         }
+        // Old voters that boot together may form a second cluster.
+        None if ctx.state.awaits_rejoin(&fence.node) => OperationStep::Finish,
         None => match next_power_on(operation, fence, record).filter(|_| fence.attempt < MAX_ATTEMPTS) {
             None => OperationStep::Finish,
             Some((method, known)) => match ctx.choose_fencer(&fence.node, known) {

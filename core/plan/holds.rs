@@ -20,10 +20,15 @@ pub(super) fn explain_hold(state: &State, name: &ServiceName) -> Option<WaitCaus
     Some(WaitCause::Operator(WaitReason::Held { service: name.clone(), hold }))
 }
 
-/// The hold of this service, or of one that would have to move with it.
+/// The hold that keeps this service's data on their node.
+pub(super) fn explain_held_data(state: &State, name: &ServiceName) -> Option<WaitCause> {
+    explain_hold(state, state.find_data_holder(name)?)
+}
+
+/// The hold of this service or its data, or of a service that would have to move with it.
 pub(super) fn explain_held_move(state: &State, name: &ServiceName) -> Option<WaitCause> {
-    explain_hold(state, name).or_else(|| {
-        list_companions(state, name).iter().find_map(|other| explain_hold(state, &other.spec.name))
+    explain_held_data(state, name).or_else(|| {
+        list_companions(state, name).iter().find_map(|other| explain_held_data(state, &other.spec.name))
     })
 }
 

@@ -22,7 +22,9 @@ pub(super) fn explain_stray_unit(ctx: &PlanContext<'_>, service: &ServiceRecord)
         let unit = unit.to_owned();
         let node = node.clone();
         return Some(WaitCause::Operator(match finding {
-            UnitFinding::Stray if ctx.is_lost(&node) => WaitReason::StrayUnitUnheard { unit, node },
+            UnitFinding::Stray if ctx.is_lost(&node) => {
+                WaitReason::StrayUnitUnheard { unit, way_back: ctx.state.advise_return(&node).into(), node }
+            }
             UnitFinding::Stray => WaitReason::StrayUnit { unit, node },
             UnitFinding::Unknown(why) => WaitReason::UnitUnknown { unit, node, why: why.clone() },
             UnitFinding::OtherStarter(_) => continue,

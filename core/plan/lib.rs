@@ -10,6 +10,7 @@ mod choices;
 mod consequences;
 mod context;
 mod conversion_checks;
+mod copy_trust;
 mod data;
 mod data_move;
 mod data_placement;
@@ -180,6 +181,8 @@ fn run_pass(mut ctx: PlanContext<'_>) -> Plan {
     fencing::drive_fencing(&mut ctx);
     // Before the operations, so that none takes a replica down in the pass that begins a switchover.
     primaries::steps::drive_primaries(&mut ctx);
+    // Before the confirmations and grants, so that `apply` refuses a failover of this pass to a suspect copy.
+    copy_trust::record_missed_writes(&mut ctx);
     data::discover_data(&mut ctx);
     image_traits::adopt_image_volumes(&mut ctx);
     migration::drive_migrations(&mut ctx);

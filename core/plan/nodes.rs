@@ -199,7 +199,8 @@ pub fn check_attestation(observed: &Observed, state: &State, node: &NodeId) -> R
     let Some(record) = state.nodes.get(node) else {
         return Err(Rejection::NotFound { what: "node".to_owned(), name: node.to_string() });
     };
-    let refused = |because: String, remedy: String| Err(Rejection::Refused { because, remedy });
+    let refused =
+        |because: String, remedy: String| Err(Rejection::Refused { because, remedy: remedy.into() });
     if state.second_host(node).is_some() {
         return check_recorded_boot_silent(observed, state, node, record);
     }
@@ -243,7 +244,7 @@ fn check_recorded_boot_silent(
     if is_heard || !(record.is_lost() || *node == observed.me) {
         return Err(Rejection::Refused {
             because: format!("the known host of {node} has not been silent for a lease"),
-            remedy: "switch off one of its two hosts first".to_owned(),
+            remedy: "switch off one of its two hosts first".into(),
         });
     }
     Ok(())
@@ -262,7 +263,7 @@ pub fn check_leaving(state: &State, node: &NodeId) -> Result<(), Rejection> {
     }
     Err(Rejection::Refused {
         because: format!("without {node}, no node would be left that runs services"),
-        remedy: "let another node join first, or delete the services".to_owned(),
+        remedy: "let another node join first, or delete the services".into(),
     })
 }
 

@@ -45,6 +45,14 @@ pub(super) fn explain_passed_over_nodes(
     describe_shortages(&ledger.list_shortages(&ledger.find_cargo(&migration.slot)))
 }
 
+fn name_left_data(state: &State, slot: &SlotId) -> &'static str {
+    if state.find_reverted_home(slot).is_some() {
+        "in place of its reverted data"
+    } else {
+        WITHOUT_NEWEST_DATA
+    }
+}
+
 /// The folders as the nodes report them now. A forecast changes its own copy of the reports, and measures nothing.
 #[derive(Clone, Copy)]
 pub(super) struct ReportedFolders<'a> {
@@ -111,7 +119,8 @@ impl<'a> ReportedFolders<'a> {
             };
             let contents = self.describe(newest);
             let fate = if from == to { "are put aside" } else { "stay" };
-            let words = format!("gets {start}, {WITHOUT_NEWEST_DATA}{contents}, which {fate} on {from}");
+            let without = name_left_data(now, slot);
+            let words = format!("gets {start}, {without}{contents}, which {fate} on {from}");
             lines.push(ForeseenLine::of_slot(StepKind::WithoutNewestData, slot, words));
         } else if newest.is_none_or(has_files) {
             let words = format!("takes its data{} from {from} to {to}", self.describe(newest));
@@ -155,6 +164,13 @@ impl<'a> ReportedFolders<'a> {
                     let words = "keeps its newest data; the choice of other data is withdrawn".to_owned();
                     return vec![ForeseenLine::of_slot(StepKind::Other, slot, words)];
                 }
+                if let Some(home) = now.find_reverted_home(slot) {
+                    let words = format!(
+                        "keeps its reverted data on {}, and loses every write since the snapshot",
+                        home.node
+                    );
+                    return vec![ForeseenLine::of_slot(StepKind::GivesUpData, slot, words)];
+                }
                 let lines = data.displaced.iter().map(|it| {
                     let node = &it.home.node;
                     let contents = self.describe(self.find_home(slot, &it.home));
@@ -176,7 +192,8 @@ impl<'a> ReportedFolders<'a> {
                     },
                 );
                 let contents = self.describe_newest(now, slot);
-                let words = format!("gets {start} at its next start, {WITHOUT_NEWEST_DATA}{contents}");
+                let words =
+                    format!("gets {start} at its next start, {}{contents}", name_left_data(now, slot));
                 vec![ForeseenLine::of_slot(StepKind::WithoutNewestData, slot, words)]
             }
             _ => Vec::new(),

@@ -161,6 +161,11 @@ fn check_copy<'a>(
         return Err(UnusedStandby::Lost(node.clone()));
     }
     let copy = ctx.standby_copy(node, slot).ok_or_else(|| UnusedStandby::NoCopy(node.clone()))?;
+    match state.find_copy_doubt(slot, node) {
+        Some(doubt) if doubt.is_suspect => return Err(UnusedStandby::Suspect(node.clone())),
+        Some(_) => return Err(UnusedStandby::GivenUp(node.clone())),
+        None => {}
+    }
     if state.max_loss_of(&slot.service) == MaxLoss::All {
         return Ok(copy);
     }

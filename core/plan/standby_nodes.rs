@@ -63,6 +63,7 @@ pub(super) fn assign_standbys(ctx: &mut PlanContext<'_>) {
             continue;
         }
         let is_unsettled = ctx.check_usable(&home.node).is_err()
+            || state.find_reverted_home(slot).is_some()
             || service.deleting
             || ctx.has_used_token(slot)
             || ctx.is_moving(slot)

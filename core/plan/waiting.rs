@@ -12,7 +12,7 @@ use quorate_state::{Claim, ServiceRecord};
 use super::placement::{PlacementRequest, choose_node};
 use super::{data_placement, evidence};
 use crate::context::PlanContext;
-use crate::holds::explain_hold;
+use crate::holds::{explain_held_data, explain_hold};
 use crate::relations::start_order::explain_step_wait;
 use crate::standby_failover::find_expected_standby;
 
@@ -278,7 +278,7 @@ fn explain_missing_evidence(
     let left = items.iter().filter_map(|item| item.left).min();
     let proven = items.iter().any(|item| item.holds);
     let tie = data_placement::explain_tie_to(ctx, slot, &claim.node)
-        .or_else(|| explain_hold(ctx.state, &slot.service))
+        .or_else(|| explain_held_data(ctx.state, &slot.service))
         .filter(|_| ctx.is_wanted(slot));
     let then = (ctx.is_wanted(slot) && tie.is_none()).then(|| expected_node(ctx, slot, service)).flatten();
     // Reported first, because no evidence will let a slot start away from its data.
@@ -306,7 +306,8 @@ fn explain_missing_evidence(
         let cause = WaitCause::Fencing { operation: Some(operation), under_way: false, detail };
         report_slot_waiting(ctx, slot, cause, None);
     } else if left.is_none() && !ctx.will_fence_automatically(&node) {
-        let reason = WaitReason::StopUnproven(slot.clone(), node.clone());
+        let reason =
+            WaitReason::StopUnproven(slot.clone(), node.clone(), ctx.state.advise_return(&node).into());
         report_slot_waiting(ctx, slot, WaitCause::Operator(reason), None);
     }
 }

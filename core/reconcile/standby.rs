@@ -79,7 +79,7 @@ impl<'a> StandbyRules<'a> {
     ) -> Option<StandbyStep<'a>> {
         lease.filter(|lease| lease.is_live(self.now) && self.state.revision >= lease.revision)?;
         let is_assigned = self.state.standby_nodes(slot).contains(self.me);
-        if is_assigned && self.may_be_needed(slot) {
+        if is_assigned && self.state.may_need_standby_copies(slot) {
             return None;
         }
         if held.is_some_and(|held| self.is_worth_keeping(slot, held, is_assigned)) {
@@ -92,7 +92,8 @@ impl<'a> StandbyRules<'a> {
         let every = growth.limit_interval(self.state.standby_policy(slot)?.every);
         let age =
             held.filter(|held| held.generation == home.generation).and_then(|held| self.measure_age(held));
-        age.is_none_or(|age| age >= every).then_some(StandbyStep::Refresh(home))
+        let is_in_doubt = self.state.find_copy_doubt(slot, self.me).is_some();
+        (is_in_doubt || age.is_none_or(|age| age >= every)).then_some(StandbyStep::Refresh(home))
     }
 
     /// When copies may resume after a move has taken the spare folder. The next one has to fill a new spare, which
@@ -166,14 +167,9 @@ impl<'a> StandbyRules<'a> {
     }
 
     fn find_source(self, slot: &SlotId) -> Option<&'a DataHome> {
-        let is_wanted = self.state.standby_nodes(slot).contains(self.me) && !self.may_be_needed(slot);
+        let is_wanted =
+            self.state.standby_nodes(slot).contains(self.me) && !self.state.may_need_standby_copies(slot);
         self.state.data_home(slot).filter(|home| is_wanted && home.node != *self.me)
-    }
-
-    /// True if the slot may be about to start on a copy, which therefore has to stay as it is.
-    fn may_be_needed(self, slot: &SlotId) -> bool {
-        self.state.is_data_home_lost(slot)
-            || self.state.data.get(slot).is_some_and(|data| data.pending.is_some() || data.choice.is_some())
     }
 
     /// True unless newer data on a live node are known to continue the copy.
@@ -183,8 +179,11 @@ impl<'a> StandbyRules<'a> {
         let Some(data) = self.state.data.get(slot) else { return true };
         let newest = data.home.as_ref().map(|home| home.generation);
         let was_left = data.displaced.iter().any(|displaced| displaced.home.generation >= held.generation);
+        // A node that is still a standby puts such a copy aside when the next one has arrived.
+        let is_ahead = self.state.find_copy_doubt(slot, self.me).is_some_and(|doubt| doubt.is_ahead);
         is_forgotten
-            || self.may_be_needed(slot)
+            || (is_ahead && !is_assigned)
+            || self.state.may_need_standby_copies(slot)
             || newest < Some(held.generation)
             || (was_left && newest != Some(held.generation))
     }

@@ -8,6 +8,19 @@ use serde::Serialize;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum CoverageEvent {
+    SitesOfOneHost,
+    SitesOfTwoHosts,
+    SitesOfThreeHosts,
+    Stacks,
+    StacksWithCopies,
+    StacksWithBackups,
+    StackUpgrades,
+    StackMembersRenamed,
+    StackMembersAdded,
+    StackMembersRemoved,
+    StackCopiesChanged,
+    BackupsMade,
+    BackupsFetched,
     Crashes,
     Reboots,
     GuardKills,
@@ -33,6 +46,8 @@ pub enum CoverageEvent {
     WallJumps,
     Clones,
     LogsReverted,
+    FoldersReverted,
+    CopiesDamaged,
     OldStates,
     Upgrades,
     Downgrades,
@@ -114,6 +129,19 @@ pub enum CoverageEvent {
     DataMoved,
     ViewsJudged,
     ViewsJudgedWithoutQuorum,
+    AdviceOfStatus,
+    AdviceOfWhy,
+    AdviceOfRefusals,
+    AdviceToBringBack,
+    AdviceToRejoin,
+    AdviceToRecover,
+    AdviceToProveOff,
+    AdviceOnNodes,
+    AdviceOnServices,
+    AdviceOnOperations,
+    AdviceOnData,
+    AdviceEndedTrouble,
+    AdviceLedToMore,
 }
 
 impl fmt::Display for CoverageEvent {

@@ -129,6 +129,17 @@ fn decide_on_slot(
     }
     let is_leaving = |node: &NodeId| state.nodes.get(node).is_some_and(|record| record.leaving);
     let home = data.home.as_ref()?;
+    if state.find_reverted_home(slot).is_some() {
+        // The standby may have no room for the slot.
+        return change(match wait {
+            Some(DataWait::Reverted { standby, .. })
+                if !state.revision.0.is_multiple_of(3) && now_us < LAST_COPY_US =>
+            {
+                DataChange::UseCopy { node: standby.clone(), generation: home.generation }
+            }
+            _ => DataChange::KeepCurrent,
+        });
+    }
     if !exists(&home.node, home.marked_generation()) && (wait.is_some() || is_leaving(&home.node)) {
         // While a primary serves, the cluster has to rebuild a member by itself.
         if let Some(record) = state.primaries.get(&slot.service) {

@@ -187,6 +187,15 @@ pub enum SimFault {
         ms: u64,
         other_hardware: bool,
     },
+    /// The host is off for a while, and returns with state folders from before their standby copies.
+    RevertData {
+        host: usize,
+        ms: u64,
+    },
+    /// The host finds that the standby copies of its data lack a write.
+    MissWrite {
+        host: usize,
+    },
     /// The node process is killed, and another starts later with a shorter log than it had acknowledged.
     RevertLog {
         host: usize,

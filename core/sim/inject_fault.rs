@@ -120,6 +120,14 @@ pub(super) fn inject_fault(hosts: &mut [SimHost], ctx: &mut SimContext, fault: S
         SimFault::CloneHost { host, ms, other_hardware } => {
             crate::host::clones::boot_clone(&hosts[host], ctx, ms, other_hardware);
         }
+        SimFault::RevertData { host, ms } => {
+            let slots = crate::copy_faults::list_counted_slots(&hosts[host], ctx);
+            if !slots.is_empty() {
+                reboot_host(&mut hosts[host], ctx, ms);
+                crate::copy_faults::revert_folders(&mut hosts[host], ctx, slots);
+            }
+        }
+        SimFault::MissWrite { host } => crate::copy_faults::miss_write(hosts, ctx, host),
         SimFault::RevertLog { host, ms } => crate::disk_images::revert_log(hosts, ctx, host, ms),
         SimFault::ForcedQuorum { first, ms, crash } => lose_majority(hosts, ctx, first, ms, crash),
         SimFault::Restore { host, ms, crash } => restore_snapshot(hosts, ctx, host, ms, crash),

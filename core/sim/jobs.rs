@@ -32,8 +32,9 @@ pub(super) const JOBS: [(&str, usize, &str); 4] = [
 /// Decides whether a world has jobs and, if so, sets up their behaviour and random stream.
 pub(super) fn set_up_jobs(seed: u64, options: &SimOptions, hosts: &mut [SimHost], ctx: &mut SimContext) {
     let mut random = SimRandom::new(seed.rotate_left(24) ^ STREAM);
+    let share = if options.site { 10 } else { 50 };
     let is_drawn =
-        options.script.is_none() && options.operators && !ctx.has_planted_bugs() && random.has_chance(50);
+        options.script.is_none() && options.operators && !ctx.has_planted_bugs() && random.has_chance(share);
     if !is_drawn && !BugKind::OF_JOBS.iter().any(|bug| ctx.has_bug(*bug)) {
         return;
     }

@@ -7,10 +7,12 @@
 //! Invariants are checked against the hosts, not against State. Equal seeds produce equal worlds, byte for byte.
 
 mod addresses;
+mod advice;
 #[cfg(test)]
 mod cell_tests;
 mod cells;
 mod choices;
+mod copy_faults;
 mod coverage;
 mod data_choices;
 #[cfg(test)]
@@ -19,6 +21,7 @@ mod disk_images;
 #[cfg(test)]
 mod divergence_tests;
 pub mod faults;
+mod fence_devices;
 mod ground_truth;
 mod hashes;
 mod host;
@@ -57,6 +60,7 @@ mod seed_tests;
 mod shrink;
 mod shutdowns;
 mod sick_hosts;
+mod sites;
 mod stack_bed;
 #[cfg(test)]
 mod stack_tests;
@@ -77,6 +81,7 @@ pub use previews::try_previews;
 pub use scenario::Scenario;
 pub use script::Script;
 pub use shrink::{ShrunkWorld, shrink_world};
+pub use sites::commands::{CommandCount, OperatorCommand};
 pub use stack_bed::SimulatedStack;
 use world::SimWorld;
 

@@ -1,6 +1,7 @@
 //! The operators of the simulated cluster: they deploy, scale, drain, migrate, fence, write keys, attest only nodes
 //! that are truly dead, and repeat each request under its number until it is answered.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use quorate_model::ids::{ClientId, NodeId, RequestId, Revision, SlotId};
@@ -17,6 +18,8 @@ use crate::host::context::SimContext;
 use crate::host::messages::{LogHistory, ProposalOrigin, SimEvent, SimMessage};
 use crate::random::SimRandom;
 use crate::scenario::describe_request;
+use crate::sites::commands::{CommandCount, OperatorCommand};
+use crate::sites::operator::SiteOperator;
 use crate::{CoverageEvent, data_choices, recovery, relations, rollouts};
 
 /// The wait before a request is repeated, in microseconds of true time.
@@ -50,6 +53,8 @@ pub(super) struct SimOperator {
     pub(super) relation_random: Option<SimRandom>,
     /// Draws the changes that patience follows from. Set only in some worlds.
     pub(super) patience_random: Option<SimRandom>,
+    /// Draws all requests in a site.
+    pub(super) site: Option<SiteOperator>,
     /// The host that gets every request. Without one, each attempt draws a host.
     pub(super) attached_to: Option<usize>,
 }
@@ -73,6 +78,7 @@ impl SimOperator {
             data_random,
             relation_random: None,
             patience_random: None,
+            site: None,
             attached_to: None,
         }
     }
@@ -98,6 +104,37 @@ impl SimOperator {
                 Err(format!("no answer to {:?}", request.proposal.command))
             }
             Some(_) | None => Ok(()),
+        }
+    }
+
+    pub(super) fn count_commands(&self) -> BTreeMap<OperatorCommand, CommandCount> {
+        let mut counts = BTreeMap::<_, CommandCount>::new();
+        for request in &self.requests {
+            let Some(kind) = OperatorCommand::of(&request.proposal.command) else { continue };
+            let count = counts.entry(kind).or_default();
+            count.sent += 1;
+            count.accepted += u64::from(request.answer.as_ref().is_some_and(|answer| answer.result.is_ok()));
+        }
+        counts
+    }
+
+    /// Sends the next request of a site's operator, and schedules the next turn.
+    pub(super) fn take_site_turn(&mut self, hosts: &mut [SimHost], ctx: &mut SimContext) {
+        let Some(site) = &mut self.site else { return };
+        if ctx.healed || (site.has_set_up() && !self.keeps_asking) {
+            return;
+        }
+        let state = newest_state(hosts, ctx).cloned();
+        let command = state.as_ref().and_then(|state| site.next_command(state, hosts, ctx));
+        ctx.schedule_after(site.draw_pause(), SimEvent::OperatorTurn);
+        let Some(state) = state else { return };
+        let request = match command {
+            Some(Command::AttestDead { .. }) => draw_attestation(hosts, &state, ctx),
+            Some(command) => Some((command, None)),
+            None => super::jobs::draw_command(ctx, hosts.len(), &state).map(|command| (command, None)),
+        };
+        if let Some((command, expected)) = request {
+            self.add_request(ctx, command, expected);
         }
     }
 
@@ -407,7 +444,7 @@ fn draw_attestation(
 }
 
 /// The newest State of any node process in the current history.
-fn newest_state<'a>(hosts: &'a [SimHost], ctx: &SimContext) -> Option<&'a State> {
+pub(super) fn newest_state<'a>(hosts: &'a [SimHost], ctx: &SimContext) -> Option<&'a State> {
     let states = hosts
         .iter()
         .filter(|host| recovery::is_current_member(host, ctx) && !host.facts.is_agent)

@@ -6,12 +6,14 @@ use std::sync::Arc;
 use serde::Serialize;
 
 use crate::script::{Expectation, Script, ScriptStep};
-use crate::{CoverageEvent, PlantedBugs, StoryLine};
+use crate::{CommandCount, CoverageEvent, OperatorCommand, PlantedBugs, StoryLine};
 
 /// How a world is drawn.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SimOptions {
-    /// How many hosts; `None` draws 3 to 5 from the seed.
+    /// True for a site, which has Compose stacks and an operator who uses every command.
+    pub site: bool,
+    /// How many hosts; `None` draws 3 to 5 from the seed, or 1 to 3 for a site.
     pub hosts: Option<usize>,
     /// How many faults.
     pub faults: u32,
@@ -33,6 +35,8 @@ pub struct SimOptions {
     pub replacement_steps: Option<Arc<[ScriptStep]>>,
     /// True if the operators of a drawn world send random requests.
     pub operators: bool,
+    /// True if one more operator does whatever the cluster advises. Half of the sites with a high seed have one anyway.
+    pub follows_advice: bool,
     /// True if a drawn world loses, duplicates and delays messages at random.
     pub chance: bool,
     /// What should be observed, and when.
@@ -49,6 +53,7 @@ pub struct SimOptions {
 impl Default for SimOptions {
     fn default() -> Self {
         Self {
+            site: false,
             hosts: None,
             faults: 12,
             recoveries: true,
@@ -60,6 +65,7 @@ impl Default for SimOptions {
             script: None,
             replacement_steps: None,
             operators: true,
+            follows_advice: false,
             chance: true,
             expect: Arc::new([]),
             story: false,
@@ -81,6 +87,7 @@ pub struct SimOutcome {
     /// The broken invariants; the run ends with the first.
     pub violations: Vec<Violation>,
     pub counts: BTreeMap<CoverageEvent, u64>,
+    pub commands: BTreeMap<OperatorCommand, CommandCount>,
     /// The hash of the whole transcript. Equal runs have equal hashes.
     pub transcript_hash: String,
     /// The transcript, if it was to be kept.

@@ -234,12 +234,22 @@ pub(super) enum BugKind {
     RestoreOverwrites,
     /// The planner overlooks who writes to the volumes of a keeper.
     ForgetWriters,
+    /// Only a deploy knows which members have left the file of their stack.
+    ForgetWhoLeftStack,
+    /// The hold of a member does not keep the volumes of its stack from failing over.
+    HoldLeavesDataFree,
     /// A standby changes its copy in place, so that half a copy counts.
     HalfCopyCounts,
     /// A former home sends whatever it has, and a standby takes that.
     OldSourceOverwrites,
     /// A standby reports that its copy lacks next to nothing, however old it is.
     CopyNeverAges,
+    /// A node does not compare the number of the last copy on its disk with the cluster's.
+    RevertGoesUnnoticed,
+    /// A power cut takes the number of the last copy away.
+    CopyNumberIsNotSynced,
+    /// A standby only updates a suspect copy, and calls it sound.
+    SuspectCopyIsPatched,
     /// The leader does not wait for the kernel to remove an address.
     AddressWithoutGrace,
     /// The guard reports a stop, and leaves the address to the kernel.
@@ -270,6 +280,8 @@ pub(super) enum BugKind {
     ViewForetellsEveryStop,
     /// The verdict is healthy whenever all services are, whatever is wrong with the nodes.
     VerdictIgnoresNodes,
+    /// An unconfirmed second copy of an exclusive instance is no problem.
+    ViewHidesSecondCopy,
     /// The verdict warns of a cordoned node, which is no problem.
     VerdictWarnsOfCordons,
     /// The catalogue marks no listing as stale.
@@ -290,6 +302,10 @@ pub(super) enum BugKind {
     RestartOnWrongNode,
     /// The forecast of a death names the fence as the trigger, although silence is faster.
     ForecastNamesFence,
+    /// Once a node that a recovery left behind is proven off, the status advises powering it on.
+    AdviceForgetsRecovery,
+    /// The command that is said to keep the current data starts the instance empty.
+    AdviceHidesLoss,
 }
 
 impl BugKind {

@@ -29,7 +29,9 @@ pub(super) fn draw_service(seed: u64, options: &SimOptions, setup: &mut WorldSet
         options.script.as_ref().is_some_and(|script| script.services.iter().any(|name| name == SERVICE_NAME));
     let is_drawn =
         seed >= FIRST_SEED && options.script.is_none() && options.upgrades && random.has_chance(50);
-    if !(is_written || is_drawn) || !crate::world_setup::is_new_cluster(&setup.upgrade, options) {
+    let is_on_site = options.site && setup.hosts.len() > 2 && random.has_chance(15);
+    if !(is_written || is_drawn || is_on_site) || !crate::world_setup::is_new_cluster(&setup.upgrade, options)
+    {
         return;
     }
     let Ok(mut spec) = parse_service(SERVICE_FILE, &SpecDefaults::default()) else { return };

@@ -24,6 +24,8 @@ use crate::{CoverageEvent, releases};
 
 /// How long, at most, a minority is cut off before the others are lost.
 const MAX_LAG_MS: u64 = 2_500;
+/// Hosts that are lost for this long keep their old data, and return only if an operator is advised to see to that.
+pub(super) const UNTIL_ADVISED_MS: u64 = 86_400_000;
 
 /// True if the host's disk belongs to the current history.
 pub(super) fn is_current_member(host: &SimHost, ctx: &SimContext) -> bool {
@@ -363,6 +365,10 @@ fn return_lost_hosts(hosts: &mut [SimHost], ctx: &mut SimContext, lost: &[usize]
     // Admissions in progress are invalid after a recovery.
     for host in hosts.iter_mut().filter(|host| host.disk.raft_id.is_none()) {
         host.remove_identity(ctx);
+    }
+    if ms == UNTIL_ADVISED_MS {
+        lost.iter().for_each(|at| hosts[*at].former_noticed_us = u64::MAX);
+        return;
     }
     let mut kept: Vec<usize> = Vec::new();
     for at in lost.iter().copied() {

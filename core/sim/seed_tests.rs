@@ -1,5 +1,5 @@
 //! Runs hundreds of seeded worlds against the real decision code. No invariant may break, and the rare cases must
-//! actually occur. A failure names the seed that reproduces it: `quorate sim --seed N`.
+//! actually occur. A failure names the seed that reproduces it: `quorate sim --kind cluster --seed N`.
 
 use std::ops::Range;
 

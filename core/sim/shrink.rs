@@ -80,7 +80,7 @@ pub fn shrink_world(seed: u64, options: &SimOptions) -> Option<ShrunkWorld> {
     } = search;
     steps.sort_by_key(|step| step.at_us);
     let about = format!("breaks: {}", violation.invariant.replace('_', " "));
-    let world = WorldSource::Drawn { faults: base.faults, operators, chance, upgrades };
+    let world = WorldSource::Drawn { site: base.site, faults: base.faults, operators, chance, upgrades };
     let scenario = Scenario { about, seed, world, lasts_ms: base.faults_ms, steps, expect: Vec::new() };
     Some(ShrunkWorld { scenario, violation, drawn: count, runs })
 }
@@ -206,6 +206,7 @@ impl SimFault {
             | SimFault::RestartOld { .. }
             | SimFault::WallJump { .. }
             | SimFault::Transfer { .. }
+            | SimFault::MissWrite { .. }
             | SimFault::WipeRunning { .. } => None,
             SimFault::Crash { ms, .. }
             | SimFault::KillGuard { ms, .. }
@@ -238,6 +239,7 @@ impl SimFault {
             | SimFault::Wipe { ms, .. }
             | SimFault::CopyDisk { ms, .. }
             | SimFault::CloneHost { ms, .. }
+            | SimFault::RevertData { ms, .. }
             | SimFault::RevertLog { ms, .. }
             | SimFault::LoseTail { ms, .. }
             | SimFault::DiskFull { ms, .. }
@@ -299,7 +301,8 @@ mod tests {
             SimOptions { planted_bugs: PlantedBugs::with_bug(BugKind::SilentPlan), ..SimOptions::default() };
         let Some(shrunk) = shrink_world(1, &options) else { panic!("seed 1 is whole") };
         assert_eq!(shrunk.scenario.steps, []);
-        let quiet = WorldSource::Drawn { faults: 12, operators: false, chance: false, upgrades: false };
+        let quiet =
+            WorldSource::Drawn { site: false, faults: 12, operators: false, chance: false, upgrades: false };
         assert_eq!(shrunk.scenario.world, quiet);
     }
 

@@ -16,6 +16,10 @@ fn draw_stream(seed: u64) -> Option<SimRandom> {
     (seed >= FIRST_SEED && random.has_chance(50)).then_some(random)
 }
 
+pub(super) fn has_copies(seed: u64) -> bool {
+    draw_stream(seed).is_some()
+}
+
 pub(super) fn draw_copies(seed: u64, services: &mut [Arc<ServiceSpec>]) {
     let Some(mut random) = draw_stream(seed) else { return };
     for spec in services.iter_mut().filter(|spec| spec.state.dir.is_some()).map(Arc::make_mut) {

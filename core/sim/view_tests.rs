@@ -40,6 +40,15 @@ fn a_view_that_foretells_the_stop_of_a_critical_instance_is_found() {
 }
 
 #[test]
+fn a_view_that_hides_a_second_copy_is_found() {
+    let invariant = "a_view_warns_of_a_second_copy";
+    let text = include_str!("../../tests/sim/scenarios/exclusive-during-a-cut/scenario.yaml");
+    let mut options = crate::Scenario::parse(text).unwrap_or_else(|errors| panic!("{errors}")).to_options();
+    options.planted_bugs = PlantedBugs::with_bug(BugKind::ViewHidesSecondCopy).judged_only_by(invariant);
+    finds_in(&options, 3, &[invariant]);
+}
+
+#[test]
 fn a_catalogue_that_is_never_stale_is_found() {
     finds(BugKind::CatalogueIsNeverStale, "a_view_of_the_catalogue_is_true_or_stale");
 }

@@ -4,12 +4,11 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use quorate_model::ids::Revision;
-use quorate_model::observation::FenceOutcome;
 
-use crate::faults::FenceDeviceFault;
+use crate::advice::SimAdvisor;
 use crate::ground_truth::TrueEvent;
 use crate::host::context::SimContext;
-use crate::host::messages::{LogHistory, SimEvent, SimFenceAttempt, SimMessage};
+use crate::host::messages::{LogHistory, SimEvent, SimMessage};
 use crate::host::process::GuardProcess;
 use crate::host::{SimHost, guard, node_view, story};
 use crate::inject_fault::inject_fault;
@@ -33,6 +32,7 @@ pub(super) struct SimWorld {
     pub(super) hosts: Vec<SimHost>,
     pub(super) ctx: SimContext,
     pub(super) operator: SimOperator,
+    pub(super) advisor: Option<Box<SimAdvisor>>,
     checkers: InvariantCheckers,
     seed: u64,
     options: SimOptions,
@@ -51,10 +51,12 @@ pub(super) struct SimWorld {
 
 impl SimWorld {
     pub(super) fn new(seed: u64, options: &SimOptions) -> Self {
+        let options = &super::sites::narrow_options(seed, options);
         let mut random = SimRandom::new(seed);
         let mut setup = world_setup::draw_world(seed, options, &mut random);
         let relation_random = super::relations::draw_relations(seed, options, &mut setup);
         super::primaries::draw_service(seed, options, &mut setup, relation_random.is_none());
+        let site = options.site.then(|| super::sites::set_up_site(seed, &mut setup));
         let names = setup.hosts.iter().map(|host| (host.name.clone(), host.index)).collect();
         let routes = setup.hosts.iter().filter_map(|host| Some((host.disk.raft_id?, host.index))).collect();
         let no_random_faults = options.script.is_some() || !options.chance;
@@ -84,6 +86,7 @@ impl SimWorld {
             story: options.story.then(Vec::new),
             builds_views: options.builds_views || !options.expect.is_empty(),
             judges_choices: false,
+            is_site: options.site,
             last_commit_us: 0,
             transcript_hash: 0,
             older_release: setup.older_release,
@@ -92,6 +95,7 @@ impl SimWorld {
             cell_setup: None,
             has_cell: false,
             members: BTreeMap::new(),
+            copy_truth: crate::host::copy_records::CopyTruth::default(),
             repository: crate::host::backups::SimRepository::default(),
             outbox: Vec::new(),
         };
@@ -108,6 +112,7 @@ impl SimWorld {
                 super::data_choices::draw_stream(seed)
                     .filter(|_| !ctx.has_planted_bugs() || ctx.has_bug(BugKind::EraseKeptData)),
             ),
+            advisor: SimAdvisor::for_world(seed, options),
             upgrade_steps: setup.upgrade.steps,
             hosts: setup.hosts,
             ctx,
@@ -124,7 +129,15 @@ impl SimWorld {
         super::jobs::set_up_jobs(seed, options, &mut world.hosts, &mut world.ctx);
         world.operator.relation_random = relation_random;
         world.operator.patience_random =
-            super::patience::draw_stream(seed).filter(|_| options.script.is_none());
+            super::patience::draw_stream(seed).filter(|_| options.script.is_none() && !options.site);
+        world.operator.site = site;
+        if options.site {
+            world.ctx.count_event(match world.hosts.len() {
+                1 => CoverageEvent::SitesOfOneHost,
+                2 => CoverageEvent::SitesOfTwoHosts,
+                _ => CoverageEvent::SitesOfThreeHosts,
+            });
+        }
         world.start_world();
         world
     }
@@ -153,9 +166,15 @@ impl SimWorld {
                 if self.options.recoveries && self.upgrade_steps.is_empty() && !self.ctx.has_planted_bugs() {
                     drawn.extend(super::disk_images::draw_image_faults(self.seed, hosts, until_us));
                 }
+                if self.seed >= super::copy_faults::FIRST_SEED && super::standbys::has_copies(self.seed) {
+                    drawn.extend(super::copy_faults::draw_copy_faults(self.seed, hosts, until_us));
+                }
                 drawn.append(&mut self.upgrade_steps);
                 drawn.extend(super::shutdowns::draw_shutdowns(self.seed, hosts, until_us));
                 drawn.extend(super::sick_hosts::draw_sicknesses(self.seed, hosts, until_us));
+                if self.options.site {
+                    drawn = super::sites::choose_faults(self.seed, hosts, until_us, drawn);
+                }
                 instead.as_ref().map_or(drawn, |steps| steps.to_vec())
             }
         };
@@ -163,6 +182,7 @@ impl SimWorld {
             self.ctx.schedule_after(step.at_us, SimEvent::RunStep(step.deed.clone()));
         }
         super::disk_images::identify_hardware(&mut self.hosts, &steps);
+        self.ctx.copy_truth.is_counted = steps.iter().any(super::copy_faults::is_copy_fault);
         self.steps = steps;
         if self.ctx.builds_views {
             self.ctx.schedule_after(node_view::PROBE_INTERVAL_US, SimEvent::ProbeLinks);
@@ -175,6 +195,9 @@ impl SimWorld {
         self.ctx.schedule_after(400_000, SimEvent::OperatorTurn);
         self.ctx.schedule_after(join::REJOIN_INTERVAL_US, SimEvent::RejoinHosts);
         self.ctx.schedule_after(self.heal_us, SimEvent::Heal);
+        if self.advisor.is_some() {
+            self.ctx.schedule_after(2_000_000, SimEvent::AdvisorTurn);
+        }
     }
 
     pub(super) fn run(mut self) -> SimOutcome {
@@ -204,6 +227,7 @@ impl SimWorld {
             virtual_ms: ctx.now_us / 1_000,
             violations: self.violations,
             counts: ctx.coverage,
+            commands: self.operator.count_commands(),
             transcript_hash: format!("{:016x}", ctx.transcript_hash),
             transcript: ctx.transcript.unwrap_or_default(),
             story: ctx.story.unwrap_or_default(),
@@ -224,10 +248,13 @@ impl SimWorld {
         let Some(((at, _), event)) = self.ctx.queue.pop_first() else { return false };
         self.ctx.now_us = at;
         self.ctx.step_count += 1;
-        self.run_event(event);
+        if !self.yield_to_advisor(&event) {
+            self.run_event(event);
+        }
         let true_events = std::mem::take(&mut self.ctx.true_events);
         for true_event in &true_events {
             observe(true_event, at);
+            self.show_to_advisor(true_event);
             if let Err((invariant, detail)) =
                 self.checkers.check_event(true_event, &self.hosts, &mut self.ctx)
             {
@@ -359,6 +386,7 @@ impl SimWorld {
                 self.unmet_expectations.extend(unmet);
             }
             SimEvent::RunStep(StepAction::Ask(command)) => self.operator.add_request(ctx, *command, None),
+            SimEvent::OperatorTurn if ctx.is_site => self.operator.take_site_turn(&mut self.hosts, ctx),
             SimEvent::OperatorTurn => self.operator.take_turn(&self.hosts, ctx),
             SimEvent::SendRequest { request } => self.operator.send_request(request, &mut self.hosts, ctx),
             SimEvent::RequestAnswered { request, answer } => {
@@ -369,102 +397,11 @@ impl SimWorld {
             SimEvent::RequestUnreadable { request, why } => {
                 self.operator.receive_refusal(request, &why, ctx);
             }
+            SimEvent::AdvisorTurn => self.run_advisor(),
             SimEvent::Heal => self.end_all_faults(),
             SimEvent::LiftRestrictions => self.operator.lift_restrictions(ctx),
             SimEvent::CheckSettled if self.is_paired => {}
             SimEvent::CheckSettled => self.check_settled(),
-        }
-    }
-
-    /// Starts a fencing attempt. The fence program dies or is paused together with the host that runs it.
-    fn start_fence(&mut self, attempt: SimFenceAttempt) {
-        let ctx = &mut self.ctx;
-        let by = &self.hosts[attempt.by];
-        if !by.powered_on {
-            return;
-        }
-        if by.paused.is_some() {
-            ctx.schedule_after(25_000, SimEvent::StartFence(attempt));
-            return;
-        }
-        let device = ctx.fence_device(attempt.target);
-        if !attempt.quorate {
-            return self
-                .report_fence_outcome(attempt, FenceOutcome::Withheld { why: "no quorum round".to_owned() });
-        }
-        if let Some(why) = by.node.as_ref().and_then(|node| node.check_fence(by, ctx, &attempt)) {
-            return self.report_fence_outcome(attempt, FenceOutcome::Withheld { why });
-        }
-        if ctx.has_bug(BugKind::FenceByWord) {
-            return self.report_fence_outcome(attempt, FenceOutcome::ProvenOff { output: "off".to_owned() });
-        }
-        if ctx.healed {
-            return self.cut_power(attempt);
-        }
-        match device.fault {
-            FenceDeviceFault::None => self.cut_power(attempt),
-            FenceDeviceFault::Fails => {
-                ctx.count_event(CoverageEvent::FencesFailed);
-                self.report_fence_outcome(
-                    attempt,
-                    FenceOutcome::Failed { output: "the device does not answer".to_owned() },
-                );
-            }
-            FenceDeviceFault::Lies => {
-                // The device reports success without acting. Reading the power state back detects the lie.
-                ctx.count_event(CoverageEvent::FencesLied);
-                let read = ctx.random.draw_between(100, 800) * 1_000;
-                ctx.schedule_after(read, SimEvent::ReadPowerState(attempt));
-            }
-            FenceDeviceFault::TimesOut => {
-                // The attempt timed out, but some devices still cut the power later.
-                ctx.count_event(CoverageEvent::FencesFailed);
-                if ctx.random.has_chance(50) {
-                    let late = ctx.random.draw_between(500, 6_000) * 1_000;
-                    ctx.schedule_after(late, SimEvent::CutPower(SimFenceAttempt { session: 0, ..attempt }));
-                }
-                self.report_fence_outcome(
-                    attempt,
-                    FenceOutcome::Failed { output: "no answer in time".to_owned() },
-                );
-            }
-        }
-    }
-
-    /// The target loses power, and boots again some time later.
-    fn cut_power(&mut self, attempt: SimFenceAttempt) {
-        let ctx = &mut self.ctx;
-        ctx.count_event(CoverageEvent::Fences);
-        self.hosts[attempt.target].power_off(ctx);
-        ctx.true_events.push(TrueEvent::PowerCut { host: attempt.target });
-        if !ctx.judges_choices {
-            let back = ctx.random.draw_between(2_500, 9_000) * 1_000;
-            ctx.schedule_after(back, SimEvent::PowerOn { host: attempt.target });
-        }
-        let read = ctx.random.draw_between(100, 800) * 1_000;
-        ctx.schedule_after(read, SimEvent::ReadPowerState(attempt));
-    }
-
-    /// Reads the power state back: off only if it truly is.
-    fn read_power_state(&mut self, attempt: SimFenceAttempt) {
-        if self.hosts[attempt.by].paused.is_some() {
-            self.ctx.schedule_after(25_000, SimEvent::ReadPowerState(attempt));
-            return;
-        }
-        let off = !self.hosts[attempt.target].powered_on;
-        let outcome = if off {
-            FenceOutcome::ProvenOff { output: "off".to_owned() }
-        } else {
-            FenceOutcome::Failed { output: "on".to_owned() }
-        };
-        self.report_fence_outcome(attempt, outcome);
-    }
-
-    fn report_fence_outcome(&mut self, attempt: SimFenceAttempt, outcome: FenceOutcome) {
-        let node = self.hosts[attempt.by].node.as_mut();
-        if let Some(node) = node.filter(|node| node.session == attempt.session) {
-            story::tell_fence_outcome(&mut self.ctx, attempt.by, attempt.target, &outcome);
-            node.record_fence_outcome(attempt.operation, attempt.attempt, outcome);
         }
     }
 
@@ -474,6 +411,15 @@ impl SimWorld {
         ctx.write_transcript(format_args!("everything is healed"));
         ctx.tell_story("healed", format_args!("every fault is over"));
         ctx.healed = true;
+        // An operator on call delays the heal.
+        self.end_us += ctx.now_us.saturating_sub(self.heal_us);
+        self.repair_hosts();
+        self.ctx.schedule_after(2_000_000, SimEvent::LiftRestrictions);
+        self.ctx.schedule_after(3_000_000, SimEvent::CheckSettled);
+    }
+
+    pub(super) fn repair_hosts(&mut self) {
+        let ctx = &mut self.ctx;
         ctx.network.heal();
         for host in &mut self.hosts {
             resume_host(host, ctx);
@@ -489,8 +435,6 @@ impl SimWorld {
             host.start_node(ctx);
         }
         self.operator.give_up_requests();
-        ctx.schedule_after(2_000_000, SimEvent::LiftRestrictions);
-        ctx.schedule_after(3_000_000, SimEvent::CheckSettled);
     }
 
     pub(super) fn approve_rollouts(&mut self) {

@@ -55,8 +55,9 @@ pub(super) fn draw_world(seed: u64, options: &SimOptions, random: &mut SimRandom
     let settings = draw_settings(random, shape);
     let host_setups: Vec<HostSetup> =
         (0..count).filter_map(|index| draw_host(index, options, random)).collect();
+    let may_have_roles = shape.is_none() && (!options.site || count > 2);
     let mut host_setups =
-        if shape.is_none() { assign_special_roles(host_setups, random) } else { host_setups };
+        if may_have_roles { assign_special_roles(host_setups, random) } else { host_setups };
     let upgrade = match shape {
         Some(shape) => UpgradePlan { older_hosts: shape.older.clone(), ..UpgradePlan::default() },
         None if options.upgrades => UpgradePlan::draw(seed, host_setups.len(), options.faults_ms * 1_000),
@@ -152,6 +153,11 @@ fn draw_host_count(random: &mut SimRandom) -> usize {
 /// How many hosts the world of a seed has: its first random number.
 pub(super) fn host_count_of(seed: u64) -> usize {
     draw_host_count(&mut SimRandom::new(seed))
+}
+
+/// How many hosts the site of a seed has.
+pub(super) fn site_host_count_of(seed: u64) -> usize {
+    [1, 2, 3, 3][SimRandom::new(seed).draw_index(4)]
 }
 
 /// The names of all services that may run in a world.

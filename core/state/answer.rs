@@ -4,6 +4,8 @@ use quorate_model::ids::{OperationId, RaftId, Revision, Token};
 use quorate_model::settings::SettingsError;
 use serde::{Deserialize, Serialize};
 
+use crate::Advice;
+
 /// What a command is answered with; remembered for its client.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Answer {
@@ -59,7 +61,7 @@ pub enum Rejection {
     Refused {
         /// The rule in words.
         because: String,
-        remedy: String,
+        remedy: Advice,
     },
     #[error("{what} would exceed the limit of {limit}; {remedy}")]
     Limit {

@@ -48,7 +48,7 @@ impl State {
     ) -> Result<ServiceAssets, Rejection> {
         let refuse = |what: String, remedy: String| Rejection::Refused {
             because: format!("{service} {what}"),
-            remedy,
+            remedy: remedy.into(),
         };
         let mut pinned = assets.clone();
         if let Some((name, version)) = &mut pinned.artifact {

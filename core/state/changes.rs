@@ -27,6 +27,7 @@ pub struct ChangeTracker {
     rollouts: RecordTable<ServiceName, crate::RolloutProgress>,
     runs: RecordTable<SlotId, SlotRuns>,
     data: RecordTable<SlotId, SlotData>,
+    copy_trust: RecordTable<SlotId, crate::CopyTrust>,
     patience: RecordTable<SlotId, crate::SlotPatience>,
     open_runs: RecordTable<RunKey, JobRun>,
     node_slots: RecordTable<ServiceName, crate::NodeSlots>,
@@ -120,6 +121,8 @@ impl ChangeTracker {
         changes.slots.extend(state.runs.changed_keys(&self.runs).cloned());
         changes.slots.extend(state.data.changed_keys(&self.data).cloned());
         self.data = state.data.clone();
+        changes.slots.extend(state.copy_trust.changed_keys(&self.copy_trust).cloned());
+        self.copy_trust = state.copy_trust.clone();
         changes.slots.extend(state.patience.changed_keys(&self.patience).cloned());
         self.patience = state.patience.clone();
         self.services = state.services.clone();

@@ -4,7 +4,7 @@ use quorate_model::ids::{BootId, Endpoint, HardwareId, NodeId};
 use serde::{Deserialize, Serialize};
 
 use crate::command::{NodeAdmission, NodeFacts};
-use crate::{CloneSign, Rejection, SecondHost, State};
+use crate::{Act, CloneSign, Rejection, SecondHost, State, advise};
 
 /// What a host says of itself that a copy of its disk does not share.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -60,9 +60,10 @@ impl State {
             because: format!(
                 "{running} may still run on this host, under the earlier data directory of {node}"
             ),
-            remedy: format!(
+            remedy: advise!(
                 "start {node} on that directory and drain it first, or reboot this host. If you know that nothing of \
-                 {node} runs: quorate attest {node} --dead --reason WHY"
+                 {node} runs: {attest}",
+                attest = Act::Attest(node.clone())
             ),
         })
     }

@@ -8,7 +8,8 @@ use quorate_model::ids::{NodeId, OperationId, ServiceName, SlotId, Token, Versio
 use quorate_model::level::FeatureLevel;
 
 use super::{
-    Claim, DataHome, MigrationPhase, MigrationRecord, OperationKind, PASS_BACK, PASS_STOPPED, SlotData, State,
+    Claim, DataHome, MigrationPhase, MigrationRecord, NodeStanding, OperationKind, PASS_BACK, PASS_STOPPED,
+    SlotData, State,
 };
 
 /// What its data mean for the start of a claim's instance.
@@ -20,7 +21,7 @@ pub enum DataReadiness {
     Confirmed,
     /// The node prepares the folder first.
     Pending,
-    /// The slot has continued on other data. The claim never starts again, and is told to stop.
+    /// The slot has continued on other data, or its data went back. The claim starts nothing, and is told to stop.
     Superseded,
 }
 
@@ -118,6 +119,20 @@ impl State {
         }
     }
 
+    /// True if an operator chose other data for the slot because this node, which has the newest, is lost.
+    pub fn is_choice_for_loss_of(&self, slot: &SlotId, node: &NodeId) -> bool {
+        let Some(SlotData { home: Some(home), choice: Some(choice), .. }) = self.data.get(slot) else {
+            return false;
+        };
+        let Some(NodeStanding::Lost { revision, .. }) = self.nodes.get(node).map(|record| &record.standing)
+        else {
+            return false;
+        };
+        self.level >= FeatureLevel::V0_13 && home.node == *node && choice.token.revision >= *revision && choice.by != crate::primaries::BY_REBUILD
+// Whoever chooses a copy on the lost node counts on its return.
+&& choice.copy.as_ref().is_none_or(|(holder, _)| holder != node)
+    }
+
     /// The node from which a migration has made a complete copy since the instance there stopped.
     fn find_copy_origin(&self, operation: OperationId) -> Option<&NodeId> {
         let OperationKind::Migration(migration) = &self.operations.get(&operation)?.kind else { return None };
@@ -137,6 +152,7 @@ impl State {
             return DataReadiness::Pending;
         }
         match data.home.as_ref().filter(|home| home.generation == claim.token) {
+            Some(_) if self.copy_count(slot).is_reverted => DataReadiness::Superseded,
             Some(home) if home.is_marked => DataReadiness::Confirmed,
             Some(_) => DataReadiness::Unchecked,
             None => DataReadiness::Superseded,
@@ -234,6 +250,7 @@ impl State {
         is_chosen
             || data.displaced.iter().any(|displaced| may_be_last_copy(&displaced.home))
             || is_unrecorded
+            || self.copy_count(slot).is_reverted
             || data.pending.is_some()
             || data.home.as_ref().is_some_and(|home| holds(home) || is_out_of_reach(home))
             || data.displaced.iter().any(|displaced| holds(&displaced.home) || may_continue(&displaced.home))

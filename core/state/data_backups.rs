@@ -6,7 +6,7 @@ use quorate_model::ids::{SlotId, Token};
 use quorate_model::spec::{DataBackupPolicy, ServiceSpec};
 use quorate_model::units::WallMs;
 
-use crate::{Rejection, RestoreRequest, SlotBackups, State, slot_range};
+use crate::{Act, Rejection, RestoreRequest, SlotBackups, State, advise, slot_range};
 
 /// Why a node has to read a slot's repository before it prepares the folder.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -120,13 +120,13 @@ impl State {
             _ => return Ok(()),
         };
         let mut slots = self.data.range(slot_range(&spec.name));
-        let command = match slots.find(|(_, data)| data.home.is_none() && data.choice.is_none()) {
-            Some((slot, _)) => format!("state {slot} --empty"),
+        let act = match slots.find(|(_, data)| data.home.is_none() && data.choice.is_none()) {
+            Some((slot, _)) => Act::StartEmpty(slot.clone()),
             // No data can be chosen for an instance that has never had a node.
-            None if old.from.is_some() && !self.data.contains_key(&first) => format!("delete {}", spec.name),
+            None if old.from.is_some() && !self.data.contains_key(&first) => Act::Delete(spec.name.clone()),
             None => return Ok(()),
         };
-        let remedy = format!("keep that key until it has its data, or first run `quorate {command}`");
+        let remedy = advise!("keep that key until it has its data, or first run `{command}`", command = act);
         Err(Rejection::Refused { because, remedy })
     }
 
@@ -149,7 +149,7 @@ impl State {
             _ if policy.read_only => format!("{repository} has no backup to read"),
             _ => return Ok(()),
         };
-        let remedy = format!("to start anyway, run `quorate state {slot} --empty`");
+        let remedy = advise!("to start anyway, run `{empty}`", empty = Act::StartEmpty(slot.clone()));
         Err(Rejection::Refused { because, remedy })
     }
 

@@ -31,7 +31,7 @@ fn check_same_keeper(old: &ServiceSpec, new: &ServiceSpec) -> Result<(), Rejecti
     let issuer = if before == *name { String::new() } else { format!("`quorate delete {before}` and ") };
     let remedy =
         format!("to keep {name} as it is, {keep}; to replace it, first run {issuer}`quorate delete {name}`");
-    Err(Rejection::Refused { because, remedy })
+    Err(Rejection::Refused { because, remedy: remedy.into() })
 }
 
 #[cfg(test)]

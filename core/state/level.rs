@@ -29,7 +29,7 @@ impl State {
                 level.first_release(),
                 older.join(", ")
             ),
-            remedy: "upgrade those nodes first, or let them leave if they are gone for good".to_owned(),
+            remedy: "upgrade those nodes first, or let them leave if they are gone for good".into(),
         })
     }
 
@@ -44,7 +44,7 @@ impl State {
                 "{node} runs {release}, and the cluster uses what came with release {}",
                 self.level.first_release()
             ),
-            remedy: format!("start {node} with release {} or a later one", self.level.first_release()),
+            remedy: format!("start {node} with release {} or a later one", self.level.first_release()).into(),
         })
     }
 }

@@ -12,11 +12,13 @@ pub mod plan_report;
 pub mod primaries;
 
 mod addresses;
+mod advice;
 mod answer;
 mod apply;
 mod assets;
 mod audit;
 mod clones;
+mod copy_trust;
 mod data;
 mod data_backups;
 mod delegated;
@@ -63,10 +65,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 pub use addresses::{find_address, format_address};
+pub use advice::{Act, Advice, Advises};
 pub use answer::{Answer, Rejection, Reply};
 pub use apply::{AppliedEntry, KvChange, limits};
 pub use audit::AuditRecord;
 pub use clones::HostMarks;
+pub use copy_trust::{CopyCount, CopyDoubt, CopyTrust, MissedWriteRecord};
 pub use data::DataReadiness;
 pub use data_backups::BackupNeed;
 pub use delegated::delegated_name;
@@ -205,6 +209,10 @@ pub struct State {
     pub data: RecordTable<SlotId, SlotData>,
     /// The nodes that keep standby copies of each slot's data.
     pub standbys: RecordTable<SlotId, SlotStandbys>,
+    /// The count of each slot's standby copies, and the doubts about them.
+    pub copy_trust: RecordTable<SlotId, CopyTrust>,
+    /// The nodes whose disk trace has missed a write, until an operator acknowledges that.
+    pub missed_writes: RecordTable<NodeId, MissedWriteRecord>,
     /// The backups of each slot's data.
     pub data_backups: RecordTable<SlotId, SlotBackups>,
     /// The restores that wait for a look into the repository, or were refused after it.
@@ -307,6 +315,22 @@ impl State {
     /// again as a new node.
     pub fn is_left_behind(&self, record: &NodeRecord) -> bool {
         record.recovery_epoch < self.recovery_epoch()
+    }
+
+    /// True if the node was left behind, and must not be started before an operator rejoins it. A cell rejoins by itself.
+    pub fn awaits_rejoin(&self, node: &NodeId) -> bool {
+        self.nodes.get(node).is_some_and(|record| self.is_left_behind(record) && !record.facts.is_cell())
+    }
+
+    /// Says how an operator gets a lost node back.
+    pub fn advise_return(&self, node: &NodeId) -> Advice {
+        if self.awaits_rejoin(node) {
+            return advise!(
+                "rejoin {node} as `quorate why {node}` describes",
+                rejoin = Act::Rejoin(node.clone())
+            );
+        }
+        advise!("{back}", back = Act::BringBack(node.clone()))
     }
 
     /// The nodes that have not reported their instances since a recovery.

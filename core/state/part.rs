@@ -50,6 +50,9 @@ impl State {
         for data in self.data.changed_keys(&earlier.data).filter_map(|slot| self.data.get(slot)) {
             nodes.extend(data.nodes().cloned());
         }
+        for slot in self.copy_trust.changed_keys(&earlier.copy_trust) {
+            nodes.extend(self.standby_nodes(slot).iter().chain(self.find_data_node(slot)).cloned());
+        }
         // A standby node measures the loss of its copy up to the moment at which it sees the claim ended.
         let changed = self.slots.changed_keys(&earlier.slots).chain(self.data.changed_keys(&earlier.data));
         for slot in changed.chain(self.standbys.changed_keys(&earlier.standbys)) {
@@ -165,6 +168,7 @@ impl PartSource {
         let mut part = State {
             nodes,
             standbys: whole.standbys.select(slots.iter().copied()),
+            copy_trust: whole.copy_trust.select(slots.iter().copied()),
             restore_requests: whole.restore_requests.select(slots.iter().copied()),
             data_backups: whole.data_backups.select(slots.iter().copied()),
             stacks,

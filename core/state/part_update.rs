@@ -62,6 +62,8 @@ pub struct PartUpdate {
     backup_requests: RowChanges<SlotId, quorate_model::units::WallMs>,
     #[serde(deserialize_with = "deserialize_trailing")]
     address_range: Option<quorate_model::names::AddressRange>,
+    #[serde(deserialize_with = "deserialize_trailing")]
+    copy_trust: RowChanges<SlotId, super::CopyTrust>,
 }
 
 fn deserialize_trailing<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>(
@@ -111,6 +113,7 @@ impl PartUpdate {
             ports: part.ports.changes_since(&sent.ports),
             patience: part.patience.changes_since(&sent.patience),
             data: part.data.changes_since(&sent.data),
+            copy_trust: part.copy_trust.changes_since(&sent.copy_trust),
             standbys: part.standbys.changes_since(&sent.standbys),
             restore_requests: part.restore_requests.changes_since(&sent.restore_requests),
             data_backups: part.data_backups.changes_since(&sent.data_backups),
@@ -153,6 +156,7 @@ impl PartUpdate {
         part.data.apply_changes(self.data);
         part.stacks.apply_changes(self.stacks);
         part.backup_requests.apply_changes(self.backup_requests);
+        part.copy_trust.apply_changes(self.copy_trust);
         part.standbys.apply_changes(self.standbys);
         part.restore_requests.apply_changes(self.restore_requests);
         part.data_backups.apply_changes(self.data_backups);

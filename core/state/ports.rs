@@ -23,7 +23,7 @@ impl State {
         spec: &ServiceSpec,
         node: &NodeId,
     ) -> Result<Vec<u16>, Rejection> {
-        let refuse = |because| Err(Rejection::Refused { because, remedy: "choose another node".to_owned() });
+        let refuse = |because| Err(Rejection::Refused { because, remedy: "choose another node".into() });
         let count = spec.count_auto_ports();
         let mut taken: BTreeSet<u16> = spec.list_host_ports(&[]).iter().map(|(_, port)| port.host).collect();
         if count == 0 && taken.range(AUTO_PORTS).next().is_none() {

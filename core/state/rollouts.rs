@@ -157,7 +157,7 @@ impl State {
                 }
                 None => format!("{name} has no earlier version to go back to"),
             },
-            remedy: format!("see `quorate versions {name}`"),
+            remedy: format!("see `quorate versions {name}`").into(),
         })?;
         let earlier = service.spec.rolled_back_to(&found.spec);
         if self.level < FeatureLevel::V0_12 {
@@ -170,8 +170,7 @@ impl State {
                 because: format!(
                     "that version of {name} differs only in the protection of its data, which a rollback keeps"
                 ),
-                remedy: "deploy a file to change the protection, or name an earlier version by --to"
-                    .to_owned(),
+                remedy: "deploy a file to change the protection, or name an earlier version by --to".into(),
             });
         }
         // A host that another service has taken over stays with that service.

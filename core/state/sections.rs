@@ -100,6 +100,8 @@ sections! {
     39 former_services Written::IfUsed,
     53 clones Written::IfUsed,
     45 standbys Written::IfUsed,
+    54 copy_trust Written::IfUsed,
+    55 missed_writes Written::IfUsed,
     58 former_data Written::IfUsed,
     57 restore_requests Written::IfUsed,
     60 stacks Written::IfUsed,

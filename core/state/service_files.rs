@@ -53,7 +53,32 @@ impl State {
                 })
             }))
             .chain(specs.iter().filter_map(|spec| self.note_on_first_volume(spec)))
+            .chain(specs.iter().filter_map(|spec| self.note_on_lone_replica(spec)))
             .collect()
+    }
+
+    /// Warnings about the result of scaling a service to this number of replicas.
+    pub fn notes_on_scaling(&self, name: &ServiceName, replicas: u32) -> Vec<String> {
+        let Some(record) = self.services.get(name) else { return Vec::new() };
+        let stopped = record.stopped.then(|| {
+            format!("{name} is stopped, so nothing of it runs: start it with `quorate start {name}`")
+        });
+        let scaled = ServiceSpec { replicas, ..ServiceSpec::clone(&record.spec) };
+        stopped.into_iter().chain(self.note_on_lone_replica(&scaled)).collect()
+    }
+
+    /// A service keeps the exclusivity of its first deploy, so that scaling never changes how it fails over. Whoever reads a
+    /// file with one replica would expect it to be exclusive.
+    pub fn note_on_lone_replica(&self, spec: &ServiceSpec) -> Option<String> {
+        let name = &spec.name;
+        let looks_exclusive = spec.replicas == 1 && spec.exclusive.is_none() && !spec.is_on_every_node();
+        let can_choose = spec.job.is_none() && !spec.starts_first && !spec.holds_addresses();
+        (looks_exclusive && can_choose && !self.services.get(name)?.exclusive).then(|| {
+            format!(
+                "{name} has one replica but is not exclusive, because an earlier deploy was not. If it must never run \
+                 twice, write `exclusive: true` in its file (for Compose, under x-quorate); otherwise `exclusive: false`"
+            )
+        })
     }
 
     fn note_on_first_volume(&self, spec: &ServiceSpec) -> Option<String> {

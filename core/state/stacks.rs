@@ -39,14 +39,41 @@ impl State {
 
     /// The services that mount this volume, in a version that runs or may start.
     pub fn list_volume_users(&self, owner: &ServiceName, volume: &str) -> Vec<&ServiceName> {
-        let uses = |member: &&ServiceRecord| {
-            let name = &member.spec.name;
-            let running = self.claims_of(name).map(|(_, claim)| claim.version);
-            let versions = running.chain(self.kept_version(&name.first_slot()));
-            let mut specs = versions.map(|version| member.spec_of(version)).chain([&member.spec]);
-            specs.any(|spec| spec.uses_stack_volume(volume))
-        };
+        let uses =
+            |member: &&ServiceRecord| self.list_live_specs(member).any(|spec| spec.uses_stack_volume(volume));
         self.list_stack_members(owner).into_iter().filter(uses).map(|member| &member.spec.name).collect()
+    }
+
+    /// The versions of a service that run or may start.
+    fn list_live_specs<'a>(&'a self, service: &'a ServiceRecord) -> impl Iterator<Item = &'a ServiceSpec> {
+        let name = &service.spec.name;
+        let running = self.claims_of(name).map(|(_, claim)| claim.version);
+        let versions = running.chain(self.kept_version(&name.first_slot()));
+        versions.map(|version| service.spec_of(version)).chain([&service.spec]).map(|spec| &**spec)
+    }
+
+    /// True if `former` has left the stack's file, and `successor` is in that file and writes to a volume of `former`.
+    /// That is how a renaming looks, and a database must not run under both its names.
+    fn is_replaced_by(&self, former: &ServiceRecord, successor: &ServiceRecord) -> bool {
+        self.has_left_stack(&former.spec)
+            && !self.has_left_stack(&successor.spec)
+            && self
+                .list_live_specs(successor)
+                .any(|new| self.list_live_specs(former).any(|old| new.takes_volume_of(old)))
+    }
+
+    /// The member that has taken the place of this one, which therefore gets no grant. A member that has left the file
+    /// and shares no volume has none: it runs until it is deleted, like an orphan under Compose.
+    pub fn find_replacing_member(&self, former: &ServiceRecord) -> Option<&ServiceName> {
+        let mut members = self.list_stack_members(former.spec.stack_owner()?).into_iter();
+        members.find(|other| self.is_replaced_by(former, other)).map(|other| &other.spec.name)
+    }
+
+    /// A member whose place this one has taken, and that may still run. This one gets no grant until it has stopped.
+    pub fn find_replaced_writer(&self, successor: &ServiceRecord) -> Option<&ServiceName> {
+        let members = self.list_stack_members(successor.spec.stack_owner()?).into_iter();
+        let replaced = members.filter(|other| self.is_replaced_by(other, successor));
+        replaced.map(|other| &other.spec.name).find(|other| self.claims_of(other).next().is_some())
     }
 
     /// The ledger after a node has found these volumes. One that is in use and missing stays, so that nothing starts without it.

@@ -1,5 +1,5 @@
 //! Which nodes keep standby copies of each slot's data, and when a slot may fail over to one. The copies themselves are
-//! observations, so making one writes nothing to the log. [`quorate_model::standby`] explains how their loss is known.
+//! observations, and the log only counts them. [`quorate_model::standby`] explains how their loss is known.
 
 use quorate_model::data::MaxLoss;
 use quorate_model::ids::{NodeId, SlotId, Token};
@@ -51,6 +51,13 @@ impl State {
         self.data_home(slot).is_some_and(|home| self.nodes.get(&home.node).is_none_or(|node| node.is_lost()))
     }
 
+    /// True if the slot may be about to start on a standby copy, so that all of them have to stay as they are.
+    pub fn may_need_standby_copies(&self, slot: &SlotId) -> bool {
+        self.is_data_home_lost(slot)
+            || self.find_reverted_home(slot).is_some()
+            || self.data.get(slot).is_some_and(|data| data.pending.is_some() || data.choice.is_some())
+    }
+
     /// True if `state.max_loss` lets the slot start on this copy now. The newest data always win while their node is alive.
     pub fn allows_takeover(&self, slot: &SlotId, takeover: &StandbyTakeover) -> bool {
         let limit = self.standby_policy(slot).and_then(|policy| policy.max_loss);
@@ -58,6 +65,7 @@ impl State {
             && self.has_generation_ended(slot, takeover.copied);
         self.is_data_home_lost(slot)
             && self.data_home(slot).is_some_and(|home| home.generation == takeover.replaces)
+            && self.find_copy_doubt(slot, &takeover.node).is_none()
             && (is_within_limit || self.max_loss_of(&slot.service) == MaxLoss::All)
     }
 

@@ -1,6 +1,8 @@
 //! A decision as a table of text: one row for each choice, with when the instance is back and which writes are lost.
 
+use quorate_model::ids::NodeId;
 use quorate_model::units::Millis;
+use quorate_state::Act;
 use quorate_state::plan_report::{
     Choice, ChoiceAction, ChoiceOutcome, Comeback, Decision, DownCause, Question, WriteLoss,
 };
@@ -91,14 +93,25 @@ impl ChoiceTable {
     #[must_use]
     pub fn reword_for_recovery(mut self, recovery: Option<&RecoveryView>) -> Self {
         let Some(recovery) = recovery else { return self };
+        let left_behind = recovery.list_awaiting_rejoin();
+        let is_offered = |node: &&NodeId| {
+            self.rows
+                .iter()
+                .any(|row| matches!(&row.choice, ChoiceAction::BringBack { node: own } if own == *node))
+        };
+        let awaited = if recovery.open {
+            recovery.unheard.clone()
+        } else {
+            left_behind.iter().filter(is_offered).cloned().collect()
+        };
         for row in &mut self.rows {
             if let ChoiceAction::BringBack { node } = &row.choice
-                && recovery.left_behind.contains(node)
+                && left_behind.contains(node)
             {
-                let are = pick(recovery.unheard.len(), "is", "are");
+                let are = pick(awaited.len(), "is", "are");
                 row.action = format!("rejoin {node}");
-                row.comeback = format!("once {} {are} back", name_some(&recovery.unheard, "and"));
-                row.on_host = Some(format!("on {node}: sudo quorate join --rejoin"));
+                row.comeback = format!("once {} {are} back", name_some(&awaited, "and"));
+                row.on_host = Some(format!("on {node}: {}", Act::Rejoin(node.clone())));
             }
         }
         self
@@ -295,6 +308,7 @@ pub fn describe_comeback(comeback: &Comeback, action: &ChoiceAction, age_ms: u64
         }
         (Comeback::Restarts { node, in_ms: Millis(0) }, _) => format!("at once, on {node}"),
         (Comeback::Restarts { node, in_ms }, _) => format!("in about {}, on {node}", format_span(*in_ms)),
+        (Comeback::Down { .. }, ChoiceAction::ForcePrimary { .. }) => "with a replica, or sync: 0".to_owned(),
         (Comeback::Down { until }, _) => match until {
             DownCause::Proof => "not without proof",
             DownCause::Data => "not without its data",

@@ -14,6 +14,7 @@ mod outcomes;
 mod phrases;
 pub mod relation_text;
 mod remedy;
+mod returns;
 pub mod rollouts;
 mod service_index;
 mod setbacks;

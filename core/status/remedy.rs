@@ -1,8 +1,11 @@
 //! What an operator can do about a situation, and how each client asks for it: the cockpit names a key, and a shell
 //! names a command.
 
+use quorate_model::data_backup::WantedBackup;
 use quorate_model::ids::{NodeId, ServiceName};
 use quorate_model::units::WallMs;
+use quorate_state::Act;
+use quorate_state::command::RolloutAction;
 use quorate_state::plan_report::ChoiceAction;
 
 use crate::phrases::service_of;
@@ -68,6 +71,9 @@ pub trait Voice {
     /// Returns `None` if this client does not offer the remedy. The advice then names no key.
     fn find_input(&self, remedy: &Remedy) -> Option<RemedyInput>;
 
+    /// Is told of each advised act that has no key, such as powering a host on.
+    fn note_act(&self, _act: &Act) {}
+
     /// A time of day, such as `14:02:07Z`.
     fn format_clock(&self, at: WallMs) -> String;
 }
@@ -123,23 +129,40 @@ impl Remedy {
         })
     }
 
+    /// Returns `None` for a remedy that only shows something, or needs a file or the demo.
+    pub fn to_act(&self) -> Option<Act> {
+        Some(match self.clone() {
+            Self::Fence(node) => Act::Fence(node),
+            Self::Attest(node) => Act::Attest(node),
+            Self::UseCopy(slot, node) => Act::UseCopy(slot.parse().ok()?, node, None),
+            Self::RestoreBackup(slot) => Act::Restore(slot.parse().ok()?, WantedBackup::Latest),
+            Self::StartEmpty(slot) => Act::StartEmpty(slot.parse().ok()?),
+            Self::KeepData(slot) => Act::KeepData(slot.parse().ok()?),
+            Self::Uncordon(node) => Act::Uncordon(node),
+            Self::StopService(service) => Act::Stop(service),
+            Self::RollBack(service) => Act::RollBack(service, None),
+            Self::Promote(service) => Act::SteerRollout(service, RolloutAction::Promote),
+            Self::ResumeRollout(service) => Act::SteerRollout(service, RolloutAction::Resume),
+            Self::ForcePrimary(service) => Act::ForcePrimary(service),
+            Self::ChooseData(_)
+            | Self::Attach(_)
+            | Self::Revive(_)
+            | Self::Why(_)
+            | Self::WhatIf(_)
+            | Self::Logs(_)
+            | Self::Deploy
+            | Self::ShowAlerts
+            | Self::ShowLinks
+            | Self::ShowOperations
+            | Self::ShowEvents => return None,
+        })
+    }
+
     /// The command that takes the remedy. Capitals stand for what the operator has to fill in, and a command that may
     /// lose writes still asks for its confirmation.
     pub fn to_command_line(&self) -> Option<String> {
         let arguments = match self {
-            Self::Fence(node) => format!("fence {node} --reason WHY"),
-            Self::Attest(node) => format!("attest {node} --dead --reason WHY"),
             Self::ChooseData(slot) => format!("state {slot}"),
-            Self::UseCopy(slot, node) => format!("state {slot} --use-copy {node}"),
-            Self::RestoreBackup(slot) => format!("state {slot} --restore latest"),
-            Self::StartEmpty(slot) => format!("state {slot} --empty"),
-            Self::KeepData(slot) => format!("state {slot} --keep"),
-            Self::Uncordon(node) => format!("uncordon {node}"),
-            Self::StopService(service) => format!("stop {service}"),
-            Self::RollBack(service) => format!("rollback {service}"),
-            Self::Promote(service) => format!("rollout promote {service}"),
-            Self::ResumeRollout(service) => format!("rollout resume {service}"),
-            Self::ForcePrimary(service) => format!("switchover {service} --accept-loss"),
             // How a shell reaches another node depends on where it runs and on how it logs in.
             Self::Attach(_) | Self::Revive(_) => return None,
             Self::Why(RemedySubject::Node(node)) => format!("why {node}"),
@@ -151,6 +174,7 @@ impl Remedy {
             Self::ShowLinks => "links".to_owned(),
             Self::ShowOperations => "operations".to_owned(),
             Self::ShowEvents => "events".to_owned(),
+            change => return change.to_act().map(|act| act.to_string()),
         };
         Some(format!("quorate {arguments}"))
     }

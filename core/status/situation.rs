@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use quorate_model::ids::ServiceName;
 use quorate_model::units::WallMs;
+use quorate_state::Act;
 use quorate_state::plan_report::{Decision, Question};
 use quorate_view::{
     ClusterView, NodeView, Outlook, Problem, ProblemKind, ProblemSubject, Severity, VerdictWord,
@@ -29,6 +30,9 @@ use crate::topics::silence::SilentNodes;
 use crate::topics::work::{WorkTopic, find_failed_rollouts, find_notice, list_shutdowns, list_stuck_drains};
 use crate::trouble::{Trouble, TroubleCause, fold_troubles};
 
+/// The lines name only a few of many silent nodes.
+const MAX_ACTS: usize = 16;
+
 /// What matters in one view. It is found once for each view, and worded for each frame.
 #[derive(Debug, Clone)]
 pub struct Situation {
@@ -39,6 +43,7 @@ pub struct Situation {
     problems: Vec<Problem>,
     troubles: Vec<Trouble>,
     remedies: Vec<Remedy>,
+    acts: Vec<Act>,
     index: ServiceIndex,
     leading_decision: Option<Arc<Decision>>,
     more_decisions: usize,
@@ -86,6 +91,7 @@ impl Default for Situation {
             more_decisions: 0,
             index: ServiceIndex::default(),
             remedies: Vec::new(),
+            acts: Vec::new(),
         }
     }
 }
@@ -126,11 +132,13 @@ impl Situation {
             troubles,
             index,
             remedies: Vec::new(),
+            acts: Vec::new(),
         };
         // Wording the lines once is the only way to list their remedies that cannot disagree with them.
         let recorder = RecordingVoice::default();
         situation.word_lines(view, None, 0, &recorder);
-        situation.remedies = recorder.0.into_inner();
+        situation.remedies = recorder.remedies.into_inner();
+        situation.acts = recorder.acts.into_inner();
         situation
     }
 
@@ -147,6 +155,11 @@ impl Situation {
     /// The remedies that the lines name.
     pub fn remedies(&self) -> &[Remedy] {
         &self.remedies
+    }
+
+    /// The changes that the lines advise, as alternatives.
+    pub fn acts(&self) -> &[Act] {
+        &self.acts
     }
 
     /// The decision on which the lines advise, or else the most urgent one.
@@ -308,15 +321,28 @@ fn find_service_topic(view: &ClusterView, trouble: &Trouble) -> Option<ServiceTo
 
 /// Offers every remedy, and notes which ones were asked for.
 #[derive(Default)]
-struct RecordingVoice(RefCell<Vec<Remedy>>);
+struct RecordingVoice {
+    remedies: RefCell<Vec<Remedy>>,
+    acts: RefCell<Vec<Act>>,
+}
 
 impl Voice for RecordingVoice {
     fn find_input(&self, remedy: &Remedy) -> Option<RemedyInput> {
-        let mut remedies = self.0.borrow_mut();
+        if let Some(act) = remedy.to_act() {
+            self.note_act(&act);
+        }
+        let mut remedies = self.remedies.borrow_mut();
         if !remedies.contains(remedy) {
             remedies.push(remedy.clone());
         }
         Some(RemedyInput::Key(String::new()))
+    }
+
+    fn note_act(&self, act: &Act) {
+        let mut acts = self.acts.borrow_mut();
+        if acts.len() < MAX_ACTS && !acts.contains(act) {
+            acts.push(act.clone());
+        }
     }
 
     fn format_clock(&self, _: WallMs) -> String {

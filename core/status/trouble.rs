@@ -161,6 +161,10 @@ fn find_cause(view: &ClusterView, service: &ServiceView) -> TroubleCause {
     if !view.standing.quorum {
         return TroubleCause::NoQuorum;
     }
+    // Among the consequences of a lost node, a second copy would read as an outage that can be waited out.
+    if crate::topics::services::runs_twice(service) {
+        return own();
+    }
     let is_silent = |name: &&NodeId| view.nodes.get(*name).is_some_and(|node| node.state != NodeState::Alive);
     let mut needed_nodes =
         view.data_of(&service.name).filter(|data| data.waits).filter_map(|data| data.node.as_ref());

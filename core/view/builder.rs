@@ -100,6 +100,7 @@ struct NodeRowInputs {
     disks: BTreeMap<NodeId, crate::DiskTrouble>,
     host_troubles: Vec<(NodeId, quorate_model::host_trouble::HostTrouble)>,
     clones_hash: u64,
+    missed_writes_hash: u64,
     quorum: bool,
 }
 
@@ -350,6 +351,7 @@ impl ViewRows {
             disks: observed.disks.clone(),
             host_troubles: observed.host_troubles.clone(),
             clones_hash: state.clones.hash(),
+            missed_writes_hash: state.missed_writes.hash(),
             quorum: quorum_status.quorum,
         });
         // Each row lists the other nodes that could fence its node, so a change to one node affects all rows.
@@ -470,9 +472,14 @@ fn complete_view(
                 unheard: state.unsettled_nodes().map(|(node, _)| node.clone()).collect(),
                 left_behind: state
                     .unsettled_nodes()
-                    // A cell rejoins by itself.
-                    .filter(|(_, record)| state.is_left_behind(record) && !record.facts.is_cell())
+                    .filter(|(node, _)| state.awaits_rejoin(node))
                     .map(|(node, _)| node.clone())
+                    .collect(),
+                awaiting_rejoin: state
+                    .nodes
+                    .keys()
+                    .filter(|node| state.awaits_rejoin(node))
+                    .cloned()
                     .collect(),
             }),
             kind: input.kind,

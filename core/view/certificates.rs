@@ -98,7 +98,7 @@ pub(super) fn add_to_explanation(
     if let Some(issuer) = absent_issuer {
         let what = "each host copies the certificates that it lacks".to_owned();
         let condition = format!("{issuer} is healthy; see: quorate why {issuer}");
-        why.next.push(NextStepView { what, when_ms: None, condition: Some(condition) });
+        why.next.push(NextStepView { what, when_ms: None, condition: Some(condition.into()) });
     } else if report.troubled > 0 {
         let name = &record.spec.name;
         let issuer = record.spec.labels.get(PAIR_LABEL).map_or(name.as_str(), String::as_str);
@@ -107,7 +107,7 @@ pub(super) fn add_to_explanation(
              by itself, or at once after: quorate restart {issuer}"
         );
         let what = "the certificate can be ordered".to_owned();
-        why.next.push(NextStepView { what, when_ms: None, condition: Some(condition) });
+        why.next.push(NextStepView { what, when_ms: None, condition: Some(condition.into()) });
     }
 }
 

@@ -185,6 +185,7 @@ impl DataRowTracker {
                 .and_then(|takeover| takeover.loss),
             backup_at: replaced.filter(|(generation, _)| *generation == it.home.generation).map(|(_, at)| at),
         });
+        let is_revert_explained = wait_reason.is_some() && state.copy_count(slot).is_reverted;
         Some(DataView {
             instance: slot.to_string(),
             service: slot.service.clone(),
@@ -196,7 +197,8 @@ impl DataRowTracker {
             choice: choice.or(requested),
             displaced: displaced.collect(),
             copies: self.list_copies(ctx, slot, data, node),
-            standby_trouble: explain_missing_standbys(ctx, slot, &standbys, &copy_limits),
+            standby_trouble: explain_missing_standbys(ctx, slot, &standbys, &copy_limits)
+                .filter(|_| !is_revert_explained),
             standbys,
             copy_limits,
             backups: build_backups(state, slot),
@@ -224,9 +226,12 @@ impl DataRowTracker {
             let folder =
                 folders.zip(index.filter(|index| named.insert((node, *index)))).map(|(all, at)| &all[at]);
             let missing = folders.is_some() && folder.is_none();
-            copies.push(DataCopyView { missing, ..copy_view(ctx, node, generation, kind, folder) });
+            let reverted = kind == DataCopyKind::Newest && ctx.state.copy_count(slot).is_reverted;
+            copies.push(DataCopyView { missing, reverted, ..copy_view(ctx, node, generation, kind, folder) });
         }
-        copies.extend(list_standby_copies(ctx, slot));
+        // After a revert, a standby copy has later writes than any data that were left behind before.
+        let at = if ctx.state.copy_count(slot).is_reverted { copies.len().min(1) } else { copies.len() };
+        copies.splice(at..at, list_standby_copies(ctx, slot));
         // A pending folder is about to become the newest generation, so it is not offered as a copy to choose.
         let pending = data.and_then(|data| data.pending.as_ref()).map(|pending| pending.generation);
         let mut older: Vec<(&NodeId, &DataFolder)> = Vec::new();
@@ -264,6 +269,8 @@ fn copy_view(
         written_at: folder.and_then(|folder| folder.written_at),
         path: folder.map(|folder| folder.path.clone()),
         missing: false,
+        reverted: false,
+        suspect: false,
         aside: folder.is_some_and(|folder| folder.is_aside),
         protected: kind != DataCopyKind::Older
             || folder.is_some_and(|folder| ctx.state.must_keep_data(node, &folder.slot, folder.mark)),

@@ -2,14 +2,18 @@
 
 use std::sync::Arc;
 
+use quorate_model::data_backup::WantedBackup;
+use quorate_model::ids::{NodeId, SlotId};
 use quorate_model::units::WallMs;
 use quorate_state::event::Severity;
 use quorate_state::plan_report::{describe_contents, format_data_age};
+use quorate_state::{Act, Advice, advise};
 
 use crate::context::ViewContext;
 use crate::copy_limits::describe_copy_limits;
 use crate::data_model::{DataCopyKind, DataView};
-use crate::model::{Explanation, Headline, NextStepView};
+use crate::messages::await_return;
+use crate::model::{ClusterView, Explanation, Headline, NextStepView};
 use crate::wording::{MAX_NAMED, operator_name};
 use crate::words::VerdictWord;
 
@@ -18,37 +22,57 @@ use crate::words::VerdictWord;
 pub struct WayOut {
     /// The consequence, such as `it starts with an empty folder`.
     pub outcome: String,
-    pub command: String,
+    pub command: Act,
 }
 
 /// Lists the operator's options, safest first. Waiting needs no command, so it is not listed.
 pub fn list_ways_out(data: &DataView, now: WallMs) -> Vec<WayOut> {
-    let way = |outcome: String, option: &str| WayOut {
-        outcome,
-        command: format!("quorate state {} {option}", data.instance),
-    };
+    let Ok(slot) = data.instance.parse::<SlotId>() else { return Vec::new() };
+    let way = |outcome: String, command: Act| WayOut { outcome, command };
     let mut ways = Vec::new();
     if data.choice.is_some() {
-        ways.push(way("the choice is withdrawn".to_owned(), "--keep"));
-    } else if !data.displaced.is_empty() {
-        ways.push(way("it keeps its current data, and the alert is cleared".to_owned(), "--keep"));
+        ways.push(way("the choice is withdrawn".to_owned(), Act::KeepData(slot.clone())));
+    } else if !data.displaced.is_empty() && !data.is_reverted() {
+        ways.push(way(
+            "it keeps its current data, and the alert is cleared".to_owned(),
+            Act::KeepData(slot.clone()),
+        ));
     }
     ways.extend(data.other_copies().map(|copy| {
-        way(format!("it starts on {}", copy.describe(now)), &format!("--use-copy {}", copy.name()))
+        let loss = if data.is_reverted() { ", and loses what was written after that" } else { "" };
+        way(
+            format!("it starts on {}{loss}", copy.describe(now)),
+            Act::UseCopy(slot.clone(), copy.node.clone(), copy.generation.parse().ok()),
+        )
     }));
+    if let Some(reverted) = data.newest_copy().filter(|copy| copy.reverted && data.choice.is_none()) {
+        let outcome =
+            format!("it starts on {}, and loses every write since the snapshot", reverted.describe(now));
+        // Second, so that a list which is cut short still has both ways.
+        ways.insert(ways.len().min(1), way(outcome, Act::KeepData(slot.clone())));
+    }
     match data.list_backups().first() {
         Some(newest) if data.suggests_latest_backup() => {
-            ways.push(way(format!("it starts on {} or a newer one", newest.describe()), "--restore latest"));
+            ways.push(way(
+                format!("it starts on {} or a newer one", newest.describe()),
+                Act::Restore(slot.clone(), WantedBackup::Latest),
+            ));
         }
         Some(_) => ways.extend(data.list_newest_backups().iter().map(|newest| {
-            way(format!("it starts on {}", newest.describe()), &format!("--restore {}", newest.id))
+            way(
+                format!("it starts on {}", newest.describe()),
+                Act::Restore(slot.clone(), WantedBackup::Id(newest.id)),
+            )
         })),
         None if data.waits && data.backups.is_some() => {
-            ways.push(way("it starts on the newest backup, if there is one".to_owned(), "--restore latest"));
+            ways.push(way(
+                "it starts on the newest backup, if there is one".to_owned(),
+                Act::Restore(slot.clone(), WantedBackup::Latest),
+            ));
         }
         None => {}
     }
-    ways.push(way("it starts with an empty folder".to_owned(), "--empty"));
+    ways.push(way("it starts with an empty folder".to_owned(), Act::StartEmpty(slot)));
     ways
 }
 
@@ -89,7 +113,7 @@ pub fn describe_data(data: &DataView, now: WallMs) -> Vec<String> {
         lines.push(format!("{instance} {}{contents}; {allowed} {ago}", displaced.describe()));
     }
     // Omit the size and age of data in use: both change constantly, and would fill the recorded history.
-    lines.extend(data.newest_copy().map(|copy| match data.waits {
+    lines.extend(data.newest_copy().map(|copy| match data.waits && !copy.reverted {
         true => format!("{instance} needs {}", copy.describe(now)),
         false => format!("the data of {instance} are on {}", copy.node),
     }));
@@ -100,29 +124,34 @@ pub fn describe_data(data: &DataView, now: WallMs) -> Vec<String> {
     lines
 }
 
-fn list_steps(data: &DataView, now: WallMs) -> Vec<NextStepView> {
+fn list_steps(data: &DataView, now: WallMs, awaits_rejoin: impl Fn(&NodeId) -> bool) -> Vec<NextStepView> {
     let step =
-        |what: String, condition: String| NextStepView { what, when_ms: None, condition: Some(condition) };
-    let lost = data.newest_copy().filter(|copy| data.waits && !copy.reachable && data.choice.is_none());
-    let wait =
-        lost.map(|copy| step("it starts with all its data".to_owned(), format!("{} comes back", copy.node)));
+        |what: String, condition: Advice| NextStepView { what, when_ms: None, condition: Some(condition) };
+    let lost = data
+        .newest_copy()
+        .filter(|copy| data.waits && !copy.reachable && !copy.reverted && data.choice.is_none());
+    let wait = lost.map(|copy| {
+        step("it starts with all its data".to_owned(), await_return(&copy.node, awaits_rejoin(&copy.node)))
+    });
     let mut ways = if data.is_unsettled() { list_ways_out(data, now) } else { Vec::new() };
     // The empty folder is the last option, and is offered only for an instance that cannot start.
     let empty = ways.pop().filter(|_| data.waits);
     ways.truncate(if data.choice.is_some() { 1 } else { MAX_NAMED });
-    let ways =
-        ways.into_iter().chain(empty).map(|way| step(way.outcome, format!("you type: {}", way.command)));
+    let ways = ways
+        .into_iter()
+        .chain(empty)
+        .map(|way| step(way.outcome, advise!("you type: {command}", command = way.command)));
     wait.into_iter().chain(ways).collect()
 }
 
 /// The answer to `why` for data whose instance does not run.
-pub(super) fn explain_idle_data(data: &DataView, now: WallMs) -> Explanation {
+pub(super) fn explain_idle_data(view: &ClusterView, data: &DataView) -> Explanation {
     Explanation {
         subject: data.instance.clone(),
         verdict: format!("{} does not run", data.instance),
-        because: describe_data(data, now),
+        because: describe_data(data, view.at),
         evidence: Vec::new(),
-        next: list_steps(data, now),
+        next: list_steps(data, view.at, |node| view.awaits_rejoin(node)),
     }
 }
 
@@ -138,7 +167,7 @@ pub(super) fn add_to_instance(
         why.verdict = format!("{}; it {}", why.verdict, displaced.describe());
     }
     if ctx.quorum_advice.is_none() {
-        why.next.extend(list_steps(data, ctx.input.at));
+        why.next.extend(list_steps(data, ctx.input.at, |node| ctx.state.awaits_rejoin(node)));
     }
 }
 
@@ -147,7 +176,10 @@ pub(super) fn add_to_service(ctx: &ViewContext<'_>, why: &mut Explanation, rows:
     let (unsettled, settled): (Vec<_>, Vec<_>) = rows.iter().partition(|row| row.is_unsettled());
     for data in unsettled.into_iter().chain(settled).take(MAX_NAMED) {
         why.because.extend(describe_data(data, ctx.input.at));
-        for step in list_steps(data, ctx.input.at).into_iter().filter(|_| ctx.quorum_advice.is_none()) {
+        for step in list_steps(data, ctx.input.at, |node| ctx.state.awaits_rejoin(node))
+            .into_iter()
+            .filter(|_| ctx.quorum_advice.is_none())
+        {
             let named = NextStepView { what: format!("{}: {}", data.instance, step.what), ..step.clone() };
             if !why.next.contains(&step) && !why.next.contains(&named) {
                 why.next.push(named);

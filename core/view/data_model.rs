@@ -139,6 +139,12 @@ pub struct DataCopyView {
     pub protected: bool,
     /// False while its node is lost, or has left the cluster.
     pub reachable: bool,
+    /// True for the newest generation if its disk went back to before a standby copy, as by a snapshot.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub reverted: bool,
+    /// True for a standby copy that may be damaged. Only an operator can start the instance on it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub suspect: bool,
 }
 
 /// The role of a copy for its instance.
@@ -173,15 +179,22 @@ impl DataCopyView {
         format!("{}@{}", self.node, self.generation)
     }
 
-    /// Such as `the older copy on n2 (42 MiB, last written 3 min ago)`.
-    pub fn describe(&self, now: WallMs) -> String {
-        let contents = describe_contents(self.bytes, self.written_at, now);
-        let what = match self.kind {
+    /// What a sentence calls the copy.
+    pub fn noun(&self) -> &'static str {
+        match self.kind {
+            DataCopyKind::Newest if self.reverted => "reverted data",
+            DataCopyKind::Standby if self.suspect => "possibly damaged standby copy",
             DataCopyKind::Newest => "newest data",
             DataCopyKind::LeftBehind => "data left behind",
             DataCopyKind::Older => "older copy",
             DataCopyKind::Standby => "standby copy",
-        };
+        }
+    }
+
+    /// Such as `the older copy on n2 (42 MiB, last written 3 min ago)`.
+    pub fn describe(&self, now: WallMs) -> String {
+        let contents = describe_contents(self.bytes, self.written_at, now);
+        let what = self.noun();
         let lost = if self.reachable { "" } else { ", now unreachable" };
         format!("the {what} on {}{contents}{lost}", self.node)
     }
@@ -231,6 +244,11 @@ impl DataView {
         self.copies.first().filter(|copy| copy.kind == DataCopyKind::Newest)
     }
 
+    /// True if the data went back to before a standby copy, so that the instance will not start on them unasked.
+    pub fn is_reverted(&self) -> bool {
+        self.newest_copy().is_some_and(|copy| copy.reverted)
+    }
+
     /// The copies that an operator can choose instead, the most valuable first.
     pub fn other_copies(&self) -> impl Iterator<Item = &DataCopyView> {
         self.copies.iter().filter(|copy| copy.kind != DataCopyKind::Newest && !copy.missing)
@@ -259,7 +277,7 @@ impl DataView {
 
     /// True if an operator has something to decide, or a decision is not carried out yet.
     pub fn is_unsettled(&self) -> bool {
-        self.waits || self.choice.is_some() || !self.displaced.is_empty()
+        self.waits || self.is_reverted() || self.choice.is_some() || !self.displaced.is_empty()
     }
 
     /// The standby with the newest copy that a failover would accept now.

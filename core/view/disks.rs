@@ -47,7 +47,7 @@ pub(super) fn add_to_explanation(why: &mut Explanation, node: &NodeId, trouble: 
         }
     };
     why.because.insert(1, consequence.to_owned());
-    let condition = Some("its disk recovers".to_owned());
+    let condition = Some("its disk recovers".into());
     why.next
         .insert(0, NextStepView { what: format!("{node} continues by itself"), when_ms: None, condition });
 }

@@ -7,7 +7,7 @@ use quorate_model::ids::SlotId;
 use quorate_model::observation::{ExitKind, ExitReason, InstanceReport, RunEnd};
 use quorate_model::units::Millis;
 use quorate_state::command::RunVerdict;
-use quorate_state::{ServiceRecord, SlotRuns, State};
+use quorate_state::{Act, Advice, ServiceRecord, SlotRuns, State, advise};
 
 use super::model::{ExitView, Explanation, FinishedView, InstanceState, InstanceView, NextStepView};
 use super::wording::{format_ago, join_with_and};
@@ -63,7 +63,7 @@ fn step_to_run_again(slot: &SlotId) -> NextStepView {
     NextStepView {
         what: "it runs again".to_owned(),
         when_ms: None,
-        condition: Some(format!("you ask for it: quorate restart {}", slot.service)),
+        condition: Some(advise!("you ask for it: {restart}", restart = Act::Restart(slot.service.clone()))),
     }
 }
 
@@ -130,7 +130,7 @@ pub(super) fn failed_rollout(ctx: &ViewContext<'_>, service: &ServiceRecord) -> 
 
 /// Returns the operator's options after a failed rollout.
 pub(super) fn steps_after_failed_rollout(state: &State, service: &ServiceRecord) -> [NextStepView; 2] {
-    let step = |what: &str, condition: String| NextStepView {
+    let step = |what: &str, condition: Advice| NextStepView {
         what: what.to_owned(),
         when_ms: None,
         condition: Some(condition),
@@ -138,20 +138,23 @@ pub(super) fn steps_after_failed_rollout(state: &State, service: &ServiceRecord)
     let name = &service.spec.name;
     let rollback = match &service.versions[..] {
         _ if state.spec_for_rollback(name, None).is_ok() => {
-            format!("roll back: quorate rollback {name}; or ")
+            advise!("roll back: {back}; or ", back = Act::RollBack(name.clone(), None))
         }
         // If no version is known to work, a second rollback has to name one.
         [newest, replaced, ..] if newest.cause == DeployCause::Rollback => {
-            format!("roll back: quorate rollback {name} --to {}; or ", replaced.version)
+            advise!("roll back: {back}; or ", back = Act::RollBack(name.clone(), Some(replaced.version)))
         }
-        _ => String::new(),
+        _ => Advice::default(),
     };
     [
         step(
             "the instances of this version are replaced",
-            format!("you {rollback}deploy a corrected file: quorate deploy -f FILE"),
+            advise!("you {back}deploy a corrected file: quorate deploy -f FILE", back = rollback),
         ),
-        step("this version is tried again", format!("you ask for it: quorate restart {name}")),
+        step(
+            "this version is tried again",
+            advise!("you ask for it: {restart}", restart = Act::Restart(name.clone())),
+        ),
     ]
 }
 

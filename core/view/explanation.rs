@@ -1,5 +1,6 @@
 //! Verdicts and the answer to "why?" as plain data. Scripts rely on the field names.
 
+use quorate_state::Advice;
 use quorate_state::event::Severity;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -44,7 +45,8 @@ pub struct NextStepView {
     pub when_ms: Option<u64>,
     /// The condition under which the step happens.
     #[serde(rename = "if")]
-    pub condition: Option<String>,
+    #[schemars(with = "Option<String>")]
+    pub condition: Option<Advice>,
 }
 
 /// One word and one sentence.

@@ -63,6 +63,9 @@ pub fn fence_terms(view: &ClusterView, node: &NodeView) -> FenceTerms {
         because,
         evidence: node.why.evidence.clone(),
         undo: match reboots {
+            _ if view.awaits_rejoin(name) => {
+                format!("none; {name} stays off, because the recovery left it behind")
+            }
             true => format!("none; {name} is switched on again once it is proven off, and rejoins by itself"),
             false => format!("none after power-off; {name} can rejoin by itself when it is powered on"),
         },

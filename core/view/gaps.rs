@@ -124,7 +124,7 @@ fn is_between(ctx: &ViewContext<'_>, slot: &SlotId, record: &SlotRecord, service
     let copies = waiting.iter().any(|waiting| matches!(waiting.cause, WaitCause::Copying { .. }));
     let held = waiting.iter().any(|waiting| match &waiting.cause {
         WaitCause::Recovery { .. } => true,
-        WaitCause::Operator(_) => ctx.state.is_held(&slot.service),
+        WaitCause::Operator(_) => ctx.state.find_data_holder(&slot.service).is_some(),
         WaitCause::Relation { service, .. } => {
             ctx.state.services.get(service).is_none_or(|other| other.wanted_count() == 0)
         }

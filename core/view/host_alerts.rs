@@ -72,9 +72,13 @@ pub(super) fn list_host_problems(ctx: &ViewContext<'_>, node: &NodeId, record: &
     let is_current = !record.is_lost() || *node == ctx.input.observed.me;
     let strain = ctx.input.observed.nodes.get(node).filter(|_| is_current).and_then(|it| it.report.strain);
     let strain = strain.map(|strain| describe_strain(ctx, node, strain));
-    let missed = report.and_then(|report| report.missed_write.as_ref()).map(|place| {
+    let recorded = ctx.state.missed_writes.get(node);
+    let reported = report.and_then(|report| report.missed_write.as_ref());
+    let missed = recorded.map(|record| &record.place).or(reported).map(|place| {
+        let slots: Vec<String> = recorded.iter().flat_map(|record| &record.slots).map(ToString::to_string).collect();
+        let copied = if slots.is_empty() { String::new() } else { format!("; it was the source of the standby copies of {}", slots.join(", ")) };
         let text = format!(
-            "{node} no longer traces its disks for copies, because the trace missed a write to {place}"
+            "{node} no longer traces its disks for copies, because the trace missed a write to {place}{copied}"
         );
         Problem::of_node(node, ProblemKind::MissedWrite, text).with_remedy(format!(
             "check those data, then remove the file missed-write from the data directory of {node}"

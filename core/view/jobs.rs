@@ -7,8 +7,9 @@ use quorate_model::ids::{ServiceName, SlotId};
 use quorate_model::job::{JobRun, RunKey, RunOutcome};
 use quorate_model::spec::{JobPolicy, ServiceSpec};
 use quorate_model::units::{Millis, WallMs};
+use quorate_state::command::JobAction;
 use quorate_state::event::Severity;
-use quorate_state::{JobRecord, RecordTable, State, TIMELINE_STEP};
+use quorate_state::{Act, JobRecord, RecordTable, State, TIMELINE_STEP, advise};
 
 use super::context::ViewContext;
 use super::job_runs::{RUN_WAITING, RunView, measure_run, run_view};
@@ -314,13 +315,17 @@ fn explain_job(
         step(format!("its next run is at {}", format_job_time(at, &policy.time_zone)), None)
     }));
     next.extend(job.paused_by.as_ref().map(|_| {
-        step("the schedule resumes".to_owned(), Some(format!("you resume it: quorate job resume {name}")))
+        step(
+            "the schedule resumes".to_owned(),
+            Some(advise!("you resume it: {resume}", resume = Act::SteerJob(name.clone(), JobAction::Resume))),
+        )
     }));
-    next.extend(
-        job.last_failure
-            .as_ref()
-            .map(|_| step("it runs again".to_owned(), Some(format!("you run it: quorate job run {name}")))),
-    );
+    next.extend(job.last_failure.as_ref().map(|_| {
+        step(
+            "it runs again".to_owned(),
+            Some(advise!("you run it: {run}", run = Act::SteerJob(name.clone(), JobAction::Run))),
+        )
+    }));
     next.extend(
         spec.runbook
             .as_ref()

@@ -72,6 +72,7 @@ mod releases;
 mod repeats;
 mod rollouts;
 pub mod search;
+mod second_copies;
 mod service_problems;
 mod services;
 mod sessions;

@@ -1,13 +1,25 @@
-//! Looks up what several rows of a view say about a service or a job.
+//! Looks up what several rows of a view say about a service, a job or a node.
 
 use quorate_model::data::MaxLoss;
-use quorate_model::ids::ServiceName;
+use quorate_model::ids::{NodeId, ServiceName};
 use quorate_model::spec::ServiceSpec;
 
-use crate::model::ClusterView;
+use crate::model::{ClusterView, RecoveryView};
 use crate::rollouts::VersionView;
 
+impl RecoveryView {
+    /// The nodes that must not be started before they are rejoined. A node before 0.13 names only the unheard ones.
+    pub fn list_awaiting_rejoin(&self) -> &[NodeId] {
+        if self.awaiting_rejoin.is_empty() { &self.left_behind } else { &self.awaiting_rejoin }
+    }
+}
+
 impl ClusterView {
+    /// True if a recovery has left the node behind, so that nothing may advise starting it.
+    pub fn awaits_rejoin(&self, node: &NodeId) -> bool {
+        self.cluster.recovery.as_ref().is_some_and(|recovery| recovery.list_awaiting_rejoin().contains(node))
+    }
+
     /// The data of the instances of one service or job.
     pub fn data_of<'a>(
         &'a self,

@@ -2,6 +2,7 @@
 
 use quorate_model::ids::{NodeId, SlotId};
 use quorate_state::plan_report::{Refusal, WaitCause, Waiting};
+use quorate_state::{Act, Advice, advise};
 
 use crate::context::ViewContext;
 use crate::model::{EvidenceView, NextStepView, WaitingView};
@@ -13,6 +14,17 @@ pub(super) fn waits_for_data(waiting: &[Waiting]) -> bool {
     waiting.iter().any(|waiting| matches!(waiting.cause, WaitCause::Data { .. }))
 }
 
+/// The condition of a step that needs a lost node.
+pub(super) fn await_return(node: &NodeId, awaits_rejoin: bool) -> Advice {
+    if awaits_rejoin {
+        return advise!(
+            "you rejoin {node} as `quorate why {node}` describes",
+            rejoin = Act::Rejoin(node.clone())
+        );
+    }
+    advise!("{node} comes back", back = Act::BringBack(node.clone()))
+}
+
 /// Returns the next steps for a waiting subject. With too few voters, the only step is to regain a quorum.
 pub(super) fn next_steps(ctx: &ViewContext<'_>, waiting: &[Waiting]) -> Vec<NextStepView> {
     match &ctx.quorum_advice {
@@ -22,7 +34,7 @@ pub(super) fn next_steps(ctx: &ViewContext<'_>, waiting: &[Waiting]) -> Vec<Next
         Some(way) => vec![NextStepView {
             what: "this node is read-only, and will accept changes again".to_owned(),
             when_ms: None,
-            condition: Some(format!("quorum returns: {way}")),
+            condition: Some(format!("quorum returns: {way}").into()),
         }],
     }
 }
@@ -37,7 +49,7 @@ pub(super) fn next_slot_steps(
         Some((lost, restart)) => vec![NextStepView {
             what: format!("it starts on {}", restart.node),
             when_ms: Some(restart.left.0),
-            condition: Some(format!("{lost} stays silent")),
+            condition: Some(format!("{lost} stays silent").into()),
         }],
         None if ctx.quorum_advice.is_none() && waiting.iter().any(|it| is_own_port_taken(ctx, slot, it)) => {
             vec![NextStepView {
@@ -46,7 +58,7 @@ pub(super) fn next_slot_steps(
                 condition: Some(
                     "you set `port: auto` or add a node; otherwise ask for fewer replicas, because a fixed port \
                      allows one on each node"
-                        .to_owned(),
+                        .into(),
                 ),
             }]
         }
@@ -85,7 +97,7 @@ fn step_after_wait(ctx: &ViewContext<'_>, waiting: &Waiting) -> Option<NextStepV
         Some(NextStepView {
             what,
             when_ms: waiting.left.map(|left| left.0),
-            condition: condition.map(str::to_owned),
+            condition: condition.map(Advice::from),
         })
     };
     match &waiting.cause {
@@ -115,7 +127,7 @@ fn step_after_wait(ctx: &ViewContext<'_>, waiting: &Waiting) -> Option<NextStepV
         WaitCause::Ended { .. } => Some(NextStepView {
             what: "it stays ended".to_owned(),
             when_ms: None,
-            condition: Some("nobody restarts or deploys it".to_owned()),
+            condition: Some("nobody restarts or deploys it".into()),
         }),
         WaitCause::Operation { operation, .. } => step(operations::describe_progress(ctx, *operation), None),
         WaitCause::Throttled(_) => step("its move begins".to_owned(), Some("another move ends")),

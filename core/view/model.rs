@@ -157,6 +157,9 @@ pub struct RecoveryView {
     /// Those of them that are no members any more, and return only by `quorate join --rejoin`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub left_behind: Vec<NodeId>,
+    /// All nodes that return only in that way, even if they are proven off. They must not simply be started.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub awaiting_rejoin: Vec<NodeId>,
 }
 
 /// The kind of cluster, shown so that a demo or simulation is never mistaken for production.

@@ -12,11 +12,12 @@ use quorate_model::ids::{NodeId, SlotId};
 use quorate_model::observation::{NodeUsage, NodeVerdict};
 use quorate_model::units::{MemoryMib, Millis};
 use quorate_state::plan_report::{Choice, ChoiceOutcome, Comeback, DownCause};
-use quorate_state::{InventoryStatus, NodeProof, NodeRecord, NodeStanding};
+use quorate_state::{Act, Advice, InventoryStatus, NodeProof, NodeRecord, NodeStanding, advise};
 
 use super::model::{Explanation, NextStepView, NodeResources, NodeState, NodeView, QuorumStatus};
 use super::{drains, fencing};
 use crate::context::ViewContext;
+use crate::messages::await_return;
 use crate::problem::Problem;
 use crate::shown_decisions::find_wait_for_node;
 use crate::shutdown_model::ShutdownView;
@@ -253,6 +254,9 @@ fn list_reasons(ctx: &ViewContext<'_>, id: &NodeId, record: &NodeRecord, state: 
         NodeProof::Fenced { operation, .. } => format!("operation {operation} powered {id} off"),
         NodeProof::Attested { by, reason, .. } => format!("{by} attested it: {reason}"),
     }));
+    if ctx.state.awaits_rejoin(id) {
+        because.insert(0, format!("the recovery left it behind: {}", Advice::for_left_behind(id)));
+    }
     if record.witness {
         because.push("it is a witness: it votes and hosts nothing".to_owned());
     } else if record.leaving {
@@ -315,7 +319,7 @@ fn list_steps_of_waiting(ctx: &ViewContext<'_>, id: &NodeId, wait: &Choice) -> V
                 } else {
                     format!("{slot} starts on {node}")
                 };
-                (what, Some(in_ms.0), format!("{id} stays silent"))
+                (what, Some(in_ms.0), format!("{id} stays silent").into())
             }
             Comeback::Down { until: DownCause::Proof } => {
                 let what = if has_primary {
@@ -323,12 +327,24 @@ fn list_steps_of_waiting(ctx: &ViewContext<'_>, id: &NodeId, wait: &Choice) -> V
                 } else {
                     format!("{slot} starts elsewhere")
                 };
-                (what, None, format!("{id} is fenced or attested dead"))
+                (
+                    what,
+                    None,
+                    advise!(
+                        "{id} is fenced or attested dead",
+                        fence = Act::Fence(id.clone()),
+                        attest = Act::Attest(id.clone())
+                    ),
+                )
             }
-            Comeback::Down { until: DownCause::Data } => {
-                (format!("{slot} starts with all its data"), None, format!("{id} comes back"))
+            Comeback::Down { until: DownCause::Data } => (
+                format!("{slot} starts with all its data"),
+                None,
+                await_return(id, ctx.state.awaits_rejoin(id)),
+            ),
+            Comeback::Down { .. } => {
+                (format!("{slot} starts again"), None, await_return(id, ctx.state.awaits_rejoin(id)))
             }
-            Comeback::Down { .. } => (format!("{slot} starts again"), None, format!("{id} comes back")),
             Comeback::Stays { .. } => return None,
         };
         Some(NextStepView { what, when_ms, condition: Some(condition) })
@@ -351,7 +367,7 @@ fn next_node_step(
 ) -> Option<NextStepView> {
     let waiting_count = if state == NodeState::Lost { count_needing_proof(ctx, id) } else { 0 };
     let step = |what: String, when_ms: Option<u64>, condition: Option<String>| {
-        Some(NextStepView { what, when_ms, condition })
+        Some(NextStepView { what, when_ms, condition: condition.map(Advice::from) })
     };
     match state {
         NodeState::Suspect => {
@@ -378,6 +394,14 @@ fn next_node_step(
         NodeState::Lost if find_shutdown(ctx, id) == Some(ShutdownView::Complete) => {
             step(format!("{id} takes work again"), None, Some("its host has booted".to_owned()))
         }
+        NodeState::Lost | NodeState::Fenced if ctx.state.awaits_rejoin(id) => Some(NextStepView {
+            what: format!("{id} is forgotten"),
+            when_ms: None,
+            condition: Some(advise!(
+                "it is gone for good, and you remove it: {leave}",
+                leave = Act::Leave(id.clone())
+            )),
+        }),
         NodeState::Lost | NodeState::Fenced => {
             step(format!("{id} rejoins"), None, Some("it answers again".to_owned()))
         }

@@ -41,7 +41,7 @@ pub(super) fn operation_view(ctx: &ViewContext<'_>, id: OperationId, operation: 
         by: operation.by.clone(),
         begun_at: operation.begun_at,
         ended_at: operation.ended.as_ref().map(|end| end.at),
-        cancellable: running && !operation.cancelling && is_cancellable(&operation.kind),
+        cancellable: running && !operation.cancelling && is_cancellable(ctx, &operation.kind),
         reason: operation.reason.clone(),
         history: operation
             .history
@@ -98,12 +98,16 @@ fn is_counted_in_instances(kind: &OperationKind) -> bool {
     }
 }
 
-fn is_cancellable(kind: &OperationKind) -> bool {
+fn is_cancellable(ctx: &ViewContext<'_>, kind: &OperationKind) -> bool {
     match kind {
         OperationKind::Migration(migration) => {
             migration.phase != MigrationPhase::RollingBack && !migration.has_left_source()
         }
-        OperationKind::Drain(_) | OperationKind::Rollout(_) | OperationKind::Fence(_) => true,
+        // A restart or a rollback has no version to go back to.
+        OperationKind::Rollout(rollout) => {
+            ctx.state.rollouts.get(&rollout.service).is_none_or(|progress| progress.previous.is_some())
+        }
+        OperationKind::Drain(_) | OperationKind::Fence(_) => true,
     }
 }
 

@@ -6,6 +6,7 @@ use quorate_model::ids::NodeId;
 use quorate_model::primary::{MemberDuty, MemberProblem, MemberProblemKind};
 use quorate_state::event::Severity;
 use quorate_state::primaries::{MemberSet, MemberStanding, SyncRule};
+use quorate_state::{Act, Advice, advise};
 
 use crate::context::ViewContext;
 use crate::gaps::revision_age;
@@ -142,7 +143,7 @@ fn add_outdated_recipe(row: &mut ServiceView) {
             "you copy your settings into the file that `quorate recipe {} --name {}` prints, and deploy that",
             kind.name(),
             row.name
-        )),
+        ).into()),
     });
 }
 
@@ -258,13 +259,13 @@ fn describe_promise(set: &MemberSet<'_>) -> String {
 
 fn list_next_steps(set: &MemberSet<'_>) -> Vec<NextStepView> {
     let mut steps = Vec::new();
-    let mut add = |what: String, condition: String| {
+    let mut add = |what: String, condition: Advice| {
         steps.push(NextStepView { what, when_ms: None, condition: Some(condition) });
     };
     if set.record.holder.is_none() && set.risks_loss() {
-        let condition = format!(
-            "you accept that acknowledged writes may be lost: quorate switchover {} --accept-loss",
-            set.name
+        let condition = advise!(
+            "you accept that acknowledged writes may be lost: {force}",
+            force = Act::ForcePrimary(set.name.clone())
         );
         add("the furthest member that has answered is promoted".to_owned(), condition);
     }
@@ -272,21 +273,21 @@ fn list_next_steps(set: &MemberSet<'_>) -> Vec<NextStepView> {
         let SyncRule { members, sync } = set.wanted_rule;
         add(
             format!("a switchover puts replicas: {members} and primary.sync: {sync} into effect"),
-            "those members have caught up".to_owned(),
+            "those members have caught up".into(),
         );
     }
     if set.holder().is_some_and(|holder| holder.is_ready) {
         if !set.can_acknowledge(set.wanted_rule) && set.members.iter().any(|member| !member.is_heard) {
             add(
                 "the primary takes writes alone, and they are lost if its disk fails".to_owned(),
-                "you deploy the file with primary: {sync: 0}".to_owned(),
+                "you deploy the file with primary: {sync: 0}".into(),
             );
         }
         for member in set.within(set.wanted_rule).filter(|member| !member.is_heard) {
             let Some(node) = member.node else { continue };
             let condition =
                 format!("{node} stays silent for {}, and another node is free", set.policy.rebuild_after);
-            add(format!("{} is rebuilt from the primary", member.slot), condition);
+            add(format!("{} is rebuilt from the primary", member.slot), condition.into());
         }
     }
     steps

@@ -73,10 +73,19 @@ words! {
         FailedDeploy = "failed_deploy", RepeatedExits = "repeated_exits", SuspectChange = "suspect_change",
         // Of an exclusive service whose unit a host runs, or could run, without Quorate.
         StrayUnit = "stray_unit", UnsafeUnit = "unsafe_unit",
+        // Of an exclusive service whose replaced instance may still run on a lost node.
+        SecondCopy = "second_copy",
         // A problem of another kind has come and gone several times.
         Recurring = "recurring",
         // Of a service, as the probes of other nodes find it.
         NoAnswer = "no_answer", UnfitStandby = "unfit_standby",
+    }
+}
+
+impl ProblemKind {
+    /// True if the service may run twice. That is critical, although the service is not down.
+    pub fn is_double_run(&self) -> bool {
+        matches!(self, Self::StrayUnit | Self::SecondCopy)
     }
 }
 

@@ -7,7 +7,7 @@ use quorate_model::spec::{Relations, ServiceSpec};
 use quorate_state::changes::Changes;
 use quorate_state::event::Severity;
 use quorate_state::plan_report::{Subject, WaitCause};
-use quorate_state::{BrokenRelation, Hold, RecordTable, ServiceRecord, State};
+use quorate_state::{Act, BrokenRelation, Hold, RecordTable, ServiceRecord, State, advise};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -172,7 +172,10 @@ pub(super) fn add_to_explanation(ctx: &ViewContext<'_>, record: &ServiceRecord, 
         why.next.push(NextStepView {
             what: "restarts, moves and failover resume".to_owned(),
             when_ms: None,
-            condition: Some(format!("the hold expires, or you end it: quorate unhold {name}")),
+            condition: Some(advise!(
+                "the hold expires, or you end it: {unhold}",
+                unhold = Act::Unhold(name.clone())
+            )),
         });
     }
 }

@@ -36,6 +36,10 @@ pub fn upgrade_status(view: &ClusterView) -> UpgradeStatus {
     let away: Vec<&NodeId> =
         nodes.iter().filter(|node| node.state != NodeState::Alive).map(|node| &node.name).collect();
     let next = match behind.first() {
+        Some(_) if away.iter().any(|node| view.awaits_rejoin(node)) => {
+            "first rejoin or remove the nodes that the recovery left behind; see `quorate why cluster`"
+                .to_owned()
+        }
         Some(_) if !away.is_empty() => {
             format!("wait until {} is back before you upgrade another node", join_with_and(away))
         }

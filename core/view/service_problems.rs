@@ -18,6 +18,7 @@ type Finder = fn(&ViewContext<'_>, &ServiceView, &[Arc<InstanceView>], &[Arc<Dat
 
 const FINDERS: &[Finder] = &[
     crate::host_units::list_unit_problems,
+    crate::second_copies::list_second_copies,
     crate::failures::find_failure_problems,
     crate::probe_findings::list_probe_problems,
 ];
@@ -46,7 +47,7 @@ pub(super) fn add_problems(
         // A line may be cut off, so the worst trouble comes first.
         if verdict.level < problem.level {
             verdict.level = problem.level;
-            let is_down = problem.level == Severity::Critical && problem.kind != ProblemKind::StrayUnit;
+            let is_down = problem.level == Severity::Critical && !problem.kind.is_double_run();
             verdict.word = if is_down { VerdictWord::Down } else { VerdictWord::Degraded };
             verdict.sentence = format!("{}; {}", problem.cause, verdict.sentence);
             why.verdict = format!("{}: {}", row.name, verdict.sentence);

@@ -13,7 +13,7 @@ use quorate_model::patience::Patience;
 use quorate_model::spec::Priority;
 use quorate_state::event::Severity;
 use quorate_state::plan_report::{Subject, WaitCause};
-use quorate_state::{ServiceRecord, find_address, format_address};
+use quorate_state::{Act, ServiceRecord, advise, find_address, format_address};
 
 use super::gaps::{self, ServiceGaps, find_gaps};
 use super::model::{
@@ -420,7 +420,12 @@ fn explain_service(
     if let Some((slot, _)) = ctx.state.find_delegation(name).filter(|_| !record.stopped) {
         because.push(format!("it is {slot} of the parent cluster"));
     }
-    if let Some(way) = describe_way_back(name, record).filter(|_| ctx.state.find_delegation(name).is_none()) {
+    if record.stopped && !record.deleting && ctx.state.find_replacing_member(record).is_some() {
+        let condition = Some("you add it to the file of its stack, and deploy that".into());
+        next.push(NextStepView { what: "it runs again".to_owned(), when_ms: None, condition });
+    } else if let Some(way) =
+        describe_way_back(name, record).filter(|_| ctx.state.find_delegation(name).is_none())
+    {
         next.push(way);
     }
     if let Some(runbook) = record.spec.runbook.as_ref().filter(|_| verdict.level >= Severity::Warning) {
@@ -456,6 +461,7 @@ fn explain_service(
             "not exclusive: a lost instance is replaced at once"
         }
     ));
+    because.extend(ctx.state.note_on_lone_replica(&record.spec));
     Explanation {
         subject: format!("service {name}"),
         verdict: match verdict.sentence.starts_with(&open_with_name(name)) {
@@ -501,8 +507,8 @@ fn describe_image(ServiceRecord { spec, version, .. }: &ServiceRecord) -> Option
 fn describe_way_back(name: &ServiceName, record: &ServiceRecord) -> Option<NextStepView> {
     let way = match (record.deleting, record.stopped, record.spec.replicas) {
         (true, ..) => return None,
-        (false, true, 1..) => format!("you start it: quorate start {name}"),
-        (false, _, 0) => format!("you scale it up: quorate scale {name} 1"),
+        (false, true, 1..) => advise!("you start it: {start}", start = Act::Start(name.clone())),
+        (false, _, 0) => advise!("you scale it up: {scale}", scale = Act::Scale(name.clone(), 1)),
         (false, false, _) => return None,
     };
     Some(NextStepView { what: "it runs again".to_owned(), when_ms: None, condition: Some(way) })

@@ -43,8 +43,16 @@ fn standby_view(ctx: &ViewContext<'_>, slot: &SlotId, node: &NodeId, policy: &St
         copy.zip(ctx.state.data_home(slot)).is_some_and(|(copy, home)| copy.generation == home.generation);
     let is_recent = is_current && lag.is_some_and(|lag| lag <= policy.overdue_after());
     let is_held = copy.is_some_and(|copy| matches!(copy.lag, CopyLag::Held(_)));
+    let doubt = ctx.state.find_copy_doubt(slot, node).filter(|_| copy.is_some());
     let trouble = match (lag.filter(|lag| *lag > policy.overdue_after()), policy.max_loss) {
         _ if !is_reachable => Some("is out of reach".to_owned()),
+        _ if doubt.is_some_and(|doubt| doubt.is_suspect) => Some(
+            "is suspect, because a disk trace missed a write; no failover will use it until it is replaced"
+                .to_owned(),
+        ),
+        _ if is_current && ctx.state.copy_count(slot).is_reverted => {
+            Some("is newer than the reverted data, and is kept".to_owned())
+        }
         _ if is_held => Some("is no longer refreshed".to_owned()),
         (Some(_), Some(limit)) => Some(format!("is older than state.max_loss ({limit})")),
         (Some(_), None) => Some(format!("is older than {}", policy.overdue_after())),
@@ -60,7 +68,7 @@ fn standby_view(ctx: &ViewContext<'_>, slot: &SlotId, node: &NodeId, policy: &St
         taken_at: copy.map(|copy| copy.taken_at),
         lag_ms: lag,
         first_copy_percent: find_progress(ctx, node, slot),
-        within_max_loss: takes_any || (is_recent && policy.max_loss.is_some()),
+        within_max_loss: doubt.is_none() && (takes_any || (is_recent && policy.max_loss.is_some())),
         failure,
         trouble,
     }
@@ -85,6 +93,12 @@ pub(super) fn explain_missing_standbys(
     limits: &CopyLimitsView,
 ) -> Option<String> {
     let state = ctx.state;
+    if let Some(home) = state.find_reverted_home(slot) {
+        return Some(format!(
+            "the data of {slot} on {} went back to an earlier state, so they are not copied",
+            home.node
+        ));
+    }
     let wanted = state.standby_policy(slot)?.copies as usize;
     state.data_home(slot).filter(|_| !state.is_data_home_lost(slot))?;
     let is_planned = |node: &NodeId| {
@@ -121,6 +135,8 @@ pub(super) fn list_standby_copies(ctx: &ViewContext<'_>, slot: &SlotId) -> Vec<D
             written_at: Some(copy.taken_at),
             path: Some(copy.path.clone()),
             missing: false,
+            reverted: false,
+            suspect: ctx.state.is_copy_suspect(slot, node),
             aside: false,
             protected: true,
             reachable: is_reachable(ctx, node),

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use quorate_model::ids::{NodeId, OperationId, ServiceName};
+use quorate_state::{Act, advise};
 
 use super::model::{
     ClusterView, Countdown, Explanation, InstanceState, InstanceView, NextStepView, NoteView,
@@ -141,7 +142,7 @@ fn find_instance_explanation(view: &ClusterView, name: &str) -> Option<Arc<Expla
         granted.last().map(|(_, instance)| instance)
     };
     let of_data =
-        || view.data.get(name).map(|data| Arc::new(super::data_advice::explain_idle_data(data, view.at)));
+        || view.data.get(name).map(|data| Arc::new(super::data_advice::explain_idle_data(view, data)));
     let explain = |instance: &Arc<InstanceView>| {
         let mut shared = add_move_waits(view, &instance.why, |slot| slot == instance.slot);
         let because = &mut Arc::make_mut(&mut shared).because;
@@ -167,7 +168,7 @@ fn explain_operation(view: &ClusterView, name: &str) -> Option<Arc<Explanation>>
     let cancel = operation.cancellable.then(|| NextStepView {
         what: "it is undone".to_owned(),
         when_ms: None,
-        condition: Some(format!("you cancel it: quorate cancel {}", operation.id)),
+        condition: Some(advise!("you cancel it: {cancel}", cancel = Act::Cancel(operation.id))),
     });
     let end = operation.eta_ms.map(|eta| NextStepView {
         what: "it ends".to_owned(),
@@ -213,12 +214,15 @@ fn countdown_step(countdown: &Countdown) -> NextStepView {
 }
 
 fn explain_cluster(view: &ClusterView) -> Explanation {
-    let left_behind = view.cluster.recovery.iter().filter(|recovery| !recovery.left_behind.is_empty());
+    let left_behind =
+        view.cluster.recovery.iter().filter(|recovery| !recovery.list_awaiting_rejoin().is_empty());
     let rejoins = left_behind.map(|recovery| NextStepView {
         what: format!(
             "rejoin {}: get a token from `quorate join-token`, and run `sudo quorate join --rejoin` on each such \
-             host. For a host that is gone for good: quorate attest NODE --dead --reason WHY",
-            join_with_and(&recovery.left_behind)
+             host. Keep each host off until it can reach this cluster and the one before it has rejoined. For a host \
+             that is gone for good: {}",
+            join_with_and(recovery.list_awaiting_rejoin()),
+            if recovery.open { "quorate attest NODE --dead --reason WHY" } else { "quorate leave NODE" }
         ),
         when_ms: None,
         condition: None,

@@ -55,15 +55,12 @@ pub(super) async fn submit_change(node_api: &dyn NodeApi, mut change: Change) ->
     if let Change::ChooseData(_) = change {
         data::check_copy_exists(&read::load_view(node_api, true).await?.0, &command)?;
     }
-    let scaled = if let Command::Scale { service, .. } = &command { Some(service.clone()) } else { None };
+    let notes = match &command {
+        Command::Scale { service, replicas } => node_api.applied_state().notes_on_scaling(service, *replicas),
+        _ => Vec::new(),
+    };
     let mut response = write::submit_for_response(node_api, change.options_mut().take(), command).await?;
-    if let Some(service) = scaled
-        && node_api.applied_state().services.get(&service).is_some_and(|record| record.stopped)
-    {
-        let note =
-            format!("{service} is stopped, so nothing of it runs: start it with `quorate start {service}`");
-        response.get_mut().notes.push(note);
-    }
+    response.get_mut().notes.extend(notes);
     Ok(response)
 }
 

@@ -235,7 +235,7 @@ pub(super) fn explanation_to_proto(why: &Explanation) -> proto::WhyResponse {
             .map(|step| proto::NextStep {
                 what: step.what.clone(),
                 when_ms: step.when_ms,
-                condition: step.condition.clone().unwrap_or_default(),
+                condition: step.condition.as_deref().unwrap_or_default().to_owned(),
             })
             .collect(),
         others: Vec::new(),

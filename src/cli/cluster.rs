@@ -226,8 +226,10 @@ pub(super) async fn create_join_token(client: &mut ApiClient, args: &JoinTokenAr
 async fn mention_rejoin(client: &mut ApiClient) {
     let fetched = fetch_selection(client, true, proto::ViewSelection::default()).await;
     let recovery = fetched.ok().and_then(|fetched| fetched.view.cluster.recovery);
-    let Some(recovery) = recovery.filter(|recovery| !recovery.left_behind.is_empty()) else { return };
-    let hosts: Vec<String> = recovery.left_behind.iter().map(ToString::to_string).collect();
+    let Some(recovery) = recovery.filter(|recovery| !recovery.list_awaiting_rejoin().is_empty()) else {
+        return;
+    };
+    let hosts: Vec<String> = recovery.list_awaiting_rejoin().iter().map(ToString::to_string).collect();
     print_note(&format!(
         "\nthe cluster was recovered; on the hosts of its earlier nodes ({}), run this instead:\n  {}quorate join --rejoin",
         hosts.join(", "),

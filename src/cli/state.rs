@@ -242,6 +242,8 @@ fn describe_trouble(copy: &DataCopyView) -> Option<&'static str> {
     match (copy.reachable, copy.missing) {
         (false, _) => Some("out of reach"),
         (true, true) => Some("missing on its node"),
+        (true, false) if copy.reverted => Some("went back to an earlier state"),
+        (true, false) if copy.suspect => Some("suspect"),
         (true, false) => None,
     }
 }
@@ -270,7 +272,7 @@ fn instance_text(view: &ClusterView, data: &DataView) -> String {
         let (size, age) = size_and_age(view, Some(copy));
         let notes: Vec<&str> =
             copy.aside.then_some("put aside").into_iter().chain(describe_trouble(copy)).collect();
-        let kind = copy.kind.name().to_owned();
+        let kind = if copy.reverted { "reverted" } else { copy.kind.name() }.to_owned();
         let path = copy.path.clone().unwrap_or_default();
         table.add_row([
             copy.node.to_string(),
@@ -284,8 +286,13 @@ fn instance_text(view: &ClusterView, data: &DataView) -> String {
     }
     let backups = crate::stacks::format_volumes(data) + &list_instance_backups(view, data);
     text += &format!("\n{}{backups}\nwhat you can do:\n", table.render("no folder yet"));
-    if let Some(lost) = data.newest_copy().filter(|copy| data.waits && !copy.reachable) {
-        text += &format!("  wait\n      it starts with all its data when {} is back\n", lost.node);
+    if let Some(lost) = data.newest_copy().filter(|copy| data.waits && !copy.reachable && !copy.reverted) {
+        let node = &lost.node;
+        text += &if view.awaits_rejoin(node) {
+            format!("  rejoin {node} as `quorate why {node}` describes\n      it starts with all its data\n")
+        } else {
+            format!("  wait\n      it starts with all its data when {node} is back\n")
+        };
     }
     let ways = list_ways_out(data, view.at).into_iter();
     text.extend(ways.map(|way| format!("  {}\n      {}\n", way.command, way.outcome)));
@@ -515,6 +522,9 @@ async fn decide(client: &mut ApiClient, args: &StateArgs) -> Result<(), ApiError
             what + &describe_missing_proof(&view, instance).unwrap_or_default()
         }
         None if data.choice.is_some() => format!("withdrew the choice of other data for {name}"),
+        None if data.is_reverted() => {
+            format!("{name} keeps its reverted data, and loses every write since the snapshot")
+        }
         None => format!("{name} keeps its current data"),
     };
     let answer = client.submit(Change::ChooseData(decision.to_request())).await?;

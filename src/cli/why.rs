@@ -128,7 +128,7 @@ fn explanation_from_proto(answer: proto::WhyResponse) -> Explanation {
             .map(|step| quorate_view::NextStepView {
                 what: step.what,
                 when_ms: step.when_ms,
-                condition: Some(step.condition).filter(|condition| !condition.is_empty()),
+                condition: Some(step.condition).filter(|condition| !condition.is_empty()).map(Into::into),
             })
             .collect(),
     }

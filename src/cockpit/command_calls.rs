@@ -160,6 +160,7 @@ fn build_change(command: &Command) -> Option<Change> {
         | Command::RaiseLevel { .. }
         | Command::Rebalance { .. }
         | Command::RecordBackup { .. }
+        | Command::RecordMissedWrite(..)
         | Command::ChangeClones(..)
         | Command::RecordIncident { .. }
         | Command::RecordRunEnd { .. }

@@ -65,6 +65,9 @@ pub fn data_request(slot: String, change: &DataChange) -> Option<ChooseDataReque
         | DataChange::RecordBackups { .. }
         | DataChange::Discover { .. }
         | DataChange::Displace { .. }
+        | DataChange::CountCopy { .. }
+        | DataChange::RecordCopyNumber { .. }
+        | DataChange::RenewCopy { .. }
         | DataChange::AssignStandbys(_)
         | DataChange::AdoptImageVolumes(_)
         | DataChange::TakeStandby(_) => {

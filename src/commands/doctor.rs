@@ -339,7 +339,12 @@ async fn examine_node(client: &mut ApiClient) -> Result<Vec<Finding>, ApiError> 
         findings.extend(check_settings(client).await);
     }
     let others = view.nodes.values().filter(|node| node.name != *own_name && !node.agent);
-    let checks = others.map(|node| examine_other(node));
+    let (left_behind, members): (Vec<_>, Vec<_>) = others.partition(|node| view.awaits_rejoin(&node.name));
+    findings.extend(left_behind.iter().map(|node| {
+        let remedy = quorate_state::Advice::for_left_behind(&node.name).to_string();
+        found(Level::Wrong, "recovery", format!("the recovery left {} behind", node.name), remedy)
+    }));
+    let checks = members.into_iter().map(|node| examine_other(node));
     findings.extend(join_all(checks).await.into_iter().flatten());
     Ok(findings)
 }

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use clap::Args;
+use clap::{Args, ValueEnum};
 use quorate_cli::output_format::{OutputFormat, print, print_json};
 use quorate_host::standard_streams::{is_standard_stream, open_input};
 use quorate_model::document;
@@ -42,6 +42,9 @@ pub(super) struct SimArgs {
     /// Simulate every seed from A to B, inclusive
     #[arg(long, value_name = "A..B", value_parser = parse_seeds)]
     seeds: Option<RangeInclusive<u64>>,
+    /// Draw only this kind of cluster; by default, even seeds draw a site
+    #[arg(long, conflicts_with_all = ["scenario", "previews", "cells", "choices"])]
+    kind: Option<WorldKind>,
     /// Print the full log of the simulation
     #[arg(long, requires = "seed")]
     transcript: bool,
@@ -66,6 +69,14 @@ pub(super) struct SimArgs {
     /// Take each choice that is offered during an incident, and check that its forecast comes true
     #[arg(long, conflicts_with_all = ["previews", "cells", "faults", "shrink", "scenario", "transcript"])]
     choices: bool,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum WorldKind {
+    /// One to three hosts with Compose stacks, and every command of an operator
+    Site,
+    /// Three to five hosts with plain services, agents and upgrades
+    Cluster,
 }
 
 fn parse_seeds(text: &str) -> Result<RangeInclusive<u64>, String> {
@@ -98,7 +109,12 @@ pub(super) fn run_sim(args: &SimArgs, output: OutputFormat) -> Result<u8, ApiErr
     }
     let mut options = SimOptions { keep_transcript: args.transcript, ..SimOptions::default() };
     options.faults = args.faults.unwrap_or(options.faults);
+    let options_of = |seed: u64| SimOptions {
+        site: args.kind.map_or(seed.is_multiple_of(2), |kind| kind == WorldKind::Site),
+        ..options.clone()
+    };
     if let Some(seed) = args.seed.filter(|_| !args.previews && !args.cells) {
+        let options = options_of(seed);
         if args.shrink {
             return shrink_seed(seed, &options, output);
         }
@@ -109,10 +125,15 @@ pub(super) fn run_sim(args: &SimArgs, output: OutputFormat) -> Result<u8, ApiErr
     let run = |seed| match (args.previews, args.cells) {
         (true, _) => quorate_sim::try_previews(seed, args.transcript),
         (_, true) => quorate_sim::run_cell(seed, &options),
-        _ => quorate_sim::run(seed, &options),
+        _ => quorate_sim::run(seed, &options_of(seed)),
     };
-    let mode =
-        [(args.previews, "--previews "), (args.cells, "--cells ")].into_iter().find(|(is_on, _)| *is_on);
+    let modes = [
+        (args.previews, "--previews "),
+        (args.cells, "--cells "),
+        (args.kind == Some(WorldKind::Site), "--kind site "),
+        (args.kind == Some(WorldKind::Cluster), "--kind cluster "),
+    ];
+    let mode = modes.into_iter().find(|(is_on, _)| *is_on);
     let again = format!("sim {}--seed", mode.map_or("", |(_, flag)| flag));
     let outcomes = run_seeds(seeds, run, output);
     let mut report = SeedsReport::default();
@@ -275,15 +296,13 @@ fn run_seeds<T: Send>(
 }
 
 fn format_report(report: &SeedsReport) -> String {
-    let SeedsReport { seeds, steps, virtual_ms, violations, counts } = report;
+    let SeedsReport { seeds, steps, virtual_ms, violations, .. } = report;
     let mut text = format!(
         "{seeds} seeds, {steps} steps, {} of virtual time, {} violations\n",
         quorate_cli::table::format_duration(*virtual_ms),
         violations.len()
     );
-    for (count, number) in counts {
-        let _ = writeln!(text, "  {:<28}{number:>10}", count.to_string().replace('_', " "));
-    }
+    text.push_str(&report.format_counts());
     for violation in violations.iter().take(MAX_PRINTED_VIOLATIONS) {
         let _ = writeln!(
             text,

@@ -48,6 +48,9 @@ fn find_origin(name: &[u8]) -> Origin {
     } else if begins_with(&["trusted.SGI_ACL_"]) {
         // XFS shows root each access list a second time, with this host's ids.
         Origin::FileSystem
+    } else if name == quorate_host::copy_number::NUMBER_ATTRIBUTE.as_bytes() {
+        // It describes this disk, and not the data.
+        Origin::FileSystem
     } else if begins_with(&["user.", "trusted.", "security."]) || name == ACCESS_LIST || name == DEFAULT_LIST
     {
         Origin::Data

@@ -79,7 +79,10 @@ fn each_release_reads_the_requests_of_the_other() {
     assert_eq!(decode_message(&encode_message(&new(true))), Ok(old));
     assert_eq!(decode_message(&encode_message(&new(true))), Ok(new(true)));
     let old = OldStandbyRequest::Send(slot.clone(), token);
-    let new = |knows_steps| StandbyRequest::Send(slot.clone(), token, knows_steps);
+    let new = |knows_steps| StandbyRequest::Send(slot.clone(), token, knows_steps, 0);
+    let of_0_12 = (1_u32, slot.clone(), token, true);
+    assert_eq!(decode_message(&encode_message(&of_0_12)), Ok(new(true)));
+    assert_eq!(decode_message(&encode_message(&new(true))), Ok(of_0_12));
     assert_eq!(decode_message(&encode_message(&old)), Ok(new(false)));
     assert_eq!(decode_message(&encode_message(&new(true))), Ok(old));
     assert_eq!(decode_message(&encode_message(&new(true))), Ok(new(true)));

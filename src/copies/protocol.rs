@@ -35,7 +35,7 @@ pub struct StateFolderRequest {
     pub state_dir: String,
     /// True if the requesting node knows [`StatePiece::Entry`]. This has to be the last field: messages of earlier
     /// releases end before it, and those releases ignore trailing bytes.
-    #[serde(deserialize_with = "deserialize_optional_bool")]
+    #[serde(deserialize_with = "deserialize_trailing")]
     pub knows_entries: bool,
 }
 
@@ -46,9 +46,11 @@ impl StateFolderRequest {
     }
 }
 
-/// Returns false if the message, from an earlier release, ends before this field.
-fn deserialize_optional_bool<'de, D: Deserializer<'de>>(from: D) -> Result<bool, D::Error> {
-    Ok(bool::deserialize(from).unwrap_or_default())
+/// Returns the default if the message, from an earlier release, ends before this field.
+fn deserialize_trailing<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>(
+    from: D,
+) -> Result<T, D::Error> {
+    Ok(T::deserialize(from).unwrap_or_default())
 }
 
 /// Asks for what changed in a slot's state folder. The answer may hold every kind of [`StatePiece`].
@@ -62,7 +64,7 @@ pub enum StateChangesRequest {
         /// True if another pass will follow, which needs a manifest of this one.
         wants_manifest: bool,
         /// True if the asking node knows [`StatePiece::Steps`]. Messages of 0.8 and earlier end before this field.
-        #[serde(deserialize_with = "deserialize_optional_bool")]
+        #[serde(deserialize_with = "deserialize_trailing")]
         knows_steps: bool,
     },
 }
@@ -72,8 +74,14 @@ pub enum StandbyRequest {
     /// The next part of the manifest of the folder that the asking node will change.
     Manifest(Bytes),
     /// The last message: the slot, and the generation that the asking node takes for the newest. The flag is true if
-    /// that node knows [`StatePiece::Steps`]. Messages of 0.8 and earlier end before it.
-    Send(SlotId, Token, #[serde(deserialize_with = "deserialize_optional_bool")] bool),
+    /// that node knows [`StatePiece::Steps`]. Messages of 0.8 and earlier end before it. Those of 0.12 end before the
+    /// last field, which is the number of the latest copy in that node's State.
+    Send(
+        SlotId,
+        Token,
+        #[serde(deserialize_with = "deserialize_trailing")] bool,
+        #[serde(deserialize_with = "deserialize_trailing")] u64,
+    ),
 }
 
 /// A part of the answer to a [`StandbyRequest`], which consists of one or more passes.

@@ -310,6 +310,12 @@ impl SpareFolder<'_> {
         read_manifest(&self.folder, self.side).unwrap_or_default()
     }
 
+    /// Removes the spare, so that the next pass sends everything.
+    pub fn discard(&self) -> anyhow::Result<()> {
+        self.forget_manifest()?;
+        Ok(self.folder.remove_all(SIDES[self.side])?)
+    }
+
     /// Fills a missing or damaged spare from the complete copy, so that the whole folder crosses the network only once.
     pub fn fill_from_copy(&self, reader: &StateReader<'_>) -> anyhow::Result<()> {
         let other = 1 - self.side;
@@ -321,8 +327,7 @@ impl SpareFolder<'_> {
             return Ok(());
         }
         let source = self.folder.open_folder(SIDES[other])?;
-        self.forget_manifest()?;
-        self.folder.remove_all(SIDES[self.side])?;
+        self.discard()?;
         let (pieces, received) = mpsc::sync_channel(8);
         let written = std::thread::scope(|scope| {
             scope.spawn(move || {
@@ -348,8 +353,7 @@ impl SpareFolder<'_> {
                 Ok(None)
             }
             Err(damage) => {
-                self.forget_manifest()?;
-                self.folder.remove_all(SIDES[self.side])?;
+                self.discard()?;
                 Ok(Some(damage))
             }
         }

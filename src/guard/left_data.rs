@@ -7,6 +7,7 @@ use std::{fs, io};
 
 use anyhow::{Context, ensure};
 use quorate_host::beneath::{OpenFolder, file_type};
+use quorate_host::copy_number::NUMBER_FILE;
 use quorate_host::data_folder::list_aside;
 use quorate_host::data_mark::{MARK_FILE, read_mark};
 use quorate_host::file_modes::{PASS_THROUGH, make_folder};
@@ -81,7 +82,10 @@ fn holds_data(folder: &OpenFolder) -> bool {
     let search = folder.visit_tree(|_, path, stat| {
         count += 1;
         let is_disk = is_loose_disk(path.as_os_str()) || path == Path::new(SEED_FILE);
-        let is_data = file_type(stat) != FileType::Directory && !is_disk && path != Path::new(MARK_FILE);
+        let is_data = file_type(stat) != FileType::Directory
+            && !is_disk
+            && path != Path::new(MARK_FILE)
+            && path != Path::new(NUMBER_FILE);
         ensure!(!is_data && count <= MAX_SEARCHED_ENTRIES, "the search is over");
         Ok(())
     });

@@ -21,6 +21,7 @@ use quorate_model::ids::{OperationId, SlotId, Token};
 use rustix::fs::{AtFlags, FileType, fsync, unlinkat};
 
 use crate::beneath::{OpenFolder, file_type};
+use crate::copy_number::NUMBER_FILE;
 use crate::data_folder::{
     Contents, FoundFolder, Place, explain_missing_data, is_administrator, is_left_over, list_aside,
     list_folders_aside, reach,
@@ -539,6 +540,7 @@ fn resume_source(contents: &Contents, folders: &[DataFolder], source: DataSource
 fn tidy_aside(holder: &Path, dir: &str) -> anyhow::Result<()> {
     let aside = OpenFolder::open(holder)?;
     aside.remove_all(MARK_FILE)?;
+    aside.remove_all(NUMBER_FILE)?;
     remove_empty_parents(&aside, dir);
     let _stays_unless_empty = std::fs::remove_dir(holder);
     Ok(())

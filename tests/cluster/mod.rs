@@ -85,6 +85,7 @@ mod shutdowns;
 mod stack_edits;
 mod stacks;
 mod standard_streams;
+mod standby_trust;
 mod standbys;
 mod state_disks;
 pub mod state_folders;

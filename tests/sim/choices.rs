@@ -3,7 +3,7 @@
 
 use quorate_sim::{ChoicesReport, try_choices};
 
-fn read_number(variable: &str, default: u64) -> u64 {
+pub(crate) fn read_number(variable: &str, default: u64) -> u64 {
     std::env::var(variable).map_or(default, |text| text.parse().unwrap())
 }
 

@@ -4,6 +4,7 @@
 #![expect(clippy::disallowed_methods, reason = "the scenarios and their logs are files")]
 
 mod choices;
+mod sites;
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -73,6 +74,7 @@ scenarios! {
     even_split_with_witness
     even_split_without_witness
     every_node_deployed_again
+    exclusive_during_a_cut
     fence_device_down
     fence_races_recovery
     flapping_link
@@ -92,6 +94,7 @@ scenarios! {
     older_copy_for_the_chosen_member
     one_way_cut
     paused_guest
+    only_voter_shuts_down
     reboot_keeps_the_node
     rebuild_after_a_failed_move
     recovery_during_a_delete

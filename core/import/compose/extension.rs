@@ -160,7 +160,7 @@ pub(super) fn write_plain_keys(project: &ComposeProject<'_>, services: &mut [Com
                 service.draft.push_once("after", yaml_text(name), field);
             }
         }
-        for key in ["on_isolation", "listen"] {
+        for key in ["on_isolation", "exclusive", "listen"] {
             if let Some(field) = extension.find_own(&service.name, key).or(extension.top.get(key)) {
                 service.draft.set(key, field.to_yaml_value(), field);
             }

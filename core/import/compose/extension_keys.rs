@@ -9,7 +9,7 @@ use crate::context::{ImportContext, SourceKey};
 
 pub(super) const EXTENSION: &str = "x-quorate";
 const FOLDERS_KEY: &str = "folders_as_volumes";
-const KEYS: [&str; 14] = [
+const KEYS: [&str; 15] = [
     "copies",
     "max_loss",
     "every",
@@ -21,6 +21,7 @@ const KEYS: [&str; 14] = [
     quorate_model::routes::TAKEOVER_LABEL,
     "port",
     "on_isolation",
+    "exclusive",
     "listen",
     "after",
     FOLDERS_KEY,

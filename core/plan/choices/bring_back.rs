@@ -94,8 +94,10 @@ fn forecast_instance(
         && !state.data.contains_key(slot)
         && !state.nodes.get(node)?.cordoned
         && end.ended_at.get(slot).is_none_or(|at| *at > viewpoint.observed.now);
-    if (has_moved && !outlives_replacement) || state.data.get(slot).is_some_and(|data| data.choice.is_some())
-    {
+    let has_lasting_choice = state.data.get(slot).is_some_and(|data| {
+        data.choice.is_some() && (data.pending.is_some() || !state.is_choice_for_loss_of(slot, node))
+    });
+    if (has_moved && !outlives_replacement) || has_lasting_choice {
         return None;
     }
     let stays = Comeback::Stays { node: node.clone() };
@@ -151,10 +153,14 @@ fn forecast_role(
         Some(_) => vacant_at = *end.vacated_at.get(name)?,
         None => {}
     }
-    if record.restored.is_some() || record.is_recovered || state.is_held(name) {
+    if record.restored.is_some() || state.is_held(name) {
         return None;
     }
     let set = MemberSet::read(&end.state, &end.observed, name, |other| end.is_alive(other))?;
+    // After a recovery every member has to answer, so this return is one of several that are needed.
+    if record.is_recovered {
+        return state.awaits_rejoin(node).then(|| restart_on(viewpoint, node, vacant_at));
+    }
     // At the first start, every member has to answer.
     if !record.has_served {
         let answers = |member: &MemberStanding<'_>| member.data().is_some() || member.node == Some(node);

@@ -52,7 +52,8 @@ fn decide(forecaster: &mut ChoiceForecaster<'_>, member: &SlotId) -> Option<Deci
     forecaster.conclude(Question::Election { service: name.clone() }, choices, wait, advised)
 }
 
-/// `None` if no member could be promoted, or if the new primary would take no writes.
+/// `None` if no member could be promoted, or if the new primary would take no writes. After a recovery the other members
+/// may be gone for good, and only a primary can build new ones.
 fn offer_promotion(
     forecaster: &mut ChoiceForecaster<'_>,
     name: &ServiceName,
@@ -68,5 +69,6 @@ fn offer_promotion(
     let outcome = choice.outcomes.first_mut()?;
     // The log records every forced promotion as a possible loss, even if enough members have answered.
     outcome.loss = if set.risks_loss() { WriteLoss::Unknown } else { WriteLoss::Nothing };
-    matches!(outcome.comeback, Comeback::Restarts { .. }).then_some(choice)
+    let is_first_step = set.record.is_recovered && end.promotions.contains_key(name);
+    (is_first_step || matches!(outcome.comeback, Comeback::Restarts { .. })).then_some(choice)
 }

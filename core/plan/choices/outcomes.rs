@@ -143,6 +143,9 @@ fn find_loss_of_start(
     let report = viewpoint.data_report(&start.node);
     let standby = report.and_then(|report| report.find_standby(slot)?.copy.as_ref());
     let standby = standby.filter(|copy| copy.generation == generation);
+    if standby.is_some() && viewpoint.state.is_copy_suspect(slot, &start.node) {
+        return WriteLoss::Unknown;
+    }
     if let Some(loss) = start.standby_loss {
         let is_growing =
             standby.is_some_and(|copy| matches!(copy.lag, CopyLag::Growing(_) | CopyLag::Held(_)));

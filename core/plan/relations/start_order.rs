@@ -2,7 +2,7 @@
 
 use quorate_model::ids::{NodeId, ServiceName, SlotId};
 use quorate_model::spec::ServiceSpec;
-use quorate_state::plan_report::{RelationWait, Unreadiness, WaitCause};
+use quorate_state::plan_report::{RelationWait, Unreadiness, WaitCause, WaitReason};
 use quorate_state::{Claim, MigrationPhase, ServiceRecord};
 
 use super::node_filter::list_host_nodes;
@@ -16,7 +16,14 @@ pub(crate) fn explain_unplaced(ctx: &PlanContext<'_>, service: &ServiceRecord) -
     let spec = &*service.spec;
     let relations = spec.relations();
     let mut elsewhere = relations.prerequisites().filter(|other| !relations.is_with(other));
+    let replaced = |former: &ServiceName, successor: &ServiceName| {
+        WaitCause::Operator(WaitReason::ReplacedMember {
+            former: former.clone(),
+            successor: successor.clone(),
+        })
+    };
     explain_hold(ctx.state, &spec.name)
+        .or_else(|| Some(replaced(&spec.name, ctx.state.find_replacing_member(service)?)))
         .or_else(|| elsewhere.find_map(|other| explain_unready(ctx, spec, other, None)))
         .or_else(|| {
             let host = relations.with.as_ref().filter(|host| list_host_nodes(ctx, host).is_empty())?;
@@ -35,6 +42,7 @@ pub(crate) fn explain_unplaced(ctx: &PlanContext<'_>, service: &ServiceRecord) -
             };
             Some(wait_for(&writer.service, detail))
         })
+        .or_else(|| Some(replaced(ctx.state.find_replaced_writer(service)?, &spec.name)))
 }
 
 /// Why an instance of the service could not start on this node now.

@@ -1,16 +1,16 @@
-//! The repository of backups, and how a simulated node gets a backup from it. State decides when one is needed. The
-//! backups are those of a lost cluster: a simulated node makes none.
+//! The repository of backups, and how a simulated node gets a backup from it. State decides when one is needed.
 
 use std::collections::BTreeMap;
 use std::task::Poll;
 
-use quorate_model::data_backup::{BackupId, BackupNews, DataBackup};
+use quorate_model::data_backup::{BackupId, BackupNews, DataBackup, WantedBackup};
 use quorate_model::effect::PrepareData;
 use quorate_model::ids::{SlotId, Token};
 use quorate_model::units::WallMs;
 use quorate_state::BackupNeed;
 use quorate_state::command::{Actor, Command, DataChange, Proposal};
 
+use crate::CoverageEvent;
 use crate::host::SimHost;
 use crate::host::context::SimContext;
 use crate::host::folders::Writes;
@@ -23,9 +23,19 @@ const DOWNLOAD_US: u64 = 800_000;
 
 #[derive(Debug, Clone, Default)]
 pub(crate) struct SimRepository {
+    /// The backups that a lost cluster has left.
     pub(crate) backups: BTreeMap<SlotId, Writes>,
+    /// The backups that this cluster has made, the oldest first.
+    pub(crate) made: BTreeMap<SlotId, Vec<(DataBackup, Writes)>>,
     /// It cannot be read before this true time.
     pub(crate) readable_from_us: u64,
+}
+
+impl SimRepository {
+    pub(crate) fn find_made(&self, slot: &SlotId, wanted: WantedBackup) -> Option<&(DataBackup, Writes)> {
+        let mut made = self.made.get(slot)?.iter();
+        made.rfind(|(backup, _)| wanted == WantedBackup::Latest || wanted == WantedBackup::Id(backup.id))
+    }
 }
 
 impl SimNode {
@@ -44,13 +54,15 @@ impl SimNode {
             let is_careless = ctx.has_bug(BugKind::UnreadableIsEmpty);
             return Poll::Ready(if is_careless { Ok(None) } else { Err("its repository cannot be read") });
         }
-        let Some(backup) = ctx.repository.backups.get(slot).copied() else {
+        let wanted = if let BackupNeed::Chosen(wanted) = need { wanted } else { WantedBackup::Latest };
+        let (own, writes) = ctx.repository.find_made(slot, wanted).cloned().unzip();
+        let Some(backup) = writes.or(ctx.repository.backups.get(slot).copied()) else {
             let is_chosen = matches!(need, BackupNeed::Chosen(_));
             return Poll::Ready(if is_chosen { Err("the repository has no backup") } else { Ok(None) });
         };
         let began_us = *self.downloads.entry((slot.clone(), *generation)).or_insert(ctx.now_us);
         if began_us == ctx.now_us {
-            self.report_backup(host, ctx, slot, *generation);
+            self.report_backup(host, ctx, slot, *generation, own);
         }
         if need == BackupNeed::ExistingData {
             return Poll::Ready(Err("its backups may be newer than the existing data"));
@@ -58,14 +70,32 @@ impl SimNode {
         if ctx.now_us < began_us + DOWNLOAD_US { Poll::Pending } else { Poll::Ready(Ok(Some(backup))) }
     }
 
-    /// Tells the cluster of the backup, so that an operator can choose it.
-    fn report_backup(&self, host: &SimHost, ctx: &mut SimContext, slot: &SlotId, generation: Token) {
-        let leader = self.replica.leader.and_then(|id| ctx.host_by_raft_id(id));
-        let Some((leader, policy)) = leader.zip(self.state.backup_policy(slot)) else { return };
+    /// Tells the cluster of the backup, so that an operator can choose it. `own` is set if this cluster made it.
+    fn report_backup(
+        &self,
+        host: &SimHost,
+        ctx: &mut SimContext,
+        slot: &SlotId,
+        generation: Token,
+        own: Option<DataBackup>,
+    ) {
+        let Some(policy) = self.state.backup_policy(slot) else { return };
+        ctx.count_event(CoverageEvent::BackupsFetched);
         let other_cluster = Some("lost".to_owned());
         let backup = DataBackup { id: BackupId(1), at: WallMs(0), bytes: 1, generation, other_cluster };
-        let news = BackupNews::Listed(vec![backup]);
+        let news = own.map_or_else(|| BackupNews::Listed(vec![backup]), BackupNews::Restoring);
         let change = DataChange::RecordBackups { generation, repository: policy.repository_of(slot), news };
+        self.propose_data_change(host, ctx, slot, change);
+    }
+
+    pub(super) fn propose_data_change(
+        &self,
+        host: &SimHost,
+        ctx: &mut SimContext,
+        slot: &SlotId,
+        change: DataChange,
+    ) {
+        let Some(leader) = self.replica.leader.and_then(|id| ctx.host_by_raft_id(id)) else { return };
         let command = Command::ChangeData(slot.clone(), change);
         let proposal = Proposal::new(Actor::Node(host.name.clone()), host.wall_clock_at(ctx.now_us), command);
         let origin = ProposalOrigin::Nobody;

@@ -40,7 +40,11 @@ pub(crate) fn apply_entry(
     if ctx.is_rule_off(SafetyRule::OlderReleasesStayOut) && asks_for_level == Some(FeatureLevel::FIRST) {
         state.level = FeatureLevel::FIRST;
     }
+    let hidden_holds = crate::sites::bugs::take_member_holds(ctx, state);
     let applied = releases::apply_as_release(level, state, revision, proposals);
+    for (name, hold) in hidden_holds {
+        state.holds.insert(name, hold);
+    }
     if ctx.is_rule_off(SafetyRule::OlderReleasesStayOut) {
         state.level = state.level.max(before);
     }
@@ -81,6 +85,7 @@ pub(crate) fn corrupt_state(ctx: &SimContext, host: usize, state: &mut State) {
     crate::primaries::corrupt_rules(ctx, state);
     crate::host::cell::forget_stop_times(ctx, state);
     crate::relations::forget_relations(ctx, state);
+    crate::sites::bugs::forget_who_left(ctx, state);
     if ctx.is_rule_off(SafetyRule::PatienceDoubtedAfterRecovery) && state.cluster.recovery.is_some() {
         for slot in std::mem::take(&mut state.patience).keys() {
             state

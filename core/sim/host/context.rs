@@ -66,6 +66,7 @@ pub(crate) struct SimContext {
     /// True in the worlds that judge choices, which must be cheap. Their plans and views are not checked, their hosts
     /// tick slowly while nothing is committed, and a fenced host stays off.
     pub(crate) judges_choices: bool,
+    pub(crate) is_site: bool,
     pub(crate) last_commit_us: u64,
     pub(crate) transcript_hash: u64,
     /// The release to which a downgrade goes back.
@@ -81,6 +82,7 @@ pub(crate) struct SimContext {
     /// Messages for the paired world (cell or parent), each with the sending host.
     pub(crate) outbox: Vec<(usize, SimMessage)>,
     pub(crate) members: super::members::SimMembers,
+    pub(crate) copy_truth: super::copy_records::CopyTruth,
     pub(crate) repository: super::backups::SimRepository,
 }
 
@@ -115,7 +117,8 @@ impl SimContext {
     /// a pause that a node notices, and leaves the guard time to kill within its margin.
     pub(crate) fn tick_stretch(&self) -> u64 {
         const BUSY_US: u64 = 300_000;
-        if self.judges_choices && self.now_us > self.last_commit_us + BUSY_US { 3 } else { 1 }
+        let is_idle = self.now_us > self.last_commit_us + BUSY_US;
+        if (self.judges_choices || self.is_site) && is_idle { 3 } else { 1 }
     }
 
     pub(crate) fn schedule_after(&mut self, delay_us: u64, event: SimEvent) {

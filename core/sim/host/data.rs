@@ -54,6 +54,17 @@ impl SimNode {
         if host.disk.folders.in_place.get(slot).is_some_and(|folder| folder.mark.generation == *generation) {
             return;
         }
+        if self.state.continues_at_home(slot) && self.has_reverted_data(host, ctx, slot) {
+            return;
+        }
+        let standby = host.disk.folders.standbys.get(slot);
+        if let Some(held) =
+            standby.filter(|held| order.source == DataSource::Generation(held.record.generation))
+            && let Some(damage) = held.damage
+            && self.state.data.get(slot).is_some_and(|data| data.choice.is_none())
+        {
+            ctx.copy_truth.damaged_takeovers.insert((slot.clone(), *generation), damage);
+        }
         // The guard has to know of data that come without an instance, or they would outlast their service.
         if self.state.claims_on_node(&host.name).all(|(claimed, _)| claimed != slot) {
             let slot = slot.clone();
@@ -114,7 +125,7 @@ impl SimNode {
     ) {
         let folders = &host.disk.folders;
         let stored = match self.state.data_home(slot) {
-            Some(home) if home.node != host.name => None,
+            Some(home) if home.node != host.name || self.has_reverted_data(host, ctx, slot) => None,
             Some(home) => folders.find_generation(slot, home.marked_generation()).map(|folder| folder.writes),
             // A node that was wiped and is catching up knows of no data, which does not mean that there are none.
             None if !self.state.operations.contains_key(&operation)

@@ -70,6 +70,10 @@ pub(crate) struct SimStandby {
     pub(super) serial: u64,
     /// Identifies the answer. The simulated network may deliver a request twice, but a connection carries one answer.
     pub(super) read_at_us: Option<u64>,
+    /// The doubt about the earlier copy, as of the request.
+    pub(super) doubt: Option<quorate_state::CopyDoubt>,
+    /// The serial of a write that the copy has missed.
+    pub(crate) damage: Option<u64>,
 }
 
 #[derive(Debug, Clone, Default)]
@@ -78,6 +82,10 @@ pub(crate) struct SimFolders {
     /// The oldest first.
     pub(crate) aside: Vec<AsideFolder>,
     pub(crate) standbys: BTreeMap<SlotId, SimStandby>,
+    /// The generation and number of the last copy that was read from here.
+    pub(crate) copy_numbers: BTreeMap<SlotId, (Token, u64)>,
+    /// The serial of the last write that such copies have missed.
+    pub(crate) missed_write: Option<u64>,
 }
 
 impl SimFolders {

@@ -289,7 +289,7 @@ impl SimNode {
             None => Ok(()),
             Some((node, _)) => Err(Rejection::Refused {
                 because: format!("{node} runs an older release"),
-                remedy: format!("upgrade {node} first"),
+                remedy: format!("upgrade {node} first").into(),
             }),
         }
     }
@@ -350,11 +350,9 @@ impl SimNode {
         }
         memory.wall_clocks.record_reading(&host.name, host.wall_clock_at(ctx.now_us), now);
         let steps = memory.scheduler.next_steps(&self.state, &observed, &memory.wall_clocks);
-        let mut plan = memory.planner.next_plan(
-            &bug_effects::forget_writers(ctx, crate::shutdowns::forget_shutdowns(ctx, &steps.state)),
-            &observed,
-            &verdicts,
-        );
+        let seen = bug_effects::forget_writers(ctx, crate::shutdowns::forget_shutdowns(ctx, &steps.state));
+        let mut plan =
+            memory.planner.next_plan(&crate::sites::bugs::hide_member_holds(ctx, seen), &observed, &verdicts);
         bug_effects::distort_plan(ctx, &self.state, &mut plan);
         ctx.record_plan(&steps.state, true_observed, &plan);
         steps.prepend_to(&mut plan);

@@ -281,6 +281,7 @@ pub(crate) enum SimEvent {
     CheckExpectations,
     /// Operators may make a new request.
     OperatorTurn,
+    AdvisorTurn,
     /// A request is sent, or sent again.
     SendRequest {
         request: usize,

@@ -11,6 +11,8 @@ pub(super) mod cell;
 pub(super) mod clone_record;
 pub(super) mod clones;
 pub(super) mod context;
+pub(crate) mod copy_records;
+mod copy_trust;
 pub(super) mod data;
 pub(super) mod disk;
 pub(super) mod folders;
@@ -25,6 +27,7 @@ pub(super) mod node_view;
 pub(super) mod process;
 pub(super) mod shutdown;
 mod sickness;
+mod stack_chores;
 pub(crate) mod standbys;
 pub(super) mod story;
 pub(super) mod view_bugs;
@@ -233,6 +236,9 @@ impl SimHost {
         }
         ctx.log_event(&self.name, format_args!("loses power"));
         self.powered_on = false;
+        if ctx.has_bug(crate::planted_bugs::BugKind::CopyNumberIsNotSynced) {
+            self.disk.folders.copy_numbers.clear();
+        }
         self.shutdown = None;
         self.paused = None;
         self.last_armed_at = BootMs(0);

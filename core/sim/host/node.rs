@@ -195,6 +195,7 @@ impl SimNode {
             executors: super::addresses::report_executors(host, ctx.now_us),
             networks: super::addresses::report_networks(host, ctx.now_us),
             slots: self.inventory.clone().unwrap_or_default().into(),
+            missed_write: host.disk.folders.missed_write.map(|serial| serial.to_string()),
             transfers: self.transfers.clone(),
             fencing: FencingReport { attempts: self.fencing.clone(), ..FencingReport::default() },
             ..NodeReport::new(host.name.clone(), host.boot_id())
@@ -259,10 +260,14 @@ impl SimNode {
         }
         self.erase_expired_folders(host, ctx, now);
         self.tend_standbys(host, ctx, now);
+        self.tend_copy_counts(host, ctx);
+        self.tend_stacks(host, ctx);
     }
 
     fn run_effect(&mut self, host: &mut SimHost, ctx: &mut SimContext, effect: Effect, now: BootMs) {
         match effect {
+            Effect::Start(start)
+                if start.spec.state.dir.is_some() && self.has_reverted_data(host, ctx, &start.id.slot) => {}
             Effect::Start(start) => ctx.call_guard(host, GuardCall::Start(start)),
             Effect::Stop(stop) => ctx.call_guard(host, GuardCall::Stop(stop)),
             Effect::OrderMember(order) => ctx.call_guard(host, GuardCall::OrderMember(order)),

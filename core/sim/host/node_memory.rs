@@ -46,6 +46,8 @@ pub(crate) struct SimNode {
     pub(crate) data_failures: Vec<DataFailure>,
     /// When the download of a backup for each generation began, in true microseconds.
     pub(crate) downloads: BTreeMap<(SlotId, Token), u64>,
+    pub(crate) next_chores_us: u64,
+    pub(crate) counted_copies: BTreeMap<SlotId, crate::host::copy_records::CountedCopy>,
     pub(crate) arriving_copies: BTreeMap<SlotId, crate::host::folders::SimStandby>,
     pub(crate) fencing: Vec<FenceAttemptReport>,
     pub(crate) leader_memory: Option<LeaderMemory>,
@@ -104,6 +106,8 @@ impl SimNode {
             transfers: Vec::new(),
             data_failures: Vec::new(),
             downloads: BTreeMap::new(),
+            next_chores_us: 0,
+            counted_copies: BTreeMap::new(),
             arriving_copies: BTreeMap::new(),
             fencing: Vec::new(),
             leader_memory: None,

@@ -201,7 +201,7 @@ pub(crate) fn build_view(
 pub(crate) struct NodeKnowledge<'a> {
     pub(crate) state: &'a State,
     pub(crate) observed: Observed,
-    waiting: Arc<BTreeMap<Subject, Vec<Waiting>>>,
+    pub(crate) waiting: Arc<BTreeMap<Subject, Vec<Waiting>>>,
     waiting_age: Millis,
     lease: Option<&'a Lease>,
     at: WallMs,

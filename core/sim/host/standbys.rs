@@ -8,6 +8,7 @@ use quorate_model::ids::{BootId, SlotId, Token};
 use quorate_model::standby::StandbyReport;
 use quorate_model::units::{BootMs, Millis};
 use quorate_reconcile::{FolderGrowth, StandbyRules, StandbyStep};
+use quorate_state::command::DataChange;
 
 use crate::CoverageEvent;
 use crate::ground_truth::TrueEvent;
@@ -75,9 +76,17 @@ impl SimNode {
                 Some(StandbyStep::Refresh(home)) if !self.arriving_copies.contains_key(&slot) => {
                     let serial = ctx.next_serial();
                     let record = rules.begin_copy(&slot, home.generation, wall);
+                    let doubt = self.state.find_copy_doubt(&slot, &host.name);
                     self.arriving_copies.insert(
                         slot.clone(),
-                        SimStandby { record, halves: [None; 2], serial, read_at_us: None },
+                        SimStandby {
+                            record,
+                            halves: [None; 2],
+                            serial,
+                            read_at_us: None,
+                            doubt,
+                            damage: None,
+                        },
                     );
                     let former = self.state.data.get(&slot).and_then(|data| data.displaced.last());
                     let is_misled = ctx.has_bug(BugKind::OldSourceOverwrites) && held.is_some();
@@ -101,10 +110,11 @@ impl SimNode {
         match *message {
             StandbyMessage::Request { serial, generation } => {
                 let Some(folder) = self.read_for_standby(host, ctx, slot, generation) else { return };
-                for index in 0..2 {
+                let answers = [0, 1].map(|index| {
                     let message = StandbyMessage::Half { serial, read_at_us: ctx.now_us, index, folder };
-                    ctx.send_message(host.index, sender, SimMessage::Standby { slot: slot.clone(), message });
-                }
+                    (sender, SimMessage::Standby { slot: slot.clone(), message })
+                });
+                self.count_and_send(host, ctx, slot, generation, answers.into());
             }
             StandbyMessage::Half { serial, read_at_us, index, folder } => {
                 let Some(arriving) = self.arriving_copies.get_mut(slot).filter(|it| it.serial == serial)
@@ -148,11 +158,34 @@ impl SimNode {
     }
 
     fn store_standby(&mut self, host: &mut SimHost, ctx: &mut SimContext, slot: &SlotId) {
-        let Some(copy) = self.arriving_copies.remove(slot) else { return };
+        let Some(mut copy) = self.arriving_copies.remove(slot) else { return };
+        if copy.doubt != self.state.find_copy_doubt(slot, &host.name) {
+            return;
+        }
         let boot = host.boot_id();
         let rules = self.standby_rules(host, &boot, host.clock_at(ctx.now_us));
         if rules.may_store(slot, &copy.record) && !host.disk.is_full(ctx.now_us) {
             ctx.count_event(CoverageEvent::StandbyCopies);
+            let is_whole = copy.doubt.is_some_and(|doubt| doubt.is_suspect)
+                && !ctx.has_bug(BugKind::SuspectCopyIsPatched);
+            let patched = host
+                .disk
+                .folders
+                .standbys
+                .get(slot)
+                .filter(|old| !is_whole && old.record.generation == copy.record.generation);
+            copy.damage = patched.and_then(|old| old.damage);
+            if let Some(doubt) = copy.doubt {
+                if doubt.is_ahead {
+                    host.disk.folders.put_standby_aside(slot, false, ctx.now_us);
+                }
+                self.propose_change(
+                    host,
+                    ctx,
+                    slot,
+                    DataChange::RenewCopy { node: host.name.clone(), since: doubt.since },
+                );
+            }
             let halves = copy.halves.into_iter().flatten().collect();
             let replaced =
                 host.disk.folders.standbys.insert(slot.clone(), copy).and_then(|old| old.halves[0]);

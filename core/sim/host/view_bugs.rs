@@ -34,6 +34,12 @@ pub(crate) fn distort_view(ctx: &SimContext, state: &State, view: &mut ClusterVi
             }
         }
     }
+    if ctx.has_bug(BugKind::ViewHidesSecondCopy) {
+        for (name, mut row) in view.services.clone() {
+            Arc::make_mut(&mut row).problems.retain(|problem| !problem.kind.is_double_run());
+            view.services.insert(name, row);
+        }
+    }
     if ctx.has_bug(BugKind::ViewTakesCordonedForDrained) {
         for (node, _) in state.nodes.iter().filter(|(_, record)| record.cordoned) {
             if let Some(row) = view.nodes.get_mut(node) {

@@ -16,12 +16,18 @@ pub(super) fn check_start(
     process: &SimProcess,
 ) -> CheckResult {
     let SimProcess { slot, token, found_writes, .. } = process;
-    let Some((backup, history)) = repository.backups.get(slot).zip(history.slots.get(slot)) else {
-        return Ok(());
-    };
+    let Some(history) = history.slots.get(slot) else { return Ok(()) };
     let last_run = history.newest.as_ref().map_or(UNMARKED, |newest| newest.token);
     let is_first_start = last_run == UNMARKED && history.losses_allowed.range(..=*token).next().is_none();
     let is_restore = last_run < *token && history.restores.contains(token);
+    let made = repository.made.get(slot).filter(|_| is_restore);
+    if made.is_some_and(|made| made.iter().all(|(_, writes)| writes != found_writes)) {
+        return Err(format!(
+            "{slot}@{token} is restored on {} with {found_writes}, which no backup has",
+            host.name
+        ));
+    }
+    let Some(backup) = repository.backups.get(slot) else { return Ok(()) };
     if (is_first_start || is_restore) && found_writes != backup {
         return Err(format!(
             "{slot}@{token} starts on {} with {found_writes}; its backup has {backup}",

@@ -104,10 +104,25 @@ impl DataHistory {
                 let has_note = events.iter().any(|it| matches!(it.event, Event::Noted { .. }));
                 for proposal in entry.proposals() {
                     match &proposal.command {
+                        // Whoever keeps reverted data gives up the later writes at once.
+                        Command::ChangeData(slot, DataChange::KeepCurrent)
+                            if self
+                                .state
+                                .as_ref()
+                                .is_some_and(|before| before.find_reverted_home(slot).is_some())
+                                && state.find_reverted_home(slot).is_none() =>
+                        {
+                            self.slots.entry(slot.clone()).or_default().give_up(now);
+                        }
                         Command::ChangeData(slot, DataChange::KeepCurrent) => {
                             self.slots.entry(slot.clone()).or_default().given_up.insert(now);
                         }
-                        Command::ChangeData(slot, DataChange::Restore(_)) => {
+                        Command::ChangeData(
+                            slot,
+                            DataChange::Restore(_)
+                            | DataChange::AnswerRestore { .. }
+                            | DataChange::RestoreStack { .. },
+                        ) => {
                             self.slots.entry(slot.clone()).or_default().restore_requests.insert(now);
                         }
                         Command::DeployWithData { data, .. } if has_note => {

@@ -12,6 +12,7 @@ pub(crate) mod choice_loss;
 pub(crate) mod choice_power;
 pub(crate) mod choice_target;
 pub(crate) mod choice_time;
+mod copy_trust;
 mod critical;
 mod data_history;
 mod deadline;
@@ -22,6 +23,7 @@ mod explained;
 mod finished_work;
 mod full_pass;
 mod healthy_minimum;
+mod held_data;
 mod jobs;
 mod kept_data;
 mod lease;
@@ -43,6 +45,7 @@ mod recent_past;
 mod relations;
 mod shutdowns;
 mod sick_hosts;
+mod stack_members;
 mod standby_copies;
 mod start_first;
 mod view_catalogue;
@@ -51,6 +54,7 @@ mod view_data;
 mod view_health;
 mod view_problems;
 mod view_quorum;
+mod view_second_copies;
 mod view_stops;
 mod views;
 mod volume_writers;
@@ -67,6 +71,8 @@ use crate::operator::OperatorRequest;
 use crate::scenario::node_name;
 
 const SAME_AS_FULL_PASS: &str = "working_by_changes_equals_a_full_pass";
+/// Comparing every plan would take a quarter of a site's time.
+const SITE_PLANS_PER_FULL_PASS: u64 = 8;
 
 #[derive(Clone, Default)]
 pub(super) struct InvariantCheckers {
@@ -86,6 +92,7 @@ pub(super) struct InvariantCheckers {
     writes: primaries::WriteHistory,
     relations: relations::RelationHistory,
     data: data_history::DataHistory,
+    stack_files: stack_members::StackFiles,
     full_pass: full_pass::FullPassChecker,
     views: views::ViewJudge,
     /// The last revision that the last recovery is certain to keep, and the revision of the recovery itself.
@@ -181,7 +188,8 @@ impl InvariantCheckers {
                     self.name_breach("start_first_keeps_the_healthy_count", spared)?;
                 }
                 // Planted bugs change plans, and each bug must be found by its own checker, not by this one.
-                if !ctx.has_planted_bugs() || self.only_invariant == Some(SAME_AS_FULL_PASS) {
+                let is_compared = !ctx.has_planted_bugs() || self.only_invariant == Some(SAME_AS_FULL_PASS);
+                if is_compared && (!ctx.is_site || ctx.step_count.is_multiple_of(SITE_PLANS_PER_FULL_PASS)) {
                     let same = self.full_pass.check_plan(state, observed, plan);
                     self.name_breach(SAME_AS_FULL_PASS, same)?;
                 }
@@ -197,8 +205,16 @@ impl InvariantCheckers {
         self.name_breach("the_plan_asks_for_what_is_possible", possible)?;
         let bounded = self.moves.check_event(event, hosts, ctx.now_us);
         self.name_breach("what_is_broken_everywhere_comes_to_rest", bounded)?;
+        let stayed = held_data::check_commit(self.data.state.as_ref(), event);
+        self.name_breach("held_data_stay_where_they_are", stayed)?;
+        self.stack_files.observe_event(event);
         self.lease.observe_event(event, hosts, ctx.now_us);
         self.migration.observe_event(event);
+        copy_trust::observe_event(&mut ctx.copy_truth, event);
+        if let TrueEvent::Committed { state, .. } = event {
+            let real = copy_trust::check_no_false_revert(&ctx.copy_truth, state);
+            self.name_breach("only_a_revert_is_taken_for_one", real)?;
+        }
         self.data.observe_event(event, hosts, ctx.now_us);
         self.minimum.observe_event(event, hosts, ctx.now_us);
         self.fence_attempts.observe_event(event, ctx.now_us);
@@ -274,6 +290,10 @@ impl InvariantCheckers {
             }
         }
         self.name_breach("no_exclusive_slot_runs_twice", alone.map(|_| ()))?;
+        if !excused.contains(&host) {
+            let single = self.stack_files.check_start(&hosts[host], process);
+            self.name_breach("no_member_runs_under_two_names", single)?;
+        }
         if jobs::is_attempt(process) {
             ctx.count_event(CoverageEvent::JobAttempts);
             let once = self.jobs.check_once(process);
@@ -296,6 +316,10 @@ impl InvariantCheckers {
         let fits = capacity::check_capacity(host, hosts, &self.evidence, &excused);
         self.name_breach("capacity_is_never_exceeded", fits)?;
         self.name_breach("each_automatic_port_has_one_process", ports::check_ports(&hosts[host], process))?;
+        let current = copy_trust::check_not_reverted(&mut ctx.copy_truth, process);
+        self.name_breach("nothing_starts_on_reverted_data_unasked", current)?;
+        let sound = copy_trust::check_not_suspect(&mut ctx.copy_truth, process);
+        self.name_breach("no_failover_uses_a_suspect_copy", sound)?;
         let whole = self.migration.check_start(host, process, hosts, ctx.now_us);
         self.name_breach("a_migration_loses_no_state", whole)?;
         let bounded = standby_copies::check_loss(&self.data, &hosts[host], process);

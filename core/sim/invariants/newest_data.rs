@@ -24,6 +24,10 @@ pub(super) fn check_start(
     if history.unrecorded.contains(token) {
         return Ok(());
     }
+    // Whether an operator has accepted these data is checked in `copy_trust`.
+    if ctx.copy_truth.is_reverted(slot, *found_writes) {
+        return Ok(());
+    }
     if *found_writes == newest.writes {
         ctx.count_event(CoverageEvent::StartsOnNewestData);
         return Ok(());

@@ -12,7 +12,7 @@ use super::recent_past::RecentPast;
 use super::view_countdowns::CountdownChecker;
 use super::{
     InvariantBreach, InvariantCheckers, view_catalogue, view_data, view_health, view_problems, view_quorum,
-    view_stops,
+    view_second_copies, view_stops,
 };
 use crate::CoverageEvent;
 use crate::host::context::SimContext;
@@ -116,6 +116,7 @@ impl InvariantCheckers {
             ("a_view_calls_healthy_only_what_runs", view_health::check_health(&look)),
             ("a_view_calls_stopped_only_what_has_stopped", view_stops::check_stops(&look)),
             ("a_view_agrees_on_whether_there_is_a_problem", view_problems::check_agreement(&view)),
+            ("a_view_warns_of_a_second_copy", view_second_copies::check_second_copies(&view)),
             ("a_view_says_where_the_newest_data_are", view_data::check_data(&look)),
             ("a_view_foretells_only_what_happens", self.views.countdowns.check_countdowns(&look)),
             ("a_view_of_the_catalogue_is_true_or_stale", view_catalogue::check_catalogue(&look)),

@@ -41,6 +41,8 @@ pub enum WorldSource {
     },
     /// Everything but the faults is drawn from the seed.
     Drawn {
+        /// True if the seed draws a site.
+        site: bool,
         /// How many faults the seed had: they are drawn, and then replaced by the steps.
         faults: u32,
         /// True if operators send random requests.
@@ -71,7 +73,8 @@ impl Scenario {
                 let steps = self.steps.clone();
                 SimOptions { script: Some(Arc::new(Script { shape, services, steps })), ..base }
             }
-            WorldSource::Drawn { faults, operators, chance, upgrades } => SimOptions {
+            WorldSource::Drawn { site, faults, operators, chance, upgrades } => SimOptions {
+                site: *site,
                 faults: *faults,
                 operators: *operators,
                 chance: *chance,

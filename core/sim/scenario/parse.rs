@@ -147,6 +147,7 @@ fn parse_scenario(root: &Field<'_>) -> Option<Scenario> {
     let world = world?;
     let hosts = match &world {
         WorldSource::Written { shape, .. } => shape.hosts,
+        WorldSource::Drawn { site: true, .. } => world_setup::site_host_count_of(seed),
         WorldSource::Drawn { .. } => world_setup::host_count_of(seed),
     };
     let steps = parse_list(&fields, "steps", |item| parse_step(item, hosts, lasts, &world));
@@ -164,12 +165,19 @@ fn parse_list<T>(fields: &Fields<'_>, key: &str, read: impl Fn(&Field<'_>) -> Op
 }
 
 fn parse_drawn_world(field: &Field<'_>) -> Option<WorldSource> {
-    let fields = field.parse_fields(&["faults", "operators", "chance", "upgrades"])?;
+    let fields = field.parse_fields(&["faults", "operators", "chance", "upgrades", "site"])?;
     let faults = fields.get("faults").map_or(Some(12), |faults| faults.parse_unsigned(0..=1_000))?;
     let flag = |key: &str| fields.get(key).map_or(Some(true), |flag| flag.parse_bool());
     let faults = u32::try_from(faults).unwrap_or_default();
     let upgrades = fields.get("upgrades").map_or(Some(false), |flag| flag.parse_bool())?;
-    Some(WorldSource::Drawn { faults, operators: flag("operators")?, chance: flag("chance")?, upgrades })
+    let site = fields.get("site").map_or(Some(false), |flag| flag.parse_bool())?;
+    Some(WorldSource::Drawn {
+        site,
+        faults,
+        operators: flag("operators")?,
+        chance: flag("chance")?,
+        upgrades,
+    })
 }
 
 fn parse_written_world(cluster: Option<&Field<'_>>, fields: &Fields<'_>) -> Option<WorldSource> {
@@ -341,7 +349,7 @@ mod tests {
             Scenario::parse(&written).unwrap_or_else(|errors| panic!("{written}\n{errors}")),
             scenario
         );
-        let drawn = "about: found\nseed: 9\ndrawn: {faults: 3, operators: false, upgrades: true}\nsteps:\n  - {at: 2s, do: restart n1}\n";
+        let drawn = "about: found\nseed: 9\ndrawn: {faults: 3, operators: false, upgrades: true, site: true}\nsteps:\n  - {at: 2s, do: restart n1}\n";
         let drawn = Scenario::parse(drawn).unwrap_or_else(|errors| panic!("{errors}"));
         assert_eq!(Scenario::parse(&drawn.to_yaml()), Ok(drawn));
     }

@@ -81,6 +81,8 @@ const FAULT_FORMS: &[FaultForm] = &[
     ("clone NODE for TIME", |v| clone_host(v, false)),
     ("clone-on-other-hardware NODE for TIME", |v| clone_host(v, true)),
     ("lose-tail NODE for TIME", |v| SimFault::LoseTail { host: v.node(0), ms: v.ms(0) }),
+    ("revert-data NODE for TIME", |v| SimFault::RevertData { host: v.node(0), ms: v.ms(0) }),
+    ("miss-write NODE", |v| SimFault::MissWrite { host: v.node(0) }),
     ("revert-log NODE for TIME", |v| SimFault::RevertLog { host: v.node(0), ms: v.ms(0) }),
     ("wipe-running NODE", |v| SimFault::WipeRunning { host: v.node(0) }),
     ("copy-disk NODE to NODE for TIME", |v| SimFault::CopyDisk {
@@ -391,6 +393,14 @@ pub(crate) fn describe_fault(fault: &SimFault) -> (String, String) {
         SimFault::LoseTail { host, ms } => (
             format!("lose-tail {} for {}", n(host), t(ms)),
             format!("{} is off for {}, and its database loses the end of its log", n(host), t(ms)),
+        ),
+        SimFault::RevertData { host, ms } => (
+            format!("revert-data {} for {}", n(host), t(ms)),
+            format!("{} is off for {}, and its data go back to before their standby copies", n(host), t(ms)),
+        ),
+        SimFault::MissWrite { host } => (
+            format!("miss-write {}", n(host)),
+            format!("{} finds that the standby copies of its data lack a write", n(host)),
         ),
         SimFault::RevertLog { host, ms } => (
             format!("revert-log {} for {}", n(host), t(ms)),

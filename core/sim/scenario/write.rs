@@ -20,15 +20,16 @@ impl Scenario {
                     let _ = writeln!(out, "services: [{}]", services.join(", "));
                 }
             }
-            WorldSource::Drawn { faults, operators, chance, upgrades } => {
+            WorldSource::Drawn { site, faults, operators, chance, upgrades } => {
                 out.push_str(
                     "# Hosts, services and chance are drawn from the seed; only the faults are written.\n",
                 );
-                // Older scenarios do not have this key.
+                // Older scenarios do not have these keys.
+                let site = if *site { ", site: true" } else { "" };
                 let upgrades = if *upgrades { ", upgrades: true" } else { "" };
                 let _ = writeln!(
                     out,
-                    "drawn: {{faults: {faults}, operators: {operators}, chance: {chance}{upgrades}}}"
+                    "drawn: {{faults: {faults}, operators: {operators}, chance: {chance}{upgrades}{site}}}"
                 );
             }
         }

@@ -16,7 +16,7 @@ use quorate_model::spec::ServiceSpec;
 use super::services::limit_exceeded;
 use super::{EntryApplier, limits, refused};
 use crate::command::Command;
-use crate::{Rejection, ServiceRecord, slot_range};
+use crate::{Act, Rejection, ServiceRecord, advise, slot_range};
 
 impl EntryApplier<'_> {
     /// Refuses a spec with an address that belongs to a node or to another service.
@@ -85,7 +85,10 @@ impl EntryApplier<'_> {
         {
             Some(owner) => Err(refused(
                 format!("{name} holds the address of {owner}, and follows that service"),
-                format!("change {owner} instead, or move the address: quorate migrate {name}"),
+                advise!(
+                    "change {owner} instead, or move the address: {migrate}",
+                    migrate = Act::MigrateService(name.clone())
+                ),
             )),
             None => Ok(()),
         };

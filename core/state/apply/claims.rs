@@ -68,6 +68,7 @@ impl EntryApplier<'_> {
             return refuse(format!("{node} is cordoned"), "choose another node, or uncordon it");
         }
         self.check_slot_is_free(slot, node, service)?;
+        self.check_membership(service)?;
         if service.exclusive {
             self.check_all_settled(slot)?;
         }

@@ -10,8 +10,8 @@ use super::{CommandResult, EntryApplier, limits, not_found, refused};
 use crate::command::DataChange;
 use crate::event::{Event, Severity};
 use crate::{
-    DataChoice, DataHome, DisplacedData, OperationKind, OperationResult, PendingData, RecordTable, Rejection,
-    Reply, SlotData, describe_lost_writes, slot_range,
+    Act, DataChoice, DataHome, DisplacedData, OperationKind, OperationResult, PendingData, RecordTable,
+    Rejection, Reply, SlotData, advise, describe_lost_writes, slot_range,
 };
 
 impl EntryApplier<'_> {
@@ -166,6 +166,13 @@ impl EntryApplier<'_> {
             DataChange::Discover { node, generation } => self.discover_data(slot, node, *generation),
             DataChange::Displace { node, generation } => self.displace_data(slot, node, *generation),
             DataChange::AssignStandbys(nodes) => self.assign_standbys(slot, nodes),
+            DataChange::CountCopy { generation, found, number } => {
+                self.count_copy(slot, *generation, *found, *number)
+            }
+            DataChange::RecordCopyNumber { generation, expected, found } => {
+                self.record_copy_number(slot, *generation, *expected, *found)
+            }
+            DataChange::RenewCopy { node, since } => self.renew_copy(slot, node, *since),
             DataChange::TakeStandby(takeover) => self.record_takeover(slot, takeover),
             DataChange::AdoptImageVolumes(token) => self.adopt_image_volumes(slot, *token),
         }
@@ -195,7 +202,7 @@ impl EntryApplier<'_> {
         if let Some((operation, _)) = self.migration_of(slot) {
             return Err(refused(
                 format!("operation {operation} is moving {slot}"),
-                format!("wait for it, or cancel it first: quorate cancel {operation}"),
+                advise!("wait for it, or cancel it first: {cancel}", cancel = Act::Cancel(operation)),
             ));
         }
         if data.choice.as_ref().is_some_and(|choice| choice.copy == copy)
@@ -211,7 +218,10 @@ impl EntryApplier<'_> {
                 if data.home.as_ref().is_some_and(is_newest) {
                     return Err(refused(
                         format!("that copy on {node} holds the data that {slot} uses now"),
-                        format!("name another copy, or keep these data: quorate state {slot} --keep"),
+                        advise!(
+                            "name another copy, or keep these data: {keep}",
+                            keep = Act::KeepData(slot.clone())
+                        ),
                     ));
                 }
                 format!("{slot} will start on the copy of its data on {node}, generation {generation}")
@@ -232,18 +242,26 @@ impl EntryApplier<'_> {
         Ok(Reply::Accepted)
     }
 
+    pub(super) fn withdraw_choice(&mut self, slot: &SlotId) {
+        if self.pending_data(slot).is_some_and(|pending| pending.chosen_by.is_some()) {
+            self.set_pending_data(slot, None);
+        }
+        self.update_data(slot, |data| data.choice = None);
+    }
+
     fn keep_current_data(&mut self, slot: &SlotId) -> CommandResult {
         let data = self.require_data(slot)?;
+        if data.choice.is_none() && self.state.find_reverted_home(slot).is_some() {
+            self.accept_reverted_data(slot);
+            return Ok(Reply::Accepted);
+        }
         // A standby that refuses to copy an emptied folder waits until the newest data are recorded again.
         let tells_standbys = self.state.level >= FeatureLevel::V0_9
             && data.choice.is_none()
             && !self.state.standby_nodes(slot).is_empty();
         // Withdrawing a choice gives up nothing, so the same command does not give up displaced data too.
         let text = if data.choice.is_some() {
-            if let Some(pending) = data.pending.as_ref().filter(|pending| pending.chosen_by.is_some()) {
-                self.abandon_pending_data(slot, pending.generation);
-            }
-            self.update_data(slot, |data| data.choice = None);
+            self.withdraw_choice(slot);
             format!("the choice of other data for {slot} is withdrawn")
         } else if data.displaced.is_empty() && tells_standbys {
             format!("{slot} keeps its current data; its standbys will copy them")
@@ -274,6 +292,19 @@ impl EntryApplier<'_> {
         if self.require_claim(slot, generation).is_ok_and(|claim| claim.stop.is_some()) {
             return Err(refused(format!("{slot}@{generation} was told to stop"), "look again"));
         }
+        if self.state.would_start_on_reverted_data(slot) {
+            return Err(refused(format!("the data of {slot} went back to an earlier state"), "look again"));
+        }
+        let takes_standby_copy = self.state.standby_nodes(slot).contains(&pending.node)
+            && self
+                .state
+                .data_home(slot)
+                .is_some_and(|home| pending.source == DataSource::Generation(home.generation));
+        // The operator has chosen between the two already, so the reverted data are no more than an older copy.
+        let undoes_revert = takes_standby_copy
+            && pending.chosen_by.is_some()
+            && self.state.find_reverted_home(slot).is_some();
+        self.restart_copy_count(slot, &pending.node, takes_standby_copy);
         let takeover = self.settle_takeover(slot, &pending);
         self.resume_backups(slot, generation);
         let is_restored = matches!(pending.source, DataSource::Backup(_));
@@ -294,6 +325,12 @@ impl EntryApplier<'_> {
             let node = &pending.node;
             note = Some(if returned.is_some() && pending.chosen_by.is_some() {
                 (Severity::Notice, format!("{slot} returns to the data that it had left on {node}"))
+            } else if undoes_revert {
+                let text = format!(
+                    "{slot} starts on its standby copy on {node}; the reverted data stay on {}",
+                    left.node
+                );
+                (Severity::Notice, text)
             } else {
                 let what = match (takeover, base) {
                     (Some(takeover), _) => {
@@ -359,6 +396,7 @@ impl EntryApplier<'_> {
     }
 
     pub(super) fn record_found_data(&mut self, slot: &SlotId, node: &NodeId, generation: Token) {
+        self.restart_copy_count(slot, node, false);
         let home = self.build_home(node, generation);
         self.update_data(slot, |data| data.home = Some(home));
     }
@@ -388,6 +426,7 @@ impl EntryApplier<'_> {
             let home = self.state.data_home(&slot).cloned();
             self.state.data.remove(&slot);
             self.state.standbys.remove(&slot);
+            self.state.copy_trust.remove(&slot);
             self.state.data_backups.remove(&slot);
             self.state.backup_requests.remove(&slot);
             self.forget_restore_request(&slot);

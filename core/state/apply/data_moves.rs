@@ -10,7 +10,7 @@ use super::{CommandResult, EntryApplier, refused};
 use crate::command::OperationStep;
 use crate::{
     MigrationPhase, MigrationRecord, OperationKind, OperationResult, PASS_RUNNING, PASS_STOPPED, PendingData,
-    Reply,
+    Reply, advise,
 };
 
 impl EntryApplier<'_> {
@@ -31,7 +31,10 @@ impl EntryApplier<'_> {
         if self.state.nodes.get(&source).is_none_or(|record| record.is_lost()) {
             return Err(refused(
                 format!("the data of {slot} are on {source}, which is not reachable"),
-                format!("bring {source} back, or choose other data: quorate state {slot}"),
+                advise!(
+                    "{back}, or choose other data: quorate state {slot}",
+                    back = self.advise_return(&source)
+                ),
             ));
         }
         if to == Some(&source) {

@@ -13,7 +13,7 @@ use quorate_model::spec::ServiceSpec;
 use super::{CommandResult, EntryApplier, refused};
 use crate::command::ExistingData;
 use crate::event::Severity;
-use crate::{DataChoice, Rejection};
+use crate::{Act, DataChoice, Rejection, advise};
 
 impl EntryApplier<'_> {
     pub(super) fn deploy_with_data(
@@ -81,7 +81,7 @@ impl EntryApplier<'_> {
         if has_claims || self.migration_of(slot).is_some() {
             return Err(refused(
                 format!("{slot} is running or being moved, so it cannot be given existing data"),
-                format!("first run `quorate stop {service}`"),
+                advise!("first run `{stop}`", stop = Act::Stop(service.clone())),
             ));
         }
         let record = self.state.data.get(slot);
@@ -93,9 +93,12 @@ impl EntryApplier<'_> {
         if is_undecided || is_elsewhere || has_former {
             // An open choice may be that of an earlier deploy, whose data are needed.
             let remedy = if is_elsewhere || has_former {
-                format!("if they are not needed, erase them with `quorate delete {service} --purge`")
+                advise!(
+                    "if they are not needed, erase them with `{purge}`",
+                    purge = Act::Purge(service.clone())
+                )
             } else {
-                format!("let it start on them first; `quorate state {slot}` shows which they are")
+                format!("let it start on them first; `quorate state {slot}` shows which they are").into()
             };
             return Err(refused(format!("{slot} already has other data"), remedy));
         }

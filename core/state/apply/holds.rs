@@ -1,12 +1,13 @@
 //! Begins and ends holds, and refuses what a hold forbids.
 
-use quorate_model::ids::ServiceName;
+use quorate_model::ids::{NodeId, ServiceName, SlotId};
+use quorate_model::level::FeatureLevel;
 use quorate_model::units::Millis;
 
 use super::{CommandResult, EntryApplier, limits, refused, truncate_text};
 use crate::command::HoldChange;
 use crate::event::Severity;
-use crate::{Hold, Rejection, Reply};
+use crate::{Act, Hold, Rejection, Reply, advise};
 
 /// A held service does not fail over, so a forgotten hold has to end by itself.
 const MAX_HOLD: Millis = Millis(7 * 24 * 3_600_000);
@@ -57,11 +58,27 @@ impl EntryApplier<'_> {
         self.emit_note("service", name, Severity::Notice, text);
     }
 
+    /// Refuses to move data that a held service uses.
+    pub(super) fn check_data_not_held(&self, name: &ServiceName) -> Result<(), Rejection> {
+        let holder = self.state.find_data_holder(name).filter(|_| self.state.level >= FeatureLevel::V0_13);
+        self.check_not_held(holder.unwrap_or(name))
+    }
+
+    /// Refuses a failover of held data. They may start again where they are, so that the rest of their stack returns
+    /// after a reboot, and an operator may still choose other data.
+    pub(super) fn check_holds_for_grant(&self, slot: &SlotId, node: &NodeId) -> Result<(), Rejection> {
+        let is_chosen = self.state.data.get(slot).is_some_and(|data| data.choice.is_some());
+        if !is_chosen && self.state.find_data_node(slot).is_some_and(|home| home != node) {
+            return self.check_data_not_held(&slot.service);
+        }
+        self.check_not_held(&slot.service)
+    }
+
     pub(super) fn check_not_held(&self, name: &ServiceName) -> Result<(), Rejection> {
         self.state.holds.get(name).map_or(Ok(()), |hold| {
             Err(refused(
                 format!("{name} is {}", hold.describe()),
-                format!("end the hold first: quorate unhold {name}"),
+                advise!("end the hold first: {unhold}", unhold = Act::Unhold(name.clone())),
             ))
         })
     }

@@ -3,7 +3,7 @@
 use quorate_model::ids::{NodeId, OperationId, SlotId, Token};
 
 use super::{CommandResult, EntryApplier, not_found, refused};
-use crate::{Claim, MigrationPhase, MigrationRecord, OperationKind, Rejection, Reply};
+use crate::{Act, Claim, MigrationPhase, MigrationRecord, OperationKind, Rejection, Reply, advise};
 
 impl EntryApplier<'_> {
     pub(super) fn migrate_slot(
@@ -20,7 +20,7 @@ impl EntryApplier<'_> {
         if let Some(run) = self.state.finished_run(slot) {
             return Err(refused(
                 format!("the work of {slot} has ended: it {} on {}", run.end, run.node),
-                format!("quorate restart {} runs it again", slot.service),
+                advise!("{restart} runs it again", restart = Act::Restart(slot.service.clone())),
             ));
         }
         if slot.ordinal >= self.state.count_wanted(service) && !self.state.is_wanted_spare(slot) {
@@ -35,9 +35,14 @@ impl EntryApplier<'_> {
             return Err(refused(format!("{slot} runs nowhere"), "it starts as soon as a node fits"));
         };
         if self.require_node(&claim.node)?.is_lost() {
+            let node = &claim.node;
             return Err(refused(
-                format!("{}, which runs {slot}, is lost", claim.node),
-                format!("fence {}, or attest that it is dead", claim.node),
+                format!("{node}, which runs {slot}, is lost"),
+                advise!(
+                    "fence {node}, or attest that it is dead",
+                    fence = Act::Fence(node.clone()),
+                    attest = Act::Attest(node.clone())
+                ),
             ));
         }
         if let Some(to) = to {
@@ -51,7 +56,7 @@ impl EntryApplier<'_> {
         if let Some((running, _)) = self.migration_of(slot) {
             return Err(refused(
                 format!("operation {running} moves {slot} already"),
-                format!("wait for it, or cancel operation {running}"),
+                advise!("wait for it, or cancel operation {running}", cancel = Act::Cancel(running)),
             ));
         }
         Ok(())
@@ -82,7 +87,7 @@ impl EntryApplier<'_> {
         if self.state.data.get(slot).is_some_and(|data| data.choice.is_some()) {
             return Err(refused(
                 format!("{slot} is about to start on other data, as an operator chose"),
-                format!("wait for that, or withdraw the choice: quorate state {slot} --keep"),
+                advise!("wait for that, or withdraw the choice: {keep}", keep = Act::KeepData(slot.clone())),
             ));
         }
         let migration = MigrationRecord {

@@ -10,6 +10,7 @@ mod claims;
 mod client_answers;
 mod clones;
 mod cluster;
+mod copy_trust;
 mod data;
 mod data_backups;
 mod data_moves;
@@ -26,6 +27,9 @@ mod inventory_tests;
 mod job_runs;
 mod jobs;
 mod kv;
+#[cfg(test)]
+mod lapse_tests;
+mod lapses;
 #[cfg(test)]
 mod level_tests;
 pub mod limits;
@@ -61,6 +65,7 @@ mod service_tests;
 mod services;
 mod sessions;
 mod stack_conversion;
+mod stack_members;
 mod stacks;
 mod standbys;
 #[cfg(test)]
@@ -81,7 +86,7 @@ use quorate_model::ids::{Revision, SlotId};
 use quorate_model::units::WallMs;
 use serde::{Deserialize, Serialize};
 
-use super::{Answer, AuditRecord, Evidence, Rejection, Reply, State, codec};
+use super::{Advice, Answer, AuditRecord, Evidence, Rejection, Reply, State, codec};
 use crate::command::{Actor, Command, Proposal};
 use crate::event::{Event, EventRecord, Severity};
 
@@ -181,6 +186,9 @@ impl State {
             })
             .collect();
         entry.update_names(&earlier_services);
+        if entry.state.services.hash() != earlier_services.hash() {
+            entry.lapse_with_services();
+        }
         entry.report_violations();
         let EntryApplier { events, kv_changes, audit, .. } = entry;
         AppliedEntry { answers, events, kv_changes, audit }
@@ -222,6 +230,7 @@ impl EntryApplier<'_> {
             Command::ChangeSettings(changes) => self.change_settings(changes),
             Command::AdmitNode(admission) => self.admit_node(admission),
             Command::UpdateNode(facts) => self.update_node(facts),
+            Command::RecordMissedWrite(node, place) => self.record_missed_write(node, place.as_ref()),
             Command::ChangeClones(node, change) => self.change_clones(node, change),
             Command::MarkLost { node, lease_epoch, because } => self.mark_lost(node, *lease_epoch, because),
             Command::Rejoin { node, boot, lease_epoch, holds } => {
@@ -347,6 +356,7 @@ impl EntryApplier<'_> {
             }
             Command::UpdateNode(facts) => node(&facts.node),
             Command::MarkLost { node: id, .. }
+            | Command::RecordMissedWrite(id, _)
             | Command::ChangeClones(id, _)
             | Command::TakeInventory { node: id, .. }
             | Command::Rejoin { node: id, .. }
@@ -449,7 +459,7 @@ fn format_operator(name: &str, from: &str) -> String {
     if from.is_empty() { name } else { format!("{name} ({from})") }
 }
 
-fn refused(because: impl Into<String>, remedy: impl Into<String>) -> Rejection {
+fn refused(because: impl Into<String>, remedy: impl Into<Advice>) -> Rejection {
     Rejection::Refused { because: because.into(), remedy: remedy.into() }
 }
 

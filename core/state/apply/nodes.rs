@@ -13,7 +13,8 @@ use super::{CommandResult, EntryApplier, limits, not_found, refused, truncate_re
 use crate::command::{NodeAdmission, NodeFacts};
 use crate::event::{Event, Severity};
 use crate::{
-    InventoryStatus, NodeProof, NodeRecord, NodeStanding, OperationKind, Rejection, Reply, State, codec,
+    Act, InventoryStatus, NodeProof, NodeRecord, NodeStanding, OperationKind, Rejection, Reply, State,
+    advise, codec,
 };
 
 impl EntryApplier<'_> {
@@ -92,7 +93,7 @@ impl EntryApplier<'_> {
         if admission.witness && self.state.claims_on_node(id).next().is_some() {
             return Err(refused(
                 format!("{id} still holds instances and a witness hosts none"),
-                format!("drain {id} first"),
+                advise!("drain {id} first", drain = Act::Drain(id.clone())),
             ));
         }
         if is_moved {
@@ -149,6 +150,10 @@ impl EntryApplier<'_> {
             self.check_not_clone(id, &admission.boot)?;
         }
         self.state.clones.remove(id);
+        // The state folders outlive the node's log.
+        if record.machine == admission.machine {
+            self.lapse_with_return(id);
+        }
         let raft_id = self.take_raft_id();
         let mut new = self.new_node_record(admission, raft_id, LeaseEpoch(record.lease_epoch.0 + 1));
         // A node that was leaving was cordoned only for that reason, so it is admitted again without the cordon.
@@ -245,6 +250,7 @@ impl EntryApplier<'_> {
         };
         self.change_node(id, |record| record.standing = standing);
         self.refuse_stranded_restores();
+        self.lapse_with_loss(id);
         if self.knows_shutdowns() && self.state.has_shut_down(id) {
             self.emit_note("node", id, Severity::Notice, format!("{id} has shut down"));
             return Ok(Reply::Accepted);
@@ -291,6 +297,7 @@ impl EntryApplier<'_> {
             self.state.cluster.recovery.is_some() && (!record.is_settled() || record.proof().is_some());
         let epoch = LeaseEpoch(epoch.0 + 1);
         let terms = self.state.cluster.settings.terms;
+        self.lapse_with_return(id);
         self.change_node(id, |record| {
             record.standing = NodeStanding::Alive;
             // A reboot ends the old lease. In the same boot, the guard may still hold a lease under older terms.
@@ -361,7 +368,7 @@ impl EntryApplier<'_> {
         if !on && self.running_drain(id).is_some() {
             return Err(refused(
                 format!("{id} is being drained"),
-                format!("uncordon {id}, which cancels the drain"),
+                advise!("uncordon {id}, which cancels the drain", uncordon = Act::Uncordon(id.clone())),
             ));
         }
         self.set_cordon(id, on);
@@ -382,7 +389,10 @@ impl EntryApplier<'_> {
         if !record.is_lost() && !is_in_doubt {
             return Err(refused(
                 format!("{id} is alive: it cannot be attested dead"),
-                format!("fence {id}, or switch it off and wait until it is lost"),
+                advise!(
+                    "fence {id}, or switch it off and wait until it is lost",
+                    fence = Act::Fence(id.clone())
+                ),
             ));
         }
         if record.proof().is_some() && !is_in_doubt {
@@ -471,6 +481,7 @@ impl EntryApplier<'_> {
         self.release_fences(id, &format!("{id} was removed"));
         self.finish_drain_of_removed(id);
         self.state.nodes.remove(id);
+        self.state.missed_writes.remove(id);
         self.state.backups.remove(id);
         self.state.clones.remove(id);
         self.emit_event(Event::NodeRemoved(id.clone()));

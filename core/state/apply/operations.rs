@@ -8,8 +8,8 @@ use quorate_model::ids::{NodeId, OperationId, SlotId};
 use super::{CommandResult, EntryApplier, limits, not_found, refused, truncate_text};
 use crate::event::Event;
 use crate::{
-    DrainRecord, FencePhase, FenceRecord, MigrationPhase, MigrationRecord, NodeProof, Operation,
-    OperationEnd, OperationKind, OperationResult, Rejection, Reply,
+    Act, DrainRecord, FencePhase, FenceRecord, MigrationPhase, MigrationRecord, NodeProof, Operation,
+    OperationEnd, OperationKind, OperationResult, Rejection, Reply, advise,
 };
 
 impl EntryApplier<'_> {
@@ -150,7 +150,11 @@ impl EntryApplier<'_> {
         if record.is_lost() {
             return Err(refused(
                 format!("{node} is lost: nothing can be moved from it"),
-                format!("fence {node}, or attest that it is dead, and its services start elsewhere"),
+                advise!(
+                    "fence {node}, or attest that it is dead, and its services start elsewhere",
+                    fence = Act::Fence(node.clone()),
+                    attest = Act::Attest(node.clone())
+                ),
             ));
         }
         if max_in_flight == 0 || max_in_flight > limits::DRAIN_IN_FLIGHT {
@@ -226,8 +230,9 @@ impl EntryApplier<'_> {
         if record.facts.fencing.is_empty() {
             return Err(refused(
                 format!("{node} has no fence method"),
-                format!(
-                    "configure fencing.methods on {node}, or switch it off by hand and attest that it is dead"
+                advise!(
+                    "configure fencing.methods on {node}, or switch it off by hand and attest that it is dead",
+                    attest = Act::Attest(node.clone())
                 ),
             ));
         }
@@ -238,7 +243,7 @@ impl EntryApplier<'_> {
         if let Some(running) = self.running_operations(of_node).first() {
             return Err(refused(
                 format!("operation {running} fences {node} already"),
-                format!("wait for it, or cancel operation {running}"),
+                advise!("wait for it, or cancel operation {running}", cancel = Act::Cancel(*running)),
             ));
         }
         if let Some(proof) = record.proof() {

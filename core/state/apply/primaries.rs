@@ -11,7 +11,7 @@ use super::{CommandResult, EntryApplier, limits, refused, truncate_text};
 use crate::command::{DataChange, PrimaryChange, PrimaryStep};
 use crate::event::Severity;
 use crate::primaries::{BY_REBUILD, Candidate, PrimaryRecord, RoleHolder, SwitchRequest, SyncRule};
-use crate::{Claim, DataChoice, Rejection, Reply, find_address};
+use crate::{Act, Claim, DataChoice, Rejection, Reply, advise, find_address};
 
 impl EntryApplier<'_> {
     pub(super) fn check_primary(&self, spec: &ServiceSpec) -> Result<(), Rejection> {
@@ -24,7 +24,10 @@ impl EntryApplier<'_> {
             && self.state.claims_of(name).next().is_some()
         {
             let because = format!("primary cannot be added to or removed from {name} while it runs");
-            return Err(refused(because, format!("stop it first: quorate stop {name} --wait")));
+            return Err(refused(
+                because,
+                advise!("stop it first: {stop} --wait", stop = Act::Stop(name.clone())),
+            ));
         }
         Ok(())
     }
@@ -37,7 +40,7 @@ impl EntryApplier<'_> {
             let because = format!("{slot} would take part in elections with outdated data");
             return Err(refused(
                 because,
-                format!("rebuild it from the primary: quorate state {slot} --empty"),
+                advise!("rebuild it from the primary: {empty}", empty = Act::StartEmpty(slot.clone())),
             ));
         }
         Ok(())
@@ -99,9 +102,9 @@ impl EntryApplier<'_> {
         let Some(mut record) = self.state.primaries.get(name).cloned() else {
             let remedy = match change {
                 PrimaryChange::RestartMember(_) => {
-                    format!("restart all of its instances: quorate restart {name}")
+                    advise!("restart all of its instances: {restart}", restart = Act::Restart(name.clone()))
                 }
-                _ => "to move an instance, use `quorate migrate INSTANCE`".to_owned(),
+                _ => "to move an instance, use `quorate migrate INSTANCE`".into(),
             };
             return Err(refused(format!("{name} is not a service with a primary"), remedy));
         };
@@ -161,7 +164,10 @@ impl EntryApplier<'_> {
     ) -> Result<(), Rejection> {
         self.check_not_held(name)?;
         if self.require_live_service(name)?.wanted_count() == 0 {
-            return Err(refused(format!("{name} is stopped"), format!("start it: quorate start {name}")));
+            return Err(refused(
+                format!("{name} is stopped"),
+                advise!("start it: {start}", start = Act::Start(name.clone())),
+            ));
         }
         let see_why = format!("see quorate why {name}");
         if self.state.open_recovery().is_some()

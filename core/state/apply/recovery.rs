@@ -27,8 +27,8 @@ use super::{CommandResult, EntryApplier, limits, refused, truncate_text};
 use crate::command::{Command, FoundSlot, Recovery};
 use crate::event::Event;
 use crate::{
-    Claim, EndedClaim, Evidence, InventoryStatus, NodeRecord, NodeStanding, OperationKind, RecoveryCause,
-    RecoveryRecord, Rejection, Reply, SlotRecord,
+    Act, Advice, Claim, EndedClaim, Evidence, InventoryStatus, NodeRecord, NodeStanding, OperationKind,
+    RecoveryCause, RecoveryRecord, Rejection, Reply, SlotRecord, advise,
 };
 
 /// More operations than the lost part of a log can contain.
@@ -98,6 +98,7 @@ impl EntryApplier<'_> {
         self.emit_event(Event::Recovered { what, epoch, last, reason });
         self.keep_leaving_survivors(&survivors);
         self.recover_data();
+        self.lapse_with_recovery();
         self.recover_primaries();
         self.recover_jobs();
         self.recover_delegations();
@@ -146,6 +147,14 @@ impl EntryApplier<'_> {
             ));
         }
         Ok(())
+    }
+
+    /// Says in a refusal how an operator gets a lost node back. Releases before 0.13 store the same words for every node.
+    pub(super) fn advise_return(&self, node: &NodeId) -> Advice {
+        if self.state.level < FeatureLevel::V0_13 {
+            return advise!("{back}", back = Act::BringBack(node.clone()));
+        }
+        self.state.advise_return(node)
     }
 
     /// Refuses a founder that takes the name of a node on another host. No evidence could be obtained afterwards about

@@ -8,8 +8,8 @@ use quorate_model::level::FeatureLevel;
 use quorate_model::spec::{Relations, ServiceSpec, check_relations};
 
 use super::{EntryApplier, refused};
-use crate::Rejection;
 use crate::command::Command;
+use crate::{Act, Rejection, advise};
 
 impl EntryApplier<'_> {
     pub(super) fn check_against_relations(&self, command: &Command) -> Result<(), Rejection> {
@@ -23,17 +23,22 @@ impl EntryApplier<'_> {
             }
             Command::Scale { service, .. } if self.state.node_slots.contains_key(service) => Err(refused(
                 format!("{service} runs on every node, so it cannot be scaled"),
-                format!(
-                    "change replicas or placement.constraints in its file, or stop it: quorate stop {service}"
+                advise!(
+                    "change replicas or placement.constraints in its file, or stop it: {stop}",
+                    stop = Act::Stop(service.clone())
                 ),
             )),
-            Command::Restart { service } => self.check_not_held(service),
+            Command::Scale { service, replicas: 1.. } => self.check_may_run_again(service),
+            Command::Restart { service } => {
+                self.check_may_run_again(service)?;
+                self.check_not_held(service)
+            }
             Command::Migrate { slot, .. } if self.state.find_conversion_node(slot).is_some() => {
                 Err(refused(format!("{slot} is still gathering its volumes"), "try again once it runs"))
             }
             // Data without an instance have to be able to follow their slot.
             Command::Migrate { slot, .. } if self.find_idle_data(slot).is_some() => {
-                self.check_not_held(&slot.service)
+                self.check_data_not_held(&slot.service)
             }
             Command::Migrate { slot, .. } => self.check_may_move(&slot.service),
             // A migration that has stopped its source has to be able to end.
@@ -120,8 +125,9 @@ impl EntryApplier<'_> {
         if let Some(owner) = record.spec.stack_owner().filter(|owner| spec.stack_owner() != Some(owner)) {
             return Err(refused(
                 format!("{name} has its volumes in {owner}, and would start without them"),
-                format!(
-                    "deploy its Compose file with release 0.12 or later, or first run `quorate delete {name}`"
+                advise!(
+                    "deploy its Compose file with release 0.12 or later, or first run `{delete}`",
+                    delete = Act::Delete(name.clone())
                 ),
             ));
         }
@@ -130,7 +136,7 @@ impl EntryApplier<'_> {
         borrowed.find(|(keeper, _)| !spec.is_tied_to(keeper)).map_or(Ok(()), |(keeper, volume)| {
             Err(refused(
                 format!("{name} still mounts the volume {volume} of {keeper}, so needs and placement.with have to name {keeper}"),
-                format!("deploy it without the volume first, or stop it: quorate stop {name}"),
+                advise!("deploy it without the volume first, or stop it: {stop}", stop = Act::Stop(name.clone())),
             ))
         })
     }
@@ -161,10 +167,10 @@ impl EntryApplier<'_> {
         {
             return Err(refused(
                 format!("{name} runs with {host}, so it cannot move alone"),
-                format!("move both: quorate migrate {host}"),
+                advise!("move both: {migrate}", migrate = Act::MigrateService(host.clone())),
             ));
         }
-        self.check_not_held(name)
+        self.check_data_not_held(name)
     }
 
     /// Refuses a grant that was planned before a hold, a relation or another grant was committed.
@@ -180,7 +186,7 @@ impl EntryApplier<'_> {
                 "look again",
             ));
         }
-        self.check_not_held(&slot.service)
+        self.check_holds_for_grant(slot, node)
     }
 
     /// Updates the index for a service's new relations. Must be called before its record is replaced.

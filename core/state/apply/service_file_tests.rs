@@ -72,3 +72,16 @@ fn a_value_that_no_node_has_is_noted() {
     let specs = state.parse_service_file(&text, &SpecDefaults::default()).unwrap();
     assert_eq!(state.notes_on_services(&specs), ["web: no node has disk \"HDD\"; there are hdd, ssd"]);
 }
+
+#[test]
+fn a_service_that_is_left_with_one_replica_says_that_it_is_not_exclusive() {
+    let mut cluster = cluster();
+    let spec = |keys| Arc::new(parse_service(&with("", keys), &SpecDefaults::default()).unwrap());
+    let count_notes = |cluster: &Cluster, keys| cluster.state.notes_on_services(&[spec(keys)]).len();
+    assert_eq!(count_notes(&cluster, "replicas: 1"), 0, "a new service with one replica is exclusive");
+    cluster.ok(Command::Deploy { spec: spec("replicas: 2") });
+    let files = ["replicas: 1", "replicas: 3", "exclusive: false", "exclusive: true"];
+    assert_eq!(files.map(|keys| count_notes(&cluster, keys)), [1, 0, 0, 0]);
+    let web = "web".parse().unwrap();
+    assert_eq!([1, 3].map(|replicas| cluster.state.notes_on_scaling(&web, replicas).len()), [1, 0]);
+}

@@ -12,11 +12,12 @@ use quorate_model::spec::ServiceSpec;
 
 use super::addresses::keep_address_holder;
 use super::{CommandResult, EntryApplier, limits, not_found, refused};
+use crate::command::RolloutAction;
 use crate::event::Event;
 use crate::volumes::add_folder_for_backups;
 use crate::{
-    Operation, OperationKind, OperationResult, PurgeRecord, Rejection, Reply, RolloutRecord, ServiceRecord,
-    SlotRecord, State, VersionRecord, codec,
+    Act, Operation, OperationKind, OperationResult, PurgeRecord, Rejection, Reply, RolloutRecord,
+    ServiceRecord, SlotRecord, State, VersionRecord, advise, codec,
 };
 
 /// Only `vm_disposable` gives up the disk of a machine.
@@ -195,7 +196,10 @@ impl EntryApplier<'_> {
             );
             return Err(refused(
                 because,
-                format!("let it finish, or go back first: quorate rollout undo {name}"),
+                advise!(
+                    "let it finish, or go back first: {undo}",
+                    undo = Act::SteerRollout(name.clone(), RolloutAction::Undo)
+                ),
             ));
         }
         record.stopped = false;

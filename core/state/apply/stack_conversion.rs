@@ -11,8 +11,8 @@ use quorate_model::spec::{ServiceSpec, StackSpec};
 
 use super::{EntryApplier, refused};
 use crate::{
-    FormerFolder, OperationResult, Rejection, RolloutProgress, RolloutStage, SlotData, StackRecord,
-    slot_range,
+    Act, FormerFolder, OperationResult, Rejection, RolloutProgress, RolloutStage, SlotData, StackRecord,
+    advise, slot_range,
 };
 
 impl EntryApplier<'_> {
@@ -45,7 +45,10 @@ impl EntryApplier<'_> {
                         "{name} has volumes and is not in this deploy, which converts {} into a stack",
                         owner.stack_name()
                     ),
-                    format!("deploy once with that service, or first run `quorate delete {name}`"),
+                    advise!(
+                        "deploy once with that service, or first run `{delete}`",
+                        delete = Act::Delete(name.clone())
+                    ),
                 ));
             }
         }
@@ -57,18 +60,20 @@ impl EntryApplier<'_> {
                     "the data of {} are on {node}, but those of {} are on {}",
                     first.slot, other.slot, other.home.node
                 ),
-                format!(
-                    "a stack has them on one node, so first run `quorate migrate {} --to {node}`",
-                    other.slot
+                advise!(
+                    "a stack has them on one node, so first run `{migrate}`",
+                    migrate = Act::Migrate(other.slot.clone(), Some(node.clone()))
                 ),
             ));
         }
         if self.state.nodes.get(node).is_none_or(|record| record.is_lost() || record.cordoned) {
             return Err(refused(
                 format!("the data of {} are on {node}, which takes no new instances", first.slot),
-                format!(
-                    "bring {node} back or uncordon it, or give the data up with `quorate delete {} --purge`",
-                    first.slot.service
+                advise!(
+                    "{back} or uncordon it, or give the data up with `{purge}`",
+                    back = self.advise_return(node),
+                    uncordon = Act::Uncordon(node.clone()),
+                    purge = Act::Purge(first.slot.service.clone())
                 ),
             ));
         }
@@ -112,7 +117,7 @@ impl EntryApplier<'_> {
         if self.state.has_left_stack(spec) {
             return Err(refused(
                 format!("{name} is not among the services of {owner}"),
-                format!("add it to the stack's file, or run `quorate delete {name}`"),
+                advise!("add it to the stack's file, or run `{delete}`", delete = Act::Delete(name.clone())),
             ));
         }
         let is_gathered = |own: &FormerFolder| {
@@ -123,7 +128,7 @@ impl EntryApplier<'_> {
         }
         Err(refused(
             format!("{name} has data of its own, and would start without them in {owner}"),
-            format!("give it another name, or erase them with `quorate delete {name} --purge`"),
+            advise!("give it another name, or erase them with `{purge}`", purge = Act::Purge(name.clone())),
         ))
     }
 

@@ -1,5 +1,6 @@
 //! Keeps the record of each stack's volumes, and refuses a deploy or a rollback that would leave a path without its data.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use quorate_model::data::DataSource;
@@ -14,7 +15,7 @@ use quorate_model::stack_volumes::{FoundVolumes, MAX_KEPT_VOLUMES, MountPoint, R
 use super::services::limit_exceeded;
 use super::{CommandResult, EntryApplier, refused};
 use crate::event::Severity;
-use crate::{Rejection, Reply, StackRecord, State};
+use crate::{Act, Rejection, Reply, StackRecord, State, advise};
 
 impl EntryApplier<'_> {
     /// Runs `store`, which deploys these specs, together with what follows for volumes and routes.
@@ -40,6 +41,12 @@ impl EntryApplier<'_> {
             let reply = store(entry)?;
             for spec in specs.iter().filter(|spec| spec.stack.is_some()) {
                 entry.settle_members(&spec.name, before)?;
+            }
+            if entry.state.level >= FeatureLevel::V0_13 {
+                let owners = specs.iter().map(|spec| spec.stack_owner().unwrap_or(&spec.name));
+                for owner in BTreeSet::from_iter(owners) {
+                    entry.stop_replaced_members(owner)?;
+                }
             }
             Ok(reply)
         })
@@ -97,9 +104,10 @@ impl EntryApplier<'_> {
                         "{} would start without its data, which are in the volume {name} of {owner}",
                         spec.name
                     ),
-                    format!(
+                    advise!(
                         "mount that volume and deploy with release 0.12 or later, or erase all data of the stack: \
-                         quorate delete {owner} --purge"
+                         {purge}",
+                        purge = Act::Purge(owner.clone())
                     ),
                 ));
             }
@@ -142,11 +150,11 @@ impl EntryApplier<'_> {
             if old.spec.stack_owner().is_none() {
                 self.replace_at_once(name)?;
             }
-            // Under its old and its new name, a database would run twice on the same files.
+            // From release 0.13 on, `stop_replaced_members` does this.
             let mut others = members.iter().filter(|other| !self.state.has_left_stack(&other.spec));
             let is_renamed = self.state.has_left_stack(&member.spec)
                 && others.any(|other| other.spec.takes_volume_of(&member.spec));
-            if is_renamed && !member.deleting {
+            if is_renamed && !member.deleting && self.state.level < FeatureLevel::V0_13 {
                 self.stop_service(name)?;
             }
         }
@@ -156,7 +164,7 @@ impl EntryApplier<'_> {
         Ok(())
     }
 
-    fn require_stack(&self, owner: &ServiceName) -> Result<&StackRecord, Rejection> {
+    pub(super) fn require_stack(&self, owner: &ServiceName) -> Result<&StackRecord, Rejection> {
         let found = self.state.stacks.get(owner);
         found.ok_or_else(|| refused(format!("{owner} is not a stack"), "see `quorate services`"))
     }

@@ -1,6 +1,5 @@
 //! Records which nodes keep standby copies, and the decision to fail over to one.
 
-use quorate_model::data::DataSource;
 use quorate_model::ids::{NodeId, SlotId};
 
 use super::{CommandResult, EntryApplier, not_found, refused};
@@ -8,12 +7,15 @@ use crate::{PendingData, Reply, SlotStandbys, StandbyTakeover};
 
 impl EntryApplier<'_> {
     pub(super) fn assign_standbys(&mut self, slot: &SlotId, nodes: &[NodeId]) -> CommandResult {
-        let data = self.state.data.get(slot).ok_or_else(|| not_found("data of instance", slot))?;
+        self.state.data.get(slot).ok_or_else(|| not_found("data of instance", slot))?;
         // A node erases its copy once it is no standby, and the proposal may be older than the loss or the choice.
-        if self.state.is_data_home_lost(slot) || data.choice.is_some() || data.pending.is_some() {
+        if self.state.may_need_standby_copies(slot) {
             return Err(refused(format!("{slot} may need its standby copies now"), "look again"));
         }
         self.update_standbys(slot, |standbys| standbys.nodes = nodes.to_vec());
+        if nodes.is_empty() {
+            self.update_trust(slot, |trust| trust.count.expected = 0);
+        }
         Ok(Reply::Accepted)
     }
 
@@ -37,10 +39,7 @@ impl EntryApplier<'_> {
         self.update_standbys(slot, |standbys| standbys.nodes.retain(|node| *node != pending.node));
         let newest = self.state.data_home(slot)?.generation;
         let takeover = self.state.standbys.get(slot)?.takeover.clone().filter(|it| it.replaces == newest)?;
-        if takeover.node == pending.node
-            && pending.source == DataSource::Generation(takeover.copied)
-            && pending.chosen_by.is_none()
-        {
+        if takeover.is_prepared_by(pending) {
             return Some(takeover);
         }
         self.update_standbys(slot, |standbys| standbys.takeover = None);

@@ -1,7 +1,7 @@
 //! Changes to what the cluster knows and has decided about the data of one slot.
 
 use quorate_model::data_backup::{BackupId, BackupNews, WantedBackup};
-use quorate_model::ids::{NodeId, SlotId, Token};
+use quorate_model::ids::{NodeId, Revision, SlotId, Token};
 use quorate_model::level::FeatureLevel;
 use quorate_model::stack_volumes::{FoundVolumes, RestoreScope};
 use serde::{Deserialize, Serialize};
@@ -58,6 +58,12 @@ pub enum DataChange {
     EraseVolume(String),
     /// The node with this generation of a stack's data has found these volumes in it.
     RecordVolumes { generation: Token, found: FoundVolumes },
+    /// The node with this generation has read a standby copy, and has raised the number on its disk from `found`.
+    CountCopy { generation: Token, found: u64, number: u64 },
+    /// That node has found a lower number on its disk than expected, or the expected one again.
+    RecordCopyNumber { generation: Token, expected: u64, found: u64 },
+    /// This standby has replaced the copy that was in doubt since this revision.
+    RenewCopy { node: NodeId, since: Revision },
 }
 
 /// The data that a client has put into the state folders of one node before a deploy.
@@ -79,6 +85,9 @@ impl DataChange {
             | Self::RequestBackup
             | Self::EraseVolume(_)
             | Self::RecordVolumes { .. } => FeatureLevel::V0_12,
+            Self::CountCopy { .. } | Self::RecordCopyNumber { .. } | Self::RenewCopy { .. } => {
+                FeatureLevel::V0_13
+            }
             Self::UseCopy { .. }
             | Self::StartEmpty
             | Self::KeepCurrent
@@ -113,6 +122,9 @@ impl DataChange {
             | Self::AnswerRestore { .. }
             | Self::Discover { .. }
             | Self::Displace { .. }
+            | Self::CountCopy { .. }
+            | Self::RecordCopyNumber { .. }
+            | Self::RenewCopy { .. }
             | Self::AssignStandbys(_)
             | Self::AdoptImageVolumes(_)
             | Self::TakeStandby(_) => None,

@@ -375,6 +375,8 @@ pub enum Command {
     ChangePatience(Vec<(InstanceId, PatienceChange)>),
     /// Gives all services new addresses from this range, or takes their names away.
     SetAddressRange(Option<quorate_model::names::AddressRange>),
+    /// Records the file in which a node's disk trace has missed a write, or that an operator has acknowledged it.
+    RecordMissedWrite(NodeId, Option<String>),
 }
 
 /// How many instances a drain moves at a time, unless the operator chooses another number.

@@ -121,6 +121,7 @@ impl Command {
                 asked(level, Nothing, format!("admit node {}", admission.facts.node))
             }
             Self::UpdateNode(_) => recorded(Level::FIRST),
+            Self::RecordMissedWrite(..) => recorded(Level::V0_13),
             Self::ChangeClones(..) => recorded(Level::V0_9),
             Self::TakeInventory { .. } | Self::MarkLost { .. } | Self::Rejoin { .. } => planned(Level::FIRST),
             Self::Cordon { node, on: true } => asked(Level::FIRST, Nothing, format!("cordon {node}")),

@@ -9,7 +9,8 @@ use quorate_model::units::Millis;
 use super::macros::{sent_as_sentence, worded};
 use super::reasons::list_with_verb;
 use super::{Refusal, WaitCause};
-use crate::{MigrationPhase, describe_lost_writes};
+use crate::command::{JobAction, RolloutAction};
+use crate::{Act, Advice, MigrationPhase, describe_lost_writes};
 
 sent_as_sentence!(Throttle, OperationWait, StopPurpose, DataWait, RelationWait);
 
@@ -20,10 +21,11 @@ worded! {
             "{minimum} healthy {} of {service} must stay, and {} not healthy now",
             if *minimum == 1 { "instance" } else { "instances" }, list_with_verb(missing, "is", "are");
         StopsLast(slot: SlotId) => "{slot} stops last, because {} runs on every node", slot.service;
-        Behind(cause: Box<WaitCause>) => "{cause}";
+        Behind(cause: Box<WaitCause>) where way = cause => "{cause}";
 
         // A drain.
-        RunEndsFirst(run: RunKey) => "{run} ends first; to stop it: quorate job cancel {} {}", run.job, run.number;
+        RunEndsFirst(run: RunKey) where cancel = Act::SteerJob(run.job.clone(), JobAction::Cancel(Some(run.number))) =>
+            "{run} ends first; to stop it: {cancel}";
         RunsTwice(slot: SlotId, node: NodeId) => "{slot} runs on {node} too: one of the two stops first";
         SourceInDoubt(node: NodeId, refusal: Refusal) =>
             "nothing is moved from {node} until it is heard or lost: {refusal}";
@@ -32,12 +34,13 @@ worded! {
         SiblingMovesFirst(other: SlotId) => "{other} moves first: one instance of a service at a time";
         MovesFirst(next: SlotId) => "{next} moves first";
         DataRemain(slot: SlotId, node: NodeId) => "the newest data of {slot} are still on {node}";
-        DataFitNowhere(slot: SlotId, cause: Box<WaitCause>) =>
-            "the data of {slot} cannot be moved: {cause}. To give them up: quorate state {slot} --empty";
+        DataFitNowhere(slot: SlotId, cause: Box<WaitCause>) where empty = Act::StartEmpty(slot.clone()) =>
+            "the data of {slot} cannot be moved: {cause}. To give them up: {empty}";
 
         // A rollout.
-        OutsideWindow { service: ServiceName, windows: String } =>
-            "it begins in its group's window, {windows}; or now: quorate rollout promote {service}";
+        OutsideWindow { service: ServiceName, windows: String }
+            where promote = Act::SteerRollout(service.clone(), RolloutAction::Promote) =>
+            "it begins in its group's window, {windows}; or now: {promote}";
         GroupOrder(ahead: ServiceName) => "{ahead} of its group comes first";
         StayingHealthy(slot: SlotId, span: Millis) => "{slot} has to stay healthy for {span}";
         BecomingHealthy(slot: SlotId, version: Version) => "{slot} has to become healthy in version {version} first";
@@ -86,19 +89,33 @@ worded! {
 
     /// Why an instance cannot start with its data, and what an operator can do.
     pub enum DataWait {
-        Unreachable { home: UnreachableData, standbys: Vec<UnusedStandby>, remedy: DataRemedy } =>
+        Unreachable { home: UnreachableData, standbys: Vec<UnusedStandby>, remedy: DataRemedy }
+            where lossless = home, other = remedy =>
             "{home}. {}{remedy}", standbys.iter().map(|standby| format!("{standby}. ")).collect::<Vec<_>>().concat();
-        ChosenCopyRefused { slot: SlotId, node: NodeId, refusal: Refusal } =>
+        ChosenCopyRefused { slot: SlotId, node: NodeId, refusal: Refusal } where keep = Act::KeepData(slot.clone()) =>
             "the copy that was chosen for it is on {node}, which cannot take it: {refusal}. To withdraw the choice: \
-             quorate state {slot} --keep";
-        MoveFailed { slot: SlotId, home: NodeId, refusal: Refusal, why: String } =>
+             {keep}";
+        Reverted { slot: SlotId, home: NodeId, standby: NodeId, is_standby_up: bool }
+            where take = Act::UseCopy(slot.clone(), standby.clone(), None), keep = Act::KeepData(slot.clone()) =>
+            "its data on {home} went back to an earlier state, as from a snapshot, and the standby copy on {standby} is \
+             newer. To start on that copy and lose what was written after it{}: {take}. To lose every write since the \
+             snapshot instead: {keep}",
+            if *is_standby_up { String::new() } else { format!(", once {standby} is in reach again") };
+        RevertedWithoutCopy { slot: SlotId, home: NodeId } where keep = Act::KeepData(slot.clone()) =>
+            "its data on {home} went back to an earlier state, as from a snapshot, and no standby has a sound copy of the \
+             later data. To start on them and lose every write since the snapshot: {keep}";
+        MoveFailed { slot: SlotId, home: NodeId, refusal: Refusal, why: String }
+            where migrate = Act::Migrate(slot.clone(), None) =>
             "its data are on {home}, which cannot take it ({refusal}), and moving them failed: {why}. To try again: \
-             quorate migrate {slot}";
+             {migrate}";
         WordedByLeader(words: String) => "{words}";
     }
 
     pub enum UnreachableData {
-        Lost(node: NodeId) => "its newest data are on {node}, which is lost, and it will start when {node} is back";
+        Lost(node: NodeId) where back = Act::BringBack(node.clone()) =>
+            "its newest data are on {node}, which is lost, and it will start when {node} is back";
+        LeftBehind(node: NodeId) where rejoin = Advice::for_left_behind(node) =>
+            "its newest data are on {node}, which the recovery left behind: {rejoin}";
         Left(node: NodeId) => "its newest data were on {node}, which has left the cluster";
         CannotWrite(node: NodeId, trouble: DiskTrouble) =>
             "its newest data are on {node}, and {}", trouble.describe_with_remedy(node);
@@ -117,6 +134,8 @@ worded! {
         Refuses(node: NodeId, refusal: Refusal) => "Its standby {node} cannot take it: {refusal}";
         PartnerWaits { node: NodeId, partner: SlotId } =>
             "The standby copy on {node} is not used, because {partner} runs with it and has no usable copy there";
+        Suspect(node: NodeId) => "The standby copy on {node} is suspect: it may be damaged, because a disk trace missed a write";
+        GivenUp(node: NodeId) => "The standby copy on {node} is from before other data were chosen";
         NoLossAllowed(node: NodeId) => "The standby copy on {node} is not used, because state.max_loss is 0s";
         Outdated(node: NodeId) => "The standby copy on {node} is from before the instance was last placed";
         UnknownAge(node: NodeId) =>
@@ -126,13 +145,14 @@ worded! {
     }
 
     pub enum DataRemedy {
-        Rebuild(slot: SlotId) => "To rebuild it from the primary now: quorate state {slot} --empty";
+        Rebuild(slot: SlotId) where empty = Act::StartEmpty(slot.clone()) =>
+            "To rebuild it from the primary now: {empty}";
         ChooseData(slot: SlotId) => "{}", write_referral("To start it on an older copy or empty instead", slot);
     }
 
     /// The relation to another service that holds up a start, a stop or a move.
     pub enum RelationWait {
-        Unready { service: ServiceName, other: ServiceName, is_needed: bool, status: Unreadiness } =>
+        Unready { service: ServiceName, other: ServiceName, is_needed: bool, status: Unreadiness } where way = status =>
             "{service} {} {other}, which {status}", if *is_needed { "needs" } else { "starts after" };
         Deleted { service: ServiceName, other: ServiceName } => "{service} depends on {other}, which no longer exists";
         HostUnplaced { service: ServiceName, host: ServiceName } =>
@@ -151,7 +171,8 @@ worded! {
     /// Why a service does not let those start that depend on it.
     pub enum Unreadiness {
         Stopped => "is stopped";
-        Failed(name: ServiceName) => "has failed; to run it again: quorate restart {name}";
+        Failed(name: ServiceName) where restart = Act::Restart(name.clone()) =>
+            "has failed; to run it again: {restart}";
         Unfinished => "has not finished yet";
         AboutToStop => "is about to stop";
         Moving => "is moving";

@@ -9,7 +9,7 @@ use quorate_model::patience::KeepReason;
 use quorate_model::units::Millis;
 
 use super::macros::{sent_as_sentence, worded};
-use crate::RecoveryCause;
+use crate::{Act, RecoveryCause};
 
 sent_as_sentence!(EvidenceStatus, FenceStatus, RecoverySummary, MissingStep);
 
@@ -25,10 +25,12 @@ worded! {
         HeardDespiteProof(node: NodeId) => "{node} is heard, so it is not off";
         BeingFenced(operation: OperationId, status: FenceStatus) => "operation {operation}: {status}";
         NoFenceMethod(node: NodeId) => "{node} has no fence method";
-        FencingFailed(node: NodeId) =>
-            "every fence method of {node} failed; to try again: quorate fence {node} --reason WHY";
-        FencingNotAutomatic(node: NodeId) => "fencing.auto is off: quorate fence {node} --reason WHY";
-        CanBeFenced(node: NodeId) => "{node} can be fenced: quorate fence {node} --reason WHY";
+        FencingFailed(node: NodeId) where fence = Act::Fence(node.clone()) =>
+            "every fence method of {node} failed; to try again: {fence}";
+        FencingNotAutomatic(node: NodeId) where fence = Act::Fence(node.clone()) =>
+            "fencing.auto is off: {fence}";
+        CanBeFenced(node: NodeId) where fence = Act::Fence(node.clone()) =>
+            "{node} can be fenced: {fence}";
 
         Rebooted(node: NodeId) => "{node} is back in a new boot, and nothing of it runs there";
         SecondHost(node: NodeId) =>
@@ -43,7 +45,8 @@ worded! {
         NotLeading => "this node does not lead, so it has not listened long enough";
 
         Attested(node: NodeId, proof: NodeProof) => "{}", proof.describe(node);
-        NotAttested(node: NodeId) => "if you know that {node} is dead: quorate attest {node} --dead --reason WHY";
+        NotAttested(node: NodeId) where attest = Act::Attest(node.clone()) =>
+            "if you know that {node} is dead: {attest}";
 
         WordedByLeader(words: String) => "{words}";
     }
@@ -80,9 +83,10 @@ worded! {
         Off(node: NodeId) => "{node} was read back as off";
         Released(node: NodeId) => "fencing of {node} is not needed any more";
         Failed { node: NodeId, output: String } => "fencing of {node} failed: {output}";
-        LeftToOperator { node: NodeId, why: String } =>
-            "fencing {node} failed: {why}; quorate fence {node} --reason WHY tries again, or if you know that it is \
-             dead: quorate attest {node} --dead --reason WHY";
+        LeftToOperator { node: NodeId, why: String }
+            where fence = Act::Fence(node.clone()), attest = Act::Attest(node.clone()) =>
+            "fencing {node} failed: {why}; {fence} tries again, or if you know that it is \
+             dead: {attest}";
         WordedByLeader(words: String) => "{words}";
     }
 

@@ -1,12 +1,13 @@
 //! The macros that define the reasons of the waiting report together with their sentences.
 
 /// Defines enums whose `Display` is a sentence for operators. A row is a variant, with a name for each of its values, and
-/// then the arguments of `write!`.
+/// then the arguments of `write!`. Between them, `where` names the acts that the sentence advises, or its parts that do.
 macro_rules! worded {
     ($(
         $(#[$attribute:meta])*
         pub enum $name:ident {$(
             $variant:ident $(($($item:ident: $item_type:ty),*))? $({ $($field:ident: $field_type:ty),* })?
+                $(where $($act:ident = $value:expr),+)?
                 => $sentence:literal $(, $argument:expr)*;
         )*}
     )*) => {$(
@@ -19,7 +20,22 @@ macro_rules! worded {
         impl std::fmt::Display for $name {
             fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
                 match self {
-                    $(Self::$variant $(($($item),*))? $({ $($field),* })? => write!(f, $sentence $(, $argument)*),)*
+                    $(Self::$variant $(($($item),*))? $({ $($field),* })? => {
+                        $($(let $act = $value; let _ = &$act;)+)?
+                        write!(f, $sentence $(, $argument)*)
+                    })*
+                }
+            }
+        }
+
+        impl crate::Advises for $name {
+            fn list_acts(&self) -> Vec<crate::Act> {
+                match self {
+                    $(Self::$variant $(($($item),*))? $({ $($field),* })? => {
+                        $($(let _ = $item;)*)? $($(let _ = $field;)*)?
+                        let parts: &[Vec<crate::Act>] = &[$($($value.list_acts()),+)?];
+                        parts.concat()
+                    })*
                 }
             }
         }

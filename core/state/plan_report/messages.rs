@@ -6,6 +6,7 @@ use quorate_model::ids::NodeId;
 use quorate_model::units::Millis;
 
 use crate::plan_report::{ForecastItem, Refusal, Subject, WaitCause};
+use crate::{Act, Advises};
 
 impl fmt::Display for ForecastItem {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -29,6 +30,29 @@ impl fmt::Display for Subject {
 impl fmt::Display for WaitCause {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.pad(&describe_cause(self))
+    }
+}
+
+impl Advises for WaitCause {
+    fn list_acts(&self) -> Vec<Act> {
+        match self {
+            Self::Evidence { items, .. } => items.iter().flat_map(|item| item.detail.list_acts()).collect(),
+            Self::Fencing { detail, .. } => detail.list_acts(),
+            Self::Operator(reason) | Self::Other(reason) => reason.list_acts(),
+            Self::Throttled(limit) => limit.list_acts(),
+            Self::Relation { detail, .. } => detail.list_acts(),
+            Self::Data { detail, .. } => detail.list_acts(),
+            Self::NoNodeFits { .. }
+            | Self::Suspect { .. }
+            | Self::Stopping { .. }
+            | Self::Starting { .. }
+            | Self::Backoff { .. }
+            | Self::Ended { .. }
+            | Self::Operation { .. }
+            | Self::Recovery { .. }
+            | Self::Health { .. }
+            | Self::Copying { .. } => Vec::new(),
+        }
     }
 }
 

@@ -12,7 +12,8 @@ use serde::{Deserialize, Serialize};
 
 use super::macros::worded;
 use super::{Refusal, WaitCause};
-use crate::MigrationPhase;
+use crate::command::RolloutAction;
+use crate::{Act, Advice, MigrationPhase, advise};
 
 worded! {
     /// Why something waits. A reason travels between nodes as its tag and its sentence, so variants may be added and changed
@@ -28,8 +29,8 @@ worded! {
         HomeNotReady(node: NodeId, refusal: Refusal) =>
             "its data are on {node}, which is not ready for it yet: {refusal}";
         HomeOutage { fault: String } => "{fault}; its data will move unless that recovers first";
-        LastingHomeOutage { fault: String, slot: SlotId } =>
-            "{fault}, and restart.move_after is never; to move its data: quorate migrate {slot}";
+        LastingHomeOutage { fault: String, slot: SlotId } where migrate = Act::Migrate(slot.clone(), None) =>
+            "{fault}, and restart.move_after is never; to move its data: {migrate}";
         DataMoveFirst(home: NodeId, refusal: Refusal) =>
             "its data are moved first, because {home} cannot take it: {refusal}";
         LeftDataUnreported(node: NodeId) => "it has left data on {node}, which has not reported on them yet";
@@ -48,21 +49,26 @@ worded! {
             "{ip} is already configured on {interface} of {node}, and not by Quorate; remove it there";
         StrayUnit { unit: String, node: NodeId } =>
             "{unit} already runs on {node}, and Quorate did not start it; run there: systemctl disable --now {unit}";
-        StrayUnitUnheard { unit: String, node: NodeId } =>
-            "{unit} ran on {node} without Quorate when that node was last heard; bring {node} back, fence it, or if you \
-             know that it is dead: quorate attest {node} --dead --reason WHY";
+        StrayUnitUnheard { unit: String, node: NodeId, way_back: Box<Advice> }
+            where back = way_back, attest = Act::Attest(node.clone()) =>
+            "{unit} ran on {node} without Quorate when that node was last heard; {back}, fence it, or if you \
+             know that it is dead: {attest}";
         UnitUnchecked { unit: String, node: NodeId } => "{node} is checking whether {unit} already runs there";
         UnitUnknown { unit: String, node: NodeId, why: String } =>
             "{node} cannot tell whether {unit} already runs there: {why}; repair systemd or its bus on {node}";
         BecameExclusive { slot: SlotId, instances: usize } =>
             "{} became exclusive while {slot} had {instances} instances: none starts until one is left", slot.service;
+        ReplacedMember { former: ServiceName, successor: ServiceName } where delete = Act::Delete(former.clone()) =>
+            "{former} is no longer in the file of its stack, and must not run beside {successor}, which writes to its \
+             volume; add it to the file again, or remove it: {delete}";
         MakingRoom(node: NodeId, slots: Vec<SlotId>) =>
             "room is made on {node}: {} first", list_with_verb(slots, "stops", "stop");
-        Held { service: ServiceName, hold: String } =>
-            "{service} is {hold}; to end the hold now: quorate unhold {service}";
-        StopUnproven(slot: SlotId, node: NodeId) =>
-            "no proof yet that {slot} stopped on {node}: bring {node} back, fence it, or if you know that it is dead: \
-             quorate attest {node} --dead --reason WHY";
+        Held { service: ServiceName, hold: String } where unhold = Act::Unhold(service.clone()) =>
+            "{service} is {hold}; to end the hold now: {unhold}";
+        StopUnproven(slot: SlotId, node: NodeId, way_back: Box<Advice>)
+            where back = way_back, attest = Act::Attest(node.clone()) =>
+            "no proof yet that {slot} stopped on {node}: {back}, fence it, or if you know that it is dead: \
+             {attest}";
 
         // An image or an artifact that a node gets ready.
         CheckingSupply { node: NodeId, supply: String } => "{node} looks for {supply}";
@@ -80,14 +86,14 @@ worded! {
             "{node} cannot start it again, because {kind} is unavailable there: {}; {}", cause.why, cause.remedy;
         UnitStopping { unit: String, node: NodeId } =>
             "systemd on {node} is stopping {unit}, which may take as long as its TimeoutStopSec allows";
-        StuckOnDisk { slot: SlotId, node: NodeId, trouble: String } =>
+        StuckOnDisk { slot: SlotId, node: NodeId, trouble: String } where fence = Act::Fence(node.clone()) =>
             "{slot} has not ended, and {trouble}. If the process waits for that disk, it cannot be killed; repair the \
-             disk, or power the host off: quorate fence {node} --reason WHY";
+             disk, or power the host off: {fence}";
         MovesUnlessRecovered { fault: String, companion: Option<Box<SlotId>>, is_restart: bool } =>
             "{fault}; it will move{} to another node unless it recovers first{}",
             describe_companion(companion.as_deref()),
             if *is_restart { " (set health.start_period to give a restart more time)" } else { "" };
-        Stays { slot: SlotId, node: NodeId, companion: Option<Box<SlotId>>, why: Box<StayReason> } =>
+        Stays { slot: SlotId, node: NodeId, companion: Option<Box<SlotId>>, why: Box<StayReason> } where way = why =>
             "{slot} stays on {node}{}, because {why}", describe_companion(companion.as_deref());
 
         // A move.
@@ -102,18 +108,22 @@ worded! {
         CopyFailed { node: NodeId, why: String, target: NodeId } =>
             "it goes to {target}, because copying state to {node} failed: {why}";
         PlacingCopy(node: NodeId) => "{node} is putting the copy of the data in place";
-        MoveFailed { slot: SlotId, why: String } =>
-            "{slot} could not be moved: {why}; move it by hand: quorate migrate {slot}";
-        HeldBack { slot: SlotId, runs: Version, newest: Version, has_failed: bool } =>
+        MoveFailed { slot: SlotId, why: String } where migrate = Act::Migrate(slot.clone(), None) =>
+            "{slot} could not be moved: {why}; move it by hand: {migrate}";
+        HeldBack { slot: SlotId, runs: Version, newest: Version, has_failed: bool }
+            where restart = Act::Restart(slot.service.clone()) =>
             "{slot} runs version {runs}, and a move would start version {newest}, {}",
-            describe_unfinished_version(&slot.service, *has_failed);
+            describe_unfinished_version(&restart, *has_failed);
 
         // A rollout.
         Unhealthy(slots: Vec<SlotId>, version: Version) =>
             "{} not healthy yet in version {version}", list_with_verb(slots, "is", "are");
         NoPrimary(name: ServiceName) => "{name} has no primary yet; see quorate why {name}";
-        Paused(name: ServiceName) => "it is paused: quorate rollout resume {name}, or quorate rollout undo {name}";
-        CanaryHealthy(name: ServiceName) => "the canary is healthy: {}", describe_canary_choice(name);
+        Paused(name: ServiceName)
+            where resume = Act::SteerRollout(name.clone(), RolloutAction::Resume),
+                undo = Act::SteerRollout(name.clone(), RolloutAction::Undo) =>
+            "it is paused: {resume}, or {undo}";
+        CanaryHealthy(name: ServiceName) where choice = advise_on_canary(name) => "the canary is healthy: {choice}";
 
         // A node that returns.
         DoubtedBoot(node: NodeId) => "{node} is heard in a new boot, which may be that of a clone";
@@ -131,7 +141,7 @@ worded! {
              recovery";
         FoldersUnreported(node: NodeId) => "{node} is heard, but it has yet to report its state folders";
         DisarmingUnreported(node: NodeId) => "{node} is heard, but it has yet to tell that it is not armed";
-        LeftBehind { node: NodeId, data: Epoch, cluster: Epoch } =>
+        LeftBehind { node: NodeId, data: Epoch, cluster: Epoch } where rejoin = Act::Rejoin(node.clone()) =>
             "{}: {REJOIN_REMEDY}", describe_left_behind(node, *data, *cluster);
         Diverged(node: NodeId, revision: Revision) => "{}", describe_divergence(node, *revision);
 
@@ -143,9 +153,10 @@ worded! {
         LeavesAfterInventory(node: NodeId) =>
             "{node} leaves once it is known what runs there: the cluster was recovered";
         LeavesQuorumNext(node: NodeId) => "{node} holds nothing any more and is taken out of the quorum next";
-        DataStuck(node: NodeId, slot: SlotId) =>
-            "{node} cannot leave: the data of {slot} could not be moved. To try again: quorate migrate {slot}. To \
-             give them up: quorate state {slot} --empty";
+        DataStuck(node: NodeId, slot: SlotId)
+            where migrate = Act::Migrate(slot.clone(), None), empty = Act::StartEmpty(slot.clone()) =>
+            "{node} cannot leave: the data of {slot} could not be moved. To try again: {migrate}. To \
+             give them up: {empty}";
         DataUndecided(node: NodeId, slot: SlotId) =>
             "{node} cannot leave while it has data that {slot} left behind. To decide: quorate state {slot}";
 
@@ -162,40 +173,40 @@ worded! {
         FailsOnAllNodes(slot: SlotId) =>
             "{} fails on its other nodes too, so the cause is probably not the node; see quorate logs {slot}",
             slot.service;
-        FailedElsewhere(slot: SlotId, nodes: Vec<NodeId>) =>
+        FailedElsewhere(slot: SlotId, nodes: Vec<NodeId>) where migrate = Act::Migrate(slot.clone(), None) =>
             "it has also failed on {}, so the cause is probably not the node; see quorate logs {slot}, or try another \
-             node again: quorate migrate {slot}", join_names(nodes);
-        HardlyRan { carrier: SlotId } =>
-            "it has hardly run since it was deployed, and a move would interrupt {carrier}; to move both: quorate \
-             migrate {carrier}";
+             node again: {migrate}", join_names(nodes);
+        HardlyRan { carrier: SlotId } where migrate = Act::Migrate(carrier.clone(), None) =>
+            "it has hardly run since it was deployed, and a move would interrupt {carrier}; to move both: {migrate}";
 
         // Its file, or that of a companion, ties it to the node.
-        HasPrimary(name: ServiceName, slot: SlotId) =>
-            "{name} has a primary, and its members move only on request: quorate migrate {slot}";
-        NeverMoves(name: ServiceName, slot: SlotId) =>
-            "{name} has restart.move_after: never; to move it: quorate migrate {slot}";
-        WritesToHost(name: ServiceName, slot: SlotId) =>
-            "what {name} has written to its host would stay behind; to move it anyway: quorate migrate {slot}, or set \
+        HasPrimary(name: ServiceName, slot: SlotId) where migrate = Act::Migrate(slot.clone(), None) =>
+            "{name} has a primary, and its members move only on request: {migrate}";
+        NeverMoves(name: ServiceName, slot: SlotId) where migrate = Act::Migrate(slot.clone(), None) =>
+            "{name} has restart.move_after: never; to move it: {migrate}";
+        WritesToHost(name: ServiceName, slot: SlotId) where migrate = Act::Migrate(slot.clone(), None) =>
+            "what {name} has written to its host would stay behind; to move it anyway: {migrate}, or set \
              restart.move_after";
 
         // A move would not succeed.
-        MoveWaits(cause: Box<WaitCause>) => "{cause}";
+        MoveWaits(cause: Box<WaitCause>) where way = cause => "{cause}";
         ImmovableData(obstacles: String) => "{obstacles}";
         NoOtherNode(refusals: Vec<(NodeId, Refusal)>) =>
             "no other node can take it: {}",
             refusals.iter().map(|(node, refusal)| format!("{node} ({refusal})")).collect::<Vec<_>>().join(", ");
         StartsNowhere(cause: Box<WaitCause>) => "it could not start on another node either: {cause}";
-        MovesEnded { slot: SlotId, last: OperationId, is_cancelled: bool } =>
-            "{}; see quorate why operation/{last}, and try again: quorate migrate {slot}",
+        MovesEnded { slot: SlotId, last: OperationId, is_cancelled: bool }
+            where migrate = Act::Migrate(slot.clone(), None) =>
+            "{}; see quorate why operation/{last}, and try again: {migrate}",
             if *is_cancelled { "an operator has cancelled its move" } else { "its moves keep failing" };
 
         // Its node cannot write.
         NoStandby(slot: SlotId) =>
             "that disk has the newest data of {slot}, and no standby copy is within state.max_loss; repair the disk, \
              or see the choices: quorate state {slot}";
-        Bystander(node: NodeId, slot: SlotId) =>
+        Bystander(node: NodeId, slot: SlotId) where fence = Act::Fence(node.clone()) =>
             "{node} would have to give up its lease, and {slot} still works there and could not follow; repair the \
-             disk, or stop both: quorate fence {node} --reason WHY";
+             disk, or stop both: {fence}";
     }
 }
 
@@ -210,16 +221,22 @@ worded! {
 
 /// The commands that end the wait of a healthy canary.
 pub fn describe_canary_choice(name: &ServiceName) -> String {
-    format!("quorate rollout promote {name}, or quorate rollout undo {name}")
+    advise_on_canary(name).to_string()
 }
 
-fn describe_unfinished_version(name: &ServiceName, has_failed: bool) -> String {
+fn advise_on_canary(name: &ServiceName) -> Advice {
+    advise!(
+        "{promote}, or {undo}",
+        promote = Act::SteerRollout(name.clone(), RolloutAction::Promote),
+        undo = Act::SteerRollout(name.clone(), RolloutAction::Undo)
+    )
+}
+
+fn describe_unfinished_version(restart: &Act, has_failed: bool) -> String {
     if has_failed {
-        return format!(
-            "which does not stay up: deploy a mended file, or try again with quorate restart {name}"
-        );
+        return format!("which does not stay up: deploy a mended file, or try again with {restart}");
     }
-    format!("whose rollout did not finish: quorate restart {name} finishes it, or deploy the earlier file")
+    format!("whose rollout did not finish: {restart} finishes it, or deploy the earlier file")
 }
 
 fn describe_companion(companion: Option<&SlotId>) -> String {

@@ -122,6 +122,15 @@ pub struct StandbyTakeover {
     pub loss: Option<Millis>,
 }
 
+impl StandbyTakeover {
+    /// True if this generation carries the failover out.
+    pub fn is_prepared_by(&self, pending: &PendingData) -> bool {
+        self.node == pending.node
+            && pending.source == DataSource::Generation(self.copied)
+            && pending.chosen_by.is_none()
+    }
+}
+
 /// What the cluster knows about the backups of one slot. The repository has the truth, and the node with the data
 /// reads it before each backup and restore.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]

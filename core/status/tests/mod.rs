@@ -7,6 +7,7 @@ use std::sync::Arc;
 use quorate_model::observation::ExitKind;
 use quorate_model::text::is_unsafe_in_terminal;
 use quorate_model::units::{Millis, WallMs};
+use quorate_state::Act;
 use quorate_state::plan_report::{ChoiceAction, Question};
 use quorate_view::{
     ClusterView, DataFate, ExitView, FailoverTrigger, LostInstance, NodeLoss, NodeState, Outlook, Problem,
@@ -288,6 +289,27 @@ fn wording_only_a_node_that_a_recovery_left_behind_is_told_to_rejoin() {
     let actions: Vec<&str> = table.rows.iter().map(|row| row.action.as_str()).collect();
     assert_eq!(actions, ["bring n4 back", "rejoin n5"]);
     assert_eq!(table.rows[1].comeback, "once n4 and n5 are back");
+}
+
+#[test]
+fn no_situation_advises_starting_a_node_that_a_recovery_left_behind() {
+    let mut recovery = build_view(scenes::restore_snapshot).cluster.recovery.unwrap();
+    recovery.open = false;
+    recovery.left_behind.clear();
+    let mut rejoins = 0;
+    for fault in FAULTS {
+        let mut view = build_view(*fault);
+        // A recovery ends every shutdown.
+        let silent =
+            view.nodes.values().filter(|node| node.state != NodeState::Alive && node.shutdown.is_none());
+        recovery.awaiting_rejoin = silent.map(|node| node.name.clone()).collect();
+        view.cluster.recovery = Some(recovery.clone());
+        for act in Situation::of(&view).acts() {
+            assert!(!matches!(act, Act::BringBack(node) if view.awaits_rejoin(node)), "{act}");
+            rejoins += usize::from(matches!(act, Act::Rejoin(_)));
+        }
+    }
+    assert!(rejoins >= 4, "{rejoins}");
 }
 
 #[test]

@@ -3,6 +3,7 @@
 use quorate_model::ids::NodeId;
 use quorate_model::observation::StrainCause;
 use quorate_model::spec::ExecutorKind;
+use quorate_state::Act;
 use quorate_view::{
     ClusterView, DiskCondition, DiskTrouble, LinkVerdictKind, LinkVerdictView, NodeView, Problem,
     ProblemKind, ProblemSubject, Severity, VerdictWord, list_bad_links,
@@ -196,18 +197,19 @@ fn word_recovery(narrator: &Narrator<'_>) -> Option<StatusLines> {
         // Starting such a node does not bring it back, because the cluster refuses its old data.
         (Some(node), _) => {
             let hosts = name_some(&recovery.left_behind, "and");
+            let rejoin = narrator.name_act(Act::Rejoin(node.clone()));
+            let me = &narrator.view.me;
             let attest = narrator.offer(&Remedy::Attest(node.clone()), "attest it");
-            forms!["Run `sudo quorate join --rejoin` on {hosts}, with a token from `quorate join-token`."]
+            forms!["Run `{rejoin}` on {hosts}, with a token from `quorate join-token`."]
+                .followed_by(&forms!["Boot only one such host at a time, once it can reach {me}."])
                 .followed_by(&forms!["If {node} is gone for good, power it off and {attest}."])
-                .or(forms![
-                    "Run `sudo quorate join --rejoin` on {hosts}.",
-                    "Run `sudo quorate join --rejoin` on the other hosts.",
-                ])
+                .or(forms!["Run `{rejoin}` on {hosts}.", "Run `{rejoin}` on the other hosts.",])
         }
         (None, Some(node)) => {
             let attest = narrator.offer(&Remedy::Attest(node.clone()), "attest it");
+            let [repair, _] = narrator.word_return(std::slice::from_ref(node), false);
             forms![
-                "Bring {node} back, or power it off and {attest}.",
+                "{repair}, or power it off and {attest}.",
                 "Power the node off and {attest}.",
                 "Bring the node back, or power it off and attest it.",
             ]

@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 
 use quorate_model::ids::{NodeId, ServiceName};
+use quorate_state::Act;
 use quorate_state::plan_report::{ChoiceAction, Comeback, Decision, Question};
 use quorate_view::{ClusterView, LinkVerdictKind, NodeState, NodeView, Severity, SideView, VerdictWord};
 
@@ -44,7 +45,7 @@ pub(crate) struct Shortfall {
     /// The node from which to look at the other side.
     contact: Option<NodeId>,
     /// The nodes here that have a log, for a forced quorum.
-    survivors: String,
+    survivors: Vec<NodeId>,
     /// The nodes here that the other side will power off, each with the time until then. The viewer comes first.
     doomed: Vec<(NodeId, u64)>,
     /// The services that keep running without a lease.
@@ -171,8 +172,8 @@ impl Shortfall {
             .filter(|side| !side.mine)
             .filter_map(|side| side.leader.as_ref().filter(|leader| side.nodes.contains(leader)));
         let alive = silent.iter().filter(|node| node.state <= NodeState::Suspect).map(|node| &node.name);
-        let with_log: Vec<&str> =
-            here.iter().filter(|it| !it.agent && !it.cell).map(|it| it.name.as_str()).collect();
+        let with_log: Vec<NodeId> =
+            here.iter().filter(|it| !it.agent && !it.cell).map(|it| it.name.clone()).collect();
         // Without a quorum, the countdowns say what becomes of the instances: one without a time keeps running.
         let countdowns = || view.countdowns.iter().filter(|countdown| countdown.priority.is_some());
         let kept = countdowns().filter(|countdown| !countdown.done && countdown.in_ms.is_none());
@@ -188,7 +189,7 @@ impl Shortfall {
             since_ms: measure_common_silence(view, &silent),
             is_split: cut.is_some_and(|cut| cut.kind == LinkVerdictKind::CleanPartition),
             contact: far_leaders.chain(alive).next().cloned(),
-            survivors: with_log.join(","),
+            survivors: with_log,
             doomed: list_doomed(view, &here),
             kept: kept.into_iter().map(str::to_owned).collect(),
             next_stop_ms: countdowns().filter_map(|countdown| countdown.in_ms).min(),
@@ -314,6 +315,7 @@ impl Shortfall {
             self.word_power_off(narrator).unwrap_or_else(|| self.word_stops(narrator, "Everything here"));
         let attach =
             self.contact.as_ref().and_then(|node| narrator.voice.find_input(&Remedy::Attach(node.clone())));
+        narrator.voice.note_act(&Act::RepairNetwork);
         let advice = match (attach, &self.contact) {
             (Some(input), _) => {
                 let attach = input.to_instruction();
@@ -333,12 +335,31 @@ impl Shortfall {
             }
             (None, None) => FittedText::default(),
         };
+        let advice = advice.or(forms!["Repair the network, or act from the other side."]);
+        let whole = self.advise_on_dead_hosts(narrator).map(|more| format!("{} {more}", advice.richest()));
         narrator.lines(
             if self.is_split { "SPLIT-BRAIN" } else { "CUT OFF" },
             happened,
             cost.followed_by(&word_silent_restart(narrator)),
-            advice.or(forms!["Repair the network, or act from the other side."]),
+            FittedText::new(whole).or(advice),
         )
+    }
+
+    /// To a node that hears nobody, hosts without power look like a broken network.
+    fn advise_on_dead_hosts(&self, narrator: &Narrator<'_>) -> Option<String> {
+        if self.is_split || self.survivors.is_empty() {
+            return None;
+        }
+        let voters = narrator.pick_startable(&self.silent[..self.silent_voters]);
+        if voters.is_empty() {
+            return None;
+        }
+        let names = name_some(&voters, "and");
+        let recover = narrator.name_act(Act::Recover(self.survivors.clone()));
+        Some(format!(
+            "If the other hosts are down instead, and no recovery was run, start {names}. Last resort if they are off \
+             for good, which may lose writes: `{recover}`"
+        ))
     }
 
     fn word_power_off(&self, narrator: &Narrator<'_>) -> Option<FittedText> {
@@ -385,7 +406,7 @@ impl Shortfall {
         let happened = named.or(forms!["Only {left} {is} left, and a quorum needs {needed}."]);
         let missing = needed.saturating_sub(self.voters).max(1) as usize;
         let counted = count_noun(missing, "voter");
-        let voters = &self.silent[..self.silent_voters];
+        let voters = &narrator.pick_startable(&self.silent[..self.silent_voters]);
         let whom = match missing {
             _ if voters.len() == missing => name_some(voters, "and"),
             1 if !voters.is_empty() => name_some(voters, "or"),
@@ -396,9 +417,10 @@ impl Shortfall {
         let exact = if survivors.is_empty() {
             FittedText::default()
         } else {
+            let recover = narrator.name_act(Act::Recover(survivors.clone()));
             forms![
-                "Bring {whom} back. Last resort, which may lose writes: `quorate raft recover --survivors {survivors}`",
-                "Bring {whom} back. Risky last resort: `quorate raft recover --survivors {survivors}`",
+                "Bring {whom} back. Last resort, which may lose writes: `{recover}`",
+                "Bring {whom} back. Risky last resort: `{recover}`",
             ]
         };
         let advice = exact.or(forms![

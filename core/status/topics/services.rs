@@ -4,8 +4,8 @@ use quorate_model::ids::{NodeId, ServiceName};
 use quorate_model::observation::ExitKind;
 use quorate_state::plan_report::{Choice, ChoiceAction, Comeback, Decision, Question};
 use quorate_view::{
-    ClusterView, DataView, Health, InstanceState, InstanceView, NodeState, ProblemKind, ServiceView,
-    Severity, VerdictWord,
+    ClusterView, DataCopyKind, DataView, Health, InstanceState, InstanceView, NodeState, ProblemKind,
+    ServiceView, Severity, VerdictWord,
 };
 
 use super::hosts::word_remedy;
@@ -41,8 +41,7 @@ pub(crate) fn lacks_primary(service: &ServiceView) -> bool {
 }
 
 pub(crate) fn runs_twice(service: &ServiceView) -> bool {
-    service.replicas.healthy > 0
-        && service.problems.iter().any(|problem| problem.kind == ProblemKind::StrayUnit)
+    service.replicas.healthy > 0 && service.problems.iter().any(|problem| problem.kind.is_double_run())
 }
 
 impl ServiceTopic {
@@ -133,7 +132,8 @@ fn word_election(narrator: &Narrator<'_>, service: &ServiceView) -> StatusLines 
     let members = service.primary.iter().flat_map(|primary| &primary.members);
     let is_silent =
         |node: &&NodeId| narrator.find_node(node).is_some_and(|node| node.state != NodeState::Alive);
-    let silent: Vec<&NodeId> = members.filter_map(|member| member.node.as_ref()).filter(is_silent).collect();
+    let silent: Vec<NodeId> =
+        members.filter_map(|member| member.node.as_ref()).filter(is_silent).cloned().collect();
     let names = name_some(&silent, "and");
     let does = pick(silent.len(), "does", "do");
     let cause = if silent.is_empty() {
@@ -151,24 +151,32 @@ fn word_election(narrator: &Narrator<'_>, service: &ServiceView) -> StatusLines 
     let forced = decision.and_then(|decision| {
         let choice =
             decision.choices.iter().find(|it| matches!(it.action, ChoiceAction::ForcePrimary { .. }))?;
-        Some(word_choice_loss(narrator, choice, find_lead_outcome(decision)))
+        let is_alone = choice.outcomes.iter().any(|it| matches!(it.comeback, Comeback::Down { .. }));
+        Some((word_choice_loss(narrator, choice, find_lead_outcome(decision)), is_alone))
     });
     let sufficient = decision.map(list_sufficient_returns).unwrap_or_default();
-    let (repair, plain_repair) = match silent.len() {
-        0 => ("Wait".to_owned(), "Wait"),
-        2.. if !sufficient.is_empty() => {
-            (format!("Bring {} back", name_some(&sufficient, "or")), "Bring a node back")
+    let follows_recovery = silent.iter().any(|node| narrator.view.awaits_rejoin(node));
+    let [repair, plain_repair] = match silent.len() {
+        0 => ["Wait"; 2].map(str::to_owned),
+        2.. if !sufficient.is_empty() && !follows_recovery => {
+            let names = name_some(&narrator.pick_startable(sufficient), "or");
+            [format!("Bring {names} back"), "Bring a node back".to_owned()]
         }
-        count => (format!("Bring {names} back"), pick(count, "Bring the node back", "Bring the nodes back")),
+        _ => narrator.word_return(&silent, false),
     };
     let advice = match forced {
-        Some([loss, ..]) => {
+        Some(([loss, ..], is_alone)) => {
             let remedy = Remedy::ForcePrimary(name.clone());
             let offer = narrator.offer(&remedy, "promote a member now");
             let brief_offer = narrator.offer(&remedy, "promote");
             let risk = if loss.is_empty() { "" } else { ", which may lose writes" };
+            let outcome = if is_alone {
+                format!("{risk}. It takes writes once it has a replica, or you deploy primary.sync: 0")
+            } else {
+                format!(": {name} then takes writes again{loss}")
+            };
             forms![
-                "{repair}, or {offer}: {name} then takes writes again{loss}.",
+                "{repair}, or {offer}{outcome}.",
                 "{repair}, or {offer}{risk}.",
                 "{repair}, or {brief_offer}{risk}.",
                 "{plain_repair}, or {brief_offer}{risk}.",
@@ -176,7 +184,7 @@ fn word_election(narrator: &Narrator<'_>, service: &ServiceView) -> StatusLines 
             ]
         }
         // The planner lists no decision for an election that ends by itself.
-        None if decision.is_none() && !silent.is_empty() => forms![
+        None if decision.is_none() && !silent.is_empty() && !follows_recovery => forms![
             "Wait a few seconds. If no member is promoted, bring {names} back.",
             "Wait a few seconds: a member is usually promoted by then.",
         ],
@@ -258,7 +266,12 @@ fn word_service(narrator: &Narrator<'_>, service: &ServiceView) -> StatusLines {
     let data = || narrator.view.data_of(name);
     let find_problem = |kind: ProblemKind| service.problems.iter().find(|problem| problem.kind == kind);
     let failing = find_failing_instance(narrator.view, name);
-    let mut lines = if let Some(data) = data().find(|data| data.waits && is_down) {
+    // A service of a stack is down for the stack's data, and the choice is made there.
+    let of_stack = service.spec.stack_owner().into_iter().flat_map(|owner| narrator.view.data_of(owner));
+    let reverted = data().chain(of_stack).find(|data| data.is_reverted() && data.choice.is_none());
+    let mut lines = if let Some(data) = reverted {
+        word_reverted_data(narrator, state, data)
+    } else if let Some(data) = data().find(|data| data.waits && is_down) {
         word_unreachable_data(narrator, data)
     } else if let Some(instance) = failing
         && let Some(why) = &instance.pause_reason
@@ -300,6 +313,9 @@ fn word_service(narrator: &Narrator<'_>, service: &ServiceView) -> StatusLines {
             VerdictWord::Misplaced => ("runs against a placement rule", word_health(service)),
             _ if service.addresses.iter().any(|address| address.trouble.is_some()) => {
                 ("has trouble with its address", forms!["Its clients may not reach it."])
+            }
+            _ if find_problem(ProblemKind::SecondCopy).is_some() => {
+                ("may be running twice", forms!["Quorate cannot reach the old copy to stop it."])
             }
             _ if find_problem(ProblemKind::StrayUnit).is_some() => {
                 ("runs outside the cluster", forms!["Quorate will not stop that copy, or start another."])
@@ -357,6 +373,40 @@ fn word_unreachable_data(narrator: &Narrator<'_>, data: &DataView) -> StatusLine
             "choose its data",
         ),
     )
+}
+
+fn word_reverted_data(narrator: &Narrator<'_>, state: &'static str, data: &DataView) -> StatusLines {
+    let name = narrator.name_slot(&data.instance);
+    let slot = || data.instance.clone();
+    let place = data.node.as_ref().map(|node| format!(" on {node}")).unwrap_or_default();
+    let happened = forms![
+        "The data of {name}{place} went back to an earlier state, as from a snapshot.",
+        "The data of {name} went back to an earlier state.",
+        "The data of an instance went back to an earlier state."
+    ];
+    let choose = narrator.advise(
+        &Remedy::ChooseData(slot()),
+        &format!("choose the data of {name}"),
+        "choose its data",
+    );
+    let newer = data
+        .other_copies()
+        .find(|copy| copy.kind == DataCopyKind::Standby && copy.reachable && !copy.suspect);
+    let Some(node) = newer.map(|copy| &copy.node) else {
+        let cost = forms![
+            "It will not start on them unless you choose that. No sound standby copy is in reach now.",
+            "It will not start on them unless you choose that."
+        ];
+        return narrator.lines(state, happened, cost, choose);
+    };
+    let cost = forms![
+        "It waits for your choice. The standby copy on {node} is newer, and is kept.",
+        "It waits for your choice. Its newer standby copy is kept."
+    ];
+    let take =
+        narrator.point_to(&Remedy::UseCopy(slot(), node.clone()), "lose only the writes after that copy");
+    let keep = narrator.point_to(&Remedy::KeepData(slot()), "lose all since the snapshot");
+    narrator.lines(state, happened, cost, take.always_followed_by(&keep).or(choose))
 }
 
 fn word_displaced_data(narrator: &Narrator<'_>, data: &DataView) -> StatusLines {

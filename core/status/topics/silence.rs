@@ -150,7 +150,7 @@ impl SilentNodes {
         let (cost, advice) = if let Some((node, decision)) = find_advised_decision(narrator.view) {
             self.word_choice(narrator, node, decision)
         } else if let Some(waits) = &self.many_waits {
-            let [repair, plain_repair] = self.word_repair(&waits.nodes);
+            let [repair, plain_repair] = narrator.word_return(&waits.nodes, self.is_split);
             let list = narrator.point_to(&Remedy::ShowAlerts, "list the services");
             (waits.word(&self.damage), forms!["{repair}.", "{plain_repair}."].followed_by(&list))
         } else if let Some((slot, node)) = &self.missing_data {
@@ -203,17 +203,6 @@ impl SilentNodes {
         ]
     }
 
-    /// The remedy that loses nothing: with names, and without.
-    fn word_repair(&self, nodes: &[NodeId]) -> [String; 2] {
-        if self.is_split {
-            return ["Repair the network"; 2].map(str::to_owned);
-        }
-        [
-            format!("Bring {} back", name_some(nodes, "and")),
-            format!("Bring the {} back", pick(nodes.len(), "node", "nodes")),
-        ]
-    }
-
     /// Puts the count of a wide outage before the fate of its worst instance.
     fn lead_with_count(&self, fate: FittedText) -> FittedText {
         if self.damage.is_wide() { self.damage.word().followed_by(&fate) } else { fate }
@@ -245,7 +234,7 @@ impl SilentNodes {
             .or(waiting.followed_by(&FittedText::new(power_off)))
             .or(forms!["If you wait, an instance stays down for longer."]);
 
-        let [repair, plain_repair] = self.word_repair(std::slice::from_ref(node));
+        let [repair, plain_repair] = narrator.word_return(std::slice::from_ref(node), self.is_split);
         let Some(remedy) = Remedy::of_choice(&decision.advised) else {
             return (self.lead_with_count(cost), forms!["{repair}.", "{plain_repair}."]);
         };
@@ -297,7 +286,7 @@ impl SilentNodes {
         let cost = word_data_wait(narrator, slot, node)
             .followed_by(&FittedText::new(restarting.into_iter().chain(others)));
 
-        let [repair, plain_repair] = self.word_repair(std::slice::from_ref(node));
+        let [repair, plain_repair] = narrator.word_return(std::slice::from_ref(node), self.is_split);
         let remedy = Remedy::ChooseData(slot.to_owned());
         let how = word_other_data(narrator, slot, node).unwrap_or("empty");
         let offer = narrator.offer(&remedy, &format!("start {name} {how}"));
@@ -331,7 +320,7 @@ impl SilentNodes {
         }
         let has_device = fencing.is_some_and(|fencing| !fencing.levels.is_empty());
         let remedy = if has_device { Remedy::Fence(node.clone()) } else { Remedy::Attest(node.clone()) };
-        let [repair, _] = self.word_repair(std::slice::from_ref(node));
+        let [repair, _] = narrator.word_return(std::slice::from_ref(node), self.is_split);
         let (offer, plain_offer) = offer_proof(narrator, node, &remedy);
         let has_data = narrator.find_owner(slot).is_some_and(|service| service.spec.state.dir.is_some());
         let risk = if has_data { ", which may lose writes" } else { "" };
@@ -415,20 +404,16 @@ impl SilentNodes {
             return advise_during_fence(narrator, node);
         }
         let Some(first) = self.nodes.first() else { return FittedText::default() };
-        let [repair, plain_repair] = self.word_repair(&self.nodes);
+
         let revive = Remedy::Revive(first.clone());
         let is_demo = narrator.view.cluster.kind == ClusterKind::Demo && self.state != NodeState::Suspect;
-        let revival = if is_demo {
+        let revival = if is_demo && !narrator.view.awaits_rejoin(first) {
             narrator.point_to(&revive, &format!("bring {first} back"))
         } else {
             FittedText::default()
         };
         let advice = match self.state {
-            NodeState::Fenced => {
-                let names = name_some(&self.nodes, "and");
-                let rejoins = pick(self.nodes.len(), "It rejoins by itself", "They rejoin by themselves");
-                revival.or(forms!["Power {names} on again. {rejoins}.", "{plain_repair}. {rejoins}."])
-            }
+            NodeState::Fenced => revival.or(narrator.advise_power_on(&self.nodes)),
             NodeState::Alive | NodeState::Suspect if !self.is_split => {
                 forms!["Wait a few seconds: a node that stays silent is declared lost."]
             }
@@ -443,6 +428,7 @@ impl SilentNodes {
                     None if self.needs_no_fence(narrator.view) => forms!["No fence is needed."],
                     None => FittedText::default(),
                 };
+                let [repair, plain_repair] = narrator.word_return(&self.nodes, self.is_split);
                 revival.or(forms!["{repair}.", "{plain_repair}."]).followed_by(&fence)
             }
         };

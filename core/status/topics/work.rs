@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use quorate_formats::spec::RunDigest;
 use quorate_model::event_kinds::OperationOutcome;
 use quorate_model::ids::{NodeId, OperationId, ServiceName};
+use quorate_state::Act;
 use quorate_state::plan_report::{ChoiceAction, Comeback, Question};
 use quorate_view::{
     ClusterView, NodeState, NodeView, OperationKindView, OperationView, RolloutStage, ServiceView, Severity,
@@ -334,6 +335,7 @@ fn word_shutdown(narrator: &Narrator<'_>, node: &NodeView, damage: &Damage, left
                 "Wait for the host to boot. It rejoins by itself."
             ]
         } else {
+            narrator.voice.note_act(&Act::BringBack(name.clone()));
             forms![
                 "Start {name}, unless it is rebooting. It rejoins by itself.",
                 "Start the host, unless it is rebooting."

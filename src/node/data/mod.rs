@@ -2,6 +2,7 @@
 //! backups. `quorate_copies` reads and writes the copies, and `quorate_backups` runs restic.
 
 mod copy_checks;
+pub(super) mod copy_count;
 mod data_backups;
 pub(super) mod deleted_data;
 pub(super) mod live_migration;

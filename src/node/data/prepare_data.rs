@@ -22,6 +22,7 @@ use quorate_model::ids::{OperationId, SlotId};
 use quorate_model::units::Millis;
 use quorate_state::{DataHome, OperationKind, State};
 
+use super::copy_count::{check_not_reverted, is_reverted};
 use super::{deleted_data, state_transfer};
 use crate::context::NodeContext;
 use crate::context::local_work::LocalWork;
@@ -100,7 +101,12 @@ fn prepare_folder(context: &NodeContext, order: &PrepareData, backup: Option<&Pa
         state_transfer::state_account(context, &order.slot).map_or(InstanceOwner::Node, |(_, owner)| owner);
     let PrepareData { slot, generation, .. } = order;
     state_disk::check_state_disk(layout)?;
-    adopt_earlier_disk(layout, &context.applied_state(), slot)?;
+    let state = context.applied_state();
+    adopt_earlier_disk(layout, &state, slot)?;
+    // The folder gets no new mark, so nothing starts. The cluster hears the reason from `watch_for_reverts`.
+    if state.continues_at_home(slot) && is_reverted(context, &state, slot)? {
+        return Ok(());
+    }
     let standby = context.local_work.standby_slot(slot);
     let copy = standby
         .store
@@ -166,6 +172,7 @@ pub(super) fn open_state_to_copy(
         let own = InstanceFolder::open_if_exists(&context.local_work.layout.instance_dir(slot), owner)?;
         return Ok(own.map(|own| own.open_state(dir)).transpose()?.flatten());
     };
+    check_not_reverted(context, &state, slot)?;
     open_newest_data(context, slot, home, dir, owner).map(Some)
 }
 

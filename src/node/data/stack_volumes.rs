@@ -64,6 +64,7 @@ fn report_volumes(
     if !state.has_data_in_place(&slot) {
         return Ok(());
     }
+    super::copy_count::check_not_reverted(context, state, &slot)?;
     let folder = open_newest_data(context, &slot, home, DEFAULT_STATE_DIR, InstanceOwner::Engine)?;
     let erased =
         erase_volumes(&folder, |name| stack.ledger.volumes.get(name).is_some_and(|kept| kept.is_erasing));

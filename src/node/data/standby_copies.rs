@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail, ensure};
 use bytes::Bytes;
+use quorate_backups::BackupNode;
 use quorate_copies::manifest::split_manifest;
 use quorate_copies::progress::CopyProgress;
 use quorate_copies::protocol::{StandbyAnswer, StandbyRequest};
@@ -23,6 +24,7 @@ use quorate_model::text::clean_line;
 use quorate_model::units::Millis;
 use quorate_proto::cluster::Packet;
 use quorate_reconcile::{FolderGrowth, StandbyRules, StandbyStep};
+use quorate_state::command::DataChange;
 use quorate_state::{DataHome, State};
 use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
@@ -213,6 +215,13 @@ fn refresh_copy(
     let owners = FileOwners::load(&account);
     let reader = StateReader::for_this_host(&account, &owners);
     let mut spare = store.open_spare()?;
+    let standby = context.local_work.standby_slot(slot);
+    let doubt = context.applied_state().find_copy_doubt(slot, context.node_id());
+    let suspect_since = doubt.filter(|doubt| doubt.is_suspect).map(|doubt| doubt.since);
+    if suspect_since.is_some() && *lock(&standby.discarded_for) != suspect_since {
+        spare.discard()?;
+        *lock(&standby.discarded_for) = suspect_since;
+    }
     let folder = &context.local_work.layout.standby_root();
     let earlier_bytes = store.find_copy().map(|copy| copy.record.bytes);
     let has_copy = earlier_bytes.is_some();
@@ -221,7 +230,9 @@ fn refresh_copy(
         IncomingCopies::new(context, slot, &home.node, folder.clone(), count)
     };
     find_missing().make_room(context, None)?;
-    let _else_everything_is_sent = spare.fill_from_copy(&reader);
+    if suspect_since.is_none() {
+        let _else_everything_is_sent = spare.fill_from_copy(&reader);
+    }
     if let Some(damage) = spare.scrub()? {
         tracing::warn!(%slot, "the standby copy is fetched again in full: {damage:#}");
     }
@@ -235,7 +246,6 @@ fn refresh_copy(
         Ok(())
     };
     let mut answers = runtime.block_on(request_copy(context, slot, home, &spare.manifest()))?;
-    let standby = context.local_work.standby_slot(slot);
     let mut progress = CopyProgress::default();
     let mut percent = 0;
     let bytes = spare.receive(&owners, || {
@@ -257,8 +267,20 @@ fn refresh_copy(
         }
         Ok(answer)
     })?;
+    let current_doubt = context.applied_state().find_copy_doubt(slot, context.node_id());
+    ensure!(current_doubt == doubt, "the copy came into doubt while it was made");
+    if doubt.is_some_and(|doubt| doubt.is_ahead) {
+        put_copy_aside(context, store)?;
+    }
     check_replacement(context, slot, home, (store, &spare))?;
+    // From here on, the spare may be the folder of the suspect copy.
+    *lock(&standby.discarded_for) = None;
     spare.commit(StandbyRecord { bytes, ..asked.clone() }, check_wanted)?;
+    if let Some(doubt) = doubt {
+        spare.discard()?;
+        let renewal = DataChange::RenewCopy { node: context.node_id().clone(), since: doubt.since };
+        ensure!(context.record_change(slot, renewal), "the cluster did not record the new copy");
+    }
     *lock(&standby.growth) = FolderGrowth::between(earlier_bytes, bytes);
     let copy_ms = boot_now().duration_since(asked.asked_at).0;
     tracing::debug!(%slot, sent_bytes = progress.sent, copy_ms, "standby copy made");
@@ -278,7 +300,7 @@ async fn request_copy(
     let state = context.applied_state();
     let source = state.nodes.get(&home.node).with_context(|| format!("{} is not known", home.node))?;
     let mut client = context.peers.clients.bulk_calls(&source.facts.api_address)?;
-    let last = StandbyRequest::Send(slot.clone(), home.generation, true);
+    let last = StandbyRequest::Send(slot.clone(), home.generation, true, state.copy_count(slot).last);
     let requests = split_manifest(manifest).map(StandbyRequest::Manifest).chain([last]);
     let packets: Vec<_> = requests.map(|request| encode_packet(&request)).collect();
     let answer =
@@ -336,6 +358,9 @@ pub(super) async fn stage_spare(
     };
     timeout(STALL_TIMEOUT, idle).await.ok()?;
     let stage = move || {
+        if context.applied_state().is_copy_suspect(&slot, context.node_id()) {
+            return None;
+        }
         let held = standby.store.find_copy().map(|copy| copy.record)?;
         let refill_at = rules_now(&context, &context.applied_state()).schedule_refill(&slot, &held);
         lock(&standby.attempts).retry_at = refill_at;

@@ -29,6 +29,7 @@ use tokio::time::timeout;
 use tonic::{Status, Streaming};
 
 use super::copy_checks::survey_rules;
+use super::copy_count::{CopyFingerprint, check_not_reverted, count_copy};
 use super::live_migration::local_instances;
 use super::prepare_data::open_newest_data;
 use super::state_transfer::{next_request, open_staging, send_in_time, state_account};
@@ -49,12 +50,12 @@ pub(crate) async fn serve_copy(
 ) -> Result<impl Stream<Item = Result<Packet, Status>>, Status> {
     let permit = READER_PERMITS.acquire().await;
     let mut manifest = Vec::new();
-    let (id, format) = loop {
+    let (id, format, known) = loop {
         match next_request(&mut requests).await? {
             StandbyRequest::Manifest(part) => append_manifest_part(&mut manifest, &part)
                 .map_err(|error| Status::invalid_argument(error.to_string()))?,
-            StandbyRequest::Send(slot, token, knows_steps) => {
-                break (InstanceId { slot, token }, CopyFormat::of_request(knows_steps));
+            StandbyRequest::Send(slot, token, knows_steps, known) => {
+                break (InstanceId { slot, token }, CopyFormat::of_request(knows_steps), known);
             }
         }
     };
@@ -62,11 +63,14 @@ pub(crate) async fn serve_copy(
     tokio::task::spawn_blocking(move || {
         let _held = permit;
         let send = |answer| send_in_time(&context.local_work.runtime, &to, answer);
+        let mut fingerprint = CopyFingerprint::default();
         let sent = send_copy(&context, &id, CopyPurpose::Standby, format, &manifest, |piece| {
+            fingerprint.add_piece(&piece);
             send(Ok(StandbyAnswer::Piece(piece)))
         });
+        let sent = sent.and_then(|_| count_copy(&context, &id, known, &fingerprint));
         let last = sent.map_err(|error| Status::failed_precondition(format!("{error:#}")));
-        let _the_standby_may_have_left = send(last.map(|_| StandbyAnswer::Complete));
+        let _the_standby_may_have_left = send(last.map(|()| StandbyAnswer::Complete));
     });
     Ok(futures::stream::unfold(answers, |mut answers| async {
         let answer =
@@ -89,6 +93,7 @@ pub(super) fn send_copy(
     let state = context.applied_state();
     let outdated = || format!("generation {} is not the newest, or is being replaced", id.token);
     let home = state.find_copy_source(slot, id.token).with_context(outdated)?;
+    check_not_reverted(context, &state, slot)?;
     let service = state.services.get(&slot.service).context("the service is gone")?;
     // The snapshot command runs with the rights of the instance, so it has to come from that instance's version.
     let claim = state.claims_of(&slot.service).find(|(of, claim)| *of == slot && claim.token == id.token);

@@ -127,6 +127,7 @@ async fn execute_effect(context: &Arc<NodeContext>, effect: Effect) -> Result<()
             if let Some(failed) = restricted_start::find_refusal(context, &start).await {
                 return instances()?.start_instance(failed).await;
             }
+            crate::data::copy_count::check_start(context, &start).await?;
             context.names.await_update().await;
             let state_from = start.state_from;
             let Some((start, _turn)) = super::assets::prepare_start(context, start).await else {

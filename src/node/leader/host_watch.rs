@@ -53,7 +53,7 @@ pub(crate) fn refuse_boot(node: &NodeId, verdict: BootVerdict) -> Result<(), Rej
             format!("see `quorate why {node}` on another node"),
         ),
     };
-    Err(Rejection::Refused { because, remedy })
+    Err(Rejection::Refused { because, remedy: remedy.into() })
 }
 
 /// Refuses a proposal that comes from a clone, or that would store the time of a wrong clock.

@@ -103,7 +103,7 @@ fn check_level(context: &NodeContext, command: &Command) -> Result<(), Rejection
                 "this needs release {} on every node, and {node} runs an older one",
                 level.first_release()
             ),
-            remedy: format!("upgrade {node} first"),
+            remedy: format!("upgrade {node} first").into(),
         }),
     }
 }

@@ -19,12 +19,7 @@ use crate::target::list_data;
 /// Such as `older copy on n2 (42 MiB, written 14:02:07)`. Two copies are told apart by the time of day, because both
 /// are often less than a minute old.
 fn describe_copy(app: &App, copy: &DataCopyView) -> String {
-    let kind = match copy.kind {
-        DataCopyKind::Newest => "newest data",
-        DataCopyKind::LeftBehind => "data left behind",
-        DataCopyKind::Older => "older copy",
-        DataCopyKind::Standby => "standby copy",
-    };
+    let kind = copy.noun();
     let written = copy.written_at.map(|at| describe_last_write(app, at));
     let unreachable = (!copy.reachable).then(|| "now unreachable".to_owned());
     let facts: Vec<String> =
@@ -54,7 +49,7 @@ fn list_decisions(app: &App, data: &DataView) -> Vec<DataDecision> {
     let mut decisions = Vec::new();
     if data.choice.is_some() {
         decisions.push(keep("withdraw the choice of other data"));
-    } else if !data.displaced.is_empty() {
+    } else if !data.displaced.is_empty() && !data.is_reverted() {
         let current = data.newest_copy().and_then(|copy| copy.written_at);
         let written = current.map(|at| format!(" ({})", describe_last_write(app, at))).unwrap_or_default();
         decisions.push(keep(&format!("keep the current data{written}")));
@@ -69,6 +64,10 @@ fn list_decisions(app: &App, data: &DataView) -> Vec<DataDecision> {
             ..decision(change, level, &label, format!("start {instance} on the {label}"))
         })
     }));
+    if data.choice.is_none() && data.is_reverted() {
+        let label = "keep the reverted data, and lose every write since the snapshot";
+        decisions.push(DataDecision { level: Severity::Critical, ..keep(label) });
+    }
     decisions.extend(data.list_backups().iter().enumerate().map(|(index, backup)| {
         let origin = if backup.other_cluster.is_some() { ", of another cluster" } else { "" };
         let (wanted, newer) = if index == 0 && data.suggests_latest_backup() {

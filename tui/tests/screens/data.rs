@@ -28,6 +28,8 @@ pub fn displaced() -> ClusterView {
         aside: false,
         protected: false,
         reachable: true,
+        reverted: false,
+        suspect: false,
     };
     let left = DisplacedView {
         node: node_id("n1"),

@@ -402,6 +402,26 @@ fn without_primary(failover: &str) -> (World, String) {
 }
 
 #[test]
+fn after_a_recovery_a_database_is_offered_its_other_members_or_a_promotion() {
+    let (mut world, first) = without_primary("auto");
+    let second = world.at("db/1");
+    world.lose(&second);
+    let snapshot = world.state.clone();
+    world.recover_with(&snapshot, world.up.iter().cloned().collect());
+    for lost in [&first, &second] {
+        world.ask(Command::AttestDead { node: node(lost), reason: "off".to_owned() });
+    }
+    answer_duties(&mut world);
+    let election = decision(&world, &Question::Election { service: service("db") });
+    for lost in [&first, &second] {
+        assert!(election.find_choice(&ChoiceAction::BringBack { node: node(lost) }).is_some());
+    }
+    let promotion = election.find_choice(&ChoiceAction::ForcePrimary { slot: "db/2".to_owned() }).unwrap();
+    assert_eq!(promotion.outcomes[0].loss, WriteLoss::Unknown);
+    assert_eq!(election.advised, ChoiceAction::Wait);
+}
+
+#[test]
 fn the_outcome_of_a_lost_primary_is_the_promotion_of_its_successor() {
     let (world, lost) = without_primary("auto");
     let successor = world.at("db/1");

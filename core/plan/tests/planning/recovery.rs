@@ -1,6 +1,7 @@
 //! Tests planning after a restore or a forced quorum. Running instances are adopted, and exclusive slots wait until
 //! every node has reported.
 
+use quorate_model::fencing::FenceAction;
 use quorate_model::ids::DiskId;
 use quorate_model::observation::{ExitKind, ExitReason, InstancePhase, SlotReport};
 use quorate_state::command::{Command, OperationStep};
@@ -298,4 +299,24 @@ fn new_tokens_are_above_the_highest_that_any_slot_of_a_node_has_seen() {
     world.recover(&snapshot);
     world.settle();
     assert!(world.state.current_token() > "9.4".parse().unwrap(), "{}", world.state.current_token());
+}
+
+#[test]
+fn a_fence_does_not_power_on_a_node_that_was_left_behind() {
+    let mut world = World::new(&["n1", "n2", "n3"]);
+    world.fence_method("n2");
+    world.facts("n2", |facts| facts.fencing[0][0].action = FenceAction::Reboot);
+    let snapshot = world.state.clone();
+    world.lose("n2");
+    world.recover_with(&snapshot, vec![node("n1"), node("n3")]);
+    world.settle();
+    world.ask(Command::Fence { node: node("n2"), reason: "test".to_owned() });
+    world.settle();
+    assert!(world.state.nodes.get(&node("n2")).unwrap().proof().is_some());
+    assert!(
+        !world
+            .log
+            .iter()
+            .any(|command| matches!(command, Command::Advance { step: OperationStep::PowerOn { .. }, .. }))
+    );
 }

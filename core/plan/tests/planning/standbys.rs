@@ -107,3 +107,56 @@ fn a_volume_that_is_added_before_the_first_start_rules_out_the_copies_but_not_th
     let need = world.state.find_backup_need(&slot("db/0"), world.claim("db/0").token);
     assert_eq!(need, Some(BackupNeed::ExistingData));
 }
+
+fn change_db(world: &mut World, change: DataChange) -> bool {
+    world.try_ask(Command::ChangeData(slot("db/0"), change)).result.is_ok()
+}
+
+fn world_that_counts() -> World {
+    let mut world = world_with(DB);
+    world.ask(Command::RaiseLevel { to: FeatureLevel::V0_13 });
+    report_copy(&mut world, "n1", FRESH);
+    world
+}
+
+#[test]
+fn reverted_data_are_neither_counted_nor_confirmed_until_the_right_disk_returns() {
+    let mut world = world_that_counts();
+    let generation = world.claim("db/0").token;
+    let count = |found, number| DataChange::CountCopy { generation, found, number };
+    assert!(change_db(&mut world, count(0, 1)) && change_db(&mut world, count(1, 2)));
+    // A host that has resumed with its memory knows only of the first copy.
+    assert!(!change_db(&mut world, count(1, 2)) && !change_db(&mut world, count(1, 3)));
+    assert_eq!(world.state.judge_copy_number(&slot("db/0"), 3), None, "it crashed before the entry");
+
+    let report_number = |world: &mut World, found| {
+        let change = world.state.judge_copy_number(&slot("db/0"), found).unwrap();
+        assert!(change_db(world, change));
+        world.settle();
+    };
+    report_number(&mut world, 1);
+    let next = world.claim("db/0").token;
+    assert!(next > generation, "the running instance is stopped");
+    assert!(!change_db(&mut world, DataChange::Confirm { generation: next, base: Some(generation) }));
+    report_number(&mut world, 2);
+    assert_eq!(world.state.data_home(&slot("db/0")).unwrap().generation, next);
+}
+
+#[test]
+fn the_log_refuses_a_failover_to_a_suspect_copy_until_a_later_copy_has_replaced_it() {
+    let mut world = world_that_counts();
+    let newest = world.claim("db/0").token;
+    let [first, second] = ["one", "two"].map(|file| {
+        world.ask(Command::RecordMissedWrite(node("n2"), Some(file.to_owned())));
+        DataChange::RenewCopy { node: node("n1"), since: world.state.revision }
+    });
+    assert!(change_db(&mut world, first));
+    world.lose("n2");
+    report_copy(&mut world, "n1", CopyLag::Final(Millis(1)));
+    let takeover =
+        StandbyTakeover { node: node("n1"), copied: newest, replaces: newest, loss: Some(Millis(1)) };
+    assert!(world.at("db/0").is_empty() && !change_db(&mut world, DataChange::TakeStandby(takeover)));
+    assert!(change_db(&mut world, second));
+    world.settle();
+    assert_eq!(world.at("db/0"), "n1");
+}

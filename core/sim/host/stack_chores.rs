@@ -1,0 +1,77 @@
+//! What the node with a stack's data does beside running it: it reports the volumes, makes backups, and looks for the
+//! backup that an operator wants restored. Only the nodes of a site do this.
+
+use quorate_model::data::UNMARKED;
+use quorate_model::data_backup::{BackupId, BackupNews, DataBackup};
+use quorate_model::ids::{SlotId, Token};
+use quorate_state::command::DataChange;
+
+use crate::CoverageEvent;
+use crate::host::SimHost;
+use crate::host::context::SimContext;
+use crate::host::folders::Writes;
+use crate::host::node_memory::SimNode;
+
+const CHORE_INTERVAL_US: u64 = 700_000;
+
+impl SimNode {
+    pub(super) fn tend_stacks(&mut self, host: &SimHost, ctx: &mut SimContext) {
+        if !ctx.is_site || ctx.now_us < self.next_chores_us {
+            return;
+        }
+        self.next_chores_us = ctx.now_us + CHORE_INTERVAL_US;
+        for owner in self.state.stacks.keys() {
+            let slot = owner.first_slot();
+            let Some(home) = self.state.data_home(&slot).filter(|home| home.node == host.name) else {
+                continue;
+            };
+            let answer = self.state.find_open_restore(&slot).map(|request| {
+                let found = ctx.repository.find_made(&slot, request.wanted).map(|(backup, _)| backup.id);
+                let found = found.ok_or_else(|| "there is no such backup".to_owned());
+                DataChange::AnswerRestore { request: request.token, found }
+            });
+            let mut changes = Vec::from_iter(answer);
+            let folder = host.disk.folders.in_place.get(&slot);
+            if home.generation != UNMARKED
+                && folder.is_some_and(|folder| folder.mark.generation == home.generation)
+            {
+                changes.extend(self.report_volumes(&slot, home.generation));
+                changes.extend(self.make_due_backup(host, ctx, &slot, home.generation));
+            }
+            for change in changes {
+                self.propose_data_change(host, ctx, &slot, change);
+            }
+        }
+    }
+
+    /// A simulated folder has no parts, so each volume counts as filled until it is erased.
+    fn report_volumes(&self, slot: &SlotId, generation: Token) -> Option<DataChange> {
+        let ledger = &self.state.stacks.get(&slot.service)?.ledger;
+        let kept = ledger.volumes.iter().filter(|(_, kept)| !kept.is_erasing);
+        let found = kept.map(|(name, _)| (name.clone(), true)).collect();
+        let is_news = self.state.build_ledger_with(&slot.service, &found)? != *ledger;
+        is_news.then_some(DataChange::RecordVolumes { generation, found })
+    }
+
+    fn make_due_backup(
+        &self,
+        host: &SimHost,
+        ctx: &mut SimContext,
+        slot: &SlotId,
+        generation: Token,
+    ) -> Option<DataChange> {
+        let at = host.wall_clock_at(ctx.now_us);
+        self.state.find_backup_time(slot).filter(|due| *due <= at && self.state.has_data_in_place(slot))?;
+        let repository = self.state.backup_policy(slot)?.repository_of(slot);
+        let stored = host.disk.folders.writes_in_place(slot);
+        let writer = host.find_process(stored.writer);
+        let writes = writer.map_or(stored, |writer| Writes::of_process(writer, ctx.now_us));
+        ctx.count_event(CoverageEvent::BackupsMade);
+        let made = ctx.repository.made.entry(slot.clone()).or_default();
+        let id = BackupId(made.len() as u32 + 1);
+        made.push((DataBackup { id, at, bytes: 1, generation, other_cluster: None }, writes));
+        let backups = made.iter().rev().map(|(backup, _)| backup.clone()).collect();
+        let news = BackupNews::Made { backups, is_final: writer.is_none(), pruning_failure: None };
+        Some(DataChange::RecordBackups { generation, repository, news })
+    }
+}

@@ -1,0 +1,87 @@
+//! Draws a *site*: what most users have and do. It has one to three hosts with the defaults of a new cluster, stacks that
+//! the real importer makes from Compose files, and an operator who uses every command, in any order among the faults.
+//!
+//! Sites are a kind of world of their own, so the seeds that tests name for the larger clusters keep their meaning.
+
+pub(crate) mod bugs;
+pub(crate) mod commands;
+mod compose;
+pub(crate) mod operator;
+#[cfg(test)]
+mod tests;
+
+use quorate_model::observation::ExecutorFact;
+use quorate_model::spec::ExecutorKind;
+
+use self::compose::ComposeProject;
+use self::operator::SiteOperator;
+use crate::faults::SimFault;
+use crate::host::process::ServiceBehaviour;
+use crate::random::SimRandom;
+use crate::script::{ScriptStep, StepAction};
+use crate::world_setup::{WorldSetup, site_host_count_of};
+use crate::{SimOptions, shutdowns, sick_hosts};
+
+const STREAM: u64 = 0x7369_7465_735f_5f5f;
+/// Lower seeds draw neither shutdowns nor sick hosts.
+const LATE_SEEDS: u64 = 1 << 40;
+
+/// Turns off what a site does not have.
+pub(crate) fn narrow_options(seed: u64, options: &SimOptions) -> SimOptions {
+    if !options.site {
+        return options.clone();
+    }
+    let hosts = options.hosts.or(Some(site_host_count_of(seed)));
+    SimOptions { hosts, upgrades: false, agents: false, relations: Some(false), ..options.clone() }
+}
+
+/// Gives the hosts an engine, and keeps only a few of the plain services beside the stacks.
+pub(crate) fn set_up_site(seed: u64, setup: &mut WorldSetup) -> SiteOperator {
+    let mut random = SimRandom::new(seed.rotate_left(20) ^ STREAM);
+    for host in setup.hosts.iter_mut().filter(|host| !host.witness) {
+        host.facts.executors.push(ExecutorFact::new(ExecutorKind::Docker, "6"));
+    }
+    setup.services.retain(|spec| spec.has_primary() || random.has_chance(10));
+    let names: &[&'static str] = if random.has_chance(20) { &["shop", "blog"] } else { &["shop"] };
+    let projects = Vec::from_iter(names.iter().map(|name| ComposeProject::draw(name, &mut random)));
+    for name in projects.iter().flat_map(ComposeProject::list_possible_members) {
+        let behaviour = ServiceBehaviour {
+            ready_ms: random.draw_between(20, 400),
+            stop_ms: random.draw_between(10, 400),
+            ignores_stop: random.has_chance(20),
+            start_ms: if random.has_chance(10) { 1_500 } else { 40 },
+            runs_under_engine: true,
+            crash_ms: if random.has_chance(10) { random.draw_between(1_000, 9_000) } else { 0 },
+            ..ServiceBehaviour::default()
+        };
+        setup.behaviours.insert(name, behaviour);
+    }
+    SiteOperator::new(random, projects, setup.services.clone())
+}
+
+/// Keeps a tenth of the faults for each host, because a small cluster would otherwise hardly ever have a quorum to take commands.
+/// Adds an absence that is long enough for a failover.
+pub(crate) fn choose_faults(
+    seed: u64,
+    hosts: usize,
+    until_us: u64,
+    mut drawn: Vec<ScriptStep>,
+) -> Vec<ScriptStep> {
+    let mut random = SimRandom::new(seed.rotate_left(44) ^ STREAM);
+    drawn.extend(shutdowns::draw_shutdowns(seed ^ LATE_SEEDS, hosts, until_us));
+    drawn.extend(sick_hosts::draw_sicknesses(seed ^ LATE_SEEDS, hosts, until_us));
+    drawn.retain(|_| random.has_chance(10 * hosts as u64));
+    drawn.extend(crate::copy_faults::draw_copy_faults(seed ^ LATE_SEEDS, hosts, until_us));
+    if hosts > 1 && random.has_chance(70) {
+        let host = random.draw_index(hosts);
+        let ms = random.draw_between(5_000, 14_000);
+        let fault = if random.has_chance(70) {
+            SimFault::Reboot { host, ms }
+        } else {
+            SimFault::Isolate { host, ms }
+        };
+        let at_us = random.draw_between(until_us / 6, until_us * 2 / 3);
+        drawn.push(ScriptStep { at_us, deed: StepAction::Fault(fault) });
+    }
+    drawn
+}

@@ -1,0 +1,51 @@
+//! Keeps a member that has left its stack's file from running beside the member that has its volume now.
+//!
+//! The rule is checked at the grant, which every start passes. The other checks only spare an operator the wait.
+
+use quorate_model::ids::ServiceName;
+use quorate_model::level::FeatureLevel;
+
+use super::{EntryApplier, refused};
+use crate::{Rejection, ServiceRecord};
+
+impl EntryApplier<'_> {
+    pub(super) fn check_membership(&self, service: &ServiceRecord) -> Result<(), Rejection> {
+        if self.state.level < FeatureLevel::V0_13 {
+            return Ok(());
+        }
+        let name = &service.spec.name;
+        if let Some(successor) = self.state.find_replacing_member(service) {
+            return Err(refused(format!("{successor} has taken the place of {name}"), "look again"));
+        }
+        self.state.find_replaced_writer(service).map_or(Ok(()), |former| {
+            Err(refused(format!("{former} may still write to a volume of {name}"), "look again"))
+        })
+    }
+
+    /// Refuses a restart or a scaling that would bring back a member which has left the file, as a start is refused.
+    pub(super) fn check_may_run_again(&self, name: &ServiceName) -> Result<(), Rejection> {
+        let state = &*self.state;
+        let Some(service) = state.services.get(name) else { return Ok(()) };
+        let is_retired = state.level >= FeatureLevel::V0_13
+            && state.has_left_stack(&service.spec)
+            && (service.stopped || state.find_replacing_member(service).is_some());
+        match service.spec.stack_owner() {
+            Some(owner) if is_retired => {
+                self.check_may_join(&service.spec, owner, self.require_stack(owner)?)
+            }
+            Some(_) | None => Ok(()),
+        }
+    }
+
+    /// Follows each deploy or rollback of a member, since any of them may give it the volume of one that has left.
+    pub(super) fn stop_replaced_members(&mut self, owner: &ServiceName) -> Result<(), Rejection> {
+        let state = &*self.state;
+        let mut members = state.list_stack_members(owner);
+        // A job cannot be stopped. Its runs wait at the grant, and say why.
+        members.retain(|it| !it.deleting && !it.is_job() && state.find_replacing_member(it).is_some());
+        for name in Vec::from_iter(members.iter().map(|member| member.spec.name.clone())) {
+            self.stop_service(&name)?;
+        }
+        Ok(())
+    }
+}
