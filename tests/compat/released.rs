@@ -13,11 +13,16 @@ use serde_json::Value;
 use crate::cluster::rig::{Cluster, program};
 
 /// The feature level of a cluster that the released program created.
-pub const RELEASED_LEVEL: FeatureLevel = FeatureLevel::V0_11;
+pub const RELEASED_LEVEL: FeatureLevel = FeatureLevel::V0_12;
 
 /// Returns the path of the last release's program.
 pub fn released() -> PathBuf {
     find_program("last")
+}
+
+/// Returns the path of the program of 0.11, whose Compose projects have no stack.
+pub fn release_0_11() -> PathBuf {
+    find_program("keepers")
 }
 
 /// Returns the path of the program of 0.8, whose clients and database recipes are a kind of their own.

@@ -2,13 +2,15 @@
 # The program of a release, built once a machine from this repository's history: released.sh [RELEASE] prints its path.
 #   released.sh --built [RELEASE]     the same, but fails where it is not built yet
 #   released.sh --commit [RELEASE]    which commit that is
-# RELEASE is `last` (the default), `middle`, `oldest` or a commit.
+# RELEASE is `last` (the default), `keepers`, `middle`, `oldest` or a commit.
 # It takes what this checkout has compiled of its dependencies: run it after `cargo test --profile lanes --workspace --no-run`.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 
-# Release 0.11.0, which tests/compat upgrades from: every later one has to understand all that it stored, said and was told.
-last=a914a9149ff40c007dee5005064b4004f1c2067e
+# Release 0.12.0, which tests/compat upgrades from: every later one has to understand all that it stored, said and was told.
+last=34bfea40bfcede558f155e6e9b68e07e546e60f9
+# Release 0.11.0, the last whose Compose projects keep their volumes in one of their services. Only long tests need it.
+keepers=a914a9149ff40c007dee5005064b4004f1c2067e
 # Release 0.8.0, the last whose clients do not name their level and whose database recipes are shell scripts.
 middle=f821d4d828e35d74a9e418bb15eb8ba89d734cf0
 # Release 0.5.0, the oldest whose command line and gRPC clients tests/compat runs against today's nodes.
@@ -18,6 +20,7 @@ only=
 case "${1:-}" in --commit | --built) only=$1 && shift ;; esac
 case "${1:-last}" in
   last) commit=$last ;;
+  keepers) commit=$keepers ;;
   middle) commit=$middle ;;
   oldest) commit=$oldest ;;
   *) commit=$(git rev-parse "$1^{commit}") ;;

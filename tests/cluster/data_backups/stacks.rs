@@ -10,7 +10,7 @@ use quorate_rig::wait::await_some;
 use super::containers::make_image;
 use super::{list_backups, put_secret};
 use crate::cluster::rig::{Cluster, QUORATE, program};
-use crate::compat::released::released;
+use crate::compat::released::release_0_11;
 
 /// Each start adds a line to every volume of the container, also to the `VOLUME` of its image.
 const PROJECT: &str = r#"name: shop
@@ -45,7 +45,7 @@ fn await_rows(folder: &Path, wanted: [usize; 4]) {
 
 /// Returns the upgraded cluster.
 fn deploy_by_old_release(project: &str) -> Cluster {
-    let old = released();
+    let old = release_0_11();
     let mut cluster = Cluster::prepared(1).of(&old).form();
     cluster.done(0, &["settings", "set", "heartbeat.timeout=60s"]);
     put_secret(&cluster);

@@ -44,7 +44,7 @@ macro_rules! recording_in {
     };
 }
 
-static RELEASES: [Release; 11] = [
+static RELEASES: [Release; 12] = [
     Release { name: "0.1", level: FeatureLevel(3), commands: 29, steps: 12, files: recording_in!(".") },
     Release { name: "0.2", level: FeatureLevel::V0_2, commands: 33, steps: 12, files: recording_in!("0.2") },
     Release { name: "0.3", level: FeatureLevel::V0_3, commands: 40, steps: 12, files: recording_in!("0.3") },
@@ -67,6 +67,13 @@ static RELEASES: [Release; 11] = [
         commands: 61,
         steps: 16,
         files: recording_in!("0.11"),
+    },
+    Release {
+        name: "0.12",
+        level: FeatureLevel::V0_12,
+        commands: 64,
+        steps: 16,
+        files: recording_in!("0.12"),
     },
 ];
 
