@@ -37,7 +37,7 @@ def acknowledged_writes_are_there(turn):
         if wrong := [write for write in lost if not (may_lose and may_lose(write))]:
             span = f"from {format_time(wrong[0].sent)} to {format_time(wrong[-1].sent)}"
             yield f"{name} lost {len(wrong)} acknowledged writes, {span}"
-        elif lost and DATA_OF.get(name) not in turn.displaced and name not in turn.may_lose_silently:
+        elif lost and DATA_OF.get(name) not in turn.known_losses and name not in turn.may_lose_silently:
             yield f"{name} lost {len(lost)} writes, and `quorate state` did not say that data were left behind"
         elif lost:
             say(f"  {name} lost {len(lost)} writes, as this step allows")

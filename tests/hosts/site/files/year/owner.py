@@ -143,10 +143,13 @@ class Owner:
         return self.check_nodes()
 
     def use_standby_copies(self):
-        """Starts each instance that waits for its data on its standby copy."""
+        """Starts each instance that waits for its data on its standby copy, and returns their services."""
+        chosen = set()
         for row in self.list("state"):
             if row["service"] in DATA_OF.values() and row["waits"] and row.get("standbys", []) and not row.get("choice"):
                 self.quorate(f"state {row['instance']} --use-copy {row['standbys'][0]['node']} --confirm {row['instance']}")
+                chosen.add(row["service"])
+        return chosen
 
     def keep_current_data(self):
         """Answers each alert about data that were left behind, and returns the services that had one."""

@@ -176,7 +176,7 @@ def restore(turn):
     turn.witness.await_writes("shop", count=2)
     mistake = turn.witness.writes["shop"][-1]
     turn.owner.quorate(f"state shop --restore latest --confirm shop {WAIT}")
-    turn.displaced |= turn.owner.keep_current_data()
+    turn.known_losses |= turn.owner.keep_current_data()
     if mistake.key in await_true("the shop answers", lambda: fetch(1, "shop")).keys:
         turn.report("the restored shop has a write that came after its backup")
 
@@ -186,7 +186,7 @@ def recover_from_copies(turn):
     since = time.time()
 
     def are_served():
-        turn.owner.use_standby_copies()
+        turn.known_losses |= turn.owner.use_standby_copies()
         return turn.owner.check_whole() and all(turn.witness.list_writes(name, since) for name in APPLICATIONS)
 
     await_true("all applications run again", are_served)
@@ -203,7 +203,7 @@ def replace_host(turn):
     owner.await_lost(host)
     owner.quorate(f"attest {name_of(host)} --dead --reason replaced")
     await_failovers(turn, host)
-    owner.use_standby_copies()
+    turn.known_losses |= owner.use_standby_copies()
     owner.power_on(host)
     owner.install(host)
     owner.join(host)

@@ -23,8 +23,9 @@ class Turn:
         self.may_lose = {}
         # The applications whose loss the cluster cannot know about.
         self.may_lose_silently = set()
+        # The services whose loss the owner has chosen, or was told about.
+        self.known_losses = set()
         # `settle` fills these in.
-        self.displaced = set()
         self.pages = {}
         self.read_at = None
 
@@ -60,7 +61,7 @@ class Turn:
         self.owner.end_faults()
         await_true("the site is whole", self.owner.check_whole)
         self.witness.await_writes(*APPLICATIONS)
-        self.displaced |= self.owner.keep_current_data()
+        self.known_losses |= self.owner.keep_current_data()
         self.read_at = time.time()
         for name in APPLICATIONS:
             self.pages[name] = await_true(f"all fronts serve {name}", lambda name=name: [fetch(host, name) for host in HOSTS])
