@@ -328,6 +328,8 @@ impl ViewRows {
         if let Some(row) = &mut row {
             // A front's verdict also depends on its issuer.
             self.always_built.extend(row.spec.health.certificate_port.is_some().then(|| name.clone()));
+            // Whether a stopped member may start again depends on the other members of its stack.
+            self.always_built.extend((row.stopped && row.spec.stack_owner().is_some()).then(|| name.clone()));
             crate::service_problems::add_problems(ctx, row, &instances, &data);
             self.always_built.extend((!row.problems.is_empty()).then(|| name.clone()));
         }
