@@ -428,6 +428,7 @@ impl SimWorld {
             host.thaw_node(ctx);
             host.disk.full_until_us = 0;
             (host.engine_fails_until, host.engine_hangs_until, host.sick_spell) = (0, 0, None);
+            host.end_withdrawn_processes(ctx);
             releases::install_newest(host, ctx);
             if !host.powered_on {
                 host.power_on(ctx);

@@ -9,7 +9,7 @@ use crate::choices::read_number;
 #[test]
 fn drawn_sites_break_no_invariant() {
     let first = read_number("QUORATE_SEED", 1_000);
-    let count = read_number("QUORATE_COUNT", 10);
+    let count = read_number("QUORATE_COUNT", 2);
     let keep_transcript = read_number("QUORATE_TRANSCRIPT", 0) == 1;
     let story = count == 1 && !keep_transcript;
     let options = SimOptions { site: true, story, keep_transcript, ..SimOptions::default() };

@@ -38,6 +38,15 @@ impl SimHost {
         }
     }
 
+    /// Ends the sick processes that no failed check restarts, such as the containers of a Compose file.
+    pub(crate) fn end_withdrawn_processes(&self, ctx: &mut SimContext) {
+        let sick = self.processes.iter().filter(|process| process.ready_us == NEVER_READY);
+        for process in sick.filter(|process| process.spec.health.withdraws) {
+            let end = SimEvent::EndProcess { host: self.index, serial: process.serial, kind: ExitKind::Lost };
+            ctx.schedule_after(1_000, end);
+        }
+    }
+
     pub(crate) fn sickness(&self, now_us: u64) -> Option<Sickness> {
         self.sick_spell.filter(|spell| now_us < spell.until_us).map(|spell| spell.sickness)
     }

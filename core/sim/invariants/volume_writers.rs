@@ -13,6 +13,10 @@ pub(super) fn check_commit(events: &[Arc<EventRecord>], hosts: &[SimHost], excus
         let Event::ClaimEnded { slot, node, token, .. } = &record.event else { continue };
         let judged = hosts.iter().filter(|host| host.name == *node && !excused.contains(&host.index));
         let mut processes = judged.flat_map(|host| &host.processes);
+        // After a recovery, an inventory replaces the restored claim by the later one under which the keeper runs.
+        if processes.clone().any(|process| process.slot == *slot && process.token > *token) {
+            continue;
+        }
         if let Some(writer) = processes.find(|process| process.spec.writes_to_volumes_of(&slot.service)) {
             return Err(format!("{slot}@{token} ends while {} writes to its volume on {node}", writer.slot));
         }

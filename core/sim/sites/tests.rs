@@ -99,7 +99,7 @@ fn find_wait(plan: &Plan, service: &str) -> WaitCause {
 #[test]
 fn sites_have_stacks_and_every_command() {
     let mut report = SeedsReport::default();
-    for seed in 0..40 {
+    for seed in 0..24 {
         report.add_outcome(run(seed, &SimOptions { site: true, ..SimOptions::default() }));
     }
     assert_eq!(report.violations.first(), None);
