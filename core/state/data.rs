@@ -128,9 +128,12 @@ impl State {
         else {
             return false;
         };
-        self.level >= FeatureLevel::V0_13 && home.node == *node && choice.token.revision >= *revision && choice.by != crate::primaries::BY_REBUILD
-// Whoever chooses a copy on the lost node counts on its return.
-&& choice.copy.as_ref().is_none_or(|(holder, _)| holder != node)
+        self.level >= FeatureLevel::V0_13
+            && home.node == *node
+            && choice.token.revision >= *revision
+            && choice.by != crate::primaries::BY_REBUILD
+            // Whoever chooses a copy on the lost node counts on its return.
+            && choice.copy.as_ref().is_none_or(|(holder, _)| holder != node)
     }
 
     /// The node from which a migration has made a complete copy since the instance there stopped.

@@ -3,8 +3,7 @@
 
 use crate::files::{none_of, sources};
 
-const FOLDERS: &str =
-    "core/state core/plan core/view core/status core/reconcile core/detect tui/paint tui/src src/cli src/cockpit";
+const FOLDERS: &str = "core/state core/plan core/view core/status core/reconcile core/detect tui/paint tui/src src/cli src/cockpit";
 
 const SEARCHES: &str = "contains starts_with ends_with strip_prefix strip_suffix split_once rsplit_once \
                         trim_matches trim_start_matches trim_end_matches replace replacen";

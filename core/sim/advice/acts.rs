@@ -41,7 +41,8 @@ fn act_on_hosts(world: &mut SimWorld, act: &Act, random: &mut SimRandom) -> Opti
     match act {
         Act::BringBack(node) => {
             let host = &mut hosts[ctx.host_by_name(node)?];
-            if host.powered_on && !is_former_member(host, ctx) {
+            // The operator knows of the cut that was the incident, but not of one that a recovery has hidden.
+            if !is_former_member(host, ctx) {
                 ctx.network.heal();
             }
             host.thaw_node(ctx);

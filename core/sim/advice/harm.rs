@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use quorate_model::data::MaxLoss;
-use quorate_model::ids::SlotId;
+use quorate_model::ids::{SlotId, Token};
 use quorate_state::{Act, DataHome, State};
 
 use crate::ground_truth::{CheckResult, TrueEvent};
@@ -20,8 +20,8 @@ pub(super) struct HarmJudge {
     state: State,
     /// The act that was followed last on call. Nothing is judged before the first one.
     last_act: Option<Act>,
-    /// The process that wrote last to each slot's data.
-    writers: BTreeMap<SlotId, u64>,
+    /// The process that wrote last to each slot's data, by its serial and its token.
+    writers: BTreeMap<SlotId, (u64, Token)>,
     /// The slots whose next start may lack writes, each with the data on a lost node for which that was accepted.
     accepted: BTreeMap<SlotId, Option<DataHome>>,
 }
@@ -31,7 +31,16 @@ impl HarmJudge {
         if self.last_act.replace(act.clone()).is_none() {
             self.forget_unsettled_slots();
         }
+        // An accepted loss is used up once an instance has run on the chosen data.
+        self.accepted.retain(|slot, _| {
+            let written = self.writers.get(slot).map(|(_, token)| *token);
+            self.state.data.get(slot).is_some_and(|data| data.choice.is_some())
+                || self.state.data_home(slot).map(|home| home.generation) != written
+        });
         match act {
+            Act::KeepData(slot) if self.state.find_reverted_home(slot).is_some() => {
+                self.accepted.insert(slot.clone(), None);
+            }
             Act::UseCopy(slot, ..) | Act::Restore(slot, _) | Act::StartEmpty(slot) => {
                 let counts_on_return =
                     |home: &DataHome| matches!(act, Act::UseCopy(_, node, _) if *node == home.node);
@@ -73,7 +82,10 @@ impl HarmJudge {
                 });
             }
             TrueEvent::Spawned { host, process } => {
-                let earlier = self.writers.insert(process.slot.clone(), process.serial);
+                let earlier = self
+                    .writers
+                    .insert(process.slot.clone(), (process.serial, process.token))
+                    .map(|(serial, _)| serial);
                 let Some(act) = self.last_act.clone() else { return Ok(()) };
                 let blame = |invariant, detail| (invariant, format!("after the advice `{act}`, {detail}"));
                 check_alone(*host, process, world).map_err(|detail| blame(RUNS_TWICE, detail))?;

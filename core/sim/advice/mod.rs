@@ -119,6 +119,8 @@ impl SimAdvisor {
     fn work_on_call(&mut self, world: &mut SimWorld, pieces_left: u32) {
         let mut viewers = find_leader(&world.hosts, &world.ctx).into_iter().chain(0..world.hosts.len());
         let Some(viewer) = viewers.find(|host| has_view(world, *host)) else { return self.end_call(world) };
+        // The operator types where the advice was shown. A drawn host would often be one of those that are off.
+        world.operator.attached_to = Some(viewer);
         let mut reading = read_advice(world, viewer);
         // Where the advice depends on what is broken, the operator looks. Advice without an alternative is followed anyway.
         if reading.pieces.iter().any(|piece| acts::fits_hosts(world, viewer, &piece.act)) {
@@ -175,6 +177,7 @@ impl SimAdvisor {
 
     fn end_call(&mut self, world: &mut SimWorld) {
         self.phase = Phase::Over;
+        world.operator.attached_to = None;
         // The heal powers all hosts on at once.
         for host in &mut world.hosts {
             if is_former_member(host, &world.ctx) {

@@ -70,6 +70,9 @@ pub(super) fn read_advice(world: &mut SimWorld, viewer: usize) -> Reading {
             of_why.extend(why.next.iter().flat_map(|step| &step.condition).flat_map(Advises::list_acts));
         }
     }
+    if world.ctx.has_bug(BugKind::AdviceForgetsRecovery) {
+        of_why.clear();
+    }
     let mut pieces: Vec<PieceOfAdvice> = Vec::new();
     for (source, acts) in [(CoverageEvent::AdviceOfStatus, of_status), (CoverageEvent::AdviceOfWhy, of_why)] {
         for act in acts {

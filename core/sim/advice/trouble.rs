@@ -4,7 +4,7 @@
 use quorate_model::ids::Revision;
 use quorate_state::command::{JobAction, Proposal};
 use quorate_state::plan_report::Subject;
-use quorate_state::{Act, Reply, SlotData, State};
+use quorate_state::{Act, Rejection, Reply, SlotData, State};
 
 use super::reading::{PieceOfAdvice, Reading, read_refusal};
 use crate::operator::newest_state;
@@ -44,6 +44,10 @@ impl FollowedAdvice {
             return Progress::LedOn;
         }
         let result = answer.map(|answer| &answer.result);
+        // The node's record changed while the operator typed, so the advice is read again.
+        if matches!(result, Some(Err(Rejection::Stale { .. }))) {
+            return Progress::LedOn;
+        }
         // These promise only another attempt, which fails again if the program or the device is broken.
         let is_attempt = matches!(
             act,
