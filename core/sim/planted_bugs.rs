@@ -311,7 +311,8 @@ pub(super) enum BugKind {
 impl BugKind {
     pub(super) const OF_RELATIONS: [Self; 5] =
         [Self::IgnoreAfter, Self::NeedsIsOnlyAfter, Self::IgnoreWith, Self::IgnoreApart, Self::SkipOneNode];
-    pub(super) const OF_DATA: [Self; 2] = [Self::PrepareAnyFolder, Self::EraseKeptData];
+    pub(super) const OF_DATA: [Self; 3] =
+        [Self::PrepareAnyFolder, Self::EraseKeptData, Self::AdviceHidesLoss];
     pub(super) const OF_JOBS: [Self; 4] =
         [Self::ForgetTicks, Self::ResumeInThePast, Self::IgnoreOverlap, Self::DropTicks];
 }
