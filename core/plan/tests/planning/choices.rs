@@ -406,6 +406,8 @@ fn after_a_recovery_a_database_is_offered_its_other_members_or_a_promotion() {
     let (mut world, first) = without_primary("auto");
     let second = world.at("db/1");
     world.lose(&second);
+    // The guards of this world report that they are not armed, and a survivor rejoins only once State agrees.
+    FIVE.iter().for_each(|name| world.facts(name, |facts| facts.armed = false));
     let snapshot = world.state.clone();
     world.recover_with(&snapshot, world.up.iter().cloned().collect());
     for lost in [&first, &second] {
