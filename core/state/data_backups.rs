@@ -1,5 +1,7 @@
 //! When the data of a slot are due for a backup, and which backup its next start is to get.
 
+use std::borrow::Cow;
+
 use quorate_model::data::{DataSource, UNMARKED};
 use quorate_model::data_backup::{DataBackup, WantedBackup};
 use quorate_model::ids::{SlotId, Token};
@@ -21,10 +23,10 @@ pub enum BackupNeed {
 
 impl State {
     /// How backups of this slot are made, if its service wants any.
-    pub fn backup_policy(&self, slot: &SlotId) -> Option<&DataBackupPolicy> {
+    pub fn backup_policy(&self, slot: &SlotId) -> Option<Cow<'_, DataBackupPolicy>> {
         let policy = &self.services.get(&slot.service).filter(|service| !service.deleting)?.spec.state;
         // With `from_image`, there may be no folder until a node has found a `VOLUME`.
-        policy.backup.as_deref().filter(|_| policy.dir.is_some())
+        policy.backup.as_deref().filter(|_| policy.dir.is_some()).map(Cow::Borrowed)
     }
 
     /// What is known about the repository that the slot's service names now.

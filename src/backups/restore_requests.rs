@@ -56,7 +56,7 @@ fn find_backup(node: &dyn BackupNode, id: &InstanceId, request: &RestoreRequest)
     let policy = state.backup_policy(slot).context("the service no longer has state.backup")?;
     let is_wanted = || !node.is_stopping() && node.state().find_open_restore(slot) == Some(request);
     let caller = ResticCaller { is_wanted: &is_wanted, report_delay: &drop };
-    let restic = Restic::open(node, &state, (slot, policy), caller)?;
+    let restic = Restic::open(node, &state, (slot, &policy), caller)?;
     let catalog = read_catalog(node, &state, id, &restic)?;
     // The operator still gets the backup that was shown, because a newer one may hold the damage that is to be undone.
     if request.if_latest {

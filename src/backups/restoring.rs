@@ -91,7 +91,7 @@ fn check_existing_data(node: &dyn BackupNode, state: &State, order: &PrepareData
         node.explain_wait(&name_generation(order), why.map(|why| format!("{wait}: {why}")));
     };
     let caller = ResticCaller { is_wanted: &is_wanted, report_delay: &report_delay };
-    let restic = Restic::open(node, state, (slot, policy), caller).context(wait)?;
+    let restic = Restic::open(node, state, (slot, &policy), caller).context(wait)?;
     let catalog = read_catalog(node, state, &name_generation(order), &restic).context(wait)?;
     catalog.require_whole().context(wait)?;
     let own =
@@ -171,7 +171,7 @@ fn download(node: &dyn BackupNode, order: &PrepareData, folder: &Path) -> anyhow
         node.explain_wait(&id, why.map(|why| format!("{}: {why}", describe_wait(order))));
     };
     let caller = ResticCaller { is_wanted: &is_wanted, report_delay: &report_delay };
-    let restic = Restic::open(node, &state, (slot, policy), caller)?;
+    let restic = Restic::open(node, &state, (slot, &policy), caller)?;
     let catalog = read_catalog(node, &state, &id, &restic)?;
     let wanted = if let DataSource::Backup(wanted) = order.source { Some(wanted) } else { None };
     let chosen = choose_backups(&state, slot, wanted, &restic, catalog)?;

@@ -93,7 +93,7 @@ fn is_misdated(backup: &DataBackup, now: WallMs) -> bool {
 fn list_due<'a>(
     node: &dyn BackupNode,
     state: &'a State,
-) -> BTreeMap<&'a SlotId, (InstanceId, &'a DataBackupPolicy)> {
+) -> BTreeMap<&'a SlotId, (InstanceId, DataBackupPolicy)> {
     let now = cluster_now();
     let due = state.data.iter().filter_map(|(slot, data)| {
         // Data that were copied in may be older than the backups, so they get none before the first start.
@@ -103,7 +103,7 @@ fn list_due<'a>(
         let id = InstanceId { slot: slot.clone(), token: home.generation };
         let newest = state.find_backups(slot).and_then(|record| record.backups.first());
         let is_due = state.find_backup_time(slot)? <= now || newest.is_some_and(|it| is_misdated(it, now));
-        (is_due && is_source(node, state, &id)).then_some((slot, (id, policy)))
+        (is_due && is_source(node, state, &id)).then(|| (slot, (id, policy.into_owned())))
     });
     due.collect()
 }
@@ -144,7 +144,7 @@ fn start_due_backups(node: &Arc<dyn BackupNode>, table: &Arc<AttemptTable>) {
         running += 1;
         attempts.is_running = true;
         attempts.tried_with = tried_with;
-        let (node, table, policy) = (node.clone(), table.clone(), policy.clone());
+        let (node, table) = (node.clone(), table.clone());
         spawn_blocking(move || attempt_backup(&*node, &table, &id, &policy));
     }
 }

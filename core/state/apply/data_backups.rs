@@ -1,5 +1,7 @@
 //! Records what nodes report about the backups of data, and an operator's choice of one.
 
+use std::borrow::Cow;
+
 use quorate_model::data_backup::{BackupId, BackupNews, WantedBackup};
 use quorate_model::ids::{SlotId, Token};
 use quorate_model::job::format_utc;
@@ -58,7 +60,7 @@ impl EntryApplier<'_> {
         }
     }
 
-    pub(super) fn require_backups(&self, slot: &SlotId) -> Result<&DataBackupPolicy, Rejection> {
+    pub(super) fn require_backups(&self, slot: &SlotId) -> Result<Cow<'_, DataBackupPolicy>, Rejection> {
         let policy = self.state.backup_policy(slot);
         policy.ok_or_else(|| {
             refused(format!("{} has no backups", slot.service), "add state.backup to its file")

@@ -93,7 +93,7 @@ impl LoneNode {
             since: Revision(1),
         };
         self.set_data(SlotData { home: Some(home), ..SlotData::default() });
-        make_backup(self, &self.id, self.state().backup_policy(&self.id.slot).unwrap())?;
+        make_backup(self, &self.id, &self.state().backup_policy(&self.id.slot).unwrap())?;
         Ok(self.state().find_backups(&self.id.slot).unwrap().clone())
     }
 
