@@ -7,7 +7,6 @@ It runs on the client's network, with ../year in PYTHONPATH. A run continues aft
 import contextlib
 import os
 import re
-import statistics
 import sys
 import time
 from typing import NamedTuple
@@ -15,7 +14,7 @@ from typing import NamedTuple
 from hosts import HOSTS, SHARED, Failure, await_true, do_together, reboot_host, say, site, type_on
 from owner import WAIT, Owner, publish_names
 from sources import Fault, write_sources
-from timing import add_engine_time, list_spans, measure_overhead
+from timing import Profile, add_engine_time, describe_spans, list_spans, measure_profile
 from visitors import Browser, Visitors
 from witness import OWN_GROUP, read_proc
 
@@ -78,7 +77,7 @@ class Shop:
         self.host = 1
         self.requests = 0
         self.uploads: set[str] = set()
-        self.overheads: list[float] = []
+        self.profiles: list[Profile] = []
         self.finds: list[str] = []
 
     def report(self, find: str) -> None:
@@ -162,17 +161,14 @@ class Shop:
 
     def account_for_time(self, number: int, done: Deploy) -> None:
         spans = list_spans(Browser(self.host).ask("/journal")["lines"], done.began)
-        say("  " + ", ".join(f"{span.start:.1f}-{span.end:.1f} {span.what}" for span in spans))
+        say(f"  in the containers: {describe_spans(spans)}")
         if sorted(span.what for span in spans) != ["migrate ended", "web ended", "web ready", "worker ended", "worker ready"]:
             self.report(f"release {number} did not have exactly one step, and one start and stop for each service")
             return
         whole = add_engine_time(spans, self.owner.list("events"), done.began)
-        # Nothing starts before the standby has the image.
-        fetching = whole[0].start
-        engine = measure_overhead(spans, done.took) - measure_overhead(whole, done.took)
-        self.overheads.append(measure_overhead(whole, done.took) - fetching)
-        say(f"  beyond those: {fetching:.1f} s for the images, {engine:.1f} s in Docker, {self.overheads[-1]:.1f} s else")
-        say(f"  the load was {os.getloadavg()[0]:.0f}")
+        self.profiles.append(measure_profile(spans, whole, done.took))
+        say(f"  in the cluster: {describe_spans(whole)}")
+        say(f"  {self.profiles[-1].describe()}; the load was {os.getloadavg()[0]:.0f}")
 
     def survive_reboot(self) -> None:
         say(f"  host {self.host} reboots")
@@ -213,12 +209,13 @@ def main() -> None:
         for command in ("status", "instances", "why shop", "versions shop"):
             with contextlib.suppress(Failure):
                 print(shop.owner.quorate(command), flush=True)
-    if shop.overheads:
+    if profiles := sorted(shop.profiles, key=lambda profile: profile.overhead):
         # Three hosts share this machine's processors, so a single slow release proves nothing.
-        median = statistics.median(shop.overheads)
-        say(f"the remaining time: {min(shop.overheads):.1f} to {max(shop.overheads):.1f} s, median {median:.1f} s")
-        if median > MAX_OVERHEAD:
-            shop.report(f"the median release took more than {MAX_OVERHEAD:.0f} s beyond its images, step, starts and stops")
+        median = profiles[len(profiles) // 2]
+        for rank, profile in (("fastest", profiles[0]), ("median", median), ("slowest", profiles[-1])):
+            say(f"the {rank} of {len(profiles)} good releases: {profile.describe()}")
+        if median.overhead > MAX_OVERHEAD:
+            shop.report(f"the median release took more than {MAX_OVERHEAD:.0f} s beyond its step, starts and stops")
     say(f"{shop.requests} requests, {len(shop.uploads)} uploads, {len(shop.finds)} finds")
     sys.exit("\n".join(shop.finds) or 0)
 
