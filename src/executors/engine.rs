@@ -9,6 +9,7 @@ use quorate_host::lock::lock;
 use quorate_host::ports::{EngineFact, Executor, RunId};
 use quorate_model::observation::{ExecutorFact, Unavailable};
 use quorate_model::spec::ExecutorKind;
+use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use crate::log_collector::LogCollector;
@@ -17,6 +18,8 @@ const POWER_BUTTON_INTERVAL: Duration = Duration::from_secs(3);
 
 pub(super) struct TrackedEngine {
     pub(super) executor: Arc<dyn Executor>,
+    /// A sync skips a run that is being started, so the end of a start asks for another one.
+    pub(super) start_ended: Notify,
     status: Mutex<EngineStatus>,
 }
 
@@ -39,7 +42,7 @@ pub(super) struct EngineStatus {
 
 impl TrackedEngine {
     pub(super) fn new(executor: Arc<dyn Executor>) -> Self {
-        Self { executor, status: Mutex::default() }
+        Self { executor, start_ended: Notify::new(), status: Mutex::default() }
     }
 
     pub(super) fn kind(&self) -> ExecutorKind {

@@ -73,7 +73,7 @@ pub(super) async fn start_run(
     if !shared.lock_inventory().can_make_cgroups() && placement.no_cgroup_reason.is_none() {
         placement.no_cgroup_reason = Some("no control groups can be made on this host".to_owned());
     }
-    let _starting = StartInProgress::register(shared, &run);
+    let _starting = StartInProgress::register(shared, engine, &run);
     let Some(admitted) = shared.guard.admit_run(start.clone(), placement).await? else {
         return Ok(());
     };
@@ -244,19 +244,21 @@ async fn report_not_started(shared: &Arc<InstancesShared>, run: &RunId, why: Str
 /// Marks a start as in progress until this value is dropped.
 struct StartInProgress<'a> {
     shared: &'a Arc<InstancesShared>,
+    engine: &'a TrackedEngine,
     run: RunId,
 }
 
 impl<'a> StartInProgress<'a> {
-    fn register(shared: &'a Arc<InstancesShared>, run: &RunId) -> Self {
+    fn register(shared: &'a Arc<InstancesShared>, engine: &'a TrackedEngine, run: &RunId) -> Self {
         shared.lock_inventory().starts_in_progress.insert(run.clone(), String::new());
-        Self { shared, run: run.clone() }
+        Self { shared, engine, run: run.clone() }
     }
 }
 
 impl Drop for StartInProgress<'_> {
     fn drop(&mut self) {
         self.shared.lock_inventory().starts_in_progress.remove(&self.run);
+        self.engine.start_ended.notify_one();
     }
 }
 
@@ -274,6 +276,7 @@ pub(super) async fn sync_engine(shared: Arc<InstancesShared>, index: usize) {
         tokio::select! {
             changed = guard.changed() => if changed.is_err() { return },
             changed = engine_changes.changed() => if changed.is_err() { return },
+            () = engine.start_ended.notified() => {}
             _ = ticks.tick() => {}
         }
         survey_if_due(&shared, engine).await;
@@ -297,6 +300,8 @@ pub(super) async fn sync_engine(shared: Arc<InstancesShared>, index: usize) {
         // does not know afterwards is an orphan.
         if shared.refresh_inventory().await {
             sync_runs(&shared, engine, found, &before).await;
+            // The engine may have a new verdict on the health of a run.
+            shared.announce_reports(false);
         }
     }
 }

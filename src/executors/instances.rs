@@ -348,15 +348,21 @@ impl InstancesShared {
             }
             Err(error) => self.lock_inventory().guard_error = Some(error.to_string()),
         }
+        let has_report = self.lock_inventory().updated_at.is_some();
+        self.announce_reports(had_report != has_report);
+        answered
+    }
+
+    /// Notifies the subscribers of the first reports, and of any that differ from the previous ones.
+    pub(super) fn announce_reports(&self, is_first: bool) {
         let mut inventory = self.lock_inventory();
         let reports = strip_volatile_fields(inventory.slot_reports(boot_now()));
-        let is_new = had_report != inventory.updated_at.is_some() || reports != inventory.announced;
+        let is_new = is_first || reports != inventory.announced;
         inventory.announced = reports;
         drop(inventory);
         if is_new {
             self.notify_change();
         }
-        answered
     }
 
     /// Reads the last output of runs that have ended since the previous refresh.
