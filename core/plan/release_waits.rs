@@ -12,12 +12,21 @@ pub(super) fn find_missing_for_release<'a>(
     ctx: &PlanContext<'a>,
     project: &GroupName,
 ) -> Option<(&'a ServiceName, MissingSupply)> {
-    let since = ctx.state.candidates.get(project).filter(|candidate| !candidate.is_prepared)?.since;
+    let candidate = ctx.state.candidates.get(project)?;
+    let is_led_by_steps = ctx.state.is_led_by_steps(candidate);
+    if candidate.is_prepared && !is_led_by_steps {
+        return None;
+    }
+    let since = candidate.since;
     let nodes = ctx.state.log_keepers().map(|(node, _)| node).filter(|node| ctx.is_alive(node));
     let mut missing = Vec::new();
     for node in nodes {
         for (name, supplies) in ctx.state.list_release_supplies(project, node) {
             missing.extend(find_missing_supply(ctx, node, &supplies, since).map(|lack| (name, lack)));
+        }
+        // The standby is then awaited after the steps.
+        if is_led_by_steps && !candidate.is_prepared {
+            continue;
         }
         // A standby that cannot get an image raises an alert, and holds up no release.
         for (name, image) in ctx.state.list_standby_images(project, node) {

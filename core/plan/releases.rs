@@ -59,7 +59,7 @@ fn choose_step<'a>(
     let begun = candidate.changes.iter().filter(|(_, change)| change.turn == ReleaseTurn::Begun);
     let through = begun.filter(|(name, change)| is_through(ctx, name, **change));
     let through = Vec::from_iter(through.map(|(name, _)| name.clone()));
-    (!through.is_empty()).then_some(ReleaseStep::Through(through))
+    (!through.is_empty() && find_missing_for_release(ctx, project).is_none()).then_some(ReleaseStep::Through(through))
 }
 
 fn is_through(ctx: &PlanContext<'_>, name: &ServiceName, change: ChangedMember) -> bool {

@@ -237,11 +237,27 @@ impl State {
             || kept.any(|volume| spec.uses_stack_volume(volume) && named.iter().all(|it| it.name != *volume))
     }
 
+    /// True if only steps have their turn, or are next, and the release goes back by itself after any failure. The standby
+    /// may then fetch its images while those steps run.
+    pub fn is_led_by_steps(&self, candidate: &CandidateRelease) -> bool {
+        let can_wait_and_return = |name: &ServiceName, change: &ChangedMember| {
+            let can_return = self.services.get(name).is_some_and(|service| {
+                let choice = service.spec.update.and_then(|policy| policy.on_failure);
+                service.is_job() || (service.spec.starts_first && choice != Some(OnFailure::Hold))
+            });
+            can_return && change.turn == ReleaseTurn::Waiting && self.find_member_ahead(candidate, name).is_some()
+        };
+        !candidate.earlier.is_empty()
+            && candidate.changes.values().any(|change| change.is_step && change.turn != ReleaseTurn::Through)
+            && candidate.changes.iter().all(|(name, change)| change.is_step || can_wait_and_return(name, change))
+            && candidate.changes.values().any(|change| !change.is_step)
+    }
+
     /// The new images that this standby of the project needs, and that no registry has. Without them, the release could not
     /// fail over if its node died right after it.
     pub fn list_standby_images(&self, project: &GroupName, node: &NodeId) -> Vec<(&ServiceName, Supply)> {
         let is_aware = self.nodes.get(node).is_some_and(|record| record.keeps_log());
-        let candidate = self.candidates.get(project).filter(|it| is_aware && !it.is_prepared);
+        let candidate = self.candidates.get(project).filter(|it| is_aware && (!it.is_prepared || self.is_led_by_steps(it)));
         let changed =
             candidate.into_iter().flat_map(|it| it.changes.keys()).filter_map(|name| self.services.get(name));
         let images = changed.filter_map(|ServiceRecord { spec, .. }| {

@@ -306,3 +306,15 @@ fn a_rollback_announces_that_a_required_service_stays() {
     carry_out(&mut world, rollback(None));
     assert!(!world.at("cache/0").is_empty() && world.state.claims_of(&worker).next().is_none());
 }
+
+#[test]
+fn only_a_release_that_goes_back_by_itself_runs_its_step_before_the_standby_is_ready() {
+    for (images, expected) in
+        [("db:1 migrate:2 web:2 worker:1", true), ("db:2 migrate:2 web:2 worker:1", false), (SECOND, false)]
+    {
+        let mut world = with_release(FIRST);
+        world.ask(release(images));
+        let candidate = world.state.candidates.values().next().unwrap();
+        assert_eq!(world.state.is_led_by_steps(candidate), expected, "{images}");
+    }
+}
