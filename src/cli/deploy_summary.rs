@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use quorate_model::ids::{NodeId, ServiceName};
 use quorate_model::routes::{HOST_LABEL, list_routes};
 use quorate_model::spec::{MaxLoss, PortMapping, ServiceSpec, Transport, Workload};
-use quorate_model::units::Millis;
+use quorate_model::units::{Millis, WallMs};
 use quorate_proto::error::ApiError;
 use quorate_proto::view_service_client::ViewServiceClient;
 use quorate_proto::{ForecastLossRequest, ViewSelection, ViewTable};
@@ -23,7 +23,7 @@ use quorate_view::{
 use crate::client::{ApiClient, write_call};
 use crate::fetch::{fetch_local_table, fetch_selection, parse_answer};
 use crate::output_format::{OutputFormat, print_note};
-use crate::releases::fetch::{find_releases, is_first_release};
+use crate::releases::fetch::{fetch_releases, find_releases, is_first_release};
 
 /// The most services, endpoints of one service, and nodes that the summary looks at.
 const MAX_SHOWN: usize = 4;
@@ -41,6 +41,7 @@ pub(super) struct AcceptedDeploy {
     /// True if advice has to use the keys of `x-quorate`.
     pub is_compose: bool,
     pub has_waited: bool,
+    pub is_release: bool,
 }
 
 impl AcceptedDeploy {
@@ -96,9 +97,13 @@ pub(super) async fn print_summary(client: &mut ApiClient, deploy: &AcceptedDeplo
 
 async fn build_summary(client: &mut ApiClient, deploy: &AcceptedDeploy) -> Result<Vec<String>, ApiError> {
     let mut entrances = Entrances::default();
-    if let Some(project) = &deploy.project
-        && let Some(list) = find_releases(client, project).await?
-    {
+    let releases = match &deploy.project {
+        Some(project) if deploy.is_release => Some(fetch_releases(client, project).await?),
+        Some(project) => find_releases(client, project).await?,
+        None => None,
+    };
+    let released_at = releases.as_ref().and_then(|list| list.items.first()).map(|newest| WallMs(newest.at_ms));
+    if let Some(list) = releases {
         entrances.is_routine =
             list.items.first().is_some_and(|newest| !is_first_release(&list, newest.number));
         entrances.stable_names = list.stable_names;
@@ -128,6 +133,10 @@ async fn build_summary(client: &mut ApiClient, deploy: &AcceptedDeploy) -> Resul
         lines.extend(stack.describe_unplaced());
         return Ok(lines);
     }
+    // A forecast takes long, and would only repeat that of the previous release.
+    if deploy.is_release && released_at.is_some_and(|at| is_protected_as_before(&view, &stack.services, at)) {
+        return Ok(lines);
+    }
     let mut losses = Vec::new();
     for node in stack.choose_nodes() {
         let request = ForecastLossRequest { subjects: vec![node.to_string()] };
@@ -141,6 +150,15 @@ async fn build_summary(client: &mut ApiClient, deploy: &AcceptedDeploy) -> Resul
     });
     lines.extend(worst.map(|(node, loss)| stack.describe_death(node, loss)).unwrap_or_default());
     Ok(lines)
+}
+
+/// True if these services are a stack without problems, whose standby has a copy and whose owner is older than the release.
+fn is_protected_as_before(view: &ClusterView, services: &[&ServiceView], released_at: WallMs) -> bool {
+    let Some(owner) = services.iter().find(|service| service.spec.stack.is_some()) else { return false };
+    let mut standbys = view.data_of(&owner.name).flat_map(|data| &data.standbys);
+    owner.versions.first().is_some_and(|newest| newest.at < released_at)
+        && standbys.any(|standby| standby.taken_at.is_some())
+        && services.iter().all(|service| service.problems.is_empty())
 }
 
 async fn fetch_deployed(
