@@ -198,7 +198,7 @@ fn expand_projects(
     let mut single = Vec::new();
     for name in names {
         if let Some(project) =
-            view.resolve_project(name).filter(|project| may_mean_project(verb, view, name, project))
+            view.resolve_project(name).filter(|project| may_mean_project(view, name, project))
         {
             let members = ServiceBatch::select(verb, view, &[], Some(project.as_str()))?;
             expanded.extend(members.names);
@@ -212,11 +212,10 @@ fn expand_projects(
     Ok((expanded, notes))
 }
 
-/// A second `delete db`, or the `delete db --purge` that follows it, must not take the rest of a group `db` along. So the
-/// short name deletes only what a Compose file becomes: a stack, or containers without data.
-fn may_mean_project(verb: BatchVerb, view: &ClusterView, name: &str, project: &GroupName) -> bool {
-    let is_deletion = matches!(verb, BatchVerb::Delete | BatchVerb::Purge);
-    if !is_deletion || name != project.as_str() || view.find_project_owner(project).is_some() {
+/// A `stop db` or `delete db` after the deletion of that service must not take the rest of a group `db` along. So the
+/// short name means only what a Compose file becomes: a stack, or containers without data.
+fn may_mean_project(view: &ClusterView, name: &str, project: &GroupName) -> bool {
+    if name != project.as_str() || view.find_project_owner(project).is_some() {
         return true;
     }
     let is_plain =

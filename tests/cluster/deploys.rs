@@ -242,7 +242,8 @@ fn a_folder_is_deployed_pruned_stopped_and_deleted_as_a_whole() {
 
     assert!(run(&["delete", "service", "web"], 2).contains("`quorate delete web`"));
     assert!(run(&["delete", "shop"], 4).contains("quorate delete --group shop"));
-    assert!(run(&["stop", "shop", "--dry-run"], 0).contains("would stop: web, db"));
+    assert!(run(&["stop", "shop"], 4).contains("quorate stop --group shop"));
+    assert!(run(&["stop", "shop.stack", "--dry-run"], 0).contains("would stop: web, db"));
     assert!(run(&["restart", "shop", "--dry-run"], 0).contains("would restart: db, web"));
     assert!(run(&["hold", "shop"], 0).contains("(db, web)"));
     assert!(!run(&["unhold", "shop.stack"], 0).contains("no change"));
