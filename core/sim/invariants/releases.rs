@@ -74,6 +74,7 @@ impl ReleaseHistory {
         let mut verdicts = vec![("no_step_is_cut_short_unasked", finished)];
         if let Some(Command::RollBack { service, to }) = asked
             && let Some(project) = before.find_project(service)
+            && before.releases_of(&project).next().is_some()
         {
             let to = to.map(|number| number.0);
             verdicts.push((AS_SAID, release_outcomes::check_rollback(before, after, &project, to)));

@@ -326,6 +326,7 @@ impl EntryApplier<'_> {
     pub(super) fn roll_back_on_request(&mut self, name: &ServiceName, to: Option<Version>) -> CommandResult {
         if let Some(project) =
             self.state.find_project(name).filter(|_| self.state.level >= FeatureLevel::V0_13)
+            && self.state.releases_of(&project).next().is_some()
         {
             return self.roll_back_project(&project, to.map(|number| number.0));
         }

@@ -189,7 +189,7 @@ impl EntryApplier<'_> {
                 self.stop_service(name)?;
             }
         }
-        if !replaced.is_empty() && self.state.level < FeatureLevel::V0_13 {
+        if !replaced.is_empty() && self.state.project_of(owner).is_none() {
             self.state.stacks.update(owner, |record| record.replaced = replaced);
         }
         Ok(())
@@ -208,7 +208,7 @@ impl EntryApplier<'_> {
         Err(refused(format!("{stack} has no volume {volume:.130?}"), format!("see `quorate state {stack}`")))
     }
 
-    /// Takes back the services that the stack's latest deploy replaced, in a cluster that has no releases yet.
+    /// Takes back the services that the stack's latest deploy replaced, if the stack has no releases yet.
     pub(super) fn roll_back_stack(&mut self, owner: &ServiceName, to: Option<Version>) -> CommandResult {
         let stack = owner.stack_name();
         let remedy = "roll one of its services back with --to, or deploy the earlier file";
