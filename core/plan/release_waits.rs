@@ -1,10 +1,11 @@
 //! Says why a service waits for its turn in a release.
 
-use quorate_model::ids::{GroupName, ServiceName};
-use quorate_state::plan_report::{Throttle, WaitCause, WaitReason};
-use quorate_state::{ReleaseFate, ReleaseTurn};
+use quorate_model::ids::{GroupName, NodeId, ServiceName, SlotId};
+use quorate_state::plan_report::{Refusal, Throttle, WaitCause, WaitReason};
+use quorate_state::{Claim, ReleaseFate, ReleaseTurn};
 
 use crate::context::PlanContext;
+use crate::placement::{PlacementRequest, choose_node};
 use crate::supplies::{MissingSupply, find_missing_supply};
 
 /// What a node of the project still lacks for its release, a failure first, and the service that needs it.
@@ -57,4 +58,28 @@ pub(super) fn explain_release_wait(ctx: &PlanContext<'_>, name: &ServiceName) ->
         Some(ahead) => Throttle::ReleaseOrder(ahead.clone(), number),
         None => Throttle::ReleaseTurn(number),
     }))
+}
+
+/// The refusals of all nodes, if a release would stop this instance and a cordon keeps its successor from starting. The
+/// earlier version could not return either.
+pub(super) fn find_cordon_obstacle(
+    ctx: &PlanContext<'_>,
+    slot: &SlotId,
+    claim: &Claim,
+) -> Option<Vec<(NodeId, Refusal)>> {
+    let (_, candidate, change) = ctx.state.find_member_change(&slot.service)?;
+    let service = ctx.service_record(&slot.service)?;
+    let would_stop_first = change.keeps_serving
+        && !service.is_job()
+        && !service.spec.has_primary()
+        && ctx.state.spare_slot(service).is_none()
+        && claim.version < service.version
+        && ctx.state.is_claim_active(claim)
+        && ctx.is_wanted(slot);
+    if !would_stop_first || candidate.earlier.is_empty() || !ctx.node_record(&claim.node)?.cordoned {
+        return None;
+    }
+    let refusals = choose_node(ctx, &PlacementRequest::anywhere(slot, &service.spec)).err()?;
+    let is_cordon = refusals.iter().any(|(node, why)| *node == claim.node && matches!(why, Refusal::Cordoned));
+    is_cordon.then_some(refusals)
 }

@@ -5,13 +5,13 @@ use quorate_model::ids::{GroupName, ServiceName, SlotId};
 use quorate_state::command::{Command, ReleaseStep};
 use quorate_state::plan_report::{NodeUnfitness, Refusal, WaitCause};
 use quorate_state::{
-    CandidateRelease, ChangedMember, ReleaseFate, ReleaseTurn, RolloutRecord, RolloutStage, ServiceRecord,
+    Act, CandidateRelease, ChangedMember, ReleaseFate, ReleaseTurn, RolloutRecord, RolloutStage, ServiceRecord,
     slot_range,
 };
 
 use crate::context::PlanContext;
 use crate::relations::node_filter::has_never_fitted;
-use crate::release_waits::find_missing_for_release;
+use crate::release_waits::{find_cordon_obstacle, find_missing_for_release};
 use crate::rollout_failure::explain_dead_version;
 use crate::supplies::MissingSupply;
 
@@ -91,12 +91,27 @@ fn find_failure<'a>(
         let because = match ctx.service_record(name).filter(|service| !service.deleting) {
             None => format!("{name} was deleted"),
             Some(service) if service.stopped => format!("{name} was stopped"),
-            Some(_) if change.turn == ReleaseTurn::Waiting => return None,
+            // A drain may move the service before its turn.
+            Some(_) if change.turn == ReleaseTurn::Waiting && candidate.is_prepared => return None,
+            Some(_) if change.turn == ReleaseTurn::Waiting => explain_cordon(ctx, name)?,
             Some(service) => {
-                explain_unplaceable(ctx, candidate, name).or_else(|| explain_dead(ctx, service))?
+                explain_unplaceable(ctx, candidate, name).or_else(|| explain_cordon(ctx, name)).or_else(|| explain_dead(ctx, service))?
             }
         };
         Some((name, because))
+    })
+}
+
+fn explain_cordon(ctx: &PlanContext<'_>, name: &ServiceName) -> Option<String> {
+    let (slot, claim) =
+        ctx.state.claims_of(name).find(|(slot, claim)| find_cordon_obstacle(ctx, slot, claim).is_some())?;
+    let node = &claim.node;
+    let may_move = !ctx.migrations.is_empty()
+        || !ctx.planned_moves.is_empty()
+        || ctx.state.claims_on_node(node).any(|(other, its)| ctx.is_stopping(other, its));
+    let uncordon = Act::Uncordon(node.clone());
+    (!may_move).then(|| {
+        format!("{slot} was not replaced, because {node} is cordoned and no other node fits; first run `{uncordon}`")
     })
 }
 

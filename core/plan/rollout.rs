@@ -23,7 +23,7 @@ use crate::holds::explain_hold;
 use crate::placement::{PlacementRequest, choose_node};
 use crate::relations::start_order::explain_unmet;
 use crate::relations::stop_order::stop_dependants;
-use crate::release_waits::explain_release_wait;
+use crate::release_waits::{explain_release_wait, find_cordon_obstacle};
 use crate::supplies::{MissingSupply, explain_unsupplied_version, find_missing_for_replacement};
 use crate::waiting::find_stop_purpose;
 
@@ -454,6 +454,9 @@ fn replace_claim(ctx: &mut PlanContext<'_>, rollout: &RunningRollout<'_>, slot: 
     let newest = ctx.service_record(&slot.service).map(|service| &service.spec);
     if let Some(reason) = newest.and_then(|spec| crate::addresses::explain_configured_address(ctx, spec)) {
         return ctx.report_operation_waiting(id, slot, WaitCause::Operator(reason), None);
+    }
+    if let Some(refusals) = find_cordon_obstacle(ctx, slot, claim) {
+        return ctx.report_waiting(subject, WaitCause::NoNodeFits { refusals: refusals.into() }, None);
     }
     if let Some(cause) = crate::host_units::explain_unit_wait(ctx, rollout.service) {
         return ctx.report_operation_waiting(id, slot, cause, None);

@@ -318,3 +318,14 @@ fn only_a_release_that_goes_back_by_itself_runs_its_step_before_the_standby_is_r
         assert_eq!(world.state.is_led_by_steps(candidate), expected, "{images}");
     }
 }
+
+#[test]
+fn a_release_stops_nothing_that_a_cordon_keeps_from_starting_again() {
+    let mut world = with_release("db:1 worker:1");
+    for name in ["n1", "n2", "n3"] {
+        world.ask(Command::Cordon { node: node(name), on: true });
+    }
+    carry_out(&mut world, release("db:2 worker:2"));
+    assert_eq!(take_changes(&mut world), "");
+    assert_eq!(fate(&world), (2, ReleaseFate::TakenBack));
+}
