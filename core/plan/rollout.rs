@@ -16,7 +16,7 @@ use quorate_state::{
 };
 
 use super::ended_runs::has_finished_unrecorded;
-use super::rollout_failure::{choose_last_step, explain_dead_version, is_failing};
+use super::rollout_failure::{choose_last_step, explain_dead_version, is_failing, is_inherited};
 use crate::context::PlanContext;
 use crate::evidence::explain_kept_claim;
 use crate::holds::explain_hold;
@@ -108,6 +108,9 @@ fn drive_rollout(ctx: &mut PlanContext<'_>, rollout: &RunningRollout<'_>, ahead:
         let failing: Vec<_> = outdated_claims(ctx, rollout).into_iter().filter(is_failing_claim).collect();
         failing.into_iter().for_each(|(slot, claim)| replace_claim(ctx, rollout, slot, claim));
     }
+    if !progress.is_paused && renew_inherited_claim(ctx, rollout) {
+        return;
+    }
     let is_replacing = progress.stage >= RolloutStage::Canary && !progress.is_paused;
     let failure = explain_dead_version(ctx, record, service)
         .or_else(|| if is_replacing { explain_unsupplied_version(ctx, service) } else { None });
@@ -167,6 +170,31 @@ fn drive_rollout(ctx: &mut PlanContext<'_>, rollout: &RunningRollout<'_>, ahead:
             replace_claims(ctx, rollout, old, unproven, usize::MAX);
         }
     }
+}
+
+/// Stops a failing instance that a replaced release has left, so that the version is judged by a new attempt. Returns
+/// false if there is none.
+fn renew_inherited_claim(ctx: &mut PlanContext<'_>, rollout: &RunningRollout<'_>) -> bool {
+    let state = ctx.state;
+    let failing = state.claims_of(&rollout.record.service).find(|(slot, claim)| {
+        is_inherited(ctx, rollout.service, claim)
+            && is_failing(ctx, slot, claim)
+            && ctx.is_wanted(slot)
+            && !ctx.is_lost(&claim.node)
+            && !ctx.is_moving(slot)
+    });
+    let Some((slot, claim)) = failing else { return false };
+    if ctx.is_stopping(slot, claim) || ctx.is_ending(slot, claim) {
+        return true;
+    }
+    match stop_dependants(ctx, slot, claim) {
+        Some(cause) => ctx.report_waiting(Subject::Operation(rollout.id), cause, None),
+        None => {
+            let because = "a new release tries this version again".to_owned();
+            crate::surplus_claims::stop_claim(ctx, slot, claim, because);
+        }
+    }
+    true
 }
 
 /// True if only instances on lost nodes, and new slots without capacity, remain. That can last for days, during which

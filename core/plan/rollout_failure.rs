@@ -50,6 +50,18 @@ pub(super) fn is_failing(ctx: &PlanContext<'_>, slot: &SlotId, claim: &Claim) ->
     })
 }
 
+/// True if a replaced release has started this instance of the newest version. Its failures do not count against the
+/// present release, which starts it afresh if it still fails.
+pub(super) fn is_inherited(ctx: &PlanContext<'_>, service: &ServiceRecord, claim: &Claim) -> bool {
+    let spec = &service.spec;
+    ctx.state.find_member_change(&spec.name).is_some_and(|(_, candidate, _)| claim.since < candidate.since)
+        && claim.version == service.version
+        && spec.restart.when == RestartWhen::Always
+        && !spec.has_primary()
+        && ctx.state.is_claim_active(claim)
+        && ctx.node_record(&claim.node).is_some_and(|record| !record.cordoned)
+}
+
 /// The last step of a rollout whose version has failed.
 pub(super) fn choose_last_step(
     ctx: &PlanContext<'_>,
@@ -137,7 +149,7 @@ pub(super) fn explain_dead_version(
                 // An instance that exits now and then would otherwise restart its `healthy_for` period forever.
                 let end = instance.last_exit.as_ref().filter(|end| !end.was_ended_by_host())?;
                 let is_unstable =
-                    strict_policy(ctx, service).is_some() && instance.restarts >= MAX_ENDS_WITH_POLICY;
+                    strict_policy(ctx, service).is_some() && instance.restarts >= MAX_ENDS_WITH_POLICY && !is_inherited(ctx, service, claim);
                 return is_unstable.then(|| {
                     format!(
                         "{slot} was started {} more times on {}; last it {end}",

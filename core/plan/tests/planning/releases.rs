@@ -329,3 +329,20 @@ fn a_release_stops_nothing_that_a_cordon_keeps_from_starting_again() {
     assert_eq!(take_changes(&mut world), "");
     assert_eq!(fate(&world), (2, ReleaseFate::TakenBack));
 }
+
+#[test]
+fn the_same_file_gives_the_failing_instance_of_a_held_release_a_new_attempt() {
+    let mut world = with_release("db:1 worker:1");
+    world.ask(release("db:2 worker:1"));
+    while !running(&world).contains("db:2") {
+        assert!(!world.step().is_empty());
+        world.obey();
+    }
+    world.instance_on(&world.at("db/0"), "db/0", |instance| instance.health = Health::Unhealthy);
+    world.settle();
+    assert_eq!(fate(&world), (2, ReleaseFate::Held));
+    world.log.clear();
+    carry_out(&mut world, release("db:2 worker:1"));
+    assert_eq!(take_changes(&mut world), "-db/0 +db/0");
+    assert_eq!(fate(&world), (3, ReleaseFate::Done));
+}
