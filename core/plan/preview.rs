@@ -60,11 +60,13 @@ fn skip_running_steps(state: &mut State, commands: &[Command]) -> Option<String>
         {
             change.turn = ReleaseTurn::Through;
         }
-        format!(
-            "the whole deploy, because release {} of {project} is running its step {step}",
-            candidate.number
-        )
-    })
+    });
+    // A step that is repeated has no turn.
+    while let Some(repeated) = state.find_running_step(project).map(|slot| slot.service.clone()) {
+        state.services.update(&repeated, |service| service.stopped = true);
+    }
+    let (number, _) = state.releases_of(project).next()?;
+    Some(format!("the whole deploy, because release {number} of {project} is running its step {step}"))
 }
 
 /// Previews these commands at the revision of `state`. If a command is refused, the preview holds only that rejection.

@@ -40,7 +40,7 @@ fn choose_step<'a>(
     let release = ctx.state.find_release(project, candidate.number)?;
     if release.fate == ReleaseFate::Running {
         if release.failure.is_some() {
-            let is_step = |slot: &SlotId| candidate.changes.get(&slot.service).is_some_and(|it| it.is_step);
+            let is_step = |slot: &SlotId| candidate.changes.get(&slot.service).is_some_and(|it| it.is_step) || ctx.state.is_repeated_step(slot);
             let has_step = ctx.state.find_running_step(project).is_some() || ctx.grants.keys().any(is_step);
             return (!has_step).then_some(ReleaseStep::Conclude);
         }

@@ -114,9 +114,27 @@ impl State {
             || (turn == Some(ReleaseTurn::Begun) && is_own_step)
     }
 
-    /// True if this claim runs a step of an unfinished release, and has not failed.
+    /// True if a step of a stack's current release has to run again, as after a failover, and no attempt has ended yet.
+    pub fn is_repeated_step(&self, slot: &SlotId) -> bool {
+        let name = &slot.service;
+        let Some((project, service)) = self.project_of(name).zip(self.services.get(name)) else { return false };
+        let is_leaving = self.candidates.get(project).is_some_and(|it| it.pruned.contains(name));
+        service.spec.is_step()
+            && service.spec.stack_owner().is_some()
+            && !(service.is_job() || is_leaving || self.has_left_stack(&service.spec))
+            && self.find_member_change(name).is_none()
+            && self.referrers_of(name).any(|other| other.spec.relations().after.contains(name))
+            && self.is_slot_wanted(slot)
+            && self.current_runs(slot).is_none()
+    }
+
+    /// True if this claim runs a step of an unfinished release or repeats one, and has not failed.
     pub fn is_running_step(&self, slot: &SlotId, claim: &Claim) -> bool {
-        let Some((project, candidate, change)) = self.find_member_change(&slot.service) else { return false };
+        let Some((project, candidate, change)) = self.find_member_change(&slot.service) else {
+            return self.is_repeated_step(slot)
+                && self.is_claim_active(claim)
+                && self.services.get(&slot.service).is_some_and(|it| it.version == claim.version);
+        };
         let failure = self.find_release(project, candidate.number).and_then(|it| it.failure.as_ref());
         let has_ended = self.runs.get(slot).is_some_and(|ended| ended.token == claim.token);
         // An operator has restarted the step, so this run's end does not finish its work.
@@ -130,7 +148,9 @@ impl State {
     }
 
     pub fn find_running_step(&self, project: &GroupName) -> Option<&SlotId> {
-        let mut claims = self.candidates.get(project)?.changes.keys().flat_map(|name| self.claims_of(name));
+        let changed = self.candidates.get(project).into_iter().flat_map(|it| it.changes.keys());
+        let members = self.find_project_owner(project).into_iter().flat_map(|it| self.list_stack_members(it));
+        let mut claims = changed.chain(members.map(|it| &it.spec.name)).flat_map(|name| self.claims_of(name));
         claims.find(|(slot, claim)| self.is_running_step(slot, claim)).map(|(slot, _)| slot)
     }
 

@@ -39,6 +39,7 @@ pub(super) fn list_releases(
         project: project.to_string(),
         name: name.clone(),
         current,
+        has_running_step: state.find_running_step(&project).is_some(),
         candidate: candidate.map(|candidate| describe_candidate(state, &project, candidate)),
         ..ListReleasesResponse::default()
     };

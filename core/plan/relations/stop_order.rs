@@ -105,7 +105,7 @@ pub(crate) fn stop_dependants(ctx: &mut PlanContext<'_>, slot: &SlotId, claim: &
 fn find_endangered_step<'a>(ctx: &PlanContext<'a>, slot: &SlotId, claim: &Claim) -> Option<&'a SlotId> {
     let state = ctx.state;
     let name = &slot.service;
-    if state.candidates.is_empty() || !ctx.is_wanted(slot) || state.shutdown_phase(&claim.node).is_some() {
+    if state.releases.is_empty() || !ctx.is_wanted(slot) || state.shutdown_phase(&claim.node).is_some() {
         return None;
     }
     let users =

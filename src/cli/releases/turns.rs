@@ -4,6 +4,8 @@ use std::time::{Duration, Instant};
 
 use quorate_proto::error::{ApiError, ErrorCode};
 use quorate_proto::{ListReleasesResponse, ReleaseFate, ReleaseTurn, ViewSelection};
+use quorate_model::units::Millis;
+use quorate_state::{DeployTurnVerdict, ReleaseAhead};
 use quorate_view::InstanceState;
 
 use super::fetch::{fetch_releases, find_newest_number, find_releases, is_first_release, is_passing};
@@ -12,8 +14,6 @@ use crate::fetch::fetch_selection;
 use crate::progress_line::ProgressLine;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// A release in which nothing has started or stopped for this long probably waits for a corrected file.
-const STUCK_AFTER: Duration = Duration::from_secs(10);
 
 /// What a deploy saw when its turn came. 0 stands for no release.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -22,14 +22,15 @@ pub(crate) struct DeployTurn {
     pub(crate) replaces: u64,
 }
 
-/// Returns `None` while the deploy has to wait.
-fn judge_turn(list: &ListReleasesResponse, idle_for: Duration) -> Option<DeployTurn> {
-    let newest = find_newest_number(list);
-    let Some(candidate) = &list.candidate else { return Some(DeployTurn { newest, replaces: 0 }) };
-    let is_held = list.items.first().is_some_and(|release| release.fate() == ReleaseFate::Held);
-    let is_stuck = candidate.is_prepared && idle_for >= STUCK_AFTER;
-    let may_replace = is_held || is_stuck || is_first_release(list, newest);
-    (may_replace && candidate.running_step.is_none()).then_some(DeployTurn { newest, replaces: newest })
+fn read_release_ahead(list: &ListReleasesResponse, idle_for: Duration) -> ReleaseAhead {
+    ReleaseAhead {
+        is_unfinished: list.candidate.is_some(),
+        is_held: list.items.first().is_some_and(|release| release.fate() == ReleaseFate::Held),
+        is_first: is_first_release(list, find_newest_number(list)),
+        is_prepared: list.candidate.as_ref().is_some_and(|candidate| candidate.is_prepared),
+        has_running_step: list.has_running_step,
+        idle_for: Millis(idle_for.as_secs() * 1_000),
+    }
 }
 
 /// Waits while an earlier release of the project is making progress.
@@ -43,11 +44,17 @@ pub(crate) async fn await_turn(
     let mut line = ProgressLine::new(client.output);
     let mut active_at = Instant::now();
     loop {
-        if let Some(turn) = judge_turn(&list, active_at.elapsed()) {
-            return Ok(turn);
+        let newest = find_newest_number(&list);
+        match read_release_ahead(&list, active_at.elapsed()).judge_turn() {
+            DeployTurnVerdict::Follow => return Ok(DeployTurn { newest, replaces: 0 }),
+            DeployTurnVerdict::Replace => return Ok(DeployTurn { newest, replaces: newest }),
+            DeployTurnVerdict::Wait => {}
         }
         let by = list.items.first().map_or("", |release| release.by.as_str());
-        let whose = format!("release {} of {project}, by {by}", find_newest_number(&list));
+        let whose = match list.candidate {
+            Some(_) => format!("release {newest} of {project}, by {by}"),
+            None => format!("a step of {project}, which runs again"),
+        };
         if Instant::now() >= until {
             return Err(ApiError::rejected(
                 format!("{whose}, is still in progress; nothing was deployed"),
@@ -93,39 +100,6 @@ impl DeployTurn {
             return false;
         }
         let Ok(Some(list)) = find_releases(client, project).await else { return false };
-        find_newest_number(&list) != self.newest || list.candidate.is_some_and(|it| it.running_step.is_some())
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use quorate_proto::{ProjectRelease, ReleaseCandidate};
-
-    use super::*;
-
-    #[test]
-    fn only_a_first_held_or_stuck_release_is_replaced_and_never_during_a_step() {
-        use ReleaseFate::{Done, Held, Replaced, Running};
-        for (fates, is_prepared, has_step, idle_seconds, expected) in [
-            ([Running, Done], true, false, 9, None),
-            ([Running, Done], true, false, 10, Some(2)),
-            ([Running, Done], false, false, 60, None),
-            ([Running, Done], true, true, 60, None),
-            ([Held, Done], true, false, 0, Some(2)),
-            ([Running, Replaced], true, false, 0, Some(2)),
-            ([Running, Replaced], true, true, 0, None),
-        ] {
-            let items = [(2, fates[0]), (1, fates[1])].map(|(number, fate)| ProjectRelease {
-                number,
-                fate: fate.into(),
-                ..Default::default()
-            });
-            let running_step = has_step.then(|| "shop-migrate".to_owned());
-            let candidate =
-                Some(ReleaseCandidate { number: 2, is_prepared, running_step, ..Default::default() });
-            let list = ListReleasesResponse { items: items.to_vec(), candidate, ..Default::default() };
-            let turn = judge_turn(&list, Duration::from_secs(idle_seconds));
-            assert_eq!(turn.map(|turn| turn.replaces), expected, "{list:?} after {idle_seconds} s");
-        }
+        find_newest_number(&list) != self.newest || list.has_running_step
     }
 }
