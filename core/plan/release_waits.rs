@@ -44,6 +44,9 @@ pub(super) fn explain_release_wait(ctx: &PlanContext<'_>, name: &ServiceName) ->
     let (project, candidate, _) =
         ctx.state.find_member_change(name).filter(|(.., change)| change.turn == ReleaseTurn::Waiting)?;
     let number = candidate.number;
+    if ctx.state.is_way_back_refused(project) {
+        return Some(WaitCause::Operator(WaitReason::ReleaseWithoutWayBack(number)));
+    }
     let is_held = ctx.state.find_release(project, number).is_some_and(|it| it.fate == ReleaseFate::Held);
     if let Some(whole) = ctx.state.name_project(project).filter(|_| is_held && !candidate.earlier.is_empty())
     {

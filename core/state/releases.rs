@@ -72,6 +72,12 @@ impl State {
         self.find_release(project, candidate.number).filter(|it| it.fate == ReleaseFate::Held)
     }
 
+    /// True if the project's release is held although no service asks for that, which only a refused rollback causes.
+    pub fn is_way_back_refused(&self, project: &GroupName) -> bool {
+        self.find_held_release(project).is_some()
+            && self.candidates.get(project).is_some_and(|it| self.find_irreversible_member(it).is_none())
+    }
+
     /// The release with which this service was taken back to its newest version.
     pub fn find_taken_back_release(&self, name: &ServiceName) -> Option<(u64, &Release)> {
         let (revision, _) = self.rollouts.get(name)?.rollback.as_ref()?;

@@ -51,6 +51,7 @@ fn failure_view(state: &State, project: &GroupName, release: &Release) -> Option
         service: if exists { name.clone() } else { project.name_whole()? },
         because: failure.because.clone(),
         taken_back_at: (release.fate == ReleaseFate::TakenBack).then(|| date_rollback(state, release)),
+        is_way_back_refused: state.is_way_back_refused(project),
     })
 }
 
@@ -73,10 +74,10 @@ pub(super) fn describe_problem(release: &ProjectReleaseView) -> Option<Problem> 
     let problem = |kind| Problem::of_service(&failure.service, kind, release.describe());
     Some(match failure.taken_back_at {
         Some(at) => problem(ProblemKind::FailedDeploy).with_start(at),
-        None => problem(ProblemKind::HeldRelease).with_remedy(format!(
-            "deploy a corrected file, or roll the project back: {}",
-            release.advise_rollback()
-        )),
+        None => problem(ProblemKind::HeldRelease).with_remedy(match release.advise_rollback() {
+            Some(back) => format!("deploy a corrected file, or roll the project back: {back}"),
+            None => "deploy a corrected file".to_owned(),
+        }),
     })
 }
 
@@ -88,7 +89,10 @@ pub(super) fn add_to_explanation(release: &ProjectReleaseView, why: &mut Explana
     if release.is_held() {
         let what = format!("{} runs one whole release again", release.project);
         let condition =
-            advise!("you roll back: {back}; or deploy a corrected file", back = release.advise_rollback());
+            match release.advise_rollback() {
+            Some(act) => advise!("you roll back: {back}; or deploy a corrected file", back = act),
+            None => "you deploy a corrected file".to_owned().into(),
+        };
         why.next.insert(0, NextStepView { what, when_ms: None, condition: Some(condition) });
     }
 }

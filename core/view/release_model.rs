@@ -29,6 +29,8 @@ pub struct ReleaseFailureView {
     pub because: String,
     /// Absent while the release is held.
     pub taken_back_at: Option<WallMs>,
+    /// True if the release is held because its rollback was refused.
+    pub is_way_back_refused: bool,
 }
 
 impl ProjectReleaseView {
@@ -36,8 +38,10 @@ impl ProjectReleaseView {
         self.failure.as_ref().is_some_and(|failure| failure.taken_back_at.is_none())
     }
 
-    pub fn advise_rollback(&self) -> Act {
-        Act::RollBack(self.name.clone(), None)
+    /// `None` if the cluster has tried that in vain.
+    pub fn advise_rollback(&self) -> Option<Act> {
+        let is_refused = self.failure.as_ref().is_some_and(|failure| failure.is_way_back_refused);
+        (!is_refused).then(|| Act::RollBack(self.name.clone(), None))
     }
 
     /// Such as `has failed and is held`.

@@ -127,6 +127,7 @@ worded! {
             "it is paused: {resume}";
         ReleaseHeld(project: ServiceName, release: u64) where back = Act::RollBack(project.clone(), None) =>
             "release {release} has failed and is held; deploy a corrected one, or take it back: {back}";
+        ReleaseWithoutWayBack(release: u64) => "release {release} has failed and was not taken back; deploy a corrected one";
         StepRunning(step: SlotId) => "{step} is a step of a release, and has to finish first";
         CanaryHealthy(name: ServiceName) where choice = advise_on_canary(name) => "the canary is healthy: {choice}";
 

@@ -417,6 +417,7 @@ pub fn hold_release(view: &mut ClusterView) {
         service: service(view, HELLO),
         because: HOSTILE.to_owned(),
         taken_back_at: None,
+        is_way_back_refused: false,
     };
     view.cluster.releases = vec![ProjectReleaseView {
         project: "shop".parse().unwrap(),

@@ -40,13 +40,16 @@ pub(super) fn word_failed_release(
         culprit.filter(|it| it.replicas.healthy < it.replicas.wanted && !release.steps.contains(&it.name));
     let logs = culprit.map(|it| narrator.point_to(&Remedy::Logs(it.name.clone()), "read its output"));
     let (word, cost, advice) = if release.is_held() {
-        // The cockpit's key rolls one service back, so the command is spelled out for every client.
-        let back = release.advise_rollback();
-        narrator.voice.note_act(&back);
-        let advice = forms![
-            "Run `{back}`, or deploy a corrected file.",
-            "Roll the project back, or deploy a corrected file.",
-        ];
+        let advice = match release.advise_rollback() {
+            Some(back) => {
+                narrator.voice.note_act(&back);
+                forms![
+                    "Run `{back}`, or deploy a corrected file.",
+                    "Roll the project back, or deploy a corrected file.",
+                ]
+            }
+            None => forms!["Deploy a corrected file."],
+        };
         ("BAD DEPLOY", forms!["The project stays as far as the release came."], advice)
     } else {
         ("ROLLED BACK", forms!["The project keeps its previous release."], forms!["Deploy a corrected file."])

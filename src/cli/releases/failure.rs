@@ -113,6 +113,8 @@ fn word_failure(
     // The way back deletes a service that the release has added, and its log with it.
     let slot = slot.filter(|_| release.failed_service.as_ref().is_some_and(|it| list.services.contains(it)));
     let remedy = match (release.fate(), slot) {
+        // Only a refused rollback holds a release whose services could all go back.
+        (ReleaseFate::Held, _) if list.candidate.is_some() && irreversible.is_none() => "deploy a corrected file".to_owned(),
         (ReleaseFate::Held, _) => format!("to return to release {current}: quorate rollback {name} --wait"),
         (ReleaseFate::Reverted, Some(slot)) => format!("`quorate logs {slot}` shows the whole output"),
         _ => format!("`quorate versions {name}` shows the releases"),
