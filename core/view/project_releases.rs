@@ -120,6 +120,14 @@ impl ClusterView {
         })
     }
 
+    /// The name of the project, if a rollback of this service has to take the whole project back: the service stands for
+    /// its stack, or belongs to an unfinished release.
+    pub fn find_rollback_project(&self, name: &ServiceName) -> Option<&ServiceName> {
+        let unfinished = self.find_release_of(name).filter(|it| it.failure.is_none() || it.is_held());
+        let owner = self.services.get(name).filter(|service| service.spec.stack.is_some());
+        unfinished.map(|release| &release.name).or(owner.map(|service| &service.name))
+    }
+
     pub fn is_release_step(&self, name: &ServiceName) -> bool {
         self.find_release_of(name).is_some_and(|release| release.steps.contains(name))
     }

@@ -44,9 +44,15 @@ pub(super) async fn follow_logs(
     let mut followed = BTreeSet::new();
     let mut running = FuturesUnordered::new();
     let mut ended = Vec::new();
+    let mut closed: Vec<String> = Vec::new();
     loop {
         // Check on every pass, because a service may have been scaled up.
-        for slot in matching_slots(&attached, &targets) {
+        let slots = matching_slots(&attached, &targets);
+        // A slot that one release has removed returns with the next one.
+        for gone in closed.extract_if(.., |slot| !slots.contains(slot)) {
+            followed.remove(&gone);
+        }
+        for slot in slots {
             if followed.len() > MAX_FOLLOWED || !followed.insert(slot.clone()) {
                 continue;
             }
@@ -58,11 +64,15 @@ pub(super) async fn follow_logs(
                     &format!("only {MAX_FOLLOWED} instances are followed; open the others one by one"),
                 );
             } else {
-                running.push(follow_slot(&attached, &feed, selection, slot));
+                let following = follow_slot(&attached, &feed, selection, slot.clone());
+                running.push(async move { (slot, following.await) });
             }
         }
         match timeout(RETRY_INTERVAL, running.next()).await {
-            Ok(Some(why)) => ended.push(why),
+            Ok(Some((slot, why))) => {
+                closed.push(slot);
+                ended.push(why);
+            }
             Ok(None) => break,
             Err(_) => {}
         }

@@ -162,7 +162,12 @@ fn describe_action(app: &App, cmd: UiCommand, subject: Option<&RowSubject>) -> (
             };
             row("mute or unmute its alerts", format!("silence {kind}/{service} --for 1h"))
         }
-        C::Rollback => row(&format!("roll {service} back"), format!("rollback {service}")),
+        C::Rollback => {
+            let selected = subject.and_then(|subject| app.service_under(subject));
+            let project = selected.and_then(|it| app.view.as_ref()?.find_rollback_project(&it.name));
+            let target = project.map_or(service.as_str(), |project| project.as_str());
+            row(&format!("roll {target} back"), format!("rollback {target}"))
+        }
         C::Restart | C::Stop | C::Start | C::Delete => {
             row(&format!("{verb} {service}"), format!("{verb} {service}"))
         }

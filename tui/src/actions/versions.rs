@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use quorate_model::ids::ServiceName;
 use quorate_paint::chord::Chord;
 use quorate_paint::theme::TextRole;
 use quorate_state::command::{Command, RolloutAction};
@@ -22,6 +23,9 @@ use crate::target::find_steering;
 pub(crate) fn pick_version(app: &mut App, by: Chord) {
     let Some(service) = app.service_under(&app.current_subject()).cloned() else { return };
     let Some(view) = app.view.clone() else { return };
+    if let Some(project) = view.find_rollback_project(&service.name) {
+        return ask_project_rollback(app, project, by);
+    }
     let earlier: Vec<&VersionView> = earlier_versions(&service).collect();
     let is_in_list = app.focused_pane() == Pane::Versions && app.named_subject.is_none();
     match (
@@ -37,6 +41,16 @@ pub(crate) fn pick_version(app: &mut App, by: Chord) {
             &format!("{} has no earlier version", service.name),
         ),
     }
+}
+
+fn ask_project_rollback(app: &mut App, project: &ServiceName, by: Chord) {
+    let name = project.stack_name();
+    let what = format!("take back the last deploy of the whole project {name}");
+    let action = command_action(what, Command::RollBack { service: project.clone(), to: None });
+    let mut dialog = Dialog::new(format!("ROLL BACK {name}"), Confirmation::PressY, by, vec![action]);
+    dialog.name_to_type = name.to_owned();
+    dialog.choice = Some(ChoiceAction::RollBack { service: project.clone() });
+    ask_confirmation(app, dialog, &[project.to_string()], "deploy the file again");
 }
 
 pub(crate) fn ask_rollback(app: &mut App, service: &ServiceView, version: &VersionView, by: Chord) {
