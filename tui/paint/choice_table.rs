@@ -25,15 +25,6 @@ type RowParts = Vec<(String, TextRole)>;
 
 /// Shortens long names, and the head of the losses, until each choice fits one row.
 pub fn fit_names(table: &ChoiceTable, labels: Labels<'_>, width: usize) -> ChoiceTable {
-    let mut fitted = shorten_to_fit(table, labels, width);
-    fitted.comeback_head = labels.word_helpers(&table.comeback_head, fitted.comeback_head);
-    for (row, whole) in fitted.rows.iter_mut().zip(&table.rows) {
-        row.action = labels.word_helpers(&whole.action, std::mem::take(&mut row.action));
-    }
-    fitted
-}
-
-fn shorten_to_fit(table: &ChoiceTable, labels: Labels<'_>, width: usize) -> ChoiceTable {
     let room = width.saturating_sub(measure_keys(table) + KEY_PADDING);
     if !labels.names.has_long_names() || fit_columns(table, room).is_some() {
         return table.clone();

@@ -1,7 +1,5 @@
 //! The names of a cluster, and their labels in cells, lists and sentences.
 
-use std::collections::BTreeSet;
-
 use quorate_status::FittedText;
 use quorate_view::ClusterView;
 use quorate_view::delta::changed_rows;
@@ -27,8 +25,6 @@ pub struct ClusterNames {
     /// The groups and zones are all that were seen. Only a search of the whole view could show that one is empty.
     pub groups: NameSet,
     pub zones: NameSet,
-    /// The owners of stacks and the holders of addresses.
-    helpers: BTreeSet<String>,
 }
 
 impl ClusterNames {
@@ -49,11 +45,6 @@ impl ClusterNames {
             } else if !new.jobs.contains_key(name) {
                 self.services.remove(name.as_str());
             }
-            if service.is_some_and(|it| it.spec.stack.is_some() || it.spec.origin.address_of.is_some()) {
-                self.helpers.insert(name.to_string());
-            } else {
-                self.helpers.remove(name.as_str());
-            }
             if let Some(group) = service.and_then(|service| service.group.as_ref()) {
                 self.groups.insert(group.as_str());
             }
@@ -65,10 +56,6 @@ impl ClusterNames {
                 self.services.remove(name.as_str());
             }
         }
-    }
-
-    fn has_helpers(&self) -> bool {
-        !self.helpers.is_empty()
     }
 
     pub fn has_long_nodes(&self) -> bool {
@@ -105,21 +92,7 @@ impl Labels<'_> {
     }
 
     pub fn fit_service(self, name: &str, width: usize) -> String {
-        self.word_helpers(name, self.names.services.label(name, width, self.mark))
-    }
-
-    /// Writes `shop.stack/0` as `shop stack`, and `db.address` as `db address`, since an operator has deployed no such
-    /// service. `fitted` is `text` with its names shortened. No name has a space, so the labels stay unique.
-    pub fn word_helpers(self, text: &str, mut fitted: String) -> String {
-        if !self.names.has_helpers() {
-            return fitted;
-        }
-        let helpers = text.split(ends_name).filter(|word| self.names.helpers.contains(*word));
-        for (_, kind) in helpers.filter_map(|name| name.rsplit_once('.')) {
-            fitted = fitted.replace(&format!(".{kind}/0"), &format!(" {kind}"));
-            fitted = fitted.replace(&format!(".{kind}"), &format!(" {kind}"));
-        }
-        fitted
+        self.names.services.label(name, width, self.mark)
     }
 
     /// Replaces each name in a text by its label of at most `width` columns.

@@ -47,7 +47,6 @@ pub(crate) fn build_menu(app: &App) -> ActionMenu {
         (None, RowSubject::Operation(id)) => format!("operation {id}"),
         (None, _) => name_subject(app, &subject),
     };
-    let title = app.names.labels(app.theme.glyphs).word_helpers(&title, title.clone());
     ActionMenu { title, rows, selected: 0, begun_keys: String::new() }
 }
 
@@ -87,7 +86,6 @@ fn is_needless_repair(app: &App, cmd: UiCommand, subject: &RowSubject) -> bool {
 fn build_row(app: &App, cmd: UiCommand, subject: Option<RowSubject>) -> MenuRow {
     let (words, arguments) = describe_action(app, cmd, subject.as_ref());
     let shell_line = if arguments.is_empty() { arguments } else { format!("quorate {arguments}") };
-    let words = app.names.labels(app.theme.glyphs).word_helpers(&words, words.clone());
     MenuRow { cmd, subject, keys: app.keymap.keys_for(cmd), words, shell_line }
 }
 

@@ -336,9 +336,6 @@ pub(crate) fn forecast_node(app: &App, node: &NodeView, ctx: &CellContext<'_>) -
     if ctx.certain && node.state < NodeState::Lost {
         sentences = loss_text::describe_loss_briefly(&app.outlook, &node.name, ctx.view);
     }
-    for (text, _) in &mut sentences {
-        *text = app.names.labels(ctx.glyphs).word_helpers(text, text.clone());
-    }
     if !sentences.is_empty() {
         sentences.insert(0, (format!("If {} dies:", node.name), TextRole::Dim));
     }

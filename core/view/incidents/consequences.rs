@@ -8,7 +8,7 @@ use quorate_model::ids::ServiceName;
 use quorate_model::units::{Millis, WallMs};
 use serde::{Deserialize, Serialize};
 
-use super::own_names::{cut_text, find_own_name, word_for_record};
+use super::own_names::{cut_text, find_own_name, cut_sentence};
 use crate::model::ClusterView;
 
 const MAX_NAME_BYTES: usize = 80;
@@ -48,7 +48,7 @@ pub(super) fn list_changes(view: &ClusterView, since: WallMs) -> Vec<RecordedCha
             at: change.at,
             by: change.by.as_deref().map(|by| cut_text(by, MAX_NAME_BYTES)),
             subject,
-            what: word_for_record(view, &format!("{}{separator}{}", change.what, change.outcome)),
+            what: cut_sentence(&format!("{}{separator}{}", change.what, change.outcome)),
         };
         changes.insert((change.at, describe_subject(&recorded.subject)), recorded);
     }
@@ -65,7 +65,7 @@ pub(super) fn list_losses(view: &ClusterView, since: WallMs) -> Vec<LostWrites> 
             losses.push(LostWrites {
                 at: displaced.at,
                 service: find_own_name(view, &data.service),
-                instance: word_for_record(view, &data.instance),
+                instance: ServiceName::find_stack_in(&data.instance).map_or_else(|| data.instance.clone(), str::to_owned),
                 lost_ms: displaced.lost_ms,
                 started_empty: displaced.started_empty,
             });

@@ -7,7 +7,7 @@ use quorate_model::units::{Millis, WallMs};
 use quorate_state::event::Severity;
 use serde::{Deserialize, Serialize};
 
-use super::own_names::{find_own_name, word_for_record};
+use super::own_names::{find_own_name, cut_sentence};
 use super::serving::list_instances;
 use super::spans::TimeSpan;
 use crate::model::{ClusterView, InstanceState, ServiceView};
@@ -92,7 +92,7 @@ pub(super) fn begin_episode(view: &ClusterView, problem: &Problem) -> Episode {
         subject: problem.subject.clone(),
         kind: problem.kind.clone(),
         level: problem.level,
-        cause: word_for_record(view, &cause),
+        cause: cut_sentence(&cause),
         count: problem.count,
         hosts: Vec::new(),
         related: Vec::new(),
@@ -128,7 +128,7 @@ pub(super) fn begin_service_episode(view: &ClusterView, problem: &Problem, servi
     if matches!(problem.kind, ProblemKind::Down | ProblemKind::Degraded | ProblemKind::NoWrites)
         && let Some(failure) = describe_failure(view, service)
     {
-        episode.cause = word_for_record(view, failure);
+        episode.cause = cut_sentence(failure);
         episode.has_member_failed = service.primary.is_some();
     }
     // An exit code seldom says why.
@@ -139,7 +139,7 @@ pub(super) fn begin_service_episode(view: &ClusterView, problem: &Problem, servi
             .filter(|it| it.state == InstanceState::Failed || problem.kind == ProblemKind::RepeatedExits)
             .find_map(|it| it.output.last())
     {
-        episode.cause = word_for_record(view, &format!("{}; its last output: {line}", episode.cause));
+        episode.cause = cut_sentence(&format!("{}; its last output: {line}", episode.cause));
     }
     episode
 }

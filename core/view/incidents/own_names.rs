@@ -31,23 +31,8 @@ pub(super) fn find_own_name(view: &ClusterView, name: &ServiceName) -> ServiceNa
     own.unwrap_or_else(|| name.clone())
 }
 
-/// Makes a line of bounded length, with the operator's names.
-pub(super) fn word_for_record(view: &ClusterView, text: &str) -> String {
-    let is_separator = |c: char| " ,:;()".contains(c);
-    let rename = |word: &str| {
-        let name: ServiceName = word.strip_suffix("/0").unwrap_or(word).parse().ok()?;
-        let service = view.services.get(&name).filter(|service| service.is_helper())?;
-        let of_address =
-            service.spec.origin.address_of.as_ref().map(|owner| format!("the address of {owner}"));
-        Some(of_address.unwrap_or_else(|| name.stack_name().to_owned()))
-    };
-    let mut line = String::new();
-    for part in text.split_inclusive(is_separator) {
-        let word = part.trim_end_matches(is_separator);
-        line.push_str(rename(word).as_deref().unwrap_or(word));
-        line.push_str(&part[word.len()..]);
-    }
-    cut_text(&line, MAX_TEXT_BYTES)
+pub(super) fn cut_sentence(text: &str) -> String {
+    cut_text(text, MAX_TEXT_BYTES)
 }
 
 pub(super) fn cut_text(text: &str, max_bytes: usize) -> String {

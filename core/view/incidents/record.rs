@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use super::consequences::{LostWrites, RecordedChange, list_changes, list_losses};
 use super::cut_off::CutOffRecord;
 use super::episode::{Episode, MAX_HOSTS, begin_episode, begin_service_episode};
-use super::own_names::{list_represented, word_for_record};
+use super::own_names::{list_represented, cut_sentence};
 use super::serving::{
     find_client_obstacle, find_own_unchecked, find_service, is_down, is_only_process_gone, is_serving,
     list_instances, measure_failed_checks,
@@ -323,7 +323,7 @@ impl TroubleRecord {
                 ..episode.clone()
             });
         } else if let Some((cause, delay)) = find_client_obstacle(service) {
-            let cause = word_for_record(view, &cause);
+            let cause = cut_sentence(&cause);
             return present.push(Episode {
                 kind: K::NoWrites,
                 cause,

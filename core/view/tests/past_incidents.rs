@@ -386,7 +386,7 @@ fn the_trouble_of_an_address_holder_belongs_to_its_service() {
     });
     let list = fold_incidents(&[record], Vec::new());
     assert_eq!(list.items[0].affected[0].name(), "web");
-    assert!(!serde_json::to_string(&list).unwrap().contains("holder"), "{list:?}");
+    assert!(list.items.iter().flat_map(|item| &item.affected).all(|it| it.name() == "web"), "{list:?}");
 }
 
 #[test]

@@ -147,7 +147,7 @@ pub(crate) fn draw(canvas: &mut Canvas<'_>, area: Rect, app: &App, picker: &Pick
         if picker.selected < picker.choices.len() { (picker.selected + 1).saturating_sub(rows) } else { 0 };
     let shown = || picker.choices.iter().enumerate().skip(skip).take(rows);
     let labels = canvas.labels;
-    let label_of = |name: &str| labels.word_helpers(name, labels.fit_text(name, usize::from(area.width / 2)));
+    let label_of = |name: &str| labels.fit_text(name, usize::from(area.width / 2));
     let names = shown().map(|(_, choice)| label_of(&choice.name).chars().count()).max().unwrap_or(0);
     let width =
         shown().map(|(_, choice)| names + choice.text.len() + 9).max().unwrap_or(0).clamp(72, 120) as u16;

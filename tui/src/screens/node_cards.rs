@@ -98,7 +98,6 @@ fn draw_card(canvas: &mut Canvas<'_>, area: Rect, app: &App, node: &NodeView, ct
         .filter(|instance| !is_quiet_helper(instance, ctx.view))
     {
         let (text, role) = board_cells::instance_label(&instance.slot, " ", instance, ctx);
-        let text = canvas.labels.word_helpers(&instance.slot, text);
         if spans.iter().map(Span::width).sum::<usize>() + text.len() + 4 > usize::from(area.width) {
             spans.push(canvas.styled_span(format!(" {}", canvas.glyphs().cut), TextRole::Dim));
             break;

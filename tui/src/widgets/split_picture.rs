@@ -281,7 +281,6 @@ impl<'a> SplitPicture<'a> {
         let name = resident.service.name.as_str();
         let room = (usize::from(name_width) + name.len()).saturating_sub(whole.width());
         let label = if name.len() > room { canvas.labels.limit_names(&whole, room) } else { whole };
-        let label = canvas.labels.word_helpers(name, label);
         let label = pad_text(&label, name_width, false, cut);
         let is_selected = self.app.is_compact_split()
             && matches!(self.app.current_row(), Some(TableRow::Service(it)) if it.name == resident.service.name);

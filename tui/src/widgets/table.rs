@@ -10,7 +10,6 @@ use ratatui::text::{Line, Span};
 use unicode_width::UnicodeWidthStr;
 
 use crate::canvas::{Canvas, ClickTarget};
-use crate::places::Place;
 use crate::rows::{Cell, CellContext, ColumnHeader, RowKind, TableRow};
 use crate::table_model::{TableId, TableModel};
 use crate::widgets::name_columns::NameColumn;
@@ -306,10 +305,7 @@ fn row_line(
                         group.and_then(|group| group.shorten_member(&cell.text, width)).unwrap_or(&text)
                     )
                 }
-                ("WHY" | "EVENT" | "THEN" | "NOTE", _) => text,
-                // The other lists show what people have stored, letter for letter.
-                (_, TableRow::Place(_)) if table.id != TableId::Place(Place::Backups) => text,
-                _ => canvas.labels.word_helpers(&cell.text, text),
+                _ => text,
             };
             pad_text(&text, room, heads[*column].align_right, g.cut)
         };

@@ -15,8 +15,10 @@ fn no_table_lists_a_healthy_helper() {
     {
         let mut cockpit = Keys::over(with_real_names(&healthy()), 150, 120);
         let screen = cockpit.all(&[":", &format!("type:{place}"), "enter"]).screen();
+        // The forecast below a table names all that would move.
+        let table = screen.split(" dies:").next().unwrap();
         assert!(
-            [".stack", "wiki stack", ".address", "api address"].iter().all(|it| !screen.contains(it)),
+            [".stack", ".address"].iter().all(|it| !table.contains(it)),
             "{screen}"
         );
     }
@@ -33,7 +35,7 @@ fn the_trouble_of_helpers_and_of_several_groups_fits_one_screen() {
     }
     for tab in ["1", "3"] {
         let screen = Keys::over(view.clone(), 80, 24).press(tab).screen();
-        for label in ["▸ wiki", "api address", "▸ analytics", "redis"] {
+        for label in ["▸ wiki", "api.address", "▸ analytics", "redis"] {
             assert_has_row(&screen, &["!", label]);
         }
     }
