@@ -83,6 +83,7 @@ pub(super) fn find_cordon_obstacle(
         return None;
     }
     let refusals = choose_node(ctx, &PlacementRequest::anywhere(slot, &service.spec)).err()?;
-    let is_cordon = refusals.iter().any(|(node, why)| *node == claim.node && matches!(why, Refusal::Cordoned));
+    let is_cordon =
+        refusals.iter().any(|(node, why)| *node == claim.node && matches!(why, Refusal::Cordoned));
     is_cordon.then_some(refusals)
 }

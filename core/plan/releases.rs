@@ -5,8 +5,8 @@ use quorate_model::ids::{GroupName, ServiceName, SlotId};
 use quorate_state::command::{Command, ReleaseStep};
 use quorate_state::plan_report::{NodeUnfitness, Refusal, WaitCause};
 use quorate_state::{
-    Act, CandidateRelease, ChangedMember, ReleaseFate, ReleaseTurn, RolloutRecord, RolloutStage, ServiceRecord,
-    slot_range,
+    Act, CandidateRelease, ChangedMember, ReleaseFate, ReleaseTurn, RolloutRecord, RolloutStage,
+    ServiceRecord, slot_range,
 };
 
 use crate::context::PlanContext;
@@ -40,7 +40,10 @@ fn choose_step<'a>(
     let release = ctx.state.find_release(project, candidate.number)?;
     if release.fate == ReleaseFate::Running {
         if release.failure.is_some() {
-            let is_step = |slot: &SlotId| candidate.changes.get(&slot.service).is_some_and(|it| it.is_step) || ctx.state.is_repeated_step(slot);
+            let is_step = |slot: &SlotId| {
+                candidate.changes.get(&slot.service).is_some_and(|it| it.is_step)
+                    || ctx.state.is_repeated_step(slot)
+            };
             let has_step = ctx.state.find_running_step(project).is_some() || ctx.grants.keys().any(is_step);
             return (!has_step).then_some(ReleaseStep::Conclude);
         }
@@ -59,7 +62,8 @@ fn choose_step<'a>(
     let begun = candidate.changes.iter().filter(|(_, change)| change.turn == ReleaseTurn::Begun);
     let through = begun.filter(|(name, change)| is_through(ctx, name, **change));
     let through = Vec::from_iter(through.map(|(name, _)| name.clone()));
-    (!through.is_empty() && find_missing_for_release(ctx, project).is_none()).then_some(ReleaseStep::Through(through))
+    (!through.is_empty() && find_missing_for_release(ctx, project).is_none())
+        .then_some(ReleaseStep::Through(through))
 }
 
 fn is_through(ctx: &PlanContext<'_>, name: &ServiceName, change: ChangedMember) -> bool {
@@ -94,9 +98,9 @@ fn find_failure<'a>(
             // A drain may move the service before its turn.
             Some(_) if change.turn == ReleaseTurn::Waiting && candidate.is_prepared => return None,
             Some(_) if change.turn == ReleaseTurn::Waiting => explain_cordon(ctx, name)?,
-            Some(service) => {
-                explain_unplaceable(ctx, candidate, name).or_else(|| explain_cordon(ctx, name)).or_else(|| explain_dead(ctx, service))?
-            }
+            Some(service) => explain_unplaceable(ctx, candidate, name)
+                .or_else(|| explain_cordon(ctx, name))
+                .or_else(|| explain_dead(ctx, service))?,
         };
         Some((name, because))
     })

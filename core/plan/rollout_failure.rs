@@ -148,8 +148,9 @@ pub(super) fn explain_dead_version(
             if ctx.is_healthy(&slot, claim) {
                 // An instance that exits now and then would otherwise restart its `healthy_for` period forever.
                 let end = instance.last_exit.as_ref().filter(|end| !end.was_ended_by_host())?;
-                let is_unstable =
-                    strict_policy(ctx, service).is_some() && instance.restarts >= MAX_ENDS_WITH_POLICY && !is_inherited(ctx, service, claim);
+                let is_unstable = strict_policy(ctx, service).is_some()
+                    && instance.restarts >= MAX_ENDS_WITH_POLICY
+                    && !is_inherited(ctx, service, claim);
                 return is_unstable.then(|| {
                     format!(
                         "{slot} was started {} more times on {}; last it {end}",

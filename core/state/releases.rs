@@ -123,7 +123,9 @@ impl State {
     /// True if a step of a stack's current release has to run again, as after a failover, and no attempt has ended yet.
     pub fn is_repeated_step(&self, slot: &SlotId) -> bool {
         let name = &slot.service;
-        let Some((project, service)) = self.project_of(name).zip(self.services.get(name)) else { return false };
+        let Some((project, service)) = self.project_of(name).zip(self.services.get(name)) else {
+            return false;
+        };
         let is_leaving = self.candidates.get(project).is_some_and(|it| it.pruned.contains(name));
         service.spec.is_step()
             && service.spec.stack_owner().is_some()
@@ -271,11 +273,16 @@ impl State {
                 let choice = service.spec.update.and_then(|policy| policy.on_failure);
                 service.is_job() || (service.spec.starts_first && choice != Some(OnFailure::Hold))
             });
-            can_return && change.turn == ReleaseTurn::Waiting && self.find_member_ahead(candidate, name).is_some()
+            can_return
+                && change.turn == ReleaseTurn::Waiting
+                && self.find_member_ahead(candidate, name).is_some()
         };
         !candidate.earlier.is_empty()
             && candidate.changes.values().any(|change| change.is_step && change.turn != ReleaseTurn::Through)
-            && candidate.changes.iter().all(|(name, change)| change.is_step || can_wait_and_return(name, change))
+            && candidate
+                .changes
+                .iter()
+                .all(|(name, change)| change.is_step || can_wait_and_return(name, change))
             && candidate.changes.values().any(|change| !change.is_step)
     }
 
@@ -283,7 +290,10 @@ impl State {
     /// fail over if its node died right after it.
     pub fn list_standby_images(&self, project: &GroupName, node: &NodeId) -> Vec<(&ServiceName, Supply)> {
         let is_aware = self.nodes.get(node).is_some_and(|record| record.keeps_log());
-        let candidate = self.candidates.get(project).filter(|it| is_aware && (!it.is_prepared || self.is_led_by_steps(it)));
+        let candidate = self
+            .candidates
+            .get(project)
+            .filter(|it| is_aware && (!it.is_prepared || self.is_led_by_steps(it)));
         let changed =
             candidate.into_iter().flat_map(|it| it.changes.keys()).filter_map(|name| self.services.get(name));
         let images = changed.filter_map(|ServiceRecord { spec, .. }| {

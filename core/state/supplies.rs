@@ -48,7 +48,7 @@ impl Supply {
         match self {
             Self::Image(image) | Self::HeldImage(image) => format!("the image {}", image.name),
             Self::Prerequisite(_, prerequisite) => prerequisite.describe(),
-            Self::Mounts(spec) => format!("the data of {}", spec.name),
+            Self::Mounts(spec) => format!("the image and the mounts of {}", spec.name),
             Self::Artifact(_, spec) => match &spec.assets.artifact {
                 Some((name, version)) => format!("the artifact {name}@{version}"),
                 None => "the artifact".to_owned(),

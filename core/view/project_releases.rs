@@ -88,8 +88,7 @@ pub(super) fn add_to_explanation(release: &ProjectReleaseView, why: &mut Explana
     }
     if release.is_held() {
         let what = format!("{} runs one whole release again", release.project);
-        let condition =
-            match release.advise_rollback() {
+        let condition = match release.advise_rollback() {
             Some(act) => advise!("you roll back: {back}; or deploy a corrected file", back = act),
             None => "you deploy a corrected file".to_owned().into(),
         };

@@ -225,6 +225,14 @@ fn headline_with_quorum(
         );
     }
     if record.stopped {
+        if ctx.state.find_replacing_member(record).is_some()
+            || ctx.state.candidates.values().any(|candidate| candidate.displaced.contains(name))
+        {
+            return ending(
+                VerdictWord::Stopped,
+                "stopped, because another service has taken its volume or port",
+            );
+        }
         return ending(VerdictWord::Stopped, "stopped by an operator; nothing of it runs");
     }
     if wanted == 0 && record.spec.is_on_every_node() {

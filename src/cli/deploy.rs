@@ -135,8 +135,14 @@ pub(super) async fn deploy_services(client: &mut ApiClient, args: DeployArgs) ->
         report.json.push(("pruned", json!(pruned)));
     }
     let revision = answer.revision;
-    let accepted =
-        AcceptedDeploy { services: names.clone(), project, revision, is_compose, has_waited: wait.wait, is_release: number > 0 };
+    let accepted = AcceptedDeploy {
+        services: names.clone(),
+        project,
+        revision,
+        is_compose,
+        has_waited: wait.wait,
+        is_release: number > 0,
+    };
     let begun = Instant::now();
     if let Some(project) = accepted.project.as_deref().filter(|_| number > 0 && wait.wait) {
         report_write(client, report, answer, None).await?;

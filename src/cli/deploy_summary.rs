@@ -102,7 +102,8 @@ async fn build_summary(client: &mut ApiClient, deploy: &AcceptedDeploy) -> Resul
         Some(project) => find_releases(client, project).await?,
         None => None,
     };
-    let released_at = releases.as_ref().and_then(|list| list.items.first()).map(|newest| WallMs(newest.at_ms));
+    let released_at =
+        releases.as_ref().and_then(|list| list.items.first()).map(|newest| WallMs(newest.at_ms));
     if let Some(list) = releases {
         entrances.is_routine =
             list.items.first().is_some_and(|newest| !is_first_release(&list, newest.number));

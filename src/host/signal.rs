@@ -17,6 +17,16 @@ pub fn is_ignored(signal: i32) -> bool {
     mask.is_some_and(|mask| mask & (1 << (signal - 1)) != 0)
 }
 
+/// Ends this process as if it had not handled the signal, so that a script which has called it stops too.
+#[expect(unsafe_code, reason = "the runtime cannot remove its handler")]
+pub fn end_by_signal(signal: i32) -> ! {
+    // SAFETY: the default action runs no code of this process.
+    unsafe { libc::signal(signal, libc::SIG_DFL) };
+    send(std::process::id(), signal);
+    // The first process of a container is not signalled.
+    std::process::exit(128 + signal)
+}
+
 /// Keeps a signal from ending this process. Unlike ignoring the signal, this is not inherited by children.
 #[expect(unsafe_code, reason = "the caller has no runtime that would handle signals")]
 pub(crate) fn survive(signal: i32) {

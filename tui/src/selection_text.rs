@@ -133,7 +133,7 @@ fn describe_service_state(
 ) -> Option<(String, TextRole)> {
     let state = match service.primary.as_ref().filter(|primary| ctx.certain && primary.waiting.is_some()) {
         _ if service.deleting => "is being deleted",
-        _ if service.stopped => "was stopped by an operator",
+        _ if service.stopped => "is stopped",
         Some(primary) if primary.instance.is_none() => "has no primary",
         Some(_) => "is not known to take writes",
         None if is_empty => "has no instances",

@@ -232,9 +232,10 @@ impl App {
             }
             UiCommand::Rollback => {
                 view.standing.quorum
-                    && self
-                        .service_under(subject)
-                        .is_some_and(|service| earlier_versions(service).next().is_some() || view.find_rollback_project(&service.name).is_some())
+                    && self.service_under(subject).is_some_and(|service| {
+                        earlier_versions(service).next().is_some()
+                            || view.find_rollback_project(&service.name).is_some()
+                    })
             }
             UiCommand::Promote | UiCommand::Pause | UiCommand::Resume | UiCommand::UndoRollout => {
                 view.standing.quorum && find_steering(self, cmd, subject).is_some()

@@ -236,11 +236,16 @@ pub(super) fn write_host_mounts(project: &ComposeProject<'_>, services: &mut [Co
             && service.host_mounts.iter().all(|mount| mount.read_only)
         {
             let effect = "so only the data in a VOLUME of its image survive a restart or a move; list any other folder with data under volumes";
-            project.context.warn_about_data(
-                service.draft.origin(),
-                format!("the container has no volume, {effect}"),
-                None,
-            );
+            let message = format!("the container has no volume, {effect}");
+            let had_none = project.find_deployed(&service.name).is_some_and(|deployed| {
+                deployed.container_options().volumes.is_empty() && !deployed.writes_to_host_folder()
+            });
+            // Every deploy would repeat a warning about data.
+            if had_none {
+                project.context.note(service.draft.origin(), message);
+            } else {
+                project.context.warn_about_data(service.draft.origin(), message, None);
+            }
         }
         if has_data && !project.context.options.has_releases() {
             // Without releases, a rollback takes the whole group back, also a database that has converted its files.

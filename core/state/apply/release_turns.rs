@@ -200,7 +200,7 @@ impl EntryApplier<'_> {
         let colliding = pruned
             .filter(|old| begun.iter().any(|new| new.spec.describe_collision(&old.spec, &[]).is_some()));
         for old in replaced.chain(colliding) {
-            if self.stop_service(&old.spec.name) == Ok(Reply::Accepted) {
+            if self.displace_service(&old.spec.name) == Ok(Reply::Accepted) {
                 self.state.candidates.update(project, |it| it.displaced.insert(old.spec.name.clone()));
             }
         }

@@ -13,7 +13,7 @@ use quorate_model::spec::ServiceSpec;
 use super::addresses::keep_address_holder;
 use super::{CommandResult, EntryApplier, limits, not_found, refused};
 use crate::command::RolloutAction;
-use crate::event::Event;
+use crate::event::{Event, Severity};
 use crate::volumes::add_folder_for_backups;
 use crate::{
     Act, Operation, OperationKind, OperationResult, PurgeRecord, Rejection, Reply, RolloutRecord,
@@ -335,6 +335,16 @@ impl EntryApplier<'_> {
     }
 
     pub(super) fn stop_service(&mut self, name: &ServiceName) -> CommandResult {
+        self.stop_and_report(name, |entry| entry.emit_event(Event::ServiceStopped(name.clone())))
+    }
+
+    /// Stops a service that no operator has asked to stop.
+    pub(super) fn displace_service(&mut self, name: &ServiceName) -> CommandResult {
+        let text = format!("{name} was stopped, because another service takes its volume or port");
+        self.stop_and_report(name, |entry| entry.emit_note("service", name, Severity::Notice, text))
+    }
+
+    fn stop_and_report(&mut self, name: &ServiceName, report: impl FnOnce(&mut Self)) -> CommandResult {
         self.refuse_job(name, "`quorate job pause` ends its ticks, `quorate job cancel` its runs")?;
         let record = self.require_live_service(name)?;
         if record.stopped {
@@ -342,7 +352,7 @@ impl EntryApplier<'_> {
         }
         self.change_service(name, |record| record.stopped = true);
         self.end_rollouts(name, &OperationResult::Released(format!("{name} was stopped")));
-        self.emit_event(Event::ServiceStopped(name.clone()));
+        report(self);
         self.update_address_holder(name);
         Ok(Reply::Accepted)
     }

@@ -54,7 +54,7 @@ impl EntryApplier<'_> {
                 let result = RunOutcome::Cancelled.with_detail("the job has left the file of its stack");
                 self.stop_runs(&name, |_, _| true, &result);
             } else {
-                self.stop_service(&name)?;
+                self.displace_service(&name)?;
             }
         }
         Ok(())

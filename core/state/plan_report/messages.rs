@@ -96,9 +96,9 @@ fn describe_cause(cause: &WaitCause) -> String {
         }
         WaitCause::Suspect { node, because } => format!("{node} is suspect: {}", because.join("; ")),
         WaitCause::Stopping { node, because } if because.to_string().is_empty() => {
-            format!("{node} is stopping it")
+            format!("the instance on {node} is stopping")
         }
-        WaitCause::Stopping { node, because } => format!("{node} is stopping it: {because}"),
+        WaitCause::Stopping { node, because } => format!("the instance on {node} is stopping: {because}"),
         WaitCause::Starting { node } => format!("{node} is starting it"),
         WaitCause::Backoff { node, detail } => format!("{detail}; {node} waits before it starts it again"),
         WaitCause::Ended { detail } => format!("{detail}, and its restart policy leaves it so"),

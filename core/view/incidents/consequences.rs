@@ -8,7 +8,7 @@ use quorate_model::ids::ServiceName;
 use quorate_model::units::{Millis, WallMs};
 use serde::{Deserialize, Serialize};
 
-use super::own_names::{cut_text, find_own_name, cut_sentence};
+use super::own_names::{cut_sentence, cut_text, find_own_name};
 use crate::model::ClusterView;
 
 const MAX_NAME_BYTES: usize = 80;
@@ -65,7 +65,8 @@ pub(super) fn list_losses(view: &ClusterView, since: WallMs) -> Vec<LostWrites> 
             losses.push(LostWrites {
                 at: displaced.at,
                 service: find_own_name(view, &data.service),
-                instance: ServiceName::find_stack_in(&data.instance).map_or_else(|| data.instance.clone(), str::to_owned),
+                instance: ServiceName::find_stack_in(&data.instance)
+                    .map_or_else(|| data.instance.clone(), str::to_owned),
                 lost_ms: displaced.lost_ms,
                 started_empty: displaced.started_empty,
             });

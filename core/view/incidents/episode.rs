@@ -7,7 +7,7 @@ use quorate_model::units::{Millis, WallMs};
 use quorate_state::event::Severity;
 use serde::{Deserialize, Serialize};
 
-use super::own_names::{find_own_name, cut_sentence};
+use super::own_names::{cut_sentence, find_own_name};
 use super::serving::list_instances;
 use super::spans::TimeSpan;
 use crate::model::{ClusterView, InstanceState, ServiceView};

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use super::consequences::{LostWrites, RecordedChange, list_changes, list_losses};
 use super::cut_off::CutOffRecord;
 use super::episode::{Episode, MAX_HOSTS, begin_episode, begin_service_episode};
-use super::own_names::{list_represented, cut_sentence};
+use super::own_names::{cut_sentence, list_represented};
 use super::serving::{
     find_client_obstacle, find_own_unchecked, find_service, is_down, is_only_process_gone, is_serving,
     list_instances, measure_failed_checks,

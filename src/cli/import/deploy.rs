@@ -163,7 +163,7 @@ impl ImportedDeploy {
         let mut remarks = imported.notes.iter();
         notes.retain(|note| match remarks.next() {
             Some(remark) => {
-                remark.is_about_data || shown.admit((&remark.detail.field, &remark.detail.message))
+                shown.admit((&remark.detail.field, &remark.detail.message)) || remark.is_about_data
             }
             None => shown.admit(note),
         });

@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use quorate_model::ids::Revision;
 use quorate_model::routes::HOST_LABEL;
+use quorate_model::spec::Workload;
 use quorate_proto::{ListReleasesResponse, ProjectRelease, ReleaseFate, ViewSelection};
 use quorate_view::{ClusterView, InstanceState, ServiceFollower, ServiceProgress};
 
@@ -19,7 +20,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// A service that should be running all the time.
 struct ServingMember {
     name: String,
-    has_host: bool,
+    is_site: bool,
     is_up: bool,
 }
 
@@ -57,13 +58,18 @@ pub(super) async fn explain_failure(
 
 fn list_serving_members(view: &ClusterView, project: &str) -> Vec<ServingMember> {
     let wanted = view.services.values().filter(|it| it.replicas.wanted > 0 && it.spec.stack.is_none());
+    let is_routed = view.services.values().any(|service| service.spec.labels.contains_key(HOST_LABEL));
     let members = wanted.filter_map(|service| {
-        let has_host = service.spec.labels.contains_key(HOST_LABEL);
-        let has_clients = has_host || service.spec.find_offered_port().is_some();
+        // Without a front, visitors come through the fixed ports of the host.
+        let is_site = match &service.spec.workload {
+            Workload::Container(container) if !is_routed => container.ports.iter().any(|port| port.host != 0),
+            _ => service.spec.labels.contains_key(HOST_LABEL),
+        };
+        let has_clients = is_site || service.spec.find_offered_port().is_some();
         let mut own = view.instances.values().filter(|it| it.service == service.name);
         let is_up = own.any(|it| it.observed && it.state == InstanceState::Running && it.health.is_good());
         let name = shorten_member(project, service.name.as_str()).to_owned();
-        (has_clients || !service.spec.is_step()).then_some(ServingMember { name, has_host, is_up })
+        (has_clients || !service.spec.is_step()).then_some(ServingMember { name, is_site, is_up })
     });
     members.collect()
 }
@@ -71,12 +77,12 @@ fn list_serving_members(view: &ClusterView, project: &str) -> Vec<ServingMember>
 fn word_site(members: Option<&[ServingMember]>) -> String {
     let Some(members) = members else { return "The cluster did not say whether the site is up".to_owned() };
     let down = Vec::from_iter(members.iter().filter(|it| !it.is_up).map(|it| it.name.as_str())).join(", ");
-    let has_site = members.iter().any(|it| it.has_host);
+    let has_site = members.iter().any(|it| it.is_site);
     match (has_site, down.is_empty()) {
         (true, true) => "The site is up".to_owned(),
         (false, true) => "All services are up".to_owned(),
         (false, false) => format!("No instance of {down} is healthy"),
-        (true, false) if members.iter().any(|it| it.has_host && !it.is_up) => {
+        (true, false) if members.iter().any(|it| it.is_site && !it.is_up) => {
             format!("The site is down, because no instance of {down} is healthy")
         }
         (true, false) => format!("The site is up, but no instance of {down} is healthy"),
@@ -114,7 +120,9 @@ fn word_failure(
     let slot = slot.filter(|_| release.failed_service.as_ref().is_some_and(|it| list.services.contains(it)));
     let remedy = match (release.fate(), slot) {
         // Only a refused rollback holds a release whose services could all go back.
-        (ReleaseFate::Held, _) if list.candidate.is_some() && irreversible.is_none() => "deploy a corrected file".to_owned(),
+        (ReleaseFate::Held, _) if list.candidate.is_some() && irreversible.is_none() => {
+            "deploy a corrected file".to_owned()
+        }
         (ReleaseFate::Held, _) => format!("to return to release {current}: quorate rollback {name} --wait"),
         (ReleaseFate::Reverted, Some(slot)) => format!("`quorate logs {slot}` shows the whole output"),
         _ => format!("`quorate versions {name}` shows the releases"),
@@ -151,7 +159,7 @@ mod tests {
                 failed_service: Some("shop-web".to_owned()),
                 ..Default::default()
             };
-            let members = [ServingMember { name: "web".to_owned(), has_host: true, is_up }];
+            let members = [ServingMember { name: "web".to_owned(), is_site: true, is_up }];
             let (message, remedy) = word_failure(&list, &release, Some(&members), is_up, Some("shop-web/1"));
             assert!(message.ends_with(ending) && remedy.contains(command), "{message}; {remedy}");
         }

@@ -6,11 +6,12 @@ use std::time::{Duration, Instant};
 use quorate_model::ids::Revision;
 use quorate_proto::error::{ApiError, ErrorCode};
 use quorate_proto::{ListReleasesResponse, ProjectRelease, ReleaseFate, ReleaseTurn, ViewSelection};
-use quorate_view::{ClusterView, FollowedRun, ServiceFollower, ServiceProgress};
+use quorate_view::{ClusterView, FollowedRun, InstanceState, ServiceFollower, ServiceProgress};
 
 use super::compose_words::shorten_member;
 use super::failure::explain_failure;
 use super::fetch::{fetch_releases, find_newest_number, is_first_release, is_passing};
+use super::interrupt::explain_interrupt;
 use super::step_output::StepOutput;
 use crate::client::ApiClient;
 use crate::fetch::fetch_selection;
@@ -21,6 +22,8 @@ use crate::wait::{WaitArgs, WaitGoal, advise_on_unplaced, fetch_output, report_r
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long a healthy first release may take to be recorded as done. Until then, the next deploy has no way back.
 const RECORD_WAIT: Duration = Duration::from_secs(3);
+/// An instance often fits nowhere for a moment, until its predecessor has freed a port or its stack has a node.
+const PLACEMENT_WAIT: Duration = Duration::from_secs(3);
 
 /// A release that the cluster has accepted.
 pub(crate) struct BegunRelease<'a> {
@@ -40,6 +43,7 @@ struct ReleaseFollower<'a> {
     /// True if the release was done before the latest view was fetched.
     was_done: bool,
     healthy_since: Option<Instant>,
+    unplaced_since: Option<Instant>,
     has_advised: bool,
 }
 
@@ -54,6 +58,7 @@ pub(crate) async fn wait_for_release(
     begun: BegunRelease<'_>,
 ) -> Result<(), ApiError> {
     let until = Instant::now() + Duration::from_millis(args.timeout.0);
+    let _while_waiting = explain_interrupt(client.output, begun.project, begun.number);
     let mut follower = ReleaseFollower {
         services: ServiceFollower::new(begun.services.clone(), Revision(begun.revision)),
         begun,
@@ -62,6 +67,7 @@ pub(crate) async fn wait_for_release(
         tried: BTreeMap::new(),
         was_done: false,
         healthy_since: None,
+        unplaced_since: None,
         has_advised: false,
     };
     loop {
@@ -143,9 +149,21 @@ impl ReleaseFollower<'_> {
             if let ServiceProgress::Doing(text) = progress { Some(text) } else { None }
         };
         let pending = pending.unwrap_or_else(|| format!("release {number} of {project} is in progress"));
-        self.show_stage(&list, &pending);
         let goal = WaitGoal::Services(self.begun.services.clone());
-        if let Some(advice) = advise_on_unplaced(&view, &goal, args.timeout).filter(|_| !self.has_advised) {
+        let advice = advise_on_unplaced(&view, &goal, args.timeout);
+        let is_making_room =
+            view.instances.values().any(|instance| instance.state == InstanceState::Stopping);
+        let earlier = self.unplaced_since.filter(|_| !is_making_room);
+        self.unplaced_since = advice.is_some().then(|| earlier.unwrap_or_else(Instant::now));
+        if self
+            .unplaced_since
+            .is_some_and(|since| since.elapsed() < PLACEMENT_WAIT && since + PLACEMENT_WAIT < until)
+        {
+            self.line.show("placing the new instances", &pending);
+            return Ok(ServiceProgress::Doing(pending));
+        }
+        self.show_stage(&list, &pending);
+        if let Some(advice) = advice.filter(|_| !self.has_advised) {
             self.has_advised = true;
             self.line.print_lasting(&advice);
         }

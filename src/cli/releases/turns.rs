@@ -2,9 +2,9 @@
 
 use std::time::{Duration, Instant};
 
+use quorate_model::units::Millis;
 use quorate_proto::error::{ApiError, ErrorCode};
 use quorate_proto::{ListReleasesResponse, ReleaseFate, ReleaseTurn, ViewSelection};
-use quorate_model::units::Millis;
 use quorate_state::{DeployTurnVerdict, ReleaseAhead};
 use quorate_view::InstanceState;
 

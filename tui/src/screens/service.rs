@@ -63,7 +63,7 @@ pub(crate) fn draw(canvas: &mut Canvas<'_>, area: Rect, app: &App, view: &Cluste
         }
         _ => {
             let empty = if s.stopped {
-                "stopped by an operator: {start} starts it"
+                "it is stopped: {start} starts it"
             } else {
                 "it wants no instance ({scale} scales it)"
             };

@@ -136,8 +136,7 @@ fn draw_node(canvas: &mut Canvas<'_>, area: Rect, app: &App, node: &NodeView, ct
     let instances = instances.filter(|instance| !is_quiet_helper(instance, ctx.view));
     for (row, instance) in (0..inner.height).zip(instances) {
         let (name, role) = instance_label(&instance.slot, " ", instance, ctx);
-        let name =
-            canvas.labels.fit_text(&name, usize::from(inner.width / 2));
+        let name = canvas.labels.fit_text(&name, usize::from(inner.width / 2));
         let mut spans =
             vec![canvas.styled_span(pad_text(&name, inner.width / 2, false, ctx.glyphs.cut), role)];
         if instance.observed && instance.pid.is_some() {

@@ -17,10 +17,7 @@ fn no_table_lists_a_healthy_helper() {
         let screen = cockpit.all(&[":", &format!("type:{place}"), "enter"]).screen();
         // The forecast below a table names all that would move.
         let table = screen.split(" dies:").next().unwrap();
-        assert!(
-            [".stack", ".address"].iter().all(|it| !table.contains(it)),
-            "{screen}"
-        );
+        assert!([".stack", ".address"].iter().all(|it| !table.contains(it)), "{screen}");
     }
 }
 
