@@ -28,6 +28,8 @@ pub struct ImportOptions {
     pub node: Option<String>,
     /// The node that has the host paths which the files name.
     pub local_node: String,
+    /// True if the translation is known to run on the host of `local_node`.
+    pub is_on_local_node: bool,
     /// True if every node has the same files, so that nothing has to stay on one.
     pub allows_any_node: bool,
     /// True if the folders beside a Compose file that containers write to become volumes.
@@ -65,6 +67,8 @@ pub trait ImportHost {
     fn pack_folder(&self, path: &str) -> Result<Option<Vec<u8>>, String>;
     /// True if it is certain that nothing exists at the path.
     fn is_missing(&self, path: &str) -> bool;
+    /// True if both paths lead to one file or folder.
+    fn is_same_file(&self, one: &str, other: &str) -> bool;
     /// The names in a folder, in any order; none if the folder does not exist.
     fn list_names(&self, folder: &str) -> Result<Vec<String>, String>;
     /// Returns the home folder of an account, if both exist.

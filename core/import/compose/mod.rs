@@ -13,6 +13,7 @@ mod limits;
 mod load;
 mod merge;
 mod mounts;
+mod moved_folders;
 mod networks;
 mod numbers;
 mod own_paths;
@@ -93,6 +94,10 @@ pub(crate) fn translate_project(context: &ImportContext<'_>, files: &[InputFile]
     networks::connect_services(&project, &mut services);
     extension::write_access_keys(&project, &mut services);
     host_ties::add_key_ties(&project, &mut services);
+    for service in &mut services {
+        let continued = moved_folders::list_continued_paths(&project, service);
+        project.write_empty_paths(&service.name, continued, &mut service.draft);
+    }
     mounts::write_host_mounts(&project, &mut services);
     let mut owner = stack::build_stack(&project, &mut services);
     extension::write_plain_keys(&project, &mut services);

@@ -5,7 +5,7 @@ use std::iter::successors;
 
 use quorate_model::asset::MAX_CONFIG_BYTES;
 use quorate_model::document::{Field, YamlValue, yaml_text};
-use quorate_model::spec::{MountOptions, Relabel};
+use quorate_model::spec::{MountOptions, Relabel, Workload};
 
 use super::extension_keys::EXTENSION;
 use super::folder_volumes::convert_folders;
@@ -238,7 +238,7 @@ pub(super) fn write_host_mounts(project: &ComposeProject<'_>, services: &mut [Co
             let effect = "so only the data in a VOLUME of its image survive a restart or a move; list any other folder with data under volumes";
             let message = format!("the container has no volume, {effect}");
             let had_none = project.find_deployed(&service.name).is_some_and(|deployed| {
-                deployed.container_options().volumes.is_empty() && !deployed.writes_to_host_folder()
+                deployed.container_options().volumes.is_empty() && matches!(&deployed.workload, Workload::Container(it) if it.mounts.iter().all(|mount| mount.read_only))
             });
             // Every deploy would repeat a warning about data.
             if had_none {

@@ -21,7 +21,6 @@ pub(super) fn build_stack(
     services: &mut [ComposeService],
 ) -> Option<ServiceDraft> {
     for service in services.iter_mut() {
-        project.write_empty_paths(&service.name, &mut service.draft);
         for volume in &service.volumes {
             service.draft.push("spec.volumes", volume.to_mount(), &volume.origin);
         }

@@ -59,17 +59,26 @@ impl<'a> ComposeProject<'a> {
         (!field.is_null()).then_some(field)
     }
 
-    /// Writes the paths of a service that may start without their data.
-    pub(super) fn write_empty_paths(&self, service: &str, draft: &mut ServiceDraft) {
+    /// Writes the paths of a service that may start without their data, and those whose data are known to be there.
+    pub(super) fn write_empty_paths(&self, service: &str, continued: Vec<String>, draft: &mut ServiceDraft) {
         let own = self.extension.find_own(service, "empty");
-        let Some(field) = own.or_else(|| self.extension.top.get("empty")) else { return };
+        let Some(field) = own.or_else(|| self.extension.top.get("empty")) else {
+            if !continued.is_empty() {
+                draft.set(&format!("labels.{EMPTY_LABEL}"), yaml_text(continued.join(":")), draft.origin());
+            }
+            return;
+        };
         let check_path = |path: &str| {
             let is_path = path.starts_with('/') && !path.contains(':');
             is_path.then(|| path.to_owned()).ok_or("this is no path inside the container")
         };
         let items = field.parse_list(MAX_EMPTY_PATHS).unwrap_or_default();
         let paths = items.iter().filter_map(|item| item.parse_with(256, "write empty: [/data]", check_path));
-        draft.set(&format!("labels.{EMPTY_LABEL}"), yaml_text(Vec::from_iter(paths).join(":")), field);
+        draft.set(
+            &format!("labels.{EMPTY_LABEL}"),
+            yaml_text(Vec::from_iter(paths.chain(continued)).join(":")),
+            field,
+        );
     }
 
     pub(super) fn find_former_name(&self, volume: &str) -> Option<String> {

@@ -31,6 +31,10 @@ impl ImportHost for ProjectFolder<'_> {
         matches!(self.read_file(path, 0), Ok(None)) && matches!(self.pack_folder(path), Ok(None))
     }
 
+    fn is_same_file(&self, one: &str, other: &str) -> bool {
+        one == other
+    }
+
     fn list_names(&self, folder: &str) -> Result<Vec<String>, String> {
         let paths = self.0.iter().map(|(name, _)| format!("/srv/shop/{name}"));
         Ok(paths.filter_map(|path| Some(path.strip_prefix(folder)?.to_owned())).collect())

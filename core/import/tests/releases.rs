@@ -139,3 +139,21 @@ fn a_wrong_schedule_and_a_wait_for_a_job_are_refused() {
     let waiting = write_file(NIGHTLY).replace("restart: always", "depends_on: [app]");
     assert_has(&refuse(&waiting), &["nothing can wait for it"]);
 }
+
+#[test]
+fn only_a_folder_that_was_moved_with_its_files_may_change_its_path() {
+    let mount = |folder: &str| format!("services: {{app: {{image: app, volumes: ['./{folder}:/data']}}}}");
+    let deployed = try_import(&[("compose.yaml", &mount("old"))], &default_options()).unwrap().services;
+    let text = mount("new");
+    for (names, is_on_local_node, expected) in [
+        (["new/rows", "notes"], true, true),
+        (["new/rows", "notes"], false, false),
+        (["new/rows", "old/rows"], true, false),
+        (["rows", "notes"], true, false),
+    ] {
+        let options = ImportOptions { deployed: deployed.clone(), is_on_local_node, ..default_options() };
+        let files = [("compose.yaml", text.as_str()), (names[0], "x"), (names[1], "x")];
+        let services = try_import(&files, &options).unwrap().services;
+        assert_eq!(services.iter().any(|spec| spec.may_start_empty_at("/data")), expected, "{names:?}");
+    }
+}

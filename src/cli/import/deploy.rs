@@ -128,6 +128,7 @@ impl ImportedDeploy {
             return Err(ApiError::not_found(format!("no node {node}"), "see `quorate nodes`"));
         }
         let is_here = find_local_node(client.data_dir.as_deref()).as_ref() == Some(&node);
+        files.options.is_on_local_node = is_here;
         files.options.level = Some(fetched.view.cluster.level);
         files.options.deployed =
             fetched.view.list_specs().filter(|spec| spec.group.is_some()).cloned().collect();

@@ -38,6 +38,11 @@ impl ImportHost for LocalFiles {
         matches!(fs::exists(path), Ok(false))
     }
 
+    fn is_same_file(&self, one: &str, other: &str) -> bool {
+        let identify = |path: &str| fs::metadata(path).ok().map(|found| (found.dev(), found.ino()));
+        identify(one).is_some_and(|found| identify(other) == Some(found))
+    }
+
     fn list_names(&self, folder: &str) -> Result<Vec<String>, String> {
         let list = || -> io::Result<Vec<String>> {
             fs::read_dir(folder)?.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect()

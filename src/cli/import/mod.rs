@@ -180,6 +180,7 @@ impl TranslationArgs {
             variables: variables.collect(),
             node: self.node.clone(),
             local_node: String::new(),
+            is_on_local_node: false,
             allows_any_node: self.any_node,
             folders_as_volumes: self.folders_as_volumes,
             user: self.user.clone().or_else(|| Some(system::Account::current().ok()?.name)),
