@@ -288,3 +288,17 @@ fn a_renamed_database_waits_for_its_old_container_although_the_old_name_is_reuse
     let refusal = cluster.refused(cluster.grant_of("shop-postgres/0", "n1", None));
     assert!(refusal.contains("shop-db may still write"), "{refusal}");
 }
+
+#[test]
+fn a_stack_takes_back_its_last_deploy_from_before_the_upgrade() {
+    let file = File { mounts: NAMED, ..PLAIN };
+    let mut cluster = Cluster::of(&["n1"]);
+    cluster.ok(Command::RaiseLevel { to: FeatureLevel::V0_12 });
+    for tag in [1, 2] {
+        cluster.ok(Command::DeployServices { specs: file.list_specs(tag) });
+    }
+    cluster.ok(Command::RaiseLevel { to: FeatureLevel::V0_13 });
+    cluster.ok(Command::RollBack { service: service("shop.stack"), to: None });
+    let restored = &cluster.state.services.get(&service(file.name)).unwrap().spec;
+    assert_eq!(restored.workload, file.list_specs(1)[1].workload);
+}
