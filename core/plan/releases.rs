@@ -113,8 +113,14 @@ fn explain_cordon(ctx: &PlanContext<'_>, name: &ServiceName) -> Option<String> {
     let may_move = !ctx.migrations.is_empty()
         || !ctx.planned_moves.is_empty()
         || ctx.state.claims_on_node(node).any(|(other, its)| ctx.is_stopping(other, its));
+    // The way back would stop a service that was replaced before the cordon, so the release waits instead.
+    let has_replaced = ctx.state.claims_on_node(node).any(|(other, _)| {
+        let found = ctx.state.find_member_change(&other.service);
+        ctx.state.project_of(&other.service) == ctx.state.project_of(name)
+            && found.is_some_and(|(.., change)| change.has_started && change.keeps_serving)
+    });
     let uncordon = Act::Uncordon(node.clone());
-    (!may_move).then(|| {
+    (!may_move && !has_replaced).then(|| {
         format!("{slot} was not replaced, because {node} is cordoned and no other node fits; first run `{uncordon}`")
     })
 }
