@@ -4,8 +4,8 @@ use std::borrow::Cow;
 
 use quorate_model::data::{DataSource, UNMARKED};
 use quorate_model::data_backup::{DataBackup, WantedBackup};
-use quorate_model::ids::{SlotId, Token};
-use quorate_model::spec::{DataBackupPolicy, ServiceSpec};
+use quorate_model::ids::{ServiceName, SlotId, Token};
+use quorate_model::spec::{DEFAULT_BACKUP_SCHEDULE, DataBackupPolicy, ServiceSpec};
 use quorate_model::units::WallMs;
 
 use crate::{Act, Rejection, RestoreRequest, SlotBackups, State, advise, slot_range};
@@ -21,12 +21,52 @@ pub enum BackupNeed {
     ExistingData,
 }
 
+fn gets_backups_unasked(spec: &ServiceSpec) -> bool {
+    let can_have_backups = spec.job.is_none()
+        && !spec.relations().every_node
+        && (spec.database.is_some() || !spec.has_primary());
+    can_have_backups && spec.state.dir.is_some() && !spec.state.declines_backup
+}
+
 impl State {
     /// How backups of this slot are made, if its service wants any.
     pub fn backup_policy(&self, slot: &SlotId) -> Option<Cow<'_, DataBackupPolicy>> {
-        let policy = &self.services.get(&slot.service).filter(|service| !service.deleting)?.spec.state;
+        let spec = &self.services.get(&slot.service).filter(|service| !service.deleting)?.spec;
         // With `from_image`, there may be no folder until a node has found a `VOLUME`.
-        policy.backup.as_deref().filter(|_| policy.dir.is_some()).map(Cow::Borrowed)
+        self.backup_policy_of(spec).filter(|_| spec.state.dir.is_some() && !spec.has_primary())
+    }
+
+    /// How the data of this spec are backed up, by its own keys and the cluster's settings. It need not be deployed.
+    pub fn backup_policy_of<'a>(&self, spec: &'a ServiceSpec) -> Option<Cow<'a, DataBackupPolicy>> {
+        let settings = &self.cluster_backup;
+        let mut policy = match spec.state.backup.as_deref() {
+            Some(written) => Cow::Borrowed(written),
+            None if settings.repository.is_some() && gets_backups_unasked(spec) => {
+                Cow::Owned(DataBackupPolicy::unwritten(spec.state.capture_or_default())?)
+            }
+            None => return None,
+        };
+        if !policy.names_repository() {
+            let completed = policy.to_mut();
+            completed.repository.clone_from(settings.repository.as_ref()?);
+            if completed.schedule.is_empty() {
+                completed.schedule.push_str(settings.schedule.as_deref().unwrap_or(DEFAULT_BACKUP_SCHEDULE));
+            }
+        }
+        if settings.read_only {
+            policy.to_mut().read_only = true;
+        }
+        Some(policy)
+    }
+
+    /// True if the slot had data before the cluster was rebuilt, and has none yet. Only an operator may start it empty.
+    pub fn awaits_lost_data(&self, slot: &SlotId) -> bool {
+        self.lost_data.contains_key(slot)
+    }
+
+    /// True if that holds for any slot of this service.
+    pub fn has_lost_data(&self, service: &ServiceName) -> bool {
+        self.lost_data.range(slot_range(service)).next().is_some()
     }
 
     /// What is known about the repository that the slot's service names now.

@@ -108,6 +108,7 @@ pub use quotas::SpecMeter;
 pub use records::access::{SecretChange, TokenRecord};
 pub use records::clients::{ClientRecord, KvRecord, RememberedAnswers};
 pub use records::clones::{CloneRecord, CloneSign, SecondHost};
+pub use records::cluster_backup::{ClusterBackup, RebuildRecord};
 pub use records::data::{
     DataChoice, DataHome, DisplacedData, PendingData, RestoreRequest, SlotBackups, SlotData, SlotStandbys,
     StandbyTakeover,
@@ -163,6 +164,11 @@ pub struct State {
     pub max_loss: MaxLoss,
     /// The default for what a node without a lease does with its instances.
     pub on_isolation: IsolationDefault,
+    pub cluster_backup: Arc<ClusterBackup>,
+    /// Set if the cluster was rebuilt after all its hosts were lost.
+    pub rebuild: Option<Arc<RebuildRecord>>,
+    /// The slots whose data were lost with those hosts, each with the node that had them, until they have data again.
+    pub lost_data: RecordTable<SlotId, NodeId>,
     /// Set where this is only an agent's part, which is never stored.
     pub scope: Option<Arc<PartScope>>,
 

@@ -12,7 +12,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::incident::Incident;
 use crate::table::hash_of;
-use crate::{RecordTable, SecretChange, State};
+use crate::{ClusterBackup, RebuildRecord, RecordTable, SecretChange, State};
 
 /// The part of a State with which every snapshot begins.
 pub(crate) struct FirstFields<S>(pub(crate) S);
@@ -107,6 +107,9 @@ sections! {
     60 stacks Written::IfUsed,
     61 backup_requests Written::IfUsed,
     63 data_backups Written::IfUsed,
+    75 cluster_backup Written::IfUsed,
+    76 rebuild Written::IfUsed,
+    77 lost_data Written::IfUsed,
     47 on_isolation Written::IfUsed,
     48 patience Written::IfUsed,
     33 address_range Written::IfUsed,
@@ -167,6 +170,8 @@ section_hashes! {
     Option<SecretChange>: |change| change.as_ref().map_or(0, hash_of),
     Option<Arc<Incident>>: |incident| incident.as_ref().map_or(0, |incident| incident.step),
     Option<quorate_model::names::AddressRange>: |range| range.as_ref().map_or(0, hash_of),
+    Arc<ClusterBackup>: |backup| if **backup == ClusterBackup::default() { 0 } else { hash_of(backup) },
+    Option<Arc<RebuildRecord>>: |rebuild| rebuild.as_ref().map_or(0, hash_of),
     u64: |count| if *count == 0 { 0 } else { hash_of(count) },
     bool: |is_on| u64::from(*is_on),
     OnFailure: |choice| u64::from(*choice == OnFailure::RollBack),

@@ -87,4 +87,5 @@ spec_extras! {
     volume_ledger: Option<Box<quorate_model::stack_volumes::VolumeLedger>> = run.volume_ledger, V0_12;
     machine: Option<Box<spec::MachineOptions>> = machine, V0_12;
     overlaps: bool = overlaps, V0_13;
+    declines_backup: bool = state.declines_backup, V0_13;
 }

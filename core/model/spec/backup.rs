@@ -17,18 +17,20 @@ pub const MAX_KEPT_BACKUPS: u32 = 500;
 pub const MAX_BACKUP_PAUSE: Millis = Millis(600_000);
 const MAX_EXCLUDES: usize = 64;
 const DEFAULT_KEEP: u32 = 14;
-const DEFAULT_SCHEDULE: &str = "@daily";
-const DEFAULT_SECRET: &str = "backup";
+pub const DEFAULT_BACKUP_SCHEDULE: &str = "@daily";
+/// The secret of the cluster's repository, and of every service that names no other.
+pub const BACKUP_SECRET: &str = "backup";
 const REPOSITORY_REMEDY: &str = "write s3:https://HOST/BUCKET, sftp:USER@HOST:/FOLDER, or an absolute path";
 
 /// How the backups of a service's state folders are made.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct DataBackupPolicy {
-    /// Where the repositories of the instances are, in restic's notation.
+    /// Where the repositories of the instances are, in restic's notation. Empty if a file leaves that to the cluster.
     pub repository: String,
     /// The configuration whose variables hold the password and the keys.
     pub secret: AssetName,
+    /// Empty if a file leaves both this and the repository to the cluster.
     pub schedule: String,
     /// How many backups of each instance stay.
     pub keep: u32,
@@ -89,6 +91,27 @@ impl BackupCalendar {
 }
 
 impl DataBackupPolicy {
+    /// What a file without the key `backup` stands for, given [`super::StatePolicy::capture_or_default`].
+    pub fn unwritten((pause, snapshot): (Millis, Option<&Hook>)) -> Option<Self> {
+        Some(Self {
+            repository: String::new(),
+            secret: BACKUP_SECRET.parse().ok()?,
+            schedule: String::new(),
+            keep: DEFAULT_KEEP,
+            pause,
+            snapshot: snapshot.cloned(),
+            read_only: false,
+            own_pause: None,
+            calendar: BackupCalendar::default(),
+            exclude: Vec::new(),
+            from: None,
+        })
+    }
+
+    pub fn names_repository(&self) -> bool {
+        !self.repository.is_empty()
+    }
+
     /// Each instance has a repository of its own. Services that share a bucket then never wait for one another's locks,
     /// never create the same repository at once, and cannot prune one another's backups.
     pub fn repository_of(&self, slot: &SlotId) -> String {
@@ -107,9 +130,9 @@ impl DataBackupPolicy {
 
     pub(super) fn to_yaml(&self) -> YamlValue {
         let mut out = YamlMapBuilder::default();
-        out.insert("repository", yaml_text(&self.repository));
+        out.insert_if_some("repository", self.names_repository().then(|| yaml_text(&self.repository)));
         out.insert("secret", yaml_text(&self.secret));
-        out.insert("schedule", yaml_text(&self.schedule));
+        out.insert_if_some("schedule", (!self.schedule.is_empty()).then(|| yaml_text(&self.schedule)));
         out.insert("keep", yaml_unquoted(self.keep));
         out.insert_if_some("pause", self.own_pause.map(yaml_unquoted));
         out.insert_flag("read_only", self.read_only);
@@ -123,6 +146,12 @@ impl DataBackupPolicy {
     }
 }
 
+/// True for `backup: false`.
+pub(super) fn is_declined(field: &Field<'_>) -> bool {
+    let is_false = |text: String| ["false", "no", "off"].contains(&text.to_lowercase().as_str());
+    field.is_scalar() && field.parse_text(MAX_PATH_BYTES).is_some_and(is_false)
+}
+
 /// A scalar is shorthand for `repository`. `pause` and `snapshot` are those of the section `state`.
 pub(super) fn parse_backup(
     field: &Field<'_>,
@@ -132,22 +161,26 @@ pub(super) fn parse_backup(
     let map = if field.is_scalar() { None } else { Some(field.parse_section()?) };
     let find = |key: &str| map.as_ref()?.get(key);
     let repository = match &map {
-        Some(map) => map.require("repository", REPOSITORY_REMEDY),
+        Some(map) => map.get("repository"),
         None => Some(field.clone()),
     };
-    let repository =
-        repository.and_then(|it| it.parse_with(MAX_PATH_BYTES, REPOSITORY_REMEDY, parse_repository));
+    let names_repository = repository.is_some();
+    let repository = match repository {
+        Some(field) => field.parse_with(MAX_PATH_BYTES, REPOSITORY_REMEDY, parse_repository),
+        None => Some(String::new()),
+    };
     let secret = match find("secret") {
         Some(field) => {
             field.parse_with(256, "name a secret that has RESTIC_PASSWORD", str::parse::<AssetName>)
         }
-        None => DEFAULT_SECRET.parse().ok(),
+        None => BACKUP_SECRET.parse().ok(),
     };
     let schedule = match find("schedule") {
         Some(field) => {
-            field.parse_with(256, "write \"30 2 * * *\", \"@daily\" or \"@every 6h\"", parse_schedule)
+            field.parse_with(256, "write \"30 2 * * *\", \"@daily\" or \"@every 6h\"", parse_backup_schedule)
         }
-        None => Some(DEFAULT_SCHEDULE.to_owned()),
+        None if names_repository => Some(DEFAULT_BACKUP_SCHEDULE.to_owned()),
+        None => Some(String::new()),
     };
     let keep = find("keep").map_or(Some(DEFAULT_KEEP), |field| field.parse_whole(1..=MAX_KEPT_BACKUPS));
     let read_only = find("read_only").map_or(Some(false), |field| field.parse_bool());
@@ -188,7 +221,7 @@ fn parse_excluded(field: &Field<'_>) -> Option<String> {
     })
 }
 
-fn parse_schedule(text: &str) -> Result<String, String> {
+pub fn parse_backup_schedule(text: &str) -> Result<String, String> {
     check_schedule(text, "UTC")?;
     let timetable = Timetable::of_schedule(text);
     if timetable.times_after(WallMs(0)).nth(1).is_none() {
@@ -198,7 +231,7 @@ fn parse_schedule(text: &str) -> Result<String, String> {
 }
 
 /// The errors do not quote the text, because it may contain a password.
-fn parse_repository(text: &str) -> Result<String, String> {
+pub fn parse_repository(text: &str) -> Result<String, String> {
     if text.starts_with('/') {
         return normalize_absolute_path(text);
     }
@@ -256,6 +289,8 @@ mod tests {
         let plain = parse("name: db", "max_loss: 0s").unwrap();
         for keys in [
             "backup: /mnt/backup/",
+            "backup: {exclude: [cache]}",
+            "backup: {schedule: '@hourly'}",
             "backup: {repository: /b, from: live, keep_daily: 7, keep_monthly: 6, exclude: [a/b]}",
             "backup: {repository: /b, read_only: true, pause: 2m}",
             "backup: 's3:https://s3.example.org/bucket', pause: 1s",
@@ -287,7 +322,6 @@ mod tests {
             ("name: db", "backup: 's3:https://key:ab/cd@host/bucket'", "put them into the secret"),
             ("name: db", "backup: 's3://my-bucket/shop'", "for the server"),
             ("name: db", "backup: 's3:https:/host/bucket'", "does not name a host"),
-            ("name: db", "backup: {keep: 3}", "repository"),
             ("name: db", "backup: {repository: /b, schedule: '@at 2030-01-01 09:00'}", "only once"),
             ("job: db", "backup: /b", "not available for a job"),
         ] {

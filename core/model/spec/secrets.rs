@@ -70,7 +70,7 @@ visibility! {
     spec::ConfigUse { shown: name version path on_change is_template check is_executable is_folder; filtered: text }
     spec::Hooks { shown: ; filtered: before_start after_stop }
     spec::Hook { shown: command timeout }
-    spec::StatePolicy { shown: dir max_loss shared_paths from_image; filtered: standby backup }
+    spec::StatePolicy { shown: dir max_loss shared_paths from_image declines_backup; filtered: standby backup }
     spec::StandbyPolicy { shown: copies every pause max_loss; filtered: snapshot }
     spec::DataBackupPolicy {
         shown: repository secret schedule keep pause own_pause read_only calendar exclude from;

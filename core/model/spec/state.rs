@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::backup::{DataBackupPolicy, parse_backup};
+use super::backup::{DataBackupPolicy, is_declined, parse_backup};
 use super::field_values::{MAX_PATH_BYTES, find_entry, normalize_absolute_path, normalize_relative_path};
 use super::hooks::parse_hook;
 use super::{Hook, MACHINE_STATE_DIR, UnitSource, UnitWorkload, Workload};
@@ -36,8 +36,10 @@ pub struct StatePolicy {
     pub standby: Option<StandbyPolicy>,
     /// Absolute paths that every node has, so that links to them do not keep the data from moving.
     pub shared_paths: Vec<String>,
-    /// How backups of the state folder are made, if any are.
+    /// What the file says about backups. `State::backup_policy_of` completes it with the cluster's settings.
     pub backup: Option<Box<DataBackupPolicy>>,
+    /// True for `backup: false`, which keeps the data out of the cluster's repository.
+    pub declines_backup: bool,
     /// True if the image decides whether there is a state folder. `dir` is then `None` until a node has found a `VOLUME`.
     pub from_image: bool,
 }
@@ -48,6 +50,11 @@ impl StatePolicy {
     pub fn capture(&self) -> Option<(Millis, Option<&Hook>)> {
         let of_standby = self.standby.as_ref().map(|policy| (policy.pause, policy.snapshot.as_ref()));
         of_standby.or_else(|| self.backup.as_ref().map(|policy| (policy.pause, policy.snapshot.as_ref())))
+    }
+
+    /// Like [`Self::capture`], for a service that may get its backups from the cluster's setting alone.
+    pub fn capture_or_default(&self) -> (Millis, Option<&Hook>) {
+        self.capture().unwrap_or((DEFAULT_PAUSE, None))
     }
 
     /// The longest freeze for a backup. Without copies, a `state.pause` in the file can only be meant for backups.
@@ -62,6 +69,7 @@ impl StatePolicy {
         self.max_loss.is_some()
             || self.standby.is_some()
             || self.backup.is_some()
+            || self.declines_backup
             || !self.shared_paths.is_empty()
     }
 
@@ -112,10 +120,10 @@ pub(super) const KEYS: &[KeyDoc] = &[
     key("state.pause", "time", "200ms", "pause: 1s", "Longest time for which the instance is frozen for a standby copy, up to 10s. A copy that needs longer is dropped"),
     key("state.snapshot", "command", "none", "snapshot: [./write-snapshot]", "Command that writes a consistent copy of the data to $QUORATE_SNAPSHOT_DIR, so that the instance is not frozen. It may take 1m, or write {command: [..], timeout: 5m}"),
     key("state.shared", "list", "none", "shared: [/mnt/nfs/mail]", "Absolute paths that every node has, such as a network file system. A link from the state folder to data anywhere else keeps the folder from being moved or copied"),
-    key("state.backup", "mapping or repository", "none", "backup: /mnt/backup", "Scheduled backups of each state folder, made by restic. An instance that has no data yet starts from its newest backup"),
-    key("state.backup.repository", "text", "required", "repository: /mnt/backup", "Where the backups go: s3:https://HOST/BUCKET, sftp:USER@HOST:/FOLDER, or a folder that every node has. Each instance gets a restic repository below it, such as db.0"),
+    key("state.backup", "mapping or repository", "by the cluster's `backup.repository`", "backup: /mnt/backup", "Scheduled backups of each state folder, made by restic. An instance that has no data yet starts from its newest backup. With false, none are made"),
+    key("state.backup.repository", "text", "the cluster's `backup.repository`", "repository: /mnt/backup", "Where the backups go: s3:https://HOST/BUCKET, sftp:USER@HOST:/FOLDER, or a folder that every node has. Each instance gets a restic repository below it, such as db.0"),
     key("state.backup.secret", "name", "`backup`", "secret: backup", "Secret with the variable RESTIC_PASSWORD, and for S3 with AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY"),
-    key("state.backup.schedule", "schedule", "`@daily`", "schedule: \"30 2 * * *\"", "When a backup is made, written like the schedule of a job. Times are in UTC, unless the schedule begins with CRON_TZ=ZONE"),
+    key("state.backup.schedule", "schedule", "`@daily`, or in the cluster's repository its `backup.schedule`", "schedule: \"30 2 * * *\"", "When a backup is made, written like the schedule of a job. Times are in UTC, unless the schedule begins with CRON_TZ=ZONE"),
     key("state.backup.keep", "number", "14", "keep: 30", "How many backups of each instance are kept, up to 500"),
     key("state.backup.keep_daily", "number", "0", "keep_daily: 7", "For how many days the last backup of the day is kept too"),
     key("state.backup.keep_weekly", "number", "0", "keep_weekly: 4", "For how many weeks the last backup of the week is kept too"),
@@ -153,7 +161,8 @@ pub(super) fn parse_state(
     if is_machine && let Some(snapshot) = map.get("snapshot") {
         return snapshot.report_error("no command runs inside of a virtual machine", "remove this key");
     }
-    let backup = map.get("backup").and_then(|field| {
+    let declines_backup = map.get("backup").is_some_and(|field| is_declined(&field));
+    let backup = map.get("backup").filter(|_| !declines_backup).and_then(|field| {
         // With standby copies, a mistake in these two keys has been reported already.
         let (pause, snapshot) = match &standby {
             Some(policy) => (policy.pause, policy.snapshot.clone()),
@@ -177,14 +186,14 @@ pub(super) fn parse_state(
                 "add spec.keep_image_volumes: true",
             );
         }
-        return Some(StatePolicy { max_loss, standby, backup, from_image: true, ..StatePolicy::default() });
+        return Some(StatePolicy { max_loss, standby, backup, declines_backup, from_image: true, ..StatePolicy::default() });
     }
     let dir = match map.get("dir") {
         None if is_machine => MACHINE_STATE_DIR.to_owned(),
         None if has_volumes => DEFAULT_STATE_DIR.to_owned(),
         _ => parse_state_dir(&map.require("dir", "write dir: data")?, workload)?,
     };
-    Some(StatePolicy { dir: Some(dir), max_loss, standby, backup, ..StatePolicy::default() })
+    Some(StatePolicy { dir: Some(dir), max_loss, standby, backup, declines_backup, ..StatePolicy::default() })
 }
 
 fn parse_state_dir(dir: &Field<'_>, workload: Option<&Workload>) -> Option<String> {
@@ -239,6 +248,7 @@ pub(super) fn state_yaml(state: &StatePolicy) -> Option<YamlValue> {
         None => {}
     }
     out.insert_if_some("backup", state.backup.as_ref().map(|policy| policy.to_yaml()));
+    out.insert_if_some("backup", state.declines_backup.then(|| yaml_unquoted(false)));
     out.insert_texts("shared", &state.shared_paths);
     Some(out.into_value())
 }

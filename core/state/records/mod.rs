@@ -5,6 +5,7 @@
 pub(crate) mod access;
 pub(crate) mod clients;
 pub(crate) mod clones;
+pub(crate) mod cluster_backup;
 pub(crate) mod data;
 pub(crate) mod delegated;
 pub(crate) mod deleted_services;
