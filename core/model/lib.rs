@@ -38,6 +38,7 @@ pub mod named;
 pub mod names;
 pub mod observation;
 pub mod operator_rules;
+pub mod own_folders;
 pub mod patience;
 pub mod plugin;
 pub mod primary;

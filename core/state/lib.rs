@@ -36,6 +36,7 @@ mod lifted_deadlines;
 mod node_kinds;
 mod node_slots;
 mod operator_access;
+mod own_folders;
 mod part;
 mod part_update;
 mod patience;

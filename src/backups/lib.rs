@@ -9,6 +9,7 @@ mod catalog;
 mod choosing;
 mod gathering;
 mod node;
+mod own_folders;
 mod restic;
 mod restic_run;
 mod restore_requests;

@@ -9,11 +9,12 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::container_options::check_volume_name;
-use super::field_values::is_default;
+use super::field_values::{is_default, parse_absolute_path};
 use super::process::parse_optional;
 use super::{ProcessWorkload, ResourceLimits, Workload};
 use crate::document::{Field, KeyDoc, YamlMapBuilder, YamlValue, key, yaml_text};
 use crate::ids::{NameError, ServiceName, SlotId};
+use crate::own_folders::{OwnFolder, is_folder_name, lies_in};
 
 const SUFFIX: &str = ".stack";
 const COMMAND: [&str; 2] = ["/proc/self/exe", "hold-volumes"];
@@ -31,6 +32,12 @@ pub struct StackSpec {
     /// The member in which `state.snapshot` runs.
     #[serde(skip_serializing_if = "is_default")]
     pub snapshot_in: Option<ServiceName>,
+    /// The folders and files of the host that go into the stack's backups.
+    #[serde(skip_serializing_if = "is_default")]
+    pub folders: Vec<OwnFolder>,
+    /// The paths of the host that are left out on purpose.
+    #[serde(skip_serializing_if = "is_default")]
+    pub excluded_paths: Vec<String>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -111,6 +118,10 @@ pub(super) const KEYS: &[KeyDoc] = &[
     key("stack.volumes.empty", "true or false", "false", "empty: true", "Lets the volume start empty at a path that had data"),
     key("stack.volumes.per_instance", "true or false", "false", "per_instance: true", "Gives each instance of a service a folder of its own"),
     key("stack.snapshot_in", "name", "none", "snapshot_in: shop-db", "The service in whose container state.snapshot runs"),
+    key("stack.folders", "list", "none", "folders: [{name: data, path: /srv/shop/data}]", "Folders and files of the host that are backed up and restored with the volumes"),
+    key("stack.folders.name", "name", "required", "name: data", "Name of the folder in a backup"),
+    key("stack.folders.path", "path", "required", "path: /srv/shop/data", "Absolute path on the host"),
+    key("stack.excluded_paths", "list", "none", "excluded_paths: [/srv/shop/data/cache]", "Paths of the host that backups leave out"),
 ];
 
 pub(super) fn parse_stack(field: &Field<'_>) -> Option<StackSpec> {
@@ -121,7 +132,18 @@ pub(super) fn parse_stack(field: &Field<'_>) -> Option<StackSpec> {
         services: list("services").iter().filter_map(parse_member).collect(),
         volumes: list("volumes").iter().filter_map(parse_volume).collect(),
         snapshot_in: parse_optional(map.get("snapshot_in"), |field| parse_member(&field))?,
+        folders: list("folders").iter().filter_map(parse_folder).collect(),
+        excluded_paths: list("excluded_paths").iter().filter_map(parse_absolute_path).collect(),
     };
+    for (index, one) in stack.folders.iter().enumerate() {
+        let clashes = |other: &&OwnFolder| {
+            one.name == other.name || lies_in(&one.path, &other.path) || lies_in(&other.path, &one.path)
+        };
+        if let Some(other) = stack.folders[..index].iter().find(clashes) {
+            let message = format!("the folders {} and {} overlap or have the same name", other.name, one.name);
+            return field.report_error(message, "list only the outer one, and give each a name of its own");
+        }
+    }
     stack.services.sort();
     stack.services.dedup();
     stack.volumes.sort_by(|one, other| one.name.cmp(&other.name));
@@ -130,6 +152,15 @@ pub(super) fn parse_stack(field: &Field<'_>) -> Option<StackSpec> {
         return field.report_error(message, "give one of them another name");
     }
     Some(stack)
+}
+
+fn parse_folder(item: &Field<'_>) -> Option<OwnFolder> {
+    let map = item.parse_section()?;
+    let name = map.require("name", "write name: data")?.parse_with(256, "write a name such as data", |text| {
+        is_folder_name(text).then(|| text.to_owned()).ok_or("this cannot name a folder in a backup")
+    })?;
+    let path = parse_absolute_path(&map.require("path", "write path: /srv/shop/data")?)?;
+    Some(OwnFolder { name, path })
 }
 
 fn parse_volume(item: &Field<'_>) -> Option<StackVolume> {
@@ -160,5 +191,12 @@ pub(super) fn stack_yaml(stack: &StackSpec) -> YamlValue {
         if out.0.len() == 1 { yaml_text(&volume.name) } else { out.into_value() }
     });
     out.insert_if_some("snapshot_in", stack.snapshot_in.as_ref().map(yaml_text));
+    out.insert_list("folders", &stack.folders, |folder| {
+        let mut out = YamlMapBuilder::default();
+        out.insert("name", yaml_text(&folder.name));
+        out.insert("path", yaml_text(&folder.path));
+        out.into_value()
+    });
+    out.insert_texts("excluded_paths", &stack.excluded_paths);
     out.into_value()
 }

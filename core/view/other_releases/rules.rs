@@ -50,6 +50,8 @@ const ADDITIONS: &[Addition] = &[
     field(Level::V0_12, "DataBackupPolicy", "exclude"),
     field(Level::V0_12, "DataBackupPolicy", "from"),
     field(Level::V0_12, "ContainerOptions", "volumes_in"),
+    field(Level::V0_13, "StackSpec", "folders"),
+    field(Level::V0_13, "StackSpec", "excluded_paths"),
     // The row of the service that is waited for names what really has to happen.
     variant(Level::V0_7, "FailoverTrigger", "relation", r#""loss""#),
     // Like the original, this is a warning that says nothing against the node's log.
