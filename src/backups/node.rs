@@ -1,13 +1,17 @@
 //! What backups need of the node that they run in. It is a trait so that `s3_fault_tests` can run dozens of backups at
 //! once, each without a cluster.
 
+use std::path::Path;
 use std::sync::Arc;
 
+use quorate_copies::bookings::RoomBooking;
 use quorate_copies::protocol::StatePiece;
+use quorate_copies::room::NoRoom;
 use quorate_host::layout::DataLayout;
 use quorate_host::system::Account;
 use quorate_model::data_backup::BackupNews;
 use quorate_model::ids::{AssetName, InstanceId, NodeId, SlotId};
+use quorate_model::room::DiskAmount;
 use quorate_model::units::WallMs;
 use quorate_state::State;
 use quorate_state::command::DataChange;
@@ -35,6 +39,12 @@ pub trait BackupNode: Send + Sync + 'static {
     fn explain_wait(&self, id: &InstanceId, why: Option<String>);
     /// Reports to the cluster, and waits until this node's State has the report. Returns false if that did not happen.
     fn record_change(&self, slot: &SlotId, change: DataChange) -> bool;
+
+    /// Books room on the file system that has `folder`, which may be any. Keep the booking until the data are written. A
+    /// node erases data that it has put aside if that makes them fit. The error is a [`NoRoom`], and names the sizes.
+    fn book_room(&self, folder: &Path, needed: DiskAmount) -> anyhow::Result<RoomBooking> {
+        Ok(RoomBooking::take(folder, needed).map_err(NoRoom::AtStart)?)
+    }
 
     fn record_news(&self, id: &InstanceId, repository: &str, news: BackupNews) -> bool {
         let repository = repository.to_owned();

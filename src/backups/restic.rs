@@ -33,7 +33,7 @@ const HOST_VARIABLES: [&str; 6] =
     ["PATH", "SSL_CERT_FILE", "SSL_CERT_DIR", "HTTP_PROXY", "HTTPS_PROXY", "NO_PROXY"];
 
 /// The time for a call that moves no data.
-const SHORT_CALL: TimeLimits =
+pub(crate) const SHORT_CALL: TimeLimits =
     TimeLimits { usual: Duration::from_secs(30), longest: Duration::from_secs(120) };
 /// A transfer gets this time, and as much more as it takes at the slowest rate.
 const TRANSFER_TIME: Duration = Duration::from_secs(15 * 60);
@@ -68,9 +68,9 @@ pub(crate) struct Restic<'a> {
     pub(crate) repository: String,
     program: PathBuf,
     variables: Variables,
-    cache: PathBuf,
+    pub(crate) cache: PathBuf,
     us: BackupMaker,
-    caller: ResticCaller<'a>,
+    pub(crate) caller: ResticCaller<'a>,
 }
 
 impl<'a> Restic<'a> {
@@ -266,7 +266,7 @@ impl<'a> Restic<'a> {
     }
 
     /// A node that died has left its lock. `restic unlock` removes only locks whose holder is gone.
-    fn run_locking(
+    pub(crate) fn run_locking(
         &self,
         arguments: &[&str],
         folder: &Path,
@@ -282,12 +282,17 @@ impl<'a> Restic<'a> {
         self.run(arguments, folder, limit)
     }
 
-    fn run(&self, arguments: &[&str], folder: &Path, limit: TimeLimits) -> anyhow::Result<ProgramOutput> {
+    pub(crate) fn run(
+        &self,
+        arguments: &[&str],
+        folder: &Path,
+        limit: TimeLimits,
+    ) -> anyhow::Result<ProgramOutput> {
         let command = self.build_command(arguments, folder);
         run_watched(command, limit, self.caller, &mut limit_output, |_| false)
     }
 
-    fn build_command(&self, arguments: &[&str], folder: &Path) -> Command {
+    pub(crate) fn build_command(&self, arguments: &[&str], folder: &Path) -> Command {
         let mut command = ProgramCall::new(&self.program).args(arguments).command;
         let inherited = HOST_VARIABLES.iter().filter_map(|name| Some((name, std::env::var_os(name)?)));
         command
@@ -325,7 +330,7 @@ fn read_variables(
     Ok(variables)
 }
 
-fn transfer_time(bytes: u64) -> TimeLimits {
+pub(crate) fn transfer_time(bytes: u64) -> TimeLimits {
     let longest = TRANSFER_TIME + Duration::from_secs(bytes / SLOWEST_BYTES_PER_SECOND);
     // Silence says nothing here, because restic is also silent while it works.
     TimeLimits { usual: Duration::MAX, longest }
@@ -352,7 +357,7 @@ fn is_absent(output: &ProgramOutput) -> bool {
         || (!output.status.success() && output.stderr.lines().any(|line| says_so(line) || lacks_bucket(line)))
 }
 
-fn require_success(output: ProgramOutput) -> anyhow::Result<ProgramOutput> {
+pub(crate) fn require_success(output: ProgramOutput) -> anyhow::Result<ProgramOutput> {
     if !output.status.success() {
         bail!("{}", explain_failure(&output));
     }

@@ -1,6 +1,7 @@
 //! Makes the backups that are due for the data on this node, and prunes old ones.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 use std::sync::{Arc, Mutex, mpsc};
 use std::time::Duration;
 
@@ -192,6 +193,21 @@ pub(crate) fn make_backup(
     id: &InstanceId,
     policy: &DataBackupPolicy,
 ) -> anyhow::Result<()> {
+    store_backup(node, id, policy, |restic, before| {
+        save_written(node, id, restic, before, |copy, _| {
+            let (bytes, at) = copy_state(node, id, copy)?;
+            Ok((bytes.saturating_sub(remove_excluded(&copy.open_folder(STATE)?, &policy.exclude)?), at))
+        })
+    })
+}
+
+/// Lists the repository, has `save` add a snapshot and return the new catalog, and then checks, prunes and records.
+pub(crate) fn store_backup(
+    node: &dyn BackupNode,
+    id: &InstanceId,
+    policy: &DataBackupPolicy,
+    save: impl FnOnce(&Restic<'_>, &BackupCatalog) -> anyhow::Result<BackupCatalog>,
+) -> anyhow::Result<()> {
     let slot = &id.slot;
     // A copy stays a true one when the instance moves away, so its upload is finished.
     let is_wanted = || {
@@ -235,7 +251,7 @@ pub(crate) fn make_backup(
         }
         check_image_volumes(&state, slot, &catalog)?;
         let is_final = node.state().has_generation_ended(slot, id.token);
-        catalog = save_state(node, id, &restic, &catalog)?;
+        catalog = save(&restic, &catalog)?;
         is_final
     };
     verify_repository(&restic, &catalog, known.unwrap_or_default())?;
@@ -246,7 +262,7 @@ pub(crate) fn make_backup(
 }
 
 /// Removes snapshots that lack files, which plain restic would take for backups.
-fn forget_incomplete(restic: &Restic<'_>, snapshots: &[String]) -> anyhow::Result<()> {
+pub(crate) fn forget_incomplete(restic: &Restic<'_>, snapshots: &[String]) -> anyhow::Result<()> {
     let Some(newest) = snapshots.first() else { return Ok(()) };
     restic
         .forget(snapshots, 0)
@@ -297,22 +313,21 @@ fn report_delay(node: &dyn BackupNode, id: &InstanceId, policy: &DataBackupPolic
     }
 }
 
-/// Returns the catalog with the new backup.
-fn save_state(
+/// Stores what `write` puts under the name [`STATE`] into an empty folder, which it gets with its path. `write` returns the
+/// size of the files and their moment. Returns the catalog with the new backup.
+pub(crate) fn save_written(
     node: &dyn BackupNode,
     id: &InstanceId,
     restic: &Restic<'_>,
     before: &BackupCatalog,
+    write: impl FnOnce(&OpenFolder, &Path) -> anyhow::Result<(u64, WallMs)>,
 ) -> anyhow::Result<BackupCatalog> {
     let root = open_work_root(node.layout())?;
     let name = name_for_saving(&id.slot);
     root.remove_all(&name)?;
     let origin = before.find_origin(&node.state(), &id.slot);
     let copy = root.create_folder(&name, OWNER_ONLY)?;
-    let saved = copy_state(node, id, &copy).and_then(|(bytes, at)| {
-        let excluded =
-            node.state().backup_policy(&id.slot).map(|policy| policy.exclude.clone()).unwrap_or_default();
-        let bytes = bytes.saturating_sub(remove_excluded(&copy.open_folder(STATE)?, &excluded)?);
+    let saved = write(&copy, &work_root(node.layout()).join(&name)).and_then(|(bytes, at)| {
         let tags = before.build_tags(id.token, FolderSize { bytes, entries: count_entries(&copy)? }, origin);
         restic.save(&work_root(node.layout()).join(&name), &tags, at, bytes)
     });

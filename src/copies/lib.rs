@@ -7,6 +7,7 @@
 
 mod attributes;
 mod blocks;
+pub mod bookings;
 mod digest;
 mod draft;
 mod draft_file;

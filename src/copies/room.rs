@@ -64,22 +64,30 @@ fn to_disk_space(disk: &StatVfs) -> DiskSpace {
     }
 }
 
-/// Measures the room for copies in `folder`. The node may erase `erasable` of the data that it has put aside to make more.
-pub fn measure_room(layout: &DataLayout, folder: &Path, erasable: DiskAmount) -> CopyRoom {
-    if let Err(missing) = check_state_disk(layout) {
-        return CopyRoom::Unusable(missing.to_string());
-    }
+/// The device and the space of the file system that has `folder`, or why nothing can be written there.
+pub(crate) fn measure_disk(folder: &Path) -> Result<(u64, DiskSpace), String> {
     // The folder is created by the first copy. A link to a disk that is absent exists, and fails below.
     let is_missing = folder.symlink_metadata().is_err_and(|error| error.kind() == io::ErrorKind::NotFound);
     let existing = if is_missing { folder.parent().unwrap_or(folder) } else { folder };
     let (disk, device) = match statvfs(existing).and_then(|disk| Ok((disk, stat(existing)?.st_dev))) {
         Ok(found) => found,
-        Err(error) => return CopyRoom::Unusable(format!("{} cannot be used: {error}", existing.display())),
+        Err(error) => return Err(format!("{} cannot be used: {error}", existing.display())),
     };
     if disk.f_flag.contains(StatVfsMountFlags::RDONLY) {
-        return CopyRoom::Unusable(format!("the file system of {} is read-only", existing.display()));
+        return Err(format!("the file system of {} is read-only", existing.display()));
     }
-    let space = to_disk_space(&disk);
+    Ok((device, to_disk_space(&disk)))
+}
+
+/// Measures the room for copies in `folder`. The node may erase `erasable` of the data that it has put aside to make more.
+pub fn measure_room(layout: &DataLayout, folder: &Path, erasable: DiskAmount) -> CopyRoom {
+    if let Err(missing) = check_state_disk(layout) {
+        return CopyRoom::Unusable(missing.to_string());
+    }
+    let (device, space) = match measure_disk(folder) {
+        Ok(found) => found,
+        Err(why) => return CopyRoom::Unusable(why),
+    };
     let reserve = space.reserve_against_copies();
     let is_same_disk = stat(layout.deleted_root()).is_ok_and(|old| old.st_dev == device);
     let freed = if is_same_disk { erasable } else { DiskAmount::default() };
