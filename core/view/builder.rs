@@ -22,6 +22,7 @@ use crate::change_log::list_changes;
 use crate::cluster_problems::list_cluster_problems;
 use crate::context::{ViewContext, ViewInput};
 use crate::data::DataRowTracker;
+use crate::data_list::tracker::{DataListTracker, build_cluster_repository};
 use crate::jobs::JobRowTracker;
 use crate::model::{
     ChangeView, ClusterSummary, ClusterView, Headline, InstanceView, NodeView, OperationView, QuorumStatus,
@@ -66,6 +67,7 @@ struct ViewRows {
     sessions: OrdMap<ServiceName, Arc<super::SessionGroupView>>,
     data: OrdMap<String, Arc<super::DataView>>,
     data_tracker: DataRowTracker,
+    data_list: DataListTracker,
     relation_tracker: crate::relations::RelationRowTracker,
     totals: ServiceTotals,
     job_tracker: JobRowTracker,
@@ -185,6 +187,7 @@ impl ViewBuilder {
         if std::mem::replace(&mut rows.seen_assets, assets) != assets {
             changes.services.extend(state.assets_in_use().map(|(name, _)| name.clone()));
         }
+        rows.data_list.add_outdated(state, &mut changes.services);
         rows.data_tracker.add_outdated(&ctx, &mut changes);
         rows.job_tracker.add_outdated(state, input.at, &mut changes.services);
         rows.update_operations(&ctx, &mut changes);
@@ -330,6 +333,7 @@ impl ViewRows {
             self.by_slot.range(slot_range(name)).flat_map(|(_, rows)| rows).cloned().collect();
         let data = self.data_tracker.rows_of(name);
         let job = self.job_tracker.build_row(ctx, name, &instances, &data);
+        let job = job.map(|row| super::JobView { declared_data: self.data_list.list_declared(name), ..row });
         set_row(&mut self.jobs, ctx.input.previous.map(|view| &view.jobs), name.clone(), job);
         let mut row = ctx
             .state
@@ -347,6 +351,7 @@ impl ViewRows {
             self.always_built.push(name.clone());
         }
         if let Some(row) = &mut row {
+            row.declared_data = self.data_list.list_declared(name);
             // A front's verdict also depends on its issuer.
             self.always_built.extend(row.spec.health.certificate_port.is_some().then(|| name.clone()));
             // Whether a stopped member may start again depends on the other members of its stack.
@@ -536,6 +541,7 @@ fn complete_view(
                 .collect(),
             groups: state.groups.iter().map(|(name, rules)| (name.clone(), rules.clone())).collect(),
             max_running: state.run_limits.iter().map(|(name, most)| (name.clone(), *most)).collect(),
+            backup_repository: build_cluster_repository(state),
             backups: state.backups.iter().map(|(node, status)| (node.clone(), status.clone())).collect(),
         },
         verdict: Headline { level: Severity::Warning, word, sentence: String::new() },
@@ -567,6 +573,9 @@ fn complete_view(
 /// Completes and records the problems of a view, and returns all of them.
 fn add_problems(ctx: &ViewContext<'_>, view: &mut ClusterView, rows: &ViewRows) -> Vec<Problem> {
     view.cluster_problems = list_cluster_problems(ctx, view);
+    if view.standing.quorum {
+        view.cluster_problems.extend(rows.data_list.list_problems(ctx.state));
+    }
     let services =
         rows.totals.troubled.union(&rows.totals.rolled_back).filter_map(|name| rows.services.get(name));
     let jobs = rows.job_tracker.troubled.iter().filter_map(|name| rows.jobs.get(name));

@@ -48,6 +48,9 @@ pub struct JobView {
     pub spec: Arc<ServiceSpec>,
     /// The answer to `why`.
     pub why: Arc<Explanation>,
+    /// Its data and their intended protection, unless the job is in a stack.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub declared_data: Vec<super::DeclaredData>,
 }
 
 impl JobView {

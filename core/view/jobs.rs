@@ -161,6 +161,7 @@ fn job_view(
         timeline: job.timeline.iter().map(|(step, worst)| (WallMs(step * TIMELINE_STEP.0), *worst)).collect(),
         version: service.version,
         versions: version_views(service),
+        declared_data: Vec::new(),
         why: why.into(),
         spec: service.spec.clone(),
         verdict,

@@ -15,6 +15,7 @@ mod countdowns;
 mod data;
 mod data_advice;
 mod data_backups;
+mod data_list;
 mod data_model;
 mod decision_memo;
 mod deleted;
@@ -72,6 +73,7 @@ mod relations;
 mod release_model;
 mod releases;
 mod repeats;
+mod replica_counts;
 mod rollouts;
 pub mod search;
 mod second_copies;
@@ -106,6 +108,9 @@ pub use assets::AssetView;
 pub use builder::ViewBuilder;
 pub use data_advice::{WayOut, describe_data, describe_data_wait, list_ways_out};
 pub use data_backups::{DataBackupView, DataBackupsView};
+pub use data_list::items::{DataItem, DataRemains, describe_backup_gaps};
+pub use data_list::model::{ClusterRepositoryView, CoverStatus, DataCover, DataKind, DeclaredData};
+pub use data_list::outside_needs::{OutsideNeed, OutsideNeedKind};
 pub use data_model::{
     CopyLimitsView, DataChoiceView, DataCopyKind, DataCopyView, DataView, DisplacedView, ObstacleView,
     StandbyView,

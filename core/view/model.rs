@@ -32,6 +32,7 @@ use super::link_model::LinksView;
 pub use super::operation_model::{BlockedView, EventView, NoteView, OperationKindView, OperationView};
 use super::problem::Problem;
 use super::problem_log::ProblemLog;
+pub use super::replica_counts::ReplicaCounts;
 use super::rollouts::{RolloutView, VersionView};
 
 /// The complete view of the cluster from one node at one moment.
@@ -127,6 +128,9 @@ pub struct ClusterSummary {
     /// The status of backups, by the node that makes them.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub backups: BTreeMap<NodeId, BackupStatus>,
+    /// The repository for everything that names none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backup_repository: Option<super::ClusterRepositoryView>,
     /// The newest incident that people were notified of.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub incident: Option<Arc<Incident>>,
@@ -443,17 +447,9 @@ pub struct ServiceView {
     /// Its artifact and configurations.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub assets: Vec<super::AssetView>,
-}
-
-/// Counts of instances.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
-pub struct ReplicaCounts {
-    /// Wanted.
-    pub wanted: u32,
-    /// Running.
-    pub running: u32,
-    /// Running and healthy according to a recent report.
-    pub healthy: u32,
+    /// Its data and their intended protection. The owner of a stack has those of all members.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub declared_data: Vec<super::DeclaredData>,
 }
 
 /// One instance, or a slot that waits for one.

@@ -77,6 +77,8 @@ words! {
         StrayUnit = "stray_unit", UnsafeUnit = "unsafe_unit",
         // Of an exclusive service whose replaced instance may still run on a lost node.
         SecondCopy = "second_copy",
+        // Of a service or a stack whose backups or standby copies leave some of its data out.
+        UnprotectedData = "unprotected_data",
         // A problem of another kind has come and gone several times.
         Recurring = "recurring",
         // Of a service, as the probes of other nodes find it.

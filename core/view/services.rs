@@ -81,6 +81,7 @@ pub(super) fn service_view(
         relations: relations::RelationsView::of_service(ctx.state, record),
         rollout: rollout_view(ctx.state, name),
         versions: version_views(record),
+        declared_data: Vec::new(),
     }
 }
 

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use quorate_model::ids::{GroupName, ServiceName};
 use quorate_model::named::Names;
 
+use crate::data_list::items::explain_missing_backups;
 use crate::model::{ClusterView, Explanation, ReplicaCounts, ServiceView};
 
 impl ClusterView {
@@ -91,6 +92,7 @@ pub(super) fn explain_project(view: &ClusterView, project: &GroupName) -> Option
         }
     }
     because.extend(describe_jobs(view, project));
+    because.extend(members.iter().flat_map(|spec| explain_missing_backups(view, spec)));
     let subject = format!("project {}", project.name_whole()?);
     let mut why = Explanation { subject, verdict, because, evidence: Vec::new(), next };
     if let Some(release) = view.find_project_release(project) {

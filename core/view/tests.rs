@@ -4,6 +4,7 @@ mod alone;
 mod changes;
 mod copy_progress;
 mod data;
+mod data_list;
 mod data_previews;
 mod decisions;
 mod disks;

@@ -10,6 +10,7 @@ use super::model::{
     ClusterView, Countdown, Explanation, InstanceState, InstanceView, NextStepView, NoteView,
     OperationKindView, OperationView,
 };
+use crate::data_list::items::explain_missing_backups;
 use crate::problem::{Problem, ProblemKind, ProblemSubject};
 use crate::problems::{find_problems, find_problems_among};
 use crate::suspects::{list_largest_users, list_last_exits};
@@ -64,7 +65,11 @@ fn explain_kind(view: &ClusterView, kind: &str, name: &str) -> Option<Arc<Explan
         "node" => find_node_explanation(view, name),
         "service" => find_service_explanation(view, name),
         "instance" | "slot" => find_instance_explanation(view, name),
-        "job" => view.jobs.get(&name.parse::<ServiceName>().ok()?).map(|job| job.why.clone()),
+        "job" => view.jobs.get(&name.parse::<ServiceName>().ok()?).map(|job| {
+            let mut why = Explanation::clone(&job.why);
+            why.because.extend(explain_missing_backups(view, &job.spec));
+            Arc::new(why)
+        }),
         "operation" => explain_operation(view, name),
         _ => None,
     }
@@ -89,6 +94,7 @@ fn find_service_explanation(view: &ClusterView, name: &str) -> Option<Arc<Explan
     let position = service.problems.len().checked_sub(1).unwrap_or(usize::MAX).min(because.len());
     because.splice(position..position, list_last_exits(view, |slot| slot.service == service.name));
     because.splice(..0, list_problems_outside_row(view, &ProblemSubject::Service(service.name.clone())));
+    because.extend(explain_missing_backups(view, &service.spec));
     // The row of a service that was taken back says so itself.
     if let Some(release) =
         view.find_release_of(&service.name).filter(|it| it.is_held() || service.spec.stack.is_some())

@@ -138,6 +138,18 @@ fn word_problem(narrator: &Narrator<'_>, problem: &Problem) -> StatusLines {
             ],
             read_alert(),
         ),
+        (ProblemKind::Backup, ProblemSubject::Cluster) => narrator.lines(
+            "DEGRADED",
+            forms!["{sentence}.", "The backup of the cluster's state fails."],
+            forms!["A restore may lack recent changes."],
+            read_alert(),
+        ),
+        (ProblemKind::UnprotectedData, _) => narrator.lines(
+            "DEGRADED",
+            forms!["{sentence}.", "Backups or standby copies leave some data out."],
+            forms!["Those data may be lost with their host."],
+            word_remedy(problem).or(read_alert()),
+        ),
         (ProblemKind::Plugin, ProblemSubject::Node(node)) => narrator.lines(
             "DEGRADED",
             forms![

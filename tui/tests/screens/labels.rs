@@ -264,6 +264,7 @@ fn make_job(name: &str, view: &ClusterView) -> JobView {
         attempts: Vec::new(),
     };
     JobView {
+        declared_data: Vec::new(),
         name: spec.name.clone(),
         group: None,
         triggers: "30 2 * * *".into(),

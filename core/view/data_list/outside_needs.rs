@@ -1,0 +1,122 @@
+//! Lists what no repository has, and what an operator therefore has to supply after the loss of all hosts.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quorate_model::ids::ServiceName;
+use quorate_model::own_folders::{holds_no_data, lies_in};
+use quorate_model::spec::{PullPolicy, ServiceSpec, UnitSource, Workload};
+use serde::Serialize;
+
+use super::model::CoverStatus;
+use crate::model::ClusterView;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum OutsideNeedKind {
+    FolderRepository,
+    SftpKey,
+    Image,
+    /// A path or an external volume that is only read. Those that are written are in the list of data.
+    HostFile,
+    Program,
+    Unit,
+}
+
+impl OutsideNeedKind {
+    pub fn advise(self) -> &'static str {
+        match self {
+            Self::FolderRepository => {
+                "this repository is a folder: keep it on storage that outlives the hosts"
+            }
+            Self::SftpKey => "keep the SSH key and the known_hosts entry for this repository elsewhere",
+            Self::Image => {
+                "no registry offered this image to all nodes: push it, or keep its source or login"
+            }
+            Self::HostFile => "it is read from the host: keep a copy elsewhere",
+            Self::Program => "install this program on the new hosts",
+            Self::Unit => "install this unit and its data on the new hosts",
+        }
+    }
+}
+
+/// Something that does not come back from a repository. Scripts rely on the field names.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct OutsideNeed {
+    pub kind: OutsideNeedKind,
+    pub name: String,
+    /// The services and jobs that need it. Empty for the cluster's repository, unless a file names it too.
+    pub services: BTreeSet<ServiceName>,
+}
+
+impl ClusterView {
+    pub fn list_outside_needs(&self) -> Vec<OutsideNeed> {
+        let mut users: BTreeMap<(OutsideNeedKind, &str), BTreeSet<ServiceName>> = BTreeMap::new();
+        if let Some(need) =
+            self.cluster.backup_repository.as_ref().and_then(|own| find_repository_need(&own.repository))
+        {
+            users.insert(need, BTreeSet::new());
+        }
+        for spec in self.list_specs() {
+            let of_repository =
+                spec.state.backup.as_ref().and_then(|policy| find_repository_need(&policy.repository));
+            for need in list_workload_needs(self, spec).into_iter().chain(of_repository) {
+                users.entry(need).or_default().insert(spec.name.clone());
+            }
+        }
+        users
+            .into_iter()
+            .map(|((kind, name), services)| OutsideNeed { kind, name: name.to_owned(), services })
+            .collect()
+    }
+}
+
+fn find_repository_need(repository: &str) -> Option<(OutsideNeedKind, &str)> {
+    if repository.starts_with('/') {
+        return Some((OutsideNeedKind::FolderRepository, repository));
+    }
+    repository.starts_with("sftp:").then_some((OutsideNeedKind::SftpKey, repository))
+}
+
+fn is_in_backups(view: &ClusterView, spec: &ServiceSpec, path: &str) -> bool {
+    let owner = spec.stack_owner().and_then(|owner| view.services.get(owner));
+    let mut declared = owner.into_iter().flat_map(|owner| &owner.declared_data);
+    declared.any(|data| {
+        data.is_outside() && data.backup.status == CoverStatus::Planned && lies_in(path, &data.name)
+    })
+}
+
+fn find_program<'a>(spec: &'a ServiceSpec, command: &'a [String]) -> Option<(OutsideNeedKind, &'a str)> {
+    if let Some(database) = &spec.database {
+        return Some((OutsideNeedKind::Program, database.kind.name()));
+    }
+    let program = command.first()?;
+    // A relative path leads into the artifact or to a configuration, and the path under /proc to Quorate itself.
+    let is_supplied = program.starts_with("/proc/")
+        || (program.contains('/')
+            && !program.starts_with('/')
+            && (spec.assets.artifact.is_some() || !spec.assets.configs.is_empty()));
+    (!is_supplied).then_some((OutsideNeedKind::Program, program.as_str()))
+}
+
+fn list_workload_needs<'a>(view: &ClusterView, spec: &'a ServiceSpec) -> Vec<(OutsideNeedKind, &'a str)> {
+    match &spec.workload {
+        Workload::Process(process) => Vec::from_iter(find_program(spec, &process.command)),
+        Workload::Unit(unit) => match &unit.source {
+            UnitSource::Transient { command, .. } => Vec::from_iter(find_program(spec, command)),
+            UnitSource::Existing(name) => vec![(OutsideNeedKind::Unit, name.as_str())],
+        },
+        Workload::Machine(machine) => {
+            let of_boot = machine.boot.iter().flat_map(|boot| boot.initrd.iter().chain([&boot.kernel]));
+            of_boot.chain([&machine.image]).map(|path| (OutsideNeedKind::HostFile, path.as_str())).collect()
+        }
+        Workload::Container(container) => {
+            let is_local = container.pull == PullPolicy::Never
+                || spec.image_pin.as_ref().is_some_and(|pin| !pin.is_pullable);
+            let image = is_local.then_some((OutsideNeedKind::Image, container.image.as_str()));
+            let read = container.mounts.iter().filter(|mount| {
+                mount.read_only && !holds_no_data(&mount.source) && !is_in_backups(view, spec, &mount.source)
+            });
+            read.map(|mount| (OutsideNeedKind::HostFile, mount.source.as_str())).chain(image).collect()
+        }
+    }
+}

@@ -1,0 +1,149 @@
+//! Tests the list of all data: what it has, when a backup counts, and what is a problem.
+
+use quorate_model::asset::ConfigBody;
+use quorate_model::data_backup::{BackupNews, DataBackup};
+use quorate_model::env_file::EnvSyntax;
+use quorate_model::level::FeatureLevel;
+use quorate_model::spec::parse_services;
+use quorate_state::command::{AssetChange, DataChange};
+
+use super::data::{STATEFUL, recording_cluster};
+use super::*;
+use crate::{CoverStatus, DataRemains, OutsideNeedKind, ProblemKind, ViewBuilder, find_problems};
+
+/// A cluster, and a builder that has seen each of its views.
+struct ListedSite {
+    scene: Scene,
+    builder: ViewBuilder,
+}
+
+impl ListedSite {
+    fn new() -> Self {
+        let mut scene = recording_cluster();
+        scene.ok(Command::RaiseLevel { to: FeatureLevel::NEWEST });
+        let bytes = b"RESTIC_PASSWORD=a".to_vec();
+        let body = Arc::new(ConfigBody { bytes, sealed_by: None, env_syntax: EnvSyntax::Literal });
+        let put = AssetChange::PutConfig { body, replaces: None, is_held: false };
+        scene.ok(Command::ChangeAsset("backup".parse().unwrap(), put));
+        Self { scene, builder: ViewBuilder::default() }
+    }
+
+    fn deploy(&mut self, text: &str) {
+        let specs = parse_services(text, &SpecDefaults::default()).unwrap();
+        self.scene.ok(Command::DeployServices { specs: specs.into_iter().map(Arc::new).collect() });
+    }
+
+    fn look(&mut self) -> ClusterView {
+        let kept = self.builder.next_view(&self.scene.input(None));
+        assert_eq!(kept, self.scene.view(None));
+        kept
+    }
+
+    /// `NAME STANDBY BACKUP` for each entry.
+    fn list(&mut self) -> Vec<String> {
+        let all = self.look().list_data().into_iter().map(|item| item.data);
+        all.map(|data| format!("{} {} {}", data.name, data.standby.status, data.backup.status)).collect()
+    }
+
+    fn has_problem(&mut self) -> bool {
+        find_problems(&self.look()).iter().any(|problem| problem.kind == ProblemKind::UnprotectedData)
+    }
+
+    fn set_repository(&mut self) {
+        Arc::make_mut(&mut self.scene.state.cluster_backup).repository = Some("/b".to_owned());
+    }
+
+    fn back_up(&mut self, instance: &str, generation: Token, at: WallMs) {
+        let repository = format!("/b/{}.0", slot(instance).service);
+        let backup =
+            DataBackup { id: "0000000a".parse().unwrap(), at, bytes: 1, generation, other_cluster: None };
+        let news = BackupNews::Made { backups: vec![backup], is_final: false, pruning_failure: None };
+        self.scene.ok(Command::ChangeData(
+            slot(instance),
+            DataChange::RecordBackups { generation, repository, news },
+        ));
+    }
+}
+
+fn write_container(state: &str) -> String {
+    let mounts = "['/srv/photos:/photos', '/srv/logo:/logo:ro', '/run/docker.sock:/docker.sock']";
+    format!(
+        "name: app\nexecutor: docker\nspec: {{image: a, pull: never, mounts: {mounts}}}\nstate: {{{state}}}"
+    )
+}
+
+fn write_stack(keys: &str) -> String {
+    format!(
+        "name: shop.stack\ngroup: shop\nstack: {{services: [shop-web], volumes: [cache, rows]{keys}}}\n\
+         state: {{backup: {{repository: /b, exclude: [cache]}}}}\n---\n\
+         name: shop-web\ngroup: shop\nneeds: shop.stack\nplacement: {{with: shop.stack}}\n\
+         executor: docker\nspec: {{image: a, volumes_in: shop.stack, \
+         volumes: ['cache:/cache', 'rows:/rows'], mounts: ['/srv/photos:/photos']}}"
+    )
+}
+
+#[test]
+fn a_backup_covers_data_only_once_it_is_made() {
+    let mut site = ListedSite::new();
+    site.scene.deploy("db", STATEFUL);
+    let generation = site.scene.runs_with_data("db/0", "n1");
+    assert_eq!(site.list(), ["data none none"]);
+    assert!(!site.has_problem());
+    site.set_repository();
+    assert_eq!(site.list(), ["data none planned"]);
+    assert_eq!(site.look().list_data()[0].find_remains(&[id("n1")]), Some(DataRemains::Nothing));
+    site.back_up("db/0", generation, AT);
+    let item = site.look().list_data().remove(0);
+    assert_eq!(item.data.backup.status, CoverStatus::Covered);
+    assert_eq!(["n1", "n2"].map(|node| item.find_remains(&[id(node)])), [Some(DataRemains::Backup), None]);
+}
+
+#[test]
+fn a_mount_that_lacks_what_its_file_asks_for_is_a_problem_until_the_file_excludes_it() {
+    for (state, listed, is_problem) in [
+        ("dir: data", "/srv/photos none none", false),
+        ("dir: data, backup: /b", "/srv/photos none left_out", true),
+        ("dir: data, copies: 1", "/srv/photos left_out none", true),
+    ] {
+        let mut site = ListedSite::new();
+        site.set_repository();
+        site.deploy(&write_container(state));
+        assert_eq!(site.list()[1..], [listed]);
+        assert_eq!(site.has_problem(), is_problem, "{state}");
+        site.deploy(&write_container(&format!("{state}, shared: [/srv/photos]")));
+        assert_eq!(site.list()[1..], ["/srv/photos excluded excluded"]);
+        assert!(!site.has_problem(), "{state}");
+    }
+}
+
+#[test]
+fn a_folder_that_joins_a_stack_is_not_covered_by_earlier_backups() {
+    let mut site = ListedSite::new();
+    site.deploy(&write_stack(""));
+    let generation = site.scene.runs_with_data("shop.stack/0", "n1");
+    site.back_up("shop.stack/0", generation, WallMs(AT.0 - 60_000));
+    assert_eq!(site.list(), ["cache none excluded", "rows none covered", "/srv/photos none left_out"]);
+    assert!(site.has_problem());
+    site.deploy(&write_stack(", folders: [{name: photos, path: /srv/photos}]"));
+    assert_eq!(site.list()[1..], ["rows none covered", "/srv/photos none planned"]);
+    assert!(!site.has_problem());
+    site.back_up("shop.stack/0", generation, AT);
+    assert_eq!(site.list()[2], "/srv/photos none covered");
+}
+
+#[test]
+fn what_no_repository_has_is_named_beforehand() {
+    let mut site = ListedSite::new();
+    site.set_repository();
+    site.deploy(&write_container("dir: data, backup: 'sftp:ann@host:/srv'"));
+    site.scene.deploy("web", "");
+    let needs = site.look().list_outside_needs();
+    let expected = [
+        (OutsideNeedKind::FolderRepository, "/b"),
+        (OutsideNeedKind::SftpKey, "sftp:ann@host:/srv"),
+        (OutsideNeedKind::Image, "a"),
+        (OutsideNeedKind::HostFile, "/srv/logo"),
+        (OutsideNeedKind::Program, "run"),
+    ];
+    assert_eq!(Vec::from_iter(needs.iter().map(|need| (need.kind, need.name.as_str()))), expected);
+}
