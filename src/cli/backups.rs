@@ -1,4 +1,4 @@
-//! `quorate backups`: the status of the backups of the cluster's state, by node, and of data, by instance.
+//! `quorate backups`: all data with their protection, and the status of the backups of instances and of the cluster's state.
 
 use std::time::Duration;
 
@@ -15,8 +15,9 @@ use quorate_view::{ClusterView, DataBackupsView, DataView};
 use serde_json::{Value, json};
 
 use crate::client::ApiClient;
+use crate::data_list::{format_all_data, format_cluster_snapshot, format_outside_needs};
 use crate::fetch::fetch_selection;
-use crate::list::{ListArgs, ListFormat, print_list};
+use crate::list::{ListArgs, ListFormat, filter_rows, print_extended_list};
 use crate::report::{WriteReport, report_write};
 use crate::table::{TextTable, format_duration};
 
@@ -83,12 +84,20 @@ async fn back_up_now(client: &mut ApiClient, subject: &str) -> Result<(), ApiErr
 }
 
 async fn list_backups(client: &mut ApiClient, args: &ListArgs) -> Result<(), ApiError> {
-    print_list(
-        client,
-        args,
-        ListFormat { reads: &[ViewTable::Nodes, ViewTable::Data], rows: backup_rows, table: backups_table },
-    )
-    .await
+    let list = ListFormat {
+        reads: &[ViewTable::Nodes, ViewTable::Services, ViewTable::Jobs, ViewTable::Data],
+        rows: backup_rows,
+        table: backups_table,
+    };
+    print_extended_list(client, args, list, add_data_list).await
+}
+
+fn add_data_list(answer: &mut Value, view: &ClusterView, filter: &str) {
+    let data = view.list_data().iter().map(|item| json!(item)).collect();
+    let needs = view.list_outside_needs().iter().map(|need| json!(need)).collect();
+    answer["data"] = Value::Array(filter_rows(data, filter));
+    answer["outside_needs"] = Value::Array(filter_rows(needs, filter));
+    answer["cluster"] = json!(view.cluster.backup_repository);
 }
 
 /// Names what a restore from this node's newest backup would not bring back.
@@ -119,9 +128,18 @@ fn list_data_backups(view: &ClusterView) -> impl Iterator<Item = (&DataView, &Da
 }
 
 fn backups_table(view: &ClusterView, filter: &str) -> String {
-    let of_nodes = node_backups_table(view, filter);
+    let of_cluster = match format_cluster_snapshot(view) {
+        Some(line) if view.cluster.backups.is_empty() => line,
+        line => line.unwrap_or_default() + &node_backups_table(view, filter),
+    };
+    let of_data = format_all_data(view, filter) + &instance_backups_table(view, filter);
+    let heading = if of_data.is_empty() { "" } else { "the cluster's state:\n" };
+    format!("{of_data}{heading}{of_cluster}{}", format_outside_needs(view, filter))
+}
+
+fn instance_backups_table(view: &ClusterView, filter: &str) -> String {
     if list_data_backups(view).next().is_none() {
-        return of_nodes;
+        return String::new();
     }
     let mut table =
         TextTable::new(["INSTANCE", "SCHEDULE", "AGE", "SIZE", "BACKUPS", "REPOSITORY", "TROUBLE"]);
@@ -139,9 +157,7 @@ fn backups_table(view: &ClusterView, filter: &str) -> String {
         table.add_match(filter, it, cells);
     }
     let of_data = table.render_matches(filter, "no instance has backups");
-    format!(
-        "the data of instances (`quorate state INSTANCE` lists each backup):\n{of_data}\nthe cluster's state:\n{of_nodes}"
-    )
+    format!("the data of instances (`quorate state INSTANCE` lists each backup):\n{of_data}\n")
 }
 
 /// The table of an instance's backups for `quorate state`, after an empty line. Empty without `state.backup`.
@@ -189,7 +205,7 @@ fn node_backups_table(view: &ClusterView, filter: &str) -> String {
     }
     table.render_matches(
         filter,
-        "no node makes backups: write `backup: {dir: /mnt/backup}` into a node's file",
+        "no node makes backups: set the cluster's `backup.repository`, or write `backup: {dir: /mnt/backup}` into a node's file",
     )
 }
 

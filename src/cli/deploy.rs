@@ -14,6 +14,7 @@ use quorate_view::VerdictWord;
 use serde_json::json;
 
 use crate::client::{ApiClient, write_call};
+use crate::data_list::KnownBackupGaps;
 use crate::deleted;
 use crate::deploy_summary::{AcceptedDeploy, print_summary};
 use crate::fetch::fetch_selection;
@@ -105,6 +106,7 @@ pub(super) async fn deploy_services(client: &mut ApiClient, args: DeployArgs) ->
     };
     await_deletions(client, &described, &wait).await?;
     let is_compose = matches!(&given, GivenFiles::Foreign(files) if files.is_compose());
+    let known_gaps = KnownBackupGaps::fetch(client, &described).await;
     let SubmittedDeploy { mut answer, names, project, leftovers } =
         submit_in_turn(client, &mut given, &described, &args, &wait).await?;
     let number = answer.release;
@@ -142,6 +144,7 @@ pub(super) async fn deploy_services(client: &mut ApiClient, args: DeployArgs) ->
         is_compose,
         has_waited: wait.wait,
         is_release: number > 0,
+        known_gaps,
     };
     let begun = Instant::now();
     if let Some(project) = accepted.project.as_deref().filter(|_| number > 0 && wait.wait) {

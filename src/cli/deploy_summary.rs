@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use quorate_model::ids::{NodeId, ServiceName};
 use quorate_model::routes::{HOST_LABEL, list_routes};
 use quorate_model::spec::{MaxLoss, PortMapping, ServiceSpec, Transport, Workload};
+use quorate_model::text::clean_line;
 use quorate_model::units::{Millis, WallMs};
 use quorate_proto::error::ApiError;
 use quorate_proto::view_service_client::ViewServiceClient;
@@ -16,11 +17,12 @@ use quorate_state::format_address;
 use quorate_state::plan_report::JointLoss;
 use quorate_status::fates::forecast_instance;
 use quorate_view::{
-    ClusterView, DataFate, DataView, InstanceState, LostInstance, NodeLoss, ProblemKind, ServiceView,
-    describe_lost_writes,
+    ClusterView, DataFate, DataView, InstanceState, LostInstance, NodeLoss, ProblemKind, ProblemSubject,
+    ServiceView, describe_lost_writes,
 };
 
 use crate::client::{ApiClient, write_call};
+use crate::data_list::KnownBackupGaps;
 use crate::fetch::{fetch_local_table, fetch_selection, parse_answer};
 use crate::output_format::{OutputFormat, print_note};
 use crate::releases::fetch::{fetch_releases, find_releases, is_first_release};
@@ -42,6 +44,7 @@ pub(super) struct AcceptedDeploy {
     pub is_compose: bool,
     pub has_waited: bool,
     pub is_release: bool,
+    pub known_gaps: KnownBackupGaps,
 }
 
 impl AcceptedDeploy {
@@ -128,6 +131,12 @@ async fn build_summary(client: &mut ApiClient, deploy: &AcceptedDeploy) -> Resul
         lines.push(format!("`quorate catalogue` lists {more} more."));
     }
     lines.extend(describe_public_ports(services.iter().map(|service| &*service.spec), deploy.is_compose));
+    lines.extend(deploy.known_gaps.describe_new(&view));
+    let unprotected = view.cluster_problems.iter().filter(|problem| {
+        problem.kind == ProblemKind::UnprotectedData
+            && matches!(&problem.subject, ProblemSubject::Service(name) if deploy.includes(name))
+    });
+    lines.extend(unprotected.take(MAX_SHOWN).map(|problem| format!("{}.", clean_line(&problem.describe()))));
     let movable = Vec::from_iter(services.into_iter().filter(|service| !service.spec.is_on_every_node()));
     let stack = DeployedStack { view: &view, services: movable, is_compose: deploy.is_compose };
     if !is_running {

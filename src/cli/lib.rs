@@ -16,6 +16,7 @@ pub mod client;
 pub mod cluster;
 pub mod cluster_commands;
 mod configs;
+mod data_list;
 mod deleted;
 pub mod deploy;
 mod deploy_summary;

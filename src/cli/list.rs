@@ -41,6 +41,16 @@ pub(super) async fn print_list(
     args: &ListArgs,
     list: ListFormat,
 ) -> Result<(), ApiError> {
+    print_extended_list(client, args, list, |_, _, _| {}).await
+}
+
+/// Like [`print_list`]. `extend` gets the JSON answer, the view and the filter, and adds fields beside `items`.
+pub(super) async fn print_extended_list(
+    client: &mut ApiClient,
+    args: &ListArgs,
+    list: ListFormat,
+    extend: fn(&mut Value, &ClusterView, &str),
+) -> Result<(), ApiError> {
     let output = client.output;
     let filter = args.filter.as_deref().unwrap_or_default().to_owned();
     // A list that combines several tables has rows of its own, which the node cannot filter.
@@ -50,12 +60,16 @@ pub(super) async fn print_list(
         ..ViewSelection::of_tables(list.reads)
     };
     let show = move |fetched: &FetchedView| match output {
-        OutputFormat::Json => print_json(&json!({
-            "revision": fetched.view.revision,
-            "source": fetched.source,
-            "age_ms": fetched.age_ms,
-            "items": filter_rows((list.rows)(&fetched.view), &filter),
-        })),
+        OutputFormat::Json => {
+            let mut answer = json!({
+                "revision": fetched.view.revision,
+                "source": fetched.source,
+                "age_ms": fetched.age_ms,
+                "items": filter_rows((list.rows)(&fetched.view), &filter),
+            });
+            extend(&mut answer, &fetched.view, &filter);
+            print_json(&answer)
+        }
         OutputFormat::Table => print(&(list.table)(&fetched.view, &filter)),
     };
     if args.watch {

@@ -16,6 +16,7 @@ use serde::Serialize;
 use serde_json::json;
 
 use crate::client::{ApiClient, write_call};
+use crate::data_list::{format_final_loss, list_final_loss_rows};
 use crate::fetch::{fetch_present, parse_answer};
 use crate::output_format::{OutputFormat, print, print_json};
 use crate::table::TextTable;
@@ -83,8 +84,12 @@ pub(super) async fn show_losses(client: &mut ApiClient, args: &WhatIfArgs) -> Re
         ForecastLossRequest { subjects: args.subjects.clone() }
     )?;
     let JointLoss { nodes, loss } = parse_answer(&answer.json)?;
+    let nodes = Vec::from_iter(nodes);
     if client.output == OutputFormat::Json {
-        return print_json(&json!({"nodes": nodes, "survived": loss.is_survived(), "loss": loss}));
+        let data = list_final_loss_rows(&view, &nodes);
+        return print_json(
+            &json!({"nodes": nodes, "survived": loss.is_survived(), "loss": loss, "data": data}),
+        );
     }
     let verdict = match loss.describe_harm() {
         _ if nodes.is_empty() => return print("no node is lost: they reach one another on other segments\n"),
@@ -95,7 +100,7 @@ pub(super) async fn show_losses(client: &mut ApiClient, args: &WhatIfArgs) -> Re
     let instance_lines: String =
         loss.instances.iter().map(|it| format!("  {}\n", describe_lost_instance(it))).collect();
     let names = nodes.iter().map(NodeId::as_str).collect::<Vec<_>>().join(", ");
-    print(&format!("without {names}: {verdict}\n{instance_lines}"))
+    print(&format!("without {names}: {verdict}\n{instance_lines}{}", format_final_loss(&view, &nodes)))
 }
 
 async fn show_single_losses(client: &mut ApiClient, view: &ClusterView) -> Result<(), ApiError> {

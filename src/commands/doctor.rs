@@ -31,7 +31,9 @@ use quorate_proto::access_service_client::AccessServiceClient;
 use quorate_proto::cluster_service_client::ClusterServiceClient;
 use quorate_proto::error::{ApiError, ErrorCode};
 use quorate_proto::{GetSettingsRequest, ListTokensRequest};
-use quorate_view::{ClusterView, DiskCondition, FenceMethodView, NodeView};
+use quorate_view::{
+    ClusterView, DiskCondition, FenceMethodView, NodeView, ProblemKind, describe_backup_gaps,
+};
 use rustix::process::{PidfdFlags, getpid, pidfd_open};
 use serde::Serialize;
 use serde_json::json;
@@ -284,6 +286,7 @@ async fn examine_cluster(client: &mut ApiClient) -> Vec<Finding> {
         }
     };
     findings.push(check_quorum(&view));
+    findings.extend(check_data(&view));
     findings.extend(view.nodes.values().filter_map(|node| check_reported_disk(node)));
     if view.standing.quorum {
         findings.extend(check_settings(client).await);
@@ -313,6 +316,7 @@ async fn examine_node(client: &mut ApiClient) -> Result<Vec<Finding>, ApiError> 
     let view = &seen.view;
     let own_name = seen.asked_node();
     let mut findings = vec![check_quorum(view)];
+    findings.extend(check_data(view));
     if let Some(node) = view.nodes.get(own_name) {
         findings.push(check_deadlines(node));
         findings.extend(node.executors.iter().map(|executor| match &executor.unavailable {
@@ -416,6 +420,20 @@ fn check_quorum(view: &ClusterView) -> Finding {
         return found(Level::Ok, "quorum", &*view.standing.sentence, "");
     }
     found(Level::Wrong, "quorum", &*view.standing.sentence, "`quorate status` says how to get it back")
+}
+
+fn check_data(view: &ClusterView) -> Option<Finding> {
+    let mut problems = view.cluster_problems.iter();
+    if let Some(problem) = problems.find(|problem| problem.kind == ProblemKind::UnprotectedData) {
+        return Some(found(
+            Level::Wrong,
+            "backups",
+            &*problem.cause,
+            problem.remedy.clone().unwrap_or_default(),
+        ));
+    }
+    let gaps = describe_backup_gaps(&view.list_data())?;
+    Some(found(Level::Note, "backups", gaps, "`quorate backups` says why, and what to do"))
 }
 
 fn check_deadlines(node: &NodeView) -> Finding {
