@@ -42,6 +42,8 @@ pub struct ImportOptions {
     pub deployed: Vec<ServiceSpec>,
     /// The level of the cluster, if one was asked. Otherwise the newest is assumed.
     pub level: Option<FeatureLevel>,
+    /// True if the cluster backs up whatever names no repository of its own.
+    pub has_backup_repository: bool,
 }
 
 impl ImportOptions {

@@ -9,19 +9,38 @@ use crate::spec::StackSpec;
 /// The folder in which a restore keeps its download and what it has replaced. It lies beside an own folder, or inside one
 /// that is a mount point.
 pub const RESTORE_HOLDER: &str = ".quorate-restore";
-/// Leaves room for a prefix within the 255 bytes of a file's name.
-pub const MAX_FOLDER_NAME_BYTES: usize = 200;
+const MAX_FOLDER_NAME_BYTES: usize = 255;
 
-/// Nothing in these is meant to outlast a boot, or differs from host to host.
+/// Nothing in these is worth a backup.
 const WITHOUT_DATA: [&str; 10] = [
-    "/dev", "/etc/localtime", "/etc/machine-id", "/etc/timezone", "/lib/modules", "/proc", "/run", "/sys", "/tmp", "/var/run",
+    "/dev",
+    "/etc/localtime",
+    "/etc/machine-id",
+    "/etc/timezone",
+    "/lib/modules",
+    "/proc",
+    "/run",
+    "/sys",
+    "/tmp",
+    "/var/run",
 ];
 /// Everything in these belongs to the host's own programs.
 const OF_HOST: [&str; 11] = [
-    "/bin", "/boot", "/etc", "/lib", "/sbin", "/usr", "/var/lib/containers", "/var/lib/docker", "/var/lib/quorate", "/var/log", "/var/spool",
+    "/bin",
+    "/boot",
+    "/etc",
+    "/lib",
+    "/sbin",
+    "/usr",
+    "/var/lib/containers",
+    "/var/lib/docker",
+    "/var/lib/quorate",
+    "/var/log",
+    "/var/spool",
 ];
 /// A project may own a folder in one of these, but never the whole.
-const COMMON_PARENTS: [&str; 9] = ["/", "/home", "/media", "/mnt", "/opt", "/root", "/srv", "/var", "/var/lib"];
+const COMMON_PARENTS: [&str; 9] =
+    ["/", "/home", "/media", "/mnt", "/opt", "/root", "/srv", "/var", "/var/lib"];
 
 /// A writable folder or file of the host that a project mounts.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -65,13 +84,19 @@ impl FolderOmission {
     pub fn describe(self) -> &'static str {
         match self {
             Self::NoBackups => "its project has no backups",
-            Self::NotInStack => "only a stack backs up folders of the host; a Compose project becomes one when it is deployed with backups",
-            Self::Undeclared => "its stack does not list it; deploy the Compose file again, or add it to stack.folders",
+            Self::NotInStack => {
+                "only a stack backs up folders of the host; a Compose project becomes one when it is deployed with backups"
+            }
+            Self::Undeclared => {
+                "its stack does not list it; deploy the Compose file again, or add it to stack.folders"
+            }
             Self::SharedByNodes => "the project may run on any node, so the path counts as shared storage",
             Self::OfHost => "it belongs to the host, and a restore must not replace it",
             Self::EngineVolume => "it is an external volume",
             Self::HoldsRepository => "the repository lies there",
-            Self::Restricted => "only a project that an admin has deployed gets backups of the host's folders",
+            Self::Restricted => {
+                "only a project that an admin has deployed gets backups of the host's folders"
+            }
         }
     }
 }
@@ -95,8 +120,13 @@ pub fn holds_no_data(path: &str) -> bool {
 }
 
 pub fn belongs_to_host(path: &str) -> bool {
+    is_whole_host_folder(path) || OF_HOST.iter().any(|folder| lies_in(path, folder))
+}
+
+/// True for a folder such as `/etc` or an account's home, which is never a project's own, even if the project lies there.
+pub fn is_whole_host_folder(path: &str) -> bool {
     let is_home = find_path_below(path, "/home").is_some_and(|rest| !rest.contains('/'));
-    is_home || COMMON_PARENTS.contains(&path) || OF_HOST.iter().any(|folder| lies_in(path, folder))
+    is_home || COMMON_PARENTS.contains(&path) || OF_HOST.contains(&path) || WITHOUT_DATA.contains(&path)
 }
 
 /// The name for a path as a Compose file writes it: `data` for `./data`, and `+srv+photos` for `/srv/photos`. No two paths
@@ -144,7 +174,10 @@ pub struct FolderReplacement {
 
 /// Finds the replacement that has put the content of this generation aside, in a history that begins with the oldest.
 /// `None` if that content is in place.
-pub fn find_replaced_content(history: impl Iterator<Item = FolderReplacement>, generation: Token) -> Option<Token> {
+pub fn find_replaced_content(
+    history: impl Iterator<Item = FolderReplacement>,
+    generation: Token,
+) -> Option<Token> {
     let mut aside = None;
     for later in history.filter(|replacement| replacement.generation > generation) {
         if aside.is_none() {
@@ -163,7 +196,8 @@ mod tests {
 
     #[test]
     fn each_path_has_a_plain_name_of_its_own() {
-        let names = ["./data/", "/data", "../data", "./a/b", "./a+b", "./[a]*", "./", "../"].map(name_own_folder);
+        let names =
+            ["./data/", "/data", "../data", "./a/b", "./a+b", "./[a]*", "./", "../"].map(name_own_folder);
         assert_eq!(names, ["data", "+data", "..+data", "a+b", "a%2Bb", "%5Ba%5D%2A", "%2E", "%2E%2E"]);
         assert!(names.iter().all(|name| is_folder_name(name)));
         let folder = OwnFolder { name: "data".to_owned(), path: "/srv/shop/data".to_owned() };

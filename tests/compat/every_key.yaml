@@ -238,6 +238,8 @@ stack:
   services: [notes-db]
   volumes: [{name: rows, alias: pages, empty: true, per_instance: true}]
   snapshot_in: notes-db
+  folders: [{name: data, path: /srv/notes/data}]
+  excluded_paths: [/srv/notes/data/cache]
 ---
 name: notes-db
 group: notes

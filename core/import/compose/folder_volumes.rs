@@ -130,7 +130,7 @@ fn choose_folders(
 }
 
 /// Returns the path as seen from the project's folder, and its volume's name. Neither depends on where the project lies.
-fn name_folder(root: &str, path: &str) -> (String, String) {
+pub(super) fn name_folder(root: &str, path: &str) -> (String, String) {
     let mut common = root;
     let mut ups = 0;
     while !is_within(path, common) {

@@ -16,6 +16,7 @@ mod mounts;
 mod moved_folders;
 mod networks;
 mod numbers;
+mod own_folders;
 mod own_paths;
 mod placement;
 mod ports;

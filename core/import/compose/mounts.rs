@@ -260,7 +260,9 @@ pub(super) fn write_host_mounts(project: &ComposeProject<'_>, services: &mut [Co
                 continue;
             }
             if !is_system_path(&mount.source) {
-                service.writes_to_host |= !mount.read_only;
+                service
+                    .written_paths
+                    .extend((!mount.read_only).then(|| (mount.source.clone(), mount.is_relative)));
                 service.host_ties.push((shipping.tie_of(&mount.source), mount.origin.clone()));
             }
             mount_from_host(mount, service);

@@ -52,8 +52,8 @@ pub(super) struct ComposeService {
 
     /// The paths of the host and the external volumes that it mounts.
     pub host_mounts: Vec<HostMount>,
-    /// True if it may write data to one of those that stay on the host.
-    pub writes_to_host: bool,
+    /// The sources of its writable mounts from the host, each with whether the file writes it as a relative path.
+    pub written_paths: Vec<(String, bool)>,
     /// What it uses of one particular host.
     pub host_ties: Vec<(HostTie, SourceKey)>,
 }
@@ -126,7 +126,7 @@ pub(super) fn translate_service<'a>(
         volumes: Vec::new(),
 
         host_mounts: Vec::new(),
-        writes_to_host: false,
+        written_paths: Vec::new(),
         host_ties: Vec::new(),
         draft,
     };

@@ -7,6 +7,9 @@ use quorate_model::ids::ServiceName;
 use quorate_model::units::Millis;
 
 use super::extension_keys::{EXTENSION, is_false, is_zero, list_scalars};
+use super::own_folders::{
+    choose_own_folders, move_excluded_paths, needs_stack_for_folders, write_own_folders,
+};
 use super::project::ComposeProject;
 use super::service::ComposeService;
 use super::volumes::VolumeUse;
@@ -28,12 +31,16 @@ pub(super) fn build_stack(
     keep_global_volumes(project, services);
     let mut members = Vec::from_iter(services.iter_mut().filter(|service| service.replicas.is_some()));
     let origin = members.first()?.draft.origin();
+    let folders = choose_own_folders(project, &members);
     let has_data = members.iter().any(|member| !member.volumes.is_empty())
         || DATA_KEYS
             .iter()
             .flat_map(|key| project.extension.list_values(key))
             .any(|it| !is_zero(it) && !is_false(it))
         || project.declared.keys().any(|(_, name)| project.may_start_empty(name))
+        || (!folders.is_empty()
+            && needs_stack_for_folders(project)
+            && ServiceName::of_stack(&project.name).is_ok())
         || project.list_deployed().any(|spec| spec.stack.is_some());
     if !has_data {
         return None;
@@ -70,6 +77,7 @@ pub(super) fn build_stack(
             draft.push("stack.volumes", YamlValue::Map(keys), field);
         }
     }
+    write_own_folders(&folders, &mut draft);
     write_data_keys(project, &members, &mut draft);
     // No service outlasts the owner on a node that is cut off. Without a value, it follows the most patient one.
     if let Some(field) = project.extension.top.get("on_isolation")
@@ -144,7 +152,8 @@ fn write_data_keys(project: &ComposeProject<'_>, members: &[&mut ComposeService]
     };
     let every = list("every").min_by_key(|field| measure(field));
     let pause = if snapshot.is_some() { None } else { list("pause").max_by_key(|field| measure(field)) };
-    let chosen = [copies, max_loss, every, pause, choose_backup(project), snapshot];
+    let backup = choose_backup(project).or_else(|| find_declined_backup(project));
+    let chosen = [copies, max_loss, every, pause, backup, snapshot];
     for (key, field) in DATA_KEYS.into_iter().zip(chosen) {
         if let Some(field) = field {
             draft.set(&format!("state.{key}"), field.to_yaml_value(), field);
@@ -160,6 +169,9 @@ fn write_data_keys(project: &ComposeProject<'_>, members: &[&mut ComposeService]
                 None,
             );
         }
+    }
+    if let Some(backup) = backup {
+        move_excluded_paths(project, members, backup, draft);
     }
     if let Some(copies) = copies.filter(|copies| !is_zero(copies) && max_loss.is_none()) {
         let remedy =
@@ -191,6 +203,15 @@ fn choose_backup<'p, 'a>(project: &'p ComposeProject<'a>) -> Option<&'p Field<'a
         );
     }
     Some(first)
+}
+
+/// `backup: false` at the top of the file keeps the stack out of the cluster's repository.
+fn find_declined_backup<'p, 'a>(project: &'p ComposeProject<'a>) -> Option<&'p Field<'a>> {
+    project
+        .extension
+        .top
+        .get("backup")
+        .filter(|field| is_false(field) && project.context.options.has_releases())
 }
 
 /// The command replaces the freeze of the whole stack, so its container has to see every volume.

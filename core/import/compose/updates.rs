@@ -28,7 +28,7 @@ pub(super) fn write_updates(project: &ComposeProject<'_>, services: &mut [Compos
 }
 
 fn writes_data(service: &ComposeService) -> bool {
-    service.writes_to_host || service.volumes.iter().any(|volume| !volume.read_only)
+    !service.written_paths.is_empty() || service.volumes.iter().any(|volume| !volume.read_only)
 }
 
 fn write_update(project: &ComposeProject<'_>, service: &mut ComposeService, config: &UpdateConfig) {

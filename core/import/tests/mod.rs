@@ -4,6 +4,7 @@ mod compose;
 mod crontab;
 mod failover;
 mod folder_volumes;
+mod own_folders;
 mod releases;
 mod unit;
 mod volumes;

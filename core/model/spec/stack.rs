@@ -140,7 +140,8 @@ pub(super) fn parse_stack(field: &Field<'_>) -> Option<StackSpec> {
             one.name == other.name || lies_in(&one.path, &other.path) || lies_in(&other.path, &one.path)
         };
         if let Some(other) = stack.folders[..index].iter().find(clashes) {
-            let message = format!("the folders {} and {} overlap or have the same name", other.name, one.name);
+            let message =
+                format!("the folders {} and {} overlap or have the same name", other.name, one.name);
             return field.report_error(message, "list only the outer one, and give each a name of its own");
         }
     }
@@ -156,9 +157,10 @@ pub(super) fn parse_stack(field: &Field<'_>) -> Option<StackSpec> {
 
 fn parse_folder(item: &Field<'_>) -> Option<OwnFolder> {
     let map = item.parse_section()?;
-    let name = map.require("name", "write name: data")?.parse_with(256, "write a name such as data", |text| {
-        is_folder_name(text).then(|| text.to_owned()).ok_or("this cannot name a folder in a backup")
-    })?;
+    let name =
+        map.require("name", "write name: data")?.parse_with(256, "write a name such as data", |text| {
+            is_folder_name(text).then(|| text.to_owned()).ok_or("this cannot name a folder in a backup")
+        })?;
     let path = parse_absolute_path(&map.require("path", "write path: /srv/shop/data")?)?;
     Some(OwnFolder { name, path })
 }

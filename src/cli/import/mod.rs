@@ -187,6 +187,7 @@ impl TranslationArgs {
             time_zone: host::find_time_zone(),
             deployed: Vec::new(),
             level: None,
+            has_backup_repository: false,
             is_folder: false,
         })
     }

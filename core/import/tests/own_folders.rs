@@ -1,0 +1,51 @@
+//! The folders of the host that a project's stack backs up.
+
+use quorate_model::level::FeatureLevel;
+
+use super::{default_options, import, try_import};
+use crate::ImportOptions;
+
+const PROJECT: &str = "
+x-quorate: {backup: {repository: /backups, exclude: [./data/cache, data/tmp]}}
+services:
+  web:
+    image: web
+    volumes: ['data:/a', './data:/b', './data/inner:/c', '/srv/photos:/d', '/var/log:/e', '/run/a.sock:/f', '/srv/music:/g:ro']
+  report:
+    image: web
+    volumes: ['./data:/b', './reports:/reports']
+    x-quorate: {schedule: '@daily'}
+volumes: {data: {}}
+";
+
+#[test]
+fn each_writable_folder_with_data_is_listed_once_and_excluded_apart_from_the_volumes() {
+    let imported = import(&[("compose.yaml", PROJECT)]);
+    let owner = imported.services.iter().find(|spec| spec.stack.is_some()).unwrap();
+    let stack = owner.stack.as_ref().unwrap();
+    let folders =
+        Vec::from_iter(stack.folders.iter().map(|folder| (folder.name.as_str(), folder.path.as_str())));
+    assert_eq!(
+        folders,
+        [("+srv+photos", "/srv/photos"), ("data", "/srv/shop/data"), ("reports", "/srv/shop/reports")]
+    );
+    assert_eq!(stack.excluded_paths, ["/srv/shop/data/cache"]);
+    assert_eq!(owner.state.backup.as_ref().unwrap().exclude, ["data/tmp"]);
+}
+
+#[test]
+fn a_deployed_project_becomes_a_stack_for_its_folders_only_once_there_is_a_repository() {
+    let files = [("compose.yaml", "services:\n  web: {image: web, volumes: ['./data:/data']}\n")];
+    let at_level = |level| ImportOptions { level: Some(level), ..default_options() };
+    let deployed = try_import(&files, &at_level(FeatureLevel::V0_12)).unwrap().services;
+    let again = ImportOptions { deployed, ..at_level(FeatureLevel::V0_13) };
+    let cases = [
+        at_level(FeatureLevel::V0_13),
+        again.clone(),
+        ImportOptions { has_backup_repository: true, ..again },
+    ];
+    let are_stacks = cases.map(|options| {
+        try_import(&files, &options).unwrap().services.iter().any(|spec| spec.stack.is_some())
+    });
+    assert_eq!(are_stacks, [true, false, true]);
+}
