@@ -63,6 +63,13 @@ struct SnapshotJson {
     original: Option<String>,
 }
 
+impl SnapshotJson {
+    /// The cluster whose draft this is.
+    fn find_drafter(&self) -> Option<&str> {
+        self.tags.iter().flatten().find_map(|tag| tag.strip_prefix("draft="))
+    }
+}
+
 /// How much a state folder holds.
 #[derive(Clone, Copy)]
 pub(crate) struct FolderSize {
@@ -147,6 +154,8 @@ pub(crate) struct BackupCatalog {
     us: BackupMaker,
     own: Vec<CatalogEntry>,
     others: Vec<CatalogEntry>,
+    /// The ids of this cluster's drafts, which are no backups.
+    pub(crate) drafts: Vec<String>,
     /// How many snapshots lack our tags.
     untagged: usize,
     /// The snapshots that the storage has, and that restic could not read.
@@ -161,6 +170,7 @@ impl BackupCatalog {
             us,
             own: Vec::new(),
             others: Vec::new(),
+            drafts: Vec::new(),
             untagged: 0,
             unread: BTreeSet::new(),
             complaint: String::new(),
@@ -172,10 +182,14 @@ impl BackupCatalog {
         let snapshots: Option<Vec<SnapshotJson>> =
             serde_json::from_str(json).context("restic's list of snapshots cannot be read")?;
         let snapshots = snapshots.unwrap_or_default();
-        let count = snapshots.len();
         for snapshot in &snapshots {
             stored.remove(&snapshot.id);
         }
+        let (drafts, snapshots): (Vec<_>, Vec<_>) =
+            snapshots.into_iter().partition(|json| json.find_drafter().is_some());
+        let drafts = drafts.into_iter().filter(|json| json.find_drafter() == Some(us.cluster.as_str()));
+        let drafts = drafts.map(|json| json.id).collect();
+        let count = snapshots.len();
         let entries = snapshots.into_iter().filter_map(|json| CatalogEntry::read(json, &us));
         let (mut own, mut others): (Vec<_>, Vec<_>) =
             entries.partition(|it| it.backup.other_cluster.is_none());
@@ -183,6 +197,7 @@ impl BackupCatalog {
         others.sort_by_key(|it| Reverse((it.backup.at, it.number)));
         Ok(Self {
             us,
+            drafts,
             untagged: count - own.len() - others.len(),
             own,
             others,
@@ -227,6 +242,14 @@ impl BackupCatalog {
 
     pub(crate) fn next_number(&self) -> u64 {
         self.own.iter().chain(&self.others).map(|entry| entry.number).max().unwrap_or(0).saturating_add(1)
+    }
+
+    pub(crate) fn list_snapshot_ids(&self) -> BTreeSet<String> {
+        self.own.iter().chain(&self.others).map(|entry| entry.snapshot.clone()).collect()
+    }
+
+    pub(crate) fn name_draft_tag(&self) -> String {
+        format!("draft={}", self.us.cluster)
     }
 
     /// The tags of a new backup, as the value of `--tag`.

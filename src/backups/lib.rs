@@ -1,5 +1,5 @@
-//! Backups of state folders. The node with an instance's data copies the folder to its own disk, as it would for a
-//! standby, and has restic store that copy (`saving`). So a slow or broken repository never prolongs a freeze. A restore
+//! Backups of state folders. The node with an instance's data copies what has changed to its own disk, as it would for a
+//! standby, and has restic store that copy (`staging`, `saving`). So a slow or broken repository never prolongs a freeze. A restore
 //! is downloaded in full before the state folder is touched (`restoring`).
 //!
 //! `backup_folder` is about another kind of backup: the snapshots of the cluster's own state.
@@ -7,6 +7,7 @@
 pub mod backup_folder;
 mod catalog;
 mod choosing;
+mod drafts;
 mod gathering;
 mod node;
 mod own_folders;
@@ -17,6 +18,7 @@ mod restoring;
 #[cfg(test)]
 mod s3_fault_tests;
 mod saving;
+mod staging;
 mod verifying;
 mod work_folder;
 

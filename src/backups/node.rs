@@ -7,6 +7,8 @@ use std::sync::Arc;
 use quorate_copies::bookings::RoomBooking;
 use quorate_copies::protocol::StatePiece;
 use quorate_copies::room::NoRoom;
+use quorate_copies::tree_choice::LiveTree;
+use quorate_host::beneath::OpenFolder;
 use quorate_host::layout::DataLayout;
 use quorate_host::system::Account;
 use quorate_model::data_backup::BackupNews;
@@ -29,11 +31,15 @@ pub trait BackupNode: Send + Sync + 'static {
     fn find_account(&self, slot: &SlotId) -> anyhow::Result<Account>;
     /// The decrypted content of this version of a configuration.
     fn read_config(&self, name: &AssetName, version: u64) -> anyhow::Result<Vec<u8>>;
-    /// Sends the state folder of this generation as it is at one moment, and returns that moment.
+    /// Opens the state folder of this generation.
+    fn open_state(&self, id: &InstanceId) -> anyhow::Result<OpenFolder>;
+    /// Sends the trees as they are at one moment, and returns that moment. The first is the state folder. Each piece comes
+    /// with the index of its tree.
     fn send_state(
         &self,
         id: &InstanceId,
-        send: &mut dyn FnMut(StatePiece) -> anyhow::Result<()>,
+        trees: &[LiveTree<'_>],
+        send: &mut dyn FnMut(usize, StatePiece) -> anyhow::Result<()>,
     ) -> anyhow::Result<WallMs>;
     /// Sets the reason that `why` gives for an instance that waits for this generation's folder.
     fn explain_wait(&self, id: &InstanceId, why: Option<String>);

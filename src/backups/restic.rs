@@ -10,6 +10,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail, ensure};
+use quorate_host::confinement::ReadBarrier;
 use quorate_host::file_modes::{OWNER_ONLY, make_folder};
 use quorate_host::layout::DEFAULT_PATH;
 use quorate_host::subprocess::{ProgramCall, ProgramOutput, find_program};
@@ -26,7 +27,7 @@ use serde::de::IgnoredAny;
 use crate::BackupNode;
 use crate::catalog::{BackupCatalog, BackupMaker, CatalogEntry};
 use crate::restic_run::{ResticCaller, TimeLimits, explain_failure, run_watched};
-use crate::work_folder::{CACHE, STATE, open_work_root, work_root};
+use crate::work_folder::{CACHE, FOLDERS, STATE, open_work_root, work_root};
 
 /// What it gets from the node's own environment.
 const HOST_VARIABLES: [&str; 6] =
@@ -38,6 +39,7 @@ pub(crate) const SHORT_CALL: TimeLimits =
 /// A transfer gets this time, and as much more as it takes at the slowest rate.
 const TRANSFER_TIME: Duration = Duration::from_secs(15 * 60);
 const SLOWEST_BYTES_PER_SECOND: u64 = 128 * 1024;
+const TIGHT_DISK_BYTES: u64 = 512 << 20;
 const MAX_OUTPUT_BYTES: usize = 32 << 20;
 /// restic's exit code if it has made a snapshot that lacks some files.
 const INCOMPLETE: i32 = 3;
@@ -61,6 +63,13 @@ struct ListedLine {
      original config and keys. Otherwise its creation was interrupted, so remove the repository"
 )]
 pub(crate) struct BrokenRepository(String);
+
+/// The draft that has the contents of a copy's placeholders.
+pub(crate) struct DraftParent {
+    pub(crate) snapshot: String,
+    /// Keeps restic from opening a placeholder.
+    pub(crate) barrier: ReadBarrier,
+}
 
 #[derive(Clone)]
 pub(crate) struct Restic<'a> {
@@ -131,12 +140,16 @@ impl<'a> Restic<'a> {
     /// Returns `None` only if the storage has answered that there is no repository. It takes no lock, so that it also
     /// reads a repository that is full, locked or read-only.
     pub(crate) fn list(&self) -> anyhow::Result<Option<BackupCatalog>> {
-        let Some(stored) = self.list_stored()? else { return Ok(None) };
+        self.list_stored()?.map(|stored| self.read_snapshots(stored)).transpose()
+    }
+
+    /// The catalog is whole if it has all the `stored` snapshots.
+    pub(crate) fn read_snapshots(&self, stored: BTreeSet<String>) -> anyhow::Result<BackupCatalog> {
         let output = self.run(&["snapshots", "--json", "--no-lock"], &self.cache, SHORT_CALL)?;
         let output = require_success(output)?;
         let mut catalog = BackupCatalog::parse(&output.stdout, stored, self.us.clone())?;
         catalog.complaint = explain_failure(&output);
-        Ok(Some(catalog))
+        Ok(catalog)
     }
 
     /// The names of the snapshots' files. Unlike `restic snapshots`, this fails if the storage does.
@@ -151,6 +164,12 @@ impl<'a> Restic<'a> {
             return Ok(None);
         }
         self.refuse_remains(&output)?;
+        ensure!(
+            output.status.success() || !output.stderr.contains("unsupported repository version"),
+            "a newer restic has created {}, and the one on this node cannot open it; install the same release of \
+             restic on all nodes, at least 0.14",
+            self.repository
+        );
         Ok(Some(require_success(output)?.stdout.lines().map(str::to_owned).collect()))
     }
 
@@ -199,11 +218,30 @@ impl<'a> Restic<'a> {
         at: WallMs,
         bytes: u64,
     ) -> anyhow::Result<Option<String>> {
+        self.save_upon(None, parent, tags, at, bytes)
+    }
+
+    /// Like [`Self::save`], for a copy that may have placeholders.
+    pub(crate) fn save_upon(
+        &self,
+        draft: Option<&DraftParent>,
+        parent: &Path,
+        tags: &str,
+        at: WallMs,
+        bytes: u64,
+    ) -> anyhow::Result<Option<String>> {
         let time = format_utc(WallMs(at.0 / 1_000 * 1_000)).replace('T', " ").replace('Z', "");
-        // Each copy has new files, so their times say nothing about what has changed.
-        let arguments =
-            ["backup", "--quiet", "--force", "--host", "quorate", "--tag", tags, "--time", &time, STATE];
-        let output = self.run_locking(&arguments, parent, transfer_time(bytes))?;
+        let mut arguments = vec!["backup", "--quiet", "--host", "quorate", "--tag", tags, "--time", &time];
+        match draft {
+            Some(draft) => arguments.extend(["--ignore-inode", "--parent", draft.snapshot.as_str()]),
+            // Each copy has new files, so their times say nothing about what has changed.
+            None => arguments.push("--force"),
+        }
+        arguments.push(STATE);
+        arguments.extend(parent.join(FOLDERS).try_exists()?.then_some(FOLDERS));
+        let output = self.run_prepared(&arguments, parent, transfer_time(bytes), &|command| {
+            Ok(draft.map_or(Ok(()), |draft| draft.barrier.impose_on(command))?)
+        })?;
         if output.status.code() == Some(INCOMPLETE) {
             return Ok(Some(explain_failure(&output)));
         }
@@ -272,14 +310,30 @@ impl<'a> Restic<'a> {
         folder: &Path,
         limit: TimeLimits,
     ) -> anyhow::Result<ProgramOutput> {
-        let output = self.run(arguments, folder, limit)?;
+        self.run_prepared(arguments, folder, limit, &|_| Ok(()))
+    }
+
+    /// Like [`Self::run_locking`], with a command that `prepare` has completed.
+    pub(crate) fn run_prepared(
+        &self,
+        arguments: &[&str],
+        folder: &Path,
+        limit: TimeLimits,
+        prepare: &dyn Fn(&mut Command) -> anyhow::Result<()>,
+    ) -> anyhow::Result<ProgramOutput> {
+        let run = || {
+            let mut command = self.build_command(arguments, folder);
+            prepare(&mut command)?;
+            run_watched(command, limit, self.caller, &mut limit_output, |_| false)
+        };
+        let output = run()?;
         if output.status.success() || !output.stderr.contains("already locked") {
             return Ok(output);
         }
         if !self.run(&["unlock"], folder, SHORT_CALL)?.status.success() {
             return Ok(output);
         }
-        self.run(arguments, folder, limit)
+        run()
     }
 
     pub(crate) fn run(
@@ -303,6 +357,12 @@ impl<'a> Restic<'a> {
             .envs(&self.variables);
         command.env("RESTIC_REPOSITORY", &self.repository).env("RESTIC_CACHE_DIR", &self.cache);
         command.env("TMPDIR", &self.cache).env("TZ", "UTC").env("LC_ALL", "C");
+        // restic assembles several packs of 16 MiB at once in TMPDIR, which is on the disk of the services.
+        if rustix::fs::statvfs(&self.cache)
+            .is_ok_and(|disk| disk.f_bavail.saturating_mul(disk.f_frsize) < TIGHT_DISK_BYTES)
+        {
+            command.env("RESTIC_PACK_SIZE", "4");
+        }
         command
     }
 }

@@ -2,16 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
-use std::sync::{Arc, Mutex, mpsc};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use anyhow::{Context, anyhow, bail, ensure};
-use quorate_copies::protocol::StatePiece;
-use quorate_copies::writer::write_passes;
+use anyhow::{Context, bail, ensure};
 use quorate_host::beneath::OpenFolder;
 use quorate_host::cluster_time::cluster_now;
 use quorate_host::file_modes::OWNER_ONLY;
-use quorate_host::file_owners::FileOwners;
 use quorate_host::lock::lock;
 use quorate_host::system::boot_now;
 use quorate_host::ticks::next_tick;
@@ -30,14 +27,14 @@ use crate::catalog::{BackupCatalog, FolderSize};
 use crate::restic::Restic;
 use crate::restic_run::ResticCaller;
 use crate::restore_requests::RestoreChecks;
+use crate::staging::{BackupStaging, StagedBackup};
 use crate::verifying::{FailedCheck, verify_repository};
 use crate::work_folder::{
-    CACHE, STATE, count_entries, name_for_restoring, name_for_saving, open_work_root, remove_excluded,
-    work_root,
+    CACHE, count_entries, name_for_restoring, name_for_saving, open_work_root, work_root,
 };
 
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
-/// Each backup in progress takes the space of a copy.
+/// Each backup in progress takes room for the files that have changed.
 const MAX_RUNNING: usize = 3;
 /// A backup waits so long for an instance to become healthy, because a new one has yet to create its files.
 const START_PATIENCE: Millis = Millis(30_000);
@@ -194,9 +191,8 @@ pub(crate) fn make_backup(
     policy: &DataBackupPolicy,
 ) -> anyhow::Result<()> {
     store_backup(node, id, policy, |restic, before| {
-        save_written(node, id, restic, before, |copy, _| {
-            let (bytes, at) = copy_state(node, id, copy)?;
-            Ok((bytes.saturating_sub(remove_excluded(&copy.open_folder(STATE)?, &policy.exclude)?), at))
+        save_staged(node, id, restic, before, |copy, path| {
+            BackupStaging { node, id, policy, restic, catalog: before, copy, path }.stage()
         })
     })
 }
@@ -313,7 +309,7 @@ fn report_delay(node: &dyn BackupNode, id: &InstanceId, policy: &DataBackupPolic
     }
 }
 
-/// Stores what `write` puts under the name [`STATE`] into an empty folder, which it gets with its path. `write` returns the
+/// Stores what `write` puts under the name `state` into an empty folder, which it gets with its path. `write` returns the
 /// size of the files and their moment. Returns the catalog with the new backup.
 pub(crate) fn save_written(
     node: &dyn BackupNode,
@@ -322,18 +318,36 @@ pub(crate) fn save_written(
     before: &BackupCatalog,
     write: impl FnOnce(&OpenFolder, &Path) -> anyhow::Result<(u64, WallMs)>,
 ) -> anyhow::Result<BackupCatalog> {
+    save_staged(node, id, restic, before, |copy, path| {
+        write(copy, path).map(|(bytes, at)| StagedBackup { bytes, at, parent: None })
+    })
+}
+
+fn save_staged(
+    node: &dyn BackupNode,
+    id: &InstanceId,
+    restic: &Restic<'_>,
+    before: &BackupCatalog,
+    write: impl FnOnce(&OpenFolder, &Path) -> anyhow::Result<StagedBackup>,
+) -> anyhow::Result<BackupCatalog> {
     let root = open_work_root(node.layout())?;
     let name = name_for_saving(&id.slot);
     root.remove_all(&name)?;
     let origin = before.find_origin(&node.state(), &id.slot);
     let copy = root.create_folder(&name, OWNER_ONLY)?;
-    let saved = write(&copy, &work_root(node.layout()).join(&name)).and_then(|(bytes, at)| {
-        let tags = before.build_tags(id.token, FolderSize { bytes, entries: count_entries(&copy)? }, origin);
-        restic.save(&work_root(node.layout()).join(&name), &tags, at, bytes)
-    });
+    let saved =
+        write(&copy, &work_root(node.layout()).join(&name)).and_then(|StagedBackup { bytes, at, parent }| {
+            let tags =
+                before.build_tags(id.token, FolderSize { bytes, entries: count_entries(&copy)? }, origin);
+            restic.save_upon(parent.as_ref(), &work_root(node.layout()).join(&name), &tags, at, bytes)
+        });
     let _else_removed_as_a_leftover = root.remove_all(&name);
     let mut gap = saved?;
-    let catalog = restic.list()?.context("the repository is gone")?;
+    // Each call of restic spends half a second on the key, so the files are listed again only if a backup is missing.
+    let mut catalog = restic.read_snapshots(before.list_snapshot_ids())?;
+    if catalog.require_whole().is_err() || catalog.find_made(id.token, before.next_number()).is_none() {
+        catalog = restic.list()?.context("the repository is gone")?;
+    }
     catalog.require_whole()?;
     let made =
         catalog.find_made(id.token, before.next_number()).context("restic does not list the new snapshot")?;
@@ -342,36 +356,12 @@ pub(crate) fn save_written(
         gap = Some("restic has left files out, without saying why".to_owned());
     }
     if let Some(why) = gap {
+        // The repository may have lost contents that the draft names.
+        restic.abandon_draft(&id.slot);
         forget_incomplete(restic, std::slice::from_ref(&made.snapshot)).with_context(|| why.clone())?;
         bail!("{why}");
     }
     Ok(catalog)
-}
-
-/// Writes the state folder, as it is at one moment, into `parent`. Returns the size of its files, and that moment.
-fn copy_state(node: &dyn BackupNode, id: &InstanceId, parent: &OpenFolder) -> anyhow::Result<(u64, WallMs)> {
-    let owners = FileOwners::load(&node.find_account(&id.slot)?);
-    let (pieces, received) = mpsc::sync_channel(8);
-    let mut size = 0;
-    let mut has_writer_ended = false;
-    let (sent, written) = std::thread::scope(|scope| {
-        let writer = scope.spawn(|| write_passes(parent, STATE, &owners, received.into_iter()));
-        let sent = node.send_state(id, &mut |piece| {
-            ensure!(!node.is_stopping(), "the node is stopping");
-            if let StatePiece::Total { bytes, .. } = &piece {
-                size = *bytes;
-            }
-            has_writer_ended = pieces.send(piece).is_err();
-            ensure!(!has_writer_ended, "the copy cannot be written");
-            Ok(())
-        });
-        drop(pieces);
-        (sent, writer.join().unwrap_or_else(|_| Err(anyhow!("the writer has crashed"))))
-    });
-    // Each side fails if the other does, and the one that failed first knows the reason.
-    let moment = if has_writer_ended { None } else { Some(sent?) };
-    written.with_context(|| format!("cannot copy the state folder on {}", node.name()))?;
-    Ok((size, moment.context("the copy is incomplete")?))
 }
 
 /// Reads State again, because restic may have taken hours, in which an operator may have raised `keep` or chosen the
@@ -400,10 +390,16 @@ fn prune(
     catalog: &mut BackupCatalog,
 ) -> anyhow::Result<()> {
     let bytes = catalog.newest_own().map_or(0, |newest| newest.bytes);
-    let surplus = list_removable(node, id, catalog)?;
+    let mut surplus = list_removable(node, id, catalog)?;
     if surplus.is_empty() {
         return Ok(());
     }
+    let used = restic.find_draft(&id.slot, catalog).map(|draft| draft.snapshot);
+    let unused = catalog
+        .drafts
+        .iter()
+        .filter(|draft| used.as_ref().is_none_or(|used| !draft.starts_with(used.as_str())));
+    surplus.extend(unused.cloned());
     let forgotten = restic.forget(&surplus, bytes);
     if forgotten.is_ok() {
         catalog.remove(&surplus);

@@ -105,8 +105,11 @@ impl CopyIndex {
 
     /// One of the paths of a leaf that has not been removed.
     pub(crate) fn path_of(&self, leaf: LeafId) -> PathBuf {
+        self.path_of_name(self.leaves[leaf].names.first())
+    }
+
+    pub(crate) fn path_of_name<'a>(&'a self, mut place: Option<&'a (FolderId, Name)>) -> PathBuf {
         let mut names = Vec::new();
-        let mut place = self.leaves[leaf].names.first();
         while let Some((folder, name)) = place {
             names.push(&**name);
             place = self.folders[*folder].place.as_ref();

@@ -52,6 +52,7 @@ pub mod standby_store;
 #[cfg(test)]
 mod standby_tests;
 pub mod steps;
+pub mod stored_files;
 #[cfg(test)]
 mod support_tests;
 pub mod survey;
@@ -60,6 +61,7 @@ mod survey_tests;
 pub mod tracking;
 #[cfg(test)]
 mod transfer_tests;
+pub mod tree_choice;
 mod tree_search;
 pub mod tuning;
 mod unsynced;

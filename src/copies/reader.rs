@@ -24,6 +24,7 @@ use crate::protocol::{CopyFormat, StatePiece};
 use crate::steps::TreeStep;
 use crate::tracking::WriteTracker;
 use crate::tracking::sender::{Comparison, TrackedFiles};
+use crate::tree_choice::TreeChoice;
 use crate::tuning::Tuning;
 use crate::walk::{CopySource, WalkPurpose};
 
@@ -53,13 +54,25 @@ pub struct PassOptions {
     pub(crate) tracker: Option<Arc<WriteTracker>>,
     /// The slot that this pass moves.
     pub(crate) moved: Option<SlotId>,
+    pub(crate) choice: TreeChoice,
 }
 
 impl PassOptions {
     /// The options of a pass that builds on the copy with this manifest.
     pub fn new(manifest: &[u8], wants_manifest: bool) -> Self {
         let purpose = if wants_manifest { WalkPurpose::BeforePass } else { WalkPurpose::Last };
-        Self { manifest: manifest.to_vec(), purpose, tuning: Tuning::default(), tracker: None, moved: None }
+        Self {
+            manifest: manifest.to_vec(),
+            purpose,
+            tuning: Tuning::default(),
+            tracker: None,
+            moved: None,
+            choice: TreeChoice::default(),
+        }
+    }
+
+    pub fn with_choice(self, choice: &TreeChoice) -> Self {
+        Self { choice: choice.clone(), ..self }
     }
 
     /// Sends only the changed pages of large files, and reads only those if the disk can be traced.
@@ -97,14 +110,14 @@ impl<'a> StateReader<'a> {
             pieces.send_piece(StatePiece::Total { entries: 0, bytes: 0 })?;
             return pieces.finish(&Bytes::new());
         };
-        self.send_pass(root, options, |_, _| (), &mut send).map(drop)
+        self.send_pass(root, options, |_, _| (), &mut send).map(|source| source.report_placeholders())
     }
 
     /// Sends one pass, and returns what a further one needs. `prepare` is told the number of entries before the walk.
     pub(crate) fn send_pass(
         &self,
         root: &OpenFolder,
-        PassOptions { manifest, purpose, tuning, tracker, moved }: PassOptions,
+        PassOptions { manifest, purpose, tuning, tracker, moved, choice }: PassOptions,
         prepare: impl FnOnce(&mut CopySource<'_>, u64),
         send: &mut PieceSink<'_>,
     ) -> anyhow::Result<CopySource<'_>> {
@@ -120,10 +133,11 @@ impl<'a> StateReader<'a> {
             Some(index) if purpose == WalkPurpose::Last => {
                 (index.count_entries().min(MAX_ENTRIES), index.count_bytes())
             }
-            Some(_) | None => self.measure_folder(root, &mut pieces)?,
+            Some(_) | None => self.measure_folder(root, &choice, &mut pieces)?,
         };
         pieces.send_piece(StatePiece::Total { entries, bytes })?;
         let mut source = CopySource::new(self, earlier.unwrap_or_default(), tuning);
+        source.choice = choice;
         prepare(&mut source, entries);
         // Releases without steps take only one walk in a pass.
         let tracker = tracker.filter(|_| self.format == CopyFormat::Steps);
@@ -184,12 +198,13 @@ impl<'a> StateReader<'a> {
     fn measure_folder(
         &self,
         root: &OpenFolder,
+        choice: &TreeChoice,
         pieces: &mut PieceSender<'_, '_>,
     ) -> anyhow::Result<(u64, u64)> {
         let mut entries = 0;
         let mut bytes = 0_u64;
         let mut linked = HashSet::new();
-        root.visit_tree(|_, path, stat| {
+        choice.visit_tree(root, |_, path, stat| {
             self.check_entry(stat).with_context(|| format!("cannot copy {}", show_path(path)))?;
             entries += u64::from(!self.leaves_out(stat));
             ensure!(entries <= MAX_ENTRIES, "the state folder has more than {MAX_ENTRIES} entries");

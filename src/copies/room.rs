@@ -27,6 +27,8 @@ const NEW_ENTRY: DiskAmount = DiskAmount { bytes: BLOCK_BYTES, inodes: 1 };
 pub enum NoRoom {
     /// Nothing was written.
     AtStart(RoomShortage),
+    /// Nothing was written. The folders with data that the node has put aside and must keep take so many bytes.
+    BesideKeptData(RoomShortage, u64),
     /// The rest of the copy would have taken the space that has to stay free.
     OutOfBytes,
     /// The same for inodes.
@@ -37,6 +39,12 @@ impl std::fmt::Display for NoRoom {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::AtStart(shortage) => write!(f, "no room: {shortage}"),
+            Self::BesideKeptData(shortage, bytes) => write!(
+                f,
+                "no room: {shortage}. Older data that only an operator may erase take another {} MiB; `quorate deleted` \
+                 lists them",
+                bytes >> 20
+            ),
             Self::OutOfBytes => f.write_str("no room: the copy was stopped before it filled the disk"),
             Self::OutOfInodes => {
                 f.write_str("no room: the copy was stopped before it used up the disk's inodes")
@@ -89,7 +97,9 @@ pub fn measure_room(layout: &DataLayout, folder: &Path, erasable: DiskAmount) ->
         Err(why) => return CopyRoom::Unusable(why),
     };
     let reserve = space.reserve_against_copies();
-    let is_same_disk = stat(layout.deleted_root()).is_ok_and(|old| old.st_dev == device);
+    let is_same_disk = stat(layout.deleted_root())
+        .or_else(|_| stat(layout.state_root()))
+        .is_ok_and(|old| old.st_dev == device);
     let freed = if is_same_disk { erasable } else { DiskAmount::default() };
     let emptied = DiskSpace {
         available: space.available.saturating_add(freed.bytes),

@@ -70,7 +70,7 @@ pub(crate) struct FileStamp {
     pub(crate) inode: InodeId,
     pub(crate) size: u64,
     pub(crate) links: u32,
-    modified: FileTime,
+    pub(crate) modified: FileTime,
     /// A program can set the time of modification back, but not this one. Owner, mode and attributes change it too.
     pub(crate) changed: FileTime,
 }

@@ -20,7 +20,6 @@ use quorate_host::system::boot_now;
 use quorate_model::units::BootMs;
 use rustix::fs::FileType;
 
-use crate::index::CopyIndex;
 use crate::open_files::list_open_inodes;
 use crate::overrun::{FreezeOverrun, ReadTally};
 use crate::piece_sender::{PieceSender, PieceSink};
@@ -31,6 +30,7 @@ use crate::spool::StepSpool;
 use crate::stamps::{FileStamp, FileTime, earliest_next_time, latest_past_time};
 use crate::steps::TreeStep;
 use crate::tracking::sender::{Comparison, TrackedFiles};
+use crate::tree_choice::TreeChoice;
 use crate::tree_search::has_bytes;
 use crate::walk::{CopySource, WalkPurpose};
 use crate::watcher::{FolderWatcher, WatchGap};
@@ -75,7 +75,66 @@ pub fn send_frozen_folder(
     freezer: &mut dyn Freezer,
     mut send: impl FnMut(StatePiece) -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
+    let tree = FrozenTree { reader, open: &open, options };
+    send_frozen_trees(vec![tree], spool_folder, freezer, |_, piece| send(piece))
+}
+
+/// One of the folders that are read in the same freeze.
+pub struct FrozenTree<'a> {
+    pub reader: &'a StateReader<'a>,
+    pub open: &'a dyn Fn() -> anyhow::Result<OpenFolder>,
+    pub options: PassOptions,
+}
+
+/// Like [`send_frozen_folder`], for several folders. Each piece comes with the index of its tree, and no two passes overlap.
+pub fn send_frozen_trees(
+    trees: Vec<FrozenTree<'_>>,
+    spool_folder: &Path,
+    freezer: &mut dyn Freezer,
+    mut send: impl FnMut(usize, StatePiece) -> anyhow::Result<()>,
+) -> anyhow::Result<()> {
     let began = Instant::now();
+    let mut passes = Vec::new();
+    for (index, tree) in trees.into_iter().enumerate() {
+        passes.push(send_first_pass(tree, spool_folder, &mut |piece| send(index, piece))?);
+    }
+    if passes.iter().any(|pass| pass.source.relies_on_trace()) {
+        while !freezer.is_ready() {
+            passes.iter_mut().try_for_each(SecondPass::catch_up)?;
+            std::thread::sleep(WAITING_INTERVAL);
+        }
+    }
+    for pass in &mut passes {
+        let is_behind = pass.source.watcher.is_some() && began.elapsed() >= pass.source.tuning.catch_up_after;
+        if is_behind || pass.source.relies_on_trace() {
+            pass.catch_up()?;
+        }
+    }
+    let mut has_missed = false;
+    if let Some(frozen_at) = read_frozen(&mut passes, freezer)? {
+        for pass in passes.iter().filter(|pass| pass.source.watcher.is_some()) {
+            has_missed |= has_unreported_change(&pass.source, &(pass.open)()?, frozen_at);
+        }
+    }
+    if has_missed {
+        for pass in &mut passes {
+            pass.source.watcher = None;
+            pass.gap = Some(WatchGap::UnreportedChange);
+            if pass.source.relies_on_trace() {
+                pass.catch_up()?;
+            }
+        }
+        let unchecked = read_frozen(&mut passes, freezer)?;
+        assert!(unchecked.is_none(), "without a watcher, every entry is looked at");
+    }
+    passes.into_iter().enumerate().try_for_each(|(index, pass)| pass.send(&mut |piece| send(index, piece)))
+}
+
+fn send_first_pass<'a>(
+    FrozenTree { reader, open, options }: FrozenTree<'a>,
+    spool_folder: &Path,
+    send: &mut PieceSink<'_>,
+) -> anyhow::Result<SecondPass<'a>> {
     let mut gap = None;
     let start_watcher = |source: &mut CopySource<'_>, entries| {
         if entries >= source.tuning.watch_from_entries {
@@ -92,30 +151,42 @@ pub fn send_frozen_folder(
         }
     };
     let options = PassOptions { purpose: WalkPurpose::BeforeFreeze, ..options };
-    let source = reader.send_pass(&open()?, options, start_watcher, &mut send)?;
+    let source = reader.send_pass(&open()?, options, start_watcher, send)?;
     let spool = StepSpool::create(spool_folder).context("cannot make a file for the changes")?;
-    let mut pass = SecondPass { source, open: &open, spool, gap };
-    if pass.source.relies_on_trace() {
-        while !freezer.is_ready() {
-            pass.catch_up()?;
-            std::thread::sleep(WAITING_INTERVAL);
+    Ok(SecondPass { source, open, spool, gap })
+}
+
+/// Freezes the instance, reads the changes, and thaws it. If it has relied on events, returns a time that lies at or
+/// after every change before the freeze, and before every change after it.
+fn read_frozen(passes: &mut [SecondPass<'_>], freezer: &mut dyn Freezer) -> anyhow::Result<Option<FileTime>> {
+    let prepared = Vec::from_iter(
+        passes
+            .iter()
+            .map(|pass| pass.source.watcher.is_some().then(|| WalkScope::prepare(&pass.source.index))),
+    );
+    let read = freezer.freeze().and_then(|thaw_at| {
+        let frozen_at = latest_past_time();
+        let began = boot_now();
+        let mut relies_on_events = false;
+        for (pass, prepared) in passes.iter_mut().zip(prepared) {
+            // If nothing runs, nothing waits for the walk, and it may as well look at everything.
+            let scope = match prepared {
+                Some(scope) if thaw_at.is_some() => pass.complete_scope(scope, freezer.frozen_processes()),
+                Some(_) | None => None,
+            };
+            relies_on_events |= scope.is_some();
+            pass.walk_in_time(scope, began, thaw_at)?;
         }
-        pass.catch_up()?;
-    } else if pass.source.watcher.is_some() && began.elapsed() >= pass.source.tuning.catch_up_after {
-        pass.catch_up()?;
-    }
-    if let Some(frozen_at) = pass.read_frozen(freezer)?
-        && has_unreported_change(&pass.source.index, &open()?, frozen_at)
-    {
-        pass.source.watcher = None;
-        pass.gap = Some(WatchGap::UnreportedChange);
-        if pass.source.relies_on_trace() {
-            pass.catch_up()?;
+        if relies_on_events {
+            await_tick_after(frozen_at);
         }
-        let unchecked = pass.read_frozen(freezer)?;
-        assert!(unchecked.is_none(), "without a watcher, every entry is looked at");
-    }
-    pass.send(&mut send)
+        Ok(relies_on_events.then_some(frozen_at))
+    });
+    // The thaw is due also after a failure, whose reason says more than that of the thaw.
+    let thawed = freezer.thaw();
+    let frozen_at = read?;
+    thawed?;
+    Ok(frozen_at)
 }
 
 /// The pass that ends with the freeze.
@@ -133,31 +204,6 @@ impl SecondPass<'_> {
         self.source.catch_up(&(self.open)()?, WalkPurpose::BeforeFreeze, FROZEN_BACKLOG_BYTES, &mut |step| {
             self.spool.add_step(&step)
         })
-    }
-
-    /// Freezes the instance, reads the changes, and thaws it. If it has relied on events, returns a time that lies at or
-    /// after every change before the freeze, and before every change after it.
-    fn read_frozen(&mut self, freezer: &mut dyn Freezer) -> anyhow::Result<Option<FileTime>> {
-        let prepared = self.source.watcher.is_some().then(|| WalkScope::prepare(&self.source.index));
-        let read = freezer.freeze().and_then(|thaw_at| {
-            let frozen_at = latest_past_time();
-            // If nothing runs, nothing waits for the walk, and it may as well look at everything.
-            let scope = match prepared {
-                Some(scope) if thaw_at.is_some() => self.complete_scope(scope, freezer.frozen_processes()),
-                Some(_) | None => None,
-            };
-            let relies_on_events = scope.is_some();
-            self.walk_in_time(scope, thaw_at)?;
-            if relies_on_events {
-                await_tick_after(frozen_at);
-            }
-            Ok(relies_on_events.then_some(frozen_at))
-        });
-        // The thaw is due also after a failure, whose reason says more than that of the thaw.
-        let thawed = freezer.thaw();
-        let frozen_at = read?;
-        thawed?;
-        Ok(frozen_at)
     }
 
     /// Adds what has changed up to the freeze. Returns `None` if that is not known.
@@ -183,9 +229,13 @@ impl SecondPass<'_> {
         Some(scope)
     }
 
-    fn walk_in_time(&mut self, scope: Option<WalkScope>, thaw_at: Option<BootMs>) -> anyhow::Result<()> {
+    fn walk_in_time(
+        &mut self,
+        scope: Option<WalkScope>,
+        began: BootMs,
+        thaw_at: Option<BootMs>,
+    ) -> anyhow::Result<()> {
         let is_in_time = || thaw_at.is_none_or(|at| boot_now() < at);
-        let began = boot_now();
         let mut tally = ReadTally::default();
         let mut changes = ReadTally::default();
         let gaps = self.source.tracked.as_ref().map(TrackedFiles::count_gaps);
@@ -220,6 +270,7 @@ impl SecondPass<'_> {
     fn send(mut self, send: &mut PieceSink<'_>) -> anyhow::Result<()> {
         // The watches are given back before the network can hold this thread up.
         self.source.watcher = None;
+        self.source.report_placeholders();
         let index = &self.source.index;
         let mut pieces = PieceSender::new(self.source.reader.format, &self.source.tuning, send);
         pieces.send_piece(StatePiece::Changes)?;
@@ -245,8 +296,9 @@ fn await_tick_after(time: FileTime) {
 }
 
 /// True if a file changed before the freeze without being read again, or if that cannot be ruled out.
-fn has_unreported_change(index: &CopyIndex, root: &OpenFolder, frozen_at: FileTime) -> bool {
-    let checked = root.visit_tree(|_, _, stat| {
+fn has_unreported_change(source: &CopySource<'_>, root: &OpenFolder, frozen_at: FileTime) -> bool {
+    let index = &source.index;
+    let checked = source.choice.visit_tree(root, |_, _, stat| {
         let stamp = FileStamp::of_stat(stat);
         let copied = index.find_copy_of(stamp.inode).and_then(|leaf| index.leaves[leaf].stamp);
         let was_missed = copied.is_some_and(|copied| copied != stamp) && stamp.changed <= frozen_at;
@@ -264,6 +316,8 @@ pub struct SnapshotFolder<'a> {
     /// The volumes that have data, which the command therefore has to write.
     used_volumes: Vec<OsString>,
     state_has_bytes: bool,
+    /// What is sent of the snapshot.
+    pub choice: TreeChoice,
 }
 
 /// Makes a folder with the owner and mode of `model`.
@@ -289,6 +343,7 @@ impl<'a> SnapshotFolder<'a> {
             path: Path::new(SNAPSHOT_FOLDER).join(name),
             used_volumes: Vec::new(),
             state_has_bytes: has_bytes(state),
+            choice: TreeChoice::default(),
         })
     }
 
@@ -341,7 +396,7 @@ impl<'a> SnapshotFolder<'a> {
         );
         // Each snapshot has new files, so stamps would be of no use.
         let options = PassOptions { purpose: WalkPurpose::HashesOnly, ..PassOptions::new(manifest, true) };
-        reader.send_folder(Some(&root), options, send)
+        reader.send_folder(Some(&root), options.with_choice(&self.choice), send)
     }
 }
 

@@ -28,6 +28,7 @@ use rustix::process::geteuid;
 use crate::links::{LinkLead, LinkRules, find_real_path};
 use crate::protocol::StatePiece;
 use crate::reader::MAX_ENTRIES;
+use crate::tree_choice::TreeChoice;
 
 /// A folder full of one kind of obstacle must not hide those of another kind.
 const MAX_LISTED_PER_KIND: usize = 4;
@@ -61,8 +62,13 @@ impl SurveyRules {
     /// Fails if a link in the folder leads to data that a copy would leave behind. The reader copies any link as it is,
     /// and refuses every other obstacle by itself.
     pub fn check_links(&self, root: &OpenFolder) -> anyhow::Result<()> {
+        self.check_chosen_links(root, &TreeChoice::default())
+    }
+
+    /// Like [`Self::check_links`], without the excluded paths.
+    pub fn check_chosen_links(&self, root: &OpenFolder, choice: &TreeChoice) -> anyhow::Result<()> {
         let mut walk = Walk::new(root, Some(self))?;
-        root.visit_tree(|folder, path, stat| {
+        choice.visit_tree(root, |folder, path, stat| {
             if file_type(stat) == FileType::Symlink {
                 walk.visit_link(folder, path);
             }

@@ -4,8 +4,8 @@
 //! it, and a later walk during which nothing is written makes it equal. An entry counts as removed only if the kernel
 //! says that its name is gone. Any other error ends the walk and names the entry.
 
-use std::collections::HashMap;
 use std::collections::hash_map::Entry;
+use std::collections::{HashMap, HashSet};
 use std::ffi::OsStr;
 use std::fs::File;
 use std::io;
@@ -15,6 +15,7 @@ use anyhow::ensure;
 use bytes::Bytes;
 use quorate_host::beneath::{OpenFolder, file_type, show_path, unless_gone};
 use quorate_host::folder_cursor::FolderCursor;
+use quorate_host::lock::lock;
 use rustix::fs::{FileType, Stat, fstat, readlinkat};
 use rustix::io::Errno;
 
@@ -29,6 +30,7 @@ use crate::scope::WalkScope;
 use crate::stamps::{FileStamp, StampJudge, has_reliable_times, has_unique_inodes};
 use crate::steps::{LeafEntry, LeafKind, Metadata, PortableId, StepSink, TreeStep, encode_name};
 use crate::tracking::sender::{FileVisit, TrackedFiles};
+use crate::tree_choice::TreeChoice;
 use crate::tuning::Tuning;
 use crate::watcher::{FolderWatcher, WatchGap};
 
@@ -57,6 +59,9 @@ pub(crate) struct CopySource<'a> {
     pub(crate) reader: &'a StateReader<'a>,
     pub(crate) tuning: Tuning,
     pub(crate) tracked: Option<TrackedFiles>,
+    pub(crate) choice: TreeChoice,
+    /// The files that were sent as one hole, because the repository has their contents.
+    placeholders: HashSet<LeafId>,
     ids: IdEncoder<'a>,
     blocks: BlockReader,
     walk_number: u32,
@@ -71,10 +76,20 @@ impl<'a> CopySource<'a> {
             reader,
             tuning,
             tracked: None,
+            choice: TreeChoice::default(),
+            placeholders: HashSet::new(),
             ids,
             blocks: BlockReader::default(),
             walk_number: 0,
         }
+    }
+
+    /// Call this after the last walk.
+    pub(crate) fn report_placeholders(&self) {
+        let Some(quiet) = &self.choice.quiet else { return };
+        let names = self.placeholders.iter().flat_map(|id| &self.index.leaves[*id].names);
+        let places = names.map(|name| self.choice.find_place(&self.index.path_of_name(Some(name))));
+        lock(quiet).placeholders.extend(places);
     }
 
     pub(crate) fn relies_on_trace(&self) -> bool {
@@ -283,6 +298,17 @@ impl TreeWalk<'_, '_, '_> {
     }
 
     fn choose_names(&mut self, id: FolderId, stamp: FileStamp, was_watched: bool) -> io::Result<Frame> {
+        let choice = &self.source.choice;
+        if choice.only.is_some() || choice.is_excluded(self.cursor.path()) {
+            let only = choice.only.as_deref().filter(|_| id == ROOT).map(Name::from);
+            return Ok(Frame {
+                id,
+                stamp,
+                is_listed: false,
+                pending: Vec::from_iter(only),
+                absent: Vec::new(),
+            });
+        }
         let mut frame = match &mut self.scope {
             Some(scope) if was_watched => {
                 Frame { id, stamp, is_listed: false, pending: scope.take_names(id), absent: Vec::new() }
@@ -366,6 +392,9 @@ impl TreeWalk<'_, '_, '_> {
     }
 
     fn visit_leaf(&mut self, folder: FolderId, name: &Name, stat: &Stat) -> anyhow::Result<()> {
+        if self.source.choice.excludes_leaf(self.cursor.path(), name) {
+            return self.free_name(folder, name);
+        }
         self.source.reader.check_entry(stat)?;
         if self.source.reader.leaves_out(stat) {
             return self.free_name(folder, name);
@@ -377,9 +406,12 @@ impl TreeWalk<'_, '_, '_> {
         let stamp = FileStamp::of_stat(stat);
         self.check_watchable(&stamp);
         if let Some(id) = self.find_copy_of(&stamp) {
+            // A placeholder serves only under a path that the repository knows, and its folder may have been renamed.
+            let is_usable = !self.source.placeholders.contains(&id)
+                || self.source.choice.is_stored(self.cursor.path(), name, &stamp);
             let leaf = &mut self.source.index.leaves[id];
             let is_first_name = leaf.walk != self.source.walk_number;
-            if leaf.stamp == Some(stamp) && (leaf.is_proof || !is_first_name) {
+            if is_usable && leaf.stamp == Some(stamp) && (leaf.is_proof || !is_first_name) {
                 if is_first_name && leaf.kind == LeafKind::File {
                     self.unreported_bytes = self.unreported_bytes.saturating_add(stamp.size);
                 }
@@ -478,14 +510,18 @@ impl TreeWalk<'_, '_, '_> {
         // The service may have replaced the entry since it was checked by its name.
         self.source.reader.check_entry(&stat)?;
         let stamp = FileStamp::of_stat(&stat);
-        let mut is_proof = self.may_prove(&stamp)
+        let changed = self.choose_leaf_to_change(folder, name, &kind, &stamp);
+        let is_placeholder =
+            changed.is_none() && self.source.choice.is_stored(self.cursor.path(), name, &stamp);
+        let mut is_proof = !is_placeholder
+            && self.may_prove(&stamp)
             && match &file {
                 Some(file) if stamp.size > 0 => self.judge.sync_file(file, &stamp, self.send)?,
                 Some(_) | None => true,
             };
 
         let entry = LeafEntry { name: encode_name(name), kind: kind.clone(), metadata };
-        let id = if let Some(id) = self.choose_leaf_to_change(folder, name, &kind, &stamp) {
+        let id = if let Some(id) = changed {
             self.link_name(folder, name, id)?;
             self.send_change(TreeStep::Change(entry))?;
             id
@@ -494,7 +530,12 @@ impl TreeWalk<'_, '_, '_> {
             self.send_change(TreeStep::Create(entry))?;
             self.source.index.add_leaf(folder, name.clone(), kind)
         };
-        if let Some(file) = &file {
+        if is_placeholder {
+            (self.send)(TreeStep::Hole(stamp.size))?;
+            self.source.placeholders.insert(id);
+            is_proof = true;
+        } else if let Some(file) = &file {
+            self.source.choice.admit_reading(&stamp)?;
             is_proof = self.send_contents(id, file, stamp, is_proof)?;
         }
         self.source.index.set_stamp(id, stamp, is_proof);
@@ -512,6 +553,7 @@ impl TreeWalk<'_, '_, '_> {
     ) -> anyhow::Result<bool> {
         // Some network and FUSE file systems give several files one number, and those must not share a ledger.
         let has_own_number = self.is_on_reliable_device(&stamp) || has_unique_inodes(file)?;
+        let was_placeholder = self.source.placeholders.remove(&id);
         let leaf = &mut self.source.index.leaves[id];
         let visit = FileVisit {
             leaf: id,
@@ -520,7 +562,7 @@ impl TreeWalk<'_, '_, '_> {
             stamp,
             earlier: &leaf.blocks,
             purpose: self.purpose,
-            has_stamp: leaf.stamp.is_some(),
+            has_stamp: leaf.stamp.is_some() && !was_placeholder,
             is_busy: leaf.stamp.is_some_and(|earlier| earlier.inode == stamp.inode && earlier != stamp)
                 || !self.judge.is_calm(&stamp),
             is_proof,

@@ -270,6 +270,14 @@ impl OpenFolder {
         &self,
         mut visit: impl FnMut(&OpenFolder, &Path, &Stat) -> anyhow::Result<()>,
     ) -> anyhow::Result<()> {
+        self.visit_branches(|folder, path, stat| visit(folder, path, stat).map(|()| true))
+    }
+
+    /// Like [`Self::visit_tree`], but enters a folder only if `visit` returns true for it.
+    pub fn visit_branches(
+        &self,
+        mut visit: impl FnMut(&OpenFolder, &Path, &Stat) -> anyhow::Result<bool>,
+    ) -> anyhow::Result<()> {
         let unreadable = |path: &Path| format!("cannot read {}", show_path(path));
         let mut cursor = FolderCursor::new(self)?;
         let mut path = PathBuf::new();
@@ -287,8 +295,9 @@ impl OpenFolder {
             path.push(&name);
             let stat = unless_gone(cursor.current().stat_entry(&name)).with_context(|| unreadable(&path))?;
             if let Some(stat) = stat {
-                visit(cursor.current(), &path, &stat)?;
-                if file_type(&stat) == FileType::Directory
+                let is_wanted = visit(cursor.current(), &path, &stat)?;
+                if is_wanted
+                    && file_type(&stat) == FileType::Directory
                     && unless_gone(cursor.enter(&name)).with_context(|| unreadable(&path))?.is_some()
                 {
                     let names =

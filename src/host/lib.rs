@@ -8,6 +8,7 @@ pub mod bounded_read;
 pub mod cgroup_mounts;
 pub mod closed_folders;
 pub mod cluster_time;
+pub mod confinement;
 pub mod copy_number;
 pub mod data_folder;
 pub mod data_mark;

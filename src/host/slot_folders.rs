@@ -48,6 +48,19 @@ pub fn put_standby_aside(layout: &DataLayout, standby: &FoundFolder) -> anyhow::
     folders.move_aside(&Mark::new(older, &standby.dir), mark.generation).map(drop)
 }
 
+/// Moves a state folder whose instance has continued on another node to the folders that were put aside.
+pub fn put_left_folder_aside(
+    layout: &DataLayout,
+    left: &FoundFolder,
+    owner: InstanceOwner,
+) -> anyhow::Result<()> {
+    let DataFolder { slot, mark, .. } = &left.report;
+    let folders = SlotFolders::open(layout, slot, &left.dir, owner)?;
+    ensure!(folders.open_fixed_place(&left.dir)?.is_none(), "it is a mount point or a link");
+    folders.move_aside(&Mark::new(*mark, &left.dir), mark.generation)?;
+    folders.mark_vacated(*mark, &left.dir)
+}
+
 /// The data that a state folder gets.
 enum Incoming<'a> {
     Nothing,

@@ -13,7 +13,7 @@ declare -A TESTS_OF=(
   # Without control groups a node is never armed, so the tests that wait for a guarded deadline need them too.
   [cgroups]='^(limits::|twin::|watchdog::a_node_whose|contract::\w+::(one_that_takes_too_much_memory|timed_a_quarter|its_use_is_seen)|cluster::(holders::|primaries::|agents::agents_keep|artifacts::a_start_that_outlasts|relations::a_stack_keeps_its_order|standbys::(a_node_that_is_killed|an_instance_fails_over|a_snapshot_that_is_too_old)|state_disks::data_stay)|cockpit::states::)'
   [trees]='^(drawn_copy_tests|fidelity_tests|tracking::tests)::'
-  [loop]='^(power|hosts::state_disk|partition::primaries::faults)::'
+  [loop]='^(power|cluster::data_backups::in_place|hosts::state_disk|partition::primaries::faults)::'
   [netns]='^(partition::|hosts::|cluster::hosts::|cluster::dns::the_c_library)'
   [names]='^partition::names::'
   # Only tests/long.sh tries names behind these firewalls, and with the newest Docker.

@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex};
 
 use quorate_copies::protocol::StatePiece;
 use quorate_copies::reader::{PassOptions, StateReader};
+use quorate_copies::tree_choice::LiveTree;
 use quorate_host::beneath::OpenFolder;
 use quorate_host::cluster_time::cluster_now;
 use quorate_host::file_owners::FileOwners;
@@ -142,19 +143,23 @@ impl BackupNode for LoneNode {
         Ok(write_secret())
     }
 
+    fn open_state(&self, _: &InstanceId) -> anyhow::Result<OpenFolder> {
+        Ok(OpenFolder::open(&self.folder.path().join("source"))?)
+    }
+
     fn send_state(
         &self,
         _: &InstanceId,
-        send: &mut dyn FnMut(StatePiece) -> anyhow::Result<()>,
+        trees: &[LiveTree<'_>],
+        send: &mut dyn FnMut(usize, StatePiece) -> anyhow::Result<()>,
     ) -> anyhow::Result<WallMs> {
         let account = Account::current()?;
         let owners = FileOwners::load(&account);
-        let source = OpenFolder::open(&self.folder.path().join("source"))?;
-        StateReader::for_this_host(&account, &owners).send_folder(
-            Some(&source),
-            PassOptions::new(&[], true),
-            send,
-        )?;
+        let reader = StateReader::for_this_host(&account, &owners);
+        for (index, tree) in trees.iter().enumerate() {
+            let options = PassOptions::new(&[], true).with_choice(&tree.choice);
+            reader.send_folder(Some(&(tree.open)()?), options, |piece| send(index, piece))?;
+        }
         // With this date, the next backup is due at once.
         Ok(WallMs(cluster_now().0 - 60_000))
     }

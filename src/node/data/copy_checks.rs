@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::Context;
+use quorate_copies::bookings::{RoomBooking, find_booked};
 use quorate_copies::measurements::FolderInterest;
 use quorate_copies::room::{NoRoom, measure_room};
 use quorate_copies::survey::SurveyRules;
@@ -13,11 +14,13 @@ use quorate_host::lock::lock;
 use quorate_host::system::Account;
 use quorate_model::data::{UNMARKED, find_generation};
 use quorate_model::ids::{NodeId, OperationId, ServiceName, SlotId};
-use quorate_model::room::DiskAmount;
+use quorate_model::room::{DiskAmount, RoomShortage};
 use quorate_model::spec::{ServiceSpec, Volume, Workload};
 use quorate_state::{MigrationPhase, OperationKind, OperationResult, State};
 
-use super::deleted_data::{erase_oldest_folder, look_once};
+use super::deleted_data::{
+    erase_oldest_folder, is_same_disk, list_erasable, put_superseded_aside, scan_folders,
+};
 use super::state_transfer::state_account;
 use crate::context::NodeContext;
 
@@ -131,7 +134,7 @@ impl IncomingCopies {
         &self,
         context: &Arc<NodeContext>,
         announced: Option<DiskAmount>,
-    ) -> Result<(), NoRoom> {
+    ) -> Result<RoomBooking, NoRoom> {
         let make_room_for = |size: DiskAmount| {
             let needed = std::iter::repeat_n(size, self.count).fold(DiskAmount::default(), DiskAmount::plus);
             make_room(context, &self.folder, needed)
@@ -146,27 +149,38 @@ impl IncomingCopies {
     }
 }
 
-/// Fails unless so much fits into `folder`. Erases old copies for it, but only if that makes it fit.
-fn make_room(context: &Arc<NodeContext>, folder: &Path, needed: DiskAmount) -> Result<(), NoRoom> {
+/// Books so much in `folder`, beside all else that is being written. Erases old copies for it, but only if that makes it fit.
+pub(super) fn make_room(
+    context: &NodeContext,
+    folder: &Path,
+    needed: DiskAmount,
+) -> Result<RoomBooking, NoRoom> {
     let work = &context.local_work;
-    let measure = |erasable| measure_room(&work.layout, folder, erasable);
-    if measure(DiskAmount::default()).fits_without_erasing(needed) {
-        return Ok(());
+    let check = |erasable| measure_room(&work.layout, folder, erasable).check(needed, find_booked(folder));
+    let book = || check(DiskAmount::default()).and_then(|()| RoomBooking::take(folder, needed));
+    if let Ok(booking) = book() {
+        return Ok(booking);
     }
-    // A folder that was put aside a moment ago has no size yet.
-    survey_folders(context);
-    work.runtime.block_on(look_once(context));
-    let mut erasable = work.deleted.inventory.erasable();
+    let explain = |shortage| explain_shortage(context, folder, shortage);
     loop {
-        let room = measure(erasable);
-        room.check(needed, DiskAmount::default()).map_err(NoRoom::AtStart)?;
-        if room.fits_without_erasing(needed) {
-            return Ok(());
+        // A folder that was put aside a moment ago has no size yet.
+        survey_folders(context);
+        scan_folders(context, || {});
+        check(work.deleted.inventory.erasable()).map_err(explain)?;
+        let booked = book();
+        if booked.is_ok() || !(erase_oldest_folder(context) || put_superseded_aside(context)) {
+            return booked.map_err(explain);
         }
-        erasable = if erase_oldest_folder(context) {
-            work.deleted.inventory.erasable()
-        } else {
-            DiskAmount::default()
-        };
     }
+}
+
+fn explain_shortage(context: &NodeContext, folder: &Path, shortage: RoomShortage) -> NoRoom {
+    let deleted = &context.local_work.deleted;
+    let erasable = list_erasable(&lock(&deleted.records), &context.local_work.layout);
+    let mut kept = deleted.inventory.list_found();
+    kept.retain(|old| {
+        old.report.is_aside && !erasable.contains(&old.holder) && is_same_disk(&old.holder, folder)
+    });
+    let bytes: u64 = kept.iter().map(|old| deleted.inventory.measurements.size_of(old).bytes).sum();
+    if bytes >> 20 == 0 { NoRoom::AtStart(shortage) } else { NoRoom::BesideKeptData(shortage, bytes) }
 }

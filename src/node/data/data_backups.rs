@@ -1,15 +1,20 @@
 //! Gives the backups of state folders what they need of this node.
 
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_backups::BackupNode;
+use quorate_copies::bookings::RoomBooking;
 use quorate_copies::overrun::CopyPurpose;
 use quorate_copies::protocol::{CopyFormat, StatePiece};
+use quorate_copies::tree_choice::LiveTree;
+use quorate_host::beneath::OpenFolder;
 use quorate_host::cluster_time::cluster_now;
 use quorate_host::layout::DataLayout;
 use quorate_host::system::{Account, boot_now};
 use quorate_model::ids::{AssetName, InstanceId, NodeId, SlotId};
+use quorate_model::room::DiskAmount;
 use quorate_model::units::WallMs;
 use quorate_state::State;
 use quorate_state::command::{Actor, Command, DataChange, Proposal};
@@ -64,12 +69,21 @@ impl BackupNode for NodeContext {
         self.local_work.runtime.block_on(crate::assets::load_stored_config(self, name, version))
     }
 
+    fn book_room(&self, folder: &Path, needed: DiskAmount) -> anyhow::Result<RoomBooking> {
+        Ok(super::copy_checks::make_room(self, folder, needed)?)
+    }
+
+    fn open_state(&self, id: &InstanceId) -> anyhow::Result<OpenFolder> {
+        super::standby_source::open_source(self, id)
+    }
+
     fn send_state(
         &self,
         id: &InstanceId,
-        send: &mut dyn FnMut(StatePiece) -> anyhow::Result<()>,
+        trees: &[LiveTree<'_>],
+        send: &mut dyn FnMut(usize, StatePiece) -> anyhow::Result<()>,
     ) -> anyhow::Result<WallMs> {
-        super::standby_source::send_copy(self, id, CopyPurpose::Backup, CopyFormat::Steps, &[], send)
+        super::standby_source::send_copy(self, id, CopyPurpose::Backup, CopyFormat::Steps, &[], trees, send)
     }
 
     fn explain_wait(&self, id: &InstanceId, why: Option<String>) {

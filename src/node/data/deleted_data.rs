@@ -13,22 +13,25 @@
 //! - A start may take a folder back just as it is erased. The folder is first renamed, so only one of the two gets it.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 use std::{fs, io};
 
+use quorate_backups::BackupNode;
 use quorate_executors::Instances;
 use quorate_host::atomic_file::{Durability, replace_file};
 use quorate_host::beneath::OpenFolder;
-use quorate_host::data_folder::inspect;
+use quorate_host::data_folder::{FoundFolder, inspect};
 use quorate_host::layout::{DELETED, DataLayout, LeftData};
 use quorate_host::lock::lock;
 use quorate_host::ports::{ExecutorError, Guard};
+use quorate_host::slot_folders::put_left_folder_aside;
 use quorate_host::state_disk::{check_instance_disk, check_state_disk, list_state_roots};
 use quorate_host::system;
 use quorate_host::ticks::aligned_interval;
-use quorate_model::data::DataMark;
+use quorate_model::data::{DataMark, UNMARKED};
 use quorate_model::ids::{NodeId, SlotId};
 use quorate_model::observation::{KeptFolder, NodeData};
 use quorate_model::units::{BootMs, Millis, WallMs};
@@ -111,19 +114,21 @@ pub(super) async fn look_once(context: &Arc<NodeContext>) {
 
 /// Runs `change` on a blocking thread, then scans all folders and reports any difference to the leader.
 pub(super) async fn change_folders(context: &Arc<NodeContext>, change: impl FnOnce() + Send + 'static) {
+    let context = context.clone();
+    let _after_a_panic_nothing_is_reported_or_erased =
+        tokio::task::spawn_blocking(move || scan_folders(&context, change)).await;
+}
+
+/// Like [`change_folders`], on this thread.
+pub(super) fn scan_folders(context: &NodeContext, change: impl FnOnce()) {
     let local_work = &context.local_work;
-    let shared = context.clone();
     let scan = move || {
-        let local_work = &shared.local_work;
         let mut records = lock(&local_work.deleted.records);
         change();
-        let state = shared.applied_state();
-        let me = shared.node_id();
+        let state = context.applied_state();
+        let me = context.node_id();
         // A stale State may not know yet that a folder is needed.
-        let is_current = shared
-            .leases
-            .current()
-            .is_some_and(|lease| lease.is_live(system::boot_now()) && state.revision >= lease.revision);
+        let is_current = BackupNode::is_current(context, &state);
         let is_needed = |path: &Path, left: &LeftData| {
             let is_unknown = !(is_current && state.covers_slot(&left.slot));
             let find_mark =
@@ -149,20 +154,13 @@ pub(super) async fn change_folders(context: &Arc<NodeContext>, change: impl FnOn
             erased.extend((!names.is_empty()).then(|| (record.root.clone(), names)));
         }
         deleted_data.folders.sort_by(|one, two| (&one.slot, two.token).cmp(&(&two.slot, one.token)));
-        let standbys = super::standby_copies::report_copies(&shared, &state);
+        let standbys = super::standby_copies::report_copies(context, &state);
         let inventory = &local_work.deleted.inventory;
         let mut report = inventory.build_report(&local_work.layout, &state, standbys);
-        // Erasing a folder on a former state disk would make no room for copies.
-        let root = local_work.layout.deleted_root();
-        let erasable: BTreeSet<_> = records
-            .iter()
-            .filter(|record| record.root == root)
-            .flat_map(|record| &record.erasable)
-            .map(|name| root.join(name))
-            .collect();
+        let erasable = list_erasable(&records, &local_work.layout);
         report.copying = Some(inventory.build_copy_report(
             &local_work.layout,
-            |folder| erasable.contains(&folder.holder),
+            |folder| erasable.contains(&folder.holder) || is_superseded(context, &state, folder),
             local_work.standbys.list_failed(system::boot_now()),
         ));
         deleted_data.state_folders = Some(report);
@@ -172,8 +170,7 @@ pub(super) async fn change_folders(context: &Arc<NodeContext>, change: impl FnOn
             erased,
         )
     };
-    // If the scan panics, nothing is reported or erased.
-    let Ok((changed, erased)) = tokio::task::spawn_blocking(scan).await else { return };
+    let (changed, erased) = scan();
     let unknown = lock(&context.node_reports).deleted_data_of(context.node_id()).is_none();
     if changed || unknown {
         lock(&context.node_reports).set_deleted_data(context.node_id(), local_work.deleted.latest());
@@ -182,8 +179,57 @@ pub(super) async fn change_folders(context: &Arc<NodeContext>, change: impl FnOn
     }
     for (root, names) in erased {
         // Not awaited: the folders are already renamed, and the next start removes whatever a crash leaves.
-        tokio::task::spawn_blocking(move || erase_folders(&root, &names));
+        local_work.runtime.spawn_blocking(move || erase_folders(&root, &names));
     }
+}
+
+/// The folders that may be erased for a copy. One on a former state disk would make no room.
+pub(super) fn list_erasable(records: &[KeptRecord], layout: &DataLayout) -> BTreeSet<PathBuf> {
+    let root = layout.deleted_root();
+    let names = records.iter().filter(|record| record.root == root).flat_map(|record| &record.erasable);
+    names.map(|name| root.join(name)).collect()
+}
+
+pub(super) fn is_same_disk(one: &Path, other: &Path) -> bool {
+    fs::metadata(one).is_ok_and(|one| fs::metadata(other).is_ok_and(|other| one.dev() == other.dev()))
+}
+
+/// True for a folder that an instance has left in its place when it moved on, and that is not needed. It counts as room,
+/// or it could keep its own service from moving back.
+fn is_superseded(context: &NodeContext, state: &State, folder: &FoundFolder) -> bool {
+    let me = context.node_id();
+    let slot = &folder.report.slot;
+    let mark = folder.report.mark;
+    let path = folder.holder.join(&folder.dir);
+    !folder.report.is_aside
+        && mark.generation != UNMARKED
+        && state.data_home(slot).is_some_and(|home| home.node != *me && home.generation > mark.generation)
+        && BackupNode::is_current(context, state)
+        && state.covers_slot(slot)
+        && !state.claims_on_node(me).any(|(claimed, _)| claimed == slot)
+        && !state.must_keep_data(me, slot, mark)
+        && !context.local_work.tracker.must_keep_source(slot)
+        && !path.is_symlink()
+        && is_same_disk(&path, &context.local_work.layout.state_root())
+}
+
+/// Puts one superseded folder aside, where it can be erased like any old copy. Returns false if there is none.
+pub(super) fn put_superseded_aside(context: &NodeContext) -> bool {
+    let work = &context.local_work;
+    let mut is_done = false;
+    // A preparation takes the same lock and ends with a scan, so the list of folders is current.
+    scan_folders(context, || {
+        let state = context.applied_state();
+        let found = work.deleted.inventory.list_found();
+        is_done = found.iter().filter(|folder| is_superseded(context, &state, folder)).any(|folder| {
+            let account = super::state_transfer::state_account(context, &folder.report.slot);
+            let moved = account.and_then(|(_, owner)| put_left_folder_aside(&work.layout, folder, owner));
+            moved
+                .inspect_err(|error| tracing::warn!("cannot put {} aside: {error:#}", folder.report.path))
+                .is_ok()
+        });
+    });
+    is_done
 }
 
 /// Keeps one record for each folder of put-aside data that is there now. Data do not age while their disk is missing.
@@ -203,10 +249,10 @@ fn is_disk_low(folder: &Path) -> bool {
 }
 
 /// Erases the oldest folder that is not needed, to make room for a copy. Returns false if there is none.
-pub(super) fn erase_oldest_folder(context: &Arc<NodeContext>) -> bool {
+pub(super) fn erase_oldest_folder(context: &NodeContext) -> bool {
     let local_work = &context.local_work;
     // A folder may have become needed since the last scan.
-    local_work.runtime.block_on(look_once(context));
+    scan_folders(context, || {});
     let root = local_work.layout.deleted_root();
     let mut records = lock(&local_work.deleted.records);
     let Some(record) = records.iter_mut().find(|record| record.root == root) else { return false };
@@ -215,7 +261,7 @@ pub(super) fn erase_oldest_folder(context: &Arc<NodeContext>) -> bool {
     drop(records);
     let Some(name) = taken else { return false };
     erase_folders(&root, &[name]);
-    local_work.runtime.block_on(look_once(context));
+    scan_folders(context, || {});
     true
 }
 

@@ -229,7 +229,7 @@ fn refresh_copy(
         let count = usize::from(!has_copy) + usize::from(spare.manifest().is_empty());
         IncomingCopies::new(context, slot, &home.node, folder.clone(), count)
     };
-    find_missing().make_room(context, None)?;
+    let mut booking = Some(find_missing().make_room(context, None)?);
     if suspect_since.is_none() {
         let _else_everything_is_sent = spare.fill_from_copy(&reader);
     }
@@ -257,7 +257,8 @@ fn refresh_copy(
             && let Some(announced) = find_announced_size(piece)
             && let Some(missing) = missing.take()
         {
-            missing.make_room(context, Some(announced))?;
+            drop(booking.take());
+            booking = Some(missing.make_room(context, Some(announced))?);
         }
         if let StandbyAnswer::Piece(piece) = &answer {
             progress.add_piece(piece);

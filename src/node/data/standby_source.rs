@@ -11,14 +11,15 @@ use quorate_copies::overrun::{CopyPurpose, FreezeOverrun, OverrunSeries};
 use quorate_copies::owners::IdMeaning;
 use quorate_copies::protocol::{CopyFormat, StandbyAnswer, StandbyRequest, StatePiece};
 use quorate_copies::reader::{PassOptions, StateReader};
-use quorate_copies::standby_sender::{Freezer, SnapshotFolder, send_frozen_folder};
+use quorate_copies::standby_sender::{Freezer, FrozenTree, SnapshotFolder, send_frozen_trees};
+use quorate_copies::tree_choice::LiveTree;
 use quorate_guard::JointFreeze;
 use quorate_host::beneath::OpenFolder;
 use quorate_host::cluster_time::cluster_now;
 use quorate_host::file_owners::FileOwners;
 use quorate_host::lock::lock;
 use quorate_host::stack_folder::find_volumes;
-use quorate_host::system::boot_now;
+use quorate_host::system::{Account, boot_now};
 use quorate_model::ids::{InstanceId, SlotId};
 use quorate_model::spec::Workload;
 use quorate_model::stack_volumes::sees_all_data;
@@ -64,7 +65,7 @@ pub(crate) async fn serve_copy(
         let _held = permit;
         let send = |answer| send_in_time(&context.local_work.runtime, &to, answer);
         let mut fingerprint = CopyFingerprint::default();
-        let sent = send_copy(&context, &id, CopyPurpose::Standby, format, &manifest, |piece| {
+        let sent = send_copy(&context, &id, CopyPurpose::Standby, format, &manifest, &[], |_, piece| {
             fingerprint.add_piece(&piece);
             send(Ok(StandbyAnswer::Piece(piece)))
         });
@@ -79,14 +80,28 @@ pub(crate) async fn serve_copy(
     }))
 }
 
-/// Returns the moment that the copy shows: that of the freeze, or the start of the snapshot command.
+/// Opens the folder that [`send_copy`] would freeze.
+pub(super) fn open_source(context: &NodeContext, id: &InstanceId) -> anyhow::Result<OpenFolder> {
+    let slot = &id.slot;
+    let state = context.applied_state();
+    let home = state.find_copy_source(slot, id.token).context("the data are being replaced")?;
+    let service = state.services.get(&slot.service).context("the service is gone")?;
+    let claim = state.claims_of(&slot.service).find(|(of, claim)| *of == slot && claim.token == id.token);
+    let spec = claim.map_or(&service.spec, |(_, claim)| service.spec_of(claim.version));
+    let dir = spec.state.dir.as_ref().context("the version that runs has no state folder")?;
+    open_newest_data(context, slot, home, dir, state_account(context, slot)?.1)
+}
+
+/// Returns the moment that the copy shows: that of the freeze, or the start of the snapshot command. Only a backup has
+/// `trees`: first the state folder, and then the project's own folders.
 pub(super) fn send_copy(
     context: &NodeContext,
     id: &InstanceId,
     purpose: CopyPurpose,
     format: CopyFormat,
     manifest: &[u8],
-    send: impl FnMut(StatePiece) -> anyhow::Result<()>,
+    trees: &[LiveTree<'_>],
+    mut send: impl FnMut(usize, StatePiece) -> anyhow::Result<()>,
 ) -> anyhow::Result<WallMs> {
     let work = &context.local_work;
     let slot = &id.slot;
@@ -122,6 +137,9 @@ pub(super) fn send_copy(
     let in_member =
         in_member.filter(|(_, member)| sees_all_data(&found, |volume| member.uses_stack_volume(volume)));
     let snapshot_command = if spec.stack.is_some() && in_member.is_none() { None } else { snapshot_command };
+    // The same holds for the project's own folders.
+    let snapshot_command = snapshot_command.filter(|_| trees.len() <= 1);
+    let choice = trees.first().map(|tree| tree.choice.clone()).unwrap_or_default();
     let (writer, writer_spec) = in_member.unwrap_or((id.clone(), spec));
     let moment = if let Some((hook, (run, _))) = snapshot_command.zip(instances.current_run(&writer)) {
         let _turn = lock(&standby.source_turn);
@@ -141,8 +159,12 @@ pub(super) fn send_copy(
         let began = cluster_now();
         let written = work.runtime.block_on(instances.run_snapshot_command(&run, hook, snapshot.path()));
         written.map_err(|why| anyhow!("state.snapshot: {why}"))?;
-        rules.check_links(&parent.open_below(snapshot.path()).context("state.snapshot left no folder")?)?;
-        snapshot.send(&reader, manifest, send)?;
+        rules.check_chosen_links(
+            &parent.open_below(snapshot.path()).context("state.snapshot left no folder")?,
+            &choice,
+        )?;
+        snapshot.choice = choice;
+        snapshot.send(&reader, manifest, |piece| send(0, piece))?;
         began
     } else {
         let may_run = instances.instance_phase(id)?.is_some_and(|phase| phase.may_run());
@@ -155,21 +177,32 @@ pub(super) fn send_copy(
             bail!(overrun.explain(purpose, pause));
         }
         open_staging(&work.layout)?;
-        rules.check_links(&open()?)?;
+        rules.check_chosen_links(&open()?, &choice)?;
         let find_run = || instances.current_run(id).map(|(run, _)| run);
         let run_before = find_run();
         let mut freezer = GuardFreezer::new(context, slot, pause);
-        freezer.share(purpose, |shared| {
-            let options = PassOptions::new(manifest, true).with_tracker(&work.tracker);
-            send_frozen_folder(&reader, open, options, &work.layout.staging_root(), shared, send)
-        })?;
+        let own_account = Account::current()?;
+        let own_owners = FileOwners::load(&own_account);
+        let own_reader = StateReader::for_this_host(&own_account, &own_owners);
+        let options = || PassOptions::new(manifest, true).with_tracker(&work.tracker);
+        let mut frozen =
+            vec![FrozenTree { reader: &reader, open: &open, options: options().with_choice(&choice) }];
+        for tree in trees.iter().skip(1) {
+            frozen.push(FrozenTree {
+                reader: &own_reader,
+                open: &*tree.open,
+                options: options().with_choice(&tree.choice),
+            });
+        }
+        freezer
+            .share(purpose, |shared| send_frozen_trees(frozen, &work.layout.staging_root(), shared, send))?;
         // A machine may write through a name outside of the watched folder, which shows only while the disk is open.
         ensure!(
             !spec.is_machine() || (run_before.is_some() == may_run && find_run() == run_before),
             "the machine started or stopped during the copy"
         );
         // A link may be made or removed during the passes, so neither check alone covers the moment of the freeze.
-        rules.check_links(&open()?)?;
+        rules.check_chosen_links(&open()?, &choice)?;
         freezer.frozen_at
     };
     // The folder gets other data only for a later generation, which this node would know of by now.

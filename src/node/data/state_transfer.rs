@@ -10,6 +10,7 @@ use std::time::Duration;
 use anyhow::{Context, bail, ensure};
 use bytes::Bytes;
 use futures::StreamExt;
+use quorate_copies::bookings::RoomBooking;
 use quorate_copies::manifest::{append_manifest_part, split_manifest};
 use quorate_copies::owners::IdMeaning;
 use quorate_copies::progress::CopyProgress;
@@ -297,13 +298,14 @@ async fn receive_state_folder(
         outcome
     });
     let mut copy_progress = CopyProgress::default();
+    let mut booking = None;
     let received = async {
         while let Some(packet) = timeout(STALL_TIMEOUT, stream.next()).await.context("the copy stalled")? {
             let piece: StatePiece = decode_message(&packet.map_err(refused)?.body)?;
             if earlier.is_empty()
                 && let Some(announced) = find_announced_size(&piece)
             {
-                check_room(context, fetch, announced).await?;
+                booking = Some(check_room(context, fetch, announced).await?);
             }
             copy_progress.add_piece(&piece);
             if pieces.send(piece).await.is_err() {
@@ -317,6 +319,7 @@ async fn receive_state_folder(
     drop(pieces);
     // The writer ends before the lock is released, also after an error.
     let written = writer.await.context("the writer failed");
+    drop(booking);
     received?;
     let written = written??;
     *staged = written.manifest;
@@ -328,7 +331,7 @@ async fn check_room(
     context: &Arc<NodeContext>,
     fetch: &FetchState,
     announced: DiskAmount,
-) -> anyhow::Result<()> {
+) -> anyhow::Result<RoomBooking> {
     let context = context.clone();
     let (slot, source) = (fetch.slot.clone(), fetch.from.clone());
     let check = move || {

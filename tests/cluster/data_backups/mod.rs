@@ -3,6 +3,7 @@
 
 mod busy_files;
 pub mod containers;
+mod in_place;
 mod long;
 mod s3_faults;
 mod stacks;
