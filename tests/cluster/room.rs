@@ -151,6 +151,13 @@ fn root_copies_go_where_there_is_room_and_never_fill_a_small_disk() {
         cluster.expect_text("migrate db/0 --to n2 --wait", "");
     }
     assert!(free_mib(&small) >= 9);
+
+    // These data fit only once, so the folder that they leave on n2 has to make way for their return.
+    write_rows(&state_dir(&cluster, 1).join("rows"), 40);
+    cluster.expect_text("migrate db/0 --to n1 --wait", "");
+    await_planned_size(&cluster, 40);
+    cluster.expect_text("migrate db/0 --to n2 --wait", "");
+    assert_eq!(fs::metadata(state_dir(&cluster, 1).join("rows")).unwrap().len(), 40 * MIB);
 }
 
 #[test]
