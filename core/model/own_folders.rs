@@ -4,7 +4,6 @@
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{SlotId, Token};
-use crate::spec::StackSpec;
 
 /// The folder in which a restore keeps its download and what it has replaced. It lies beside an own folder, or inside one
 /// that is a mount point.
@@ -154,12 +153,6 @@ impl OwnFolder {
     pub fn is_called(&self, written: &str) -> bool {
         (written.starts_with('.') || written.contains('/'))
             && (written.trim_end_matches('/') == self.path || name_own_folder(written) == self.name)
-    }
-}
-
-impl StackSpec {
-    pub fn excludes_path(&self, path: &str) -> bool {
-        self.excluded_paths.iter().any(|excluded| lies_in(path, excluded))
     }
 }
 

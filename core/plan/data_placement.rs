@@ -35,6 +35,20 @@ pub(super) fn place_by_data(ctx: &mut PlanContext<'_>, slot: &SlotId, service: &
     let choice = state.data.get(slot).and_then(|data| data.choice.as_ref());
     let chosen = choice.map(|choice| choice.copy.as_ref().map(|(node, _)| node));
     let gathering = state.find_gathering_node(slot);
+    // Any other node would have to download the backup again, while the instance is down.
+    if let Some(node) = state.find_download_node(slot) {
+        match check_fits(ctx, slot, service, node) {
+            Ok(()) => {
+                let because = format!("{node} has prepared its restore");
+                grants::try_grant_slot(ctx, slot, service, node, None, because);
+                return true;
+            }
+            Err(refusal) if is_briefly_away(ctx, node) => {
+                return wait(ctx, slot, WaitCause::Other(WaitReason::HomeNotReady(node.clone(), refusal)));
+            }
+            Err(_) => {}
+        }
+    }
     let Some(node) = gathering.or(chosen.unwrap_or_else(|| state.find_data_node(slot))) else { return false };
     let refusal = match check_fits(ctx, slot, service, node) {
         Ok(()) => {

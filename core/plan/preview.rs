@@ -85,7 +85,9 @@ pub fn preview_commands(
         let command = match command {
             Command::ChangeData(
                 slot,
-                DataChange::RequestRestore { wanted, .. } | DataChange::RestoreStack { wanted, .. },
+                DataChange::RequestRestore { wanted, .. }
+                | DataChange::RestoreStack { wanted, .. }
+                | DataChange::RestoreErasing { wanted, .. },
             ) => &Command::ChangeData(slot.clone(), DataChange::Restore(*wanted)),
             other => other,
         };

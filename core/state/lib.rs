@@ -50,6 +50,7 @@ mod relations;
 mod release_mounts;
 mod release_rollback;
 mod releases;
+mod restores;
 mod rollouts;
 mod routes;
 mod runs;
@@ -111,8 +112,8 @@ pub use records::clients::{ClientRecord, KvRecord, RememberedAnswers};
 pub use records::clones::{CloneRecord, CloneSign, SecondHost};
 pub use records::cluster_backup::{ClusterBackup, RebuildRecord};
 pub use records::data::{
-    DataChoice, DataHome, DisplacedData, PendingData, RestoreRequest, SlotBackups, SlotData, SlotStandbys,
-    StandbyTakeover,
+    DataChoice, DataHome, DisplacedData, PendingData, ReducedCopy, RestoreRequest, RestoreStage, SlotBackups,
+    SlotData, SlotRestore, SlotStandbys, StandbyTakeover,
 };
 pub use records::delegated::{DelegatedEnd, DelegatedRun, DelegatedSlot};
 pub use records::deleted_services::{FormerService, PurgeRecord};
@@ -242,6 +243,8 @@ pub struct State {
     pub data_backups: RecordTable<SlotId, SlotBackups>,
     /// The restores that wait for a look into the repository, or were refused after it.
     pub restore_requests: RecordTable<SlotId, RestoreRequest>,
+    /// How far the latest restore of each slot is.
+    pub restores: RecordTable<SlotId, SlotRestore>,
     /// The time of an operator's request for a backup, until that backup is made.
     pub backup_requests: RecordTable<SlotId, quorate_model::units::WallMs>,
     /// The volumes of each stack, by the service that owns them.

@@ -2,8 +2,8 @@
 
 use quorate_model::ids::{NodeId, ServiceName, SlotId};
 use quorate_model::own_folders::{
-    FolderOmission, HostMountCover, OwnFolder, RESTORE_HOLDER, belongs_to_host, find_path_below, holds_no_data,
-    is_named_like_socket, lies_in,
+    FolderOmission, HostMountCover, OwnFolder, RESTORE_HOLDER, belongs_to_host, find_path_below,
+    holds_no_data, is_named_like_socket, lies_in,
 };
 use quorate_model::spec::{Mount, ServiceSpec, Workload};
 use quorate_model::stack_volumes::RestoreScope;
@@ -11,8 +11,14 @@ use quorate_model::stack_volumes::RestoreScope;
 use crate::State;
 
 fn list_host_mounts(spec: &ServiceSpec) -> impl Iterator<Item = &Mount> {
-    let mounts: &[Mount] = if let Workload::Container(container) = &spec.workload { &container.mounts } else { &[] };
+    let mounts: &[Mount] =
+        if let Workload::Container(container) = &spec.workload { &container.mounts } else { &[] };
     mounts.iter().filter(|mount| mount.source.starts_with('/'))
+}
+
+/// A container that may write to the whole host is trusted like the host's own programs.
+fn writes_above(mount: &Mount, path: &str) -> bool {
+    !mount.read_only && mount.source != "/" && mount.source != path && lies_in(path, &mount.source)
 }
 
 impl State {
@@ -40,7 +46,8 @@ impl State {
 
     /// The paths in this folder that its backups leave out, relative to it.
     pub fn list_folder_excludes(&self, slot: &SlotId, folder: &OwnFolder) -> Vec<String> {
-        let excluded = self.find_stack_spec(&slot.service).into_iter().flat_map(|stack| &stack.excluded_paths);
+        let excluded =
+            self.find_stack_spec(&slot.service).into_iter().flat_map(|stack| &stack.excluded_paths);
         let below = excluded.filter_map(|path| find_path_below(path, &folder.path));
         below.chain([RESTORE_HOLDER]).map(str::to_owned).collect()
     }
@@ -62,7 +69,10 @@ impl State {
             }
             if let Some(folder) = stack.folders.iter().find(|folder| lies_in(host_path, &folder.path)) {
                 let omission = self.find_folder_omission(owner, folder);
-                return omission.map_or_else(|| HostMountCover::BackedUp(owner.name.first_slot()), HostMountCover::LeftOut);
+                return omission.map_or_else(
+                    || HostMountCover::BackedUp(owner.name.first_slot()),
+                    HostMountCover::LeftOut,
+                );
             }
         }
         // An external volume is excluded by its name, like any other volume.
@@ -85,7 +95,7 @@ impl State {
     /// The folders that a restore with this scope replaces. A staging copy leaves alone what another project writes to,
     /// because it may be deployed from production's directory.
     pub fn list_folders_to_restore(&self, slot: &SlotId, scope: &RestoreScope) -> Vec<OwnFolder> {
-        let is_copy = self.backup_policy(slot).is_some_and(|policy| policy.read_only);
+        let is_copy = self.backup_policy(slot).is_some_and(|policy| policy.from.is_some());
         let mut folders = self.list_backed_up_folders(slot);
         folders.retain(|folder| {
             (scope.volumes.is_empty() || scope.volumes.iter().any(|written| folder.is_called(written)))
@@ -94,15 +104,43 @@ impl State {
         folders
     }
 
+    /// Says where a restore has left the former content of the stack's folders, if it concerns any.
+    pub(crate) fn note_on_replaced_folders(&self, slot: &SlotId) -> Option<String> {
+        let folders =
+            self.list_folders_to_restore(slot, &self.find_restore_scope(slot).cloned().unwrap_or_default());
+        let first = &folders.first()?.path;
+        let more = if folders.len() > 1 { " and the other folders" } else { "" };
+        Some(format!(
+            "what the restore has replaced in {first}{more} is kept in {RESTORE_HOLDER}, beside the folder or inside a \
+             mount point; remove that once you no longer need it"
+        ))
+    }
+
     fn is_folder_of_others(&self, slot: &SlotId, folder: &OwnFolder) -> bool {
         let Some(own) = self.services.get(&slot.service) else { return false };
         let others = self.services.values().filter(|other| other.spec.group != own.spec.group);
-        let beside = others.filter(|other| other.spec.placement.constraints == own.spec.placement.constraints);
-        beside.flat_map(|other| list_host_mounts(&other.spec)).any(|mount| !mount.read_only && lies_in(&mount.source, &folder.path))
+        let beside =
+            others.filter(|other| other.spec.placement.constraints == own.spec.placement.constraints);
+        beside
+            .flat_map(|other| list_host_mounts(&other.spec))
+            .any(|mount| !mount.read_only && lies_in(&mount.source, &folder.path))
+    }
+
+    /// True if a container may create or replace this entry, on some node.
+    pub fn is_below_writable_mount(&self, path: &str) -> bool {
+        self.services
+            .values()
+            .flat_map(|service| list_host_mounts(&service.spec))
+            .any(|mount| writes_above(mount, path))
+    }
+
+    /// True if an instance on this node may write to the folder that holds this entry.
+    pub fn has_writer_above(&self, node: &NodeId, path: &str) -> bool {
+        self.list_claimed_mounts(node).iter().any(|(_, mount)| writes_above(mount, path))
     }
 
     /// The mounts of host paths that the instances on this node have, each with its service.
-    pub fn list_claimed_mounts(&self, node: &NodeId) -> Vec<(&ServiceSpec, &Mount)> {
+    fn list_claimed_mounts(&self, node: &NodeId) -> Vec<(&ServiceSpec, &Mount)> {
         let mut mounts = Vec::new();
         for (slot, claim) in self.claims_on_node(node) {
             if let Some(service) = self.services.get(&slot.service) {
@@ -113,10 +151,13 @@ impl State {
         mounts
     }
 
-    /// A service outside the stack that has this path or a part of it mounted. It would go on using the replaced content.
+    /// A service outside the stack that would go on using the replaced content of this path, or may write there meanwhile.
     pub fn find_outside_user(&self, slot: &SlotId, node: &NodeId, path: &str) -> Option<&ServiceName> {
         let mut mounts = self.list_claimed_mounts(node).into_iter();
-        let found = mounts.find(|(spec, mount)| spec.stack_owner() != Some(&slot.service) && lies_in(&mount.source, path));
+        let found = mounts.find(|(spec, mount)| {
+            spec.stack_owner() != Some(&slot.service)
+                && (lies_in(&mount.source, path) || writes_above(mount, path))
+        });
         found.map(|(spec, _)| &spec.name)
     }
 }

@@ -170,6 +170,7 @@ impl PartSource {
             standbys: whole.standbys.select(slots.iter().copied()),
             copy_trust: whole.copy_trust.select(slots.iter().copied()),
             restore_requests: whole.restore_requests.select(slots.iter().copied()),
+            restores: whole.restores.select(slots.iter().copied()),
             data_backups: whole.data_backups.select(slots.iter().copied()),
             stacks,
             backup_requests: whole.backup_requests.select(slots.iter().copied()),

@@ -64,6 +64,8 @@ pub struct PartUpdate {
     address_range: Option<quorate_model::names::AddressRange>,
     #[serde(deserialize_with = "deserialize_trailing")]
     copy_trust: RowChanges<SlotId, super::CopyTrust>,
+    #[serde(deserialize_with = "deserialize_trailing")]
+    restores: RowChanges<SlotId, super::SlotRestore>,
 }
 
 fn deserialize_trailing<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>(
@@ -116,6 +118,7 @@ impl PartUpdate {
             copy_trust: part.copy_trust.changes_since(&sent.copy_trust),
             standbys: part.standbys.changes_since(&sent.standbys),
             restore_requests: part.restore_requests.changes_since(&sent.restore_requests),
+            restores: part.restores.changes_since(&sent.restores),
             data_backups: part.data_backups.changes_since(&sent.data_backups),
             runs: part.runs.changes_since(&sent.runs),
             stacks: part.stacks.changes_since(&sent.stacks),
@@ -159,6 +162,7 @@ impl PartUpdate {
         part.copy_trust.apply_changes(self.copy_trust);
         part.standbys.apply_changes(self.standbys);
         part.restore_requests.apply_changes(self.restore_requests);
+        part.restores.apply_changes(self.restores);
         part.data_backups.apply_changes(self.data_backups);
         part.address_range = self.address_range;
         part.max_loss = self.max_loss.unwrap_or(part.max_loss);

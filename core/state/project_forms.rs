@@ -33,7 +33,8 @@ impl State {
 
     /// A conversion waits until the way back to 0.11 has ended, and then for a file that replaces a container anyway.
     fn keep_keepers(&self, owner: &ServiceSpec, mut members: Vec<&ServiceSpec>) -> Option<Vec<ServiceSpec>> {
-        if self.stacks.contains_key(&owner.name) {
+        // Only a stack backs up folders of the host.
+        if self.stacks.contains_key(&owner.name) || !self.list_backed_up_folders_of(owner).is_empty() {
             return None;
         }
         members.retain(|spec| spec.stack_owner() == Some(&owner.name));

@@ -104,6 +104,7 @@ sections! {
     55 missed_writes Written::IfUsed,
     58 former_data Written::IfUsed,
     57 restore_requests Written::IfUsed,
+    78 restores Written::IfUsed,
     60 stacks Written::IfUsed,
     61 backup_requests Written::IfUsed,
     63 data_backups Written::IfUsed,

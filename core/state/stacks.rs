@@ -7,7 +7,7 @@ use quorate_model::level::FeatureLevel;
 use quorate_model::named::Names;
 use quorate_model::spec::{ServiceSpec, StackSpec};
 use quorate_model::stack_volumes::{
-    FoundVolumes, MountPoint, RestoreScope, VolumeLedger, name_instance_folder,
+    FoundVolumes, MountPoint, RestoreScope, VolumeLedger, find_volume_of_folder, name_instance_folder,
 };
 
 use crate::{Claim, FormerFolder, ReleaseTurn, ServiceRecord, StackRecord, State, slot_range};
@@ -217,7 +217,8 @@ impl State {
             let is_known = ledger.volumes.values().any(|kept| kept.has_data);
             lacking.find(|(_, kept)| kept.has_data || !is_known).map(|(name, _)| name)
         } else {
-            scope.volumes.difference(offered).next()
+            // The other names are paths of own folders.
+            scope.volumes.difference(offered).find(|name| find_volume_of_folder(name) == Some(name.as_str()))
         };
         match missing {
             Some(name) if !scope.allows_empty => Err(format!(

@@ -32,6 +32,7 @@ pub(super) struct DataRowTracker {
     seen_standbys: RecordTable<SlotId, SlotStandbys>,
     seen_backups: RecordTable<SlotId, SlotBackups>,
     seen_restores: RecordTable<SlotId, RestoreRequest>,
+    seen_progress: RecordTable<SlotId, quorate_state::SlotRestore>,
     seen_requests: RecordTable<SlotId, quorate_model::units::WallMs>,
 }
 
@@ -68,6 +69,8 @@ impl DataRowTracker {
         self.seen_backups = state.data_backups.clone();
         changes.slots.extend(state.restore_requests.changed_keys(&self.seen_restores).cloned());
         self.seen_restores = state.restore_requests.clone();
+        changes.slots.extend(state.restores.changed_keys(&self.seen_progress).cloned());
+        self.seen_progress = state.restores.clone();
         changes.slots.extend(state.backup_requests.changed_keys(&self.seen_requests).cloned());
         self.seen_requests = state.backup_requests.clone();
         let has_other_volumes = |slot: &SlotId| {

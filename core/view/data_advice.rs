@@ -31,7 +31,8 @@ pub fn list_ways_out(data: &DataView, now: WallMs) -> Vec<WayOut> {
     let way = |outcome: String, command: Act| WayOut { outcome, command };
     let mut ways = Vec::new();
     if data.choice.is_some() {
-        ways.push(way("the choice is withdrawn".to_owned(), Act::KeepData(slot.clone())));
+        let has_data = data.backups.as_ref().is_none_or(|backups| !backups.has_erased_data);
+        ways.extend(has_data.then(|| way("the choice is withdrawn".to_owned(), Act::KeepData(slot.clone()))));
     } else if !data.displaced.is_empty() && !data.is_reverted() {
         ways.push(way(
             "it keeps its current data, and the alert is cleared".to_owned(),

@@ -4,8 +4,8 @@ use quorate_model::data_backup::{BackupId, DataBackup};
 use quorate_model::ids::SlotId;
 use quorate_model::job::format_utc;
 use quorate_model::units::{Millis, WallMs};
-use quorate_state::State;
 use quorate_state::plan_report::format_bytes;
+use quorate_state::{RestoreStage, State};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -36,7 +36,7 @@ pub struct DataBackupsView {
     pub pruning_fails_since: Option<WallMs>,
     /// The backup that is being downloaded for the next start.
     pub restoring: Option<DataBackupView>,
-    /// True while the node looks for a chosen backup. The instance is not stopped before it is found.
+    /// True while the node looks for a chosen backup or downloads it. The instance is not stopped before that is done.
     #[serde(default)]
     pub checks_restore: bool,
     /// Why the latest restore was refused.
@@ -48,6 +48,18 @@ pub struct DataBackupsView {
     /// True until the backup that an operator has asked for is made.
     #[serde(default)]
     pub is_requested: bool,
+    /// What the node does for a restore once it has found the backup and room for it, until it stops the instance.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub restore_progress: Option<String>,
+    /// True if an operator has cancelled the latest restore.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_restore_withdrawn: bool,
+    /// What restores have left of the data that they replaced, where that is not everything.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub restore_remains: Vec<String>,
+    /// True if the current data were erased for the restore that is under way, so that it cannot be cancelled.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_erased_data: bool,
 }
 
 /// One backup.
@@ -123,6 +135,17 @@ impl DataBackupsView {
             self.restoring.iter().map(|it| format!("{instance} starts once {} is restored", it.describe()));
         let trouble = self.failure.as_ref().map(|why| format!("the backup of {instance} fails: {why}"));
         restoring
+            .chain(self.restore_progress.clone())
+            .chain(
+                self.has_erased_data
+                    .then(|| format!("the data of {instance} are erased to make room for a restore")),
+            )
+            .chain(
+                self.restore_refusal
+                    .iter()
+                    .map(|why| format!("the latest restore of {instance} was refused: {why}")),
+            )
+            .chain(self.restore_remains.iter().cloned())
             .chain([format!("the backups of {instance} are in {}", self.repository)])
             .chain(
                 self.read_only
@@ -165,7 +188,44 @@ pub(super) fn build_backups(state: &State, slot: &SlotId) -> Option<DataBackupsV
         restore_refusal: state.restore_requests.get(slot).and_then(|request| request.refusal.clone()),
         read_only: policy.read_only,
         is_requested: state.backup_requests.contains_key(slot),
+        restore_progress: describe_restore_progress(state, slot),
+        is_restore_withdrawn: state
+            .restores
+            .get(slot)
+            .is_some_and(|restore| restore.stage == RestoreStage::Withdrawn),
+        restore_remains: describe_partial_copies(state, slot),
+        has_erased_data: state.is_erased_for_restore(slot),
     })
+}
+
+fn describe_restore_progress(state: &State, slot: &SlotId) -> Option<String> {
+    let restore = state.find_restore_progress(slot)?;
+    let home = state.data_home(slot)?;
+    let work = match restore.stage {
+        RestoreStage::Checking | RestoreStage::Withdrawn => return None,
+        RestoreStage::Downloading { bytes: 0 } => "downloads and verifies the backup".to_owned(),
+        RestoreStage::Downloading { bytes } => {
+            format!("downloads and verifies the backup ({})", format_bytes(bytes))
+        }
+        RestoreStage::Reading | RestoreStage::ReadyToErase => {
+            "checks that the backups can be read".to_owned()
+        }
+        RestoreStage::BackingUp => "backs up the data that it will erase".to_owned(),
+    };
+    let keeps = if state.has_generation_ended(slot, home.generation) { "keeps" } else { "keeps running on" };
+    let delay = restore.delay.as_ref().map(|why| format!("; {why}")).unwrap_or_default();
+    Some(format!("{slot} {keeps} its current data while {} {work}{delay}", home.node))
+}
+
+fn describe_partial_copies(state: &State, slot: &SlotId) -> Vec<String> {
+    let displaced = state.data.get(slot).into_iter().flat_map(|data| &data.displaced);
+    let lines = displaced.filter_map(|left| {
+        let (node, generation) = (&left.home.node, left.home.marked_generation());
+        let volumes = state.find_remaining_volumes(slot, node, generation)?;
+        let names = Vec::from_iter(volumes.iter().cloned()).join(", ");
+        Some(format!("the copy {node}@{generation} has only {names}; a return to it keeps the other volumes as they are"))
+    });
+    lines.collect()
 }
 
 #[cfg(test)]

@@ -33,6 +33,7 @@ pub(super) fn data_command(state: &State, request: &ChooseDataRequest) -> Result
         volumes,
         allow_empty,
         until_ms,
+        erase_first,
         options: _,
     } = request;
     let found = find_slot_or_stack(state, slot);
@@ -53,6 +54,9 @@ pub(super) fn data_command(state: &State, request: &ChooseDataRequest) -> Result
                 "only the restore of a stack takes volumes, a time or allow_empty".to_owned(),
                 "remove them",
             );
+        }
+        _ if *erase_first && action != RESTORE => {
+            return usage_error("only a restore takes erase_first".to_owned(), "remove it");
         }
         BACK_UP => DataChange::RequestBackup,
         ERASE_VOLUME => match Vec::from_iter(&scope.volumes)[..] {
@@ -78,6 +82,7 @@ pub(super) fn data_command(state: &State, request: &ChooseDataRequest) -> Result
             );
         }
         RESTORE => match backup.parse() {
+            Ok(wanted) if *erase_first => DataChange::RestoreErasing { wanted, if_latest: *if_latest, scope },
             Ok(wanted) if stack.is_some() => {
                 DataChange::RestoreStack { wanted, if_latest: *if_latest, scope }
             }

@@ -8,6 +8,7 @@ use quorate_host::beneath::OpenFolder;
 use quorate_host::data_folder::{explain_missing_data, list_slot_folders};
 use quorate_host::instance_folder::{InstanceFolder, InstanceOwner};
 use quorate_host::local_copy::copy_folder;
+use quorate_host::partial_copy::require_whole_copy;
 use quorate_host::stack_folder::{erase_volumes, list_volume_folders};
 use quorate_model::data::find_generation;
 use quorate_model::ids::SlotId;
@@ -28,7 +29,7 @@ pub(crate) fn copy_former_folders(
     let mut names = BTreeSet::new();
     let mut copies = Vec::new();
     for former in stack.former_folders.iter().filter(|it| !state.is_purged(&it.slot, it.home.generation)) {
-        let source = open_generation(node, &former.slot, &former.dir, &former.home)?;
+        let source = open_generation(node, (&former.slot, InstanceOwner::Engine), &former.dir, &former.home)?;
         for (name, _) in list_volume_folders(&source)? {
             let new = state
                 .name_gathered_folder(&slot.service, &former.slot, &name, &mut names)
@@ -66,7 +67,8 @@ pub(crate) fn move_former_backup(
     Ok(())
 }
 
-/// Replaces the volumes of a downloaded backup that are not to be restored with copies of the newest ones.
+/// Adds copies of the volumes that are not restored to a download. This is for a cluster whose upgrade is not finished,
+/// because a node that returned to release 0.12 would take a partial copy for a whole one.
 pub(crate) fn keep_other_volumes(
     node: &dyn BackupNode,
     state: &State,
@@ -77,7 +79,7 @@ pub(crate) fn keep_other_volumes(
         return Ok(());
     };
     let home = state.data_home(slot).context("the stack has no other volumes to keep")?;
-    let newest = open_generation(node, slot, DEFAULT_STATE_DIR, home)?;
+    let newest = open_generation(node, (slot, InstanceOwner::Engine), DEFAULT_STATE_DIR, home)?;
     erase_volumes(target, |volume| !scope.volumes.contains(volume))?;
     for (name, _) in
         list_volume_folders(&newest)?.iter().filter(|(_, volume)| !scope.volumes.contains(volume))
@@ -87,9 +89,9 @@ pub(crate) fn keep_other_volumes(
     Ok(())
 }
 
-fn open_generation(
+pub(crate) fn open_generation(
     node: &dyn BackupNode,
-    slot: &SlotId,
+    (slot, owner): (&SlotId, InstanceOwner),
     dir: &str,
     home: &DataHome,
 ) -> anyhow::Result<OpenFolder> {
@@ -100,6 +102,7 @@ fn open_generation(
     let found = list_slot_folders(node.layout(), slot, dir);
     let reports = Vec::from_iter(found.iter().map(|folder| folder.report.clone()));
     let folder = &found[find_generation(&reports, home.marked_generation()).ok_or_else(gone)?];
-    let holder = InstanceFolder::open_if_exists(&folder.holder, InstanceOwner::Engine)?.ok_or_else(gone)?;
+    require_whole_copy(&folder.holder)?;
+    let holder = InstanceFolder::open_if_exists(&folder.holder, owner)?.ok_or_else(gone)?;
     holder.open_state(&folder.dir)?.ok_or_else(gone)
 }

@@ -8,12 +8,18 @@ pub mod backup_folder;
 mod catalog;
 mod choosing;
 mod drafts;
+mod downloading;
+mod early_download;
 mod gathering;
 mod node;
 mod own_folders;
+mod own_folders_journal;
+mod own_folders_staging;
+mod own_folders_swap;
 mod restic;
 mod restic_run;
 mod restore_requests;
+mod restore_room;
 mod restoring;
 #[cfg(test)]
 mod s3_fault_tests;
@@ -23,5 +29,7 @@ mod verifying;
 mod work_folder;
 
 pub use node::BackupNode;
+pub use own_folders_staging::complete_own_folders;
+pub use own_folders_swap::swap_own_folders;
 pub use restoring::fetch_backup;
 pub use saving::tend_backups;

@@ -9,6 +9,7 @@ use quorate_copies::protocol::StatePiece;
 use quorate_copies::room::NoRoom;
 use quorate_copies::tree_choice::LiveTree;
 use quorate_host::beneath::OpenFolder;
+use quorate_host::instance_folder::InstanceOwner;
 use quorate_host::layout::DataLayout;
 use quorate_host::system::Account;
 use quorate_model::data_backup::BackupNews;
@@ -29,6 +30,10 @@ pub trait BackupNode: Send + Sync + 'static {
     fn is_healthy(&self, slot: &SlotId) -> bool;
     /// The account that the slot's data belong to.
     fn find_account(&self, slot: &SlotId) -> anyhow::Result<Account>;
+    /// Whose the slot's folders are.
+    fn find_owner(&self, _slot: &SlotId) -> InstanceOwner {
+        InstanceOwner::Node
+    }
     /// The decrypted content of this version of a configuration.
     fn read_config(&self, name: &AssetName, version: u64) -> anyhow::Result<Vec<u8>>;
     /// Opens the state folder of this generation.

@@ -23,10 +23,12 @@ use rustix::process::{getegid, geteuid};
 const MAX_LINKS: usize = 40;
 const PARENT_MODE: u32 = 0o755;
 
-/// Returns the folder that holds an own folder or file, and its name there. `None` if it does not exist.
+/// Returns the folder that holds an own folder or file, and its name there. `None` if there is neither.
 pub(crate) fn open_own_folder(folder: &OwnFolder) -> anyhow::Result<Option<(OpenFolder, OsString)>> {
     let Some(place) = OwnPlace::find(&folder.path)? else { return Ok(None) };
-    Ok(unless_gone(place.parent.stat_entry(&place.name))?.map(|_| (place.parent, place.name)))
+    let kind = unless_gone(place.parent.stat_entry(&place.name))?.map(|stat| file_type(&stat));
+    Ok(matches!(kind, Some(FileType::Directory | FileType::RegularFile))
+        .then_some((place.parent, place.name)))
 }
 
 /// Where an own folder is or will be, after all links.
@@ -47,6 +49,12 @@ impl OwnPlace {
     pub(crate) fn create(path: &str) -> anyhow::Result<Self> {
         let place = Self::walk(Path::new(path), true).with_context(|| format!("cannot open {path}"))?;
         place.with_context(|| format!("a link in {path} leads nowhere"))
+    }
+
+    /// Opens a path that had no links when it was checked, and fails if it has any now.
+    pub(crate) fn reopen(resolved: &str) -> anyhow::Result<Self> {
+        let place = Self::find(resolved)?.filter(|place| place.links.is_empty());
+        place.with_context(|| format!("a folder on the way to {resolved} is gone, or has become a link"))
     }
 
     fn walk(path: &Path, may_create: bool) -> anyhow::Result<Option<Self>> {
@@ -116,14 +124,18 @@ impl OwnPlace {
             // Many images give all of their data folder to their own account when they start.
             holder.set_owner(geteuid().as_raw(), getegid().as_raw())?;
         }
-        ensure!(holder.stat()?.st_uid == geteuid().as_raw(), "{path} belongs to another account; move it away, or give it to the node's account");
+        ensure!(
+            holder.stat()?.st_uid == geteuid().as_raw(),
+            "{path} belongs to another account; move it away, or give it to the node's account"
+        );
         holder.set_mode(OWNER_ONLY)?;
         Ok(holder)
     }
 
     pub(crate) fn remove_empty_holder(&self) -> io::Result<()> {
         let mounted = self.open_mounted()?;
-        let _stays_unless_empty = unlinkat(mounted.as_ref().unwrap_or(&self.parent), RESTORE_HOLDER, AtFlags::REMOVEDIR);
+        let _stays_unless_empty =
+            unlinkat(mounted.as_ref().unwrap_or(&self.parent), RESTORE_HOLDER, AtFlags::REMOVEDIR);
         Ok(())
     }
 }

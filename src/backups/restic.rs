@@ -297,12 +297,6 @@ impl<'a> Restic<'a> {
         require_success(self.run_locking(&["prune", "--quiet"], &self.cache, transfer_time(bytes))?).map(drop)
     }
 
-    /// Writes a snapshot's state folder into `parent`.
-    pub(crate) fn restore(&self, snapshot: &str, parent: &Path, bytes: u64) -> anyhow::Result<()> {
-        let arguments = ["restore", "--quiet", "--no-lock", "--verify", "--target", ".", snapshot];
-        require_success(self.run(&arguments, parent, transfer_time(bytes))?).map(drop)
-    }
-
     /// A node that died has left its lock. `restic unlock` removes only locks whose holder is gone.
     pub(crate) fn run_locking(
         &self,

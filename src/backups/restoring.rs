@@ -1,5 +1,5 @@
 //! Downloads the backup that a state folder is to get: the one that an operator chose, or the newest one for an instance
-//! that has no data yet.
+//! that has no data yet. An instance that had its data usually finds the download made already (`restore_requests`).
 //!
 //! # Safety
 //!
@@ -11,31 +11,28 @@
 
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, anyhow, ensure};
-use quorate_copies::room::measure_room;
+use anyhow::{Context, ensure};
 use quorate_host::beneath::OpenFolder;
 use quorate_host::data_folder::{FoundFolder, list_slot_folders};
-use quorate_host::file_modes::OWNER_ONLY;
 use quorate_host::layout::{LeftData, slot_dir_name};
 use quorate_host::local_copy::LOST_AND_FOUND;
+use quorate_host::slot_folders::SlotFolders;
 use quorate_model::data::{DataSource, UNMARKED};
-use quorate_model::data_backup::BackupNews;
+use quorate_model::data_backup::{BackupNews, WantedBackup};
 use quorate_model::effect::PrepareData;
 use quorate_model::ids::InstanceId;
-use quorate_model::room::DiskAmount;
 use quorate_state::{BackupNeed, PendingData, State};
-use rustix::fs::{fsync, syncfs};
 
 use crate::BackupNode;
 use crate::catalog::{BackupCatalog, BackupPurpose};
 use crate::choosing::{ChosenBackup, check_volumes, choose_backups};
-use crate::gathering::{copy_former_folders, keep_other_volumes, move_former_backup};
+use crate::downloading::{DownloadPlan, STATE_MODE, build_folder};
+use crate::early_download::{DownloadReceipt, discard_download, download_dir, read_receipt};
+use crate::gathering::{copy_former_folders, keep_other_volumes};
+use crate::own_folders_staging::stage_own_folders;
 use crate::restic::Restic;
 use crate::restic_run::ResticCaller;
-use crate::work_folder::{STATE, count_entries, name_for_restoring, open_work_root, work_root};
-
-const DRAFT: &str = "draft";
-const STATE_MODE: u32 = 0o755;
+use crate::work_folder::{STATE, name_for_restoring, open_work_root, work_root};
 
 /// Returns the folder that takes the place of an empty one in this preparation, or `None` if it needs no backup. Blocks
 /// for the whole download, and is safe to repeat.
@@ -45,6 +42,24 @@ pub fn fetch_backup(node: &dyn BackupNode, order: &PrepareData) -> anyhow::Resul
     if !needs_backup(node, &state, order) {
         return Ok(None);
     }
+    let folder = match find_early_download(node, &state, order) {
+        Some(folder) => Some(folder),
+        None => fetch_folder(node, &state, order)?,
+    };
+    if let Some(folder) = &folder
+        && matches!(order.source, DataSource::Backup(_))
+        && state.find_swapped_volumes(&order.slot).is_none()
+    {
+        keep_other_volumes(node, &state, &order.slot, &OpenFolder::open(folder)?)?;
+    }
+    Ok(folder)
+}
+
+fn fetch_folder(
+    node: &dyn BackupNode,
+    state: &State,
+    order: &PrepareData,
+) -> anyhow::Result<Option<PathBuf>> {
     let folder = work_root(node.layout()).join(name_for_restoring(&order.slot, order.generation));
     let complete = folder.join(STATE);
     if complete.try_exists()? {
@@ -52,9 +67,10 @@ pub fn fetch_backup(node: &dyn BackupNode, order: &PrepareData) -> anyhow::Resul
     }
     if order.source == DataSource::Gathered {
         let gather = |draft: &OpenFolder| {
-            copy_former_folders(node, &state, &order.slot, &draft.create_folder(STATE, STATE_MODE)?)
+            copy_former_folders(node, state, &order.slot, &draft.create_folder(STATE, STATE_MODE)?)
         };
-        build_folder(node, order, gather).with_context(|| {
+        open_work_root(node.layout())?;
+        build_folder(&folder, gather).with_context(|| {
             let stack = order.slot.service.stack_name();
             format!("its volumes cannot be gathered (if they are lost: quorate state {stack} --restore latest, or --empty)")
         })?;
@@ -186,58 +202,36 @@ fn download(node: &dyn BackupNode, order: &PrepareData, folder: &Path) -> anyhow
         node.record_news(&id, &restic.repository, BackupNews::Restoring(entry.backup.clone()));
     }
 
-    build_folder(node, order, |draft| {
-        let needed = DiskAmount { bytes: chosen.iter().map(|it| it.entry.backup.bytes).sum(), inodes: 0 };
-        let room = measure_room(node.layout(), &work_root(node.layout()), DiskAmount::default());
-        room.check(needed, DiskAmount::default()).map_err(|shortage| anyhow!("{shortage}"))?;
-        let path = folder.join(DRAFT);
-        let target = match &chosen[..] {
-            [only] if only.slot == *slot => restore_into(only, draft, &path)?,
-            former => {
-                let target = draft.create_folder(STATE, STATE_MODE)?;
-                for backup in former {
-                    let name = slot_dir_name(&backup.slot);
-                    let source =
-                        restore_into(backup, &draft.create_folder(&name, OWNER_ONLY)?, &path.join(&name))?;
-                    move_former_backup(&state, (slot, &target), (&backup.slot, &source))?;
-                }
-                target
-            }
-        };
-        if wanted.is_some() {
-            keep_other_volumes(node, &state, slot, &target)?;
-        }
-        Ok(())
-    })?;
+    let scope = wanted.and(state.find_restore_scope(slot)).cloned().unwrap_or_default();
+    let plan = DownloadPlan::measure(slot, &chosen, &scope.volumes)?;
+    // What earlier attempts have left must not count against the room.
+    discard_download(node.layout(), &slot_dir_name(slot))?;
+    open_work_root(node.layout())?.remove_all(name_for_restoring(slot, order.generation))?;
+    stage_own_folders(node, &state, slot, wanted.is_some(), &chosen)?;
+    // The erasure comes last, when the repository has just answered.
+    if let Some(home) = state.data_home(slot).filter(|home| home.node == *node.name())
+        && state.is_erased_for_restore(slot)
+    {
+        ensure!(is_wanted(), "it is no longer wanted");
+        SlotFolders::open(node.layout(), slot, &order.dir, node.find_owner(slot))?
+            .erase_for_restore(home.marked_generation(), &scope.volumes)?;
+    }
+    let _room = node.book_room(&work_root(node.layout()), plan.size())?;
+    plan.download(&state, slot, folder)?;
     Ok(true)
 }
 
-/// Returns the state folder that restic has written into `parent`.
-fn restore_into(backup: &ChosenBackup<'_>, parent: &OpenFolder, path: &Path) -> anyhow::Result<OpenFolder> {
-    let entry = &backup.entry;
-    backup.restic.restore(&entry.snapshot, path, entry.backup.bytes)?;
-    let count = count_entries(parent)?;
-    ensure!(count >= entry.entries, "restic has restored only {count} of {} entries", entry.entries);
-    parent.open_folder(STATE).context("the snapshot has no state folder")
-}
-
-/// Has `write` make a state folder in a draft, and gives that folder its final name once it is whole.
-fn build_folder(
-    node: &dyn BackupNode,
-    order: &PrepareData,
-    write: impl FnOnce(&OpenFolder) -> anyhow::Result<()>,
-) -> anyhow::Result<()> {
-    let root = open_work_root(node.layout())?;
-    let name = name_for_restoring(&order.slot, order.generation);
-    root.remove_all(&name)?;
-    let parent = root.create_folder(&name, OWNER_ONLY)?;
-    let draft = parent.create_folder(DRAFT, OWNER_ONLY)?;
-    if let Err(error) = write(&draft) {
-        // The part must not take up the disk until the next attempt.
-        let _else_removed_by_the_next_attempt = root.remove_all(&name);
-        return Err(error);
+/// The state folder that was downloaded for this start before the instance stopped.
+fn find_early_download(node: &dyn BackupNode, state: &State, order: &PrepareData) -> Option<PathBuf> {
+    let slot = &order.slot;
+    let DownloadReceipt { repository, backup, scope, .. } = read_receipt(node.layout(), slot)?;
+    if order.source != DataSource::Backup(WantedBackup::Id(backup.id))
+        || scope != state.find_restore_scope(slot).cloned().unwrap_or_default()
+    {
+        return None;
     }
-    syncfs(&draft)?;
-    draft.rename(STATE, &parent, STATE)?;
-    Ok(fsync(&parent)?)
+    if state.find_restored_backup(slot, order.generation) != Some(&backup) {
+        node.record_news(&name_generation(order), &repository, BackupNews::Restoring(backup));
+    }
+    Some(download_dir(node.layout(), slot).join(STATE))
 }

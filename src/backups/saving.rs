@@ -101,7 +101,8 @@ fn list_due<'a>(
         let id = InstanceId { slot: slot.clone(), token: home.generation };
         let newest = state.find_backups(slot).and_then(|record| record.backups.first());
         let is_due = state.find_backup_time(slot)? <= now || newest.is_some_and(|it| is_misdated(it, now));
-        (is_due && is_source(node, state, &id)).then(|| (slot, (id, policy.into_owned())))
+        let is_awaited = state.awaits_backup_for_restore(slot) && data.pending.is_none();
+        (is_due && (is_awaited || is_source(node, state, &id))).then(|| (slot, (id, policy.into_owned())))
     });
     due.collect()
 }

@@ -1,7 +1,5 @@
 //! `quorate state`: where the data of instances are, and an operator's decision to start one on other data.
 
-use std::time::{Duration, Instant};
-
 use clap::{ArgGroup, Args};
 use quorate_formats::verdicts::without_referral;
 use quorate_model::data_backup::WantedBackup;
@@ -9,7 +7,7 @@ use quorate_model::ids::{NodeId, ServiceName, SlotId, Token};
 use quorate_model::job::format_utc;
 use quorate_model::stack_volumes::RestoreScope;
 use quorate_model::units::WallMs;
-use quorate_proto::error::{ApiError, ErrorCode};
+use quorate_proto::error::ApiError;
 use quorate_proto::planned_change::Change;
 use quorate_proto::{ChooseDataRequest, ViewSelection, ViewTable};
 use quorate_state::command::DataChange;
@@ -24,18 +22,19 @@ use crate::fetch::{fetch_any_selection, fetch_selection};
 use crate::output_format::{OutputFormat, print, print_json};
 use crate::report::report_write;
 use crate::state_confirm::{confirm, list_confirmed_volumes};
+use crate::state_restore::await_download;
 use crate::table::TextTable;
 use crate::wait::{WaitArgs, WaitGoal};
 
 /// `status` names this many services, and only counts the rest.
 const MAX_NAMED: usize = 10;
-/// Longer than a node waits for a storage that does not answer.
-const CHECK_PATIENCE: Duration = Duration::from_secs(300);
+const ERASURE_WARNING: &str = "If both versions do not fit, its current data are backed up and ERASED, and it is down for the \
+    download. Excluded paths, and whatever it writes after that backup, are lost.";
 
 #[derive(Debug, Args)]
 #[command(group(ArgGroup::new("decision").args(["use_copy", "restore", "empty", "keep", "erase_volume"]).requires("subject")))]
 #[command(
-    after_help = "Only --erase-volume erases data. A replaced folder is kept, and `quorate deleted` lists it.
+    after_help = "Only --erase-volume and --erase-first erase data. A replaced folder is kept, and `quorate deleted` lists it.
 
 Examples:
   quorate state                          show which nodes hold each instance's data
@@ -61,6 +60,9 @@ pub struct StateArgs {
     /// Let the volumes of a stack that the backup lacks start empty
     #[arg(long, requires = "restore")]
     allow_empty: bool,
+    /// If the backup does not fit beside the current data, back those up and erase them before the download
+    #[arg(long, requires = "restore", conflicts_with_all = ["use_copy", "empty", "keep", "erase_volume"])]
+    erase_first: bool,
     /// Erase a volume that no service of the stack uses any more
     #[arg(long, value_name = "NAME")]
     erase_volume: Option<String>,
@@ -410,6 +412,9 @@ fn choose_restore(
     if !volumes.is_empty() {
         start = format!("{start} for only {}", volumes.join(", "));
     }
+    if args.erase_first {
+        return Ok((DataChange::RestoreErasing { wanted, if_latest, scope }, start));
+    }
     Ok((DataChange::RestoreStack { wanted, if_latest, scope }, start))
 }
 
@@ -523,7 +528,12 @@ async fn decide(client: &mut ApiClient, args: &StateArgs) -> Result<(), ApiError
             let instead = data.newest_copy().map(|copy| format!(" instead of {}", copy.describe(view.at)));
             let what = format!("{instance} will start on {start}{}", instead.unwrap_or_default());
             if args.list_implied_volumes(&view, data).is_empty() {
-                confirm(instance, args.confirm.as_deref(), &what, "A running instance is stopped for that.")?;
+                let warning = if args.erase_first {
+                    ERASURE_WARNING
+                } else {
+                    "A running instance is stopped for that."
+                };
+                confirm(instance, args.confirm.as_deref(), &what, warning)?;
             }
             what + &describe_missing_proof(&view, instance).unwrap_or_default()
         }
@@ -534,8 +544,17 @@ async fn decide(client: &mut ApiClient, args: &StateArgs) -> Result<(), ApiError
         None => format!("{instance} keeps its current data"),
     };
     let answer = client.submit(Change::ChooseData(decision.to_request())).await?;
-    if let DataChange::RestoreStack { wanted, .. } = decision.change {
-        await_backup_check(client, args, instance, wanted).await?;
+    if let DataChange::RestoreStack { wanted, .. } | DataChange::RestoreErasing { wanted, .. } =
+        decision.change
+    {
+        await_download(
+            client,
+            &args.wait,
+            &select_subject(args),
+            (instance.as_str(), wanted),
+            answer.revision,
+        )
+        .await?;
     }
     if decision.start.is_none() {
         return report_write(client, &what, answer, Some((&args.wait, WaitGoal::None))).await;
@@ -543,35 +562,4 @@ async fn decide(client: &mut ApiClient, args: &StateArgs) -> Result<(), ApiError
     let revision = answer.revision;
     report_write(client, &what, answer, Some((&args.wait, WaitGoal::DataChosen(instance.clone())))).await?;
     crate::stacks::wait_for_members(client, &args.wait, instance, revision).await
-}
-
-/// Waits until the instance's node has looked for the backup, and fails with its reason if it refuses the restore.
-async fn await_backup_check(
-    client: &mut ApiClient,
-    args: &StateArgs,
-    instance: &str,
-    wanted: WantedBackup,
-) -> Result<(), ApiError> {
-    let began = Instant::now();
-    while began.elapsed() < CHECK_PATIENCE {
-        let view = fetch_selection(client, false, select_subject(args)).await?.view;
-        let Some(backups) = view.data.get(instance).and_then(|data| data.backups.as_ref()) else {
-            return Ok(());
-        };
-        if let Some(why) = &backups.restore_refusal {
-            let message = format!("{instance} is not restored, and keeps its data: {why}");
-            let remedy = format!("see `quorate state {instance}`");
-            let is_unknown = matches!(wanted, WantedBackup::Id(id) if backups.backups.iter().all(|backup| backup.id != id));
-            let code = if is_unknown { ErrorCode::NotFound } else { ErrorCode::Rejected };
-            return Err(ApiError::new(code, message, remedy));
-        }
-        if !backups.checks_restore {
-            return Ok(());
-        }
-        tokio::time::sleep(Duration::from_millis(200)).await;
-    }
-    Err(ApiError::failed(
-        format!("the node of {instance} has not found the backup yet, and will restore it when it does"),
-        format!("to withdraw the restore: quorate state {instance} --keep"),
-    ))
 }

@@ -46,11 +46,13 @@ pub fn data_request(slot: String, change: &DataChange) -> Option<ChooseDataReque
         }
         DataChange::StartEmpty => ChooseDataRequest::START_EMPTY,
         DataChange::KeepCurrent => ChooseDataRequest::KEEP_CURRENT,
-        DataChange::RestoreStack { wanted, if_latest, scope } => {
+        DataChange::RestoreStack { wanted, if_latest, scope }
+        | DataChange::RestoreErasing { wanted, if_latest, scope } => {
             request.backup = wanted.to_string();
             request.if_latest = *if_latest;
             request.volumes.extend(scope.volumes.iter().cloned());
             request.allow_empty = scope.allows_empty;
+            request.erase_first = matches!(change, DataChange::RestoreErasing { .. });
             request.until_ms = scope.until.unwrap_or_default().0;
             ChooseDataRequest::RESTORE
         }
@@ -62,6 +64,7 @@ pub fn data_request(slot: String, change: &DataChange) -> Option<ChooseDataReque
         DataChange::Confirm { .. }
         | DataChange::RecordVolumes { .. }
         | DataChange::AnswerRestore { .. }
+        | DataChange::ReportRestore { .. }
         | DataChange::RecordBackups { .. }
         | DataChange::Discover { .. }
         | DataChange::Displace { .. }

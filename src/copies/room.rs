@@ -61,6 +61,10 @@ pub fn is_fault_of_own_disk(error: &anyhow::Error) -> bool {
     error.chain().any(|cause| cause.is::<NoRoom>() || cause.is::<io::Error>() || cause.is::<Errno>())
 }
 
+pub fn read_disk_space(folder: &Path) -> io::Result<DiskSpace> {
+    Ok(to_disk_space(&statvfs(folder)?))
+}
+
 fn to_disk_space(disk: &StatVfs) -> DiskSpace {
     let bytes = |blocks: u64| blocks.saturating_mul(disk.f_frsize);
     DiskSpace {

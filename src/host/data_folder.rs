@@ -17,6 +17,7 @@ use crate::folder_proof::{Doubt, FolderProof, is_empty};
 use crate::layout::{DELETED, DataLayout, LeftData};
 use crate::local_copy::resolve_path;
 use crate::mounts::find_unmounted_in_fstab;
+use crate::partial_copy::SWAP_FILE;
 use crate::state_disk::{check_instance_disk, check_state_disk, list_entries, list_state_roots};
 
 /// A state folder that exists.
@@ -109,6 +110,11 @@ impl Contents {
     }
 
     fn try_read(holder: &OpenFolder, dir: Option<&str>) -> io::Result<Self> {
+        if holder.stat_entry(SWAP_FILE).is_ok() {
+            return Err(io::Error::other(
+                "some of its volumes are being replaced, which the next start completes",
+            ));
+        }
         let stored = read_mark(holder)?;
         let is_mark_damaged = matches!(stored, StoredMark::Damaged);
         let mut contents = Self { is_mark_damaged, mark: stored.into_intact(), ..Self::default() };

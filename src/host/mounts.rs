@@ -51,8 +51,12 @@ pub fn find_mount_point(path: &Path) -> io::Result<PathBuf> {
 
 /// A mount point at or below this path, which contains no link.
 pub fn find_mount_below(path: &Path) -> io::Result<Option<PathBuf>> {
+    Ok(list_mounts_below(path)?.into_iter().next())
+}
+
+pub fn list_mounts_below(path: &Path) -> io::Result<Vec<PathBuf>> {
     let table = fs::read("/proc/self/mounts")?;
-    Ok(list_mount_points(&String::from_utf8_lossy(&table)).find(|point| point.starts_with(path)))
+    Ok(list_mount_points(&String::from_utf8_lossy(&table)).filter(|point| point.starts_with(path)).collect())
 }
 
 /// A mount point at or above this path that `/etc/fstab` lists, and on which nothing is mounted.

@@ -34,6 +34,7 @@ use crate::layout::{DataLayout, LeftData};
 use crate::local_copy::{copy_contents, copy_folder, discard_folder, remove_contents, resolve_path};
 use crate::machine_files::remove_loose_names;
 use crate::mounts::{find_mount_below, share_mount};
+use crate::partial_copy::require_whole_copy;
 use crate::state_disk::{choose_aside_path, choose_root_beside, remove_link, sync_parent};
 
 /// Moves a standby copy to the folders that were put aside, where it is an older copy like any other.
@@ -62,7 +63,7 @@ pub fn put_left_folder_aside(
 }
 
 /// The data that a state folder gets.
-enum Incoming<'a> {
+pub(crate) enum Incoming<'a> {
     Nothing,
     /// A complete copy in a folder of the node: that of a migration, or a downloaded backup.
     Staged(&'a Path),
@@ -72,13 +73,13 @@ enum Incoming<'a> {
 /// The folders of one slot, while one of them is made ready for a start.
 #[derive(Debug)]
 pub struct SlotFolders<'a> {
-    layout: &'a DataLayout,
-    slot: &'a SlotId,
+    pub(crate) layout: &'a DataLayout,
+    pub(crate) slot: &'a SlotId,
     /// The state folder that the instance will use, relative to its own folder.
-    dir: &'a str,
+    pub(crate) dir: &'a str,
     /// The path of `own`.
-    holder: PathBuf,
-    own: InstanceFolder,
+    pub(crate) holder: PathBuf,
+    pub(crate) own: InstanceFolder,
     owner: InstanceOwner,
 }
 
@@ -148,6 +149,7 @@ impl<'a> SlotFolders<'a> {
                 self.replace(&contents, data, &Incoming::Staged(&staged))?;
             }
             Preparation::TakeBack(index) => {
+                require_whole_copy(&found[index].holder)?;
                 self.replace(&contents, data, &Incoming::Aside(&found[index].holder, &found[index].dir))?;
             }
         }
@@ -171,7 +173,7 @@ impl<'a> SlotFolders<'a> {
     }
 
     /// Reads what the instance's folder has, and finishes an interrupted removal. Fails while the data are out of reach.
-    fn read_contents(&self, source: DataSource) -> anyhow::Result<Contents> {
+    pub(crate) fn read_contents(&self, source: DataSource) -> anyhow::Result<Contents> {
         let contents = Contents::read(&self.holder, Some(self.dir));
         // An operator has given up the disk by choosing an empty folder, a backup, or the folder that is there now.
         let is_given_up =
@@ -265,7 +267,7 @@ impl<'a> SlotFolders<'a> {
     }
 
     /// Moves aside any data that are in the way of generation `next`. An unmarked folder gets `unmarked_base`.
-    fn clear_place(
+    pub(crate) fn clear_place(
         &self,
         contents: &Contents,
         next: Token,
@@ -287,7 +289,7 @@ impl<'a> SlotFolders<'a> {
     }
 
     /// The mark that data take along when they are put aside.
-    fn build_aside_mark(
+    pub(crate) fn build_aside_mark(
         &self,
         contents: &Contents,
         data: DataMark,
@@ -389,7 +391,7 @@ impl<'a> SlotFolders<'a> {
     }
 
     /// Puts the new data into a place that was cleared.
-    fn fill_place(&self, data: DataMark, incoming: &Incoming<'_>) -> anyhow::Result<()> {
+    pub(crate) fn fill_place(&self, data: DataMark, incoming: &Incoming<'_>) -> anyhow::Result<()> {
         if let Some(place) = self.open_fixed_place(self.dir)? {
             return self.fill_fixed_place(&place, data, incoming);
         }
@@ -483,7 +485,7 @@ impl<'a> SlotFolders<'a> {
     }
 
     /// The proof for the folder at `dir`, whose earlier mark was `earlier`.
-    fn observe(&self, dir: &str, earlier: Option<&Mark>) -> io::Result<Option<FolderProof>> {
+    pub(crate) fn observe(&self, dir: &str, earlier: Option<&Mark>) -> io::Result<Option<FolderProof>> {
         let Place::Folder(folder) = reach(self.own.as_folder(), dir)? else { return Ok(None) };
         let now = FolderProof::observe(self.own.as_folder(), &folder)?;
         Ok(Some(match earlier.and_then(|mark| mark.proof.as_ref()) {
@@ -492,7 +494,7 @@ impl<'a> SlotFolders<'a> {
         }))
     }
 
-    fn mark_vacated(&self, data: DataMark, dir: &str) -> anyhow::Result<()> {
+    pub(crate) fn mark_vacated(&self, data: DataMark, dir: &str) -> anyhow::Result<()> {
         self.write_own_mark(&Mark {
             proof: self.observe(dir, None)?,
             is_vacated: true,
@@ -511,7 +513,7 @@ impl<'a> SlotFolders<'a> {
 }
 
 /// The folder that holds a staged copy, and the copy's name in it.
-fn open_staged_parent(path: &Path) -> anyhow::Result<(OpenFolder, &OsStr)> {
+pub(crate) fn open_staged_parent(path: &Path) -> anyhow::Result<(OpenFolder, &OsStr)> {
     let (parent, name) = path.parent().zip(path.file_name()).context("the state copy has no name")?;
     Ok((OpenFolder::open(parent).context("cannot open the state copy")?, name))
 }

@@ -191,7 +191,12 @@ pub fn required_level(spec: &ServiceSpec) -> FeatureLevel {
         (spec.stack_owner().is_some(), FeatureLevel::V0_12),
         (spec.stack_owner().is_some() && spec.job.is_some(), FeatureLevel::V0_13),
         (spec.state.backup.as_ref().is_some_and(|policy| !policy.names_repository()), FeatureLevel::V0_13),
-        (spec.stack.as_ref().is_some_and(|stack| !stack.folders.is_empty() || !stack.excluded_paths.is_empty()), FeatureLevel::V0_13),
+        (
+            spec.stack
+                .as_ref()
+                .is_some_and(|stack| !stack.folders.is_empty() || !stack.excluded_paths.is_empty()),
+            FeatureLevel::V0_13,
+        ),
         (spec.keeps_machine_disk(), FeatureLevel::V0_12),
         (has_check_keys, FeatureLevel::V0_2),
         (spec.container_options().has_start_options(), FeatureLevel::V0_11),

@@ -56,7 +56,9 @@ pub(super) fn choose_own_folders(
 /// gets later covers it. A deployed one would restart, so it waits until there is a repository.
 pub(super) fn needs_stack_for_folders(project: &ComposeProject<'_>) -> bool {
     let options = project.context.options;
-    let is_new = options.level.is_some() && project.list_deployed().next().is_none();
+    // Only the command line of a cluster says what is deployed.
+    let is_new =
+        options.level.is_some() && project.context.host.is_some() && project.list_deployed().next().is_none();
     (is_new || options.has_backup_repository) && !project.extension.top.get("backup").is_some_and(is_false)
 }
 

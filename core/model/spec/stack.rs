@@ -56,6 +56,10 @@ pub struct StackVolume {
 }
 
 impl StackSpec {
+    pub fn excludes_path(&self, path: &str) -> bool {
+        self.excluded_paths.iter().any(|excluded| lies_in(path, excluded))
+    }
+
     /// The folder of the volume that an operator calls by this name.
     pub fn find_folder<'a>(&'a self, name: &'a str) -> &'a str {
         let renamed = self.volumes.iter().find(|volume| volume.alias.as_deref() == Some(name));

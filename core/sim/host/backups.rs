@@ -19,7 +19,7 @@ use crate::host::node_memory::SimNode;
 use crate::planted_bugs::BugKind;
 
 /// Long enough for a fault to strike in the middle of a download.
-const DOWNLOAD_US: u64 = 800_000;
+pub(super) const DOWNLOAD_US: u64 = 800_000;
 
 #[derive(Debug, Clone, Default)]
 pub(crate) struct SimRepository {
@@ -50,7 +50,9 @@ impl SimNode {
         if need == BackupNeed::FirstStart && host.disk.folders.writes_in_place(slot).last > 0 {
             return Poll::Ready(Ok(None));
         }
-        if ctx.now_us < ctx.repository.readable_from_us {
+        // A download from before the stop is on the disk, so it outlasts a restart.
+        let is_downloaded = self.state.find_download_node(slot) == Some(&host.name);
+        if !is_downloaded && ctx.now_us < ctx.repository.readable_from_us {
             let is_careless = ctx.has_bug(BugKind::UnreadableIsEmpty);
             return Poll::Ready(if is_careless { Ok(None) } else { Err("its repository cannot be read") });
         }
@@ -67,7 +69,11 @@ impl SimNode {
         if need == BackupNeed::ExistingData {
             return Poll::Ready(Err("its backups may be newer than the existing data"));
         }
-        if ctx.now_us < began_us + DOWNLOAD_US { Poll::Pending } else { Poll::Ready(Ok(Some(backup))) }
+        if !is_downloaded && ctx.now_us < began_us + DOWNLOAD_US {
+            Poll::Pending
+        } else {
+            Poll::Ready(Ok(Some(backup)))
+        }
     }
 
     /// Tells the cluster of the backup, so that an operator can choose it. `own` is set if this cluster made it.

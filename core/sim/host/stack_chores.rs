@@ -1,13 +1,15 @@
-//! What the node with a stack's data does beside running it: it reports the volumes, makes backups, and looks for the
+//! What the node with a stack's data does beside running it: it reports the volumes, makes backups, and downloads the
 //! backup that an operator wants restored. Only the nodes of a site do this.
 
 use quorate_model::data::UNMARKED;
 use quorate_model::data_backup::{BackupId, BackupNews, DataBackup};
 use quorate_model::ids::{SlotId, Token};
+use quorate_state::RestoreStage;
 use quorate_state::command::DataChange;
 
 use crate::CoverageEvent;
 use crate::host::SimHost;
+use crate::host::backups::DOWNLOAD_US;
 use crate::host::context::SimContext;
 use crate::host::folders::Writes;
 use crate::host::node_memory::SimNode;
@@ -25,10 +27,16 @@ impl SimNode {
             let Some(home) = self.state.data_home(&slot).filter(|home| home.node == host.name) else {
                 continue;
             };
-            let answer = self.state.find_open_restore(&slot).map(|request| {
+            let answer = self.state.find_open_restore(&slot).and_then(|request| {
                 let found = ctx.repository.find_made(&slot, request.wanted).map(|(backup, _)| backup.id);
                 let found = found.ok_or_else(|| "there is no such backup".to_owned());
-                DataChange::AnswerRestore { request: request.token, found }
+                let began_us = *self.downloads.entry((slot.clone(), request.token)).or_insert(ctx.now_us);
+                if found.is_err() || began_us + DOWNLOAD_US <= ctx.now_us {
+                    return Some(DataChange::AnswerRestore { request: request.token, found });
+                }
+                let stage = RestoreStage::Downloading { bytes: 1 };
+                let is_news = self.state.find_restore_progress(&slot)?.stage != stage;
+                is_news.then_some(DataChange::ReportRestore { request: request.token, stage, delay: None })
             });
             let mut changes = Vec::from_iter(answer);
             let folder = host.disk.folders.in_place.get(&slot);

@@ -126,9 +126,10 @@ impl OperatorCommand {
             DataChange::UseCopy { .. } => Self::UseCopy,
             DataChange::StartEmpty => Self::StartEmpty,
             DataChange::KeepCurrent => Self::KeepData,
-            DataChange::Restore(_) | DataChange::RequestRestore { .. } | DataChange::RestoreStack { .. } => {
-                Self::Restore
-            }
+            DataChange::Restore(_)
+            | DataChange::RequestRestore { .. }
+            | DataChange::RestoreStack { .. }
+            | DataChange::RestoreErasing { .. } => Self::Restore,
             DataChange::RequestBackup => Self::BackUp,
             DataChange::EraseVolume(_) => Self::EraseVolume,
             DataChange::Confirm { .. }
@@ -142,6 +143,7 @@ impl OperatorCommand {
             | DataChange::RecordBackups { .. }
             | DataChange::AdoptImageVolumes(_)
             | DataChange::AnswerRestore { .. }
+            | DataChange::ReportRestore { .. }
             | DataChange::RecordVolumes { .. } => return None,
         })
     }

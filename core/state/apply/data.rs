@@ -6,12 +6,13 @@ use quorate_model::data_backup::WantedBackup;
 use quorate_model::ids::{NodeId, OperationId, ServiceName, SlotId, Token, Version};
 use quorate_model::level::FeatureLevel;
 
+use super::restores::refuse_erased_data;
 use super::{CommandResult, EntryApplier, limits, not_found, refused};
 use crate::command::DataChange;
 use crate::event::{Event, Severity};
 use crate::{
     Act, DataChoice, DataHome, DisplacedData, OperationKind, OperationResult, PendingData, RecordTable,
-    Rejection, Reply, SlotData, advise, describe_lost_writes, slot_range,
+    Rejection, Reply, RestoreStage, SlotData, advise, describe_lost_writes, slot_range,
 };
 
 impl EntryApplier<'_> {
@@ -111,6 +112,9 @@ impl EntryApplier<'_> {
 
     /// Replaces the generation that is being prepared. The earlier one can never be confirmed afterwards.
     pub(super) fn set_pending_data(&mut self, slot: &SlotId, pending: Option<PendingData>) {
+        if let Some(pending) = &pending {
+            self.record_erasure(slot, pending);
+        }
         self.update_data(slot, |data| {
             if let Some(earlier) = std::mem::replace(&mut data.pending, pending) {
                 data.abandoned = data.abandoned.max(earlier.generation);
@@ -156,7 +160,17 @@ impl EntryApplier<'_> {
                 self.request_restore(slot, *wanted, *if_latest)
             }
             DataChange::AnswerRestore { request, found } => self.answer_restore(slot, *request, found),
+            DataChange::RestoreErasing { wanted, if_latest, scope } => {
+                self.request_erasing_restore(slot, *wanted, *if_latest, scope)
+            }
+            DataChange::ReportRestore { request, stage, delay } => {
+                self.record_restore_stage(slot, *request, *stage, delay.clone())
+            }
+            DataChange::KeepCurrent if self.state.is_erased_for_restore(slot) => {
+                Err(refuse_erased_data(slot))
+            }
             DataChange::KeepCurrent if self.state.find_open_restore(slot).is_some() => {
+                self.state.restores.update(slot, |restore| restore.stage = RestoreStage::Withdrawn);
                 self.forget_restore_request(slot);
                 self.emit_data_note(slot, Severity::Notice, format!("the restore of {slot} is withdrawn"));
                 Ok(Reply::Accepted)
@@ -213,6 +227,7 @@ impl EntryApplier<'_> {
         let text = match &copy {
             Some((node, generation)) => {
                 self.require_node(node)?;
+                self.check_reduced_copy(slot, node, *generation)?;
                 let is_newest =
                     |home: &DataHome| home.node == *node && home.marked_generation() == *generation;
                 if data.home.as_ref().is_some_and(is_newest) {
@@ -237,6 +252,11 @@ impl EntryApplier<'_> {
         let choice = DataChoice { copy, token: self.state.current_token(), by: self.requester_name() };
         self.update_data(slot, |data| data.choice = Some(choice));
         self.set_chosen_backup(slot, backup);
+        self.state.restores.update(slot, |restore| {
+            if restore.stage == RestoreStage::Withdrawn {
+                restore.stage = RestoreStage::default();
+            }
+        });
         self.forget_restore_request(slot);
         self.emit_data_note(slot, Severity::Warning, text);
         Ok(Reply::Accepted)
@@ -261,6 +281,9 @@ impl EntryApplier<'_> {
             && !self.state.standby_nodes(slot).is_empty();
         // Withdrawing a choice gives up nothing, so the same command does not give up displaced data too.
         let text = if data.choice.is_some() {
+            if self.state.find_chosen_backup(slot).is_some() {
+                self.state.restores.update(slot, |restore| restore.stage = RestoreStage::Withdrawn);
+            }
             self.withdraw_choice(slot);
             format!("the choice of other data for {slot} is withdrawn")
         } else if data.displaced.is_empty() && tells_standbys {
@@ -307,6 +330,8 @@ impl EntryApplier<'_> {
         self.restart_copy_count(slot, &pending.node, takes_standby_copy);
         let takeover = self.settle_takeover(slot, &pending);
         self.resume_backups(slot, generation);
+        let is_erased = self.state.is_erased_for_restore(slot);
+        self.record_swapped_volumes(slot, &pending);
         let is_restored = matches!(pending.source, DataSource::Backup(_));
         let holds = |home: &DataHome| {
             let is_reachable =
@@ -324,7 +349,7 @@ impl EntryApplier<'_> {
         data.pending = None;
         data.choice.take_if(|choice| choice.token <= generation && pending.chosen_by.is_some());
         let mut note = None;
-        if let Some(left) = left {
+        if let Some(left) = left.filter(|_| !is_erased) {
             let returned = data.displaced.iter().position(|displaced| holds(&displaced.home));
             returned.into_iter().for_each(|index| drop(data.displaced.remove(index)));
             let node = &pending.node;
@@ -438,6 +463,7 @@ impl EntryApplier<'_> {
             self.state.data_backups.remove(&slot);
             self.state.backup_requests.remove(&slot);
             self.forget_restore_request(&slot);
+            self.state.restores.remove(&slot);
             if let Some(home) = home.filter(|home| home.is_marked && self.state.level >= FeatureLevel::V0_9) {
                 self.state.former_data.insert(slot, home);
             }

@@ -116,6 +116,7 @@ impl EntryApplier<'_> {
         let token = self.state.current_token();
         let request = RestoreRequest { token, wanted, if_latest, by: self.requester_name(), refusal: None };
         self.state.restore_requests.insert(slot.clone(), request);
+        self.begin_restore(slot);
         self.state.stacks.update(&slot.service, |stack| stack.restore = None);
         let text = format!("{slot} keeps its data until its node has found {}", wanted.describe());
         self.emit_data_note(slot, Severity::Notice, text);
@@ -141,6 +142,8 @@ impl EntryApplier<'_> {
                 .restore_requests
                 .insert(slot.clone(), RestoreRequest { refusal: Some(why), ..request });
         } else {
+            let choice = self.state.current_token();
+            self.state.restores.update(slot, |restore| restore.choice = Some(choice));
             self.state.data.update(slot, |data| {
                 if let Some(choice) = &mut data.choice {
                     choice.by = request.by;

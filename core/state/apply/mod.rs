@@ -61,6 +61,7 @@ mod relations;
 mod release_rollback;
 mod release_turns;
 mod releases;
+mod restores;
 mod rollouts;
 mod routes;
 mod runs;

@@ -298,12 +298,19 @@ impl EntryApplier<'_> {
         let owner = &slot.service;
         self.require_stack(owner)?;
         self.require_backups(slot)?;
-        scope.volumes.iter().try_for_each(|volume| self.require_volume(owner, volume))?;
+        let folders = self.state.list_folders_to_restore(slot, scope);
+        let mut volumes =
+            scope.volumes.iter().filter(|name| !folders.iter().any(|folder| folder.is_called(name)));
+        volumes.try_for_each(|volume| self.require_volume(owner, volume))?;
         let has_data = self.state.has_data_in_place(slot);
         let reply = if has_data && self.require_data(slot)?.choice.is_none() {
             self.request_restore(slot, wanted, if_latest)?
         } else if scope.volumes.is_empty() {
             let wanted = if if_latest && !has_data { WantedBackup::Latest } else { wanted };
+            // A download of some volumes must not be installed as the whole folder, so its start is given up.
+            if self.state.find_swapped_volumes(slot).is_some() && self.migration_of(slot).is_none() {
+                self.withdraw_choice(slot);
+            }
             self.choose_data(slot, None, Some(wanted))?
         } else {
             return Err(refused(
@@ -321,6 +328,11 @@ impl EntryApplier<'_> {
         let Some(mut record) = self.state.stacks.get(owner).cloned() else { return };
         if !is_continued && source != DataSource::Gathered {
             record.ledger.expect_earlier_data(&record.image_paths.values().flatten().cloned().collect());
+        }
+        if matches!(source, DataSource::Backup(_))
+            && let Some(text) = self.state.note_on_replaced_folders(&owner.first_slot())
+        {
+            self.emit_data_note(&owner.first_slot(), Severity::Notice, text);
         }
         if std::mem::take(&mut record.is_converting) {
             self.forget_former_folders(&record.former_folders);

@@ -64,6 +64,10 @@ pub enum DataChange {
     RecordCopyNumber { generation: Token, expected: u64, found: u64 },
     /// This standby has replaced the copy that was in doubt since this revision.
     RenewCopy { node: NodeId, since: Revision },
+    /// Like `RequestRestore` or `RestoreStack`, but if both versions do not fit, the current data are backed up and erased.
+    RestoreErasing { wanted: WantedBackup, if_latest: bool, scope: RestoreScope },
+    /// The node with the data has reached this stage of the request with this token.
+    ReportRestore { request: Token, stage: crate::RestoreStage, delay: Option<String> },
 }
 
 /// The data that a client has put into the state folders of one node before a deploy.
@@ -85,6 +89,7 @@ impl DataChange {
             | Self::RequestBackup
             | Self::EraseVolume(_)
             | Self::RecordVolumes { .. } => FeatureLevel::V0_12,
+            Self::RestoreErasing { .. } | Self::ReportRestore { .. } => FeatureLevel::V0_13,
             Self::CountCopy { .. } | Self::RecordCopyNumber { .. } | Self::RenewCopy { .. } => {
                 FeatureLevel::V0_13
             }
@@ -108,17 +113,19 @@ impl DataChange {
             Self::Restore(wanted) | Self::RequestRestore { wanted, .. } => {
                 Some(format!("state {slot} --restore {wanted}"))
             }
-            Self::RestoreStack { wanted, scope, .. } => {
+            Self::RestoreStack { wanted, scope, .. } | Self::RestoreErasing { wanted, scope, .. } => {
                 let backup = scope.until.map_or_else(|| wanted.to_string(), quorate_model::job::format_utc);
                 let volumes = String::from_iter(scope.volumes.iter().map(|name| format!(" --volume {name}")));
                 let leave = if scope.allows_empty { " --allow-empty" } else { "" };
-                Some(format!("state {slot} --restore {backup}{volumes}{leave}"))
+                let erase = if matches!(self, Self::RestoreErasing { .. }) { " --erase-first" } else { "" };
+                Some(format!("state {slot} --restore {backup}{volumes}{leave}{erase}"))
             }
             Self::RequestBackup => Some(format!("backups {slot} --now")),
             Self::EraseVolume(name) => Some(format!("state {slot} --erase-volume {name}")),
             Self::RecordVolumes { .. }
             | Self::Confirm { .. }
             | Self::RecordBackups { .. }
+            | Self::ReportRestore { .. }
             | Self::AnswerRestore { .. }
             | Self::Discover { .. }
             | Self::Displace { .. }

@@ -157,7 +157,7 @@ pub struct SlotBackups {
 }
 
 /// An operator's wish for a backup. It becomes a [`DataChoice`], which stops the instance, only once the node with the
-/// data has found that backup whole in the repository.
+/// data has downloaded and verified that backup.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RestoreRequest {
     pub token: Token,
@@ -167,4 +167,44 @@ pub struct RestoreRequest {
     pub by: String,
     /// Why nothing was restored; `None` until the node has answered.
     pub refusal: Option<String>,
+}
+
+/// What a node does for a [`RestoreRequest`] while the instance keeps running.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum RestoreStage {
+    /// It looks for the backup, and checks the room.
+    #[default]
+    Checking,
+    /// The size is 0 if it is not known.
+    Downloading { bytes: u64 },
+    /// Both versions do not fit, so it reads a backup without storing it.
+    Reading,
+    /// It backs up the data that it will erase.
+    BackingUp,
+    /// It has done both, so the data may be erased.
+    ReadyToErase,
+    /// An operator has cancelled the restore.
+    Withdrawn,
+}
+
+/// The latest restore of a slot, and what all its restores have left behind.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SlotRestore {
+    /// True if the operator allows the current data to be erased where both versions do not fit.
+    pub may_erase: bool,
+    pub stage: RestoreStage,
+    /// Why the stage makes no progress, for display.
+    pub delay: Option<String>,
+    /// The token of the [`DataChoice`] that the request has become.
+    pub choice: Option<Token>,
+    /// The oldest comes first.
+    pub reduced: Vec<ReducedCopy>,
+}
+
+/// A folder of which a restore has left only some volumes, or nothing.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReducedCopy {
+    pub node: NodeId,
+    pub generation: Token,
+    pub volumes: std::collections::BTreeSet<String>,
 }

@@ -130,6 +130,7 @@ impl ImportedDeploy {
         let is_here = find_local_node(client.data_dir.as_deref()).as_ref() == Some(&node);
         files.options.is_on_local_node = is_here;
         files.options.level = Some(fetched.view.cluster.level);
+        files.options.has_backup_repository = fetched.view.cluster.backup_repository.is_some();
         files.options.deployed =
             fetched.view.list_specs().filter(|spec| spec.group.is_some()).cloned().collect();
         let first_file = files.files.first().filter(|_| files.is_compose());

@@ -11,6 +11,7 @@ use quorate_copies::protocol::{CopyFormat, StatePiece};
 use quorate_copies::tree_choice::LiveTree;
 use quorate_host::beneath::OpenFolder;
 use quorate_host::cluster_time::cluster_now;
+use quorate_host::instance_folder::InstanceOwner;
 use quorate_host::layout::DataLayout;
 use quorate_host::system::{Account, boot_now};
 use quorate_model::ids::{AssetName, InstanceId, NodeId, SlotId};
@@ -63,6 +64,10 @@ impl BackupNode for NodeContext {
 
     fn find_account(&self, slot: &SlotId) -> anyhow::Result<Account> {
         Ok(super::state_transfer::state_account(self, slot)?.0)
+    }
+
+    fn find_owner(&self, slot: &SlotId) -> InstanceOwner {
+        super::state_transfer::state_account(self, slot).map_or(InstanceOwner::Node, |(_, owner)| owner)
     }
 
     fn read_config(&self, name: &AssetName, version: u64) -> anyhow::Result<Vec<u8>> {

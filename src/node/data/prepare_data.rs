@@ -2,20 +2,23 @@
 //! once the leader has confirmed it. Also finds the folder with the newest data for a copy to another node.
 
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
+use quorate_backups::BackupNode;
 use quorate_copies::protocol::StateFolderRequest;
 use quorate_copies::standby_store::HeldCopy;
 use quorate_guard::take_up;
 use quorate_host::beneath::OpenFolder;
 use quorate_host::data_folder::{check_data_reachable, explain_missing_data, inspect, list_slot_folders};
 use quorate_host::instance_folder::{InstanceFolder, InstanceOwner};
+use quorate_host::partial_copy::require_whole_copy;
 use quorate_host::ports::ExecutorError;
 use quorate_host::slot_folders::SlotFolders;
 use quorate_host::state_disk;
+use quorate_host::volume_swap::has_open_swap;
 use quorate_model::data::{DataFolder, DataSource, UNMARKED, find_generation};
 use quorate_model::effect::{PrepareData, StopInstance};
 use quorate_model::ids::{OperationId, SlotId};
@@ -23,7 +26,7 @@ use quorate_model::units::Millis;
 use quorate_state::{DataHome, OperationKind, State};
 
 use super::copy_count::{check_not_reverted, is_reverted};
-use super::{deleted_data, state_transfer};
+use super::deleted_data;
 use crate::context::NodeContext;
 use crate::context::local_work::LocalWork;
 use crate::context::replica::Replica;
@@ -43,10 +46,10 @@ pub(crate) async fn prepare_data(
 ) -> Result<(), ExecutorError> {
     let mut changes = context.replica.table_changes.clone();
     announce_slot(context, &order).await?;
+    finish_interrupted_swap(context, &order).await;
     // A download takes long, so it is done before the lock on all folders is taken.
     let (own_context, own_order) = (context.clone(), order.clone());
-    let fetched =
-        tokio::task::spawn_blocking(move || quorate_backups::fetch_backup(&*own_context, &own_order)).await;
+    let fetched = tokio::task::spawn_blocking(move || fetch_all(&own_context, &own_order)).await;
     let fetched = fetched.unwrap_or_else(|panic| Err(panic.into()));
     let interval = if fetched.is_ok() { REPEAT_INTERVAL } else { DOWNLOAD_INTERVAL };
     let folder_guard = context.local_work.deleted.folder_turns.write().await;
@@ -73,6 +76,47 @@ pub(crate) async fn prepare_data(
     Ok(())
 }
 
+fn fetch_all(context: &NodeContext, order: &PrepareData) -> anyhow::Result<Option<PathBuf>> {
+    let backup = quorate_backups::fetch_backup(context, order)?;
+    if backup.is_some() {
+        quorate_backups::complete_own_folders(context, order)?;
+    }
+    Ok(backup)
+}
+
+/// Comes before the look for a backup, because the swap has taken the download already.
+async fn finish_interrupted_swap(context: &Arc<NodeContext>, order: &PrepareData) {
+    let is_stack = context.applied_state().stacks.contains_key(&order.slot.service);
+    if !is_stack || !has_open_swap(&context.local_work.layout.instance_dir(&order.slot)) {
+        return;
+    }
+    let _turn = context.local_work.deleted.folder_turns.write().await;
+    let (own, PrepareData { slot, dir, .. }) = (context.clone(), order.clone());
+    deleted_data::change_folders(context, move || {
+        let folders = SlotFolders::open(&own.local_work.layout, &slot, &dir, own.find_owner(&slot));
+        let _else_reported_by_the_preparation = folders.and_then(|folders| folders.finish_swap());
+    })
+    .await;
+}
+
+/// Exchanges single volumes of a stack, if the order is for those. The rest of the preparation then finds its work done.
+fn swap_volumes(
+    folders: &SlotFolders<'_>,
+    context: &NodeContext,
+    order: &PrepareData,
+    backup: Option<&Path>,
+) -> anyhow::Result<()> {
+    let (state, slot) = (context.applied_state(), &order.slot);
+    ensure!(is_pending(&state, order), "the start is no longer wanted");
+    let home = state.data_home(slot).filter(|home| home.node == *context.node_id());
+    let newest = home.map(DataHome::marked_generation);
+    let Some(download) = backup else { return folders.take_volumes_back(order, newest) };
+    let volumes = state.find_swapped_volumes(slot).filter(|_| matches!(order.source, DataSource::Backup(_)));
+    let Some(volumes) = volumes else { return Ok(()) };
+    let newest = newest.context("the other volumes of the stack are on another node")?;
+    folders.restore_volumes((newest, order.generation), download, volumes, state.is_erased_for_restore(slot))
+}
+
 fn is_pending(state: &State, order: &PrepareData) -> bool {
     let pending = state.data.get(&order.slot).and_then(|data| data.pending.as_ref());
     pending.is_some_and(|pending| pending.generation == order.generation)
@@ -97,8 +141,7 @@ async fn announce_slot(context: &NodeContext, order: &PrepareData) -> Result<(),
 fn prepare_folder(context: &NodeContext, order: &PrepareData, backup: Option<&Path>) -> anyhow::Result<()> {
     let layout = &context.local_work.layout;
     // A missing account is a fault of the service, not of its data. The start will fail, which a rollout notices.
-    let owner =
-        state_transfer::state_account(context, &order.slot).map_or(InstanceOwner::Node, |(_, owner)| owner);
+    let owner = context.find_owner(&order.slot);
     let PrepareData { slot, generation, .. } = order;
     state_disk::check_state_disk(layout)?;
     let state = context.applied_state();
@@ -135,6 +178,14 @@ fn prepare_folder(context: &NodeContext, order: &PrepareData, backup: Option<&Pa
     }
     let source = if is_left_by_purged_service(context, order) { DataSource::Empty } else { order.source };
     let folders = SlotFolders::open(layout, slot, &order.dir, owner)?;
+    let is_stack = state.stacks.contains_key(&slot.service);
+    if is_stack {
+        folders.finish_swap()?;
+    }
+    quorate_backups::swap_own_folders(context, order, backup.is_some())?;
+    if is_stack && copy.is_none() {
+        swap_volumes(&folders, context, &PrepareData { source, ..order.clone() }, backup)?;
+    }
     let standby = copy.as_ref().map(HeldCopy::to_found_folder);
     folders.prepare_with_backup(&PrepareData { source, ..order.clone() }, standby, backup)
 }
@@ -193,6 +244,7 @@ pub(super) fn open_newest_data(
         why.unwrap_or_else(|| format!("the newest data of {slot} are not on this node any more"))
     };
     let folder = &found[find_generation(&reports, home.marked_generation()).with_context(gone)?];
+    require_whole_copy(&folder.holder)?;
     let holder = InstanceFolder::open_if_exists(&folder.holder, owner)?.with_context(gone)?;
     holder.open_state(&folder.dir)?.with_context(gone)
 }

@@ -1,6 +1,7 @@
 //! Containers whose data a new cluster could overlook: those in an image's own `VOLUME`, and those of a folder that also
 //! lies, outdated, beside the Compose file.
 
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::process::Command;
 
@@ -31,7 +32,7 @@ pub fn make_image(folder: &Path, tag: &str) -> Image {
     image
 }
 
-fn form_cluster() -> Cluster {
+pub(super) fn form_cluster() -> Cluster {
     let cluster = Cluster::formed(1);
     // A busy engine can keep the host from answering for seconds.
     cluster.done(0, &["settings", "set", "heartbeat.timeout=60s"]);
@@ -39,7 +40,7 @@ fn form_cluster() -> Cluster {
     cluster
 }
 
-fn write_project(cluster: &Cluster, project: &str, storage: &Path, image: &Image) {
+pub(super) fn write_project(cluster: &Cluster, project: &str, storage: &Path, image: &Image) {
     let common =
         format!("image: {}\n    pull_policy: never\n    init: true\n    network_mode: none", image.0);
     let project = project.replace("IMAGE_KEYS", &common).replace("STORAGE", storage.to_str().unwrap());
@@ -122,4 +123,28 @@ fn the_snapshot_command_of_a_container_has_to_write_each_volume_and_is_what_a_re
     for volume in ["rows", "files"] {
         await_log(&cluster, volume, "dumped\nlive\n");
     }
+}
+
+#[test]
+fn one_volume_is_restored_and_taken_back_without_touching_the_other() {
+    let storage = tempfile::tempdir().unwrap();
+    let image = make_image(storage.path(), "one-volume");
+    let cluster = form_cluster();
+    let project =
+        PROJECT.replace("VOLUMES", r#"["rows:/data", "files:/files"]"#) + "volumes: {rows: {}, files: {}}\n";
+    write_project(&cluster, &project, storage.path(), &image);
+    cluster.await_success("deploy -f compose.yaml --wait");
+    await_first_backup(&cluster, "shop");
+    let volumes = cluster.data(0).join("instances/shop.stack.0/volumes");
+    let (log, photo) = (volumes.join("rows/log"), volumes.join("files/photo"));
+    std::fs::write(&log, "mistake\n").unwrap();
+    std::fs::write(&photo, "newer than the backup").unwrap();
+    let inode = photo.metadata().unwrap().ino();
+
+    cluster.expect_text("state shop --restore latest --volume rows --confirm shop --wait", "only rows");
+    await_file(&log, "started\nstarted\n");
+    cluster.await_text("state shop", "has only rows");
+    cluster.await_success("state shop --use-copy n1 --confirm shop --wait");
+    await_file(&log, "mistake\nstarted\n");
+    assert_eq!(photo.metadata().unwrap().ino(), inode);
 }

@@ -5,6 +5,8 @@ mod busy_files;
 pub mod containers;
 mod in_place;
 mod long;
+mod restores;
+mod own_folders;
 mod s3_faults;
 mod stacks;
 

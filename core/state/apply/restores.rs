@@ -1,0 +1,188 @@
+//! Follows a restore from its request to the start, and keeps operators from choosing data that it has left incomplete.
+
+use std::collections::BTreeSet;
+
+use quorate_model::data::DataSource;
+use quorate_model::data_backup::WantedBackup;
+use quorate_model::ids::{NodeId, SlotId, Token};
+use quorate_model::level::FeatureLevel;
+use quorate_model::stack_volumes::RestoreScope;
+
+use super::{CommandResult, EntryApplier, refused};
+use crate::{Act, PendingData, ReducedCopy, Rejection, Reply, RestoreStage, SlotRestore, advise};
+
+/// A node also refuses an incomplete copy that is no longer recorded, but only after the instance has stopped.
+const MAX_REDUCED_COPIES: usize = 64;
+
+impl EntryApplier<'_> {
+    pub(super) fn begin_restore(&mut self, slot: &SlotId) {
+        if self.state.level >= FeatureLevel::V0_13 {
+            let reduced =
+                self.state.restores.get(slot).map(|earlier| earlier.reduced.clone()).unwrap_or_default();
+            self.state.restores.insert(slot.clone(), SlotRestore { reduced, ..SlotRestore::default() });
+        }
+    }
+
+    pub(super) fn request_erasing_restore(
+        &mut self,
+        slot: &SlotId,
+        wanted: WantedBackup,
+        if_latest: bool,
+        scope: &RestoreScope,
+    ) -> CommandResult {
+        if self.require_backups(slot)?.read_only
+            || !self.state.has_data_in_place(slot)
+            || self.require_data(slot)?.choice.is_some()
+        {
+            return Err(refused(
+                format!("the current data of {slot} cannot be backed up now, so they are not erased"),
+                "restore without --erase-first",
+            ));
+        }
+        let reply = if self.state.stacks.contains_key(&slot.service) {
+            self.restore_stack(slot, wanted, if_latest, scope)?
+        } else {
+            self.request_restore(slot, wanted, if_latest)?
+        };
+        self.state.restores.update(slot, |restore| restore.may_erase = true);
+        Ok(reply)
+    }
+
+    pub(super) fn record_restore_stage(
+        &mut self,
+        slot: &SlotId,
+        request: Token,
+        stage: RestoreStage,
+        delay: Option<String>,
+    ) -> CommandResult {
+        if self.state.find_open_restore(slot).is_none_or(|open| open.token != request) {
+            return Err(refused(format!("this restore of {slot} is no longer wanted"), "look again"));
+        }
+        if stage == RestoreStage::BackingUp {
+            self.request_backup(slot)?;
+        }
+        self.state.restores.update(slot, |restore| (restore.stage, restore.delay) = (stage, delay));
+        Ok(Reply::Accepted)
+    }
+
+    /// Comes with each grant. The data count as erased from the moment at which their node may begin to erase them.
+    pub(super) fn record_erasure(&mut self, slot: &SlotId, pending: &PendingData) {
+        let is_due = |restore: &SlotRestore| restore.may_erase && restore.stage == RestoreStage::ReadyToErase;
+        if self.state.find_download_node(slot) == Some(&pending.node)
+            && self.state.restores.get(slot).is_some_and(is_due)
+        {
+            self.reduce_newest_data(slot, BTreeSet::new());
+        }
+    }
+
+    /// Comes right before a generation becomes the newest. If it has replaced only some volumes, it has taken the others along.
+    pub(super) fn record_swapped_volumes(&mut self, slot: &SlotId, pending: &PendingData) {
+        let volumes = match pending.source {
+            DataSource::Backup(_) => self.state.find_swapped_volumes(slot),
+            DataSource::Generation(taken) => self.state.find_remaining_volumes(slot, &pending.node, taken),
+            _ => None,
+        };
+        if let Some(volumes) = volumes.filter(|volumes| !volumes.is_empty()).cloned() {
+            self.reduce_newest_data(slot, volumes);
+        }
+    }
+
+    fn reduce_newest_data(&mut self, slot: &SlotId, volumes: BTreeSet<String>) {
+        let Some(home) = self.state.data_home(slot).filter(|_| !self.state.is_erased_for_restore(slot))
+        else {
+            return;
+        };
+        let copy = ReducedCopy { node: home.node.clone(), generation: home.marked_generation(), volumes };
+        self.state.restores.update(slot, |restore| {
+            restore.reduced.push(copy);
+            if restore.reduced.len() > MAX_REDUCED_COPIES {
+                restore.reduced.remove(0);
+            }
+        });
+    }
+
+    /// Refuses a copy that was erased, or whose other volumes are no longer beside it.
+    pub(super) fn check_reduced_copy(
+        &self,
+        slot: &SlotId,
+        node: &NodeId,
+        generation: Token,
+    ) -> Result<(), Rejection> {
+        let Some(volumes) = self.state.find_remaining_volumes(slot, node, generation) else { return Ok(()) };
+        if volumes.is_empty() || self.state.is_erased_for_restore(slot) {
+            return Err(refuse_erased_data(slot));
+        }
+        if self.state.data_home(slot).is_some_and(|home| home.node == *node) {
+            return Ok(());
+        }
+        let names = Vec::from_iter(volumes.iter().cloned()).join(", ");
+        Err(refused(
+            format!("that copy has only {names}, and the other volumes are no longer on {node}"),
+            advise!(
+                "first move them there: {migrate}",
+                migrate = Act::Migrate(slot.clone(), Some(node.clone()))
+            ),
+        ))
+    }
+}
+
+pub(super) fn refuse_erased_data(slot: &SlotId) -> Rejection {
+    refused(
+        format!("those data of {slot} were erased to make room for a restore"),
+        format!("restore the backup that was made of them; see `quorate state {slot}`"),
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_model::data_backup::BackupId;
+
+    use super::super::testkit::{Cluster, node, slot};
+    use super::*;
+    use crate::command::{Command, DataChange};
+
+    fn change(change: DataChange) -> Command {
+        Command::ChangeData(slot("db/0"), change)
+    }
+
+    /// Takes a restore up to its grant, and returns the old and the new generation.
+    fn grant_restore(may_erase: bool, stage: RestoreStage) -> (Cluster, Token, Token) {
+        let mut cluster = Cluster::of(&["n1", "n2"]);
+        cluster.state.level = FeatureLevel::V0_13;
+        cluster.deploy("db", "state: data");
+        let old = cluster.grant("db/0", "n1");
+        cluster.ok(change(DataChange::Confirm { generation: old, base: None }));
+        cluster.ok(change(DataChange::RequestRestore { wanted: WantedBackup::Latest, if_latest: false }));
+        cluster.state.restores.update(&slot("db/0"), |restore| restore.may_erase = may_erase);
+        let request = cluster.state.find_open_restore(&slot("db/0")).unwrap().token;
+        cluster.ok(change(DataChange::ReportRestore { request, stage, delay: None }));
+        cluster.ok(change(DataChange::AnswerRestore { request, found: Ok(BackupId(1)) }));
+        assert_eq!(cluster.state.find_download_node(&slot("db/0")), Some(&node("n1")));
+        assert!(!cluster.state.is_erased_for_restore(&slot("db/0")));
+        cluster.stop("db/0", old);
+        cluster.acknowledge("db/0", old);
+        let new = cluster.grant("db/0", "n1");
+        (cluster, old, new)
+    }
+
+    #[test]
+    fn data_are_erased_only_with_the_leave_of_the_operator_and_the_word_of_their_node() {
+        for (may_erase, stage) in
+            [(false, RestoreStage::ReadyToErase), (true, RestoreStage::Downloading { bytes: 1 })]
+        {
+            let (mut cluster, ..) = grant_restore(may_erase, stage);
+            assert!(!cluster.state.is_erased_for_restore(&slot("db/0")));
+            cluster.ok(change(DataChange::KeepCurrent));
+        }
+    }
+
+    #[test]
+    fn erased_data_can_be_neither_kept_nor_chosen() {
+        let (mut cluster, old, new) = grant_restore(true, RestoreStage::ReadyToErase);
+        assert!(cluster.refused(change(DataChange::KeepCurrent)).contains("were erased"));
+        cluster.ok(change(DataChange::Confirm { generation: new, base: None }));
+        assert!(cluster.state.data.get(&slot("db/0")).unwrap().displaced.is_empty());
+        let back = DataChange::UseCopy { node: node("n1"), generation: old };
+        assert!(cluster.refused(change(back)).contains("were erased"));
+    }
+}

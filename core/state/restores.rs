@@ -1,0 +1,52 @@
+//! Which node has downloaded a chosen backup, and what restores have left of the data that they replaced.
+
+use std::collections::BTreeSet;
+
+use quorate_model::ids::{NodeId, SlotId, Token};
+
+use crate::{RestoreStage, SlotRestore, State};
+
+impl State {
+    /// The progress of the restore that has not stopped the instance yet.
+    pub fn find_restore_progress(&self, slot: &SlotId) -> Option<&SlotRestore> {
+        self.find_open_restore(slot).and(self.restores.get(slot))
+    }
+
+    /// True if a restore waits for a backup of the data that it will erase.
+    pub fn awaits_backup_for_restore(&self, slot: &SlotId) -> bool {
+        self.find_restore_progress(slot).is_some_and(|restore| restore.stage == RestoreStage::BackingUp)
+            && self.backup_requests.contains_key(slot)
+    }
+
+    /// The node that has made the chosen backup ready while the instance still ran.
+    pub fn find_download_node(&self, slot: &SlotId) -> Option<&NodeId> {
+        let choice = self.data.get(slot)?.choice.as_ref()?;
+        self.restores.get(slot).filter(|restore| restore.choice == Some(choice.token))?;
+        self.data_home(slot).map(|home| &home.node)
+    }
+
+    /// The volumes that the latest restore exchanges, if it leaves the others where they are.
+    pub fn find_swapped_volumes(&self, slot: &SlotId) -> Option<&BTreeSet<String>> {
+        let scope = self.restores.get(slot).and(self.find_restore_scope(slot))?;
+        Some(&scope.volumes).filter(|volumes| !volumes.is_empty())
+    }
+
+    /// True if the node with the slot's newest data was told to erase them for a restore.
+    pub fn is_erased_for_restore(&self, slot: &SlotId) -> bool {
+        self.data_home(slot).is_some_and(|home| {
+            self.find_remaining_volumes(slot, &home.node, home.marked_generation())
+                .is_some_and(BTreeSet::is_empty)
+        })
+    }
+
+    /// The only volumes that this copy has, or `None` if it is whole. An erased copy has none.
+    pub fn find_remaining_volumes(
+        &self,
+        slot: &SlotId,
+        node: &NodeId,
+        generation: Token,
+    ) -> Option<&BTreeSet<String>> {
+        let mut copies = self.restores.get(slot)?.reduced.iter();
+        copies.find(|copy| copy.node == *node && copy.generation == generation).map(|copy| &copy.volumes)
+    }
+}

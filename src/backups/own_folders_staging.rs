@@ -1,0 +1,398 @@
+//! Decides which own folders a restore replaces, and downloads each to its own file system.
+//!
+//! # Safety
+//!
+//! restic writes as root and by path, so no container may reach its target meanwhile. The download for a mount point has
+//! to lie inside it, and therefore waits until the stack has stopped. All others are made while the stack runs.
+
+use std::collections::BTreeMap;
+use std::ffi::OsStr;
+use std::path::Path;
+
+use anyhow::{Context, bail, ensure};
+use quorate_host::beneath::{OpenFolder, file_type, show_path, unless_gone};
+use quorate_host::bounded_read::{SMALL_FILE_BYTES, read_at_most};
+use quorate_host::file_modes::OWNER_ONLY;
+use quorate_host::layout::slot_dir_name;
+use quorate_host::mounts::list_mounts_below;
+use quorate_model::data::DataSource;
+use quorate_model::effect::PrepareData;
+use quorate_model::ids::SlotId;
+use quorate_model::own_folders::{OwnFolder, RESTORE_HOLDER};
+use quorate_model::room::DiskAmount;
+use quorate_state::State;
+use rustix::fs::{AtFlags, FileType, fsync, syncfs, unlinkat};
+use serde::Deserialize;
+
+use crate::BackupNode;
+use crate::catalog::CatalogEntry;
+use crate::choosing::ChosenBackup;
+use crate::downloading::has_room_left;
+use crate::own_folders::OwnPlace;
+use crate::own_folders_journal::{FolderDownload, FolderJournal, FolderRestorePlan};
+use crate::own_folders_swap::finish_swaps;
+use crate::restic::{Restic, require_success, transfer_time};
+use crate::restic_run::{ResticCaller, run_watched};
+use crate::work_folder::count_entries;
+
+/// A folder with more files than this is no fresh checkout of a project, and is not compared with its backup.
+const MAX_COMPARED_FILES: usize = 1_000;
+
+/// A line of `restic ls --json` about an entry.
+#[derive(Deserialize)]
+struct SavedFolderEntry {
+    path: String,
+    #[serde(default)]
+    size: u64,
+    #[serde(rename = "type")]
+    kind: String,
+}
+
+impl Restic<'_> {
+    /// The size of each own folder in a snapshot, by its name.
+    fn measure_own_folders(&self, entry: &CatalogEntry) -> anyhow::Result<BTreeMap<String, DiskAmount>> {
+        let arguments = ["ls", "--json", "--no-lock", "--recursive", &entry.snapshot, "/folders"];
+        let command = self.build_command(&arguments, Path::new("/"));
+        let mut sizes: BTreeMap<String, DiskAmount> = BTreeMap::new();
+        let mut has_answer = false;
+        let mut add_lines = |stdout: &mut Vec<u8>| {
+            let end = stdout.iter().rposition(|&byte| byte == b'\n').map_or(0, |last| last + 1);
+            has_answer |= end > 0;
+            for line in stdout[..end].split(|&byte| byte == b'\n') {
+                if let Ok(saved) = serde_json::from_slice::<SavedFolderEntry>(line)
+                    && let Some(name) = saved.path.split('/').nth(2)
+                    && saved.kind != "socket"
+                {
+                    let size = sizes.entry(name.to_owned()).or_default();
+                    size.bytes = size.bytes.saturating_add(saved.size);
+                    size.inodes += 1;
+                }
+            }
+            stdout.drain(..end);
+        };
+        let limit = transfer_time(entry.backup.bytes);
+        require_success(run_watched(command, limit, self.caller, &mut add_lines, |_| false)?)?;
+        ensure!(has_answer, "the snapshot {} cannot be read", entry.backup.id);
+        Ok(sizes)
+    }
+}
+
+/// Checks that the own folders can be restored from these backups, and downloads them. `is_chosen` is false for a first
+/// start. It replaces nothing, and a repeated call reuses what was downloaded.
+pub(crate) fn stage_own_folders(
+    node: &dyn BackupNode,
+    state: &State,
+    slot: &SlotId,
+    is_chosen: bool,
+    backups: &[ChosenBackup<'_>],
+) -> anyhow::Result<()> {
+    let (Some(stack), Some(ChosenBackup { restic, entry, .. })) =
+        (state.find_stack_spec(&slot.service), backups.first())
+    else {
+        return Ok(());
+    };
+    if stack.folders.is_empty() && is_chosen {
+        return Ok(());
+    }
+    let name = slot.service.stack_name();
+    let scope = state.find_restore_scope(slot).filter(|_| is_chosen).cloned().unwrap_or_default();
+    let is_copy = state.backup_policy(slot).is_some_and(|policy| policy.read_only);
+    let folders = state.list_folders_to_restore(slot, &scope);
+    let saved =
+        if folders.is_empty() && is_chosen { BTreeMap::new() } else { restic.measure_own_folders(entry)? };
+    let unused = saved.keys().find(|saved| stack.folders.iter().all(|folder| folder.name != **saved));
+    if let Some(unused) = unused.filter(|_| !is_chosen && !is_copy) {
+        bail!(
+            "its backup has a folder {unused} of the host that it no longer mounts; mount that as before, or start without \
+             it by `quorate state {name} --restore latest --allow-empty`"
+        );
+    }
+    if stack.folders.is_empty() {
+        return Ok(());
+    }
+
+    let mut journal = FolderJournal::open(node.layout(), state, slot)?;
+    finish_swaps(&mut journal)?;
+    let mut downloads = Vec::new();
+    let mut in_doubt = Vec::new();
+    for (index, folder) in folders.into_iter().enumerate() {
+        let path = &folder.path;
+        let has_data = OwnPlace::find(path)?.is_some_and(|place| !is_covered(&place, None));
+        let was_restored = journal.history.swaps.iter().any(|swap| swap.folder.path == *path);
+        // What a deleted stack has left on this node is newer than its backups.
+        let is_newer = journal
+            .history
+            .last_used
+            .get(path)
+            .is_some_and(|last| entry.backup.other_cluster.is_some() || *last >= entry.backup.generation);
+        let Some(size) = saved.get(&folder.name) else {
+            ensure!(
+                scope.allows_empty || (!is_chosen && (has_data || is_newer)),
+                "the backup has no {path}; to restore the rest and leave that as it is, run `quorate state {name} \
+                 --restore {} --allow-empty`",
+                entry.backup.id
+            );
+            continue;
+        };
+        if !is_chosen && !is_copy && has_data && is_newer {
+            continue;
+        }
+        let may_replace = if is_copy { was_restored } else { is_chosen };
+        let download = FolderDownload {
+            resolved: check_place(node, state, slot, &folder)?,
+            incoming: format!("download.{}.{}.{index}", slot_dir_name(slot), entry.backup.id),
+            bytes: size.bytes,
+            entries: size.inodes,
+            folder,
+        };
+        if has_data && !may_replace {
+            in_doubt.push(download.clone());
+        }
+        downloads.push(download);
+    }
+    let plan = FolderRestorePlan { backup: entry.backup.id, snapshot: entry.snapshot.clone(), downloads };
+    if journal.history.plan.as_ref() != Some(&plan) {
+        discard_plan(&mut journal)?;
+        journal.history.plan = Some(plan.clone());
+        journal.save()?;
+    }
+    download_plan(node, state, slot, restic, &plan)?;
+    in_doubt.iter().try_for_each(|download| require_covered(name, download, is_copy))
+}
+
+/// Without an operator's choice, a folder is replaced only if the backup has all its files, as those of a fresh checkout.
+fn require_covered(stack: &str, download: &FolderDownload, is_copy: bool) -> anyhow::Result<()> {
+    let place = OwnPlace::reopen(&download.resolved)?;
+    let incoming = unless_gone(place.open_holder()?.open_folder(&download.incoming))?;
+    let path = &download.folder.path;
+    if is_covered(&place, incoming.as_ref()) {
+        return Ok(());
+    }
+    ensure!(
+        !is_copy,
+        "{path} has data that may be production's, and {stack} only reads its repository; mount an empty folder, or add \
+         this one to backup.exclude"
+    );
+    bail!(
+        "{path} has data that may be older or newer than its backup. To put them aside and start on the backup, run \
+         `quorate state {stack} --restore latest`; to keep them, deploy once with that path in backup.exclude"
+    )
+}
+
+/// Refuses a folder that cannot be replaced safely, and returns its path without links.
+fn check_place(
+    node: &dyn BackupNode,
+    state: &State,
+    slot: &SlotId,
+    folder: &OwnFolder,
+) -> anyhow::Result<String> {
+    let path = folder.path.as_str();
+    let place = OwnPlace::create(path)?;
+    let real = place.resolve()?;
+    let resolved = real.to_str().with_context(|| format!("{path} leads to a path that is not UTF-8"))?;
+    for own in [node.layout().root().to_owned(), node.layout().state_root()] {
+        let own = own.canonicalize()?;
+        ensure!(
+            !own.starts_with(&real) && !real.starts_with(&own),
+            "{path} overlaps the node's own data; add it to backup.exclude"
+        );
+    }
+    for (link, _) in &place.links {
+        ensure!(
+            !state.is_below_writable_mount(&link.to_string_lossy()),
+            "a container may have made the link {}; mount its target by its own path",
+            show_path(link)
+        );
+    }
+    if let Some(user) =
+        [path, resolved].into_iter().find_map(|path| state.find_outside_user(slot, node.name(), path))
+    {
+        bail!("{user} uses {path} too; stop it until that folder is replaced");
+    }
+    let is_mounted = place.open_mounted()?.is_some();
+    if let Some(inner) = list_mounts_below(&real)?.into_iter().find(|point| !is_mounted || *point != real) {
+        bail!("{path} cannot be replaced while something is mounted at {}", show_path(&inner));
+    }
+    Ok(resolved.to_owned())
+}
+
+/// True if it is certain that every file with content in this place is also in `other`, under the place's name.
+fn is_covered(place: &OwnPlace, other: Option<&OpenFolder>) -> bool {
+    let mut count = 0;
+    let mut compare = |parent: &OpenFolder, name: &OsStr, above: &Path| -> anyhow::Result<()> {
+        let Some(stat) = unless_gone(parent.stat_entry(name))? else { return Ok(()) };
+        if file_type(&stat) == FileType::RegularFile && stat.st_size > 0 {
+            count += 1;
+            let twin = other.context("there is no backup")?.open_below(above)?.open_file(name)?;
+            let own = read_at_most(parent.open_file(name)?, SMALL_FILE_BYTES)?;
+            ensure!(
+                count <= MAX_COMPARED_FILES && own == read_at_most(twin, SMALL_FILE_BYTES)?,
+                "the files may differ"
+            );
+        }
+        Ok(())
+    };
+    let compared = match unless_gone(place.parent.open_folder(&place.name)) {
+        Ok(Some(folder)) => folder.visit_tree(|parent, path, _| match path.parent().zip(path.file_name()) {
+            Some((above, name)) if !path.starts_with(RESTORE_HOLDER) => {
+                compare(parent, name, &Path::new(&place.name).join(above))
+            }
+            Some(_) | None => Ok(()),
+        }),
+        Ok(None) => compare(&place.parent, &place.name, Path::new("")),
+        Err(error) => Err(error.into()),
+    };
+    compared.is_ok()
+}
+
+/// Makes the downloads that had to wait for the stack to stop. Comes after the backup for this order was fetched.
+pub fn complete_own_folders(node: &dyn BackupNode, order: &PrepareData) -> anyhow::Result<()> {
+    let slot = &order.slot;
+    let state = node.state();
+    if order.source == DataSource::Gathered || state.list_backed_up_folders(slot).is_empty() {
+        return Ok(());
+    }
+    let mut journal = FolderJournal::open(node.layout(), &state, slot)?;
+    finish_swaps(&mut journal)?;
+    let Some(plan) =
+        journal.history.plan.as_ref().filter(|_| !journal.history.has_swapped_for(order.generation))
+    else {
+        return Ok(());
+    };
+    let policy = state.backup_policy(slot).context("the stack no longer has backups")?;
+    let is_wanted = || !node.is_stopping() && node.state().find_backup_need(slot, order.generation).is_some();
+    let caller = ResticCaller { is_wanted: &is_wanted, report_delay: &drop };
+    let restic = Restic::open(node, &state, (slot, &policy), caller)?;
+    download_plan(node, &state, slot, &restic, plan)
+}
+
+fn download_plan(
+    node: &dyn BackupNode,
+    state: &State,
+    slot: &SlotId,
+    restic: &Restic<'_>,
+    plan: &FolderRestorePlan,
+) -> anyhow::Result<()> {
+    let has_stopped = state.data.get(slot).is_some_and(|data| data.pending.is_some());
+    // All room is booked first, so that a lack of it is known at once.
+    let mut bookings = Vec::new();
+    let mut due = Vec::new();
+    for download in &plan.downloads {
+        let place = OwnPlace::reopen(&download.resolved)?;
+        let is_exposed =
+            place.open_mounted()?.is_some() || state.has_writer_above(node.name(), &download.resolved);
+        let holder = place.open_holder()?;
+        let whole =
+            holder.open_folder(&download.incoming).and_then(|incoming| incoming.stat_entry(&place.name));
+        if unless_gone(whole)?.is_some() {
+            continue;
+        }
+        holder.remove_all(&download.incoming)?;
+        holder.remove_all(name_draft(download))?;
+        let needed = DiskAmount { bytes: download.bytes, inodes: download.entries };
+        let booking = node.book_room(&holder.descriptor_path(), needed);
+        bookings.push(
+            booking
+                .with_context(|| format!("the backup of {} does not fit beside it; free space on that disk, or move the folder's content to another", download.folder.path))?,
+        );
+        if has_stopped || !is_exposed {
+            due.push((download, place, holder));
+        }
+    }
+    for (download, place, holder) in due {
+        let downloaded = download_folder(restic, &plan.snapshot, download, &holder, &place.name);
+        let _else_removed_by_the_next_attempt = holder.remove_all(name_draft(download));
+        downloaded.with_context(|| format!("cannot download {}", download.folder.path))?;
+    }
+    drop(bookings);
+    Ok(())
+}
+
+fn name_draft(download: &FolderDownload) -> String {
+    format!("{}.draft", download.incoming)
+}
+
+fn download_folder(
+    restic: &Restic<'_>,
+    snapshot: &str,
+    download: &FolderDownload,
+    holder: &OpenFolder,
+    name: &OsStr,
+) -> anyhow::Result<()> {
+    let draft = holder.create_folder(name_draft(download), OWNER_ONLY)?;
+    let target = draft.create_folder("target", OWNER_ONLY)?;
+    let wanted = format!("/folders/{}", download.folder.name);
+    // restic would turn a relative target into a whole path, parts of which another account can exchange for a link.
+    let arguments = [
+        "restore",
+        "--quiet",
+        "--no-lock",
+        "--verify",
+        "--target",
+        "/proc/self/cwd/target",
+        "--include",
+        &wanted,
+        snapshot,
+    ];
+    let path = draft.descriptor_path();
+    let is_wanted = || has_room_left(&path) && (restic.caller.is_wanted)();
+    let caller = ResticCaller { is_wanted: &is_wanted, report_delay: restic.caller.report_delay };
+    let command = restic.build_command(&arguments, &path);
+    let output =
+        run_watched(command, transfer_time(download.bytes), caller, &mut Vec::<u8>::clear, |_| false);
+    ensure!(has_room_left(&path), "no room: the download was stopped before it filled the disk");
+    require_success(output?)?;
+    let restored = target.open_folder("folders")?;
+    let count = count_entries(&restored)?;
+    ensure!(count >= download.entries, "restic has restored only {count} of {} entries", download.entries);
+    let kind = file_type(&restored.stat_entry(&download.folder.name)?);
+    ensure!(
+        matches!(kind, FileType::Directory | FileType::RegularFile),
+        "its backup is neither a folder nor a file"
+    );
+    if kind == FileType::Directory {
+        // An excluded folder is saved empty.
+        let _usually_missing =
+            unlinkat(restored.open_folder(&download.folder.name)?, RESTORE_HOLDER, AtFlags::REMOVEDIR);
+    }
+    restored.rename(&download.folder.name, &draft.create_folder("whole", OWNER_ONLY)?, name)?;
+    syncfs(&draft)?;
+    draft.rename("whole", holder, &download.incoming)?;
+    Ok(fsync(holder)?)
+}
+
+fn discard_plan(journal: &mut FolderJournal) -> anyhow::Result<()> {
+    let Some(plan) = journal.history.plan.take() else { return Ok(()) };
+    for download in &plan.downloads {
+        let Some(place) = OwnPlace::find(&download.resolved)?.filter(|place| place.links.is_empty()) else {
+            continue;
+        };
+        let holder = place.open_holder()?;
+        let draft = name_draft(download);
+        holder.remove_all(&draft)?;
+        // It loses its name first, so that a part never passes for the whole.
+        unless_gone(holder.rename(&download.incoming, &holder, &draft))?;
+        fsync(&holder)?;
+        holder.remove_all(&draft)?;
+        place.remove_empty_holder()?;
+    }
+    Ok(journal.save()?)
+}
+
+/// Removes the downloads of restores that were refused or cancelled.
+pub(crate) fn discard_unwanted_downloads(node: &dyn BackupNode) {
+    for slot in FolderJournal::list_slots(node.layout()) {
+        let Ok(mut journal) = FolderJournal::try_open(node.layout(), &node.state(), &slot) else { continue };
+        // Read under the lock, so that it is at least as new as the State that the plan was made from.
+        let state = node.state();
+        let is_wanted = state.find_open_restore(&slot).is_some()
+            || state.data.get(&slot).is_some_and(|data| data.choice.is_some() || data.pending.is_some());
+        if node.is_current(&state)
+            && !is_wanted
+            && !journal.history.is_swapping()
+            && let Err(error) = discard_plan(&mut journal)
+        {
+            tracing::debug!(%slot, "the download of a folder cannot be removed yet: {error:#}");
+        }
+    }
+}

@@ -1,0 +1,76 @@
+//! Follows a restore for as long as the instance keeps its data, and reports a refusal as an error.
+
+use std::time::{Duration, Instant};
+
+use quorate_model::data_backup::WantedBackup;
+use quorate_proto::ViewSelection;
+use quorate_proto::error::{ApiError, ErrorCode};
+
+use crate::client::ApiClient;
+use crate::fetch::fetch_selection;
+use crate::progress_line::ProgressLine;
+use crate::wait::{WaitArgs, timeout_error};
+
+/// Longer than a node waits for a storage that does not answer.
+const CHECK_PATIENCE: Duration = Duration::from_secs(300);
+
+/// Waits until the node has found the backup and room for it, and with `--wait` until the backup is ready for the start.
+pub(super) async fn await_download(
+    client: &mut ApiClient,
+    wait: &WaitArgs,
+    selection: &ViewSelection,
+    (instance, wanted): (&str, WantedBackup),
+    revision: u64,
+) -> Result<(), ApiError> {
+    let began = Instant::now();
+    let mut line = ProgressLine::new(client.output);
+    let mut stage = format!("the node of {instance} looks for the backup");
+    let remedy = format!("see `quorate state {instance}`");
+    loop {
+        let view = match fetch_selection(client, false, selection.clone()).await {
+            Ok(fetched) => Some(fetched.view),
+            // A download outlasts a change of leader and a restart of the node.
+            Err(error) if wait.wait && matches!(error.code, ErrorCode::NoQuorum | ErrorCode::Unreachable) => {
+                None
+            }
+            Err(error) => return Err(error),
+        };
+        if let Some(view) = view.filter(|view| view.revision.0 >= revision) {
+            let Some(backups) = view.data.get(instance).and_then(|data| data.backups.as_ref()) else {
+                return Err(ApiError::failed(format!("{instance} no longer has backups"), remedy));
+            };
+            if let Some(why) = &backups.restore_refusal {
+                let message = format!("{instance} is not restored, and keeps its data: {why}");
+                let is_unknown = matches!(wanted, WantedBackup::Id(id) if backups.backups.iter().all(|backup| backup.id != id));
+                let code = if is_unknown { ErrorCode::NotFound } else { ErrorCode::Rejected };
+                return Err(ApiError::new(code, message, remedy));
+            }
+            if backups.is_restore_withdrawn {
+                return Err(ApiError::failed(format!("the restore of {instance} was withdrawn"), remedy));
+            }
+            if !backups.checks_restore {
+                return Ok(());
+            }
+            if let Some(progress) = &backups.restore_progress {
+                if !wait.wait {
+                    line.print_lasting(progress);
+                    return Ok(());
+                }
+                stage.clone_from(progress);
+                line.show(progress, progress);
+            }
+        }
+        if wait.wait && began.elapsed() >= Duration::from_millis(wait.timeout.0) {
+            return Err(timeout_error(wait, &stage));
+        }
+        if !wait.wait && began.elapsed() >= CHECK_PATIENCE {
+            return Err(ApiError::failed(
+                format!(
+                    "the node of {instance} does not have the backup yet, and will restore it when it does"
+                ),
+                format!("to withdraw the restore: quorate state {instance} --keep"),
+            ));
+        }
+        tokio::time::sleep(Duration::from_millis(200)).await;
+    }
+}

@@ -1,0 +1,67 @@
+//! A project whose only data are in folders beside its Compose file.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use super::containers::{form_cluster, make_image, write_project};
+use super::{await_file, await_first_backup};
+use crate::cluster::rig::Cluster;
+use crate::cluster::state_folders::Image;
+
+const PROJECT: &str = r#"name: shop
+x-quorate: {pause: 5s, backup: {repository: "STORAGE", schedule: "@yearly", exclude: [./vault/cache]}}
+services:
+  db:
+    IMAGE_KEYS
+    volumes: ['./vault:/data', './counter:/counter']
+    command: sh -c 'echo started >> /data/log; echo started >> /counter; echo > /ready; exec sleep 999'
+    healthcheck: {test: [CMD-SHELL, 'test -e /ready'], interval: 300ms, retries: 200}
+"#;
+
+/// Returns a new cluster with the project, and the project's directory.
+fn deploy_beside(storage: &Path, image: &Image, files: &[(&str, &str)]) -> (Cluster, PathBuf) {
+    let cluster = form_cluster();
+    write_project(&cluster, PROJECT, storage, image);
+    let counter = cluster.write_text("counter", "");
+    for (path, text) in files {
+        cluster.write_text(path, text);
+    }
+    cluster.await_success("deploy -f compose.yaml");
+    (cluster, Path::new(&counter).parent().unwrap().to_owned())
+}
+
+#[test]
+fn one_folder_is_restored_where_it_lies_and_its_former_content_is_kept() {
+    let storage = tempfile::tempdir().unwrap();
+    let image = make_image(storage.path(), "one-folder");
+    let (cluster, project) = deploy_beside(storage.path(), &image, &[("vault/cache/page", "cached")]);
+    await_first_backup(&cluster, "shop.stack/0");
+    fs::write(project.join("vault/log"), "damaged\n").unwrap();
+    fs::write(project.join("counter"), "later\n").unwrap();
+
+    cluster.await_success("state shop --restore latest --volume ./vault --confirm shop --wait");
+    await_file(&project.join("vault/log"), "started\nstarted\n");
+    await_file(&project.join("counter"), "later\nstarted\n");
+    assert!(!project.join("vault/cache/page").exists());
+    let kept = fs::read_dir(project.join(".quorate-restore")).unwrap().flatten();
+    let logs =
+        Vec::from_iter(kept.filter_map(|entry| fs::read_to_string(entry.path().join("vault/log")).ok()));
+    assert_eq!(logs, ["damaged\n"]);
+}
+
+#[test]
+fn a_new_cluster_waits_beside_an_outdated_folder_and_restores_a_missing_one() {
+    let storage = tempfile::tempdir().unwrap();
+    let image = make_image(storage.path(), "lost-folder");
+    let (lost, _) = deploy_beside(storage.path(), &image, &[]);
+    await_first_backup(&lost, "shop.stack/0");
+    drop(lost);
+
+    let (new, project) = deploy_beside(storage.path(), &image, &[("vault/log", "outdated\n")]);
+    new.await_text("why shop", "may be older or newer than its backup");
+    await_file(&project.join("vault/log"), "outdated\n");
+    fs::rename(project.join("vault"), project.join("outdated")).unwrap();
+    for file in ["vault/log", "counter"] {
+        await_file(&project.join(file), "started\nstarted\n");
+    }
+}
