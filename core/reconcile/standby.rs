@@ -178,7 +178,11 @@ impl<'a> StandbyRules<'a> {
         // The service was deleted, or this is an agent whose part says nothing about the slot any more.
         let Some(data) = self.state.data.get(slot) else { return true };
         let newest = data.home.as_ref().map(|home| home.generation);
-        let was_left = data.displaced.iter().any(|displaced| displaced.home.generation >= held.generation);
+        // After a restore of single volumes, a further copy of the whole stack would mostly hold what has not changed.
+        let was_left = data.displaced.iter().map(|displaced| &displaced.home).any(|left| {
+            left.generation >= held.generation
+                && self.state.find_remaining_volumes(slot, &left.node, left.marked_generation()).is_none()
+        });
         // A node that is still a standby puts such a copy aside when the next one has arrived.
         let is_ahead = self.state.find_copy_doubt(slot, self.me).is_some_and(|doubt| doubt.is_ahead);
         is_forgotten
