@@ -124,7 +124,7 @@ impl ServiceSpec {
         if !self.addresses.is_empty() {
             needs.push(HostNeed::Privilege("a floating address could take over the traffic of another host"));
         }
-        if self.state.backup.is_some() {
+        if self.state.backup.as_ref().is_some_and(|policy| !policy.is_confined()) {
             // Whoever controls a repository, of whatever kind, can have a set-user-id program restored.
             needs.push(HostNeed::Privilege(
                 "for state.backup, restic and ssh would run as the node's own account, and restore files of any owner",

@@ -1,6 +1,7 @@
 //! When the data of a slot are due for a backup, and which backup its next start is to get.
 
 use std::borrow::Cow;
+use std::sync::Arc;
 
 use quorate_model::data::{DataSource, UNMARKED};
 use quorate_model::data_backup::{DataBackup, WantedBackup};
@@ -49,6 +50,7 @@ impl State {
         if !policy.names_repository() {
             let completed = policy.to_mut();
             completed.repository.clone_from(settings.repository.as_ref()?);
+            completed.is_of_operator = spec.origin.restricted;
             if completed.schedule.is_empty() {
                 completed.schedule.push_str(settings.schedule.as_deref().unwrap_or(DEFAULT_BACKUP_SCHEDULE));
             }
@@ -145,9 +147,17 @@ impl State {
     /// It is asked before a deploy is proposed, because stored logs have such deploys.
     pub fn check_awaited_restore(&self, spec: &ServiceSpec) -> Result<(), Rejection> {
         let first = spec.name.first_slot();
-        let Some(old) = self.backup_policy(&first) else { return Ok(()) };
+        let Some(service) = self.services.get(&spec.name).filter(|service| !service.deleting) else {
+            return Ok(());
+        };
+        let Some(old) = self.backup_policy_of(&service.spec).filter(|_| service.spec.state.dir.is_some())
+        else {
+            return Ok(());
+        };
+        let stored = service.keep_image_state(&Arc::new(spec.clone()));
+        let policy = self.backup_policy_of(&stored);
         let name = spec.name.stack_name();
-        let because = match (&old.from, &spec.state.backup) {
+        let because = match (&old.from, &policy) {
             (Some(source), new) if new.as_ref().is_none_or(|policy| policy.from.is_none()) => {
                 format!(
                     "{name} still waits for the backup of {source}, and could start empty without backup.from"
@@ -155,21 +165,27 @@ impl State {
             }
             // A conversion takes its data from the folders of the stack's services.
             (None, None) if self.find_conversion_node(&first).is_none() => {
-                format!(
-                    "{name} may still get its data from a backup, and would start empty without the key backup"
-                )
+                let change =
+                    if spec.state.declines_backup { "with backup: false" } else { "without the key backup" };
+                format!("{name} may still get its data from a backup, and would start empty {change}")
             }
             _ => return Ok(()),
         };
-        let mut slots = self.data.range(slot_range(&spec.name));
-        let act = match slots.find(|(_, data)| data.home.is_none() && data.choice.is_none()) {
-            Some((slot, _)) => Act::StartEmpty(slot.clone()),
+        let act = match self.find_slot_without_data(&spec.name) {
+            Some(slot) => Act::StartEmpty(slot.clone()),
             // No data can be chosen for an instance that has never had a node.
             None if old.from.is_some() && !self.data.contains_key(&first) => Act::Delete(spec.name.clone()),
             None => return Ok(()),
         };
-        let remedy = advise!("keep that key until it has its data, or first run `{command}`", command = act);
+        let remedy =
+            advise!("keep its backups until it has its data, or first run `{command}`", command = act);
         Err(Rejection::Refused { because, remedy })
+    }
+
+    /// A slot of this service that waits for its first data, and for which no operator has chosen any.
+    pub(crate) fn find_slot_without_data(&self, service: &ServiceName) -> Option<&SlotId> {
+        let mut slots = self.data.range(slot_range(service));
+        slots.find(|(_, data)| data.home.is_none() && data.choice.is_none()).map(|(slot, _)| slot)
     }
 
     /// Decides whether a first start that has found no backup in the slot's repository may begin with an empty folder.
@@ -186,6 +202,9 @@ impl State {
             }
             Some(record) if record.restored.is_some() => {
                 format!("{repository} no longer has the backup that was being restored")
+            }
+            _ if self.awaits_lost_data(slot) => {
+                format!("its data were lost with the old hosts, and {repository} has no backup")
             }
             // A drill with a mistyped repository must not seem to have worked.
             _ if policy.read_only => format!("{repository} has no backup to read"),

@@ -18,6 +18,7 @@ mod apply;
 mod assets;
 mod audit;
 mod clones;
+mod cluster_backup;
 mod copy_trust;
 mod data;
 mod data_backups;

@@ -86,6 +86,7 @@ impl OperatorCheck<'_> {
                 _ => Ok(()),
             },
             Influence::Config(name) => {
+                self.check_not_cluster_secret(name)?;
                 self.check_asset(&format!("the configuration {name}"), |spec| uses_config(spec, name))
             }
             Influence::Artifact(name) => self.check_asset(&format!("the artifact {name}"), |spec| {
@@ -123,6 +124,16 @@ impl OperatorCheck<'_> {
             if is_secret && !known.is_some_and(|record| uses_config(&record.spec, name)) {
                 self.check_asset(&format!("the secret {name}"), |other| uses_config(other, name))?;
             }
+        }
+        Ok(())
+    }
+
+    fn check_not_cluster_secret(&self, name: &AssetName) -> Result<(), OperatorDenial> {
+        if self.state.is_cluster_backup_secret(name) {
+            return Err(OperatorDenial {
+                because: format!("the secret {name} opens the backups of the whole cluster"),
+                remedy: "this takes the role admin",
+            });
         }
         Ok(())
     }
@@ -182,6 +193,7 @@ impl OperatorCheck<'_> {
 
     /// Checks a spec that is to run. A restricted one needs only one node that takes it.
     fn check_spec(&self, spec: &ServiceSpec) -> Result<(), OperatorDenial> {
+        spec.assets.stored_configs().try_for_each(|config| self.check_not_cluster_secret(&config.name))?;
         if !spec.origin.restricted {
             return self.check_unprivileged(spec, &format!("that version of {}", spec.name));
         }
@@ -230,6 +242,7 @@ impl OperatorCheck<'_> {
         if spec.origin.restricted {
             return Ok(());
         }
+        spec.assets.stored_configs().try_for_each(|config| self.check_not_cluster_secret(&config.name))?;
         self.find_violation(spec).map_or(Ok(()), |why| {
             Err(OperatorDenial {
                 because: format!("{subject} has more rights than an operator may use ({why})"),

@@ -104,6 +104,8 @@ impl PartSource {
             // Every host has to look whether these units run there already.
             services: whole.services.select(whole.list_unit_services().map(|service| &service.spec.name)),
             max_loss: whole.max_loss,
+            cluster_backup: Arc::new(whole.cluster_backup.only_settings()),
+            rebuild: whole.rebuild.clone(),
             address_range: whole.address_range,
             purges: whole.purges.clone(),
             tokens: whole.tokens.clone(),
@@ -184,6 +186,7 @@ impl PartSource {
                 sealed: change.sealed.clone(),
                 ..*change
             }),
+            lost_data: whole.lost_data.select(data.keys()),
             holds: whole.holds.select(services.keys()),
             primaries: whole.primaries.select(services.keys()),
             scope: Some(scope.clone()),
@@ -218,7 +221,7 @@ impl PartSource {
         {
             configs.extend(whole.configs.find_version(&name, 0).map(|(number, _)| (name.clone(), number)));
         }
-        for policy in part.services.values().filter_map(|service| service.spec.state.backup.as_ref()) {
+        for policy in part.services.values().filter_map(|service| whole.backup_policy_of(&service.spec)) {
             let newest = whole.configs.find_version(&policy.secret, 0);
             configs.extend(newest.map(|(number, _)| (policy.secret.clone(), number)));
         }

@@ -66,6 +66,12 @@ pub struct PartUpdate {
     copy_trust: RowChanges<SlotId, super::CopyTrust>,
     #[serde(deserialize_with = "deserialize_trailing")]
     restores: RowChanges<SlotId, super::SlotRestore>,
+    #[serde(deserialize_with = "deserialize_trailing")]
+    cluster_backup: Option<Arc<super::ClusterBackup>>,
+    #[serde(deserialize_with = "deserialize_trailing")]
+    rebuild: Option<Arc<super::RebuildRecord>>,
+    #[serde(deserialize_with = "deserialize_trailing")]
+    lost_data: RowChanges<SlotId, NodeId>,
 }
 
 fn deserialize_trailing<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>(
@@ -123,6 +129,9 @@ impl PartUpdate {
             runs: part.runs.changes_since(&sent.runs),
             stacks: part.stacks.changes_since(&sent.stacks),
             backup_requests: part.backup_requests.changes_since(&sent.backup_requests),
+            cluster_backup: (part.cluster_backup != sent.cluster_backup).then(|| part.cluster_backup.clone()),
+            rebuild: part.rebuild.clone().filter(|_| part.rebuild != sent.rebuild),
+            lost_data: part.lost_data.changes_since(&sent.lost_data),
             address_range: part.address_range,
             max_loss: Some(part.max_loss).filter(|max_loss| *max_loss != sent.max_loss),
         }
@@ -164,6 +173,11 @@ impl PartUpdate {
         part.restore_requests.apply_changes(self.restore_requests);
         part.restores.apply_changes(self.restores);
         part.data_backups.apply_changes(self.data_backups);
+        if let Some(settings) = self.cluster_backup {
+            part.cluster_backup = settings;
+        }
+        part.rebuild = self.rebuild.or(part.rebuild.take());
+        part.lost_data.apply_changes(self.lost_data);
         part.address_range = self.address_range;
         part.max_loss = self.max_loss.unwrap_or(part.max_loss);
     }

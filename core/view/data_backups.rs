@@ -30,6 +30,9 @@ pub struct DataBackupsView {
     pub overdue_at: Option<WallMs>,
     /// Why the latest attempt failed.
     pub failure: Option<String>,
+    /// The backup that the instance's current data began with, and the revision at which they did.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub started_from: Option<(DataBackupView, u64)>,
     /// Why old backups cannot be removed.
     pub pruning_failure: Option<String>,
     /// Since when they cannot.
@@ -180,6 +183,10 @@ pub(super) fn build_backups(state: &State, slot: &SlotId) -> Option<DataBackupsV
             .collect(),
         due_at,
         overdue_at,
+        started_from: state.data_home(slot).and_then(|home| {
+            let backup = state.find_restored_backup(slot, home.generation)?;
+            Some((DataBackupView::of_backup(backup), home.generation.revision.0))
+        }),
         failure: written.and_then(|record| record.failure.clone()),
         pruning_failure,
         pruning_fails_since,

@@ -10,7 +10,7 @@ use quorate_model::settings::{
 use quorate_proto::error::ApiError;
 use quorate_proto::{SetGroupRequest, SetSettingsRequest};
 use quorate_state::State;
-use quorate_state::command::Command;
+use quorate_state::command::{BackupSetting, Command};
 
 /// These settings have their own commands, because `ChangeSettings` must stay as the first release wrote it to the log.
 const ENCRYPTION_SETTING: &str = "encryption.required";
@@ -30,13 +30,25 @@ pub(super) fn list_settings(state: &State) -> impl Iterator<Item = (String, Stri
         .named_values()
         .into_iter()
         .chain(later.map(|(name, value)| (name, value.to_owned())))
-        .chain([(RANGE_SETTING, format_range(state.address_range))]);
+        .chain([(RANGE_SETTING, format_range(state.address_range))])
+        .chain(state.list_backup_settings().map(|setting| (setting.name(), setting.value().to_owned())));
     all.map(|(name, value)| (name.to_owned(), value))
 }
 
 pub(super) fn settings_command(request: &SetSettingsRequest) -> Result<Command, ApiError> {
     let values: BTreeMap<&str, &str> =
         request.values.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
+    if values.keys().any(|name| name.starts_with("backup.")) {
+        let parse = |(name, value): (&str, &str)| {
+            BackupSetting::parse(name, value).map_err(|why| {
+                ApiError::usage(
+                    format!("cannot set {name}: {why}"),
+                    "see `quorate explain backup.repository`",
+                )
+            })
+        };
+        return values.into_iter().map(parse).collect::<Result<_, _>>().map(Command::SetBackupSettings);
+    }
     let Some((&name, &value)) =
         [ENCRYPTION_SETTING, ON_FAILURE_SETTING, MAX_LOSS_SETTING, IsolationDefault::SETTING, RANGE_SETTING]
             .iter()

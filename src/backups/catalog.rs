@@ -42,12 +42,15 @@ pub(crate) struct BackupMaker {
     cluster: String,
     /// The epoch, and the time of the recovery that began it. Two nodes that each force a quorum have the same epoch.
     era: (Epoch, u64),
+    /// The lost clusters that the reader was rebuilt from. Their backups count like those from before a recovery.
+    ancestors: Vec<String>,
 }
 
 impl BackupMaker {
     pub(crate) fn of_state(state: &State) -> Self {
         let recovered_at = state.cluster.recovery.as_ref().map_or(0, |recovery| recovery.at.0);
-        Self { cluster: state.cluster.id.to_string(), era: (state.cluster.epoch, recovered_at) }
+        let ancestors = state.list_ancestors().iter().map(ToString::to_string).collect();
+        Self { cluster: state.cluster.id.to_string(), era: (state.cluster.epoch, recovered_at), ancestors }
     }
 }
 
@@ -120,7 +123,7 @@ impl CatalogEntry {
         let cluster = tag("cluster").filter(is_plain)?.to_owned();
         let era = (Epoch(tag("epoch")?.parse().ok()?), tag("recovered")?.parse().ok()?);
         // A later era of the same cluster belongs to nodes that have forced a quorum without us.
-        let is_own = cluster == us.cluster && era <= us.era;
+        let is_own = (cluster == us.cluster || us.ancestors.contains(&cluster)) && era <= us.era;
         let snapshot =
             Some(json.id.as_str()).filter(|id| id.bytes().all(|it| it.is_ascii_hexdigit()))?.to_owned();
         let backup = DataBackup {
@@ -136,7 +139,7 @@ impl CatalogEntry {
             number: tag("number")?.parse().ok()?,
             // A snapshot that was passed over for this tag alone could let its instance start empty.
             entries: tag("entries").and_then(|count| count.parse().ok()).unwrap_or(0),
-            maker: BackupMaker { cluster, era },
+            maker: BackupMaker { cluster, era, ancestors: us.ancestors.clone() },
             is_edited: json.original.is_some(),
             origin: tag("continues").and_then(|time| {
                 Some(DataOrigin {
@@ -256,7 +259,7 @@ impl BackupCatalog {
     pub(crate) fn build_tags(&self, generation: Token, size: FolderSize, origin: DataOrigin) -> String {
         let FolderSize { bytes, entries } = size;
         let DataOrigin { continues: WallMs(continues), began_empty } = origin;
-        let BackupMaker { cluster, era: (Epoch(epoch), recovered_at) } = &self.us;
+        let BackupMaker { cluster, era: (Epoch(epoch), recovered_at), .. } = &self.us;
         let number = self.next_number();
         format!(
             "cluster={cluster},epoch={epoch},recovered={recovered_at},generation={generation},number={number},\
@@ -417,7 +420,7 @@ mod tests {
     use super::*;
 
     fn maker(cluster: &str, epoch: u64) -> BackupMaker {
-        BackupMaker { cluster: cluster.to_owned(), era: (Epoch(epoch), epoch - 1) }
+        BackupMaker { cluster: cluster.to_owned(), era: (Epoch(epoch), epoch - 1), ancestors: Vec::new() }
     }
 
     /// Each row has the maker, the generation, the number, which is also the id, and the day.

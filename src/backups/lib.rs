@@ -10,6 +10,8 @@ mod choosing;
 mod drafts;
 mod downloading;
 mod early_download;
+mod cluster_catalog;
+pub mod cluster_snapshots;
 mod gathering;
 mod node;
 mod own_folders;

@@ -106,6 +106,24 @@ impl<'a> Restic<'a> {
         Ok(Self { repository: policy.repository_of(slot), program, variables, cache, us, caller })
     }
 
+    /// For a repository below `place` that belongs to no instance. It needs no running node.
+    pub(crate) fn open_named(
+        place: &str,
+        name: &str,
+        variables: Variables,
+        scratch: &Path,
+        caller: ResticCaller<'a>,
+    ) -> anyhow::Result<Self> {
+        let program = find_program("restic").context("restic is not installed")?;
+        let folder = Path::new(place);
+        ensure!(!folder.is_absolute() || folder.is_dir(), "there is no folder {place}; create or mount it");
+        let cache = std::path::absolute(scratch)?.join(CACHE);
+        make_folder(&cache, OWNER_ONLY).with_context(|| format!("cannot make {}", cache.display()))?;
+        let variables = select_variables(variables, place, quorate_model::spec::BACKUP_SECRET)?;
+        let us = BackupMaker::of_state(&State::empty());
+        Ok(Self { repository: format!("{place}/{name}"), program, variables, cache, us, caller })
+    }
+
     /// For another repository in the same place.
     pub(crate) fn with_repository(&self, repository: String) -> Self {
         Self { repository, ..self.clone() }
@@ -153,7 +171,7 @@ impl<'a> Restic<'a> {
     }
 
     /// The names of the snapshots' files. Unlike `restic snapshots`, this fails if the storage does.
-    fn list_stored(&self) -> anyhow::Result<Option<BTreeSet<String>>> {
+    pub(crate) fn list_stored(&self) -> anyhow::Result<Option<BTreeSet<String>>> {
         let command = self.build_command(&["list", "snapshots", "--quiet", "--no-lock"], &self.cache);
         let output = run_watched(command, SHORT_CALL, self.caller, &mut limit_output, lacks_bucket)?;
         if is_absent(&output) {
@@ -370,9 +388,13 @@ fn read_variables(
     let (version, secret) =
         state.configs.find_version(name, 0).with_context(|| format!("there is no secret {name}"))?;
     let parsed = secret.content.env_syntax.parse(&node.read_config(name, version)?);
-    let mut variables =
-        parsed.map_err(|why| anyhow!("the secret {name} is not a list of variables: {why}"))?;
-    let keys: &[&str] = if policy.repository.starts_with("s3:") { &S3_KEYS } else { &[] };
+    let variables = parsed.map_err(|why| anyhow!("the secret {name} is not a list of variables: {why}"))?;
+    select_variables(variables, &policy.repository, name.as_str())
+}
+
+/// Keeps what restic may get of the secret `name`.
+fn select_variables(mut variables: Variables, repository: &str, name: &str) -> anyhow::Result<Variables> {
+    let keys: &[&str] = if repository.starts_with("s3:") { &S3_KEYS } else { &[] };
     for &required in keys.iter().chain([&PASSWORD]) {
         ensure!(
             variables.get(required).is_some_and(|value| !value.is_empty()),

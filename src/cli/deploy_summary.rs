@@ -84,6 +84,18 @@ fn describe_route(spec: &ServiceSpec, front: Option<&ServiceSpec>) -> Option<Str
     Some(format!("{} routes {scheme}{route} to it", front.name))
 }
 
+/// Whoever deploys a new service may not expect it to have data.
+fn describe_restored_start(data: &DataView, deploy: &AcceptedDeploy) -> Option<String> {
+    let backups = data.backups.as_ref()?;
+    let (verb, backup) = match (&backups.restoring, &backups.started_from) {
+        (Some(backup), _) => ("is starting", backup),
+        (None, Some((backup, revision))) if *revision >= deploy.revision => ("started", backup),
+        (None, _) => return None,
+    };
+    let name = ServiceName::find_stack_in(&data.instance).unwrap_or(&data.instance);
+    Some(format!("{name} {verb} from {}.", backup.describe()))
+}
+
 /// Prints the summary on stderr, like the progress before it.
 pub(super) async fn print_summary(client: &mut ApiClient, deploy: &AcceptedDeploy) {
     if client.output != OutputFormat::Table {
@@ -130,6 +142,7 @@ async fn build_summary(client: &mut ApiClient, deploy: &AcceptedDeploy) -> Resul
         lines.truncate(MAX_SHOWN);
         lines.push(format!("`quorate catalogue` lists {more} more."));
     }
+    lines.extend(view.data.values().filter_map(|data| describe_restored_start(data, deploy)));
     lines.extend(describe_public_ports(services.iter().map(|service| &*service.spec), deploy.is_compose));
     lines.extend(deploy.known_gaps.describe_new(&view));
     let unprotected = view.cluster_problems.iter().filter(|problem| {

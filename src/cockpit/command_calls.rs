@@ -176,6 +176,8 @@ fn build_change(command: &Command) -> Option<Change> {
         | Command::SetMaxLoss { .. }
         | Command::SetIsolationDefault(_)
         | Command::SetAddressRange(_)
+        | Command::SetBackupSettings(_)
+        | Command::AdvanceClusterBackup(_)
         | Command::ChangePatience(_)
         | Command::SetOnFailure { .. }
         | Command::Silence { .. }

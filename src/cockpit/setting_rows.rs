@@ -5,7 +5,25 @@ use quorate_tui::PlaceRow;
 
 /// The settings that no file can set, which the table of a node's keys therefore lacks. Each has its name, default,
 /// allowed values and meaning.
-const COMMAND_ONLY_SETTINGS: [[&str; 4]; 5] = [
+const COMMAND_ONLY_SETTINGS: [[&str; 4]; 8] = [
+    [
+        "backup.read_only",
+        "off",
+        "on or off",
+        "Whether the cluster only reads its repositories, as in a drill",
+    ],
+    [
+        "backup.repository",
+        "off",
+        "a repository, or off",
+        "Where the cluster's snapshots go, and the backups of all data that name no repository: s3:https://HOST/BUCKET, sftp:USER@HOST:/FOLDER, or a folder that every node has. It needs the secret backup",
+    ],
+    [
+        "backup.schedule",
+        "@daily",
+        "a schedule",
+        "When data are backed up to backup.repository, unless their file has a schedule",
+    ],
     ["encryption.required", "off", "on or off", "Whether other hosts must use TLS"],
     [
         "service.address_range",

@@ -6,10 +6,9 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context;
 use quorate_cli::client::ApiClient;
-use quorate_cli::cluster::JoinTokenArgs;
 use quorate_cli::discovery::{is_beside_root_node, is_default_dir_chosen, sudo_prefix, unreadable_dir_error};
 use quorate_cli::output_format::{OutputFormat, print, print_json, print_note};
-use quorate_cli::{GlobalArgs, block_on, cluster, fetch};
+use quorate_cli::{GlobalArgs, block_on, fetch};
 use quorate_host::local_discovery::{NodeLockFile, default_data_dir, is_node_dir};
 use quorate_host::own_address::{address_towards, find_own_address, find_private_address};
 use quorate_identity::data_dir::{read_identity, set_membership_aside};
@@ -19,11 +18,12 @@ use quorate_node::background::{
     NewNode, config_file, default_node_name, find_running_node, write_config_file,
 };
 use quorate_node::{TokenSource, find_config_path, read_config};
-use quorate_proto::error::{ApiError, ErrorCode};
+use quorate_proto::error::ApiError;
 use quorate_transport::join_token::{JoinToken, TokenError};
 use quorate_view::format_count;
 use serde_json::json;
 
+use crate::commands::init_token::make_join_token;
 use crate::commands::install::own_unit::{
     NodeAtBoot, await_ready, can_use_unit, is_installed, is_started_by_unit, is_supervised, set_up_unit,
     start_own_node, stop_own_node,
@@ -33,6 +33,7 @@ use crate::commands::node_address::{
     HostArgs, await_reached, change_address, explain_address, read_own_config,
 };
 use crate::commands::node_settings::NodeSettingArgs;
+use crate::commands::rebuild::RebuildArgs;
 use crate::commands::rejoin::{self, RejoinOutcome, RejoinRequest};
 
 /// The options that `quorate init` and `quorate join` share.
@@ -56,11 +57,14 @@ pub(super) struct NewNodeArgs {
   sudo quorate init               also starts the node at every boot
   sudo quorate init --interface eth1 --name n1
   sudo quorate init --label zone=a --allow-exec admin
+  sudo quorate init --restore /mnt/backup --env-file backup.env
 
 On a host that has a node, this applies the options to that node and prints a new join command.")]
 pub(super) struct InitArgs {
     #[command(flatten)]
     node: NewNodeArgs,
+    #[command(flatten)]
+    rebuild: Box<RebuildArgs>,
 }
 
 /// Arguments of `quorate join`.
@@ -247,9 +251,17 @@ pub(super) fn init_cluster(args: &InitArgs, global: &GlobalArgs) -> Result<(), A
     let dir = node_dir(global);
     check_other_accounts(global, &dir)?;
     let running = find_running_node(&dir).map_err(|error| unreadable_dir_error(&error))?;
+    let is_new = !is_node_dir(&dir);
+    let host = args.node.choose_host(find_private_address).map_err(|error| ApiError::from_error(&error))?;
+    args.rebuild.restore_into(&dir, || {
+        let file = args.node.new_node(host, None).ensure_config_file(&dir)?;
+        if !args.node.settings.is_empty() {
+            args.node.settings.write_into(&file)?;
+        }
+        Ok(file)
+    })?;
     let started = (|| {
-        let host = args.node.choose_host(find_private_address)?;
-        if !is_node_dir(&dir) {
+        if is_new {
             let node = args.node.start(&args.node.new_node(host, None), &dir)?;
             // The node creates its cluster before the unit restarts it.
             await_ready(global, &dir, &node);
@@ -259,7 +271,8 @@ pub(super) fn init_cluster(args: &InitArgs, global: &GlobalArgs) -> Result<(), A
     })()
     .map_err(|error| ApiError::from_error(&error))?;
     let installed = args.node.install(global, &dir, started, running.as_ref())?;
-    let token = make_join_token(global, &dir, &installed.node)?;
+    args.rebuild.renew_secret(&dir);
+    let token = make_join_token(|| own_client(global, &dir), &installed.node)?;
     explain_address(global.output, &dir);
     tell_how_to_join(global, &dir, &installed, token)
 }
@@ -529,40 +542,6 @@ fn summarize_with_file(file: &Path, NodeAtBoot { node, advice, .. }: &NodeAtBoot
         // The default directory of root is a link, and the manual names where it leads.
         file.canonicalize().as_deref().unwrap_or(file).display()
     )
-}
-
-/// Requests a join token that expires after a day. The permanent token holds the cluster's secret, so it is never
-/// returned: output ends up in logs and terminals' histories.
-async fn request_expiring_token(client: &mut ApiClient) -> Result<String, ApiError> {
-    let for_a_day = JoinTokenArgs { valid: Some(cluster::JOIN_TOKEN_TIME), nodes: None };
-    let answer = cluster::request_join_token(client, &for_a_day).await?;
-    if !JoinToken::parse(&answer.token).is_ok_and(|token| token.is_limited()) {
-        return Err(ApiError::rejected("the node's release has no tokens that expire", "upgrade it"));
-    }
-    Ok(answer.token)
-}
-
-fn make_join_token(global: &GlobalArgs, dir: &Path, node: &NodeLockFile) -> Result<Option<String>, ApiError> {
-    match block_on(async { request_expiring_token(&mut own_client(global, dir)?).await }) {
-        // For example, some node runs a release without expiring tokens. The node here runs all the same.
-        Err(error) if error.code == ErrorCode::Rejected => {
-            print_note(&format!(
-                "no join token was made: {}\n`quorate join-token` prints the permanent one, which holds the cluster's secret",
-                clean_line(&error.message)
-            ));
-            Ok(None)
-        }
-        // The node's own error says that nothing was changed, which is true only of the token.
-        Err(error) if error.code == ErrorCode::NoQuorum => Err(ApiError::new(
-            ErrorCode::NoQuorum,
-            format!(
-                "node {} now runs at {}, but has no quorum, so no join token was made",
-                node.node, node.bind
-            ),
-            "see `quorate status`, and run `quorate init` again once most voters are back",
-        )),
-        token => token.map(Some),
-    }
 }
 
 fn tell_how_to_join(

@@ -45,7 +45,7 @@ use crate::handle::NodeHandle;
 use crate::leader::{lease_client, lease_server, proposal_stream};
 use crate::membership::join;
 use crate::membership::join::JoinOutcome;
-use crate::recovery::{backups, superseded};
+use crate::recovery::{backups, rebuild, stored_snapshots, superseded};
 use crate::reporting::audit_trail::AuditTrail;
 use crate::reporting::host_usage::HostUsageSampler;
 use crate::reporting::trace_export::SpanExporter;
@@ -472,6 +472,8 @@ fn start_member_loops(context: &Arc<NodeContext>) {
     work.spawn(notifier::watch_alerts(context.clone()));
     work.spawn(traces::trace_operations(context.clone()));
     work.spawn(backups::save_backups(context.clone()));
+    work.spawn(stored_snapshots::store_snapshots(context.clone()));
+    work.spawn(rebuild::await_hosts(context.clone()));
     work.spawn(reach::address_announcement::announce_new_address(context.clone()));
     work.spawn(network::service_watch::watch_entrances(context.clone()));
     work.spawn(network::service_watch::watch_accept_queues(context.clone()));

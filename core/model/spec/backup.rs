@@ -52,6 +52,10 @@ pub struct DataBackupPolicy {
     /// The service or stack whose backups are read in place of its own.
     #[serde(default, skip_serializing_if = "is_default")]
     pub from: Option<ServiceName>,
+    /// True for an operator's service in the cluster's repository. Its backups lie apart, so that taking the name of
+    /// an admin's former service gives no access to its data. No file sets this.
+    #[serde(skip)]
+    pub is_of_operator: bool,
 }
 
 /// For how many days, weeks and months the last backup stays, besides the newest ones.
@@ -105,7 +109,13 @@ impl DataBackupPolicy {
             calendar: BackupCalendar::default(),
             exclude: Vec::new(),
             from: None,
+            is_of_operator: false,
         })
+    }
+
+    /// True if it can reach nothing but the service's own backups in the cluster's repository.
+    pub fn is_confined(&self) -> bool {
+        !self.names_repository() && self.from.is_none() && self.secret.as_str() == BACKUP_SECRET
     }
 
     pub fn names_repository(&self) -> bool {
@@ -120,7 +130,8 @@ impl DataBackupPolicy {
             Some(other) => own.as_str().replacen(own.stack_name(), other.stack_name(), 1),
             None => own.to_string(),
         };
-        format!("{}/{name}.{}", self.repository, slot.ordinal)
+        let folder = if self.is_of_operator { "/operators" } else { "" };
+        format!("{}{folder}/{name}.{}", self.repository, slot.ordinal)
     }
 
     /// The first scheduled time after this one.
@@ -211,6 +222,7 @@ pub(super) fn parse_backup(
         exclude: excluded.iter().filter_map(parse_excluded).collect(),
         from,
         own_pause: own_pause?,
+        is_of_operator: false,
     })
 }
 

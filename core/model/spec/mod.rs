@@ -62,7 +62,10 @@ mod written_tests;
 use std::fmt;
 
 pub use assets::{ConfigUse, OnChange, ServiceAssets};
-pub use backup::{BackupCalendar, DataBackupPolicy, MAX_BACKUP_PAUSE, MAX_KEPT_BACKUPS, BACKUP_SECRET, DEFAULT_BACKUP_SCHEDULE, parse_repository, parse_backup_schedule};
+pub use backup::{
+    BACKUP_SECRET, BackupCalendar, DEFAULT_BACKUP_SCHEDULE, DataBackupPolicy, MAX_BACKUP_PAUSE,
+    MAX_KEPT_BACKUPS, parse_backup_schedule, parse_repository,
+};
 pub use cluster_facts::ClusterFacts;
 pub(crate) use container_options::check_capability;
 pub use container_options::{ContainerOptions, NO_NEW_PRIVILEGES, Volume};

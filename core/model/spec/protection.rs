@@ -30,6 +30,7 @@ impl ServiceSpec {
         if (self.origin.restricted || !earlier.origin.restricted) && now.backup.is_some() {
             state.backup.clone_from(&now.backup);
         }
+        state.declines_backup &= now.declines_backup;
         // A snapshot command belongs to the program that it was deployed with.
         let capture = match (now.capture(), then.capture()) {
             (Some((_, new)), Some((pause, old))) if new != old => Some((pause, old)),

@@ -73,7 +73,7 @@ visibility! {
     spec::StatePolicy { shown: dir max_loss shared_paths from_image declines_backup; filtered: standby backup }
     spec::StandbyPolicy { shown: copies every pause max_loss; filtered: snapshot }
     spec::DataBackupPolicy {
-        shown: repository secret schedule keep pause own_pause read_only calendar exclude from;
+        shown: repository secret schedule keep pause own_pause read_only calendar exclude from is_of_operator;
         filtered: snapshot
     }
     spec::JobPolicy {

@@ -186,7 +186,14 @@ pub(super) fn parse_state(
                 "add spec.keep_image_volumes: true",
             );
         }
-        return Some(StatePolicy { max_loss, standby, backup, declines_backup, from_image: true, ..StatePolicy::default() });
+        return Some(StatePolicy {
+            max_loss,
+            standby,
+            backup,
+            declines_backup,
+            from_image: true,
+            ..StatePolicy::default()
+        });
     }
     let dir = match map.get("dir") {
         None if is_machine => MACHINE_STATE_DIR.to_owned(),

@@ -69,7 +69,7 @@ impl OperatorCommand {
             Command::AttestDead { .. } => Self::Attest,
             Command::Leave { .. } => Self::Leave,
             Command::RemoveNode { .. } => Self::RemoveNode,
-            Command::ChangeSettings(_) => Self::SetSettings,
+            Command::ChangeSettings(_) | Command::SetBackupSettings(_) => Self::SetSettings,
             Command::SetOnFailure(_) => Self::SetOnFailure,
             Command::SetMaxLoss(_) => Self::SetMaxLoss,
             Command::SetIsolationDefault(_) => Self::SetOnIsolation,
@@ -111,6 +111,7 @@ impl OperatorCommand {
             | Command::KvExpire { .. }
             | Command::RecordRunEnd { .. }
             | Command::ConfirmSecret { .. }
+            | Command::AdvanceClusterBackup(_)
             | Command::RecordBackup { .. }
             | Command::RecordIncident(_)
             | Command::RecordMissedWrite(..)

@@ -31,6 +31,8 @@ const STREAM: u64 = 0x7369_7465_735f_5f5f;
 const LATE_SEEDS: u64 = 1 << 40;
 /// Sites deploy by releases from this seed on. Lower ones use the commands of earlier clients.
 pub(crate) const FIRST_RELEASE_SEED: u64 = 5_000_000;
+/// From this seed on, a site sets `backup.repository`.
+const FIRST_REPOSITORY_SEED: u64 = 6_000_000;
 
 /// Turns off what a site does not have.
 pub(crate) fn narrow_options(seed: u64, options: &SimOptions) -> SimOptions {
@@ -78,6 +80,7 @@ pub(crate) fn set_up_site(seed: u64, setup: &mut WorldSetup) -> SiteOperator {
         }
     }
     SiteOperator::new(random, projects, setup.services.clone())
+        .with_cluster_repository(seed >= FIRST_REPOSITORY_SEED)
 }
 
 /// Keeps a tenth of the faults for each host, because a small cluster would otherwise hardly ever have a quorum to take commands.

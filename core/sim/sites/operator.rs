@@ -18,8 +18,8 @@ use quorate_model::spec::{OnFailure, ServiceSpec};
 use quorate_model::stack_volumes::RestoreScope;
 use quorate_model::units::Millis;
 use quorate_state::command::{
-    AssetChange, Command, DataChange, ExecRecord, ExistingData, HoldChange, JobAction, PrimaryChange,
-    RebalanceStep, RolloutAction, SessionChange, SwitchRequest,
+    AssetChange, BackupSetting, Command, DataChange, ExecRecord, ExistingData, HoldChange, JobAction,
+    PrimaryChange, RebalanceStep, RolloutAction, SessionChange, SwitchRequest,
 };
 use quorate_state::{ReleaseFate, State};
 
@@ -50,6 +50,7 @@ pub(crate) struct SiteOperator {
     /// The rest of a command line that takes several requests, such as `deploy --prune`.
     queued: VecDeque<Command>,
     next_repair_us: u64,
+    has_cluster_repository: bool,
 }
 
 fn pick<T>(random: &mut SimRandom, items: impl IntoIterator<Item = T>) -> Option<T> {
@@ -67,6 +68,10 @@ fn put_config(name: &str) -> Option<Command> {
     ))
 }
 
+fn set_repository(place: Option<&str>) -> Command {
+    Command::SetBackupSettings(vec![BackupSetting::Repository(place.map(str::to_owned))])
+}
+
 impl SiteOperator {
     pub(super) fn new(
         random: SimRandom,
@@ -81,7 +86,21 @@ impl SiteOperator {
         ]);
         queued.extend(put_config("backup"));
         queued.extend(plain_services.iter().map(|spec| Command::Deploy { spec: spec.clone() }));
-        Self { random, projects, plain_services, begun_projects: 0, queued, next_repair_us: 0 }
+        Self {
+            random,
+            projects,
+            plain_services,
+            begun_projects: 0,
+            queued,
+            next_repair_us: 0,
+            has_cluster_repository: false,
+        }
+    }
+
+    pub(super) fn with_cluster_repository(mut self, is_wanted: bool) -> Self {
+        self.has_cluster_repository = is_wanted;
+        self.queued.extend(is_wanted.then(|| set_repository(Some("/site"))));
+        self
     }
 
     /// The time until the next turn, in microseconds.
@@ -110,6 +129,9 @@ impl SiteOperator {
         }
         if ctx.has_releases && self.random.has_chance(40) {
             return self.ship_project(state, ctx);
+        }
+        if self.has_cluster_repository && self.random.has_chance(4) {
+            return pick(&mut self.random, [Some("/site"), Some("/other"), None]).map(set_repository);
         }
         let kind = Kind::draw(&mut self.random)?;
         self.draw_command(kind, state, hosts, ctx)

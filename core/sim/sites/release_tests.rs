@@ -7,11 +7,11 @@ use quorate_model::units::WallMs;
 use quorate_state::command::{Actor, Command, Proposal};
 use quorate_state::{ReleaseFate, State};
 
-use super::FIRST_RELEASE_SEED;
 use super::compose::{ComposeProject, STEP};
 use super::release_faults::STAGES;
 use super::releases::{DeployFlags, build_deploy, find_newest_fate};
 use super::tests::{build_world, name};
+use super::{FIRST_RELEASE_SEED, FIRST_REPOSITORY_SEED};
 use crate::host::images::ImageFlaw;
 use crate::host::process::ServiceBehaviour;
 use crate::invariants::release_steps::StepChecker;
@@ -76,6 +76,17 @@ fn apply(state: &State, command: Command) -> State {
     let proposal = Proposal::new(Actor::Planner, WallMs(0), command);
     after.apply(Revision(state.revision.0 + 1), &[proposal]).answers.remove(0).result.unwrap();
     after
+}
+
+#[test]
+fn sites_with_a_repository_of_the_cluster_break_no_invariant() {
+    let mut report = SeedsReport::default();
+    for seed in FIRST_REPOSITORY_SEED..FIRST_REPOSITORY_SEED + 8 {
+        report.add_outcome(run(seed, &SimOptions { site: true, ..SimOptions::default() }));
+    }
+    let broken =
+        Vec::from_iter(report.violations.iter().map(|found| (found.seed, &found.invariant, &found.detail)));
+    assert!(broken.is_empty(), "{broken:#?}");
 }
 
 #[test]

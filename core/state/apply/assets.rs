@@ -52,6 +52,7 @@ impl EntryApplier<'_> {
                 format!("store the provider's token: quorate config put {name} --secret -f FILE"),
             ));
         }
+        self.check_backup_repository(spec)?;
         self.check_backup_secret(spec)
     }
 
@@ -198,6 +199,12 @@ impl EntryApplier<'_> {
 
     fn delete_config(&mut self, name: &AssetName) -> CommandResult {
         self.state.configs.find_version(name, 0).ok_or_else(|| not_found("configuration", name))?;
+        if self.state.is_cluster_backup_secret(name) {
+            return Err(refused(
+                format!("the cluster uses {name} for its backups"),
+                "first set backup.repository to off",
+            ));
+        }
         if let Some(user) =
             self.state.services.values().find(|it| !it.deleting && it.spec.has_backup_secret(name))
         {

@@ -332,6 +332,7 @@ impl EntryApplier<'_> {
         self.resume_backups(slot, generation);
         let is_erased = self.state.is_erased_for_restore(slot);
         self.record_swapped_volumes(slot, &pending);
+        self.state.lost_data.remove(slot);
         let is_restored = matches!(pending.source, DataSource::Backup(_));
         let holds = |home: &DataHome| {
             let is_reachable =
@@ -458,6 +459,7 @@ impl EntryApplier<'_> {
         for slot in slots {
             let home = self.state.data_home(&slot).cloned();
             self.state.data.remove(&slot);
+            self.state.lost_data.remove(&slot);
             self.state.standbys.remove(&slot);
             self.state.copy_trust.remove(&slot);
             self.state.data_backups.remove(&slot);

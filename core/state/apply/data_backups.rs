@@ -35,7 +35,13 @@ impl EntryApplier<'_> {
     /// Has each first start whose repository changes begin again, and remembers the repository that it was waiting for.
     /// Must be called before the new spec is stored.
     pub(super) fn redirect_first_starts(&mut self, new: &ServiceSpec) {
-        let Some(policy) = &new.state.backup else { return };
+        if let Some(policy) = self.state.backup_policy_of(new) {
+            self.redirect_to_policy(new, &policy);
+        }
+    }
+
+    /// The same for the policy that the service is about to get, by its spec or by a setting.
+    pub(super) fn redirect_to_policy(&mut self, new: &ServiceSpec, policy: &DataBackupPolicy) {
         if self.state.level < FeatureLevel::V0_12 {
             return;
         }

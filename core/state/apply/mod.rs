@@ -10,6 +10,7 @@ mod claims;
 mod client_answers;
 mod clones;
 mod cluster;
+mod cluster_backup;
 mod copy_trust;
 mod data;
 mod data_backups;
@@ -54,6 +55,9 @@ mod purge_tests;
 #[cfg(test)]
 mod random_tests;
 mod rebalancing;
+mod rebuild;
+#[cfg(test)]
+mod rebuild_tests;
 mod recovery;
 #[cfg(test)]
 mod recovery_tests;
@@ -216,6 +220,7 @@ impl EntryApplier<'_> {
         let result = self.check_not_stale(proposal).and_then(|()| self.run_command(&proposal.command));
         if result.is_ok() {
             self.follow_node_change(&proposal.command);
+            self.follow_rebuild(&proposal.command);
         }
         let answer = Answer { revision: self.state.revision, result };
         self.audit.extend(AuditRecord::of_answer(proposal, &answer));
@@ -311,6 +316,8 @@ impl EntryApplier<'_> {
             Command::ChangeData(slot, change) => self.change_data(slot, change),
             Command::SetMaxLoss(max_loss) => self.set_max_loss(*max_loss),
             Command::SetIsolationDefault(value) => self.set_isolation_default(*value),
+            Command::SetBackupSettings(changes) => self.set_backup_settings(changes),
+            Command::AdvanceClusterBackup(step) => self.advance_cluster_backup(step),
             Command::SetAddressRange(range) => self.set_address_range(*range),
             Command::ChangePatience(changes) => self.change_patience(changes),
         }
@@ -355,12 +362,14 @@ impl EntryApplier<'_> {
             | Command::ChangeAsset(..)
             | Command::ChangeDelegation(_)
             | Command::ChangePatience(_)
+            | Command::AdvanceClusterBackup(_)
             | Command::RecordBackup { .. } => None,
             Command::ChangeSettings(_)
             | Command::SetOnFailure(_)
             | Command::SetMaxLoss(_)
             | Command::SetIsolationDefault(_)
             | Command::SetAddressRange(_)
+            | Command::SetBackupSettings(_)
             | Command::SetGroupRules { .. }
             | Command::SetGroupLimits(..) => Some(("settings".to_owned(), state.cluster.settings_changed)),
             Command::AdmitNode(admission) | Command::AdmitByToken { admission, .. } => {

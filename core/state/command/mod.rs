@@ -2,6 +2,7 @@
 //! them.
 
 mod assets;
+mod cluster_backup;
 mod data;
 mod delegation;
 mod exec;
@@ -19,6 +20,7 @@ mod table;
 use std::sync::Arc;
 
 pub use assets::AssetChange;
+pub use cluster_backup::{BackupSetting, ClusterBackupStep};
 pub use data::{DataChange, ExistingData};
 pub use delegation::{DelegationAction, DelegationStep};
 pub use exec::ExecRecord;
@@ -392,6 +394,8 @@ pub enum Command {
         number: u64,
         step: ReleaseStep,
     },
+    SetBackupSettings(Vec<BackupSetting>),
+    AdvanceClusterBackup(ClusterBackupStep),
 }
 
 /// How many instances a drain moves at a time, unless the operator chooses another number.

@@ -101,6 +101,13 @@ impl Command {
             Self::SetAddressRange(range) => {
                 asked(Level::V0_12, Nothing, format!("settings set {RANGE_SETTING}={}", format_range(*range)))
             }
+            Self::SetBackupSettings(changes) => {
+                let changes = Vec::from_iter(
+                    changes.iter().map(|change| format!("{}={}", change.name(), change.value())),
+                );
+                asked(Level::V0_13, Nothing, format!("settings set {}", changes.join(" ")))
+            }
+            Self::AdvanceClusterBackup(_) => recorded(Level::V0_13),
             Self::RequireEncryption { on } => {
                 let value = if *on { "on" } else { "off" };
                 asked(Level::V0_3, Nothing, format!("settings set encryption.required={value}"))

@@ -17,8 +17,14 @@ pub struct ClusterBackup {
     pub read_only: bool,
     /// When the newest snapshot of the cluster was stored there.
     pub stored_at: Option<WallMs>,
-    /// Why the latest attempt to store one failed.
+    /// Why the latest attempt to store one failed, or what its snapshot lacks.
     pub failure: Option<String>,
+}
+
+impl ClusterBackup {
+    pub(crate) fn only_settings(&self) -> Self {
+        Self { stored_at: None, failure: None, ..self.clone() }
+    }
 }
 
 /// Marks a cluster that was rebuilt from a snapshot after all hosts were lost.
@@ -27,6 +33,6 @@ pub struct RebuildRecord {
     pub at: WallMs,
     /// The lost clusters that this one continues, newest first.
     pub ancestors: Vec<ClusterId>,
-    /// The lost nodes that could run instances.
+    /// The lost nodes that could run instances. Empty once the cluster no longer waits for hosts in their place.
     pub lost_nodes: BTreeSet<NodeId>,
 }

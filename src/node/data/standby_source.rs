@@ -113,9 +113,8 @@ pub(super) fn send_copy(
     // The snapshot command runs with the rights of the instance, so it has to come from that instance's version.
     let claim = state.claims_of(&slot.service).find(|(of, claim)| *of == slot && claim.token == id.token);
     let spec = claim.map_or(&service.spec, |(_, claim)| service.spec_of(claim.version));
-    let capture = spec.state.capture().zip(spec.state.dir.as_ref());
-    let ((pause, snapshot_command), dir) =
-        capture.context("the version that runs has neither state.copies nor state.backup")?;
+    let (pause, snapshot_command) = spec.state.capture_or_default();
+    let dir = spec.state.dir.as_ref().context("the version that runs has no state folder")?;
     let (account, owner) = state_account(context, slot)?;
     let owners = FileOwners::load(&account);
     let reader =

@@ -58,8 +58,8 @@ pub(super) async fn write_backup(
     config: &BackupConfig,
     state: Arc<State>,
     at: WallMs,
+    scratch: PathBuf,
 ) -> anyhow::Result<BackupFiles> {
-    let scratch = context.options.data_dir.join(".backup-scratch");
     let folder = config.dir.as_ref().map(PathBuf::from);
     let emptied = scratch.clone();
     let required = folder.clone();

@@ -89,7 +89,9 @@ async fn save_backup(
     let state =
         proposals::read_linearizable(context, CLUSTER_TIMEOUT).await.map_err(|error| anyhow!("{error}"))?;
     let revision = state.revision;
-    let BackupFiles { path, shipped_copy, shortfall } = write_backup(context, config, state, at).await?;
+    let scratch = context.options.data_dir.join(".backup-scratch");
+    let BackupFiles { path, shipped_copy, shortfall } =
+        write_backup(context, config, state, at, scratch).await?;
     if let Some(earlier) = unshipped.replace(path.clone()).filter(|earlier| *earlier != path) {
         drop(tokio::fs::remove_file(earlier).await);
     }

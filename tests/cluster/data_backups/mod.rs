@@ -7,6 +7,7 @@ mod in_place;
 mod long;
 mod restores;
 mod own_folders;
+mod rebuild;
 mod s3_faults;
 mod stacks;
 

@@ -102,7 +102,7 @@ pub(super) fn fill_caddy(args: &CaddyArgs) -> String {
                 serde_json::json!(repository)
             )
         }
-        None => "# For backups, add backup: REPOSITORY".to_owned(),
+        None => "# Backups go to the cluster's backup.repository, if that is set.".to_owned(),
     };
     // A file with a check reaches one instance first. The check of the Caddyfile then reads the certificate in full.
     let reloaded = "on_change: rewrite, check: [grep, -q, PRIVATE KEY]";

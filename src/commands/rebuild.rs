@@ -1,0 +1,163 @@
+//! `quorate init --restore`: makes this host the first node of a cluster that has lost all its hosts.
+
+use std::io::{IsTerminal, Read};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use anyhow::{Context, ensure};
+use quorate_cli::output_format::print_note;
+use quorate_cli::snapshots::unchanged_error;
+use quorate_cli::table::format_time;
+use quorate_host::local_discovery::is_node_dir;
+use quorate_host::system;
+use quorate_model::env_file::{EnvSyntax, Variables};
+use quorate_model::spec::{BACKUP_SECRET, parse_repository};
+use quorate_model::text::clean_line;
+use quorate_node::read_config;
+use quorate_node::recovery::offline_recovery::restore_snapshot;
+use quorate_node::recovery::rebuild::fetch_snapshot;
+use quorate_node::recovery::restored_access::{AccessChoice, RestoredAccess};
+use quorate_node::recovery::restored_assets::{AssetSources, copy_assets};
+use quorate_proto::error::ApiError;
+use quorate_state::command::Actor;
+use rustix::fs::Mode;
+use rustix::process::umask;
+
+use crate::commands::rebuild_report::describe_rebuild;
+use crate::commands::snapshot_contents::describe_access;
+
+const MAX_ENV_FILE_BYTES: u64 = 64 << 10;
+
+/// The options of `quorate init` for a rebuild.
+#[derive(Debug, Clone, clap::Args)]
+pub(super) struct RebuildArgs {
+    /// Rebuild a cluster that has lost all its hosts from its backup.repository
+    #[arg(long, value_name = "REPOSITORY", requires = "env_file")]
+    restore: Option<String>,
+    /// The file with the repository's password and keys
+    #[arg(long, value_name = "FILE", requires = "restore")]
+    env_file: Option<PathBuf>,
+    /// Restore this snapshot of the cluster [default: the newest]
+    #[arg(long, value_name = "ID", requires = "restore")]
+    snapshot: Option<String>,
+    /// Rehearse: make no backups, run no jobs and take no floating address
+    #[arg(long, requires = "restore")]
+    drill: bool,
+    /// Confirm with the cluster's name that its old hosts are off
+    #[arg(long, value_name = "CLUSTER", requires = "restore")]
+    confirm: Option<String>,
+}
+
+impl RebuildArgs {
+    /// With `--restore`, fills the data directory of a new node. `write_config` makes the node's file and returns its path.
+    pub(super) fn restore_into(
+        &self,
+        dir: &Path,
+        write_config: impl FnOnce() -> anyhow::Result<PathBuf>,
+    ) -> Result<(), ApiError> {
+        let Some((place, env_file)) = self.restore.as_ref().zip(self.env_file.as_ref()) else {
+            return Ok(());
+        };
+        let place = parse_repository(place).map_err(|why| {
+            ApiError::usage(format!("--restore: {why}"), "pass the value of backup.repository")
+        })?;
+        if is_node_dir(dir) {
+            return Err(ApiError::rejected(
+                format!("{} has the data of a node already; nothing was changed", dir.display()),
+                "use a fresh host, or stop that node and move its data directory away",
+            ));
+        }
+        let unchanged = |error: anyhow::Error| unchanged_error(&error);
+        let variables = read_variables(env_file)
+            .with_context(|| format!("cannot read {}", env_file.display()))
+            .map_err(unchanged)?;
+        let config = write_config().and_then(|file| read_config(&file)).map_err(unchanged)?;
+        let report_delay = |why: Option<String>| why.iter().for_each(|why| print_note(why));
+        let mut snapshot = fetch_snapshot(&place, variables, self.snapshot.as_deref(), dir, &report_delay)
+            .map_err(unchanged)?;
+        let access = RestoredAccess::choose(&snapshot, AccessChoice::default()).map_err(unchanged)?;
+        let header = snapshot.header.clone();
+        let state = snapshot.state.without_hosts(&place, self.drill, system::wall_now());
+        print_note(&format!(
+            "The snapshot of the cluster {} was saved {}.\n\n{}{}\n",
+            clean_line(&header.name),
+            format_time(header.saved_at.0),
+            describe_rebuild(&snapshot.state, &state, &config),
+            describe_access(&access)
+        ));
+        self.check_confirmed(&header.name)?;
+
+        let copy = |root: &Path| {
+            for what in copy_assets(&mut snapshot, AssetSources::default(), root)?.missing {
+                print_note(&format!("warning: the snapshot lacks {what}"));
+            }
+            anyhow::Ok(())
+        };
+        let by = Actor::Operator {
+            name: quorate_cli::client::user_name(),
+            from: format!("cli@{}", system::name()),
+        };
+        let reason = if self.drill { "a drill" } else { "all hosts were lost" };
+        // The node inherits the umask of this process, and its services get it from there.
+        let usual = umask(Mode::RWXG | Mode::RWXO);
+        let restored = restore_snapshot((&header, &state), (&access, copy), &config, dir, by, reason);
+        umask(usual);
+        restored.map(drop).map_err(|error| ApiError::from_error(&error))
+    }
+
+    fn check_confirmed(&self, cluster: &str) -> Result<(), ApiError> {
+        let condition = if self.drill {
+            "Make sure that the services here cannot reach anything that the real ones use"
+        } else {
+            "Make sure that the old hosts are off, or the services will run twice"
+        };
+        let shown = clean_line(cluster);
+        let mut typed = self.confirm.clone().unwrap_or_default();
+        if self.confirm.is_none() && std::io::stdin().is_terminal() {
+            print_note(&format!("{condition}. Type {shown} to confirm:"));
+            std::io::stdin().read_line(&mut typed).map_err(|error| unchanged_error(&error.into()))?;
+        }
+        if typed.trim() == cluster {
+            return Ok(());
+        }
+        Err(ApiError::usage(
+            "this was not confirmed, so nothing was restored",
+            format!("{condition}. Then add --confirm {shown}"),
+        ))
+    }
+
+    /// Gives the running node the file as its secret, because the keys of lost hosts are often replaced.
+    pub(super) fn renew_secret(&self, dir: &Path) {
+        let Some(file) = &self.env_file else { return };
+        if let Err(error) = put_secret(dir, file) {
+            print_note(&format!(
+                "warning: the secret {BACKUP_SECRET} stays as the snapshot has it: {error:#}"
+            ));
+        }
+    }
+}
+
+fn put_secret(dir: &Path, file: &Path) -> anyhow::Result<()> {
+    // A pipe has been read to its end by now.
+    ensure!(file.is_file(), "{} cannot be read again", file.display());
+    let mut command = Command::new(std::env::current_exe()?);
+    // The caller's variables may name another cluster.
+    command.env_clear().arg("--data-dir").arg(dir).args([
+        "config",
+        "put",
+        BACKUP_SECRET,
+        "--secret",
+        "-f",
+        "-",
+    ]);
+    let output = command.stdin(std::fs::File::open(file)?).output()?;
+    ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr).trim());
+    Ok(())
+}
+
+fn read_variables(file: &Path) -> anyhow::Result<Variables> {
+    let mut bytes = Vec::new();
+    std::fs::File::open(file)?.take(MAX_ENV_FILE_BYTES + 1).read_to_end(&mut bytes)?;
+    ensure!(bytes.len() as u64 <= MAX_ENV_FILE_BYTES, "it is larger than {MAX_ENV_FILE_BYTES} bytes");
+    EnvSyntax::Dotenv.parse(&bytes).map_err(anyhow::Error::msg)
+}

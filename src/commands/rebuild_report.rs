@@ -1,0 +1,131 @@
+//! What `quorate init --restore` says before it asks: what comes back, what does not, and when the services start.
+
+use std::collections::BTreeSet;
+
+use quorate_model::config::Config;
+use quorate_model::own_folders::holds_no_data;
+use quorate_model::spec::{MaxLoss, Workload};
+use quorate_model::text::clean_line;
+use quorate_state::command::JobAction;
+use quorate_state::{Act, ServiceRecord, State};
+use quorate_view::format_count;
+
+/// `lost` is the State of the snapshot, and `new` the same without its hosts.
+pub(super) fn describe_rebuild(lost: &State, new: &State, config: &Config) -> String {
+    let services = Vec::from_iter(new.services.values().filter(|service| !service.deleting));
+    let configs = BTreeSet::from_iter(new.configs.keys().map(|(name, _)| name));
+    let mut restored = vec![format!(
+        "{}, {}, and the releases, keys and settings",
+        format_count(
+            services.iter().filter(|service| service.spec.stack.is_none()).count(),
+            "service or job",
+            "services and jobs"
+        ),
+        format_count(configs.len(), "configuration or secret", "configurations and secrets"),
+    )];
+    let with_data = BTreeSet::from_iter(new.lost_data.keys().map(|slot| slot.service.stack_name()));
+    if !with_data.is_empty() {
+        let names = Vec::from_iter(with_data).join(", ");
+        restored.push(format!("the data of {names}, each from its newest backup; one that finds none waits"));
+    }
+    let mut missing = list_missing_data(lost, new);
+    missing.extend(services.iter().flat_map(|service| list_missing_supplies(new, service)));
+    missing.push(
+        "the nodes' own files, with their labels, fence devices, receivers and rules for operators"
+            .to_owned(),
+    );
+    let mut next = Vec::from_iter(describe_host_wait(new, config));
+    next.extend(services.iter().filter_map(|service| advise_on_start(lost, new, service)));
+    if new.cluster_backup.read_only {
+        next.push("the setting backup.read_only is on, so this cluster makes no backups".to_owned());
+    }
+    let mut text = String::new();
+    for (title, lines) in [("This comes back", restored), ("This does not", missing), ("Afterwards", next)] {
+        if !lines.is_empty() {
+            let lines = Vec::from_iter(lines.iter().map(|line| clean_line(line))).join("\n  - ");
+            text.push_str(&format!("{title}:\n  - {lines}\n\n"));
+        }
+    }
+    text
+}
+
+fn list_missing_data(lost: &State, new: &State) -> Vec<String> {
+    let mut lines = Vec::new();
+    for slot in new.data.keys().filter(|slot| !new.awaits_lost_data(slot)) {
+        let Some(home) = lost.data_home(slot) else { continue };
+        let empty = Act::StartEmpty(slot.clone());
+        let fate = if new.max_loss_of(&slot.service) == MaxLoss::All {
+            "it starts empty, as its max_loss allows".to_owned()
+        } else if new.node_slots.contains_key(&slot.service) {
+            format!("on a node named {} it waits for `{empty}`, and on others it starts empty", home.node)
+        } else {
+            format!("it waits for `{empty}`")
+        };
+        lines.push(format!("the data of {slot}, which had no backups; {fate}"));
+    }
+    lines
+}
+
+/// What the service had from its host, or from nowhere else.
+fn list_missing_supplies(state: &State, service: &ServiceRecord) -> Vec<String> {
+    let spec = &service.spec;
+    let name = &spec.name;
+    let mut lines = Vec::new();
+    match &spec.workload {
+        Workload::Container(container) => {
+            let image = &container.image;
+            lines.extend(spec.image_pin.iter().filter(|pin| !pin.is_pullable).map(|pin| match pin.digest.as_ref().filter(|_| pin.digest != pin.id) {
+                Some(_) => format!("the image {image} of {name}, unless these hosts can log in to its registry"),
+                None => format!("the image {image} of {name}, which no registry has; load it, or build and deploy it again"),
+            }));
+            for path in state.list_lost_host_paths(spec) {
+                lines.push(format!("{path}, which {name} wrote to and no backup has"));
+            }
+            for mount in
+                container.mounts.iter().filter(|mount| mount.read_only && !holds_no_data(&mount.source))
+            {
+                lines.push(format!("{}, which {name} reads from its host", mount.source));
+            }
+        }
+        Workload::Machine(machine) => lines.push(format!("the image {} of {name}", machine.image)),
+        Workload::Process(_) | Workload::Unit(_) => {
+            if spec.stack.is_none() && spec.origin.address_of.is_none() && spec.assets.artifact.is_none() {
+                lines.push(format!("the programs and accounts that {name} needs on its host"));
+            }
+        }
+    }
+    lines
+}
+
+fn describe_host_wait(state: &State, config: &Config) -> Option<String> {
+    let awaited = state.count_awaited_hosts()?.saturating_sub(usize::from(!config.witness));
+    (awaited > 0).then(|| {
+        format!(
+            "the services start once {} joined; to start with fewer hosts, run `{}`",
+            format_count(awaited, "more host has", "more hosts have"),
+            Act::Uncordon(config.node.clone())
+        )
+    })
+}
+
+fn advise_on_start(lost: &State, new: &State, service: &ServiceRecord) -> Option<String> {
+    let name = &service.spec.name;
+    let is_paused = |state: &State| state.jobs.get(name).is_some_and(|job| job.paused_by.is_some());
+    if is_paused(new) && !is_paused(lost) {
+        return Some(format!(
+            "{name} is paused until you run `{}`",
+            Act::SteerJob(name.clone(), JobAction::Resume)
+        ));
+    }
+    if service.stopped && !lost.services.get(name)?.stopped && service.spec.origin.address_of.is_none() {
+        return Some(format!("{name} is stopped until you run `{}`", Act::Start(name.clone())));
+    }
+    let finished = new.finished_run(&name.first_slot()).filter(|_| !service.is_job())?;
+    let newest = lost.find_backups(&service.spec.stack_owner()?.first_slot())?.backups.first()?;
+    (newest.at < finished.at).then(|| {
+        format!(
+            "{name} has finished, but the backup may be older than its work; to repeat it, run `{}`",
+            Act::Restart(name.clone())
+        )
+    })
+}
