@@ -27,6 +27,13 @@ pub const PRIMARY_OTHER_HOSTS_VARIABLE: &str = "QUORATE_PRIMARY_OTHER_HOSTS";
 pub const PRIVATE_CLIENTS_VARIABLE: &str = "QUORATE_PRIVATE_CLIENTS";
 /// The folder in the state folder that holds PostgreSQL's data.
 pub const POSTGRES_FOLDER: &str = "pg";
+/// The folder in the state folder that holds a verified backup, until the member has made its data of it.
+pub const RESTORED_FOLDER: &str = "restored";
+/// The action that writes a backup to stdout, after its expected size in 8 big-endian bytes. The last line of stderr has the
+/// length of that output, or the reason for a failure.
+pub const BACKUP_ACTION: &str = "back-up";
+/// The action that checks a download. Its stdin is the open folder, and it needs no instance.
+pub const VERIFY_ACTION: &str = "verify";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -97,6 +104,14 @@ impl DatabaseKind {
         match self {
             Self::Postgres => "postgres",
             Self::Redis => "redis",
+        }
+    }
+
+    /// The only file in a backup.
+    pub const fn backup_file(self) -> &'static str {
+        match self {
+            Self::Postgres => "base.tar",
+            Self::Redis => "dump.rdb",
         }
     }
 

@@ -55,6 +55,9 @@ fn explain_outdated_claim(state: &State, slot: &SlotId, claim: &Claim) -> Option
     if choice.by == quorate_state::primaries::BY_REBUILD {
         return Some("it is rebuilt from the primary".to_owned());
     }
+    if choice.by == quorate_state::BY_RESTORE {
+        return Some("its database is restored from a backup".to_owned());
+    }
     // A job's run ends first, and the choice holds for the next one.
     let is_running_job = state.jobs.contains_key(&slot.service) && readiness != DataReadiness::Pending;
     state.tracked_state_dir(slot, claim.version, &claim.node)?;

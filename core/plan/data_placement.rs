@@ -34,7 +34,7 @@ pub(super) fn place_by_data(ctx: &mut PlanContext<'_>, slot: &SlotId, service: &
     let state = ctx.state;
     let choice = state.data.get(slot).and_then(|data| data.choice.as_ref());
     let chosen = choice.map(|choice| choice.copy.as_ref().map(|(node, _)| node));
-    let gathering = state.find_gathering_node(slot);
+    let gathering = state.find_gathering_node(slot).or(state.find_restore_home(slot));
     // Any other node would have to download the backup again, while the instance is down.
     if let Some(node) = state.find_download_node(slot) {
         match check_fits(ctx, slot, service, node) {
@@ -53,6 +53,9 @@ pub(super) fn place_by_data(ctx: &mut PlanContext<'_>, slot: &SlotId, service: &
     let refusal = match check_fits(ctx, slot, service, node) {
         Ok(()) => {
             let because = match choice {
+                Some(_) if state.find_restore_home(slot).is_some() => {
+                    format!("it stays on {node} through a restore")
+                }
                 Some(_) => format!("an operator chose the copy of its data on {node}"),
                 None => format!("{node} holds its state"),
             };

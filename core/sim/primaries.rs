@@ -2,9 +2,12 @@
 
 use std::sync::Arc;
 
+use quorate_model::asset::ConfigBody;
+use quorate_model::data_backup::WantedBackup;
+use quorate_model::env_file::EnvSyntax;
 use quorate_model::spec::{ServiceSpec, SpecDefaults, parse_service};
 use quorate_state::State;
-use quorate_state::command::{Command, DataChange, PrimaryChange};
+use quorate_state::command::{AssetChange, Command, DataChange, PrimaryChange};
 use quorate_state::primaries::SwitchRequest;
 
 use crate::SimOptions;
@@ -18,6 +21,9 @@ use crate::world_setup::WorldSetup;
 const STREAM: u64 = 0x7072_696d_6172_7921;
 /// Tests name lower seeds for what happens in their worlds, so those worlds must not change.
 const FIRST_SEED: u64 = 300_000;
+/// From this seed on, the service may be a database with backups.
+const FIRST_DATABASE_SEED: u64 = 6_000_000;
+const DATABASE_FILE: &str = "{name: store, database: redis, state: {backup: /backups}}";
 pub(super) const SERVICE_NAME: &str = "store";
 const SERVICE_FILE: &str = "name: store\nreplicas: 3\naddress: 10.0.0.60\nstate: data\nspec: {command: [run]}\n\
     stop: {grace: 400ms}\nrestart: {backoff: 100ms..500ms}\nprimary: {hooks: [hooks], rebuild_after: 3s}";
@@ -42,6 +48,10 @@ pub(super) fn draw_service(seed: u64, options: &SimOptions, setup: &mut WorldSet
     }
     let crash_ms = if random.has_chance(50) { random.draw_between(1_500, 6_000) } else { 0 };
     let behaviour = ServiceBehaviour { stop_ms: 100, start_ms: 400, crash_ms, ..ServiceBehaviour::default() };
+    if seed >= FIRST_DATABASE_SEED && !options.site && (is_written || random.has_chance(60)) {
+        spec.database =
+            parse_service(DATABASE_FILE, &SpecDefaults::default()).ok().and_then(|file| file.database);
+    }
     setup.behaviours.insert(spec.name.clone(), behaviour);
     setup.services.push(Arc::new(spec));
 }
@@ -72,8 +82,39 @@ pub(super) fn draw_command(state: &State, hosts: &[SimHost], ctx: &mut SimContex
             state.replica_slots(service).nth(random.draw_index(3))?,
             DataChange::StartEmpty,
         ),
+        drawn if service.spec.database.is_some() => {
+            return choose_backup_command(state, &service.spec, drawn);
+        }
         _ => return None,
     })
+}
+
+fn put_backup_secret() -> Option<Command> {
+    let bytes = b"RESTIC_PASSWORD=a".to_vec();
+    let body = Arc::new(ConfigBody { bytes, sealed_by: None, env_syntax: EnvSyntax::Literal });
+    Some(Command::ChangeAsset(
+        "backup".parse().ok()?,
+        AssetChange::PutConfig { body, replaces: None, is_held: false },
+    ))
+}
+
+fn deploy_with_backups(mut spec: ServiceSpec) -> Option<Command> {
+    let file = parse_service(DATABASE_FILE, &SpecDefaults::default()).ok()?;
+    (spec.database, spec.state.backup) = (file.database, file.state.backup);
+    Some(Command::Deploy { spec: Arc::new(spec) })
+}
+
+/// Gives the database its backups first. `drawn` is 10 to 19.
+fn choose_backup_command(state: &State, spec: &ServiceSpec, drawn: u64) -> Option<Command> {
+    let change = match drawn {
+        _ if state.configs.is_empty() => return put_backup_secret(),
+        _ if spec.state.backup.is_none() => return deploy_with_backups(spec.clone()),
+        10..13 => DataChange::RequestBackup,
+        13..17 => DataChange::RequestRestore { wanted: WantedBackup::Latest, if_latest: false },
+        17 => DataChange::KeepCurrent,
+        _ => return None,
+    };
+    Some(Command::ChangeData(spec.name.first_slot(), change))
 }
 
 /// Plants the bug that elections count on two confirmations, while the primary waits for one.
@@ -171,6 +212,34 @@ mod tests {
             let outcome = run(seed, &options);
             assert_eq!(outcome.violations, [], "seed {seed}");
             assert!(outcome.counts[&CoverageEvent::Promotions] >= 2, "seed {seed}");
+        }
+    }
+
+    #[test]
+    fn a_restore_holds_whichever_host_fails_on_the_way() {
+        let deploy =
+            deploy_with_backups(parse_service(SERVICE_FILE, &SpecDefaults::default()).unwrap()).unwrap();
+        let restore = DataChange::RequestRestore { wanted: WantedBackup::Latest, if_latest: false };
+        let mut restores = 0;
+        for case in 0..18 {
+            let script = Script::new(ClusterShape::default(), &["store"])
+                .with_request(3_000, put_backup_secret().unwrap())
+                .with_request(3_500, deploy.clone())
+                .with_request(7_000, Command::ChangeData("store/0".parse().unwrap(), restore.clone()))
+                .with_fault(6_000 + case * 250, SimFault::Reboot { host: case as usize % 3, ms: 6_000 });
+            let options =
+                SimOptions { script: Some(Arc::new(script)), faults_ms: 22_000, ..SimOptions::default() };
+            let outcome = run(FIRST_DATABASE_SEED + case, &options);
+            assert_eq!(outcome.violations, [], "case {case}");
+            restores += u32::from(outcome.counts.contains_key(&CoverageEvent::BackupsFetched));
+        }
+        assert!(restores >= 9, "only {restores} restores");
+    }
+
+    #[test]
+    fn drawn_worlds_with_a_database_keep_all_invariants() {
+        for seed in FIRST_DATABASE_SEED..FIRST_DATABASE_SEED + 16 {
+            assert_eq!(run(seed, &SimOptions::default()).violations, [], "seed {seed}");
         }
     }
 

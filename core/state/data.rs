@@ -86,7 +86,9 @@ impl State {
         node: &NodeId,
         operation: Option<OperationId>,
     ) -> Result<DataSource, &NodeId> {
-        if let Some(only) = self.find_gathering_node(slot).filter(|only| *only != node) {
+        if let Some(only) =
+            self.find_gathering_node(slot).or(self.find_restore_home(slot)).filter(|only| *only != node)
+        {
             return Err(only);
         }
         match self.data.get(slot).and_then(|data| data.choice.as_ref()).map(|choice| &choice.copy) {
@@ -132,6 +134,7 @@ impl State {
             && home.node == *node
             && choice.token.revision >= *revision
             && choice.by != crate::primaries::BY_REBUILD
+            && choice.by != crate::BY_RESTORE
             // Whoever chooses a copy on the lost node counts on its return.
             && choice.copy.as_ref().is_none_or(|(holder, _)| holder != node)
     }

@@ -32,9 +32,13 @@ fn gets_backups_unasked(spec: &ServiceSpec) -> bool {
 impl State {
     /// How backups of this slot are made, if its service wants any.
     pub fn backup_policy(&self, slot: &SlotId) -> Option<Cow<'_, DataBackupPolicy>> {
+        // The members of a database share the repository of the first.
+        if slot.ordinal > 0 && self.is_database(&slot.service) {
+            return None;
+        }
         let spec = &self.services.get(&slot.service).filter(|service| !service.deleting)?.spec;
         // With `from_image`, there may be no folder until a node has found a `VOLUME`.
-        self.backup_policy_of(spec).filter(|_| spec.state.dir.is_some() && !spec.has_primary())
+        self.backup_policy_of(spec).filter(|_| spec.state.dir.is_some())
     }
 
     /// How the data of this spec are backed up, by its own keys and the cluster's settings. It need not be deployed.
@@ -85,7 +89,7 @@ impl State {
         if let Some(asked) = self.backup_requests.get(slot) {
             return Some(*asked);
         }
-        if record.is_final {
+        if record.is_final || self.is_stopped_database(&slot.service) {
             return None;
         }
         match record.backups.iter().find(|backup| backup.other_cluster.is_none()) {
@@ -117,9 +121,10 @@ impl State {
     pub fn runs_on_empty_start(&self, slot: &SlotId) -> bool {
         let replaced = self.data_backups.get(slot).and_then(|record| record.replaced);
         let mut displaced = self.data.get(slot).into_iter().flat_map(|data| &data.displaced);
-        displaced.any(|left| {
-            left.started_empty && replaced.is_none_or(|(generation, _)| generation < left.home.generation)
-        })
+        !self.has_member_with_data(&slot.service)
+            && displaced.any(|left| {
+                left.started_empty && replaced.is_none_or(|(generation, _)| generation < left.home.generation)
+            })
     }
 
     /// What the preparation of this generation needs from the repository. `None` if it needs nothing, or is not due.
@@ -224,5 +229,6 @@ impl State {
     /// Its backups may then be all that is left of those data.
     pub fn may_prune_backups(&self, slot: &SlotId) -> bool {
         self.data.get(slot).is_some_and(|data| data.displaced.iter().all(|left| !left.started_empty))
+            || self.has_member_with_data(&slot.service)
     }
 }

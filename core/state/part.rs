@@ -159,7 +159,10 @@ impl PartSource {
         services.copy_from(&whole.services, members.map(|member| &member.spec.name));
         let mut nodes = self.common.nodes.clone();
         let peers = operations.values().flat_map(|operation| list_migrating_nodes(&operation.kind));
-        let data = whole.data.select(slots.iter().copied());
+        // The backups and the restore of a database concern all its members.
+        let members = services.keys().flat_map(|name| whole.list_member_data(name)).map(|(slot, _)| slot);
+        let with_members: BTreeSet<&SlotId> = members.chain(slots.iter().copied()).collect();
+        let data = whole.data.select(with_members.iter().copied());
         nodes.copy_from(&whole.nodes, data.values().filter_map(|data| Some(&data.home.as_ref()?.node)));
         nodes.copy_from(&whole.nodes, peers.chain([node]));
         // A replica needs the addresses of its primary's node on all segments.
@@ -171,11 +174,11 @@ impl PartSource {
             nodes,
             standbys: whole.standbys.select(slots.iter().copied()),
             copy_trust: whole.copy_trust.select(slots.iter().copied()),
-            restore_requests: whole.restore_requests.select(slots.iter().copied()),
-            restores: whole.restores.select(slots.iter().copied()),
-            data_backups: whole.data_backups.select(slots.iter().copied()),
+            restore_requests: whole.restore_requests.select(with_members.iter().copied()),
+            restores: whole.restores.select(with_members.iter().copied()),
+            data_backups: whole.data_backups.select(with_members.iter().copied()),
             stacks,
-            backup_requests: whole.backup_requests.select(slots.iter().copied()),
+            backup_requests: whole.backup_requests.select(with_members.iter().copied()),
             ports: whole.ports.select(slots.iter().copied()),
             patience: whole.patience.select(slots.iter().copied()),
             slots: whole.slots.select(slots).into(),

@@ -65,13 +65,13 @@ pub struct PartUpdate {
     #[serde(deserialize_with = "deserialize_trailing")]
     copy_trust: RowChanges<SlotId, super::CopyTrust>,
     #[serde(deserialize_with = "deserialize_trailing")]
-    restores: RowChanges<SlotId, super::SlotRestore>,
-    #[serde(deserialize_with = "deserialize_trailing")]
     cluster_backup: Option<Arc<super::ClusterBackup>>,
     #[serde(deserialize_with = "deserialize_trailing")]
     rebuild: Option<Arc<super::RebuildRecord>>,
     #[serde(deserialize_with = "deserialize_trailing")]
     lost_data: RowChanges<SlotId, NodeId>,
+    #[serde(deserialize_with = "deserialize_trailing")]
+    restores: RowChanges<SlotId, super::SlotRestore>,
 }
 
 fn deserialize_trailing<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>(

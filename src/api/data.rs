@@ -36,7 +36,9 @@ pub(super) fn data_command(state: &State, request: &ChooseDataRequest) -> Result
         erase_first,
         options: _,
     } = request;
-    let found = find_slot_or_stack(state, slot);
+    let is_for_all = [RESTORE, BACK_UP, KEEP_CURRENT].contains(&action.as_str());
+    let database = slot.parse::<ServiceName>().ok().filter(|name| is_for_all && state.is_database(name));
+    let found = database.map_or_else(|| find_slot_or_stack(state, slot), |name| Ok(name.first_slot()));
     let stack = found.as_ref().ok().and_then(|slot| state.find_stack_spec(&slot.service));
     let scope = RestoreScope {
         volumes: volumes
@@ -115,6 +117,9 @@ pub(super) fn data_command(state: &State, request: &ChooseDataRequest) -> Result
 
 /// An instance that has its data is not stopped before its node has found the backup.
 fn build_restore(state: &State, slot: &SlotId, wanted: WantedBackup, if_latest: bool) -> DataChange {
+    if state.is_database(&slot.service) && state.level >= FeatureLevel::V0_13 {
+        return DataChange::RequestRestore { wanted, if_latest };
+    }
     let is_undecided = state.data.get(slot).is_some_and(|data| data.choice.is_none());
     let has_repository = state.backup_policy(slot).is_some();
     if state.level >= FeatureLevel::V0_12 && has_repository && is_undecided && state.has_data_in_place(slot) {

@@ -7,11 +7,15 @@
 pub mod backup_folder;
 mod catalog;
 mod choosing;
-mod drafts;
-mod downloading;
-mod early_download;
 mod cluster_catalog;
 pub mod cluster_snapshots;
+mod database_download;
+mod database_restoring;
+mod database_saving;
+mod database_tools;
+mod downloading;
+mod drafts;
+mod early_download;
 mod gathering;
 mod node;
 mod own_folders;
@@ -30,6 +34,7 @@ mod staging;
 mod verifying;
 mod work_folder;
 
+pub use database_tools::DatabaseTools;
 pub use node::BackupNode;
 pub use own_folders_staging::complete_own_folders;
 pub use own_folders_swap::swap_own_folders;

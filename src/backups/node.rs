@@ -27,6 +27,9 @@ pub trait BackupNode: Send + Sync + 'static {
     /// True if this State is as new as a live lease.
     fn is_current(&self, state: &State) -> bool;
     fn is_stopping(&self) -> bool;
+    fn database_tools(&self) -> Option<&dyn crate::database_tools::DatabaseTools> {
+        None
+    }
     fn is_healthy(&self, slot: &SlotId) -> bool;
     /// The account that the slot's data belong to.
     fn find_account(&self, slot: &SlotId) -> anyhow::Result<Account>;

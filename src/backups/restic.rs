@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail, ensure};
@@ -368,7 +368,7 @@ impl<'a> Restic<'a> {
             .envs(inherited)
             .envs(&self.variables);
         command.env("RESTIC_REPOSITORY", &self.repository).env("RESTIC_CACHE_DIR", &self.cache);
-        command.env("TMPDIR", &self.cache).env("TZ", "UTC").env("LC_ALL", "C");
+        command.env("TMPDIR", &self.cache).env("TZ", "UTC").env("LC_ALL", "C").stdin(Stdio::null());
         // restic assembles several packs of 16 MiB at once in TMPDIR, which is on the disk of the services.
         if rustix::fs::statvfs(&self.cache)
             .is_ok_and(|disk| disk.f_bavail.saturating_mul(disk.f_frsize) < TIGHT_DISK_BYTES)

@@ -2,7 +2,7 @@
 //! minutes and waits in silence for one that does not answer, so its exit alone would tell an operator too late.
 
 use std::os::unix::process::CommandExt;
-use std::process::{Command, Stdio};
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
@@ -126,7 +126,7 @@ fn spawn(mut command: Command) -> anyhow::Result<std::process::Child> {
             Ok(set_parent_process_death_signal(Some(Signal::KILL))?)
         });
     }
-    Ok(command.stdin(Stdio::null()).spawn()?)
+    Ok(command.spawn()?)
 }
 
 fn list_complaints(stderr: &str) -> impl DoubleEndedIterator<Item = &str> {

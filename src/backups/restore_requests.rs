@@ -54,6 +54,7 @@ impl RestoreChecks {
         }
         for slot in state.restore_requests.keys() {
             if let Some(request) = state.find_open_restore(slot).cloned()
+                && !state.is_database(&slot.service)
                 && let Some(home) = state.data_home(slot).filter(|home| home.node == *node.name())
                 && !self.answers.contains_key(slot)
             {

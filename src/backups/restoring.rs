@@ -39,6 +39,10 @@ use crate::work_folder::{STATE, name_for_restoring, open_work_root, work_root};
 pub fn fetch_backup(node: &dyn BackupNode, order: &PrepareData) -> anyhow::Result<Option<PathBuf>> {
     let state = node.state();
     check_existing_data(node, &state, order)?;
+    if state.is_database(&order.slot.service) && needs_backup(node, &state, order) {
+        let wait = describe_wait(order);
+        return crate::database_restoring::fetch_database(node, order, &wait).context(wait);
+    }
     if !needs_backup(node, &state, order) {
         return Ok(None);
     }
@@ -116,7 +120,7 @@ fn check_existing_data(node: &dyn BackupNode, state: &State, order: &PrepareData
         matches!(own, Ok(None))
             && choose_backups(state, slot, None, &restic, catalog).context(wait)?.is_empty(),
         "its backups may be newer than the existing data that it was deployed with. To start on the newest backup, \
-         run `quorate state {slot} --restore latest`; to start on the existing data, deploy once without the key backup"
+         run `quorate state {slot} --restore latest`; to start on the existing data, deploy once with backup: false"
     );
     Ok(())
 }

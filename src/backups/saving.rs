@@ -24,6 +24,8 @@ use tokio::time::sleep_until;
 
 use crate::BackupNode;
 use crate::catalog::{BackupCatalog, FolderSize};
+use crate::database_restoring::{SeedDownloads, list_needed_downloads};
+use crate::database_saving::{find_own_primary, save_database};
 use crate::restic::Restic;
 use crate::restic_run::ResticCaller;
 use crate::restore_requests::RestoreChecks;
@@ -65,7 +67,9 @@ type AttemptTable = Mutex<BTreeMap<SlotId, BackupAttempts>>;
 pub async fn tend_backups(node: Arc<dyn BackupNode>) {
     let attempts = Arc::new(AttemptTable::default());
     let mut checks = RestoreChecks::default();
+    let mut seeds = SeedDownloads::default();
     while !node.is_stopping() {
+        seeds.start_due(&node);
         checks.start_due(&node);
         let (own_node, own_attempts) = (node.clone(), attempts.clone());
         let look = spawn_blocking(move || {
@@ -79,6 +83,9 @@ pub async fn tend_backups(node: Arc<dyn BackupNode>) {
 
 /// True if the newest data are on this node, and nothing is about to replace them.
 fn is_source(node: &dyn BackupNode, state: &State, id: &InstanceId) -> bool {
+    if state.is_database(&id.slot.service) {
+        return find_own_primary(node, state, id).is_some();
+    }
     state.find_copy_source(&id.slot, id.token).is_some_and(|home| home.node == *node.name())
         && state.data.get(&id.slot).is_some_and(|data| data.choice.is_none())
         && state.find_open_restore(&id.slot).is_none()
@@ -95,10 +102,10 @@ fn list_due<'a>(
     let now = cluster_now();
     let due = state.data.iter().filter_map(|(slot, data)| {
         // Data that were copied in may be older than the backups, so they get none before the first start.
-        let home =
-            data.home.as_ref().filter(|home| home.node == *node.name() && home.generation != UNMARKED)?;
+        let home = data.home.as_ref().filter(|home| home.node == *node.name() && home.generation != UNMARKED);
+        let own = home.map(|home| InstanceId { slot: slot.clone(), token: home.generation });
+        let id = state.name_database_round(&slot.service).or(own)?;
         let policy = state.backup_policy(slot)?;
-        let id = InstanceId { slot: slot.clone(), token: home.generation };
         let newest = state.find_backups(slot).and_then(|record| record.backups.first());
         let is_due = state.find_backup_time(slot)? <= now || newest.is_some_and(|it| is_misdated(it, now));
         let is_awaited = state.awaits_backup_for_restore(slot) && data.pending.is_none();
@@ -135,6 +142,7 @@ fn start_due_backups(node: &Arc<dyn BackupNode>, table: &Arc<AttemptTable>) {
         });
         let is_starting = now < attempts.due_since + START_PATIENCE
             && !state.has_generation_ended(slot, id.token)
+            && !state.is_database(&slot.service)
             && !node.is_healthy(slot);
         let may_try = attempts.retry_at <= now || attempts.tried_with != tried_with;
         if attempts.is_running || is_starting || !may_try || running >= MAX_RUNNING {
@@ -191,6 +199,9 @@ pub(crate) fn make_backup(
     id: &InstanceId,
     policy: &DataBackupPolicy,
 ) -> anyhow::Result<()> {
+    if node.state().is_database(&id.slot.service) {
+        return store_backup(node, id, policy, |restic, before| save_database(node, id, restic, before));
+    }
     store_backup(node, id, policy, |restic, before| {
         save_staged(node, id, restic, before, |copy, path| {
             BackupStaging { node, id, policy, restic, catalog: before, copy, path }.stage()
@@ -428,6 +439,7 @@ fn remove_leftovers(node: &dyn BackupNode, table: &AttemptTable) {
     let mut used: BTreeSet<String> =
         pending.map(|(slot, generation)| name_for_restoring(slot, generation)).collect();
     used.extend(lock(table).iter().filter(|(_, it)| it.is_running).map(|(slot, _)| name_for_saving(slot)));
+    used.extend(list_needed_downloads(&state));
     for name in names.iter().filter(|name| name.to_str().is_none_or(|name| !used.contains(name))) {
         if let Err(error) = root.remove_all(name) {
             tracing::debug!(%error, "cannot remove what a backup has left");

@@ -77,7 +77,12 @@ async fn back_up_now(client: &mut ApiClient, subject: &str) -> Result<(), ApiErr
             report.json = vec![("backup", json!(made))];
             return report_write(client, report, answer, None).await;
         }
-        if let Some(why) = backups.failure.as_ref().or(data.wait_reason.as_ref()) {
+        // The primary makes the backup of a database, even while the first member waits.
+        let primary = view.services.get(&data.service).and_then(|service| service.primary.as_ref());
+        let wait = primary.map_or(data.wait_reason.as_ref(), |primary| {
+            primary.waiting.as_ref().filter(|_| primary.instance.is_none())
+        });
+        if let Some(why) = backups.failure.as_ref().or(wait) {
             return Err(fail(why));
         }
     }

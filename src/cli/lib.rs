@@ -54,6 +54,7 @@ pub mod snapshots;
 mod stacks;
 mod state;
 mod state_confirm;
+mod state_database;
 mod state_restore;
 mod stop_start;
 mod switchover;

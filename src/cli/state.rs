@@ -22,6 +22,7 @@ use crate::fetch::{fetch_any_selection, fetch_selection};
 use crate::output_format::{OutputFormat, print, print_json};
 use crate::report::report_write;
 use crate::state_confirm::{confirm, list_confirmed_volumes};
+use crate::state_database::find_database_row;
 use crate::state_restore::await_download;
 use crate::table::TextTable;
 use crate::wait::{WaitArgs, WaitGoal};
@@ -147,6 +148,11 @@ pub(super) async fn run_state_command(client: &mut ApiClient, args: &StateArgs) 
             "items": rows,
         })),
         (OutputFormat::Table, [one]) if args.subject.is_some() => print(&instance_text(view, one)),
+        (OutputFormat::Table, [first, ..])
+            if args.subject.is_some() && find_database_row(view, first).is_some() =>
+        {
+            print(&(overview_table(view, &rows) + &list_instance_backups(view, first)))
+        }
         (OutputFormat::Table, _) => print(&(overview_table(view, &rows) + &status_lines(view))),
     }
 }
@@ -332,7 +338,10 @@ struct Decision<'a> {
 impl<'a> Decision<'a> {
     fn read(view: &'a ClusterView, args: &StateArgs) -> Result<Self, ApiError> {
         let subject = args.subject.as_deref().unwrap_or_default();
-        let data = match select_rows(view, Some(subject))?[..] {
+        let rows = select_rows(view, Some(subject))?;
+        let is_for_all = args.restore.is_some() || (args.keep && rows.len() > 1);
+        let database = rows.first().and_then(|row| find_database_row(view, row)).filter(|_| is_for_all);
+        let data = match database.map_or(rows, |row| vec![row])[..] {
             [one] => one,
             [] => return Err(ApiError::not_found(format!("{subject} has no data yet"), "")),
             [first, ..] => {
@@ -515,6 +524,7 @@ async fn decide(client: &mut ApiClient, args: &StateArgs) -> Result<(), ApiError
     let decision = Decision::read(&view, args)?;
     let data = decision.data;
     let instance = &data.instance;
+    let restores_database = args.restore.is_some() && find_database_row(&view, data).is_some();
     let what = match &decision.start {
         None if args.erase_volume.is_some() => {
             let what = format!(
@@ -522,6 +532,17 @@ async fn decide(client: &mut ApiClient, args: &StateArgs) -> Result<(), ApiError
                 args.erase_volume.as_deref().unwrap_or_default()
             );
             confirm(instance, args.confirm.as_deref(), &what, "This cannot be undone.")?;
+            what
+        }
+        Some(start) if restores_database => {
+            let what = format!("all members of {} will start on {start}", data.service);
+            let given = args.confirm.as_deref().map(|name| name.strip_suffix("/0").unwrap_or(name));
+            confirm(
+                data.service.as_str(),
+                given,
+                &what,
+                "They are stopped for that, and their data are put aside.",
+            )?;
             what
         }
         Some(start) => {
@@ -560,6 +581,7 @@ async fn decide(client: &mut ApiClient, args: &StateArgs) -> Result<(), ApiError
         return report_write(client, &what, answer, Some((&args.wait, WaitGoal::None))).await;
     }
     let revision = answer.revision;
-    report_write(client, &what, answer, Some((&args.wait, WaitGoal::DataChosen(instance.clone())))).await?;
+    let goal = if restores_database { WaitGoal::DatabaseRestored } else { WaitGoal::DataChosen };
+    report_write(client, &what, answer, Some((&args.wait, goal(instance.clone())))).await?;
     crate::stacks::wait_for_members(client, &args.wait, instance, revision).await
 }

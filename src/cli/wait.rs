@@ -63,6 +63,8 @@ pub(super) enum WaitGoal {
     Left(String),
     /// The instance has the data that an operator chose, and is healthy if it should run.
     DataChosen(String),
+    /// The database with this first member takes writes on a restored backup.
+    DatabaseRestored(String),
     /// The service has its next primary, on this node if one is named.
     SwitchedOver(String, Option<String>),
 }
@@ -85,7 +87,9 @@ impl WaitGoal {
                 let names: Vec<String> = goals.iter().flat_map(|goal| goal.select_rows().services).collect();
                 ViewSelection::of_services(&names)
             }
-            Self::DataChosen(instance) => ViewSelection::of_services(instance.split('/').next().as_slice()),
+            Self::DataChosen(instance) | Self::DatabaseRestored(instance) => {
+                ViewSelection::of_services(instance.split('/').next().as_slice())
+            }
             // A filter matches the name of a flag that is set.
             Self::Rebalanced => ViewSelection {
                 filter: "rebalancing".to_owned(),
@@ -288,6 +292,7 @@ fn goal_progress(view: &ClusterView, goal: &WaitGoal, since: Revision) -> Servic
         WaitGoal::Rebalanced => rebalance_progress(view, since),
         WaitGoal::Left(name) => leave_progress(view, name),
         WaitGoal::DataChosen(instance) => choice_progress(view, instance),
+        WaitGoal::DatabaseRestored(instance) => crate::state_database::restore_progress(view, instance),
     }
 }
 

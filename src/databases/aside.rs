@@ -6,8 +6,9 @@ use anyhow::ensure;
 use quorate_model::primary::{MemberProblem, MemberProblemKind};
 use serde::{Deserialize, Serialize};
 
+use crate::backup::remove_abandoned_backup;
 use crate::marks::Marks;
-use crate::member::{log, problem};
+use crate::member::{DatabaseMember, log, problem};
 
 const KEEP_TIME: Duration = Duration::from_secs(7 * 24 * 3_600);
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
@@ -102,9 +103,9 @@ fn erase_expired(state: &Marks) -> anyhow::Result<()> {
 }
 
 /// Runs for as long as the parent does.
-pub fn keep_erasing(state: &Marks) {
+pub fn keep_erasing(member: &DatabaseMember) {
     loop {
-        let _tried_again_soon = erase_expired(state);
+        let _tried_again_soon = (remove_abandoned_backup(member), erase_expired(&member.state));
         std::thread::sleep(CHECK_INTERVAL);
     }
 }

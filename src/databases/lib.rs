@@ -3,9 +3,11 @@
 //! nothing here outlives its instance.
 //!
 //! The actions are those of any `primary.hooks`, and two more: `prepare` precedes each start, and `run` is the server's
-//! parent. Each hook is a new process, so an upgrade of Quorate changes the hooks of a running database.
+//! parent. Each hook is a new process, so an upgrade of Quorate changes the hooks of a running database. The node itself
+//! starts the actions that make and verify a backup.
 
 mod aside;
+mod backup;
 mod file_sum;
 mod interruption;
 mod marks;
@@ -20,7 +22,7 @@ use std::io::Write;
 use std::process::ExitCode;
 
 use anyhow::{Context, bail};
-use quorate_model::database::{DatabaseKind, MEMBER_ARGUMENT};
+use quorate_model::database::{BACKUP_ACTION, DatabaseKind, MEMBER_ARGUMENT, VERIFY_ACTION};
 use quorate_model::primary::{HookAnswer, MemberCondition, MemberProblemKind, RESTART_CODE};
 
 use crate::interruption::Interruption;
@@ -40,14 +42,22 @@ pub fn run_if_member() -> Option<ExitCode> {
 
 fn run_action(kind: &str, action: &str) -> anyhow::Result<ExitCode> {
     rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o077));
+    let kind =
+        DatabaseKind::ALL.into_iter().find(|known| known.name() == kind).context("unknown database")?;
+    if action == VERIFY_ACTION {
+        let download = marks::Marks::for_one_run(backup::DOWNLOAD.into());
+        match kind {
+            DatabaseKind::Postgres => postgres::verify_base_backup(&download)?,
+            DatabaseKind::Redis => redis::verify_dump(&download)?,
+        }
+        return Ok(ExitCode::SUCCESS);
+    }
     let mut member = DatabaseMember::from_environment()?;
     if !matches!(action, "prepare" | "run") {
         // A hook that writes to a hung disk could not even be killed.
         parent::check_disk(&member)?;
     }
     segments::choose_primary_host(&mut member, action)?;
-    let kind =
-        DatabaseKind::ALL.into_iter().find(|known| known.name() == kind).context("unknown database")?;
     let database: Box<dyn Database> = match kind {
         DatabaseKind::Postgres => Box::new(postgres::Postgres::new(member.clone())),
         DatabaseKind::Redis => Box::new(redis::Redis::new(member.clone())),
@@ -59,6 +69,7 @@ fn run_action(kind: &str, action: &str) -> anyhow::Result<ExitCode> {
             return database.prepare().map(|()| ExitCode::SUCCESS);
         }
         "run" => return database.run(&parent::Parent::begin(&member)?),
+        BACKUP_ACTION => return backup::send_backup(&member, &*database).map(|()| ExitCode::SUCCESS),
         "position" => Database::position,
         "init" => Database::init,
         "promote" => Database::promote,

@@ -33,6 +33,8 @@ pub trait Database {
     fn promote(&self) -> anyhow::Result<HookAnswer>;
     fn follow(&self) -> anyhow::Result<HookAnswer>;
     fn status(&self) -> anyhow::Result<HookAnswer>;
+    /// Sends a backup to the node, and returns the length of the output. `scratch` is an empty folder.
+    fn send_backup(&self, scratch: &Marks) -> anyhow::Result<u64>;
     /// Names damage with which the server runs, and which its position does not show.
     fn describe_damage(&self) -> Option<String>;
 }

@@ -49,8 +49,8 @@ impl Parent {
         })?;
         let own = member.clone();
         std::thread::Builder::new().name("reached".to_owned()).spawn(move || keep_saving(&own))?;
-        let state = member.state.clone();
-        std::thread::Builder::new().name("aside".to_owned()).spawn(move || keep_erasing(&state))?;
+        let own = member.clone();
+        std::thread::Builder::new().name("aside".to_owned()).spawn(move || keep_erasing(&own))?;
         Ok(Self { is_stopping })
     }
 

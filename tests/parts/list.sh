@@ -43,7 +43,7 @@ declare -A TESTS_OF=(
   [testers]='^cluster::rest::drawn_requests'
   [formats]='^(formats::|cluster::brought_files::archives)'
   [imports]='^formats::imports::'
-  [restic]='^hosts::tutorial::twelve|^(cluster::data_backups|s3_fault_tests)::'
+  [restic]='^hosts::tutorial::twelve|^(cluster::data_backups|s3_fault_tests|partition::primaries::restic_backups)::'
   [prometheus]='^cluster::(monitoring::the_rules_rest|tls_clients::prometheus)'
   [collector]='^cluster::monitoring::a_collector'
   # A test that needs one of these two has the program's name in its own, or is named here.

@@ -231,8 +231,8 @@ pub(super) fn parse_service_document(
     spec.state.from_image &= !has_volumes && spec.state.has_rules();
     // `primary` makes a service exclusive, so this is noted first.
     let is_exclusive = spec.exclusive == Some(true);
-    let spec = primary::add_primary(&map, spec)?;
     let spec = database::add_database(&map, spec)?;
+    let spec = primary::add_primary(&map, spec)?;
     let spec = super::private_ports::add_listen(&map, spec)?;
     if let Some((why, remedy)) = spec.find_start_first_conflict(is_exclusive) {
         return map

@@ -71,6 +71,7 @@ impl ServiceSpec {
         let at_most = format!("has at most {MAX_MEMBERS} instances");
         let may_lose = self.state.max_loss.is_some_and(|loss| loss != MaxLoss::Nothing);
         let may_overlap = self.exclusive == Some(false) || self.keep_on_isolation;
+        let backup = self.state.backup.as_deref();
         let conflicts = [
             (
                 !matches!(self.workload, Workload::Process(_)),
@@ -83,7 +84,18 @@ impl ServiceSpec {
             (self.replicas > MAX_MEMBERS, &at_most, "lower replicas"),
             (may_lose, "never starts on older data", "remove state.max_loss"),
             (self.state.standby.is_some(), "has replicas instead of standby copies", "remove state.copies"),
-            (self.state.backup.is_some(), "is backed up by the tools of its database", "remove state.backup"),
+            (
+                backup.is_some() && self.database.is_none(),
+                "and hooks of its own is backed up by the tools of its database",
+                "remove state.backup",
+            ),
+            (
+                backup.is_some_and(|policy| {
+                    !policy.exclude.is_empty() || policy.snapshot.is_some() || policy.own_pause.is_some()
+                }),
+                "is backed up whole, and is not frozen for that",
+                "remove state.snapshot, state.backup.exclude and state.backup.pause",
+            ),
             (may_overlap, "is always exclusive", "remove exclusive and on_isolation"),
             (self.starts_first, "has no spare instance", "remove update.order"),
             (

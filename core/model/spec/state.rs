@@ -345,9 +345,13 @@ pub(super) fn check_may_have_copies(
     state: &StatePolicy,
     is_on_every_node: bool,
 ) -> Option<()> {
+    let only_backs_up_database = service.get("database").is_some() && state.standby.is_none();
     let obstacles = [
         (service.get("job").is_some(), "a job"),
-        (service.get("primary").is_some(), "a service with a primary, which replicates its data itself"),
+        (
+            service.get("primary").is_some() && !only_backs_up_database,
+            "a service with a primary, which replicates its data itself",
+        ),
         (is_on_every_node, "a service on every node, whose instances never move"),
     ];
     let Some((_, what)) = obstacles.into_iter().find(|(applies, _)| *applies) else { return Some(()) };

@@ -23,7 +23,10 @@ pub(super) fn is_behind(state: &State, claim: &Claim, instance: &InstanceReport)
 /// Another member whose data are on this node, and which therefore needs the node even while it is stopped.
 pub(super) fn find_resident(state: &State, slot: &SlotId, node: &NodeId) -> Option<u32> {
     let is_here = |slot: &SlotId| state.find_data_node(slot) == Some(node);
-    let mut members = state.data.range(slot_range(&slot.service)).filter(|(_, data)| data.choice.is_none());
+    let mut members = state
+        .data
+        .range(slot_range(&slot.service))
+        .filter(|(member, data)| data.choice.is_none() || state.find_restore_home(member).is_some());
     let (other, _) = members.find(|(other, _)| is_here(other) && state.is_slot_wanted(other))?;
     (!is_here(slot)).then_some(other.ordinal)
 }

@@ -12,6 +12,10 @@ use crate::placement::{PlacementRequest, choose_node};
 use crate::stuck_data::list_data_move_failures;
 
 pub(super) fn rebuild_members(ctx: &mut PlanContext<'_>, set: &MemberSet<'_>) {
+    // To keep the data of a member would withdraw the restore.
+    if ctx.state.is_database_restoring(set.name) {
+        return;
+    }
     for member in set.within(set.wanted_rule) {
         let slot = &member.slot;
         let Some(data) = ctx.state.data.get(slot).filter(|data| data.choice.is_none()) else { continue };

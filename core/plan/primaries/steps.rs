@@ -82,7 +82,7 @@ fn assert_choice_is_safe(set: &MemberSet<'_>, candidate: &Candidate) {
     debug_assert!(record.restored.is_none(), "only an operator ends an election with an older copy");
     debug_assert!(rule.sync == 0 || !candidate.may_lose, "only an operator gives up confirmed writes");
     for member in &set.members {
-        if member.slot.ordinal < rule.members {
+        if member.slot.ordinal < rule.members && record.seed().is_none() {
             debug_assert!(
                 member.data() <= chosen_data,
                 "no member of the term is further than the chosen one"

@@ -57,6 +57,8 @@ impl SimNode {
             return Poll::Ready(if is_careless { Ok(None) } else { Err("its repository cannot be read") });
         }
         let wanted = if let BackupNeed::Chosen(wanted) = need { wanted } else { WantedBackup::Latest };
+        let first = slot.service.first_slot();
+        let slot = if self.state.is_database(&slot.service) { &first } else { slot };
         let (own, writes) = ctx.repository.find_made(slot, wanted).cloned().unzip();
         let Some(backup) = writes.or(ctx.repository.backups.get(slot).copied()) else {
             let is_chosen = matches!(need, BackupNeed::Chosen(_));

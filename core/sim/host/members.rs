@@ -43,6 +43,10 @@ pub(crate) struct SimMember {
 }
 
 impl SimMember {
+    pub(crate) fn to_backup(&self) -> Self {
+        Self { log: self.log.clone(), is_complete: true, ..Self::default() }
+    }
+
     fn read_number(&self, variable: &str) -> u64 {
         self.variables.get(variable).and_then(|value| value.parse().ok()).unwrap_or(0)
     }

@@ -14,6 +14,7 @@ pub(super) mod context;
 pub(crate) mod copy_records;
 mod copy_trust;
 pub(super) mod data;
+mod database_backups;
 pub(super) mod disk;
 pub(super) mod folders;
 pub(super) mod guard;

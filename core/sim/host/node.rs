@@ -263,6 +263,7 @@ impl SimNode {
         self.tend_standbys(host, ctx, now);
         self.tend_copy_counts(host, ctx);
         self.tend_stacks(host, ctx);
+        self.tend_database(host, ctx);
     }
 
     fn run_effect(&mut self, host: &mut SimHost, ctx: &mut SimContext, effect: Effect, now: BootMs) {

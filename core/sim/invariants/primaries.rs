@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 
 use quorate_formats::events::read_event_kind;
 use quorate_model::event_kinds::EventKind;
+use quorate_model::ids::SlotId;
 use quorate_state::State;
 use quorate_state::event::Event;
 use quorate_state::primaries::PrimaryRecord;
@@ -22,12 +23,14 @@ pub(super) struct WriteHistory {
     acknowledged: Option<(usize, DatabaseWrite)>,
     /// The primaries whose writes an operator has given up.
     given_up: BTreeSet<u64>,
+    /// The last term before the newest restore. Later primaries have no other writes up to it than those of a backup.
+    restored_after: Option<u64>,
     /// The role in the newest committed State.
     record: Option<PrimaryRecord>,
 }
 
 impl WriteHistory {
-    /// Writes are given up by deleting the service, by accepting a loss, and by a recovery that forgets which members
+    /// Writes are given up by deleting the service, by a restore, by accepting a loss, and by a recovery that forgets which members
     /// had to confirm them.
     fn observe_commit<'a>(
         &mut self,
@@ -37,15 +40,22 @@ impl WriteHistory {
     ) {
         let record = state.primaries.values().next();
         let before = std::mem::replace(&mut self.record, record.cloned());
+        let is_restored = record.is_some_and(|now| {
+            let home = now.seed().and_then(|seed| state.data_home(seed));
+            now.round == state.current_token() && home.is_some_and(|home| home.since == state.revision)
+        });
+        self.restored_after.take_if(|_| record.is_none_or(|now| now.is_recovered));
         let is_forgotten = record.is_none_or(|now| {
             now.is_recovered && before.is_none_or(|before| before.rules != now.rules || !now.has_served)
         });
         if is_forgotten
+            || is_restored
             || events.any(
                 |event| matches!(event, Event::Noted { text, .. } if read_event_kind(text) == Some(EventKind::LossAccepted)),
             )
         {
             self.acknowledged = None;
+            self.restored_after = record.filter(|_| is_restored).map(|now| now.term);
             self.given_up
                 .extend(ctx.members.iter().filter(|(_, it)| it.leads.is_some()).map(|(serial, _)| serial));
         }
@@ -61,6 +71,21 @@ impl WriteHistory {
             }
             _ => Ok(()),
         }
+    }
+
+    fn check_restored(&self, primary: &SimMember, ctx: &SimContext) -> CheckResult {
+        let Some(last) = self.restored_after.filter(|last| primary.leads > Some(*last)) else {
+            return Ok(());
+        };
+        let backups = ctx.repository.made.values().flatten();
+        let is_origin = |backup: &SimMember| {
+            primary.log.starts_with(&backup.log)
+                && primary.log.get(backup.log.len()).is_none_or(|(term, _)| *term > last)
+        };
+        if backups.filter_map(|(_, writes)| ctx.members.get(&writes.writer)).any(is_origin) {
+            return Ok(());
+        }
+        Err(format!("a primary after the restore in term {last} does not continue a backup"))
     }
 
     fn check_later_primaries(&self, ctx: &SimContext) -> CheckResult {
@@ -108,7 +133,9 @@ impl InvariantCheckers {
                     "one_process_takes_writes",
                     self.check_only_primary(*host, *serial, hosts, ctx),
                 )?;
-                self.writes.check_later_primaries(ctx)
+                self.writes
+                    .check_restored(&ctx.members[serial], ctx)
+                    .and_then(|()| self.writes.check_later_primaries(ctx))
             }
             TrueEvent::WritesAcknowledged { serial, length } if !self.writes.given_up.contains(serial) => {
                 self.writes.acknowledge(&ctx.members[serial], *length, ctx)
@@ -154,6 +181,9 @@ pub(super) fn check_serving(state: &State, hosts: &[SimHost], ctx: &SimContext) 
     let wanted = state.services.get(name).map_or(0, |service| state.count_replicas(service));
     let are_all_needed = record.is_recovered || !record.has_served;
     let is_new = !record.has_served && running.iter().all(|(_, member)| member.log.is_empty());
+    let has_seed = |seed: &SlotId| {
+        running.iter().any(|(ordinal, member)| *ordinal == seed.ordinal && member.is_complete)
+    };
     let has_enough = record.rules.iter().all(|rule| {
         let complete =
             running.iter().filter(|(ordinal, member)| *ordinal < rule.members && member.is_complete);
@@ -161,7 +191,7 @@ pub(super) fn check_serving(state: &State, hosts: &[SimHost], ctx: &SimContext) 
     });
     if wanted > 0
         && record.restored.is_none()
-        && (is_new || has_enough)
+        && (is_new || record.seed().map_or(has_enough, has_seed))
         && (!are_all_needed || running.len() as u32 >= wanted)
     {
         return Err(format!("{name} has no primary: {record:?}"));

@@ -136,6 +136,9 @@ impl EntryApplier<'_> {
     pub(super) fn change_data(&mut self, slot: &SlotId, change: &DataChange) -> CommandResult {
         self.require_service(&slot.service)?;
         self.check_member_data(slot, change)?;
+        if let Some(result) = self.change_database_data(slot, change) {
+            return result;
+        }
         match change {
             DataChange::UseCopy { node, generation } => {
                 self.choose_data(slot, Some((node.clone(), *generation)), None)
@@ -269,7 +272,7 @@ impl EntryApplier<'_> {
         self.update_data(slot, |data| data.choice = None);
     }
 
-    fn keep_current_data(&mut self, slot: &SlotId) -> CommandResult {
+    pub(super) fn keep_current_data(&mut self, slot: &SlotId) -> CommandResult {
         let data = self.require_data(slot)?;
         if data.choice.is_none() && self.state.find_reverted_home(slot).is_some() {
             self.accept_reverted_data(slot);
@@ -330,10 +333,15 @@ impl EntryApplier<'_> {
         self.restart_copy_count(slot, &pending.node, takes_standby_copy);
         let takeover = self.settle_takeover(slot, &pending);
         self.resume_backups(slot, generation);
+        self.state.lost_data.remove(slot);
         let is_erased = self.state.is_erased_for_restore(slot);
         self.record_swapped_volumes(slot, &pending);
-        self.state.lost_data.remove(slot);
         let is_restored = matches!(pending.source, DataSource::Backup(_));
+        if is_restored {
+            self.replace_database(slot);
+        }
+        // The other members of a database get the backup from their primary.
+        let is_restored = is_restored || pending.chosen_by.as_deref() == Some(crate::BY_RESTORE);
         let holds = |home: &DataHome| {
             let is_reachable =
                 home.node == pending.node || matches!(pending.source, DataSource::Copied { .. });
@@ -431,6 +439,10 @@ impl EntryApplier<'_> {
 
     pub(super) fn record_found_data(&mut self, slot: &SlotId, node: &NodeId, generation: Token) {
         self.restart_copy_count(slot, node, false);
+        // A member with a generation from after the restore of its database has put its earlier data aside already.
+        self.update_data(slot, |data| {
+            data.choice.take_if(|choice| choice.by == crate::BY_RESTORE && choice.token < generation);
+        });
         let home = self.build_home(node, generation);
         self.update_data(slot, |data| data.home = Some(home));
     }
@@ -442,7 +454,10 @@ impl EntryApplier<'_> {
         self.state.restore_requests = RecordTable::default();
         let slots: Vec<SlotId> = self.state.data.keys().cloned().collect();
         for slot in &slots {
-            self.update_data(slot, |data| (data.pending, data.choice) = (None, None));
+            self.update_data(slot, |data| {
+                data.pending = None;
+                data.choice.take_if(|choice| choice.by != crate::BY_RESTORE);
+            });
             self.update_standbys(slot, |standbys| standbys.takeover = None);
         }
         let copies_data = |kind: &OperationKind| matches!(kind, OperationKind::Migration(migration) if slots.binary_search(&migration.slot).is_ok());

@@ -80,7 +80,7 @@ impl EntryApplier<'_> {
                 "remove read_only and from",
             ));
         }
-        if !self.state.has_data_in_place(slot) {
+        if !self.state.has_data_in_place(slot) && !self.state.is_database(&slot.service) {
             return Err(refused(
                 format!("the data of {slot} are not in place"),
                 format!("see `quorate state {slot}`"),
@@ -163,7 +163,10 @@ impl EntryApplier<'_> {
     pub(super) fn refuse_stranded_restores(&mut self) {
         let requests = self.state.restore_requests.clone();
         for (slot, request) in requests.iter() {
-            if request.refusal.is_none() && self.state.is_data_home_lost(slot) {
+            if request.refusal.is_none()
+                && self.state.is_data_home_lost(slot)
+                && self.state.find_next_seed(&slot.service).is_none()
+            {
                 let why = "its node is lost; ask again to restore it on another node".to_owned();
                 let _an_open_request_takes_any_answer = self.answer_restore(slot, request.token, &Err(why));
             }
@@ -206,7 +209,8 @@ impl EntryApplier<'_> {
         news: &BackupNews,
     ) -> CommandResult {
         let is_current = self.state.data_home(slot).is_some_and(|home| home.generation == generation)
-            || self.pending_data(slot).is_some_and(|pending| pending.generation == generation);
+            || self.pending_data(slot).is_some_and(|pending| pending.generation == generation)
+            || self.state.is_database_report(&slot.service, generation);
         let is_named = self.state.backup_policy(slot).is_some_and(|it| it.repository_of(slot) == repository);
         if !is_current || !is_named {
             return Err(refused(format!("this report on the backups of {slot} is outdated"), "look again"));
@@ -225,7 +229,9 @@ impl EntryApplier<'_> {
             BackupNews::Made { backups, is_final, pruning_failure } => {
                 let since = record.pruning_failure.as_ref().map_or(self.at, |(since, _)| *since);
                 record.backups.clone_from(backups);
-                record.is_final = *is_final && self.state.has_generation_ended(slot, generation);
+                record.is_final = *is_final
+                    && !self.state.is_database(&slot.service)
+                    && self.state.has_generation_ended(slot, generation);
                 if self
                     .state
                     .backup_requests

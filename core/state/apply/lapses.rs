@@ -42,6 +42,7 @@ impl EntryApplier<'_> {
     /// The proof that a lost primary has stopped may take hours.
     pub(super) fn lapse_with_loss(&mut self, node: &NodeId) {
         self.lapse_switchovers(&format!("{node} is lost"), |_, _, record| has_role(record, node));
+        self.lapse_seeds(node);
     }
 
     /// Comes after each entry that has changed a service.

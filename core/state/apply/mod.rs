@@ -15,6 +15,9 @@ mod copy_trust;
 mod data;
 mod data_backups;
 mod data_moves;
+#[cfg(test)]
+mod database_backup_tests;
+mod database_backups;
 mod delegation;
 mod existing_data;
 #[cfg(test)]

@@ -75,7 +75,7 @@ impl EntryApplier<'_> {
         for member in super::services::slots_of(self.state, &slot.service) {
             let choice = self.state.data.get(&member).and_then(|data| data.choice.as_ref());
             if choice.is_some_and(|choice| choice.by == BY_REBUILD) {
-                let _ = self.change_data(&member, &DataChange::KeepCurrent);
+                let _ = self.keep_current_data(&member);
             }
         }
     }
@@ -240,7 +240,9 @@ impl EntryApplier<'_> {
                 self.note_primary(name, Severity::Warning, &describe_declined_switchover(name, because));
             }
             (PrimaryStep::Settle, _) if is_serving => record.rules = vec![record.rule()],
-            (PrimaryStep::Rebuild(slot, because), Some(holder)) if is_serving && holder.slot != *slot => {
+            (PrimaryStep::Rebuild(slot, because), Some(holder))
+                if is_serving && holder.slot != *slot && self.state.find_chosen_seed(name) != Some(slot) =>
+            {
                 let choice =
                     DataChoice { copy: None, token: self.state.current_token(), by: BY_REBUILD.to_owned() };
                 self.state.data.update(slot, |data| data.choice = Some(choice));
@@ -296,7 +298,10 @@ impl EntryApplier<'_> {
             has_served: record.has_served || candidate.highest_term > record.term,
             has_failed: record.has_failed,
             // Without synchronous replicas, a primary can acknowledge writes before its promotion is recorded.
-            last_served: record.last_served.clone().filter(|_| rule.sync > 0),
+            last_served: record
+                .last_served
+                .clone()
+                .filter(|_| record.seed().map_or(rule.sync > 0, |seed| seed == slot)),
             ..PrimaryRecord::default()
         };
         Ok(())

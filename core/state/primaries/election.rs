@@ -63,6 +63,17 @@ impl<'a> MemberSet<'a> {
         {
             return self.elect_with_loss(request);
         }
+        if let Some(seed) = self.find_seed() {
+            if seed.position().is_none() {
+                return Err(format!(
+                    "only {} has the restored backup, and it {}",
+                    seed.name(),
+                    seed.describe_activity()
+                ));
+            }
+            self.check_retry_delay(seed)?;
+            return self.nominate(seed, "it has the restored backup".to_owned());
+        }
         // Only the furthest member is considered, because any other may lack writes that this one has.
         let Some(best) = self.find_furthest() else {
             return Err(self.list_missing("no member has answered"));
@@ -87,6 +98,11 @@ impl<'a> MemberSet<'a> {
             ));
         }
         Ok(candidate)
+    }
+
+    /// The member with a restored backup, unless an operator has put some member on an older copy since.
+    fn find_seed(&self) -> Option<&MemberStanding<'a>> {
+        self.find(self.record.seed().filter(|_| self.record.restored.is_none())?)
     }
 
     /// Keeps promotions that fail, as on a full disk, from following one another at once. Each failure restarts its member,
@@ -117,7 +133,8 @@ impl<'a> MemberSet<'a> {
 
     /// True if the furthest member that has answered may lack acknowledged writes.
     pub fn risks_loss(&self) -> bool {
-        if !self.may_have_writes() {
+        // The seed of a restore needs a while to start, and nobody should be advised to give it up meanwhile.
+        if !self.may_have_writes() || self.find_seed().is_some_and(|seed| seed.is_heard) {
             return false;
         }
         let Some(best) = self.find_furthest() else { return false };

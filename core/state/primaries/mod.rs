@@ -59,6 +59,12 @@ impl State {
         if claim.stop.is_some() || is_going_back || self.predates_recovery(claim) {
             return None;
         }
+        // After a restore, nobody may offer the earlier data in an election, or copy them from the earlier primary.
+        let has_earlier_primary =
+            record.holder.as_ref().is_some_and(|holder| self.has_replaced_data(&holder.slot));
+        if has_earlier_primary || self.has_replaced_data(slot) {
+            return None;
+        }
         match self.role_of(slot, claim) {
             Some(holder) => (holder.restart == restart).then_some(holder.duty),
             None if record.serving().is_some() => Some(MemberDuty::Follow),

@@ -67,7 +67,10 @@ impl<'a> MemberSet<'a> {
     }
 
     pub fn find_awaited_witness(&self) -> Option<AwaitedWitness<'_, 'a>> {
-        if self.record.holder.is_some() || self.record.rules.iter().all(|rule| self.is_corroborated(*rule)) {
+        if self.record.holder.is_some()
+            || self.record.seed().is_some()
+            || self.record.rules.iter().all(|rule| self.is_corroborated(*rule))
+        {
             return None;
         }
         let doubted = self.find_doubted()?;

@@ -17,6 +17,7 @@ pub struct PrimaryRecord {
     /// The member that had the role in `term`, once it has ended.
     pub previous: Option<RoleHolder>,
     /// The last member whose promotion was completed, and its term. No replica has confirmed a write of a later one.
+    /// After a restore it is the seed, with the term 0 of restored data.
     pub last_served: Option<(SlotId, u64)>,
     /// Every rule that an acknowledged write may still depend on. The last is that of `term`.
     pub rules: Vec<SyncRule>,
@@ -90,6 +91,24 @@ impl PrimaryRecord {
     /// The holder, once its promotion is complete.
     pub fn serving(&self) -> Option<&RoleHolder> {
         self.holder.as_ref().filter(|holder| holder.duty == MemberDuty::Lead)
+    }
+
+    /// The member that alone has the data of a restored database, until it has been promoted.
+    pub fn seed(&self) -> Option<&SlotId> {
+        self.last_served.as_ref().filter(|(_, term)| *term == 0).map(|(slot, _)| slot)
+    }
+
+    /// Begins a round in which all earlier answers and decisions are void. A holder keeps the role until its claim ends.
+    pub(crate) fn begin_with_seed(&mut self, seed: SlotId, round: Token) {
+        *self = Self {
+            round,
+            term: self.term,
+            holder: self.holder.take(),
+            last_served: Some((seed, 0)),
+            rules: std::mem::take(&mut self.rules),
+            has_served: true,
+            ..Self::default()
+        };
     }
 
     /// The variables that tell a member about the others.

@@ -1,6 +1,7 @@
 //! Fails each kind of request that the real restic sends to a real S3 server, in turn. restic retries each for about a
 //! minute, so only `tests/long.sh s3` does that, with three releases of restic. The short tests damage a repository's files.
 
+mod database;
 mod node;
 mod traffic;
 
@@ -17,7 +18,7 @@ use quorate_model::data::DataSource;
 use quorate_model::data_backup::WantedBackup;
 use quorate_rig::parts::require;
 use quorate_rig::s3::relay::{Fault, Relay};
-use quorate_rig::s3::{S3Server, copy_empty_repository, read_notes};
+use quorate_rig::s3::{S3Server, copy_empty_repository};
 use traffic::{CallRequest, Traffic};
 
 use crate::restic::BrokenRepository;
@@ -40,10 +41,14 @@ enum Work {
 
 /// A folder whose repository `db.0` has the backups `older` and `newer` of the cluster `old`.
 fn make_two_backups() -> tempfile::TempDir {
+    make_two_backups_of(false)
+}
+
+fn make_two_backups_of(is_database: bool) -> tempfile::TempDir {
     require("restic", find_program("restic").is_some());
     let folder = tempfile::tempdir().unwrap();
     copy_empty_repository(&folder.path().join("db.0"));
-    let node = LoneNode::new("old", folder.path().to_str().unwrap(), || false);
+    let node = LoneNode::new("old", folder.path().to_str().unwrap(), || false).with_database(is_database);
     for note in ["older", "newer"] {
         node.back_up(note).unwrap();
     }
@@ -64,13 +69,13 @@ fn try_work(work: Work, node: &LoneNode, repository: &str) -> anyhow::Result<()>
 
 fn try_creation(node: &LoneNode, repository: &str) -> anyhow::Result<()> {
     let record = node.back_up("first")?;
-    assert_eq!(read_notes(repository)[&record.backups[0].id.to_string()], "first");
+    assert_eq!(node.read_notes(repository)[&record.backups[0].id.to_string()], "first");
     Ok(())
 }
 
 fn try_backup(node: &LoneNode, repository: &str) -> anyhow::Result<()> {
     let outcome = node.back_up("newest");
-    let stored = read_notes(repository);
+    let stored = node.read_notes(repository);
     let count = |note: &str| stored.values().filter(|stored| *stored == note).count();
     assert!(
         stored.len() >= 2
@@ -92,7 +97,7 @@ fn try_backup(node: &LoneNode, repository: &str) -> anyhow::Result<()> {
 /// Does the work under a fault, and after a failure again without it. Returns the kinds of requests that were sent.
 fn run_case(
     server: &S3Server,
-    backups: &Path,
+    (backups, is_database): (&Path, bool),
     name: &str,
     work: Work,
     rule: Option<(CallRequest, Fault)>,
@@ -108,7 +113,8 @@ fn run_case(
     let patience = if matches!(rule, Some((_, Fault::Silent))) { SILENCE_PATIENCE } else { RETRY_PATIENCE };
     let gives_up = move || lock(&watched).find_stall().is_some_and(|since| since.elapsed() > patience);
     let cluster = if matches!(work, Work::FirstStart) { "new" } else { "old" };
-    let node = LoneNode::new(cluster, &format!("s3:http://{}/shop/{name}", relay.address), gives_up);
+    let node = LoneNode::new(cluster, &format!("s3:http://{}/shop/{name}", relay.address), gives_up)
+        .with_database(is_database);
     let repository = format!("s3:http://{}/shop/{name}/db.0", server.address);
     let outcome = try_work(work, &node, &repository).map_err(|error| format!("{error:#}"));
     println!("{work:?} {rule:?}: {outcome:?}");
@@ -129,11 +135,45 @@ fn run_case(
 #[test]
 #[ignore = "long: tests/long.sh s3"]
 fn no_failing_request_leads_to_an_empty_start_a_lost_backup_or_a_false_success() {
-    let backups = make_two_backups();
+    fail_each_request(false);
+}
+
+#[test]
+#[ignore = "long: tests/long.sh s3"]
+fn no_failing_request_gives_a_database_an_empty_start_a_lost_backup_or_a_false_success() {
+    fail_each_request(true);
+}
+
+#[test]
+fn a_torn_stream_leaves_no_snapshot_and_no_database_starts_on_an_unsound_backup() {
+    require("restic", find_program("restic").is_some());
+    let folder = tempfile::tempdir().unwrap();
+    let repository = folder.path().join("db.0");
+    copy_empty_repository(&repository);
+    let start =
+        |cluster| LoneNode::new(cluster, folder.path().to_str().unwrap(), || false).with_database(true);
+    let first_start = || start("new").prepare(DataSource::Local { newest: None });
+    let node = start("old");
+    node.back_up("whole").unwrap();
+    let error = node.back_up(database::TORN).unwrap_err();
+    assert!(format!("{error:#}").contains("the member has died"), "{error:#}");
+    assert_eq!(Vec::from_iter(node.read_notes(repository.to_str().unwrap()).into_values()), ["whole"]);
+    assert_eq!(first_start().unwrap().as_deref(), Some("whole"));
+
+    node.back_up(database::UNSOUND).unwrap();
+    let error = first_start().unwrap_err();
+    assert!(format!("{error:#}").contains("the checker refuses it"), "{error:#}");
+}
+
+fn fail_each_request(is_database: bool) {
+    // Two such runs at once would starve one another.
+    static TURN: Mutex<()> = Mutex::new(());
+    let _turn = lock(&TURN);
+    let backups = make_two_backups_of(is_database);
     let server = S3Server::start();
     let mut cases = Vec::new();
     for work in [Work::FirstStart, Work::Restore, Work::BackupAndRetention, Work::Creation] {
-        let mut kinds = run_case(&server, backups.path(), &format!("{work:?}"), work, None);
+        let mut kinds = run_case(&server, (backups.path(), is_database), &format!("{work:?}"), work, None);
         kinds.retain(|kind| match work {
             // The calls after `restic init` are those of any backup.
             Work::Creation => kind.call <= 2,
@@ -152,8 +192,15 @@ fn no_failing_request_leads_to_an_empty_start_a_lost_backup_or_a_false_success()
         for _ in 0..CASES_AT_ONCE {
             scope.spawn(|| {
                 while let Some((number, (work, rule))) = take_case() {
-                    let run =
-                        || run_case(&server, backups.path(), &number.to_string(), *work, Some(rule.clone()));
+                    let run = || {
+                        run_case(
+                            &server,
+                            (backups.path(), is_database),
+                            &number.to_string(),
+                            *work,
+                            Some(rule.clone()),
+                        )
+                    };
                     if catch_unwind(AssertUnwindSafe(run)).is_err() {
                         lock(&failed).push(format!("{work:?} {rule:?}"));
                     }

@@ -1,5 +1,6 @@
 //! A node with one service and a real State, but without a cluster, so that dozens can wait for restic at once.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::sync::{Arc, Mutex};
 
@@ -19,18 +20,20 @@ use quorate_model::env_file::EnvSyntax;
 use quorate_model::ids::{AssetName, ClusterId, DiskId, InstanceId, NodeId, Revision, SlotId};
 use quorate_model::spec::{SpecDefaults, parse_service};
 use quorate_model::units::WallMs;
-use quorate_rig::s3::SECRET;
+use quorate_rig::s3::{SECRET, read_files};
 use quorate_state::command::{Actor, AssetChange, Command, DataChange, Proposal};
 use quorate_state::{ClusterSettings, DataHome, PendingData, SlotBackups, SlotData, State};
 
+use super::database::{NoteDatabase, promote};
 use crate::saving::make_backup;
-use crate::{BackupNode, fetch_backup};
+use crate::{BackupNode, DatabaseTools, fetch_backup};
 
 pub(super) struct LoneNode {
     name: NodeId,
     id: InstanceId,
     layout: DataLayout,
     state: Mutex<Arc<State>>,
+    database: Option<NoteDatabase>,
     folder: tempfile::TempDir,
     gives_up: Box<dyn Fn() -> bool + Send + Sync>,
 }
@@ -53,6 +56,7 @@ impl LoneNode {
             id: InstanceId { slot: "db/0".parse().unwrap(), token: "1.5".parse().unwrap() },
             layout: DataLayout::new(folder.path()),
             state: Mutex::new(Arc::new(State::empty())),
+            database: None,
             folder,
             gives_up: Box::new(gives_up),
         };
@@ -70,6 +74,19 @@ impl LoneNode {
         let file = format!("{{name: db, spec: {{command: [db]}}, state: {{dir: data, backup: {backup}}}}}");
         node.apply(Command::Deploy { spec: parse_service(&file, &SpecDefaults::default()).unwrap().into() });
         node
+    }
+
+    pub(super) fn with_database(mut self, is_database: bool) -> Self {
+        if is_database {
+            promote(Arc::make_mut(&mut lock(&self.state)), &self.id, &self.name);
+            self.database = Some(NoteDatabase(self.folder.path().join("source/note")));
+        }
+        self
+    }
+
+    /// The note in each snapshot, as plain restic reads it.
+    pub(super) fn read_notes(&self, repository: &str) -> BTreeMap<String, String> {
+        read_files(repository, if self.database.is_some() { "/state/dump.rdb" } else { "/state/note" })
     }
 
     fn apply(&self, command: Command) {
@@ -106,7 +123,8 @@ impl LoneNode {
             PendingData { generation, node: self.name.clone(), dir: dir.clone(), source, chosen_by: None };
         self.set_data(SlotData { pending: Some(pending), ..SlotData::default() });
         let folder = fetch_backup(self, &PrepareData { slot, generation, dir, source })?;
-        Ok(folder.map(|folder| fs::read_to_string(folder.join("note")).unwrap()))
+        let note = if self.database.is_some() { "restored/dump.rdb" } else { "note" };
+        Ok(folder.map(|folder| fs::read_to_string(folder.join(note)).unwrap()))
     }
 }
 
@@ -121,6 +139,10 @@ impl BackupNode for LoneNode {
 
     fn state(&self) -> Arc<State> {
         lock(&self.state).clone()
+    }
+
+    fn database_tools(&self) -> Option<&dyn DatabaseTools> {
+        Some(self.database.as_ref()?)
     }
 
     fn is_current(&self, _: &State) -> bool {

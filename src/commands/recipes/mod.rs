@@ -52,6 +52,9 @@ pub(super) struct DatabaseArgs {
     /// The number of members, including the primary; two take no writes while one is down
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(2..=9))]
     replicas: u8,
+    /// Make daily backups in this restic repository instead of the cluster's; needs the secret `backup`
+    #[arg(long, value_name = "REPOSITORY")]
+    backup: Option<String>,
 }
 
 #[derive(Debug, Args)]
@@ -93,6 +96,10 @@ fn format_address_line(addresses: &[IpAddr], provider: Option<&str>, holder: &st
 }
 
 fn fill_database(file: &str, args: &DatabaseArgs) -> String {
+    let backup = match &args.backup {
+        Some(repository) => format!("state: {{backup: {}}}", serde_json::Value::from(repository.as_str())),
+        None => "# Backups go to the cluster's backup.repository, if it is set. For another, add state: {backup: REPOSITORY}".to_owned(),
+    };
     file.replace("@NAME@", args.name.as_str())
         .replace(
             "@ADDRESS@",
@@ -100,6 +107,7 @@ fn fill_database(file: &str, args: &DatabaseArgs) -> String {
         )
         .replace("@PORT@", &args.port.to_string())
         .replace("@REPLICAS@", &args.replicas.to_string())
+        .replace("@BACKUP@", &backup)
 }
 
 fn fill_haproxy(HaproxyArgs { name, address, port }: &HaproxyArgs) -> String {

@@ -6,6 +6,7 @@ name: "@NAME@"
 replicas: @REPLICAS@
 @ADDRESS@
 spec: {port: @PORT@}
+@BACKUP@
 # A commit is acknowledged once this many replicas have it on disk.
 primary: {sync: 1}
 database:

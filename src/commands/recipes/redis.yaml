@@ -6,6 +6,7 @@ name: "@NAME@"
 replicas: @REPLICAS@
 @ADDRESS@
 spec: {port: @PORT@}
+@BACKUP@
 # A write is sure to survive a failover only after `WAIT 1 TIMEOUT` has answered 1 or more on the same connection.
 primary: {sync: 1}
 database:

@@ -40,6 +40,7 @@ fn fetch(pg: &Postgres, name: &str, patience: Duration) -> anyhow::Result<Option
     let Some(command) = settings.restore_command() else { return Ok(None) };
     let mut shell = Command::new("/bin/sh");
     shell.args(["-c", &fill_command(command, name, FETCHED)]).current_dir(pg.data.folder()).process_group(0);
+    shell.env("PGDATA", pg.data.folder()).env("PGBACKREST_PG1_PATH", pg.data.folder());
     let mut child = shell.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn()?;
     let status = await_exit(&mut child, patience)?;
     if status.is_none() {

@@ -8,10 +8,11 @@ use std::process::{Child, Command};
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
-use quorate_model::database::FirstData;
+use quorate_model::database::{FirstData, POSTGRES_FOLDER, RESTORED_FOLDER};
 use rustix::process::Signal;
 
 use super::access::{note_password_applied, set_up_role};
+use super::archive::skip_used_timelines;
 use super::files::{ARCHIVE_GAP, NEW_DATA, Postgres, ServerPhase, UNARCHIVED, read_pid_file};
 use super::inherited::inherit_settings;
 use super::programs::{Programs, find_cause, run_logged};
@@ -26,12 +27,43 @@ use crate::parent::{await_exit, signal_child};
 pub fn make_first_data(pg: &Postgres, settings: &Settings) -> anyhow::Result<()> {
     let new = pg.member.state.below(NEW_DATA);
     let made =
-        fill_folder(pg, &settings.spec.first_data, &new).and_then(|()| finish_data(pg, settings, &new));
+        fill_folder(pg, &settings.spec.first_data, &new).and_then(|()| finish_data(pg, settings, &new, &[]));
     if made.is_err() {
         pg.member.state.remove(NEW_DATA)?;
     }
     made?;
     install_new_data(pg)?;
+    note_password_applied(pg)
+}
+
+/// Makes the member's data of a backup that the node has put into its folder. An attempt that fails or is interrupted leaves
+/// the backup for the next start, so the member never reports that it is empty.
+pub fn install_restored_data(pg: &Postgres) -> anyhow::Result<()> {
+    let state = &pg.member.state;
+    if !state.has(RESTORED_FOLDER) || pg.has_data() {
+        return Ok(());
+    }
+    pg.note_stage("is restoring a backup")?;
+    let mut settings = pg.settings()?;
+    settings.spec.first_data = FirstData::Restored(Vec::new());
+    let mut restored = Postgres { member: pg.member.clone(), data: state.below(RESTORED_FOLDER) };
+    restored.member.term += 1;
+    // The database has written on since the backup, and may have archived that. So the recovery ends with the backup's own
+    // WAL, and nothing is written before a timeline has begun that no earlier primary has used.
+    let history = restored.wal().read_newest_history()?;
+    for timeline in history.timeline + 1..history.choose_timeline(restored.member.term) {
+        restored.wal().skip_timeline(timeline)?;
+    }
+    skip_used_timelines(&restored)?;
+    restored.data.remove("backup_manifest")?;
+    restored.data.write_text("recovery.signal", "")?;
+    finish_data(
+        pg,
+        &settings,
+        &restored.data,
+        &["--restore_command=false", "--recovery_target_timeline=current"],
+    )?;
+    state.rename(RESTORED_FOLDER, POSTGRES_FOLDER)?;
     note_password_applied(pg)
 }
 
@@ -95,7 +127,8 @@ fn copy_stopped_database(pg: &Postgres, path: &str, new: &Marks) -> anyhow::Resu
     require_stopped()
 }
 
-fn finish_data(pg: &Postgres, settings: &Settings, new: &Marks) -> anyhow::Result<()> {
+/// `options` override all others of the server.
+fn finish_data(pg: &Postgres, settings: &Settings, new: &Marks, options: &[&str]) -> anyhow::Result<()> {
     const LOG: &str = "first-start.log";
     let run = &pg.member.run;
     let programs = Programs::find(new)?;
@@ -110,11 +143,11 @@ fn finish_data(pg: &Postgres, settings: &Settings, new: &Marks) -> anyhow::Resul
     // What there is to archive waits for the primary.
     command.args(["--recovery_target_action=promote", "--archive_command=", "--archive_library="]);
     if new.has("recovery.signal") {
-        pg.note_stage("is replaying the archived WAL")?;
+        pg.note_stage("is replaying the WAL of a backup")?;
         command
             .args(parameters.find("restore_command").map(|restore| format!("--restore_command={restore}")));
     }
-    point_at(command.stderr(File::create(run.path(LOG))?), new);
+    point_at(command.args(options).stderr(File::create(run.path(LOG))?), new);
     let mut server = command.spawn().context("cannot run postgres")?;
     let outcome = set_up_roles(pg, &programs, new, &mut server);
     if server.try_wait()?.is_none() {

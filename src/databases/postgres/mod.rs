@@ -6,6 +6,7 @@
 
 mod access;
 mod archive;
+mod backup;
 mod clients;
 mod damage;
 mod election;
@@ -29,9 +30,11 @@ mod wal;
 
 use std::process::ExitCode;
 
+pub use backup::verify_base_backup;
 pub use files::Postgres;
 use quorate_model::primary::HookAnswer;
 
+use crate::marks::Marks;
 use crate::member::Database;
 use crate::parent::Parent;
 
@@ -62,6 +65,10 @@ impl Database for Postgres {
 
     fn status(&self) -> anyhow::Result<HookAnswer> {
         status::report_status(self)
+    }
+
+    fn send_backup(&self, scratch: &Marks) -> anyhow::Result<u64> {
+        backup::send_base_backup(self, scratch)
     }
 
     fn describe_damage(&self) -> Option<String> {

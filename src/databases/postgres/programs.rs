@@ -83,9 +83,14 @@ impl Programs {
         command
     }
 
+    /// A program that needs nothing of a member.
+    pub fn plain_command(&self, program: &str) -> Command {
+        Command::new(self.folder.join(program))
+    }
+
     /// A program with the service's own locale.
     pub fn server_command(&self, pg: &Postgres, program: &str) -> Command {
-        let mut command = Command::new(self.folder.join(program));
+        let mut command = self.plain_command(program);
         // Variables that the service file sets for `quorate exec` would take the place of the password file.
         command.env_remove("PGPASSWORD").env("PGPASSFILE", pg.member.run.path("pgpass")).stdin(Stdio::null());
         command

@@ -16,7 +16,7 @@ use super::files::{
     CHECKING_ARCHIVE, DataRequest, KEEPS_LIMITS, LAST_ALTERED, LOCKED_OUT, PROMOTED, PROMOTING, Postgres,
     REPAIR, REQUEST, RESTART_AS_PRIMARY, START_DAMAGE, ServerPhase, ServerRole, UNSTARTABLE, Work,
 };
-use super::first_data::make_first_data;
+use super::first_data::{install_restored_data, make_first_data};
 use super::limits::Limits;
 use super::repair::{Repair, clone_primary, remove_unfinished_data, repair_at_start};
 use super::server_log::ServerLog;
@@ -46,6 +46,7 @@ pub fn prepare(pg: &Postgres) -> anyhow::Result<()> {
 
 pub fn run(pg: &Postgres, parent: &Parent) -> anyhow::Result<ExitCode> {
     remove_unfinished_data(pg)?;
+    install_restored_data(pg)?;
     repair_at_start(pg)?;
     await_data(pg, parent)?;
     start_checks(pg)?;

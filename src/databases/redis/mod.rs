@@ -1,5 +1,6 @@
 //! One member of a replicated Redis. Every start is as a replica of a port on which nothing can listen.
 
+mod backup;
 mod client;
 mod damage;
 mod drift;
@@ -12,7 +13,7 @@ use std::process::{Command, ExitCode, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
-use quorate_model::database::DatabaseSpec;
+use quorate_model::database::{DatabaseSpec, RESTORED_FOLDER};
 use quorate_model::primary::{
     HookAnswer, MemberCondition, MemberData, MemberProblem, MemberProblemKind as Kind, ReplicationPosition,
 };
@@ -28,6 +29,7 @@ use self::log_end::{LOG_FOLDER, MANIFEST, read_log_end, write_stamp};
 use self::log_sum::DAMAGED_FILES;
 use self::position::{Following, WHOLE_TERM, format_position};
 use crate::interruption::{Interruption, in_progress, unfit};
+use crate::marks::Marks;
 use crate::member::{Database, DatabaseMember, await_true, digest_secret, log, problem};
 use crate::parent::{Parent, await_exit, check_disk, pass_on_exit, signal_child};
 use crate::reached::{Reached, has_rebooted};
@@ -71,6 +73,10 @@ fn find_program(account: &str) -> anyhow::Result<&'static str> {
         return Ok(program);
     }
     bail!("the server is not installed; run: apt install {}", programs[0])
+}
+
+pub fn verify_dump(folder: &Marks) -> anyhow::Result<()> {
+    backup::check_dump(find_program(&std::env::var("USER").unwrap_or_default())?, folder)
 }
 
 /// Adds the node's address to a value of `bind`. The member would otherwise look fine until it is promoted, and no replica
@@ -321,8 +327,11 @@ impl Redis {
 
 /// Finds a replica in the answer to `CLIENT LIST` that is no member.
 fn find_outsider(clients: &str, user: &str) -> Option<MemberProblem> {
+    // Only a backup comes through the Unix socket, and it confirms no write.
+    let is_local = |field: &str| field.strip_prefix("flags=").is_some_and(|flags| flags.contains('U'));
     let outsider = clients
         .lines()
+        .filter(|client| !client.split(' ').any(is_local))
         .find(|client| !client.split(' ').any(|field| field.strip_prefix("user=") == Some(user)))?;
     let address = outsider.split(' ').find_map(|field| field.strip_prefix("addr=")?.rsplit_once(':'));
     let host = address.map_or("another host", |(host, _)| host);
@@ -356,6 +365,10 @@ impl Database for Redis {
                 .iter()
                 .filter(|name| name.starts_with("temp-"))
                 .try_for_each(|name| folder.remove(name))?;
+        }
+        if state.has(RESTORED_FOLDER) && !state.has(MANIFEST) {
+            self.record_position(MemberData::At(ReplicationPosition { term: 0, offset: 0 }))?;
+            backup::install_dump(state)?;
         }
         put_unusable_files_aside(&self.member)?;
         // A position says nothing once the data have been removed.
@@ -507,6 +520,12 @@ impl Database for Redis {
             Ok(info.text("master_link_status") == "up" || info.text("master_sync_in_progress") == "1")
         })?;
         Ok(HookAnswer::default())
+    }
+
+    fn send_backup(&self, scratch: &Marks) -> anyhow::Result<u64> {
+        ensure!(self.connect()?.read_info()?.is_primary(), "this member is not the primary");
+        let server = find_program(&self.member.account)?;
+        backup::send_dump(&self.member, server, &self.member.home.path(SOCKET), scratch)
     }
 
     fn describe_damage(&self) -> Option<String> {

@@ -45,6 +45,10 @@ impl BackupNode for NodeContext {
             .is_some_and(|lease| lease.is_live(boot_now()) && state.revision >= lease.revision)
     }
 
+    fn database_tools(&self) -> Option<&dyn quorate_backups::DatabaseTools> {
+        Some(self)
+    }
+
     fn is_stopping(&self) -> bool {
         *self.wakeups.stopping.borrow()
     }

@@ -4,6 +4,7 @@
 mod copy_checks;
 pub(super) mod copy_count;
 mod data_backups;
+mod database_backups;
 pub(super) mod deleted_data;
 pub(super) mod live_migration;
 pub(super) mod migration_tunnel;

@@ -5,9 +5,9 @@ mod busy_files;
 pub mod containers;
 mod in_place;
 mod long;
-mod restores;
 mod own_folders;
 mod rebuild;
+mod restores;
 mod s3_faults;
 mod stacks;
 

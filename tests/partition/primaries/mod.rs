@@ -15,4 +15,5 @@ mod listening;
 mod old_data;
 mod patroni;
 mod replica_set;
+mod restic_backups;
 mod segments;

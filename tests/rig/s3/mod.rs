@@ -26,6 +26,11 @@ pub fn copy_empty_repository(folder: &Path) {
 
 /// The note in each snapshot, by its short id, as plain restic reads it.
 pub fn read_notes(repository: &str) -> BTreeMap<String, String> {
+    read_files(repository, "/state/note")
+}
+
+/// The same for the file at this path.
+pub fn read_files(repository: &str, path: &str) -> BTreeMap<String, String> {
     let run = |arguments: &[&str]| {
         let mut restic = Command::new("restic");
         restic.envs(SECRET).args(["--no-cache", "--no-lock", "--quiet", "--repo", repository]);
@@ -33,10 +38,7 @@ pub fn read_notes(repository: &str) -> BTreeMap<String, String> {
         assert!(output.status.success(), "{output:?}");
         String::from_utf8(output.stdout).unwrap()
     };
-    run(&["list", "snapshots"])
-        .lines()
-        .map(|id| (id[..8].to_owned(), run(&["dump", id, "/state/note"])))
-        .collect()
+    run(&["list", "snapshots"]).lines().map(|id| (id[..8].to_owned(), run(&["dump", id, path]))).collect()
 }
 
 pub struct S3Server {

@@ -1,0 +1,26 @@
+//! What the backups of databases need of their node: programs that run under a database's own account.
+
+use quorate_host::beneath::OpenFolder;
+use quorate_model::database::DatabaseKind;
+use quorate_model::ids::{InstanceId, SlotId};
+
+/// The methods block.
+pub trait DatabaseTools: Sync {
+    /// Passes on the output of [`quorate_model::database::BACKUP_ACTION`], and succeeds only if that is a whole backup.
+    /// While there is no output, `take` regularly gets an empty piece, so that it can give up.
+    fn stream_backup(
+        &self,
+        member: &InstanceId,
+        kind: DatabaseKind,
+        take: &mut dyn FnMut(&[u8]) -> anyhow::Result<()>,
+    ) -> anyhow::Result<()>;
+
+    /// Has the database's own checker read a download.
+    fn verify_download(
+        &self,
+        member: &SlotId,
+        kind: DatabaseKind,
+        folder: &OpenFolder,
+        is_wanted: &dyn Fn() -> bool,
+    ) -> anyhow::Result<()>;
+}

@@ -1,0 +1,42 @@
+//! What `quorate state` does differently for a database, whose members share one repository and are restored together.
+
+use quorate_view::{ClusterView, DataView, PrimaryPhase, PrimaryView, ServiceProgress};
+
+/// The row that has the backups of the database to which this member belongs.
+pub(super) fn find_database_row<'a>(view: &'a ClusterView, member: &DataView) -> Option<&'a DataView> {
+    view.services.get(&member.service)?.spec.database.as_ref()?;
+    view.data.get(&member.service.first_slot().to_string()).map(AsRef::as_ref)
+}
+
+/// A restore is done once a primary takes writes on the restored data.
+pub(super) fn restore_progress(view: &ClusterView, instance: &str) -> ServiceProgress {
+    let fail =
+        |because| ServiceProgress::Failed { because, remedy: format!("see `quorate state {instance}`") };
+    let Some(first) = view.data.get(instance) else { return fail(format!("{instance} was deleted")) };
+    let name = &first.service;
+    if let Some(why) = first.backups.as_ref().and_then(|backups| backups.restore_refusal.as_ref()) {
+        return fail(format!("{name} is not restored, and keeps its data: {why}"));
+    }
+    let Some(primary) = view.services.get(name).and_then(|service| service.primary.as_ref()) else {
+        return ServiceProgress::Done(format!("{name} is stopped, and gets the backup at its next start"));
+    };
+    let is_seed = |data: &&DataView| data.choice.as_ref().is_some_and(|choice| choice.backup.is_some());
+    if let Some(seed) = view.data_of(name).find(is_seed) {
+        let doing = seed.wait_reason.clone().unwrap_or_else(|| format!("{} gets the backup", seed.instance));
+        return ServiceProgress::Doing(doing);
+    }
+    if is_serving_restored_data(view, primary) {
+        return ServiceProgress::Done(format!("{name} takes writes on the restored data"));
+    }
+    ServiceProgress::Doing(
+        primary.waiting.clone().unwrap_or_else(|| format!("the members of {name} restart")),
+    )
+}
+
+/// A member that still has its earlier data is never ready.
+fn is_serving_restored_data(view: &ClusterView, primary: &PrimaryView) -> bool {
+    let data = primary.instance.as_ref().and_then(|instance| view.data.get(instance));
+    primary.phase == PrimaryPhase::Serving
+        && data.is_some_and(|data| data.choice.is_none())
+        && primary.members.iter().filter(|member| member.ready).count() > primary.sync as usize
+}
