@@ -51,6 +51,18 @@ fn await_whole_copies(fleet: &Fleet, standby: usize) {
     });
 }
 
+/// Waits until the standby has a complete folder, and each complete one has all rows. A pass that is cut off costs the
+/// spare folder, which may stay away for as long as the source cannot send. Only a complete folder has a manifest.
+#[track_caller]
+fn await_kept_copy(fleet: &Fleet, standby: usize) {
+    await_some("the standby still has all rows", || {
+        let count = "for manifest in /srv/state/quorate-*/standby/db.0/[ab].manifest; do \
+                     cat ${manifest%.manifest}/rows | wc -l; done | sort -u";
+        let rows = fleet.hosts[standby].run(&["sh", "-c", count])?;
+        if rows.trim() == "1000" { Ok(()) } else { Err(rows) }
+    });
+}
+
 #[test]
 fn a_state_disk_that_is_absent_then_full_then_back_costs_no_data_and_is_named_each_time() {
     let (home, standby) = (1, 2);
@@ -92,7 +104,7 @@ fn a_state_disk_that_is_absent_then_full_then_back_costs_no_data_and_is_named_ea
         "",
         "nothing is written to the mount point"
     );
-    await_whole_copies(&fleet, standby);
+    await_kept_copy(&fleet, standby);
 
     fleet.hosts[home].done(&["sh", "-c", FILL_DISK, &format!("{SHARED}/unplugged")]);
     fleet.cut_power(home);
@@ -100,7 +112,7 @@ fn a_state_disk_that_is_absent_then_full_then_back_costs_no_data_and_is_named_ea
     fleet.boot(&[home]);
     await_words(&fleet, 0, &["why", "db/0"], "its disk is full");
     await_words(&fleet, 0, &["status"], "n2 cannot store the data of services: its disk is full");
-    await_whole_copies(&fleet, standby);
+    await_kept_copy(&fleet, standby);
 
     fleet.hosts[home].done(&["sh", "-c", "rm -r /srv/state/filler && sync -f /srv/state"]);
     fleet.cut_power(home);
