@@ -65,18 +65,29 @@ impl Setbacks {
         join(word_group(&self.out, "not serving"), word_group(&self.unreachable, "probably unreachable"))
     }
 
-    /// Names the worst loss. A loss without a known limit is worse than any with one.
+    /// Names the worst loss. A loss without a known limit is worse than any with one, unless it is only suspected.
     pub fn word_left_writes(&self, narrator: &Narrator<'_>) -> FittedText {
-        let worst = self.left_behind.iter().max_by_key(|(_, left)| (left.lost_ms.is_none(), left.lost_ms));
+        let worst = self
+            .left_behind
+            .iter()
+            .max_by_key(|(_, left)| (!left.is_from_recovery(), left.lost_ms.is_none(), left.lost_ms));
         let Some((slot, left)) = worst else { return FittedText::default() };
         let name = narrator.name_slot(slot);
         let node = &left.node;
+        if left.is_from_recovery() {
+            return forms![
+                "{name} may have left writes on {node}.",
+                "{name} may have left writes behind.",
+                "Writes may be left behind.",
+            ];
+        }
         let what = match left.lost_ms {
             Some(span) => format!("up to {} of writes", format_span(span)),
             None if left.started_empty => "its data".to_owned(),
             None => "its newest writes".to_owned(),
         };
-        let others = match self.left_behind.len() - 1 {
+        let certain = self.left_behind.iter().filter(|(_, left)| !left.is_from_recovery());
+        let others = match certain.count() - 1 {
             0 => String::new(),
             count => format!(" {} left writes too.", count_noun(count, "other instance")),
         };
@@ -101,11 +112,11 @@ pub(crate) fn find_displaced(
     view: &ClusterView,
     troubles: &[Trouble],
     silent: &BTreeSet<&NodeId>,
-) -> Option<(String, NodeId)> {
+) -> Option<(String, DisplacedView)> {
     let services = troubles.iter().filter_map(|trouble| view.services.get(trouble.services.first()?));
     let displaced = services.filter(|service| service.verdict.word == VerdictWord::Displaced);
     displaced.flat_map(|service| view.data_of(&service.name)).find_map(|data| {
         let left = data.displaced.last().filter(|left| silent.contains(&left.node))?;
-        Some((data.instance.clone(), left.node.clone()))
+        Some((data.instance.clone(), left.clone()))
     })
 }

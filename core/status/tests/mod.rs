@@ -8,10 +8,10 @@ use quorate_model::observation::ExitKind;
 use quorate_model::text::is_unsafe_in_terminal;
 use quorate_model::units::{Millis, WallMs};
 use quorate_state::plan_report::{ChoiceAction, Question};
-use quorate_state::{Act, Hold};
+use quorate_state::{Act, DisplacedData, Hold};
 use quorate_view::{
     ClusterView, DataFate, ExitView, FailoverTrigger, LostInstance, NodeLoss, NodeState, Outlook, Problem,
-    ProblemKind, Severity,
+    ProblemKind, Severity, VerdictWord,
 };
 use unicode_width::UnicodeWidthStr;
 
@@ -118,6 +118,22 @@ fn wording_of_a_lost_node_names_the_writes_that_a_failover_left_behind() {
         read_lines(&view, 200, 0)[2],
         "hello restarts on n3 in 0:04. ledger left up to 84 s of writes on n5."
     );
+}
+
+#[test]
+fn wording_a_copy_that_a_recovery_found_on_a_lost_node_is_not_called_the_newest() {
+    let read_cost = |mut view: ClusterView| {
+        scenes::leave_writes(&mut view);
+        scenes::edit_service(&mut view, LEDGER).verdict.word = VerdictWord::Displaced;
+        let left = &mut Arc::make_mut(view.data.get_mut("ledger/0").unwrap()).displaced[0];
+        left.chosen_by = Some(DisplacedData::BY_RECOVERY.to_owned());
+        left.lost_ms = None;
+        read_lines(&view, 200, 0)[2].clone()
+    };
+    let cost = read_cost(build_view(scenes::lose_node));
+    assert!(cost.contains("ledger may have continued without its data on n5."), "{cost}");
+    let cost = read_cost(build_view(scenes::lose_stateless_node));
+    assert!(cost.contains("ledger may have left writes on n5."), "{cost}");
 }
 
 #[test]

@@ -6,7 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use quorate_model::ids::{NodeId, ServiceName};
 use quorate_state::plan_report::{Choice, ChoiceAction, Comeback, Decision, DownCause, Question, WriteLoss};
 use quorate_view::{
-    ClusterKind, ClusterView, InstanceState, LinkVerdictKind, NodeState, NodeView, Severity, ShutdownView,
+    ClusterKind, ClusterView, DisplacedView, InstanceState, LinkVerdictKind, NodeState, NodeView, Severity,
+    ShutdownView,
 };
 
 use crate::aftermath::{Aftermath, ManyDataWaits};
@@ -42,7 +43,7 @@ pub(crate) struct SilentNodes {
     /// The most urgent instance that only a fence can free, and its node. It is sought only if there are no decisions.
     unproven: Option<(String, NodeId)>,
     /// An instance that has continued without its data on one of the nodes.
-    displaced: Option<(String, NodeId)>,
+    displaced: Option<(String, DisplacedView)>,
     /// A node that is being fenced.
     being_fenced: Option<NodeId>,
     has_advised_choice: bool,
@@ -357,9 +358,13 @@ impl SilentNodes {
                 .followed_by(&narrator.describe_spare_voters());
         }
         let displaced =
-            self.displaced.as_ref().filter(|_| self.damage.down.is_empty()).map(|(slot, node)| {
+            self.displaced.as_ref().filter(|_| self.damage.down.is_empty()).map(|(slot, left)| {
                 let name = narrator.name_slot(slot);
-                format!("{name} continued without its newest data, which are on {node}.")
+                if left.is_from_recovery() {
+                    format!("{name} {}.", left.describe())
+                } else {
+                    format!("{name} continued without its newest data, which are on {}.", left.node)
+                }
             });
         let voters = narrator.describe_spare_voters();
         if displaced.is_some() {

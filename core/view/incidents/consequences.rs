@@ -32,6 +32,9 @@ pub struct LostWrites {
     /// The longest span of writes that it lacked, if that is known.
     pub lost_ms: Option<Millis>,
     pub started_empty: bool,
+    /// True if a recovery has found other data, which may as well be outdated.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub uncertain: bool,
 }
 
 /// Lists one change for each time and subject.
@@ -69,6 +72,7 @@ pub(super) fn list_losses(view: &ClusterView, since: WallMs) -> Vec<LostWrites> 
                     .map_or_else(|| data.instance.clone(), str::to_owned),
                 lost_ms: displaced.lost_ms,
                 started_empty: displaced.started_empty,
+                uncertain: displaced.is_from_recovery(),
             });
         }
     }
@@ -80,6 +84,7 @@ pub(super) fn list_losses(view: &ClusterView, since: WallMs) -> Vec<LostWrites> 
             instance: name.to_string(),
             lost_ms: None,
             started_empty: false,
+            uncertain: false,
         });
     }
     losses

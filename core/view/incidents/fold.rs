@@ -105,8 +105,13 @@ fn add_suspect_change(report: &mut IncidentReport, cause: &Episode) {
 }
 
 fn report_lone_loss(loss: &LostWrites) -> IncidentReport {
+    let what = if loss.uncertain {
+        "may have continued without data that a recovery found"
+    } else {
+        "continued without its newest data"
+    };
     IncidentReport {
-        cause: format!("{} continued without its newest data", loss.instance),
+        cause: format!("{} {what}", loss.instance),
         kind: ProblemKind::Displaced,
         span: TimeSpan { from: loss.at, until: loss.at },
         ongoing: false,

@@ -43,6 +43,7 @@ fn lost_node() -> IncidentReport {
             instance: "web/0".to_owned(),
             lost_ms: Some(Millis(4_000)),
             started_empty: false,
+            uncertain: false,
         }],
         changes: vec![RecordedChange {
             at: START + Millis(25_000),
