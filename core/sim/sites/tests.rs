@@ -127,6 +127,12 @@ fn a_recovery_keeps_the_claim_of_a_stack_whose_member_still_writes() {
     assert_eq!(run(5_002_301, &SimOptions { site: true, ..SimOptions::default() }).violations.first(), None);
 }
 
+/// The data are reverted, a restore of the cluster forgets their newest standby, and the operator takes an earlier one.
+#[test]
+fn the_copy_of_a_standby_that_a_recovery_forgot_is_kept() {
+    assert_eq!(run(5_002_977, &SimOptions { site: true, ..SimOptions::default() }).violations.first(), None);
+}
+
 #[test]
 fn every_drawn_file_becomes_a_stack() {
     let mut random = SimRandom::new(1);

@@ -369,7 +369,21 @@ impl EntryApplier<'_> {
                     "{slot} starts on its standby copy on {node}; the reverted data stay on {}",
                     left.node
                 );
-                (Severity::Notice, text)
+                // The lost part of the log may have named another standby, whose copy is newer than the chosen one.
+                // Nodes keep the standby copies of displaced data until an operator gives those up.
+                if recovered.is_some() && self.state.cluster.recovery.is_some() {
+                    let chosen_by = Some(DisplacedData::BY_RECOVERY.to_owned());
+                    add_displaced(
+                        &mut data,
+                        DisplacedData { home: left, at: self.at, started_empty: false, chosen_by },
+                    );
+                    (
+                        Severity::Warning,
+                        format!("{text}. Another node may have a newer copy from before the recovery"),
+                    )
+                } else {
+                    (Severity::Notice, text)
+                }
             } else {
                 let what = match (takeover, base) {
                     (Some(takeover), _) => {
