@@ -176,7 +176,14 @@ fn describe_condition(app: &App, instance: &InstanceView, ctx: &CellContext<'_>)
         InstanceState::RunningUnconfirmed => format!("may still be running on {node}, which does not answer"),
         InstanceState::Unknown => format!("is in an unknown state on {node}"),
         InstanceState::Failed => format!("has failed on {node}"),
-        InstanceState::Running if instance.displaced => format!("runs on {node} without its newest data"),
+        InstanceState::Running if instance.displaced => {
+            let data = ctx.view.data.get(&instance.slot);
+            if data.and_then(|data| data.displaced.last()).is_some_and(|left| left.is_from_recovery()) {
+                format!("runs on {node}, and a recovery found other data of it")
+            } else {
+                format!("runs on {node} without its newest data")
+            }
+        }
         InstanceState::Running => match &instance.pause_reason {
             Some(why) => format!("is paused on {node}: {why}"),
             None => format!("runs on {node}, but fails its health check"),
