@@ -344,6 +344,21 @@ fn no_situation_advises_starting_a_node_that_a_recovery_left_behind() {
 }
 
 #[test]
+fn a_node_that_the_cluster_would_refuse_is_not_to_be_started() {
+    for obstacle in [scenes::clone_host, scenes::begin_fence] {
+        let mut view = build_view(scenes::lose_only_data);
+        let start = Act::BringBack(node(&view, 5));
+        assert!(Situation::of(&view).acts().contains(&start));
+        obstacle(&mut view);
+        assert!(!Situation::of(&view).acts().contains(&start));
+
+        let mut view = build_view(scenes::lose_quorum);
+        obstacle(&mut view);
+        assert!(Situation::of(&view).acts().contains(&start), "its vote is needed");
+    }
+}
+
+#[test]
 fn the_lines_always_fit_are_safe_to_print_and_are_never_calm_without_a_quorum() {
     let clusters = [build_cluster(0, 4), build_cluster(63, 0)];
     let voices: [&dyn Voice; 3] =

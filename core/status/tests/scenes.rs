@@ -22,9 +22,9 @@ use quorate_state::plan_report::{
 use quorate_state::{ClusterSettings, Reply, State};
 use quorate_view::{
     AddressView, ClusterKind, ClusterView, DataView, DisplacedView, HostAlert, InstanceState,
-    LinkVerdictKind, LinkVerdictView, NodeState, NodeView, PrimaryPhase, PrimaryView, ProjectReleaseView,
-    RecoveryView, ReleaseFailureView, RollbackView, RolloutView, ServiceMemberView, ServiceView, Severity,
-    ShutdownView, SideView, VerdictWord, ViewInput,
+    LinkVerdictKind, LinkVerdictView, NodeState, NodeView, PrimaryPhase, PrimaryView, Problem, ProblemKind,
+    ProjectReleaseView, RecoveryView, ReleaseFailureView, RollbackView, RolloutView, ServiceMemberView,
+    ServiceView, Severity, ShutdownView, SideView, VerdictWord, ViewInput,
 };
 
 const NOW: BootMs = BootMs(100_000);
@@ -211,6 +211,15 @@ pub fn lose_node(view: &mut ClusterView) {
     let row = edit_node(view, 5);
     row.state = NodeState::Lost;
     row.heard_ms = Some(37_000);
+}
+
+pub fn clone_host(view: &mut ClusterView) {
+    let problem = Problem::of_node(&node(view, 5), ProblemKind::ClonedHost, "Two hosts speak".to_owned());
+    edit_node(view, 5).problems.push(problem);
+}
+
+pub fn begin_fence(view: &mut ClusterView) {
+    edit_node(view, 5).fencing.operation = Some(OperationId(9));
 }
 
 /// `hello` restarts by itself.

@@ -218,6 +218,11 @@ fn word_recovery(narrator: &Narrator<'_>) -> Option<StatusLines> {
                 .followed_by(&forms!["If {node} is gone for good or was reinstalled, make sure that its old host is off, and {attest}."])
                 .or(forms!["Run `{rejoin}` on {hosts}.", "Run `{rejoin}` on the other hosts.",])
         }
+        // A node that is taken for a clone may be the only voter, so it must not be powered off.
+        (None, Some(node)) if !narrator.is_startable(node) && !narrator.view.awaits_rejoin(node) => {
+            let [named, plain] = narrator.word_return(std::slice::from_ref(node), false);
+            forms!["{named}.", "{plain}."]
+        }
         (None, Some(node)) => {
             let attest = narrator.offer(&Remedy::Attest(node.clone()), "attest it");
             let [repair, _] = narrator.word_return(std::slice::from_ref(node), false);

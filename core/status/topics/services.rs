@@ -175,7 +175,7 @@ fn word_election(narrator: &Narrator<'_>, service: &ServiceView) -> StatusLines 
     let follows_recovery = silent.iter().any(|node| narrator.view.awaits_rejoin(node));
     let [repair, plain_repair] = match silent.len() {
         0 => ["Wait"; 2].map(str::to_owned),
-        2.. if !sufficient.is_empty() && !follows_recovery => {
+        2.. if sufficient.iter().any(|node| narrator.is_startable(node)) && !follows_recovery => {
             let names = name_some(&narrator.pick_startable(sufficient), "or");
             [format!("Bring {names} back"), "Bring a node back".to_owned()]
         }

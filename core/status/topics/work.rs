@@ -342,7 +342,9 @@ fn word_rollback(narrator: &Narrator<'_>, service: &ServiceView) -> StatusLines 
 fn word_shutdown(narrator: &Narrator<'_>, node: &NodeView, damage: &Damage, left: &[String]) -> StatusLines {
     let name = &node.name;
     if node.shutdown == Some(ShutdownView::Complete) {
-        let advice = if damage.down.is_empty() {
+        let advice = if let Some([named, plain]) = narrator.word_return_obstacle(std::slice::from_ref(name)) {
+            forms!["{named}.", "{plain}."]
+        } else if damage.down.is_empty() {
             forms![
                 "Wait for {name} to boot. It rejoins by itself.",
                 "Wait for the host to boot. It rejoins by itself."
