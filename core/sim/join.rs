@@ -8,6 +8,7 @@ use quorate_state::{Answer, Reply, State};
 
 use crate::CoverageEvent;
 use crate::host::SimHost;
+use crate::host::clones::{attest_rebooted_host, has_rebooted_beside_clone};
 use crate::host::context::SimContext;
 use crate::host::messages::{ProposalOrigin, SimEvent, SimMessage};
 use crate::recovery::{is_current_member, is_former_member};
@@ -34,7 +35,9 @@ pub(super) fn rejoin_hosts(hosts: &mut [SimHost], ctx: &mut SimContext) {
                 format_args!("is given an empty disk: its data are of no use"),
             );
         }
-        crate::host::clones::attest_rebooted_host(host, ctx, &newest);
+        if ctx.healed && has_rebooted_beside_clone(host, &newest) {
+            attest_rebooted_host(host, ctx, &newest);
+        }
         if host.disk.raft_id.is_none() {
             request_admission(host, ctx);
         }

@@ -1,6 +1,7 @@
 //! Carries an act out as an operator would: at the keyboard, or at the hosts.
 
-use quorate_model::ids::{NodeId, SlotId, Token};
+use quorate_model::ids::{NodeId, ServiceName, SlotId, Token};
+use quorate_model::named::Names;
 use quorate_state::command::{
     Command, DEFAULT_IN_FLIGHT, DataChange, HoldChange, PrimaryChange, SwitchRequest,
 };
@@ -9,6 +10,7 @@ use quorate_state::{Act, State};
 use crate::CoverageEvent;
 use crate::data_choices::list_copies;
 use crate::host::SimHost;
+use crate::host::clones::{attest_rebooted_host, has_rebooted_beside_clone};
 use crate::inject_fault::cut_link;
 use crate::operator::newest_state;
 use crate::planted_bugs::BugKind;
@@ -21,6 +23,15 @@ const TYPING_US: u64 = 1_500_000;
 
 /// Returns the number of the request, if the act is a command.
 pub(super) fn carry_out(world: &mut SimWorld, act: &Act, random: &mut SimRandom) -> Option<usize> {
+    // The alert about a clone says to leave the right host running. It may be the only voter.
+    if let Act::Attest(node) = act
+        && let Some(host) = world.ctx.host_by_name(node)
+        && let Some(state) = newest_state(&world.hosts, &world.ctx).cloned()
+        && has_rebooted_beside_clone(&world.hosts[host], &state)
+    {
+        attest_rebooted_host(&world.hosts[host], &mut world.ctx, &state);
+        return None;
+    }
     act_on_hosts(world, act, random)?;
     let state = newest_state(&world.hosts, &world.ctx)?;
     let command = match act {
@@ -31,8 +42,19 @@ pub(super) fn carry_out(world: &mut SimWorld, act: &Act, random: &mut SimRandom)
     };
     // An attestation is about the loss that the operator has seen.
     let expected = if let Act::Attest(node) = act { Some(state.nodes.get(node)?.changed) } else { None };
+    let members = if let Act::Stop(name) = act { list_stopped_members(state, name) } else { Vec::new() };
+    for service in members {
+        world.operator.add_request(&mut world.ctx, Command::StopService { service }, None);
+    }
     world.operator.add_request(&mut world.ctx, command, expected);
     Some(world.operator.all_requests().len() - 1)
+}
+
+/// The other services that `quorate stop` stops if the name means a whole project.
+fn list_stopped_members(state: &State, name: &ServiceName) -> Vec<ServiceName> {
+    let Some(project) = state.resolve_project(name.as_str()) else { return Vec::new() };
+    let members = state.list_project(&project).into_iter();
+    members.filter(|spec| spec.job.is_none() && spec.name != *name).map(|spec| spec.name.clone()).collect()
 }
 
 /// Returns `None` if the act names a host that does not exist.

@@ -111,7 +111,12 @@ fn is_purpose_reached(act: &Act, state: &State, reading: &Reading) -> bool {
         Act::BringBack(node) | Act::Rejoin(node) => {
             state.nodes.get(node).is_none_or(|record| !record.is_lost())
         }
-        Act::Attest(node) => state.claims_on_node(node).next().is_none(),
+        // A host that was taken for a clone rejoins at once, and gets new claims.
+        Act::Attest(node) => {
+            let is_back = state.second_host(node).is_none()
+                && state.nodes.get(node).is_some_and(|record| !record.is_lost());
+            is_back || state.claims_on_node(node).next().is_none()
+        }
         // The start may need more than data, such as a proof. Then `why` has to say so.
         Act::UseCopy(slot, ..) | Act::Restore(slot, _) | Act::StartEmpty(slot) => {
             state.data.get(slot).is_none_or(|data| data.choice.is_none())

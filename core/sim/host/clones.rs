@@ -98,13 +98,16 @@ impl SimNode {
     }
 }
 
-/// After the heal, operators do what the alert says for a host that has rebooted while its clone ran.
+/// True if the host runs in a new boot, which the cluster cannot tell from that of its clone.
+pub(crate) fn has_rebooted_beside_clone(host: &SimHost, newest: &State) -> bool {
+    host.is_running()
+        && newest.second_host(&host.name).is_some()
+        && newest.nodes.get(&host.name).is_some_and(|record| record.boot != host.boot_id())
+}
+
+/// Does what the alert says for a host that has rebooted while its clone ran.
 pub(crate) fn attest_rebooted_host(host: &SimHost, ctx: &mut SimContext, newest: &State) {
     let node = &host.name;
-    let has_rebooted = newest.nodes.get(node).is_some_and(|record| record.boot != host.boot_id());
-    if !ctx.healed || !has_rebooted || newest.second_host(node).is_none() {
-        return;
-    }
     let proposal = Proposal {
         request_id: None,
         actor: Actor::Operator { name: "operator".to_owned(), from: String::new() },
