@@ -3,6 +3,7 @@
 //! A host with an empty disk asks to be admitted as a new node. If a disk holds the data of another machine or of a
 //! removed node, operators first replace it with an empty one.
 
+use quorate_model::ids::{NodeId, RaftId};
 use quorate_state::command::{Actor, Command, NodeAdmission, Proposal};
 use quorate_state::{Answer, Reply, State};
 
@@ -52,6 +53,16 @@ fn has_useless_data(host: &SimHost, newest: &State) -> bool {
         .raft_id
         .is_some_and(|id| newest.node_by_raft_id(id).is_none() && host.disk.admitted_at <= newest.revision);
     host.disk.machine != host.machine_id() || left
+}
+
+/// True if another voter has lost its disk, and the rest would be no majority without this node. Such a node must not be
+/// removed, because it would get an empty disk too. Outside the simulator only the planner removes nodes.
+pub(super) fn is_vote_needed(node: &NodeId, hosts: &[SimHost], ctx: &SimContext) -> bool {
+    let members = || hosts.iter().filter(|host| is_current_member(host, ctx));
+    let Some(newest) = members().max_by_key(|host| host.disk.log.last_position()) else { return false };
+    let membership = newest.disk.log.newest_membership();
+    let remains = |id: RaftId| members().any(|host| host.name != *node && host.is_member(id));
+    membership.voters.len() > 1 && !membership.has_quorum(remains)
 }
 
 /// What a host reports when it joins.

@@ -31,6 +31,7 @@ use crate::data_choices::list_copies;
 use crate::host::SimHost;
 use crate::host::context::SimContext;
 use crate::host::folders::{SimFolder, Writes};
+use crate::join::is_vote_needed;
 use crate::operator::draw_settings_change;
 use crate::random::SimRandom;
 
@@ -371,7 +372,9 @@ impl SiteOperator {
             Kind::Fence => Command::Fence { node, reason },
             Kind::Attest => Command::AttestDead { node: dead?, reason },
             Kind::Leave => Command::Leave { node },
-            Kind::RemoveNode => Command::RemoveNode { node: dead? },
+            Kind::RemoveNode => {
+                Command::RemoveNode { node: dead.filter(|node| !is_vote_needed(node, hosts, ctx))? }
+            }
             Kind::SetSettings => draw_settings_change(random),
             Kind::SetOnFailure => {
                 Command::SetOnFailure(pick(random, [OnFailure::Hold, OnFailure::RollBack])?)

@@ -134,6 +134,15 @@ fn the_copy_of_a_standby_that_a_recovery_forgot_is_kept() {
 }
 
 #[test]
+fn operators_spare_needed_voters_and_stop_whole_projects() {
+    // A voter is to be removed, the only voter is taken for a clone (twice), and a stack blocks a drain.
+    for seed in [5_002_408, 5_002_455, 5_002_883, 5_002_943] {
+        let outcome = run(seed, &SimOptions { site: true, ..SimOptions::default() });
+        assert_eq!(outcome.violations.first(), None, "seed {seed}");
+    }
+}
+
+#[test]
 fn every_drawn_file_becomes_a_stack() {
     let mut random = SimRandom::new(1);
     for _ in 0..40 {
