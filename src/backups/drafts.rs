@@ -15,19 +15,23 @@ use quorate_copies::tree_choice::LiveTree;
 use quorate_host::atomic_file::{Durability, replace_file};
 use quorate_host::beneath::OpenFolder;
 use quorate_host::confinement::{ReadBarrier, SealedMount};
-use quorate_host::layout::slot_dir_name;
+use quorate_host::layout::{parse_slot_dir_name, slot_dir_name};
+use quorate_host::system::boot_id;
 use quorate_model::ids::SlotId;
 use rustix::process::geteuid;
 use serde::Deserialize;
 
+use crate::BackupNode;
 use crate::catalog::BackupCatalog;
 use crate::restic::{Restic, require_success, transfer_time};
 use crate::restic_run::{explain_failure, run_watched};
+use crate::work_folder::CACHE;
 
 /// With this date, plain `restic restore latest` takes any backup before a draft.
 const DRAFT_TIME: &str = "1971-01-01 00:00:00";
 /// restic tries each pattern on each file. A busy file without a pattern is merely read in vain.
 const MAX_BUSY_PATTERNS: usize = 200;
+const RECORD_SUFFIX: &str = ".draft";
 
 /// A line of `restic ls --json` about a file. No other line has a size.
 #[derive(Deserialize)]
@@ -96,14 +100,29 @@ fn add_tree(command: &mut Command, view: &Path, tree: &LiveTree<'_>) -> anyhow::
     Ok(())
 }
 
+/// Removes the records of data that this node no longer backs up. They name every file.
+pub(crate) fn remove_unused_records(node: &dyn BackupNode, work: &OpenFolder) {
+    let Ok(cache) = work.open_folder(CACHE) else { return };
+    for name in cache.read_names().unwrap_or_default() {
+        let slot = name.to_str().and_then(|name| parse_slot_dir_name(name.strip_suffix(RECORD_SUFFIX)?));
+        let Some(slot) = slot else { continue };
+        let state = node.state();
+        let is_used = state.backup_policy(&slot).is_some()
+            && state.data_home(&slot).is_some_and(|home| home.node == *node.name());
+        if !is_used && node.is_current(&state) {
+            let _else_tried_again = cache.remove_all(&name);
+        }
+    }
+}
+
 impl Restic<'_> {
     fn locate_draft_record(&self, slot: &SlotId) -> PathBuf {
-        self.cache.join(format!("{}.draft", slot_dir_name(slot)))
+        self.cache.join(format!("{}{RECORD_SUFFIX}", slot_dir_name(slot)))
     }
 
     /// This node's draft, if the repository still has it.
     pub(crate) fn find_draft(&self, slot: &SlotId, catalog: &BackupCatalog) -> Option<DraftContents> {
-        let draft = DraftContents::decode(&fs::read(self.locate_draft_record(slot)).ok()?)?;
+        let draft = DraftContents::decode(&fs::read(self.locate_draft_record(slot)).ok()?, &boot_id().ok()?)?;
         catalog.drafts.iter().any(|id| id.starts_with(&draft.snapshot)).then_some(draft)
     }
 
@@ -152,7 +171,7 @@ impl Restic<'_> {
         let snapshot = snapshot.with_context(|| explain_failure(&output))?;
         let listed = self.list_draft(&snapshot, scan.count_bytes())?;
         let draft = scan.judge_draft(&earlier, (snapshot, catalog.next_number()), listed);
-        replace_file(&self.locate_draft_record(slot), &draft.encode(), Durability::Synced)
+        replace_file(&self.locate_draft_record(slot), &draft.encode(&boot_id()?), Durability::Synced)
             .context("cannot record which files the repository has")?;
         Ok(draft)
     }

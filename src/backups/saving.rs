@@ -26,6 +26,7 @@ use crate::BackupNode;
 use crate::catalog::{BackupCatalog, FolderSize};
 use crate::database_restoring::{SeedDownloads, list_needed_downloads};
 use crate::database_saving::{find_own_primary, save_database};
+use crate::drafts::remove_unused_records;
 use crate::restic::Restic;
 use crate::restic_run::ResticCaller;
 use crate::restore_requests::RestoreChecks;
@@ -427,6 +428,7 @@ fn prune(
 /// Removes the copies that a crash or a withdrawn choice has left.
 fn remove_leftovers(node: &dyn BackupNode, table: &AttemptTable) {
     let Ok(root) = OpenFolder::open(&work_root(node.layout())) else { return };
+    remove_unused_records(node, &root);
     // The names are read before State, so that a folder which is made meanwhile is not taken for a leftover.
     let mut names = root.read_names().unwrap_or_default();
     names.retain(|name| name != CACHE);

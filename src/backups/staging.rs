@@ -73,16 +73,15 @@ pub(crate) struct BackupStaging<'a> {
 impl BackupStaging<'_> {
     pub(crate) fn stage(&self) -> anyhow::Result<StagedBackup> {
         let mut draft = self.restic.find_draft(&self.id.slot, self.catalog);
-        // Large files that change just before the freeze would prolong it, so the first round rather gives up.
-        let mut most_spare = SMALL_BYTES;
+        // Large files that change just before the freeze would prolong it, so only the last round reads them.
         for _ in 1..MAX_ROUNDS {
-            match self.stage_once(&mut draft, most_spare) {
-                Err(error) if error.is::<QuietFilesChanged>() => most_spare = u64::MAX,
+            match self.stage_once(&mut draft, SMALL_BYTES) {
+                Err(error) if error.is::<QuietFilesChanged>() => {}
                 staged => return staged,
             }
             self.copy.read_names()?.iter().try_for_each(|name| self.copy.remove_all(name))?;
         }
-        self.stage_once(&mut draft, most_spare)
+        self.stage_once(&mut draft, u64::MAX)
     }
 
     fn stage_once(&self, draft: &mut Option<DraftContents>, most_spare: u64) -> anyhow::Result<StagedBackup> {

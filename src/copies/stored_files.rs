@@ -4,7 +4,8 @@
 //!
 //! restic reads the draft while the service runs, so any file in it may be torn. A file is proven only if it was calm
 //! and synced before restic began (see `stamps`), and the draft lists it with the same size and times. The proof holds
-//! for as long as the file keeps its path and its stamp.
+//! for as long as the file keeps its path and its stamp, and the host keeps running: a power loss can undo the new
+//! times of a file and keep its new contents.
 //!
 //! restic takes a file over from the earlier draft if its times are the same. One that was unproven there therefore stays
 //! unproven, until a draft has left it out.
@@ -17,6 +18,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
 use quorate_host::beneath::{OpenFolder, file_type};
+use quorate_model::ids::BootId;
 use quorate_model::room::DiskAmount;
 use quorate_transport::message::{decode_message, encode_message};
 use rustix::fs::{FileType, Stat, syncfs};
@@ -65,12 +67,14 @@ pub struct DraftContents {
 }
 
 impl DraftContents {
-    pub fn encode(&self) -> Vec<u8> {
-        encode_message(self)
+    pub fn encode(&self, boot: &BootId) -> Vec<u8> {
+        encode_message(&(boot, self))
     }
 
-    pub fn decode(bytes: &[u8]) -> Option<Self> {
-        decode_message(bytes).ok()
+    /// Returns `None` for a record from another boot.
+    pub fn decode(bytes: &[u8], boot: &BootId) -> Option<Self> {
+        let (written_in, draft): (BootId, Self) = decode_message(bytes).ok()?;
+        (written_in == *boot).then_some(draft)
     }
 
     /// True if the draft has a file with this path, size and time of modification.
@@ -262,6 +266,15 @@ mod tests {
         assert_eq!(calm.list_unprovable(&taken_over), [Path::new("state/db")]);
         let without = calm.judge_draft(&taken_over, (String::new(), 1), BTreeMap::new());
         assert_eq!(calm.measure_copy(Some(&draft_all(&calm, &without, None))).bytes, 0);
+    }
+
+    #[test]
+    fn a_draft_proves_nothing_after_a_reboot() {
+        let boots = ["first", "second"].map(|name| BootId(name.to_owned()));
+        let calm = scan(&["state/db"], true);
+        let record = draft_all(&calm, &DraftContents::default(), None).encode(&boots[0]);
+        let copied = boots.map(|boot| calm.measure_copy(DraftContents::decode(&record, &boot).as_ref()).bytes);
+        assert_eq!(copied, [0, 10]);
     }
 
     #[test]
