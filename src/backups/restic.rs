@@ -71,6 +71,15 @@ pub(crate) struct DraftParent {
     pub(crate) barrier: ReadBarrier,
 }
 
+/// What restic says of a snapshot that it has made.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum SavedSnapshot {
+    /// It has so many files and folders. restic does not count links and pipes.
+    Counted(u64),
+    /// With restic's reason.
+    LacksFiles(String),
+}
+
 #[derive(Clone)]
 pub(crate) struct Restic<'a> {
     /// The instance's repository.
@@ -161,6 +170,21 @@ impl<'a> Restic<'a> {
         self.list_stored()?.map(|stored| self.read_snapshots(stored)).transpose()
     }
 
+    /// Like [`Self::list`]. The second look is spared if restic shows exactly the `recorded` backups without any warning.
+    pub(crate) fn list_expecting(&self, recorded: &[DataBackup]) -> anyhow::Result<Option<BackupCatalog>> {
+        if !recorded.is_empty() {
+            let command = self.build_command(&["snapshots", "--json", "--no-lock"], &self.cache);
+            let output = run_watched(command, SHORT_CALL, self.caller, &mut limit_output, lacks_bucket)?;
+            if output.status.success() && output.stderr.is_empty() {
+                let catalog = BackupCatalog::parse(&output.stdout, BTreeSet::new(), self.us.clone())?;
+                if catalog.list_backups() == recorded {
+                    return Ok(Some(catalog));
+                }
+            }
+        }
+        self.list()
+    }
+
     /// The catalog is whole if it has all the `stored` snapshots.
     pub(crate) fn read_snapshots(&self, stored: BTreeSet<String>) -> anyhow::Result<BackupCatalog> {
         let output = self.run(&["snapshots", "--json", "--no-lock"], &self.cache, SHORT_CALL)?;
@@ -228,28 +252,17 @@ impl<'a> Restic<'a> {
         Ok(())
     }
 
-    /// Stores the state folder in `parent`. If restic has made a snapshot without some files, returns its reason.
+    /// Stores the copy in `parent`. With a `draft`, it may have placeholders.
     pub(crate) fn save(
-        &self,
-        parent: &Path,
-        tags: &str,
-        at: WallMs,
-        bytes: u64,
-    ) -> anyhow::Result<Option<String>> {
-        self.save_upon(None, parent, tags, at, bytes)
-    }
-
-    /// Like [`Self::save`], for a copy that may have placeholders.
-    pub(crate) fn save_upon(
         &self,
         draft: Option<&DraftParent>,
         parent: &Path,
         tags: &str,
         at: WallMs,
         bytes: u64,
-    ) -> anyhow::Result<Option<String>> {
+    ) -> anyhow::Result<SavedSnapshot> {
         let time = format_utc(WallMs(at.0 / 1_000 * 1_000)).replace('T', " ").replace('Z', "");
-        let mut arguments = vec!["backup", "--quiet", "--host", "quorate", "--tag", tags, "--time", &time];
+        let mut arguments = vec!["backup", "--host", "quorate", "--tag", tags, "--time", &time];
         match draft {
             Some(draft) => arguments.extend(["--ignore-inode", "--parent", draft.snapshot.as_str()]),
             // Each copy has new files, so their times say nothing about what has changed.
@@ -261,9 +274,9 @@ impl<'a> Restic<'a> {
             Ok(draft.map_or(Ok(()), |draft| draft.barrier.impose_on(command))?)
         })?;
         if output.status.code() == Some(INCOMPLETE) {
-            return Ok(Some(explain_failure(&output)));
+            return Ok(SavedSnapshot::LacksFiles(explain_failure(&output)));
         }
-        require_success(output).map(|_| None)
+        Ok(SavedSnapshot::Counted(count_saved(&require_success(output)?.stdout)))
     }
 
     /// True if the snapshot has every entry that its folder had. restic leaves out a file that it cannot read to the end.
@@ -410,6 +423,12 @@ pub(crate) fn transfer_time(bytes: u64) -> TimeLimits {
     let longest = TRANSFER_TIME + Duration::from_secs(bytes / SLOWEST_BYTES_PER_SECOND);
     // Silence says nothing here, because restic is also silent while it works.
     TimeLimits { usual: Duration::MAX, longest }
+}
+
+/// Adds up the lines such as `Files: 4 new, 0 changed, 7 unmodified`.
+fn count_saved(summary: &str) -> u64 {
+    let lines = summary.lines().filter(|line| line.starts_with("Files: ") || line.starts_with("Dirs: "));
+    lines.flat_map(str::split_whitespace).filter_map(|word| word.parse::<u64>().ok()).sum()
 }
 
 fn limit_output(stdout: &mut Vec<u8>) {

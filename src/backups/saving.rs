@@ -1,7 +1,6 @@
 //! Makes the backups that are due for the data on this node, and prunes old ones.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -19,15 +18,16 @@ use quorate_model::spec::DataBackupPolicy;
 use quorate_model::text::clean_line;
 use quorate_model::units::{BootMs, Millis, WallMs};
 use quorate_state::State;
+use tokio::sync::watch;
 use tokio::task::spawn_blocking;
-use tokio::time::sleep_until;
+use tokio::time::timeout_at;
 
 use crate::BackupNode;
 use crate::catalog::{BackupCatalog, FolderSize};
 use crate::database_restoring::{SeedDownloads, list_needed_downloads};
 use crate::database_saving::{find_own_primary, save_database};
 use crate::drafts::remove_unused_records;
-use crate::restic::Restic;
+use crate::restic::{Restic, SavedSnapshot};
 use crate::restic_run::ResticCaller;
 use crate::restore_requests::RestoreChecks;
 use crate::staging::{BackupStaging, StagedBackup};
@@ -37,6 +37,8 @@ use crate::work_folder::{
 };
 
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+/// A request is dated at the next whole second. The repository is read in the meantime.
+const REQUEST_LEAD: Millis = Millis(1_000);
 /// Each backup in progress takes room for the files that have changed.
 const MAX_RUNNING: usize = 3;
 /// A backup waits so long for an instance to become healthy, because a new one has yet to create its files.
@@ -64,21 +66,29 @@ struct BackupAttempts {
 
 type AttemptTable = Mutex<BTreeMap<SlotId, BackupAttempts>>;
 
-/// Runs until the node ends.
-pub async fn tend_backups(node: Arc<dyn BackupNode>) {
+/// Runs until the node ends. `changes` announces each change of State.
+pub async fn tend_backups(node: Arc<dyn BackupNode>, mut changes: watch::Receiver<u64>) {
     let attempts = Arc::new(AttemptTable::default());
     let mut checks = RestoreChecks::default();
     let mut seeds = SeedDownloads::default();
     while !node.is_stopping() {
         seeds.start_due(&node);
         checks.start_due(&node);
+        let requests = node.state().backup_requests.len();
         let (own_node, own_attempts) = (node.clone(), attempts.clone());
         let look = spawn_blocking(move || {
             remove_leftovers(&*own_node, &own_attempts);
             start_due_backups(&own_node, &own_attempts);
         });
         let _repeated_after_a_panic = look.await;
-        sleep_until(next_tick(LOOK_INTERVAL)).await;
+        let new_request = async {
+            while node.state().backup_requests.len() <= requests {
+                if changes.changed().await.is_err() {
+                    std::future::pending::<()>().await;
+                }
+            }
+        };
+        let _either_is_a_reason_to_look = timeout_at(next_tick(LOOK_INTERVAL), new_request).await;
     }
 }
 
@@ -108,7 +118,8 @@ fn list_due<'a>(
         let id = state.name_database_round(&slot.service).or(own)?;
         let policy = state.backup_policy(slot)?;
         let newest = state.find_backups(slot).and_then(|record| record.backups.first());
-        let is_due = state.find_backup_time(slot)? <= now || newest.is_some_and(|it| is_misdated(it, now));
+        let horizon = state.backup_requests.get(slot).map_or(now, |_| now + REQUEST_LEAD);
+        let is_due = state.find_backup_time(slot)? <= horizon || newest.is_some_and(|it| is_misdated(it, now));
         let is_awaited = state.awaits_backup_for_restore(slot) && data.pending.is_none();
         (is_due && (is_awaited || is_source(node, state, &id))).then(|| (slot, (id, policy.into_owned())))
     });
@@ -203,11 +214,7 @@ pub(crate) fn make_backup(
     if node.state().is_database(&id.slot.service) {
         return store_backup(node, id, policy, |restic, before| save_database(node, id, restic, before));
     }
-    store_backup(node, id, policy, |restic, before| {
-        save_staged(node, id, restic, before, |copy, path| {
-            BackupStaging { node, id, policy, restic, catalog: before, copy, path }.stage()
-        })
-    })
+    store_backup(node, id, policy, |restic, before| save_staged(node, id, policy, restic, before))
 }
 
 /// Lists the repository, has `save` add a snapshot and return the new catalog, and then checks, prunes and records.
@@ -234,7 +241,7 @@ pub(crate) fn store_backup(
     let known = state.find_backups(slot).map(|record| record.backups.as_slice());
 
     // The repository is read first, so that the instance is not frozen in vain.
-    let mut catalog = match restic.list()? {
+    let mut catalog = match restic.list_expecting(known.unwrap_or_default())? {
         Some(catalog) => catalog,
         None => create_repository(node, id, policy, known.unwrap_or_default())?,
     };
@@ -259,6 +266,9 @@ pub(crate) fn store_backup(
             record(BackupNews::Listed(catalog.list_backups()));
         }
         check_image_volumes(&state, slot, &catalog)?;
+        if let Some(asked) = state.backup_requests.get(slot) {
+            std::thread::sleep(Duration::from_millis(asked.duration_since(cluster_now()).min(REQUEST_LEAD).0));
+        }
         let is_final = node.state().has_generation_ended(slot, id.token);
         catalog = save(&restic, &catalog)?;
         is_final
@@ -322,40 +332,27 @@ fn report_delay(node: &dyn BackupNode, id: &InstanceId, policy: &DataBackupPolic
     }
 }
 
-/// Stores what `write` puts under the name `state` into an empty folder, which it gets with its path. `write` returns the
-/// size of the files and their moment. Returns the catalog with the new backup.
-pub(crate) fn save_written(
-    node: &dyn BackupNode,
-    id: &InstanceId,
-    restic: &Restic<'_>,
-    before: &BackupCatalog,
-    write: impl FnOnce(&OpenFolder, &Path) -> anyhow::Result<(u64, WallMs)>,
-) -> anyhow::Result<BackupCatalog> {
-    save_staged(node, id, restic, before, |copy, path| {
-        write(copy, path).map(|(bytes, at)| StagedBackup { bytes, at, parent: None })
-    })
-}
-
+/// Returns the catalog with the new backup.
 fn save_staged(
     node: &dyn BackupNode,
     id: &InstanceId,
+    policy: &DataBackupPolicy,
     restic: &Restic<'_>,
     before: &BackupCatalog,
-    write: impl FnOnce(&OpenFolder, &Path) -> anyhow::Result<StagedBackup>,
 ) -> anyhow::Result<BackupCatalog> {
     let root = open_work_root(node.layout())?;
     let name = name_for_saving(&id.slot);
     root.remove_all(&name)?;
     let origin = before.find_origin(&node.state(), &id.slot);
     let copy = root.create_folder(&name, OWNER_ONLY)?;
-    let saved =
-        write(&copy, &work_root(node.layout()).join(&name)).and_then(|StagedBackup { bytes, at, parent }| {
-            let tags =
-                before.build_tags(id.token, FolderSize { bytes, entries: count_entries(&copy)? }, origin);
-            restic.save_upon(parent.as_ref(), &work_root(node.layout()).join(&name), &tags, at, bytes)
-        });
+    let path = work_root(node.layout()).join(&name);
+    let staging = BackupStaging { node, id, policy, restic, catalog: before, copy: &copy, path: &path };
+    let saved = staging.stage().and_then(|StagedBackup { bytes, at, parent }| {
+        let tags = before.build_tags(id.token, FolderSize { bytes, entries: count_entries(&copy)? }, origin);
+        restic.save(parent.as_ref(), &path, &tags, at, bytes)
+    });
     let _else_removed_as_a_leftover = root.remove_all(&name);
-    let mut gap = saved?;
+    let saved = saved?;
     // Each call of restic spends half a second on the key, so the files are listed again only if a backup is missing.
     let mut catalog = restic.read_snapshots(before.list_snapshot_ids())?;
     if catalog.require_whole().is_err() || catalog.find_made(id.token, before.next_number()).is_none() {
@@ -365,9 +362,11 @@ fn save_staged(
     let made =
         catalog.find_made(id.token, before.next_number()).context("restic does not list the new snapshot")?;
     // A restore makes the same check, and that would be too late to learn that it fails.
-    if gap.is_none() && !restic.is_complete(made)? {
-        gap = Some("restic has left files out, without saying why".to_owned());
-    }
+    let gap = match saved {
+        SavedSnapshot::Counted(count) if count == made.entries || restic.is_complete(made)? => None,
+        SavedSnapshot::Counted(_) => Some("restic has left files out, without saying why".to_owned()),
+        SavedSnapshot::LacksFiles(why) => Some(why),
+    };
     if let Some(why) = gap {
         // The repository may have lost contents that the draft names.
         restic.abandon_draft(&id.slot);

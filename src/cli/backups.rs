@@ -21,7 +21,7 @@ use crate::list::{ListArgs, ListFormat, filter_rows, print_extended_list};
 use crate::report::{WriteReport, report_write};
 use crate::table::{TextTable, format_duration};
 
-const POLL_INTERVAL: Duration = Duration::from_millis(300);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:

@@ -509,7 +509,7 @@ fn start_host_loops(context: &Arc<NodeContext>, sampler: HostUsageSampler) {
     work.spawn(data::standby_copies::tend_copies(context.clone()));
     work.spawn(data::copy_count::watch_for_reverts(context.clone()));
     work.spawn(data::write_tracking::tend_tracker(context.clone()));
-    work.spawn(quorate_backups::tend_backups(context.clone()));
+    work.spawn(quorate_backups::tend_backups(context.clone(), context.replica.table_changes.clone()));
     work.spawn(data::stack_volumes::tend_stacks(context.clone()));
 }
 
