@@ -10,6 +10,7 @@ use quorate_host::beneath::OpenFolder;
 use quorate_host::layout::DataLayout;
 use quorate_host::state_disk::check_state_disk;
 use quorate_model::disk::DiskSpace;
+use quorate_model::ids::SlotId;
 use quorate_model::room::{CopyRoom, DiskAmount, RoomShortage};
 use rustix::fs::{StatVfs, StatVfsMountFlags, fstatvfs, stat, statvfs};
 use rustix::io::Errno;
@@ -27,8 +28,9 @@ const NEW_ENTRY: DiskAmount = DiskAmount { bytes: BLOCK_BYTES, inodes: 1 };
 pub enum NoRoom {
     /// Nothing was written.
     AtStart(RoomShortage),
-    /// Nothing was written. The folders with data that the node has put aside and must keep take so many bytes.
-    BesideKeptData(RoomShortage, u64),
+    /// Nothing was written. The node has put data aside that it must keep, and the largest are so many bytes of this slot.
+    /// The text is the command that releases them, if one does.
+    BesideKeptData(RoomShortage, SlotId, u64, Option<String>),
     /// The rest of the copy would have taken the space that has to stay free.
     OutOfBytes,
     /// The same for inodes.
@@ -39,12 +41,14 @@ impl std::fmt::Display for NoRoom {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::AtStart(shortage) => write!(f, "no room: {shortage}"),
-            Self::BesideKeptData(shortage, bytes) => write!(
-                f,
-                "no room: {shortage}. Older data that only an operator may erase take another {} MiB; `quorate deleted` \
-                 lists them",
-                bytes >> 20
-            ),
+            Self::BesideKeptData(shortage, slot, bytes, release) => {
+                let size = bytes >> 20;
+                write!(f, "no room: {shortage}. The node keeps {size} MiB of earlier data of {slot}; ")?;
+                match release {
+                    Some(command) => write!(f, "if you no longer need them, `{command}` lets it erase them"),
+                    None => f.write_str("they may still be needed, and `quorate deleted` lists them"),
+                }
+            }
             Self::OutOfBytes => f.write_str("no room: the copy was stopped before it filled the disk"),
             Self::OutOfInodes => {
                 f.write_str("no room: the copy was stopped before it used up the disk's inodes")

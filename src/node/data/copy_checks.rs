@@ -16,7 +16,7 @@ use quorate_model::data::{UNMARKED, find_generation};
 use quorate_model::ids::{NodeId, OperationId, ServiceName, SlotId};
 use quorate_model::room::{DiskAmount, RoomShortage};
 use quorate_model::spec::{ServiceSpec, Volume, Workload};
-use quorate_state::{MigrationPhase, OperationKind, OperationResult, State};
+use quorate_state::{Act, MigrationPhase, OperationKind, OperationResult, State};
 
 use super::deleted_data::{
     erase_oldest_folder, is_same_disk, list_erasable, put_superseded_aside, scan_folders,
@@ -181,6 +181,15 @@ fn explain_shortage(context: &NodeContext, folder: &Path, shortage: RoomShortage
     kept.retain(|old| {
         old.report.is_aside && !erasable.contains(&old.holder) && is_same_disk(&old.holder, folder)
     });
-    let bytes: u64 = kept.iter().map(|old| deleted.inventory.measurements.size_of(old).bytes).sum();
-    if bytes >> 20 == 0 { NoRoom::AtStart(shortage) } else { NoRoom::BesideKeptData(shortage, bytes) }
+    let sizes = kept.iter().map(|old| (deleted.inventory.measurements.size_of(old).bytes, &old.report.slot));
+    let Some((bytes, slot)) = sizes.max().filter(|(bytes, _)| bytes >> 20 > 0) else {
+        return NoRoom::AtStart(shortage);
+    };
+    let state = context.applied_state();
+    // In the other cases, the same command would withdraw a choice or accept a loss.
+    let is_undecided = state.find_reverted_home(slot).is_none()
+        && state.find_open_restore(slot).is_none()
+        && state.data.get(slot).is_some_and(|data| !data.displaced.is_empty() && data.choice.is_none() && data.pending.is_none());
+    let release = is_undecided.then(|| Act::KeepData(slot.clone()).to_string());
+    NoRoom::BesideKeptData(shortage, slot.clone(), bytes, release)
 }
