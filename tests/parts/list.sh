@@ -14,6 +14,7 @@ declare -A TESTS_OF=(
   [cgroups]='^(limits::|twin::|watchdog::a_node_whose|contract::\w+::(one_that_takes_too_much_memory|timed_a_quarter|its_use_is_seen)|cluster::(holders::|primaries::|agents::agents_keep|artifacts::a_start_that_outlasts|relations::a_stack_keeps_its_order|standbys::(a_node_that_is_killed|an_instance_fails_over|a_snapshot_that_is_too_old)|state_disks::data_stay)|cockpit::states::)'
   [trees]='^(drawn_copy_tests|fidelity_tests|tracking::tests)::'
   [loop]='^(power|cluster::data_backups::in_place|hosts::state_disk|partition::primaries::faults)::'
+  [landlock]='^(cluster::data_backups::in_place|s3_fault_tests::barrier)::'
   [netns]='^(partition::|hosts::|cluster::hosts::|cluster::dns::the_c_library)'
   [names]='^partition::names::'
   # Only tests/long.sh tries names behind these firewalls, and with the newest Docker.
@@ -25,7 +26,7 @@ declare -A TESTS_OF=(
   [keepalived]=''
   [faketime]='^(partition::clock::|cluster::disk_images::faketime_|cluster::elections::timed_never_two)'
   [fencing]='^cluster::fencing::(a_bmc_that|a_node_is_powered_off_through|when_no_level)'
-  [docker]='^hosts::tutorial::twelve|^(contract::(docker|faults|refusals)::|partition::engines::(container|images)::|updates::an_updated_node|demo::containers::|cluster::(stacks::|stack_releases::|container_drains::|images::|existing_data::|data_backups::containers::|imports::a_compose|configs::a_container|fencing::a_node_in_a_container|state_folders::what_a_container))'
+  [docker]='^hosts::tutorial::twelve|^(contract::(docker|faults|refusals)::|partition::engines::(container|images)::|updates::an_updated_node|demo::containers::|cluster::(stacks::|stack_releases::|container_drains::|images::|existing_data::|data_backups::containers::|data_backups::in_place::own_|imports::a_compose|configs::a_container|fencing::a_node_in_a_container|state_folders::what_a_container))'
   [postgres]='^hosts::|^cluster::imports::a_compose|^partition::(data_faults::|front::|primaries::.*postgres)'
   [pgbackrest]='^partition::primaries::(faults|backups|damage)::postgres'
   [postgres-new]='^partition::primaries::.*newest_postgres'
@@ -119,6 +120,9 @@ has_cgroups() {
 # A file system in a file, whose power the test of the log store can cut.
 has_loop() { has_root && has mkfs.ext4 && losetup --find >/dev/null 2>&1; }
 install_loop() { apt_install e2fsprogs mount; }
+
+# Asks landlock_create_ruleset(2) for its version.
+has_landlock() { python3 -c 'import ctypes, sys; sys.exit(ctypes.CDLL(None).syscall(444, None, None, 1) < 1)'; }
 
 # What the tests of state copies make, damage and compare their trees with.
 has_trees() { has_loop && has rsync setfacl debugfs mkfs.xfs; }

@@ -1,6 +1,7 @@
 //! Fails each kind of request that the real restic sends to a real S3 server, in turn. restic retries each for about a
 //! minute, so only `tests/long.sh s3` does that, with three releases of restic. The short tests damage a repository's files.
 
+mod barrier;
 mod database;
 mod node;
 mod traffic;

@@ -7,7 +7,8 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Instant;
 
-use quorate_rig::parts::require_root;
+use quorate_host::confinement::ReadBarrier;
+use quorate_rig::parts::{require, require_root};
 use quorate_rig::s3::copy_empty_repository;
 use serde_json::json;
 
@@ -46,6 +47,7 @@ impl BackedUpDisk {
     fn new(megabytes: u64) -> Self {
         require_root();
         let folder = tempfile::tempdir_in("/var/tmp").unwrap();
+        require("landlock", ReadBarrier::around(folder.path()).is_ok());
         let script = "chmod 755 . && truncate -s $0M image && mkfs.ext4 -q -m 0 -b 4096 image && mkdir disk && \
                       mount -o loop image disk";
         run_to_success(
@@ -129,7 +131,8 @@ fn back_up_a_full_disk(megabytes: u64, quiet_files: u64, backups: u32) {
         let modified = note.metadata().unwrap().modified().unwrap();
         note.write_all_at(format!("{round:02}").as_bytes(), 0).unwrap();
         note.set_modified(modified).unwrap();
-        cluster.expect_text("backups db --now", "made the backup");
+        let seconds = measure_seconds(|| drop(cluster.expect_text("backups db --now", "made the backup")));
+        println!("backup {round} of {} MiB with {quiet_files} quiet files: {seconds:.1} s", bytes / MIB);
 
         let target = tempfile::tempdir_in(storage).unwrap();
         run_restic(&repository, &["restore", "latest", "--target", target.path().to_str().unwrap()]);
@@ -150,6 +153,56 @@ fn data_that_fill_most_of_a_disk_get_backups_of_one_moment() {
 fn ten_of_ten_backups_of_a_disk_that_is_mostly_full_show_one_moment() {
     for quiet_files in [1, 3_000] {
         back_up_a_full_disk(512, quiet_files, 10);
+    }
+}
+
+const ALBUM: &str = r#"name: album
+x-quorate: {backup: {repository: "STORAGE", schedule: "@yearly"}}
+services:
+  web:
+    image: IMAGE
+    pull_policy: never
+    init: true
+    network_mode: none
+    volumes: ["./photos:/data", "./index:/index"]
+    command: sleep 999
+"#;
+
+#[test]
+fn own_folders_that_do_not_fit_on_the_state_disk_are_read_in_place_and_an_exchange_is_seen() {
+    let disk = BackedUpDisk::new(192);
+    let storage = disk.0.path();
+    let repository = format!("{}/album.stack.0", storage.display());
+    copy_empty_repository(Path::new(&repository));
+    let image = make_image(storage, "album");
+    let cluster = disk.form_cluster();
+    let project = storage.join("disk/album");
+    let photos = project.join("photos");
+    for name in ["left", "right"] {
+        fs::create_dir_all(photos.join(name)).unwrap();
+        let note = photos.join(name).join("note");
+        fs::write(&note, format!("{name:5}")).unwrap();
+        File::open(note).unwrap().set_modified(std::time::UNIX_EPOCH).unwrap();
+    }
+    write_random(&photos.join("film"), 100 * MIB);
+    fs::write(project.join("index"), "listed").unwrap();
+    let file = project.join("compose.yaml");
+    fs::write(&file, ALBUM.replace("IMAGE", &image.0).replace("STORAGE", storage.to_str().unwrap())).unwrap();
+    cluster.await_success(&format!("deploy -f {} --wait", file.display()));
+    await_first_backup(&cluster, "album.stack/0");
+
+    // Each path then has another file with the same size and time of modification.
+    for (from, to) in [("left", "spare"), ("right", "left"), ("spare", "right")] {
+        fs::rename(photos.join(from), photos.join(to)).unwrap();
+    }
+    cluster.expect_text("backups album --now", "made the backup");
+    let target = storage.join("restored");
+    run_restic(&repository, &["restore", "latest", "--target", target.to_str().unwrap()]);
+    let restored = Vec::from_iter(target.join("folders").read_dir().unwrap().map(|entry| entry.unwrap().path()));
+    assert_eq!(restored.len(), 2, "{restored:?}");
+    for path in restored {
+        let live = project.join(if path.is_dir() { "photos" } else { "index" });
+        run_to_success(Command::new("diff").arg("-rq").arg(live).arg(path));
     }
 }
 
@@ -223,5 +276,6 @@ fn timed_a_second_backup_beside_plain_restic_and_a_restore_beside_a_restart() {
     println!(
         "a restore of the small volume stops the stack for {restore:.1} s, and a restart for {restart:.1} s"
     );
-    assert!(replaced <= 2.0 && edited <= 2.0 && restore <= restart + 2.0);
+    assert!(restore <= restart + 2.0, "the restore stops the stack for too long");
+    assert!(replaced <= 2.0 && edited <= 2.0, "the ratios are {replaced:.2} and {edited:.2}");
 }
