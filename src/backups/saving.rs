@@ -119,7 +119,8 @@ fn list_due<'a>(
         let policy = state.backup_policy(slot)?;
         let newest = state.find_backups(slot).and_then(|record| record.backups.first());
         let horizon = state.backup_requests.get(slot).map_or(now, |_| now + REQUEST_LEAD);
-        let is_due = state.find_backup_time(slot)? <= horizon || newest.is_some_and(|it| is_misdated(it, now));
+        let is_due =
+            state.find_backup_time(slot)? <= horizon || newest.is_some_and(|it| is_misdated(it, now));
         let is_awaited = state.awaits_backup_for_restore(slot) && data.pending.is_none();
         (is_due && (is_awaited || is_source(node, state, &id))).then(|| (slot, (id, policy.into_owned())))
     });
@@ -267,7 +268,9 @@ pub(crate) fn store_backup(
         }
         check_image_volumes(&state, slot, &catalog)?;
         if let Some(asked) = state.backup_requests.get(slot) {
-            std::thread::sleep(Duration::from_millis(asked.duration_since(cluster_now()).min(REQUEST_LEAD).0));
+            std::thread::sleep(Duration::from_millis(
+                asked.duration_since(cluster_now()).min(REQUEST_LEAD).0,
+            ));
         }
         let is_final = node.state().has_generation_ended(slot, id.token);
         catalog = save(&restic, &catalog)?;

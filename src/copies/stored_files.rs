@@ -273,7 +273,8 @@ mod tests {
         let boots = ["first", "second"].map(|name| BootId(name.to_owned()));
         let calm = scan(&["state/db"], true);
         let record = draft_all(&calm, &DraftContents::default(), None).encode(&boots[0]);
-        let copied = boots.map(|boot| calm.measure_copy(DraftContents::decode(&record, &boot).as_ref()).bytes);
+        let copied =
+            boots.map(|boot| calm.measure_copy(DraftContents::decode(&record, &boot).as_ref()).bytes);
         assert_eq!(copied, [0, 10]);
     }
 

@@ -32,7 +32,10 @@ fn restic_takes_a_placeholder_from_the_draft_or_fails_and_never_stores_its_zeros
     let save = |draft: Option<&DraftParent>, contents: &[u8], second: u64| {
         let note = copy.join("state/note");
         fs::write(&note, contents).unwrap();
-        File::open(&note).unwrap().set_modified(SystemTime::UNIX_EPOCH + Duration::from_secs(second)).unwrap();
+        File::open(&note)
+            .unwrap()
+            .set_modified(SystemTime::UNIX_EPOCH + Duration::from_secs(second))
+            .unwrap();
         restic.save(draft, &copy, "test", cluster_now(), 4).unwrap()
     };
     assert_eq!(save(None, b"kept", 1), SavedSnapshot::Counted(2));
@@ -42,5 +45,8 @@ fn restic_takes_a_placeholder_from_the_draft_or_fails_and_never_stores_its_zeros
     assert_eq!(save(Some(&draft), &[0; 4], 1), SavedSnapshot::Counted(2));
     assert_eq!(Vec::from_iter(read_notes(&restic.repository).into_values()), ["kept", "kept"]);
     let unmatched = save(Some(&draft), &[0; 4], 2);
-    assert!(matches!(&unmatched, SavedSnapshot::LacksFiles(why) if why.contains("permission denied")), "{unmatched:?}");
+    assert!(
+        matches!(&unmatched, SavedSnapshot::LacksFiles(why) if why.contains("permission denied")),
+        "{unmatched:?}"
+    );
 }

@@ -189,7 +189,9 @@ fn explain_shortage(context: &NodeContext, folder: &Path, shortage: RoomShortage
     // In the other cases, the same command would withdraw a choice or accept a loss.
     let is_undecided = state.find_reverted_home(slot).is_none()
         && state.find_open_restore(slot).is_none()
-        && state.data.get(slot).is_some_and(|data| !data.displaced.is_empty() && data.choice.is_none() && data.pending.is_none());
+        && state.data.get(slot).is_some_and(|data| {
+            !data.displaced.is_empty() && data.choice.is_none() && data.pending.is_none()
+        });
     let release = is_undecided.then(|| Act::KeepData(slot.clone()).to_string());
     NoRoom::BesideKeptData(shortage, slot.clone(), bytes, release)
 }

@@ -198,7 +198,8 @@ fn own_folders_that_do_not_fit_on_the_state_disk_are_read_in_place_and_an_exchan
     cluster.expect_text("backups album --now", "made the backup");
     let target = storage.join("restored");
     run_restic(&repository, &["restore", "latest", "--target", target.to_str().unwrap()]);
-    let restored = Vec::from_iter(target.join("folders").read_dir().unwrap().map(|entry| entry.unwrap().path()));
+    let restored =
+        Vec::from_iter(target.join("folders").read_dir().unwrap().map(|entry| entry.unwrap().path()));
     assert_eq!(restored.len(), 2, "{restored:?}");
     for path in restored {
         let live = project.join(if path.is_dir() { "photos" } else { "index" });
