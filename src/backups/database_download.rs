@@ -19,7 +19,7 @@ use crate::BackupNode;
 use crate::catalog::CatalogEntry;
 use crate::restic::{Restic, require_success, transfer_time};
 use crate::restic_run::{ResticCaller, run_watched};
-use crate::work_folder::{STATE, work_root};
+use crate::work_folder::work_root;
 
 /// The room is checked again after so many bytes, because a backup's size is an estimate and the database still writes.
 const STEP_BYTES: u64 = 16 << 20;
@@ -54,7 +54,7 @@ pub(crate) fn download_database(
 ) -> anyhow::Result<()> {
     let _booking =
         node.book_room(&work_root(node.layout()), DiskAmount { bytes: entry.backup.bytes, inodes: 0 })?;
-    let file = format!("/{STATE}/{}", kind.backup_file());
+    let file = format!("/{}", kind.backup_file());
     let command =
         restic.build_command(&["dump", "--quiet", "--no-lock", &entry.snapshot, &file], &restic.cache);
     let (source, mut writer) = io::pipe()?;

@@ -2,10 +2,16 @@
 //!
 //! # Safety
 //!
-//! restic takes the end of its input for the end of the backup. So the pipe is closed only once the member has finished and
-//! checked the backup, and is still the primary. After any failure, restic is killed while the pipe is still open.
+//! restic takes the end of its input for the end of the backup. So the input is a socket, which is shut down only once the
+//! member has finished and checked the backup, and is still the primary. restic inherits the writing end too. Unlike a pipe,
+//! its input therefore does not end when the node fails or is killed.
 
-use std::io::{PipeReader, PipeWriter, Write};
+use std::io::Write;
+use std::net::Shutdown;
+use std::os::fd::OwnedFd;
+use std::os::unix::net::UnixStream;
+use std::os::unix::process::CommandExt;
+use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
@@ -17,15 +23,15 @@ use quorate_model::ids::InstanceId;
 use quorate_model::job::format_utc;
 use quorate_model::units::WallMs;
 use quorate_state::State;
+use rustix::io::{FdFlags, fcntl_setfd};
 
 use crate::BackupNode;
 use crate::catalog::{BackupCatalog, FolderSize};
 use crate::restic::{Restic, SHORT_CALL, require_success, transfer_time};
 use crate::restic_run::{ResticCaller, run_watched};
-use crate::work_folder::STATE;
 
-/// The state folder, and the one file in it.
-const ENTRIES: u64 = 2;
+/// The one file is in no folder, because restic 0.18.0 fails on a `--stdin-filename` that has one.
+const ENTRIES: u64 = 1;
 /// How long a member may take until it begins to send. restic's own limit applies from then on.
 const START_PATIENCE: Duration = Duration::from_secs(3_600);
 
@@ -51,8 +57,9 @@ pub(crate) fn save_database(
     let state = node.state();
     let kind = state.find_database_kind(&round.slot.service).context("it is no longer a database")?;
     let at = cluster_now();
-    let (reader, writer) = std::io::pipe()?;
-    let mut writer = Some(writer);
+    let arguments = ["backup", "--quiet", "--force", "--stdin", "--stdin-filename", kind.backup_file()];
+    let mut command = restic.build_command(&arguments, &restic.cache);
+    let mut writer = Some(open_input(&mut command)?);
     let (announce, size) = mpsc::channel();
     let has_failed = AtomicBool::new(false);
     std::thread::scope(|scope| {
@@ -65,7 +72,7 @@ pub(crate) fn save_database(
         let stored = size.recv().context("the member has sent no backup").and_then(|bytes| {
             let origin = before.find_origin(&state, &round.slot);
             let tags = before.build_tags(round.token, FolderSize { bytes, entries: ENTRIES }, origin);
-            store_stream(restic, (reader, kind, bytes), (&tags, at), &is_wanted)
+            store_stream(restic, (command, bytes), (&tags, at), &is_wanted)
         });
         has_failed.store(true, Ordering::SeqCst);
         sender.join().unwrap_or_else(|_| Err(anyhow!("the sender has crashed"))).and(stored)
@@ -80,11 +87,24 @@ pub(crate) fn save_database(
     Ok(catalog)
 }
 
-/// Closes the pipe after a whole backup. If restic has ended first, this reports no error, because restic knows the reason.
+/// Returns the writing end of the command's input. Only a shutdown ends that input.
+fn open_input(command: &mut Command) -> std::io::Result<UnixStream> {
+    let (reader, writer) = UnixStream::pair()?;
+    let inherited = writer.try_clone()?;
+    command.stdin(OwnedFd::from(reader));
+    #[expect(unsafe_code, reason = "no other child may inherit the socket")]
+    // SAFETY: the closure makes one system call, which takes no lock and allocates no memory.
+    unsafe {
+        command.pre_exec(move || Ok(fcntl_setfd(&inherited, FdFlags::empty())?));
+    }
+    Ok(writer)
+}
+
+/// Ends the input after a whole backup. If restic has ended first, this reports no error, because restic knows the reason.
 fn send_backup(
     node: &dyn BackupNode,
     (round, kind): (&InstanceId, DatabaseKind),
-    pipe: &mut Option<PipeWriter>,
+    input: &mut Option<UnixStream>,
     announce: mpsc::Sender<u64>,
     has_failed: &AtomicBool,
 ) -> anyhow::Result<()> {
@@ -92,7 +112,7 @@ fn send_backup(
         |state: &State| find_own_primary(node, state, round).context("its primary has changed");
     let member = require_primary(&node.state())?;
     let tools = node.database_tools().context("this node runs no databases")?;
-    let writer = pipe.as_mut().context("the pipe is closed")?;
+    let writer = input.as_mut().context("the input has ended")?;
     let began = Instant::now();
     let mut header = Vec::new();
     let mut has_restic_ended = false;
@@ -117,23 +137,19 @@ fn send_backup(
     let state = node.state();
     ensure!(node.is_current(&state), "{} has lost its lease, so there may be another primary", node.name());
     require_primary(&state)?;
-    *pipe = None;
+    writer.shutdown(Shutdown::Write)?;
+    *input = None;
     Ok(())
 }
 
 fn store_stream(
     restic: &Restic<'_>,
-    (stream, kind, bytes): (PipeReader, DatabaseKind, u64),
+    (mut command, bytes): (Command, u64),
     (tags, at): (&str, WallMs),
     is_wanted: &dyn Fn() -> bool,
 ) -> anyhow::Result<()> {
     let time = format_utc(WallMs(at.0 / 1_000 * 1_000)).replace('T', " ").replace('Z', "");
-    let arguments = ["backup", "--quiet", "--force", "--host", "quorate", "--tag", tags, "--time", &time];
-    let mut command = restic.build_command(&arguments, &restic.cache);
-    command
-        .args(["--stdin", "--stdin-filename"])
-        .arg(format!("{STATE}/{}", kind.backup_file()))
-        .stdin(stream);
+    command.args(["--host", "quorate", "--tag", tags, "--time", &time]);
     let caller = ResticCaller { is_wanted, report_delay: restic.caller.report_delay };
     let output = run_watched(command, transfer_time(bytes), caller, &mut Vec::clear, |_| false)?;
     // A stream cannot be repeated, so the lock of a node that has died is removed for the next attempt.
@@ -141,4 +157,24 @@ fn store_stream(
         restic.run(&["unlock"], &restic.cache, SHORT_CALL)?;
     }
     require_success(output).map(drop)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_writer_that_is_gone_does_not_end_the_input() {
+        const TIMED_OUT: i32 = 124;
+        for (is_whole, seconds, code) in [(true, "60", 0), (false, "0.3", TIMED_OUT)] {
+            let mut command = Command::new("timeout");
+            let writer = open_input(command.args([seconds, "cat"])).unwrap();
+            let mut reader = command.spawn().unwrap();
+            if is_whole {
+                writer.shutdown(Shutdown::Write).unwrap();
+            }
+            drop((writer, command));
+            assert_eq!(reader.wait().unwrap().code(), Some(code));
+        }
+    }
 }

@@ -49,7 +49,7 @@ impl DatabaseTools for NoteDatabase {
         take(&(note.len() as u64).to_be_bytes())?;
         take(note.as_bytes())?;
         if note == TORN {
-            // This is more than a pipe holds, so restic has begun to read.
+            // This is more than a socket holds, so restic has begun to read.
             take(&vec![0; 2 << 20])?;
         }
         ensure!(note != TORN, "the member has died");

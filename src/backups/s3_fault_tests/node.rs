@@ -86,7 +86,7 @@ impl LoneNode {
 
     /// The note in each snapshot, as plain restic reads it.
     pub(super) fn read_notes(&self, repository: &str) -> BTreeMap<String, String> {
-        read_files(repository, if self.database.is_some() { "/state/dump.rdb" } else { "/state/note" })
+        read_files(repository, if self.database.is_some() { "/dump.rdb" } else { "/state/note" })
     }
 
     fn apply(&self, command: Command) {
