@@ -11,6 +11,7 @@
 
 use quorate_model::database::DatabaseKind;
 use quorate_model::ids::{InstanceId, NodeId, ServiceName, SlotId, Token};
+use quorate_model::room::{CopyRoom, DiskAmount};
 
 use crate::records::primaries::RoleHolder;
 use crate::{SlotBackups, SlotData, State, slot_range};
@@ -80,6 +81,31 @@ impl State {
         let alive = undecided.filter(|(slot, _)| !self.is_data_home_lost(slot));
         let homes = alive.filter_map(|(slot, data)| Some((slot, &data.home.as_ref()?.node)));
         homes.min_by_key(|(_, node)| self.nodes.get(*node).is_some_and(|record| record.cordoned))
+    }
+
+    /// Refuses a backup that some other member could not copy from the seed, since each keeps its earlier data too.
+    pub fn check_room_of_replicas(
+        &self,
+        seed: &SlotId,
+        bytes: u64,
+        find_room: impl Fn(&NodeId) -> Option<CopyRoom>,
+    ) -> Result<(), String> {
+        for (member, data) in self.list_member_data(&seed.service) {
+            let is_member = self.services.get(&seed.service).is_some_and(|service| member.ordinal < service.spec.replicas);
+            if is_member
+                && member != seed
+                && !self.is_data_home_lost(member)
+                && let Some(home) = &data.home
+                && let Some(room) = find_room(&home.node)
+                && let Err(shortage) = room.check(DiskAmount { bytes, inodes: 0 }, DiskAmount::default())
+            {
+                return Err(format!(
+                    "the backup does not fit beside the data of {member} on {}: {shortage}. Free space there",
+                    home.node
+                ));
+            }
+        }
+        Ok(())
     }
 
     /// True if the member still has the data from before a restore.

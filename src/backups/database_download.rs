@@ -17,12 +17,13 @@ use quorate_model::room::DiskAmount;
 
 use crate::BackupNode;
 use crate::catalog::CatalogEntry;
+use crate::downloading::has_room_left;
 use crate::restic::{Restic, require_success, transfer_time};
 use crate::restic_run::{ResticCaller, run_watched};
 use crate::work_folder::work_root;
 
 /// The room is checked again after so many bytes, because a backup's size is an estimate and the database still writes.
-const STEP_BYTES: u64 = 16 << 20;
+const STEP_BYTES: u64 = 1 << 20;
 
 struct RoomedReader<'a, R> {
     source: R,
@@ -33,17 +34,15 @@ struct RoomedReader<'a, R> {
 impl<R: Read> Read for RoomedReader<'_, R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         if self.allowed == 0 {
-            check_room(self.node, STEP_BYTES).map_err(io::Error::other)?;
+            if !has_room_left(&work_root(self.node.layout())) {
+                return Err(io::Error::other("no room: the download was stopped before it filled the disk"));
+            }
             self.allowed = STEP_BYTES;
         }
         let count = self.source.read(buffer)?;
         self.allowed = self.allowed.saturating_sub(count as u64);
         Ok(count)
     }
-}
-
-fn check_room(node: &dyn BackupNode, bytes: u64) -> anyhow::Result<()> {
-    node.book_room(&work_root(node.layout()), DiskAmount { bytes, inodes: 0 }).map(drop)
 }
 
 pub(crate) fn download_database(

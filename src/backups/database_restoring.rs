@@ -13,6 +13,7 @@ use quorate_model::data_backup::{BackupId, BackupNews, DataBackup, WantedBackup}
 use quorate_model::database::{FirstData, RESTORED_FOLDER};
 use quorate_model::effect::PrepareData;
 use quorate_model::ids::{InstanceId, SlotId, Token};
+use quorate_model::room::DiskAmount;
 use quorate_model::text::clean_line;
 use quorate_state::command::DataChange;
 use quorate_state::{RestoreRequest, RestoreStage, State};
@@ -118,9 +119,23 @@ fn download_requested(
     }
     let chosen = choose_backups(&state, first, Some(request.wanted), &restic, catalog)?;
     let entry = &chosen.first().context("the repository has no complete backup")?.entry;
+    let check_replicas = || {
+        node.state()
+            .check_room_of_replicas(seed, entry.backup.bytes, |other| node.database_tools()?.find_room_on(other))
+            .map_err(anyhow::Error::msg)
+    };
+    check_replicas()?;
+    // An earlier download is either the wanted one, or is removed first.
+    if !work_root(node.layout()).join(name_downloads(seed)).try_exists()? {
+        let size = DiskAmount { bytes: entry.backup.bytes, inodes: 0 };
+        node.book_room(&work_root(node.layout()), size).map(drop).with_context(|| {
+            format!("the backup does not fit beside the data of {seed}, so free space on {}", node.name())
+        })?;
+    }
     stage.set(RestoreStage::Downloading { bytes: entry.backup.bytes });
     report(stage.get(), None);
     download(node, &restic, entry, seed, request.token)?;
+    check_replicas()?;
     Ok(entry.backup.id)
 }
 

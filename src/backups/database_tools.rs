@@ -2,7 +2,8 @@
 
 use quorate_host::beneath::OpenFolder;
 use quorate_model::database::DatabaseKind;
-use quorate_model::ids::{InstanceId, SlotId};
+use quorate_model::ids::{InstanceId, NodeId, SlotId};
+use quorate_model::room::CopyRoom;
 
 /// The methods block.
 pub trait DatabaseTools: Sync {
@@ -14,6 +15,9 @@ pub trait DatabaseTools: Sync {
         kind: DatabaseKind,
         take: &mut dyn FnMut(&[u8]) -> anyhow::Result<()>,
     ) -> anyhow::Result<()>;
+
+    /// The room that another node has reported. An agent gets no such reports.
+    fn find_room_on(&self, node: &NodeId) -> Option<CopyRoom>;
 
     /// Has the database's own checker read a download.
     fn verify_download(

@@ -6,6 +6,7 @@ use quorate_model::data::DataSource;
 use quorate_model::data_backup::{BackupId, WantedBackup};
 use quorate_model::level::FeatureLevel;
 use quorate_model::primary::MemberDuty;
+use quorate_model::room::{CopyRoom, DiskAmount};
 use quorate_model::spec::{SpecDefaults, parse_service};
 
 use super::testkit::{Cluster, node, service, slot};
@@ -95,4 +96,14 @@ fn once_the_seed_has_the_backup_no_member_can_offer_its_earlier_data() {
     assert_eq!(state.primaries.get(&service("db")).unwrap().seed(), Some(&slot("db/1")));
     assert!(!state.is_choice_for_loss_of(&slot("db/0"), &node("n1")));
     assert_eq!(state.choose_data_source(&slot("db/0"), &node("n1"), None), Ok(DataSource::Empty));
+}
+
+#[test]
+fn each_replica_that_is_not_lost_needs_room_for_the_backup() {
+    let cluster = with_download();
+    let free = DiskAmount { bytes: 100, inodes: 100 };
+    let room = CopyRoom::Measured { free, after_erasing: free };
+    let check = |bytes| cluster.state.check_room_of_replicas(&slot("db/1"), bytes, |_| Some(room.clone()));
+    assert_eq!(check(100), Ok(()));
+    assert!(check(101).unwrap_err().contains("db/2 on n3"));
 }

@@ -9,6 +9,7 @@ use quorate_host::beneath::OpenFolder;
 use quorate_model::database::DatabaseKind;
 use quorate_model::ids::{InstanceId, NodeId, SlotId};
 use quorate_model::primary::MemberDuty;
+use quorate_model::room::CopyRoom;
 use quorate_model::spec::{SpecDefaults, parse_service};
 use quorate_model::units::WallMs;
 use quorate_state::State;
@@ -54,6 +55,10 @@ impl DatabaseTools for NoteDatabase {
         }
         ensure!(note != TORN, "the member has died");
         Ok(())
+    }
+
+    fn find_room_on(&self, _: &NodeId) -> Option<CopyRoom> {
+        None
     }
 
     fn verify_download(

@@ -10,10 +10,12 @@ use futures::StreamExt;
 use quorate_backups::DatabaseTools;
 use quorate_host::beneath::OpenFolder;
 use quorate_host::layout::DEFAULT_PATH;
+use quorate_host::lock::lock;
 use quorate_host::ports::{ExecCommand, ExecEvent};
 use quorate_host::subprocess::BlockingRun;
 use quorate_model::database::{BACKUP_ACTION, DatabaseKind, MEMBER_ARGUMENT, VERIFY_ACTION};
-use quorate_model::ids::{InstanceId, SlotId};
+use quorate_model::ids::{InstanceId, NodeId, SlotId};
+use quorate_model::room::CopyRoom;
 use tokio::time::timeout;
 
 use crate::context::NodeContext;
@@ -66,6 +68,11 @@ impl DatabaseTools for NodeContext {
         ensure!(code == 0, "{last}");
         ensure!(last.parse::<u64>() == Ok(received), "only {received} bytes of the backup have arrived");
         Ok(())
+    }
+
+    fn find_room_on(&self, node: &NodeId) -> Option<CopyRoom> {
+        let stored = lock(&self.node_reports).deleted_data_of(node)?.clone();
+        Some(stored.state_folders.as_ref()?.copying.as_ref()?.move_room.clone())
     }
 
     fn verify_download(
