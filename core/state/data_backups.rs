@@ -85,11 +85,14 @@ impl State {
     /// not run since the last one: further backups would be the same, and would only push the older ones out.
     pub fn find_backup_time(&self, slot: &SlotId) -> Option<WallMs> {
         let policy = self.backup_policy(slot).filter(|policy| !policy.read_only)?;
+        if self.is_stopped_database(&slot.service) {
+            return None;
+        }
         let Some(record) = self.find_backups(slot) else { return Some(WallMs(0)) };
         if let Some(asked) = self.backup_requests.get(slot) {
             return Some(*asked);
         }
-        if record.is_final || self.is_stopped_database(&slot.service) {
+        if record.is_final {
             return None;
         }
         match record.backups.iter().find(|backup| backup.other_cluster.is_none()) {

@@ -15,7 +15,7 @@ use quorate_state::{RecordTable, RestoreRequest, SlotBackups, SlotData, SlotStan
 
 use super::context::ViewContext;
 use super::copy_limits::{build_copy_limits, list_outdated_limits};
-use super::data_backups::build_backups;
+use super::data_backups::{build_backups, describe_restore_progress};
 use super::data_model::{DataChoiceView, DataCopyKind, DataCopyView, DataView, DisplacedView};
 use super::stack_volumes::list_volumes;
 use super::standbys::{explain_missing_standbys, find_progress, list_standby_copies, list_standbys};
@@ -73,6 +73,13 @@ impl DataRowTracker {
         self.seen_progress = state.restores.clone();
         changes.slots.extend(state.backup_requests.changed_keys(&self.seen_requests).cloned());
         self.seen_requests = state.backup_requests.clone();
+        // The node that downloads for a database follows from all its members.
+        let has_other_progress = |slot: &&SlotId| {
+            self.rows.get(*slot).and_then(|row| row.backups.as_ref()).is_some_and(|backups| {
+                backups.restore_progress != describe_restore_progress(state, slot)
+            })
+        };
+        changes.slots.extend(state.restore_requests.keys().filter(has_other_progress).cloned());
         let has_other_volumes = |slot: &SlotId| {
             self.rows.get(slot).is_some_and(|row| row.volumes != list_volumes(state, &slot.service))
         };

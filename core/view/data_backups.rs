@@ -205,9 +205,10 @@ pub(super) fn build_backups(state: &State, slot: &SlotId) -> Option<DataBackupsV
     })
 }
 
-fn describe_restore_progress(state: &State, slot: &SlotId) -> Option<String> {
+pub(super) fn describe_restore_progress(state: &State, slot: &SlotId) -> Option<String> {
     let restore = state.find_restore_progress(slot)?;
-    let home = state.data_home(slot)?;
+    let seed = state.find_next_seed(&slot.service).map(|(seed, _)| seed);
+    let home = state.data_home(seed.unwrap_or(slot))?;
     let work = match restore.stage {
         RestoreStage::Checking | RestoreStage::Withdrawn => return None,
         RestoreStage::Downloading { bytes: 0 } => "downloads and verifies the backup".to_owned(),
@@ -221,6 +222,9 @@ fn describe_restore_progress(state: &State, slot: &SlotId) -> Option<String> {
     };
     let keeps = if state.has_generation_ended(slot, home.generation) { "keeps" } else { "keeps running on" };
     let delay = restore.delay.as_ref().map(|why| format!("; {why}")).unwrap_or_default();
+    if seed.is_some() {
+        return Some(format!("{} keeps its current data while {} {work}{delay}", slot.service, home.node));
+    }
     Some(format!("{slot} {keeps} its current data while {} {work}{delay}", home.node))
 }
 

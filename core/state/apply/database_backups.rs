@@ -141,6 +141,20 @@ impl EntryApplier<'_> {
         }
     }
 
+    /// A backup that fell due while its database was stopped is due from the next start, and so is not overdue at once.
+    pub(super) fn pause_database_backups(&mut self) {
+        let at = self.at;
+        for name in self.state.primaries.clone().keys() {
+            let is_stopped = self.state.is_stopped_database(name);
+            if self.state.find_database_backups(name).is_some_and(|record| record.is_final != is_stopped) {
+                self.state.data_backups.update(&name.first_slot(), |record| {
+                    record.is_final = is_stopped;
+                    record.since = at;
+                });
+            }
+        }
+    }
+
     /// Comes right before a member's folder with a chosen backup is confirmed.
     pub(super) fn replace_database(&mut self, seed: &SlotId) {
         let name = &seed.service;

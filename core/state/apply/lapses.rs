@@ -50,6 +50,7 @@ impl EntryApplier<'_> {
         if self.state.level < FeatureLevel::V0_13 {
             return;
         }
+        self.pause_database_backups();
         self.lapse_switchovers("it is held", |state, name, _| state.is_held(name));
         self.lapse_switchovers("it is stopped", |state, name, _| {
             state.services.get(name).is_none_or(|service| service.wanted_count() == 0)
