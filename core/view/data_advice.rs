@@ -30,6 +30,10 @@ pub fn list_ways_out(data: &DataView, now: WallMs) -> Vec<WayOut> {
     let Ok(slot) = data.instance.parse::<SlotId>() else { return Vec::new() };
     let way = |outcome: String, command: Act| WayOut { outcome, command };
     let mut ways = Vec::new();
+    // Nothing takes this choice back.
+    if data.choice.as_ref().is_some_and(|choice| choice.by == quorate_state::BY_RESTORE) {
+        return ways;
+    }
     if data.choice.is_some() {
         let has_data = data.backups.as_ref().is_none_or(|backups| !backups.has_erased_data);
         ways.extend(has_data.then(|| way("the choice is withdrawn".to_owned(), Act::KeepData(slot.clone()))));
@@ -39,7 +43,8 @@ pub fn list_ways_out(data: &DataView, now: WallMs) -> Vec<WayOut> {
             Act::KeepData(slot.clone()),
         ));
     }
-    ways.extend(data.other_copies().filter(|copy| !data.would_wait_in_vain(copy)).map(|copy| {
+    let may_return_alone = data.waits || data.find_copy_before_restore().is_none();
+    ways.extend(data.other_copies().filter(|copy| may_return_alone && !data.would_wait_in_vain(copy)).map(|copy| {
         let loss = if data.is_reverted() { ", and loses what was written after that" } else { "" };
         way(
             format!("it starts on {}{loss}", copy.describe(now)),

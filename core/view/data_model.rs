@@ -254,6 +254,12 @@ impl DataView {
         self.copies.iter().filter(|copy| copy.kind != DataCopyKind::Newest && !copy.missing)
     }
 
+    /// The copy that the latest restore of a database has replaced. The members can only return to theirs together.
+    pub fn find_copy_before_restore(&self) -> Option<&DataCopyView> {
+        let left = self.displaced.iter().rfind(|left| left.chosen_by.as_deref() == Some(quorate_state::BY_RESTORE))?;
+        self.other_copies().find(|copy| copy.node == left.node && copy.generation == left.generation)
+    }
+
     /// True if choosing this copy would only make an instance wait that has its data now.
     pub fn would_wait_in_vain(&self, copy: &DataCopyView) -> bool {
         let has_data = self.newest_copy().is_some_and(|it| it.reachable && !it.missing && !it.reverted);

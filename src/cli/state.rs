@@ -22,7 +22,7 @@ use crate::fetch::{fetch_any_selection, fetch_selection};
 use crate::output_format::{OutputFormat, print, print_json};
 use crate::report::report_write;
 use crate::state_confirm::{confirm, list_confirmed_volumes};
-use crate::state_database::find_database_row;
+use crate::state_database::{describe_way_back, find_database_row};
 use crate::state_restore::await_download;
 use crate::table::TextTable;
 use crate::wait::{WaitArgs, WaitGoal};
@@ -151,7 +151,7 @@ pub(super) async fn run_state_command(client: &mut ApiClient, args: &StateArgs) 
         (OutputFormat::Table, [first, ..])
             if args.subject.is_some() && find_database_row(view, first).is_some() =>
         {
-            print(&(overview_table(view, &rows) + &list_instance_backups(view, first)))
+            print(&(overview_table(view, &rows) + &list_instance_backups(view, first) + &describe_way_back(view, first)))
         }
         (OutputFormat::Table, _) => print(&(overview_table(view, &rows) + &status_lines(view))),
     }
@@ -308,7 +308,7 @@ fn instance_text(view: &ClusterView, data: &DataView) -> String {
     }
     let ways = list_ways_out(data, view.at).into_iter();
     text.extend(ways.map(|way| format!("  {}\n      {}\n", way.command, way.outcome)));
-    text
+    text + &describe_way_back(view, data)
 }
 
 /// Returns the line for `status` that names the services which may start without their data only because of the
@@ -558,7 +558,7 @@ async fn decide(client: &mut ApiClient, args: &StateArgs) -> Result<(), ApiError
             }
             what + &describe_missing_proof(&view, instance).unwrap_or_default()
         }
-        None if data.choice.is_some() => format!("withdrew the choice of other data for {instance}"),
+        None if data.choice.as_ref().is_some_and(|choice| choice.by != quorate_state::BY_RESTORE) => format!("withdrew the choice of other data for {instance}"),
         None if data.is_reverted() => {
             format!("{instance} keeps its reverted data, and loses every write since the snapshot")
         }

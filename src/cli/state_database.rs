@@ -1,11 +1,34 @@
 //! What `quorate state` does differently for a database, whose members share one repository and are restored together.
 
+use quorate_state::Act;
 use quorate_view::{ClusterView, DataView, PrimaryPhase, PrimaryView, ServiceProgress};
 
 /// The row that has the backups of the database to which this member belongs.
 pub(super) fn find_database_row<'a>(view: &'a ClusterView, member: &DataView) -> Option<&'a DataView> {
     view.services.get(&member.service)?.spec.database.as_ref()?;
     view.data.get(&member.service.first_slot().to_string()).map(AsRef::as_ref)
+}
+
+/// The commands that undo the restore of this member's database. The text is empty if it was not restored.
+pub(super) fn describe_way_back(view: &ClusterView, member: &DataView) -> String {
+    if member.find_copy_before_restore().is_none() {
+        return String::new();
+    }
+    let name = &member.service;
+    // A member that kept the restored data would win the election.
+    let choices = view.data_of(name).filter_map(|data| {
+        let slot = data.instance.parse().ok()?;
+        Some(match data.find_copy_before_restore() {
+            Some(copy) => Act::UseCopy(slot, copy.node.clone(), copy.generation.parse().ok()),
+            None => Act::StartEmpty(slot),
+        })
+    });
+    let acts = choices.chain([Act::Start(name.clone()), Act::ForcePrimary(name.clone())]);
+    format!(
+        "\nto undo the restore, and give up what was written since:\n  {} --wait\n  {}\n",
+        Act::Stop(name.clone()),
+        Vec::from_iter(acts.map(|act| act.to_string())).join("\n  ")
+    )
 }
 
 /// A restore is done once a primary takes writes on the restored data.

@@ -396,7 +396,11 @@ impl EntryApplier<'_> {
                 let text =
                     format!("{slot} starts on {node} with {what}; its newest data were on {}", left.node);
                 let started_empty = base.is_none() && !is_restored;
-                let chosen_by = pending.chosen_by.clone();
+                let chosen_by = if is_restored && self.state.is_database(&slot.service) {
+                    Some(crate::BY_RESTORE.to_owned())
+                } else {
+                    pending.chosen_by.clone()
+                };
                 add_displaced(&mut data, DisplacedData { home: left, at: self.at, started_empty, chosen_by });
                 (Severity::Warning, text)
             });

@@ -184,8 +184,10 @@ impl EntryApplier<'_> {
     fn release_replaced_data(&mut self, name: &ServiceName) -> bool {
         let first = name.first_slot();
         let has_choice = self.state.data.get(&first).is_some_and(|data| data.choice.is_some());
-        let has_left_data = |(_, data): (&SlotId, &crate::SlotData)| {
-            data.displaced.iter().any(|left| left.chosen_by.as_deref() == Some(BY_RESTORE))
+        // An operator who is just too late to cancel the restore must not give up the earlier data instead.
+        let seed = self.state.primaries.get(name).and_then(|record| record.seed());
+        let has_left_data = |(member, data): (&SlotId, &crate::SlotData)| {
+            seed != Some(member) && data.displaced.iter().any(|left| left.chosen_by.as_deref() == Some(BY_RESTORE))
         };
         if (has_choice && !self.state.has_replaced_data(&first))
             || !self.state.list_member_data(name).any(has_left_data)

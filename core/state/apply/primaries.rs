@@ -38,6 +38,14 @@ impl EntryApplier<'_> {
             self.state.primaries.get(&slot.service).is_some_and(|record| record.holder.is_some());
         if matches!(change, DataChange::UseCopy { .. }) && has_primary {
             let because = format!("{slot} would take part in elections with outdated data");
+            let mut displaced = self.state.data.get(slot).into_iter().flat_map(|data| &data.displaced);
+            if displaced.any(|left| left.chosen_by.as_deref() == Some(crate::BY_RESTORE)) {
+                let remedy = advise!(
+                    "to undo the restore, run `{stop} --wait`, and then choose the earlier copy of every member",
+                    stop = Act::Stop(slot.service.clone())
+                );
+                return Err(refused(because, remedy));
+            }
             return Err(refused(
                 because,
                 advise!("rebuild it from the primary: {empty}", empty = Act::StartEmpty(slot.clone())),
