@@ -306,6 +306,8 @@ pub(super) enum BugKind {
     AdviceForgetsRecovery,
     /// The command that is said to keep the current data starts the instance empty.
     AdviceHidesLoss,
+    /// A restore gives an instance the data that it has already.
+    RestoreKeepsData,
 }
 
 impl BugKind {

@@ -215,17 +215,31 @@ mod tests {
         }
     }
 
-    #[test]
-    fn a_restore_holds_whichever_host_fails_on_the_way() {
+    fn with_restore() -> Script {
         let deploy =
             deploy_with_backups(parse_service(SERVICE_FILE, &SpecDefaults::default()).unwrap()).unwrap();
         let restore = DataChange::RequestRestore { wanted: WantedBackup::Latest, if_latest: false };
+        Script::new(ClusterShape::default(), &["store"])
+            .with_request(3_000, put_backup_secret().unwrap())
+            .with_request(3_500, deploy)
+            .with_request(7_000, Command::ChangeData("store/0".parse().unwrap(), restore))
+    }
+
+    #[test]
+    fn a_restore_that_keeps_later_writes_is_found() {
+        let planted_bugs = PlantedBugs::with_bug(BugKind::RestoreKeepsData)
+            .judged_only_by("every_primary_has_all_acknowledged_writes");
+        let script = Some(Arc::new(with_restore()));
+        let options = SimOptions { script, planted_bugs, faults_ms: 16_000, ..SimOptions::default() };
+        let mut found = (0..5).flat_map(|case| run(FIRST_DATABASE_SEED + case, &options).violations);
+        assert!(found.any(|violation| violation.detail.contains("does not continue a backup")));
+    }
+
+    #[test]
+    fn a_restore_holds_whichever_host_fails_on_the_way() {
         let mut restores = 0;
         for case in 0..18 {
-            let script = Script::new(ClusterShape::default(), &["store"])
-                .with_request(3_000, put_backup_secret().unwrap())
-                .with_request(3_500, deploy.clone())
-                .with_request(7_000, Command::ChangeData("store/0".parse().unwrap(), restore.clone()))
+            let script = with_restore()
                 .with_fault(6_000 + case * 250, SimFault::Reboot { host: case as usize % 3, ms: 6_000 });
             let options =
                 SimOptions { script: Some(Arc::new(script)), faults_ms: 22_000, ..SimOptions::default() };

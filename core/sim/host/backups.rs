@@ -57,6 +57,9 @@ impl SimNode {
             return Poll::Ready(if is_careless { Ok(None) } else { Err("its repository cannot be read") });
         }
         let wanted = if let BackupNeed::Chosen(wanted) = need { wanted } else { WantedBackup::Latest };
+        if ctx.has_bug(BugKind::RestoreKeepsData) && matches!(need, BackupNeed::Chosen(_)) {
+            return Poll::Ready(Ok(Some(host.disk.folders.writes_in_place(slot))));
+        }
         let first = slot.service.first_slot();
         let slot = if self.state.is_database(&slot.service) { &first } else { slot };
         let (own, writes) = ctx.repository.find_made(slot, wanted).cloned().unzip();
