@@ -91,7 +91,10 @@ impl State {
         find_room: impl Fn(&NodeId) -> Option<CopyRoom>,
     ) -> Result<(), String> {
         for (member, data) in self.list_member_data(&seed.service) {
-            let is_member = self.services.get(&seed.service).is_some_and(|service| member.ordinal < service.spec.replicas);
+            let is_member = self
+                .services
+                .get(&seed.service)
+                .is_some_and(|service| member.ordinal < service.spec.replicas);
             if is_member
                 && member != seed
                 && !self.is_data_home_lost(member)

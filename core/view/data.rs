@@ -75,9 +75,10 @@ impl DataRowTracker {
         self.seen_requests = state.backup_requests.clone();
         // The node that downloads for a database follows from all its members.
         let has_other_progress = |slot: &&SlotId| {
-            self.rows.get(*slot).and_then(|row| row.backups.as_ref()).is_some_and(|backups| {
-                backups.restore_progress != describe_restore_progress(state, slot)
-            })
+            self.rows
+                .get(*slot)
+                .and_then(|row| row.backups.as_ref())
+                .is_some_and(|backups| backups.restore_progress != describe_restore_progress(state, slot))
         };
         changes.slots.extend(state.restore_requests.keys().filter(has_other_progress).cloned());
         let has_other_volumes = |slot: &SlotId| {

@@ -256,7 +256,10 @@ impl DataView {
 
     /// The copy that the latest restore of a database has replaced. The members can only return to theirs together.
     pub fn find_copy_before_restore(&self) -> Option<&DataCopyView> {
-        let left = self.displaced.iter().rfind(|left| left.chosen_by.as_deref() == Some(quorate_state::BY_RESTORE))?;
+        let left = self
+            .displaced
+            .iter()
+            .rfind(|left| left.chosen_by.as_deref() == Some(quorate_state::BY_RESTORE))?;
         self.other_copies().find(|copy| copy.node == left.node && copy.generation == left.generation)
     }
 

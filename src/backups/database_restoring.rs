@@ -121,7 +121,9 @@ fn download_requested(
     let entry = &chosen.first().context("the repository has no complete backup")?.entry;
     let check_replicas = || {
         node.state()
-            .check_room_of_replicas(seed, entry.backup.bytes, |other| node.database_tools()?.find_room_on(other))
+            .check_room_of_replicas(seed, entry.backup.bytes, |other| {
+                node.database_tools()?.find_room_on(other)
+            })
             .map_err(anyhow::Error::msg)
     };
     check_replicas()?;

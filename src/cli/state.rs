@@ -151,7 +151,11 @@ pub(super) async fn run_state_command(client: &mut ApiClient, args: &StateArgs) 
         (OutputFormat::Table, [first, ..])
             if args.subject.is_some() && find_database_row(view, first).is_some() =>
         {
-            print(&(overview_table(view, &rows) + &list_instance_backups(view, first) + &describe_way_back(view, first)))
+            print(
+                &(overview_table(view, &rows)
+                    + &list_instance_backups(view, first)
+                    + &describe_way_back(view, first)),
+            )
         }
         (OutputFormat::Table, _) => print(&(overview_table(view, &rows) + &status_lines(view))),
     }
@@ -558,7 +562,9 @@ async fn decide(client: &mut ApiClient, args: &StateArgs) -> Result<(), ApiError
             }
             what + &describe_missing_proof(&view, instance).unwrap_or_default()
         }
-        None if data.choice.as_ref().is_some_and(|choice| choice.by != quorate_state::BY_RESTORE) => format!("withdrew the choice of other data for {instance}"),
+        None if data.choice.as_ref().is_some_and(|choice| choice.by != quorate_state::BY_RESTORE) => {
+            format!("withdrew the choice of other data for {instance}")
+        }
         None if data.is_reverted() => {
             format!("{instance} keeps its reverted data, and loses every write since the snapshot")
         }

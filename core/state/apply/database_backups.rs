@@ -187,7 +187,8 @@ impl EntryApplier<'_> {
         // An operator who is just too late to cancel the restore must not give up the earlier data instead.
         let seed = self.state.primaries.get(name).and_then(|record| record.seed());
         let has_left_data = |(member, data): (&SlotId, &crate::SlotData)| {
-            seed != Some(member) && data.displaced.iter().any(|left| left.chosen_by.as_deref() == Some(BY_RESTORE))
+            seed != Some(member)
+                && data.displaced.iter().any(|left| left.chosen_by.as_deref() == Some(BY_RESTORE))
         };
         if (has_choice && !self.state.has_replaced_data(&first))
             || !self.state.list_member_data(name).any(has_left_data)

@@ -76,3 +76,33 @@ fn postgres_is_restored_on_all_members_and_in_a_new_cluster() {
 fn redis_is_restored_on_all_members_and_in_a_new_cluster() {
     restore_and_start_anew(Dbms::Redis);
 }
+
+fn restore_and_undo(dbms: Dbms) {
+    require("restic", find_program("restic").is_some());
+    let storage = tempfile::tempdir().unwrap();
+    let set = start_recipe(dbms, storage.path());
+    write_note(&set, 1);
+    run_once(&set, "backups db --now");
+    write_note(&set, 2);
+    run_once(&set, "state db --restore latest --confirm db --wait");
+    await_note(&set, 1);
+    for line in run_once(&set, "state db").lines().filter_map(|line| line.strip_prefix("  quorate ")) {
+        let member = line.strip_prefix("state ").and_then(|rest| rest.split(' ').next());
+        run_once(
+            &set,
+            &member.map_or_else(|| line.to_owned(), |member| format!("{line} --confirm {member}")),
+        );
+    }
+    await_note(&set, 2);
+    write_note(&set, 3);
+}
+
+#[test]
+fn the_printed_commands_undo_a_restore_of_postgres() {
+    restore_and_undo(Dbms::Postgres);
+}
+
+#[test]
+fn the_printed_commands_undo_a_restore_of_redis() {
+    restore_and_undo(Dbms::Redis);
+}
