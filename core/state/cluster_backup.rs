@@ -67,7 +67,7 @@ impl State {
     }
 
     /// The nodes that run instances on their own host, in the order in which they joined.
-    pub(crate) fn list_hosts_by_age(&self) -> Vec<NodeId> {
+    pub fn list_hosts_by_age(&self) -> Vec<NodeId> {
         let mut hosts =
             Vec::from_iter(self.nodes.iter().filter(|(_, node)| !node.witness && !node.facts.is_cell()));
         hosts.sort_by_key(|(_, node)| node.raft_id.0);

@@ -310,6 +310,10 @@ fn list_topics(
         _ => false,
     };
     topics.sort_by_key(|(level, topic)| Reverse((*level, is_second_copy(topic))));
+    // The wait for hosts is the reason why the services of a rebuilt cluster are down.
+    if let Some(wait) = problems.iter().find(|problem| problem.kind == ProblemKind::AwaitedHosts) {
+        topics.insert(0, (wait.level, StatusTopic::Host(HostTopic::Plain(Box::new(wait.clone())))));
+    }
     // An open recovery is the reason why nodes are lost and services wait.
     if problems.iter().any(|problem| problem.kind == ProblemKind::Recovery) {
         topics.insert(0, (Severity::Warning, StatusTopic::Host(HostTopic::Recovery)));

@@ -574,7 +574,7 @@ fn complete_view(
 fn add_problems(ctx: &ViewContext<'_>, view: &mut ClusterView, rows: &ViewRows) -> Vec<Problem> {
     view.cluster_problems = list_cluster_problems(ctx, view);
     if view.standing.quorum {
-        view.cluster_problems.extend(rows.data_list.list_problems(ctx.state));
+        view.cluster_problems.extend(rows.data_list.list_problems());
     }
     let services =
         rows.totals.troubled.union(&rows.totals.rolled_back).filter_map(|name| rows.services.get(name));

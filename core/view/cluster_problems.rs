@@ -7,6 +7,7 @@ use quorate_state::event::Severity;
 use quorate_state::plan_report::{Subject, WaitCause, WaitReason};
 
 use crate::context::ViewContext;
+use crate::data_list::repository_problems::{find_host_wait, find_snapshot_problem};
 use crate::link_problems::list_bad_links;
 use crate::model::{ClusterView, NodeState};
 use crate::path_problems::find_path_problems;
@@ -28,6 +29,8 @@ pub(super) fn list_cluster_problems(ctx: &ViewContext<'_>, view: &ClusterView) -
     problems.extend(list_diverged_nodes(ctx));
     problems.extend(work::list_stuck_operations(ctx, view));
     problems.extend(list_expiring_tokens(ctx));
+    problems.extend(find_host_wait(ctx.state));
+    problems.extend(find_snapshot_problem(ctx.state, ctx.input.at));
     problems.extend(find_missing_voter(ctx, view));
     problems
 }

@@ -60,7 +60,9 @@ fn find_section(view: &ClusterView, problem: &Problem, totals: &ServiceTotals) -
     match (&problem.kind, &problem.subject) {
         _ if view.find_failed_release(problem).is_some() => Section::Others,
         (ProblemKind::Disk, _) => Section::Disks,
-        (ProblemKind::Recovery, _) | (_, ProblemSubject::Links) => Section::Network,
+        (ProblemKind::Recovery | ProblemKind::AwaitedHosts, _) | (_, ProblemSubject::Links) => {
+            Section::Network
+        }
         (ProblemKind::NodeUnheard | ProblemKind::NodeSuspect | ProblemKind::NodeLost, _) => Section::Nodes,
         (ProblemKind::Backup, _) => Section::Backups,
         (ProblemKind::NoSpareVoter, _) => Section::Voters,

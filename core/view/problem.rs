@@ -54,6 +54,8 @@ words! {
         // Of the cluster, as the viewing node sees it.
         NotAMember = "not_a_member", NoQuorum = "no_quorum", NoSpareVoter = "no_spare_voter", Recovery = "recovery",
         Alarm = "alarm", Parent = "parent", StuckOperation = "stuck_operation", ExpiringToken = "expiring_token",
+        // A rebuilt cluster starts nothing until it has as many hosts as it lost.
+        AwaitedHosts = "awaited_hosts",
         // A node of another release has a verdict that none of its rows explains.
         Unspecified = "unspecified",
         // Of links.

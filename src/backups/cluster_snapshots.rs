@@ -37,8 +37,14 @@ impl ClusterRepository<'_> {
         Restic::open_named(self.place, REPOSITORY, self.variables.clone(), self.scratch, caller)
     }
 
-    /// Stores `file`, which is the snapshot of `state` in the scratch folder.
-    pub fn store(&self, file: &Path, state: &State, at: WallMs, may_prune: bool) -> anyhow::Result<()> {
+    /// Stores `file`, which is the snapshot of `state` in the scratch folder. Returns why old ones could not be removed.
+    pub fn store(
+        &self,
+        file: &Path,
+        state: &State,
+        at: WallMs,
+        may_prune: bool,
+    ) -> anyhow::Result<Option<String>> {
         let restic = self.open()?;
         let before = match self.list(&restic, true)? {
             Some(catalog) => catalog,
@@ -60,14 +66,10 @@ impl ClusterRepository<'_> {
         let parts = if bytes <= FULLY_READ_BYTES { 1 } else { READ_PARTS };
         restic.check(bytes, Some((number % parts + 1, parts)))?;
         let surplus = after.list_surplus(&cluster);
-        // The snapshot is safe by now, and the next one removes what is left.
-        if may_prune
-            && !surplus.is_empty()
-            && let Err(error) = restic.forget(&surplus, bytes)
-        {
-            tracing::warn!("old snapshots of the cluster cannot be removed: {error:#}");
+        if !may_prune || surplus.is_empty() {
+            return Ok(None);
         }
-        Ok(())
+        Ok(restic.forget(&surplus, bytes).err().map(|error| format!("{error:#}")))
     }
 
     /// Downloads the snapshot with this id, or else the newest, and returns its file. Writes nothing to the repository.

@@ -253,7 +253,7 @@ pub(super) fn init_cluster(args: &InitArgs, global: &GlobalArgs) -> Result<(), A
     let running = find_running_node(&dir).map_err(|error| unreadable_dir_error(&error))?;
     let is_new = !is_node_dir(&dir);
     let host = args.node.choose_host(find_private_address).map_err(|error| ApiError::from_error(&error))?;
-    args.rebuild.restore_into(&dir, || {
+    let rebuild = args.rebuild.restore_into(&dir, || {
         let file = args.node.new_node(host, None).ensure_config_file(&dir)?;
         if !args.node.settings.is_empty() {
             args.node.settings.write_into(&file)?;
@@ -274,7 +274,7 @@ pub(super) fn init_cluster(args: &InitArgs, global: &GlobalArgs) -> Result<(), A
     args.rebuild.renew_secret(&dir);
     let token = make_join_token(|| own_client(global, &dir), &installed.node)?;
     explain_address(global.output, &dir);
-    tell_how_to_join(global, &dir, &installed, token)
+    tell_how_to_join(global, &dir, &installed, token, rebuild)
 }
 
 /// Starts a node here that joins the cluster of a token.
@@ -549,6 +549,7 @@ fn tell_how_to_join(
     dir: &Path,
     node: &NodeAtBoot,
     token: Option<String>,
+    rebuild: Option<serde_json::Value>,
 ) -> Result<(), ApiError> {
     let command = token.as_ref().map(|token| format!("quorate join {}", clean_line(token)));
     match global.output {
@@ -556,6 +557,9 @@ fn tell_how_to_join(
             let mut all = describe(dir, node);
             all["token"] = json!(token);
             all["command"] = json!(command);
+            if let Some(rebuild) = rebuild {
+                all["rebuild"] = rebuild;
+            }
             print_json(&all)
         }
         OutputFormat::Table => {

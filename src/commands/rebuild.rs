@@ -22,8 +22,9 @@ use quorate_proto::error::ApiError;
 use quorate_state::command::Actor;
 use rustix::fs::Mode;
 use rustix::process::umask;
+use serde_json::{Value, json};
 
-use crate::commands::rebuild_report::describe_rebuild;
+use crate::commands::rebuild_report::{count_other_hosts, describe_rebuild};
 use crate::commands::snapshot_contents::describe_access;
 
 const MAX_ENV_FILE_BYTES: u64 = 64 << 10;
@@ -50,13 +51,14 @@ pub(super) struct RebuildArgs {
 
 impl RebuildArgs {
     /// With `--restore`, fills the data directory of a new node. `write_config` makes the node's file and returns its path.
+    /// Returns what `-o json` says about the rebuild.
     pub(super) fn restore_into(
         &self,
         dir: &Path,
         write_config: impl FnOnce() -> anyhow::Result<PathBuf>,
-    ) -> Result<(), ApiError> {
+    ) -> Result<Option<Value>, ApiError> {
         let Some((place, env_file)) = self.restore.as_ref().zip(self.env_file.as_ref()) else {
-            return Ok(());
+            return Ok(None);
         };
         let place = parse_repository(place).map_err(|why| {
             ApiError::usage(format!("--restore: {why}"), "pass the value of backup.repository")
@@ -78,18 +80,21 @@ impl RebuildArgs {
         let access = RestoredAccess::choose(&snapshot, AccessChoice::default()).map_err(unchanged)?;
         let header = snapshot.header.clone();
         let state = snapshot.state.without_hosts(&place, self.drill, system::wall_now());
+        let report = describe_rebuild(&snapshot.state, &state, &config);
         print_note(&format!(
             "The snapshot of the cluster {} was saved {}.\n\n{}{}\n",
             clean_line(&header.name),
             format_time(header.saved_at.0),
-            describe_rebuild(&snapshot.state, &state, &config),
+            report.format(),
             describe_access(&access)
         ));
         self.check_confirmed(&header.name)?;
 
+        let mut missing_assets = Vec::new();
         let copy = |root: &Path| {
             for what in copy_assets(&mut snapshot, AssetSources::default(), root)?.missing {
                 print_note(&format!("warning: the snapshot lacks {what}"));
+                missing_assets.push(json!(what));
             }
             anyhow::Ok(())
         };
@@ -102,7 +107,11 @@ impl RebuildArgs {
         let usual = umask(Mode::RWXG | Mode::RWXO);
         let restored = restore_snapshot((&header, &state), (&access, copy), &config, dir, by, reason);
         umask(usual);
-        restored.map(drop).map_err(|error| ApiError::from_error(&error))
+        restored.map_err(|error| ApiError::from_error(&error))?;
+        Ok(Some(json!({
+            "cluster": header.name, "saved_at": header.saved_at, "drill": self.drill, "report": report,
+            "awaited_hosts": count_other_hosts(&state, &config), "missing_assets": missing_assets,
+        })))
     }
 
     fn check_confirmed(&self, cluster: &str) -> Result<(), ApiError> {

@@ -10,8 +10,32 @@ use quorate_state::command::JobAction;
 use quorate_state::{Act, ServiceRecord, State};
 use quorate_view::format_count;
 
+/// Scripts rely on the field names.
+#[derive(serde::Serialize)]
+pub(super) struct RebuildReport {
+    restored: Vec<String>,
+    missing: Vec<String>,
+    next: Vec<String>,
+}
+
+impl RebuildReport {
+    pub(super) fn format(&self) -> String {
+        let Self { restored, missing, next } = self;
+        let mut text = String::new();
+        for (title, lines) in
+            [("This comes back", restored), ("This does not", missing), ("Afterwards", next)]
+        {
+            if !lines.is_empty() {
+                let lines = Vec::from_iter(lines.iter().map(|line| clean_line(line))).join("\n  - ");
+                text.push_str(&format!("{title}:\n  - {lines}\n\n"));
+            }
+        }
+        text
+    }
+}
+
 /// `lost` is the State of the snapshot, and `new` the same without its hosts.
-pub(super) fn describe_rebuild(lost: &State, new: &State, config: &Config) -> String {
+pub(super) fn describe_rebuild(lost: &State, new: &State, config: &Config) -> RebuildReport {
     let services = Vec::from_iter(new.services.values().filter(|service| !service.deleting));
     let configs = BTreeSet::from_iter(new.configs.keys().map(|(name, _)| name));
     let mut restored = vec![format!(
@@ -39,14 +63,7 @@ pub(super) fn describe_rebuild(lost: &State, new: &State, config: &Config) -> St
     if new.cluster_backup.read_only {
         next.push("the setting backup.read_only is on, so this cluster makes no backups".to_owned());
     }
-    let mut text = String::new();
-    for (title, lines) in [("This comes back", restored), ("This does not", missing), ("Afterwards", next)] {
-        if !lines.is_empty() {
-            let lines = Vec::from_iter(lines.iter().map(|line| clean_line(line))).join("\n  - ");
-            text.push_str(&format!("{title}:\n  - {lines}\n\n"));
-        }
-    }
-    text
+    RebuildReport { restored, missing, next }
 }
 
 fn list_missing_data(lost: &State, new: &State) -> Vec<String> {
@@ -97,8 +114,13 @@ fn list_missing_supplies(state: &State, service: &ServiceRecord) -> Vec<String> 
     lines
 }
 
+/// How many hosts have to join this one before the services start.
+pub(super) fn count_other_hosts(state: &State, config: &Config) -> usize {
+    state.count_awaited_hosts().unwrap_or(0).saturating_sub(usize::from(!config.witness))
+}
+
 fn describe_host_wait(state: &State, config: &Config) -> Option<String> {
-    let awaited = state.count_awaited_hosts()?.saturating_sub(usize::from(!config.witness));
+    let awaited = count_other_hosts(state, config);
     (awaited > 0).then(|| {
         format!(
             "the services start once {} joined; to start with fewer hosts, run `{}`",

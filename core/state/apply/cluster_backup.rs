@@ -89,7 +89,7 @@ impl EntryApplier<'_> {
 
     pub(super) fn advance_cluster_backup(&mut self, step: &ClusterBackupStep) -> CommandResult {
         match step {
-            ClusterBackupStep::RecordSnapshot { repository, stored_at, failure } => {
+            ClusterBackupStep::RecordSnapshot { repository, stored_at, failure, pruning_failure } => {
                 if self.state.find_snapshot_place() != Some(repository.as_str()) {
                     return Err(refused(
                         "the cluster's snapshots no longer go to that repository",
@@ -99,6 +99,10 @@ impl EntryApplier<'_> {
                 let record = Arc::make_mut(&mut self.state.cluster_backup);
                 record.stored_at = stored_at.or(record.stored_at);
                 record.failure.clone_from(failure);
+                if let Some(at) = stored_at {
+                    let since = record.pruning_failure.as_ref().map_or(*at, |(_, since)| *since);
+                    record.pruning_failure = pruning_failure.clone().map(|why| (why, since));
+                }
             }
             ClusterBackupStep::EndHostWait => self.end_host_wait(),
         }

@@ -50,7 +50,12 @@ impl BackupSetting {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ClusterBackupStep {
     /// How an attempt to store the cluster's snapshot below this repository has ended.
-    RecordSnapshot { repository: String, stored_at: Option<WallMs>, failure: Option<String> },
+    RecordSnapshot {
+        repository: String,
+        stored_at: Option<WallMs>,
+        failure: Option<String>,
+        pruning_failure: Option<String>,
+    },
     /// A rebuilt cluster has as many hosts as it lost, so its services may start.
     EndHostWait,
 }

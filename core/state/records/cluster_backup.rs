@@ -19,11 +19,13 @@ pub struct ClusterBackup {
     pub stored_at: Option<WallMs>,
     /// Why the latest attempt to store one failed, or what its snapshot lacks.
     pub failure: Option<String>,
+    /// Why old snapshots cannot be removed, and since when.
+    pub pruning_failure: Option<(String, WallMs)>,
 }
 
 impl ClusterBackup {
     pub(crate) fn only_settings(&self) -> Self {
-        Self { stored_at: None, failure: None, ..self.clone() }
+        Self { stored_at: None, failure: None, pruning_failure: None, ..self.clone() }
     }
 }
 

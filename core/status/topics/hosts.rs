@@ -75,7 +75,7 @@ pub(crate) fn list_other_topics(view: &ClusterView, problems: &[Problem]) -> Vec
         (Kind::Recovery | Kind::Disk | Kind::Engine | Kind::NodeSuspect | Kind::NodeLost, _)
         | (Kind::Split | Kind::BadLink | Kind::FlappingLink, _)
         | (Kind::NoSpareVoter | Kind::Unspecified | Kind::StuckOperation | Kind::FailedDeploy, _)
-        | (Kind::HeldRelease, _)
+        | (Kind::HeldRelease | Kind::AwaitedHosts, _)
         | (_, ProblemSubject::Job(_)) => true,
         (_, ProblemSubject::Service(name)) => {
             view.services.get(name).is_some_and(|service| service.verdict.level >= Severity::Warning)
@@ -140,9 +140,18 @@ fn word_problem(narrator: &Narrator<'_>, problem: &Problem) -> StatusLines {
         ),
         (ProblemKind::Backup, ProblemSubject::Cluster) => narrator.lines(
             "DEGRADED",
-            forms!["{sentence}.", "The backup of the cluster's state fails."],
+            forms!["{sentence}.", "The backup of the cluster's state has a problem."],
             forms!["A restore may lack recent changes."],
             read_alert(),
+        ),
+        (ProblemKind::AwaitedHosts, _) => narrator.lines(
+            "WAITING",
+            forms!["{sentence}.", "The rebuilt cluster waits for its hosts."],
+            forms![
+                "No service starts yet, so that the data are spread over all hosts.",
+                "No service starts yet."
+            ],
+            word_remedy(problem).or(read_alert()),
         ),
         (ProblemKind::UnprotectedData, _) => narrator.lines(
             "DEGRADED",

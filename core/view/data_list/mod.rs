@@ -8,4 +8,5 @@ pub(crate) mod declared;
 pub(crate) mod items;
 pub(crate) mod model;
 pub(crate) mod outside_needs;
+pub(crate) mod repository_problems;
 pub(crate) mod tracker;

@@ -7,7 +7,7 @@ use quorate_state::{RecordTable, ServiceRecord, StackRecord, State};
 
 use super::declared::list_declared_data;
 use super::model::{ClusterRepositoryView, CoverStatus, DeclaredData};
-use crate::problem::{Problem, ProblemKind, ProblemSubject};
+use crate::problem::{Problem, ProblemKind};
 
 /// These problems are sent with every view. The list of data has the others.
 const MAX_PROBLEMS: usize = 100;
@@ -62,13 +62,8 @@ impl DataListTracker {
     }
 
     /// They stay out of the rows of services, because a deploy must not wait or fail for them.
-    pub fn list_problems(&self, state: &State) -> Vec<Problem> {
-        let failure = build_cluster_repository(state).and_then(|repository| repository.failure);
-        let of_snapshot = failure.map(|why| {
-            let cause = format!("backup of the cluster's state fails: {why}");
-            Problem::new("backup", ProblemSubject::Cluster, ProblemKind::Backup, cause)
-        });
-        self.problems.values().take(MAX_PROBLEMS).cloned().chain(of_snapshot).collect()
+    pub fn list_problems(&self) -> Vec<Problem> {
+        self.problems.values().take(MAX_PROBLEMS).cloned().collect()
     }
 }
 

@@ -5,10 +5,11 @@ use quorate_model::data_backup::{BackupNews, DataBackup};
 use quorate_model::env_file::EnvSyntax;
 use quorate_model::level::FeatureLevel;
 use quorate_model::spec::parse_services;
-use quorate_state::command::{AssetChange, DataChange};
+use quorate_state::command::{AssetChange, ClusterBackupStep, DataChange};
 
 use super::data::{STATEFUL, recording_cluster};
 use super::*;
+use crate::data_list::repository_problems::find_snapshot_problem;
 use crate::{CoverStatus, DataRemains, OutsideNeedKind, ProblemKind, ViewBuilder, find_problems};
 
 /// A cluster, and a builder that has seen each of its views.
@@ -146,4 +147,45 @@ fn what_no_repository_has_is_named_beforehand() {
         (OutsideNeedKind::Program, "run"),
     ];
     assert_eq!(Vec::from_iter(needs.iter().map(|need| (need.kind, need.name.as_str()))), expected);
+}
+
+#[test]
+fn a_snapshot_of_the_cluster_is_a_problem_once_it_is_overdue_or_pruning_has_failed_for_an_hour() {
+    let mut site = ListedSite::new();
+    site.set_repository();
+    let hour = |count: u64| WallMs(count * 3_600_000);
+    let rows = [
+        (1, None, 30, false),
+        (1, None, 32, true),
+        (40, Some("locked"), 42, false),
+        (42, Some("locked"), 42, true),
+        (43, None, 43, false),
+    ];
+    for (stored, why, now, is_problem) in rows {
+        site.scene.ok(Command::AdvanceClusterBackup(ClusterBackupStep::RecordSnapshot {
+            repository: "/b".to_owned(),
+            stored_at: Some(hour(stored)),
+            failure: None,
+            pruning_failure: why.map(str::to_owned),
+        }));
+        let problem = find_snapshot_problem(&site.scene.state, hour(now));
+        assert_eq!(problem.is_some(), is_problem, "stored in hour {stored}, seen in hour {now}");
+    }
+}
+
+#[test]
+fn a_rebuilt_cluster_with_too_few_hosts_names_the_command_that_ends_its_wait() {
+    let mut site = ListedSite::new();
+    let lost_nodes = (0..9).map(|number| format!("old{number}").parse().unwrap()).collect();
+    let record = quorate_state::RebuildRecord { at: WallMs(0), ancestors: Vec::new(), lost_nodes };
+    site.scene.state.rebuild = Some(Arc::new(record));
+    let find_wait = |view: ClusterView| {
+        find_problems(&view).into_iter().find(|problem| problem.kind == ProblemKind::AwaitedHosts)
+    };
+    let first = site.scene.state.list_hosts_by_age().remove(0);
+    site.scene.state.nodes.update(&first, |record| record.cordoned = true);
+    let remedy = find_wait(site.scene.view(None)).unwrap().remedy.unwrap();
+    assert!(remedy.contains(&quorate_state::Act::Uncordon(first.clone()).to_string()), "{remedy}");
+    site.scene.ok(Command::Uncordon { node: first });
+    assert_eq!(find_wait(site.scene.view(None)), None);
 }

@@ -27,8 +27,8 @@ const QUIET_TIME: Duration = Duration::from_secs(5);
 const LONGEST_DELAY: Duration = Duration::from_secs(120);
 const USUAL_INTERVAL: Duration = Duration::from_millis(DAY.0);
 const RETRY_INTERVAL: Duration = Duration::from_secs(120);
-/// Incomplete snapshots prune nothing, so frequent ones would pile up.
-const INCOMPLETE_INTERVAL: Duration = Duration::from_secs(3_600);
+/// Frequent snapshots would pile up while none is pruned, as after an incomplete one.
+const UNPRUNED_INTERVAL: Duration = Duration::from_secs(3_600);
 const SCRATCH: &str = ".snapshot-scratch";
 const MAX_ERROR_CHARS: usize = 400;
 
@@ -75,12 +75,16 @@ pub(crate) async fn store_snapshots(context: Arc<NodeContext>) {
         }
         changes = UnstoredChanges { seen: Some(current.hash_definitions()), times: None };
         let at = wall_now();
-        let (stored_at, failure, wait) = match store_snapshot(&context, current, place.to_owned(), at).await {
-            Ok(None) => (Some(at), None, USUAL_INTERVAL),
-            Ok(Some(shortfall)) => {
-                (Some(at), Some(format!("it is incomplete: {shortfall}")), INCOMPLETE_INTERVAL)
+        let (stored_at, flaws) = match store_snapshot(&context, current, place.to_owned(), at).await {
+            Ok(flaws) => (Some(at), flaws),
+            Err(error) => {
+                (None, SnapshotFlaws { failure: Some(format!("{error:#}")), pruning_failure: None })
             }
-            Err(error) => (None, Some(format!("{error:#}")), RETRY_INTERVAL),
+        };
+        let wait = match stored_at {
+            None => RETRY_INTERVAL,
+            Some(_) if flaws.failure.is_some() || flaws.pruning_failure.is_some() => UNPRUNED_INTERVAL,
+            Some(_) => USUAL_INTERVAL,
         };
         next_attempt = Instant::now() + wait;
         drop(tokio::fs::remove_dir_all(context.options.data_dir.join(SCRATCH)).await);
@@ -89,12 +93,18 @@ pub(crate) async fn store_snapshots(context: Arc<NodeContext>) {
             changes = UnstoredChanges::default();
             continue;
         }
-        let failure = failure.map(|why| {
-            tracing::error!("the cluster's snapshot has failed: {why}");
+        let [failure, pruning_failure] = [flaws.failure, flaws.pruning_failure].map(|why| {
+            let why = why?;
+            tracing::error!("the cluster's snapshot has a problem: {why}");
             let text = format!("on {}, {why}", context.node_id());
-            String::from_iter(text.chars().take(MAX_ERROR_CHARS))
+            Some(String::from_iter(text.chars().take(MAX_ERROR_CHARS)))
         });
-        let step = ClusterBackupStep::RecordSnapshot { repository: place.to_owned(), stored_at, failure };
+        let step = ClusterBackupStep::RecordSnapshot {
+            repository: place.to_owned(),
+            stored_at,
+            failure,
+            pruning_failure,
+        };
         if !propose_step(&context, step).await {
             changes = UnstoredChanges::default();
         }
@@ -111,13 +121,18 @@ pub(super) async fn propose_step(context: &NodeContext, step: ClusterBackupStep)
     proposals::submit(context, &proposal, CLUSTER_TIMEOUT).await.is_ok()
 }
 
-/// Returns what the snapshot should contain and does not.
+struct SnapshotFlaws {
+    /// Why the snapshot was not stored, or what it lacks.
+    failure: Option<String>,
+    pruning_failure: Option<String>,
+}
+
 async fn store_snapshot(
     context: &Arc<NodeContext>,
     state: Arc<State>,
     place: String,
     at: WallMs,
-) -> anyhow::Result<Option<String>> {
+) -> anyhow::Result<SnapshotFlaws> {
     let name: AssetName = BACKUP_SECRET.parse()?;
     let (version, secret) =
         state.configs.find_version(&name, 0).with_context(|| format!("there is no secret {name}"))?;
@@ -157,7 +172,9 @@ async fn store_snapshot(
             is_wanted: &is_wanted,
             report_delay: &report_delay,
         };
-        repository.store(&path, &state, at, shortfall.is_none()).map(|()| shortfall)
+        let pruning_failure = repository.store(&path, &state, at, shortfall.is_none())?;
+        let failure = shortfall.map(|what| format!("it is incomplete: {what}"));
+        anyhow::Ok(SnapshotFlaws { failure, pruning_failure })
     };
     spawn_blocking(store).await?
 }
