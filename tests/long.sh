@@ -33,7 +33,8 @@
 #   tests/long.sh site incidents [NAME,..]    ten incidents there: their entries, against the causes and the client's downtime
 #   tests/long.sh site releases [COUNT]       releases of a Django application under load, of which every third is bad; 30
 #   tests/long.sh site year SEED [STEPS]      one site through drawn releases, edits, reboots, deaths, cuts, restores and new hosts;
-#                                             40 steps, or a list such as death:shop,restore. Odd seeds use a tunnel
+#                                             40 steps, or a list such as death:shop,restore. Odd seeds use a tunnel. It ends with
+#                                             the loss of all hosts and a rebuild; 0 steps run only that
 #   tests/long.sh tutorial                    the commands of docs/tutorial.md, from an account with sudo on three hosts,
 #                                             and those of docs/backups.md after all three are wiped
 #   tests/long.sh static [PROFILE]            the static program's demo in an empty chroot; built with the profile release
@@ -360,6 +361,10 @@ case "${1:-}" in
     # shellcheck source=tests/parts/list.sh
     source tests/parts/list.sh
     has_site || install_site
+    if [ "$2" = year ]; then
+      QUORATE_REDIS_PACKAGES=$(tests/parts/site-redis.sh)
+      export QUORATE_REDIS_PACKAGES
+    fi
     # QUORATE_TESTS names a test program that is built already. With QUORATE_PROGRAM too, nothing is compiled.
     tests=("${system_tests[@]}" --)
     [ -z "${QUORATE_TESTS:-}" ] || tests=("$QUORATE_TESTS")

@@ -2,7 +2,8 @@
 """One site lives through drawn steps, and is never reset: main.py SEED COUNT|STEP,..
 
 It runs on the client's network. With an odd seed, the nodes talk through a tunnel. A run continues after a find for as
-long as the site becomes whole again. Add a step in steps.py, and a check in checks.py.
+long as the site becomes whole again. Add a step in steps.py, and a check in checks.py. The steps of ending.py
+always come last, so a COUNT of 0 takes only those.
 """
 
 import contextlib
@@ -13,7 +14,8 @@ import threading
 import time
 
 from checks import CHECKS
-from hosts import Failure, say
+from ending import ENDING
+from hosts import HOSTS, Failure, say, type_on
 from owner import Owner
 from project import APPLICATIONS
 from steps import DECK
@@ -30,14 +32,25 @@ def draw_steps(seed, count):
     return names[:count]
 
 
+def print_diagnosis(owner: Owner) -> None:
+    commands = ["status", "nodes", "instances", "state", "backups", "events | tail -n 40"]
+    with contextlib.suppress(Failure):
+        for row in owner.ask("services")["items"]:
+            if row["replicas"]["healthy"] < row["replicas"]["wanted"]:
+                commands += [f"why {row['name']}", f"logs {row['name']} | tail -n 20"]
+    lines = [(owner.choose_desk(), f"timeout 15 quorate {command}") for command in commands]
+    lines += [(host, "journalctl -u quorate -n 30 -o cat --no-pager") for host in HOSTS]
+    for host, line in lines:
+        with contextlib.suppress(Failure):
+            print(f"host {host}$ {line}", type_on(host, f"{line} || true"), sep="\n", flush=True)
+
+
 def attempt(turn, act):
     try:
         act(turn)
     except Failure as failure:
         turn.report(str(failure))
-        for command in ("status", "instances", "state"):
-            with contextlib.suppress(Failure):
-                print(turn.owner.quorate(command), flush=True)
+        print_diagnosis(turn.owner)
         return False
     return True
 
@@ -57,17 +70,19 @@ def describe_cost(turn):
     return f"  {time.time() - turn.began:.0f} s at a load of {os.getloadavg()[0]:.0f}; {', '.join(parts) or 'no request failed'}"
 
 
-def live(seed, names, owner):
+def live(seed, drawn, owner):
     """Takes the steps, and returns whether the judge found nothing."""
     witness = Witness()
     if not attempt(Turn(0, None, owner, witness), Turn.settle):
         return False
     turns = []
+    names = [*drawn, *ENDING]
     for number, name in enumerate(names, 1):
         say(f"step {number}: {name}")
         turn = Turn(number, random.Random(f"{seed}/{number}"), owner, witness)
         turns.append(turn)
-        attempt(turn, DECK[name])
+        if not attempt(turn, (DECK | ENDING)[name]) and name in ENDING:
+            break
         is_usable = attempt(turn, Turn.settle)
         attempt(turn, judge)
         say(describe_cost(turn))
@@ -79,7 +94,7 @@ def live(seed, names, owner):
     if finds:
         for turn, name in zip(turns, names, strict=False):
             print(f"{turn.number:3} {name}", *turn.finds, sep="\n      WRONG ")
-        print(f"Repeat it with: tests/long.sh site year {seed} {','.join(names[: len(turns)])}")
+        print(f"Repeat it with: tests/long.sh site year {seed} {','.join(drawn[: len(turns)]) or 0}")
     return not finds
 
 
@@ -97,7 +112,11 @@ def main():
     threading.excepthook = give_up
     owner = Owner(has_tunnel=seed % 2 == 1)
     say(f"seed {seed}, {'with' if owner.has_tunnel else 'without'} a tunnel: {','.join(names)}")
-    owner.set_up()
+    try:
+        owner.set_up()
+    except Failure:
+        print_diagnosis(owner)
+        raise
     sys.exit(0 if live(seed, names, owner) else 1)
 
 

@@ -1,15 +1,21 @@
 """The site's owner, who sets it up as the tutorial says and types the commands of the manual."""
 
 import json
+import os
+import shutil
 import time
 import urllib.request
 
 from hosts import HOSTS, SHARED, SHARED_ON_HOST, Failure, await_true, do_together, host_of, name_of, site, type_on
-from project import APPLICATIONS, BACKUPS, Project
+from project import ALBUM, ALBUM_FILE, ALBUM_HOST, APPLICATIONS, BACKUPS, Project
 
 WAIT = "--wait --timeout 4m"
 AS_FROM_SHELL = "systemd-run --wait --pipe --quiet -p KillMode=process -E HOME=/root"
 RECEIVER = ["sh", "-c", f'echo "$(date +%s) $QUORATE_STATUS $QUORATE_TITLE" >>{SHARED_ON_HOST}/notifications']
+PSQL = "PGPASSWORD=site PGCONNECT_TIMEOUT=5 psql -h db.quorate.internal -U postgres -At"
+REDIS = "REDISCLI_AUTH=site timeout 10 redis-cli -e -h redis.quorate.internal"
+ADD_PHOTO = """mkdir -p /data/$0/empty; cd /data/$0; head -c 300000 /dev/urandom >"a photo"; ln -s "a photo" cover
+chown 33:33 "a photo"; chmod 640 "a photo"; echo $0 >>/data/index; echo $0 >/thumbnails/$0"""
 # The services that own a state folder with a standby copy.
 DATA_OF = {"shop": "shop.stack", "notes": "notes", "issuer": "front-issuer"}
 
@@ -79,21 +85,41 @@ class Owner:
 
     def build_image(self):
         """Makes the shop's image on one host. Quorate has to bring it to the others."""
-        release = self.project.releases["shop"]
-        type_on(self.choose_desk(), f"docker import -c 'ENV RELEASE={release}' busybox.tar shop:{release}")
+        make_image(self.choose_desk(), "shop", self.project.releases["shop"])
+
+    def deploy_album(self) -> None:
+        make_image(ALBUM_HOST, "album", 0)
+        type_on(ALBUM_HOST, f"mkdir -p {ALBUM}/data; echo '{json.dumps(ALBUM_FILE)}' >{ALBUM}/compose.yaml")
+        type_on(ALBUM_HOST, f"cd {ALBUM}; quorate deploy -f compose.yaml {WAIT}")
+
+    def restore_album(self) -> None:
+        """Only its backup brings the album back to an empty host."""
+        type_on(ALBUM_HOST, "docker load -i album:0.tar")
+        self.quorate(f"state album --restore latest --confirm album {WAIT}")
+
+    def add_marks(self) -> None:
+        """Writes to the services that have no visitors."""
+        mark = time.time_ns()
+        container = "$(docker ps -q --filter volume=/data)"
+        type_on(ALBUM_HOST, f"docker exec {container} sh -ec '{ADD_PHOTO}' {mark}")
+        type_on(self.choose_desk(), f"{REDIS} rpush marks {mark}")
 
     def deploy(self, application, options=""):
         self.quorate(f"deploy -f {self.project.save(application)} {options} {WAIT}")
 
     def install(self, host):
         type_on(host, "./prepare-host.sh; command -v quorate || dpkg -i quorate_*.deb")
+        type_on(host, "dpkg -i redis/*.deb; systemctl disable --now redis-server")
         type_on(host, "ufw allow 22,80,443/tcp")
         type_on(host, f"year/tunnel.sh {host}" if self.has_tunnel else "ufw allow from 10.61.2.0/24")
         # Debian enables the unit, but the site's hosts come with no unit enabled.
         type_on(host, "ufw --force enable; systemctl enable ufw")
 
+    def write_start(self, command: str) -> str:
+        return f"{AS_FROM_SHELL} quorate {command} {'--interface wg0' if self.has_tunnel else ''}"
+
     def start_node(self, host, command):
-        type_on(host, f"{AS_FROM_SHELL} quorate {command} {'--interface wg0' if self.has_tunnel else ''}")
+        type_on(host, self.write_start(command))
         setting = f"notify: {json.dumps({'receivers': [{'command': RECEIVER}]})}\n"
         site("on", host, "tee", "-a", "/var/lib/quorate/node/node.yaml", text=setting)
         type_on(host, "systemctl restart quorate")
@@ -107,6 +133,8 @@ class Owner:
     def set_up(self):
         (SHARED / "backups").mkdir()
         (SHARED / "notifications").touch()
+        (SHARED / "backup.env").write_text("RESTIC_PASSWORD=site\n")
+        shutil.copytree(os.environ["QUORATE_REDIS_PACKAGES"], SHARED / "redis")
         publish_names()
         do_together(self.install, HOSTS)
         site("heal")
@@ -115,11 +143,15 @@ class Owner:
             self.join(host)
         await_true("all nodes vote", self.check_nodes)
         self.quorate("config put db-password --secret -f - <<<site")
-        self.quorate("config put backup --secret -f - <<<RESTIC_PASSWORD=site")
+        self.quorate("config put redis-password --secret -f - <<<site")
+        self.quorate("config put backup --secret -f backup.env")
+        self.quorate(f"settings set backup.repository={BACKUPS}")
         self.build_image()
-        recipes = ["postgres", f"caddy --backup {BACKUPS} --acme-ca https://10.61.1.4:14000/dir"]
+        recipes = ["postgres", "redis", "caddy --acme-ca https://10.61.1.4:14000/dir"]
         do_together(self.quorate, [f"recipe {recipe} | quorate deploy -f - {WAIT}" for recipe in recipes])
         do_together(self.deploy, APPLICATIONS)
+        self.deploy_album()
+        self.add_marks()
 
     def check_nodes(self):
         nodes = self.read_nodes()
@@ -154,9 +186,16 @@ class Owner:
     def keep_current_data(self):
         """Answers each alert about data that were left behind, and returns the services that had one."""
         displaced = [row for row in self.list("state") if row.get("displaced", [])]
-        for row in displaced:
+        # The answer for the first member of a restored database also counts for the others, so it comes last.
+        for row in reversed(displaced):
             self.quorate(f"state {row['instance']} --keep")
         return {row["service"] for row in displaced}
+
+
+def make_image(host: int, name: str, release: int) -> None:
+    """The site has no registry, so the owner keeps each image in a file."""
+    image = f"{name}:{release}"
+    type_on(host, f"docker import -c 'ENV RELEASE={release}' busybox.tar {image}; docker save {image} >{image}.tar")
 
 
 def publish_names():

@@ -3,6 +3,9 @@
 web     the tutorial's two replicas, whose data are in PostgreSQL
 shop    the tutorial's Compose stack with a standby copy and backups, and a worker that shares its volume
 notes   a process with a standby copy and the default `max_loss`, so it waits for its host
+
+Two more have no visitors, and get their writes from the owner: Redis, and `album`, a Compose project with a folder ./data.
+No file names a repository, because the cluster has one.
 """
 
 import json
@@ -14,6 +17,21 @@ APPLICATIONS = ("web", "shop", "notes")
 BACKUPS = f"{SHARED_ON_HOST}/backups"
 MAX_LOSS_SECONDS = 300
 FOLDER = SHARED / "year"
+ALBUM = "/srv/album"
+ALBUM_HOST = 1
+ALBUM_FILE = {
+    "name": "album",
+    "services": {
+        "app": {
+            "image": "album:0",
+            "init": True,
+            "restart": "always",
+            "command": "sleep 366d",
+            "volumes": ["./data:/data", "thumbnails:/thumbnails"],
+        }
+    },
+    "volumes": {"thumbnails": {}},
+}
 
 
 @dataclass
@@ -50,7 +68,7 @@ class Project:
                 self.worker: {**common, "command": "sleep 365d", "volumes": [mount]},
             },
             "volumes": {self.volume: {} if self.volume == "orders" else {"x-quorate": {"was": "orders"}}},
-            "x-quorate": {"copies": 1, "max_loss": f"{MAX_LOSS_SECONDS}s", "backup": BACKUPS},
+            "x-quorate": {"copies": 1, "max_loss": f"{MAX_LOSS_SECONDS}s"},
         }
 
     def describe_notes(self):

@@ -9,7 +9,8 @@ import time
 
 from hosts import HOSTS, Failure, Snapshot, await_true, name_of, reboot_host, say, shut_down_host, wipe_disk
 from owner import WAIT
-from project import APPLICATIONS
+from project import ALBUM_HOST, APPLICATIONS
+from turn import Turn
 from witness import fetch, list_processes
 
 # A forecast ends with the start of a program, which then needs a while on a shared machine.
@@ -195,6 +196,19 @@ def restore(turn):
         turn.report("the restored shop has a write that came after its backup")
 
 
+@step()
+def restore_database(turn: Turn) -> None:
+    owner = turn.owner
+    with turn.witness.pause_writes():
+        owner.quorate("backups db --now")
+        fetch(1, "web", "mistake")
+        owner.quorate(f"state db --restore latest --confirm db {WAIT}")
+        turn.began = time.time()
+    owner.quorate("state db --keep")
+    if "mistake" in await_true("the application answers", lambda: fetch(1, "web")).keys:
+        turn.report("the restored database has a row that came after its backup")
+
+
 def recover_from_copies(turn):
     """Waits until the applications with a state folder run again, and gives those that wait their standby copy."""
     since = time.time()
@@ -221,6 +235,8 @@ def replace_host(turn):
     owner.power_on(host)
     owner.install(host)
     owner.join(host)
+    if host == ALBUM_HOST:
+        owner.restore_album()
 
 
 @step()

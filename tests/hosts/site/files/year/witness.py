@@ -11,6 +11,7 @@ import ssl
 import threading
 import time
 from collections import defaultdict, namedtuple
+from collections.abc import Iterator
 
 from hosts import HOSTS, SHARED, Failure, await_true, note, site
 from project import APPLICATIONS
@@ -94,6 +95,7 @@ class Witness:
         self.writes = {application: [] for application in APPLICATIONS}
         self.failures = {application: [] for application in APPLICATIONS}
         self.verdicts = []
+        self.writing = {application: threading.Lock() for application in APPLICATIONS}
         # When each set of processes was first seen together.
         self.double_runs = {}
         tasks = [(self.keep_writing, application) for application in APPLICATIONS]
@@ -103,15 +105,23 @@ class Witness:
 
     def keep_writing(self, application):
         for first in itertools.cycle(range(len(HOSTS))):
-            sent = time.time()
-            key = f"{sent:.3f}"
-            try:
-                page = self.visit(HOSTS[first:] + HOSTS[:first], application, key)
-                self.writes[application].append(Write(key, sent, time.time(), page.run))
-            except Failure as failure:
-                self.failures[application].append(sent)
-                note(f"visitor: {failure}")
+            with self.writing[application]:
+                sent = time.time()
+                key = f"{sent:.3f}"
+                try:
+                    page = self.visit(HOSTS[first:] + HOSTS[:first], application, key)
+                    self.writes[application].append(Write(key, sent, time.time(), page.run))
+                except Failure as failure:
+                    self.failures[application].append(sent)
+                    note(f"visitor: {failure}")
             time.sleep(0.7)
+
+    @contextlib.contextmanager
+    def pause_writes(self) -> Iterator[None]:
+        with contextlib.ExitStack() as held:
+            for lock in self.writing.values():
+                held.enter_context(lock)
+            yield
 
     @staticmethod
     def visit(hosts, application, key):
