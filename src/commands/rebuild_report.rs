@@ -93,7 +93,7 @@ fn list_missing_supplies(state: &State, service: &ServiceRecord) -> Vec<String> 
             let image = &container.image;
             lines.extend(spec.image_pin.iter().filter(|pin| !pin.is_pullable).map(|pin| match pin.digest.as_ref().filter(|_| pin.digest != pin.id) {
                 Some(_) => format!("the image {image} of {name}, unless these hosts can log in to its registry"),
-                None => format!("the image {image} of {name}, which no registry has; load it, or build and deploy it again"),
+                None => format!("the image {image} of {name}, which no registry has; load it, or build it and deploy with --pull"),
             }));
             for path in state.list_lost_host_paths(spec) {
                 lines.push(format!("{path}, which {name} wrote to and no backup has"));

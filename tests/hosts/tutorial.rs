@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use quorate_host::system::wall_now;
 use quorate_rig::parts::require;
-use quorate_rig::wait::await_some;
+use quorate_rig::wait::{await_some, await_within};
 
 use super::fleet::{DATA_DIR, Fleet, HOSTS};
 use super::host::{Host, SHARED};
@@ -19,6 +19,7 @@ const PAGE: &str = include_str!("../../docs/tutorial.md");
 const COMPOSE_PART: &str = "\n## A Compose stack";
 const BACKUPS_PAGE: &str = include_str!("../../docs/backups.md");
 const RECOVERY_PART: &str = "\n## After all hosts are lost\n";
+const REBUILD_TIME: Duration = Duration::from_secs(180);
 const REBOOT: &str = "sudo systemctl reboot";
 
 /// Makes the reader's account, and what Debian's installer and the package of sudo would have written.
@@ -48,7 +49,9 @@ UNIT
 systemctl daemon-reload && systemctl start docker
 cd /tmp/image && cp /bin/busybox bin/
 for program in sh date httpd; do ln -s busybox "bin/$program"; done
-tar -c . | docker import - busybox
+# As from a registry, every host gets the very same image.
+[ -e "$0/busybox.tar" ] || { tar -c . | docker import - busybox; docker save busybox >"$0/busybox.tar"; }
+docker load <"$0/busybox.tar"
 "#;
 
 struct TypedLine<'a> {
@@ -190,12 +193,10 @@ fn adapt_to_lab(page: &str, heading: &str) -> String {
     part.replace("recipe caddy", &format!("recipe caddy --acme-ca {}", directory_url()))
 }
 
-/// The test can wait neither a minute for a standby copy, nor an hour or a day for a backup.
+/// The test can wait neither a minute for a standby copy, nor a day for a backup.
 fn shorten_intervals(page: &str) -> String {
     let page = page.replace("  copies: 1\n", "  copies: 1\n  every: 5s\n");
-    let backup = format!("backup: {{repository: {SHARED}/backups, schedule: '@every 15s'}}");
-    let page = page.replace(&format!("backup: {SHARED}/backups"), &backup);
-    page.replace("| sudo quorate deploy", "| sed 's/@hourly/@every 15s/' | sudo quorate deploy")
+    page.replace("settings set ", "settings set backup.schedule='@every 15s' ")
 }
 
 /// Adds rows to the page in the stack's volume, and waits until they and the certificate are in backups.
@@ -239,14 +240,15 @@ fn provoke_port_conflict(fleet: &Fleet) {
 }
 
 #[test]
-fn twelve_lines_lead_to_a_compose_stack_and_bring_it_back_after_all_hosts_are_wiped() {
+fn thirteen_lines_lead_to_a_compose_stack_and_bring_it_back_after_all_hosts_are_wiped() {
     let page = shorten_intervals(&adapt_to_lab(PAGE, COMPOSE_PART));
     let lines = list_lines(&page);
     let first_look = lines.iter().position(|line| line.command.starts_with("curl ")).unwrap();
-    assert_eq!(first_look, 12);
-    let recovery = adapt_to_lab(BACKUPS_PAGE, RECOVERY_PART);
+    assert_eq!(first_look, 13);
+    let recovery =
+        adapt_to_lab(BACKUPS_PAGE, RECOVERY_PART).replace("--env-file", "--confirm quorate --env-file");
     let recovery = list_lines(recovery.split("\n## ").next().unwrap());
-    assert_eq!(recovery.len(), 12);
+    assert_eq!(recovery.len(), 9);
     let files =
         [("backup.env", list_blocks(&page, "ini")[0]), ("compose.yaml", list_blocks(&page, "yaml")[0])];
     let mut fleet = prepare_hosts(&files);
@@ -278,13 +280,14 @@ fn twelve_lines_lead_to_a_compose_stack_and_bring_it_back_after_all_hosts_are_wi
     let orders = authority.count_orders();
     assert!(orders > 0, "Pebble's log shows no order");
 
-    // The reader has kept the two files, and the repository is outside of the hosts.
+    // The reader has kept only backup.env, and the repository is outside of the hosts.
     fleet.wipe();
-    add_reader(&fleet, &files);
+    add_reader(&fleet, &files[..1]);
     prepare_for_compose(&fleet);
     let began = Instant::now();
     follow(&mut fleet, &recovery);
-    assert_eq!(type_line(&fleet.hosts[0], curl).unwrap(), rows);
+    let ask = || type_line(&fleet.hosts[0], "curl -fsS -m 2 https://shop.example/");
+    assert_eq!(await_within(REBUILD_TIME, "the page is back", ask), rows);
     println!("the rows were back after {:.1?}, with\n{certificate}", began.elapsed());
     assert_eq!(read_certificate(&fleet.hosts[0]), certificate);
     fleet.await_nodes();

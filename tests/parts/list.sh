@@ -26,7 +26,7 @@ declare -A TESTS_OF=(
   [keepalived]=''
   [faketime]='^(partition::clock::|cluster::disk_images::faketime_|cluster::elections::timed_never_two)'
   [fencing]='^cluster::fencing::(a_bmc_that|a_node_is_powered_off_through|when_no_level)'
-  [docker]='^hosts::tutorial::twelve|^(contract::(docker|faults|refusals)::|partition::engines::(container|images)::|updates::an_updated_node|demo::containers::|cluster::(stacks::|stack_releases::|container_drains::|images::|existing_data::|data_backups::containers::|data_backups::in_place::own_|imports::a_compose|configs::a_container|fencing::a_node_in_a_container|state_folders::what_a_container))'
+  [docker]='^hosts::tutorial::thirteen|^(contract::(docker|faults|refusals)::|partition::engines::(container|images)::|updates::an_updated_node|demo::containers::|cluster::(stacks::|stack_releases::|container_drains::|images::|existing_data::|data_backups::containers::|data_backups::in_place::own_|imports::a_compose|configs::a_container|fencing::a_node_in_a_container|state_folders::what_a_container))'
   [postgres]='^hosts::|^cluster::imports::a_compose|^partition::(data_faults::|front::|primaries::.*postgres)'
   [pgbackrest]='^partition::primaries::(faults|backups|damage)::postgres'
   [postgres-new]='^partition::primaries::.*newest_postgres'
@@ -44,13 +44,13 @@ declare -A TESTS_OF=(
   [testers]='^cluster::rest::drawn_requests'
   [formats]='^(formats::|cluster::brought_files::archives)'
   [imports]='^formats::imports::'
-  [restic]='^hosts::tutorial::twelve|^(cluster::data_backups|s3_fault_tests|partition::primaries::restic_backups)::'
+  [restic]='^hosts::tutorial::thirteen|^(cluster::data_backups|s3_fault_tests|partition::primaries::restic_backups)::'
   [prometheus]='^cluster::(monitoring::the_rules_rest|tls_clients::prometheus)'
   [collector]='^cluster::monitoring::a_collector'
   # A test that needs one of these two has the program's name in its own, or is named here.
   [haproxy]='^hosts::|^(cluster|partition)::.*haproxy'
   [nginx]='^(cluster|partition)::.*nginx|^partition::floating::'
-  [caddy]='^hosts::tutorial::twelve|^partition::https::'
+  [caddy]='^hosts::tutorial::thirteen|^partition::https::'
   # Only `quorate bench` and tests/long.sh compare with etcd.
   [etcd]=''
   # Only tests/long.sh copies MariaDB.

@@ -22,7 +22,7 @@ FOR_THE_LAB = {
     "10.0.0.0/24": "10.61.2.0/24",
     "s3:https://s3.example.org/shop": "/run/host/shared/backups",
     "recipe caddy": "recipe caddy --acme-ca https://10.61.1.4:14000/dir",
-    "backups | sudo": r"backups | sed 's/\( *\)storage file/\1renew_interval 2s\n&/' | sudo",
+    "/dir | sudo": r"/dir | sed 's/\( *\)storage file/\1renew_interval 2s\n&/' | sudo",
 }
 # It answers with its node's name, and echoes the lines of an upgraded connection.
 ECHO = """
