@@ -15,7 +15,12 @@ from witness import TRUST, fetch, list_processes
 MOST_COMMANDS = 5
 INSTANCES = "/var/lib/quorate/node/instances"
 # The paths that must come back, in each instance's folder. Caddy rewrites its other files when it starts.
-FOLDERS = {"shop.stack": "volumes/*", "album.stack": "volumes/*", "notes": "data/*", "front-issuer": "*/certificates */acme"}
+FOLDERS = {
+    "shop.stack": "volumes/*",
+    "album.stack": "volumes/*",
+    "notes": "data/*",
+    "front-issuer": "certificates/{acme,certificates}",
+}
 WITH_DATA = ("shop", "album", "notes", "front-issuer", "db", "redis")
 
 Contents = dict[str, list[str]]
