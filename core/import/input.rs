@@ -71,6 +71,10 @@ pub trait ImportHost {
     fn is_missing(&self, path: &str) -> bool;
     /// True if both paths lead to one file or folder.
     fn is_same_file(&self, one: &str, other: &str) -> bool;
+    /// The path without links, if it exists and the host can tell.
+    fn find_real_path(&self, _path: &str) -> Option<String> {
+        None
+    }
     /// The names in a folder, in any order; none if the folder does not exist.
     fn list_names(&self, folder: &str) -> Result<Vec<String>, String>;
     /// Returns the home folder of an account, if both exist.

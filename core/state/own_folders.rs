@@ -44,6 +44,22 @@ impl State {
         lies_in(&policy.repository, &folder.path).then_some(FolderOmission::HoldsRepository)
     }
 
+    /// The sources of writable mounts that count as backed up because they lie in one of the slot's folders.
+    pub fn list_nested_mounts(&self, slot: &SlotId) -> Vec<String> {
+        let mut sources = Vec::new();
+        for member in self.list_stack_members(&slot.service) {
+            let covered = list_host_mounts(&member.spec).filter(|mount| {
+                !mount.read_only
+                    && matches!(
+                        self.judge_host_mount(&member.spec, &mount.source),
+                        HostMountCover::BackedUp(_)
+                    )
+            });
+            sources.extend(covered.map(|mount| mount.source.clone()));
+        }
+        sources
+    }
+
     /// The paths in this folder that its backups leave out, relative to it.
     pub fn list_folder_excludes(&self, slot: &SlotId, folder: &OwnFolder) -> Vec<String> {
         let excluded =
@@ -111,8 +127,8 @@ impl State {
         let first = &folders.first()?.path;
         let more = if folders.len() > 1 { " and the other folders" } else { "" };
         Some(format!(
-            "what the restore has replaced in {first}{more} is kept in {RESTORE_HOLDER}, beside the folder or inside a \
-             mount point; remove that once you no longer need it"
+            "what the restore has replaced in {first}{more} is put aside in own-folders in the node's data directory, \
+             or else in {RESTORE_HOLDER} at the folder"
         ))
     }
 

@@ -14,8 +14,36 @@ impl State {
 
     /// True if a restore waits for a backup of the data that it will erase.
     pub fn awaits_backup_for_restore(&self, slot: &SlotId) -> bool {
-        self.find_restore_progress(slot).is_some_and(|restore| restore.stage == RestoreStage::BackingUp)
+        let is_running = self.find_open_restore(slot).is_some() && self.has_data_in_place(slot);
+        (is_running || self.awaits_last_backup(slot))
+            && self.restores.get(slot).is_some_and(|restore| restore.stage == RestoreStage::BackingUp)
             && self.backup_requests.contains_key(slot)
+    }
+
+    /// The generation that is being prepared for a restore, on the node where that restore has stopped the instance.
+    pub fn find_restoring_generation(&self, slot: &SlotId) -> Option<Token> {
+        let pending = self.data.get(slot)?.pending.as_ref()?;
+        let is_of_choice = self.restores.get(slot)?.choice.is_some_and(|choice| choice <= pending.generation);
+        (is_of_choice
+            && self.find_download_node(slot) == Some(&pending.node)
+            && !self.is_database(&slot.service))
+        .then_some(pending.generation)
+    }
+
+    /// True from the stop for a restore that has to erase the data until their last backup is safe. Nothing changes them
+    /// meanwhile.
+    pub fn awaits_last_backup(&self, slot: &SlotId) -> bool {
+        self.find_restoring_generation(slot).is_some()
+            && self.restores.get(slot).is_some_and(|restore| {
+                restore.may_erase
+                    && matches!(restore.stage, RestoreStage::ReadyToErase | RestoreStage::BackingUp)
+            })
+    }
+
+    /// Why the download for a restore has failed, if the data are erased and the instance cannot return to them.
+    pub fn find_restore_failure(&self, slot: &SlotId) -> Option<&String> {
+        let restore = self.find_restoring_generation(slot).and(self.restores.get(slot))?;
+        restore.delay.as_ref().filter(|_| restore.stage == RestoreStage::Stalled)
     }
 
     /// The node that has made the chosen backup ready while the instance still ran.

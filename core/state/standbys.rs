@@ -42,8 +42,9 @@ impl State {
 
     /// The newest data, if they are of this generation and no other is about to begin. A node sends nothing else.
     pub fn find_copy_source(&self, slot: &SlotId, generation: Token) -> Option<&DataHome> {
-        let data = self.data.get(slot).filter(|data| data.pending.is_none())?;
-        data.home.as_ref().filter(|home| home.generation == generation)
+        let data =
+            self.data.get(slot).filter(|data| data.pending.is_none() || self.awaits_last_backup(slot))?;
+        data.home.as_ref().filter(|home| home.generation == generation && !self.is_erased_for_restore(slot))
     }
 
     /// True if the slot's newest data are on a node that is lost or has left.

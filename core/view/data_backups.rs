@@ -51,7 +51,7 @@ pub struct DataBackupsView {
     /// True until the backup that an operator has asked for is made.
     #[serde(default)]
     pub is_requested: bool,
-    /// What the node does for a restore once it has found the backup and room for it, until it stops the instance.
+    /// What the node does for a restore once it has found the backup and room for it, while the data are in place.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restore_progress: Option<String>,
     /// True if an operator has cancelled the latest restore.
@@ -63,6 +63,9 @@ pub struct DataBackupsView {
     /// True if the current data were erased for the restore that is under way, so that it cannot be cancelled.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_erased_data: bool,
+    /// Why a download has failed since they were erased. The node keeps trying.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub restore_failure: Option<String>,
 }
 
 /// One backup.
@@ -101,6 +104,17 @@ fn is_in_gap(time: WallMs, newest: WallMs, due_at: Option<WallMs>, is_requested:
 }
 
 impl DataBackupsView {
+    /// Why it is of no use to wait for the latest restore.
+    pub fn explain_failed_restore(&self, instance: &str) -> Option<String> {
+        match (&self.restore_refusal, &self.restore_failure) {
+            (Some(why), _) => Some(format!("{instance} is not restored, and keeps its data: {why}")),
+            (None, Some(why)) => Some(format!("{instance} is down, and its node keeps trying: {why}")),
+            (None, None) => {
+                self.is_restore_withdrawn.then(|| format!("the restore of {instance} was withdrawn"))
+            }
+        }
+    }
+
     /// True if the repository may have a backup up to this time that is newer than all listed ones.
     pub fn may_have_unchecked_until(&self, time: WallMs) -> bool {
         self.backups.first().is_some_and(|newest| is_in_gap(time, newest.at, self.due_at, self.is_requested))
@@ -201,16 +215,22 @@ pub(super) fn build_backups(state: &State, slot: &SlotId) -> Option<DataBackupsV
             .get(slot)
             .is_some_and(|restore| restore.stage == RestoreStage::Withdrawn),
         restore_remains: describe_partial_copies(state, slot),
+        restore_failure: state.find_restore_failure(slot).cloned(),
         has_erased_data: state.is_erased_for_restore(slot),
     })
 }
 
 pub(super) fn describe_restore_progress(state: &State, slot: &SlotId) -> Option<String> {
+    if state.awaits_last_backup(slot) {
+        return Some(format!("{slot} has stopped, and gets a last backup before its data are erased"));
+    }
     let restore = state.find_restore_progress(slot)?;
     let seed = state.find_next_seed(&slot.service).map(|(seed, _)| seed);
     let home = state.data_home(seed.unwrap_or(slot))?;
     let work = match restore.stage {
-        RestoreStage::Checking | RestoreStage::Withdrawn => return None,
+        RestoreStage::Checking | RestoreStage::Withdrawn | RestoreStage::Erasing | RestoreStage::Stalled => {
+            return None;
+        }
         RestoreStage::Downloading { bytes: 0 } => "downloads and verifies the backup".to_owned(),
         RestoreStage::Downloading { bytes } => {
             format!("downloads and verifies the backup ({})", format_bytes(bytes))

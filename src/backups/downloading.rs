@@ -4,6 +4,7 @@
 
 use std::cell::Cell;
 use std::collections::BTreeSet;
+use std::fmt;
 use std::path::Path;
 
 use anyhow::{Context, ensure};
@@ -28,6 +29,26 @@ use crate::work_folder::{STATE, count_entries};
 const DRAFT: &str = "draft";
 pub(crate) const STATE_MODE: u32 = 0o755;
 const BLOCK_BYTES: u64 = 4_096;
+
+/// The room that an entry of this length takes once it is restored.
+pub(crate) fn measure_entry(length: u64) -> DiskAmount {
+    DiskAmount { bytes: length.div_ceil(BLOCK_BYTES).max(1).saturating_mul(BLOCK_BYTES), inodes: 1 }
+}
+
+/// A backup does not fit beside the data that it is to replace.
+#[derive(Debug)]
+pub(crate) struct NoRoomForBoth {
+    pub(crate) what: String,
+    pub(crate) shortage: anyhow::Error,
+}
+
+impl fmt::Display for NoRoomForBoth {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(formatter, "{}: {:#}", self.what, self.shortage)
+    }
+}
+
+impl std::error::Error for NoRoomForBoth {}
 
 /// A line of `restic ls --json`.
 #[derive(Deserialize)]
@@ -83,12 +104,7 @@ impl<'a> DownloadPlan<'a> {
         for part in &self.parts {
             let ChosenBackup { restic, entry, .. } = part.backup;
             for path in &part.paths {
-                let command = restic
-                    .build_command(&["dump", "--quiet", "--no-lock", &entry.snapshot, path], &restic.cache);
-                let limit = transfer_time(part.size.bytes);
-                require_success(run_watched(command, limit, restic.caller, &mut Vec::<u8>::clear, |_| {
-                    false
-                })?)?;
+                restic.read_path(&entry.snapshot, path, part.size.bytes)?;
             }
         }
         Ok(())
@@ -134,6 +150,19 @@ impl DownloadPart<'_> {
 }
 
 impl Restic<'_> {
+    /// Fetches and authenticates a file or folder of a snapshot, without storing it.
+    pub(crate) fn read_path(&self, snapshot: &str, path: &str, bytes: u64) -> anyhow::Result<()> {
+        let command = self.build_command(&["dump", "--quiet", "--no-lock", snapshot, path], &self.cache);
+        require_success(run_watched(
+            command,
+            transfer_time(bytes),
+            self.caller,
+            &mut Vec::<u8>::clear,
+            |_| false,
+        )?)
+        .map(drop)
+    }
+
     /// Runs a call that writes into its working folder `path`, and stops it before that disk is full.
     pub(crate) fn run_download(&self, arguments: &[&str], path: &Path, bytes: u64) -> anyhow::Result<()> {
         // The services on this disk keep writing, so the room that was booked may be gone before the end.
@@ -172,8 +201,7 @@ fn measure_paths(backup: &ChosenBackup<'_>, paths: &[String]) -> anyhow::Result<
             if let Ok(line) = serde_json::from_slice::<SizedLine>(line)
                 && paths.iter().any(|path| Path::new(&line.path).starts_with(path))
             {
-                let bytes = line.size.div_ceil(BLOCK_BYTES).max(1).saturating_mul(BLOCK_BYTES);
-                size = size.plus(DiskAmount { bytes, inodes: 1 });
+                size = size.plus(measure_entry(line.size));
                 length = length.saturating_add(line.size);
             }
         }

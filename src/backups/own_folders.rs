@@ -6,9 +6,11 @@
 //! the link of such an account is followed only to what that account could replace anyway.
 
 use std::ffi::{OsStr, OsString};
-use std::io;
+use std::fs::{self, Permissions};
+use std::io::{self, Write};
 use std::os::fd::AsFd;
 use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail, ensure};
@@ -16,12 +18,16 @@ use quorate_host::beneath::{OpenFolder, file_type, show_path, unless_gone};
 use quorate_host::file_modes::OWNER_ONLY;
 use quorate_host::local_copy::resolve_path;
 use quorate_host::mounts::{find_unmounted_in_fstab, share_mount};
-use quorate_model::own_folders::{OwnFolder, RESTORE_HOLDER};
+use quorate_model::ids::SlotId;
+use quorate_model::own_folders::{OwnFolder, RESTORE_HOLDER, holds_no_data};
+use quorate_state::State;
 use rustix::fs::{AtFlags, FileType, Mode, OFlags, fstat, fsync, openat, readlinkat, unlinkat};
 use rustix::process::{getegid, geteuid};
 
 const MAX_LINKS: usize = 40;
 const PARENT_MODE: u32 = 0o755;
+const GITIGNORE: &str = ".gitignore";
+const PROBE: &str = ".quorate-probe";
 
 /// Returns the folder that holds an own folder or file, and its name there. `None` if there is neither.
 pub(crate) fn open_own_folder(folder: &OwnFolder) -> anyhow::Result<Option<(OpenFolder, OsString)>> {
@@ -37,6 +43,9 @@ pub(crate) struct OwnPlace {
     pub(crate) name: OsString,
     /// The path and the owner of each link on the way.
     pub(crate) links: Vec<(PathBuf, u32)>,
+    /// The folder for downloads and replaced content, if it is in the node's data directory, where neither Git nor an
+    /// image build finds it. Otherwise that is the [`RESTORE_HOLDER`].
+    pub(crate) holder: Option<PathBuf>,
 }
 
 impl OwnPlace {
@@ -52,8 +61,9 @@ impl OwnPlace {
     }
 
     /// Opens a path that had no links when it was checked, and fails if it has any now.
-    pub(crate) fn reopen(resolved: &str) -> anyhow::Result<Self> {
+    pub(crate) fn reopen(resolved: &str, holder: Option<&Path>) -> anyhow::Result<Self> {
         let place = Self::find(resolved)?.filter(|place| place.links.is_empty());
+        let place = place.map(|place| Self { holder: holder.map(Path::to_owned), ..place });
         place.with_context(|| format!("a folder on the way to {resolved} is gone, or has become a link"))
     }
 
@@ -83,7 +93,7 @@ impl OwnPlace {
                 names.extend(target.iter().rev().map(OsStr::to_owned));
             } else if names.is_empty() {
                 check_link_owners(&links, &parent, &name)?;
-                return Ok(Some(Self { parent, name, links }));
+                return Ok(Some(Self { parent, name, links, holder: None }));
             } else {
                 let next = match parent.open_folder(&name) {
                     Err(error) if error.kind() == io::ErrorKind::NotFound => {
@@ -114,8 +124,26 @@ impl OwnPlace {
         Ok((!share_mount(&self.parent, &folder)?).then_some(folder))
     }
 
-    /// Opens or creates the [`RESTORE_HOLDER`] on the folder's file system, closed to every other account.
+    /// True if the folder can be renamed into `holder` and back. Quotas and encryption forbid that even within a mount.
+    pub(crate) fn can_move_to(&self, holder: &Path) -> bool {
+        let probe = || -> anyhow::Result<()> {
+            ensure!(self.open_mounted()?.is_none(), "it is a mount point");
+            let holder = open_private_holder(holder)?;
+            open_or_create(&holder, PROBE)?;
+            holder.rename(PROBE, &self.parent, PROBE)?;
+            Ok(self.parent.rename(PROBE, &holder, PROBE)?)
+        };
+        let can_move = probe().is_ok();
+        let _usually_missing = unlinkat(&self.parent, PROBE, AtFlags::REMOVEDIR);
+        let _else_reused = fs::remove_dir(holder.join(PROBE));
+        can_move
+    }
+
+    /// Opens or creates the holder. No other account can change it, or enter the folders in it.
     pub(crate) fn open_holder(&self) -> anyhow::Result<OpenFolder> {
+        if let Some(path) = &self.holder {
+            return open_private_holder(path);
+        }
         let mounted = self.open_mounted()?;
         let outer = mounted.as_ref().unwrap_or(&self.parent);
         let path = show_path(&resolve_path(outer)?.join(RESTORE_HOLDER));
@@ -128,16 +156,52 @@ impl OwnPlace {
             holder.stat()?.st_uid == geteuid().as_raw(),
             "{path} belongs to another account; move it away, or give it to the node's account"
         );
-        holder.set_mode(OWNER_ONLY)?;
+        // Git warns of a folder that it cannot read.
+        holder.set_mode(PARENT_MODE)?;
+        if let Ok(mut file) = holder.create_file(GITIGNORE) {
+            let _a_full_disk_must_not_hold_up_an_erasure =
+                file.write_all(b"*\n").and_then(|()| file.set_permissions(Permissions::from_mode(0o644)));
+        }
         Ok(holder)
     }
 
     pub(crate) fn remove_empty_holder(&self) -> io::Result<()> {
         let mounted = self.open_mounted()?;
-        let _stays_unless_empty =
-            unlinkat(mounted.as_ref().unwrap_or(&self.parent), RESTORE_HOLDER, AtFlags::REMOVEDIR);
+        let outer = mounted.as_ref().unwrap_or(&self.parent);
+        if self.holder.is_none()
+            && let Some(holder) = unless_gone(outer.open_folder(RESTORE_HOLDER))?
+            && holder.read_names()?.iter().all(|name| name == GITIGNORE)
+        {
+            holder.remove_all(GITIGNORE)?;
+            let _stays_unless_empty = unlinkat(outer, RESTORE_HOLDER, AtFlags::REMOVEDIR);
+        }
         Ok(())
     }
+}
+
+/// Creates the last two folders of a path in the data directory.
+fn open_private_holder(path: &Path) -> anyhow::Result<OpenFolder> {
+    let root = path.ancestors().nth(2).context("the holder has no name")?;
+    let mut names = path.strip_prefix(root)?.iter();
+    Ok(names.try_fold(OpenFolder::open(root)?, |parent, name| open_or_create(&parent, name))?)
+}
+
+/// Fails if a container mounts a link in one of the stack's folders, and no backup would have what it writes there.
+pub(crate) fn check_nested_mounts(state: &State, slot: &SlotId) -> anyhow::Result<()> {
+    let Some(stack) = state.find_stack_spec(&slot.service) else { return Ok(()) };
+    let listed =
+        Vec::from_iter(stack.folders.iter().filter_map(|folder| fs::canonicalize(&folder.path).ok()));
+    for source in state.list_nested_mounts(slot) {
+        let Ok(target) = fs::canonicalize(&source) else { continue };
+        ensure!(
+            listed.iter().any(|folder| target.starts_with(folder))
+                || holds_no_data(&target.to_string_lossy()),
+            "{source} leads to {}, which the backup would lack; deploy the Compose file again, or add {source} to \
+             backup.exclude",
+            show_path(&target)
+        );
+    }
+    Ok(())
 }
 
 pub(crate) fn open_or_create(parent: &OpenFolder, name: impl AsRef<OsStr>) -> io::Result<OpenFolder> {

@@ -1,7 +1,7 @@
 //! What a node remembers about the restores of one stack's own folders. It lies in the data directory, because nothing
 //! beside the folders can be trusted to say what root moves where.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io;
 use std::path::PathBuf;
@@ -18,6 +18,8 @@ use quorate_state::State;
 use rustix::fs::{FlockOperation, flock};
 use serde::{Deserialize, Serialize};
 
+use crate::own_folders::OwnPlace;
+
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct FolderHistory {
@@ -28,6 +30,8 @@ pub(crate) struct FolderHistory {
     pub(crate) swaps: Vec<FolderSwap>,
     /// For each path, the last generation that was prepared with it on this node.
     pub(crate) last_used: BTreeMap<String, Token>,
+    /// The paths whose files were erased for the coming restore.
+    pub(crate) emptied: BTreeSet<String>,
 }
 
 /// The folders that the coming restore replaces.
@@ -43,22 +47,56 @@ pub(crate) struct FolderDownload {
     pub(crate) folder: OwnFolder,
     /// The folder's path without links, as it was checked.
     pub(crate) resolved: String,
+    /// See [`OwnPlace::holder`].
+    pub(crate) holder: Option<PathBuf>,
     /// The entry of the holder that has the download once it is whole.
     pub(crate) incoming: String,
     pub(crate) bytes: u64,
     pub(crate) entries: u64,
+    /// True if the folder has data that may be replaced only if the backup has them too.
+    pub(crate) is_in_doubt: bool,
+}
+
+impl FolderDownload {
+    pub(crate) fn reopen(&self) -> anyhow::Result<OwnPlace> {
+        OwnPlace::reopen(&self.resolved, self.holder.as_deref())
+    }
 }
 
 #[derive(Serialize, Deserialize)]
 pub(crate) struct FolderSwap {
     pub(crate) folder: OwnFolder,
     pub(crate) resolved: String,
+    /// See [`OwnPlace::holder`].
+    pub(crate) holder: Option<PathBuf>,
     pub(crate) replacement: FolderReplacement,
     /// The entry of the holder that has the new content, under the folder's own name.
     pub(crate) incoming: String,
     /// The entry that gets the old content. `None` if the folder did not exist.
     pub(crate) aside: Option<String>,
     pub(crate) phase: FolderSwapPhase,
+    pub(crate) fate: ReplacedFate,
+    /// The paths in the old content that its backups have left out.
+    pub(crate) excluded: Vec<String>,
+}
+
+impl FolderSwap {
+    pub(crate) fn reopen(&self) -> anyhow::Result<OwnPlace> {
+        OwnPlace::reopen(&self.resolved, self.holder.as_deref())
+    }
+}
+
+/// What becomes of the content that a swap has put aside.
+#[derive(Serialize, Deserialize)]
+pub(crate) enum ReplacedFate {
+    /// The stack has never run on it, so it is not the cluster's to erase.
+    Kept,
+    /// It goes with the state folders of its time, which have this name.
+    WithVolumes {
+        dir: String,
+    },
+    Erasing,
+    Erased,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -80,6 +118,11 @@ fn journal_root(layout: &DataLayout) -> PathBuf {
 }
 
 impl FolderJournal {
+    /// The holder that this folder would have in the data directory.
+    pub(crate) fn name_holder(&self, folder: &OwnFolder) -> PathBuf {
+        self.path.with_extension("").join(&folder.name)
+    }
+
     pub(crate) fn list_slots(layout: &DataLayout) -> Vec<SlotId> {
         let entries = fs::read_dir(journal_root(layout)).into_iter().flatten().flatten();
         entries

@@ -15,20 +15,22 @@ use quorate_host::bounded_read::{SMALL_FILE_BYTES, read_at_most};
 use quorate_host::file_modes::OWNER_ONLY;
 use quorate_host::layout::slot_dir_name;
 use quorate_host::mounts::list_mounts_below;
-use quorate_model::data::DataSource;
+use quorate_model::data::{DataSource, UNMARKED};
 use quorate_model::effect::PrepareData;
 use quorate_model::ids::SlotId;
 use quorate_model::own_folders::{OwnFolder, RESTORE_HOLDER};
 use quorate_model::room::DiskAmount;
 use quorate_state::State;
+use quorate_state::plan_report::format_bytes;
 use rustix::fs::{AtFlags, FileType, fsync, syncfs, unlinkat};
 use serde::Deserialize;
 
 use crate::BackupNode;
 use crate::catalog::CatalogEntry;
 use crate::choosing::ChosenBackup;
-use crate::downloading::has_room_left;
+use crate::downloading::{NoRoomForBoth, measure_entry};
 use crate::own_folders::OwnPlace;
+use crate::own_folders_erasing::{erase_replaced_content, erase_saved_files, measure_saved_files};
 use crate::own_folders_journal::{FolderDownload, FolderJournal, FolderRestorePlan};
 use crate::own_folders_swap::finish_swaps;
 use crate::restic::{Restic, require_success, transfer_time};
@@ -64,8 +66,7 @@ impl Restic<'_> {
                     && saved.kind != "socket"
                 {
                     let size = sizes.entry(name.to_owned()).or_default();
-                    size.bytes = size.bytes.saturating_add(saved.size);
-                    size.inodes += 1;
+                    *size = size.plus(measure_entry(saved.size));
                 }
             }
             stdout.drain(..end);
@@ -77,9 +78,9 @@ impl Restic<'_> {
     }
 }
 
-/// Checks that the own folders can be restored from these backups, and downloads them. `is_chosen` is false for a first
-/// start. It replaces nothing, and a repeated call reuses what was downloaded.
-pub(crate) fn stage_own_folders(
+/// Checks that the own folders can be restored from these backups, and writes down which. `is_chosen` is false for a first
+/// start.
+pub(crate) fn plan_own_folders(
     node: &dyn BackupNode,
     state: &State,
     slot: &SlotId,
@@ -114,7 +115,8 @@ pub(crate) fn stage_own_folders(
     let mut journal = FolderJournal::open(node.layout(), state, slot)?;
     finish_swaps(&mut journal)?;
     let mut downloads = Vec::new();
-    let mut in_doubt = Vec::new();
+    let has_run_here =
+        state.data_home(slot).is_some_and(|home| home.node == *node.name() && home.generation != UNMARKED);
     for (index, folder) in folders.into_iter().enumerate() {
         let path = &folder.path;
         let has_data = OwnPlace::find(path)?.is_some_and(|place| !is_covered(&place, None));
@@ -138,31 +140,127 @@ pub(crate) fn stage_own_folders(
             continue;
         }
         let may_replace = if is_copy { was_restored } else { is_chosen };
-        let download = FolderDownload {
-            resolved: check_place(node, state, slot, &folder)?,
+        let resolved = check_place(node, state, slot, &folder)?;
+        let place = OwnPlace::reopen(&resolved, None)?;
+        // Data on which the stack has never run stay in their owner's sight.
+        let holder = Some(journal.name_holder(&folder))
+            .filter(|holder| (has_run_here || !has_data) && place.can_move_to(holder));
+        downloads.push(FolderDownload {
+            resolved,
+            holder,
             incoming: format!("download.{}.{}.{index}", slot_dir_name(slot), entry.backup.id),
             bytes: size.bytes,
             entries: size.inodes,
+            is_in_doubt: has_data && !may_replace,
             folder,
-        };
-        if has_data && !may_replace {
-            in_doubt.push(download.clone());
-        }
-        downloads.push(download);
+        });
     }
     let plan = FolderRestorePlan { backup: entry.backup.id, snapshot: entry.snapshot.clone(), downloads };
     if journal.history.plan.as_ref() != Some(&plan) {
         discard_plan(&mut journal)?;
-        journal.history.plan = Some(plan.clone());
+        journal.history.plan = Some(plan);
         journal.save()?;
     }
-    download_plan(node, state, slot, restic, &plan)?;
-    in_doubt.iter().try_for_each(|download| require_covered(name, download, is_copy))
+    Ok(())
+}
+
+/// `None` if the slot has no own folders, or no restore of them is planned.
+fn open_plan(
+    node: &dyn BackupNode,
+    state: &State,
+    slot: &SlotId,
+) -> anyhow::Result<Option<(FolderJournal, FolderRestorePlan)>> {
+    if state.list_backed_up_folders(slot).is_empty() {
+        return Ok(None);
+    }
+    let mut journal = FolderJournal::open(node.layout(), state, slot)?;
+    finish_swaps(&mut journal)?;
+    let plan = journal.history.plan.clone();
+    Ok(plan.map(|plan| (journal, plan)))
+}
+
+/// Downloads the planned folders. It replaces nothing, and a repeated call reuses what was downloaded.
+pub(crate) fn download_own_folders(
+    node: &dyn BackupNode,
+    state: &State,
+    slot: &SlotId,
+    backups: &[ChosenBackup<'_>],
+) -> anyhow::Result<()> {
+    let Some(ChosenBackup { restic, .. }) = backups.first() else { return Ok(()) };
+    let Some((mut journal, plan)) = open_plan(node, state, slot)? else { return Ok(()) };
+    download_plan(node, state, (slot, &mut journal), restic, &plan)?;
+    let is_copy = state.backup_policy(slot).is_some_and(|policy| policy.read_only);
+    let mut in_doubt = plan.downloads.iter().filter(|download| download.is_in_doubt);
+    in_doubt.try_for_each(|download| require_covered(slot.service.stack_name(), download, is_copy))
+}
+
+/// Checks that every byte of the folders which the restore concerns can be read from these backups.
+pub(crate) fn read_own_folders(
+    state: &State,
+    slot: &SlotId,
+    backups: &[ChosenBackup<'_>],
+) -> anyhow::Result<()> {
+    let folders =
+        state.list_folders_to_restore(slot, &state.find_restore_scope(slot).cloned().unwrap_or_default());
+    let Some(ChosenBackup { restic, entry, .. }) = backups.first().filter(|_| !folders.is_empty()) else {
+        return Ok(());
+    };
+    for (name, size) in restic.measure_own_folders(entry)? {
+        if folders.iter().any(|folder| folder.name == name) {
+            restic.read_path(&entry.snapshot, &format!("/folders/{name}"), size.bytes)?;
+        }
+    }
+    Ok(())
+}
+
+/// For each planned folder: its holder, the room that its download needs, and the room that its erasure frees.
+pub(crate) fn list_folder_needs(
+    node: &dyn BackupNode,
+    state: &State,
+    slot: &SlotId,
+) -> anyhow::Result<Vec<(OpenFolder, DiskAmount, DiskAmount)>> {
+    let mut needs = Vec::new();
+    for download in open_plan(node, state, slot)?.map(|(_, plan)| plan.downloads).unwrap_or_default() {
+        let place = download.reopen()?;
+        let freed = measure_saved_files(&place, &state.list_folder_excludes(slot, &download.folder))?;
+        needs.push((
+            place.open_holder()?,
+            DiskAmount { bytes: download.bytes, inodes: download.entries },
+            freed,
+        ));
+    }
+    Ok(needs)
+}
+
+/// Erases what the last backup has of the planned folders, if the cluster counts the data as erased for this very restore.
+pub(crate) fn erase_own_folders(node: &dyn BackupNode, slot: &SlotId) -> anyhow::Result<()> {
+    let state = node.state();
+    if !state.is_erased_for_restore(slot) || state.find_restoring_generation(slot).is_none() {
+        return Ok(());
+    }
+    let Some((mut journal, plan)) = open_plan(node, &state, slot)? else { return Ok(()) };
+    let last = state
+        .find_backups(slot)
+        .and_then(|record| record.backups.first())
+        .context("the last backup is gone")?;
+    for download in &plan.downloads {
+        // A later attempt erases nothing more, because a deploy may have changed what counts as backed up.
+        if !journal.history.emptied.contains(&download.folder.path) {
+            erase_saved_files(
+                &download.reopen()?,
+                &state.list_folder_excludes(slot, &download.folder),
+                last.at,
+            )?;
+            journal.history.emptied.insert(download.folder.path.clone());
+            journal.save()?;
+        }
+    }
+    Ok(())
 }
 
 /// Without an operator's choice, a folder is replaced only if the backup has all its files, as those of a fresh checkout.
 fn require_covered(stack: &str, download: &FolderDownload, is_copy: bool) -> anyhow::Result<()> {
-    let place = OwnPlace::reopen(&download.resolved)?;
+    let place = download.reopen()?;
     let incoming = unless_gone(place.open_holder()?.open_folder(&download.incoming))?;
     let path = &download.folder.path;
     if is_covered(&place, incoming.as_ref()) {
@@ -246,30 +344,24 @@ fn is_covered(place: &OwnPlace, other: Option<&OpenFolder>) -> bool {
 }
 
 /// Makes the downloads that had to wait for the stack to stop. Comes after the backup for this order was fetched.
-pub fn complete_own_folders(node: &dyn BackupNode, order: &PrepareData) -> anyhow::Result<()> {
+pub(crate) fn complete_own_folders(node: &dyn BackupNode, order: &PrepareData) -> anyhow::Result<()> {
     let slot = &order.slot;
     let state = node.state();
-    if order.source == DataSource::Gathered || state.list_backed_up_folders(slot).is_empty() {
+    let Some((mut journal, plan)) = open_plan(node, &state, slot)? else { return Ok(()) };
+    if order.source == DataSource::Gathered || journal.history.has_swapped_for(order.generation) {
         return Ok(());
     }
-    let mut journal = FolderJournal::open(node.layout(), &state, slot)?;
-    finish_swaps(&mut journal)?;
-    let Some(plan) =
-        journal.history.plan.as_ref().filter(|_| !journal.history.has_swapped_for(order.generation))
-    else {
-        return Ok(());
-    };
     let policy = state.backup_policy(slot).context("the stack no longer has backups")?;
     let is_wanted = || !node.is_stopping() && node.state().find_backup_need(slot, order.generation).is_some();
     let caller = ResticCaller { is_wanted: &is_wanted, report_delay: &drop };
     let restic = Restic::open(node, &state, (slot, &policy), caller)?;
-    download_plan(node, &state, slot, &restic, plan)
+    download_plan(node, &state, (slot, &mut journal), &restic, &plan)
 }
 
 fn download_plan(
     node: &dyn BackupNode,
     state: &State,
-    slot: &SlotId,
+    (slot, journal): (&SlotId, &mut FolderJournal),
     restic: &Restic<'_>,
     plan: &FolderRestorePlan,
 ) -> anyhow::Result<()> {
@@ -278,9 +370,9 @@ fn download_plan(
     let mut bookings = Vec::new();
     let mut due = Vec::new();
     for download in &plan.downloads {
-        let place = OwnPlace::reopen(&download.resolved)?;
-        let is_exposed =
-            place.open_mounted()?.is_some() || state.has_writer_above(node.name(), &download.resolved);
+        let place = download.reopen()?;
+        let is_exposed = place.holder.is_none()
+            && (place.open_mounted()?.is_some() || state.has_writer_above(node.name(), &download.resolved));
         let holder = place.open_holder()?;
         let whole =
             holder.open_folder(&download.incoming).and_then(|incoming| incoming.stat_entry(&place.name));
@@ -290,11 +382,16 @@ fn download_plan(
         holder.remove_all(&download.incoming)?;
         holder.remove_all(name_draft(download))?;
         let needed = DiskAmount { bytes: download.bytes, inodes: download.entries };
-        let booking = node.book_room(&holder.descriptor_path(), needed);
-        bookings.push(
-            booking
-                .with_context(|| format!("the backup of {} does not fit beside it; free space on that disk, or move the folder's content to another", download.folder.path))?,
+        let mut booking = node.book_room(&holder.descriptor_path(), needed);
+        while booking.is_err() && erase_replaced_content(node, slot, journal, Some(holder.stat()?.st_dev))? {
+            booking = node.book_room(&holder.descriptor_path(), needed);
+        }
+        let what = format!(
+            "the backup of {} ({}) does not fit beside it",
+            download.folder.path,
+            format_bytes(needed.bytes)
         );
+        bookings.push(booking.map_err(|shortage| NoRoomForBoth { what, shortage })?);
         if has_stopped || !is_exposed {
             due.push((download, place, holder));
         }
@@ -334,14 +431,7 @@ fn download_folder(
         &wanted,
         snapshot,
     ];
-    let path = draft.descriptor_path();
-    let is_wanted = || has_room_left(&path) && (restic.caller.is_wanted)();
-    let caller = ResticCaller { is_wanted: &is_wanted, report_delay: restic.caller.report_delay };
-    let command = restic.build_command(&arguments, &path);
-    let output =
-        run_watched(command, transfer_time(download.bytes), caller, &mut Vec::<u8>::clear, |_| false);
-    ensure!(has_room_left(&path), "no room: the download was stopped before it filled the disk");
-    require_success(output?)?;
+    restic.run_download(&arguments, &draft.descriptor_path(), download.bytes)?;
     let restored = target.open_folder("folders")?;
     let count = count_entries(&restored)?;
     ensure!(count >= download.entries, "restic has restored only {count} of {} entries", download.entries);
@@ -367,6 +457,7 @@ fn discard_plan(journal: &mut FolderJournal) -> anyhow::Result<()> {
         let Some(place) = OwnPlace::find(&download.resolved)?.filter(|place| place.links.is_empty()) else {
             continue;
         };
+        let place = OwnPlace { holder: download.holder.clone(), ..place };
         let holder = place.open_holder()?;
         let draft = name_draft(download);
         holder.remove_all(&draft)?;
@@ -379,8 +470,8 @@ fn discard_plan(journal: &mut FolderJournal) -> anyhow::Result<()> {
     Ok(journal.save()?)
 }
 
-/// Removes the downloads of restores that were refused or cancelled.
-pub(crate) fn discard_unwanted_downloads(node: &dyn BackupNode) {
+/// Removes the downloads of restores that were refused or cancelled, and replaced content whose time is over.
+pub(crate) fn tidy_own_folders(node: &dyn BackupNode) {
     for slot in FolderJournal::list_slots(node.layout()) {
         let Ok(mut journal) = FolderJournal::try_open(node.layout(), &node.state(), &slot) else { continue };
         // Read under the lock, so that it is at least as new as the State that the plan was made from.
@@ -393,6 +484,9 @@ pub(crate) fn discard_unwanted_downloads(node: &dyn BackupNode) {
             && let Err(error) = discard_plan(&mut journal)
         {
             tracing::debug!(%slot, "the download of a folder cannot be removed yet: {error:#}");
+        }
+        if let Err(error) = erase_replaced_content(node, &slot, &mut journal, None) {
+            tracing::debug!(%slot, "what a restore has replaced cannot be erased yet: {error:#}");
         }
     }
 }

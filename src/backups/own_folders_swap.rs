@@ -1,11 +1,13 @@
 //! Gives a stack's own folders the content that goes with its next state folder: a downloaded backup, or what a restore
-//! has put aside. The replaced content is always kept.
+//! has put aside. `own_folders_erasing` decides how long the replaced content stays.
 //!
 //! # Safety
 //!
 //! A swap is part of the preparation of a generation, so no container of the stack runs. The journal gets all swaps before
 //! the first begins, and every later preparation finishes them first. If the restore was cancelled meanwhile, that
 //! preparation asks for the earlier generation, and so swaps the folders back.
+
+use std::path::Path;
 
 use anyhow::{Context, bail, ensure};
 use quorate_host::beneath::{OpenFolder, unless_gone};
@@ -22,7 +24,7 @@ use rustix::fs::{AtFlags, fsync, unlinkat};
 
 use crate::BackupNode;
 use crate::own_folders::{OwnPlace, open_or_create};
-use crate::own_folders_journal::{FolderHistory, FolderJournal, FolderSwap, FolderSwapPhase};
+use crate::own_folders_journal::{FolderHistory, FolderJournal, FolderSwap, FolderSwapPhase, ReplacedFate};
 
 /// Comes before each preparation of a state folder. `has_backup` is true if a folder was fetched for this order.
 pub fn swap_own_folders(node: &dyn BackupNode, order: &PrepareData, has_backup: bool) -> anyhow::Result<()> {
@@ -37,7 +39,7 @@ pub fn swap_own_folders(node: &dyn BackupNode, order: &PrepareData, has_backup: 
     if stack.folders.is_empty() || journal.history.has_swapped_for(order.generation) {
         return Ok(());
     }
-    let swaps = if has_backup && order.source != DataSource::Gathered {
+    let mut swaps = if has_backup && order.source != DataSource::Gathered {
         list_restoring_swaps(&journal.history, order)?
     } else if let Some(wanted) = find_continued_generation(node, order) {
         let mut folders = stack.folders.clone();
@@ -49,10 +51,18 @@ pub fn swap_own_folders(node: &dyn BackupNode, order: &PrepareData, has_backup: 
     } else {
         Vec::new()
     };
-    for swap in &swaps {
+    let has_run_here =
+        state.data_home(slot).is_some_and(|home| home.node == *node.name() && home.generation != UNMARKED);
+    for swap in &mut swaps {
         let path = &swap.folder.path;
         if let Some(user) = state.find_outside_user(slot, node.name(), path) {
             bail!("{user} uses {path} too; stop it until that folder is replaced");
+        }
+        swap.excluded = state.list_folder_excludes(slot, &swap.folder);
+        if journal.history.emptied.remove(path) {
+            swap.fate = ReplacedFate::Erased;
+        } else if has_run_here {
+            swap.fate = ReplacedFate::WithVolumes { dir: order.dir.clone() };
         }
     }
     journal.history.swaps.extend(swaps);
@@ -85,7 +95,14 @@ fn list_restoring_swaps(history: &FolderHistory, order: &PrepareData) -> anyhow:
     let replacement = FolderReplacement { generation: order.generation, undoes: None };
     let downloads = plan.downloads.iter();
     downloads
-        .map(|download| plan_swap(&download.folder, &download.resolved, &download.incoming, replacement))
+        .map(|download| {
+            plan_swap(
+                &download.folder,
+                (&download.resolved, download.holder.as_deref()),
+                &download.incoming,
+                replacement,
+            )
+        })
         .collect()
 }
 
@@ -102,9 +119,19 @@ fn list_returning_swaps(
         if let Some(undone) = earlier().find(|swap| Some(swap.replacement.generation) == undoes)
             && let Some(aside) = &undone.aside
         {
-            // The holder moves with the project's directory.
+            ensure!(
+                !matches!(undone.fate, ReplacedFate::Erasing | ReplacedFate::Erased),
+                "what {} had at that time is erased; cancel with --keep, or restore a backup",
+                folder.path
+            );
+            // A holder beside the folder moves with the project's directory.
             let resolved = if undone.folder.path == folder.path { &undone.resolved } else { &folder.path };
-            swaps.push(plan_swap(folder, resolved, aside, FolderReplacement { generation, undoes })?);
+            swaps.push(plan_swap(
+                folder,
+                (resolved, undone.holder.as_deref()),
+                aside,
+                FolderReplacement { generation, undoes },
+            )?);
         }
     }
     Ok(swaps)
@@ -113,12 +140,18 @@ fn list_returning_swaps(
 /// Fails unless the new content is there, so that nothing is put aside in vain.
 fn plan_swap(
     folder: &OwnFolder,
-    resolved: &str,
+    (resolved, holder): (&str, Option<&Path>),
     incoming: &str,
     replacement: FolderReplacement,
 ) -> anyhow::Result<FolderSwap> {
-    let place = OwnPlace::reopen(resolved)?;
-    let missing = || format!("cannot find the content for {} in {RESTORE_HOLDER}/{incoming}", folder.path);
+    let place = OwnPlace::reopen(resolved, holder)?;
+    ensure!(
+        holder.is_none_or(|holder| place.can_move_to(holder)),
+        "{} has moved to another disk",
+        folder.path
+    );
+    let entry = holder.unwrap_or(Path::new(RESTORE_HOLDER)).join(incoming);
+    let missing = || format!("cannot find the content for {} in {}", folder.path, entry.display());
     let source = place.open_holder()?.open_folder(incoming).with_context(missing)?;
     source.stat_entry(&place.name).with_context(missing)?;
     if place.open_mounted()?.is_some() {
@@ -129,10 +162,13 @@ fn plan_swap(
     Ok(FolderSwap {
         folder: folder.clone(),
         resolved: resolved.to_owned(),
+        holder: holder.map(Path::to_owned),
         replacement,
         incoming: incoming.to_owned(),
         aside,
         phase: FolderSwapPhase::Vacating,
+        fate: ReplacedFate::Kept,
+        excluded: Vec::new(),
     })
 }
 
@@ -146,7 +182,7 @@ pub(crate) fn finish_swaps(journal: &mut FolderJournal) -> anyhow::Result<()> {
 
 /// Carries out one phase, and returns the next. A phase can be repeated from any point.
 fn advance_swap(swap: &FolderSwap) -> anyhow::Result<FolderSwapPhase> {
-    let place = OwnPlace::reopen(&swap.resolved)?;
+    let place = swap.reopen()?;
     let OwnPlace { parent, name, .. } = &place;
     let holder = place.open_holder()?;
     let mounted = place.open_mounted()?;
@@ -208,7 +244,6 @@ fn move_contents(source: &OpenFolder, target: &OpenFolder) -> anyhow::Result<()>
 mod tests {
     use std::fs;
     use std::os::unix::fs::symlink;
-    use std::path::Path;
 
     use quorate_model::ids::{Epoch, Revision};
 
@@ -225,8 +260,13 @@ mod tests {
         }
         let path = project.canonicalize().unwrap().join("data").to_str().unwrap().to_owned();
         let folder = OwnFolder { name: "data".to_owned(), path };
-        plan_swap(&folder, &folder.path, "new", FolderReplacement { generation: token(2), undoes: None })
-            .unwrap()
+        plan_swap(
+            &folder,
+            (&folder.path, None),
+            "new",
+            FolderReplacement { generation: token(2), undoes: None },
+        )
+        .unwrap()
     }
 
     /// Carries each phase out twice, as after a crash before the journal was saved.

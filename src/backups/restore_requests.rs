@@ -6,12 +6,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, ensure};
 use quorate_host::beneath::OpenFolder;
 use quorate_host::layout::slot_dir_name;
 use quorate_model::data_backup::{BackupId, WantedBackup};
 use quorate_model::ids::{InstanceId, SlotId};
-use quorate_model::text::clean_line;
 use quorate_state::command::DataChange;
 use quorate_state::{RestoreRequest, RestoreStage};
 use tokio::task::{JoinHandle, spawn_blocking};
@@ -24,14 +23,15 @@ use crate::early_download::{
     DownloadReceipt, discard_download, download_dir, downloads_root, make_downloads_root, read_receipt,
     write_receipt,
 };
-use crate::own_folders_staging::{discard_unwanted_downloads, stage_own_folders};
+use crate::last_backup::await_fresh_backup;
+use crate::own_folders_staging::{
+    download_own_folders, plan_own_folders, read_own_folders, tidy_own_folders,
+};
 use crate::restic::Restic;
 use crate::restic_run::ResticCaller;
-use crate::restore_room::book_download;
-use crate::restoring::read_catalog;
-use crate::saving::MAX_FAILURE_CHARS;
+use crate::restore_room::{book_download, settle_shortage};
+use crate::restoring::{describe_refusal, read_catalog};
 
-const BACKUP_POLL: Duration = Duration::from_millis(100);
 /// A project's own folders count as being checked for this long, so that a command which does not wait for the download
 /// still hears of a lack of room.
 const FOLDER_CHECK_TIME: Duration = Duration::from_secs(10);
@@ -70,7 +70,7 @@ impl RestoreChecks {
 }
 
 fn discard_unwanted(node: &dyn BackupNode, mut wanted: BTreeSet<String>) {
-    discard_unwanted_downloads(node);
+    tidy_own_folders(node);
     let names = OpenFolder::open(&downloads_root(node.layout()))
         .and_then(|root| root.read_names())
         .unwrap_or_default();
@@ -99,8 +99,7 @@ fn answer_request(node: &dyn BackupNode, id: &InstanceId, request: &RestoreReque
     let found = match read_receipt(node.layout(), &id.slot).filter(|receipt| receipt.request == request.token)
     {
         Some(receipt) => Ok(receipt.backup.id),
-        None => prepare_backup(node, id, request)
-            .map_err(|error| clean_line(&format!("{error:#}")).chars().take(MAX_FAILURE_CHARS).collect()),
+        None => prepare_backup(node, id, request).map_err(|error| describe_refusal(&error)),
     };
     if is_open_here(node, &id.slot, request) {
         node.record_change(&id.slot, DataChange::AnswerRestore { request: request.token, found });
@@ -166,14 +165,14 @@ fn prepare_backup(
     let backup = &chosen.first().context("the repository has no complete backup")?.entry.backup;
     let scope = state.find_restore_scope(slot).cloned().unwrap_or_default();
     let plan = DownloadPlan::measure(slot, &chosen, &scope.volumes)?;
-    if !state.list_backed_up_folders(slot).is_empty() {
-        // The volumes are checked first, so that no folder is downloaded in vain.
-        drop(book_download(node, &state, slot, &scope.volumes, plan.size())?);
+    plan_own_folders(node, &state, slot, true, &chosen)?;
+    let mut room = book_download(node, &state, slot, &scope.volumes, plan.size());
+    if room.is_ok() {
+        staging_since.set(Some(Instant::now()));
+        room = download_own_folders(node, &state, slot, &chosen).and(room);
+        staging_since.set(None);
     }
-    staging_since.set(Some(Instant::now()));
-    stage_own_folders(node, &state, slot, true, &chosen)?;
-    staging_since.set(None);
-    if let Some(_room) = book_download(node, &state, slot, &scope.volumes, plan.size())? {
+    if let Some(_room) = settle_shortage(node, &state, slot, (&scope.volumes, plan.size()), room)? {
         enter(RestoreStage::Downloading { bytes: plan.size().bytes })?;
         plan.download(&state, slot, &download_dir(node.layout(), slot))?;
         let repository = restic.repository.clone();
@@ -188,38 +187,11 @@ fn prepare_backup(
     }
 
     enter(RestoreStage::Reading)?;
-    plan.read_through().context("the backup cannot be read")?;
+    plan.read_through()
+        .and_then(|()| read_own_folders(&state, slot, &chosen))
+        .context("the backup cannot be read")?;
     enter(RestoreStage::BackingUp)?;
-    let fresh = await_fresh_backup(node, slot, request)?;
-    enter(RestoreStage::Reading)?;
-    let catalog = restic.list()?.context("the repository is gone")?;
-    let fresh = choose_backups(&state, slot, Some(WantedBackup::Id(fresh)), &restic, catalog)?;
-    DownloadPlan::measure(slot, &fresh, &scope.volumes)?
-        .read_through()
-        .context("the backup of the current data cannot be read")?;
+    await_fresh_backup(node, slot, &restic)?;
     enter(RestoreStage::ReadyToErase)?;
     Ok(backup.id)
-}
-
-/// The backup is made like any that an operator asks for. Nothing is pruned while a restore is open.
-fn await_fresh_backup(
-    node: &dyn BackupNode,
-    slot: &SlotId,
-    request: &RestoreRequest,
-) -> anyhow::Result<BackupId> {
-    while is_open_here(node, slot, request) {
-        let state = node.state();
-        let record = state.find_backups(slot);
-        if !state.backup_requests.contains_key(slot) {
-            return Ok(record
-                .and_then(|record| record.backups.first())
-                .context("the new backup is gone")?
-                .id);
-        }
-        if let Some(why) = record.and_then(|record| record.failure.as_ref()) {
-            bail!("the current data cannot be backed up: {why}");
-        }
-        std::thread::sleep(BACKUP_POLL);
-    }
-    bail!("it is no longer wanted")
 }

@@ -1,6 +1,6 @@
 //! Decides, before anything is downloaded or stopped, whether a backup fits beside the data that it is to replace.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use anyhow::{Context, bail};
@@ -17,22 +17,24 @@ use quorate_state::State;
 use quorate_state::plan_report::format_bytes;
 
 use crate::BackupNode;
+use crate::downloading::NoRoomForBoth;
 use crate::early_download::downloads_root;
 use crate::gathering::open_generation;
+use crate::own_folders_staging::list_folder_needs;
 
-/// Books the room for a download. Returns `None` if the current data have to be erased first, and the operator allows that.
+/// Books the room for the download of a state folder, or of these volumes.
 pub(crate) fn book_download(
     node: &dyn BackupNode,
     state: &State,
     slot: &SlotId,
     volumes: &BTreeSet<String>,
     size: DiskAmount,
-) -> anyhow::Result<Option<RoomBooking>> {
+) -> anyhow::Result<RoomBooking> {
     let root = downloads_root(node.layout());
     let place = match open_current_data(node, state, slot) {
         Ok(place) => place,
         // Data that are gone are the best reason for a restore.
-        Err(_) if volumes.is_empty() => return node.book_room(&root, size).map(Some),
+        Err(_) if volumes.is_empty() => return node.book_room(&root, size),
         Err(error) => return Err(error),
     };
     check_swappable(&place, volumes)?;
@@ -47,35 +49,69 @@ pub(crate) fn book_download(
     // Data that cannot be read must not hold up their own restore.
     let current = measure_volumes(&place, volumes).unwrap_or_default();
     // A state folder on a disk of its own is copied aside, and the download is copied into it.
-    let (for_both, freed) = if is_beside {
-        (size, current)
+    let for_both = if is_beside {
+        size
     } else {
         let growth = node.book_room(&path, size.minus(current));
         drop(growth.with_context(|| format!("the backup does not fit into {}", path.display()))?);
-        (size.plus(current), DiskAmount::default())
+        size.plus(current)
     };
-    let shortage = match node.book_room(&root, for_both) {
+    node.book_room(&root, for_both).map_err(|shortage| {
+        let (wanted, current) = (format_bytes(size.bytes), format_bytes(current.bytes));
+        let what = format!("the backup ({wanted}) does not fit beside the current data ({current})");
+        NoRoomForBoth { what, shortage }.into()
+    })
+}
+
+/// Returns `None` if `room` is missing, but erasing the current data makes it and the operator allows that. Otherwise, a
+/// lack of room is refused with the way out.
+pub(crate) fn settle_shortage(
+    node: &dyn BackupNode,
+    state: &State,
+    slot: &SlotId,
+    download: (&BTreeSet<String>, DiskAmount),
+    room: anyhow::Result<RoomBooking>,
+) -> anyhow::Result<Option<RoomBooking>> {
+    let NoRoomForBoth { what, shortage } = match room {
         Ok(booking) => return Ok(Some(booking)),
-        Err(shortage) => shortage,
+        Err(error) => error.downcast::<NoRoomForBoth>()?,
     };
     let progress = state.find_restore_progress(slot);
     let can_erase = progress.is_some()
         && state.backup_policy(slot).is_some_and(|policy| !policy.read_only)
-        && fits_after_erasing(&root, size, freed);
+        && does_erasing_help(node, state, slot, download).unwrap_or(false);
     if can_erase && progress.is_some_and(|restore| restore.may_erase) {
         return Ok(None);
     }
     let way = if can_erase {
         "Free space there, or add --erase-first to have the current data backed up and erased before the download"
     } else {
-        "Free space there, or move the instance to a larger disk"
+        "Free space there, or move the data to a larger disk"
     };
-    bail!(
-        "the backup ({}) does not fit beside the current data ({}) on {}. {way}. The disk has {shortage:#}",
-        format_bytes(size.bytes),
-        format_bytes(current.bytes),
-        node.name()
-    )
+    bail!("{what} on {}. {way}. The disk has {shortage:#}", node.name())
+}
+
+/// Volumes and folders that share a disk have to fit together.
+fn does_erasing_help(
+    node: &dyn BackupNode,
+    state: &State,
+    slot: &SlotId,
+    (volumes, size): (&BTreeSet<String>, DiskAmount),
+) -> anyhow::Result<bool> {
+    let root = OpenFolder::open(&downloads_root(node.layout()))?;
+    let place = open_current_data(node, state, slot)?;
+    let freed =
+        if share_mount(&place, &root)? { measure_volumes(&place, volumes)? } else { DiskAmount::default() };
+    let mut disks = BTreeMap::from([(root.stat()?.st_dev, (root, size, freed))]);
+    for (holder, size, freed) in list_folder_needs(node, state, slot)? {
+        let nothing = DiskAmount::default();
+        let (_, all_needed, all_freed) =
+            disks.entry(holder.stat()?.st_dev).or_insert((holder, nothing, nothing));
+        (*all_needed, *all_freed) = (all_needed.plus(size), all_freed.plus(freed));
+    }
+    Ok(disks
+        .values()
+        .all(|(folder, size, freed)| fits_after_erasing(&folder.descriptor_path(), *size, *freed)))
 }
 
 /// On a disk that is nearly full, some of what is freed only refills the reserve.

@@ -21,6 +21,8 @@ use quorate_model::data::{DataSource, UNMARKED};
 use quorate_model::data_backup::{BackupNews, WantedBackup};
 use quorate_model::effect::PrepareData;
 use quorate_model::ids::InstanceId;
+use quorate_model::text::clean_line;
+use quorate_state::command::DataChange;
 use quorate_state::{BackupNeed, PendingData, State};
 
 use crate::BackupNode;
@@ -29,14 +31,44 @@ use crate::choosing::{ChosenBackup, check_volumes, choose_backups};
 use crate::downloading::{DownloadPlan, STATE_MODE, build_folder};
 use crate::early_download::{DownloadReceipt, discard_download, download_dir, read_receipt};
 use crate::gathering::{copy_former_folders, keep_other_volumes};
-use crate::own_folders_staging::stage_own_folders;
+use crate::last_backup::make_last_backup;
+use crate::own_folders_staging::{
+    complete_own_folders, download_own_folders, erase_own_folders, plan_own_folders,
+};
 use crate::restic::Restic;
 use crate::restic_run::ResticCaller;
 use crate::work_folder::{STATE, name_for_restoring, open_work_root, work_root};
 
+const MAX_REFUSAL_CHARS: usize = 600;
+
+/// Like [`fetch_backup`], and downloads a project's own folders too. The cluster hears of a restore that fails after it has
+/// stopped the instance.
+pub fn fetch_with_own_folders(node: &dyn BackupNode, order: &PrepareData) -> anyhow::Result<Option<PathBuf>> {
+    let fetched = fetch_backup(node, order).and_then(|folder| {
+        if folder.is_some() {
+            complete_own_folders(node, order)?;
+        }
+        Ok(folder)
+    });
+    let (state, slot) = (node.state(), &order.slot);
+    if let Err(error) = &fetched
+        && !node.is_stopping()
+        && state.find_restoring_generation(slot) == Some(order.generation)
+        && state.find_restore_failure(slot).is_none()
+    {
+        let found = Err(describe_refusal(error));
+        node.record_change(slot, DataChange::AnswerRestore { request: order.generation, found });
+    }
+    fetched
+}
+
+pub(crate) fn describe_refusal(error: &anyhow::Error) -> String {
+    clean_line(&format!("{error:#}")).chars().take(MAX_REFUSAL_CHARS).collect()
+}
+
 /// Returns the folder that takes the place of an empty one in this preparation, or `None` if it needs no backup. Blocks
 /// for the whole download, and is safe to repeat.
-pub fn fetch_backup(node: &dyn BackupNode, order: &PrepareData) -> anyhow::Result<Option<PathBuf>> {
+pub(crate) fn fetch_backup(node: &dyn BackupNode, order: &PrepareData) -> anyhow::Result<Option<PathBuf>> {
     let state = node.state();
     check_existing_data(node, &state, order)?;
     if state.is_database(&order.slot.service) && needs_backup(node, &state, order) {
@@ -211,16 +243,21 @@ fn download(node: &dyn BackupNode, order: &PrepareData, folder: &Path) -> anyhow
     // What earlier attempts have left must not count against the room.
     discard_download(node.layout(), &slot_dir_name(slot))?;
     open_work_root(node.layout())?.remove_all(name_for_restoring(slot, order.generation))?;
-    stage_own_folders(node, &state, slot, wanted.is_some(), &chosen)?;
+    plan_own_folders(node, &state, slot, wanted.is_some(), &chosen)?;
+    if state.awaits_last_backup(slot) {
+        make_last_backup(node, &id, &restic)?;
+    }
     // The erasure comes last, when the repository has just answered.
     if let Some(home) = state.data_home(slot).filter(|home| home.node == *node.name())
-        && state.is_erased_for_restore(slot)
+        && node.state().is_erased_for_restore(slot)
     {
         ensure!(is_wanted(), "it is no longer wanted");
         SlotFolders::open(node.layout(), slot, &order.dir, node.find_owner(slot))?
             .erase_for_restore(home.marked_generation(), &scope.volumes)?;
     }
+    erase_own_folders(node, slot)?;
     let _room = node.book_room(&work_root(node.layout()), plan.size())?;
+    download_own_folders(node, &state, slot, &chosen)?;
     plan.download(&state, slot, folder)?;
     Ok(true)
 }

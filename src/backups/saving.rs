@@ -121,7 +121,7 @@ fn list_due<'a>(
         let horizon = state.backup_requests.get(slot).map_or(now, |_| now + REQUEST_LEAD);
         let is_due =
             state.find_backup_time(slot)? <= horizon || newest.is_some_and(|it| is_misdated(it, now));
-        let is_awaited = state.awaits_backup_for_restore(slot) && data.pending.is_none();
+        let is_awaited = state.awaits_backup_for_restore(slot);
         (is_due && (is_awaited || is_source(node, state, &id))).then(|| (slot, (id, policy.into_owned())))
     });
     due.collect()

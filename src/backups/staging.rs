@@ -38,7 +38,7 @@ use rustix::fs::FileType;
 use crate::BackupNode;
 use crate::catalog::BackupCatalog;
 use crate::drafts::check_host;
-use crate::own_folders::open_own_folder;
+use crate::own_folders::{check_nested_mounts, open_own_folder};
 use crate::restic::{DraftParent, Restic};
 use crate::work_folder::{FOLDERS, STATE};
 
@@ -132,6 +132,7 @@ impl BackupStaging<'_> {
         let choice = choose(STATE.into(), &self.policy.exclude);
         let mut trees = vec![LiveTree { open: Box::new(move || self.node.open_state(self.id)), choice }];
         let state = self.node.state();
+        check_nested_mounts(&state, &self.id.slot)?;
         for folder in state.list_backed_up_folders(&self.id.slot) {
             let Some((parent, name)) = open_own_folder(&folder)? else { continue };
             let Some(stat) = unless_gone(parent.stat_entry(&name))? else { continue };

@@ -29,8 +29,8 @@ use crate::wait::{WaitArgs, WaitGoal};
 
 /// `status` names this many services, and only counts the rest.
 const MAX_NAMED: usize = 10;
-const ERASURE_WARNING: &str = "If both versions do not fit, its current data are backed up and ERASED, and it is down for the \
-    download. Excluded paths, and whatever it writes after that backup, are lost.";
+const ERASURE_WARNING: &str = "If both versions do not fit, it is stopped, its data are backed up and ERASED, and it is down \
+    for the download. Excluded paths in its state folder or volumes are erased too.";
 
 #[derive(Debug, Args)]
 #[command(group(ArgGroup::new("decision").args(["use_copy", "restore", "empty", "keep", "erase_volume"]).requires("subject")))]

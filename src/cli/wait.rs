@@ -325,11 +325,9 @@ fn choice_progress(view: &ClusterView, instance: &str) -> ServiceProgress {
     let Some(data) = view.data.get(instance) else {
         return ServiceProgress::Done(format!("{instance} is gone"));
     };
-    if data.backups.as_ref().is_some_and(|backups| backups.is_restore_withdrawn) {
-        return ServiceProgress::Failed {
-            because: format!("the restore of {instance} was withdrawn"),
-            remedy: format!("see `quorate state {instance}`"),
-        };
+    if let Some(because) = data.backups.as_ref().and_then(|backups| backups.explain_failed_restore(instance))
+    {
+        return ServiceProgress::Failed { because, remedy: format!("see `quorate state {instance}`") };
     }
     let row = view.instances.values().rfind(|row| row.slot == instance && row.finished.is_none());
     // A job's active run finishes on its current data, so do not wait for it.

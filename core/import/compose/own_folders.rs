@@ -1,6 +1,6 @@
 //! Chooses the folders and files of the host that are backed up with a project's volumes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_model::document::{Field, YamlValue, yaml_text};
 use quorate_model::own_folders::{
@@ -30,7 +30,9 @@ pub(super) fn choose_own_folders(
     }
     let root = context.host.and_then(|_| context.resolve_path(&SourceKey::at_line(1, ""), "."));
     let mut names = BTreeMap::new();
-    for (path, is_relative) in members.iter().flat_map(|member| &member.written_paths) {
+    let targets =
+        Vec::from_iter(list_nested_links(project, members).into_values().map(|target| (target, false)));
+    for (path, is_relative) in members.iter().flat_map(|member| &member.written_paths).chain(&targets) {
         let beside = root
             .as_deref()
             .filter(|root| *is_relative || (!is_whole_host_folder(root) && is_within(path, root)));
@@ -50,6 +52,25 @@ pub(super) fn choose_own_folders(
         }
     }
     folders
+}
+
+/// The mounts that lie in another mount but lead out of all of them, with their targets. The outer backup has only the link.
+fn list_nested_links(
+    project: &ComposeProject<'_>,
+    members: &[&mut ComposeService],
+) -> BTreeMap<String, String> {
+    let Some(host) = project.context.host else { return BTreeMap::new() };
+    let written = members.iter().flat_map(|member| &member.written_paths).map(|(path, _)| path.as_str());
+    let paths =
+        BTreeSet::from_iter(written.filter(|path| path.starts_with('/') && !is_whole_host_folder(path)));
+    let (nested, outer): (Vec<&str>, Vec<&str>) = paths
+        .iter()
+        .copied()
+        .partition(|path| path.match_indices('/').any(|(end, _)| paths.contains(&path[..end])));
+    let covered =
+        Vec::from_iter(outer.into_iter().take(MAX_FOLDERS).filter_map(|path| host.find_real_path(path)));
+    let links = nested.into_iter().filter_map(|path| Some((path.to_owned(), host.find_real_path(path)?)));
+    links.filter(|(_, target)| !covered.iter().any(|folder| is_within(target, folder))).collect()
 }
 
 /// True if own folders alone make this project a stack. A new project becomes one, so that a repository which the cluster
@@ -81,12 +102,19 @@ pub(super) fn move_excluded_paths(
     let Some((_, excluded)) = keys.iter_mut().find(|(key, _)| key == "exclude") else { return };
     let mut in_volumes = list_scalars(excluded);
     let count = in_volumes.len();
+    let links = list_nested_links(project, members);
     in_volumes.retain(|text| {
         let is_path = text.starts_with('/') || (context.host.is_some() && text.starts_with(['.', '~']));
         if !is_path || text.contains(['*', '?']) || !context.options.has_releases() {
             return true;
         }
         let Some(path) = context.resolve_path(&backup.into(), text) else { return false };
+        for (link, target) in &links {
+            if is_within(link, &path) || is_within(&path, link) {
+                let rest = path.strip_prefix(link.as_str()).unwrap_or_default();
+                draft.push_once("stack.excluded_paths", yaml_text(format!("{target}{rest}")), backup);
+            }
+        }
         let mut written = members.iter().flat_map(|member| &member.written_paths);
         if written.any(|(mounted, _)| is_within(&path, mounted) || is_within(mounted, &path)) {
             draft.push_once("stack.excluded_paths", yaml_text(path), backup);

@@ -36,6 +36,12 @@ impl ImportHost for ProjectFolder<'_> {
         one == other
     }
 
+    /// A file whose text begins with an arrow stands for a link.
+    fn find_real_path(&self, path: &str) -> Option<String> {
+        let found = self.0.iter().find(|(name, _)| path.strip_prefix("/srv/shop/") == Some(name));
+        Some(found.and_then(|(_, text)| text.strip_prefix("-> ")).unwrap_or(path).to_owned())
+    }
+
     fn list_names(&self, folder: &str) -> Result<Vec<String>, String> {
         let paths = self.0.iter().map(|(name, _)| format!("/srv/shop/{name}"));
         Ok(paths.filter_map(|path| Some(path.strip_prefix(folder)?.to_owned())).collect())

@@ -49,3 +49,12 @@ fn a_deployed_project_becomes_a_stack_for_its_folders_only_once_there_is_a_repos
     });
     assert_eq!(are_stacks, [true, false, true]);
 }
+
+#[test]
+fn the_target_of_a_nested_mount_that_is_a_link_is_a_folder_of_its_own() {
+    let project = PROJECT.replace("./data/cache", "./data/inner/cache");
+    let imported = import(&[("compose.yaml", project.as_str()), ("data/inner", "-> /mnt/large")]);
+    let stack = imported.services.iter().find_map(|spec| spec.stack.as_ref()).unwrap();
+    assert!(stack.folders.iter().any(|folder| folder.path == "/mnt/large"));
+    assert!(stack.excludes_path("/mnt/large/cache") && !stack.excludes_path("/mnt/large"));
+}

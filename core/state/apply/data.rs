@@ -112,9 +112,6 @@ impl EntryApplier<'_> {
 
     /// Replaces the generation that is being prepared. The earlier one can never be confirmed afterwards.
     pub(super) fn set_pending_data(&mut self, slot: &SlotId, pending: Option<PendingData>) {
-        if let Some(pending) = &pending {
-            self.record_erasure(slot, pending);
-        }
         self.update_data(slot, |data| {
             if let Some(earlier) = std::mem::replace(&mut data.pending, pending) {
                 data.abandoned = data.abandoned.max(earlier.generation);
@@ -161,6 +158,12 @@ impl EntryApplier<'_> {
             }
             DataChange::RequestRestore { wanted, if_latest } => {
                 self.request_restore(slot, *wanted, *if_latest)
+            }
+            DataChange::AnswerRestore { request, found: Err(why) }
+                if self.state.find_restoring_generation(slot) == Some(*request) =>
+            {
+                self.record_late_failure(slot, *request, why);
+                Ok(Reply::Accepted)
             }
             DataChange::AnswerRestore { request, found } => self.answer_restore(slot, *request, found),
             DataChange::RestoreErasing { wanted, if_latest, scope } => {

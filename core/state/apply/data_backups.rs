@@ -80,7 +80,10 @@ impl EntryApplier<'_> {
                 "remove read_only and from",
             ));
         }
-        if !self.state.has_data_in_place(slot) && !self.state.is_database(&slot.service) {
+        if !self.state.has_data_in_place(slot)
+            && !self.state.awaits_last_backup(slot)
+            && !self.state.is_database(&slot.service)
+        {
             return Err(refused(
                 format!("the data of {slot} are not in place"),
                 format!("see `quorate state {slot}`"),

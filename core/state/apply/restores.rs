@@ -9,7 +9,10 @@ use quorate_model::level::FeatureLevel;
 use quorate_model::stack_volumes::RestoreScope;
 
 use super::{CommandResult, EntryApplier, refused};
-use crate::{Act, PendingData, ReducedCopy, Rejection, Reply, RestoreStage, SlotRestore, advise};
+use crate::event::Severity;
+use crate::{
+    Act, PendingData, ReducedCopy, Rejection, Reply, RestoreRequest, RestoreStage, SlotRestore, advise,
+};
 
 /// A node also refuses an incomplete copy that is no longer recorded, but only after the instance has stopped.
 const MAX_REDUCED_COPIES: usize = 64;
@@ -55,23 +58,41 @@ impl EntryApplier<'_> {
         stage: RestoreStage,
         delay: Option<String>,
     ) -> CommandResult {
-        if self.state.find_open_restore(slot).is_none_or(|open| open.token != request) {
+        // After the stop, a node names the restore by the generation that it prepares.
+        let has_stopped = self.state.awaits_last_backup(slot)
+            && self.state.find_restoring_generation(slot) == Some(request);
+        if !has_stopped && self.state.find_open_restore(slot).is_none_or(|open| open.token != request) {
             return Err(refused(format!("this restore of {slot} is no longer wanted"), "look again"));
         }
         if stage == RestoreStage::BackingUp {
             self.request_backup(slot)?;
         }
+        if stage == RestoreStage::Erasing {
+            let was_asked =
+                self.state.restores.get(slot).is_some_and(|restore| restore.stage == RestoreStage::BackingUp);
+            if !has_stopped || !was_asked || self.state.backup_requests.contains_key(slot) {
+                return Err(refused(format!("{slot} has no backup from after its stop"), "look again"));
+            }
+            self.reduce_newest_data(slot, BTreeSet::new());
+        }
         self.state.restores.update(slot, |restore| (restore.stage, restore.delay) = (stage, delay));
         Ok(Reply::Accepted)
     }
 
-    /// Comes with each grant. The data count as erased from the moment at which their node may begin to erase them.
-    pub(super) fn record_erasure(&mut self, slot: &SlotId, pending: &PendingData) {
-        let is_due = |restore: &SlotRestore| restore.may_erase && restore.stage == RestoreStage::ReadyToErase;
-        if self.state.find_download_node(slot) == Some(&pending.node)
-            && self.state.restores.get(slot).is_some_and(is_due)
-        {
-            self.reduce_newest_data(slot, BTreeSet::new());
+    /// A restore that fails after the stop is given up, so that the instance starts on its data again, unless they are erased.
+    pub(super) fn record_late_failure(&mut self, slot: &SlotId, token: Token, why: &str) {
+        let reason = Some(why.to_owned());
+        if self.state.is_erased_for_restore(slot) {
+            self.state
+                .restores
+                .update(slot, |restore| (restore.stage, restore.delay) = (RestoreStage::Stalled, reason));
+        } else if let Some(wanted) = self.state.find_chosen_backup(slot) {
+            let by =
+                self.pending_data(slot).and_then(|pending| pending.chosen_by.clone()).unwrap_or_default();
+            self.withdraw_choice(slot);
+            let request = RestoreRequest { token, wanted, if_latest: false, by, refusal: reason };
+            self.state.restore_requests.insert(slot.clone(), request);
+            self.emit_data_note(slot, Severity::Warning, format!("{slot} is not restored: {why}"));
         }
     }
 
@@ -165,20 +186,34 @@ mod tests {
         (cluster, old, new)
     }
 
+    fn erase(request: Token) -> Command {
+        change(DataChange::ReportRestore { request, stage: RestoreStage::Erasing, delay: None })
+    }
+
+    fn fail(request: Token) -> Command {
+        change(DataChange::AnswerRestore { request, found: Err("no answer".to_owned()) })
+    }
+
     #[test]
-    fn data_are_erased_only_with_the_leave_of_the_operator_and_the_word_of_their_node() {
-        for (may_erase, stage) in
-            [(false, RestoreStage::ReadyToErase), (true, RestoreStage::Downloading { bytes: 1 })]
-        {
-            let (mut cluster, ..) = grant_restore(may_erase, stage);
-            assert!(!cluster.state.is_erased_for_restore(&slot("db/0")));
-            cluster.ok(change(DataChange::KeepCurrent));
+    fn without_a_backup_from_after_the_stop_nothing_is_erased_and_a_failure_gives_the_restore_up() {
+        for (may_erase, refusal) in [(false, "no longer wanted"), (true, "no backup from after")] {
+            let (mut cluster, old, new) = grant_restore(may_erase, RestoreStage::ReadyToErase);
+            assert_eq!(cluster.state.find_copy_source(&slot("db/0"), old).is_some(), may_erase);
+            assert!(cluster.refused(erase(new)).contains(refusal));
+            cluster.ok(fail(new));
+            assert_eq!(cluster.state.find_chosen_backup(&slot("db/0")), None);
+            assert!(cluster.state.find_copy_source(&slot("db/0"), old).is_some());
         }
     }
 
     #[test]
     fn erased_data_can_be_neither_kept_nor_chosen() {
         let (mut cluster, old, new) = grant_restore(true, RestoreStage::ReadyToErase);
+        cluster.state.restores.update(&slot("db/0"), |restore| restore.stage = RestoreStage::BackingUp);
+        cluster.ok(erase(new));
+        assert!(cluster.state.find_copy_source(&slot("db/0"), old).is_none());
+        cluster.ok(fail(new));
+        assert_eq!(cluster.state.find_restore_failure(&slot("db/0")).unwrap(), "no answer");
         assert!(cluster.refused(change(DataChange::KeepCurrent)).contains("were erased"));
         cluster.ok(change(DataChange::Confirm { generation: new, base: None }));
         assert!(cluster.state.data.get(&slot("db/0")).unwrap().displaced.is_empty());

@@ -169,7 +169,7 @@ pub struct RestoreRequest {
     pub refusal: Option<String>,
 }
 
-/// What a node does for a [`RestoreRequest`] while the instance keeps running.
+/// What a node does for a [`RestoreRequest`].
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RestoreStage {
     /// It looks for the backup, and checks the room.
@@ -181,10 +181,14 @@ pub enum RestoreStage {
     Reading,
     /// It backs up the data that it will erase.
     BackingUp,
-    /// It has done both, so the data may be erased.
+    /// It has done both, so the instance may stop for its last backup.
     ReadyToErase,
     /// An operator has cancelled the restore.
     Withdrawn,
+    /// The last backup is made and read, so the data count as erased.
+    Erasing,
+    /// The download has failed after the erasure, and the node keeps trying.
+    Stalled,
 }
 
 /// The latest restore of a slot, and what all its restores have left behind.

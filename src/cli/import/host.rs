@@ -43,6 +43,10 @@ impl ImportHost for LocalFiles {
         identify(one).is_some_and(|found| identify(other) == Some(found))
     }
 
+    fn find_real_path(&self, path: &str) -> Option<String> {
+        fs::canonicalize(path).ok()?.into_os_string().into_string().ok()
+    }
+
     fn list_names(&self, folder: &str) -> Result<Vec<String>, String> {
         let list = || -> io::Result<Vec<String>> {
             fs::read_dir(folder)?.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect()

@@ -2,7 +2,7 @@
 //! once the leader has confirmed it. Also finds the folder with the newest data for a copy to another node.
 
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -49,7 +49,10 @@ pub(crate) async fn prepare_data(
     finish_interrupted_swap(context, &order).await;
     // A download takes long, so it is done before the lock on all folders is taken.
     let (own_context, own_order) = (context.clone(), order.clone());
-    let fetched = tokio::task::spawn_blocking(move || fetch_all(&own_context, &own_order)).await;
+    let fetched = tokio::task::spawn_blocking(move || {
+        quorate_backups::fetch_with_own_folders(&*own_context, &own_order)
+    })
+    .await;
     let fetched = fetched.unwrap_or_else(|panic| Err(panic.into()));
     let interval = if fetched.is_ok() { REPEAT_INTERVAL } else { DOWNLOAD_INTERVAL };
     let folder_guard = context.local_work.deleted.folder_turns.write().await;
@@ -74,14 +77,6 @@ pub(crate) async fn prepare_data(
         async { while is_pending(&context.applied_state(), &order) && changes.changed().await.is_ok() {} };
     let _repeated_after_timeout = tokio::time::timeout(interval, confirmed).await;
     Ok(())
-}
-
-fn fetch_all(context: &NodeContext, order: &PrepareData) -> anyhow::Result<Option<PathBuf>> {
-    let backup = quorate_backups::fetch_backup(context, order)?;
-    if backup.is_some() {
-        quorate_backups::complete_own_folders(context, order)?;
-    }
-    Ok(backup)
 }
 
 /// Comes before the look for a backup, because the swap has taken the download already.
