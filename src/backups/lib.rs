@@ -39,5 +39,5 @@ mod work_folder;
 pub use database_tools::DatabaseTools;
 pub use node::BackupNode;
 pub use own_folders_swap::swap_own_folders;
-pub use restoring::fetch_with_own_folders;
+pub use restoring::fetch_backup;
 pub use saving::tend_backups;

@@ -8,6 +8,7 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
+use quorate_copies::room::read_disk_space;
 use quorate_host::beneath::{OpenFolder, file_type, unless_gone};
 use quorate_host::data_folder::{explain_missing_data, list_slot_folders};
 use quorate_model::ids::{SlotId, Token};
@@ -23,8 +24,7 @@ use crate::own_folders_journal::{FolderJournal, FolderSwap, ReplacedFate};
 
 /// True once the stack has started on the content of this generation or a later one, and its operator has accepted that.
 fn is_settled(state: &State, slot: &SlotId, generation: Token) -> bool {
-    state.covers_slot(slot)
-        && state.open_recovery().is_none()
+    state.open_recovery().is_none()
         && state.data.get(slot).is_none_or(|data| {
             data.displaced.is_empty()
                 && data.choice.is_none()
@@ -47,12 +47,7 @@ pub(crate) fn erase_replaced_content(
     }
     let is_due = |swap: &FolderSwap| {
         let generation = swap.replacement.generation;
-        let is_room_needed = || {
-            swap.reopen().and_then(|place| place.open_holder()).is_ok_and(|holder| {
-                !has_room_left(&holder.descriptor_path())
-                    || holder.stat().is_ok_and(|stat| Some(stat.st_dev) == short_of_room)
-            })
-        };
+        let is_room_needed = || state.covers_slot(slot) && lacks_room(swap, short_of_room).unwrap_or(false);
         match &swap.fate {
             ReplacedFate::Kept | ReplacedFate::Erased => false,
             ReplacedFate::Erasing => true,
@@ -68,10 +63,22 @@ pub(crate) fn erase_replaced_content(
     journal.save()?;
     let swap = &mut journal.history.swaps[index];
     erase_aside(swap)?;
+    // A download that is short of room has the holder open.
+    if short_of_room.is_none() {
+        swap.reopen()?.remove_empty_holder()?;
+    }
     tracing::info!(%slot, "what a restore had replaced in {} is erased", swap.folder.path);
     swap.fate = ReplacedFate::Erased;
     journal.save()?;
     Ok(true)
+}
+
+fn lacks_room(swap: &FolderSwap, short_of_room: Option<u64>) -> anyhow::Result<bool> {
+    let place = swap.reopen()?;
+    let disk = place.open_mounted()?.unwrap_or(place.parent);
+    let path = disk.descriptor_path();
+    Ok(Some(disk.stat()?.st_dev) == short_of_room
+        || (read_disk_space(&path).is_ok() && !has_room_left(&path)))
 }
 
 fn may_have_older_volumes(node: &dyn BackupNode, slot: &SlotId, dir: &str, generation: Token) -> bool {
@@ -93,7 +100,7 @@ fn erase_aside(swap: &FolderSwap) -> anyhow::Result<()> {
         }
         let _stays_for_other_folders = unlinkat(&holder, name.as_str(), AtFlags::REMOVEDIR);
     }
-    Ok(place.remove_empty_holder()?)
+    Ok(())
 }
 
 fn erase_except(folder: &OpenFolder, excluded: &[String]) -> anyhow::Result<()> {

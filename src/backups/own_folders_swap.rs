@@ -65,6 +65,7 @@ pub fn swap_own_folders(node: &dyn BackupNode, order: &PrepareData, has_backup: 
             swap.fate = ReplacedFate::WithVolumes { dir: order.dir.clone() };
         }
     }
+    journal.history.emptied.clear();
     journal.history.swaps.extend(swaps);
     journal
         .history

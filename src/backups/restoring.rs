@@ -41,10 +41,10 @@ use crate::work_folder::{STATE, name_for_restoring, open_work_root, work_root};
 
 const MAX_REFUSAL_CHARS: usize = 600;
 
-/// Like [`fetch_backup`], and downloads a project's own folders too. The cluster hears of a restore that fails after it has
+/// Downloads what this preparation needs, and returns its state folder. The cluster hears of a restore that fails after it has
 /// stopped the instance.
-pub fn fetch_with_own_folders(node: &dyn BackupNode, order: &PrepareData) -> anyhow::Result<Option<PathBuf>> {
-    let fetched = fetch_backup(node, order).and_then(|folder| {
+pub fn fetch_backup(node: &dyn BackupNode, order: &PrepareData) -> anyhow::Result<Option<PathBuf>> {
+    let fetched = fetch_state_folder(node, order).and_then(|folder| {
         if folder.is_some() {
             complete_own_folders(node, order)?;
         }
@@ -68,7 +68,7 @@ pub(crate) fn describe_refusal(error: &anyhow::Error) -> String {
 
 /// Returns the folder that takes the place of an empty one in this preparation, or `None` if it needs no backup. Blocks
 /// for the whole download, and is safe to repeat.
-pub(crate) fn fetch_backup(node: &dyn BackupNode, order: &PrepareData) -> anyhow::Result<Option<PathBuf>> {
+fn fetch_state_folder(node: &dyn BackupNode, order: &PrepareData) -> anyhow::Result<Option<PathBuf>> {
     let state = node.state();
     check_existing_data(node, &state, order)?;
     if state.is_database(&order.slot.service) && needs_backup(node, &state, order) {

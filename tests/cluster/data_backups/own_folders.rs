@@ -4,7 +4,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use super::containers::{form_cluster, make_image, write_project};
-use super::{await_file, await_first_backup};
+use super::{await_file, await_first_backup, run_restic};
+use crate::cluster::full_disk::Disk;
 use crate::cluster::rig::Cluster;
 use crate::cluster::state_folders::Image;
 
@@ -43,10 +44,40 @@ fn one_folder_is_restored_where_it_lies_and_its_former_content_is_kept() {
     await_file(&project.join("vault/log"), "started\nstarted\n");
     await_file(&project.join("counter"), "later\nstarted\n");
     assert!(!project.join("vault/cache/page").exists());
-    let kept = fs::read_dir(project.join(".quorate-restore")).unwrap().flatten();
-    let logs =
-        Vec::from_iter(kept.filter_map(|entry| fs::read_to_string(entry.path().join("vault/log")).ok()));
-    assert_eq!(logs, ["damaged\n"]);
+    assert!(!project.join(".quorate-restore").exists());
+    assert_eq!(read_replaced(&cluster.data(0).join("own-folders/shop.stack.0/vault"), "log"), ["damaged\n"]);
+}
+
+/// What this file of the vault has in each content that is put aside.
+fn read_replaced(holder: &Path, file: &str) -> Vec<String> {
+    let kept = fs::read_dir(holder).unwrap().flatten();
+    kept.filter_map(|entry| fs::read_to_string(entry.path().join("vault").join(file)).ok()).collect()
+}
+
+#[test]
+fn root_a_folder_that_does_not_fit_twice_is_erased_only_after_its_last_write_is_backed_up() {
+    let (disk, storage) = (Disk::new(), tempfile::tempdir().unwrap());
+    let image = make_image(storage.path(), "large-folder");
+    let cluster = form_cluster();
+    let project = PROJECT
+        .replace("./vault", "./disk/vault")
+        .replace("exec sleep 999", r#"trap "echo stopped >> /data/log; exit" TERM; sleep 999 & wait"#);
+    write_project(&cluster, &project, storage.path(), &image);
+    let small = cluster.write_text("counter", "").with_file_name("disk");
+    disk.hold(&small);
+    cluster.write_text("disk/vault/cache/page", "cached");
+    fs::write(small.join("vault/large"), vec![1; 50 << 20]).unwrap();
+    cluster.await_success("deploy -f compose.yaml");
+    await_first_backup(&cluster, "shop.stack/0");
+
+    let restore = "state shop --restore latest --confirm shop --wait";
+    cluster.expect_failure(restore, "add --erase-first");
+    cluster.expect_text(&format!("{restore} --erase-first"), "will start on");
+    await_file(&small.join("vault/log"), "started\nstarted\n");
+    let repository = format!("{}/shop.stack.0", storage.path().display());
+    let last = run_restic(&repository, &["dump", "latest", "/folders/disk+vault/log"]);
+    assert_eq!(last.trim_end(), "started\nstopped");
+    assert_eq!(read_replaced(&small.join(".quorate-restore"), "cache/page"), ["cached"]);
 }
 
 #[test]
