@@ -162,7 +162,12 @@ fn find_standby_obstacle<'a>(
         None => {}
     }
     let members = std::iter::once(root).chain(list_companions(state, &spec.name));
+    // The step of a release may run before the standby has its image, but the current release fails over without it.
+    let is_step_of_candidate = |member: &ServiceRecord| {
+        state.find_member_change(&member.spec.name).is_some_and(|(.., change)| change.is_step)
+    };
     members
+        .filter(|member| !is_step_of_candidate(member))
         .filter_map(|member| state.service_to_start(&state.first_replica(member)))
         .find_map(|member| find_start_obstacle(state, ctx.observed, &member.spec, node, &|dead| dead == home))
 }
