@@ -109,7 +109,7 @@ fn unpack_archive(stream: impl Read, folder: &OpenFolder, account: &Account) -> 
         let parent = folder.open_below(above)?;
         match entry.header().entry_type() {
             tar::EntryType::Directory => {
-                parent.create_folder(name, OWNER_ONLY)?.set_owner(account.uid, account.gid)?
+                parent.create_folder(name, OWNER_ONLY)?.set_owner(account.uid, account.gid)?;
             }
             tar::EntryType::Regular => write_file(&mut entry, &parent, name, account)?,
             _ => bail!("the backup has {}, which is neither a file nor a folder", show_path(&path)),

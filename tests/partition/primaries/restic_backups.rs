@@ -33,7 +33,7 @@ fn write_note(set: &ReplicaSet, note: u32) {
     let host = (0..3).find(|host| row["primary"]["node"] == set.site.0.name(*host)).unwrap();
     match set.dbms {
         Dbms::Postgres => {
-            set.execute(host, &format!("drop table if exists note; create table note as select {note}"))
+            set.execute(host, &format!("drop table if exists note; create table note as select {note}"));
         }
         Dbms::Redis => set.await_answer(host, &format!("SET note {}", "x".repeat(note as usize)), "+OK"),
     }
