@@ -25,6 +25,7 @@ pub mod evidence;
 pub mod facts;
 pub mod fencing;
 pub mod file_trials;
+pub mod front;
 pub mod group;
 pub mod guard;
 pub mod host_trouble;

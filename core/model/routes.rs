@@ -4,12 +4,14 @@ use core::net::Ipv4Addr;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
+use serde::{Deserialize, Serialize};
+
 pub const HOST_LABEL: &str = "host";
 /// Names the service or stack from which this service takes its routes over. A copy of the file takes nothing from the
 /// new owner, as it would with a mere flag.
 pub const TAKEOVER_LABEL: &str = "takes_host_from";
 
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Route {
     /// A name in lower case, an address, or `*` for every request that no other route takes.
     pub host: String,
