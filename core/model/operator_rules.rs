@@ -121,6 +121,14 @@ impl ServiceSpec {
                 }
             }
         }
+        if self.front.is_some() {
+            needs.push(HostNeed::Privilege(
+                "a front gets the requests and the password hashes of all services",
+            ));
+        }
+        if self.route.caddy.is_some() {
+            needs.push(HostNeed::Privilege("with route.caddy it could read the keys of the front"));
+        }
         if !self.addresses.is_empty() {
             needs.push(HostNeed::Privilege("a floating address could take over the traffic of another host"));
         }

@@ -308,7 +308,7 @@ impl<'r, 'a> NodeRater<'r, 'a> {
         if let Some(trouble) = self.ctx.observed.disks.get(node).filter(|trouble| trouble.is_unwritable()) {
             return Err(Refusal::Executor(NodeUnfitness::CannotWrite(node.clone(), trouble.clone().into())));
         }
-        if request.spec.assets.has_templates() && !record.keeps_log() {
+        if request.spec.needs_catalogue() && !record.keeps_log() {
             return Err(Refusal::Executor(NodeUnfitness::NoCatalogue));
         }
         check_executor(request.spec, record, received)?;

@@ -47,7 +47,7 @@ fn has_same_needs(one: &ServiceSpec, other: &ServiceSpec) -> bool {
         && one.placement == other.placement
         && one.addresses == other.addresses
         && one.assets.artifact == other.assets.artifact
-        && one.assets.has_templates() == other.assets.has_templates()
+        && one.needs_catalogue() == other.needs_catalogue()
         && find_cell_obstacle(one) == find_cell_obstacle(other)
         && one.workload.executor_kind() == other.workload.executor_kind()
         && one.required_plugins().eq(other.required_plugins())

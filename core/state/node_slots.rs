@@ -14,7 +14,7 @@ impl NodeRecord {
         let facts = &self.facts;
         !self.witness
             && !facts.is_cell()
-            && (self.keeps_log() || !spec.assets.has_templates())
+            && (self.keeps_log() || !spec.needs_catalogue())
             && spec.placement.constraints.iter().all(|rule| rule.is_met(facts.node.as_str(), &facts.labels))
     }
 }

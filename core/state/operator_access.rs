@@ -118,7 +118,7 @@ impl OperatorCheck<'_> {
         spec.stack.iter().flat_map(|stack| &stack.services).try_for_each(|name| self.check_service(name))?;
         self.check_group_network(spec)?;
         // An instance can print what it is given, so a secret of an admin's service would not stay secret.
-        for name in spec.assets.stored_configs().map(|config| &config.name) {
+        for name in spec.assets.stored_configs().map(|config| &config.name).chain(&spec.route.basic_auth) {
             let is_secret =
                 self.state.configs.versions_of(name).any(|(_, it)| it.content.sealed_by.is_some());
             if is_secret && !known.is_some_and(|record| uses_config(&record.spec, name)) {
@@ -197,7 +197,8 @@ impl OperatorCheck<'_> {
         if !spec.origin.restricted {
             return self.check_unprivileged(spec, &format!("that version of {}", spec.name));
         }
-        let is_taken = self.state.unrestricted_nodes().next().is_some()
+        // Lines for Caddy take effect on every node, wherever the service itself runs.
+        let is_taken = (spec.route.caddy.is_none() && self.state.unrestricted_nodes().next().is_some())
             || self.rules.iter().any(|(_, rules)| rules.explain_violation(spec).is_none());
         match self.find_violation(spec).filter(|_| !is_taken) {
             None => Ok(()),
@@ -260,6 +261,7 @@ impl OperatorCheck<'_> {
 
 fn uses_config(spec: &ServiceSpec, name: &AssetName) -> bool {
     spec.assets.stored_configs().any(|config| config.name == *name)
+        || spec.route.basic_auth.as_ref() == Some(name)
         || spec.has_backup_secret(name)
         || spec.list_attach_secrets().any(|secret| secret == name)
 }

@@ -143,6 +143,7 @@ fn old_command_lines_list_deploy_and_wait_in_a_cluster_that_uses_every_key() {
     cluster.await_success("config put colour -f colour");
     cluster.write_text("restic.env", "RESTIC_PASSWORD=red");
     cluster.await_success("config put restic -f restic.env");
+    cluster.await_success("config put users --secret -f colour");
     cluster.await_success("publish colour --name files");
     run_once(&cluster, Path::new(QUORATE), "deploy -f every_key.yaml");
     cluster.running(0, "share", 1);

@@ -248,3 +248,18 @@ executor: docker
 needs: notes.stack
 placement: {with: notes.stack}
 spec: {image: db, pull: never, volumes_in: notes.stack, volumes: ["rows:/rows"]}
+---
+name: entrance
+replicas: 0
+front:
+  role: single
+  email: ops@shop.example
+  acme_ca: https://127.0.0.1:1/directory
+  acme_ca_root: "-----BEGIN CERTIFICATE----- MIIB -----END CERTIFICATE-----"
+  certificates: [colour]
+---
+name: staging
+replicas: 0
+labels: {host: staging.example}
+route: {redirect_www: true, basic_auth: users, caddy: encode gzip}
+spec: {command: [sleep, "1000"]}

@@ -88,4 +88,6 @@ spec_extras! {
     machine: Option<Box<spec::MachineOptions>> = machine, V0_12;
     overlaps: bool = overlaps, V0_13;
     declines_backup: bool = state.declines_backup, V0_13;
+    front: Option<Box<quorate_model::front::FrontSpec>> = front, V0_13;
+    route: spec::RoutePolicy = route, V0_13;
 }

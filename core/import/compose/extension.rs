@@ -6,7 +6,7 @@ use std::cmp::Reverse;
 use quorate_model::document::{Field, yaml_text};
 use quorate_model::routes::{Route, TAKEOVER_LABEL};
 
-use super::extension_keys::{EXTENSION, list_addresses, list_scalars};
+use super::extension_keys::{EXTENSION, ROUTE_KEYS, list_addresses, list_scalars};
 use super::keys::read_text;
 use super::project::ComposeProject;
 use super::published_ports::{PublishedPort, list_published_ports};
@@ -35,6 +35,22 @@ pub(super) fn write_access_keys(project: &ComposeProject<'_>, services: &mut [Co
         }
         if let Some(field) = host.and(find(TAKEOVER_LABEL, Some(at))) {
             service.draft.set(&format!("labels.{TAKEOVER_LABEL}"), field.to_yaml_value(), field);
+        }
+        for key in ROUTE_KEYS {
+            // The project's value applies to every service with a host name.
+            match (host, find(key, host.and(Some(at)))) {
+                (Some(_), Some(field)) => {
+                    service.draft.set(&format!("route.{key}"), field.to_yaml_value(), field)
+                }
+                (None, Some(field)) if !service.is_job => {
+                    project.context.refuse(
+                        field,
+                        "this applies to the requests for a host name",
+                        "add host, or remove this key",
+                    );
+                }
+                _ => {}
+            }
         }
         match (host, port) {
             (Some(host), port) => _ = write_host(project, service, host, port),

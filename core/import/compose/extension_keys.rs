@@ -13,7 +13,9 @@ const FOLDERS_KEY: &str = "folders_as_volumes";
 pub(super) const JOB_KEYS: [&str; 5] = ["schedule", "time_zone", "timeout", "overlap", "retries"];
 const SERVICE_KEYS: [&str; 8] =
     ["snapshot", "address", "host", "port", "on_isolation", "exclusive", "listen", "after"];
-const KEYS: [&str; 21] = [
+/// The keys that a service file has under `route`.
+pub(super) const ROUTE_KEYS: [&str; 3] = ["redirect_www", "basic_auth", "caddy"];
+const KEYS: [&str; 24] = [
     "copies",
     "max_loss",
     "every",
@@ -24,6 +26,9 @@ const KEYS: [&str; 21] = [
     "address",
     "host",
     quorate_model::routes::TAKEOVER_LABEL,
+    "redirect_www",
+    "basic_auth",
+    "caddy",
     "port",
     "on_isolation",
     "exclusive",
@@ -138,7 +143,13 @@ fn read_extension<'a>(context: &ImportContext<'_>, owner: &Field<'a>) -> Extensi
         }
     }
     // An unset variable leaves an empty text.
-    keys.retain(|_, field| !field.is_scalar() || list_scalars(&field.to_yaml_value()) != [""]);
+    keys.retain(|key, field| {
+        let is_empty = field.is_scalar() && list_scalars(&field.to_yaml_value()) == [""];
+        if is_empty && *key == "basic_auth" {
+            context.note(&*field, "this is empty, so the front asks for no password");
+        }
+        !is_empty
+    });
     keys
 }
 

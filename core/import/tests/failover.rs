@@ -94,6 +94,16 @@ fn a_host_name_gets_the_port_that_it_means() {
 }
 
 #[test]
+fn the_keys_of_a_route_stand_beside_the_host_name() {
+    let keys = "host: a.example, port: 80, redirect_www: true, basic_auth: users";
+    let spec =
+        import_text(&format!("services: {{web: {{image: web, x-quorate: {{{keys}}}}}}}")).services.remove(0);
+    assert_eq!(spec.labels["host"], "a.example, www.a.example");
+    assert_eq!(spec.route.basic_auth, "users".parse().ok());
+    assert_has(&refuse("services: {web: {image: web, x-quorate: {basic_auth: users}}}"), &["add host"]);
+}
+
+#[test]
 fn a_wrong_key_is_refused_at_its_line() {
     for (keys, words) in [
         ("{copise: 1}", "did you mean copies?"),

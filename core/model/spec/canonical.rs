@@ -110,6 +110,8 @@ impl ServiceSpec {
         let mut out = YamlMapBuilder::default();
         out.insert_if_some("address", address::addresses_yaml(&self.addresses));
         out.insert_if_some("database", self.database.as_ref().map(|it| it.to_yaml_value()));
+        out.insert_if_some("front", self.front.as_ref().map(|front| front.to_yaml_value()));
+        out.insert_if_some("route", self.route.to_yaml_value());
         assets::insert_assets(&mut out, &self.assets);
         out.insert(
             "spec",

@@ -69,7 +69,7 @@ fn write_defaults(kind: DatabaseKind, account: &str, is_new: bool) -> String {
     )
 }
 
-fn find_field<'a>(root: &Field<'a>, path: &[&str]) -> Option<Field<'a>> {
+pub(super) fn find_field<'a>(root: &Field<'a>, path: &[&str]) -> Option<Field<'a>> {
     path.iter().try_fold(root.clone(), |field, key| find_entry(&field, key))
 }
 
@@ -112,7 +112,7 @@ pub(super) fn add_implied_keys<'a>(
 }
 
 /// Adds the entries that `written` lacks. An error in one of them points at `place`.
-fn merge_below(written: &mut DocumentNode, implied: DocumentNode, place: TextPosition) {
+pub(super) fn merge_below(written: &mut DocumentNode, implied: DocumentNode, place: TextPosition) {
     match (&mut written.value, implied.value) {
         (DocumentValue::Map(entries), DocumentValue::Map(more)) => {
             for mut entry in more {
@@ -304,8 +304,11 @@ impl DatabaseSpec {
 }
 
 impl ServiceSpec {
-    /// The spec without what `database` has added to it, for the canonical text.
+    /// The spec without what `database` or `front` has added to it, for the canonical text.
     pub(super) fn without_derived_keys(&self) -> Cow<'_, Self> {
+        if self.front.is_some() {
+            return Cow::Owned(self.without_front_process());
+        }
         if self.database.is_none() {
             return Cow::Borrowed(self);
         }

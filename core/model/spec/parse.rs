@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 use super::{
     ClusterFacts, ContainerEngine, ContainerOptions, ExecutorKind, HealthPolicy, MaxLoss, Placement,
     Priority, SERVICE_KEYS, ServiceSpec, StatePolicy, StopPolicy, Workload, address, assets, container,
-    database, field_values, health, hooks, job, machine, misplaced, named_ports, placement, primary, process,
-    relation_rules, relations, resources, restart, service, stack, state, stop, unit, update,
+    database, field_values, front, health, hooks, job, machine, misplaced, named_ports, placement, primary,
+    process, relation_rules, relations, resources, restart, service, stack, state, stop, unit, update,
 };
 use crate::document::{
     DocumentErrors, DocumentNode, DocumentValue, ErrorCollector, Field, Fields, parse_documents as parse_tree,
@@ -143,7 +143,8 @@ pub(super) fn parse_service_document(
     defaults: &SpecDefaults,
     errors: &ErrorCollector,
 ) -> Option<ServiceSpec> {
-    let document = database::add_implied_keys(document, &defaults.replicas, errors)?;
+    let document = front::add_implied_keys(document, errors)?;
+    let document = database::add_implied_keys(&document, &defaults.replicas, errors)?;
     let root = Field::root(&document, errors);
     if field_values::find_entry(&root, "stack").is_some() {
         return parse_stack_owner(&root, defaults);
@@ -232,6 +233,7 @@ pub(super) fn parse_service_document(
     // `primary` makes a service exclusive, so this is noted first.
     let is_exclusive = spec.exclusive == Some(true);
     let spec = database::add_database(&map, spec)?;
+    let spec = front::add_front(&map, spec)?;
     let spec = primary::add_primary(&map, spec)?;
     let spec = super::private_ports::add_listen(&map, spec)?;
     if let Some((why, remedy)) = spec.find_start_first_conflict(is_exclusive) {

@@ -8,6 +8,10 @@ impl ServiceSpec {
     #[must_use]
     pub fn protect_data_of(&self, mut earlier: Self) -> Self {
         self.keep_machine_disk_in(&mut earlier);
+        // A rollback must not open a site to everybody.
+        if self.route.basic_auth.is_some() && earlier.labels.contains_key(crate::routes::HOST_LABEL) {
+            earlier.route.basic_auth.clone_from(&self.route.basic_auth);
+        }
         let now = &self.state;
         let then = earlier.state.clone();
         let is_same_kind =

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use crate::address::FloatingAddress;
 use crate::database::{DatabaseSpec, FirstData};
+use crate::front::FrontSpec;
 use crate::spec::{self, HealthProbe, ServiceSpec, UnitSource, Workload};
 
 const HIDDEN: &str = "(hidden)";
@@ -42,7 +43,7 @@ visibility! {
         shown: name group labels runbook image_pin replicas exclusive priority keep_on_isolation patience starts_first overlaps
             origin run listen stack;
         filtered: workload container ports addresses assets hooks state job primary database resources placement
-            relations health stop restart update machine
+            relations health stop restart update machine front route
     }
     spec::ProcessWorkload { shown: command working_dir user port; filtered: environment limits }
     spec::ContainerWorkload {
@@ -82,6 +83,8 @@ visibility! {
     }
     spec::PrimaryPolicy { shown: hooks sync max_lag is_manual timeout rebuild_after }
     DatabaseSpec { shown: kind password tls; filtered: parameters access first_data }
+    FrontSpec { shown: role acme_ca_root certificates; filtered: email acme_ca }
+    spec::RoutePolicy { shown: redirect_www basic_auth; filtered: caddy }
     spec::Resources { shown: cpu memory }
     spec::Placement { shown: spread; filtered: constraints affinity }
     spec::Constraint { shown: attribute equal value }

@@ -10,16 +10,17 @@ use super::process::{self, parse_optional};
 use super::relations::{self, insert_start_order, parse_replicas};
 use super::{
     ContainerOptions, ExecutorKind, HealthPolicy, HookStep, Hooks, JobPolicy, KeeperData, NamedPorts,
-    Placement, PrimaryPolicy, Priority, Relations, Resources, RestartPolicy, ServiceAssets, StackSpec,
-    StatePolicy, StopPolicy, UpdatePolicy, Workload, address, assets, container, container_options, database,
-    health, hooks, job, machine, mounts, placement, ports, primary, resources, restart, runtime, stack,
-    state, stop, unit, update,
+    Placement, PrimaryPolicy, Priority, Relations, Resources, RestartPolicy, RoutePolicy, ServiceAssets,
+    StackSpec, StatePolicy, StopPolicy, UpdatePolicy, Workload, address, assets, container,
+    container_options, database, front_keys, health, hooks, job, machine, mounts, placement, ports, primary,
+    resources, restart, route, runtime, stack, state, stop, unit, update,
 };
 use crate::address::FloatingAddress;
 use crate::database::DatabaseSpec;
 use crate::document::{
     Field, Fields, KeyDoc, TextPair, YamlMapBuilder, key, yaml_text, yaml_text_map, yaml_unquoted,
 };
+use crate::front::FrontSpec;
 use crate::ids::{AssetName, GroupName, ServiceName, Token};
 use crate::image::ImagePin;
 use crate::stack_volumes::VolumeLedger;
@@ -68,6 +69,10 @@ pub struct ServiceSpec {
     pub primary: Option<Box<PrimaryPolicy>>,
     /// Set if Quorate runs the members itself, as those of a PostgreSQL or Redis.
     pub database: Option<Box<DatabaseSpec>>,
+    /// Set if Quorate runs the service itself, as an HTTPS front or as its issuer.
+    pub front: Option<Box<FrontSpec>>,
+    /// What a front does with the requests for the label `host`.
+    pub route: RoutePolicy,
 
     /// How many instances; 0 keeps the service with nothing running.
     pub replicas: u32,
@@ -146,6 +151,8 @@ impl ServiceSpec {
             job: None,
             primary: None,
             database: None,
+            front: None,
+            route: RoutePolicy::default(),
             replicas: 1,
             exclusive: None,
             priority: Priority::Normal,
@@ -183,6 +190,7 @@ impl ServiceSpec {
             job: self.job.clone(),
             primary: self.primary.as_deref().map(PrimaryPolicy::instance_part),
             database: self.database.as_ref().map(|database| Box::new(database.instance_part())),
+            front: self.front.clone(),
             // The count decides whether the instance holds the addresses itself.
             replicas: u32::from(self.holds_addresses()),
             priority: self.priority,
@@ -251,6 +259,8 @@ pub(super) const KEYS: &[&[KeyDoc]] = &[
     hooks::KEYS,
     primary::KEYS,
     database::KEYS,
+    front_keys::KEYS,
+    route::KEYS,
     stack::KEYS,
     stop::KEYS,
     assets::KEYS,
@@ -279,10 +289,15 @@ pub(super) fn parse_plain_keys(
     let on_isolation = parse_on_isolation(map, exclusive, priority);
     let runbook = parse_optional(map.get("runbook"), |field| field.parse_text(MAX_RUNBOOK_BYTES));
     let group = map.get("group").and_then(|field| parse_group(&field));
+    let mut labels = labels?;
+    let route = map.get("route").map_or(Some(RoutePolicy::default()), |field| {
+        route::parse_route(&field, &mut labels, MAX_LABEL_BYTES)
+    });
     let (keep_on_isolation, patience) = on_isolation?;
     Some(ServiceSpec {
         group,
-        labels: labels?,
+        labels,
+        route: route?,
         runbook: runbook?.filter(|text| !text.trim().is_empty()),
         replicas: replicas?,
         exclusive,

@@ -178,6 +178,7 @@ fn taken_keys() -> BTreeSet<String> {
         "job: a\nspec: {command: [a]}\nconfigs: [{name: a}]".to_owned(),
         format!("{RUN}state: {{dir: a, backup: {{repository: /b}}}}"),
         "name: a\ndatabase: {kind: postgres}".to_owned(),
+        "name: a\nfront: {role: single}\nlabels: {host: a.example}\nroute: {caddy: a}".to_owned(),
         "name: a.stack\nstack: {volumes: [{name: a}]}".to_owned(),
         format!("{RUN}address: {{ip: 10.0.0.50}}"),
         format!("{RUN}replicas: 3\nstate: {{dir: a}}\nprimary: {{hooks: [./hooks]}}"),
@@ -283,6 +284,10 @@ fn the_examples_of_the_keys_are_taken() {
             one(&format!("name: a\ndatabase: postgres\n{}", doc.example));
             continue;
         }
+        if doc.name() == "route" {
+            one(&format!("{RUN}labels: {{host: a.example}}\n{}", doc.example));
+            continue;
+        }
         if doc.name() == "stack" {
             one(&format!("name: shop.stack\n{}", doc.example));
             continue;
@@ -291,8 +296,8 @@ fn the_examples_of_the_keys_are_taken() {
             [if job::is_job_key(doc.name()) { "job: a" } else { "name: a" }, "spec: {command: [/a]}"]
                 .into_iter()
                 .filter(|line| !line.starts_with(&format!("{}:", doc.name())))
-                // A built-in database brings its own command.
-                .filter(|line| doc.name() != "database" || !line.starts_with("spec:"));
+                // A built-in database or front brings its own command.
+                .filter(|line| !["database", "front"].contains(&doc.name()) || !line.starts_with("spec:"));
         let members = (doc.name() == "primary").then_some("replicas: 3\nstate: {dir: data}");
         one(&needed.chain(members).chain([doc.example]).collect::<Vec<_>>().join("\n"));
     }

@@ -52,6 +52,18 @@ impl EntryApplier<'_> {
                 format!("store the provider's token: quorate config put {name} --secret -f FILE"),
             ));
         }
+        if let Some(name) = &spec.route.basic_auth
+            && self
+                .state
+                .configs
+                .find_version(name, 0)
+                .is_none_or(|(_, newest)| newest.content.sealed_by.is_none())
+        {
+            return Err(refused(
+                format!("{} needs the secret {name} for basic_auth, and there is no such secret", spec.name),
+                format!("store a line USER:HASH for each user: quorate config put {name} --secret -f FILE"),
+            ));
+        }
         self.check_backup_repository(spec)?;
         self.check_backup_secret(spec)
     }
@@ -214,6 +226,10 @@ impl EntryApplier<'_> {
         let live =
             self.state.services.values().filter(|service| !service.deleting).map(|service| &service.spec);
         for spec in live {
+            if spec.route.basic_auth.as_ref() == Some(name) {
+                let because = format!("{} uses {name} for basic_auth", spec.name);
+                return Err(refused(because, "deploy it without that key, or delete it"));
+            }
             if spec.list_attach_secrets().any(|secret| secret == name) {
                 let because = format!("{} uses {name} for its address", spec.name);
                 return Err(refused(because, "deploy it without that address, or delete it"));

@@ -1,5 +1,5 @@
 //! `quorate recipe`: prints service files for well-known programs. Each recipe is a variant of [`Recipe`] and a file in
-//! this folder, whose `@WORDS@` are replaced by the options.
+//! this folder, which is filled in with the options.
 
 mod caddy;
 
