@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::counts::FrontCounts;
 use crate::ids::ServiceName;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -10,6 +11,7 @@ pub struct FrontStatus {
     /// The release of the front's process, such as `0.13.0`. The process outlives an upgrade of its node.
     pub release: String,
     pub problems: Vec<FrontProblem>,
+    pub counts: FrontCounts,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

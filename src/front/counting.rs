@@ -1,0 +1,223 @@
+//! Counts the requests of each service from Caddy's access log, which it writes into a pipe on its standard output.
+//!
+//! Caddy's own metrics are cheaper, but know no services. The log leaves out the request, and with it the visitor's address.
+//! Caddy 2.6 cannot add a field to the log, so a response header names the service, by a hash because visitors see it too.
+
+use std::collections::BTreeMap;
+use std::hash::{BuildHasher, DefaultHasher, Hasher, RandomState};
+use std::io::{self, BufRead, BufReader, PipeWriter, Read};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use quorate_model::front::{FrontCounts, MAX_COUNTED_SERVICES, RequestCounts};
+use quorate_model::ids::ServiceName;
+
+/// The lines for each site block of a Caddyfile whose requests are counted.
+pub(crate) const ACCESS_LOG_LINES: &str = r#"log {
+    output stdout
+    format filter {
+        wrap json {
+            time_key ""
+            level_key ""
+            name_key ""
+            message_key ""
+            duration_format nano
+        }
+        fields {
+            request delete
+            user_id delete
+            size delete
+            bytes_read delete
+        }
+    }
+}
+"#;
+
+/// The lines for the global options. Without them, each error would bring its request into the service's log.
+pub(crate) const DEFAULT_LOG_LINES: &str = "log default {
+    exclude http.log.access
+    format filter {
+        wrap json
+        fields {
+            request delete
+        }
+    }
+}
+";
+
+/// The largest pipe that Linux gives to any account by default. It holds some thousand requests.
+const PIPE_BYTES: usize = 1 << 20;
+const MAX_LINE_BYTES: u64 = 1 << 20;
+/// Lines gather for this long, so that Caddy does not wake this process for each request.
+const BATCH_TIME: Duration = Duration::from_millis(5);
+
+/// The line that has to come first among a service's handlers.
+pub(crate) fn route_line(service: &ServiceName) -> String {
+    format!("header X-Route f{:x}", hash_name(service))
+}
+
+/// The line for the service's `reverse_proxy` block, which marks an answer as the application's. It names the service
+/// again, because Caddy drops all headers after an informational response.
+pub(crate) fn proxy_line(service: &ServiceName) -> String {
+    format!("header_down X-Route a{:x}", hash_name(service))
+}
+
+fn hash_name(service: &ServiceName) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    hasher.write(service.as_str().as_bytes());
+    hasher.finish()
+}
+
+/// The counts by the hash of the service's name.
+type CountTable = BTreeMap<u64, (ServiceName, RequestCounts)>;
+
+pub(crate) struct RequestCounter {
+    run: u64,
+    table: Arc<Mutex<CountTable>>,
+    /// A copy of Caddy's end of the pipe, until Caddy first writes or is replaced.
+    blocking_end: Arc<Mutex<Option<PipeWriter>>>,
+}
+
+impl Default for RequestCounter {
+    fn default() -> Self {
+        let run = RandomState::new().hash_one(std::process::id());
+        Self { run, table: Arc::default(), blocking_end: Arc::default() }
+    }
+}
+
+impl RequestCounter {
+    /// Call this before Caddy gets the routes of these services. The counts of others stay while there is room, because
+    /// a route may be gone for only a moment.
+    pub(crate) fn set_services<'a>(&self, services: impl IntoIterator<Item = &'a ServiceName>) {
+        let services = services.into_iter().take(MAX_COUNTED_SERVICES);
+        let wanted: BTreeMap<u64, &ServiceName> = services.map(|name| (hash_name(name), name)).collect();
+        let mut table = lock(&self.table);
+        for (&hash, &name) in &wanted {
+            table.entry(hash).or_insert_with(|| (name.clone(), RequestCounts::default()));
+        }
+        if table.len() > MAX_COUNTED_SERVICES {
+            table.retain(|hash, _| wanted.contains_key(hash));
+        }
+    }
+
+    /// Returns the standard output for a new Caddy, and counts what arrives there on a thread.
+    pub(crate) fn open_log(&mut self) -> io::Result<PipeWriter> {
+        let (reader, writer) = io::pipe()?;
+        // The usual size also works, with less room for a burst.
+        rustix::pipe::fcntl_setpipe_size(&writer, PIPE_BYTES).ok();
+        *lock(&self.blocking_end) = None;
+        self.blocking_end = Arc::new(Mutex::new(Some(writer.try_clone()?)));
+        let blocking_end = self.blocking_end.clone();
+        let table = self.table.clone();
+        std::thread::Builder::new().name("counting".to_owned()).spawn(move || {
+            let mut log = BufReader::with_capacity(PIPE_BYTES, reader);
+            let mut line = Vec::new();
+            while log
+                .by_ref()
+                .take(MAX_LINE_BYTES)
+                .read_until(b'\n', &mut line)
+                .is_ok_and(|length| length > 0)
+            {
+                // Go waits for a pipe that was non-blocking at its start. If the pipe becomes so later, Caddy drops the
+                // lines that do not fit, and no request waits for this process.
+                if let Some(end) = lock(&blocking_end).take() {
+                    rustix::io::ioctl_fionbio(&end, true).ok();
+                }
+                count_line(&mut lock(&table), &line);
+                line.clear();
+                if log.buffer().is_empty() {
+                    std::thread::sleep(BATCH_TIME);
+                }
+            }
+        })?;
+        Ok(writer)
+    }
+
+    pub(crate) fn read_counts(&self) -> FrontCounts {
+        let services =
+            lock(&self.table).values().filter(|(_, counts)| counts.requests > 0).cloned().collect();
+        FrontCounts { run: self.run, services }
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Returns `None` for a line that belongs to no service. A search is cheaper than a parser, and safe: JSON escapes the
+/// quotes in a header's value, so no value can look like a key.
+fn count_line(table: &mut CountTable, line: &[u8]) -> Option<()> {
+    let line = str::from_utf8(line).ok()?;
+    let (nanos, rest) = split_number(line, r#""duration":"#)?;
+    let (status, headers) = split_number(rest, r#""status":"#)?;
+    let (mark, after_mark) = headers.split_once(r#""X-Route":[""#)?.1.split_once('"')?;
+    let (_, counts) = table.get_mut(&u64::from_str_radix(mark.get(1..)?, 16).ok()?)?;
+    let is_from_application = mark.starts_with('a') || after_mark.starts_with(r#","a"#);
+    counts.requests += 1;
+    // Caddy logs an abandoned request with 0 or 499, and Caddy 2.6 a WebSocket with 0.
+    if status < 200 || (status == 499 && !is_from_application) {
+        counts.abandoned += u64::from(status != 101 && !headers.contains(r#""Upgrade":["#));
+        return Some(());
+    }
+    match status {
+        500..=599 if is_from_application => counts.application_failures += 1,
+        500..=599 => counts.front_failures += 1,
+        _ => {}
+    }
+    if !headers.contains(r#""Content-Type":["text/event-stream"#) {
+        counts.add_response_time(nanos / 1_000);
+    }
+    Some(())
+}
+
+/// Returns the number after the key, and the text after that.
+fn split_number<'a>(text: &'a str, key: &str) -> Option<(u64, &'a str)> {
+    let (number, rest) = text.split_once(key)?.1.split_once(',')?;
+    Some((number.parse().ok()?, rest))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Write;
+    use std::time::Instant;
+
+    use super::*;
+
+    /// Lines as Caddy 2.6.2 and 2.11.2 write them, with fewer headers. `#` stands for the hash.
+    const LOG: &str = r##"{"duration":5127357,"status":200,"resp_headers":{"Server":["Caddy"],"X-Route":["f#","a#"]}}
+{"duration":1,"status":500,"resp_headers":{"X-Route":["f1","a1"]}}
+{"duration":1,"status":500,"resp_headers":{"Echo":["\"X-Route\":[\"f#\"]"]}}
+{"duration":1,"sta
+{"duration":5145500,"status":500,"resp_headers":{"X-Route":["f#","a#"]}}
+{"duration":504225,"status":502,"resp_headers":{"X-Route":["f#"]}}
+{"duration":93756899000,"status":0,"resp_headers":{"X-Route":["f#"],"Upgrade":["websocket"]}}
+{"duration":91569823000,"status":101,"resp_headers":{"X-Route":["f#"],"Upgrade":["websocket"]}}
+{"duration":91569823000,"status":200,"resp_headers":{"X-Route":["f#","a#"],"Content-Type":["text/event-stream"]}}
+{"duration":80213811,"status":0,"resp_headers":{"X-Route":["f#"]}}
+"##;
+
+    #[test]
+    fn the_logs_of_two_caddys_add_up_and_streams_are_not_timed() {
+        let web: ServiceName = "web".parse().unwrap();
+        let log = LOG.replace('#', &format!("{:x}", hash_name(&web)));
+        let mut counter = RequestCounter::default();
+        for _ in 0..2 {
+            counter.set_services([&web]);
+            counter.open_log().unwrap().write_all(log.as_bytes()).unwrap();
+        }
+        let began = Instant::now();
+        while counter.read_counts().services.get(&web).is_none_or(|counts| counts.abandoned < 2) {
+            assert!(began.elapsed() < Duration::from_secs(30), "{:?}", counter.read_counts());
+            std::thread::sleep(BATCH_TIME);
+        }
+        let expected = RequestCounts {
+            requests: 14,
+            application_failures: 2,
+            front_failures: 2,
+            abandoned: 2,
+            buckets: [2, 4, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0],
+            time_us: 2 * (5_127 + 5_145 + 504),
+        };
+        assert_eq!(counter.read_counts().services, BTreeMap::from([(web, expected)]));
+    }
+}
