@@ -70,6 +70,7 @@ struct ViewRows {
     data_list: DataListTracker,
     relation_tracker: crate::relations::RelationRowTracker,
     totals: ServiceTotals,
+    traffic: crate::traffic::TrafficTracker,
     job_tracker: JobRowTracker,
     seen_sessions: RecordTable<SessionId, SessionRecord>,
     seen_assets: [u64; 2],
@@ -189,6 +190,7 @@ impl ViewBuilder {
         }
         rows.data_list.add_outdated(state, &mut changes.services);
         rows.data_tracker.add_outdated(&ctx, &mut changes);
+        rows.traffic.add_outdated(&ctx, &mut changes.services);
         rows.job_tracker.add_outdated(state, input.at, &mut changes.services);
         rows.update_operations(&ctx, &mut changes);
         for slot in changes.slots.union(tracker.unsteady_slots()) {
@@ -352,6 +354,7 @@ impl ViewRows {
         }
         if let Some(row) = &mut row {
             row.declared_data = self.data_list.list_declared(name);
+            row.traffic = self.traffic.find_sum(name);
             // A front's verdict also depends on its issuer.
             self.always_built.extend(row.spec.health.certificate_port.is_some().then(|| name.clone()));
             // Whether a stopped member may start again depends on the other members of its stack.

@@ -444,6 +444,9 @@ pub struct ServiceView {
     /// True if other nodes get an answer from this version. They report that only for the newest services.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub answers: bool,
+    /// The requests that the fronts have counted, if it has had any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub traffic: Option<Arc<super::TrafficView>>,
     /// Its artifact and configurations.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub assets: Vec<super::AssetView>,

@@ -68,6 +68,7 @@ pub(super) fn service_view(
         verdict,
         deleting: record.deleting,
         stopped: record.stopped,
+        traffic: None,
         nodes,
         spec: record.spec.clone(),
         runbook: record.spec.runbook.clone(),

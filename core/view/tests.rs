@@ -20,6 +20,7 @@ mod project_releases;
 mod releases;
 mod repeats;
 mod split;
+mod traffic;
 
 use std::collections::BTreeMap;
 use std::fmt::Write;

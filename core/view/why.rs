@@ -95,6 +95,9 @@ fn find_service_explanation(view: &ClusterView, name: &str) -> Option<Arc<Explan
     because.splice(position..position, list_last_exits(view, |slot| slot.service == service.name));
     because.splice(..0, list_problems_outside_row(view, &ProblemSubject::Service(service.name.clone())));
     because.extend(explain_missing_backups(view, &service.spec));
+    if let Some(traffic) = &service.traffic {
+        because.extend([traffic.describe_last_minute(), traffic.describe_total()]);
+    }
     // The row of a service that was taken back says so itself.
     if let Some(release) =
         view.find_release_of(&service.name).filter(|it| it.is_held() || service.spec.stack.is_some())

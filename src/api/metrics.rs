@@ -5,9 +5,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use prometheus::TextEncoder;
-use prometheus::proto::{Counter, Gauge, LabelPair, Metric, MetricFamily, MetricType};
+use prometheus::proto::{Bucket, Counter, Gauge, Histogram, LabelPair, Metric, MetricFamily, MetricType};
 use quorate_host::ports::RaftRole;
 use quorate_host::system::{ProcessStat, resident_kib};
+use quorate_model::front::{RESPONSE_BOUNDS_MS, RequestCounts};
 use quorate_proto::error::ApiError;
 use quorate_view::{
     ClusterView, InstanceState, NodeState, OperationKindView, Outlook, OutlookQuery, PrimaryView, find_alerts,
@@ -22,29 +23,37 @@ struct MetricFamilies(BTreeMap<&'static str, MetricFamily>);
 impl MetricFamilies {
     /// Adds a sample. A name that ends in `_total` is a counter, and any other is a gauge.
     fn add(&mut self, name: &'static str, labels: &[(&str, &str)], value: impl Into<f64>, help: &str) {
-        let to_pair = |(name, value): &(&str, &str)| {
-            let mut pair = LabelPair::default();
-            pair.set_name((*name).to_owned());
-            pair.set_value((*value).to_owned());
-            pair
-        };
-        let family = self.0.entry(name).or_default();
-        let mut metric = Metric::from_label(labels.iter().map(to_pair).collect());
-        family.set_name(format!("quorate_{name}"));
-        family.set_help(help.to_owned());
+        let mut metric = label_metric(labels);
         if name.ends_with("_total") {
             let mut counter = Counter::default();
             counter.set_value(value.into());
             metric.set_counter(counter);
-            family.set_field_type(MetricType::COUNTER);
+            self.push(name, MetricType::COUNTER, metric, help);
         } else {
             let mut gauge = Gauge::default();
             gauge.set_value(value.into());
             metric.set_gauge(gauge);
-            family.set_field_type(MetricType::GAUGE);
+            self.push(name, MetricType::GAUGE, metric, help);
         }
+    }
+
+    fn push(&mut self, name: &'static str, kind: MetricType, metric: Metric, help: &str) {
+        let family = self.0.entry(name).or_default();
+        family.set_name(format!("quorate_{name}"));
+        family.set_help(help.to_owned());
+        family.set_field_type(kind);
         family.mut_metric().push(metric);
     }
+}
+
+fn label_metric(labels: &[(&str, &str)]) -> Metric {
+    let to_pair = |(name, value): &(&str, &str)| {
+        let mut pair = LabelPair::default();
+        pair.set_name((*name).to_owned());
+        pair.set_value((*value).to_owned());
+        pair
+    };
+    Metric::from_label(labels.iter().map(to_pair).collect())
 }
 
 /// Converts milliseconds to seconds, or millicores to cores.
@@ -58,6 +67,7 @@ pub(super) async fn render_metrics(node_api: &dyn NodeApi) -> Result<String, Api
     let all = &mut MetricFamilies::default();
     add_own_node(all, &view, &node_api.raft_view());
     add_own_instances(all, &view);
+    add_own_traffic(all, &view);
     add_quotas(all, &view, &node_api.measure_quotas());
     let is_leader = view.standing.quorum && view.standing.leader.as_ref() == Some(&view.me);
     if is_leader {
@@ -198,4 +208,69 @@ fn add_work(all: &mut MetricFamilies, view: &ClusterView) {
     }
     let is_failing = view.cluster.incident.as_ref().is_some_and(|it| it.list_failures().next().is_some());
     all.add("notification_failed", &[], is_failing, "Whether a receiver lacks the newest notification.");
+}
+
+/// A node reports only its own host's requests, because a sum over the hosts would fall when one of them is lost.
+fn add_own_traffic(all: &mut MetricFamilies, view: &ClusterView) {
+    for (name, service) in &view.services {
+        if let Some(own) = service.traffic.as_ref().and_then(|traffic| traffic.hosts.get(&view.me)) {
+            add_requests(all, &[("node", view.me.as_str()), ("service", name.as_str())], &own.total);
+        }
+    }
+}
+
+#[rustfmt::skip]
+fn add_requests(all: &mut MetricFamilies, labels: &[(&str, &str); 2], counts: &RequestCounts) {
+    all.add("front_requests_total", labels, counts.requests as f64, "Requests that came in at this host's front.");
+    all.add("front_abandoned_requests_total", labels, counts.abandoned as f64, "Those whose visitor left before any answer.");
+    for (source, count) in [("application", counts.application_failures), ("front", counts.front_failures)] {
+        let labels = &[labels[0], labels[1], ("source", source)];
+        all.add("front_failed_requests_total", labels, count as f64, "Those with a status from 500 to 599, by who sent it.");
+    }
+    let mut metric = label_metric(labels);
+    metric.set_histogram(build_histogram(counts));
+    all.push("front_response_seconds", MetricType::HISTOGRAM, metric, "Response times, without WebSockets and event streams.");
+}
+
+/// The encoder adds the bucket `+Inf`.
+fn build_histogram(counts: &RequestCounts) -> Histogram {
+    let mut buckets = Vec::new();
+    let mut within: u64 = 0;
+    for (bound, count) in RESPONSE_BOUNDS_MS.into_iter().zip(counts.buckets) {
+        within = within.saturating_add(count);
+        let mut bucket = Bucket::default();
+        bucket.set_upper_bound(from_thousandths(bound));
+        bucket.set_cumulative_count(within);
+        buckets.push(bucket);
+    }
+    let mut histogram = Histogram::default();
+    histogram.set_bucket(buckets);
+    histogram.set_sample_count(counts.count_timed());
+    histogram.set_sample_sum(counts.time_us as f64 / 1e6);
+    histogram
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn response_times_are_a_cumulative_histogram() {
+        let mut counts = RequestCounts { requests: 4, front_failures: 1, ..RequestCounts::default() };
+        for micros in [1_000, 499_000, 60_000_000] {
+            counts.add_response_time(micros);
+        }
+        let mut all = MetricFamilies::default();
+        add_requests(&mut all, &[("node", "n1"), ("service", "web")], &counts);
+        let text = TextEncoder.encode_to_string(&Vec::from_iter(all.0.into_values())).unwrap();
+        for expected in [
+            r#"quorate_front_requests_total{node="n1",service="web"} 4"#,
+            r#"quorate_front_failed_requests_total{node="n1",service="web",source="front"} 1"#,
+            r#"quorate_front_response_seconds_bucket{node="n1",service="web",le="0.5"} 2"#,
+            r#"quorate_front_response_seconds_bucket{node="n1",service="web",le="+Inf"} 3"#,
+            r#"quorate_front_response_seconds_sum{node="n1",service="web"} 60.5"#,
+        ] {
+            assert!(text.lines().any(|line| line == expected), "{expected} is not in {text}");
+        }
+    }
 }

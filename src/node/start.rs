@@ -49,7 +49,7 @@ use crate::recovery::{backups, rebuild, stored_snapshots, superseded};
 use crate::reporting::audit_trail::AuditTrail;
 use crate::reporting::host_usage::HostUsageSampler;
 use crate::reporting::trace_export::SpanExporter;
-use crate::reporting::{host_upkeep, node_facts, notifier, outlook, recorder, traces};
+use crate::reporting::{host_upkeep, node_facts, notifier, outlook, recorder, traces, traffic};
 use crate::{assets, control_loop, secret_keeper, servers};
 use quorate_identity::data_dir::{DataDir, machine_id};
 use quorate_identity::{data_dir, stored_copies};
@@ -493,6 +493,7 @@ fn start_host_loops(context: &Arc<NodeContext>, sampler: HostUsageSampler) {
     control.spawn(control_loop::run(context.clone()));
     control.spawn(crate::disk::watch::watch_disk(context.clone()));
     work.spawn(host_upkeep::sample_usage(context.clone(), sampler));
+    work.spawn(traffic::keep_ledger(context.clone()));
     for plugin in &context.options.config.plugins {
         work.spawn(node_facts::watch_plugin(context.clone(), plugin.clone()));
     }

@@ -45,6 +45,7 @@ report_extras! {
     broken_names: Option<std::sync::Arc<quorate_model::observation::Unavailable>>;
     strain: Option<quorate_model::observation::Strain>;
     probes: Option<std::sync::Arc<quorate_model::probes::ProbeReport>>;
+    traffic: Option<std::sync::Arc<quorate_model::front::TrafficByService>>;
 }
 
 pub(super) fn pack_extras(report: &NodeReport) -> serde_json::Result<Cow<'_, FencingReport>> {

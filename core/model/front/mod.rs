@@ -7,6 +7,7 @@ mod counts;
 mod routes;
 mod spec;
 mod status;
+mod traffic;
 
 pub use self::counts::{FrontCounts, MAX_COUNTED_SERVICES, RESPONSE_BOUNDS_MS, RequestCounts};
 pub use self::routes::{
@@ -14,6 +15,9 @@ pub use self::routes::{
 };
 pub use self::spec::{FrontRole, FrontSpec};
 pub use self::status::{FrontProblem, FrontStatus};
+pub use self::traffic::{
+    FAILURES_KEPT, FailureBurst, HostTraffic, MAX_FRONT_RUNS, TRAFFIC_STEP, TrafficByService, TrafficLedger,
+};
 use crate::units::Millis;
 
 /// The only argument with which this program runs as a front or as its issuer.

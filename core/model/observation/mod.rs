@@ -30,6 +30,7 @@ use crate::address::{HostNetwork, HostNetworks, NeighbourReport};
 use crate::data::DataReport;
 use crate::disk::DiskTrouble;
 use crate::fencing::FenceTool;
+use crate::front::TrafficByService;
 use crate::host_trouble::HostTrouble;
 use crate::ids::{BootId, LeaseEpoch, NodeId, OperationId, RaftId, Revision, SlotId, Token};
 use crate::patience::PatienceVersion;
@@ -60,6 +61,8 @@ pub struct NodeReport {
     /// The table of patience that guard and twin hold, if any.
     pub patience: Option<PatienceVersion>,
     pub usage: NodeUsage,
+    /// The requests that this host's fronts have counted. Like the usage, they are no part of the node's status.
+    pub traffic: Option<Arc<TrafficByService>>,
     pub executors: Vec<ExecutorFact>,
     /// `None` if the node may not add addresses. Networks stay out of the log, because a container bridge gains and loses
     /// its carrier all the time.
@@ -104,6 +107,7 @@ impl NodeReport {
             guard: GuardReport::default(),
             patience: None,
             usage: NodeUsage::default(),
+            traffic: None,
             executors: Vec::new(),
             networks: None,
             neighbours: NeighbourReport::default(),
@@ -159,6 +163,7 @@ impl NodeReport {
             heartbeat: _,
             last_answered: _,
             usage: _,
+            traffic: _,
         } = self;
         (node, boot, lease_epoch, wants_rejoin) == (&other.node, &other.boot, &other.lease_epoch, &other.wants_rejoin)
             && (pid, guard, patience, executors) == (&other.pid, &other.guard, &other.patience, &other.executors)

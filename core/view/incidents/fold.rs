@@ -14,6 +14,7 @@ use super::causes::{MergedEpisode, group_by_cause};
 use super::consequences::{LostWrites, RecordedChange};
 use super::cut_off::{NOTICED_WITHIN, SHORTEST_CUT};
 use super::episode::Episode;
+use super::failed_requests::charge_failures;
 use super::record::{LEAD_TIME, TroubleRecord};
 use super::report::{AffectedSubject, IncidentList, IncidentReport, ServiceAvailability};
 use super::spans::{TimeSpan, subtract_spans, unite_spans};
@@ -80,6 +81,7 @@ pub fn fold_incidents(records: &[TroubleRecord], missing_nodes: Vec<NodeId>) -> 
     // An operator can also give up writes while nothing is wrong.
     items.extend(losses.into_values().map(report_lone_loss));
     items.sort_by_key(|report| Reverse(report.span));
+    charge_failures(&mut items, records.iter().flat_map(|record| &record.failed_requests).cloned().collect());
     let availability =
         measure_availability(records, &Vec::from_iter(items.iter().chain(&unlisted)), &observed);
     IncidentList {
@@ -258,6 +260,7 @@ fn build_report(
             down,
             unanswered_ms: span.measure_cover(&unanswered),
             unanswered,
+            failed_requests: 0,
             degraded: unite(|episode| !episode.is_downtime()),
         }
     };

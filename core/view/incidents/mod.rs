@@ -5,6 +5,7 @@ mod causes;
 mod consequences;
 mod cut_off;
 mod episode;
+mod failed_requests;
 mod fold;
 mod own_names;
 mod record;

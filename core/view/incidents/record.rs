@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use super::consequences::{LostWrites, RecordedChange, list_changes, list_losses};
 use super::cut_off::CutOffRecord;
 use super::episode::{Episode, MAX_HOSTS, begin_episode, begin_service_episode};
+use super::failed_requests::{RecordedBurst, record_bursts};
 use super::own_names::{cut_sentence, list_represented};
 use super::serving::{
     find_client_obstacle, find_own_unchecked, find_service, is_down, is_only_process_gone, is_serving,
@@ -53,6 +54,8 @@ pub struct TroubleRecord {
     pub(super) episodes: Vec<Episode>,
     pub(super) changes: Vec<RecordedChange>,
     pub(super) losses: Vec<LostWrites>,
+    #[serde(default)]
+    pub(super) failed_requests: Vec<RecordedBurst>,
     /// When each present service was first seen to run.
     pub(super) services: BTreeMap<ServiceName, WallMs>,
     #[serde(default)]
@@ -119,6 +122,7 @@ impl TroubleRecord {
             present.truncate(MAX_OPEN);
         }
         has_changed |= self.add_episodes(present);
+        has_changed |= record_bursts(&mut self.failed_requests, view, &self.episodes);
         has_changed |= is_complete && self.add_consequences(view);
         self.drop_oldest();
         has_changed

@@ -12,7 +12,7 @@ use super::consequences::{LostWrites, RecordedChange};
 use super::spans::TimeSpan;
 use crate::problem::{ProblemKind, ProblemSubject};
 use crate::table_cells::{format_duration, format_time};
-use crate::wording::join_some;
+use crate::wording::{format_count, join_some};
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 pub struct IncidentList {
@@ -48,6 +48,8 @@ pub struct AffectedSubject {
     /// For how long it ran, but a port, address or route did not answer, or its database blocked or refused clients.
     pub unanswered_ms: Millis,
     pub unanswered: Vec<TimeSpan>,
+    /// How many requests through the fronts got a status from 500 to 599.
+    pub failed_requests: u64,
     /// When it kept running on a node that the cluster could not reach. Whether its clients could is unknown.
     pub cut_off: Vec<TimeSpan>,
     /// When it had any other problem.
@@ -92,7 +94,11 @@ impl AffectedSubject {
             ("ran cut off for", &self.cut_off),
         ];
         let parts: Vec<String> = states.into_iter().filter_map(describe).collect();
-        if parts.is_empty() { "degraded".to_owned() } else { parts.join(" + ") }
+        let state = if parts.is_empty() { "degraded".to_owned() } else { parts.join(" + ") };
+        if self.failed_requests == 0 {
+            return state;
+        }
+        format!("{state} ({} failed)", format_count(self.failed_requests as usize, "request", "requests"))
     }
 }
 

@@ -25,6 +25,7 @@ use tokio_util::sync::CancellationToken;
 use crate::context::deleted_store::DeletedDataStore;
 use crate::context::standby_work::{StandbySlot, StandbyWork};
 use crate::context::supply_board::SupplyBoard;
+use crate::context::traffic_board::TrafficBoard;
 
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct GuardRenewal {
@@ -52,6 +53,7 @@ pub(crate) struct LocalWork {
     pub(crate) supplies: SupplyBoard,
     pub(crate) units: Mutex<Arc<UnitSurvey>>,
     pub(crate) usage: Mutex<NodeUsage>,
+    pub(crate) traffic: TrafficBoard,
     pub(crate) transfers: Mutex<BTreeMap<OperationId, TransferReport>>,
     pub(crate) staged_manifests: StagedManifests,
     pub(crate) incoming_machines: Mutex<BTreeMap<OperationId, IncomingMachine>>,
@@ -86,6 +88,7 @@ impl LocalWork {
             supplies: Default::default(),
             units: Mutex::default(),
             usage: Mutex::default(),
+            traffic: TrafficBoard::default(),
             transfers: Mutex::new(leftover_transfers),
             staged_manifests: Mutex::default(),
             incoming_machines: Mutex::default(),
@@ -137,6 +140,7 @@ impl LocalWork {
             guard,
             patience: self.guard.held_patience(),
             usage: *lock(&self.usage),
+            traffic: lock(&self.traffic.reported).clone(),
             executors,
             networks,
             neighbours,

@@ -30,6 +30,7 @@ pub(crate) mod standby_work;
 pub(super) mod state_folders;
 pub(super) mod supply_board;
 pub(super) mod this_node;
+pub(super) mod traffic_board;
 pub(super) mod views;
 pub(super) mod wakeups;
 

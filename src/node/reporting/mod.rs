@@ -15,4 +15,5 @@ pub(super) mod outlook;
 pub(super) mod recorder;
 pub(crate) mod trace_export;
 pub(super) mod traces;
+pub(super) mod traffic;
 pub(super) mod view_publisher;

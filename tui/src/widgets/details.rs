@@ -209,5 +209,6 @@ fn describe_service(
         sentences.extend(next_step_lines(&service.why, ctx.age_ms).into_iter().take(2));
     }
     sentences.extend(selection_text::describe_instances(app, service, shown, ctx));
+    sentences.extend(service.traffic.iter().map(|traffic| (traffic.describe_last_minute(), TextRole::Base)));
     sentences
 }

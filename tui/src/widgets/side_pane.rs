@@ -93,6 +93,7 @@ fn draw_service(
     let rest = draw_graphs(canvas, inner, &details::instance_graphs(app, service, &shown));
     let mut sentences: Sentences = selection_text::quote_runbook(service).into_iter().collect();
     sentences.extend(selection_text::describe_instances(app, service, &shown, ctx));
+    sentences.extend(service.traffic.iter().map(|traffic| (traffic.describe_last_minute(), TextRole::Base)));
     let rest = draw_why(canvas, rest, app, subject, &sentences);
     let Some(instance) = app.find_logged_instance(subject) else { return };
     let log = details::find_selected_log(app, subject);

@@ -24,6 +24,7 @@ fn lost_node() -> IncidentReport {
         down: vec![span],
         unanswered_ms: Millis(0),
         unanswered: Vec::new(),
+        failed_requests: 0,
         cut_off: Vec::new(),
         degraded: vec![seconds(0, 45)],
     };
