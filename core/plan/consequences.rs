@@ -80,7 +80,7 @@ pub(super) fn max_step_time(state: &State, commands: &[Command]) -> Millis {
             .iter()
             .map(|claim| {
                 let spec = service.spec_of(claim.version);
-                service.linger_time(claim.version) + spec.planned_grace() + spec.hooks.max_time_after()
+                state.linger_time(service, claim.version) + spec.planned_grace() + spec.hooks.max_time_after()
             })
             .max()
     };

@@ -1,9 +1,10 @@
 //! Decides what this node must do now, from State, its own report and its lease. The same effects are returned until
-//! they are done. Stopping needs no lease. Only `names` knows of other nodes' instances, and nothing here knows how
+//! they are done. Stopping needs no lease. Only `names` and `front` know of other nodes' instances, and nothing here knows how
 //! effects are executed.
 
 pub mod cell;
 mod data;
+pub mod front;
 mod members;
 pub mod names;
 mod operations;

@@ -29,6 +29,7 @@ mod fault_tolerance;
 mod file_canary;
 mod former_services;
 mod front_change;
+mod front_stops;
 mod holds;
 mod host_units;
 mod invariants;

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use quorate_model::ids::{NodeId, ServiceName};
 use quorate_view::delta::changed_rows;
-use quorate_view::{ClusterView, InstanceState, ServiceView};
+use quorate_view::{ClusterView, InstanceState, NodeState, ServiceView};
 
 use crate::damage::Damage;
 use crate::departures::Departures;
@@ -21,6 +21,8 @@ pub(crate) struct Aftermath {
     /// The services that have left a lost node, and are whole again.
     moved: Vec<ServiceName>,
     is_lossless: bool,
+    /// The lost nodes that ran a front on their own address, to which DNS may still lead visitors.
+    lost_fronts: Vec<NodeId>,
     /// True if no service is down, and no instance waits for proof that it has stopped.
     pub is_settled: bool,
 }
@@ -48,6 +50,7 @@ impl Aftermath {
             is_lossless: departures.is_complete()
                 && !departed.is_empty()
                 && departed.iter().all(keeps_writes),
+            lost_fronts: list_lost_fronts(view),
             is_settled: true,
         }
     }
@@ -59,12 +62,32 @@ impl Aftermath {
         } else {
             forms!["{names} restarted elsewhere.", "{names} moved."]
         };
+        if !self.lost_fronts.is_empty() {
+            let hosts = name_some(&self.lost_fronts, "or");
+            let visitors = forms![
+                "Visitors whom DNS sends to {hosts} may be delayed or fail.",
+                "Visits to {hosts} may fail."
+            ];
+            return if self.moved.is_empty() { visitors } else { moved.followed_by(&visitors) };
+        }
         if self.is_lossless {
             moved.map(|moved| format!("{moved} Nothing is lost.")).or(forms!["Nothing is lost."])
         } else {
             moved
         }
     }
+}
+
+fn list_lost_fronts(view: &ClusterView) -> Vec<NodeId> {
+    let fronts = view.services.values().filter(|service| {
+        service.spec.health.certificate_port.is_some() && service.spec.is_on_every_node() && !service.stopped
+    });
+    let instances = fronts.flat_map(|front| list_ailing_instances(view, &front.name));
+    let nodes = BTreeSet::from_iter(instances.filter_map(|instance| instance.node.clone()));
+    nodes
+        .into_iter()
+        .filter(|node| view.nodes.get(node).is_some_and(|row| row.state >= NodeState::Lost))
+        .collect()
 }
 
 /// So many services wait for their data that no single one stands for them.

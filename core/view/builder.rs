@@ -355,8 +355,8 @@ impl ViewRows {
         if let Some(row) = &mut row {
             row.declared_data = self.data_list.list_declared(name);
             row.traffic = self.traffic.find_sum(name);
-            // A front's verdict also depends on its issuer.
-            self.always_built.extend(row.spec.health.certificate_port.is_some().then(|| name.clone()));
+            // A front's verdict also depends on its issuer, and that of a route on the fronts.
+            self.always_built.extend(crate::fronts::depends_on_fronts(&row.spec).then(|| name.clone()));
             // Whether a stopped member may start again depends on the other members of its stack.
             self.always_built.extend((row.stopped && row.spec.stack_owner().is_some()).then(|| name.clone()));
             crate::service_problems::add_problems(ctx, row, &instances, &data);

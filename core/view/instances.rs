@@ -261,7 +261,7 @@ fn explain_instance(
     because.extend(ended_runs::describe_failing_nodes(ctx, slot));
     if let Some(stop) = &claim.stop {
         because.push(format!("it was told to stop: {}", stop.because));
-        let linger = ctx.service_of(slot).map(|service| service.linger_time(claim.version));
+        let linger = ctx.service_of(slot).map(|service| ctx.state.linger_time(service, claim.version));
         if let Some(linger) = linger.filter(|linger| {
             linger.0 > 0 && ctx.instance_report(slot, claim).is_some_and(InstanceReport::is_healthy)
         }) {
@@ -293,6 +293,7 @@ fn explain_instance(
         InstanceNote::StateFolder(trouble) => format!("ITS STATE FOLDER ON {node} {trouble}"),
         InstanceNote::OldConfig(_) => format!("{slot} {}", write_note(note)),
         InstanceNote::ImageVolume(_)
+        | InstanceNote::Front(_)
         | InstanceNote::Paused(_)
         | InstanceNote::AddressRemoved(_)
         | InstanceNote::AttachFailed { .. } => write_note(note).into_owned(),

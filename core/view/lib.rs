@@ -34,6 +34,7 @@ mod fencing_model;
 mod file_updates;
 mod follow;
 mod follow_stage;
+mod fronts;
 mod gaps;
 mod headline;
 mod history;

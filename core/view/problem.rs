@@ -81,6 +81,8 @@ words! {
         SecondCopy = "second_copy",
         // Of a service or a stack whose backups or standby copies leave some of its data out.
         UnprotectedData = "unprotected_data",
+        // Of an HTTPS front, and of a service whose section `route` a front does not carry out.
+        Front = "front", Route = "route",
         // A problem of another kind has come and gone several times.
         Recurring = "recurring",
         // Of a service, as the probes of other nodes find it.

@@ -20,6 +20,7 @@ const FINDERS: &[Finder] = &[
     crate::host_units::list_unit_problems,
     crate::second_copies::list_second_copies,
     crate::failures::find_failure_problems,
+    crate::fronts::list_front_problems,
     crate::probe_findings::list_probe_problems,
 ];
 
@@ -30,6 +31,7 @@ pub(super) fn add_problems(
     instances: &[Arc<InstanceView>],
     data: &[Arc<DataView>],
 ) {
+    crate::fronts::add_outdated_front(ctx, row);
     if !ctx.can_decide() {
         return;
     }

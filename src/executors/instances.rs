@@ -16,6 +16,7 @@ use quorate_host::system::{ProcessStat, boot_now};
 use quorate_host::ticks::aligned_interval;
 use quorate_model::effect::{StartInstance, StopInstance};
 use quorate_model::file_trials::FilesReport;
+use quorate_model::front::FrontProblem;
 use quorate_model::ids::{InstanceId, NodeId, SlotId};
 use quorate_model::observation::{
     ExecutorFact, InstancePhase, InstanceReport, SlotReport, Unavailable, UnitFinding,
@@ -216,6 +217,20 @@ impl Instances {
             (observed.files, observed.old_config) = (Some(files), old_config);
             self.shared.notify_change();
         }
+    }
+
+    /// Adds the problems of a front to its report. Returns false once the run has ended.
+    pub fn report_front(&self, run: &RunId, problems: Vec<FrontProblem>) -> bool {
+        let mut inventory = self.shared.lock_inventory();
+        if let Some(observed) = inventory.runs.get_mut(run)
+            && observed.front_problems != problems
+        {
+            observed.front_problems = problems;
+            self.shared.notify_change();
+        }
+        let instance = inventory.slots.get(&run.instance.slot).and_then(|slot| slot.instance.as_ref());
+        instance
+            .is_some_and(|now| now.id == run.instance && now.restarts == run.restart && now.phase.may_run())
     }
 
     /// Returns the executors of this host, each with the reason if it is unavailable.
@@ -456,6 +471,7 @@ impl InstancesShared {
             certificate_task,
             files: None,
             old_config: None,
+            front_problems: Vec::new(),
             attach_notes: BTreeMap::new(),
             _attach_tasks: attach_tasks,
         }

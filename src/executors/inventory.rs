@@ -11,6 +11,7 @@ use quorate_model::address::{HostNetworks, NeighbourReport};
 use quorate_model::certificates::CertificatesReport;
 use quorate_model::effect::StartInstance;
 use quorate_model::file_trials::FilesReport;
+use quorate_model::front::FrontProblem;
 use quorate_model::ids::{InstanceId, SlotId};
 use quorate_model::level::FeatureLevel;
 use quorate_model::observation::{
@@ -77,6 +78,7 @@ pub(super) struct ObservedRun {
     pub(super) files: Option<FilesReport>,
     /// Which configuration file is not up to date, and why.
     pub(super) old_config: Option<String>,
+    pub(super) front_problems: Vec<FrontProblem>,
     /// How long the run must last before it counts as healthy.
     pub(super) min_uptime: Millis,
     pub(super) check: Option<HealthCheckTask>,
@@ -181,6 +183,7 @@ impl InstanceInventory {
         };
         instance.notes.extend(observed.attach_notes.values().flatten().cloned());
         instance.notes.extend(observed.old_config.clone().map(InstanceNote::OldConfig));
+        instance.notes.extend(observed.front_problems.iter().cloned().map(InstanceNote::Front));
         instance.files = observed.files;
         // The guard counts from its admission of the run. A pull since then must not use up the time to become healthy.
         if instance.phase == InstancePhase::Running {

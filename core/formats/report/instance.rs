@@ -133,6 +133,7 @@ pub fn write_note(note: &InstanceNote) -> Cow<'_, str> {
         }
         InstanceNote::AttachFailed { ip, node, why } => format!("{ATTACH}{ip} to {node}: {why}"),
         InstanceNote::Paused(why) => format!("{PAUSED}{why}"),
+        InstanceNote::Front(problem) => problem.to_string(),
         InstanceNote::OldConfig(what) => format!("{CONFIG}{what}"),
         InstanceNote::StateFolder(what) => format!("{STATE_FOLDER}{what}"),
     })

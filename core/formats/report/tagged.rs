@@ -67,6 +67,7 @@ enum NoteForm {
     OldConfig(String),
     StateFolder(String),
     Paused(String),
+    Front(quorate_model::front::FrontProblem),
 }
 
 #[derive(Serialize, Deserialize)]

@@ -40,7 +40,7 @@ pub(super) fn write_access_keys(project: &ComposeProject<'_>, services: &mut [Co
             // The project's value applies to every service with a host name.
             match (host, find(key, host.and(Some(at)))) {
                 (Some(_), Some(field)) => {
-                    service.draft.set(&format!("route.{key}"), field.to_yaml_value(), field)
+                    service.draft.set(&format!("route.{key}"), field.to_yaml_value(), field);
                 }
                 (None, Some(field)) if !service.is_job => {
                     project.context.refuse(

@@ -53,7 +53,7 @@ pub struct RoutedService {
     pub caddy_lines: Option<String>,
     /// The instances that take new requests.
     pub endpoints: Vec<FrontEndpoint>,
-    /// True if there is no endpoint, but one is expected soon. Requests then wait, each within the front's own bound.
+    /// True if an instance is expected soon. Unless an endpoint accepts them, requests then wait within the front's bound.
     pub holds: bool,
 }
 

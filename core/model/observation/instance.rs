@@ -78,6 +78,8 @@ pub enum InstanceNote {
     StateFolder(String),
     /// Why the engine has paused the virtual machine.
     Paused(String),
+    /// What an HTTPS front reports.
+    Front(crate::front::FrontProblem),
 }
 
 impl InstanceReport {

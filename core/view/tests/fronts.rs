@@ -51,6 +51,30 @@ fn a_host_that_cannot_get_the_certificates_of_the_others_degrades_the_front() {
 }
 
 #[test]
+fn bad_lines_are_a_problem_of_their_service_and_not_of_the_front() {
+    use quorate_model::front::FrontProblem;
+    use quorate_model::observation::InstanceNote;
+
+    let mut s = deploy_front(&["n1"]);
+    let spec = parse_service(
+        "{name: door, front: {role: every_node}, replicas: 1, spec: {ports: {https: 444, health: 81}}}",
+        &SpecDefaults::default(),
+    );
+    s.ok(Command::Deploy { spec: Arc::new(spec.unwrap()) });
+    s.deploy("web", "labels: {host: a.example}\nroute: {caddy: nonsense}");
+    s.runs("door/0", "n1", InstancePhase::Running, Health::Healthy);
+    let slots = &mut s.observed.nodes.get_mut(&id("n1")).unwrap().report.slots;
+    let mut report = slots.get(&slot("door/0")).unwrap().clone();
+    let problem = FrontProblem::BadLines { service: slot("web/0").service, reason: "unknown".to_owned() };
+    report.instance.as_mut().unwrap().notes.push(InstanceNote::Front(problem));
+    slots.insert(slot("door/0"), report);
+    let view = s.view(None);
+    let problems_of = |at: &str| &view.services[&slot(at).service].problems;
+    assert!(problems_of("web/0").iter().any(|problem| problem.kind == crate::problem::ProblemKind::Route));
+    assert!(problems_of("door/0").is_empty());
+}
+
+#[test]
 fn only_certificates_need_no_standby_on_a_single_node() {
     for nodes in [&["n1"][..], &["n1", "n2"][..]] {
         let mut s = deploy_front(nodes);

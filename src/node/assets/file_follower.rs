@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::{OptionFuture, join};
 use quorate_assets::load_proof::LoadProof;
 use quorate_assets::reloads::{RELOAD_TIMEOUT, WatchedReload, count_handled_signals, judge_reload};
 use quorate_executors::ask_loaded_digests;
@@ -20,6 +21,7 @@ use quorate_state::FileTurn;
 use tokio::time::{Instant, sleep};
 use tokio_util::task::AbortOnDropHandle;
 
+use super::front::follow_front;
 use super::instances::{SlotTurn, can_take_signal, send_signal};
 use super::rendered::{FileWriter, find_run, find_running};
 use super::template_values::TemplateValues;
@@ -51,7 +53,18 @@ impl Followers {
             if !start.spec.assets.configs.iter().all(ConfigUse::is_plain) {
                 let run = RunId { instance: instance.id, restart: instance.restarts };
                 self.0.entry(run.clone()).or_insert_with(|| {
-                    AbortOnDropHandle::new(tokio::spawn(follow_run(context.clone(), run, start)))
+                    let front = start
+                        .spec
+                        .front
+                        .is_some()
+                        .then(|| follow_front(context.clone(), run.clone(), start.clone()));
+                    // The files that the key `front` implies need no follower.
+                    let has_files = front.is_none() || start.spec.file_sources().is_some();
+                    let files = has_files.then(|| follow_run(context.clone(), run, start));
+                    let both = join(OptionFuture::from(front), OptionFuture::from(files));
+                    AbortOnDropHandle::new(tokio::spawn(async move {
+                        both.await;
+                    }))
                 });
             }
         }

@@ -119,6 +119,9 @@ pub(crate) async fn prepare_start(
         }?;
         drop(shown);
         rendered::place_first(context, &start, &spec, &|| require_wanted().is_some()).await?;
+        if spec.front.is_some() {
+            super::front::write_first_routes(context, &start).await.context("front")?;
+        }
         anyhow::Ok(spec)
     };
     let spec = placed.await.unwrap_or_else(|error| fail(format!("{error:#}")));

@@ -4,6 +4,7 @@ mod api;
 mod copies;
 mod export;
 mod file_follower;
+mod front;
 mod instances;
 mod rendered;
 mod template_values;

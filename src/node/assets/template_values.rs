@@ -61,6 +61,10 @@ impl TemplateValues {
         let services = listings.into_iter().map(|(name, listing)| {
             let deployed = state.services.get(&name).filter(|service| !service.is_job());
             let labels = deployed.map(|service| state.labels_for_fronts(&service.spec)).unwrap_or_default();
+            // No template asks for the password. The label stays, so that the name keeps its certificate.
+            if deployed.is_some_and(|service| service.spec.route.basic_auth.is_some()) {
+                return (name, ListedService { labels, address: None, endpoints: Vec::new() });
+            }
             let address = find_proxy_target(&state, &working, &name, &listing.endpoints)
                 .map(|target| json!({"host": target.ip(), "port": target.port()}));
             let endpoints =
@@ -110,7 +114,7 @@ impl TemplateValues {
     }
 }
 
-fn derive_pair(secret: &ClusterSecret, spec: &ServiceSpec) -> Option<PairIdentity> {
+pub(super) fn derive_pair(secret: &ClusterSecret, spec: &ServiceSpec) -> Option<PairIdentity> {
     let Workload::Process(process) = &spec.workload else { return None };
     let services = [spec.name.as_str(), spec.labels.get(PAIR_LABEL)?.as_str()];
     PairIdentity::derive(secret, process.user.as_deref().unwrap_or_default(), services).ok()

@@ -193,7 +193,7 @@ fn find_linger(context: &NodeContext, slot: &SlotId) -> Millis {
             .claims
             .iter()
             .find(|claim| claim.node == *context.node_id() && claim.stop.is_some())?;
-        let linger = Some(state.services.get(&slot.service)?.linger_time(claim.version))
+        let linger = Some(state.linger_time(state.services.get(&slot.service)?, claim.version))
             .filter(|linger| linger.0 > 0)?;
         let instance = context.local_work.instances.as_ref()?.list_slots().remove(slot)?.instance?;
         (instance.id.token == claim.token && instance.is_healthy()).then_some(linger)

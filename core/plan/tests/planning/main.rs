@@ -14,6 +14,7 @@ mod every_node;
 mod failover;
 mod fault_moves;
 mod fencing;
+mod fronts;
 mod full_disks;
 mod holds;
 mod host_units;

@@ -1,0 +1,99 @@
+//! Where a front sends requests while the planner restarts, moves and stops the services behind it.
+
+use std::collections::BTreeSet;
+
+use quorate_model::front::RoutedService;
+use quorate_model::observation::Health;
+use quorate_model::units::Millis;
+use quorate_reconcile::front::{FrontRouter, RoutingInput};
+use quorate_state::catalogue::Catalogue;
+use quorate_state::command::Command;
+
+use crate::world::{World, slot};
+
+const WEB: &str = "name: web\ngroup: shop\nafter: [db]\nlabels: {host: a.example}\nspec: {command: [a], port: auto}\n\
+                   placement: {constraints: ['node != n1']}\nroute: {redirect_www: true}";
+
+/// Every endpoint answers when it is asked.
+fn route_once(world: &World, router: &mut FrontRouter) -> RoutedService {
+    let answered = BTreeSet::from_iter(router.unproven.keys().cloned());
+    let (state, observed) = (&world.state, &world.observed);
+    let catalogue = &Catalogue::new(state, observed);
+    let input =
+        RoutingInput { state, observed, catalogue, has_lease: true, issuer: None, answered: &answered };
+    router.next_routes(&input).services.remove(&slot("web/0").service).unwrap()
+}
+
+/// The number of endpoints, and whether requests wait.
+fn route(world: &World, router: &mut FrontRouter) -> (usize, bool) {
+    route_once(world, router);
+    let routed = route_once(world, router);
+    (routed.endpoints.len(), routed.holds)
+}
+
+fn start_shop() -> (World, FrontRouter) {
+    let mut world = World::of_this_release(&["n1", "n2", "n3"]);
+    world.deploy("name: db\ngroup: shop\nplacement: {constraints: ['node == n1']}");
+    for text in [WEB, "name: front\nfront: {role: every_node}"] {
+        world.ask(world.deploy_whole(text));
+    }
+    world.settle();
+    let mut router = FrontRouter::default();
+    assert_eq!(route(&world, &mut router), (1, false));
+    (world, router)
+}
+
+#[test]
+fn an_unchecked_instance_is_listed_only_after_an_answer_and_www_only_redirects() {
+    let routed = route_once(&start_shop().0, &mut FrontRouter::default());
+    assert_eq!((routed.endpoints.len(), routed.holds), (0, true));
+    assert_eq!((routed.routes.len(), routed.redirects[0].from.as_str()), (1, "www.a.example"));
+}
+
+#[test]
+fn requests_wait_from_the_stop_order_of_an_application_or_its_database_until_it_is_back() {
+    for (instance, linger) in [("web/0", 2_000), ("db/0", 3_000)] {
+        let (mut world, mut router) = start_shop();
+        let name = slot(instance).service;
+        world.ask(Command::Restart { service: name.clone() });
+        let mut was_stopped = false;
+        for _ in 0..20 {
+            world.step();
+            let routed = route(&world, &mut router);
+            assert_ne!(routed, (0, false), "{instance}");
+            if let Some((_, claim)) = world.state.claims_of(&name).find(|(_, claim)| claim.stop.is_some()) {
+                was_stopped = true;
+                assert_eq!(routed, (0, true), "{instance}");
+                let service = world.state.services.get(&name).unwrap();
+                assert_eq!(world.state.linger_time(service, claim.version), Millis(linger));
+            }
+            world.obey();
+        }
+        assert!(was_stopped);
+        assert_eq!(route(&world, &mut router), (1, false));
+    }
+}
+
+#[test]
+fn nobody_waits_for_a_service_that_is_stopped_keeps_crashing_or_takes_too_long() {
+    let (mut world, mut router) = start_shop();
+    let node = world.at("web/0");
+    for (restarts, pause, holds) in [(2, 0, false), (0, 0, true), (0, 120_000, false)] {
+        world.pass(pause);
+        world.instance_on(&node, "web/0", |run| {
+            (run.health, run.restarts, run.last_run_length) = (Health::Starting, restarts, Millis(100));
+        });
+        assert_eq!(route(&world, &mut router), (0, holds));
+    }
+    let (mut world, mut router) = start_shop();
+    world.ask(Command::StopService { service: slot("web/0").service });
+    world.settle();
+    assert_eq!(route(&world, &mut router), (0, false));
+}
+
+#[test]
+fn the_instance_of_a_lost_node_is_still_tried_while_requests_wait_for_the_failover() {
+    let (mut world, mut router) = start_shop();
+    world.lose(&world.at("web/0"));
+    assert_eq!(route(&world, &mut router), (1, true));
+}

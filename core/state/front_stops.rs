@@ -1,0 +1,73 @@
+//! Delays a planned stop until the fronts send the instance no more requests.
+//!
+//! Each front withdraws an endpoint when its node applies the stop order. Nobody waits for an acknowledgement, because a
+//! front that hangs must not hold up a drain.
+
+use std::collections::BTreeMap;
+
+use quorate_model::ids::{ServiceName, Version};
+use quorate_model::routes::HOST_LABEL;
+use quorate_model::units::Millis;
+
+use crate::{ServiceRecord, State};
+
+/// Covers the way of the stop order to every front, and the requests that are under way.
+const ROUTED_LINGER: Millis = Millis(2_000);
+/// An application needs its database to finish its last requests.
+const BACKING_LINGER: Millis = Millis(1_000);
+
+impl State {
+    /// The servers of its own group that a service starts after, directly or through others.
+    pub fn list_backing_services<'a>(&'a self, service: &'a ServiceRecord) -> Vec<&'a ServiceRecord> {
+        let group = &service.spec.group;
+        let mut found: BTreeMap<&ServiceName, &ServiceRecord> = BTreeMap::new();
+        let mut next = vec![service];
+        while let Some(user) = next.pop() {
+            for other in user.spec.relations().prerequisites().filter_map(|name| self.services.get(name)) {
+                if group.is_some()
+                    && other.spec.group == *group
+                    && found.insert(&other.spec.name, other).is_none()
+                {
+                    next.push(other);
+                }
+            }
+        }
+        let is_server =
+            |other: &&ServiceRecord| !other.is_job() && !other.spec.is_step() && other.spec.stack.is_none();
+        found.into_values().filter(is_server).collect()
+    }
+
+    /// The time from the stop order of a healthy instance to its stop signal.
+    pub fn linger_time(&self, service: &ServiceRecord, version: Version) -> Millis {
+        let spec = &service.spec;
+        let own = service.linger_time(version);
+        let is_routed = spec.labels.contains_key(HOST_LABEL);
+        if spec.stop.linger.is_some()
+            || service.is_job()
+            || spec.has_primary()
+            || (!is_routed && spec.group.is_none())
+        {
+            return own;
+        }
+        if !self.services.values().any(|other| other.spec.front.is_some() && other.wanted_count() > 0) {
+            return own;
+        }
+        let relies_on_it = |user: &&ServiceRecord| {
+            let mut claims = self.claims_of(&user.spec.name).peekable();
+            // Many Compose files have no `depends_on`, and all containers of a stack are told to stop at once.
+            let is_beside =
+                !is_routed && spec.stack_owner().is_some() && spec.stack_owner() == user.spec.stack_owner();
+            claims.peek().is_some()
+                && ((is_beside && claims.any(|(_, claim)| claim.stop.is_some()))
+                    || self.list_backing_services(user).iter().any(|other| other.spec.name == spec.name))
+        };
+        let users = self
+            .services
+            .values()
+            .filter(|user| user.spec.group == spec.group && user.spec.labels.contains_key(HOST_LABEL));
+        let for_users = users
+            .filter(relies_on_it)
+            .map(|user| user.spec.stop.linger.unwrap_or(ROUTED_LINGER) + BACKING_LINGER);
+        for_users.chain(is_routed.then_some(ROUTED_LINGER)).fold(own, Ord::max)
+    }
+}

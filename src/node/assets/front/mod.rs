@@ -1,0 +1,7 @@
+//! The node's side of an HTTPS front: it writes the routes that `quorate_reconcile::front` decides, and reports the status.
+
+mod files;
+mod logins;
+mod writer;
+
+pub(crate) use self::writer::{follow_front, write_first_routes};
