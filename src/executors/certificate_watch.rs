@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_host::certificate_validity::read_validity;
 use quorate_host::ports::{InstanceLogQuery, InstanceLogStart};
 use quorate_host::system::{boot_now, wall_now};
 use quorate_model::certificates::{
@@ -12,11 +13,9 @@ use quorate_model::certificates::{
 };
 use quorate_model::spec::HealthCheck;
 use quorate_model::text::clean_line;
-use quorate_model::units::{BootMs, Millis, WallMs};
+use quorate_model::units::{BootMs, Millis};
 use serde::Deserialize;
 use tokio::time::{sleep, timeout};
-use yasna::tags::TAG_UTCTIME;
-use yasna::{ASN1Result, BERReader, Tag};
 
 use crate::health_probe::ProbeTarget;
 use crate::instances::{Instances, InstancesShared};
@@ -163,44 +162,10 @@ fn read_failure(line: &[u8]) -> Option<(String, String)> {
     is_order.then(|| (identifier, clean_line(&error).chars().take(MAX_FAILURE_CHARACTERS).collect()))
 }
 
-/// Reads the validity of an X.509 certificate (RFC 5280, section 4.1).
-fn read_validity(der: &[u8]) -> ASN1Result<CertificateValidity> {
-    yasna::parse_der(der, |certificate| {
-        certificate.read_sequence(|parts| {
-            let validity = parts.next().read_sequence(|fields| {
-                fields.read_optional(|field| {
-                    field.read_tagged(Tag::context(0), |version| version.read_der())
-                })?;
-                // The serial number, the signature's algorithm and the issuer.
-                for _ in 0..3 {
-                    fields.next().read_der()?;
-                }
-                let validity = fields.next().read_sequence(|times| {
-                    Ok(CertificateValidity {
-                        from: read_time(times.next())?,
-                        until: read_time(times.next())?,
-                    })
-                })?;
-                while fields.read_optional(|field| field.read_der())?.is_some() {}
-                Ok(validity)
-            })?;
-            while parts.read_optional(|part| part.read_der())?.is_some() {}
-            Ok(validity)
-        })
-    })
-}
-
-fn read_time(reader: BERReader<'_, '_>) -> ASN1Result<WallMs> {
-    let seconds = if reader.lookahead_tag()? == TAG_UTCTIME {
-        reader.read_utctime()?.datetime().unix_timestamp()
-    } else {
-        reader.read_generalized_time()?.datetime().unix_timestamp()
-    };
-    Ok(WallMs(u64::try_from(seconds).unwrap_or(0).saturating_mul(1_000)))
-}
-
 #[cfg(test)]
 mod tests {
+    use quorate_model::units::WallMs;
+
     use super::*;
 
     #[test]

@@ -5,6 +5,7 @@ pub mod account_names;
 pub mod atomic_file;
 pub mod beneath;
 pub mod bounded_read;
+pub mod certificate_validity;
 pub mod cgroup_mounts;
 pub mod closed_folders;
 pub mod cluster_time;
