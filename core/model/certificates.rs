@@ -12,6 +12,8 @@ use crate::units::{Millis, WallMs};
 
 /// The label by which two services name each other to share a key, as a front and the issuer of its certificates do.
 pub const PAIR_LABEL: &str = "paired_with";
+/// The file in the state folder that a front or its issuer writes after each new certificate.
+pub const LAST_ORDER_FILE: &str = "last-order";
 /// An order usually takes seconds. A name has no alert for this long, unless the authority has refused it.
 const ORDER_TIME: Millis = Millis(120_000);
 /// ACME clients renew with a third of the lifetime left. With a sixth left, that has been failing for a while.

@@ -18,6 +18,7 @@ mod drafts;
 mod early_download;
 mod gathering;
 mod last_backup;
+mod new_certificates;
 mod node;
 mod own_folders;
 mod own_folders_erasing;

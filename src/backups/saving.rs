@@ -19,7 +19,7 @@ use quorate_model::text::clean_line;
 use quorate_model::units::{BootMs, Millis, WallMs};
 use quorate_state::State;
 use tokio::sync::watch;
-use tokio::task::spawn_blocking;
+use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::timeout_at;
 
 use crate::BackupNode;
@@ -27,6 +27,7 @@ use crate::catalog::{BackupCatalog, FolderSize};
 use crate::database_restoring::{SeedDownloads, list_needed_downloads};
 use crate::database_saving::{find_own_primary, save_database};
 use crate::drafts::remove_unused_records;
+use crate::new_certificates::back_up_new_certificates;
 use crate::restic::{Restic, SavedSnapshot};
 use crate::restic_run::ResticCaller;
 use crate::restore_requests::RestoreChecks;
@@ -71,6 +72,8 @@ pub async fn tend_backups(node: Arc<dyn BackupNode>, mut changes: watch::Receive
     let attempts = Arc::new(AttemptTable::default());
     let mut checks = RestoreChecks::default();
     let mut seeds = SeedDownloads::default();
+    let mut beside = JoinSet::new();
+    beside.spawn(back_up_new_certificates(node.clone()));
     while !node.is_stopping() {
         seeds.start_due(&node);
         checks.start_due(&node);
