@@ -44,6 +44,13 @@ impl State {
         self.services.get(service).and_then(|record| record.spec.own_max_loss()).unwrap_or(self.max_loss)
     }
 
+    /// True if the service's data are a front's certificates, and it may lose them. An operator then has nothing to decide
+    /// about the folder that a failover has left behind. The key `front` needs the level of 0.13.
+    pub(crate) fn orders_lost_certificates(&self, service: &ServiceName) -> bool {
+        self.services.get(service).is_some_and(|record| record.spec.front.is_some())
+            && self.max_loss_of(service) == MaxLoss::All
+    }
+
     /// The recorded place of the slot's newest data.
     pub fn data_home(&self, slot: &SlotId) -> Option<&DataHome> {
         self.data.get(slot)?.home.as_ref()

@@ -404,8 +404,15 @@ impl EntryApplier<'_> {
                 } else {
                     pending.chosen_by.clone()
                 };
-                add_displaced(&mut data, DisplacedData { home: left, at: self.at, started_empty, chosen_by });
-                (Severity::Warning, text)
+                if chosen_by.is_none() && self.state.orders_lost_certificates(&slot.service) {
+                    (Severity::Notice, format!("{text}. It orders the certificates that it lacks"))
+                } else {
+                    add_displaced(
+                        &mut data,
+                        DisplacedData { home: left, at: self.at, started_empty, chosen_by },
+                    );
+                    (Severity::Warning, text)
+                }
             });
         }
         self.state.data.insert(slot.clone(), data);

@@ -71,6 +71,27 @@ fn a_failover_waits_until_the_final_loss_is_known_to_be_within_the_limit() {
 }
 
 #[test]
+fn only_the_failover_of_certificates_leaves_nothing_to_decide() {
+    for is_front in [false, true] {
+        let file = DB.replace("1m", "all");
+        let mut world = world_with(&file);
+        world.ask(Command::RaiseLevel { to: FeatureLevel::V0_13 });
+        let Command::Deploy { mut spec } = world.deploy_command(&file) else {
+            panic!("a file is one deploy")
+        };
+        Arc::make_mut(&mut spec).front = is_front.then(Box::default);
+        world.ask(Command::Deploy { spec });
+        world.settle();
+        report_copy(&mut world, "n1", FRESH);
+        world.lose("n2");
+        report_copy(&mut world, "n1", CopyLag::Final(Millis(15_000)));
+        let data = world.state.data.get(&slot("db/0")).unwrap();
+        assert_eq!(data.home.as_ref().unwrap().node, node("n1"));
+        assert_eq!(data.displaced.is_empty(), is_front);
+    }
+}
+
+#[test]
 fn the_log_refuses_a_takeover_beyond_the_limit_or_beside_live_data() {
     let mut world = world_with(DB);
     let newest = world.state.data_home(&slot("db/0")).unwrap().generation;
