@@ -1,6 +1,7 @@
 //! Copies the certificates from the issuer to this host. No copy is changed or dropped unless the issuer has answered.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io::{Write, stderr};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -114,7 +115,7 @@ impl CertificateCopier {
                 Err(error) => {
                     let reason = shorten_reason(&format!("{}: {error:#}", link.endpoint));
                     let since = failing_since.get_or_insert_with(|| {
-                        eprintln!("cannot copy the certificates from {reason}");
+                        writeln!(stderr(), "cannot copy the certificates from {reason}").ok();
                         Instant::now()
                     });
                     *lock(&self.failure) = (since.elapsed() >= TOLERATED_FAILURE).then_some(reason);

@@ -1,6 +1,7 @@
 //! Keeps a certificate in the storage for every name, and publishes what is there.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io::{Write, stderr};
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -225,7 +226,7 @@ impl CertificateOrders {
         let stored = self.storage.find_certificate(name);
         let is_new = stored.is_some() && stored != known.stored;
         if is_new {
-            eprintln!("{name} has a new certificate");
+            writeln!(stderr(), "{name} has a new certificate").ok();
             known.stored = stored;
             self.storage.mark_order();
         }
@@ -242,7 +243,7 @@ impl CertificateOrders {
         let reason = failure
             .unwrap_or_else(|| "Caddy has brought no current certificate, and gives no reason".to_owned());
         let pause = pause_after(count);
-        eprintln!("the order for {name} has failed, and is repeated in {pause}: {reason}");
+        writeln!(stderr(), "the order for {name} has failed, and is repeated in {pause}: {reason}").ok();
         known.failed =
             Some(FailedOrders { count, retry_at: Instant::now() + Duration::from_millis(pause.0), reason });
     }

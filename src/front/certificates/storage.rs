@@ -1,7 +1,8 @@
 //! Caddy's storage in the state folder. Its layout is the same in all versions, because several Caddys may share one.
 
+use std::fs;
+use std::io::{self, Write, stderr};
 use std::path::{Path, PathBuf};
-use std::{fs, io};
 
 use quorate_host::beneath::unless_gone;
 use quorate_host::bounded_read::read_small_text;
@@ -41,7 +42,7 @@ impl CaddyStorage {
     pub(super) fn mark_order(&self) {
         let text = "The node makes a backup when this file is newer than the last one.\n";
         if let Err(error) = fs::write(self.root.join(LAST_ORDER_FILE), text) {
-            eprintln!("cannot write {LAST_ORDER_FILE}: {error}");
+            writeln!(stderr(), "cannot write {LAST_ORDER_FILE}: {error}").ok();
         }
     }
 
