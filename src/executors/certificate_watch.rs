@@ -11,6 +11,7 @@ use quorate_host::system::{boot_now, wall_now};
 use quorate_model::certificates::{
     CertificateState, CertificateValidity, CertificatesReport, NameCertificate,
 };
+use quorate_model::front::FrontProblem;
 use quorate_model::spec::HealthCheck;
 use quorate_model::text::clean_line;
 use quorate_model::units::{BootMs, Millis};
@@ -86,23 +87,28 @@ impl WatchedNames {
         }
     }
 
-    fn to_report(&self) -> CertificatesReport {
+    /// `problems` are those that the front has reported itself.
+    fn to_report(&self, problems: &[FrontProblem]) -> CertificatesReport {
         let judge = |(name, known): (&String, &WatchedName)| {
-            let failure = self.failures.get(name);
+            let failure = explain_failure(problems, name).or_else(|| self.failures.get(name).cloned());
             let state = match known.served {
                 Some(validity) => CertificateState::of_served(validity, wall_now()),
                 None => {
                     CertificateState::of_absent(boot_now().duration_since(known.since), failure.is_some())
                 }
             };
-            NameCertificate {
-                state,
-                name: name.clone(),
-                failure: failure.filter(|_| state.is_trouble()).cloned(),
-            }
+            NameCertificate { state, name: name.clone(), failure: failure.filter(|_| state.is_trouble()) }
         };
         CertificatesReport::new(self.names.iter().map(judge).collect())
     }
+}
+
+fn explain_failure(problems: &[FrontProblem], wanted: &str) -> Option<String> {
+    problems.iter().find_map(|problem| match problem {
+        FrontProblem::OrderFailed { name, reason } if name == wanted => Some(reason.clone()),
+        FrontProblem::CopyFailed { .. } => Some(problem.to_string()),
+        _ => None,
+    })
 }
 
 /// Runs until the run's entry is removed from the inventory.
@@ -124,8 +130,11 @@ pub(super) async fn watch_certificates(
             watched.ask_front(&address, &wanted).await;
         }
         let query = InstanceLogQuery { from: unread, max_bytes: MAX_OUTPUT_BYTES };
-        // If the guard does not answer, the next round reads the same output.
-        if let Ok(chunk) = shared.guard.read_logs(run.instance.slot.clone(), query).await {
+        // A Caddy that runs without the key `front` tells its failures only in its output. If the guard does not
+        // answer, the next round reads the same output.
+        if start.spec.front.is_none()
+            && let Ok(chunk) = shared.guard.read_logs(run.instance.slot.clone(), query).await
+        {
             // An incomplete last line is read again, unless it fills the whole chunk.
             let last_break = chunk.bytes.iter().rposition(|byte| *byte == b'\n');
             let length = last_break.map_or(chunk.bytes.len(), |at| at + 1);
@@ -136,9 +145,10 @@ pub(super) async fn watch_certificates(
         }
         watched.names.retain(|name, _| wanted.contains(name));
         watched.failures.retain(|name, _| wanted.contains(name));
-        let report = (!watched.names.is_empty()).then(|| Box::new(watched.to_report()));
         let mut inventory = shared.lock_inventory();
         let Some(observed) = inventory.runs.get_mut(run) else { return };
+        let report =
+            (!watched.names.is_empty()).then(|| Box::new(watched.to_report(&observed.front_problems)));
         if observed.certificates != report {
             observed.certificates = report;
             shared.notify_change();
@@ -179,6 +189,20 @@ mod tests {
             CertificateValidity { from: WallMs(1_577_836_800_000), until: WallMs(2_840_140_800_000) };
         assert_eq!(read_validity(certificate.der()).unwrap(), wanted);
         assert!(read_validity(&certificate.der()[..100]).is_err());
+    }
+
+    #[test]
+    fn a_reported_order_is_trouble_at_once_and_for_its_name_alone() {
+        let watch = |name: &str| {
+            (name.to_owned(), WatchedName { since: boot_now(), asked_at: boot_now(), served: None })
+        };
+        let watched =
+            WatchedNames { names: ["a.example", "b.example"].map(watch).into(), failures: BTreeMap::new() };
+        let failed =
+            FrontProblem::OrderFailed { name: "b.example".to_owned(), reason: "no route".to_owned() };
+        let report = watched.to_report(&[failed]);
+        assert_eq!((report.troubled, report.worst[0].name.as_str()), (1, "b.example"));
+        assert_eq!(report.worst[0].failure.as_deref(), Some("no route"));
     }
 
     #[test]
