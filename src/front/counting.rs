@@ -1,7 +1,8 @@
 //! Counts the requests of each service from Caddy's access log, which it writes into a pipe on its standard output.
 //!
 //! Caddy's own metrics are cheaper, but know no services. The log leaves out the request, and with it the visitor's address.
-//! Caddy 2.6 cannot add a field to the log, so a response header names the service, by a hash because visitors see it too.
+//! Caddy 2.6 cannot add a field to the log, so a response header tells the service. Visitors see it too, so it has only
+//! the requested host or a hash of the service's name.
 
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher, DefaultHasher, Hasher, RandomState};
@@ -9,41 +10,9 @@ use std::io::{self, BufRead, BufReader, PipeWriter, Read};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use quorate_model::front::{FrontCounts, MAX_COUNTED_SERVICES, RequestCounts};
+use quorate_model::front::{FrontCounts, FrontRoutes, MAX_COUNTED_SERVICES, RequestCounts};
 use quorate_model::ids::ServiceName;
-
-/// The lines for each site block of a Caddyfile whose requests are counted.
-pub(crate) const ACCESS_LOG_LINES: &str = r#"log {
-    output stdout
-    format filter {
-        wrap json {
-            time_key ""
-            level_key ""
-            name_key ""
-            message_key ""
-            duration_format nano
-        }
-        fields {
-            request delete
-            user_id delete
-            size delete
-            bytes_read delete
-        }
-    }
-}
-"#;
-
-/// The lines for the global options. Without them, each error would bring its request into the service's log.
-pub(crate) const DEFAULT_LOG_LINES: &str = "log default {
-    exclude http.log.access
-    format filter {
-        wrap json
-        fields {
-            request delete
-        }
-    }
-}
-";
+use serde_json::{Value, json};
 
 /// The largest pipe that Linux gives to any account by default. It holds some thousand requests.
 const PIPE_BYTES: usize = 1 << 20;
@@ -51,15 +20,52 @@ const MAX_LINE_BYTES: u64 = 1 << 20;
 /// Lines gather for this long, so that Caddy does not wake this process for each request.
 const BATCH_TIME: Duration = Duration::from_millis(5);
 
-/// The line that has to come first among a service's handlers.
-pub(crate) fn route_line(service: &ServiceName) -> String {
-    format!("header X-Route f{:x}", hash_name(service))
+/// Caddy's logs by their names. The default log is filtered too, or each error would bring its request onto the disk.
+pub(crate) fn configure_logs() -> Value {
+    let delete = json!({"filter": "delete"});
+    let bare = json!({
+        "format": "json", "duration_format": "nano",
+        "time_key": "", "level_key": "", "name_key": "", "message_key": "",
+    });
+    let fields = json!({"request": delete, "user_id": delete, "size": delete, "bytes_read": delete});
+    json!({
+        "default": {
+            "exclude": ["http.log.access"],
+            "encoder": {"format": "filter", "wrap": {"format": "json"}, "fields": {"request": delete}},
+        },
+        "counts": {
+            "include": ["http.log.access"],
+            "writer": {"output": "stdout"},
+            "encoder": {"format": "filter", "wrap": bare, "fields": fields},
+        },
+    })
 }
 
-/// The line for the service's `reverse_proxy` block, which marks an answer as the application's. It names the service
-/// again, because Caddy drops all headers after an informational response.
-pub(crate) fn proxy_line(service: &ServiceName) -> String {
-    format!("header_down X-Route a{:x}", hash_name(service))
+/// The route that keeps the nodes' probes out of the counts. The variable's name depends on Caddy's version.
+pub(crate) fn skip_probes() -> Value {
+    json!({
+        "match": [{"header": {"User-Agent": ["quorate-probe"]}}],
+        "handle": [{"handler": "vars", "skip_log": true, "log_skip": true}],
+    })
+}
+
+/// The first handler of a service. With `None`, the request's host tells the service.
+pub(crate) fn mark_request(service: Option<&ServiceName>) -> Value {
+    json!({"handler": "headers", "response": set_mark('f', service)})
+}
+
+/// The proxy's operation on response headers that marks an answer as the application's. It names the service again,
+/// because Caddy drops all headers after an informational response.
+pub(crate) fn mark_answer(service: Option<&ServiceName>) -> Value {
+    set_mark('a', service)
+}
+
+fn set_mark(source: char, service: Option<&ServiceName>) -> Value {
+    let mark = match service {
+        Some(name) => format!("{source}{:x}", hash_name(name)),
+        None => format!("{source}@{{http.request.host}}"),
+    };
+    json!({"set": {"X-Route": [mark]}})
 }
 
 fn hash_name(service: &ServiceName) -> u64 {
@@ -68,8 +74,22 @@ fn hash_name(service: &ServiceName) -> u64 {
     hasher.finish()
 }
 
-/// The counts by the hash of the service's name.
-type CountTable = BTreeMap<u64, (ServiceName, RequestCounts)>;
+#[derive(Default)]
+struct CountTable {
+    by_hash: BTreeMap<u64, (ServiceName, RequestCounts)>,
+    /// The hash of the service that has each whole host.
+    hosts: BTreeMap<String, u64>,
+}
+
+impl CountTable {
+    fn find_counts(&mut self, target: &str) -> Option<&mut RequestCounts> {
+        let hash = match target.strip_prefix('@') {
+            Some(host) => *self.hosts.get(&host.to_ascii_lowercase()).or_else(|| self.hosts.get("*"))?,
+            None => u64::from_str_radix(target, 16).ok()?,
+        };
+        self.by_hash.get_mut(&hash).map(|(_, counts)| counts)
+    }
+}
 
 pub(crate) struct RequestCounter {
     run: u64,
@@ -86,17 +106,21 @@ impl Default for RequestCounter {
 }
 
 impl RequestCounter {
-    /// Call this before Caddy gets the routes of these services. The counts of others stay while there is room, because
-    /// a route may be gone for only a moment.
-    pub(crate) fn set_services<'a>(&self, services: impl IntoIterator<Item = &'a ServiceName>) {
-        let services = services.into_iter().take(MAX_COUNTED_SERVICES);
-        let wanted: BTreeMap<u64, &ServiceName> = services.map(|name| (hash_name(name), name)).collect();
+    /// The counts of a service without routes stay while there is room, because it may be gone for only a moment.
+    pub(crate) fn set_routes(&self, routes: &FrontRoutes) {
         let mut table = lock(&self.table);
-        for (&hash, &name) in &wanted {
-            table.entry(hash).or_insert_with(|| (name.clone(), RequestCounts::default()));
+        if table.by_hash.len() + routes.services.len() > MAX_COUNTED_SERVICES {
+            table.by_hash.retain(|_, (name, _)| routes.services.contains_key(&*name));
         }
-        if table.len() > MAX_COUNTED_SERVICES {
-            table.retain(|hash, _| wanted.contains_key(hash));
+        table.hosts.clear();
+        for (name, service) in &routes.services {
+            let hash = hash_name(name);
+            if table.by_hash.len() < MAX_COUNTED_SERVICES {
+                table.by_hash.entry(hash).or_insert_with(|| (name.clone(), RequestCounts::default()));
+            }
+            let whole = service.routes.iter().filter(|route| route.path.is_empty());
+            table.hosts.extend(whole.map(|route| (route.host.clone(), hash)));
+            table.hosts.extend(service.redirects.iter().map(|redirect| (redirect.from.clone(), hash)));
         }
     }
 
@@ -135,7 +159,7 @@ impl RequestCounter {
 
     pub(crate) fn read_counts(&self) -> FrontCounts {
         let services =
-            lock(&self.table).values().filter(|(_, counts)| counts.requests > 0).cloned().collect();
+            lock(&self.table).by_hash.values().filter(|(_, counts)| counts.requests > 0).cloned().collect();
         FrontCounts { run: self.run, services }
     }
 }
@@ -151,7 +175,7 @@ fn count_line(table: &mut CountTable, line: &[u8]) -> Option<()> {
     let (nanos, rest) = split_number(line, r#""duration":"#)?;
     let (status, headers) = split_number(rest, r#""status":"#)?;
     let (mark, after_mark) = headers.split_once(r#""X-Route":[""#)?.1.split_once('"')?;
-    let (_, counts) = table.get_mut(&u64::from_str_radix(mark.get(1..)?, 16).ok()?)?;
+    let counts = table.find_counts(mark.get(1..)?)?;
     let is_from_application = mark.starts_with('a') || after_mark.starts_with(r#","a"#);
     counts.requests += 1;
     // Caddy logs an abandoned request with 0 or 499, and Caddy 2.6 a WebSocket with 0.
@@ -181,15 +205,17 @@ mod tests {
     use std::io::Write;
     use std::time::Instant;
 
+    use quorate_model::routes::Route;
+
     use super::*;
 
     /// Lines as Caddy 2.6.2 and 2.11.2 write them, with fewer headers. `#` stands for the hash.
     const LOG: &str = r##"{"duration":5127357,"status":200,"resp_headers":{"Server":["Caddy"],"X-Route":["f#","a#"]}}
-{"duration":1,"status":500,"resp_headers":{"X-Route":["f1","a1"]}}
+{"duration":1,"status":500,"resp_headers":{"X-Route":["f@other.example"]}}
 {"duration":1,"status":500,"resp_headers":{"Echo":["\"X-Route\":[\"f#\"]"]}}
 {"duration":1,"sta
 {"duration":5145500,"status":500,"resp_headers":{"X-Route":["f#","a#"]}}
-{"duration":504225,"status":502,"resp_headers":{"X-Route":["f#"]}}
+{"duration":504225,"status":502,"resp_headers":{"X-Route":["f@WEB.example"]}}
 {"duration":93756899000,"status":0,"resp_headers":{"X-Route":["f#"],"Upgrade":["websocket"]}}
 {"duration":91569823000,"status":101,"resp_headers":{"X-Route":["f#"],"Upgrade":["websocket"]}}
 {"duration":91569823000,"status":200,"resp_headers":{"X-Route":["f#","a#"],"Content-Type":["text/event-stream"]}}
@@ -200,9 +226,11 @@ mod tests {
     fn the_logs_of_two_caddys_add_up_and_streams_are_not_timed() {
         let web: ServiceName = "web".parse().unwrap();
         let log = LOG.replace('#', &format!("{:x}", hash_name(&web)));
+        let mut routes = FrontRoutes::default();
+        routes.services.entry(web.clone()).or_default().routes.extend(Route::parse("web.example"));
         let mut counter = RequestCounter::default();
         for _ in 0..2 {
-            counter.set_services([&web]);
+            counter.set_routes(&routes);
             counter.open_log().unwrap().write_all(log.as_bytes()).unwrap();
         }
         let began = Instant::now();
