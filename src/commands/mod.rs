@@ -156,7 +156,10 @@ pub fn run() -> ExitCode {
         quorate_host::name_service::use_built_in_sources();
     }
     inherited::keep_descriptors_private();
-    if let Some(code) = quorate_host::tether::run_if_tether().or_else(quorate_databases::run_if_member) {
+    if let Some(code) = quorate_host::tether::run_if_tether()
+        .or_else(quorate_databases::run_if_member)
+        .or_else(quorate_front::run_if_front)
+    {
         return code;
     }
     // No child needs the join token, and a demo's nodes would use it to join a real cluster.

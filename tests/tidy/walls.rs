@@ -14,7 +14,7 @@ const ALLOWED: [(&str, &str); 14] = [
     ("tui/paint", "model state view status"),
     ("tui", "model state view status import paint"),
     ("proto src/host src/databases", "model"),
-    ("src/assets src/executors src/fencing src/guard src/names src/raft", "model host"),
+    ("src/assets src/executors src/fencing src/front src/guard src/names src/raft", "model host"),
     ("src/transport", "model host proto"),
     ("src/copies", "model host transport"),
     ("src/backups", "model state host copies assets history"),

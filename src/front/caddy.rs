@@ -1,0 +1,132 @@
+//! The process of the Caddy that serves visitors.
+
+use std::io::{ErrorKind, PipeWriter};
+use std::net::{Ipv4Addr, TcpListener};
+use std::path::Path;
+use std::process::{ExitStatus, Stdio};
+use std::time::Duration;
+
+use anyhow::{Context, bail, ensure};
+use axum::body::{Body, to_bytes};
+use axum::http::Request;
+use quorate_host::http_request::send_http_request;
+use quorate_host::subprocess::{ProgramCall, run_program};
+use rustix::process::{Pid, Signal, kill_process, set_parent_process_death_signal};
+use serde_json::Value;
+use tokio::net::UnixStream;
+use tokio::process::{Child, Command};
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::configuration::{ADMIN_SOCKET, configure_process};
+use crate::extra_lines::extract_message;
+
+const START_FILE: &str = "run/start.json";
+const CALL_LIMIT: Duration = Duration::from_secs(30);
+const MAX_ANSWER_BYTES: usize = 1 << 20;
+
+/// Returns true if the installed Caddy can keep WebSockets open through a reload.
+pub(crate) async fn can_keep_streams() -> anyhow::Result<bool> {
+    let output = run_program(ProgramCall::new("caddy").args(["version"]), CALL_LIMIT)
+        .await
+        .context("run on this host: apt install caddy && systemctl disable --now caddy")?;
+    let minor = output.stdout.split('.').nth(1).and_then(|minor| minor.parse::<u32>().ok());
+    ensure!(
+        minor.is_none_or(|minor| minor >= 6),
+        "the front needs Caddy 2.6 or later, not {}",
+        output.last_line()
+    );
+    Ok(minor.is_some_and(|minor| minor >= 7))
+}
+
+/// Two Caddys of one account would share a port without an error, and each would get half of the requests.
+pub(crate) async fn check_ports(ports: [u16; 2]) -> anyhow::Result<()> {
+    if ports.contains(&80) && Path::new("/run/systemd/system").is_dir() {
+        for question in ["is-active", "is-enabled"] {
+            let call = ProgramCall::new("systemctl").args(["-q", question, "caddy"]);
+            if run_program(call, CALL_LIMIT).await.is_ok_and(|output| output.status.success()) {
+                bail!(
+                    "caddy.service of this host also uses port 80; run there: systemctl disable --now caddy"
+                );
+            }
+        }
+    }
+    for port in ports {
+        if TcpListener::bind((Ipv4Addr::UNSPECIFIED, port))
+            .is_err_and(|error| error.kind() == ErrorKind::AddrInUse)
+        {
+            bail!("another program of this host uses port {port}");
+        }
+    }
+    Ok(())
+}
+
+pub(crate) struct ServingCaddy(Child);
+
+impl ServingCaddy {
+    /// Starts a Caddy that has no open port yet, and waits until it takes a configuration.
+    pub(crate) async fn start(access_log: PipeWriter) -> anyhow::Result<Self> {
+        std::fs::remove_file(ADMIN_SOCKET).ok();
+        std::fs::write(START_FILE, configure_process().to_string())?;
+        let mut command = Command::new("caddy");
+        command.args(["run", "--config", START_FILE]).env("XDG_CONFIG_HOME", ".").env("XDG_DATA_HOME", ".");
+        // A proxy of the host is not meant for the back ends.
+        command.env("NO_PROXY", "*").stdin(Stdio::null()).stdout(access_log).kill_on_drop(true);
+        // Caddy's heap is small, so by default Go collects it very often.
+        command.env("GOGC", "300");
+        end_with_parent(&mut command);
+        let mut child = command.spawn().context("cannot start Caddy")?;
+        let began = Instant::now();
+        while UnixStream::connect(ADMIN_SOCKET).await.is_err() {
+            if let Some(status) = child.try_wait()? {
+                bail!("Caddy has ended at its start with {status}");
+            }
+            ensure!(began.elapsed() < CALL_LIMIT, "Caddy did not start in time");
+            sleep(Duration::from_millis(20)).await;
+        }
+        Ok(Self(child))
+    }
+
+    pub(crate) async fn wait(&mut self) -> std::io::Result<ExitStatus> {
+        self.0.wait().await
+    }
+
+    /// Closes the ports and all connections at once.
+    pub(crate) async fn kill(mut self) -> std::io::Result<()> {
+        self.0.kill().await
+    }
+
+    /// Lets the running requests finish. The guard limits how long that takes.
+    pub(crate) async fn stop(mut self) -> anyhow::Result<()> {
+        if let Some(pid) = self.0.id().and_then(|id| Pid::from_raw(id.cast_signed())) {
+            kill_process(pid, Signal::TERM)?;
+        }
+        self.wait().await?;
+        Ok(())
+    }
+}
+
+#[expect(unsafe_code, reason = "only the child itself can ask to be killed with its parent")]
+fn end_with_parent(command: &mut Command) {
+    let set_death_signal = || Ok(set_parent_process_death_signal(Some(Signal::KILL))?);
+    // SAFETY: the closure makes one system call, and neither allocates nor locks.
+    unsafe { command.pre_exec(set_death_signal) };
+}
+
+/// If Caddy refuses the configuration, it keeps its previous one.
+pub(crate) async fn load_configuration(configuration: &Value) -> anyhow::Result<()> {
+    timeout(CALL_LIMIT, post_configuration(configuration)).await.context("Caddy did not answer in time")?
+}
+
+async fn post_configuration(configuration: &Value) -> anyhow::Result<()> {
+    let request = Request::post("/load")
+        .header("host", "localhost")
+        .header("content-type", "application/json")
+        .body(configuration.to_string())?;
+    let stream = UnixStream::connect(ADMIN_SOCKET).await?;
+    let (response, _connection) = send_http_request(Box::new(stream), request).await?;
+    if response.status().is_success() {
+        return Ok(());
+    }
+    let answer = to_bytes(Body::new(response.into_body()), MAX_ANSWER_BYTES).await?;
+    bail!("{}", extract_message(&String::from_utf8_lossy(&answer)))
+}

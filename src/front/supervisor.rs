@@ -1,0 +1,185 @@
+//! The main loop of a front that serves visitors. It runs one Caddy, except while it refuses connections.
+
+use std::io::Write;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::path::Path;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use anyhow::{Context, bail};
+use axum::Router;
+use axum::extract::State;
+use axum::http::StatusCode;
+use quorate_host::atomic_file::{Durability, replace_file};
+use quorate_host::lock::lock;
+use quorate_model::front::{
+    FrontProblem, FrontRole, FrontStatus, HEALTH_PORT, HTTP_PORT, HTTPS_PORT, STATUS_FILE,
+};
+use tokio::net::{TcpListener, UdpSocket, UnixListener};
+use tokio::signal::unix::Signal;
+use tokio::time::sleep;
+
+use crate::caddy::{ServingCaddy, can_keep_streams, check_ports};
+use crate::certificates::FrontCertificates;
+use crate::configuration::CaddyWiring;
+use crate::counting::RequestCounter;
+use crate::gate::{GATE_SOCKET, build_gate};
+use crate::loading::CaddyLoader;
+use crate::records::serve_records;
+use crate::refusal::{ask_front, watch_ability};
+use crate::shared::{FrontAbility, SharedFront, follow_routes};
+
+/// Holds the sockets. The umask closes it to other accounts.
+const RUN_FOLDER: &str = "run";
+const STATUS_INTERVAL: Duration = Duration::from_secs(1);
+const RELOAD_PAUSE: Duration = Duration::from_secs(10);
+
+pub(crate) async fn serve_visitors(
+    front: Arc<SharedFront>,
+    role: FrontRole,
+    certificates: &FrontCertificates,
+    stop: Signal,
+) -> anyhow::Result<()> {
+    let ports = front.routes.borrow().instance.ports.clone();
+    let find_port =
+        |name: &str| ports.get(name).copied().with_context(|| format!("the front has no port named {name}"));
+    let http_port = find_port(HTTP_PORT)?;
+    let https_port = find_port(HTTPS_PORT)?;
+    check_ports([http_port, https_port]).await?;
+    std::fs::remove_dir_all(RUN_FOLDER).ok();
+    std::fs::create_dir(RUN_FOLDER).context("cannot create the folder for the sockets")?;
+    let records = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).await?;
+    let loader = CaddyLoader::new(CaddyWiring {
+        http_port,
+        https_port,
+        records: records.local_addr()?,
+        challenges: certificates.challenge_address(),
+        certificate_url: certificates.lookup_url(),
+        keeps_streams: can_keep_streams().await?,
+    });
+    let gate = axum::serve(UnixListener::bind(GATE_SOCKET)?, build_gate(front.clone()));
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, find_port(HEALTH_PORT)?))
+        .await
+        .context("cannot open the health port")?;
+    let health: Router = Router::new().fallback(answer_node).with_state((front.clone(), http_port));
+    let supervisor = FrontSupervisor {
+        front: &front,
+        certificates,
+        counter: Mutex::default(),
+        problems: Mutex::default(),
+    };
+    tokio::select! {
+        outcome = supervisor.run_caddy(loader, stop) => {
+            write_status(&supervisor.collect_status()).ok();
+            return outcome;
+        }
+        () = supervisor.keep_reporting() => {}
+        () = follow_routes(&front) => {}
+        () = serve_records(records, &front) => {}
+        // The visitors of a single front have no other address to try.
+        () = watch_ability(&front, http_port), if role == FrontRole::EveryNode => {}
+        _ = gate.into_future() => {}
+        _ = axum::serve(listener, health).into_future() => {}
+    }
+    bail!("a part of the front has ended")
+}
+
+/// A Caddy that hangs fails this check. A front that refuses on purpose passes it, because a restart would not help.
+async fn answer_node(State((front, port)): State<(Arc<SharedFront>, u16)>) -> StatusCode {
+    let is_answering = ask_front(SocketAddr::from((Ipv4Addr::LOCALHOST, port))).await.is_some();
+    if is_answering || front.is_paused.load(Ordering::Relaxed) {
+        StatusCode::OK
+    } else {
+        StatusCode::SERVICE_UNAVAILABLE
+    }
+}
+
+struct FrontSupervisor<'a> {
+    front: &'a SharedFront,
+    certificates: &'a FrontCertificates,
+    counter: Mutex<RequestCounter>,
+    /// What the last load has found.
+    problems: Mutex<Vec<FrontProblem>>,
+}
+
+impl FrontSupervisor<'_> {
+    async fn run_caddy(&self, mut loader: CaddyLoader, mut stop: Signal) -> anyhow::Result<()> {
+        loop {
+            let access_log = lock(&self.counter).open_log()?;
+            let mut caddy = ServingCaddy::start(access_log).await?;
+            let mut routes = self.front.routes.subscribe();
+            loader.forget_caddy();
+            self.update(&mut loader).await.context("Caddy has refused its configuration")?;
+            self.front.is_paused.store(false, Ordering::Relaxed);
+            let mut has_failed = false;
+            loop {
+                tokio::select! {
+                    // The signal may have reached Caddy too.
+                    biased;
+                    _ = stop.recv() => return caddy.stop().await,
+                    status = caddy.wait() => bail!("Caddy has ended with {}", status?),
+                    () = self.await_refusing(true) => break,
+                    _ = routes.changed() => {}
+                    () = sleep(RELOAD_PAUSE), if has_failed => {}
+                }
+                has_failed = self.update(&mut loader).await.is_err();
+            }
+            self.front.is_paused.store(true, Ordering::Relaxed);
+            caddy.kill().await?;
+            log("refusing connections, because the routes are stale and services cannot be reached");
+            tokio::select! {
+                _ = stop.recv() => return Ok(()),
+                () = self.await_refusing(false) => log("accepting connections again"),
+            }
+        }
+    }
+
+    async fn await_refusing(&self, is_refusing: bool) {
+        let mut ability = self.front.ability.subscribe();
+        ability.wait_for(|ability| (*ability == FrontAbility::Refusing) == is_refusing).await.ok();
+    }
+
+    async fn update(&self, loader: &mut CaddyLoader) -> anyhow::Result<()> {
+        lock(&self.counter).set_routes(&self.front.routes.borrow());
+        let outcome = loader.update(self.front).await;
+        let mut problems = loader.list_problems();
+        if let Err(error) = &outcome {
+            problems.push(FrontProblem::NotLoaded { reason: format!("{error:#}") });
+        }
+        *lock(&self.problems) = problems;
+        outcome
+    }
+
+    fn collect_status(&self) -> FrontStatus {
+        let mut problems = lock(&self.problems).clone();
+        if self.front.is_paused.load(Ordering::Relaxed) {
+            problems.insert(0, FrontProblem::Refusing);
+        }
+        problems.extend(self.certificates.list_problems());
+        let counts = lock(&self.counter).read_counts();
+        FrontStatus { release: env!("CARGO_PKG_VERSION").to_owned(), problems, counts }
+    }
+
+    /// Writes on another thread, because a slow disk must not delay the gate.
+    async fn keep_reporting(&self) {
+        let mut written = None;
+        loop {
+            let status = self.collect_status();
+            if written.as_ref() != Some(&status) {
+                let write = move || write_status(&status).is_ok().then_some(status);
+                written = tokio::task::spawn_blocking(write).await.ok().flatten();
+            }
+            sleep(STATUS_INTERVAL).await;
+        }
+    }
+}
+
+fn write_status(status: &FrontStatus) -> std::io::Result<()> {
+    replace_file(Path::new(STATUS_FILE), &serde_json::to_vec(status)?, Durability::Unsynced)
+}
+
+fn log(line: &str) {
+    // A full log must not stop the front.
+    writeln!(std::io::stderr(), "{line}").ok();
+}
