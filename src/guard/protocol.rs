@@ -15,8 +15,8 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 /// Raised whenever the messages below or their meaning change. Node and guard come from one binary, but a running guard
-/// outlives an upgrade.
-pub const PROTOCOL_VERSION: u16 = 17;
+/// outlives an upgrade. It starts fronts and databases from its own binary, so every release raises this too.
+pub const PROTOCOL_VERSION: u16 = 18;
 
 /// The longest frame; an inventory of thousands of instances stays well below.
 pub const MAX_FRAME: usize = 16 << 20;
@@ -278,6 +278,12 @@ pub fn take_frame_body(buffer: &mut Vec<u8>) -> anyhow::Result<Option<Vec<u8>>> 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn each_release_replaces_the_guard() {
+        let release = env!("CARGO_PKG_VERSION").trim_end_matches("-dev");
+        assert_eq!((release, PROTOCOL_VERSION), ("0.13.0", 18), "raise the protocol with the release");
+    }
 
     #[test]
     fn frames_come_apart_wherever_they_are_cut() {
