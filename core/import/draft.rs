@@ -88,6 +88,11 @@ impl ServiceDraft {
         texts.collect()
     }
 
+    pub fn remove_item(&mut self, path: &str, index: usize) {
+        let origin = self.origin();
+        self.enter(path, &origin).items.remove(index);
+    }
+
     pub fn move_item_first(&mut self, path: &str, index: usize) {
         let origin = self.origin();
         if let Some(items) = self.enter(path, &origin).items.get_mut(..=index) {

@@ -8,6 +8,7 @@ use quorate_model::routes::{Route, TAKEOVER_LABEL};
 
 use super::extension_keys::{EXTENSION, ROUTE_KEYS, list_addresses, list_scalars};
 use super::keys::read_text;
+use super::private_ports::{withdraw_routed_port, write_exposed_ports};
 use super::project::ComposeProject;
 use super::published_ports::{PublishedPort, list_published_ports};
 use super::service::ComposeService;
@@ -15,7 +16,7 @@ use crate::context::ImportContext;
 
 const MAX_HOSTS: usize = 16;
 
-/// Writes `address` and `host`.
+/// Writes `address`, `host` and the ports of `expose`.
 pub(super) fn write_access_keys(project: &ComposeProject<'_>, services: &mut [ComposeService]) {
     let extension = &project.extension;
     let holder = extension.top.get("address").and_then(|field| choose_holder(project, services, field));
@@ -57,6 +58,7 @@ pub(super) fn write_access_keys(project: &ComposeProject<'_>, services: &mut [Co
             (None, Some(port)) => refuse_lone_port(project.context, port),
             (None, None) => {}
         }
+        write_exposed_ports(project, service);
     }
 }
 
@@ -146,8 +148,10 @@ fn write_host(
             )
         })?,
     };
+    withdraw_routed_port(project, service, wanted);
+    let published = list_published_ports(&service.draft);
     let is_reachable = |port: &&PublishedPort| {
-        port.container == wanted && port.address.is_none_or(|address| !address.is_loopback())
+        port.is_tcp && port.container == wanted && port.address.is_none_or(|address| !address.is_loopback())
     };
     let index = published.iter().find(is_reachable).map(|port| port.index).unwrap_or_else(|| {
         service.draft.push("spec.ports", yaml_text(format!("auto:{wanted}")), host);

@@ -7,10 +7,9 @@ use crate::context::ImportContext;
 const MAX_ITEMS: usize = 256;
 
 /// Keys without which a service still works, and the reason why they are dropped.
-const DROPPED: [(&str, &str); 17] = [
+const DROPPED: [(&str, &str); 16] = [
     ("version", "Compose itself ignores it"),
     ("build", "nothing is built here, so every node has to have the image or be able to pull it"),
-    ("expose", "the containers of a group reach all of one another's ports"),
     ("logging", "the node keeps the output for `quorate logs`"),
     ("stdin_open tty attach", "no terminal is attached to a service"),
     ("develop", "it applies only to `docker compose watch`"),

@@ -20,6 +20,7 @@ mod own_folders;
 mod own_paths;
 mod placement;
 mod ports;
+mod private_ports;
 mod project;
 mod published_ports;
 mod service;

@@ -83,6 +83,7 @@ pub(super) fn translate_service<'a>(
     draft.set_text("group", &project.name);
     draft.set_text("executor", "docker");
     keys.take("profiles");
+    keys.take("expose");
     let is_job = project.extension.find_own(name, "schedule").is_some();
     if is_job {
         // A job often shares its definition with a server.

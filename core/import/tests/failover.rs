@@ -79,7 +79,9 @@ fn a_stack_gets_the_keys_that_protect_all_its_services() {
 #[test]
 fn a_host_name_gets_the_port_that_it_means() {
     for (keys, port) in [
-        ("ports: ['2222:22', '8080:80'], x-quorate: {host: a.example}", (8080, 80)),
+        ("ports: ['2222:22', '8080:80'], x-quorate: {host: a.example}", (0, 80)),
+        ("ports: ['80:80'], x-quorate: {host: a.example}", (0, 80)),
+        ("ports: ['8080:80'], x-quorate: {host: a.example, listen: all}", (8080, 80)),
         ("expose: [3000], x-quorate: {host: a.example}", (0, 3000)),
         ("ports: ['2222:22'], x-quorate: {host: a.example, port: 3000}", (0, 3000)),
     ] {
@@ -101,6 +103,28 @@ fn the_keys_of_a_route_stand_beside_the_host_name() {
     assert_eq!(spec.labels["host"], "a.example, www.a.example");
     assert_eq!(spec.route.basic_auth, "users".parse().ok());
     assert_has(&refuse("services: {web: {image: web, x-quorate: {basic_auth: users}}}"), &["add host"]);
+}
+
+#[test]
+fn a_routed_port_on_loopback_does_not_pin_the_project() {
+    let text = "services: {web: {image: web, volumes: [/rows], ports: ['127.0.0.1:8000:80']}}
+x-quorate: {host: a.example, copies: 1, max_loss: 5m}";
+    assert!(!is_pinned(&import_text(text)));
+}
+
+#[test]
+fn a_deployed_service_keeps_its_ports_and_a_new_one_gets_private_ones() {
+    let write = |keys: &str| format!("services: {{web: {{image: web, ports: ['8080:80'], {keys}}}}}");
+    let text = write("expose: [80, 9000], x-quorate: {host: a.example}");
+    let list_ports = |deployed: &[ServiceSpec]| {
+        let imported = import_again(&[("compose.yaml", text.as_str())], deployed);
+        let ports = find_spec(&imported, "web").workload.host_ports();
+        Vec::from_iter(ports.into_iter().map(|port| (port.host, port.container)))
+    };
+    assert_eq!(list_ports(&[]), [(0, 80), (0, 9000)]);
+    assert_eq!(list_ports(&import_text(&text).services), [(0, 80), (0, 9000)]);
+    let earlier = import_text(&write("x-quorate: {host: a.example, listen: all}"));
+    assert_eq!(list_ports(&earlier.services), [(8080, 80)]);
 }
 
 #[test]

@@ -131,8 +131,12 @@ impl ImportedDeploy {
         files.options.is_on_local_node = is_here;
         files.options.level = Some(fetched.view.cluster.level);
         files.options.has_backup_repository = fetched.view.cluster.backup_repository.is_some();
-        files.options.deployed =
-            fetched.view.list_specs().filter(|spec| spec.group.is_some()).cloned().collect();
+        files.options.deployed = fetched
+            .view
+            .list_specs()
+            .filter(|spec| spec.group.is_some() || spec.health.certificate_port.is_some())
+            .cloned()
+            .collect();
         let first_file = files.files.first().filter(|_| files.is_compose());
         let project_folder = first_file
             .and_then(|file| file.path.rsplit_once('/'))
@@ -152,7 +156,8 @@ impl ImportedDeploy {
         let project = group.map(ToString::to_string).unwrap_or_default();
         let mut shown = ShownNotes::default();
         if group.is_some() {
-            let is_deployed = files.options.deployed.iter().any(|spec| spec.group.as_ref() == group);
+            let is_deployed =
+                group.is_some() && files.options.deployed.iter().any(|spec| spec.group.as_ref() == group);
             if wanted_notes == WantedNotes::New {
                 let scope = format!("{} {project}", fetched.view.cluster.id);
                 shown = ShownNotes::load(shown_notes_file(), scope, is_deployed);

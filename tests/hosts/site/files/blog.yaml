@@ -26,5 +26,6 @@ volumes:
   uploads:
 x-quorate:
   host: blog.example
+  listen: all
   copies: 1
   max_loss: 5m
