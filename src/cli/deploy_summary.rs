@@ -5,13 +5,15 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use quorate_model::ids::{NodeId, ServiceName};
+use quorate_model::names::{NAME_SUFFIX, RANGE_SETTING, format_range};
 use quorate_model::routes::{HOST_LABEL, list_routes};
 use quorate_model::spec::{MaxLoss, PortMapping, ServiceSpec, Transport, Workload};
 use quorate_model::text::clean_line;
 use quorate_model::units::{Millis, WallMs};
+use quorate_proto::cluster_service_client::ClusterServiceClient;
 use quorate_proto::error::ApiError;
 use quorate_proto::view_service_client::ViewServiceClient;
-use quorate_proto::{ForecastLossRequest, ViewSelection, ViewTable};
+use quorate_proto::{ForecastLossRequest, GetSettingsRequest, ViewSelection, ViewTable};
 use quorate_state::entrances::{is_loopback, is_only_on_node_address, offers_tcp};
 use quorate_state::format_address;
 use quorate_state::plan_report::JointLoss;
@@ -110,6 +112,13 @@ pub(super) async fn print_summary(client: &mut ApiClient, deploy: &AcceptedDeplo
     }
 }
 
+async fn has_names(client: &mut ApiClient) -> bool {
+    let settings = write_call!(client, ClusterServiceClient::get_settings, GetSettingsRequest {});
+    settings.is_ok_and(|settings| {
+        settings.values.get(RANGE_SETTING).is_some_and(|range| *range != format_range(None))
+    })
+}
+
 async fn build_summary(client: &mut ApiClient, deploy: &AcceptedDeploy) -> Result<Vec<String>, ApiError> {
     let mut entrances = Entrances::default();
     let releases = match &deploy.project {
@@ -133,6 +142,12 @@ async fn build_summary(client: &mut ApiClient, deploy: &AcceptedDeploy) -> Resul
         services.iter().copied().partition(|service| service.spec.labels.contains_key(HOST_LABEL));
     if !routed.is_empty() {
         entrances.front = find_front(&fetch_local_table(client, ViewTable::Services).await?.view);
+    }
+    if deploy.project.is_none() && has_names(client).await {
+        for service in &services {
+            let name = service.name.to_string();
+            entrances.stable_names.insert(name.clone(), format!("{name}{NAME_SUFFIX}").to_ascii_lowercase());
+        }
     }
     let ordered = routed.into_iter().chain(others);
     let mut lines =
@@ -263,7 +278,7 @@ fn describe_public_ports<'a>(
     (!open.is_empty()).then(|| {
         format!(
             "Ports of {} are also open on any public address of the host, and Docker bypasses ufw. To close them, add \
-             listen: private{place}.",
+             listen: private{place}, and check with `quorate doctor`.",
             open.join(", ")
         )
     })
@@ -301,8 +316,14 @@ fn describe_access(
     };
     let is_open = ports.first().is_none_or(is_on_all_addresses) && !is_only_on_node_address(spec);
     let is_udp = ports.first().is_some_and(|port| port.transport == Transport::Udp);
+    let is_local = ports.first().is_some_and(|port| port.address.as_deref().is_some_and(is_loopback));
+    let dialled = ports.first().map(|port| port.container).filter(|port| *port > 0).unwrap_or(80);
+    let stable = entrances.stable_names.get(name.as_str()).map(|stable| format!("{stable}:{dialled}"));
+    // Only the name follows a primary: the other endpoints are those of its replicas.
+    let is_found_by_name = spec.has_primary() && floating.is_none() && !is_only_on_loopback(service);
     let place = match floating {
         Some(ip) if main > 0 && is_open => format!("at {}", format_address(&ip, main)),
+        _ if is_found_by_name && stable.is_some() => format!("at {}", stable.as_deref().unwrap_or_default()),
         _ if is_running && service.endpoints.len() > MAX_SHOWN => {
             format!("at {} and {} more", service.endpoints[0], service.endpoints.len() - 1)
         }
@@ -328,7 +349,9 @@ fn describe_access(
     if others.len() > MAX_SHOWN {
         line.push_str(&format!(" and {} more", others.len() - MAX_SHOWN));
     }
-    if let Some(stable) = entrances.stable_names.get(name.as_str()) {
+    if is_local && stable.is_some() {
+        line.push_str("; its name in the cluster does not reach a port on loopback");
+    } else if let Some(stable) = stable.filter(|_| !is_found_by_name) {
         line.push_str(&format!("; its name in the cluster is {stable}"));
     }
     if let Some(route) = describe_route(spec, entrances.front.as_ref()) {
