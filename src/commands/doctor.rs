@@ -24,7 +24,7 @@ use quorate_model::observation::NodeUsage;
 use quorate_model::patience::IsolationDefault;
 use quorate_model::settings::{ClusterSettings, SETTING_NAMES, SettingChange, normalize_setting};
 use quorate_model::units::MemoryMib;
-use quorate_names::{NameStatus, NameTrouble};
+use quorate_names::{NameStatus, NameTrouble, PortClosure};
 use quorate_node::background::find_running_node;
 use quorate_node::{find_config_path, find_state_disk_trouble, read_config};
 use quorate_proto::access_service_client::AccessServiceClient;
@@ -106,7 +106,9 @@ pub(super) fn examine_host(global: &GlobalArgs) -> Result<u8, ApiError> {
             findings.extend(check_start_at_boot(&dir));
             findings.extend(check_accounts(&dir));
             findings.push(check_names(NameStatus::read(&dir, node.pid).as_ref()));
-            findings.extend(block_on(async { examine_node(&mut own_client(global, &dir)?).await })?);
+            // The file counts only if this process of the node looks after the host.
+            let closure = NameStatus::read(&dir, node.pid).and_then(|_| PortClosure::read(&dir));
+            findings.extend(block_on(async { examine_node(&mut own_client(global, &dir)?, closure).await })?);
         }
     }
     let release = rustix::system::uname().release().to_string_lossy().into_owned();
@@ -300,7 +302,10 @@ async fn check_settings(client: &mut ApiClient) -> Vec<Finding> {
     findings.into_iter().flatten().collect()
 }
 
-async fn examine_node(client: &mut ApiClient) -> Result<Vec<Finding>, ApiError> {
+async fn examine_node(
+    client: &mut ApiClient,
+    closure: Option<PortClosure>,
+) -> Result<Vec<Finding>, ApiError> {
     let seen = match fetch_view(client, true).await {
         // A node that waits for its disk has no view.
         Err(error) if error.code == ErrorCode::NoQuorum && names_unwritable_disk(&error.message) => {
@@ -331,7 +336,8 @@ async fn examine_node(client: &mut ApiClient) -> Result<Vec<Finding>, ApiError> 
         let reported = if is_of_log { check_reported_disk(node) } else { None };
         findings.extend(reported.or_else(|| check_disk(&node.resources.usage)));
         findings.extend(check_fencing(view, node));
-        findings.extend(find_public_ports(view, node).await.into_iter().flat_map(describe_public_ports));
+        findings
+            .extend(find_public_ports(view, node, closure).await.into_iter().flat_map(describe_public_ports));
     }
     findings.extend(
         view.nodes
@@ -358,7 +364,7 @@ fn describe_public_ports(all: Vec<PublicPorts>) -> Vec<Finding> {
         return vec![found(
             Level::Ok,
             "public",
-            "neither the node nor a service listens on the public side",
+            "neither the node nor a service answers on the public side",
             "",
         )];
     }

@@ -122,8 +122,8 @@ pub(super) fn explain_address(output: OutputFormat, dir: &Path) {
     print_note(&note);
     if !is_private(address) {
         print_note(
-            "warning: databases and back ends will listen there too, and most traffic between services is not \
-             encrypted. Connect the hosts by a private network or WireGuard, and name it with --interface",
+            "`quorate doctor` lists the ports that are open there. Most traffic between services is not encrypted, so \
+             connect several hosts by a private network or WireGuard, and name it with --interface",
         );
     }
 }

@@ -1,5 +1,6 @@
 //! Finds the ports of the node and its services that answer on this host's public addresses, for `quorate doctor`. It
-//! connects from the host itself, so it sees what would be open without a firewall.
+//! connects from the host itself, so it sees what would be open without a firewall, and then leaves out what the
+//! node has closed.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
@@ -8,14 +9,17 @@ use std::time::Duration;
 use futures::StreamExt;
 use quorate_host::own_address::{is_private, list_public_addresses};
 use quorate_model::spec::{ServiceSpec, Workload};
+use quorate_names::PortClosure;
 use quorate_view::{ClusterView, NodeView};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 const MAX_CONNECTIONS: usize = 64;
-const MOVE_REMEDY: &str = "admit only the other hosts in a firewall, or move the node to a private network or \
-                           WireGuard: quorate join --interface NAME";
+const NODE_REMEDY: &str = "these ports require the cluster's credentials; to hide them too, admit only the other hosts in \
+                           a firewall";
+const TABLE_REMEDY: &str = "the node closes no ports here; for that, it needs root, the package nftables and \
+                            service.names: true in its file";
 
 pub(super) struct PublicPorts {
     pub(super) owner: String,
@@ -30,7 +34,7 @@ fn choose_remedy(spec: &ServiceSpec) -> &'static str {
              not close the ports of Docker"
         }
         _ if spec.database.is_none() => {
-            "if that is not intended, let the program listen on $QUORATE_HOST, or close the port in a firewall"
+            "if that is not intended, use port: auto, or close the port in a firewall"
         }
         _ if spec.has_private_ports() => {
             "its floating address or its parameters ask for that; close the port in a firewall"
@@ -52,7 +56,11 @@ async fn list_open(addresses: &[IpAddr], ports: BTreeSet<u16>) -> Vec<SocketAddr
 }
 
 /// Returns `None` for a host without a public side, and for a trial on loopback.
-pub(super) async fn find_public_ports(view: &ClusterView, node: &NodeView) -> Option<Vec<PublicPorts>> {
+pub(super) async fn find_public_ports(
+    view: &ClusterView,
+    node: &NodeView,
+    closure: Option<PortClosure>,
+) -> Option<Vec<PublicPorts>> {
     let endpoint = node.segments.first()?;
     let own = tokio::net::lookup_host(endpoint.address()).await.ok()?.next()?.ip();
     let addresses = list_public_addresses(own);
@@ -61,14 +69,23 @@ pub(super) async fn find_public_ports(view: &ClusterView, node: &NodeView) -> Op
     }
     let ports = node.endpoints.values().filter_map(|address| read_port(address)).chain([endpoint.port]);
     let open = list_open(&addresses, ports.collect()).await;
-    let mut found = vec![PublicPorts { owner: "the node".to_owned(), open, remedy: MOVE_REMEDY }];
+    let mut found = vec![PublicPorts { owner: "the node".to_owned(), open, remedy: NODE_REMEDY }];
+    let closure = closure.filter(|closure| closure.failure.is_none());
     for service in view.services.values().filter(|service| service.nodes.contains(&node.name)) {
         let fixed = service.spec.list_host_ports(&[]).into_iter().map(|(_, port)| port.host);
         let main = service.endpoints.iter().filter_map(|address| read_port(address));
+        let mut open = list_open(&addresses, fixed.chain(main).filter(|port| *port != 0).collect()).await;
+        open.retain(|address| closure.as_ref().is_none_or(|closure| !closure.closes_tcp(*address)));
+        let is_bound_privately = is_private(own)
+            && (service.spec.database.is_some() || matches!(service.spec.workload, Workload::Container(_)));
         found.push(PublicPorts {
             owner: service.name.to_string(),
-            open: list_open(&addresses, fixed.chain(main).filter(|port| *port != 0).collect()).await,
-            remedy: if is_private(own) { choose_remedy(&service.spec) } else { MOVE_REMEDY },
+            open,
+            remedy: if closure.is_some() || is_bound_privately {
+                choose_remedy(&service.spec)
+            } else {
+                TABLE_REMEDY
+            },
         });
     }
     found.retain(|ports| !ports.open.is_empty());

@@ -8,11 +8,14 @@ mod hosts_file;
 mod installation;
 mod messages;
 mod podman;
+mod private_table;
 mod routes;
 mod status;
 mod table;
 
 pub use containers::{AttachedContainer, attach_container};
 pub use installation::{NameInstallation, has_traces, remove_traces};
+pub use private_table::{PortClosure, PrivateTable};
 pub use routes::choose_range;
 pub use status::{NameStatus, NameTrouble};
+pub use table::{has_private_table, remove_private_table};

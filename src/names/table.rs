@@ -4,6 +4,7 @@
 //! could miss both versions of a replaced hook or set, and its connection would be refused.
 
 use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicU32, Ordering};
 
 use quorate_host::network::call_netlink;
 use quorate_model::names::{AddressRange, Translations};
@@ -14,7 +15,7 @@ use crate::messages::{NETFILTER_HEADER, push_attribute, read_attribute, run_tool
 /// The last bits of an address choose one of these chains, so that a new connection passes few rules.
 const BUCKETS: u32 = 32;
 /// Patterns cover the first connection of a container whose network has only just been made.
-const ENGINE_BRIDGES: [&str; 4] = ["docker0", "br-*", "podman*", "cni-podman*"];
+pub(crate) const ENGINE_BRIDGES: [&str; 4] = ["docker0", "br-*", "podman*", "cni-podman*"];
 /// The translation comes before that of the engines, which have the priorities -100 and 100.
 const HOOKS: [(&str, &str); 5] = [
     ("from_host", "nat hook output priority -110"),
@@ -28,15 +29,20 @@ const GET_TABLE: u16 = 0x0a01;
 const GET_GENERATION: u16 = 0x0a10;
 const TABLE_NAME: u16 = 1;
 const GENERATION_ID: u16 = 1;
+const INET_HEADER: [u8; 4] = [1, 0, 0, 0];
+pub(crate) const PRIVATE_TABLE: &str = "inet quorate_private";
+
+/// How often this process has changed the table of private ports. That is no reason to load all names again.
+static PRIVATE_CHANGES: AtomicU32 = AtomicU32::new(0);
 
 /// True for a bridge such as `br-lan`, which only looks like one of Docker's.
-fn is_lookalike(interface: &str) -> bool {
+pub(crate) fn is_lookalike(interface: &str) -> bool {
     interface
         .strip_prefix("br-")
         .is_some_and(|id| id.len() != 12 || !id.bytes().all(|byte| byte.is_ascii_hexdigit()))
 }
 
-fn can_be_quoted(interface: &str) -> bool {
+pub(crate) fn can_be_quoted(interface: &str) -> bool {
     !interface.contains(['"', '*', '\\'])
 }
 
@@ -125,10 +131,31 @@ pub(crate) async fn load_rules(text: String) -> anyhow::Result<()> {
     run_tool("nft", &["-f", "-"], text).await.map(drop)
 }
 
-/// A number that every change of any table raises by one.
+pub(crate) async fn load_private_rules(text: String) -> anyhow::Result<()> {
+    load_rules(text).await?;
+    PRIVATE_CHANGES.fetch_add(1, Ordering::Relaxed);
+    Ok(())
+}
+
+pub fn has_private_table() -> bool {
+    let mut request = INET_HEADER.to_vec();
+    push_attribute(&mut request, TABLE_NAME, b"quorate_private\0");
+    call_netlink(Some(NETFILTER), GET_TABLE, 0, &request).is_ok()
+}
+
+pub async fn remove_private_table() -> anyhow::Result<()> {
+    if has_private_table() {
+        load_private_rules(format!("delete table {PRIVATE_TABLE}\n")).await
+    } else {
+        Ok(())
+    }
+}
+
+/// A number that every change of any table raises by one, except those of [`load_private_rules`].
 pub(crate) fn read_generation() -> Option<u32> {
     let answers = call_netlink(Some(NETFILTER), GET_GENERATION, 0, &NETFILTER_HEADER).ok()?;
-    read_attribute(answers.first()?.get(NETFILTER_HEADER.len()..)?, &[GENERATION_ID]).map(u32::from_be_bytes)
+    let bytes = read_attribute(answers.first()?.get(NETFILTER_HEADER.len()..)?, &[GENERATION_ID])?;
+    Some(u32::from_be_bytes(bytes).wrapping_sub(PRIVATE_CHANGES.load(Ordering::Relaxed)))
 }
 
 pub(crate) fn has_table() -> bool {

@@ -499,6 +499,7 @@ fn start_host_loops(context: &Arc<NodeContext>, sampler: HostUsageSampler) {
     }
     work.spawn(effects::idle_slots::hide_idle_slots(context.clone()));
     work.spawn(network::names::keep_names(context.clone()));
+    work.spawn(network::port_closing::keep_ports_closed(context.clone()));
     work.spawn(assets::keep_copies(context.clone()));
     work.spawn(assets::tend_instances(context.clone()));
     work.spawn(reach::unit_watch::watch_host_units(context.clone()));

@@ -9,6 +9,7 @@ mod address_holder;
 mod assets;
 mod backup;
 mod canonical;
+mod closed_ports;
 mod cluster_facts;
 mod container;
 mod container_options;
@@ -68,6 +69,7 @@ pub use backup::{
     BACKUP_SECRET, BackupCalendar, DEFAULT_BACKUP_SCHEDULE, DataBackupPolicy, MAX_BACKUP_PAUSE,
     MAX_KEPT_BACKUPS, parse_backup_schedule, parse_repository,
 };
+pub use closed_ports::{ClosedAddresses, ClosedPort};
 pub use cluster_facts::ClusterFacts;
 pub(crate) use container_options::check_capability;
 pub use container_options::{ContainerOptions, NO_NEW_PRIVILEGES, Volume};

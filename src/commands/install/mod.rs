@@ -111,10 +111,12 @@ impl Step {
                 let _ = path.parent().map(fs::remove_dir);
                 Ok(())
             }
-            Self::RemoveNames => tokio::runtime::Builder::new_current_thread()
-                .enable_all()
-                .build()?
-                .block_on(quorate_names::remove_traces()),
+            Self::RemoveNames => {
+                tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
+                    let removed = quorate_names::remove_traces().await;
+                    quorate_names::remove_private_table().await.and(removed)
+                })
+            }
             Self::StopNode { dir, pid } => stop_node(dir, *pid),
             Self::Systemctl(arguments) => {
                 let output = Command::new("systemctl").args(*arguments).output();
@@ -323,7 +325,7 @@ pub(super) fn uninstall_unit(global: &GlobalArgs) -> Result<(), ApiError> {
                 .map_err(|error| ApiError::from_error(&error))
         })?;
     }
-    if quorate_names::has_traces() {
+    if quorate_names::has_traces() || quorate_names::has_private_table() {
         carry_out(&[Step::RemoveNames], global)?;
     }
     // The directory may be a link to another disk, and deleting only the link would leave the secret behind.

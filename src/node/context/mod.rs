@@ -195,7 +195,9 @@ impl NodeContext {
             revision: state.revision,
             pid: std::process::id(),
             strain: *lock(&self.leases.strain),
-            broken_names: lock(&self.names.fault).clone(),
+            broken_names: lock(&self.names.open_ports_fault)
+                .clone()
+                .or_else(|| lock(&self.names.fault).clone()),
             probes: Some(lock(&self.peers.probes).clone()),
             ..local
         }

@@ -1,10 +1,13 @@
 //! What the task that keeps the names of services shares with the rest of the node.
 
+use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use quorate_model::names::{HostNames, NameMap};
 use quorate_model::observation::Unavailable;
+use quorate_names::PrivateTable;
 use tokio::sync::watch;
 
 use crate::options::NodeOptions;
@@ -15,6 +18,11 @@ const UPDATE_TIMEOUT: Duration = Duration::from_secs(1);
 pub(crate) struct NameBoard {
     /// True if this node may change its host's firewall, routes and hosts file.
     pub(crate) owns_host: bool,
+    pub(crate) private_table: tokio::sync::Mutex<PrivateTable>,
+    /// The addresses of the nodes that advertise a host name.
+    pub(crate) resolved_nodes: Mutex<BTreeMap<String, Vec<IpAddr>>>,
+    /// What the node reports to the cluster while it cannot close private ports.
+    pub(crate) open_ports_fault: Mutex<Option<Arc<Unavailable>>>,
     /// Only the streams of agents subscribe to it.
     pub(crate) map: watch::Sender<Arc<NameMap>>,
     /// The names that work on this host.
@@ -39,6 +47,9 @@ impl NameBoard {
     pub(crate) fn new(options: &NodeOptions) -> Self {
         Self {
             owns_host: options.config.keeps_names.unwrap_or_else(is_unit_of_host),
+            private_table: tokio::sync::Mutex::new(PrivateTable::resume(&options.data_dir)),
+            resolved_nodes: Mutex::default(),
+            open_ports_fault: Mutex::default(),
             map: watch::Sender::default(),
             working: watch::Sender::default(),
             requested: watch::Sender::default(),

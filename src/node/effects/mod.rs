@@ -22,7 +22,7 @@ use quorate_view::effect_span;
 use crate::context::NodeContext;
 use crate::context::local_work::GuardRenewal;
 use crate::data::{deleted_data, live_migration, prepare_data, state_transfer};
-use crate::network::private_ports;
+use crate::network::{port_closing, private_ports};
 use quorate_identity::data_dir;
 
 /// The delay before a failed effect may be tried again.
@@ -128,6 +128,7 @@ async fn execute_effect(context: &Arc<NodeContext>, effect: Effect) -> Result<()
                 return instances()?.start_instance(failed).await;
             }
             crate::data::copy_count::check_start(context, &start).await?;
+            port_closing::close_ports(context).await;
             context.names.await_update().await;
             let state_from = start.state_from;
             let Some((start, _turn)) = super::assets::prepare_start(context, start).await else {

@@ -5,4 +5,5 @@ mod containers;
 mod installed;
 mod named_hosts;
 mod networks;
+mod private_ports;
 mod processes;
