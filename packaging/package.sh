@@ -145,10 +145,12 @@ make_package() { # MACHINE PROGRAM
     echo "Installed-Size: $(du -sk "$root/usr" | cut -f1)"
     if ! is_static "$2"; then
       glibc=$(readelf -VW "$2" | grep -o 'GLIBC_[0-9][0-9.]*' | sort -uV | tail -n 1)
-      echo "Depends: libc6 (>= ${glibc#GLIBC_}), libgcc-s1"
+      echo "Depends: libc6 (>= ${glibc#GLIBC_}), libgcc-s1, nftables"
+    else
+      echo "Depends: nftables"
     fi
     cat <<CONTROL
-Recommends: nftables, restic
+Recommends: restic
 Suggests: libvirt-daemon-system, qemu-system, qemu-utils
 Section: admin
 Priority: optional

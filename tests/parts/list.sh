@@ -205,7 +205,7 @@ install_podman-rootless() {
 }
 
 # The root file system of a Debian host whose init is systemd.
-has_systemd() { has_root && [ -e "$parts_folder/unit-root/.done" ]; }
+has_systemd() { has_root && [ -e "$parts_folder/unit-root/.done" ] && [ -x "$parts_folder/unit-root/usr/sbin/nft" ]; }
 install_systemd() { apt_install debootstrap debian-archive-keyring && tests/parts/unit-root.sh; }
 
 # Debian 13 and the images for the site in tests/hosts, with what its client and its certificate authority need.

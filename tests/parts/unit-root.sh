@@ -3,16 +3,17 @@
 # Made once in a cache; root, debootstrap and Debian's archive are needed.
 set -euo pipefail
 folder="${QUORATE_PARTS:-/var/tmp/quorate-test-parts}/unit-root"
-[ -e "$folder/.done" ] && { echo "$folder"; exit 0; }
+is_built() { [ -e "$folder/.done" ] && [ -x "$folder/usr/sbin/nft" ]; }
+is_built && { echo "$folder"; exit 0; }
 mkdir -p "$(dirname "$folder")"
 exec 8>"$folder.lock"
 flock 8
-[ -e "$folder/.done" ] && { echo "$folder"; exit 0; }
+is_built && { echo "$folder"; exit 0; }
 rm -rf "$folder"
 # The archive that this machine's apt is set up with.
 # shellcheck disable=SC2016 # apt-get expands these.
 archive=$(apt-get indextargets --format '$(CODENAME) $(REPO_URI)' | awk '$1 == "bookworm" {print $2; exit}')
-debootstrap --variant=minbase --include=systemd,systemd-sysv,dbus,procps bookworm "$folder" "$archive" >&2
+debootstrap --variant=minbase --include=systemd,systemd-sysv,dbus,procps,nftables bookworm "$folder" "$archive" >&2
 rm -rf "$folder"/var/cache/apt/archives/*.deb "$folder"/var/lib/apt/lists/*
 : >"$folder/etc/machine-id"
 # What no test needs, and what waits for devices that a namespace has not.
