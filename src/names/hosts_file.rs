@@ -24,11 +24,15 @@ fn read_own_line(line: &[u8], needs_mark: bool) -> Option<(&str, Ipv4Addr)> {
     (name.ends_with(NAME_SUFFIX) && !name.contains([' ', '\t'])).then_some((name, address.parse().ok()?))
 }
 
-fn edit_text(old: &[u8], names: &HostNames, needs_mark: bool) -> Vec<u8> {
+/// Leaves the names in `overridden` alone.
+fn edit_text(old: &[u8], names: &HostNames, needs_mark: bool, overridden: &[String]) -> Vec<u8> {
     let mut missing = names.clone();
+    missing.retain(|name, _| !overridden.contains(name));
     let mut text = Vec::new();
     for line in old.split_inclusive(|byte| *byte == b'\n') {
-        if let Some((name, address)) = read_own_line(line, needs_mark) {
+        if let Some((name, address)) = read_own_line(line, needs_mark)
+            && !overridden.iter().any(|other| other == name)
+        {
             if names.get(name) != Some(&address) {
                 continue;
             }
@@ -45,14 +49,20 @@ fn edit_text(old: &[u8], names: &HostNames, needs_mark: bool) -> Vec<u8> {
     text
 }
 
-fn edit_file(path: &Path, flags: i32, names: &HostNames, needs_mark: bool) -> io::Result<()> {
+fn edit_file(
+    path: &Path,
+    flags: i32,
+    names: &HostNames,
+    needs_mark: bool,
+    overridden: &[String],
+) -> io::Result<()> {
     let mut options = OpenOptions::new();
     options.read(true).custom_flags(flags | libc::O_NONBLOCK);
     let mut old = Vec::new();
     if options.open(path)?.take(MAX_BYTES).read_to_end(&mut old)? as u64 == MAX_BYTES {
         return Err(io::ErrorKind::FileTooLarge.into());
     }
-    let new = edit_text(&old, names, needs_mark);
+    let new = edit_text(&old, names, needs_mark, overridden);
     if new == old {
         return Ok(());
     }
@@ -73,15 +83,15 @@ pub(crate) fn write_host_names(names: &HostNames) -> io::Result<()> {
         }
         File::create_new(path)?.set_permissions(PermissionsExt::from_mode(0o644))?;
     }
-    edit_file(path, 0, names, true)
+    edit_file(path, 0, names, true, &[])
 }
 
-pub(crate) fn write_container_names(path: &Path, names: &HostNames) -> io::Result<()> {
-    edit_file(path, libc::O_NOFOLLOW, names, false)
+pub(crate) fn write_container_names(path: &Path, names: &HostNames, overridden: &[String]) -> io::Result<()> {
+    edit_file(path, libc::O_NOFOLLOW, names, false, overridden)
 }
 
 pub(crate) fn has_host_names() -> bool {
-    std::fs::read(HOST_FILE).is_ok_and(|text| edit_text(&text, &HostNames::new(), true) != text)
+    std::fs::read(HOST_FILE).is_ok_and(|text| edit_text(&text, &HostNames::new(), true, &[]) != text)
 }
 
 #[cfg(test)]
@@ -89,17 +99,25 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_containers_own_entry_wins() {
+        let name = "db.quorate.internal".to_owned();
+        let names = HostNames::from([(name.clone(), Ipv4Addr::new(10, 9, 0, 1))]);
+        let before = b"10.0.0.5\tdb.quorate.internal\n".as_slice();
+        assert_eq!(edit_text(before, &names, false, &[name]), before);
+    }
+
+    #[test]
     fn other_lines_stay_as_they_are() {
         let names = HostNames::from([("db.quorate.internal".to_owned(), Ipv4Addr::new(10, 9, 0, 1))]);
         let before = b"# caf\xe9\r\n10.0.0.1\told.quorate.internal\n".as_slice();
         let later = b"10.0.0.2 later".as_slice();
-        let edited = [edit_text(before, &names, true).as_slice(), later].concat();
-        assert_eq!(edit_text(&edited, &names, true), edited);
-        assert_eq!(edit_text(&edited, &HostNames::new(), true), [before, later].concat());
+        let edited = [edit_text(before, &names, true, &[]).as_slice(), later].concat();
+        assert_eq!(edit_text(&edited, &names, true, &[]), edited);
+        assert_eq!(edit_text(&edited, &HostNames::new(), true, &[]), [before, later].concat());
         assert_eq!(
-            edit_text(later, &names, true),
+            edit_text(later, &names, true, &[]),
             b"10.0.0.2 later\n10.9.0.1 db.quorate.internal # set by Quorate\n"
         );
-        assert_eq!(edit_text(before, &HostNames::new(), false), b"# caf\xe9\r\n");
+        assert_eq!(edit_text(before, &HostNames::new(), false, &[]), b"# caf\xe9\r\n");
     }
 }

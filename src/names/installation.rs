@@ -153,9 +153,10 @@ impl NameInstallation {
             self.names.clone_from(names);
             self.written_files.clear();
         }
-        for file in containers.iter().filter_map(|container| container.network.hosts_file.as_ref()) {
-            if self.written_files.insert(file.clone())
-                && let Err(error) = write_container_names(file, names)
+        for network in containers.iter().map(|container| &container.network) {
+            if let Some(file) = &network.hosts_file
+                && self.written_files.insert(file.clone())
+                && let Err(error) = write_container_names(file, names, &network.overridden_names)
                 && error.kind() != std::io::ErrorKind::NotFound
             {
                 tracing::warn!(%error, "cannot write the names of services to {}", file.display());

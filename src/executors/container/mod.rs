@@ -257,7 +257,7 @@ impl ContainerShared {
         let options =
             CreateContainerOptions { name: Some(name.clone()), ..CreateContainerOptions::default() };
         let body = create_request::build_create_body(&reached, start, spec, environment, &volumes);
-        let body = host_names::add_host_names(body, &lock(&self.host_names));
+        let body = host_names::add_host_names(body, &lock(&self.host_names), reached.rootless.is_some());
         match reached.docker.create_container(Some(options), body).await {
             Ok(created) => {
                 if !created.warnings.is_empty() {

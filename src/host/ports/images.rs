@@ -50,6 +50,8 @@ pub struct ContainerNetwork {
     pub address: Option<std::net::Ipv4Addr>,
     /// The engine's file that the container sees as `/etc/hosts`.
     pub hosts_file: Option<std::path::PathBuf>,
+    /// The names of services to which its `extra_hosts` give another address.
+    pub overridden_names: Vec<String>,
 }
 
 /// What an engine has besides its images.
