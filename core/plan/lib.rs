@@ -27,6 +27,7 @@ mod forecast_copies;
 mod forecast_times;
 mod grants;
 mod holds;
+mod host_network;
 mod host_units;
 mod image_traits;
 mod job_attempts;

@@ -15,6 +15,7 @@ use quorate_state::{Claim, ServiceRecord};
 use crate::addresses::explain_unfit_network;
 use crate::context::PlanContext;
 use crate::ended_runs::ReportedEnd;
+use crate::host_network::{has_better_network_elsewhere, is_start_excused};
 
 /// After a failed health check, the restart gets this long to become healthy, unless the file names a start period.
 const RESTART_PATIENCE: Millis = Millis(10_000);
@@ -190,10 +191,13 @@ fn find_failed_runs<'a>(
     let count = last.count_failures(ctx.state.current_runs(slot), claim, spec);
     let move_after = spec.restart.move_after;
     let has_worked = last.was_long(spec);
+    // Either a restart has not helped, or none can. With a short start period, one fails before its patience is over.
+    let is_restart_futile = (count > 1 && is_failed_check(&last))
+        || (is_start_excused(ctx, spec, &claim.node, &last.end)
+            && has_better_network_elsewhere(ctx, spec, &claim.node));
     let time = if count >= move_after.and_then(MoveAfter::failures).or(MoveAfter::DEFAULT.failures())? {
         if move_after == Some(MoveAfter::NEVER) { MoveTime::Never } else { DUE }
-    } else if move_after.is_none() && count > 1 && is_failed_check(&last) {
-        // The restart has not helped. With a short start period, it fails before its patience is over.
+    } else if move_after.is_none() && is_restart_futile {
         DUE
     } else {
         MoveTime::After(time_restart(spec, instance, &last).filter(|_| move_after.is_none())?)

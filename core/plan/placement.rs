@@ -13,6 +13,7 @@ use quorate_state::plan_report::{CellObstacle, NodeDoubt, NodeUnfitness, Refusal
 use quorate_state::{NodeRecord, State};
 
 use crate::context::PlanContext;
+use crate::host_network::has_sound_network;
 use crate::primaries::shutdown::is_needed_for_election;
 use crate::relations::node_filter::NodeFilter;
 use crate::room::Cargo;
@@ -93,6 +94,8 @@ pub(super) struct Score<'a> {
     pub failed_moves: Reverse<usize>,
     /// The node's disk is not full.
     pub has_room: bool,
+    /// The instance could use the names of services there, and reach other hosts.
+    pub has_sound_network: bool,
     /// Fewest instances of the same service on the node, to limit the impact of losing the node.
     pub instances: Reverse<usize>,
     /// Fewest instances of the same service in the node's zone (its label `zone`).
@@ -374,6 +377,7 @@ impl<'r, 'a> NodeRater<'r, 'a> {
             has_room: self.ctx.observed.disks.get(node).is_none_or(|trouble| {
                 if spec.state.dir.is_some() { !trouble.prevents_state() } else { !trouble.is_serious() }
             }),
+            has_sound_network: has_sound_network(self.ctx, spec, node),
             instances: Reverse(self.siblings.count_others_on(node, slot.ordinal)),
             instances_in_zone: Reverse(self.siblings.count_others_in(zone_of(record), slot.ordinal)),
             affinity: sum_affinity(spec, node, record),

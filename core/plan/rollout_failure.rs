@@ -10,6 +10,7 @@ use quorate_state::{Claim, OperationKind, RolloutRecord, RolloutStage, ServiceRe
 
 use super::ended_runs::ReportedEnd;
 use crate::context::PlanContext;
+use crate::host_network::{has_better_network_elsewhere, is_start_excused};
 use crate::image_traits::awaits_image_check;
 use crate::move_obstacles::{PlacedInstance, can_go_elsewhere};
 use crate::placement::{PlacementRequest, choose_node};
@@ -158,10 +159,17 @@ pub(super) fn explain_dead_version(
                     )
                 });
             }
+            let spec = service.spec_of(claim.version);
+            if ReportedEnd::from_report(instance)
+                .is_some_and(|last| is_start_excused(ctx, spec, &claim.node, &last.end))
+            {
+                return None;
+            }
             let is_healthy_elsewhere = is_healthy_beside(ctx, rollout, claim);
             let why = explain_dead_instance(ctx, &slot, service, claim, instance, is_healthy_elsewhere)?;
-            // If the version is healthy elsewhere, the node may be at fault, so another node tries first.
-            let moves = is_healthy_elsewhere
+            // If the version is healthy elsewhere or the network is broken here, the node may be at fault, so
+            // another node tries first.
+            let moves = (is_healthy_elsewhere || has_better_network_elsewhere(ctx, spec, &claim.node))
                 && ctx.state.level >= FeatureLevel::V0_2
                 && can_go_elsewhere(ctx, PlacedInstance { slot: &slot, service, claim });
             let why = format!("{slot} {why} on {}", claim.node);

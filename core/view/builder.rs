@@ -393,7 +393,8 @@ impl ViewRows {
         {
             match change {
                 DiffItem::Update { old: (_, old), new: (node, new) }
-                    if old.report.fencing == new.report.fencing =>
+                    if old.report.fencing == new.report.fencing
+                        && old.report.has_names() == new.report.has_names() =>
                 {
                     outdated.insert(node.clone());
                 }

@@ -84,11 +84,25 @@ pub(super) fn list_host_problems(ctx: &ViewContext<'_>, node: &NodeId, record: &
             "check those data, then remove the file missed-write from the data directory of {node}"
         ))
     });
-    let names = report.and_then(|report| report.broken_names.as_ref()).map(|broken| {
-        Problem::of_node(node, ProblemKind::BrokenNames, format!("On {node}, {}", broken.why))
-            .with_remedy(&broken.remedy)
+    let network = report.map(|report| list_network_problems(ctx, node, report)).unwrap_or_default();
+    alerts.chain(network).chain(missed).chain(missing).chain(strain).collect()
+}
+
+fn list_network_problems(ctx: &ViewContext<'_>, node: &NodeId, report: &NodeReport) -> Vec<Problem> {
+    let health = report.network_health.as_deref();
+    // If no host has names, no service can be relying on them.
+    let missing = health
+        .and_then(|health| health.missing_names.as_ref())
+        .filter(|_| ctx.input.observed.nodes.values().any(|other| other.report.has_names()));
+    let faults = [
+        (ProblemKind::BrokenEgress, health.and_then(|health| health.broken_egress.as_ref())),
+        (ProblemKind::BrokenNames, report.broken_names.as_deref().or(missing)),
+    ];
+    let problems = faults.into_iter().filter_map(|(kind, fault)| {
+        let Unavailable { why, remedy } = fault?;
+        Some(Problem::of_node(node, kind, format!("On {node}, {why}")).with_remedy(remedy))
     });
-    alerts.chain(names).chain(missed).chain(missing).chain(strain).collect()
+    problems.collect()
 }
 
 fn describe_strain(ctx: &ViewContext<'_>, node: &NodeId, strain: Strain) -> Problem {

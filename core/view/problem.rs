@@ -67,7 +67,7 @@ words! {
         Disk = "disk", Engine = "engine", ClonedHost = "clone", RevertedLog = "log", WrongClock = "clock",
         Stranger = "address", Distance = "distance", SlowDisk = "slow_disk", Overload = "overload",
         MissingImage = "missing_image",
-        MissedWrite = "missed_write", BrokenNames = "names",
+        MissedWrite = "missed_write", BrokenNames = "names", BrokenEgress = "egress",
         // Of a service or a job, by the state of its instances and data.
         Down = "down", Degraded = "degraded", Stuck = "stuck", Failed = "failed", NoWrites = "no_writes",
         Displaced = "displaced", Exposed = "exposed", Withdrawn = "withdrawn",

@@ -105,10 +105,12 @@ pub(super) fn examine_host(global: &GlobalArgs) -> Result<u8, ApiError> {
             findings.push(found(Level::Ok, "node", text, ""));
             findings.extend(check_start_at_boot(&dir));
             findings.extend(check_accounts(&dir));
-            findings.push(check_names(NameStatus::read(&dir, node.pid).as_ref()));
             // The file counts only if this process of the node looks after the host.
             let closure = NameStatus::read(&dir, node.pid).and_then(|_| PortClosure::read(&dir));
             findings.extend(block_on(async { examine_node(&mut own_client(global, &dir)?, closure).await })?);
+            if findings.iter().all(|finding| finding.about != "names") {
+                findings.push(check_names(NameStatus::read(&dir, node.pid).as_ref()));
+            }
         }
     }
     let release = rustix::system::uname().release().to_string_lossy().into_owned();
@@ -324,6 +326,9 @@ async fn examine_node(
     findings.extend(check_data(view));
     if let Some(node) = view.nodes.get(own_name) {
         findings.push(check_deadlines(node));
+        for (about, problem) in super::host_names::list_network_problems(node) {
+            findings.push(found(Level::Wrong, about, &*problem.cause, problem.remedy.unwrap_or_default()));
+        }
         findings.extend(node.executors.iter().map(|executor| match &executor.unavailable {
             None => found(Level::Ok, "executor", format!("{} {}", executor.kind, executor.version), ""),
             Some(why) => {

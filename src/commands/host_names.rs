@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use quorate_cli::output_format::print_note;
 use quorate_model::names::{NAME_SUFFIX, RANGE_SETTING, USUAL_RANGES};
 use quorate_names::{NameStatus, NameTrouble, choose_range};
+use quorate_view::{NodeView, Problem, ProblemKind};
 
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -28,6 +29,16 @@ pub(super) fn describe_names(status: Option<&NameStatus>) -> (String, String) {
             ),
         ),
     }
+}
+
+/// Returns the cluster's problems with this node's network, each with its heading in `doctor`.
+pub(super) fn list_network_problems(node: &NodeView) -> Vec<(&'static str, Problem)> {
+    let headed = node.problems.iter().filter_map(|problem| match problem.kind {
+        ProblemKind::BrokenNames => Some(("names", problem.clone())),
+        ProblemKind::BrokenEgress => Some(("egress", problem.clone())),
+        _ => None,
+    });
+    headed.collect()
 }
 
 /// Waits for an installed node's first attempt, and prints what keeps the names from working.

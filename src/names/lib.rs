@@ -3,6 +3,7 @@
 
 mod connections;
 mod containers;
+mod egress;
 mod firewall;
 mod hosts_file;
 mod installation;
@@ -14,6 +15,7 @@ mod status;
 mod table;
 
 pub use containers::{AttachedContainer, attach_container};
+pub use egress::EgressWatch;
 pub use installation::{NameInstallation, has_traces, remove_traces};
 pub use private_table::{PortClosure, PrivateTable};
 pub use routes::choose_range;

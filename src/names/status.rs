@@ -5,6 +5,7 @@ use std::path::Path;
 
 use quorate_host::atomic_file::{Durability, replace_file};
 use quorate_model::names::{AddressRange, RANGE_SETTING};
+use quorate_model::observation::Unavailable;
 use serde::{Deserialize, Serialize};
 
 const FILE: &str = "names-status.json";
@@ -26,15 +27,24 @@ pub enum NameTrouble {
 }
 
 impl NameTrouble {
-    /// True if this is a problem of the cluster. A host that never could have names is none.
+    /// True if this is a problem of the cluster, whether or not other hosts have names.
     pub fn breaks_names(&self) -> bool {
         matches!(self, Self::Overlap(_) | Self::TableRefused(_) | Self::HostsFileUnwritable(_))
+    }
+
+    /// Returns the report of a host that lacks something which names need.
+    pub fn explain_lack(&self) -> Option<Unavailable> {
+        if !matches!(self, Self::NotRoot | Self::NoNftables | Self::NoKernelSupport | Self::NoIpv4Address) {
+            return None;
+        }
+        let (why, remedy) = self.explain();
+        Some(Unavailable { why, remedy })
     }
 
     /// Returns what is wrong, and the remedy.
     pub fn explain(&self) -> (String, String) {
         let without = |why: &str, remedy: &str| {
-            (format!("the names of services do not work here, because {why}"), remedy.to_owned())
+            (format!("the names of services do not work, because {why}"), remedy.to_owned())
         };
         match self {
             Self::NotRoot => without("the node may not change the host's network", "run the node as root"),

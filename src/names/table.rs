@@ -25,9 +25,9 @@ const HOOKS: [(&str, &str); 5] = [
     ("rest_of_containers", "filter hook forward priority -5"),
 ];
 // From linux/netfilter/nf_tables.h.
-const GET_TABLE: u16 = 0x0a01;
+pub(crate) const GET_TABLE: u16 = 0x0a01;
 const GET_GENERATION: u16 = 0x0a10;
-const TABLE_NAME: u16 = 1;
+pub(crate) const TABLE_NAME: u16 = 1;
 const GENERATION_ID: u16 = 1;
 const INET_HEADER: [u8; 4] = [1, 0, 0, 0];
 pub(crate) const PRIVATE_TABLE: &str = "inet quorate_private";

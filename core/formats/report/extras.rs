@@ -43,6 +43,7 @@ report_extras! {
     first_copies: Vec<(quorate_model::ids::SlotId, u8)>;
     missed_write: Option<String>;
     broken_names: Option<std::sync::Arc<quorate_model::observation::Unavailable>>;
+    network_health: Option<std::sync::Arc<quorate_model::observation::NetworkHealth>>;
     strain: Option<quorate_model::observation::Strain>;
     probes: Option<std::sync::Arc<quorate_model::probes::ProbeReport>>;
     traffic: Option<std::sync::Arc<quorate_model::front::TrafficByService>>;

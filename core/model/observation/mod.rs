@@ -7,6 +7,7 @@
 mod exit;
 mod host_units;
 mod instance;
+mod network_health;
 mod outages;
 mod slot_reports;
 mod strain;
@@ -19,6 +20,7 @@ pub use exit::{ExitKind, ExitReason, RunEnd};
 pub use host_units::{UnitFinding, UnitSurvey};
 use imbl::OrdMap;
 pub use instance::{Health, InstanceDetail, InstanceNote, InstancePhase, InstanceReport};
+pub use network_health::NetworkHealth;
 pub use outages::HostOutages;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -86,6 +88,8 @@ pub struct NodeReport {
     pub missed_write: Option<String>,
     /// Set while the names of services fail on a host that has all they need.
     pub broken_names: Option<Arc<Unavailable>>,
+    /// `None` if the node leaves its host's network alone, or is of a release before 0.13.
+    pub network_health: Option<Arc<NetworkHealth>>,
     /// Set while elections or expired leases repeat for a cause that this node has measured.
     pub strain: Option<Strain>,
     /// `None` if the node probes nothing, as in a cell or before release 0.12.
@@ -120,6 +124,7 @@ impl NodeReport {
             first_copies: Vec::new(),
             missed_write: None,
             broken_names: None,
+            network_health: None,
             strain: None,
             probes: None,
         }
@@ -133,6 +138,19 @@ impl NodeReport {
     /// Why this executor cannot be used on the node now, if the node has it and it cannot.
     pub fn explain_unavailable(&self, kind: ExecutorKind) -> Option<&Unavailable> {
         self.executors.iter().find(|fact| fact.kind == kind)?.unavailable.as_ref()
+    }
+
+    pub fn has_names(&self) -> bool {
+        self.network_health.as_ref().is_some_and(|health| health.has_names)
+    }
+
+    /// False if an instance of this executor could not use names on the host, or could not reach beyond it.
+    pub fn has_sound_network(&self, kind: ExecutorKind) -> bool {
+        self.broken_names.is_none()
+            && self.network_health.as_ref().is_none_or(|health| {
+                health.missing_names.is_none()
+                    && (kind != ExecutorKind::Docker || health.broken_egress.is_none())
+            })
     }
 
     /// True if the reports are equal apart from counters, ages and resource usage.
@@ -158,6 +176,7 @@ impl NodeReport {
             first_copies,
             missed_write,
             broken_names,
+            network_health,
             strain,
             probes,
             heartbeat: _,
@@ -168,6 +187,7 @@ impl NodeReport {
         (node, boot, lease_epoch, wants_rejoin) == (&other.node, &other.boot, &other.lease_epoch, &other.wants_rejoin)
             && (pid, guard, patience, executors) == (&other.pid, &other.guard, &other.patience, &other.executors)
             && *units == other.units
+            && *network_health == other.network_health
             && *freezes == other.freezes
             && (probes, broken_names) == (&other.probes, &other.broken_names)
             && (first_copies, missed_write) == (&other.first_copies, &other.missed_write)

@@ -1,10 +1,11 @@
 //! The status lines of a project's release that has failed.
 
 use quorate_model::ids::ServiceName;
-use quorate_view::{ClusterView, ProjectReleaseView, ServiceView};
+use quorate_model::spec::ExecutorKind;
+use quorate_view::{ClusterView, ProblemKind, ProjectReleaseView, ServiceView};
 
-use super::services::word_health;
-use crate::fitted_text::forms;
+use super::services::{find_failing_instance, word_health};
+use crate::fitted_text::{FittedText, forms};
 use crate::narrator::{Narrator, StatusLines};
 use crate::phrases::quote_text;
 use crate::remedy::Remedy;
@@ -20,6 +21,17 @@ pub(super) fn is_told_by_release(view: &ClusterView, service: &ServiceView) -> b
     let running = service.rollout.as_ref().filter(|rollout| rollout.operation.is_some());
     running.and_then(|rollout| rollout.rollback.as_ref()).is_some_and(|rollback| rollback.release.is_some())
         || view.find_release_of(&service.name).is_some_and(ProjectReleaseView::is_held)
+}
+
+/// If the service fails on a host whose network is broken, its version may be sound, and the host comes first.
+pub(super) fn advise_on_host_network(narrator: &Narrator<'_>, service: &ServiceView) -> Option<FittedText> {
+    let node = find_failing_instance(narrator.view, &service.name)?.node.as_ref()?;
+    let uses_docker = service.spec.workload.executor_kind() == ExecutorKind::Docker;
+    let problem = narrator.find_node(node)?.problems.iter().find(|problem| {
+        problem.kind == ProblemKind::BrokenNames || (uses_docker && problem.kind == ProblemKind::BrokenEgress)
+    })?;
+    let told = quote_text(&problem.describe());
+    Some(forms!["{told}.", "Repair the network of {node} first.", "Repair the host's network first."])
 }
 
 pub(super) fn word_failed_release(
@@ -50,7 +62,11 @@ pub(super) fn word_failed_release(
             }
             None => forms!["Deploy a corrected file."],
         };
-        ("BAD DEPLOY", forms!["The project stays as far as the release came."], advice)
+        let cost = forms!["The project stays as far as the release came."];
+        match culprit.and_then(|service| advise_on_host_network(narrator, service)) {
+            Some(repair) => ("STUCK", cost, repair),
+            None => ("BAD DEPLOY", cost, advice),
+        }
     } else {
         ("ROLLED BACK", forms!["The project keeps its previous release."], forms!["Deploy a corrected file."])
     };

@@ -13,7 +13,7 @@ use quorate_view::{
 };
 
 use super::calm::word_safety;
-use super::releases::{is_told_by_release, word_failed_release};
+use super::releases::{advise_on_host_network, is_told_by_release, word_failed_release};
 use super::services::{find_failing_instance, word_failure, word_health};
 use crate::choice_table::find_lead_outcome;
 use crate::damage::Damage;
@@ -304,6 +304,9 @@ fn word_failed_rollout(
     let happened = FittedText::new(explained)
         .or(forms!["The new version of {name} {state}."].followed_by(&failure))
         .or(forms!["A new version {state}."]);
+    if let Some(repair) = advise_on_host_network(narrator, service) {
+        return narrator.lines("STUCK", happened, word_health(service), repair);
+    }
     let decision = narrator.find_decision(&Question::FailedRollout { service: name.clone() });
     let rollback = ChoiceAction::RollBack { service: name.clone() };
     let has_way_back = service.rollout.as_ref().is_none_or(|rollout| rollout.previous.is_some());

@@ -1,5 +1,7 @@
 //! What counts as a problem, and the record of when problems begin and end.
 
+use quorate_model::observation::{NetworkHealth, Unavailable};
+
 use super::*;
 use crate::{ProblemKind, VerdictWord, find_alerts, find_problems};
 
@@ -61,4 +63,21 @@ fn two_nodes_are_a_problem_that_notifies_nobody() {
     let view = Scene::new(&["n1", "n2"]).view(None);
     assert_eq!(list_kinds(&view), [ProblemKind::NoSpareVoter]);
     assert!(find_alerts(&view)[0].quiet && view.verdict.level == Severity::Warning);
+}
+
+#[test]
+fn a_host_without_names_is_a_problem_only_beside_one_that_has_them() {
+    let mut scene = Scene::new(&["n1", "n2", "n3"]);
+    let fault = Unavailable { why: "nft is missing".to_owned(), remedy: "install it".to_owned() };
+    let mut report = |node: &str, health: NetworkHealth| {
+        scene.observed.nodes.get_mut(&id(node)).unwrap().report.network_health = Some(health.into());
+        list_kinds(&scene.view(None))
+    };
+    assert!(
+        report("n2", NetworkHealth { missing_names: Some(fault), ..NetworkHealth::default() }).is_empty()
+    );
+    assert_eq!(
+        report("n3", NetworkHealth { has_names: true, ..NetworkHealth::default() }),
+        [ProblemKind::BrokenNames]
+    );
 }

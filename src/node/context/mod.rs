@@ -198,6 +198,7 @@ impl NodeContext {
             broken_names: lock(&self.names.open_ports_fault)
                 .clone()
                 .or_else(|| lock(&self.names.fault).clone()),
+            network_health: self.names.owns_host.then(|| lock(&self.names.health).clone().into()),
             probes: Some(lock(&self.peers.probes).clone()),
             ..local
         }

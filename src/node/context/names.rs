@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use quorate_model::names::{HostNames, NameMap};
-use quorate_model::observation::Unavailable;
+use quorate_model::observation::{NetworkHealth, Unavailable};
 use quorate_names::PrivateTable;
 use tokio::sync::watch;
 
@@ -33,6 +33,7 @@ pub(crate) struct NameBoard {
     pub(crate) finished: watch::Sender<u64>,
     /// What the node reports to the cluster while the names are broken here.
     pub(crate) fault: Mutex<Option<Arc<Unavailable>>>,
+    pub(crate) health: Mutex<NetworkHealth>,
 }
 
 /// A host can run many nodes, for trials or in a demo, but only one as its unit.
@@ -55,6 +56,7 @@ impl NameBoard {
             requested: watch::Sender::default(),
             finished: watch::Sender::default(),
             fault: Mutex::default(),
+            health: Mutex::default(),
         }
     }
 

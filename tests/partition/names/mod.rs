@@ -2,6 +2,7 @@
 
 mod benchmark;
 mod containers;
+mod egress;
 mod installed;
 mod named_hosts;
 mod networks;

@@ -93,12 +93,12 @@ fn a_name_works_on_every_host_through_faults_and_leaves_nothing_behind() {
 #[test]
 fn broken_names_are_a_problem_until_the_host_is_mended() {
     let mut hosts = NamedHosts::prepared(3);
-    // This host cannot have names at all, which is no problem.
-    hosts.shell(2, "mount --bind /dev/null $(command -v nft)").unwrap();
+    let nft = hosts.shell(2, "command -v nft").unwrap();
+    hosts.shell(2, &format!("mount --bind /dev/null {nft}")).unwrap();
     hosts.shell(1, "mount --bind -o ro /etc/hosts /etc/hosts").unwrap();
     hosts.cluster.form();
     hosts.deploy(&[describe_pinned_server("web", "n1")]);
-    hosts.await_words(0, "status", "/etc/hosts cannot be written");
+    hosts.await_words(0, "alerts", "/etc/hosts cannot be written");
 
     let conflict =
         "nft 'flush ruleset; table ip quorate { chain source { type filter hook input priority 0; }; }'";
@@ -108,6 +108,8 @@ fn broken_names_are_a_problem_until_the_host_is_mended() {
     hosts.shell(1, remedy).unwrap();
     hosts.await_output(1, &fetch_line("web"), "n1");
     hosts.await_words(2, "doctor", "nft is missing");
+    hosts.await_words(0, "status", "nft is missing");
+    hosts.shell(2, &format!("umount {nft}")).unwrap();
     hosts.await_health();
 }
 

@@ -17,6 +17,7 @@ mod fencing;
 mod fronts;
 mod full_disks;
 mod holds;
+mod host_network;
 mod host_units;
 mod job_slots;
 mod jobs;

@@ -16,7 +16,7 @@ use quorate_reconcile::names::TranslatingHost;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
-use super::surveys::{LocalContainers, probe_orphans, watch_containers};
+use super::surveys::{LocalContainers, probe_orphans, watch_containers, watch_egress};
 use crate::context::NodeContext;
 
 const MAP_FILE: &str = "names.json";
@@ -71,6 +71,14 @@ fn describe_host(
     }
 }
 
+fn report_names(context: &NodeContext, has_names: bool, trouble: Option<&NameTrouble>) {
+    let mut health = lock(&context.names.health);
+    health.has_names = has_names;
+    // A node that runs no instances needs no names.
+    health.missing_names =
+        trouble.filter(|_| context.local_work.instances.is_some()).and_then(NameTrouble::explain_lack);
+}
+
 impl HostKeeper {
     pub(super) async fn start(context: &Arc<NodeContext>) -> Self {
         // A power cut may have left the file empty. The node then waits for the cluster.
@@ -85,6 +93,7 @@ impl HostKeeper {
         let (silent_sender, silent) = watch::channel(BTreeSet::new());
         tokio::spawn(watch_containers(context.clone(), container_sender));
         tokio::spawn(probe_orphans(context.clone(), silent_sender));
+        tokio::spawn(watch_egress(context.clone()));
         let _ = timeout(FIRST_SURVEY_TIMEOUT, containers.changed()).await;
         let earlier = describe_host(context, &BTreeMap::new(), BTreeSet::new()).translate(&saved);
         Self {
@@ -130,6 +139,7 @@ impl HostKeeper {
         let lacks_table =
             matches!(fault, Some(NameTrouble::TableRefused(_))) && lock(&context.names.fault).is_some();
         let working = if lacks_table { BTreeMap::new() } else { self.installation.names().clone() };
+        report_names(context, !working.is_empty(), trouble.as_ref().filter(|_| !map.entries.is_empty()));
         context.names.working.send_replace(working);
         self.report_status(data_dir, NameStatus { pid: std::process::id(), range, trouble });
         self.last_update = Some((map, host, Instant::now()));

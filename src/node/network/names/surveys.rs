@@ -1,5 +1,5 @@
-//! Finds this host's containers, and the back ends on lost nodes that no longer answer. Both may take long, so they have
-//! their own tasks and never delay a change of the rules.
+//! Finds this host's containers, whether they can reach out, and the back ends on lost nodes that no longer answer.
+//! These may take long, so they have their own tasks and never delay a change of the rules.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddrV4;
@@ -8,13 +8,14 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use quorate_executors::Instances;
+use quorate_host::lock::lock;
 use quorate_host::network::tcp::knock;
 use quorate_host::ports::RunId;
 use quorate_model::observation::InstancePhase;
-use quorate_names::{AttachedContainer, attach_container};
+use quorate_names::{AttachedContainer, EgressWatch, attach_container};
 use quorate_reconcile::names::find_probed_target;
 use tokio::sync::watch;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::context::NodeContext;
 
@@ -23,6 +24,8 @@ const ENGINE_TIMEOUT: Duration = Duration::from_secs(5);
 const PROBE_INTERVAL: Duration = Duration::from_millis(500);
 /// Long enough for the kernel to repeat a lost packet.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(1_300);
+/// Outlasts a restart of Docker and the usual pause between two attempts to start an instance.
+const EXCUSE_SPAN: Duration = Duration::from_secs(120);
 
 pub(super) type LocalContainers = BTreeMap<RunId, AttachedContainer>;
 
@@ -81,5 +84,25 @@ pub(super) async fn probe_orphans(context: Arc<NodeContext>, found: watch::Sende
             context.names.request_update();
         }
         sleep(PROBE_INTERVAL).await;
+    }
+}
+
+pub(super) async fn watch_egress(context: Arc<NodeContext>) {
+    if context.local_work.instances.is_none() {
+        return;
+    }
+    let mut egress = EgressWatch::new(&context.options.data_dir);
+    let mut excused_until = Instant::now();
+    loop {
+        let fault = egress.check().await;
+        if fault.is_some() {
+            excused_until = Instant::now() + EXCUSE_SPAN;
+        }
+        {
+            let mut health = lock(&context.names.health);
+            health.broken_egress = fault;
+            health.excuses_failed_starts = egress.suspects_fault() || Instant::now() < excused_until;
+        }
+        sleep(SURVEY_INTERVAL).await;
     }
 }
