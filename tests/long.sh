@@ -32,6 +32,8 @@
 #   tests/long.sh site breakages [NAME,..]    what `status` and `what-if` say there, against what the client gets
 #   tests/long.sh site incidents [NAME,..]    ten incidents there: their entries, against the causes and the client's downtime
 #   tests/long.sh site releases [COUNT]       releases of a Django application under load, of which every third is bad; 30
+#   tests/long.sh site front [PART..]         ports: a scan of one public host; speed: the front beside a plain Caddy; held: requests
+#                                             through releases and moves; browser: Chromium at a host in trouble
 #   tests/long.sh site year SEED [STEPS]      one site through drawn releases, edits, reboots, deaths, cuts, restores and new hosts;
 #                                             40 steps, or a list such as death:shop,restore. Odd seeds use a tunnel. It ends with
 #                                             the loss of all hosts and a rebuild; 0 steps run only that
@@ -352,6 +354,7 @@ case "${1:-}" in
         test=releases::no_request_fails_and_a_bad_release_leaves_the_last_one_whole
         export QUORATE_ROUNDS="${3:-30}"
         ;;
+      front) test=front::hides_trouble_from_visitors_and_ports_are_private && export QUORATE_ROWS="${*:3}" ;;
       year)
         test=year::no_write_is_lost_nothing_runs_twice_and_the_verdict_is_true
         export QUORATE_STEPS="${4:-40}"
@@ -361,6 +364,7 @@ case "${1:-}" in
     # shellcheck source=tests/parts/list.sh
     source tests/parts/list.sh
     has_site || install_site
+    [ "$2" != front ] || has_visitors || install_visitors
     if [ "$2" = year ]; then
       QUORATE_REDIS_PACKAGES=$(tests/parts/site-redis.sh)
       export QUORATE_REDIS_PACKAGES

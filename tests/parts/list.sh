@@ -50,7 +50,7 @@ declare -A TESTS_OF=(
   # A test that needs one of these two has the program's name in its own, or is named here.
   [haproxy]='^hosts::|^(cluster|partition)::.*haproxy'
   [nginx]='^(cluster|partition)::.*nginx|^partition::floating::'
-  [caddy]='^hosts::tutorial::thirteen|^partition::https::'
+  [caddy]='^hosts::tutorial::thirteen|^partition::https(_visitors)?::'
   # Only `quorate bench` and tests/long.sh compare with etcd.
   [etcd]=''
   # Only tests/long.sh copies MariaDB.
@@ -63,6 +63,8 @@ declare -A TESTS_OF=(
   [sshd]=''
   # Only tests/long.sh compares with Patroni.
   [patroni]=''
+  # Only tests/long.sh visits the front with Chromium and wrk.
+  [visitors]=''
   [tutorial]='^hosts::tutorial::'
   [registry]='^partition::engines::images::'
   # Only tests/long.sh builds for arm64.
@@ -277,6 +279,9 @@ install_haproxy() { apt_install haproxy; }
 
 has_caddy() { has caddy pebble pebble-challtestsrv openssl curl python3; }
 install_caddy() { apt_install caddy pebble openssl curl python3; }
+
+has_visitors() { has chromium wrk; }
+install_visitors() { apt_install chromium wrk; }
 
 has_registry() { has docker-registry; }
 install_registry() { apt_install docker-registry; }

@@ -7,6 +7,7 @@
 
 mod availability;
 mod by_hand;
+mod front;
 mod honesty;
 mod incidents;
 mod judge;

@@ -11,7 +11,7 @@ import sys
 import time
 from typing import NamedTuple
 
-from hosts import HOSTS, SHARED, Failure, await_true, do_together, reboot_host, say, site, type_on
+from hosts import HOSTS, Failure, await_true, reboot_host, say, type_on
 from owner import WAIT, Owner, publish_names
 from sources import Fault, write_sources
 from timing import Profile, add_engine_time, describe_spans, list_spans, measure_profile
@@ -85,14 +85,8 @@ class Shop:
         say(f"  WRONG {find}")
 
     def set_up(self) -> None:
-        (SHARED / "notifications").touch()
         publish_names()
-        do_together(self.owner.install, HOSTS)
-        site("heal")
-        self.owner.start_node(1, "init")
-        for host in HOSTS[1:]:
-            self.owner.join(host)
-        await_true("all nodes vote", self.owner.check_nodes)
+        self.owner.form_cluster()
         self.owner.quorate(f"recipe caddy --acme-ca https://10.61.1.4:14000/dir | quorate deploy -f - {WAIT}")
         for host in HOSTS:
             type_on(host, "docker import -c 'WORKDIR /app' django.tar shop-django")

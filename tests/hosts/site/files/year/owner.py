@@ -109,7 +109,8 @@ class Owner:
 
     def install(self, host):
         type_on(host, "./prepare-host.sh; command -v quorate || dpkg -i quorate_*.deb")
-        type_on(host, "dpkg -i redis/*.deb; systemctl disable --now redis-server")
+        if (SHARED / "redis").exists():
+            type_on(host, "dpkg -i redis/*.deb; systemctl disable --now redis-server")
         type_on(host, "ufw allow 22,80,443/tcp")
         type_on(host, f"year/tunnel.sh {host}" if self.has_tunnel else "ufw allow from 10.61.2.0/24")
         # Debian enables the unit, but the site's hosts come with no unit enabled.
@@ -130,18 +131,21 @@ class Owner:
         answer = await_true("there is a token", lambda: site("on", member, "quorate", "-o", "json", "join-token"))
         self.start_node(host, f"join {json.loads(answer)['token']}")
 
-    def set_up(self):
-        (SHARED / "backups").mkdir()
+    def form_cluster(self) -> None:
         (SHARED / "notifications").touch()
-        (SHARED / "backup.env").write_text("RESTIC_PASSWORD=site\n")
-        shutil.copytree(os.environ["QUORATE_REDIS_PACKAGES"], SHARED / "redis")
-        publish_names()
         do_together(self.install, HOSTS)
         site("heal")
         self.start_node(1, "init")
         for host in HOSTS[1:]:
             self.join(host)
         await_true("all nodes vote", self.check_nodes)
+
+    def set_up(self):
+        (SHARED / "backups").mkdir()
+        (SHARED / "backup.env").write_text("RESTIC_PASSWORD=site\n")
+        shutil.copytree(os.environ["QUORATE_REDIS_PACKAGES"], SHARED / "redis")
+        publish_names()
+        self.form_cluster()
         self.quorate("config put db-password --secret -f - <<<site")
         self.quorate("config put redis-password --secret -f - <<<site")
         self.quorate("config put backup --secret -f backup.env")
@@ -198,13 +202,16 @@ def make_image(host: int, name: str, release: int) -> None:
     type_on(host, f"docker import -c 'ENV RELEASE={release}' busybox.tar {image}; docker save {image} >{image}.tar")
 
 
-def publish_names():
+def add_records(name: str, addresses: list[str]) -> None:
+    opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+    opener.open("http://127.0.0.1:8055/add-a", json.dumps({"host": name, "addresses": addresses}).encode()).close()
+
+
+def publish_names(applications: tuple[str, ...] = APPLICATIONS) -> None:
     """Gives each application an A record for every host, at the authority's name server and on the hosts."""
     addresses = [f"10.61.1.{host}" for host in HOSTS]
     lines = ["127.0.0.1 localhost\n"]
-    opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-    for name in APPLICATIONS:
-        records = json.dumps({"host": f"{name}.example", "addresses": addresses})
-        opener.open("http://127.0.0.1:8055/add-a", records.encode()).close()
+    for name in applications:
+        add_records(f"{name}.example", addresses)
         lines += [f"{address} {name}.example\n" for address in addresses]
     (SHARED / "hosts").write_text("".join(lines))
