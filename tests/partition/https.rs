@@ -25,6 +25,7 @@ use crate::partition::rig::{Cluster, quorate, setting};
 
 const SITES: [&str; 2] = ["shop.example", "admin.example"];
 const SHORT_LIFETIME: Duration = Duration::from_secs(90);
+pub(super) const LONG_LIFETIME: Duration = Duration::from_secs(90_000);
 
 const SERVICES: &str = r#"
 name: web
@@ -135,21 +136,20 @@ fn carry_out(cluster: &Cluster, at: usize, arguments: &[&str]) {
     assert!(output.status.success(), "{arguments:?}: {output:?}");
 }
 
-fn deploy_text(cluster: &Cluster, text: &str) {
+pub(super) fn deploy_text(cluster: &Cluster, text: &str) {
     let file = cluster.dir.path().join("services.yaml");
     fs::write(&file, text).unwrap();
     carry_out(cluster, 0, &["deploy", "-f", file.to_str().unwrap()]);
 }
 
-/// The recipe, with copies and looks at the expiry as frequent as a test needs them.
-fn print_front(cluster: &Cluster) -> String {
+/// The recipe, with standby copies as frequent as a test needs them.
+pub(super) fn print_front(cluster: &Cluster, options: &[&str]) -> String {
     let directory = directory_url();
     let mut recipe = quorate();
-    recipe.args(["recipe", "caddy", "--address", ADDRESS, "--email", "ops@shop.example"]);
+    recipe.args(["recipe", "caddy", "--email", "ops@shop.example"]).args(options);
     recipe.args(["--acme-ca", &directory, "--acme-ca-root"]).arg(cluster.dir.path().join("pebble.pem"));
     let text = String::from_utf8(recipe.output().unwrap().stdout).unwrap();
-    let storage = "storage file_system";
-    text.replace("every: 15s", "every: 1s").replace(storage, &format!("renew_interval 2s\n        {storage}"))
+    text.replace("every: 15s", "every: 1s")
 }
 
 fn find_alert(cluster: &Cluster, at: usize) -> Result<Option<String>, String> {
@@ -249,9 +249,8 @@ fn hide_instances(cluster: &Cluster, client: &Arc<ClientConfig>) {
     count_slow_answers(hosts[1], "reject with tcp reset");
 }
 
-#[test]
-fn caddy_keeps_its_certificates_through_rollouts_and_a_failover() {
-    let renews = setting("QUORATE_RENEWAL").is_some();
+/// Forms a cluster of three nodes, beside a host for the authority and the clients.
+pub(super) fn form_cluster() -> Cluster {
     let mut cluster = Cluster::prepared(OUTSIDE + 1);
     fs::set_permissions(cluster.dir.path(), Permissions::from_mode(0o711)).unwrap();
     for at in 0..OUTSIDE {
@@ -264,15 +263,22 @@ fn caddy_keeps_its_certificates_through_rollouts_and_a_failover() {
         });
     }
     cluster.form_of(&[0, 1, 2]);
+    cluster
+}
+
+#[test]
+fn caddy_keeps_its_certificates_through_rollouts_and_a_failover() {
+    let renews = setting("QUORATE_RENEWAL").is_some();
+    let mut cluster = form_cluster();
     let authority = start_authority(
         &cluster.lab,
         cluster.dir.path(),
-        if renews { SHORT_LIFETIME } else { SHORT_LIFETIME * 1_000 },
+        if renews { SHORT_LIFETIME } else { LONG_LIFETIME },
     );
     let client = trust_only(&authority.root);
     let typo =
         |host: &str| format!("name: typo\nreplicas: 0\nlabels: {{host: {host}}}\nspec: {{command: [a]}}\n");
-    deploy_text(&cluster, &format!("{SERVICES}---\n{}", print_front(&cluster)));
+    deploy_text(&cluster, &format!("{SERVICES}---\n{}", print_front(&cluster, &["--address", ADDRESS])));
     let await_sites = |cluster: &Cluster| SITES.map(|site| await_status(cluster, &client, site, 200));
     await_sites(&cluster);
     let redirect =

@@ -83,19 +83,13 @@ break_wrong_port() {
   later quorate delete typo --purge --yes
   named=:8090
 }
-break_routes_socket_gone() {
-  host=$(host_of front)
-  hide "$host" "$(on "$host" readlink "/proc/$(pid_of "$host" 'caddy run .*routes')/cwd")/routes.sock"
-  named=502
-}
+break_front_supervisor_hangs() { pause "$(host_of front)" ' front-process'; }
 break_proxy_stops_reloading() {
   host=$(host_of front)
-  file=$(on "$host" readlink "/proc/$(pid_of "$host" 'caddy run .*routes')/cwd")/routes.caddy
-  # Caddy 2.6 ignores every file that is older than one that it has seen, and later ones give up after a failed read.
-  on "$host" sh -c 'touch -d tomorrow "$0"; sleep 2; mv "$0" "$0.hidden"; sleep 2; mv "$0.hidden" "$0"' "$file"
+  hide "$host" "$(on "$host" readlink "/proc/$(pid_of "$host" ' front-process')/cwd")/run/admin.sock"
   later quorate delete route --purge --yes
-  later quorate restart front --wait
-  quorate deploy -f - <<<'{name: route, replicas: 0, labels: {host: "*"}, spec: {command: [/usr/bin/true]}}'
+  # A route with a path needs a reload.
+  quorate deploy -f - <<<'{name: route, replicas: 0, labels: {host: www.example/route}, spec: {command: [/usr/bin/true]}}'
   named='has not loaded'
 }
 break_packet_loss() { drop oifname private2 ip saddr != 10.61.2.4 numgen random mod 5 0; named='packets'; }

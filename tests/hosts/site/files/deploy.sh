@@ -19,7 +19,7 @@ database=$!
 deploy notes/compose.yaml &
 notes=$!
 deploy front.yaml
-# Caddy pauses for a minute if its first order comes before the provider routes the address, so the names come afterwards.
+# The front pauses for a minute if its first order comes before the provider routes the address, so the names come afterwards.
 curl -fs --retry 60 --retry-delay 1 --retry-all-errors http://10.61.1.254/routed/10.61.1.50
 deploy web.yaml
 wait "$database"

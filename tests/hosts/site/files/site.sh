@@ -103,7 +103,7 @@ web busybox httpd -f -p 8080
 notes httpd -f -p 8081
 blog php -S
 blog mariadbd
-front caddy run .*https.caddy
+front caddy run --config run/start.json
 db bin/postgres
 PATTERNS
 }

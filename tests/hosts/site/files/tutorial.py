@@ -22,7 +22,6 @@ FOR_THE_LAB = {
     "10.0.0.0/24": "10.61.2.0/24",
     "s3:https://s3.example.org/shop": "/run/host/shared/backups",
     "recipe caddy": "recipe caddy --acme-ca https://10.61.1.4:14000/dir",
-    "/dir | sudo": r"/dir | sed 's/\( *\)storage file/\1renew_interval 2s\n&/' | sudo",
 }
 # It answers with its node's name, and echoes the lines of an upgraded connection.
 ECHO = """
@@ -178,12 +177,23 @@ def check_rollout_and_renewal():
     say("the WebSockets are still open")
 
 
+def is_serving(host: int) -> bool:
+    try:
+        return bool(fetch(host, "chat.example"))
+    except OSError:
+        return False
+
+
 def check_isolation():
     def keep_asking(host):
         waits, end = [], time.monotonic() + 60
         while (began := time.monotonic()) < end:
             try:
                 assert fetch(host, "chat.example")[0].endswith(str(host))
+            except (ConnectionError, ssl.SSLEOFError):
+                # A front refuses while another one serves all names, which ends when the shop has stopped.
+                assert end - began > 10, f"host {host} still refuses"
+                assert any(is_serving(other) for other in HOSTS), "all hosts refuse"
             except OSError as error:
                 raise AssertionError(f"{end - began:.0f} s before the end") from error
             waits.append(time.monotonic() - began)
@@ -211,7 +221,7 @@ def check_own_certificate(recipe):
     on(1, recipe.replace("recipe caddy", "recipe caddy --certificate bought"))
     assert list_certificates("chat.own.example") == {first}
     say("all hosts serve the user's certificate")
-    find_front = "pgrep -f '^[^ ]*caddy run .*https.caddy'"
+    find_front = "pgrep -f '^[^ ]*caddy run --config run/start.json'"
     pids = [on(host, find_front) for host in HOSTS]
     second = store_own_certificate("second")
     await_true("all hosts serve its next version", 90, lambda: list_certificates("chat.own.example") == {second})

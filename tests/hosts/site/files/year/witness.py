@@ -22,10 +22,10 @@ EXCLUSIVE = {
     "shop": rb"busybox httpd -r shop ",
     "worker": rb"sleep 365d",
     "notes": rb"busybox httpd -r notes ",
-    "issuer": rb"\S*caddy run .*issuer.caddy",
+    "issuer": rb"\S* front-process .*QUORATE_SERVICE=front-issuer ",
     "primary": rb"postgres: .*walwriter",
 }
-REPLICATED = {"web": rb"/usr/bin/python3 app.py", "front": rb"\S*caddy run .*https.caddy", "db": rb"\S*bin/postgres "}
+REPLICATED = {"web": rb"/usr/bin/python3 app.py", "front": rb"\S* front-process ", "db": rb"\S*bin/postgres "}
 PROGRAM = re.compile(b"|".join(b"(?P<%b>%b)" % (name.encode(), line) for name, line in (EXCLUSIVE | REPLICATED).items()))
 OWN_GROUP = re.compile(rf"^0::.*/{re.escape(SHARED.parent.name)}-prod-fsn1-app-0(\d)/(.*)", re.MULTILINE)
 
@@ -82,7 +82,11 @@ def list_processes():
     """Lists the oldest process of each instance, from this machine's own table. Its children share its control group."""
     groups = defaultdict(list)
     for pid in filter(str.isdigit, os.listdir("/proc")):
-        program = PROGRAM.match(read_proc(pid, "cmdline"))
+        line = read_proc(pid, "cmdline")
+        if line.endswith(b" front-process "):
+            # A front and its issuer have the same command line.
+            line += read_proc(pid, "environ")
+        program = PROGRAM.match(line)
         group = program and OWN_GROUP.search(read_proc(pid, "cgroup").decode())
         stat = group and read_proc(pid, "stat").rpartition(b")")[2].split()
         if stat:
