@@ -16,6 +16,7 @@ const RETRY_PATIENCE: Duration = Duration::from_secs(5);
 const LONGEST_RETRY_DELAY: Duration = Duration::from_secs(90);
 const MAX_COMPLAINT_BYTES: usize = 64 << 10;
 const MAX_REASON_CHARS: usize = 400;
+const RETRY_WORDS: &str = " returned error, retrying after ";
 const SILENCE: &str = "the storage probably does not answer";
 
 /// How long a call may take.
@@ -36,7 +37,7 @@ pub(crate) struct ResticCaller<'a> {
     pub(crate) report_delay: &'a dyn Fn(Option<String>),
 }
 
-/// When restic has complained, since its last long pause.
+/// When restic has retried the storage, since its last long pause.
 #[derive(Default)]
 struct ComplaintTimes(Option<(Duration, Duration)>);
 
@@ -64,6 +65,7 @@ pub(crate) fn run_watched(
     let mut run = BlockingRun::start(command, spawn).context("restic cannot be started")?;
     let began = Instant::now();
     let mut complaints = ComplaintTimes::default();
+    let mut last_retry = None;
     let mut known_bytes = 0;
     let mut is_reported = false;
     let mut has_answer = false;
@@ -71,7 +73,10 @@ pub(crate) fn run_watched(
         let [stdout, stderr] = &mut run.output;
         read_output(stdout);
         if stderr.len() > known_bytes && stderr.ends_with(b"\n") {
-            complaints.add(began.elapsed());
+            if let Some(retry) = find_last_retry(&String::from_utf8_lossy(&stderr[known_bytes..])) {
+                complaints.add(began.elapsed());
+                last_retry = Some(retry);
+            }
             has_answer = String::from_utf8_lossy(stderr).lines().any(is_answer);
             known_bytes = stderr.len();
         }
@@ -83,8 +88,8 @@ pub(crate) fn run_watched(
         let is_delayed = complaints.are_lasting(began.elapsed()) || began.elapsed() > limits.usual;
         if is_delayed != is_reported {
             is_reported = is_delayed;
-            let stderr = String::from_utf8_lossy(stderr);
-            (caller.report_delay)(is_delayed.then(|| match find_last_complaint(&stderr) {
+            let cause = last_retry.clone().or_else(|| find_last_complaint(&String::from_utf8_lossy(stderr)));
+            (caller.report_delay)(is_delayed.then(|| match cause {
                 Some(complaint) => format!("restic is still trying: {complaint}"),
                 None => format!("restic is still waiting after {} s; {SILENCE}", limits.usual.as_secs()),
             }));
@@ -137,9 +142,14 @@ fn find_last_complaint(stderr: &str) -> Option<String> {
     list_complaints(stderr).next_back().map(|line| shorten(&without_retry_delay(line)))
 }
 
+/// restic also complains of files that vanish while it reads them, which delays nothing.
+fn find_last_retry(stderr: &str) -> Option<String> {
+    list_complaints(stderr).rfind(|line| line.contains(RETRY_WORDS)).and_then(find_last_complaint)
+}
+
 /// The delay is drawn at random, and would make each report of the same trouble a new one.
 fn without_retry_delay(line: &str) -> String {
-    let Some((request, rest)) = line.split_once(" returned error, retrying after ") else {
+    let Some((request, rest)) = line.split_once(RETRY_WORDS) else {
         return line.to_owned();
     };
     format!("{request}: {}", rest.split_once(": ").map_or(rest, |(_, cause)| cause))
@@ -218,5 +228,13 @@ mod tests {
             assert_eq!(times.are_lasting(Duration::from_secs(second)), is_lasting, "{second}");
         }
         assert!(!times.are_lasting(Duration::from_secs(700)), "the storage has answered since");
+    }
+
+    #[test]
+    fn a_file_that_vanishes_is_no_retry() {
+        let warning = "Warning: at least one source file could not be read\n";
+        assert_eq!(find_last_retry(warning), None);
+        let both = format!("Save(<data/1>) returned error, retrying after 1s: timeout\n{warning}");
+        assert_eq!(find_last_retry(&both).unwrap(), "Save(<data/1>): timeout");
     }
 }
