@@ -25,8 +25,7 @@ pub(super) fn describe_way_back(view: &ClusterView, member: &DataView) -> String
     });
     let acts = choices.chain([Act::Start(name.clone())]);
     format!(
-        "\nto undo the restore, and give up what was written since:\n  {} --wait\n  {}\n\
-         and once all members run:\n  {} --yes\n",
+        "\nto undo the restore, and give up what was written since:\n  {} --wait\n  {}\n  {} --yes\n",
         Act::Stop(name.clone()),
         Vec::from_iter(acts.map(|act| act.to_string())).join("\n  "),
         Act::ForcePrimary(name.clone())

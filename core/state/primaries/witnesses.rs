@@ -111,6 +111,21 @@ impl<'a> MemberSet<'a> {
         (!self.is_broken(member)).then_some(RETURN_PATIENCE)
     }
 
+    /// A member that is still starting after an operator has chosen older copies and accepted the loss. Those commands
+    /// follow one another at once when a restore is undone, and the member that starts last may be the furthest.
+    pub fn find_starting_member(&self) -> Option<&MemberStanding<'a>> {
+        let accepts_loss = self.record.request.as_ref().is_some_and(|request| request.accepts_loss);
+        let waited = self.members.iter().filter_map(|member| Some(member.instance?.phase_age)).max();
+        if !accepts_loss || self.record.restored.is_none() || waited >= Some(RETURN_PATIENCE) {
+            return None;
+        }
+        self.members.iter().find(|member| {
+            let has_choice = self.state.data.get(&member.slot).is_some_and(|data| data.choice.is_some());
+            let is_due = member.claim.map_or(has_choice && waited.is_none(), |claim| claim.stop.is_none());
+            is_due && member.is_heard && member.data().is_none() && !self.is_broken(member)
+        })
+    }
+
     /// True if the member is back and cannot answer. The one fault that an election allows for is then this one.
     fn is_broken(&self, member: &MemberStanding<'_>) -> bool {
         let Some(instance) = member.instance else { return member.is_heard && self.lacks_folder(member) };
