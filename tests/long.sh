@@ -60,6 +60,7 @@
 #   tests/long.sh backups [COUNT]             backups of SQLite to S3 through moves and failovers, broken repositories,
 #                                             SFTP, and the loss of all hosts; 50 backups
 #   tests/long.sh large-backups [MEGABYTES]   backups of a disk that is 70 % full, and their time beside plain restic; 5,120
+#   tests/long.sh restores                    restores of PostgreSQL, Redis and a project's folders, and the ways back
 #   tests/long.sh s3 [N]                      each kind of request to S3 fails in four ways, under three releases of restic;
 #                                             real nodes get every Nth case; 1
 #   tests/long.sh trees [CASES]               copies of drawn trees that change and fail meanwhile, beside rsync; 10,000
@@ -156,6 +157,12 @@ case "${1:-}" in
     source tests/parts/list.sh
     for part in restic minio sshd docker; do "has_$part" || "install_$part"; done
     QUORATE_BACKUPS="${2:-50}" exec "${system_tests[@]}" -- --include-ignored --nocapture --test-threads 1 cluster::data_backups::long::
+    ;;
+  restores)
+    # shellcheck source=tests/parts/list.sh
+    source tests/parts/list.sh
+    for part in netns restic docker postgres redis; do "has_$part" || "install_$part"; done
+    exec "${system_tests[@]}" -- --include-ignored --test-threads 1 cluster::data_backups::own_folders:: partition::primaries::restic_backups::
     ;;
   large-backups)
     # shellcheck source=tests/parts/list.sh

@@ -39,6 +39,10 @@ impl Disk {
             .success()
     }
 
+    pub(super) fn resize(&self, mib: u64) {
+        assert!(self.mount(&format!("remount,size={mib}m")));
+    }
+
     /// Makes `path` a folder on this disk.
     pub(super) fn hold(&self, path: &Path) {
         fs::create_dir(self.0.path().join("data")).unwrap();

@@ -169,6 +169,7 @@ services:
 "#;
 
 #[test]
+#[ignore = "long: tests/long.sh large-backups"]
 fn own_folders_that_do_not_fit_on_the_state_disk_are_read_in_place_and_an_exchange_is_seen() {
     let disk = BackedUpDisk::new(192);
     let storage = disk.0.path();

@@ -55,6 +55,7 @@ fn read_replaced(holder: &Path, file: &str) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "long: tests/long.sh restores"]
 fn root_a_folder_that_does_not_fit_twice_is_erased_only_after_its_last_write_is_backed_up() {
     let (disk, storage) = (Disk::new(), tempfile::tempdir().unwrap());
     let image = make_image(storage.path(), "large-folder");

@@ -86,7 +86,10 @@ fn root_a_backup_that_does_not_fit_beside_the_data_is_refused_until_they_may_be_
     let cluster = Cluster::prepared(1);
     disk.hold(&cluster.data(0));
     let cluster = cluster.form();
+    // A node stores a secret only while it has 128 MiB free.
+    disk.resize(256);
     let folder = make_mistake(&cluster, storage.path(), 60 << 20);
+    disk.resize(96);
     fs::write(folder.join("large"), vec![1; 30 << 20]).unwrap();
     let pid = cluster.running(0, "db", 1)[0]["pid"].clone();
 

@@ -73,6 +73,7 @@ fn postgres_is_restored_on_all_members_and_in_a_new_cluster() {
 }
 
 #[test]
+#[ignore = "long: tests/long.sh restores"]
 fn redis_is_restored_on_all_members_and_in_a_new_cluster() {
     restore_and_start_anew(Dbms::Redis);
 }
@@ -98,6 +99,7 @@ fn restore_and_undo(dbms: Dbms) {
 }
 
 #[test]
+#[ignore = "long: tests/long.sh restores"]
 fn the_printed_commands_undo_a_restore_of_postgres() {
     restore_and_undo(Dbms::Postgres);
 }
