@@ -113,7 +113,7 @@ pub use data_advice::{WayOut, describe_data, describe_data_wait, list_ways_out};
 pub use data_backups::{DataBackupView, DataBackupsView};
 pub use data_list::items::{DataItem, DataRemains, describe_backup_gaps};
 pub use data_list::model::{ClusterRepositoryView, CoverStatus, DataCover, DataKind, DeclaredData};
-pub use data_list::outside_needs::{OutsideNeed, OutsideNeedKind};
+pub use data_list::outside_needs::{OutsideNeed, OutsideNeedKind, group_outside_needs};
 pub use data_model::{
     CopyLimitsView, DataChoiceView, DataCopyKind, DataCopyView, DataView, DisplacedView, ObstacleView,
     StandbyView,

@@ -65,6 +65,8 @@ fn plan_project_rollback(state: &State, command: &Command) -> Option<(GroupName,
 pub(super) fn list_spec_changes(state: &State, command: &Command) -> Vec<FieldChange> {
     if let Some((_, rollback)) = plan_project_rollback(state, command) {
         let changed = rollback.members.values().flat_map(|member| deploy::list_changes(state, &member.spec));
+        // Each service that comes or goes has a line of its own.
+        let changed = changed.filter(|change| change.path != "stack.services");
         let removed = rollback.removed.iter().filter_map(|name| state.services.get(name));
         return changed.chain(removed.map(|service| deploy::removed_service(&service.spec))).collect();
     }

@@ -2,13 +2,15 @@
 
 use std::collections::BTreeSet;
 
+use quorate_host::subprocess::find_program;
 use quorate_model::config::Config;
-use quorate_model::own_folders::holds_no_data;
-use quorate_model::spec::{MaxLoss, Workload};
+use quorate_model::database::DatabaseKind;
+use quorate_model::own_folders::lies_in;
+use quorate_model::spec::{MaxLoss, ServiceSpec};
 use quorate_model::text::clean_line;
 use quorate_state::command::JobAction;
 use quorate_state::{Act, ServiceRecord, State};
-use quorate_view::format_count;
+use quorate_view::{OutsideNeed, OutsideNeedKind, format_count, group_outside_needs};
 
 /// Scripts rely on the field names.
 #[derive(serde::Serialize)]
@@ -53,7 +55,8 @@ pub(super) fn describe_rebuild(lost: &State, new: &State, config: &Config) -> Re
         restored.push(format!("the data of {names}, each from its newest backup; one that finds none waits"));
     }
     let mut missing = list_missing_data(lost, new);
-    missing.extend(services.iter().flat_map(|service| list_missing_supplies(new, service)));
+    missing.extend(list_missing_supplies(new, &Vec::from_iter(services.iter().map(|service| &*service.spec))));
+    missing.push("the hosts' accounts, and the programs that scripts call".to_owned());
     missing.push(
         "the nodes' own files, with their labels, fence devices, receivers and rules for operators"
             .to_owned(),
@@ -83,35 +86,42 @@ fn list_missing_data(lost: &State, new: &State) -> Vec<String> {
     lines
 }
 
-/// What the service had from its host, or from nowhere else.
-fn list_missing_supplies(state: &State, service: &ServiceRecord) -> Vec<String> {
-    let spec = &service.spec;
-    let name = &spec.name;
+/// What the services had from their hosts, or from nowhere else.
+fn list_missing_supplies(state: &State, services: &[&ServiceSpec]) -> Vec<String> {
     let mut lines = Vec::new();
-    match &spec.workload {
-        Workload::Container(container) => {
-            let image = &container.image;
-            lines.extend(spec.image_pin.iter().filter(|pin| !pin.is_pullable).map(|pin| match pin.digest.as_ref().filter(|_| pin.digest != pin.id) {
-                Some(_) => format!("the image {image} of {name}, unless these hosts can log in to its registry"),
-                None => format!("the image {image} of {name}, which no registry has; load it, or build it and deploy with --pull"),
-            }));
-            for path in state.list_lost_host_paths(spec) {
-                lines.push(format!("{path}, which {name} wrote to and no backup has"));
-            }
-            for mount in
-                container.mounts.iter().filter(|mount| mount.read_only && !holds_no_data(&mount.source))
-            {
-                lines.push(format!("{}, which {name} reads from its host", mount.source));
-            }
-        }
-        Workload::Machine(machine) => lines.push(format!("the image {} of {name}", machine.image)),
-        Workload::Process(_) | Workload::Unit(_) => {
-            if spec.stack.is_none() && spec.origin.address_of.is_none() && spec.assets.artifact.is_none() {
-                lines.push(format!("the programs and accounts that {name} needs on its host"));
-            }
+    for spec in services {
+        for path in state.list_lost_host_paths(spec) {
+            lines.push(format!("{path}, which {} wrote to and no backup has", spec.name));
         }
     }
+    let is_saved = |spec: &ServiceSpec, path: &str| {
+        spec.stack_owner().is_some_and(|owner| {
+            state.list_backed_up_folders(&owner.first_slot()).iter().any(|folder| lies_in(path, &folder.path))
+        })
+    };
+    let needs = group_outside_needs(services.iter().copied(), None, &is_saved);
+    lines.extend(needs.iter().filter_map(describe_need));
     lines
+}
+
+fn describe_need(need: &OutsideNeed) -> Option<String> {
+    let name = &need.name;
+    let users = Vec::from_iter(need.services.iter().map(ToString::to_string)).join(", ");
+    Some(match need.kind {
+        OutsideNeedKind::FolderRepository | OutsideNeedKind::SftpKey => return None,
+        OutsideNeedKind::Program if is_installed(name) => return None,
+        OutsideNeedKind::Program => format!("the program {name} for {users}; this host lacks it"),
+        OutsideNeedKind::Image => format!(
+            "the image {name} of {users}; load it, log in to its registry, or build it and deploy with --pull"
+        ),
+        OutsideNeedKind::HostFile => format!("{name}, which is read from the host by {users}"),
+        OutsideNeedKind::Unit => format!("the unit {name} of {users}, and its data"),
+    })
+}
+
+fn is_installed(program: &str) -> bool {
+    let database = [DatabaseKind::Postgres, DatabaseKind::Redis].into_iter().find(|kind| kind.name() == program);
+    database.map_or_else(|| find_program(program).is_some(), quorate_databases::is_installed)
 }
 
 /// How many hosts have to join this one before the services start.

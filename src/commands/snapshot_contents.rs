@@ -40,10 +40,10 @@ pub(super) fn advise_on_assets(assets: &FoundAssets) -> Option<String> {
 pub(super) fn describe_access(access: &RestoredAccess) -> String {
     let tokens = access.token_names();
     let certificates = match access.keeps_ca() {
-        true => "ca.pem stays valid",
-        false => "programs need the new ca.pem and new tokens",
+        true => "Programs that use the API can keep their ca.pem.",
+        false => "To use the API, programs need the new ca.pem and new tokens.",
     };
-    let mut text = format!("the secret is new and join tokens end; {certificates}");
+    let mut text = format!("Hosts cannot join with the old cluster's secret or join tokens. {certificates}");
     if !tokens.is_empty() {
         text.push_str(&format!(
             "\nthese tokens are valid again, even if they were revoked after the snapshot was saved: {}",

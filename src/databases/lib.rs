@@ -28,6 +28,14 @@ use quorate_model::primary::{HookAnswer, MemberCondition, MemberProblemKind, RES
 use crate::interruption::Interruption;
 use crate::member::{Database, DatabaseMember, log, problem};
 
+/// True if this host has the server of such a database.
+pub fn is_installed(kind: DatabaseKind) -> bool {
+    match kind {
+        DatabaseKind::Postgres => postgres::has_server(),
+        DatabaseKind::Redis => redis::has_server(),
+    }
+}
+
 /// Does the work of a member if this process was started as a part of one, and returns its exit code.
 pub fn run_if_member() -> Option<ExitCode> {
     let mut arguments = std::env::args_os().skip(1);

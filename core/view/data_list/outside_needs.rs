@@ -50,24 +50,29 @@ pub struct OutsideNeed {
 
 impl ClusterView {
     pub fn list_outside_needs(&self) -> Vec<OutsideNeed> {
-        let mut users: BTreeMap<(OutsideNeedKind, &str), BTreeSet<ServiceName>> = BTreeMap::new();
-        if let Some(need) =
-            self.cluster.backup_repository.as_ref().and_then(|own| find_repository_need(&own.repository))
-        {
-            users.insert(need, BTreeSet::new());
-        }
-        for spec in self.list_specs() {
-            let of_repository =
-                spec.state.backup.as_ref().and_then(|policy| find_repository_need(&policy.repository));
-            for need in list_workload_needs(self, spec).into_iter().chain(of_repository) {
-                users.entry(need).or_default().insert(spec.name.clone());
-            }
-        }
-        users
-            .into_iter()
-            .map(|((kind, name), services)| OutsideNeed { kind, name: name.to_owned(), services })
-            .collect()
+        let repository = self.cluster.backup_repository.as_ref().map(|own| own.repository.as_str());
+        group_outside_needs(self.list_specs(), repository, &|spec, path| is_in_backups(self, spec, path))
     }
+}
+
+/// Lists each need of these services and of the cluster's repository once. `is_saved` says whether backups have a path
+/// that a service reads.
+pub fn group_outside_needs<'a>(
+    specs: impl Iterator<Item = &'a ServiceSpec>,
+    repository: Option<&'a str>,
+    is_saved: &dyn Fn(&ServiceSpec, &str) -> bool,
+) -> Vec<OutsideNeed> {
+    let mut users: BTreeMap<(OutsideNeedKind, &str), BTreeSet<ServiceName>> = BTreeMap::new();
+    if let Some(need) = repository.and_then(find_repository_need) {
+        users.insert(need, BTreeSet::new());
+    }
+    for spec in specs {
+        let of_repository = spec.state.backup.as_ref().and_then(|policy| find_repository_need(&policy.repository));
+        for need in list_workload_needs(spec, is_saved).into_iter().chain(of_repository) {
+            users.entry(need).or_default().insert(spec.name.clone());
+        }
+    }
+    users.into_iter().map(|((kind, name), services)| OutsideNeed { kind, name: name.to_owned(), services }).collect()
 }
 
 fn find_repository_need(repository: &str) -> Option<(OutsideNeedKind, &str)> {
@@ -85,20 +90,32 @@ fn is_in_backups(view: &ClusterView, spec: &ServiceSpec, path: &str) -> bool {
     })
 }
 
+/// Every host has a shell, so a script counts as the program that it ends in with `exec`, if it plainly names one.
+fn find_main_program(command: &[String]) -> Option<&str> {
+    let first = command.first()?.as_str();
+    if !matches!(first, "sh" | "/bin/sh" | "/usr/bin/sh") {
+        return Some(first);
+    }
+    let script = command.get(2).filter(|_| command[1] == "-c")?;
+    let last = script.trim_end().rsplit(['\n', ';']).next()?;
+    let program = last.trim_start().strip_prefix("exec ")?.split_whitespace().next()?;
+    program.chars().all(|letter| letter.is_ascii_alphanumeric() || "/._-".contains(letter)).then_some(program)
+}
+
 fn find_program<'a>(spec: &'a ServiceSpec, command: &'a [String]) -> Option<(OutsideNeedKind, &'a str)> {
     if let Some(database) = &spec.database {
         return Some((OutsideNeedKind::Program, database.kind.name()));
     }
-    let program = command.first()?;
+    let program = find_main_program(command)?;
     // A relative path leads into the artifact or to a configuration, and the path under /proc to Quorate itself.
     let is_supplied = program.starts_with("/proc/")
         || (program.contains('/')
             && !program.starts_with('/')
             && (spec.assets.artifact.is_some() || !spec.assets.configs.is_empty()));
-    (!is_supplied).then_some((OutsideNeedKind::Program, program.as_str()))
+    (!is_supplied).then_some((OutsideNeedKind::Program, program))
 }
 
-fn list_workload_needs<'a>(view: &ClusterView, spec: &'a ServiceSpec) -> Vec<(OutsideNeedKind, &'a str)> {
+fn list_workload_needs<'a>(spec: &'a ServiceSpec, is_saved: &dyn Fn(&ServiceSpec, &str) -> bool) -> Vec<(OutsideNeedKind, &'a str)> {
     match &spec.workload {
         Workload::Process(process) => Vec::from_iter(find_program(spec, &process.command)),
         Workload::Unit(unit) => match &unit.source {
@@ -114,9 +131,21 @@ fn list_workload_needs<'a>(view: &ClusterView, spec: &'a ServiceSpec) -> Vec<(Ou
                 || spec.image_pin.as_ref().is_some_and(|pin| !pin.is_pullable);
             let image = is_local.then_some((OutsideNeedKind::Image, container.image.as_str()));
             let read = container.mounts.iter().filter(|mount| {
-                mount.read_only && !holds_no_data(&mount.source) && !is_in_backups(view, spec, &mount.source)
+                mount.read_only && !holds_no_data(&mount.source) && !is_saved(spec, &mount.source)
             });
             read.map(|mount| (OutsideNeedKind::HostFile, mount.source.as_str())).chain(image).collect()
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_shell_is_never_the_program_to_install() {
+        for (script, program) in [(": >log; exec caddy run\n", Some("caddy")), ("exec $SERVER", None), ("date", None)] {
+            assert_eq!(find_main_program(&["sh", "-c", script].map(str::to_owned)), program);
         }
     }
 }

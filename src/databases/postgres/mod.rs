@@ -32,6 +32,7 @@ use std::process::ExitCode;
 
 pub use backup::verify_base_backup;
 pub use files::Postgres;
+pub use programs::has_server;
 use quorate_model::primary::HookAnswer;
 
 use crate::marks::Marks;

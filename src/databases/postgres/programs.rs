@@ -44,6 +44,10 @@ fn list_folders() -> anyhow::Result<Vec<PathBuf>> {
     Ok(std::env::split_paths(&path).chain(packaged.into_values().rev()).collect())
 }
 
+pub fn has_server() -> bool {
+    list_folders().is_ok_and(|folders| folders.iter().any(|folder| folder.join("postgres").is_file()))
+}
+
 /// Reads the major version from a line such as `postgres (PostgreSQL) 15.4 (Debian 15.4-1)`.
 fn parse_version(line: &str) -> Option<u32> {
     line.split_whitespace().nth(2)?.split(|c: char| !c.is_ascii_digit()).next()?.parse().ok()

@@ -55,6 +55,10 @@ fn answer(data: MemberData) -> HookAnswer {
     HookAnswer { data: Some(data), condition: MemberCondition::default() }
 }
 
+pub fn has_server() -> bool {
+    find_program("redis").is_ok()
+}
+
 fn find_program(account: &str) -> anyhow::Result<&'static str> {
     let programs = if account == "valkey" {
         ["valkey-server", "redis-server"]
