@@ -40,6 +40,17 @@ fn list_folders(report: Option<&Arc<NodeData>>) -> Option<&[DataFolder]> {
     Some(&report?.state_folders.as_ref()?.folders)
 }
 
+/// Why a chosen backup cannot be fetched for an instance that has no data to return to. Only its node's report has that.
+fn find_download_failure(ctx: &ViewContext<'_>, slot: &SlotId) -> Option<String> {
+    let state = ctx.state;
+    state.find_chosen_backup(slot).filter(|_| state.find_restoring_generation(slot).is_none())?;
+    let data = state.data.get(slot)?;
+    let choice = data.choice.as_ref()?;
+    let pending = data.pending.as_ref().filter(|pending| pending.generation >= choice.token)?;
+    let report = ctx.input.observed.deleted_data.get(&pending.node)?.state_folders.as_ref()?;
+    report.find_failure(slot, pending.generation).map(str::to_owned)
+}
+
 impl DataRowTracker {
     /// Adds the slots whose data row is invalidated by an input that the change tracker does not cover.
     pub fn add_outdated(&mut self, ctx: &ViewContext<'_>, changes: &mut Changes) {
@@ -56,6 +67,9 @@ impl DataRowTracker {
             changes
                 .slots
                 .extend(reported.flat_map(|report| &report.standbys).map(|standby| standby.slot.clone()));
+            for report in [old, new].into_iter().flatten().filter_map(|report| report.state_folders.as_ref()) {
+                changes.slots.extend(report.failures.iter().map(|failure| failure.slot.clone()));
+            }
             let old = list_folders(old);
             let new = list_folders(new);
             // A node's first report also reveals which recorded folders are missing on that node.
@@ -212,7 +226,10 @@ impl DataRowTracker {
                 .filter(|_| !is_revert_explained),
             standbys,
             copy_limits,
-            backups: build_backups(state, slot),
+            backups: build_backups(state, slot).map(|mut backups| {
+                backups.restore_failure = backups.restore_failure.or_else(|| find_download_failure(ctx, slot));
+                backups
+            }),
             freeze_ms: find_freeze(ctx, slot),
             volumes: list_volumes(state, &slot.service),
         })

@@ -63,7 +63,7 @@ pub struct DataBackupsView {
     /// True if the current data were erased for the restore that is under way, so that it cannot be cancelled.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_erased_data: bool,
-    /// Why a download has failed since they were erased. The node keeps trying.
+    /// Why a download has failed since they were erased or lost. The node keeps trying.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restore_failure: Option<String>,
 }

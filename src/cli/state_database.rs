@@ -46,6 +46,9 @@ pub(super) fn restore_progress(view: &ClusterView, instance: &str) -> ServicePro
     };
     let is_seed = |data: &&DataView| data.choice.as_ref().is_some_and(|choice| choice.backup.is_some());
     if let Some(seed) = view.data_of(name).find(is_seed) {
+        if let Some(why) = seed.backups.as_ref().and_then(|backups| backups.restore_failure.as_ref()) {
+            return fail(format!("{name} is not restored yet, and its node keeps trying: {why}"));
+        }
         let doing = seed.wait_reason.clone().unwrap_or_else(|| format!("{} gets the backup", seed.instance));
         return ServiceProgress::Doing(doing);
     }
