@@ -12,9 +12,11 @@ use quorate_copies::room::read_disk_space;
 use quorate_host::beneath::{OpenFolder, file_type, unless_gone};
 use quorate_host::data_folder::{explain_missing_data, list_slot_folders};
 use quorate_model::ids::{SlotId, Token};
+use quorate_model::own_folders::find_replaced_content;
 use quorate_model::room::DiskAmount;
 use quorate_model::units::WallMs;
 use quorate_state::State;
+use quorate_state::command::DataChange;
 use rustix::fs::{AtFlags, FileType, Stat, unlinkat};
 
 use crate::BackupNode;
@@ -59,6 +61,13 @@ pub(crate) fn erase_replaced_content(
     };
     let due = journal.history.swaps.iter().position(|swap| is_due(swap) && swap.reopen().is_ok());
     let Some(index) = due else { return Ok(false) };
+    let swap = &journal.history.swaps[index];
+    if let ReplacedFate::WithVolumes { dir } = &swap.fate {
+        give_up_copies(node, slot, dir, &journal.history.swaps, swap);
+        if !is_settled(&node.state(), slot, swap.replacement.generation) {
+            return Ok(false);
+        }
+    }
     journal.history.swaps[index].fate = ReplacedFate::Erasing;
     journal.save()?;
     let swap = &mut journal.history.swaps[index];
@@ -71,6 +80,23 @@ pub(crate) fn erase_replaced_content(
     swap.fate = ReplacedFate::Erased;
     journal.save()?;
     Ok(true)
+}
+
+/// Tells the cluster which copies need the content that is `due`, so that it refuses them while the stack still runs.
+fn give_up_copies(node: &dyn BackupNode, slot: &SlotId, dir: &str, swaps: &[FolderSwap], due: &FolderSwap) {
+    let state = node.state();
+    for found in list_slot_folders(node.layout(), slot, dir) {
+        let generation = found.report.mark.generation;
+        let history = swaps.iter().filter(|swap| swap.folder.name == due.folder.name).map(|swap| swap.replacement);
+        let named = state.find_remaining_volumes(slot, node.name(), generation);
+        if due.aside.is_some()
+            && find_replaced_content(history, generation) == Some(due.replacement.generation)
+            && named.is_none_or(|named| named.iter().any(|written| due.folder.is_called(written)))
+        {
+            // A full disk may keep this from being recorded, and needs the room all the more.
+            node.record_change(slot, DataChange::GiveUpCopy { node: node.name().clone(), generation });
+        }
+    }
 }
 
 fn lacks_room(swap: &FolderSwap, short_of_room: Option<u64>) -> anyhow::Result<bool> {

@@ -144,7 +144,7 @@ impl OperatorCommand {
             | DataChange::RecordBackups { .. }
             | DataChange::AdoptImageVolumes(_)
             | DataChange::AnswerRestore { .. }
-            | DataChange::ReportRestore { .. }
+            | DataChange::ReportRestore { .. } | DataChange::GiveUpCopy { .. }
             | DataChange::RecordVolumes { .. } => return None,
         })
     }

@@ -192,6 +192,7 @@ impl EntryApplier<'_> {
             DataChange::RecordCopyNumber { generation, expected, found } => {
                 self.record_copy_number(slot, *generation, *expected, *found)
             }
+            DataChange::GiveUpCopy { node, generation } => self.give_up_copy(slot, node, *generation),
             DataChange::RenewCopy { node, since } => self.renew_copy(slot, node, *since),
             DataChange::TakeStandby(takeover) => self.record_takeover(slot, takeover),
             DataChange::AdoptImageVolumes(token) => self.adopt_image_volumes(slot, *token),

@@ -114,6 +114,25 @@ impl EntryApplier<'_> {
             return;
         };
         let copy = ReducedCopy { node: home.node.clone(), generation: home.marked_generation(), volumes };
+        self.record_reduced_copy(slot, copy);
+    }
+
+    pub(super) fn give_up_copy(&mut self, slot: &SlotId, node: &NodeId, generation: Token) -> CommandResult {
+        let data = self.require_data(slot)?;
+        if data.choice.is_some() || data.home.as_ref().is_none_or(|home| home.marked_generation() <= generation) {
+            return Err(refused(format!("{slot} may still need that copy"), "look again"));
+        }
+        if !self.state.restores.contains_key(slot) {
+            self.begin_restore(slot);
+        }
+        self.state.restores.update(slot, |restore| {
+            restore.reduced.retain(|copy| copy.node != *node || copy.generation != generation);
+        });
+        self.record_reduced_copy(slot, ReducedCopy { node: node.clone(), generation, volumes: BTreeSet::new() });
+        Ok(Reply::Accepted)
+    }
+
+    fn record_reduced_copy(&mut self, slot: &SlotId, copy: ReducedCopy) {
         self.state.restores.update(slot, |restore| {
             restore.reduced.push(copy);
             if restore.reduced.len() > MAX_REDUCED_COPIES {
@@ -149,8 +168,8 @@ impl EntryApplier<'_> {
 
 pub(super) fn refuse_erased_data(slot: &SlotId) -> Rejection {
     refused(
-        format!("those data of {slot} were erased to make room for a restore"),
-        format!("restore the backup that was made of them; see `quorate state {slot}`"),
+        format!("those data of {slot} were erased to make room, in whole or in part"),
+        format!("restore a backup of them; see `quorate state {slot}`"),
     )
 }
 
@@ -217,6 +236,17 @@ mod tests {
         assert!(cluster.refused(change(DataChange::KeepCurrent)).contains("were erased"));
         cluster.ok(change(DataChange::Confirm { generation: new, base: None }));
         assert!(cluster.state.data.get(&slot("db/0")).unwrap().displaced.is_empty());
+        let back = DataChange::UseCopy { node: node("n1"), generation: old };
+        assert!(cluster.refused(change(back)).contains("were erased"));
+    }
+
+    #[test]
+    fn a_copy_whose_folder_was_erased_is_refused_before_anything_stops() {
+        let (mut cluster, old, new) = grant_restore(false, RestoreStage::Downloading { bytes: 0 });
+        let give_up = |generation| change(DataChange::GiveUpCopy { node: node("n1"), generation });
+        cluster.ok(change(DataChange::Confirm { generation: new, base: None }));
+        assert!(cluster.refused(give_up(new)).contains("may still need"));
+        cluster.ok(give_up(old));
         let back = DataChange::UseCopy { node: node("n1"), generation: old };
         assert!(cluster.refused(change(back)).contains("were erased"));
     }

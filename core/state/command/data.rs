@@ -68,6 +68,8 @@ pub enum DataChange {
     RestoreErasing { wanted: WantedBackup, if_latest: bool, scope: RestoreScope },
     /// The node with the data has reached this stage of the request with this token.
     ReportRestore { request: Token, stage: crate::RestoreStage, delay: Option<String> },
+    /// This node is about to erase what a project's own folder had in this generation, so nothing can return to it.
+    GiveUpCopy { node: NodeId, generation: Token },
 }
 
 /// The data that a client has put into the state folders of one node before a deploy.
@@ -89,7 +91,7 @@ impl DataChange {
             | Self::RequestBackup
             | Self::EraseVolume(_)
             | Self::RecordVolumes { .. } => FeatureLevel::V0_12,
-            Self::RestoreErasing { .. } | Self::ReportRestore { .. } => FeatureLevel::V0_13,
+            Self::RestoreErasing { .. } | Self::ReportRestore { .. } | Self::GiveUpCopy { .. } => FeatureLevel::V0_13,
             Self::CountCopy { .. } | Self::RecordCopyNumber { .. } | Self::RenewCopy { .. } => {
                 FeatureLevel::V0_13
             }
@@ -125,7 +127,7 @@ impl DataChange {
             Self::RecordVolumes { .. }
             | Self::Confirm { .. }
             | Self::RecordBackups { .. }
-            | Self::ReportRestore { .. }
+            | Self::ReportRestore { .. } | Self::GiveUpCopy { .. }
             | Self::AnswerRestore { .. }
             | Self::Discover { .. }
             | Self::Displace { .. }
