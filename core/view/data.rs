@@ -67,7 +67,8 @@ impl DataRowTracker {
             changes
                 .slots
                 .extend(reported.flat_map(|report| &report.standbys).map(|standby| standby.slot.clone()));
-            for report in [old, new].into_iter().flatten().filter_map(|report| report.state_folders.as_ref()) {
+            for report in [old, new].into_iter().flatten().filter_map(|report| report.state_folders.as_ref())
+            {
                 changes.slots.extend(report.failures.iter().map(|failure| failure.slot.clone()));
             }
             let old = list_folders(old);
@@ -227,7 +228,8 @@ impl DataRowTracker {
             standbys,
             copy_limits,
             backups: build_backups(state, slot).map(|mut backups| {
-                backups.restore_failure = backups.restore_failure.or_else(|| find_download_failure(ctx, slot));
+                backups.restore_failure =
+                    backups.restore_failure.or_else(|| find_download_failure(ctx, slot));
                 backups
             }),
             freeze_ms: find_freeze(ctx, slot),

@@ -87,7 +87,8 @@ fn give_up_copies(node: &dyn BackupNode, slot: &SlotId, dir: &str, swaps: &[Fold
     let state = node.state();
     for found in list_slot_folders(node.layout(), slot, dir) {
         let generation = found.report.mark.generation;
-        let history = swaps.iter().filter(|swap| swap.folder.name == due.folder.name).map(|swap| swap.replacement);
+        let history =
+            swaps.iter().filter(|swap| swap.folder.name == due.folder.name).map(|swap| swap.replacement);
         let named = state.find_remaining_volumes(slot, node.name(), generation);
         if due.aside.is_some()
             && find_replaced_content(history, generation) == Some(due.replacement.generation)

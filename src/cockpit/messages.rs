@@ -64,7 +64,8 @@ pub fn data_request(slot: String, change: &DataChange) -> Option<ChooseDataReque
         DataChange::Confirm { .. }
         | DataChange::RecordVolumes { .. }
         | DataChange::AnswerRestore { .. }
-        | DataChange::ReportRestore { .. } | DataChange::GiveUpCopy { .. }
+        | DataChange::ReportRestore { .. }
+        | DataChange::GiveUpCopy { .. }
         | DataChange::RecordBackups { .. }
         | DataChange::Discover { .. }
         | DataChange::Displace { .. }

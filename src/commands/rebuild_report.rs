@@ -55,7 +55,8 @@ pub(super) fn describe_rebuild(lost: &State, new: &State, config: &Config) -> Re
         restored.push(format!("the data of {names}, each from its newest backup; one that finds none waits"));
     }
     let mut missing = list_missing_data(lost, new);
-    missing.extend(list_missing_supplies(new, &Vec::from_iter(services.iter().map(|service| &*service.spec))));
+    missing
+        .extend(list_missing_supplies(new, &Vec::from_iter(services.iter().map(|service| &*service.spec))));
     missing.push("the hosts' accounts, and the programs that scripts call".to_owned());
     missing.push(
         "the nodes' own files, with their labels, fence devices, receivers and rules for operators"
@@ -120,7 +121,8 @@ fn describe_need(need: &OutsideNeed) -> Option<String> {
 }
 
 fn is_installed(program: &str) -> bool {
-    let database = [DatabaseKind::Postgres, DatabaseKind::Redis].into_iter().find(|kind| kind.name() == program);
+    let database =
+        [DatabaseKind::Postgres, DatabaseKind::Redis].into_iter().find(|kind| kind.name() == program);
     database.map_or_else(|| find_program(program).is_some(), quorate_databases::is_installed)
 }
 

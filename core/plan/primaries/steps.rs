@@ -53,8 +53,9 @@ fn drive_election(ctx: &mut PlanContext<'_>, set: &MemberSet<'_>) {
             stop_claim(ctx, slot, claim, "after a recovery every member restarts as a replica".to_owned());
         }
     }
-    let is_requested =
-        set.record.request.is_some() && !set.members.iter().any(MemberStanding::is_about_to_answer) && set.find_starting_member().is_none();
+    let is_requested = set.record.request.is_some()
+        && !set.members.iter().any(MemberStanding::is_about_to_answer)
+        && set.find_starting_member().is_none();
     match set.elect() {
         Ok(candidate) if ctx.interrupted.contains(&candidate.slot) => {}
         Ok(candidate) => {

@@ -144,7 +144,8 @@ impl OperatorCommand {
             | DataChange::RecordBackups { .. }
             | DataChange::AdoptImageVolumes(_)
             | DataChange::AnswerRestore { .. }
-            | DataChange::ReportRestore { .. } | DataChange::GiveUpCopy { .. }
+            | DataChange::ReportRestore { .. }
+            | DataChange::GiveUpCopy { .. }
             | DataChange::RecordVolumes { .. } => return None,
         })
     }

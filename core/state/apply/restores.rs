@@ -119,7 +119,9 @@ impl EntryApplier<'_> {
 
     pub(super) fn give_up_copy(&mut self, slot: &SlotId, node: &NodeId, generation: Token) -> CommandResult {
         let data = self.require_data(slot)?;
-        if data.choice.is_some() || data.home.as_ref().is_none_or(|home| home.marked_generation() <= generation) {
+        if data.choice.is_some()
+            || data.home.as_ref().is_none_or(|home| home.marked_generation() <= generation)
+        {
             return Err(refused(format!("{slot} may still need that copy"), "look again"));
         }
         if !self.state.restores.contains_key(slot) {
@@ -128,7 +130,10 @@ impl EntryApplier<'_> {
         self.state.restores.update(slot, |restore| {
             restore.reduced.retain(|copy| copy.node != *node || copy.generation != generation);
         });
-        self.record_reduced_copy(slot, ReducedCopy { node: node.clone(), generation, volumes: BTreeSet::new() });
+        self.record_reduced_copy(
+            slot,
+            ReducedCopy { node: node.clone(), generation, volumes: BTreeSet::new() },
+        );
         Ok(Reply::Accepted)
     }
 

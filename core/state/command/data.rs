@@ -91,7 +91,9 @@ impl DataChange {
             | Self::RequestBackup
             | Self::EraseVolume(_)
             | Self::RecordVolumes { .. } => FeatureLevel::V0_12,
-            Self::RestoreErasing { .. } | Self::ReportRestore { .. } | Self::GiveUpCopy { .. } => FeatureLevel::V0_13,
+            Self::RestoreErasing { .. } | Self::ReportRestore { .. } | Self::GiveUpCopy { .. } => {
+                FeatureLevel::V0_13
+            }
             Self::CountCopy { .. } | Self::RecordCopyNumber { .. } | Self::RenewCopy { .. } => {
                 FeatureLevel::V0_13
             }
@@ -127,7 +129,8 @@ impl DataChange {
             Self::RecordVolumes { .. }
             | Self::Confirm { .. }
             | Self::RecordBackups { .. }
-            | Self::ReportRestore { .. } | Self::GiveUpCopy { .. }
+            | Self::ReportRestore { .. }
+            | Self::GiveUpCopy { .. }
             | Self::AnswerRestore { .. }
             | Self::Discover { .. }
             | Self::Displace { .. }

@@ -338,7 +338,11 @@ impl<'a> MemberSet<'a> {
     fn elect_with_loss(&self, request: &SwitchRequest) -> Result<Candidate, String> {
         // Unless the operator has named a node, the loss is kept small: a member that is about to answer may be further.
         if request.to.is_none()
-            && let Some(awaited) = self.members.iter().find(|member| member.is_about_to_answer()).or_else(|| self.find_starting_member())
+            && let Some(awaited) = self
+                .members
+                .iter()
+                .find(|member| member.is_about_to_answer())
+                .or_else(|| self.find_starting_member())
         {
             return Err(awaited.describe());
         }

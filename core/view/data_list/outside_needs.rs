@@ -67,12 +67,16 @@ pub fn group_outside_needs<'a>(
         users.insert(need, BTreeSet::new());
     }
     for spec in specs {
-        let of_repository = spec.state.backup.as_ref().and_then(|policy| find_repository_need(&policy.repository));
+        let of_repository =
+            spec.state.backup.as_ref().and_then(|policy| find_repository_need(&policy.repository));
         for need in list_workload_needs(spec, is_saved).into_iter().chain(of_repository) {
             users.entry(need).or_default().insert(spec.name.clone());
         }
     }
-    users.into_iter().map(|((kind, name), services)| OutsideNeed { kind, name: name.to_owned(), services }).collect()
+    users
+        .into_iter()
+        .map(|((kind, name), services)| OutsideNeed { kind, name: name.to_owned(), services })
+        .collect()
 }
 
 fn find_repository_need(repository: &str) -> Option<(OutsideNeedKind, &str)> {
@@ -115,7 +119,10 @@ fn find_program<'a>(spec: &'a ServiceSpec, command: &'a [String]) -> Option<(Out
     (!is_supplied).then_some((OutsideNeedKind::Program, program))
 }
 
-fn list_workload_needs<'a>(spec: &'a ServiceSpec, is_saved: &dyn Fn(&ServiceSpec, &str) -> bool) -> Vec<(OutsideNeedKind, &'a str)> {
+fn list_workload_needs<'a>(
+    spec: &'a ServiceSpec,
+    is_saved: &dyn Fn(&ServiceSpec, &str) -> bool,
+) -> Vec<(OutsideNeedKind, &'a str)> {
     match &spec.workload {
         Workload::Process(process) => Vec::from_iter(find_program(spec, &process.command)),
         Workload::Unit(unit) => match &unit.source {
@@ -144,7 +151,9 @@ mod tests {
 
     #[test]
     fn a_shell_is_never_the_program_to_install() {
-        for (script, program) in [(": >log; exec caddy run\n", Some("caddy")), ("exec $SERVER", None), ("date", None)] {
+        for (script, program) in
+            [(": >log; exec caddy run\n", Some("caddy")), ("exec $SERVER", None), ("date", None)]
+        {
             assert_eq!(find_main_program(&["sh", "-c", script].map(str::to_owned)), program);
         }
     }
