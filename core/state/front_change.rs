@@ -1,5 +1,8 @@
 //! Refuses a change that would part a running HTTPS front from its certificates, as one forgotten option of the recipe does.
+//! Also defers the conversion of a front of release 0.12 until the upgrade is final.
 
+use quorate_model::ids::ServiceName;
+use quorate_model::level::FeatureLevel;
 use quorate_model::spec::ServiceSpec;
 
 use crate::{Rejection, State};
@@ -9,6 +12,30 @@ impl State {
     pub fn check_certificates_stay(&self, new: &ServiceSpec) -> Result<(), Rejection> {
         let running = self.services.get(&new.name).filter(|old| !old.stopped && !old.deleting);
         running.map_or(Ok(()), |old| check_same_keeper(&old.spec, new))
+    }
+
+    /// Puts the deployed front and its issuer in the place of their new recipe. A script that deploys the recipe on every run
+    /// would otherwise fail while releases are mixed, and then end the way back unasked.
+    pub fn keep_outdated_fronts(&self, specs: &mut [ServiceSpec]) {
+        let find = |name: &ServiceName| {
+            self.services.get(name).filter(|service| !service.deleting).map(|service| &*service.spec)
+        };
+        let pairs = specs.iter().filter(|new| new.front.is_some()).filter_map(|new| {
+            let old = find(&new.name).filter(|old| self.defers_conversion(old))?;
+            let keeper = find(&old.find_certificate_keeper()?)?;
+            check_same_keeper(old, new).is_ok().then_some([old, keeper])
+        });
+        let kept: Vec<&ServiceSpec> = pairs.flatten().collect();
+        for spec in specs.iter_mut().filter(|new| new.front.is_some()) {
+            if let Some(&old) = kept.iter().find(|old| old.name == spec.name) {
+                spec.clone_from(old);
+            }
+        }
+    }
+
+    /// True for a front that the new recipe leaves as it is for now.
+    pub fn defers_conversion(&self, front: &ServiceSpec) -> bool {
+        self.level < FeatureLevel::V0_13 && front.is_outdated_front()
     }
 }
 

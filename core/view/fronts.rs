@@ -120,11 +120,11 @@ pub(super) fn add_outdated_front(ctx: &ViewContext<'_>, row: &mut ServiceView) {
     };
     let (clause, what, condition): (_, _, Advice) = if row.spec.is_outdated_front() {
         let what = "it keeps its certificates, and holds requests while a service restarts or moves";
-        (
-            "its recipe is outdated",
-            what,
-            format!("all nodes are upgraded, and you {}", describe_conversion(&row.spec)).into(),
-        )
+        let first = match ctx.state.defers_conversion(&row.spec) {
+            true => "end the upgrade with `quorate version --finish-upgrade`, and then ",
+            false => "",
+        };
+        ("its recipe is outdated", what, format!("you {first}{}", describe_conversion(&row.spec)).into())
     } else if row.spec.front.is_some() && has_other_release() {
         let condition = advise!("you run: {restart}", restart = Act::Restart(row.name.clone()));
         ("it runs another release than its node", "each instance gets the release of its node", condition)

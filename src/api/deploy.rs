@@ -50,6 +50,7 @@ pub(super) fn read_services(
         .parse_service_file(text, &defaults)
         .map_err(|errors| ApiError::usage(errors.to_string(), ""))?;
     state.keep_project_forms(&mut specs, &defaults);
+    state.keep_outdated_fronts(&mut specs);
     state
         .check_job_triggers(&specs, quorate_host::system::wall_now())
         .map_err(|why| ApiError::usage(why, ""))?;
@@ -174,6 +175,16 @@ pub(super) fn note_on_size(specs: &[Arc<ServiceSpec>], order: Option<&ReleaseOrd
     })
 }
 
+pub(super) fn note_on_kept_front(state: &State, specs: &[Arc<ServiceSpec>]) -> Option<String> {
+    let front = specs.iter().find(|spec| state.defers_conversion(spec))?;
+    Some(format!(
+        "{} keeps the recipe of an earlier release, so that you can still go back, and changed options of \
+         `quorate recipe caddy` have no effect; to convert it, run `quorate version --finish-upgrade` and deploy the \
+         recipe again",
+        front.name
+    ))
+}
+
 /// Returns a single command if the cluster's feature level and the entry size allow it, and otherwise one per service.
 pub(super) fn deploy_commands(
     state: &State,
@@ -268,6 +279,7 @@ async fn deploy_services(
             outcome => {
                 let mut response = describe_deploy(&state, &specs, &outcome?);
                 response.notes.extend(size_note);
+                response.notes.extend(terms.and_then(|_| note_on_kept_front(&state, &specs)));
                 response.notes.extend(image_notes);
                 response.notes.extend(env_notes::notes_on_deploy(node_api, &state, &specs).await);
                 if specs.iter().any(|spec| spec.job.is_some() && spec.group.is_some())

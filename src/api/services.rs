@@ -70,6 +70,7 @@ impl ServiceService for ServicesApi {
         notes.extend(deploy::note_on_size(&specs, order.as_ref()));
         let commands = deploy::deploy_commands(&state, &specs, terms.data.as_ref(), order);
         let preview = self.preview_commands(commands).await?;
+        notes.extend(deploy::note_on_kept_front(&state, &specs));
         notes.extend(image_notes);
         notes.extend(crate::env_notes::notes_on_deploy(&*self.0, &state, &specs).await);
         let mut plan = PlanResponse { changes, ..read::plan_to_proto(preview) };

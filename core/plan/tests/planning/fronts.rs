@@ -3,7 +3,9 @@
 use std::collections::BTreeSet;
 
 use quorate_model::front::RoutedService;
+use quorate_model::level::FeatureLevel;
 use quorate_model::observation::Health;
+use quorate_model::spec::{ServiceSpec, SpecDefaults, parse_services};
 use quorate_model::units::Millis;
 use quorate_reconcile::front::{FrontRouter, RoutingInput};
 use quorate_state::catalogue::Catalogue;
@@ -96,4 +98,21 @@ fn the_instance_of_a_lost_node_is_still_tried_while_requests_wait_for_the_failov
     let (mut world, mut router) = start_shop();
     world.lose(&world.at("web/0"));
     assert_eq!(route(&world, &mut router), (1, true));
+}
+
+#[test]
+fn the_new_recipe_converts_a_front_only_after_the_upgrade_is_final() {
+    let parse = |text: &str| parse_services(text, &SpecDefaults::default()).unwrap();
+    let mut world = World::of_this_release(&["n1", "n2", "n3"]);
+    for spec in parse(include_str!("../../../../tests/compat/front-0.12.yaml")) {
+        world.ask(Command::Deploy { spec: spec.into() });
+    }
+    let old = Vec::from_iter(world.state.services.values().map(|service| ServiceSpec::clone(&service.spec)));
+    let new = parse("name: front\nfront: {role: every_node}\n---\nname: front-issuer\nfront: {role: issuer}");
+    for (level, expected) in [(FeatureLevel::V0_12, &old), (FeatureLevel::V0_13, &new)] {
+        world.state.level = level;
+        let mut specs = new.clone();
+        world.state.keep_outdated_fronts(&mut specs);
+        assert_eq!(specs, *expected);
+    }
 }
