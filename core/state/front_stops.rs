@@ -68,6 +68,7 @@ impl State {
         let for_users = users
             .filter(relies_on_it)
             .map(|user| user.spec.stop.linger.unwrap_or(ROUTED_LINGER) + BACKING_LINGER);
-        for_users.chain(is_routed.then_some(ROUTED_LINGER)).fold(own, Ord::max)
+        // An instance with a sibling or a spare has a linger of its own, and a rollout pays it for each instance.
+        for_users.chain((is_routed && own.0 == 0).then_some(ROUTED_LINGER)).fold(own, Ord::max)
     }
 }

@@ -116,3 +116,13 @@ fn the_new_recipe_converts_a_front_only_after_the_upgrade_is_final() {
         assert_eq!(specs, *expected);
     }
 }
+
+#[test]
+fn a_front_does_not_slow_a_release_that_starts_first() {
+    let (mut world, _) = start_shop();
+    let file = "name: blog\nlabels: {host: b.example}\nexclusive: false\nspec: {command: [a], port: auto}\n\
+                health: {http: {path: /}}\nupdate: {order: start_first}";
+    world.ask(world.deploy_whole(file));
+    let service = world.state.services.get(&slot("blog/0").service).unwrap();
+    assert_eq!(world.state.linger_time(service, service.version), Millis(1_000));
+}
