@@ -1,6 +1,7 @@
 //! The node's side of an HTTPS front: it writes the routes that `quorate_reconcile::front` decides, and reports the status.
 
 mod files;
+mod first_request;
 mod logins;
 mod writer;
 

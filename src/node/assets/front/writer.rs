@@ -18,14 +18,13 @@ use quorate_model::front::{
 use quorate_model::ids::ServiceName;
 use quorate_reconcile::front::{FrontRouter, RoutingInput};
 use quorate_state::catalogue::Listing;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::files::{read_routes, read_status, remove_status, write_routes};
+use super::first_request::{REQUEST_INTERVAL, await_listener};
 use super::logins::LoginSecrets;
 use crate::assets::template_values::derive_pair;
 use crate::context::NodeContext;
@@ -33,8 +32,6 @@ use crate::context::NodeContext;
 const STATUS_INTERVAL: Duration = Duration::from_millis(TOUCH_INTERVAL.0 / 2);
 const MIN_PAUSE: Duration = Duration::from_millis(5);
 const MAX_PAUSE: Duration = Duration::from_millis(200);
-const REQUEST_INTERVAL: Duration = Duration::from_millis(100);
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// They travel in every heartbeat.
 const MAX_REPORTED_PROBLEMS: usize = 8;
 
@@ -46,7 +43,7 @@ struct RouteWriter {
     logins: LoginSecrets,
     /// The leader keeps a node's reports current only while some listing is watched there.
     listings: BTreeMap<ServiceName, watch::Receiver<Arc<Listing>>>,
-    /// Each task ends when its endpoint has answered.
+    /// Each task ends when an application listens at its endpoint.
     first_requests: BTreeMap<FrontEndpoint, AbortOnDropHandle<()>>,
     written: Option<(FrontRoutes, Arc<File>)>,
 }
@@ -197,7 +194,7 @@ impl RouteWriter {
         self.first_requests.retain(|endpoint, _| self.router.unproven.contains_key(endpoint));
         for (endpoint, name) in &self.router.unproven {
             self.first_requests.entry(endpoint.clone()).or_insert_with(|| {
-                AbortOnDropHandle::new(tokio::spawn(ask_until_answered(endpoint.clone(), name.clone())))
+                AbortOnDropHandle::new(tokio::spawn(await_listener(endpoint.to_string(), name.clone())))
             });
         }
     }
@@ -218,22 +215,5 @@ impl RouteWriter {
             problems.push(FrontProblem::OtherRelease { release: status.release });
         }
         problems
-    }
-}
-
-/// Any answer will do, also an error page.
-async fn ask_until_answered(endpoint: FrontEndpoint, name: String) {
-    let request =
-        format!("HEAD / HTTP/1.1\r\nHost: {name}\r\nUser-Agent: quorate-probe\r\nConnection: close\r\n\r\n");
-    loop {
-        let answer = async {
-            let mut stream = TcpStream::connect(endpoint.to_string()).await?;
-            stream.write_all(request.as_bytes()).await?;
-            stream.read_u8().await
-        };
-        if matches!(timeout(REQUEST_TIMEOUT, answer).await, Ok(Ok(_))) {
-            return;
-        }
-        sleep(REQUEST_INTERVAL).await;
     }
 }
