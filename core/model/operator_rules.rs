@@ -327,6 +327,11 @@ mod tests {
         for (lines, words) in [
             (process("port: 80"), "without spec.user"),
             (process("user: app") + "\nstate: {dir: data, backup: /srv/apps}", "state.backup"),
+            ("front: {role: single}\nspec: {user: app}".to_owned(), "password hashes"),
+            (
+                process("user: app, port: auto") + "\nlabels: {host: a.example}\nroute: {caddy: encode gzip}",
+                "route.caddy",
+            ),
             (process("user: root"), "the account root is not allowed by operators.users: [1000, app]"),
             (process("user: app, working_dir: /srv/apps2"), "operators.paths"),
             (process("user: app, working_dir: /srv/apps/../../etc"), "operators.paths"),

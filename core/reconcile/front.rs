@@ -1,7 +1,7 @@
 //! Decides where this node's front sends requests, and which requests wait.
 //!
-//! An endpoint leaves with its stop order, and `State::linger_time` delays the stop signal. It also leaves while the
-//! database of its group is being replaced, because the application could only answer with errors.
+//! An endpoint leaves with its stop order, and `State::linger_time` delays the stop signal. It also leaves while its
+//! database is being replaced or switches over, because the application could only answer with errors.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -120,10 +120,14 @@ impl FrontRouter {
         for backing in input.state.list_backing_services(service) {
             let name = &backing.spec.name;
             self.watched.insert(name.clone());
+            let roles = input.state.primaries.get(name);
             // Only a stop order begins the wait. A lack of news is no reason to hold a working application's requests.
             let was_stopped = earlier.away_since.contains_key(name)
+                || roles.is_some_and(|roles| roles.serving().is_none() && !roles.has_failed)
                 || input.state.claims_of(name).any(|(_, claim)| claim.stop.is_some());
-            let is_away = input.state.claims_of(name).all(|(slot, claim)| !input.may_serve(slot, claim));
+            let is_away = !input.state.claims_of(name).any(|(slot, claim)| {
+                input.may_serve(slot, claim) && (roles.is_none() || input.state.is_primary(slot, claim))
+            });
             awaits |=
                 was_stopped && is_away && self.is_back_soon(earlier, input, backing, MAX_BACKING_OUTAGE);
         }

@@ -17,17 +17,15 @@ const ROUTED_LINGER: Millis = Millis(2_000);
 const BACKING_LINGER: Millis = Millis(1_000);
 
 impl State {
-    /// The servers of its own group that a service starts after, directly or through others.
+    /// The replicated databases and the servers of its own group that a service starts after, directly or through others.
     pub fn list_backing_services<'a>(&'a self, service: &'a ServiceRecord) -> Vec<&'a ServiceRecord> {
         let group = &service.spec.group;
         let mut found: BTreeMap<&ServiceName, &ServiceRecord> = BTreeMap::new();
         let mut next = vec![service];
         while let Some(user) = next.pop() {
             for other in user.spec.relations().prerequisites().filter_map(|name| self.services.get(name)) {
-                if group.is_some()
-                    && other.spec.group == *group
-                    && found.insert(&other.spec.name, other).is_none()
-                {
+                let is_backing = other.spec.has_primary() || (group.is_some() && other.spec.group == *group);
+                if is_backing && found.insert(&other.spec.name, other).is_none() {
                     next.push(other);
                 }
             }

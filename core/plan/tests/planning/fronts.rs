@@ -8,10 +8,13 @@ use quorate_model::observation::Health;
 use quorate_model::spec::{ServiceSpec, SpecDefaults, parse_services};
 use quorate_model::units::Millis;
 use quorate_reconcile::front::{FrontRouter, RoutingInput};
+use quorate_state::ShutdownPhase;
 use quorate_state::catalogue::Catalogue;
-use quorate_state::command::Command;
+use quorate_state::command::{Command, PrimaryChange};
 
-use crate::world::{World, slot};
+use crate::choices::answer_duties;
+use crate::shutdowns::announce;
+use crate::world::{World, node, slot};
 
 const WEB: &str = "name: web\ngroup: shop\nafter: [db]\nlabels: {host: a.example}\nspec: {command: [a], port: auto}\n\
                    placement: {constraints: ['node != n1']}\nroute: {redirect_www: true}";
@@ -79,10 +82,10 @@ fn requests_wait_from_the_stop_order_of_an_application_or_its_database_until_it_
 #[test]
 fn nobody_waits_for_a_service_that_is_stopped_keeps_crashing_or_takes_too_long() {
     let (mut world, mut router) = start_shop();
-    let node = world.at("web/0");
+    let host = world.at("web/0");
     for (restarts, pause, holds) in [(2, 0, false), (0, 0, true), (0, 120_000, false)] {
         world.pass(pause);
-        world.instance_on(&node, "web/0", |run| {
+        world.instance_on(&host, "web/0", |run| {
             (run.health, run.restarts, run.last_run_length) = (Health::Starting, restarts, Millis(100));
         });
         assert_eq!(route(&world, &mut router), (0, holds));
@@ -125,4 +128,45 @@ fn a_front_does_not_slow_a_release_that_starts_first() {
     world.ask(world.deploy_whole(file));
     let service = world.state.services.get(&slot("blog/0").service).unwrap();
     assert_eq!(world.state.linger_time(service, service.version), Millis(1_000));
+}
+
+#[test]
+fn requests_wait_while_a_replicated_database_changes_its_primary() {
+    let (mut world, mut router) = (crate::primaries::serving(), FrontRouter::default());
+    world.ask(world.deploy_whole(WEB));
+    answer_duties(&mut world);
+    assert_eq!(route(&world, &mut router), (1, false));
+    world.ask(Command::ChangePrimary(slot("db/0").service, PrimaryChange::RestartMember(0)));
+    world.settle();
+    assert_eq!(route(&world, &mut router), (0, true));
+    answer_duties(&mut world);
+    assert_eq!(route(&world, &mut router), (1, false));
+}
+
+/// Lets `begin` move the application from its node, and checks that requests are served or held at every step.
+fn expect_held_move(begin: impl FnOnce(&mut World, &str)) {
+    let (mut world, mut router) = start_shop();
+    let source = world.at("web/0");
+    begin(&mut world, &source);
+    let mut seen = BTreeSet::new();
+    for _ in 0..30 {
+        world.step();
+        seen.insert(route(&world, &mut router));
+        world.obey();
+        seen.insert(route(&world, &mut router));
+    }
+    assert!(seen.contains(&(0, true)) && !seen.contains(&(0, false)), "{seen:?}");
+    assert_ne!(world.at("web/0"), source);
+    assert_eq!(route(&world, &mut router), (1, false));
+}
+
+#[test]
+fn requests_wait_through_a_move_a_drain_and_a_shutdown() {
+    expect_held_move(|world, _| {
+        world.ask(Command::Migrate { slot: slot("web/0"), to: None, parent: None });
+    });
+    expect_held_move(|world, source| {
+        world.ask(Command::Drain { node: node(source), max_in_flight: 1 });
+    });
+    expect_held_move(|world, source| announce(world, source, Some(ShutdownPhase::HandingOver)));
 }

@@ -25,7 +25,7 @@ fn set_link(world: &mut World, name: &str, is_up: bool) {
 }
 
 /// `db/0` is the primary of term 1.
-fn serving() -> World {
+pub(super) fn serving() -> World {
     let names = ["n1", "n2", "n3"];
     let mut world = World::of_this_release(&names);
     for name in names {

@@ -8,7 +8,7 @@ use crate::world::{World, node};
 
 const CACHE: &str = "name: cache\nstate: {dir: data, max_loss: all}";
 
-fn announce(world: &mut World, name: &str, phase: Option<ShutdownPhase>) {
+pub(super) fn announce(world: &mut World, name: &str, phase: Option<ShutdownPhase>) {
     let boot = world.state.nodes.get(&node(name)).unwrap().boot.clone();
     world.facts(name, |facts| facts.shutdown = phase.map(|phase| (phase, boot)));
 }
