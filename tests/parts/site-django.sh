@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Builds the files of two images for `tests/long.sh site releases`, once, and prints their folder. It needs root and PyPI.
+# Builds the files of two images for `tests/long.sh site releases` and `site front`, once, and prints their folder. It needs root and PyPI.
 #   django.tar     the Python of the site's hosts, with Django, gunicorn and psycopg2
 #   postgres.tar   their PostgreSQL
 # They are no part of site-root.sh, because no test in CI uses them.

@@ -9,7 +9,8 @@ use std::time::Duration;
 use quorate_rig::unit_host::parts;
 use quorate_rig::wait::await_within;
 
-use super::{Bystander, CERTIFICATE_LIFETIME, rent_hosts};
+use super::releases::BUILD_IMAGES;
+use super::{Bystander, CERTIFICATE_LIFETIME, rent_hosts, run};
 use crate::partition::authority::OUTSIDE;
 use crate::partition::lab::ON_DISK;
 
@@ -17,9 +18,11 @@ use crate::partition::lab::ON_DISK;
 #[ignore = "long: tests/long.sh site front"]
 fn hides_trouble_from_visitors_and_ports_are_private() {
     let chosen = std::env::var("QUORATE_ROWS").unwrap_or_default();
+    let images = run(&mut Command::new(BUILD_IMAGES));
     let (mut fleet, _authority, _provider) = rent_hosts(Path::new(ON_DISK), CERTIFICATE_LIFETIME);
     fs::create_dir(fleet.shared("requests")).unwrap();
     fs::copy(parts().join("site/images/busybox.tar"), fleet.shared("busybox.tar")).unwrap();
+    fs::copy(Path::new(images.trim()).join("django.tar"), fleet.shared("python.tar")).unwrap();
     println!("all commands and failed requests go to {}", fleet.shared("record.log").display());
 
     let mut command = Command::new(fleet.shared("front/main.py"));

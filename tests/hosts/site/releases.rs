@@ -13,7 +13,7 @@ use crate::partition::authority::OUTSIDE;
 use crate::partition::lab::ON_DISK;
 use crate::partition::rig::setting;
 
-const BUILD_IMAGES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/parts/site-django.sh");
+pub(super) const BUILD_IMAGES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/parts/site-django.sh");
 
 #[test]
 #[ignore = "long: tests/long.sh site releases"]

@@ -59,7 +59,7 @@ def await_served(service: str) -> None:
     await_true(f"all hosts serve {service}", lambda: all(fetch(address_of(host), service) for host in HOSTS), 90)
 
 
-def describe_app(name: str, release: int = 0) -> dict[str, Any]:
+def describe_app(name: str) -> dict[str, Any]:
     return {
         "name": name,
         "labels": {"host": f"{name}.example"},
@@ -68,7 +68,6 @@ def describe_app(name: str, release: int = 0) -> dict[str, Any]:
             "command": ["/usr/bin/python3", "app.py"],
             "user": "www-data",
             "port": "auto",
-            "environment": {"RELEASE": str(release)},
         },
         "health": {"http": {"path": "/"}, "min_uptime": "1s"},
         "update": {"order": "stop_first", "healthy_for": "1s"},

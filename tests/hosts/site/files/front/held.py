@@ -1,4 +1,4 @@
-"""An application that has to stop first takes releases and moves, while visitors read and write through every host."""
+"""A Compose project that has to stop first takes releases and moves, while visitors read and write through every host."""
 
 import itertools
 import json
@@ -8,9 +8,10 @@ import threading
 import time
 import zlib
 from collections import Counter
+from typing import Any
 
 from bed import Connection, address_of, deploy, describe_app, fetch, find_host, owner, publish, report
-from hosts import HOSTS, Failure, do_together, note, say
+from hosts import HOSTS, Failure, do_together, note, say, type_on
 from owner import WAIT
 
 RELEASES = 20
@@ -100,8 +101,27 @@ def echoes(stream: socket.socket) -> bool:
         return False
 
 
+def load_image() -> None:
+    type_on(1, "tar -rf python.tar -C front app.py; docker import python.tar ledger:1; docker save ledger:1 >ledger.tar")
+    do_together(lambda host: type_on(host, "docker load -i ledger.tar"), HOSTS[1:])
+
+
+def describe_ledger(release: int) -> dict[str, Any]:
+    web = {
+        "image": "ledger:1",
+        "restart": "always",
+        "command": "env HOST=0.0.0.0 PORT=8000 QUORATE_STATE_DIR=/data python3 /app.py",
+        "environment": {"RELEASE": str(release)},
+        "volumes": ["rows:/data"],
+        "expose": [8000],
+        "x-quorate": {"host": "ledger.example"},
+    }
+    return {"name": "ledger", "services": {"web": web}, "volumes": {"rows": {}}, "x-quorate": {"copies": 1}}
+
+
 def check_held() -> None:
-    do_together(publish, [describe_app("ledger"), describe_app("chat")])
+    load_image()
+    do_together(publish, [describe_ledger(0), describe_app("chat")])
     streams = {host: open_websocket(host) for host in HOSTS}
     load = Load()
 
@@ -116,12 +136,12 @@ def check_held() -> None:
 
     try:
         for release in range(1, RELEASES + 1):
-            deploy(describe_app("ledger", release))
+            deploy(describe_ledger(release))
             judge(f"release {release}", release)
             if release % (RELEASES // MOVES) == 0:
-                source = find_host("ledger")
+                source = find_host("ledger-web")
                 owner.quorate(f"migrate ledger {WAIT}")
-                if (target := find_host("ledger")) == source:
+                if (target := find_host("ledger-web")) == source:
                     report(f"the application has stayed on host {source}")
                 judge(f"the move from host {source} to {target}", release)
     finally:
