@@ -180,7 +180,13 @@ impl DataHistory {
                 // Choosing data that the slot had left behind settles the matter: what it wrote since is given up.
                 let chosen = data.choice.as_ref().and_then(|choice| choice.copy.clone());
                 let mut left = data.displaced.iter().map(|displaced| &displaced.home);
-                if left.any(|home| chosen == Some((home.node.clone(), home.marked_generation()))) {
+                // A front orders its certificates again, so nobody is asked about those that a failover leaves behind.
+                let is_front =
+                    state.services.get(&slot.service).is_some_and(|service| service.spec.front.is_some());
+                let is_replaceable = is_front && may_lose && data.choice.is_none();
+                if is_replaceable
+                    || left.any(|home| chosen == Some((home.node.clone(), home.marked_generation())))
+                {
                     history.given_up.insert(pending.generation);
                 }
             }

@@ -29,6 +29,8 @@ pub(super) struct Shipping {
     pub(super) is_stateless: bool,
     /// True if the application has `order: start-first`.
     pub(super) starts_first: bool,
+    /// True if the application has a `host`.
+    pub(super) is_routed: bool,
     failure_action: Option<&'static str>,
     /// The image that is bad in this release.
     flaw: Option<(&'static str, ImageFlaw)>,
@@ -83,6 +85,7 @@ impl ComposeProject {
             is_stateless: random.has_chance(25),
             starts_first: random.has_chance(65),
             failure_action: [None, None, Some("rollback"), Some("pause")][random.draw_index(4)],
+            is_routed: false,
             flaw: None,
         };
     }
@@ -198,6 +201,9 @@ impl ComposeProject {
         let fails_check = self.shipping.flaw == Some((image, ImageFlaw::FailsCheck));
         if fails_check || (self.has_health_check && (image == "rows" || starts_first)) {
             keys.push_str(CHECK);
+        }
+        if self.shipping.is_routed && image == "app" {
+            let _ = write!(keys, ", expose: [80], x-quorate: {{host: {}.example}}", self.name);
         }
         let order = starts_first.then(|| "order: start-first".to_owned());
         let action = self.shipping.failure_action.map(|action| format!("failure_action: {action}"));

@@ -14,8 +14,10 @@ mod releases;
 #[cfg(test)]
 mod tests;
 
+use std::sync::Arc;
+
 use quorate_model::observation::ExecutorFact;
-use quorate_model::spec::ExecutorKind;
+use quorate_model::spec::{ExecutorKind, SpecDefaults, parse_services};
 
 use self::compose::ComposeProject;
 use self::operator::SiteOperator;
@@ -31,8 +33,11 @@ const STREAM: u64 = 0x7369_7465_735f_5f5f;
 const LATE_SEEDS: u64 = 1 << 40;
 /// Sites deploy by releases from this seed on. Lower ones use the commands of earlier clients.
 pub(crate) const FIRST_RELEASE_SEED: u64 = 5_000_000;
-/// From this seed on, a site sets `backup.repository`.
+/// From this seed on, a site sets `backup.repository`, and each one with an odd seed has a front.
 const FIRST_REPOSITORY_SEED: u64 = 6_000_000;
+const FRONT_FILE: &str = "name: front\nfront: {role: every_node}\nstop: {grace: 500ms}\n---\n\
+                          name: front-issuer\nfront: {role: issuer}\nstop: {grace: 500ms}\n\
+                          state: {copies: 1, every: 1s, max_loss: all}";
 
 /// Turns off what a site does not have.
 pub(crate) fn narrow_options(seed: u64, options: &SimOptions) -> SimOptions {
@@ -77,6 +82,13 @@ pub(crate) fn set_up_site(seed: u64, setup: &mut WorldSetup) -> SiteOperator {
                 };
                 setup.behaviours.insert(name, behaviour);
             }
+        }
+    }
+    if seed >= FIRST_REPOSITORY_SEED && seed % 2 == 1 {
+        let front = parse_services(FRONT_FILE, &SpecDefaults::default()).unwrap_or_default();
+        setup.services.extend(front.into_iter().map(Arc::new));
+        for project in &mut projects {
+            project.shipping.is_routed = true;
         }
     }
     SiteOperator::new(random, projects, setup.services.clone())

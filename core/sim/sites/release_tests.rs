@@ -189,3 +189,14 @@ fn an_old_instance_that_outlives_its_release_or_runs_elsewhere_is_found() {
     hosts[home].processes.push(old);
     assert!(release_outcomes::check_settled(&state, hosts, &BTreeSet::new()).is_err());
 }
+
+#[test]
+fn the_files_of_a_site_with_a_front_are_accepted() {
+    use quorate_model::spec::{SpecDefaults, parse_services};
+
+    assert_eq!(parse_services(super::FRONT_FILE, &SpecDefaults::default()).unwrap().len(), 2);
+    let mut project = ComposeProject::new("shop");
+    project.shipping.is_routed = true;
+    let specs = project.import(&State::default()).unwrap();
+    assert!(specs.iter().any(|spec| spec.labels.contains_key(quorate_model::routes::HOST_LABEL)));
+}
