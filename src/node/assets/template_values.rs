@@ -26,6 +26,16 @@ struct ListedService {
     endpoints: Vec<ServiceEndpoint>,
 }
 
+impl ListedService {
+    /// No template asks for a password. The labels stay, so that the name keeps its certificate.
+    fn hide_if_protected(&mut self, spec: &ServiceSpec) {
+        if spec.route.basic_auth.is_some() {
+            self.address = None;
+            self.endpoints.clear();
+        }
+    }
+}
+
 /// The catalogue as the templates of one instance last saw it.
 #[derive(Default)]
 pub(super) struct TemplateValues {
@@ -61,15 +71,15 @@ impl TemplateValues {
         let services = listings.into_iter().map(|(name, listing)| {
             let deployed = state.services.get(&name).filter(|service| !service.is_job());
             let labels = deployed.map(|service| state.labels_for_fronts(&service.spec)).unwrap_or_default();
-            // No template asks for the password. The label stays, so that the name keeps its certificate.
-            if deployed.is_some_and(|service| service.spec.route.basic_auth.is_some()) {
-                return (name, ListedService { labels, address: None, endpoints: Vec::new() });
-            }
             let address = find_proxy_target(&state, &working, &name, &listing.endpoints)
                 .map(|target| json!({"host": target.ip(), "port": target.port()}));
             let endpoints =
                 merge_endpoints(listing, self.services.get(&name).map_or(&[], |known| &known.endpoints));
-            (name, ListedService { labels, address, endpoints })
+            let mut listed = ListedService { labels, address, endpoints };
+            if let Some(service) = deployed {
+                listed.hide_if_protected(&service.spec);
+            }
+            (name, listed)
         });
         let services = services.collect();
         let pair = state.services.get(own).and_then(|service| derive_pair(secret, &service.spec));
@@ -129,4 +139,33 @@ fn merge_endpoints(listing: Listing, known: &[ServiceEndpoint]) -> Vec<ServiceEn
     }
     endpoints.sort_by(|one, other| (one.id.len(), &one.id).cmp(&(other.id.len(), &other.id)));
     endpoints
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_model::spec::{SpecDefaults, parse_service};
+
+    use super::*;
+
+    #[test]
+    fn a_template_has_no_way_to_a_service_with_a_password() {
+        let endpoint = ServiceEndpoint {
+            id: "web/0".to_owned(),
+            node: None,
+            host: "10.0.0.1".to_owned(),
+            port: 80,
+            tags: Vec::new(),
+            metadata: String::new(),
+            ports: BTreeMap::new(),
+        };
+        let mut listed =
+            ListedService { labels: BTreeMap::new(), address: Some(json!({})), endpoints: vec![endpoint] };
+        for (route, is_hidden) in [("redirect_www: true", false), ("basic_auth: users", true)] {
+            let file = format!(
+                "name: web\nlabels: {{host: a.example}}\nspec: {{command: [a], port: auto}}\nroute: {{{route}}}"
+            );
+            listed.hide_if_protected(&parse_service(&file, &SpecDefaults::default()).unwrap());
+            assert_eq!((listed.address.is_none(), listed.endpoints.is_empty()), (is_hidden, is_hidden));
+        }
+    }
 }
