@@ -33,8 +33,8 @@ fn choose_remedy(spec: &ServiceSpec) -> &'static str {
             "if that is not intended, deploy it with listen: private (in a Compose file, under x-quorate); ufw does \
              not close the ports of Docker"
         }
-        _ if spec.database.is_none() => {
-            "if that is not intended, use port: auto, or close the port in a firewall"
+        _ if spec.database.is_none() && !spec.binds_own_ports() => {
+            "if that is not intended, close the port in a firewall"
         }
         _ if spec.has_private_ports() => {
             "its floating address or its parameters ask for that; close the port in a firewall"

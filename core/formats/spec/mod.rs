@@ -198,6 +198,7 @@ pub fn required_level(spec: &ServiceSpec) -> FeatureLevel {
             FeatureLevel::V0_13,
         ),
         (spec.keeps_machine_disk(), FeatureLevel::V0_12),
+        (spec.listen.is_some() && spec.binds_own_ports(), FeatureLevel::V0_13),
         (spec.database.is_some() && spec.state.backup.is_some(), FeatureLevel::V0_13),
         (has_check_keys, FeatureLevel::V0_2),
         (spec.container_options().has_start_options(), FeatureLevel::V0_11),

@@ -1,4 +1,4 @@
-//! The key `listen`: which ports of a database or a container are open only on its node's address.
+//! The key `listen`: which ports of a service are closed to the public side.
 
 use serde::{Deserialize, Serialize};
 
@@ -18,7 +18,7 @@ pub enum Listen {
 
 #[rustfmt::skip]
 pub(super) const KEYS: &[KeyDoc] = &[
-    key("listen", "auto, private or all", "as deployed, or `auto`", "listen: private", "Which ports are open only on the node's address: that of a database and a container's automatic ports (auto), all published ports (private), or none (all)").rank_last(),
+    key("listen", "auto, private or all", "as deployed, or `auto`", "listen: private", "Which ports are closed to the public side: that of a database, and automatic ports of a container or behind a front (auto), all ports (private), or none (all)").rank_last(),
 ];
 
 impl Listen {

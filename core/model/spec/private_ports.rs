@@ -5,9 +5,10 @@ use crate::document::Fields;
 
 pub(super) fn add_listen(map: &Fields<'_>, spec: ServiceSpec) -> Option<ServiceSpec> {
     let Some(field) = map.get("listen") else { return Some(spec) };
-    if spec.database.is_none() && !matches!(spec.workload, Workload::Container(_)) {
+    if !spec.binds_own_ports() && spec.database.is_none() && !matches!(spec.workload, Workload::Container(_))
+    {
         return field.report_error(
-            "Quorate opens only the ports of databases and containers",
+            "this applies only to databases, containers, and processes without a floating address",
             "remove listen, and let the program listen on the address in QUORATE_HOST",
         );
     }
@@ -16,9 +17,15 @@ pub(super) fn add_listen(map: &Fields<'_>, spec: ServiceSpec) -> Option<ServiceS
 }
 
 impl ServiceSpec {
+    /// True for a process whose ports `listen` closes only through the node's firewall table.
+    pub fn binds_own_ports(&self) -> bool {
+        matches!(self.workload, Workload::Process(_)) && self.database.is_none() && self.addresses.is_empty()
+    }
+
     fn is_closed_by(&self, listen: Listen) -> bool {
         match &self.workload {
             Workload::Container(container) => container.ports.iter().any(|port| listen.closes(port, &[])),
+            _ if self.binds_own_ports() => listen == Listen::Private,
             _ => self.database.is_some() && listen != Listen::All,
         }
     }
@@ -29,6 +36,9 @@ impl ServiceSpec {
 
     /// The value for a deploy. Without the key, what is deployed keeps listening where its clients expect it.
     pub fn choose_listen(&self, deployed: Option<&Self>) -> Option<Listen> {
+        if self.binds_own_ports() {
+            return self.listen.or(deployed.filter(|old| old.binds_own_ports()).and_then(|old| old.listen));
+        }
         let inherited = deployed.and_then(|old| old.listen).filter(|_| self.is_closed_by(Listen::Private));
         let was_open = deployed.is_some_and(|old| old.is_closed_by(Listen::Auto) || old.has_primary());
         let default = (self.is_closed_by(Listen::Auto) && !was_open).then_some(Listen::Auto);
@@ -58,6 +68,10 @@ mod tests {
                 assert_eq!(deployed.instance_part() == spec.instance_part(), listen == Listen::All);
             }
         }
-        assert!(error("name: a\nlisten: private\nspec: {command: [a]}").to_string().contains("QUORATE_HOST"));
+        let process = "name: a\nspec: {command: [a], port: auto}";
+        let private = format!("{process}\nlisten: private");
+        assert_eq!(one(process).choose_listen(None), None);
+        assert_eq!(one(process).choose_listen(Some(&one(&private))), Some(Listen::Private));
+        assert!(error(&format!("{private}\naddress: 10.0.0.50")).to_string().contains("QUORATE_HOST"));
     }
 }

@@ -69,13 +69,19 @@ fn plan_closure(context: &NodeContext, earlier: &PortClosure) -> PortClosure {
     let is_uninformed = state.nodes.get(context.node_id()).is_none();
     let kept = earlier.ports.iter().filter(|(id, _)| is_uninformed || running.contains(id));
     let mut ports = BTreeSet::from_iter(kept.cloned());
+    let mut opened = BTreeSet::new();
     for (slot, claim) in state.claims_on_node(context.node_id()) {
         let Some(service) = state.services.get(&slot.service) else { continue };
         let id = InstanceId { slot: slot.clone(), token: claim.token };
         let closed =
             service.spec_of(claim.version).list_closed_ports(state.ports_of(slot, claim.token), local);
+        if closed.is_empty() {
+            // A deploy can open the port of a process without restarting it.
+            opened.insert(id.clone());
+        }
         ports.extend(closed.into_iter().map(|port| (id.clone(), port)));
     }
+    ports.retain(|(id, _)| !opened.contains(id));
     PortClosure { ports, nodes: list_node_addresses(context, &state, earlier), failure: None }
 }
 

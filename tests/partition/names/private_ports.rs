@@ -1,4 +1,4 @@
-//! An automatic port is closed to strangers, even if its program listens on all addresses.
+//! The automatic port behind a front is closed to strangers, even if its program listens on all addresses.
 
 use serde_json::json;
 
@@ -18,7 +18,7 @@ fn a_private_port_is_closed_to_strangers_after_a_flush_and_without_its_node() {
     hosts.deploy(&[("inner", json!("auto")), ("outer", json!(8080))].map(|(name, port)| {
         json!({
             "name": name, "spec": {"command": ["sh", "-c", line], "port": port}, "health": {"tcp": {}},
-            "exclusive": false, "on_isolation": "keep",
+            "exclusive": false, "on_isolation": "keep", "labels": {"host": format!("{name}.example")},
         })
     }));
     let fetch = |address: &str| format!("timeout 2 busybox wget -qO- http://{address}/");
