@@ -36,6 +36,7 @@ service:
   handover_timeout: 1m           # how long instances and their data may take to move away when this host shuts down
   trace_writes: true             # copies find the changes of large files in the kernel's trace of disk writes
   names:                         # true | false: NAME.quorate.internal works on this host; by default only under quorate.service
+  private_clients: []            # public addresses and networks that may use private ports, such as 203.0.113.0/24
   keep_deleted: 30d              # data of deleted services stay here so long; 0s: they are erased at once
 operators:                       # what services of non-admins may use here. While no key has a value, they may use
                                  # everything, as this node's account; once one has, only what is listed

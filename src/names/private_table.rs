@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use quorate_host::atomic_file::{Durability, replace_file};
 use quorate_host::own_address::{is_private, list_choices};
+use quorate_model::config::ClientNetwork;
 use quorate_model::ids::InstanceId;
 use quorate_model::spec::{ClosedAddresses, ClosedPort, Transport};
 use serde::{Deserialize, Serialize};
@@ -59,7 +60,12 @@ fn name_family(address: IpAddr) -> &'static str {
 }
 
 /// `outer` are the host's addresses with their interfaces, and `routed` all interfaces that it routes to.
-fn write_rules(closure: &PortClosure, outer: &[(String, IpAddr)], routed: &BTreeSet<String>) -> String {
+fn write_rules(
+    closure: &PortClosure,
+    clients: &[ClientNetwork],
+    outer: &[(String, IpAddr)],
+    routed: &BTreeSet<String>,
+) -> String {
     let mut lines = vec![
         format!("add table {PRIVATE_TABLE}"),
         // This comes after connection tracking, and before an engine translates a published port.
@@ -96,6 +102,9 @@ fn write_rules(closure: &PortClosure, outer: &[(String, IpAddr)], routed: &BTree
     for node in &closure.nodes {
         add(&format!("sources {} saddr {node} accept", name_family(*node)));
     }
+    for ClientNetwork { address, prefix_length } in clients {
+        add(&format!("sources {} saddr {address}/{prefix_length} accept", name_family(*address)));
+    }
     for (family, network) in PRIVATE_NETWORKS {
         add(&format!("sources {family} saddr {network} goto private"));
     }
@@ -115,6 +124,7 @@ async fn list_table() -> anyhow::Result<String> {
 #[derive(Default)]
 pub struct PrivateTable {
     closure: PortClosure,
+    clients: Vec<ClientNetwork>,
     is_saved: bool,
     rules: String,
     /// How `nft` listed the table when it was loaded.
@@ -124,8 +134,12 @@ pub struct PrivateTable {
 }
 
 impl PrivateTable {
-    pub fn resume(data_dir: &Path) -> Self {
-        Self { closure: PortClosure::read(data_dir).unwrap_or_default(), ..Self::default() }
+    pub fn resume(data_dir: &Path, clients: &[ClientNetwork]) -> Self {
+        Self {
+            closure: PortClosure::read(data_dir).unwrap_or_default(),
+            clients: clients.to_vec(),
+            ..Self::default()
+        }
     }
 
     /// Removes the table, if it was the node of this directory that installed it.
@@ -158,7 +172,7 @@ impl PrivateTable {
             return remove_private_table().await;
         }
         let routed = BTreeSet::from_iter(list_routes()?.into_iter().map(|route| route.interface));
-        let rules = write_rules(wanted, &list_choices(), &routed);
+        let rules = write_rules(wanted, &self.clients, &list_choices(), &routed);
         let generation = read_generation();
         let is_current = rules == loaded
             && (generation == self.generation

@@ -2,6 +2,7 @@
 //! resources, and the initial cluster settings. This module does not read files, resolve names or measure the host.
 
 mod backup;
+mod client_network;
 mod dns;
 mod fencing;
 mod gossip;
@@ -21,6 +22,7 @@ use std::fmt;
 use std::str::FromStr;
 
 pub use backup::{BackupArtifacts, BackupConfig};
+pub use client_network::ClientNetwork;
 pub use dns::DnsConfig;
 pub use gossip::{GossipConfig, HandlerConfig, HandlerEvents};
 pub use keys::{NODE_KEYS, known_keys};
@@ -79,6 +81,8 @@ pub struct Config {
     pub trace_writes: bool,
     /// Whether the node gives its host the names of services; `None` means only if it runs as the host's unit.
     pub keeps_names: Option<bool>,
+    /// Who may use private ports from a public address, besides the nodes.
+    pub private_clients: Vec<ClientNetwork>,
     /// What the services of non-admins may use on this node; `None` means everything.
     pub operators: Option<OperatorRules>,
     /// The least role that may run commands inside the instances of this node; `None` if nobody may.
@@ -298,6 +302,7 @@ impl Config {
             handover_timeout: Millis(60_000),
             trace_writes: true,
             keeps_names: None,
+            private_clients: Vec::new(),
             operators: None,
             exec_role: None,
             specs_quota: MemoryMib(256),

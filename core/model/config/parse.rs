@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 
 use super::keys::{NODE_KEYS, keys_under, sections};
 use super::{
-    Address, Arbiter, Config, HiddenText, JoinConfig, LogConfig, LogLevel, ResourceConfig, SnapshotConfig,
-    check_host, default_endpoints,
+    Address, Arbiter, ClientNetwork, Config, HiddenText, JoinConfig, LogConfig, LogLevel, ResourceConfig,
+    SnapshotConfig, check_host, default_endpoints,
 };
 use crate::document::{
     DocumentErrors, ErrorCollector, Field, Fields, TextPair, parse_documents as parse_tree,
@@ -147,6 +147,7 @@ impl<'a> ConfigFile<'a> {
                 .unwrap_or(defaults.handover_timeout),
             trace_writes: self.parse_switch("service.trace_writes", defaults.trace_writes),
             keeps_names: self.get("service.names").and_then(|field| field.parse_bool()),
+            private_clients: self.parse_private_clients(),
             operators: self.parse_operators(role == ConfiguredRole::Witness),
             exec_role: self.parse_exec_role(),
             specs_quota: self
@@ -278,6 +279,13 @@ impl<'a> ConfigFile<'a> {
                 "write on, off or the whole path, such as /dev/watchdog0",
             ),
         }
+    }
+
+    fn parse_private_clients(&self) -> Vec<ClientNetwork> {
+        let remedy = "write it as in 203.0.113.7 or 203.0.113.0/24";
+        let items =
+            self.get("service.private_clients").and_then(|field| field.parse_list(256)).unwrap_or_default();
+        items.iter().filter_map(|item| item.parse_with(64, remedy, str::parse::<ClientNetwork>)).collect()
     }
 
     fn parse_join(&self) -> JoinConfig {

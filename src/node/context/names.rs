@@ -48,7 +48,10 @@ impl NameBoard {
     pub(crate) fn new(options: &NodeOptions) -> Self {
         Self {
             owns_host: options.config.keeps_names.unwrap_or_else(is_unit_of_host),
-            private_table: tokio::sync::Mutex::new(PrivateTable::resume(&options.data_dir)),
+            private_table: tokio::sync::Mutex::new(PrivateTable::resume(
+                &options.data_dir,
+                &options.config.private_clients,
+            )),
             resolved_nodes: Mutex::default(),
             open_ports_fault: Mutex::default(),
             map: watch::Sender::default(),
