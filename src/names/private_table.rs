@@ -24,6 +24,8 @@ use crate::table::{
 const FILE: &str = "private-ports.json";
 /// Starts wait for the table, and must not each wait anew for an `nft` that hangs.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
+/// The delay grows with each failure, so that a host without nftables does not run `nft` every second.
+const MAX_RETRY_FACTOR: u32 = 30;
 const PRIVATE_NETWORKS: [(&str, &str); 5] = [
     ("ip", "10.0.0.0/8"),
     ("ip", "172.16.0.0/12"),
@@ -131,6 +133,7 @@ pub struct PrivateTable {
     listing: String,
     generation: Option<u32>,
     failed_at: Option<Instant>,
+    failures: u32,
 }
 
 impl PrivateTable {
@@ -153,11 +156,13 @@ impl PrivateTable {
 
     /// Needs a runtime with several threads. A failure is recorded in the closure.
     pub async fn update(&mut self, data_dir: &Path, mut wanted: PortClosure) {
-        if self.failed_at.is_some_and(|at| at.elapsed() < RETRY_DELAY) {
+        let factor = if wanted.ports == self.closure.ports { self.failures } else { 1 };
+        if self.failed_at.is_some_and(|at| at.elapsed() < RETRY_DELAY * factor) {
             return;
         }
         wanted.failure = self.install(&wanted).await.err().map(|error| format!("{error:#}"));
         self.failed_at = wanted.failure.is_some().then(Instant::now);
+        self.failures = if wanted.failure.is_some() { MAX_RETRY_FACTOR.min(self.failures + 1) } else { 0 };
         if wanted != self.closure || !self.is_saved {
             let save =
                 || replace_file(&data_dir.join(FILE), &serde_json::to_vec(&wanted)?, Durability::Unsynced);

@@ -9,7 +9,7 @@ use quorate_model::observation::Unavailable;
 use serde::{Deserialize, Serialize};
 
 const FILE: &str = "names-status.json";
-const DO_WITHOUT: &str = "to do without names there, set service.names: false in the node's file";
+const DO_WITHOUT: &str = "service.names: false in the node's file turns names off there, but leaves private ports to your own firewall";
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum NameTrouble {
