@@ -46,6 +46,11 @@ def describe_common(keys: Mapping) -> Mapping:
 
 def describe_theirs(service: Mapping, project: Mapping) -> Mapping:
     ports = [] if service.get("network_mode") == "host" else service.get("ports", [])
+    if service.get("network_mode", "bridge") == "bridge":
+        # The import gives each exposed TCP port an automatic one.
+        exposed = {str(port).removesuffix("/tcp") for port in service.get("expose", [])}
+        exposed -= {str(port["target"]) for port in ports if port["protocol"] == "tcp"}
+        ports = ports + [{"target": port, "protocol": "tcp"} for port in exposed if port.isdigit()]
     mounts = [it for name in service.get("volumes_from", []) for it in project["services"][name.split(":")[0]].get("volumes", [])]
     mounts = [it for it in mounts if it["type"] != "tmpfs"] + service.get("volumes", [])
     targets = [it["target"] for it in mounts] + [it.split(":")[0] for it in service.get("tmpfs", [])]

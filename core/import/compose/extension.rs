@@ -8,7 +8,7 @@ use quorate_model::routes::{Route, TAKEOVER_LABEL};
 
 use super::extension_keys::{EXTENSION, ROUTE_KEYS, list_addresses, list_scalars};
 use super::keys::read_text;
-use super::private_ports::{withdraw_routed_port, write_exposed_ports};
+use super::private_ports::{note_taken_ports, withdraw_routed_port, write_exposed_ports};
 use super::project::ComposeProject;
 use super::published_ports::{PublishedPort, list_published_ports};
 use super::service::ComposeService;
@@ -58,6 +58,7 @@ pub(super) fn write_access_keys(project: &ComposeProject<'_>, services: &mut [Co
             (None, Some(port)) => refuse_lone_port(project.context, port),
             (None, None) => {}
         }
+        note_taken_ports(project, service);
         write_exposed_ports(project, service);
     }
 }

@@ -75,10 +75,7 @@ impl<'a> ProjectExtension<'a> {
                     remedy,
                 );
             }
-            let exposed = field.entries().into_iter().filter(|(key, _)| *key == "expose");
-            let texts = exposed.flat_map(|(_, ports)| list_scalars(&ports.to_yaml_value()));
-            let ports = texts.filter_map(|text| text.trim_end_matches("/tcp").parse::<u16>().ok());
-            extension.exposed.insert((*name).to_owned(), ports.collect());
+            extension.exposed.insert((*name).to_owned(), read_exposed_ports(context, field));
         }
         extension
     }
@@ -159,6 +156,19 @@ pub(super) fn list_scalars(value: &YamlValue) -> Vec<String> {
         YamlValue::List(items) => items.iter().flat_map(list_scalars).collect(),
         YamlValue::Map(pairs) => pairs.iter().flat_map(|(_, value)| list_scalars(value)).collect(),
     }
+}
+
+fn read_exposed_ports(context: &ImportContext<'_>, service: &Field<'_>) -> Vec<u16> {
+    let Some((_, field)) = service.entries().into_iter().find(|(key, _)| *key == "expose") else {
+        return Vec::new();
+    };
+    let texts = list_scalars(&field.to_yaml_value());
+    let numbers = texts.iter().filter_map(|text| text.trim_end_matches("/tcp").parse::<u16>().ok());
+    let ports = Vec::from_iter(numbers.filter(|number| *number > 0));
+    if ports.len() < texts.len() {
+        context.note(&field, "only this project reaches an exposed range or UDP port; for others, list it in ports, as in \"53/udp\"");
+    }
+    ports
 }
 
 pub(super) fn is_zero(field: &Field<'_>) -> bool {

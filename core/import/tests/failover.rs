@@ -1,6 +1,6 @@
 //! Tests what lets a Compose project fail over: `x-quorate`, shipped files, and the ties to one host.
 
-use quorate_model::spec::ServiceSpec;
+use quorate_model::spec::{ServiceSpec, SpecDefaults, parse_services};
 
 use super::{assert_has, default_options, describe, import, refuse, try_import};
 use crate::{ImportOptions, Imported};
@@ -125,6 +125,20 @@ fn a_deployed_service_keeps_its_ports_and_a_new_one_gets_private_ones() {
     assert_eq!(list_ports(&import_text(&text).services), [(0, 80), (0, 9000)]);
     let earlier = import_text(&write("x-quorate: {host: a.example, listen: all}"));
     assert_eq!(list_ports(&earlier.services), [(8080, 80)]);
+}
+
+#[test]
+fn the_ports_of_the_front_are_left_to_it() {
+    let deployed =
+        parse_services("name: front\nfront: {role: every_node}", &SpecDefaults::default()).unwrap();
+    let text = "services:
+  web: {image: web, ports: ['80:80', '443:443', '2222:22'], x-quorate: {host: a.example}}
+  other: {image: other, ports: ['443:8443'], expose: [53/udp]}";
+    let imported =
+        try_import(&[("compose.yaml", text)], &ImportOptions { deployed, ..default_options() }).unwrap();
+    let ports = find_spec(&imported, "web").workload.host_ports();
+    assert_eq!(Vec::from_iter(ports.into_iter().map(|port| port.host)), [0, 2222]);
+    assert_has(&describe(&imported.notes), &["the front answers", "the front has this port", "UDP port"]);
 }
 
 #[test]

@@ -156,8 +156,7 @@ impl ImportedDeploy {
         let project = group.map(ToString::to_string).unwrap_or_default();
         let mut shown = ShownNotes::default();
         if group.is_some() {
-            let is_deployed =
-                group.is_some() && files.options.deployed.iter().any(|spec| spec.group.as_ref() == group);
+            let is_deployed = files.options.deployed.iter().any(|spec| spec.group.as_ref() == group);
             if wanted_notes == WantedNotes::New {
                 let scope = format!("{} {project}", fetched.view.cluster.id);
                 shown = ShownNotes::load(shown_notes_file(), scope, is_deployed);

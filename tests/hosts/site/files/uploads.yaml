@@ -3,6 +3,7 @@ services:
     volumes: ["./media.php:/usr/share/wordpress/media.php:ro"]
 x-quorate:
   host: blog.example
+  listen: all
   copies: 1
   every: 15s
   # Three hosts share the processors, so the default would drop many copies.
