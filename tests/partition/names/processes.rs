@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use super::named_hosts::NamedHosts;
 
-const HOST_SETUP: &str = "nft list ruleset ip; ip route; cat /etc/hosts";
+const HOST_SETUP: &str = "nft list ruleset; ip route; cat /etc/hosts";
 
 /// A web server that answers with the name of its node.
 fn describe_server(name: &str, placement: &Value) -> Value {
@@ -81,7 +81,7 @@ fn a_name_works_on_every_host_through_faults_and_leaves_nothing_behind() {
     hosts.shell(0, "ip route add 10.62.7.0/24 dev data").unwrap();
     hosts.cluster.done(1, &["settings", "set", "service.address_range=10.62.0.0/16"]);
     hosts.await_words(0, "doctor", "10.62.7.0/24");
-    assert_eq!(hosts.shell(0, "nft list ruleset ip; ip route del 10.62.7.0/24").unwrap(), "");
+    assert_eq!(hosts.shell(0, "nft list ruleset; ip route del 10.62.7.0/24").unwrap(), "");
     hosts.await_output(0, &fetch_line("web"), "n2");
 
     hosts.cluster.done(1, &["settings", "set", "service.address_range=off"]);
