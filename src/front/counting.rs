@@ -1,8 +1,8 @@
 //! Counts the requests of each service from Caddy's access log, which it writes into a pipe on its standard output.
 //!
 //! Caddy's own metrics are cheaper, but know no services. The log leaves out the request, and with it the visitor's address.
-//! Caddy 2.6 cannot add a field to the log, so a response header tells the service. Visitors see it too, so it has only
-//! the requested host or a hash of the service's name.
+//! Caddy 2.6 cannot add a field to the log, so a response header tells the service. Its name has a space, which HTTP
+//! forbids, so Caddy logs the header and does not send it.
 
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher, DefaultHasher, Hasher, RandomState};
@@ -65,7 +65,7 @@ fn set_mark(source: char, service: Option<&ServiceName>) -> Value {
         Some(name) => format!("{source}{:x}", hash_name(name)),
         None => format!("{source}@{{http.request.host}}"),
     };
-    json!({"set": {"X-Route": [mark]}})
+    json!({"set": {"Counted As": [mark]}})
 }
 
 fn hash_name(service: &ServiceName) -> u64 {
@@ -174,7 +174,7 @@ fn count_line(table: &mut CountTable, line: &[u8]) -> Option<()> {
     let line = str::from_utf8(line).ok()?;
     let (nanos, rest) = split_number(line, r#""duration":"#)?;
     let (status, headers) = split_number(rest, r#""status":"#)?;
-    let (mark, after_mark) = headers.split_once(r#""X-Route":[""#)?.1.split_once('"')?;
+    let (mark, after_mark) = headers.split_once(r#""Counted As":[""#)?.1.split_once('"')?;
     let counts = table.find_counts(mark.get(1..)?)?;
     let is_from_application = mark.starts_with('a') || after_mark.starts_with(r#","a"#);
     counts.requests += 1;
@@ -210,16 +210,16 @@ mod tests {
     use super::*;
 
     /// Lines as Caddy 2.6.2 and 2.11.2 write them, with fewer headers. `#` stands for the hash.
-    const LOG: &str = r##"{"duration":5127357,"status":200,"resp_headers":{"Server":["Caddy"],"X-Route":["f#","a#"]}}
-{"duration":1,"status":500,"resp_headers":{"X-Route":["f@other.example"]}}
-{"duration":1,"status":500,"resp_headers":{"Echo":["\"X-Route\":[\"f#\"]"]}}
+    const LOG: &str = r##"{"duration":5127357,"status":200,"resp_headers":{"Server":["Caddy"],"Counted As":["f#","a#"]}}
+{"duration":1,"status":500,"resp_headers":{"Counted As":["f@other.example"]}}
+{"duration":1,"status":500,"resp_headers":{"Echo":["\"Counted As\":[\"f#\"]"]}}
 {"duration":1,"sta
-{"duration":5145500,"status":500,"resp_headers":{"X-Route":["f#","a#"]}}
-{"duration":504225,"status":502,"resp_headers":{"X-Route":["f@WEB.example"]}}
-{"duration":93756899000,"status":0,"resp_headers":{"X-Route":["f#"],"Upgrade":["websocket"]}}
-{"duration":91569823000,"status":101,"resp_headers":{"X-Route":["f#"],"Upgrade":["websocket"]}}
-{"duration":91569823000,"status":200,"resp_headers":{"X-Route":["f#","a#"],"Content-Type":["text/event-stream"]}}
-{"duration":80213811,"status":0,"resp_headers":{"X-Route":["f#"]}}
+{"duration":5145500,"status":500,"resp_headers":{"Counted As":["f#","a#"]}}
+{"duration":504225,"status":502,"resp_headers":{"Counted As":["f@WEB.example"]}}
+{"duration":93756899000,"status":0,"resp_headers":{"Counted As":["f#"],"Upgrade":["websocket"]}}
+{"duration":91569823000,"status":101,"resp_headers":{"Counted As":["f#"],"Upgrade":["websocket"]}}
+{"duration":91569823000,"status":200,"resp_headers":{"Counted As":["f#","a#"],"Content-Type":["text/event-stream"]}}
+{"duration":80213811,"status":0,"resp_headers":{"Counted As":["f#"]}}
 "##;
 
     #[test]

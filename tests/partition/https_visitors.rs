@@ -74,6 +74,10 @@ fn read_page(cluster: &Cluster, arguments: &str) -> Value {
 fn check_headers_and_routes(cluster: &Cluster) {
     let page = read_page(cluster, &format!("-H 'X-Real-IP: 192.0.2.1' {SHOP}"));
     assert_eq!(page["real_ip"], json!([address(OUTSIDE, 0).to_string()]));
+    for version in ["--http1.1", "--http2"] {
+        let head = ask(cluster, VISITED, &format!("{version} -D - {SHOP}")).to_lowercase();
+        assert!(head.contains("content-type") && !head.contains("counted"), "{head}");
+    }
     let www = "-w '%{redirect_url}' 'https://www.shop.example/a?b=c'";
     await_answer(cluster, VISITED, www, "https://shop.example/a?b=c");
 
