@@ -16,7 +16,7 @@ use quorate_host::lock::lock;
 use quorate_model::front::{
     FrontProblem, FrontRole, FrontStatus, HEALTH_PORT, HTTP_PORT, HTTPS_PORT, STATUS_FILE,
 };
-use tokio::net::{TcpListener, UdpSocket, UnixListener};
+use tokio::net::{TcpListener, UdpSocket, UnixListener, UnixStream};
 use tokio::signal::unix::Signal;
 use tokio::time::sleep;
 
@@ -85,10 +85,13 @@ pub(crate) async fn serve_visitors(
     bail!("a part of the front has ended")
 }
 
-/// A Caddy that hangs fails this check. A front that refuses on purpose passes it, because a restart would not help.
+/// A Caddy that hangs fails this check, and so does a gate whose socket is gone. A front that refuses on purpose passes it,
+/// because a restart would not help.
 async fn answer_node(State((front, port)): State<(Arc<SharedFront>, u16)>) -> StatusCode {
     let is_answering = ask_front(SocketAddr::from((Ipv4Addr::LOCALHOST, port))).await.is_some();
-    if is_answering || front.is_paused.load(Ordering::Relaxed) {
+    // Caddy's answer says nothing about the socket, because it may have come over a kept connection.
+    let has_gate = UnixStream::connect(GATE_SOCKET).await.is_ok();
+    if (is_answering && has_gate) || front.is_paused.load(Ordering::Relaxed) {
         StatusCode::OK
     } else {
         StatusCode::SERVICE_UNAVAILABLE
