@@ -114,10 +114,12 @@ impl CaddyWiring {
         let mut handlers = vec![mark_request(Some(name))];
         handlers.extend(service.basic_auth.as_deref().map(require_login));
         if let Some(extra) = extras.get(name) {
-            handlers.extend(extra.clone());
-            handlers.push(
-                json!({"handler": "subroute", "routes": self.build_proxy(name_target(name), Some(name))}),
-            );
+            if let Some(extra) = extra {
+                // Without a root, `file_server` would publish the working directory, which has the private keys.
+                handlers.extend([json!({"handler": "vars", "root": "run/nothing"}), extra.clone()]);
+            }
+            let target = name_target(name, service.basic_auth.is_some());
+            handlers.push(json!({"handler": "subroute", "routes": self.build_proxy(target, Some(name))}));
         } else {
             let body = "The settings for this host name are not loaded.";
             handlers.push(json!({"handler": "static_response", "status_code": 503, "body": body}));

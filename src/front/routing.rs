@@ -10,8 +10,10 @@ use quorate_model::ids::ServiceName;
 use xxhash_rust::xxh3::xxh3_64;
 
 /// Returns the target for a route in Caddy's configuration. It has a hash, because not every name fits a DNS label.
-pub(crate) fn name_target(service: &ServiceName) -> String {
-    format!("s{:x}.service", xxh3_64(service.as_str().as_bytes()))
+/// It tells whether the route asks for a password, because a held request outlives the configuration that admitted it.
+pub(crate) fn name_target(service: &ServiceName, has_password: bool) -> String {
+    let kind = if has_password { "password" } else { "service" };
+    format!("s{:x}.{kind}", xxh3_64(service.as_str().as_bytes()))
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -53,7 +55,10 @@ impl FrontRouting {
             self.expected.clear();
         }
         for (name, service) in &routes.services {
-            self.by_target.insert(name_target(name), name.clone());
+            self.by_target.insert(name_target(name, true), name.clone());
+            if service.basic_auth.is_none() {
+                self.by_target.insert(name_target(name, false), name.clone());
+            }
             for route in service.routes.iter().filter(|route| route.path.is_empty()) {
                 self.by_host.insert(route.host.clone(), name.clone());
             }
@@ -141,7 +146,9 @@ mod tests {
         routes.services.get_mut(&shop).unwrap().basic_auth = Some(Vec::new());
         let mut routing = FrontRouting::default();
         routing.set_routes(routes);
-        let own = name_target(&shop);
+        let own = name_target(&shop, true);
+        assert_eq!(find_port(&routing, &name_target(&shop, false)), None);
+        assert_eq!(find_port(&routing, "shop.example..https"), None);
         assert_eq!(routing.find_destination("shop.example.https"), FrontDestination::Closed);
         assert_eq!(routing.find_destination(&format!("{own}.https")), FrontDestination::Unknown);
         assert_eq!(find_port(&routing, &own), Some(1));

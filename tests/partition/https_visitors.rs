@@ -85,6 +85,7 @@ fn check_headers_and_routes(cluster: &Cluster) {
     for options in ["", "-u ann:wrong", "-H 'Host: ADMIN.example:443'"] {
         assert_eq!(ask(cluster, VISITED, &format!("{options} https://admin.example")), "401", "{options}");
     }
+    assert_ne!(ask(cluster, VISITED, "-H 'Host: admin.example.' https://admin.example"), "200");
 }
 
 fn check_held_post(cluster: &Cluster) {
@@ -126,10 +127,14 @@ fn check_bad_line(cluster: &Cluster) {
         describe_application(cluster, "admin", &json!({"basic_auth": "users", "caddy": "no_such_directive"}));
     cluster.deploy_file(0, &bad, &[]);
     cluster.await_output(0, &["-o", "json", "status"], "no_such_directive");
-    let good =
-        describe_application(cluster, "shop", &json!({"redirect_www": true, "caddy": "respond /tea 418"}));
+    let good = describe_application(
+        cluster,
+        "shop",
+        &json!({"redirect_www": true, "caddy": "respond /tea 418\nfile_server /routes.json"}),
+    );
     cluster.deploy_file(0, &good, &[]);
     await_answer(cluster, VISITED, &format!("{SHOP}/tea"), "418");
+    assert_eq!(ask(cluster, VISITED, &format!("{SHOP}/routes.json")), "404");
     assert_eq!(ask(cluster, VISITED, SHOP), "200");
     assert_eq!(ask(cluster, VISITED, "https://admin.example/tea"), "401");
 }
