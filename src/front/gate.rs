@@ -38,7 +38,7 @@ const HOLD_LIMIT: Duration = Duration::from_secs(60);
 /// An instance can close its port before this host has heard of its restart.
 const REFUSED_LIMIT: Duration = Duration::from_secs(2);
 /// A host needs some seconds to learn that it is cut off. An error page would keep a browser from trying another host.
-const UNREACHABLE_LIMIT: Duration = Duration::from_secs(12);
+const UNREACHABLE_LIMIT: Duration = Duration::from_secs(15);
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 const STREAMED_PROBE_AGE: Duration = Duration::from_millis(50);
 

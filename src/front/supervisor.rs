@@ -88,7 +88,8 @@ pub(crate) async fn serve_visitors(
 /// A Caddy that hangs fails this check, and so does a gate whose socket is gone. A front that refuses on purpose passes it,
 /// because a restart would not help.
 async fn answer_node(State((front, port)): State<(Arc<SharedFront>, u16)>) -> StatusCode {
-    let is_answering = ask_front(SocketAddr::from((Ipv4Addr::LOCALHOST, port))).await.is_some();
+    let is_answering =
+        ask_front(SocketAddr::from((Ipv4Addr::LOCALHOST, port))).await.is_ok_and(|headers| headers.is_some());
     // Caddy's answer says nothing about the socket, because it may have come over a kept connection.
     let has_gate = UnixStream::connect(GATE_SOCKET).await.is_ok();
     if (is_answering && has_gate) || front.is_paused.load(Ordering::Relaxed) {

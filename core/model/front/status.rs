@@ -22,7 +22,7 @@ pub struct FrontStatus {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum FrontProblem {
-    /// The front reaches no service, so it refuses connections.
+    /// The front has stale routes and misses a service, so it refuses connections.
     Refusing,
     /// Caddy has refused the whole configuration, and keeps its previous one.
     NotLoaded { reason: String },
@@ -65,7 +65,7 @@ impl FrontProblem {
 impl fmt::Display for FrontProblem {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Refusing => f.write_str("the front reaches no service, so it refuses connections"),
+            Self::Refusing => f.write_str("the front cannot reach all services, so it refuses connections to send visitors to another host"),
             Self::NotLoaded { reason } => write!(f, "the front has not loaded its newest routes: {reason}"),
             Self::BadLines { service, reason } => {
                 write!(f, "Caddy refuses the extra lines of {service}: {reason}")
