@@ -86,6 +86,10 @@ impl ServingCaddy {
         Ok(Self(child))
     }
 
+    pub(crate) fn pid(&self) -> Option<Pid> {
+        self.0.id().and_then(|id| Pid::from_raw(id.cast_signed()))
+    }
+
     pub(crate) async fn wait(&mut self) -> std::io::Result<ExitStatus> {
         self.0.wait().await
     }
@@ -97,7 +101,7 @@ impl ServingCaddy {
 
     /// Lets the running requests finish. The guard limits how long that takes.
     pub(crate) async fn stop(mut self) -> anyhow::Result<()> {
-        if let Some(pid) = self.0.id().and_then(|id| Pid::from_raw(id.cast_signed())) {
+        if let Some(pid) = self.pid() {
             kill_process(pid, Signal::TERM)?;
         }
         self.wait().await?;

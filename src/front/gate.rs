@@ -96,6 +96,7 @@ async fn direct_request(front: &SharedFront, target: &str, uri: &str, mut max_ag
         };
         match choose_instance(front, endpoints, max_age).await {
             Ok((endpoint, address)) if is_listed(front, target, &endpoint) => {
+                front.probes.record_use(&endpoint, address);
                 return [("backend", address.to_string())].into_response();
             }
             Ok(_) => continue,

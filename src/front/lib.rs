@@ -14,6 +14,7 @@ mod records;
 mod refusal;
 mod routing;
 mod shared;
+mod silent_hosts;
 mod supervisor;
 
 use std::io::Write;

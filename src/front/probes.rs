@@ -9,19 +9,29 @@ use std::time::Duration;
 
 use quorate_host::lock::lock;
 use quorate_model::front::{FrontEndpoint, FrontRoutes};
-use tokio::net::TcpStream;
+use tokio::net::{TcpStream, ToSocketAddrs};
 use tokio::time::{Instant, timeout};
 
 /// Long enough to send a lost packet again.
 pub(crate) const DIAL_LIMIT: Duration = Duration::from_millis(1_300);
 /// While an instance gets requests, it is probed this often.
 pub(crate) const PROBE_INTERVAL: Duration = Duration::from_secs(1);
+/// The host of an instance is watched for this long after the last request.
+const WATCH_TIME: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum BackendState {
     Open(SocketAddr),
     Refused,
     Unreachable,
+}
+
+pub(crate) async fn dial(address: impl ToSocketAddrs) -> BackendState {
+    match timeout(DIAL_LIMIT, TcpStream::connect(address)).await {
+        Ok(Ok(stream)) => stream.peer_addr().map_or(BackendState::Refused, BackendState::Open),
+        Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused => BackendState::Refused,
+        _ => BackendState::Unreachable,
+    }
 }
 
 #[derive(Default)]
@@ -38,27 +48,39 @@ impl BackendProbe {
         if let Some((_, state)) = last.filter(|(ended, _)| *ended + max_age > asked) {
             return state;
         }
-        let state = match timeout(DIAL_LIMIT, TcpStream::connect((endpoint.host, endpoint.port))).await {
-            Ok(Ok(stream)) => stream.peer_addr().map_or(BackendState::Refused, BackendState::Open),
-            Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused => BackendState::Refused,
-            _ => BackendState::Unreachable,
-        };
+        let state = dial((endpoint.host, endpoint.port)).await;
         *lock(&self.last) = Some((Instant::now(), state));
         state
     }
 }
 
 #[derive(Default)]
-pub(crate) struct BackendProbes(Mutex<BTreeMap<FrontEndpoint, Arc<BackendProbe>>>);
+pub(crate) struct BackendProbes {
+    by_endpoint: Mutex<BTreeMap<FrontEndpoint, Arc<BackendProbe>>>,
+    /// When Caddy was last sent to each address on another host. Its connections outlive the routes.
+    used: Mutex<BTreeMap<SocketAddr, Instant>>,
+}
 
 impl BackendProbes {
+    pub(crate) fn record_use(&self, endpoint: &FrontEndpoint, address: SocketAddr) {
+        if !endpoint.is_local {
+            lock(&self.used).insert(address, Instant::now());
+        }
+    }
+
+    pub(crate) fn list_used(&self) -> Vec<SocketAddr> {
+        let mut used = lock(&self.used);
+        used.retain(|_, last| last.elapsed() < WATCH_TIME);
+        used.keys().copied().collect()
+    }
+
     fn find(&self, endpoint: &FrontEndpoint) -> Arc<BackendProbe> {
-        lock(&self.0).entry(endpoint.clone()).or_default().clone()
+        lock(&self.by_endpoint).entry(endpoint.clone()).or_default().clone()
     }
 
     pub(crate) fn forget_unlisted(&self, routes: &FrontRoutes) {
         let listed = BTreeSet::from_iter(routes.services.values().flat_map(|service| &service.endpoints));
-        lock(&self.0).retain(|endpoint, _| listed.contains(endpoint));
+        lock(&self.by_endpoint).retain(|endpoint, _| listed.contains(endpoint));
     }
 
     pub(crate) async fn check(&self, endpoint: &FrontEndpoint, max_age: Duration) -> BackendState {

@@ -36,6 +36,7 @@ fn list_open(front: &SharedFront, target: &str) -> Vec<SocketAddr> {
     if let FrontDestination::Instances { endpoints, .. } = routing.find_destination(target) {
         for endpoint in endpoints {
             if let Some(BackendState::Open(address)) = front.probes.recall(endpoint) {
+                front.probes.record_use(endpoint, address);
                 open.push(address);
             }
         }

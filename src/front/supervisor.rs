@@ -16,6 +16,7 @@ use quorate_host::lock::lock;
 use quorate_model::front::{
     FrontProblem, FrontRole, FrontStatus, HEALTH_PORT, HTTP_PORT, HTTPS_PORT, STATUS_FILE,
 };
+use rustix::process::Pid;
 use tokio::net::{TcpListener, UdpSocket, UnixListener, UnixStream};
 use tokio::signal::unix::Signal;
 use tokio::time::sleep;
@@ -29,6 +30,7 @@ use crate::loading::CaddyLoader;
 use crate::records::serve_records;
 use crate::refusal::{ask_front, watch_ability};
 use crate::shared::{FrontAbility, SharedFront, follow_routes};
+use crate::silent_hosts::watch_silent_hosts;
 
 /// Holds the sockets. The umask closes it to other accounts.
 const RUN_FOLDER: &str = "run";
@@ -66,6 +68,7 @@ pub(crate) async fn serve_visitors(
     let supervisor = FrontSupervisor {
         front: &front,
         certificates,
+        caddy: Mutex::default(),
         counter: Mutex::default(),
         problems: Mutex::default(),
     };
@@ -77,6 +80,7 @@ pub(crate) async fn serve_visitors(
         () = supervisor.keep_reporting() => {}
         () = follow_routes(&front) => {}
         () = serve_records(records, &front) => {}
+        () = watch_silent_hosts(&front.probes, &supervisor.caddy) => {}
         // The visitors of a single front have no other address to try.
         () = watch_ability(&front, http_port), if role == FrontRole::EveryNode => {}
         _ = gate.into_future() => {}
@@ -102,6 +106,7 @@ async fn answer_node(State((front, port)): State<(Arc<SharedFront>, u16)>) -> St
 struct FrontSupervisor<'a> {
     front: &'a SharedFront,
     certificates: &'a FrontCertificates,
+    caddy: Mutex<Option<Pid>>,
     counter: Mutex<RequestCounter>,
     /// What the last load has found.
     problems: Mutex<Vec<FrontProblem>>,
@@ -112,6 +117,7 @@ impl FrontSupervisor<'_> {
         loop {
             let access_log = lock(&self.counter).open_log()?;
             let mut caddy = ServingCaddy::start(access_log).await?;
+            *lock(&self.caddy) = caddy.pid();
             let mut routes = self.front.routes.subscribe();
             loader.forget_caddy();
             self.update(&mut loader).await.context("Caddy has refused its configuration")?;
@@ -130,6 +136,7 @@ impl FrontSupervisor<'_> {
                 has_failed = self.update(&mut loader).await.is_err();
             }
             self.front.is_paused.store(true, Ordering::Relaxed);
+            *lock(&self.caddy) = None;
             caddy.kill().await?;
             log("refusing connections, because the routes are stale and services cannot be reached");
             tokio::select! {
