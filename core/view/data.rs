@@ -15,7 +15,7 @@ use quorate_state::{RecordTable, RestoreRequest, SlotBackups, SlotData, SlotStan
 
 use super::context::ViewContext;
 use super::copy_limits::{build_copy_limits, list_outdated_limits};
-use super::data_backups::{build_backups, describe_restore_progress};
+use super::data_backups::{build_backups, describe_restore_progress, has_host_folders};
 use super::data_model::{DataChoiceView, DataCopyKind, DataCopyView, DataView, DisplacedView};
 use super::stack_volumes::list_volumes;
 use super::standbys::{explain_missing_standbys, find_progress, list_standby_copies, list_standbys};
@@ -275,6 +275,12 @@ impl DataRowTracker {
         copies.extend(older.into_iter().map(|(node, folder)| {
             copy_view(ctx, node, folder.mark.generation, DataCopyKind::Older, Some(folder))
         }));
+        // Folders of the host stay on their node, so a copy elsewhere has none.
+        if has_host_folders(ctx.state, slot) {
+            for copy in &mut copies {
+                copy.has_unmeasured_folders = Some(&copy.node) == newest_node;
+            }
+        }
         copies
     }
 }
@@ -300,6 +306,7 @@ fn copy_view(
         path: folder.map(|folder| folder.path.clone()),
         missing: false,
         reverted: false,
+        has_unmeasured_folders: false,
         suspect: false,
         aside: folder.is_some_and(|folder| folder.is_aside),
         protected: kind != DataCopyKind::Older

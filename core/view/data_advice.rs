@@ -6,7 +6,7 @@ use quorate_model::data_backup::WantedBackup;
 use quorate_model::ids::{NodeId, SlotId};
 use quorate_model::units::WallMs;
 use quorate_state::event::Severity;
-use quorate_state::plan_report::{describe_contents, format_data_age};
+use quorate_state::plan_report::format_data_age;
 use quorate_state::{Act, Advice, State, advise};
 
 use crate::context::ViewContext;
@@ -111,7 +111,7 @@ pub fn describe_data(data: &DataView, now: WallMs) -> Vec<String> {
             copy.kind == DataCopyKind::LeftBehind
                 && (&copy.node, &copy.generation) == (&displaced.node, &displaced.generation)
         });
-        let contents = copy.map(|it| describe_contents(it.bytes, it.written_at, now)).unwrap_or_default();
+        let contents = copy.map(|copy| copy.describe_contents(now)).unwrap_or_default();
         let allowed = match &displaced.chosen_by {
             Some(_) if displaced.is_from_recovery() => "a recovery found that".to_owned(),
             Some(by) => format!("{} chose that", operator_name(by)),

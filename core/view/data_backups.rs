@@ -220,6 +220,11 @@ pub(super) fn build_backups(state: &State, slot: &SlotId) -> Option<DataBackupsV
     })
 }
 
+pub(super) fn has_host_folders(state: &State, slot: &SlotId) -> bool {
+    let stack = state.find_stack_spec(&slot.service);
+    stack.is_some_and(|stack| stack.folders.iter().any(|folder| !stack.excludes_path(&folder.path)))
+}
+
 pub(super) fn describe_restore_progress(state: &State, slot: &SlotId) -> Option<String> {
     if state.awaits_last_backup(slot) {
         return Some(format!("{slot} has stopped, and gets a last backup before its data are erased"));
@@ -231,7 +236,10 @@ pub(super) fn describe_restore_progress(state: &State, slot: &SlotId) -> Option<
         RestoreStage::Checking | RestoreStage::Withdrawn | RestoreStage::Erasing | RestoreStage::Stalled => {
             return None;
         }
-        RestoreStage::Downloading { bytes: 0 } => "downloads and verifies the backup".to_owned(),
+        // The size counts only the volumes.
+        RestoreStage::Downloading { bytes } if bytes == 0 || has_host_folders(state, slot) => {
+            "downloads and verifies the backup".to_owned()
+        }
         RestoreStage::Downloading { bytes } => {
             format!("downloads and verifies the backup ({})", format_bytes(bytes))
         }

@@ -4,7 +4,7 @@ use quorate_model::ids::{NodeId, ServiceName};
 use quorate_model::job::format_utc;
 use quorate_model::units::{Millis, WallMs};
 use quorate_state::describe_lost_writes;
-use quorate_state::plan_report::describe_contents;
+use quorate_state::plan_report::{describe_contents, format_bytes};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -145,6 +145,9 @@ pub struct DataCopyView {
     /// True for a standby copy that may be damaged. Only an operator can start the instance on it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub suspect: bool,
+    /// True if the stack also has folders of the host, such as `./data`, which `bytes` and `written_at` do not count.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_unmeasured_folders: bool,
 }
 
 /// The role of a copy for its instance.
@@ -191,9 +194,22 @@ impl DataCopyView {
         }
     }
 
+    /// Such as `42 MiB`, or `42 MiB + host folders` if only the volumes are measured.
+    pub fn describe_size(&self) -> Option<String> {
+        let rest = if self.has_unmeasured_folders { " + host folders" } else { "" };
+        self.bytes.map(|bytes| format_bytes(bytes) + rest)
+    }
+
+    pub(super) fn describe_contents(&self, now: WallMs) -> String {
+        if self.has_unmeasured_folders {
+            return self.describe_size().map(|size| format!(" ({size})")).unwrap_or_default();
+        }
+        describe_contents(self.bytes, self.written_at, now)
+    }
+
     /// Such as `the older copy on n2 (42 MiB, last written 3 min ago)`.
     pub fn describe(&self, now: WallMs) -> String {
-        let contents = describe_contents(self.bytes, self.written_at, now);
+        let contents = self.describe_contents(now);
         let what = self.noun();
         let lost = if self.reachable { "" } else { ", now unreachable" };
         format!("the {what} on {}{contents}{lost}", self.node)

@@ -11,7 +11,7 @@ use quorate_proto::error::ApiError;
 use quorate_proto::planned_change::Change;
 use quorate_proto::{ChooseDataRequest, ViewSelection, ViewTable};
 use quorate_state::command::DataChange;
-use quorate_state::plan_report::{format_bytes, format_data_age};
+use quorate_state::plan_report::format_data_age;
 use quorate_view::{
     ClusterView, DataCopyKind, DataCopyView, DataView, describe_data, describe_data_wait, list_ways_out,
 };
@@ -203,7 +203,7 @@ fn select_rows<'a>(view: &'a ClusterView, subject: Option<&str>) -> Result<Vec<&
 }
 
 fn size_and_age(view: &ClusterView, copy: Option<&DataCopyView>) -> (String, String) {
-    let size = copy.and_then(|copy| copy.bytes).map(format_bytes);
+    let size = copy.and_then(DataCopyView::describe_size);
     let age = copy.and_then(|copy| Some((copy.kind, copy.written_at?))).map(|(kind, at)| match kind {
         DataCopyKind::Standby => format!("{} ago", view.at.duration_since(at).format_rounded()),
         DataCopyKind::Newest | DataCopyKind::LeftBehind | DataCopyKind::Older => format_data_age(at, view.at),

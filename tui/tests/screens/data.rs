@@ -29,6 +29,7 @@ pub fn displaced() -> ClusterView {
         protected: false,
         reachable: true,
         reverted: false,
+        has_unmeasured_folders: false,
         suspect: false,
     };
     let left = DisplacedView {
