@@ -80,6 +80,12 @@ pub fn list_ways_out(data: &DataView, now: WallMs) -> Vec<WayOut> {
         }
         None => {}
     }
+    if let Some(older) = data.find_fallback_backup() {
+        let command = Act::Restore(slot.clone(), WantedBackup::Id(older.id));
+        if ways.iter().all(|listed| listed.command != command) {
+            ways.push(way(format!("it starts on {}", older.describe()), command));
+        }
+    }
     ways.push(way("it starts with an empty folder".to_owned(), Act::StartEmpty(slot)));
     ways
 }

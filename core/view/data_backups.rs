@@ -98,6 +98,14 @@ impl DataBackupView {
     }
 }
 
+/// Picks the newest backup of each cluster, and passes over empty ones if any has data.
+pub(super) fn select_advised_backups(backups: &[DataBackupView]) -> Vec<&DataBackupView> {
+    let are_all_empty = backups.iter().all(|backup| backup.bytes == 0);
+    let mut clusters = std::collections::BTreeSet::new();
+    let useful = backups.iter().filter(|backup| are_all_empty || backup.bytes > 0);
+    useful.filter(|backup| clusters.insert(backup.other_cluster.as_deref())).collect()
+}
+
 /// A backup is listed only once it has passed its check, so the list may have a gap from the time when one was due.
 fn is_in_gap(time: WallMs, newest: WallMs, due_at: Option<WallMs>, is_requested: bool) -> bool {
     newest < time && (is_requested || due_at.is_some_and(|due| due <= time))
@@ -270,6 +278,22 @@ fn describe_partial_copies(state: &State, slot: &SlotId) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_empty_backup_is_advised_only_if_none_has_data() {
+        let advise = |rows: &[(u32, u64, Option<&str>)]| {
+            let backups = Vec::from_iter(rows.iter().map(|&(id, bytes, cluster)| DataBackupView {
+                id: BackupId(id),
+                at: WallMs(u64::from(id)),
+                bytes,
+                other_cluster: cluster.map(str::to_owned),
+            }));
+            Vec::from_iter(select_advised_backups(&backups).into_iter().map(|backup| backup.id.0))
+        };
+        assert_eq!(advise(&[(3, 0, None), (2, 5, None), (1, 5, None)]), [2]);
+        assert_eq!(advise(&[(2, 0, None), (1, 0, None)]), [2]);
+        assert_eq!(advise(&[(3, 5, None), (2, 0, Some("lost")), (1, 5, Some("lost"))]), [3, 1]);
+    }
 
     #[test]
     fn a_time_is_in_doubt_once_a_backup_was_due_that_is_not_listed() {

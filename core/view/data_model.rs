@@ -8,7 +8,7 @@ use quorate_state::plan_report::{describe_contents, format_bytes};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::data_backups::{DataBackupView, DataBackupsView};
+use crate::data_backups::{DataBackupView, DataBackupsView, select_advised_backups};
 use crate::wording::operator_name;
 
 /// The data of one instance of a service or job with a state folder, whether or not the instance runs.
@@ -290,15 +290,23 @@ impl DataView {
         self.backups.as_ref().map_or(&[], |backups| &backups.backups)
     }
 
-    /// The newest backup of each cluster that has made any.
+    /// The newest backup of each cluster that has made any. Empty ones count only if all are empty.
     pub fn list_newest_backups(&self) -> Vec<&DataBackupView> {
-        let mut clusters = std::collections::BTreeSet::new();
-        self.list_backups().iter().filter(|backup| clusters.insert(backup.other_cluster.as_deref())).collect()
+        select_advised_backups(self.list_backups())
+    }
+
+    /// The backup to try if a stack cannot start on the one that it waits for, which may lack a folder.
+    pub(super) fn find_fallback_backup(&self) -> Option<&DataBackupView> {
+        let is_stack = self.service.stack_name() != self.service.as_str();
+        let awaited = self.backups.as_ref()?.restoring.as_ref().filter(|_| self.waits && is_stack)?;
+        let mut older = self.list_backups().iter().skip_while(|backup| backup.id != awaited.id).skip(1);
+        older.find(|backup| backup.bytes > 0)
     }
 
     /// True if `latest` is better advice than an id. Once it is chosen and the instance still waits, it is in doubt.
     pub fn suggests_latest_backup(&self) -> bool {
-        self.may_have_newer_backups() && self.choice.is_none() && self.list_newest_backups().len() <= 1
+        let is_only_candidate = self.list_newest_backups() == Vec::from_iter(self.list_backups().first());
+        self.may_have_newer_backups() && self.choice.is_none() && is_only_candidate
     }
 
     /// True if the repository may have newer backups than are listed, because no node has the data and reports on it.
