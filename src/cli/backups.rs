@@ -14,6 +14,7 @@ use quorate_state::plan_report::format_bytes;
 use quorate_view::{ClusterView, DataBackupsView, DataView};
 use serde_json::{Value, json};
 
+use crate::backup_notes::list_left_out;
 use crate::client::ApiClient;
 use crate::data_list::{format_all_data, format_cluster_snapshot, format_outside_needs};
 use crate::fetch::fetch_selection;
@@ -45,7 +46,7 @@ pub(super) async fn run_backups_command(client: &mut ApiClient, args: &BackupsAr
 async fn back_up_now(client: &mut ApiClient, subject: &str) -> Result<(), ApiError> {
     let action = ChooseDataRequest::BACK_UP.to_owned();
     let request = ChooseDataRequest { slot: subject.to_owned(), action, ..Default::default() };
-    let answer = client.submit(Change::ChooseData(request)).await?;
+    let mut answer = client.submit(Change::ChooseData(request)).await?;
     let (name, ordinal) = subject.split_once('/').unwrap_or((subject, "0"));
     let fail = |why: &str| {
         ApiError::failed(
@@ -75,6 +76,7 @@ async fn back_up_now(client: &mut ApiClient, subject: &str) -> Result<(), ApiErr
             let what = format!("made the backup {} of {subject}", made.id);
             let mut report = WriteReport::from(&what);
             report.json = vec![("backup", json!(made))];
+            answer.notes.extend(list_left_out(&view, data));
             return report_write(client, report, answer, None).await;
         }
         // The primary makes the backup of a database, even while the first member waits.

@@ -6,6 +6,7 @@ mod actions;
 mod alerts;
 mod args;
 mod artifacts;
+mod backup_notes;
 mod backups;
 mod batch;
 mod bundle;

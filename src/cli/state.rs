@@ -16,6 +16,7 @@ use quorate_view::{
     ClusterView, DataCopyKind, DataCopyView, DataView, describe_data, describe_data_wait, list_ways_out,
 };
 
+use crate::backup_notes::{list_restore_gaps, locate_replaced_folders};
 use crate::backups::list_instance_backups;
 use crate::client::ApiClient;
 use crate::fetch::{fetch_any_selection, fetch_selection};
@@ -281,6 +282,7 @@ fn instance_text(view: &ClusterView, data: &DataView) -> String {
     let mut text: String = lines
         .chain(progress)
         .chain(freeze)
+        .chain(locate_replaced_folders(view, data))
         .map(|line| quorate_model::text::clean_line(&line) + "\n")
         .collect();
     let mut table = TextTable::new(["NODE", "GENERATION", "KIND", "SIZE", "WRITTEN", "NOTES", "FOLDER"]);
@@ -504,12 +506,13 @@ fn find_copy<'a>(
 pub(super) async fn build_request(
     client: &mut ApiClient,
     args: &StateArgs,
-) -> Result<(ChooseDataRequest, Option<String>), ApiError> {
+) -> Result<(ChooseDataRequest, Vec<String>), ApiError> {
     let view = fetch_selection(client, false, select_subject(args)).await?.view;
     let decision = Decision::read(&view, args)?;
     let backup = args.restore.and(decision.start.as_ref());
     let note = backup.map(|backup| format!("{} would start on {backup}", decision.data.instance));
-    Ok((decision.to_request(), note))
+    let gaps = list_restore_gaps(&view, decision.data, &decision.change);
+    Ok((decision.to_request(), note.into_iter().chain(gaps).collect()))
 }
 
 /// An instance without a deadline may still run on its silent node, so the choice alone starts nothing.
@@ -529,6 +532,7 @@ async fn decide(client: &mut ApiClient, args: &StateArgs) -> Result<(), ApiError
     let data = decision.data;
     let instance = &data.instance;
     let restores_database = args.restore.is_some() && find_database_row(&view, data).is_some();
+    let gaps = list_restore_gaps(&view, data, &decision.change);
     let what = match &decision.start {
         None if args.erase_volume.is_some() => {
             let what = format!(
@@ -558,7 +562,8 @@ async fn decide(client: &mut ApiClient, args: &StateArgs) -> Result<(), ApiError
                 } else {
                     "A running instance is stopped for that."
                 };
-                confirm(instance, args.confirm.as_deref(), &what, warning)?;
+                let question = gaps.iter().fold(what.clone(), |text, gap| format!("{text}; {gap}"));
+                confirm(instance, args.confirm.as_deref(), &question, warning)?;
             }
             what + &describe_missing_proof(&view, instance).unwrap_or_default()
         }
@@ -570,7 +575,8 @@ async fn decide(client: &mut ApiClient, args: &StateArgs) -> Result<(), ApiError
         }
         None => format!("{instance} keeps its current data"),
     };
-    let answer = client.submit(Change::ChooseData(decision.to_request())).await?;
+    let mut answer = client.submit(Change::ChooseData(decision.to_request())).await?;
+    answer.notes.extend(gaps);
     if let DataChange::RestoreStack { wanted, .. } | DataChange::RestoreErasing { wanted, .. } =
         decision.change
     {
