@@ -240,7 +240,11 @@ impl DisplacedView {
             return format!("may have continued without its data on {}", self.node);
         }
         if let Some(at) = self.backup_at {
-            return format!("started on the backup of {}, without its data on {}", format_utc(at), self.node);
+            return format!(
+                "started on the backup of {} instead of its data on {}",
+                format_utc(at),
+                self.node
+            );
         }
         if self.lost_ms.is_some() {
             return format!(

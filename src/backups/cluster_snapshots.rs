@@ -75,7 +75,13 @@ impl ClusterRepository<'_> {
     /// Downloads the snapshot with this id, or else the newest, and returns its file. Writes nothing to the repository.
     pub fn fetch(&self, id: Option<&str>) -> anyhow::Result<PathBuf> {
         let restic = self.open()?;
-        let catalog = self.list(&restic, id.is_none())?.context("it has no snapshot of a cluster")?;
+        let parent =
+            self.place.trim_end_matches('/').rsplit_once('/').filter(|(_, last)| *last == REPOSITORY);
+        let hint =
+            parent.map(|(parent, _)| format!("; try the folder above it, {parent}/")).unwrap_or_default();
+        let catalog = self
+            .list(&restic, id.is_none())?
+            .with_context(|| format!("it has no snapshot of a cluster{hint}"))?;
         let chosen = id.map_or_else(|| catalog.choose(), |id| catalog.find_by_id(id))?;
         let arguments = ["restore", "--quiet", "--no-lock", "--verify", "--target", ".", &chosen.id];
         require_success(restic.run(&arguments, self.scratch, transfer_time(chosen.bytes))?)?;

@@ -57,6 +57,7 @@ pub(super) fn describe_rebuild(lost: &State, new: &State, config: &Config) -> Re
     let mut missing = list_missing_data(lost, new);
     missing
         .extend(list_missing_supplies(new, &Vec::from_iter(services.iter().map(|service| &*service.spec))));
+    missing.push("the files that you deployed, such as compose.yaml; the next deploy needs them".to_owned());
     missing.push("the hosts' accounts, and the programs that scripts call".to_owned());
     missing.push(
         "the nodes' own files, with their labels, fence devices, receivers and rules for operators"
