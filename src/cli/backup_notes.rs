@@ -25,7 +25,13 @@ pub(super) fn list_restore_gaps(view: &ClusterView, data: &DataView, change: &Da
     let is_whole = scope.volumes.is_empty();
     let mut emptied =
         Vec::from_iter(service.spec.state.backup.iter().flat_map(|policy| &policy.exclude).cloned());
-    emptied.retain(|path| is_whole || scope.volumes.iter().any(|volume| lies_in(path, volume)));
+    let volumes = Vec::from_iter(
+        scope
+            .volumes
+            .iter()
+            .map(|name| service.spec.stack.as_ref().map_or(name.as_str(), |stack| stack.find_folder(name))),
+    );
+    emptied.retain(|path| is_whole || volumes.iter().any(|volume| lies_in(path, volume)));
     if let Some(stack) = &service.spec.stack {
         // A folder that is excluded or left out as a whole stays as it is.
         for folder in stack.folders.iter().filter(|folder| !stack.excludes_path(&folder.path)) {
