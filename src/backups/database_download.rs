@@ -18,7 +18,7 @@ use quorate_model::room::DiskAmount;
 use crate::BackupNode;
 use crate::catalog::CatalogEntry;
 use crate::downloading::has_room_left;
-use crate::restic::{Restic, require_success, transfer_time};
+use crate::restic::{Restic, transfer_time};
 use crate::restic_run::{ResticCaller, run_watched};
 use crate::work_folder::work_root;
 
@@ -77,7 +77,7 @@ pub(crate) fn download_database(
             stdout.clear();
         };
         let dumped = run_watched(command, transfer_time(entry.backup.bytes), caller, &mut pass_on, |_| false);
-        let dumped = dumped.and_then(require_success).map(drop);
+        let dumped = dumped.and_then(|output| restic.require_intact(output));
         drop(writer);
         let unpacked = unpacker.join().unwrap_or_else(|_| Err(anyhow!("the unpacker has crashed")));
         // Each side fails if the other does, and the one that failed first knows the reason.

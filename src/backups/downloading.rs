@@ -153,14 +153,13 @@ impl Restic<'_> {
     /// Fetches and authenticates a file or folder of a snapshot, without storing it.
     pub(crate) fn read_path(&self, snapshot: &str, path: &str, bytes: u64) -> anyhow::Result<()> {
         let command = self.build_command(&["dump", "--quiet", "--no-lock", snapshot, path], &self.cache);
-        require_success(run_watched(
+        self.require_intact(run_watched(
             command,
             transfer_time(bytes),
             self.caller,
             &mut Vec::<u8>::clear,
             |_| false,
         )?)
-        .map(drop)
     }
 
     /// Runs a call that writes into its working folder `path`, and stops it before that disk is full.
@@ -175,7 +174,7 @@ impl Restic<'_> {
         let command = self.build_command(arguments, path);
         let output = run_watched(command, transfer_time(bytes), caller, &mut Vec::<u8>::clear, |_| false);
         ensure!(!is_full.get(), "no room: the download was stopped before it filled the disk");
-        require_success(output?).map(drop)
+        self.require_intact(output?)
     }
 }
 

@@ -9,6 +9,7 @@ mod catalog;
 mod choosing;
 mod cluster_catalog;
 pub mod cluster_snapshots;
+mod damage;
 mod database_download;
 mod database_restoring;
 mod database_saving;

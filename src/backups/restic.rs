@@ -220,7 +220,7 @@ impl<'a> Restic<'a> {
         let subset = part.map(|(number, parts)| format!("--read-data-subset={number}/{parts}"));
         let mut arguments = vec!["check", "--quiet", "--no-lock", "--with-cache"];
         arguments.extend(subset.as_deref());
-        require_success(self.run(&arguments, &self.cache, transfer_time(bytes))?).map(drop)
+        self.require_intact(self.run(&arguments, &self.cache, transfer_time(bytes))?)
     }
 
     pub(crate) fn create(&self) -> anyhow::Result<()> {

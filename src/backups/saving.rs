@@ -24,6 +24,7 @@ use tokio::time::timeout_at;
 
 use crate::BackupNode;
 use crate::catalog::{BackupCatalog, FolderSize};
+use crate::damage::{DamagedRepository, is_marked_damaged};
 use crate::database_restoring::{SeedDownloads, list_needed_downloads};
 use crate::database_saving::{find_own_primary, save_database};
 use crate::drafts::remove_unused_records;
@@ -82,6 +83,7 @@ pub async fn tend_backups(node: Arc<dyn BackupNode>, mut changes: watch::Receive
         let look = spawn_blocking(move || {
             remove_leftovers(&*own_node, &own_attempts);
             start_due_backups(&own_node, &own_attempts);
+            report_damage(&*own_node);
         });
         let _repeated_after_a_panic = look.await;
         let new_request = async {
@@ -103,6 +105,26 @@ fn is_source(node: &dyn BackupNode, state: &State, id: &InstanceId) -> bool {
     state.find_copy_source(&id.slot, id.token).is_some_and(|home| home.node == *node.name())
         && state.data.get(&id.slot).is_some_and(|data| data.choice.is_none())
         && state.find_open_restore(&id.slot).is_none()
+}
+
+/// Raises the alert for damage that a restore has met, since the next backup may be far off.
+fn report_damage(node: &dyn BackupNode) {
+    let state = node.state();
+    let cache = work_root(node.layout()).join(CACHE);
+    for (slot, data) in state.data.iter() {
+        let own = data.home.as_ref().map(|home| InstanceId { slot: slot.clone(), token: home.generation });
+        // A requested backup may follow a repair, and reports for itself.
+        if state.find_backups(slot).is_some_and(|record| record.failure.is_none())
+            && !state.backup_requests.contains_key(slot)
+            && let Some(id) = state.name_database_round(&slot.service).or(own)
+            && is_source(node, &state, &id)
+            && let Some(policy) = state.backup_policy(slot).filter(|policy| !policy.read_only)
+            && is_marked_damaged(&cache, &policy.repository_of(slot))
+            && node.is_current(&state)
+        {
+            report_failure(node, &id, &policy, &DamagedRepository.to_string());
+        }
+    }
 }
 
 fn is_misdated(backup: &DataBackup, now: WallMs) -> bool {
@@ -176,10 +198,11 @@ fn attempt_backup(node: &dyn BackupNode, table: &AttemptTable, id: &InstanceId, 
     let slot = &id.slot;
     let outcome = make_backup(node, id, policy);
     let failures = lock(table).get(slot).map_or(1, |attempts| attempts.failures.saturating_add(1));
+    let is_damaged = outcome.as_ref().is_err_and(anyhow::Error::is::<DamagedRepository>);
     if let Err(error) = &outcome {
         // A report that restic is still trying must not outlast the attempt.
         let is_failing = node.state().find_backups(slot).is_some_and(|record| record.failure.is_some());
-        if failures >= REPORTED_FAILURES || is_failing {
+        if failures >= REPORTED_FAILURES || is_failing || is_damaged {
             report_failure(node, id, policy, &format!("{error:#}"));
         } else {
             tracing::warn!(%slot, "cannot make a backup, and will try again: {error:#}");
@@ -195,6 +218,8 @@ fn attempt_backup(node: &dyn BackupNode, table: &AttemptTable, id: &InstanceId, 
         let until_next = policy.next_after(now).map_or(LAST_RETRY, |next| next.duration_since(now));
         let delay =
             Millis(FIRST_RETRY.0 << (failures - 1).min(16)).min(until_next.clamp(FIRST_RETRY, longest));
+        // Each attempt would download the whole repository, and confirmed damage does not go away by itself.
+        let delay = if is_damaged && failures > REPORTED_FAILURES { delay.max(until_next) } else { delay };
         (attempts.is_running, attempts.failures, attempts.retry_at) = (false, failures, boot_now() + delay);
     }
 }
@@ -276,10 +301,15 @@ pub(crate) fn store_backup(
             ));
         }
         let is_final = node.state().has_generation_ended(slot, id.token);
+        if restic.is_damaged() {
+            // restic stores the contents that a repair has dropped only if it reads their files again.
+            restic.abandon_draft(slot);
+        }
         catalog = save(&restic, &catalog)?;
         is_final
     };
-    verify_repository(&restic, &catalog, known.unwrap_or_default())?;
+    let was_failing = state.find_backups(slot).is_some_and(|backups| backups.failure.is_some());
+    verify_repository(&restic, &catalog, known.unwrap_or_default(), was_failing)?;
     let pruning_failure = prune(node, id, &restic, &mut catalog).err().map(|error| format!("{error:#}"));
     let is_recorded = record(BackupNews::Made { backups: catalog.list_backups(), is_final, pruning_failure });
     ensure!(is_recorded, "the backup was made, but the cluster has not recorded it");

@@ -6,6 +6,7 @@ use quorate_model::data_backup::DataBackup;
 use quorate_model::units::WallMs;
 
 use crate::catalog::BackupCatalog;
+use crate::damage::DamagedRepository;
 use crate::restic::Restic;
 
 /// Backups that are no larger together are read in full each time.
@@ -15,7 +16,7 @@ const PARTS: u64 = 31;
 const DAY_MS: u64 = 24 * 3_600_000;
 
 #[derive(Debug, thiserror::Error)]
-#[error("the repository fails its check, so run `restic check --read-data` on it")]
+#[error("the repository fails its check")]
 pub(crate) struct FailedCheck;
 
 /// The part follows from the last backup that has passed, so one with damage is read again until it is mended.
@@ -31,11 +32,21 @@ pub(crate) fn verify_repository(
     restic: &Restic<'_>,
     catalog: &BackupCatalog,
     recorded: &[DataBackup],
+    was_failing: bool,
 ) -> anyhow::Result<()> {
     let newest = catalog.newest_own().context("restic does not list the new snapshot")?;
     let total_bytes = catalog.list_backups().iter().map(|backup| backup.bytes).fold(0, u64::saturating_add);
     let passed = recorded.first().map(|backup| backup.at).unwrap_or_default();
-    restic.check(newest.bytes, choose_part(total_bytes, passed, newest.at)).context(FailedCheck)
+    // Only the node that has met damage has its mark, and the instance may have moved since.
+    let is_in_doubt =
+        was_failing && recorded.first().is_some_and(|last| last.generation != newest.generation);
+    let checked = if is_in_doubt || restic.is_damaged() {
+        restic.check_in_full(total_bytes)
+    } else {
+        restic.check(newest.bytes, choose_part(total_bytes, passed, newest.at))
+    };
+    let checked = checked.context(FailedCheck);
+    if restic.is_damaged() { checked.context(DamagedRepository) } else { checked }
 }
 
 #[cfg(test)]

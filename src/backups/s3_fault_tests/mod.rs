@@ -22,8 +22,11 @@ use quorate_rig::s3::relay::{Fault, Relay};
 use quorate_rig::s3::{S3Server, copy_empty_repository};
 use traffic::{CallRequest, Traffic};
 
+use crate::BackupNode;
+use crate::damage::{DamagedRepository, is_marked_damaged};
 use crate::restic::BrokenRepository;
 use crate::verifying::FailedCheck;
+use crate::work_folder::{CACHE, work_root};
 
 /// Nearly all of a case's time passes between restic's retries.
 const CASES_AT_ONCE: usize = 64;
@@ -246,11 +249,22 @@ fn assert_backup_fails_after(damage: fn(&Path)) {
     let mut packs = Vec::from_iter(packs);
     // The two smallest hold the notes, and the others hold folders.
     packs.sort_by_key(|pack| pack.metadata().unwrap().len());
+    let intact = Vec::from_iter(packs[..2].iter().map(|pack| (pack, std::fs::read(pack).unwrap())));
     packs[..2].iter().for_each(|pack| damage(pack));
     let node = LoneNode::new("old", backups.path().to_str().unwrap(), || false);
     let error = node.back_up("newer").unwrap_err();
     assert!(error.is::<FailedCheck>(), "{error:#}");
     assert_eq!(list(&backups.path().join("db.0/snapshots")).count(), 3);
+    assert!(error.is::<DamagedRepository>(), "{error:#}");
+
+    let repository = format!("{}/db.0", backups.path().display());
+    let is_marked = || is_marked_damaged(&work_root(node.layout()).join(CACHE), &repository);
+    assert!(is_marked());
+    for (pack, bytes) in intact {
+        std::fs::write(pack, bytes).unwrap();
+    }
+    node.back_up("newer").unwrap();
+    assert!(!is_marked());
 }
 
 #[test]
