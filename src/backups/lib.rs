@@ -24,6 +24,7 @@ mod node;
 mod own_folders;
 mod own_folders_erasing;
 mod own_folders_journal;
+mod own_folders_missing;
 mod own_folders_staging;
 mod own_folders_swap;
 mod restic;

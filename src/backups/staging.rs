@@ -23,7 +23,7 @@ use quorate_copies::stored_files::{DraftContents, TreeScan};
 use quorate_copies::tree_choice::{LiveTree, QuietFiles, QuietFilesChanged, TreeChoice};
 use quorate_copies::tuning::CALM_SECONDS;
 use quorate_copies::writer::write_passes;
-use quorate_host::beneath::{OpenFolder, file_type, unless_gone};
+use quorate_host::beneath::{OpenFolder, file_type};
 use quorate_host::confinement::ReadBarrier;
 use quorate_host::file_modes::OWNER_ONLY;
 use quorate_host::file_owners::FileOwners;
@@ -39,6 +39,7 @@ use crate::BackupNode;
 use crate::catalog::BackupCatalog;
 use crate::drafts::check_host;
 use crate::own_folders::{check_nested_mounts, open_own_folder};
+use crate::own_folders_missing::check_missing_folder;
 use crate::restic::{DraftParent, Restic};
 use crate::work_folder::{FOLDERS, STATE};
 
@@ -134,8 +135,11 @@ impl BackupStaging<'_> {
         let state = self.node.state();
         check_nested_mounts(&state, &self.id.slot)?;
         for folder in state.list_backed_up_folders(&self.id.slot) {
-            let Some((parent, name)) = open_own_folder(&folder)? else { continue };
-            let Some(stat) = unless_gone(parent.stat_entry(&name))? else { continue };
+            let Some((parent, name)) = open_own_folder(&folder)? else {
+                check_missing_folder(self.node, &self.id.slot, (self.restic, self.catalog), &folder)?;
+                continue;
+            };
+            let stat = parent.stat_entry(&name).with_context(|| format!("cannot open {}", folder.path))?;
             let excluded = state.list_folder_excludes(&self.id.slot, &folder);
             let mut choice = choose(Path::new(FOLDERS).join(&folder.name), &excluded);
             let below = if file_type(&stat) == FileType::RegularFile {

@@ -46,6 +46,9 @@ fn one_folder_is_restored_where_it_lies_and_its_former_content_is_kept() {
     assert!(!project.join("vault/cache/page").exists());
     assert!(!project.join(".quorate-restore").exists());
     assert_eq!(read_replaced(&cluster.data(0).join("own-folders/shop.stack.0/vault"), "log"), ["damaged\n"]);
+
+    fs::rename(project.join("vault"), project.join("moved")).unwrap();
+    cluster.expect_failure("backups shop --now", "vault is missing on");
 }
 
 /// What this file of the vault has in each content that is put aside.
