@@ -23,10 +23,7 @@ pub(crate) fn check_missing_folder(
     let state = node.state();
     let path = &folder.path;
     // A socket or a pipe has no data. A restore is the remedy, so the backups that it makes first must not fail.
-    if Path::new(path).exists()
-        || state.awaits_backup_for_restore(slot)
-        || state.find_chosen_backup(slot).is_some()
-    {
+    if Path::new(path).exists() || state.awaits_backup_for_restore(slot) {
         return Ok(());
     }
     let is_lost = (is_mounted_by_service(&state, slot, path) && node.is_healthy(slot))
@@ -43,9 +40,7 @@ pub(crate) fn check_missing_folder(
 fn is_mounted_by_service(state: &State, slot: &SlotId, path: &str) -> bool {
     state.list_stack_members(&slot.service).into_iter().any(|member| {
         let Workload::Container(container) = &member.spec.workload else { return false };
-        !member.is_job()
-            && member.wanted_count() > 0
-            && container.mounts.iter().any(|mount| lies_in(&mount.source, path))
+        member.wanted_count() > 0 && container.mounts.iter().any(|mount| lies_in(&mount.source, path))
     })
 }
 
