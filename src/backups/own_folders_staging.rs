@@ -130,8 +130,8 @@ pub(crate) fn plan_own_folders(
         let Some(size) = saved.get(&folder.name) else {
             ensure!(
                 scope.allows_empty || (!is_chosen && (has_data || is_newer)),
-                "the backup has no {path}; to restore the rest and leave that as it is, run `quorate state {name} \
-                 --restore {} --allow-empty`",
+                "the backup has no {path}; choose an older backup from `quorate state {name}`. To restore the rest and \
+                 leave that as it is, run `quorate state {name} --restore {} --allow-empty`",
                 entry.backup.id
             );
             continue;
