@@ -18,6 +18,7 @@ use crate::data_list::KnownBackupGaps;
 use crate::deleted;
 use crate::deploy_summary::{AcceptedDeploy, print_summary};
 use crate::fetch::fetch_selection;
+use crate::front_wait::wait_for_fronts;
 use crate::host_labels::note_on_hosts;
 use crate::import::deploy::{ImportedDeploy, WantedNotes};
 use crate::import::existing_data::DataIntake;
@@ -152,6 +153,9 @@ pub(super) async fn deploy_services(client: &mut ApiClient, args: DeployArgs) ->
         wait_for_release(client, &wait, BegunRelease { project, number, revision, services: names }).await?;
     } else {
         report_write(client, report, answer, Some((&wait, WaitGoal::Services(names)))).await?;
+    }
+    if wait.wait {
+        wait_for_fronts(client, &described).await?;
     }
     if wait.wait && !pruned.is_empty() {
         let timeout = Millis(wait.timeout.0.saturating_sub(begun.elapsed().as_secs() * 1_000));

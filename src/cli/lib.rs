@@ -27,6 +27,7 @@ mod exec;
 pub mod explain;
 mod fence;
 pub mod fetch;
+mod front_wait;
 mod groups;
 pub mod host_labels;
 pub mod import;

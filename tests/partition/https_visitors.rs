@@ -125,7 +125,11 @@ fn check_counts(cluster: &Cluster) {
 fn check_bad_line(cluster: &Cluster) {
     let bad =
         describe_application(cluster, "admin", &json!({"basic_auth": "users", "caddy": "no_such_directive"}));
-    cluster.deploy_file(0, &bad, &[]);
+    let file = cluster.dir.path().join("bad.yaml");
+    fs::write(&file, bad).unwrap();
+    let output = cluster.run(0, &["deploy", "-f", file.to_str().unwrap(), "--wait"]);
+    assert_eq!(output.status.code(), Some(1), "{output:?}");
+    assert!(String::from_utf8_lossy(&output.stderr).contains("no_such_directive"), "{output:?}");
     cluster.await_output(0, &["-o", "json", "status"], "no_such_directive");
     let good = describe_application(
         cluster,
