@@ -85,6 +85,10 @@ impl CaddyWiring {
         for (route, name, service) in
             list_own_routes(routes).into_iter().filter(|(route, ..)| is_secure || !route.has_name())
         {
+            // Refused lines must not cause a reload. The gate decides whether their service stays open.
+            if route.path.is_empty() && service.basic_auth.is_none() && !matches!(extras.get(name), Some(Some(_))) {
+                continue;
+            }
             let handlers = self.build_service(name, service, extras);
             steps.push(json!({"match": [match_route(route, routes, is_secure)], "handle": handlers, "terminal": true}));
         }
@@ -214,6 +218,14 @@ mod tests {
         let listed = Vec::from_iter(own.iter().map(|(route, ..)| route.to_string()));
         assert_eq!(listed, ["a.example/x/y", "a.example/x", "*"]);
         assert_eq!(match_route(own[2].0, &routes, true), json!({"not": [{"host": ["b.example"]}]}));
+    }
+
+    #[test]
+    fn refused_lines_do_not_change_the_configuration() {
+        let mut routes = make_routes(&[("shop", "shop.example")]);
+        let before = configure(&routes);
+        routes.services.values_mut().next().unwrap().caddy_lines = Some("encod gzip".to_owned());
+        assert_eq!(before, configure(&routes));
     }
 
     #[test]

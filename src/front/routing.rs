@@ -34,7 +34,7 @@ pub(crate) struct FrontRouting {
     pub(crate) routes: FrontRoutes,
     /// True while the node is cut off or silent.
     pub(crate) is_stale: bool,
-    /// The services without a password or extra lines at the last load. They stay open while their first lines are checked.
+    /// The services without a password or extra lines at the last load. They stay open while their first lines are checked or refused.
     pub(crate) unguarded: BTreeSet<ServiceName>,
     /// The services whose present protection Caddy has not loaded.
     pub(crate) closed: BTreeSet<ServiceName>,
