@@ -44,7 +44,13 @@ fn extract_handler(mut adapted: Value) -> anyhow::Result<Value> {
             }
         }
     }
-    // Only the routes of a named site block are terminal.
+    // Caddy wraps lines with a `host` matcher in one terminal route, which would keep all requests from the proxy.
+    if let Some([Value::Object(only)]) = handler["routes"].as_array_mut().map(Vec::as_mut_slice)
+        && !only.contains_key("match")
+    {
+        only.remove("terminal");
+    }
+    // Any other terminal route comes from a named site block.
     let has_other_site =
         handler["routes"].as_array().into_iter().flatten().any(|route| route.get("terminal").is_some());
     ensure!(
@@ -77,6 +83,9 @@ mod tests {
         assert_eq!(with_errors["errors"]["routes"][1]["handle"][0]["handler"], "error");
         assert!(extract(json!({"listen": ["10.0.0.1:80"]})).is_err());
         assert!(extract(json!({"listen": [":80"], "logs": {}})).is_err());
-        assert!(extract(json!({"listen": [":80"], "routes": [{"terminal": true}]})).is_err());
+        let wrapped = extract(json!({"listen": [":80"], "routes": [{"terminal": true}]})).unwrap();
+        assert_eq!(wrapped["routes"], json!([{}]));
+        let named = json!({"match": [{"host": ["a.example"]}], "terminal": true});
+        assert!(extract(json!({"listen": [":80"], "routes": [named]})).is_err());
     }
 }

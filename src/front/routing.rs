@@ -83,6 +83,10 @@ impl FrontRouting {
         if let Some(name) = self.redirects.get(host).or(self.names.get(host).filter(|_| scheme == "http")) {
             return FrontDestination::Redirect(name);
         }
+        // Caddy's routes do not match a name with a final dot, so serving it would skip their passwords.
+        if let Some(name) = host.strip_suffix('.').and_then(|bare| self.names.get(bare)) {
+            return FrontDestination::Redirect(name);
+        }
         self.find_instances(self.by_host.get(host).or(self.by_host.get("*")), false)
     }
 

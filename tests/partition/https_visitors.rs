@@ -85,7 +85,7 @@ fn check_headers_and_routes(cluster: &Cluster) {
     for options in ["", "-u ann:wrong", "-H 'Host: ADMIN.example:443'"] {
         assert_eq!(ask(cluster, VISITED, &format!("{options} https://admin.example")), "401", "{options}");
     }
-    assert_ne!(ask(cluster, VISITED, "-H 'Host: admin.example.' https://admin.example"), "200");
+    assert_eq!(ask(cluster, VISITED, "-H 'Host: admin.example.' https://admin.example"), "308");
 }
 
 fn check_held_post(cluster: &Cluster) {
