@@ -126,6 +126,13 @@ fn read_own_keys<'a>(context: &ImportContext<'_>, service: &Field<'a>) -> Extens
     keys
 }
 
+fn explain_stop_key(key: &str) -> Option<(String, String)> {
+    matches!(key, "stop" | "linger" | "stop.linger" | "stop.grace").then(|| {
+        let remedy = "to give open requests more time, set stop_grace_period in the service";
+        (format!("{EXTENSION} has no key {key}"), remedy.to_owned())
+    })
+}
+
 fn read_extension<'a>(context: &ImportContext<'_>, owner: &Field<'a>) -> ExtensionKeys<'a> {
     let mut keys = ExtensionKeys::new();
     for (name, field) in owner.entries() {
@@ -134,7 +141,7 @@ fn read_extension<'a>(context: &ImportContext<'_>, owner: &Field<'a>) -> Extensi
                 context.note(&field, format!("ignored, like every extension; did you mean {EXTENSION}?"));
             }
         } else if !field.is_null()
-            && let Some(fields) = field.parse_fields(&KEYS)
+            && let Some(fields) = field.parse_fields_with_hints(&KEYS, explain_stop_key)
         {
             keys.extend(KEYS.into_iter().filter_map(|key| Some((key, fields.get(key)?))));
         }
