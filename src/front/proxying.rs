@@ -59,8 +59,14 @@ impl ProxyTarget {
         let mut unsent = short;
         unsent["expression"] = json!("{http.error.message}.startsWith('dial ')");
         let failure = json!({"handler": "error", "status_code": "{http.error.status_code}", "error": "the instance did not answer"});
+        // The limit of `request_body` fails a streamed body, and cuts a buffered one short.
+        let too_large = json!([
+            {"expression": "{http.error.message}.endsWith('request body too large')"},
+            {"expression": "{http.error.message}.contains(' with Body length ')"},
+        ]);
         let errors = json!([
             {"match": [unsent], "handle": [self.ask_gate(AGAIN_PATH), self.build_fresh_proxy()]},
+            {"match": too_large, "handle": [{"handler": "error", "status_code": 413}]},
             {"handle": [failure]},
         ]);
         json!({"handler": "subroute", "routes": routes, "errors": {"routes": errors}})

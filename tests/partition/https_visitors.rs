@@ -134,12 +134,15 @@ fn check_bad_line(cluster: &Cluster) {
     let good = describe_application(
         cluster,
         "shop",
-        &json!({"redirect_www": true, "caddy": "respond /tea 418\nfile_server /routes.json"}),
+        &json!({"redirect_www": true, "caddy": "respond /tea 418\nfile_server /routes.json\nrequest_body {\nmax_size 1MB\n}"}),
     );
     cluster.deploy_file(0, &good, &[]);
     await_answer(cluster, VISITED, &format!("{SHOP}/tea"), "418");
     assert_eq!(ask(cluster, VISITED, &format!("{SHOP}/routes.json")), "404");
     assert_eq!(ask(cluster, VISITED, SHOP), "200");
+    // The rest of the upload may fail after the answer.
+    let answer = ask(cluster, VISITED, &format!("--http1.1 --data-binary @upload {SHOP}/large"));
+    assert!(answer.starts_with("413"), "{answer}");
     assert_eq!(ask(cluster, VISITED, "https://admin.example/tea"), "401");
 }
 
