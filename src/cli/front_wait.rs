@@ -17,8 +17,12 @@ const CLEARING_TIME: Duration = Duration::from_secs(7);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Fails if a front refuses the route of one of these services, which are deployed and healthy.
-pub(super) async fn wait_for_fronts(client: &mut ApiClient, deployed: &[ServiceSpec]) -> Result<(), ApiError> {
-    let guarded = deployed.iter().filter(|spec| spec.route.caddy.is_some() || spec.route.basic_auth.is_some());
+pub(super) async fn wait_for_fronts(
+    client: &mut ApiClient,
+    deployed: &[ServiceSpec],
+) -> Result<(), ApiError> {
+    let guarded =
+        deployed.iter().filter(|spec| spec.route.caddy.is_some() || spec.route.basic_auth.is_some());
     let names = Vec::from_iter(guarded.map(|spec| spec.name.clone()));
     if names.is_empty() {
         return Ok(());
@@ -26,7 +30,8 @@ pub(super) async fn wait_for_fronts(client: &mut ApiClient, deployed: &[ServiceS
     let begun = Instant::now();
     loop {
         let waited = begun.elapsed();
-        let view = fetch_any_selection(client, false, ViewSelection::of_tables(&[ViewTable::Services])).await?.view;
+        let view =
+            fetch_any_selection(client, false, ViewSelection::of_tables(&[ViewTable::Services])).await?.view;
         if view.list_specs().all(|spec| spec.front.is_none()) {
             return Ok(());
         }

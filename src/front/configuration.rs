@@ -86,7 +86,10 @@ impl CaddyWiring {
             list_own_routes(routes).into_iter().filter(|(route, ..)| is_secure || !route.has_name())
         {
             // Refused lines must not cause a reload. The gate decides whether their service stays open.
-            if route.path.is_empty() && service.basic_auth.is_none() && !matches!(extras.get(name), Some(Some(_))) {
+            if route.path.is_empty()
+                && service.basic_auth.is_none()
+                && !matches!(extras.get(name), Some(Some(_)))
+            {
                 continue;
             }
             let handlers = self.build_service(name, service, extras);
@@ -105,8 +108,14 @@ impl CaddyWiring {
 
     fn build_proxy(&self, target: String, service: Option<&ServiceName>) -> Vec<Value> {
         let response_headers = mark_answer(service);
-        ProxyTarget { target, records: self.records, keeps_streams: self.keeps_streams, response_headers }
-            .build_routes()
+        ProxyTarget {
+            target,
+            records: self.records,
+            keeps_streams: self.keeps_streams,
+            keeps_real_ip: service.is_some(),
+            response_headers,
+        }
+        .build_routes()
     }
 
     fn build_service(

@@ -58,7 +58,9 @@ impl CaddyLoader {
                     routing.closed.insert(name.clone());
                 }
             }
-            let unguarded = routes.services.iter().filter(|(name, service)| service.basic_auth.is_none() && matches!(self.accepted.get(*name), Some(None)));
+            let unguarded = routes.services.iter().filter(|(name, service)| {
+                service.basic_auth.is_none() && matches!(self.accepted.get(*name), Some(None))
+            });
             routing.unguarded = unguarded.map(|(name, _)| name.clone()).collect();
         });
         outcome

@@ -15,12 +15,15 @@ use crate::probes::DIAL_LIMIT;
 const IDLE_LIMIT: &str = "750ms";
 /// Well within `WITHDRAWAL_TIME`.
 const RECORD_LIFETIME: &str = "100ms";
+const PEER_ADDRESS: &str = "{http.request.remote.host}";
 
 pub(crate) struct ProxyTarget {
     /// What Caddy asks the records and the gate for.
     pub(crate) target: String,
     pub(crate) records: SocketAddr,
     pub(crate) keeps_streams: bool,
+    /// True if extra lines may have set `X-Real-IP`. The visitor's own header is dropped before them.
+    pub(crate) keeps_real_ip: bool,
     /// The operations on the headers of the application's response.
     pub(crate) response_headers: Value,
 }
@@ -28,7 +31,16 @@ pub(crate) struct ProxyTarget {
 impl ProxyTarget {
     pub(crate) fn build_routes(&self) -> Vec<Value> {
         let reads = json!({"method": ["GET", "HEAD"], "header": {"Content-Length": null}});
-        vec![json!({"match": [reads], "handle": [self.pass_read()]}), json!({"handle": [self.pass_change()]})]
+        let mut routes = vec![
+            json!({"match": [reads], "handle": [self.pass_read()]}),
+            json!({"handle": [self.pass_change()]}),
+        ];
+        if self.keeps_real_ip {
+            let unset = json!({"not": [{"header_regexp": {"X-Real-Ip": {"pattern": "."}}}]});
+            let set = json!({"handler": "headers", "request": {"set": {"X-Real-Ip": [PEER_ADDRESS]}}});
+            routes.insert(0, json!({"match": [unset], "handle": [set]}));
+        }
+        routes
     }
 
     fn pass_read(&self) -> Value {
@@ -86,7 +98,9 @@ impl ProxyTarget {
     fn build_proxy(&self) -> Value {
         let keep_alive = json!({"idle_timeout": IDLE_LIMIT, "max_idle_conns_per_host": 1024});
         let dial_timeout = format!("{}ms", DIAL_LIMIT.as_millis());
-        let request = json!({"set": {"X-Real-Ip": ["{http.request.remote.host}"]}});
+        // The proxy always sets the header, because it drops those that a visitor lists in `Connection`.
+        let real_ip = if self.keeps_real_ip { "{http.request.header.X-Real-Ip}" } else { PEER_ADDRESS };
+        let request = json!({"set": {"X-Real-Ip": [real_ip]}});
         let mut proxy = json!({
             "handler": "reverse_proxy",
             "upstreams": [{"dial": "{http.vars.backend}"}],

@@ -134,12 +134,16 @@ fn check_bad_line(cluster: &Cluster) {
     let good = describe_application(
         cluster,
         "shop",
-        &json!({"redirect_www": true, "caddy": "respond /tea 418\nfile_server /routes.json\nrequest_body {\nmax_size 1MB\n}"}),
+        &json!({"redirect_www": true, "caddy": "respond /tea 418\nfile_server /routes.json\nrequest_body {\nmax_size 1MB\n}\nrequest_header X-Real-IP {header.CF-Connecting-IP}"}),
     );
     cluster.deploy_file(0, &good, &[]);
     await_answer(cluster, VISITED, &format!("{SHOP}/tea"), "418");
     assert_eq!(ask(cluster, VISITED, &format!("{SHOP}/routes.json")), "404");
     assert_eq!(ask(cluster, VISITED, SHOP), "200");
+    let page = read_page(cluster, &format!("-H 'CF-Connecting-IP: 192.0.2.2' {SHOP}"));
+    assert_eq!(page["real_ip"], json!(["192.0.2.2"]));
+    let page = read_page(cluster, &format!("-H 'X-Real-IP: 192.0.2.1' {SHOP}"));
+    assert_eq!(page["real_ip"], json!([address(OUTSIDE, 0).to_string()]));
     // The rest of the upload may fail after the answer.
     let answer = ask(cluster, VISITED, &format!("--http1.1 --data-binary @upload {SHOP}/large"));
     assert!(answer.starts_with("413"), "{answer}");
