@@ -1,5 +1,6 @@
 //! What the tasks of a front share, and the task that keeps it in step with the node's file.
 
+use std::os::fd::OwnedFd;
 use std::os::unix::fs::MetadataExt;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -53,12 +54,18 @@ pub(crate) fn read_routes() -> anyhow::Result<FrontRoutes> {
     serde_json::from_slice(&bytes).with_context(|| format!("cannot parse {ROUTES_FILE}"))
 }
 
+#[expect(unsafe_code, reason = "tokio has no safe way to await a descriptor of inotify")]
+fn register_readable(queue: OwnedFd) -> Option<AsyncFd<OwnedFd>> {
+    // SAFETY: the result owns the descriptor, so it stays open and the same until that is dropped.
+    unsafe { AsyncFd::register_with_interest(queue, Interest::READABLE) }.ok()
+}
+
 /// Never returns. A file that cannot be read leaves the last routes in place, and counts as silence.
 pub(crate) async fn follow_routes(front: &SharedFront) {
     let renames = inotify::init(CreateFlags::CLOEXEC | CreateFlags::NONBLOCK)
         .ok()
         .filter(|queue| inotify::add_watch(queue, ".", WatchFlags::MOVED_TO).is_ok())
-        .and_then(|queue| AsyncFd::with_interest(queue, Interest::READABLE).ok());
+        .and_then(register_readable);
     let mut last_stamp = None;
     let mut heard = Instant::now();
     loop {
