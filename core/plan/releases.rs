@@ -12,7 +12,7 @@ use quorate_state::{
 use crate::context::PlanContext;
 use crate::relations::node_filter::has_never_fitted;
 use crate::release_waits::{find_cordon_obstacle, find_missing_for_release};
-use crate::rollout_failure::explain_dead_version;
+use crate::rollout_failure::{explain_dead_version, find_inherited_failure};
 use crate::supplies::MissingSupply;
 
 /// Comes last in a pass, because the end of a release creates versions and deletes services.
@@ -127,7 +127,7 @@ fn explain_cordon(ctx: &PlanContext<'_>, name: &ServiceName) -> Option<String> {
 
 fn explain_dead(ctx: &PlanContext<'_>, service: &ServiceRecord) -> Option<String> {
     let name = &service.spec.name;
-    if is_rolling(ctx, name) || ctx.state.is_held(name) {
+    if is_rolling(ctx, name) || ctx.state.is_held(name) || find_inherited_failure(ctx, service).is_some() {
         return None;
     }
     explain_dead_version(

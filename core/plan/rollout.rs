@@ -12,11 +12,12 @@ use quorate_model::units::{Millis, WallMs};
 use quorate_state::command::{Command, OperationStep, WatchedInstance};
 use quorate_state::plan_report::{StopPurpose, Subject, Throttle, WaitCause, WaitReason};
 use quorate_state::{
-    Claim, Operation, OperationKind, RolloutProgress, RolloutRecord, RolloutStage, ServiceRecord, State,
+    Claim, Operation, OperationKind, ReleaseTurn, RolloutProgress, RolloutRecord, RolloutStage,
+    ServiceRecord, State,
 };
 
 use super::ended_runs::has_finished_unrecorded;
-use super::rollout_failure::{choose_last_step, explain_dead_version, is_failing, is_inherited};
+use super::rollout_failure::{choose_last_step, explain_dead_version, find_inherited_failure, is_failing};
 use crate::context::PlanContext;
 use crate::evidence::explain_kept_claim;
 use crate::holds::explain_hold;
@@ -83,6 +84,16 @@ pub(super) fn drive_rollouts(ctx: &mut PlanContext<'_>) {
         let ahead = head.filter(|head| **head != record.service);
         drive_rollout(ctx, &RunningRollout { id, operation, record, service, progress, policy }, ahead);
     }
+    // A version that all instances already have gets no rollout when it is deployed again.
+    for (name, change) in state.candidates.values().flat_map(|candidate| &candidate.changes) {
+        if change.turn == ReleaseTurn::Begun
+            && state.running_rollout(name).is_none()
+            && !state.is_held(name)
+            && let Some(service) = ctx.service_record(name)
+        {
+            renew_inherited_claim(ctx, service, None);
+        }
+    }
 }
 
 fn drive_rollout(ctx: &mut PlanContext<'_>, rollout: &RunningRollout<'_>, ahead: Option<&ServiceName>) {
@@ -108,7 +119,7 @@ fn drive_rollout(ctx: &mut PlanContext<'_>, rollout: &RunningRollout<'_>, ahead:
         let failing: Vec<_> = outdated_claims(ctx, rollout).into_iter().filter(is_failing_claim).collect();
         failing.into_iter().for_each(|(slot, claim)| replace_claim(ctx, rollout, slot, claim));
     }
-    if !progress.is_paused && renew_inherited_claim(ctx, rollout) {
+    if !progress.is_paused && renew_inherited_claim(ctx, service, Some(id)) {
         return;
     }
     let is_replacing = progress.stage >= RolloutStage::Canary && !progress.is_paused;
@@ -174,21 +185,23 @@ fn drive_rollout(ctx: &mut PlanContext<'_>, rollout: &RunningRollout<'_>, ahead:
 
 /// Stops a failing instance that a replaced release has left, so that the version is judged by a new attempt. Returns
 /// false if there is none.
-fn renew_inherited_claim(ctx: &mut PlanContext<'_>, rollout: &RunningRollout<'_>) -> bool {
-    let state = ctx.state;
-    let failing = state.claims_of(&rollout.record.service).find(|(slot, claim)| {
-        is_inherited(ctx, rollout.service, claim)
-            && is_failing(ctx, slot, claim)
-            && ctx.is_wanted(slot)
-            && !ctx.is_lost(&claim.node)
-            && !ctx.is_moving(slot)
-    });
-    let Some((slot, claim)) = failing else { return false };
+fn renew_inherited_claim(
+    ctx: &mut PlanContext<'_>,
+    service: &ServiceRecord,
+    rollout: Option<OperationId>,
+) -> bool {
+    let Some((slot, claim)) = find_inherited_failure(ctx, service) else { return false };
     if ctx.is_stopping(slot, claim) || ctx.is_ending(slot, claim) {
         return true;
     }
     match stop_dependants(ctx, slot, claim) {
-        Some(cause) => ctx.report_waiting(Subject::Operation(rollout.id), cause, None),
+        Some(cause) => {
+            ctx.report_waiting(
+                rollout.map_or_else(|| Subject::Slot(slot.clone()), Subject::Operation),
+                cause,
+                None,
+            );
+        }
         None => {
             let because = "a new release tries this version again".to_owned();
             crate::surplus_claims::stop_claim(ctx, slot, claim, because);

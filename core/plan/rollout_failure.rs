@@ -53,7 +53,7 @@ pub(super) fn is_failing(ctx: &PlanContext<'_>, slot: &SlotId, claim: &Claim) ->
 
 /// True if a replaced release has started this instance of the newest version. Its failures do not count against the
 /// present release, which starts it afresh if it still fails.
-pub(super) fn is_inherited(ctx: &PlanContext<'_>, service: &ServiceRecord, claim: &Claim) -> bool {
+fn is_inherited(ctx: &PlanContext<'_>, service: &ServiceRecord, claim: &Claim) -> bool {
     let spec = &service.spec;
     ctx.state.find_member_change(&spec.name).is_some_and(|(_, candidate, _)| claim.since < candidate.since)
         && claim.version == service.version
@@ -61,6 +61,22 @@ pub(super) fn is_inherited(ctx: &PlanContext<'_>, service: &ServiceRecord, claim
         && !spec.has_primary()
         && ctx.state.is_claim_active(claim)
         && ctx.node_record(&claim.node).is_some_and(|record| !record.cordoned)
+}
+
+/// An inherited instance that still fails, and can be started afresh.
+pub(super) fn find_inherited_failure<'a>(
+    ctx: &PlanContext<'a>,
+    service: &ServiceRecord,
+) -> Option<(&'a SlotId, &'a Claim)> {
+    let slots = ctx.state.slots.range(slot_range(&service.spec.name));
+    let mut claims = slots.flat_map(|(slot, record)| record.claims.iter().map(move |claim| (slot, claim)));
+    claims.find(|(slot, claim)| {
+        is_inherited(ctx, service, claim)
+            && is_failing(ctx, slot, claim)
+            && ctx.is_wanted(slot)
+            && !ctx.is_lost(&claim.node)
+            && !ctx.is_moving(slot)
+    })
 }
 
 /// The last step of a rollout whose version has failed.
