@@ -5,10 +5,7 @@ use quorate_model::observation::RunEnd;
 use quorate_model::spec::{ExecutorKind, ServiceSpec};
 
 use crate::context::PlanContext;
-
-pub(super) fn has_sound_network(ctx: &PlanContext<'_>, spec: &ServiceSpec, node: &NodeId) -> bool {
-    ctx.last_contact(node).is_none_or(|heard| heard.report.has_sound_network(spec.workload.executor_kind()))
-}
+use crate::placement::has_sound_network;
 
 /// True if the node's network has a fault that another usable node's does not have.
 pub(super) fn has_better_network_elsewhere(ctx: &PlanContext<'_>, spec: &ServiceSpec, node: &NodeId) -> bool {

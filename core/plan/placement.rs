@@ -13,7 +13,6 @@ use quorate_state::plan_report::{CellObstacle, NodeDoubt, NodeUnfitness, Refusal
 use quorate_state::{NodeRecord, State};
 
 use crate::context::PlanContext;
-use crate::host_network::has_sound_network;
 use crate::primaries::shutdown::is_needed_for_election;
 use crate::relations::node_filter::NodeFilter;
 use crate::room::Cargo;
@@ -475,4 +474,8 @@ pub(super) fn sum_affinity(spec: &ServiceSpec, node: &NodeId, record: &NodeRecor
 fn load_of(reserved: Resources, capacity: Resources) -> u64 {
     let share = |used: u64, of: u64| used.saturating_mul(1_000) / of.max(1);
     share(reserved.cpu.0.into(), capacity.cpu.0.into()).max(share(reserved.memory.0, capacity.memory.0))
+}
+
+pub(super) fn has_sound_network(ctx: &PlanContext<'_>, spec: &ServiceSpec, node: &NodeId) -> bool {
+    ctx.last_contact(node).is_none_or(|heard| heard.report.has_sound_network(spec.workload.executor_kind()))
 }
