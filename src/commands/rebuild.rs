@@ -1,4 +1,4 @@
-//! `quorate init --restore`: makes this host the first node of a cluster that has lost all its hosts.
+//! `init --restore`: makes this host the first node of a cluster that has lost all its hosts.
 
 use std::io::{IsTerminal, Read};
 use std::path::{Path, PathBuf};

@@ -1,4 +1,4 @@
-//! What `quorate init --restore` says before it asks: what comes back, what does not, and when the services start.
+//! What `init --restore` says before it asks: what comes back, what does not, and when the services start.
 
 use std::collections::BTreeSet;
 

@@ -431,7 +431,7 @@ fn wording_a_paused_machine_has_its_cause_and_its_remedy() {
     let row = Arc::make_mut(view.services.get_mut(&instance.service).unwrap());
     row.replicas.healthy = 0;
     row.verdict.level = Severity::Critical;
-    row.verdict.word = quorate_view::VerdictWord::Down;
+    row.verdict.word = VerdictWord::Down;
     let [_, happened, _, advice] = read_lines(&view, NARROWEST_LINE, 0);
     assert_eq!(happened, "db/0 is paused on n5.");
     assert_eq!(advice, "The host's disk is full; free space there to let it continue.");

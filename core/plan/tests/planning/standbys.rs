@@ -83,6 +83,12 @@ fn only_the_failover_of_certificates_leaves_nothing_to_decide() {
         world.ask(Command::Deploy { spec });
         world.settle();
         report_copy(&mut world, "n1", FRESH);
+        // The standby's disk gets the folder, so that the takeover can be completed.
+        let on_home = world.observed.deleted_data.get(&node("n2")).unwrap().state_folders.as_ref().unwrap();
+        let mut folders = on_home.folders.clone();
+        folders.iter_mut().for_each(|folder| folder.is_aside = true);
+        let stored = Arc::make_mut(world.observed.deleted_data.get_mut(&node("n1")).unwrap());
+        stored.state_folders.as_mut().unwrap().folders = folders;
         world.lose("n2");
         report_copy(&mut world, "n1", CopyLag::Final(Millis(15_000)));
         let data = world.state.data.get(&slot("db/0")).unwrap();
