@@ -84,7 +84,7 @@ fn write_rules(
         let head = format!("ports {transport} dport {number}");
         match addresses {
             ClosedAddresses::Only(ip) => {
-                add(&format!("{head} {} daddr {ip} goto interfaces", name_family(*ip)))
+                add(&format!("{head} {} daddr {ip} goto interfaces", name_family(*ip)));
             }
             ClosedAddresses::AllExcept(open) => {
                 for ip in open {
