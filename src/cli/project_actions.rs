@@ -52,7 +52,8 @@ pub(super) async fn find_action_scope(
         if service.deleting || (is_restart && spec.stack.is_some()) {
             continue;
         }
-        match explain_idleness(service) {
+        let is_awaited = view.services.values().any(|other| other.spec.relations().after.contains(member));
+        match explain_idleness(service, is_awaited) {
             Some(why) if is_restart => {
                 notes.push(format!("{member} {why}, so it is not restarted"));
                 continue;
@@ -71,8 +72,9 @@ pub(super) async fn find_action_scope(
 }
 
 /// Says why a service is not meant to be running.
-fn explain_idleness(service: &ServiceView) -> Option<&'static str> {
-    if service.spec.is_step() {
+fn explain_idleness(service: &ServiceView, is_awaited: bool) -> Option<&'static str> {
+    // Many Compose files give a server neither `restart` nor a health check, which makes it look like a step.
+    if service.spec.is_step() && (is_awaited || service.replicas.running == 0) {
         Some("is a step that runs to its end")
     } else if service.stopped || service.replicas.wanted == 0 {
         Some("is stopped")
