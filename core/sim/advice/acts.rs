@@ -29,7 +29,10 @@ pub(super) fn carry_out(world: &mut SimWorld, act: &Act, random: &mut SimRandom)
         && let Some(state) = newest_state(&world.hosts, &world.ctx).cloned()
         && has_rebooted_beside_clone(&world.hosts[host], &state)
     {
-        attest_rebooted_host(&world.hosts[host], &mut world.ctx, &state);
+        // The operator tries each host, because some are off. The expected revision lets only one attempt count.
+        for to in 0..world.hosts.len() {
+            attest_rebooted_host(&world.hosts[host], &mut world.ctx, &state, to);
+        }
         return None;
     }
     act_on_hosts(world, act, random)?;

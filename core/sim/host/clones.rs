@@ -105,8 +105,8 @@ pub(crate) fn has_rebooted_beside_clone(host: &SimHost, newest: &State) -> bool 
         && newest.nodes.get(&host.name).is_some_and(|record| record.boot != host.boot_id())
 }
 
-/// Does what the alert says for a host that has rebooted while its clone ran.
-pub(crate) fn attest_rebooted_host(host: &SimHost, ctx: &mut SimContext, newest: &State) {
+/// Does what the alert says for a host that has rebooted while its clone ran. The command goes to the host `to`.
+pub(crate) fn attest_rebooted_host(host: &SimHost, ctx: &mut SimContext, newest: &State, to: usize) {
     let node = &host.name;
     let proposal = Proposal {
         request_id: None,
@@ -115,7 +115,6 @@ pub(crate) fn attest_rebooted_host(host: &SimHost, ctx: &mut SimContext, newest:
         expected_revision: newest.nodes.get(node).map(|record| record.changed),
         command: Command::AttestDead { node: node.clone(), reason: "it has rebooted".to_owned() },
     };
-    let to = ctx.random.draw_index(ctx.hosts_by_name.len());
     let origin = ProposalOrigin::Nobody;
     ctx.send_message(host.index, to, SimMessage::Propose { proposal: Box::new(proposal), origin, hops: 0 });
 }
