@@ -28,7 +28,7 @@ use rustix::io::{FdFlags, fcntl_setfd};
 use crate::BackupNode;
 use crate::catalog::{BackupCatalog, FolderSize};
 use crate::restic::{Restic, SHORT_CALL, require_success, transfer_time};
-use crate::restic_run::{ResticCaller, run_watched};
+use crate::restic_run::{ResticCaller, explain_failure, run_watched};
 
 /// The one file is in no folder, because restic 0.18.0 fails on a `--stdin-filename` that has one.
 const ENTRIES: u64 = 1;
@@ -49,6 +49,23 @@ pub(crate) fn find_own_primary(
 
 /// Returns the catalog with the new backup.
 pub(crate) fn save_database(
+    node: &dyn BackupNode,
+    round: &InstanceId,
+    restic: &Restic<'_>,
+    before: &BackupCatalog,
+) -> anyhow::Result<BackupCatalog> {
+    match stream_database(node, round, restic, before) {
+        Err(error) if error.is::<LockedRepository>() => stream_database(node, round, restic, before),
+        outcome => outcome,
+    }
+}
+
+/// restic has met a lock, and the locks of dead holders were then removed.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+struct LockedRepository(String);
+
+fn stream_database(
     node: &dyn BackupNode,
     round: &InstanceId,
     restic: &Restic<'_>,
@@ -152,9 +169,10 @@ fn store_stream(
     command.args(["--host", "quorate", "--tag", tags, "--time", &time]);
     let caller = ResticCaller { is_wanted, report_delay: restic.caller.report_delay };
     let output = run_watched(command, transfer_time(bytes), caller, &mut Vec::clear, |_| false)?;
-    // A stream cannot be repeated, so the lock of a node that has died is removed for the next attempt.
+    // A node that died has left its lock. The stream cannot be rewound, so the caller has to begin a new one.
     if !output.status.success() && output.stderr.contains("already locked") {
         restic.run(&["unlock"], &restic.cache, SHORT_CALL)?;
+        return Err(LockedRepository(explain_failure(&output)).into());
     }
     require_success(output).map(drop)
 }
