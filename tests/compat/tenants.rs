@@ -127,9 +127,9 @@ impl Tenants {
             let run = cluster.json(0, &["runs", "import"])?["items"][0].take();
             if run["outcome"].is_null() { Err(run.to_string()) } else { Ok(run) }
         });
-        // The released guard speaks today's protocol, so it stays the job's parent and learns its exit code.
+        // The guard was replaced, and only a process's parent learns its exit code, so the job's `on_lost` applies.
         let outcomes = Vec::from_iter(run["attempts"].as_array().unwrap().iter().map(|it| &it["outcome"]));
-        assert!(run["outcome"] == "succeeded" && outcomes == ["succeeded"], "{run}");
+        assert!(run["outcome"] == "succeeded" && outcomes == ["lost", "succeeded"], "{run}");
 
         cluster.done(0, &["start", "archive"]);
         assert_eq!(cluster.running(0, "archive", 1)[0]["node"], self.folder_of("archive/0").node);
