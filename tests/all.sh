@@ -20,6 +20,8 @@
 # Some tests need a part of the host, such as Docker or PostgreSQL: see tests/parts/list.sh. If a part is missing, its
 # tests are skipped and the part is named. QUORATE_REQUIRE=docker,postgres installs those parts and fails without them.
 set -euo pipefail
+# Other work fills this machine's disk and memory, which must not change a verdict.
+export QUORATE_NO_ROOM_WARNINGS=1
 # With job control, `setsid` would return at once, and failing lints would pass.
 set +m
 cd "$(dirname "$0")/.."

@@ -87,6 +87,8 @@
 # QUORATE_SEED repeats the timings and faults of a run, which prints its own; QUORATE_KEEP=1 keeps the
 # folder of a run that failed. QUORATE_PROGRAM names another build for the nodes, such as a release.
 set -euo pipefail
+# Other work fills this machine's disk and memory, which must not change a verdict.
+export QUORATE_NO_ROOM_WARNINGS=1
 cd "$(dirname "$0")/.."
 
 [ "${1:-} ${2:-}" != "site year" ] || QUORATE_SEED=${3:-${QUORATE_SEED:-}}

@@ -17,6 +17,7 @@ use crate::context::ViewContext;
 use crate::explanation::HostAlert;
 use crate::model::NodeView;
 use crate::problem::{Problem, ProblemKind};
+use crate::room_alerts::list_room_problems;
 
 impl ProblemKind {
     /// The cause that this kind names, if it is about repeated elections or expired leases.
@@ -85,7 +86,8 @@ pub(super) fn list_host_problems(ctx: &ViewContext<'_>, node: &NodeId, record: &
         ))
     });
     let network = report.map(|report| list_network_problems(ctx, node, report)).unwrap_or_default();
-    alerts.chain(network).chain(missed).chain(missing).chain(strain).collect()
+    let room = report.map(|report| list_room_problems(node, &report.room)).unwrap_or_default();
+    alerts.chain(network).chain(missed).chain(missing).chain(strain).chain(room).collect()
 }
 
 fn list_network_problems(ctx: &ViewContext<'_>, node: &NodeId, report: &NodeReport) -> Vec<Problem> {

@@ -346,6 +346,9 @@ pub struct NodeView {
     /// The problem of the disk that holds its data directory, if there is one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub disk: Option<DiskTrouble>,
+    /// How full the disks of its data directory, state folders and container engines are.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub file_systems: Vec<quorate_model::host_room::DiskFill>,
     /// What is wrong with its host: a clone, a reverted log, a wrong clock, or another cluster at its address.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub host_alerts: Vec<super::HostAlert>,

@@ -72,6 +72,10 @@ pub(super) fn node_view(
         refuses_exec: record.facts.refuses_exec,
         parent_trouble: if leader { record.facts.parent_trouble.clone() } else { None },
         disk: disk.cloned(),
+        file_systems: report
+            .filter(|_| !record.is_lost())
+            .map(|report| report.room.disks.clone())
+            .unwrap_or_default(),
         host_alerts: problems.iter().map(Problem::to_host_alert).collect(),
         problems,
         plugins: record.facts.plugins.clone(),

@@ -66,7 +66,7 @@ words! {
         // Of a node's host. The word ends the key of the alert, except that an engine has its name there.
         Disk = "disk", Engine = "engine", ClonedHost = "clone", RevertedLog = "log", WrongClock = "clock",
         Stranger = "address", Distance = "distance", SlowDisk = "slow_disk", Overload = "overload",
-        MissingImage = "missing_image",
+        MissingImage = "missing_image", LowDisk = "low_disk", LowMemory = "low_memory",
         MissedWrite = "missed_write", BrokenNames = "names", BrokenEgress = "egress",
         // Of a service or a job, by the state of its instances and data.
         Down = "down", Degraded = "degraded", Stuck = "stuck", Failed = "failed", NoWrites = "no_writes",

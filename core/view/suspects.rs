@@ -71,7 +71,7 @@ pub(super) fn list_largest_users(view: &ClusterView, node: &NodeView) -> Vec<Str
             describe(largest)
         ));
     }
-    if is_busy(usage.memory_used.0, usage.memory_total.0) {
+    if is_busy(usage.memory_used.0, usage.memory_total.0) || has_problem(ProblemKind::LowMemory) {
         let largest = name_largest(rows.iter().map(|it| (it.slot.clone(), it.usage.memory.0)), |mib| {
             MemoryMib(mib).to_string()
         });

@@ -13,6 +13,7 @@ use super::model::{
 use crate::data_list::items::explain_missing_backups;
 use crate::problem::{Problem, ProblemKind, ProblemSubject};
 use crate::problems::{find_problems, find_problems_among};
+use crate::room_alerts::describe_fill;
 use crate::suspects::{list_largest_users, list_last_exits};
 use crate::wording::{MAX_NAMED, join_with_and};
 
@@ -81,6 +82,9 @@ fn find_node_explanation(view: &ClusterView, name: &str) -> Option<Arc<Explanati
     // The reasons begin with the problems of the host and its disk.
     let position = (node.host_alerts.len() + usize::from(node.disk.is_some())).min(why.because.len());
     why.because.splice(position..position, list_largest_users(view, node));
+    // A disk that is low is among the problems.
+    let disks = node.file_systems.iter().filter(|disk| !disk.is_low());
+    why.because.extend(disks.map(|disk| format!("the disk of {} {}", disk.path, describe_fill(disk))));
     why.because.splice(..0, list_problems_outside_row(view, &ProblemSubject::Node(node.name.clone())));
     Some(Arc::new(why))
 }

@@ -113,6 +113,14 @@ fn add_own_node(all: &mut MetricFamilies, view: &ClusterView, raft: &RaftView) {
     all.add("host_memory_used_bytes", me, usage.memory_used.to_bytes() as f64, "Memory in use on the host.");
     all.add("host_disk_used_bytes", me, usage.disk_used.to_bytes() as f64, "In use on the disk of the data directory.");
     all.add("host_disk_size_bytes", me, usage.disk_total.to_bytes() as f64, "The size of that disk.");
+    for disk in view.nodes.get(&view.me).into_iter().flat_map(|node| &node.file_systems) {
+        let labels = &[me[0], ("path", disk.path.as_str())];
+        all.add("host_disk_used_ratio", labels, f64::from(disk.used_percent) / 100.0, "The used share of a disk, as df shows it.");
+        all.add("host_disk_inodes_used_ratio", labels, f64::from(disk.inodes_percent) / 100.0, "The used share of its inodes.");
+        if let Some(ms) = disk.full_in_ms {
+            all.add("host_disk_full_in_seconds", labels, from_thousandths(ms), "Until it is full; absent without a trend.");
+        }
+    }
 }
 
 #[rustfmt::skip]

@@ -9,7 +9,9 @@ use quorate_proto::ViewTable;
 use quorate_proto::error::ApiError;
 use quorate_status::{ShellVoice, Situation, StatusLines, describe_tolerance};
 use quorate_view::table_cells::{instance_cells, serialized_name};
-use quorate_view::{ClusterView, NodeView, Outlook, Severity, unencrypted_nodes};
+use quorate_view::{
+    ClusterView, NodeView, Outlook, Severity, find_tightest_disk, summarize_fill, unencrypted_nodes,
+};
 use serde::Serialize;
 use serde_json::{Value, json};
 
@@ -46,8 +48,19 @@ pub(super) async fn list_nodes(client: &mut ApiClient, args: &ListArgs) -> Resul
 }
 
 fn nodes_table(view: &ClusterView, filter: &str) -> String {
-    let heading =
-        ["NODE", "STATE", "ROLE", "LEASE", "LAST SEEN", "CPU", "MEMORY", "INSTANCES", "EXECUTORS", "NOTES"];
+    let heading = [
+        "NODE",
+        "STATE",
+        "ROLE",
+        "LEASE",
+        "LAST SEEN",
+        "CPU",
+        "MEMORY",
+        "DISK",
+        "INSTANCES",
+        "EXECUTORS",
+        "NOTES",
+    ];
     let mut table = TextTable::new(heading);
     for node in view.nodes.values() {
         let role = match (node.leader, node.voter) {
@@ -79,6 +92,7 @@ fn nodes_table(view: &ClusterView, filter: &str) -> String {
                 node.heard_ms.map(|ms| format!("{} ago", format_duration(ms))).unwrap_or_default(),
                 format!("{}/{}", resources.reserved.cpu, resources.capacity.cpu),
                 format!("{}/{}", resources.reserved.memory.0, resources.capacity.memory),
+                find_tightest_disk(&node.file_systems).map(summarize_fill).unwrap_or_default(),
                 node.instances.to_string(),
                 usable_executors(node),
                 notes.into_iter().flatten().collect::<Vec<_>>().join(", "),

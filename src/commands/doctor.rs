@@ -326,7 +326,7 @@ async fn examine_node(
     findings.extend(check_data(view));
     if let Some(node) = view.nodes.get(own_name) {
         findings.push(check_deadlines(node));
-        for (about, problem) in super::host_names::list_network_problems(node) {
+        for (about, problem) in super::host_names::list_host_problems(node) {
             findings.push(found(Level::Wrong, about, &*problem.cause, problem.remedy.unwrap_or_default()));
         }
         findings.extend(node.executors.iter().map(|executor| match &executor.unavailable {

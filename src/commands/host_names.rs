@@ -31,11 +31,13 @@ pub(super) fn describe_names(status: Option<&NameStatus>) -> (String, String) {
     }
 }
 
-/// Returns the cluster's problems with this node's network, each with its heading in `doctor`.
-pub(super) fn list_network_problems(node: &NodeView) -> Vec<(&'static str, Problem)> {
+/// Returns the cluster's problems with this node's host, each with its heading in `doctor`.
+pub(super) fn list_host_problems(node: &NodeView) -> Vec<(&'static str, Problem)> {
     let headed = node.problems.iter().filter_map(|problem| match problem.kind {
         ProblemKind::BrokenNames => Some(("names", problem.clone())),
         ProblemKind::BrokenEgress => Some(("egress", problem.clone())),
+        ProblemKind::LowDisk => Some(("room", problem.clone())),
+        ProblemKind::LowMemory => Some(("memory", problem.clone())),
         _ => None,
     });
     headed.collect()

@@ -72,6 +72,7 @@ impl NodeProcesses {
         let mut command = Command::new(&self.program);
         command
             .arg("node")
+            .env(quorate_model::host_room::NO_ROOM_WARNINGS_VARIABLE, "1")
             .arg("--config")
             .arg(&file)
             .args(["--demo", "--hold", "0"])

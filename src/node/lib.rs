@@ -37,6 +37,7 @@ mod quotas;
 mod reach;
 pub mod recovery;
 mod reporting;
+mod room;
 mod secret_keeper;
 mod servers;
 mod start;

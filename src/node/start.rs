@@ -507,6 +507,7 @@ fn start_host_loops(context: &Arc<NodeContext>, sampler: HostUsageSampler) {
     work.spawn(network::service_watch::watch_standbys(context.clone()));
     work.spawn(host_upkeep::release_freed_memory(context.clone()));
     work.spawn(crate::disk::state_disk::watch_state_disk(context.clone()));
+    work.spawn(crate::room::watch_room(context.clone()));
     work.spawn(deleted_data::tend_deleted_data(context.clone()));
     work.spawn(data::standby_copies::tend_copies(context.clone()));
     work.spawn(data::copy_count::watch_for_reverts(context.clone()));

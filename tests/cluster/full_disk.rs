@@ -292,3 +292,21 @@ fn timed_a_write_that_fails_without_warning_names_its_cause_and_the_node_recover
         assert_eq!(cluster.get(0, key).len(), 500_000);
     }
 }
+
+#[test]
+fn root_a_disk_at_90_percent_names_its_largest_user() {
+    let disk = Disk::new();
+    let mut cluster = prepare_cluster(1);
+    cluster.members[0].wrapper = ["env", "-u", "QUORATE_NO_ROOM_WARNINGS"].map(str::to_owned).into();
+    disk.hold(&cluster.data(0));
+    let cluster = cluster.form();
+    let space = rustix::fs::statvfs(disk.0.path()).unwrap();
+    let logs = cluster.data(0).join("logs");
+    fs::create_dir_all(&logs).unwrap();
+    fs::write(logs.join("large"), vec![1_u8; (space.f_bavail * space.f_frsize) as usize - (7 << 20)])
+        .unwrap();
+    for arguments in [&["why", "n1"][..], &["doctor"]] {
+        await_output(&cluster, 0, arguments, "Its largest users: the logs of services");
+    }
+    await_output(&cluster, 0, &["alerts"], "node/n1/low_disk");
+}

@@ -478,6 +478,8 @@ pub fn program(path: &Path) -> Command {
         command.env_remove(name);
     }
     command.env_remove("QUORATE_API_TOKEN");
+    // Other work fills this machine's disk and memory, which must not change a verdict.
+    command.env("QUORATE_NO_ROOM_WARNINGS", "1");
     command
 }
 

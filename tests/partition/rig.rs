@@ -544,5 +544,6 @@ pub fn standing(cluster: &Cluster, at: usize) -> Vec<String> {
 pub fn quorate() -> Command {
     let mut command = Command::new(choose_program());
     command.env_remove("QUORATE_ENDPOINT").env_remove("QUORATE_DATA_DIR").env_remove("QUORATE_SECRET_FILE");
+    command.env("QUORATE_NO_ROOM_WARNINGS", "1");
     command
 }

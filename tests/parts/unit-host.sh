@@ -63,6 +63,8 @@ shared="$*" exec unshare --cgroup --pid --fork --kill-child --mount --uts --ipc 
   mount -t tmpfs shm "$r/dev/shm"
   ln -s pts/ptmx "$r/dev/ptmx"
   mount -t tmpfs -o mode=755 run "$r/run"
+  mkdir -p "$r/run/systemd/system.conf.d"
+  printf "[Manager]\nDefaultEnvironment=QUORATE_NO_ROOM_WARNINGS=1\n" >"$r/run/systemd/system.conf.d/shared-machine.conf"
   for folder in $shared; do
     mkdir -p "$r$folder"
     mount --bind "$folder" "$r$folder"

@@ -42,6 +42,7 @@ report_extras! {
     freezes: Vec<(quorate_model::ids::SlotId, quorate_model::units::Millis)>;
     first_copies: Vec<(quorate_model::ids::SlotId, u8)>;
     missed_write: Option<String>;
+    room: std::sync::Arc<quorate_model::host_room::HostRoom>;
     broken_names: Option<std::sync::Arc<quorate_model::observation::Unavailable>>;
     network_health: Option<std::sync::Arc<quorate_model::observation::NetworkHealth>>;
     strain: Option<quorate_model::observation::Strain>;

@@ -33,6 +33,7 @@ use crate::data::DataReport;
 use crate::disk::DiskTrouble;
 use crate::fencing::FenceTool;
 use crate::front::TrafficByService;
+use crate::host_room::HostRoom;
 use crate::host_trouble::HostTrouble;
 use crate::ids::{BootId, LeaseEpoch, NodeId, OperationId, RaftId, Revision, SlotId, Token};
 use crate::patience::PatienceVersion;
@@ -86,6 +87,8 @@ pub struct NodeReport {
     pub first_copies: Vec<(SlotId, u8)>,
     /// The file in which the trace of this node's disk has missed a write, until an operator acknowledges that.
     pub missed_write: Option<String>,
+    /// Empty in a cell, and before release 0.13.
+    pub room: Arc<HostRoom>,
     /// Set while the names of services fail on a host that has all they need.
     pub broken_names: Option<Arc<Unavailable>>,
     /// `None` if the node leaves its host's network alone, or is of a release before 0.13.
@@ -123,6 +126,7 @@ impl NodeReport {
             freezes: Vec::new(),
             first_copies: Vec::new(),
             missed_write: None,
+            room: Arc::default(),
             broken_names: None,
             network_health: None,
             strain: None,
@@ -175,6 +179,7 @@ impl NodeReport {
             freezes,
             first_copies,
             missed_write,
+            room,
             broken_names,
             network_health,
             strain,
@@ -187,6 +192,7 @@ impl NodeReport {
         (node, boot, lease_epoch, wants_rejoin) == (&other.node, &other.boot, &other.lease_epoch, &other.wants_rejoin)
             && (pid, guard, patience, executors) == (&other.pid, &other.guard, &other.patience, &other.executors)
             && *units == other.units
+            && room.is_same_status(&other.room)
             && *network_health == other.network_health
             && *freezes == other.freezes
             && (probes, broken_names) == (&other.probes, &other.broken_names)

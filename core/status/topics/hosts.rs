@@ -6,7 +6,7 @@ use quorate_model::spec::ExecutorKind;
 use quorate_state::Act;
 use quorate_view::{
     ClusterView, DiskCondition, DiskTrouble, LinkVerdictKind, LinkVerdictView, NodeView, Problem,
-    ProblemKind, ProblemSubject, Severity, VerdictWord, list_bad_links,
+    ProblemKind, ProblemSubject, Severity, VerdictWord, find_tightest_disk, list_bad_links, summarize_fill,
 };
 
 use crate::damage::Damage;
@@ -180,6 +180,23 @@ fn word_problem(narrator: &Narrator<'_>, problem: &Problem) -> StatusLines {
             forms!["{sentence}.", "The network between the nodes loses packets."],
             forms!["Requests may stall, and nodes may lose their leases."],
             word_remedy(problem).or(read_alert()),
+        ),
+        (ProblemKind::LowDisk, ProblemSubject::Node(node)) => {
+            let disk = narrator.find_node(node).and_then(|row| find_tightest_disk(&row.file_systems));
+            let figures = disk.map(|disk| format!("A disk of {node} is at {}.", summarize_fill(disk)));
+            narrator.lines(
+                "DISK LOW",
+                FittedText::new(figures)
+                    .or(forms!["A disk of {node} is filling up.", "A disk is filling up."]),
+                forms!["Services cannot write to a disk that is full."],
+                advise_on_node(narrator, node, "see what takes the room"),
+            )
+        }
+        (ProblemKind::LowMemory, ProblemSubject::Node(node)) => narrator.lines(
+            "MEMORY LOW",
+            forms!["{cause}.", "{node} has run short of memory.", "A host has run short of memory."],
+            forms!["The kernel kills processes when no memory is left."],
+            advise_on_node(narrator, node, "see what takes the memory"),
         ),
         (_, ProblemSubject::Node(node)) => word_host_problem(narrator, node, problem),
         _ => narrator.lines(

@@ -6,6 +6,7 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use quorate_host::lock::lock;
 use quorate_host::ports::{ContainerNetwork, EngineHoldings, RunId};
+use quorate_model::host_room::DiskContent;
 use quorate_model::ids::SlotId;
 use quorate_model::image::WantedImage;
 use quorate_model::mounts::ImagePaths;
@@ -59,6 +60,14 @@ impl EngineHoldings for ContainerShared {
             read_image_paths(&engine, &reference).await.map(Some)
         }
         .boxed()
+    }
+
+    fn find_data_root(&self) -> Option<std::path::PathBuf> {
+        self.last_reachable().map(|reached| reached.data_root.clone()).filter(|root| root.is_absolute())
+    }
+
+    fn measure_contents(&self) -> BoxFuture<'_, Result<Vec<(DiskContent, u64)>, String>> {
+        async move { super::disk_use::measure_contents(&*self.reachable_engine().await?).await }.boxed()
     }
 
     fn has_volume<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<bool, String>> {

@@ -6,6 +6,7 @@ mod attached_exec;
 mod create_request;
 mod credential_helpers;
 mod credentials;
+mod disk_use;
 mod engine_access;
 mod errors;
 mod events;

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
+use quorate_model::host_room::DiskContent;
 use quorate_model::ids::{NodeId, SlotId};
 use quorate_model::image::WantedImage;
 use quorate_model::mounts::ImagePaths;
@@ -69,6 +70,10 @@ pub trait EngineHoldings: Send + Sync {
         &'a self,
         image: &'a WantedImage,
     ) -> BoxFuture<'a, Result<Option<ImagePaths>, String>>;
+    /// The folder with the engine's data. `None` while the engine does not answer.
+    fn find_data_root(&self) -> Option<std::path::PathBuf>;
+    /// The bytes that the engine keeps there. The engine walks its folders for this, which may take minutes.
+    fn measure_contents(&self) -> BoxFuture<'_, Result<Vec<(DiskContent, u64)>, String>>;
     fn has_volume<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<bool, String>>;
     fn has_network<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<bool, String>>;
     /// Creates the networks of these services' groups, and keeps them until a call omits them. Returns the failures.

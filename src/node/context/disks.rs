@@ -2,11 +2,12 @@
 //! because a node that cannot write can commit nothing.
 
 use std::collections::BTreeMap;
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 
 use quorate_host::lock::lock;
 use quorate_host::system::boot_now;
 use quorate_model::disk::DiskTrouble;
+use quorate_model::host_room::HostRoom;
 use quorate_model::ids::NodeId;
 use quorate_model::units::{BootMs, Millis};
 use tokio::sync::Notify;
@@ -20,6 +21,8 @@ pub(crate) struct Disks {
     own: Mutex<Option<DiskTrouble>>,
     /// The problem of this node's state disk, as of its last check.
     pub(crate) of_state: Mutex<Option<DiskTrouble>>,
+    /// The room on this host, for the node's heartbeats.
+    pub(crate) room: Mutex<Arc<HostRoom>>,
     /// The reports of other nodes, each with the time at which it expires.
     reported: Mutex<BTreeMap<NodeId, (BootMs, DiskTrouble)>>,
     /// Notified when Raft has stopped and the disk allows starting it again.

@@ -195,6 +195,7 @@ impl NodeContext {
             revision: state.revision,
             pid: std::process::id(),
             strain: *lock(&self.leases.strain),
+            room: lock(&self.disks.room).clone(),
             broken_names: lock(&self.names.open_ports_fault)
                 .clone()
                 .or_else(|| lock(&self.names.fault).clone()),

@@ -162,7 +162,10 @@ pub(crate) fn memory_percent(n: &NodeView) -> u64 {
 }
 
 pub(crate) fn disk_percent(n: &NodeView) -> u64 {
-    format::percent_of(n.resources.usage.disk_used.0, n.resources.usage.disk_total.0)
+    match quorate_view::find_tightest_disk(&n.file_systems) {
+        Some(disk) => disk.used_percent.into(),
+        None => format::percent_of(n.resources.usage.disk_used.0, n.resources.usage.disk_total.0),
+    }
 }
 
 /// A bar with its percentage.

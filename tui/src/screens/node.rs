@@ -105,7 +105,10 @@ fn summary_lines(
         bars.extend(bar(
             "disk",
             nodes::disk_percent(n),
-            of(format::memory_size(u.disk_used), format::memory_size(u.disk_total)),
+            match quorate_view::find_tightest_disk(&n.file_systems) {
+                Some(disk) => format!("{} free", format::memory_size(disk.free_mib)),
+                None => of(format::memory_size(u.disk_used), format::memory_size(u.disk_total)),
+            },
         ));
     }
     out.push(Line::from(bars));
