@@ -48,13 +48,7 @@ Enter
 Wait+Screen@30s /step through time/
 Type "z"
 
-# db keeps the data on which it runs now, which clears the alert.
-Wait+Screen@30s /and clear the alert/
-Type "V"
-Wait+Screen@30s /WHICH DATA/
-Type "1"
-Wait+Screen@30s /gives up the data that it left on n2/
-Type "y"
+# The cluster is healthy again, and nothing has to be acknowledged.
 Wait+Screen@60s /Any one node may die/
 
 # The end of the demo, with all that it started.

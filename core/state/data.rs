@@ -8,8 +8,8 @@ use quorate_model::ids::{NodeId, OperationId, ServiceName, SlotId, Token, Versio
 use quorate_model::level::FeatureLevel;
 
 use super::{
-    Claim, DataHome, MigrationPhase, MigrationRecord, NodeStanding, OperationKind, PASS_BACK, PASS_STOPPED,
-    SlotData, State,
+    Claim, DataHome, DisplacedData, MigrationPhase, MigrationRecord, NodeStanding, OperationKind, PASS_BACK,
+    PASS_STOPPED, SlotData, State,
 };
 
 /// What its data mean for the start of a claim's instance.
@@ -49,6 +49,21 @@ impl State {
     pub(crate) fn orders_lost_certificates(&self, service: &ServiceName) -> bool {
         self.services.get(service).is_some_and(|record| record.spec.front.is_some())
             && self.max_loss_of(service) == MaxLoss::All
+    }
+
+    /// True if the slot was meant to continue without these data, so that nobody has to decide about them. They stay
+    /// protected either way.
+    pub fn is_loss_accepted(&self, slot: &SlotId, left: &DisplacedData) -> bool {
+        if left.chosen_by.as_deref() == Some(DisplacedData::BY_RECOVERY) {
+            return false;
+        }
+        let Some(service) = self.services.get(&slot.service) else { return true };
+        // An upgraded cluster allows any loss without anybody having asked for that.
+        let is_allowed = left.chosen_by.is_some() || service.spec.own_max_loss().is_some();
+        // After an empty start, no backup is pruned until an operator decides. A member copies its primary instead.
+        let holds_backups =
+            left.started_empty && !service.spec.has_primary() && self.backup_policy(slot).is_some();
+        is_allowed && !holds_backups
     }
 
     /// The recorded place of the slot's newest data.

@@ -156,11 +156,11 @@ impl ChoiceTable {
 }
 
 /// The planner advises only what a key can do. Where it advises waiting, the return of a node may still be better, and
-/// waiting is no advice if it leaves something down or stuck.
+/// waiting is no advice if it leaves something down, stuck or undecided.
 fn find_best_action(decision: &Decision) -> Option<&ChoiceAction> {
     let wait = decision.find_choice(&ChoiceAction::Wait).filter(|wait| wait.action == decision.advised);
     let Some(wait) = wait else { return Some(&decision.advised) };
-    let is_stuck = matches!(decision.question, Question::StuckDrain { .. })
+    let is_stuck = matches!(decision.question, Question::StuckDrain { .. } | Question::DisplacedData { .. })
         || wait.outcomes.iter().any(|outcome| matches!(outcome.comeback, Comeback::Down { .. }));
     let is_costly = is_stuck || wait.powered_off_in_ms.is_some() || find_worst_loss(wait, 0).is_some();
     let mut actions = decision.choices.iter().map(|choice| &choice.action);

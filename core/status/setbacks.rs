@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 
 use quorate_model::ids::{NodeId, ServiceName};
+use quorate_model::units::Millis;
 use quorate_view::{ClusterView, DisplacedView, VerdictWord};
 
 use crate::damage::word_group;
@@ -11,6 +12,9 @@ use crate::fitted_text::{FittedText, forms};
 use crate::narrator::Narrator;
 use crate::phrases::{count_noun, format_span, service_of};
 use crate::trouble::Trouble;
+
+/// A viewer may not know for how long a node has been silent, so a loss of this age always counts as recent.
+const RECENT_LOSS: Millis = Millis(600_000);
 
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Setbacks {
@@ -24,11 +28,13 @@ pub(crate) struct Setbacks {
 
 impl Setbacks {
     pub fn find(view: &ClusterView, troubles: &[Trouble], silent: &BTreeSet<&NodeId>) -> Self {
-        let mut setbacks = Self::default();
+        let mut setbacks = Self { left_behind: list_accepted_losses(view, silent), ..Self::default() };
         let names = troubles.iter().flat_map(|trouble| &trouble.services);
         for service in names.filter_map(|name| view.services.get(name)) {
             for data in view.data_of(&service.name) {
-                if let Some(left) = data.displaced.iter().rfind(|left| silent.contains(&left.node)) {
+                if let Some(left) =
+                    data.displaced.iter().rfind(|left| !left.accepted && silent.contains(&left.node))
+                {
                     setbacks.left_behind.push((data.instance.clone(), left.clone()));
                 }
             }
@@ -44,6 +50,10 @@ impl Setbacks {
         let mut named: BTreeSet<ServiceName> = setbacks.out.iter().cloned().collect();
         setbacks.unreachable.retain(|name| named.insert(name.clone()));
         setbacks
+    }
+
+    pub fn find_accepted_loss(&self) -> Option<&(String, DisplacedView)> {
+        self.left_behind.iter().find(|(_, left)| left.accepted)
     }
 
     pub fn has_left_writes(&self) -> bool {
@@ -99,6 +109,19 @@ impl Setbacks {
     }
 }
 
+/// Lists what the silence of these nodes has cost services that may be healthy again. Data that were left there in an
+/// earlier incident are no news.
+fn list_accepted_losses(view: &ClusterView, silent: &BTreeSet<&NodeId>) -> Vec<(String, DisplacedView)> {
+    let losses = view.data.values().filter_map(|data| {
+        let left = data.displaced.last().filter(|left| left.accepted && silent.contains(&left.node))?;
+        let silence = Millis(view.nodes.get(&left.node)?.heard_ms.unwrap_or_default());
+        let is_recent = view.at.duration_since(left.at) <= silence.max(RECENT_LOSS);
+        let has_moved = data.node.as_ref() != Some(&left.node);
+        (is_recent && has_moved).then(|| (data.instance.clone(), left.clone()))
+    });
+    losses.collect()
+}
+
 /// Joins two texts, of which either may be empty. Both are shortened before the second is dropped.
 pub(crate) fn join(first: FittedText, second: FittedText) -> FittedText {
     if first.is_empty() {
@@ -116,7 +139,7 @@ pub(crate) fn find_displaced(
     let services = troubles.iter().filter_map(|trouble| view.services.get(trouble.services.first()?));
     let displaced = services.filter(|service| service.verdict.word == VerdictWord::Displaced);
     displaced.flat_map(|service| view.data_of(&service.name)).find_map(|data| {
-        let left = data.displaced.last().filter(|left| silent.contains(&left.node))?;
+        let left = data.find_unaccepted_loss().filter(|left| silent.contains(&left.node))?;
         Some((data.instance.clone(), left.clone()))
     })
 }

@@ -310,7 +310,7 @@ impl ViewRows {
         let mut claimed = ctx.state.slots.get(slot).map(|record| instances::slot_views(ctx, slot, record));
         if let Some(data) = self.update_data(ctx, slot) {
             for row in claimed.iter_mut().flatten() {
-                row.displaced = !data.displaced.is_empty();
+                row.displaced = data.find_unaccepted_loss().is_some();
                 let is_healthy = instances::is_healthy(row);
                 data_advice::add_to_instance(ctx, Arc::make_mut(&mut row.why), &data, is_healthy);
             }

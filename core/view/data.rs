@@ -205,6 +205,7 @@ impl DataRowTracker {
             generation: it.home.marked_generation().to_string(),
             at: it.at,
             started_empty: it.started_empty,
+            accepted: state.is_loss_accepted(slot, it),
             chosen_by: it.chosen_by.clone(),
             lost_ms: takeover
                 .filter(|takeover| takeover.replaces == it.home.generation)

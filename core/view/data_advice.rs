@@ -38,10 +38,11 @@ pub fn list_ways_out(data: &DataView, now: WallMs) -> Vec<WayOut> {
         let has_data = data.backups.as_ref().is_none_or(|backups| !backups.has_erased_data);
         ways.extend(has_data.then(|| way("the choice is withdrawn".to_owned(), Act::KeepData(slot.clone()))));
     } else if !data.displaced.is_empty() && !data.is_reverted() {
-        ways.push(way(
-            "it keeps its current data, and the alert is cleared".to_owned(),
-            Act::KeepData(slot.clone()),
-        ));
+        let outcome = match data.find_unaccepted_loss() {
+            Some(_) => "it keeps its current data, and the alert is cleared",
+            None => "it keeps its current data, and those that it left behind may be erased",
+        };
+        ways.push(way(outcome.to_owned(), Act::KeepData(slot.clone())));
     }
     let may_return_alone = data.waits || data.find_copy_before_restore().is_none();
     ways.extend(data.other_copies().filter(|copy| may_return_alone && !data.would_wait_in_vain(copy)).map(
@@ -99,11 +100,28 @@ pub fn describe_data_wait(instance: &str, reason: &str) -> String {
 }
 
 fn describe_mark(data: &DataView) -> Option<String> {
-    let DataView { instance, displaced, .. } = data;
+    let instance = &data.instance;
     Some(format!(
         "{instance} {}; to choose which data to use: quorate state {instance}",
-        displaced.last()?.describe()
+        data.find_unaccepted_loss()?.describe()
     ))
+}
+
+impl ClusterView {
+    /// A note on the data that accepted losses have left behind, since no alert points to them.
+    pub fn describe_kept_data(&self) -> Option<String> {
+        let mut kept = self.data.values().filter(|data| {
+            data.find_unaccepted_loss().is_none()
+                && data.other_copies().any(|copy| copy.kind == DataCopyKind::LeftBehind)
+        });
+        let first = &kept.next()?.instance;
+        Some(match kept.count() {
+            0 => format!("{first} has left earlier data behind. To see them: quorate state {first}"),
+            more => {
+                format!("{} instances have left earlier data behind. To see them: quorate state", more + 1)
+            }
+        })
+    }
 }
 
 /// The reasons that `why` gives about the data of an instance.
@@ -189,7 +207,7 @@ pub(super) fn add_to_instance(
 ) {
     why.because.extend(describe_data(data, ctx.input.at));
     // The verdict of any other instance is quoted by its service's, which names the displaced data itself.
-    if let Some(displaced) = data.displaced.last().filter(|_| is_healthy) {
+    if let Some(displaced) = data.find_unaccepted_loss().filter(|_| is_healthy) {
         why.verdict = format!("{}; it {}", why.verdict, displaced.describe());
     }
     if ctx.quorum_advice.is_none() {
@@ -215,7 +233,8 @@ pub(super) fn add_to_service(ctx: &ViewContext<'_>, why: &mut Explanation, rows:
 }
 
 /// Raises the verdict of a service or job: to critical while an instance waits for its data, and to a warning while an
-/// instance has displaced data or lacks a standby copy. `is_planned` selects the waits that are part of planned work.
+/// instance has a loss that nobody has accepted, or lacks a standby copy.
+/// `is_planned` selects the waits that are part of planned work.
 pub(super) fn judge_data(
     verdict: &mut Headline,
     rows: &[Arc<DataView>],

@@ -114,6 +114,9 @@ pub struct DisplacedView {
     /// After the latest restore: the time of the backup that took their place.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup_at: Option<WallMs>,
+    /// True if the service's file or an operator has accepted the loss, so that it raises no alert.
+    #[serde(default)]
+    pub accepted: bool,
 }
 
 /// One state folder on one node.
@@ -318,7 +321,12 @@ impl DataView {
         self.waits || self.newest_copy().is_none_or(|copy| !copy.reachable)
     }
 
-    /// True if an operator has something to decide, or a decision is not carried out yet.
+    /// The latest displaced data about which an operator has to decide.
+    pub fn find_unaccepted_loss(&self) -> Option<&DisplacedView> {
+        self.displaced.iter().rfind(|left| !left.accepted)
+    }
+
+    /// True if an operator has data to choose from, or a decision is not carried out yet.
     pub fn is_unsettled(&self) -> bool {
         self.waits || self.is_reverted() || self.choice.is_some() || !self.displaced.is_empty()
     }

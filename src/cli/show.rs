@@ -301,6 +301,7 @@ fn status_text(view: &ClusterView, filter: &str, outlook: Option<&Outlook>) -> S
         text.push_str(&format!("-- {}\n", tolerance.richest()));
     }
     text.push_str(&state::status_lines(view));
+    text.extend(view.describe_kept_data().map(|note| format!("-- {note}\n")));
     text.push_str(&backups::status_lines(view));
     text.push_str(&alerts::status_lines(view));
     let unencrypted: Vec<&str> = unencrypted_nodes(view).into_iter().map(NodeId::as_str).collect();

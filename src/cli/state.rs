@@ -45,7 +45,7 @@ Examples:
   quorate state db/0 --restore latest    start the instance with its newest backup
   quorate state shop --restore 2h --volume uploads
   quorate state db/0 --empty --confirm db/0
-  quorate state db/0 --keep              keep the current data, and clear the alert"
+  quorate state db/0 --keep              keep the current data, and give up those left behind"
 )]
 pub struct StateArgs {
     /// A stack, service or job, or one instance as SERVICE/ORDINAL

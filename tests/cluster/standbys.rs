@@ -186,7 +186,7 @@ fn an_instance_fails_over_to_its_standby_and_the_loss_is_named() {
     cluster.kill(HOME);
     await_visits(&cluster, STANDBY, &["n2", "n3"]);
     assert!(read_round(&state_dir(&cluster, STANDBY)) >= round);
-    cluster.await_text("alerts", "db/0 started on a standby copy, and left up to");
+    cluster.await_text("why db", "db/0 started on a standby copy, and left up to");
     // The instance outlived its node process by most of a lease, and the loss has to include that time.
     let lost_ms = describe_data(&cluster, "db/0")["displaced"][0]["lost_ms"].as_u64().unwrap();
     assert!((2_000..300_000).contains(&lost_ms), "{lost_ms}");
@@ -196,6 +196,9 @@ fn an_instance_fails_over_to_its_standby_and_the_loss_is_named() {
     cluster.start(HOME, &[]);
     cluster.await_text("why db/0", "n2 keeps a standby copy of db/0");
     assert_eq!(read_round(&state_dir(&cluster, HOME)), left);
+    cluster.await_text("status", "HEALTHY");
+    cluster.await_text("status", "quorate state db/0");
+    cluster.await_text("state db/0", "--use-copy n2@");
 }
 
 #[test]

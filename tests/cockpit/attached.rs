@@ -108,7 +108,6 @@ fn wording_home_foretells_a_death_and_the_log_follows_the_instance_through_it() 
     for text in ["db continued without its newest data", "n1 DEAD"] {
         screen.shows(text);
     }
-    // On this small screen the table of choices has the place of the changes.
     demo.await_plain_text("n1 was lost, fenced");
     screen.press("V");
     screen.shows("WHICH DATA");

@@ -7,7 +7,7 @@ use super::screen::Screen;
 
 const PATIENCE: Duration = Duration::from_secs(180);
 /// What the tour shows, and the keys that follow.
-const TOUR: [(&str, &str); 12] = [
+const TOUR: [(&str, &str); 9] = [
     ("1/4 Press", "Kc"),
     ("cut node", "y"),
     ("3/4 Press", "Kr"),
@@ -15,9 +15,6 @@ const TOUR: [(&str, &str); 12] = [
     ("to read what happened", "i"),
     ("incident that you made", "\r"),
     ("step through time", "z"),
-    ("and clear the alert", "V"),
-    ("WHICH DATA", "1"),
-    ("gives up the data", "y"),
     ("Any one node may die", "q"),
     ("end the demo", "y"),
 ];

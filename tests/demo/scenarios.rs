@@ -87,9 +87,6 @@ fn the_drill_for_a_lost_majority_ends_with_three_voters_and_all_services() {
     });
     await_status("all are back", &|status| {
         status["standing"]["voters_heard"] == 3
-            && status["services"].as_array().unwrap().iter().all(|it| {
-                // After a failover an instance is shown as displaced, because it left data on its old node.
-                it["verdict"]["word"] == "healthy" || it["verdict"]["word"] == "displaced"
-            })
+            && status["services"].as_array().unwrap().iter().all(|it| it["verdict"]["word"] == "healthy")
     });
 }

@@ -96,7 +96,6 @@ impl DemoTour {
         let service = view.services.get(name)?;
         let host = self.find_host(view);
         let is_calm = view.nodes.values().all(|node| node.state == NodeState::Alive);
-        let has_alert = view.data_of(name).any(|data| !data.displaced.is_empty());
         let watch = || format!("2/4 Watch {name} fail over");
         match &self.stage {
             TourStage::BeforeSplit if is_calm => {
@@ -108,9 +107,6 @@ impl DemoTour {
             }
             TourStage::NodeAway(_) => Some(watch()),
             TourStage::NodeBack if is_calm => Some("4/4 Press {incidents} to read what happened".to_owned()),
-            TourStage::Finished if is_calm && has_alert => {
-                Some(format!("Done. Press {{state}} on {name} to keep its current data and clear the alert"))
-            }
             TourStage::Unstarted | TourStage::BeforeSplit | TourStage::NodeBack | TourStage::Finished => None,
         }
     }

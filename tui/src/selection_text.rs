@@ -178,7 +178,7 @@ fn describe_condition(app: &App, instance: &InstanceView, ctx: &CellContext<'_>)
         InstanceState::Failed => format!("has failed on {node}"),
         InstanceState::Running if instance.displaced => {
             let data = ctx.view.data.get(&instance.slot);
-            if data.and_then(|data| data.displaced.last()).is_some_and(|left| left.is_from_recovery()) {
+            if data.and_then(|data| data.find_unaccepted_loss()).is_some_and(|left| left.is_from_recovery()) {
                 format!("runs on {node}, and a recovery found other data of it")
             } else {
                 format!("runs on {node} without its newest data")

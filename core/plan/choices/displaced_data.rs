@@ -1,5 +1,5 @@
 //! The decision about an instance that has continued without its newest data: keep the current data, or go back to the
-//! displaced ones. Each gives up the writes of the other, so neither is advised.
+//! displaced ones. Each gives up the writes of the other, so neither is advised. An accepted loss needs no decision.
 
 use std::cmp::Reverse;
 
@@ -18,6 +18,7 @@ pub(super) fn list_decisions(forecaster: &mut ChoiceForecaster<'_>, room: usize)
     // A member cannot go back while its service has a primary, and its outcome would be that of the role.
     slots.retain(|slot| {
         state.data.get(slot).is_some_and(|data| data.choice.is_none() && data.pending.is_none())
+            && find_unaccepted_loss(state, slot).is_some()
             && !state.is_data_home_lost(slot)
             && !state.primaries.contains_key(&slot.service)
     });
@@ -25,9 +26,13 @@ pub(super) fn list_decisions(forecaster: &mut ChoiceForecaster<'_>, room: usize)
     slots.iter().take(room).filter_map(|slot| decide(forecaster, slot)).collect()
 }
 
+fn find_unaccepted_loss<'s>(state: &'s State, slot: &SlotId) -> Option<&'s DisplacedData> {
+    state.data.get(slot)?.displaced.iter().rfind(|left| !state.is_loss_accepted(slot, left))
+}
+
 fn decide(forecaster: &mut ChoiceForecaster<'_>, slot: &SlotId) -> Option<Decision> {
     let state = forecaster.viewpoint.state;
-    let left = state.data.get(slot)?.displaced.last()?;
+    let left = find_unaccepted_loss(state, slot)?;
     let end = forecaster.rehearse_waiting()?;
     let mut wait = forecaster.read_choice(ChoiceAction::Wait, &end, std::slice::from_ref(slot));
     wait.outcomes.first_mut()?.loss = find_missing_writes(state, slot, left);

@@ -121,6 +121,17 @@ fn wording_of_a_lost_node_names_the_writes_that_a_failover_left_behind() {
 }
 
 #[test]
+fn wording_an_accepted_loss_is_named_only_during_the_silence_that_caused_it() {
+    let mut view = build_view(scenes::lose_stateless_node);
+    scenes::leave_writes(&mut view);
+    scenes::edit_service(&mut view, LEDGER).verdict.level = Severity::Ok;
+    Arc::make_mut(view.data.get_mut("ledger/0").unwrap()).displaced[0].accepted = true;
+    assert!(read_lines(&view, 200, 0)[2].contains("ledger left up to 84 s of writes on n5."));
+    view.at = view.at + Millis(86_400_000);
+    assert!(!read_lines(&view, 200, 0)[2].contains("ledger"));
+}
+
+#[test]
 fn wording_a_copy_that_a_recovery_found_on_a_lost_node_is_not_called_the_newest() {
     let read_cost = |mut view: ClusterView| {
         scenes::leave_writes(&mut view);

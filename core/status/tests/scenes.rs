@@ -255,6 +255,7 @@ pub fn leave_writes(view: &mut ClusterView) {
         chosen_by: None,
         lost_ms: Some(Millis(84_000)),
         backup_at: None,
+        accepted: false,
     };
     let data = DataView {
         instance: slot(view, LEDGER),

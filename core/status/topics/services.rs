@@ -317,7 +317,7 @@ fn word_service(narrator: &Narrator<'_>, service: &ServiceView) -> StatusLines {
             forms!["It runs now, but will probably fail again."],
             advise_asking_why(narrator, name),
         )
-    } else if let Some(data) = data().find(|data| !data.displaced.is_empty() && !is_down) {
+    } else if let Some(data) = data().find(|data| data.find_unaccepted_loss().is_some() && !is_down) {
         word_displaced_data(narrator, data)
     } else {
         let (plain, cost) = match service.verdict.word {
@@ -428,7 +428,7 @@ fn word_reverted_data(narrator: &Narrator<'_>, state: &'static str, data: &DataV
 
 fn word_displaced_data(narrator: &Narrator<'_>, data: &DataView) -> StatusLines {
     let name = narrator.name_slot(&data.instance);
-    let left = data.displaced.last();
+    let left = data.find_unaccepted_loss();
     let place = left.map(|left| format!("on {}", left.node)).unwrap_or_default();
     // A restore is deliberate, and what it replaced is often on the node where the instance runs.
     if left.is_some_and(|left| left.backup_at.is_some() && left.lost_ms.is_none() && !left.started_empty) {

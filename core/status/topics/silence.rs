@@ -357,15 +357,15 @@ impl SilentNodes {
             return forms!["{instances} there may be out of reach."]
                 .followed_by(&narrator.describe_spare_voters());
         }
-        let displaced =
-            self.displaced.as_ref().filter(|_| self.damage.down.is_empty()).map(|(slot, left)| {
-                let name = narrator.name_slot(slot);
-                if left.is_from_recovery() {
-                    format!("{name} {}.", left.describe())
-                } else {
-                    format!("{name} continued without its newest data, which are on {}.", left.node)
-                }
-            });
+        let loss = self.displaced.as_ref().or(self.setbacks.find_accepted_loss());
+        let displaced = loss.filter(|_| self.damage.down.is_empty()).map(|(slot, left)| {
+            let name = narrator.name_slot(slot);
+            if left.is_from_recovery() {
+                format!("{name} {}.", left.describe())
+            } else {
+                format!("{name} continued without its newest data, which are on {}.", left.node)
+            }
+        });
         let voters = narrator.describe_spare_voters();
         if displaced.is_some() {
             let cost = join(FittedText::new(displaced), self.setbacks.word_outages());

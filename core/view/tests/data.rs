@@ -140,10 +140,26 @@ fn an_instance_that_waits_for_its_data_is_critical_and_why_gives_the_ways_out() 
 }
 
 #[test]
-fn displaced_data_keep_the_status_from_being_ok_until_an_operator_settles_them() {
+fn a_loss_that_the_file_allows_is_no_problem_and_its_data_stay_protected() {
+    let mut s = recording_cluster();
+    s.deploy("db", "state: {dir: data, max_loss: all}");
+    let first = s.runs_with_data("db/0", "n2");
+    s.ends("db/0", first);
+    s.runs_with_data("db/0", "n3");
+    let view = s.view(None);
+    assert_eq!((view.verdict.level, alerts(&view)), (Severity::Ok, Vec::new()));
+    assert!(view.instances.values().all(|row| !row.displaced));
+    assert_has(&why_text(&view, "db"), &["without its data on n2", &format!("--use-copy n2@{first}")]);
+    let left = &view.data["db/0"].copies[1];
+    assert_eq!((left.kind, left.protected), (DataCopyKind::LeftBehind, true));
+}
+
+#[test]
+fn a_loss_that_only_the_setting_of_the_cluster_allows_is_a_problem_until_an_operator_decides() {
     let mut s = recording_cluster();
     let builder = &mut ViewBuilder::default();
-    s.deploy("db", "state: {dir: data, max_loss: all}");
+    s.ok(Command::SetMaxLoss(MaxLoss::All));
+    s.deploy("db", STATEFUL);
     let first = s.runs_with_data("db/0", "n2");
     s.look(builder);
     s.ends("db/0", first);

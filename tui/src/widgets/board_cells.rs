@@ -295,11 +295,14 @@ impl<'a> RowCells<'a> {
         }
         let homes = self.data.iter().filter(|data| data.node.as_ref() == Some(node));
         let is_awaited = homes.map(|data| data.waits).max();
-        let is_left = self.data.iter().flat_map(|data| &data.displaced).any(|left| left.node == *node);
+        // Once the node is back, its standby copy matters more than an accepted loss.
+        let is_lost = self.app.board.departures.is_lost(node);
+        let mut displaced = self.data.iter().flat_map(|data| &data.displaced);
+        let is_left = displaced.any(|left| left.node == *node && (is_lost || !left.accepted));
         let (words, role) = match is_awaited {
             Some(true) => (["needed data", "data"], TextRole::Critical),
             _ if is_left => (["data left here", "data left"], TextRole::Warning),
-            Some(false) if self.app.board.departures.is_lost(node) => (["data", "data"], TextRole::Warning),
+            Some(false) if is_lost => (["data", "data"], TextRole::Warning),
             Some(false) => (["data", "data"], TextRole::Dim),
             None => return None,
         };

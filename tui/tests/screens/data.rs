@@ -40,6 +40,7 @@ pub fn displaced() -> ClusterView {
         chosen_by: None,
         lost_ms: None,
         backup_at: None,
+        accepted: false,
     };
     let data = DataView {
         instance: "orders-db/0".to_owned(),

@@ -290,7 +290,8 @@ fn missing_data_offer_each_copy_and_an_empty_folder_but_advise_neither() {
 #[test]
 fn displaced_data_can_be_returned_to_once_their_node_is_back() {
     let mut world = cluster(&THREE);
-    deploy_on(&mut world, "n2", "name: db\nstate: {dir: data, max_loss: all}\n");
+    world.state.max_loss = quorate_model::data::MaxLoss::All;
+    deploy_on(&mut world, "n2", "name: db\nstate: {dir: data}\n");
     world.lose("n2");
     world.pass(11_000);
     world.settle();
@@ -464,6 +465,7 @@ fn no_limit_is_stated_for_the_loss_of_returning_to_data_that_a_recovery_found() 
     world.settle();
     world.reboot("n2");
     world.settle();
+    assert_eq!(decisions(&world), [], "the file has accepted this loss");
     let by_recovery = Some(quorate_state::DisplacedData::BY_RECOVERY.to_owned());
     world.state.data.update(&slot("db/0"), |data| data.displaced[0].chosen_by = by_recovery);
     let question = Question::DisplacedData { slot: "db/0".to_owned(), node: node("n2") };

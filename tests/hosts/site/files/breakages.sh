@@ -293,7 +293,7 @@ break_standby_account_renamed() {
   at_stake front "$holder"
 }
 
-# The data that a failover has left behind are a problem until an operator chooses.
+# The data that a failover has left behind take up room until an operator gives them up.
 keep_current_data() {
   instances=$(quorate -o json state | on 1 jq -r '.items[] | select(.displaced | length > 0) | .instance') || return
   for instance in $instances; do quorate state "$instance" --keep || return; done
