@@ -6,12 +6,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use quorate_model::ids::ServiceName;
-use quorate_model::units::WallMs;
+use quorate_model::units::{Millis, WallMs};
 use quorate_state::Act;
 use quorate_state::plan_report::{Decision, Question};
 use quorate_view::{
     ClusterView, NodeView, Outlook, Problem, ProblemKind, ProblemSubject, ProjectReleaseView, Severity,
-    VerdictWord, find_problems_among,
+    VerdictWord, find_problems_among, list_rollbacks,
 };
 
 use crate::damage::Damage;
@@ -33,6 +33,8 @@ use crate::trouble::{Trouble, TroubleCause, fold_troubles};
 
 /// The lines name only a few of many silent nodes.
 const MAX_ACTS: usize = 16;
+/// How long the lines tell of a deploy that was rolled back. `why` does so until the next deploy.
+const ROLLBACK_NOTICE: Millis = Millis(60_000);
 
 /// What matters in one view. It is found once for each view, and worded for each frame.
 #[derive(Debug, Clone)]
@@ -115,7 +117,8 @@ impl Situation {
         let troubles = fold_troubles(view, &index);
         let nodes = list_notable_nodes(view);
         let mut topics = list_topics(view, &problems, &nodes, &troubles).into_iter();
-        let (level, topic) = topics.next().unwrap_or_else(|| match find_notice(view, &nodes, &index) {
+        let find_work = || find_notice(view, &nodes, &index).or_else(|| find_rollback(view, &index));
+        let (level, topic) = topics.next().unwrap_or_else(|| match find_work() {
             Some(work) => (Severity::Notice, StatusTopic::Work(work)),
             None => (Severity::Ok, StatusTopic::Calm(index.totals)),
         });
@@ -211,6 +214,18 @@ impl Situation {
     }
 }
 
+fn find_rollback(view: &ClusterView, index: &ServiceIndex) -> Option<WorkTopic> {
+    let newest = list_rollbacks(view, &mut index.list_notable()).into_iter().max_by_key(|it| it.since)?;
+    if view.at.duration_since(newest.since?) >= ROLLBACK_NOTICE {
+        return None;
+    }
+    match (view.find_failed_release(&newest), &newest.subject) {
+        (Some(release), _) => Some(WorkTopic::FailedRelease(release.project.clone())),
+        (None, ProblemSubject::Service(name)) => Some(WorkTopic::RolledBack(name.clone())),
+        (None, _) => None,
+    }
+}
+
 fn count_other_decisions(view: &ClusterView, leading: &Decision) -> usize {
     let mut seen: BTreeSet<&str> = list_slots(leading).collect();
     let mut count = 0;
@@ -293,14 +308,9 @@ fn list_topics(
     }
     topics.extend(list_other_topics(view, problems).into_iter().map(of_host));
     for problem in problems {
-        let topic = match (&problem.subject, &problem.kind) {
-            (ProblemSubject::Job(name), _) => StatusTopic::Service(ServiceTopic::Job(name.clone())),
-            (ProblemSubject::Service(name), ProblemKind::FailedDeploy) if !has_own_topic(name) => view
-                .find_failed_release(problem)
-                .map_or_else(|| StatusTopic::Work(WorkTopic::RolledBack(name.clone())), of_release),
-            _ => continue,
-        };
-        topics.push((problem.level, topic));
+        if let ProblemSubject::Job(name) = &problem.subject {
+            topics.push((problem.level, StatusTopic::Service(ServiceTopic::Job(name.clone()))));
+        }
     }
     // An outage can be waited out, but a second copy of an exclusive service may damage data for as long as it runs.
     let is_second_copy = |topic: &StatusTopic| match topic {

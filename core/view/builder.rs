@@ -580,8 +580,7 @@ fn add_problems(ctx: &ViewContext<'_>, view: &mut ClusterView, rows: &ViewRows) 
     if view.standing.quorum {
         view.cluster_problems.extend(rows.data_list.list_problems());
     }
-    let services =
-        rows.totals.troubled.union(&rows.totals.rolled_back).filter_map(|name| rows.services.get(name));
+    let services = rows.totals.troubled.iter().filter_map(|name| rows.services.get(name));
     let jobs = rows.job_tracker.troubled.iter().filter_map(|name| rows.jobs.get(name));
     let mut problems = list_problems(view, &mut services.map(AsRef::as_ref), &mut jobs.map(AsRef::as_ref));
     if !view.nodes.is_empty() {

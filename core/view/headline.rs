@@ -154,6 +154,8 @@ pub(super) fn build_headline(
         let newest = taken_back.max_by_key(|(at, _)| *at);
         parts.extend(newest.map(|(_, release)| HeadlinePart::new(Severity::Notice, release.describe())));
     }
+    let reverts = crate::host_alerts::list_past_reverts(ctx, None).into_iter().take(MAX_NAMED);
+    parts.extend(reverts.map(|note| HeadlinePart::new(Severity::Notice, note)));
     // Problems come first, because a narrow screen cuts the sentence off.
     parts.sort_by_key(|part| part.level < Severity::Warning);
     let level = parts.iter().map(|part| part.level).max().unwrap_or(Severity::Ok);

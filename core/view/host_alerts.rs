@@ -60,7 +60,7 @@ pub(super) fn read_host_problems(node: &NodeView) -> impl Iterator<Item = Proble
 pub(super) fn list_host_problems(ctx: &ViewContext<'_>, node: &NodeId, record: &NodeRecord) -> Vec<Problem> {
     let clone = ctx.state.second_host(node).map(|host| describe_clone(node, record, host));
     let troubles = ctx.input.observed.host_troubles.iter().filter(|(troubled, _)| troubled == node);
-    let troubles = troubles.map(|(_, trouble)| describe_trouble(node, *trouble));
+    let troubles = troubles.filter_map(|(_, trouble)| describe_trouble(node, *trouble));
     let executors = list_failed_executors(ctx, node).map(|(fact, why)| describe_executor(node, fact, why));
     let alerts =
         clone.into_iter().chain(describe_stranger(ctx, node, record)).chain(executors).chain(troubles);
@@ -209,14 +209,25 @@ fn describe_clone(node: &NodeId, record: &NodeRecord, host: &SecondHost) -> Prob
     Problem::of_node(node, ProblemKind::ClonedHost, text).with_level(Severity::Critical).with_remedy(remedy)
 }
 
-fn describe_trouble(node: &NodeId, trouble: HostTrouble) -> Problem {
-    let reverted = |status: &str| {
-        let text = format!(
-            "The log of {node} went backwards, so its disk was probably reverted to a snapshot or a backup. {status}. \
-             The data of its services may be as old"
-        );
-        Problem::of_node(node, ProblemKind::RevertedLog, text).with_remedy("to see them: quorate state")
-    };
+fn describe_revert(node: &NodeId, status: &str) -> Problem {
+    let text = format!(
+        "The log of {node} went backwards, so its disk was probably reverted to a snapshot or a backup. {status}. \
+         The data of its services may be as old"
+    );
+    Problem::of_node(node, ProblemKind::RevertedLog, text).with_remedy("to see them: quorate state")
+}
+
+/// Notes the reverted logs that have caught up, of one node or of all. An instance that has newer data elsewhere waits,
+/// and is a problem of its own.
+pub(super) fn list_past_reverts(ctx: &ViewContext<'_>, only: Option<&NodeId>) -> Vec<String> {
+    let troubles = ctx.input.observed.host_troubles.iter();
+    let past = troubles.filter(|(node, trouble)| {
+        *trouble == HostTrouble::LogCaughtUp && only.is_none_or(|only| only == node)
+    });
+    past.map(|(node, _)| describe_revert(node, "It has caught up, and counts again").describe()).collect()
+}
+
+fn describe_trouble(node: &NodeId, trouble: HostTrouble) -> Option<Problem> {
     let wrong_clock = |offset: Millis, direction: &str| {
         let text = format!(
             "The clock of {node} is {} {direction} the cluster's time. Holds, tokens and jobs go by the majority's \
@@ -226,12 +237,14 @@ fn describe_trouble(node: &NodeId, trouble: HostTrouble) -> Problem {
         let remedy = format!("set the clock of {node}, for example with: timedatectl set-ntp true");
         Problem::of_node(node, ProblemKind::WrongClock, text).with_remedy(remedy)
     };
-    match trouble {
-        HostTrouble::LogReverted => reverted("It counts in no quorum until it has caught up by itself"),
-        HostTrouble::LogCaughtUp => reverted("It has caught up, and counts again"),
+    Some(match trouble {
+        HostTrouble::LogReverted => {
+            describe_revert(node, "It counts in no quorum until it has caught up by itself")
+        }
+        HostTrouble::LogCaughtUp => return None,
         HostTrouble::ClockAhead(offset) => wrong_clock(offset, "ahead of"),
         HostTrouble::ClockBehind(offset) => wrong_clock(offset, "behind"),
-    }
+    })
 }
 
 /// The nodes at whose address the viewer's probes are answered by something that does not accept them.

@@ -148,7 +148,7 @@ pub use past::{HistoryStep, PastView, ViewDifference, compare_views, has_news};
 pub use primary_model::{PrimaryPhase, PrimaryView, ServiceMemberView};
 pub use problem::{Problem, ProblemKind, ProblemSubject};
 pub use problem_log::{EndedProblem, ProblemLog};
-pub use problems::{find_problems, find_problems_among, has_left_cluster};
+pub use problems::{find_problems, find_problems_among, has_left_cluster, list_rollbacks};
 pub use program_output::{EscapeFilter, OutputItem, OutputLine};
 pub use quorate_model::disk::{DiskCondition, DiskTrouble};
 use quorate_model::ids::NodeId;

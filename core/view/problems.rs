@@ -1,5 +1,6 @@
 //! Lists the problems of a view. The verdict, the status lines, alerts, notifications, metrics and `why` are all made
-//! from this list, so none of them decides by itself whether something is wrong. Planned work is no problem.
+//! from this list, so none of them decides by itself whether something is wrong. Planned work is no problem,
+//! and neither is trouble that is over and leaves nothing to do.
 //!
 //! The list is a function of the view, so that it also serves recordings and the views of earlier releases. What takes
 //! more knowledge than a view has is put into the view by `service_problems`, `host_alerts` and `cluster_problems`.
@@ -30,7 +31,7 @@ use crate::words::VerdictWord;
 /// The key of the alert of a node that has no quorum.
 pub(super) const QUORUM_ALERT: &str = "quorum";
 
-/// How long a broken invariant or a failed deploy is a problem. Both stay in State, and nothing may come to clear them.
+/// How long a broken invariant or a failed deploy is listed. Both stay in State, and nothing may come to clear them.
 const ALARM_SPAN: Millis = Millis(3_600_000);
 
 /// True if the viewing node has left its cluster.
@@ -43,7 +44,7 @@ pub fn find_problems(view: &ClusterView) -> Vec<Problem> {
     find_problems_among(view, &mut view.services.values().map(AsRef::as_ref))
 }
 
-/// Like [`find_problems`], for a caller that keeps track of the services that are troubled or were rolled back.
+/// Like [`find_problems`], for a caller that keeps track of the services that are troubled.
 pub fn find_problems_among(
     view: &ClusterView,
     services: &mut dyn Iterator<Item = &ServiceView>,
@@ -82,8 +83,8 @@ pub(super) fn list_problems(
         let reads_sentences = is_from_older_node && view.verdict.level == Severity::Critical;
         view.nodes.values().for_each(|node| add_node_problems(view, node, reads_sentences, &mut problems));
         problems.extend(list_backup_problems(view));
-        problems.extend(list_release_problems(view));
-        services.for_each(|service| add_service_problems(view, service, &mut problems));
+        problems.extend(view.cluster.releases.iter().filter(|it| it.is_held()).filter_map(describe_problem));
+        services.for_each(|service| add_service_problems(service, &mut problems));
         problems.extend(jobs.filter_map(find_job_problem));
         problems.extend(view.cluster_problems.iter().cloned());
         add_open_questions(view, &mut problems);
@@ -201,14 +202,29 @@ fn list_backup_problems(view: &ClusterView) -> impl Iterator<Item = Problem> {
     })
 }
 
-fn list_release_problems(view: &ClusterView) -> impl Iterator<Item = Problem> {
-    let all = view.cluster.releases.iter().filter_map(describe_problem);
-    all.filter(|problem| problem.since.is_none_or(|at| view.at.duration_since(at) < ALARM_SPAN))
+/// Lists the deploys of the last hour that failed and were rolled back. They raise no alert, because whoever deployed was
+/// told and the earlier version runs. The record of incidents and the status lines still name them.
+pub fn list_rollbacks(view: &ClusterView, services: &mut dyn Iterator<Item = &ServiceView>) -> Vec<Problem> {
+    let releases = view.cluster.releases.iter().filter(|release| !release.is_held());
+    let mut rollbacks: Vec<Problem> = releases.filter_map(describe_problem).collect();
+    let untroubled = services.filter(|service| service.verdict.level < Severity::Warning);
+    rollbacks.extend(untroubled.filter_map(|service| find_failed_deploy(view, service)));
+    rollbacks.retain(|rollback| rollback.since.is_some_and(|at| view.at.duration_since(at) < ALARM_SPAN));
+    rollbacks
 }
 
-fn add_service_problems(view: &ClusterView, service: &ServiceView, problems: &mut Vec<Problem>) {
+/// Returns the problems, followed by the rollbacks.
+pub(super) fn find_problems_and_rollbacks(view: &ClusterView) -> Vec<Problem> {
+    let mut problems = find_problems(view);
+    if view.standing.quorum {
+        problems.extend(list_rollbacks(view, &mut view.services.values().map(AsRef::as_ref)));
+    }
+    problems
+}
+
+fn add_service_problems(service: &ServiceView, problems: &mut Vec<Problem>) {
     if service.problems.is_empty() {
-        problems.extend(find_state_problem(service).or_else(|| find_failed_deploy(view, service)));
+        problems.extend(find_state_problem(service));
     } else {
         problems.extend(service.problems.iter().cloned());
     }
@@ -248,8 +264,7 @@ fn find_failed_deploy(view: &ClusterView, service: &ServiceView) -> Option<Probl
     // Scaling adds a deployment, which must not bring an old failure back.
     let rollback = service.versions.iter().find(|version| version.cause != DeployCause::Scale);
     let at = rollback.map_or(view.at, |version| version.at);
-    let problem = Problem::of_service(&service.name, ProblemKind::FailedDeploy, cause).with_start(at);
-    (view.at.duration_since(at) < ALARM_SPAN).then_some(problem)
+    Some(Problem::of_service(&service.name, ProblemKind::FailedDeploy, cause).with_start(at))
 }
 
 /// An operation that cannot finish stops nothing, and whoever began it sees that it waits.

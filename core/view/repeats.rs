@@ -1,5 +1,5 @@
-//! Decides when trouble that comes and goes is a problem between its attacks too. Its alert then has no break, so it
-//! notifies once, even if each attack is shorter than `notify.after`.
+//! Decides when trouble that comes and goes is a problem between its attacks too. Its alert then
+//! notifies, even if each attack is shorter than `notify.after`.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -21,6 +21,10 @@ const MISSED_ATTACKS: u64 = 3;
 /// takes more outages of this length to make a problem.
 const BRIEF_OUTAGE: Millis = Millis(10_000);
 const MIN_BRIEF_OUTAGES: u32 = 10;
+/// A few attacks leave nothing to do once they are over. They are a problem for just long enough to notify.
+const AFTERMATH: Millis = Millis(60_000);
+/// After this many attacks within [`LONGEST_GAP`], the next one is expected, so the problem lasts until the series is over.
+const MIN_CHRONIC_ATTACKS: usize = 10;
 
 /// Attacks that have followed one another.
 pub(super) struct Series {
@@ -70,6 +74,20 @@ fn is_brief_engine_outage(ended: &EndedProblem) -> bool {
         && ended.problem.since.is_some_and(|since| ended.ended_at.duration_since(since) < BRIEF_OUTAGE)
 }
 
+/// True if the attack began when a node or the quorum was lost or came back, which is then its probable cause.
+fn is_side_effect(view: &ClusterView, attack: &Problem) -> bool {
+    let is_absence =
+        |problem: &Problem| matches!(problem.kind, ProblemKind::NodeLost | ProblemKind::NoQuorum);
+    let Some(began) = attack.since.filter(|_| !is_absence(attack)) else { return false };
+    let is_near = |at: WallMs| at.0.abs_diff(began.0) < AFTERMATH.0;
+    let log = &view.problem_log;
+    log.open.iter().any(|open| is_absence(open) && open.since.is_some_and(is_near))
+        || log.ended.iter().any(|ended| {
+            is_absence(&ended.problem)
+                && (is_near(ended.ended_at) || ended.problem.since.is_some_and(is_near))
+        })
+}
+
 /// Lists the problems that keep coming back, by the view's record.
 pub(super) fn list_recurring_problems(view: &ClusterView) -> Vec<Problem> {
     let mut by_problem: BTreeMap<(&str, &str), Vec<&EndedProblem>> = BTreeMap::new();
@@ -92,9 +110,14 @@ pub(super) fn list_recurring_problems(view: &ClusterView) -> Vec<Problem> {
                 .map(|newest| newest.at),
             _ => None,
         };
-        let attacks =
-            all.iter().filter(|ended| ended.problem.since >= start).map(|ended| (ended.ended_at, 1));
-        let series = Series::find_ongoing(&Vec::from_iter(attacks), view.at)?;
+        let own =
+            all.iter().filter(|ended| ended.problem.since >= start && !is_side_effect(view, &ended.problem));
+        let attacks: Vec<(WallMs, u32)> = own.map(|ended| (ended.ended_at, 1)).collect();
+        let series = Series::find_ongoing(&attacks, view.at)?;
+        let recent = attacks.iter().filter(|(at, _)| series.last.duration_since(*at) < LONGEST_GAP);
+        if view.at.duration_since(series.last) >= AFTERMATH && recent.count() < MIN_CHRONIC_ATTACKS {
+            return None;
+        }
         let serious =
             all.iter().filter(|ended| ended.ended_at >= series.first && !is_brief_engine_outage(ended));
         if series.count < MIN_BRIEF_OUTAGES && serious.count() < MIN_ATTACKS as usize {

@@ -149,7 +149,7 @@ fn root_other_hardware_waits_for_an_attestation_and_a_reboot_at_a_new_address_do
 }
 
 #[test]
-fn a_voter_whose_log_was_reverted_is_an_alert_and_catches_up_under_the_same_leader() {
+fn a_voter_whose_log_was_reverted_catches_up_under_the_same_leader_and_leaves_only_a_note() {
     let mut cluster = Cluster::formed(3);
     let leader = await_some("a leader", || cluster.leader(0));
     let [reverted, other] = [(leader + 1) % 3, (leader + 2) % 3];
@@ -166,8 +166,13 @@ fn a_voter_whose_log_was_reverted_is_an_alert_and_catches_up_under_the_same_lead
     fs::rename(&image, &log).unwrap();
     cluster.start(reverted, &[]);
     let name = cluster.members[reverted].name.clone();
-    let alert = await_alert(&cluster, other, &format!("node/{name}/log"));
-    assert!(alert.contains("went backwards"), "{alert}");
+    await_some("the revert is noted", || {
+        let why = cluster.json(other, &["why", &name])?.to_string();
+        if why.contains("It has caught up, and counts again") { Ok(()) } else { Err(why) }
+    });
+    let alerts = list_alerts(&cluster, other).unwrap();
+    let key = format!("node/{name}/log");
+    assert!(alerts.iter().all(|alert| alert["key"] != key), "{alerts:?}");
     assert_eq!(cluster.get(reverted, "key"), "4");
     let why = cluster.json(leader, &["why", &name]).unwrap().to_string();
     assert!(why.contains("reverted to a snapshot"), "{why}");

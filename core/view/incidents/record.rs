@@ -22,7 +22,7 @@ use super::serving::{
 use super::spans::TimeSpan;
 use crate::model::{ClusterView, InstanceState, InstanceView, NodeState, ServiceView};
 use crate::problem::{Problem, ProblemKind, ProblemSubject};
-use crate::problems::find_problems;
+use crate::problems::find_problems_and_rollbacks;
 use crate::words::VerdictWord;
 
 const MAX_EPISODES: usize = 2_000;
@@ -86,7 +86,7 @@ struct Lapse {
 impl TroubleRecord {
     /// Adds a view. Returns true if more has changed than the time, so that the record should be stored.
     pub fn add_view(&mut self, view: &ClusterView) -> bool {
-        let problems = find_problems(view);
+        let problems = find_problems_and_rollbacks(view);
         let is_complete = knows_whole_cluster(view, &problems);
         // A node that is still joining has no quorum, and that is no trouble.
         if self.observed.is_empty() && !is_complete {

@@ -53,7 +53,7 @@ fn a_failed_deploy_stays_in_the_headline_until_the_next_one() {
     let view = s.view(None);
     let failure = "The last deploy of api failed and was rolled back: FATAL: no DATABASE_URL";
     assert!(view.verdict.sentence.contains(failure), "{:?}", view.verdict);
-    assert!(find_alerts(&view).iter().any(|alert| alert.text == failure));
+    assert_eq!(find_alerts(&view), []);
     let change = &view.changes[0];
     assert_eq!((change.what.as_str(), change.level), ("rolled api back to version 1", Severity::Warning));
     assert!(change.outcome.ends_with("FATAL: no DATABASE_URL"), "{change:?}");

@@ -53,9 +53,11 @@ fn a_new_service_may_wait_for_its_turn_for_any_time() {
 }
 
 #[test]
-fn a_release_that_was_taken_back_is_named_once() {
+fn a_release_that_was_taken_back_is_named_once_and_raises_no_alert() {
     let view = fail_release(&mut begin_release());
-    let texts = Vec::from_iter(find_alerts(&view).into_iter().map(|alert| alert.text));
+    assert_eq!(find_alerts(&view), []);
+    let rollbacks = crate::list_rollbacks(&view, &mut view.services.values().map(AsRef::as_ref));
+    let texts = Vec::from_iter(rollbacks.into_iter().map(|rollback| rollback.cause));
     assert_eq!(texts, ["Release 2 of shop failed and was rolled back: no tag"]);
     assert_eq!(view.verdict.sentence.matches("no tag").count(), 1, "{:?}", view.verdict);
 }

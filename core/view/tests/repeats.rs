@@ -77,7 +77,7 @@ fn failures_are_a_problem_between_them_until_three_have_failed_to_come() {
 }
 
 #[test]
-fn a_problem_that_keeps_coming_back_has_no_break_after_its_third_attack() {
+fn a_problem_that_keeps_coming_back_outlasts_its_third_attack_by_a_minute() {
     let mut scene = Scene::new(&["n1", "n2", "n3"]);
     let mut view = scene.view(None);
     for between in [vec![], vec![], vec![ProblemKind::Recurring]] {
@@ -95,8 +95,23 @@ fn a_problem_that_keeps_coming_back_has_no_break_after_its_third_attack() {
     assert!(view.problem_log.ended[0].problem.remedy.is_some());
     assert_eq!(problem.remedy, None, "the remedy has ended with the attack");
     assert_eq!(explain_subject(&view, "n2").unwrap().because[0], problem.describe());
-    look_later(&mut scene, &mut view, 300);
+    look_later(&mut scene, &mut view, 60);
     assert_eq!(list_kinds(&view), []);
+}
+
+#[test]
+fn only_a_problem_that_came_ten_times_in_an_hour_has_no_break() {
+    let mut scene = Scene::new(&["n1", "n2", "n3"]);
+    let mut view = scene.view(None);
+    let lasting = (1..20).find(|_| {
+        fill_disk(&mut scene);
+        look_later(&mut scene, &mut view, 1);
+        scene.observed.disks.clear();
+        look_later(&mut scene, &mut view, 5);
+        look_later(&mut scene, &mut view, 200);
+        list_kinds(&view) == [ProblemKind::Recurring]
+    });
+    assert_eq!(lasting, Some(10));
 }
 
 #[test]

@@ -19,9 +19,9 @@ use crate::context::NodeContext;
 use crate::context::node_reports::HOSTS_REPORT_LIFETIME;
 use crate::peers::protocol::{FromLeader, HostsReport, PeerRefusal};
 
-/// How long the alert about a reverted log lasts after the node has caught up. Catching up may take only milliseconds,
+/// How long the note about a reverted log lasts after the node has caught up. Catching up may take only milliseconds,
 /// and the operator should still learn of the revert.
-const REVERT_ALERT_SPAN: Millis = Millis(600_000);
+const REVERT_NOTE_SPAN: Millis = Millis(86_400_000);
 /// The shortest time between two surveys, each of which looks at every node.
 const SURVEY_INTERVAL: Millis = Millis(1_000);
 /// An unchanged report is sent again after this time.
@@ -176,7 +176,7 @@ fn list_reverted_logs(context: &NodeContext, state: &State, now: BootMs) -> Vec<
     let troubles = reverted.into_iter().filter_map(|log| {
         let trouble = match log.caught_up_at {
             None => HostTrouble::LogReverted,
-            Some(at) if now.duration_since(at) < REVERT_ALERT_SPAN => HostTrouble::LogCaughtUp,
+            Some(at) if now.duration_since(at) < REVERT_NOTE_SPAN => HostTrouble::LogCaughtUp,
             Some(_) => return None,
         };
         Some((state.node_by_raft_id(RaftId(log.id))?.0.clone(), trouble))
