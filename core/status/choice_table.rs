@@ -93,6 +93,18 @@ impl ChoiceTable {
         }
     }
 
+    /// Adds the worst case to each expected loss. Only explanations show it, so that one loss has one figure elsewhere.
+    #[must_use]
+    pub fn with_worst_cases(mut self, decision: &Decision, age_ms: u64) -> Self {
+        for (row, choice) in self.rows.iter_mut().zip(&decision.choices) {
+            let loss = find_worst_loss(choice, 0).map(|worst| age_loss(choice, worst, age_ms));
+            if let Some(AgedLoss { bound: WriteLoss::UpTo { ms }, expected: Some(_) }) = loss {
+                row.loss = format!("{}, at most {}", row.loss, format_span(ms));
+            }
+        }
+        self
+    }
+
     /// Says how to end the hold of the table's service, if it has one. Every forecast assumes that the hold lasts.
     pub fn describe_hold(&self, view: &ClusterView) -> Option<String> {
         let name = self.service.as_ref()?;
@@ -258,7 +270,10 @@ fn build_row(decision: &Decision, choice: &Choice, lead: usize, age_ms: u64, voi
     let remedy = Remedy::of_choice(&choice.action);
     let outcome = choice.outcomes.get(lead);
     let worst = find_worst_loss(choice, lead);
-    let mut loss = describe_loss(worst.map_or(WriteLoss::Nothing, |it| age_loss(choice, it, age_ms)), voice);
+    let mut loss = match worst.map(|worst| age_loss(choice, worst, age_ms)) {
+        Some(AgedLoss { expected: Some(span), .. }) => format!("about {}", format_span(span)),
+        aged => describe_loss(aged.map_or(WriteLoss::Nothing, |aged| aged.bound), voice),
+    };
     if let Some(other) = worst.filter(|worst| Some(*worst) != outcome) {
         loss = format!("{loss} ({})", other.slot);
     }
@@ -303,13 +318,23 @@ pub(crate) fn find_worst_loss(choice: &Choice, lead: usize) -> Option<&ChoiceOut
     losing.max_by_key(|(index, it)| (rank(it.loss), *index == lead)).map(|(_, outcome)| outcome)
 }
 
+/// The loss of an outcome at the moment at which it is shown.
+#[derive(Clone, Copy)]
+pub(crate) struct AgedLoss {
+    pub bound: WriteLoss,
+    pub expected: Option<Millis>,
+}
+
 /// An instance that is cut off keeps writing until its node is off, so the loss of acting now grows as the view ages.
-pub(crate) fn age_loss(choice: &Choice, outcome: &ChoiceOutcome, age_ms: u64) -> WriteLoss {
-    match (&choice.action, outcome.loss) {
-        (ChoiceAction::Fence { .. } | ChoiceAction::Attest { .. }, WriteLoss::UpTo { ms }) => {
-            WriteLoss::UpTo { ms: ms + Millis(age_ms) }
-        }
-        (_, loss) => loss,
+pub(crate) fn age_loss(choice: &Choice, outcome: &ChoiceOutcome, age_ms: u64) -> AgedLoss {
+    let WriteLoss::UpTo { ms } = outcome.loss else {
+        return AgedLoss { bound: outcome.loss, expected: None };
+    };
+    let grows = matches!(choice.action, ChoiceAction::Fence { .. } | ChoiceAction::Attest { .. });
+    let growth = Millis(if grows { age_ms } else { 0 });
+    AgedLoss {
+        bound: WriteLoss::UpTo { ms: ms + growth },
+        expected: outcome.expected_loss_ms.map(|span| span + growth),
     }
 }
 

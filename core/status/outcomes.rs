@@ -2,19 +2,20 @@
 
 use quorate_state::plan_report::{Choice, ChoiceAction, Comeback, Decision, DownCause, WriteLoss};
 
-use crate::choice_table::{age_loss, find_lead_outcome, find_worst_loss};
+use crate::choice_table::{AgedLoss, age_loss, find_lead_outcome, find_worst_loss};
 use crate::fitted_text::{FittedText, forms};
 use crate::narrator::Narrator;
 use crate::phrases::{format_rough_countdown, format_span};
 
 /// Words a loss as what an instance does, in three lengths. Returns `None` if nothing is lost.
-pub(crate) fn word_loss(narrator: &Narrator<'_>, loss: WriteLoss) -> Option<[String; 3]> {
-    Some(match loss {
+pub(crate) fn word_loss(narrator: &Narrator<'_>, loss: AgedLoss) -> Option<[String; 3]> {
+    Some(match loss.bound {
         WriteLoss::Nothing => return None,
         WriteLoss::UpTo { ms } => {
-            let span = format_span(ms);
+            let span = format_span(loss.expected.unwrap_or(ms));
+            let qualifier = if loss.expected.is_some() { "about" } else { "up to" };
             [
-                format!("loses up to {span} of writes"),
+                format!("loses {qualifier} {span} of writes"),
                 format!("may lose {span} of writes"),
                 format!("risks {span} of data"),
             ]
@@ -97,7 +98,8 @@ pub(crate) fn word_outcome(
 fn word_loss_alone(narrator: &Narrator<'_>, choice: &Choice, lead: usize) -> FittedText {
     FittedText::new(find_worst_loss(choice, lead).and_then(|worst| {
         let loss = age_loss(choice, worst, narrator.age_ms);
-        let [_, words, _] = word_loss(narrator, loss).filter(|_| matches!(loss, WriteLoss::UpTo { .. }))?;
+        let [_, words, _] =
+            word_loss(narrator, loss).filter(|_| matches!(loss.bound, WriteLoss::UpTo { .. }))?;
         Some(format!("{} {words}", narrator.name_slot(&worst.slot)))
     }))
 }

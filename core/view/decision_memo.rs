@@ -159,6 +159,7 @@ fn age_decision(decision: &Decision, state: &State, age: Millis) -> Decision {
                 && absent_node.is_some_and(|node| may_still_write(state, &outcome.slot, node))
             {
                 *ms = *ms + age;
+                outcome.expected_loss_ms = outcome.expected_loss_ms.map(|span| span + age);
             }
         }
     }

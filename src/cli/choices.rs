@@ -121,7 +121,9 @@ pub(super) fn format_decisions(
 fn format_decision(decision: &Decision, subjects: &[EventSubject], view: Option<&ClusterView>) -> String {
     let is_asked = |slot: &SlotId| subjects.iter().any(|subject| names_slot(subject, slot));
     let recovery = view.and_then(|view| view.cluster.recovery.as_ref());
-    let table = ChoiceTable::of_subject(decision, is_asked, 0, &ShellVoice).reword_for_recovery(recovery);
+    let table = ChoiceTable::of_subject(decision, is_asked, 0, &ShellVoice)
+        .with_worst_cases(decision, 0)
+        .reword_for_recovery(recovery);
     let hold = view.and_then(|view| table.describe_hold(view));
     let heading = ["choice", table.comeback_head.as_str(), table.loss_head, "command"];
     let mut grid = Grid::new(heading.map(str::to_owned).to_vec());
@@ -156,6 +158,7 @@ mod tests {
                 priority: Priority::Critical,
                 comeback: Comeback::Restarts { node: "n3".parse().unwrap(), in_ms: Millis(ms) },
                 loss: WriteLoss::UpTo { ms: Millis(ms) },
+                expected_loss_ms: None,
             }],
             unlisted: 0,
             powered_off_in_ms: None,

@@ -51,7 +51,9 @@ pub(super) fn offer_return(
         match comeback {
             // An instance that stays down is no reason to bring the node back.
             Some(Comeback::Down { .. }) if matches!(waited.comeback, Comeback::Down { .. }) => waited.clone(),
-            Some(comeback) => ChoiceOutcome { comeback, loss: WriteLoss::Nothing, ..waited.clone() },
+            Some(comeback) => {
+                ChoiceOutcome { comeback, loss: WriteLoss::Nothing, expected_loss_ms: None, ..waited.clone() }
+            }
             None => waited.clone(),
         }
     };

@@ -1,6 +1,7 @@
 //! Reads from the end of a rehearsal what has become of an instance: where and when it runs, and what it has lost.
 //!
 //! Times are the usual ones. Losses are upper bounds, so they allow for a slow fence device and for late reports.
+//! The expected loss is given beside its bound.
 
 use quorate_model::data::find_generation;
 use quorate_model::ids::{NodeId, ServiceName, SlotId};
@@ -44,7 +45,10 @@ pub(super) fn read_outcome(viewpoint: Viewpoint<'_>, end: &Rehearsal, slot: &Slo
         let loss = read_loss(viewpoint, end, slot, &comeback);
         (comeback, loss)
     };
-    ChoiceOutcome { slot: slot.to_string(), priority: find_priority(viewpoint.state, slot), comeback, loss }
+    let rehearsed = end.other_data.get(slot).and_then(|start| start.standby_loss);
+    let expected_loss_ms = rehearsed.filter(|span| matches!(loss, WriteLoss::UpTo { ms } if *span < ms));
+    let priority = find_priority(viewpoint.state, slot);
+    ChoiceOutcome { slot: slot.to_string(), priority, comeback, loss, expected_loss_ms }
 }
 
 /// The comeback of an instance that is granted or promoted at this time. A time in the past counts as now.

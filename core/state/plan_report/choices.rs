@@ -95,6 +95,9 @@ pub struct ChoiceOutcome {
     pub priority: Priority,
     pub comeback: Comeback,
     pub loss: WriteLoss,
+    /// The span of writes that is lost if fencing and reports take their usual time. Absent unless `loss` is a longer span.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub expected_loss_ms: Option<Millis>,
 }
 
 /// Where and when an instance runs again.

@@ -269,6 +269,17 @@ fn wording_only_waiting_counts_down_and_the_loss_of_a_fence_grows() {
 }
 
 #[test]
+fn wording_lines_and_table_give_the_expected_loss_and_an_explanation_adds_the_worst_case() {
+    let mut view = build_view(scenes::split_as_majority);
+    Arc::make_mut(&mut view.decisions[0]).choices[1].outcomes[0].expected_loss_ms = Some(Millis(4_000));
+    let advice = &read_lines(&view, 200, 2_000)[3];
+    assert!(advice.contains("loses about 6 s of writes"), "{advice}");
+    let table = ChoiceTable::of(&view.decisions[0], 2_000, &ShellVoice);
+    assert_eq!(table.rows[1].loss, "about 6 s");
+    assert_eq!(table.with_worst_cases(&view.decisions[0], 2_000).rows[1].loss, "about 6 s, at most 11 s");
+}
+
+#[test]
 fn wording_any_node_may_die_only_if_every_forecast_is_current_and_harmless() {
     let view = build_cluster(0, 0);
     let forecast = |data: DataFate| {

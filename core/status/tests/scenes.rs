@@ -190,6 +190,7 @@ fn choose(view: &ClusterView, action: ChoiceAction, outcomes: &[(usize, Comeback
         priority: Priority::Normal,
         comeback: comeback.clone(),
         loss: *loss,
+        expected_loss_ms: None,
     });
     Choice { action, outcomes: outcomes.collect(), unlisted: 0, powered_off_in_ms: None }
 }

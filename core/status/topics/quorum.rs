@@ -10,7 +10,7 @@ use quorate_view::{ClusterView, LinkVerdictKind, NodeState, NodeView, Severity, 
 
 use super::hosts::word_strain;
 use super::silence::measure_common_silence;
-use crate::choice_table::{find_lead_outcome, find_worst_loss};
+use crate::choice_table::{age_loss, find_lead_outcome, find_worst_loss};
 use crate::fitted_text::{FittedText, forms};
 use crate::narrator::{Narrator, StatusLines};
 use crate::outcomes::{word_loss, word_outcome};
@@ -459,7 +459,7 @@ fn word_silent_restart(narrator: &Narrator<'_>) -> FittedText {
         let worst = find_worst_loss(wait, find_lead_outcome(decision))?;
         let Comeback::Restarts { in_ms, .. } = &worst.comeback else { return None };
         let name = narrator.name_slot(&worst.slot);
-        let [loss, ..] = word_loss(narrator, worst.loss)?;
+        let [loss, ..] = word_loss(narrator, age_loss(wait, worst, narrator.age_ms))?;
         Some(if in_ms.0 > narrator.age_ms {
             let when = narrator.count_down(in_ms.0);
             format!("{name} probably restarts on the other side {when}, and {loss}.")

@@ -11,7 +11,7 @@ use quorate_view::{
 };
 
 use crate::aftermath::{Aftermath, ManyDataWaits};
-use crate::choice_table::{find_lead_outcome, find_worst_loss};
+use crate::choice_table::{age_loss, find_lead_outcome, find_worst_loss};
 use crate::damage::{Damage, may_still_serve, word_down};
 use crate::fitted_text::{FittedText, forms};
 use crate::narrator::{Narrator, StatusLines};
@@ -470,7 +470,7 @@ fn word_power_off_and_loss(narrator: &Narrator<'_>, node: &NodeId, decision: &De
         let when = narrator.count_down(wait.powered_off_in_ms?.0);
         let worst = find_worst_loss(wait, find_lead_outcome(decision))?;
         let name = narrator.name_slot(&worst.slot);
-        let losses = word_loss(narrator, worst.loss)?;
+        let losses = word_loss(narrator, age_loss(wait, worst, narrator.age_ms))?;
         let then = capitalize(&when);
         let brief = losses.clone().map(|loss| format!("{then}, {node} is powered off and {name} {loss}."));
         let whole =
@@ -566,11 +566,13 @@ fn word_data_wait(narrator: &Narrator<'_>, slot: &str, node: &NodeId) -> FittedT
 
 /// Names the first instance that restarts without anybody's help.
 fn word_next_restart(narrator: &Narrator<'_>, decision: &Decision) -> Option<String> {
-    decision.find_choice(&ChoiceAction::Wait)?.outcomes.iter().find_map(|outcome| {
+    let wait = decision.find_choice(&ChoiceAction::Wait)?;
+    wait.outcomes.iter().find_map(|outcome| {
         let Comeback::Restarts { in_ms, .. } = &outcome.comeback else { return None };
         let name = narrator.name_slot(&outcome.slot);
-        let loss =
-            word_loss(narrator, outcome.loss).map(|[loss, ..]| format!(" and {loss}")).unwrap_or_default();
+        let loss = word_loss(narrator, age_loss(wait, outcome, narrator.age_ms))
+            .map(|[loss, ..]| format!(" and {loss}"))
+            .unwrap_or_default();
         Some(format!("{name} is back {}{loss}.", narrator.count_down(in_ms.0)))
     })
 }

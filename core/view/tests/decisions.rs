@@ -15,6 +15,7 @@ fn restart_choice(action: ChoiceAction, in_ms: u64, loss_ms: u64, off_in_ms: Opt
         priority: Priority::High,
         comeback: Comeback::Restarts { node: id("n3"), in_ms: Millis(in_ms) },
         loss: WriteLoss::UpTo { ms: Millis(loss_ms) },
+        expected_loss_ms: None,
     };
     Choice { action, outcomes: vec![outcome], unlisted: 0, powered_off_in_ms: off_in_ms.map(Millis) }
 }

@@ -179,7 +179,7 @@ fn lay_out(app: &App, subject: &RowSubject, ways: &[OfferedWay], screen: Rect) -
     let inside = usize::from(width.saturating_sub(4));
     let mut lines = Vec::new();
     if let Some(decision) = find_decision(app, subject) {
-        let mut table = word_table(app, decision);
+        let mut table = word_table(app, decision).with_worst_cases(decision, app.view_age_ms());
         for row in &mut table.rows {
             let at = find_choice_command(app, &row.choice, subject).and_then(|(cmd, target)| {
                 ways.iter().position(|way| way.cmd == cmd && way.subject == target)

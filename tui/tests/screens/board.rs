@@ -118,7 +118,13 @@ fn decide_about_data() -> Decision {
     let slot = || "orders-db/0".to_owned();
     let choice = |action, comeback, loss| Choice {
         action,
-        outcomes: vec![ChoiceOutcome { slot: slot(), priority: Priority::Critical, comeback, loss }],
+        outcomes: vec![ChoiceOutcome {
+            slot: slot(),
+            priority: Priority::Critical,
+            comeback,
+            loss,
+            expected_loss_ms: None,
+        }],
         unlisted: 0,
         powered_off_in_ms: None,
     };

@@ -18,7 +18,13 @@ use crate::keys::Keys;
 const DB: &str = "orders-db/0";
 
 fn choice(action: ChoiceAction, slot: &str, comeback: Comeback, loss: WriteLoss) -> Choice {
-    let outcome = ChoiceOutcome { slot: slot.to_owned(), priority: Priority::Critical, comeback, loss };
+    let outcome = ChoiceOutcome {
+        slot: slot.to_owned(),
+        priority: Priority::Critical,
+        comeback,
+        loss,
+        expected_loss_ms: None,
+    };
     Choice { action, outcomes: vec![outcome], unlisted: 0, powered_off_in_ms: None }
 }
 

@@ -145,6 +145,9 @@ fn waiting_for_a_fence_loses_the_writes_of_the_whole_wait() {
         ]
     );
     assert_eq!(power_offs(&asked), [None, Some(0), Some(600_000)]);
+    let expected =
+        asked.choices.iter().map(|choice| choice.outcomes[0].expected_loss_ms.map(|span| span.0 / 10_000));
+    assert_eq!(Vec::from_iter(expected), [None, Some(1), Some(61)], "in tens of seconds");
     assert_eq!((asked.advised, asked.is_inferred), (fence("n2"), false));
 
     // A follower says the same.
