@@ -67,12 +67,13 @@ const OVERVIEW_WIDTH: u16 = 80;
 /// The width of each of the two columns of the first page.
 const OVERVIEW_COLUMN: usize = 38;
 
-const MAIN_KEYS: [(UiCommand, &str); 10] = [
+const MAIN_KEYS: [(UiCommand, &str); 11] = [
     (UiCommand::Actions, "actions for the selection"),
     (UiCommand::Back, "back; the arrows move"),
     (UiCommand::Why, "why it runs or waits"),
     (UiCommand::ShowLogs, "follow its log"),
     (UiCommand::Alerts, "what needs attention"),
+    (UiCommand::Incidents, "past incidents"),
     (UiCommand::Deploy, "deploy a service"),
     (UiCommand::Filter, "filter the list"),
     (UiCommand::PastBack, "go back in time"),
