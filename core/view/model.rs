@@ -507,7 +507,7 @@ pub struct InstanceView {
     pub version: Version,
     /// What it waits for.
     pub waiting: Vec<WaitingView>,
-    /// True if the instance has continued without its newest data, and no operator has decided about those data.
+    /// True if the instance has continued without its newest data, and an operator has to decide about those data.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub displaced: bool,
     /// Limits that its host does not enforce.

@@ -53,7 +53,7 @@ impl App {
             if has_failed {
                 self.failed_deploys.push(Arc::clone(service));
             }
-            if has_failed || service.verdict.level >= Severity::Warning {
+            if service.verdict.level >= Severity::Warning {
                 self.alerts.push(RowSubject::Service(service.name.clone()));
             }
         }

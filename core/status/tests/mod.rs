@@ -234,11 +234,11 @@ fn a_second_copy_of_an_exclusive_unit_comes_before_an_outage() {
 }
 
 #[test]
-fn a_rollback_that_has_succeeded_is_a_warning_for_an_hour() {
+fn a_rollback_that_has_succeeded_is_a_notice_for_a_minute() {
     let mut view = build_view(scenes::roll_back);
     let level = |view: &ClusterView| Situation::of(view).word_lines(view, None, 0, &ShellVoice).level;
-    assert_eq!(level(&view), Severity::Warning);
-    view.at = view.at + Millis(3_600_000);
+    assert_eq!(level(&view), Severity::Notice);
+    view.at = view.at + Millis(60_000);
     assert_eq!(level(&view), Severity::Ok);
 }
 

@@ -43,11 +43,11 @@ fn a_failed_deploy_is_announced_until_it_is_dismissed() {
     assert!(
         screen.contains("Deploy of web failed")
             && screen.contains("DATABASE_URL")
-            && screen.contains("1 alert"),
+            && !screen.contains("1 alert"),
         "{screen}"
     );
     cockpit.press("backspace").take(Msg::View(view));
-    assert!(!cockpit.screen().contains("Deploy of web") && !cockpit.screen().contains("1 alert"));
+    assert!(!cockpit.screen().contains("Deploy of web"));
     assert!(!Keys::over(rolled_back("alice asked for it"), 80, 24).screen().contains("Deploy of web"));
 }
 
