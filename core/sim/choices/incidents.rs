@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use quorate_model::data::MaxLoss;
 use quorate_model::patience::IsolationDefault;
 use quorate_model::settings::SettingChange;
 use quorate_model::spec::{OnFailure, ServiceSpec, SpecDefaults, UpdatePolicy, parse_service};
@@ -28,12 +29,13 @@ const LONGEST_REPORT_US: u64 = 20_000_000;
 const PLAIN: &str = "exclusive: true";
 const REPLICATED: &str = "replicas: 2, exclusive: false";
 const PINNED: &str = "exclusive: true, placement: {constraints: [node == n2]}";
-const ONLY_DATA: &str = "exclusive: true, state: data";
-const UNUSED_COPY: &str = "exclusive: true, state: {dir: data, copies: 1, every: 500ms}";
+const ONLY_DATA: &str = "exclusive: true, state: {dir: data, max_loss: 0s}";
+const UNUSED_COPY: &str = "exclusive: true, state: {dir: data, copies: 1, every: 500ms, max_loss: 0s}";
 const USED_COPY: &str = "exclusive: true, state: {dir: data, copies: 1, every: 500ms, max_loss: 30s}";
 const TWO_COPIES: &str = "exclusive: true, state: {dir: data, copies: 2, every: 1s, max_loss: 10m}";
-const CACHE: &str = "exclusive: true, state: {dir: data, max_loss: all}";
-const COPIED_CACHE: &str = "exclusive: true, state: {dir: data, copies: 1, every: 500ms, max_loss: all}";
+/// Only the setting of the cluster lets the caches lose data, so an operator is asked about what they leave behind.
+const CACHE: &str = "exclusive: true, state: {dir: data}";
+const COPIED_CACHE: &str = "exclusive: true, state: {dir: data, copies: 1, every: 500ms}";
 /// The simulated database supports one such service in a world, so only the aimed service is one.
 const DATABASE: &str = "replicas: 3, state: data, primary: {hooks: [hooks]}";
 /// Without two members, its election waits, but a primary that is forced still has a replica.
@@ -103,6 +105,7 @@ impl DrawnIncident {
             hosts: if needs_five { 5 } else { 3 + random.draw_index(3) },
             fencing: random.has_chance(70).then_some(FenceDeviceFault::None),
             silence_counts: random.has_chance(85),
+            max_loss: MaxLoss::All,
             ..ClusterShape::default()
         };
         let fences_automatically = shape.fencing.is_some() && random.has_chance(75);

@@ -113,6 +113,7 @@ fn the_choices_of_every_question_come_true() {
         (JudgedQuestion::LostNode, false, JudgedAction::Attest),
         (JudgedQuestion::MissingData, false, JudgedAction::UseCopy),
         (JudgedQuestion::MissingData, false, JudgedAction::StartEmpty),
+        (JudgedQuestion::DisplacedData, false, JudgedAction::KeepData),
         (JudgedQuestion::StuckDrain, false, JudgedAction::Uncordon),
         (JudgedQuestion::FailedRollout, false, JudgedAction::RollBack),
         (JudgedQuestion::Election, false, JudgedAction::ForcePrimary),
