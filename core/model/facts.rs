@@ -43,6 +43,8 @@ pub struct NodeFacts {
     pub operator_rules: Option<OperatorRules>,
     /// True if the node has receivers, and so can notify people.
     pub has_receivers: bool,
+    /// Why the node cannot read the cluster's receivers or reach their heartbeat address. It follows the node's name.
+    pub notify_trouble: Option<String>,
     /// True if the node's file allows `quorate exec` for nobody. Not every release reports it.
     pub refuses_exec: bool,
 
@@ -132,6 +134,7 @@ impl NodeFacts {
             plugins: BTreeMap::new(),
             operator_rules: None,
             has_receivers: false,
+            notify_trouble: None,
             refuses_exec: false,
             fencing: Vec::new(),
             armed: false,

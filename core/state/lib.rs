@@ -48,6 +48,7 @@ mod prerequisites;
 mod project_forms;
 mod purges;
 mod quotas;
+mod receivers;
 mod records;
 mod relations;
 mod release_mounts;

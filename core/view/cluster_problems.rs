@@ -29,6 +29,7 @@ pub(super) fn list_cluster_problems(ctx: &ViewContext<'_>, view: &ClusterView) -
     problems.extend(list_diverged_nodes(ctx));
     problems.extend(work::list_stuck_operations(ctx, view));
     problems.extend(list_expiring_tokens(ctx));
+    problems.extend(list_notify_troubles(ctx));
     problems.extend(find_host_wait(ctx.state));
     problems.extend(find_snapshot_problem(ctx.state, ctx.input.at));
     problems.extend(find_missing_voter(ctx, view));
@@ -83,6 +84,21 @@ fn find_missing_voter(ctx: &ViewContext<'_>, view: &ClusterView) -> Option<Probl
         .fault_tolerance()
         .or_else(|| (view.standing.voters == 2).then(|| NO_SPARE_VOTER.to_owned()))?;
     Some(Problem::new("voters", ProblemSubject::Cluster, ProblemKind::NoSpareVoter, cause).quiet_if(true))
+}
+
+/// A lost node cannot withdraw its trouble, and another node has taken over its requests.
+fn list_notify_troubles(ctx: &ViewContext<'_>) -> Vec<Problem> {
+    if ctx.state.find_receivers_secret().is_none() {
+        return Vec::new();
+    }
+    let remedy = "check the secret's addresses, and store them again with `quorate config put notify --secret -f FILE`";
+    let present = ctx.state.log_keepers().filter(|(_, record)| !record.is_lost());
+    present
+        .filter_map(|(node, record)| {
+            let cause = format!("{node} {}", record.facts.notify_trouble.as_ref()?);
+            Some(Problem::of_node(node, ProblemKind::Notify, cause).with_remedy(remedy))
+        })
+        .collect()
 }
 
 fn list_expiring_tokens(ctx: &ViewContext<'_>) -> impl Iterator<Item = Problem> {

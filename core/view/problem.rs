@@ -62,7 +62,7 @@ words! {
         Split = "split", BadLink = "bad_link", FlappingLink = "flapping_link", PacketLoss = "packet_loss", Mtu = "mtu",
         // Of a node.
         NodeUnheard = "node_unheard", NodeSuspect = "node_suspect", NodeLost = "node_lost", Diverged = "diverged",
-        Plugin = "plugin", Backup = "backup",
+        Plugin = "plugin", Backup = "backup", Notify = "notify",
         // Of a node's host. The word ends the key of the alert, except that an engine has its name there.
         Disk = "disk", Engine = "engine", ClonedHost = "clone", RevertedLog = "log", WrongClock = "clock",
         Stranger = "address", Distance = "distance", SlowDisk = "slow_disk", Overload = "overload",

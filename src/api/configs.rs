@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use quorate_host::cluster_time::cluster_now;
 use quorate_model::asset::{ConfigBody, MAX_CONFIG_BYTES};
+use quorate_model::config::{ClusterReceivers, RECEIVERS_SECRET};
 use quorate_model::env_file::EnvSyntax;
 use quorate_model::ids::{AssetName, Revision};
 use quorate_model::level::FeatureLevel;
@@ -89,6 +90,18 @@ fn diff_bodies(
     }
 }
 
+fn check_receivers(request: &PutConfigRequest) -> Result<(), ApiError> {
+    if !request.secret {
+        return Err(ApiError::rejected(
+            format!("{RECEIVERS_SECRET} holds the addresses of the cluster's receivers, which are secret"),
+            "add --secret; for a service's configuration, choose another name",
+        ));
+    }
+    ClusterReceivers::parse(&request.value, |address| url::Url::parse(address).is_ok())
+        .map(drop)
+        .map_err(|error| ApiError::rejected(error.to_string(), error.remedy))
+}
+
 /// A new version to store, and the State that it was prepared from.
 struct ConfigWrite {
     before: Arc<State>,
@@ -123,6 +136,12 @@ impl ConfigWrite {
         let newest = after.configs.find_version(name, 0).map_or(0, |(number, _)| number);
         if newest > 1 && is_secret(after, name) && !is_secret(&self.before, name) {
             notes.push(format!("the earlier versions of {name} remain unencrypted in logs and snapshots; change the passwords that they hold"));
+        }
+        if name.as_str() == RECEIVERS_SECRET && !after.is_receivers_name(name) {
+            notes.push(format!(
+                "{name} is an ordinary configuration from an earlier release, so it sets no receivers; to use the name \
+                 for receivers, delete the configuration first"
+            ));
         }
         for (service, record) in after.services.iter() {
             let Some(config) = record.spec.assets.stored_configs().find(|config| config.name == *name) else {
@@ -263,7 +282,12 @@ impl ConfigsApi {
             )));
         }
         let before = load_state_for_assets(&*self.0).await?;
-        let syntax = EnvSyntax::choose(&text, self.allows_dotenv(&before, &name).await);
+        let syntax = if before.is_receivers_name(&name) {
+            check_receivers(request)?;
+            EnvSyntax::Receivers
+        } else {
+            EnvSyntax::choose(&text, self.allows_dotenv(&before, &name).await)
+        };
         let mut body =
             self.build_body(&name, text.clone(), syntax, request.secret || is_secret(&before, &name)).await?;
         // A pipeline that puts the same file after an upgrade must neither change a value nor restart a service.

@@ -36,6 +36,9 @@ pub(super) async fn notes_on_deploy(
 
 /// Returns the notes for the newest version of a configuration, unless services use it only as a file.
 pub(super) async fn notes_on_put(node_api: &dyn NodeApi, state: &State, name: &AssetName) -> Vec<String> {
+    if state.is_receivers_name(name) {
+        return Vec::new();
+    }
     let list_users = |is_file: bool| {
         let is_use = |config: &ConfigUse| config.name == *name && config.path.is_some() == is_file;
         let specs = state.services.values().map(|record| &record.spec);

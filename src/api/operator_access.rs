@@ -2,6 +2,7 @@
 
 use quorate_host::cluster_time::cluster_now;
 use quorate_host::ports::Caller;
+use quorate_model::ids::AssetName;
 use quorate_model::image::LOGINS_SECRET;
 use quorate_model::spec::ServiceSpec;
 use quorate_proto::error::ApiError;
@@ -29,7 +30,7 @@ pub(super) async fn check_commands(node_api: &dyn NodeApi, commands: &[Command])
     }
     let state = node_api.read_linearizable(read::READ_TIMEOUT).await?;
     let checked = commands.iter().try_for_each(|command| {
-        state.check_operator_command(command).and_then(|()| check_registry_logins(command))
+        state.check_operator_command(command).and_then(|()| check_reserved_secrets(&state, command))
     });
     checked.and_then(|()| check_reused_names(node_api, &state, commands)).map_err(|denial| {
         node_api.record_denial(
@@ -41,27 +42,35 @@ pub(super) async fn check_commands(node_api: &dyn NodeApi, commands: &[Command])
     })
 }
 
-/// The nodes pull the images of admins' services with these logins, although no spec names the secret.
-fn check_registry_logins(command: &Command) -> Result<(), OperatorDenial> {
-    let reads_logins =
-        |spec: &ServiceSpec| spec.assets.stored_configs().any(|it| it.name.as_str() == LOGINS_SECRET);
-    let is_reserved = match command {
-        Command::Deploy { spec } => reads_logins(spec),
+/// The nodes themselves use these secrets, although no spec names them.
+fn check_reserved_secrets(state: &State, command: &Command) -> Result<(), OperatorDenial> {
+    let check_name = |name: &AssetName| {
+        let content = if name.as_str() == LOGINS_SECRET {
+            "the logins with which the nodes pull all images"
+        } else if state.is_receivers_name(name) {
+            "the addresses that the nodes notify"
+        } else {
+            return Ok(());
+        };
+        Err(OperatorDenial {
+            because: format!("the secret {name} holds {content}"),
+            remedy: "this takes the role admin",
+        })
+    };
+    let check_spec = |spec: &ServiceSpec| {
+        let files = spec.assets.stored_configs().map(|config| &config.name);
+        files.chain(&spec.route.basic_auth).chain(spec.list_attach_secrets()).try_for_each(check_name)
+    };
+    match command {
+        Command::Deploy { spec } => check_spec(spec),
         Command::DeployServices { specs }
         | Command::DeployWithData { specs, .. }
-        | Command::DeployRelease { specs, .. } => specs.iter().any(|spec| reads_logins(spec)),
+        | Command::DeployRelease { specs, .. } => specs.iter().try_for_each(|spec| check_spec(spec)),
         Command::ChangeAsset(name, AssetChange::PutConfig { .. } | AssetChange::DeleteConfig) => {
-            name.as_str() == LOGINS_SECRET
+            check_name(name)
         }
-        _ => false,
-    };
-    if !is_reserved {
-        return Ok(());
+        _ => Ok(()),
     }
-    Err(OperatorDenial {
-        because: format!("the secret {LOGINS_SECRET} holds the logins with which the nodes pull all images"),
-        remedy: "this takes the role admin",
-    })
 }
 
 fn check_reused_names(
@@ -83,9 +92,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_an_admin_changes_the_registry_logins() {
+    fn only_an_admin_changes_the_registry_logins_and_the_receivers() {
         let delete = |name: &str| Command::ChangeAsset(name.parse().unwrap(), AssetChange::DeleteConfig);
-        assert!(check_registry_logins(&delete(LOGINS_SECRET)).is_err());
-        assert!(check_registry_logins(&delete("site")).is_ok());
+        assert!(check_reserved_secrets(&State::empty(), &delete(LOGINS_SECRET)).is_err());
+        assert!(check_reserved_secrets(&State::empty(), &delete("site")).is_ok());
+        assert!(check_reserved_secrets(&State::empty(), &delete("notify")).is_err());
     }
 }

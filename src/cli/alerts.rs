@@ -15,7 +15,13 @@ use crate::output_format::{OutputFormat, print, print_json};
 use crate::report::report_write;
 use crate::table::{TextTable, format_time};
 
-const RECEIVER_REMEDY: &str = "write `notify: {receivers: [{webhook: URL}]}` into the file of each node";
+pub const RECEIVER_REMEDY: &str =
+    "store an address of ntfy, Slack or Discord: echo URL | sudo quorate config put notify --secret -f -";
+
+/// True if some node has a receiver.
+pub fn is_anybody_notified(view: &ClusterView) -> bool {
+    view.nodes.values().any(|node| node.has_receivers)
+}
 
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
@@ -25,7 +31,7 @@ const RECEIVER_REMEDY: &str = "write `notify: {receivers: [{webhook: URL}]}` int
 pub struct AlertsArgs {
     #[command(flatten)]
     pub(super) list: ListArgs,
-    /// Send a test notification to each receiver of the node you are connected to
+    /// Send a test notification to each receiver, from the node you are connected to
     #[arg(long, conflicts_with_all = ["watch", "filter"])]
     pub(super) test: bool,
     /// List the problems that are over, as the node you are connected to saw them
@@ -138,7 +144,7 @@ fn alerts_table(view: &ClusterView, filter: &str) -> String {
         );
     }
     let mut text = table.render_matches(filter, "no alerts") + &status_lines(view);
-    if !view.nodes.values().any(|node| node.has_receivers) {
+    if !is_anybody_notified(view) {
         text += &format!("nobody is notified: {RECEIVER_REMEDY}\n");
     }
     text

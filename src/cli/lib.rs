@@ -73,6 +73,7 @@ use quorate_proto::error::ApiError;
 
 pub use self::access::{RESTRICT_REMEDY, describe_unrestricted};
 pub use self::actions::{NodeAction, ServiceAction};
+pub use self::alerts::{RECEIVER_REMEDY, is_anybody_notified};
 pub use self::args::GlobalArgs;
 
 /// Runs a call to completion on a new single-threaded runtime.

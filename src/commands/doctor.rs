@@ -9,7 +9,9 @@ use quorate_cli::discovery::{resolve_access, sudo_prefix, unreadable_dir_error};
 use quorate_cli::fetch::fetch_view;
 use quorate_cli::output_format::{OutputFormat, print, print_json};
 use quorate_cli::table::{format_duration, indent_lines};
-use quorate_cli::{GlobalArgs, RESTRICT_REMEDY, block_on, describe_unrestricted};
+use quorate_cli::{
+    GlobalArgs, RECEIVER_REMEDY, RESTRICT_REMEDY, block_on, describe_unrestricted, is_anybody_notified,
+};
 use quorate_copies::tracking::{Untraced, WriteTracker};
 use quorate_formats::peer_errors::names_unwritable_disk;
 use quorate_host::beneath::OpenFolder;
@@ -37,7 +39,6 @@ use quorate_view::{
 use rustix::process::{PidfdFlags, getpid, pidfd_open};
 use serde::Serialize;
 use serde_json::json;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
@@ -45,13 +46,12 @@ use super::init::{node_dir, own_client};
 use super::install::own_unit::is_started_by_unit;
 use super::install::{is_unit_active, is_unit_installed};
 use super::public_ports::{PublicPorts, find_public_ports};
+use super::remote_time::fetch_time;
 
 /// How long a port of another node may take to accept a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Clocks that are further apart than this make times in logs and events misleading.
 const MAX_CLOCK_DIFFERENCE_MS: u64 = 1_000;
-/// The most that is read of a health check's response, which is enough for the headers.
-const MAX_ANSWER_BYTES: u64 = 16 * 1024;
 /// With less than this part of the disk free, a node may soon be unable to write.
 const MIN_FREE_PERCENT: u64 = 10;
 /// This release added pidfd_open(2), the newest system call for which the node has no fallback.
@@ -291,6 +291,7 @@ async fn examine_cluster(client: &mut ApiClient) -> Vec<Finding> {
     };
     findings.push(check_quorum(&view));
     findings.extend(check_data(&view));
+    findings.push(check_receivers(&view));
     findings.extend(view.nodes.values().filter_map(|node| check_reported_disk(node)));
     if view.standing.quorum {
         findings.extend(check_settings(client).await);
@@ -324,6 +325,7 @@ async fn examine_node(
     let own_name = seen.asked_node();
     let mut findings = vec![check_quorum(view)];
     findings.extend(check_data(view));
+    findings.push(check_receivers(view));
     if let Some(node) = view.nodes.get(own_name) {
         findings.push(check_deadlines(node));
         for (about, problem) in super::host_names::list_host_problems(node) {
@@ -447,6 +449,19 @@ fn check_data(view: &ClusterView) -> Option<Finding> {
     Some(found(Level::Note, "backups", gaps, "`quorate backups` says why, and what to do"))
 }
 
+fn check_receivers(view: &ClusterView) -> Finding {
+    let failure = view.cluster.incident.as_ref().and_then(|incident| incident.list_failures().next());
+    if let Some(problem) = view.cluster_problems.iter().find(|problem| problem.kind == ProblemKind::Notify) {
+        found(Level::Note, "notify", &*problem.cause, problem.remedy.clone().unwrap_or_default())
+    } else if !is_anybody_notified(view) {
+        found(Level::Note, "notify", "nobody is notified when something fails", RECEIVER_REMEDY)
+    } else if let Some(why) = failure {
+        found(Level::Note, "notify", why, "try each receiver with `quorate alerts --test`")
+    } else {
+        found(Level::Ok, "notify", "the cluster has receivers for its alerts", "")
+    }
+}
+
 fn check_deadlines(node: &NodeView) -> Finding {
     match &node.unarmed {
         _ if node.armed => found(
@@ -547,33 +562,9 @@ async fn check_clock(node: &NodeView) -> Option<Finding> {
     })
 }
 
-/// Returns a node's Unix time in milliseconds, from the `Date` header of its HTTP port.
-async fn fetch_time(address: &str) -> Option<u64> {
-    let mut stream = TcpStream::connect(address).await.ok()?;
-    let request = format!("GET /healthz HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n");
-    stream.write_all(request.as_bytes()).await.ok()?;
-    let mut answer = Vec::new();
-    stream.take(MAX_ANSWER_BYTES).read_to_end(&mut answer).await.ok()?;
-    read_date(&String::from_utf8_lossy(&answer))
-}
-
-fn read_date(answer: &str) -> Option<u64> {
-    let fields = answer.lines().take_while(|line| !line.is_empty()).filter_map(|line| line.split_once(':'));
-    let (_, date) = fields.into_iter().find(|(name, _)| name.eq_ignore_ascii_case("date"))?;
-    let date = jiff::fmt::rfc2822::DateTimeParser::new().parse_timestamp(date.trim()).ok()?;
-    u64::try_from(date.as_millisecond()).ok()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn an_answer_tells_the_time() {
-        let answer = "HTTP/1.1 200 OK\r\nDate: Tue, 29 Feb 2000 00:00:07 GMT\r\n\r\ndate: no";
-        assert_eq!(read_date(answer), Some(951_782_407_000));
-        assert_eq!(read_date("HTTP/1.1 200 OK\r\n\r\n"), None);
-    }
 
     #[test]
     fn a_kernel_is_judged_by_what_it_can_do() {

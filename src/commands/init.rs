@@ -8,7 +8,7 @@ use anyhow::Context;
 use quorate_cli::client::ApiClient;
 use quorate_cli::discovery::{is_beside_root_node, is_default_dir_chosen, sudo_prefix, unreadable_dir_error};
 use quorate_cli::output_format::{OutputFormat, print, print_json, print_note};
-use quorate_cli::{GlobalArgs, block_on, fetch};
+use quorate_cli::{GlobalArgs, RECEIVER_REMEDY, block_on, fetch, is_anybody_notified};
 use quorate_host::local_discovery::{NodeLockFile, default_data_dir, is_node_dir};
 use quorate_host::own_address::{address_towards, find_own_address, find_private_address};
 use quorate_identity::data_dir::{read_identity, set_membership_aside};
@@ -563,14 +563,21 @@ fn tell_how_to_join(
             print_json(&all)
         }
         OutputFormat::Table => {
+            // The node of a rebuilt cluster may not have read the restored receivers yet.
+            let is_silent = token.is_some()
+                && rebuild.is_none()
+                && rejoin::fetch_member_view(global, dir).is_some_and(|view| !is_anybody_notified(&view));
+            let advice =
+                is_silent.then(|| format!("\nnobody is notified of failures yet\n{RECEIVER_REMEDY}\n"));
             let joining = command.map(|command| {
                 format!("on each other host:\n  {}{command}\nthe token is valid for a day\n\n", sudo_prefix())
             });
             print(&format!(
-                "{}\n\n{}here:\n  {}    opens the cockpit\n",
+                "{}\n\n{}here:\n  {}    opens the cockpit\n{}",
                 summarize(dir, node),
                 joining.unwrap_or_default(),
-                cockpit_command(dir)
+                cockpit_command(dir),
+                advice.unwrap_or_default()
             ))
         }
     }

@@ -26,6 +26,7 @@ mod recipes;
 mod recovery;
 mod recovery_losses;
 mod rejoin;
+mod remote_time;
 mod sim;
 mod sim_cockpit;
 mod snapshot_contents;

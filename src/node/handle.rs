@@ -37,7 +37,7 @@ use crate::effects::{fencing, instance_logs};
 use crate::leader::{lease_server, proposals, sessions, transfer};
 use crate::peers::protocol::{FromLeader, PeerRefusal, ToLeader, decode_message, encode_message};
 use crate::recovery::{enter_epoch, fence_without_quorum};
-use crate::reporting::{audit_trail, decisions, notifier, outlook, view_publisher};
+use crate::reporting::{audit_trail, decisions, notifier, outlook, receivers, view_publisher};
 use crate::{peer_server, quotas};
 use quorate_identity::data_dir::random_hex;
 
@@ -107,7 +107,7 @@ impl NodeApi for NodeHandle {
     }
 
     fn test_receivers(&self) -> BoxFuture<'_, Vec<(String, Result<(), String>)>> {
-        notifier::test_receivers(&self.0).boxed()
+        receivers::test_with_secret(&self.0, notifier::test_receivers(&self.0)).boxed()
     }
 
     fn submit_all(

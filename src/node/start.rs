@@ -49,7 +49,9 @@ use crate::recovery::{backups, rebuild, stored_snapshots, superseded};
 use crate::reporting::audit_trail::AuditTrail;
 use crate::reporting::host_usage::HostUsageSampler;
 use crate::reporting::trace_export::SpanExporter;
-use crate::reporting::{host_upkeep, node_facts, notifier, outlook, recorder, traces, traffic};
+use crate::reporting::{
+    dead_mans_switch, host_upkeep, node_facts, notifier, outlook, receivers, recorder, traces, traffic,
+};
 use crate::{assets, control_loop, secret_keeper, servers};
 use quorate_identity::data_dir::{DataDir, machine_id};
 use quorate_identity::{data_dir, stored_copies};
@@ -470,6 +472,8 @@ fn start_member_loops(context: &Arc<NodeContext>) {
     work.spawn(outlook::record_history(context.clone()));
     work.spawn(recorder::record_views(context.clone()));
     work.spawn(notifier::watch_alerts(context.clone()));
+    work.spawn(receivers::follow_secret(context.clone()));
+    work.spawn(dead_mans_switch::request_regularly(context.clone()));
     work.spawn(traces::trace_operations(context.clone()));
     work.spawn(backups::save_backups(context.clone()));
     work.spawn(stored_snapshots::store_snapshots(context.clone()));

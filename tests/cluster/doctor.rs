@@ -26,6 +26,7 @@ fn a_node_that_is_not_reached_is_named_with_its_ports() {
     });
     let clocks = findings(&cluster, 0, "clock");
     assert!(clocks.len() == 2 && clocks.iter().all(|clock| clock["level"] == "ok"), "{clocks:?}");
+    assert_eq!(findings(&cluster, 0, "notify")[0]["level"], "note");
 
     let name = cluster.node(0, 1).unwrap()["name"].as_str().unwrap().to_owned();
     cluster.kill(1);

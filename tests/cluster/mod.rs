@@ -69,6 +69,7 @@ mod programs;
 mod proxies;
 mod puts;
 mod python_sdk;
+mod receivers;
 mod registry_logins;
 mod relations;
 mod rest;

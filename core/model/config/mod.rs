@@ -3,6 +3,7 @@
 
 mod backup;
 mod client_network;
+mod cluster_receivers;
 mod dns;
 mod fencing;
 mod gossip;
@@ -16,6 +17,7 @@ mod parse;
 mod plugins;
 #[cfg(test)]
 mod tests;
+mod webhook_format;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -23,13 +25,15 @@ use std::str::FromStr;
 
 pub use backup::{BackupArtifacts, BackupConfig};
 pub use client_network::ClientNetwork;
+pub use cluster_receivers::{ClusterReceivers, HEARTBEAT_NAME, RECEIVERS_SECRET, ReceiversError};
 pub use dns::DnsConfig;
 pub use gossip::{GossipConfig, HandlerConfig, HandlerEvents};
 pub use keys::{NODE_KEYS, known_keys};
-pub use notify::{HttpTarget, NotifyConfig, NotifyReceiver};
+pub use notify::{HttpTarget, NotifyConfig, NotifyReceiver, add_receiver};
 pub use parent::ParentConfig;
 pub use parse::parse;
 pub use plugins::PluginConfig;
+pub use webhook_format::WebhookFormat;
 
 use crate::access::Role;
 pub use crate::document::{DocumentError as ConfigError, DocumentErrors as ConfigErrors, decode_text};

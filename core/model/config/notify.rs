@@ -2,12 +2,14 @@
 //! settings.
 
 use super::parse::ConfigFile;
+use super::webhook_format::WebhookFormat;
 use super::{HiddenText, PluginConfig};
 use crate::document::Field;
 use crate::plugin::plugin_name;
 use crate::spec::parse_header;
 use crate::units::Millis;
 
+pub(super) const MAX_RECEIVERS: usize = 16;
 const RECEIVER_REMEDY: &str = "write {webhook: URL}, {mail: ADDRESS} or {command: [program]}";
 
 /// Who is notified of incidents, and when.
@@ -28,8 +30,7 @@ impl Default for NotifyConfig {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum NotifyReceiver {
-    /// A webhook, which receives JSON.
-    Webhook(HttpTarget),
+    Webhook(HttpTarget, WebhookFormat),
     /// A program with its arguments, which reads JSON.
     Command(Vec<String>),
     /// Recipient addresses, and the program that sends the mail.
@@ -44,17 +45,34 @@ pub struct HttpTarget {
     pub headers: Vec<(String, HiddenText)>,
 }
 
+impl HttpTarget {
+    pub(super) fn recognize_format(&self) -> WebhookFormat {
+        WebhookFormat::recognize(&self.url.0, self.headers.iter().map(|(name, _)| name.as_str()))
+    }
+}
+
+/// Adds a receiver. If its name is taken, its position in the list is appended.
+pub fn add_receiver(
+    receivers: &mut Vec<(String, NotifyReceiver)>,
+    mut name: String,
+    receiver: NotifyReceiver,
+) {
+    while receivers.iter().any(|(other, _)| *other == name) {
+        name = format!("{name} {}", receivers.len() + 1);
+    }
+    receivers.push((name, receiver));
+}
+
 impl ConfigFile<'_> {
     pub(super) fn parse_notify(&self, plugins: &[PluginConfig]) -> NotifyConfig {
         let defaults = NotifyConfig::default();
         let time = |key| self.get(key)?.parse_duration(Millis(1_000)..=Millis(86_400_000));
         let mut receivers: Vec<(String, NotifyReceiver)> = Vec::new();
-        for item in self.get("notify.receivers").and_then(|field| field.parse_list(16)).unwrap_or_default() {
-            let Some((mut name, receiver)) = parse_receiver(&item, plugins) else { continue };
-            while receivers.iter().any(|(other, _)| *other == name) {
-                name = format!("{name} {}", receivers.len() + 1);
-            }
-            receivers.push((name, receiver));
+        for item in
+            self.get("notify.receivers").and_then(|field| field.parse_list(MAX_RECEIVERS)).unwrap_or_default()
+        {
+            let Some((name, receiver)) = parse_receiver(&item, plugins) else { continue };
+            add_receiver(&mut receivers, name, receiver);
         }
         let after = time("notify.after").unwrap_or(defaults.after);
         NotifyConfig {
@@ -75,7 +93,10 @@ impl ConfigFile<'_> {
 }
 
 fn parse_receiver(item: &Field<'_>, plugins: &[PluginConfig]) -> Option<(String, NotifyReceiver)> {
-    let map = item.parse_fields(&["name", "webhook", "headers", "mail", "command"])?;
+    let map = item.parse_fields(&["name", "webhook", "format", "headers", "mail", "command"])?;
+    if let Some(format) = map.get("format").filter(|_| map.get("webhook").is_none()) {
+        return format.report_error("only a webhook has a format", "remove it");
+    }
     let parse_command = |field: Field<'_>| {
         let command = field.parse_text_list(64, 4_096)?;
         match command.first().map(|program| plugin_name(program)) {
@@ -91,7 +112,14 @@ fn parse_receiver(item: &Field<'_>, plugins: &[PluginConfig]) -> Option<(String,
     let (kind, receiver) = match (map.get("webhook"), map.get("headers"), map.get("mail"), map.get("command"))
     {
         (Some(url), headers, None, None) => {
-            ("webhook", NotifyReceiver::Webhook(parse_target(&url, headers)?))
+            let target = parse_target(&url, headers)?;
+            let format = match map.get("format") {
+                Some(field) => field.parse_with(16, WebhookFormat::REMEDY, |name| {
+                    WebhookFormat::from_name(name).ok_or("this format is unknown")
+                })?,
+                None => target.recognize_format(),
+            };
+            ("webhook", NotifyReceiver::Webhook(target, format))
         }
         (None, None, None, Some(command)) => ("command", NotifyReceiver::Command(parse_command(command)?)),
         (None, None, Some(field), command) => {
@@ -115,7 +143,7 @@ fn parse_receiver(item: &Field<'_>, plugins: &[PluginConfig]) -> Option<(String,
     ))
 }
 
-fn parse_target(url: &Field<'_>, headers: Option<Field<'_>>) -> Option<HttpTarget> {
+pub(super) fn parse_target(url: &Field<'_>, headers: Option<Field<'_>>) -> Option<HttpTarget> {
     let url = url.parse_with(4_096, "write one that begins with https:// or http://", |text| {
         let text = text.trim();
         let is_http = |(scheme, rest): (&str, &str)| {

@@ -24,7 +24,11 @@ pub enum EnvSyntax {
     Invalid(String),
     /// What Docker Compose and python-dotenv agree on. Requires level 9.
     Dotenv,
+    /// The content is the cluster's receivers of notifications. Requires level 15.
+    Receivers,
 }
+
+const HOLDS_RECEIVERS: &str = "it holds the cluster's receivers";
 
 impl EnvSyntax {
     /// Chooses the rules for a new version. Content that reads the same by both gets those that every release knows.
@@ -42,6 +46,7 @@ impl EnvSyntax {
         match self {
             Self::Literal => literal::parse_variables(&decode_lines(bytes)?),
             Self::Invalid(error) => Err(error.clone()),
+            Self::Receivers => Err(HOLDS_RECEIVERS.to_owned()),
             Self::Dotenv => Ok(dotenv::parse_file(&decode_lines(bytes)?)?.variables),
         }
     }
@@ -50,6 +55,7 @@ impl EnvSyntax {
     pub fn error(&self) -> Option<&str> {
         match self {
             Self::Invalid(error) => Some(error),
+            Self::Receivers => Some(HOLDS_RECEIVERS),
             Self::Literal | Self::Dotenv => None,
         }
     }

@@ -31,6 +31,7 @@ impl AssetChange {
     pub(super) fn required_level(&self) -> FeatureLevel {
         match self {
             Self::PutConfig { body, .. } if body.env_syntax == EnvSyntax::Dotenv => FeatureLevel::V0_7,
+            Self::PutConfig { body, .. } if body.env_syntax == EnvSyntax::Receivers => FeatureLevel::V0_13,
             _ => FeatureLevel::V0_5,
         }
     }

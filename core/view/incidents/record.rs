@@ -509,5 +509,5 @@ fn knows_whole_cluster(view: &ClusterView, problems: &[Problem]) -> bool {
 /// True for tasks and summaries, which are no events.
 fn is_chore(kind: &ProblemKind) -> bool {
     use ProblemKind as K;
-    matches!(kind, K::Displaced | K::ExpiringToken | K::UnfitStandby | K::Recurring)
+    matches!(kind, K::Displaced | K::ExpiringToken | K::Notify | K::UnfitStandby | K::Recurring)
 }

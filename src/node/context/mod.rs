@@ -24,6 +24,7 @@ pub(super) mod onlookers;
 pub(super) mod peers;
 pub(super) mod raft_access;
 pub(super) mod reach_state;
+pub(super) mod receivers;
 pub(super) mod replica;
 pub(super) mod replicated_state;
 pub(crate) mod standby_work;

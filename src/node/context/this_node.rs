@@ -1,13 +1,16 @@
 //! This node's identity, and the facts that it reports about itself.
 
 use std::sync::Mutex;
+use std::sync::atomic::AtomicBool;
 
 use quorate_model::fencing::FenceLevels;
 use quorate_model::ids::{BootId, NodeId, RaftId};
 use quorate_model::plugin::PluginStatus;
 use quorate_model::units::BootMs;
 use quorate_state::command::NodeFacts;
+use tokio::sync::watch;
 
+use crate::context::receivers::OpenedReceivers;
 use crate::peers::protocol::HeartbeatHello;
 use quorate_identity::data_dir::Identity;
 
@@ -24,6 +27,12 @@ pub(crate) struct ThisNode {
     pub(crate) fence_levels: Mutex<FenceLevels>,
     /// The status of each plugin by name, once the plugin has been queried.
     pub(crate) plugin_statuses: Mutex<std::collections::BTreeMap<String, PluginStatus>>,
+    pub(crate) receivers: watch::Sender<OpenedReceivers>,
+    /// Why this node's requests to the cluster's heartbeat address fail.
+    pub(crate) heartbeat_failure: Mutex<Option<String>>,
+    /// Makes the node propose its unchanged facts once more. The log stores its committed position only with the next
+    /// entry, so after a restart without a quorum the last entry is not applied. That entry must not be the one with new receivers.
+    pub(crate) repeats_facts: AtomicBool,
 }
 
 impl ThisNode {
@@ -37,6 +46,9 @@ impl ThisNode {
             fence_levels: Mutex::new(facts.fencing.clone()),
             static_facts: facts,
             plugin_statuses: Mutex::default(),
+            receivers: watch::Sender::new(OpenedReceivers::default()),
+            heartbeat_failure: Mutex::default(),
+            repeats_facts: AtomicBool::new(false),
         }
     }
 

@@ -1,6 +1,7 @@
 //! What a node reports of itself: to the cluster, to its own screen, and to health checks.
 
 pub(super) mod audit_trail;
+pub(super) mod dead_mans_switch;
 pub(super) mod decisions;
 pub(super) mod event_log;
 pub(super) mod health_endpoints;
@@ -12,8 +13,10 @@ pub(super) mod node_facts;
 pub(crate) mod notifications;
 pub(super) mod notifier;
 pub(super) mod outlook;
+pub(super) mod receivers;
 pub(super) mod recorder;
 pub(crate) mod trace_export;
 pub(super) mod traces;
 pub(super) mod traffic;
 pub(super) mod view_publisher;
+mod webhook_requests;

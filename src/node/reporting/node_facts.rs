@@ -53,6 +53,8 @@ impl NodeFactsSync {
             (Command::UpdateNode(facts), Some(record)) => record.expected_for(facts),
             _ => None,
         };
+        let is_repeat = matches!((&command, record), (Command::UpdateNode(facts), Some(record)) if record.facts == *facts)
+            && context.this.repeats_facts.swap(false, Ordering::SeqCst);
         let actor = Actor::Node(context.node_id().clone());
         let proposal =
             Proposal { request_id: None, actor, proposed_at: cluster_now(), expected_revision, command };
@@ -67,7 +69,10 @@ impl NodeFactsSync {
                     None
                 }
                 Ok(answer) => answer.result.err().map(|rejection| rejection.to_string()),
-                Err(error) => Some(error.to_string()),
+                Err(error) => {
+                    context.this.repeats_facts.fetch_or(is_repeat, Ordering::SeqCst);
+                    Some(error.to_string())
+                }
             };
             if let Some(why) = refused {
                 tracing::debug!(why, command = ?proposal.command, "not announced yet");
@@ -125,7 +130,8 @@ impl NodeFactsSync {
             }
             // An update names no boot, so the leader could not tell one from a clone. It waits for the rejoin.
             Some(record) if record.boot != context.this.boot => None,
-            Some(record) => (record.facts != facts).then_some(Command::UpdateNode(facts)),
+            Some(record) => (record.facts != facts || context.this.repeats_facts.load(Ordering::SeqCst))
+                .then_some(Command::UpdateNode(facts)),
         }
     }
 }
@@ -190,7 +196,7 @@ fn current_facts(context: &NodeContext, state: &State, own: &NodeReport) -> Node
             facts.plugins.insert(name.to_owned(), status);
         }
     }
-    facts.has_receivers = !context.options.config.notify.receivers.is_empty();
+    super::receivers::add_receiver_facts(context, state, &mut facts);
     facts.parent_trouble = context
         .describe_parent_trouble(state)
         .map(|why| why.chars().filter(|character| !character.is_control()).take(MAX_TROUBLE_CHARS).collect());

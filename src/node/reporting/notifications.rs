@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use futures::future::join_all;
+use http::Method;
 use quorate_host::plugins::call_plugin;
 use quorate_host::subprocess::{ProgramCall, find_program, run_program};
 use quorate_model::config::NotifyReceiver;
@@ -16,12 +17,13 @@ use quorate_state::incident::{Incident, IncidentStatus};
 use quorate_view::Severity;
 use serde_json::{Value, json};
 
-use crate::reporting::http_client::{DeliveryError, post_json};
+use crate::reporting::http_client::{DeliveryError, call_server};
+use crate::reporting::webhook_requests::{quote_for_chat, shape_request};
 
 const SEND_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The receivers that have asked for a pause, each with its end and the error to report meanwhile.
-pub type PausedReceivers = BTreeMap<String, (Instant, String)>;
+pub type PausedReceivers = BTreeMap<String, (Instant, String, NotifyReceiver)>;
 
 /// Sends the notification concurrently to all receivers that have not had it. Returns the outcome for each.
 pub async fn notify_receivers(
@@ -35,21 +37,28 @@ pub async fn notify_receivers(
     let due = receivers.iter().filter(|(name, _)| !incident.delivery.reached.contains(name));
     let mut sending = Vec::new();
     let mut outcomes = Vec::new();
-    paused.retain(|_, (until, _)| *until > Instant::now());
+    // A pause does not apply to a new address under the same name.
+    paused.retain(|_, (until, _, asker)| {
+        *until > Instant::now() && receivers.iter().any(|(_, receiver)| *receiver == *asker)
+    });
+    let is_urgent = incident.notification.level == Severity::Critical
+        && matches!(incident.notification.status, IncidentStatus::Firing | IncidentStatus::Worse);
     for (name, receiver) in due {
         match paused.get(name) {
-            Some((_, why)) => outcomes.push((name.clone(), Err(why.clone()))),
-            None => sending.push(async move { (name.clone(), send_message(receiver, message).await) }),
+            Some((_, why, _)) => outcomes.push((name.clone(), Err(why.clone()))),
+            None => sending.push(async move {
+                (name.clone(), receiver, send_message(receiver, message, is_urgent).await)
+            }),
         }
     }
-    for (name, outcome) in join_all(sending).await {
+    for (name, receiver, outcome) in join_all(sending).await {
         let outcome = outcome.map_err(|DeliveryError { mut message, retry_after, body, .. }| {
             if !body.is_empty() {
                 tracing::error!("{name} says: {:.300}", clean_line(&body));
             }
             if let Some(pause) = retry_after {
                 message = format!("{message}, and asked for a pause of {:.0} s", pause.as_secs_f64());
-                paused.insert(name.clone(), (Instant::now() + pause, message.clone()));
+                paused.insert(name.clone(), (Instant::now() + pause, message.clone(), receiver.clone()));
             }
             message
         });
@@ -86,19 +95,19 @@ fn build_message(cluster: &ClusterRecord, node: &NodeId, incident: &Incident) ->
     })
 }
 
-/// Quotes text, so that a service's output cannot become a link or a mention in Slack or Mattermost.
-fn quote_for_chat(text: &str) -> String {
-    format!(
-        "```\n{}\n```",
-        text.replace('`', "'").replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;")
-    )
-}
-
-async fn send_message(receiver: &NotifyReceiver, message: &Value) -> Result<(), DeliveryError> {
+async fn send_message(
+    receiver: &NotifyReceiver,
+    message: &Value,
+    is_urgent: bool,
+) -> Result<(), DeliveryError> {
     let text_of = |field: &str| message[field].as_str().unwrap_or_default().to_owned();
     let (command, input) = match receiver {
-        NotifyReceiver::Webhook(target) => {
-            return post_json(target, message.to_string(), SEND_TIMEOUT).await.map(drop);
+        NotifyReceiver::Webhook(target, format) => {
+            let (request, body) = shape_request(target, *format, message, is_urgent);
+            return call_server(Method::POST, &request, body, SEND_TIMEOUT)
+                .await
+                .map(drop)
+                .map_err(|error| error.conceal(target));
         }
         NotifyReceiver::Command(command) => (command, format!("{message}\n")),
         NotifyReceiver::Mail(to, command) => {

@@ -10,6 +10,7 @@ use quorate_state::command::{Actor, Command, Proposal};
 use quorate_state::incident::{Delivery, Incident, IncidentStatus, Notification};
 use quorate_view::{IncidentStep, IncidentTracker, Severity};
 
+use super::receivers::{await_receivers, forget_removed_receivers, list_receivers};
 use super::view_publisher::QuietViewer;
 use crate::context::NodeContext;
 use crate::leader::proposals;
@@ -28,7 +29,8 @@ pub(crate) async fn watch_alerts(context: Arc<NodeContext>) {
     let mut paused = PausedReceivers::new();
     let mut viewer = QuietViewer::default();
     let mut ticker = aligned_interval(Duration::from_millis((config.after.0 / 10).min(1_000)));
-    while !config.receivers.is_empty() && !*context.wakeups.stopping.borrow() {
+    while !*context.wakeups.stopping.borrow() {
+        await_receivers(&context).await;
         if unrecorded.as_ref() != tracker.unrecorded_change() {
             unrecorded = tracker.unrecorded_change().cloned();
             if let Err(error) = tokio::fs::write(&file, serde_json::json!(unrecorded).to_string()).await {
@@ -55,7 +57,8 @@ pub(crate) async fn watch_alerts(context: Arc<NodeContext>) {
                 // The next view shows whether the proposal was committed.
                 drop(proposals::submit(&context, &proposal, SUBMIT_TIMEOUT).await);
             }
-            Some(IncidentStep::Deliver(incident)) => {
+            Some(IncidentStep::Deliver(mut incident)) => {
+                forget_removed_receivers(&context, &mut incident.delivery);
                 let outcomes = send_notification(&context, &incident, &mut paused).await;
                 tracker.note_delivery(&view, incident, outcomes);
                 if !paused.is_empty() {
@@ -76,7 +79,7 @@ async fn send_notification(
     incident: &Incident,
     paused: &mut PausedReceivers,
 ) -> Vec<(String, Result<(), String>)> {
-    let receivers = &context.options.config.notify.receivers;
+    let receivers = &list_receivers(context);
     let outcomes =
         notify_receivers(receivers, &context.applied_state().cluster, context.node_id(), incident, paused)
             .await;
