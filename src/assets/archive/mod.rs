@@ -8,6 +8,7 @@ mod links;
 mod members;
 mod pack;
 mod small_folder;
+mod source_tree;
 mod tar_reader;
 mod zip_reader;
 
@@ -23,6 +24,7 @@ use members::{MemberKind, SizeCheck, normalize_path};
 pub use pack::{RefusedArchive, pack_path};
 pub use small_folder::pack_small_folder;
 pub(crate) use small_folder::unpack_small_folder;
+pub use source_tree::{SourceTree, StreamKind};
 
 /// Checks that an archive is safe to unpack, and returns the disk space that it will need.
 pub fn inspect_archive(source: impl Read) -> anyhow::Result<u64> {
