@@ -309,7 +309,19 @@ async fn note_rebuilt_image(
         .image_store(image.engine)
         .filter(|_| context.local_work.is_engine_usable(image.engine))?;
     let held = timeout(REGISTRY_TIMEOUT / 4, store.find_image(image)).await.ok()?.ok()??;
-    let is_rebuilt = recorded.digest.is_none() && recorded.id.as_ref() != Some(&held.id);
+    if recorded.digest.is_some() {
+        let pinned = WantedImage { pin: Some(recorded.clone()), ..image.clone() };
+        let deployed = timeout(REGISTRY_TIMEOUT / 4, store.find_image(&pinned)).await.ok()?.ok()??;
+        let first = if held.digest.is_none() { "push it and " } else { "" };
+        return (held.created > deployed.created).then(|| {
+            format!(
+                "{} on {} is newer than the deployed image; to roll it out, {first}deploy with --pull",
+                image.name,
+                context.node_id()
+            )
+        });
+    }
+    let is_rebuilt = recorded.id.as_ref() != Some(&held.id);
     is_rebuilt.then(|| {
         format!(
             "{} on {} is no longer the deployed image; to roll it out, deploy with --pull",
