@@ -9,9 +9,10 @@ use quorate_model::document::{
     DocumentError, ErrorCollector, Field, MAX_DOCUMENT_BYTES, TextPosition, decode_text,
 };
 
+use crate::build_request::BuildRequest;
 use crate::configs::ImportedConfig;
-use crate::input::{HostFile, ImportHost, ImportOptions, InputFile};
-use crate::names::join_path;
+use crate::input::{ARCHIVE_ROOT, HostFile, ImportHost, ImportOptions, InputFile};
+use crate::names::{is_within, join_path};
 use crate::origins::ComposeOrigins;
 
 /// The limit for all that is read or repeated: files, the values of variables, and extended services.
@@ -118,6 +119,10 @@ pub(crate) struct ImportContext<'a> {
     pub missing_folders: RefCell<BTreeSet<String>>,
     pub inactive_services: RefCell<BTreeSet<String>>,
     pub origins: RefCell<ComposeOrigins>,
+    pub builds: RefCell<Vec<BuildRequest>>,
+    pub skipped_builds: RefCell<BTreeSet<String>>,
+    /// The paths of the host that stand in for paths of an archive, by the latter.
+    pub kept_folders: RefCell<BTreeMap<String, String>>,
     /// By message, so that the notes of one kind become one line.
     notes: RefCell<BTreeMap<String, FoldedNote>>,
     files: RefCell<Vec<NumberedFile>>,
@@ -135,6 +140,9 @@ impl<'a> ImportContext<'a> {
             missing_folders: RefCell::default(),
             inactive_services: RefCell::default(),
             origins: RefCell::default(),
+            builds: RefCell::default(),
+            skipped_builds: RefCell::default(),
+            kept_folders: RefCell::default(),
             notes: RefCell::default(),
             files: RefCell::default(),
             line_count: Cell::new(0),
@@ -227,8 +235,54 @@ impl<'a> ImportContext<'a> {
             (Some(_), None) => {
                 self.fail(at, "~ has no meaning, because HOME is not set", "write the full path")
             }
-            (None, _) => Some(join_path(&self.find_file(at.place.line).folder, path)),
+            (None, _) if path.starts_with('/') => Some(join_path("", path)),
+            (None, _) => {
+                let joined = join_path(&self.find_file(at.place.line).folder, path);
+                self.confine_path(at, &joined).map(|()| joined)
+            }
         }
+    }
+
+    /// Refuses an absolute path that leads out of the archive, if the files come from one.
+    pub fn confine_path(&self, at: &SourceKey, path: &str) -> Option<()> {
+        if self.options.is_archive && !is_within(path, ARCHIVE_ROOT) {
+            return self.fail(at, "this path is outside of the archive", "name a path in the repository");
+        }
+        Some(())
+    }
+
+    /// Replaces a path of the archive by the path of the host that stands in for it, if there is one.
+    pub fn follow_kept_folder(&self, path: String) -> String {
+        let kept = self.kept_folders.borrow();
+        match kept.iter().find(|(folder, _)| is_within(&path, folder)) {
+            Some((folder, on_host)) => format!("{on_host}{}", &path[folder.len()..]),
+            None => path,
+        }
+    }
+
+    fn advise_storing_variables(&self) -> String {
+        let project = self.options.name.as_deref().unwrap_or("PROJECT");
+        format!("store your .env with `ssh HOST sudo quorate config put {project}.env --secret -f - <.env`")
+    }
+
+    /// Says how to give a variable its value.
+    pub fn advise_on_variable(&self) -> String {
+        if self.options.is_archive {
+            self.advise_storing_variables()
+        } else {
+            "set it in .env or in the environment".to_owned()
+        }
+    }
+
+    fn refuse_missing_file(&self, at: &SourceKey, path: &str) -> Option<HostFile> {
+        let Some(below) = path.strip_prefix(ARCHIVE_ROOT) else {
+            return self.fail(at, format!("{path} does not exist"), "create it, or correct the path");
+        };
+        let mut remedy = self.advise_storing_variables();
+        if below != "/.env" {
+            remedy = format!("commit it; if it is secret, use variables instead, and {remedy}");
+        }
+        self.fail(at, format!(".{below} is not in the archive"), &remedy)
     }
 
     /// Reads a file by its absolute path. A failure is refused, unless an optional file is missing.
@@ -236,11 +290,12 @@ impl<'a> ImportContext<'a> {
         let Some(host) = self.host else {
             return self.fail(at, format!("the editor cannot read {path}"), USE_COMMAND_LINE);
         };
+        self.confine_path(at, path)?;
         self.count_bytes(at, BYTES_PER_FILE)?;
         match host.read_file(path, MAX_DOCUMENT_BYTES) {
             Ok(Some(file)) => self.count_bytes(at, file.bytes.len()).map(|()| file),
             Ok(None) if !is_required => None,
-            Ok(None) => self.fail(at, format!("{path} does not exist"), "create it, or correct the path"),
+            Ok(None) => self.refuse_missing_file(at, path),
             Err(why) => self.fail(at, format!("{path} cannot be read: {why}"), ""),
         }
     }

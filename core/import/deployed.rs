@@ -27,6 +27,27 @@ fn may_leave_data(old: &ServiceSpec, new: &ServiceSpec, origins: &ComposeOrigins
     })
 }
 
+pub(crate) fn is_named_like_file(path: &str) -> bool {
+    const ENDINGS: [&str; 15] = [
+        ".cfg",
+        ".cnf",
+        ".conf",
+        ".crt",
+        ".ini",
+        ".json",
+        ".key",
+        ".pem",
+        ".properties",
+        ".sh",
+        ".toml",
+        ".xml",
+        ".yaml",
+        ".yml",
+        "/Caddyfile",
+    ];
+    ENDINGS.iter().any(|ending| path.ends_with(*ending))
+}
+
 impl Imported {
     /// Returns a note for each service of the same group that the files no longer have, or the reason why a deploy would
     /// leave data behind.
@@ -100,24 +121,7 @@ Some(new) => self.check_node(old, new)?,
 
     /// The missing paths that are named like files. Compose would create folders there, which no program can read as a file.
     pub fn list_missing_files(&self) -> Vec<&str> {
-        const ENDINGS: [&str; 15] = [
-            ".cfg",
-            ".cnf",
-            ".conf",
-            ".crt",
-            ".ini",
-            ".json",
-            ".key",
-            ".pem",
-            ".properties",
-            ".sh",
-            ".toml",
-            ".xml",
-            ".yaml",
-            ".yml",
-            "/Caddyfile",
-        ];
         let paths = self.missing_folders.iter().map(String::as_str);
-        paths.filter(|path| ENDINGS.iter().any(|ending| path.ends_with(*ending))).collect()
+        paths.filter(|path| is_named_like_file(path)).collect()
     }
 }

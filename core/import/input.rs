@@ -1,8 +1,15 @@
 //! What a translation is given: files, options, and answers about the host on which the files were used.
 
+use std::collections::BTreeMap;
+
 use quorate_model::env_file::Variables;
 use quorate_model::level::FeatureLevel;
 use quorate_model::spec::ServiceSpec;
+
+use crate::build_request::BuildChoice;
+
+/// The folder in which the files of an archive appear, wherever they are unpacked.
+pub const ARCHIVE_ROOT: &str = "/(archive)";
 
 #[derive(Debug, Clone, Default)]
 pub struct InputFile {
@@ -44,6 +51,11 @@ pub struct ImportOptions {
     pub level: Option<FeatureLevel>,
     /// True if the cluster backs up whatever names no repository of its own.
     pub has_backup_repository: bool,
+    /// True if the files lie in [`ARCHIVE_ROOT`]. No other file is read then, and none of them can stay a mount.
+    pub is_archive: bool,
+    pub builds: BuildChoice,
+    /// The results of the builds, by the service of their request.
+    pub built_images: BTreeMap<String, String>,
 }
 
 impl ImportOptions {

@@ -2,6 +2,7 @@
 //! or refused with its line. The result is checked by the parser of service files, so no rule of that is repeated here.
 //! Clients translate, and nodes do not, because only a client can read `.env` and the other files that an import names.
 
+mod build_request;
 mod compose;
 mod configs;
 mod context;
@@ -20,13 +21,14 @@ use std::collections::BTreeSet;
 
 use quorate_model::spec::{ServiceSpec, SpecDefaults, parse_services};
 
+pub use self::build_request::{BuildChoice, BuildNetwork, BuildRecipe, BuildRequest, Dockerfile};
 pub use self::configs::ImportedConfig;
 use self::context::ImportContext;
 pub use self::context::Remark;
 pub use self::deployed::find_pinned_node;
 use self::draft::{ServiceDraft, write_drafts};
 pub use self::format::ForeignFormat;
-pub use self::input::{HostFile, ImportHost, ImportOptions, InputFile};
+pub use self::input::{ARCHIVE_ROOT, HostFile, ImportHost, ImportOptions, InputFile};
 pub use self::origins::{ComposeOrigins, VolumeSource};
 
 const JOBS_PER_CHECK: usize = 5;
@@ -44,6 +46,10 @@ pub struct Imported {
     /// The names in the cluster of the services that the files define in profiles that are not active.
     pub inactive_services: BTreeSet<String>,
     pub origins: ComposeOrigins,
+    /// The images that have to be built. The files are then translated again, with [`ImportOptions::built_images`].
+    pub builds: Vec<BuildRequest>,
+    /// The services that run their `image`, although they could be built.
+    pub skipped_builds: BTreeSet<String>,
     has_chosen_nodes: bool,
     drafts: Vec<ServiceDraft>,
 }
@@ -55,6 +61,17 @@ impl Imported {
         drafts.iter_mut().for_each(|draft| draft.remove_configs(configs));
         write_drafts(&drafts).text
     }
+}
+
+/// Finds the name of a Compose project, which is needed to look up its stored variables.
+pub fn name_project(
+    files: &[InputFile],
+    options: &ImportOptions,
+    host: &dyn ImportHost,
+) -> Result<String, Vec<Remark>> {
+    let context = ImportContext::new(options, Some(host));
+    let name = compose::read_project_name(&context, files);
+    context.finish().map(|_| name.unwrap_or_default())
 }
 
 /// Translates files of one format, or returns every reason why that is not possible. Without a host, as for pasted
@@ -95,6 +112,8 @@ pub fn import_files(
         missing_folders: context.missing_folders.take(),
         inactive_services: context.inactive_services.take(),
         origins: context.origins.take(),
+        builds: context.builds.take(),
+        skipped_builds: context.skipped_builds.take(),
         has_chosen_nodes: options.node.is_some() || options.allows_any_node,
         notes: context.finish()?,
         drafts,

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_host::cluster_time::cluster_now;
+use quorate_host::ports::Caller;
 use quorate_model::asset::{ConfigBody, MAX_CONFIG_BYTES};
 use quorate_model::config::{ClusterReceivers, RECEIVERS_SECRET};
 use quorate_model::env_file::EnvSyntax;
@@ -379,6 +380,18 @@ impl ConfigService for ConfigsApi {
     async fn get_config(&self, request: Request<GetConfigRequest>) -> CallResult<ConfigValue> {
         let (name, state) = self.load_named(&request.get_ref().config).await?;
         let (version, body) = require_version(&state, &name, request.get_ref().version)?;
+        if request.get_ref().project_variables && name.as_str().ends_with(".env") && is_secret(&state, &name)
+        {
+            // An admin can read every secret from a snapshot anyway.
+            if Caller::current().is_some_and(|caller| !caller.is_admin()) {
+                let reason = format!("only an admin may read the variables in {name}");
+                return Err(
+                    ApiError::denied_because(reason, "deploy with sudo on a host of the cluster").into()
+                );
+            }
+            let text = self.0.assets().open_config(name, body.clone()).await.map_err(rejected_error)?;
+            return Ok(Response::new(ConfigValue { version, value: text.into() }));
+        }
         if is_secret(&state, &name) {
             return Err(rejected_error(format!("{name} is a secret; only instances get it")).into());
         }

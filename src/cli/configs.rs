@@ -40,7 +40,7 @@ pub enum ConfigCommand {
         /// File with the content, stored byte for byte, or a small folder; - reads standard input
         #[arg(short, long)]
         file: PathBuf,
-        /// Encrypt this and all later versions; only instances can read them
+        /// Encrypt this and all later versions; `config get` does not print them
         #[arg(long)]
         secret: bool,
         /// Store the configuration without rolling it out; services get it at their next deploy
@@ -204,7 +204,7 @@ pub(super) async fn run_config_command(
             let found = write_call!(
                 client,
                 ConfigServiceClient::get_config,
-                GetConfigRequest { config: name, version: version.unwrap_or(0) }
+                GetConfigRequest { config: name, version: version.unwrap_or(0), project_variables: false }
             )?;
             return match output {
                 OutputFormat::Json => print_json(

@@ -1,4 +1,7 @@
 //! `quorate deploy` and `quorate plan`.
+//!
+//! A Compose project passes these stages: it is read or unpacked, translated and checked; its images are built; it waits
+//! for its turn and is checked again with those images; its files are stored; and it is deployed.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -20,6 +23,7 @@ use crate::deploy_summary::{AcceptedDeploy, print_summary};
 use crate::fetch::fetch_selection;
 use crate::front_wait::wait_for_fronts;
 use crate::host_labels::note_on_hosts;
+use crate::import::builds::BuildFlags;
 use crate::import::deploy::{ImportedDeploy, WantedNotes};
 use crate::import::existing_data::DataIntake;
 use crate::import::{ForeignFiles, GivenFiles, TranslationArgs};
@@ -43,6 +47,7 @@ const PLAN_PATIENCE: Duration = Duration::from_secs(2);
   quorate deploy -f docker-compose.yml
   quorate deploy web.yaml --pull   also take a newer image of the same tag
   cat web.yaml | quorate deploy -f -
+  git archive HEAD | ssh HOST sudo quorate deploy - --wait
 
 Either all services in the files are accepted, or none. With --wait, the command exits with 0 when
 every instance is healthy or has completed, and with 1 as soon as the new version fails.")]
@@ -65,7 +70,7 @@ pub struct PlanArgs {
 
 #[derive(Debug, Args)]
 pub(super) struct FileArgs {
-    /// Service files in YAML or JSON, a folder of them, or a Compose file, crontab or unit; `-` reads stdin
+    /// Service files in YAML or JSON, a folder of them, or a Compose file, crontab or unit; `-` reads stdin, which may be a tar archive
     #[arg(value_name = "FILE", required_unless_present = "file")]
     paths: Vec<PathBuf>,
     /// Read this file or folder, like an argument without -f; may be repeated
@@ -80,6 +85,9 @@ pub(super) struct FileArgs {
     /// Resolve the tags of images again, and roll out the services whose image has changed
     #[arg(long)]
     pull: bool,
+    /// Build every service of a Compose file that has `build`, even if it names an image
+    #[arg(long)]
+    build: bool,
     /// Deploy a Compose file without copying in the volumes and folders that Compose has on this host
     #[arg(long)]
     ignore_existing_data: bool,
@@ -93,23 +101,51 @@ impl FileArgs {
         DeployServiceRequest { keep_replicas: self.keep_replicas, pull: self.pull, ..Default::default() }
     }
 
-    fn read_files(&self) -> Result<GivenFiles, ApiError> {
-        self.choices.read_files(&[&self.file[..], &self.paths[..]].concat())
+    fn build_flags(&self) -> BuildFlags {
+        BuildFlags { is_forced: self.build, pull: self.pull }
+    }
+
+    async fn read_files(&self, client: &mut ApiClient) -> Result<GivenFiles, ApiError> {
+        let mut given = self.choices.read_files_or_archive(&[&self.file[..], &self.paths[..]].concat())?;
+        match &mut given {
+            GivenFiles::Foreign(files) if files.is_compose() => {
+                if self.build {
+                    files.build_all();
+                }
+                files.complete_archive(client).await?;
+            }
+            _ if self.build => {
+                return Err(ApiError::usage(
+                    "--build applies only to a Compose file",
+                    "build the image yourself, and deploy with --pull",
+                ));
+            }
+            _ => {}
+        }
+        Ok(given)
     }
 }
 
 pub(super) async fn deploy_services(client: &mut ApiClient, args: DeployArgs) -> Result<(), ApiError> {
     let DeployArgs { file: args, wait } = args;
-    let mut given = args.read_files()?;
+    let mut given = args.read_files(client).await?;
     let described = match &mut given {
         GivenFiles::Own(text) => guess_services(text),
         GivenFiles::Foreign(files) => files.guess_services(),
     };
     await_deletions(client, &described, &wait).await?;
+    if let GivenFiles::Foreign(files) = &mut given
+        && files.may_build()
+    {
+        let (checked, _) = check_import(client, files, &args, WantedNotes::None).await?;
+        checked.build_images(files, args.build_flags()).await?;
+    }
     let is_compose = matches!(&given, GivenFiles::Foreign(files) if files.is_compose());
     let known_gaps = KnownBackupGaps::fetch(client, &described).await;
     let SubmittedDeploy { mut answer, names, project, leftovers } =
         submit_in_turn(client, &mut given, &described, &args, &wait).await?;
+    // An interrupted wait would leave the unpacked archive behind.
+    drop(given);
     let number = answer.release;
     let project = project.filter(|_| is_compose || number > 0);
     let mut what = match &project {
@@ -358,7 +394,7 @@ async fn request_plan(
 }
 
 pub(super) async fn plan_deploy(client: &mut ApiClient, args: FileArgs) -> Result<(), ApiError> {
-    let (mut plan, has_changes, leftovers) = match args.read_files()? {
+    let (mut plan, has_changes, leftovers) = match args.read_files(client).await? {
         GivenFiles::Own(text) => {
             let guessed = guess_services(&text);
             check_templates(&guessed)?;
@@ -373,7 +409,7 @@ pub(super) async fn plan_deploy(client: &mut ApiClient, args: FileArgs) -> Resul
         GivenFiles::Foreign(mut files) => {
             let (checked, leftovers) = check_import(client, &mut files, &args, WantedNotes::All).await?;
             let notes = Vec::from_iter(checked.imported().services.iter().filter_map(note_on_hosts));
-            let (mut plan, has_changes) = checked.complete_plan(client).await?;
+            let (mut plan, has_changes) = checked.complete_plan(client, &files, args.build_flags()).await?;
             plan.notes.extend(notes);
             (plan, has_changes, leftovers)
         }

@@ -24,9 +24,15 @@ fn unreadable_error(path: &Path, error: &std::io::Error) -> ApiError {
 
 /// Reads a service file, in any supported text encoding.
 pub(crate) fn read_spec(file: &Path) -> Result<String, ApiError> {
+    let source =
+        quorate_host::standard_streams::open_input(file).map_err(|error| unreadable_error(file, &error))?;
+    read_spec_from(source, file)
+}
+
+/// Like [`read_spec`], for a file that is open already.
+pub(crate) fn read_spec_from(source: impl Read, file: &Path) -> Result<String, ApiError> {
     let unreadable = |error: std::io::Error| unreadable_error(file, &error);
     let mut bytes = Vec::new();
-    let source = quorate_host::standard_streams::open_input(file).map_err(unreadable)?;
     source.take(MAX_DOCUMENT_BYTES as u64 + 1).read_to_end(&mut bytes).map_err(unreadable)?;
     if bytes.len() > MAX_DOCUMENT_BYTES {
         return Err(ApiError::usage(

@@ -49,7 +49,7 @@ pub fn check_terminal() -> Result<(), ApiError> {
     }
     Err(ApiError::usage(
         "the cockpit needs a terminal",
-        "`quorate --plain` prints its screens as lines; for scripts there are `quorate status -o json` and the other commands",
+        "over SSH, use `ssh -t`; `quorate --plain` prints its screens as lines; for scripts there are `quorate status -o json` and the other commands",
     ))
 }
 

@@ -4,6 +4,7 @@
 mod access;
 mod accounts;
 mod agents;
+mod archives;
 mod artifacts;
 mod backups;
 mod bmc;

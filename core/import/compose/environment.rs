@@ -162,9 +162,7 @@ fn describe_file(
     if let Some((variable, field)) = keys.take_word("environment") {
         return match project.sources.declared_values.get(&field.position()) {
             Some(value) => store_secret(value, &field),
-            None => {
-                field.report_error(format!("${variable} is not set"), "set it in .env or in the environment")
-            }
+            None => field.report_error(format!("${variable} is not set"), context.advise_on_variable()),
         };
     }
     if let Some(field) = keys.take("content") {

@@ -12,12 +12,18 @@ use super::service::ComposeService;
 use super::shipping::is_read_folder;
 use super::volumes::VolumeUse;
 use crate::context::SourceKey;
+use crate::input::ARCHIVE_ROOT;
 use crate::names::{is_within, make_name, parent_folder, shorten_name};
 use crate::origins::VolumeSource;
 
 pub(super) fn convert_folders(project: &ComposeProject<'_>, services: &mut [ComposeService]) {
     let absolute = adopt_absolute_paths(project, services);
     let names = choose_folders(project, services, &absolute);
+    replace_by_volumes(services, &names);
+}
+
+/// Replaces the mounts of these paths by the volumes that are named for them.
+pub(super) fn replace_by_volumes(services: &mut [ComposeService], names: &BTreeMap<String, String>) {
     for service in services {
         for mount in std::mem::take(&mut service.host_mounts) {
             let Some(name) = names.get(&mount.source) else {
@@ -52,7 +58,9 @@ fn adopt_absolute_paths(project: &ComposeProject<'_>, services: &mut [ComposeSer
     // With --any-node, an absolute path is storage that the nodes share.
     let is_asked = (project.extension.wants_folders_as_volumes() || context.options.folders_as_volumes)
         && !context.options.allows_any_node;
-    let is_wanted = is_asked || mounts.iter().any(|mount| is_deployed(&mount.source));
+    // An archive must not have a folder of the host copied into a volume.
+    let is_wanted =
+        !context.options.is_archive && (is_asked || mounts.iter().any(|mount| is_deployed(&mount.source)));
     for mount in mounts {
         // The absolute path of a deployed `./data` asks for the folder itself, in place of its volume.
         let is_reverted = is_deployed_volume(project, &name_folder(&root, &mount.source).1);
@@ -84,7 +92,7 @@ fn choose_folders(
         let path = &mount.source;
         let may_be_written =
             mount.is_declared_writable || (!mount.read_only && !is_read_folder(&mount.target));
-        if !mount.is_relative {
+        if !mount.is_relative || is_within(path, ARCHIVE_ROOT) {
             continue;
         }
         let (shown, name) = if absolute.contains(path) {
@@ -142,14 +150,18 @@ pub(super) fn name_folder(root: &str, path: &str) -> (String, String) {
     (format!("{start}{below}"), make_name(&format!("folder-{}{below}", "up-".repeat(ups))))
 }
 
-fn is_deployed_volume(project: &ComposeProject<'_>, name: &str) -> bool {
+pub(super) fn is_deployed_volume(project: &ComposeProject<'_>, name: &str) -> bool {
     let deployed = project.context.options.deployed.iter();
     let own = deployed.filter(|spec| spec.group.as_ref().is_some_and(|group| group.as_str() == project.name));
     own.flat_map(|spec| &spec.container_options().volumes).any(|volume| volume.name == name)
 }
 
 /// Every mount that reaches the folder has to become the same volume, or its containers would no longer see the same files.
-fn find_obstacle(root: &str, mount: &HostMount, services: &[ComposeService]) -> Option<&'static str> {
+pub(super) fn find_obstacle(
+    root: &str,
+    mount: &HostMount,
+    services: &[ComposeService],
+) -> Option<&'static str> {
     let path = &mount.source;
     if is_within(root, path) {
         return Some("it holds the project itself");

@@ -9,7 +9,7 @@ const MAX_ITEMS: usize = 256;
 /// Keys without which a service still works, and the reason why they are dropped.
 const DROPPED: [(&str, &str); 16] = [
     ("version", "Compose itself ignores it"),
-    ("build", "nothing is built here, so every node has to have the image or be able to pull it"),
+    ("build", "only a deploy with --build builds an image that has a name"),
     ("logging", "the node keeps the output for `quorate logs`"),
     ("stdin_open tty attach", "no terminal is attached to a service"),
     ("develop", "it applies only to `docker compose watch`"),

@@ -66,6 +66,16 @@ pub(super) fn load_project(context: &ImportContext<'_>, files: &[InputFile]) -> 
     context.errors.is_empty().then_some(LoadedProject { name, variables: scope.values, sources, root })
 }
 
+pub(crate) fn read_project_name(context: &ImportContext<'_>, files: &[InputFile]) -> Option<String> {
+    let folder = parent_folder(&files.first()?.path);
+    let mut loader =
+        ProjectLoader { context, tags: MergeTags::default(), sources: VariableSources::default() };
+    let documents = Vec::from_iter(files.iter().flat_map(|file| loader.parse_file(file, folder)));
+    let scope = loader.read_variables(folder, list_env_files(context, folder), &VariableScope::default());
+    context.errors.is_empty().then_some(())?;
+    loader.choose_name(&documents, folder, &scope.values)
+}
+
 /// The files that replace `.env`, if the caller's options or environment say so.
 fn list_env_files(context: &ImportContext<'_>, folder: &str) -> Option<Vec<String>> {
     let options = context.options;
@@ -185,6 +195,7 @@ impl ProjectLoader<'_> {
             (None, Some(text)) => {
                 Interpolation { context, at: &at, scopes: &[variables], is_secret: false }.expand(text)?
             }
+            (None, None) if context.options.is_archive => String::new(),
             (None, None) => file_name(folder).to_owned(),
         };
         name.retain(|c| c.is_ascii_alphanumeric() || c == '-' || c == '_');

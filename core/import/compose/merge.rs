@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use quorate_model::document::{DocumentNode, DocumentValue, MapEntry, TextPosition};
 
 /// Keys that may be a mapping or a list.
-const MAPPINGS: [&str; 4] = ["environment", "labels", "sysctls", "networks"];
+const MAPPINGS: [&str; 5] = ["args", "environment", "labels", "sysctls", "networks"];
 /// Keys that may be a list or a single text.
 const LISTS: [&str; 4] = ["env_file", "label_file", "dns", "tmpfs"];
 
@@ -68,10 +68,14 @@ pub(super) fn make_entry(key: &str, place: TextPosition, value: DocumentValue) -
     MapEntry { key: key.to_owned(), place, node: DocumentNode { place, value } }
 }
 
-/// Brings the keys of a service that have several forms into one.
+/// Brings the keys of a service or its build that have several forms into one.
 pub(super) fn normalize_service(service: &mut DocumentNode) {
     for MapEntry { key, node, .. } in entries_mut(service) {
         match &node.value {
+            DocumentValue::Scalar { .. } if key == "build" => {
+                node.value = DocumentValue::Map(vec![make_entry("context", node.place, node.value.clone())]);
+            }
+            DocumentValue::Map(_) if key == "build" => normalize_service(node),
             DocumentValue::Scalar { .. } if LISTS.contains(&key.as_str()) => {
                 node.value = DocumentValue::List(vec![node.clone()]);
             }

@@ -1,5 +1,7 @@
 //! Translates a project of Docker Compose into a group of services that share a node and a network.
 
+mod archive_data;
+mod builds;
 mod commands;
 mod environment;
 mod extension;
@@ -41,6 +43,7 @@ use quorate_model::document::Field;
 
 use self::extension_keys::ProjectExtension;
 use self::keys::{ComposeKeys, read_pairs};
+pub(crate) use self::load::read_project_name;
 use self::load::{LoadedProject, MAX_SERVICES, load_project};
 pub(crate) use self::mounts::is_system_path;
 use self::project::ComposeProject;
@@ -85,8 +88,10 @@ pub(crate) fn translate_project(context: &ImportContext<'_>, files: &[InputFile]
             "add one under services, or use --profile",
         );
     }
-    let services =
-        Vec::from_iter(written.iter().map(|(name, field)| translate_service(&project, name, field)));
+    let built = builds::request_builds(&project, &written);
+    let services = Vec::from_iter(
+        written.iter().map(|(name, field)| translate_service(&project, name, field, built.get(*name))),
+    );
     for (field, _) in project.declared.values().filter(|(_, is_used)| !is_used.get()) {
         context.note(field, "dropped, because no service uses it");
     }
@@ -96,6 +101,7 @@ pub(crate) fn translate_project(context: &ImportContext<'_>, files: &[InputFile]
     networks::connect_services(&project, &mut services);
     extension::write_access_keys(&project, &mut services);
     host_ties::add_key_ties(&project, &mut services);
+    archive_data::place_archive_data(&project, &mut services);
     for service in &mut services {
         let continued = moved_folders::list_continued_paths(&project, service);
         project.write_empty_paths(&service.name, continued, &mut service.draft);

@@ -259,6 +259,7 @@ pub(super) fn write_host_mounts(project: &ComposeProject<'_>, services: &mut [Co
                 service.draft.push("configs", config, mount.origin);
                 continue;
             }
+            shipping.refuse_archive_path(project, &mount);
             if !is_system_path(&mount.source) {
                 service
                     .written_paths

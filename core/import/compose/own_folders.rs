@@ -33,6 +33,15 @@ pub(super) fn choose_own_folders(
     let targets =
         Vec::from_iter(list_nested_links(project, members).into_values().map(|target| (target, false)));
     for (path, is_relative) in members.iter().flat_map(|member| &member.written_paths).chain(&targets) {
+        // A deploy from a folder has named it after its place in that folder, and its backups have that name.
+        let mut deployed =
+            project.list_deployed().flat_map(|spec| &spec.stack).flat_map(|stack| &stack.folders);
+        if context.options.is_archive
+            && let Some(folder) = deployed.find(|folder| folder.path == *path)
+        {
+            names.insert(path, folder.name.clone());
+            continue;
+        }
         let beside = root
             .as_deref()
             .filter(|root| *is_relative || (!is_whole_host_folder(root) && is_within(path, root)));
@@ -109,6 +118,7 @@ pub(super) fn move_excluded_paths(
             return true;
         }
         let Some(path) = context.resolve_path(&backup.into(), text) else { return false };
+        let path = context.follow_kept_folder(path);
         for (link, target) in &links {
             if is_within(link, &path) || is_within(&path, link) {
                 let rest = path.strip_prefix(link.as_str()).unwrap_or_default();

@@ -14,6 +14,7 @@ use super::start_order::Dependency;
 use super::update_config::UpdateConfig;
 use super::volumes::VolumeUse;
 use super::{commands, environment, host_options, limits, mounts, networks, ports, start_order};
+use crate::build_request::BuildChoice;
 use crate::configs::MAX_VARIABLES;
 use crate::context::SourceKey;
 use crate::draft::{ServiceDraft, yaml_plain};
@@ -74,6 +75,7 @@ pub(super) fn translate_service<'a>(
     project: &ComposeProject<'a>,
     name: &str,
     field: &Field<'a>,
+    built_image: Option<&String>,
 ) -> ComposeService {
     let context = project.context;
     let mut keys = ComposeKeys::new(context, Some(field.clone()));
@@ -101,7 +103,14 @@ pub(super) fn translate_service<'a>(
     environment::translate_label_files(context, &mut keys, &mut draft);
     copy_same_keys(&mut keys, &mut draft);
     host_options::translate_host_options(context, &mut keys, &mut draft);
-    translate_image(project, &mut keys, &mut draft);
+    if let Some(image) = built_image {
+        keys.take("build");
+        keys.take("pull_policy");
+        draft.set_text("spec.image", image);
+        draft.set_text("spec.pull", "never");
+    } else {
+        translate_image(project, name, &mut keys, &mut draft);
+    }
     commands::translate_commands(context, &mut keys, &mut draft);
     commands::translate_health(context, &mut keys, &mut draft);
     environment::translate_environment(project, &mut keys, &mut draft, name);
@@ -157,14 +166,21 @@ fn copy_same_keys(keys: &mut ComposeKeys<'_>, draft: &mut ServiceDraft) {
     }
 }
 
-fn translate_image(project: &ComposeProject<'_>, keys: &mut ComposeKeys<'_>, draft: &mut ServiceDraft) {
+fn translate_image(
+    project: &ComposeProject<'_>,
+    name: &str,
+    keys: &mut ComposeKeys<'_>,
+    draft: &mut ServiceDraft,
+) {
     let context = project.context;
-    if !draft.has("spec.image") {
+    if context.options.builds != BuildChoice::Never && keys.take("build").is_some() {
+        context.skipped_builds.borrow_mut().insert(name.to_owned());
+    } else if !draft.has("spec.image") {
         match keys.take("build") {
             Some(build) => context.refuse(
                 &build,
-                "nothing is built here",
-                "add image: REGISTRY/NAME, and run `docker compose build --push`",
+                "only a deploy on the command line builds images",
+                "deploy the file there; or add image: REGISTRY/NAME, and run `docker compose build --push`",
             ),
             None => context.refuse(
                 draft.origin(),

@@ -13,6 +13,7 @@ use super::mounts::{HostMount, is_system_path};
 use super::project::ComposeProject;
 use super::service::ComposeService;
 use crate::draft::yaml_plain;
+use crate::input::ARCHIVE_ROOT;
 use crate::names::{file_name, is_within};
 
 /// The most configurations that a service may have.
@@ -59,7 +60,7 @@ impl ShippingPlan {
     pub fn new(project: &ComposeProject<'_>, services: &[ComposeService]) -> Self {
         let options = project.context.options;
         let mut plan = Self::default();
-        if options.node.is_some() {
+        if options.node.is_some() && !options.is_archive {
             return plan;
         }
         for service in services {
@@ -89,7 +90,8 @@ impl ShippingPlan {
             !service.host_ties.is_empty()
                 || service.host_mounts.iter().any(|mount| plan.obstacles.contains_key(&mount.source))
         };
-        let is_pinned = !options.allows_any_node
+        let is_pinned = !options.is_archive
+            && !options.allows_any_node
             && services.iter().filter(|service| service.replicas.is_some()).any(is_tied);
         let Self { mut shipments, obstacles, deployed } = plan;
         shipments.retain(|path, _| !is_pinned && !obstacles.contains_key(path));
@@ -109,7 +111,9 @@ impl ShippingPlan {
             self.shipments.insert(mount.source.clone(), read_shipment(project, mount)?);
         }
         let shipment = &self.shipments[&mount.source];
-        if !mount.read_only && !is_plainly_configuration(mount, shipment) {
+        // The files of an archive cannot stay a mount. They must only not hide what a container has written.
+        let may_hold_data = !project.context.options.is_archive || is_written_on_host(project, mount);
+        if !mount.read_only && may_hold_data && !is_plainly_configuration(mount, shipment) {
             return Err(Some("add :ro if it is only read".to_owned()));
         }
         // An engine cannot create a mount point in a read-only folder.
@@ -138,6 +142,15 @@ impl ShippingPlan {
         }
     }
 
+    /// Refuses a path of an archive that was not shipped, because the unpacked files are gone after the deploy.
+    pub fn refuse_archive_path(&self, project: &ComposeProject<'_>, mount: &HostMount) {
+        let Some(below) = mount.source.strip_prefix(ARCHIVE_ROOT) else { return };
+        let why =
+            self.obstacles.get(&mount.source).and_then(Option::as_deref).unwrap_or("it is mounted with :rw");
+        project.context.refuse(&mount.origin, format!(".{below} cannot be mounted from the archive ({why})"),
+"commit small files, copy large ones into the image, and keep data in a volume or under an absolute path");
+    }
+
     /// Stores the mounted path, and returns its entry for `configs`.
     pub fn ship(&self, project: &ComposeProject<'_>, mount: &HostMount) -> Option<YamlValue> {
         let context = project.context;
@@ -145,6 +158,9 @@ impl ShippingPlan {
         let name = context.add_config(&project.name, &mount.source, &shipment.bytes, shipment.is_private);
         let message = match mount.read_only {
             true => "copied to every node, so an edit takes effect at the next deploy",
+            false if context.options.is_archive => {
+                "copied to every node and mounted read-only; use a volume for one that a container writes"
+            }
             false => "copied to every node and mounted read-only; add :rw to one that a container writes",
         };
         context.note_about(&mount.origin, message, file_name(&mount.source));
@@ -159,7 +175,7 @@ fn read_shipment(project: &ComposeProject<'_>, mount: &HostMount) -> Result<Ship
     let context = project.context;
     let Some(host) = context.host else { return Err(None) };
     // A limit is worth naming only for what is not data anyway.
-    let explain = |why: String| mount.read_only.then_some(why);
+    let explain = |why: String| (mount.read_only || context.options.is_archive).then_some(why);
     let shipment = match host.pack_folder(&mount.source).map_err(explain)? {
         // Nobody has looked at each file, so a folder is always encrypted.
         Some(bytes) => Shipment { bytes, is_folder: true, is_executable: false, is_private: true },
@@ -199,6 +215,17 @@ fn is_plainly_configuration(mount: &HostMount, shipment: &Shipment) -> bool {
         || shipment.bytes.starts_with(b"#!")
         || SCRIPT_AND_CONFIG_ENDINGS.contains(&ending)
         || (SETTINGS_ENDINGS.contains(&ending) && target.contains("/etc/"))
+}
+
+/// True if a deployed container writes to a path of its host that this path of an archive may stand for.
+fn is_written_on_host(project: &ComposeProject<'_>, mount: &HostMount) -> bool {
+    let below = mount.source.strip_prefix(ARCHIVE_ROOT).unwrap_or(&mount.source);
+    project.list_deployed().any(|spec| match &spec.workload {
+        Workload::Container(container) => {
+            container.mounts.iter().any(|old| !old.read_only && old.source.ends_with(below))
+        }
+        Workload::Process(_) | Workload::Unit(_) | Workload::Machine(_) => false,
+    })
 }
 
 /// True if the service runs with this very mount, and nothing asks for a change. An unchanged file must restart nothing.

@@ -95,7 +95,7 @@ impl VariableSources {
             }
         }
         for entry in services.iter().flat_map(|service| list_entries(&service.node)) {
-            if entry.key != "environment" {
+            if entry.key != "environment" && entry.key != "build" {
                 self.note_insertions(context, &entry.key, &entry.node);
             }
         }

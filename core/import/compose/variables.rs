@@ -98,6 +98,10 @@ impl Interpolation<'_> {
         if value.is_none() && self.is_secret {
             let message = "as in Compose, a $ in the value refers to a variable that is not set and so is empty; to keep the $, put the value in single quotes";
             self.context.note(self.at, message);
+        } else if value.is_none() && self.context.options.is_archive {
+            let message =
+                format!("these variables are empty until you {}", self.context.advise_on_variable());
+            self.context.note_about(self.at, message, name);
         } else if value.is_none() {
             self.context.note_about(self.at, "as in Compose, variables that are not set are empty", name);
         }
@@ -126,7 +130,7 @@ impl Interpolation<'_> {
                 self.context.fail(
                     self.at,
                     message.trim_end_matches([':', ' ']),
-                    "set it in .env or in the environment",
+                    &self.context.advise_on_variable(),
                 )
             }
             _ => self.context.fail(self.at, "Compose does not know this form of ${...}", REFERENCE_REMEDY),

@@ -1,5 +1,6 @@
 //! Tests the importers. `tests/formats` also compares their results with the real Compose and cron.
 
+mod archives;
 mod compose;
 mod crontab;
 mod failover;

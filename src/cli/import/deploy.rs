@@ -16,7 +16,8 @@ use quorate_proto::{
 };
 use quorate_view::ClusterView;
 
-use super::existing_data::DataIntake;
+use super::builds::{BuildFlags, ProjectBuilds};
+use super::existing_data::{DataIntake, has_node_here};
 use super::host::find_local_node;
 use super::shown_notes::ShownNotes;
 use super::{ForeignFiles, print_notes, shorten_path};
@@ -30,6 +31,8 @@ pub(crate) enum WantedNotes {
     All,
     /// Warnings about data, and the notes that no earlier deploy has shown.
     New,
+    /// For the check before a build, which another check follows.
+    None,
 }
 
 /// A translation that the cluster would accept.
@@ -101,6 +104,15 @@ fn check_config_users(
             || imported.services.iter().any(|own| own.name == spec.name)
     };
     for config in stored.iter().filter(|it| imported.configs.iter().any(|own| own.name == it.name)) {
+        // The file api.env of the project shop has the same name as the variables of the project shop-api.
+        let mut projects = view.list_specs().filter_map(|spec| spec.group.as_ref());
+        if config.used_by.is_empty()
+            && let Some(other) = projects.find(|group| config.name == format!("{group}.env"))
+        {
+            let message =
+                format!("{} would be overwritten, but it holds the variables of {other}", config.name);
+            return Err(ApiError::rejected(message, "rename the file"));
+        }
         let mut users =
             view.list_specs().filter(|spec| config.used_by.iter().any(|it| it == spec.name.as_str()));
         if let Some(other) = users.find(|spec| !is_related(spec)) {
@@ -110,6 +122,34 @@ fn check_config_users(
         }
     }
     Ok(())
+}
+
+impl ForeignFiles {
+    fn adopt_view(&mut self, view: &ClusterView) {
+        self.options.level = Some(view.cluster.level);
+        self.options.has_backup_repository = view.cluster.backup_repository.is_some();
+        self.options.deployed = view
+            .list_specs()
+            .filter(|spec| spec.group.is_some() || spec.health.certificate_port.is_some())
+            .cloned()
+            .collect();
+    }
+
+    /// Gets what an archive cannot be translated without: its stored variables, and the places of its data.
+    pub(crate) async fn complete_archive(&mut self, client: &mut ApiClient) -> Result<(), ApiError> {
+        let (Some(archive), Some(project)) = (&mut self.archive, &self.options.name) else { return Ok(()) };
+        archive.fetch_variables(client, project).await?;
+        self.adopt_view(&fetch_view(client, false).await?.view);
+        Ok(())
+    }
+
+    /// False if the files have no `build`, so that one check is enough.
+    pub(crate) fn may_build(&mut self) -> bool {
+        self.is_compose()
+            && !self
+                .translate("any".to_owned())
+                .is_ok_and(|(imported, _)| imported.builds.is_empty() && imported.skipped_builds.is_empty())
+    }
 }
 
 impl ImportedDeploy {
@@ -129,14 +169,7 @@ impl ImportedDeploy {
         }
         let is_here = find_local_node(client.data_dir.as_deref()).as_ref() == Some(&node);
         files.options.is_on_local_node = is_here;
-        files.options.level = Some(fetched.view.cluster.level);
-        files.options.has_backup_repository = fetched.view.cluster.backup_repository.is_some();
-        files.options.deployed = fetched
-            .view
-            .list_specs()
-            .filter(|spec| spec.group.is_some() || spec.health.certificate_port.is_some())
-            .cloned()
-            .collect();
+        files.adopt_view(&fetched.view);
         let first_file = files.files.first().filter(|_| files.is_compose());
         let project_folder = first_file
             .and_then(|file| file.path.rsplit_once('/'))
@@ -150,6 +183,14 @@ impl ImportedDeploy {
                     "the containers mount paths or volumes of a host, and {node} is not known to run on this one"
                 ),
                 "use --node to name the node that has them, or --any-node if all do; `quorate import` shows the mounts",
+            ));
+        }
+        let can_build =
+            is_here || imported.builds.is_empty() || has_node_here(client.data_dir.as_deref(), &fetched);
+        if !can_build {
+            return Err(ApiError::usage(
+                "the project builds images, and no node of the cluster runs on this host",
+                "send it to one: `git archive HEAD | ssh HOST sudo quorate deploy - --wait`",
             ));
         }
         let group = ServiceSpec::find_shared_project(&imported.services).filter(|_| files.is_compose());
@@ -174,6 +215,12 @@ impl ImportedDeploy {
             None => shown.admit(note),
         });
         notes.extend(list_unused_data(&imported, &fetched.view));
+        if !imported.skipped_builds.is_empty() {
+            let services = Vec::from_iter(imported.skipped_builds.iter().map(String::as_str)).join(", ");
+            notes.push(format!(
+                "no image is built for {services}, so changed sources are not deployed; to build, add --build"
+            ));
+        }
         imported.missing_folders.retain(|_| is_here);
         let missing_files = imported.list_missing_files().join(", ");
         if !missing_files.is_empty() {
@@ -193,7 +240,9 @@ impl ImportedDeploy {
             intake =
                 DataIntake::survey(&imported, &folder, &fetched, data_dir, ignores_data, &mut notes).await?;
         }
-        print_notes(&notes);
+        if wanted_notes != WantedNotes::None {
+            print_notes(&notes);
+        }
         let stored = write_call!(client, ConfigServiceClient::list_configs, ConfigName::default())?.items;
         check_config_users(&imported, &stored, &fetched.view)?;
         let names = imported.configs.iter().map(|config| config.name.clone());
@@ -224,6 +273,20 @@ impl ImportedDeploy {
         &self.imported
     }
 
+    /// Builds the images, which every later translation of the files then names.
+    pub(crate) async fn build_images(
+        self,
+        files: &mut ForeignFiles,
+        flags: BuildFlags,
+    ) -> Result<(), ApiError> {
+        if !self.imported.builds.is_empty() {
+            let builds =
+                ProjectBuilds::survey(&self.imported.builds, files.archive.as_deref(), flags).await?;
+            files.options.built_images = builds.run().await?;
+        }
+        Ok(())
+    }
+
     /// Describes what [`Self::store_files`] would change.
     async fn list_file_changes(&self, client: &mut ApiClient) -> Result<Vec<String>, ApiError> {
         let mut steps = Vec::from_iter(
@@ -250,8 +313,19 @@ impl ImportedDeploy {
     pub(crate) async fn complete_plan(
         mut self,
         client: &mut ApiClient,
+        files: &ForeignFiles,
+        flags: BuildFlags,
     ) -> Result<(PlanResponse, bool), ApiError> {
-        let steps = self.list_file_changes(client).await?;
+        let mut steps = Vec::new();
+        let builds = &self.imported.builds;
+        if !builds.is_empty() {
+            steps = ProjectBuilds::survey(builds, files.archive.as_deref(), flags).await?.list_steps();
+            // The node misses the images that are yet to be built.
+            self.plan
+                .notes
+                .retain(|note| !builds.iter().any(|build| note.contains(&build.provisional_image())));
+        }
+        steps.extend(self.list_file_changes(client).await?);
         if !steps.is_empty() {
             // The digest covers only what is stored already.
             self.plan.digest.clear();

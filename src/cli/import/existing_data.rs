@@ -51,6 +51,11 @@ impl NodeHere {
     }
 }
 
+/// True if a node that runs services is on this host, as far as the caller can see.
+pub(super) fn has_node_here(data_dir: Option<&Path>, fetched: &FetchedView) -> bool {
+    NodeHere::find(data_dir, fetched).is_some() || is_beside_root_node()
+}
+
 /// Data of this host that belong into a volume.
 struct FoundData {
     path: PathBuf,

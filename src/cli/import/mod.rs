@@ -1,12 +1,18 @@
 //! `quorate import`, and the same translation for `deploy`, `plan` and `check`.
 
+mod archive;
+mod build_limits;
+mod builder;
+pub(crate) mod builds;
 mod compose_engine;
 mod copy_in;
 pub(crate) mod deploy;
 pub(crate) mod existing_data;
 mod host;
+mod scratch;
 mod shown_notes;
 
+use std::collections::BTreeMap;
 use std::io::IsTerminal;
 use std::path::{Path, PathBuf};
 
@@ -14,12 +20,14 @@ use clap::{Args, ValueEnum};
 use quorate_host::standard_streams::is_standard_stream;
 use quorate_host::system;
 use quorate_import::{
-    ForeignFormat, ImportOptions, Imported, ImportedConfig, InputFile, Remark, import_files,
+    ARCHIVE_ROOT, BuildChoice, ForeignFormat, ImportHost, ImportOptions, Imported, ImportedConfig, InputFile,
+    Remark, import_files, name_project,
 };
 use quorate_model::text::clean_line;
 use quorate_proto::error::ApiError;
 use serde_json::json;
 
+use self::archive::{PipedInput, ProjectArchive};
 use self::host::{LocalFiles, find_local_node, make_absolute};
 use crate::GlobalArgs;
 use crate::output_format::{OutputFormat, print, print_bytes, print_json, print_note};
@@ -100,9 +108,41 @@ pub struct ForeignFiles {
     format: ForeignFormat,
     files: Vec<InputFile>,
     options: Box<ImportOptions>,
+    archive: Option<Box<ProjectArchive>>,
 }
 
 impl TranslationArgs {
+    /// Like [`Self::read_files`], but standard input may also hold an archive.
+    pub(crate) fn read_files_or_archive(&self, paths: &[PathBuf]) -> Result<GivenFiles, ApiError> {
+        if !matches!(paths, [only] if is_standard_stream(only)) {
+            return self.read_files(paths);
+        }
+        match PipedInput::read()? {
+            PipedInput::Text(text) => {
+                let file = InputFile { path: make_absolute(Path::new("."))? + "/", text };
+                self.classify_files(vec![file], paths, false)
+            }
+            PipedInput::Archive(archive) => self.open_archive(archive).map(GivenFiles::Foreign),
+        }
+    }
+
+    fn open_archive(&self, archive: Box<ProjectArchive>) -> Result<ForeignFiles, ApiError> {
+        let files = archive.read_compose_files()?;
+        let env_files = self.env_file.iter().map(|path| make_absolute(&Path::new(ARCHIVE_ROOT).join(path)));
+        let mut options = Box::new(ImportOptions {
+            is_archive: true,
+            is_folder: true,
+            builds: BuildChoice::All,
+            env_files: env_files.collect::<Result<_, _>>()?,
+            // Without this, `${PWD}/data` would mount the host's `/data`.
+            variables: [("PWD".to_owned(), ".".to_owned())].into(),
+            ..self.to_options()?
+        });
+        options.name =
+            Some(name_project(&files, &options, &*archive).map_err(|refusals| refusal_error(&refusals))?);
+        Ok(ForeignFiles { format: ForeignFormat::Compose, files, options, archive: Some(archive) })
+    }
+
     /// Reads the files, and detects their format.
     pub fn read_files(&self, paths: &[PathBuf]) -> Result<GivenFiles, ApiError> {
         let mut files = Vec::new();
@@ -122,6 +162,15 @@ impl TranslationArgs {
                 files.push(InputFile { path: name, text: read_spec(&path)? });
             }
         }
+        self.classify_files(files, paths, has_service_folder)
+    }
+
+    fn classify_files(
+        &self,
+        mut files: Vec<InputFile>,
+        paths: &[PathBuf],
+        has_service_folder: bool,
+    ) -> Result<GivenFiles, ApiError> {
         match self.choose_format(&files)? {
             Some(_) if has_service_folder => {
                 let foreign = files.iter().find(|file| ForeignFormat::detect(file).is_some());
@@ -138,7 +187,7 @@ impl TranslationArgs {
             Some(format) => {
                 let is_folder = matches!(paths, [only] if !is_standard_stream(only) && only.is_dir());
                 let options = Box::new(ImportOptions { is_folder, ..self.to_options()? });
-                Ok(GivenFiles::Foreign(ForeignFiles { format, files, options }))
+                Ok(GivenFiles::Foreign(ForeignFiles { format, files, options, archive: None }))
             }
             None if *self != Self::default() => Err(ApiError::usage(
                 "this is not a Compose file, a crontab or a unit, so options such as --name do not apply",
@@ -189,6 +238,9 @@ impl TranslationArgs {
             level: None,
             has_backup_repository: false,
             is_folder: false,
+            is_archive: false,
+            builds: BuildChoice::Needed,
+            built_images: BTreeMap::new(),
         })
     }
 }
@@ -198,8 +250,15 @@ impl ForeignFiles {
         self.format == ForeignFormat::Compose
     }
 
-    /// The commit that is checked out in the folder of a Compose file, if Git is installed and knows one.
+    pub(crate) fn build_all(&mut self) {
+        self.options.builds = BuildChoice::All;
+    }
+
+    /// The commit of an archive, or the one that is checked out in the folder of a Compose file, if Git knows one.
     pub(crate) fn find_commit(&self) -> Option<String> {
+        if let Some(archive) = &self.archive {
+            return archive.tree.commit.clone();
+        }
         let (folder, _) = self.files.first().filter(|_| self.is_compose())?.path.rsplit_once('/')?;
         let arguments = ["-C", folder, "rev-parse", "--short=12", "HEAD"];
         let output = std::process::Command::new("git").args(arguments).output().ok()?;
@@ -218,12 +277,15 @@ impl ForeignFiles {
 
     fn translate(&mut self, local_node: String) -> Result<(Imported, Vec<String>), ApiError> {
         self.options.local_node = local_node;
-        let imported =
-            import_files(self.format, &self.files, &self.options, Some(&LocalFiles)).map_err(|refusals| {
-                ApiError::usage(Vec::from_iter(refusals.iter().map(describe_remark)).join("\n"), "")
-            })?;
+        let host: &dyn ImportHost = match self.archive.as_deref() {
+            Some(archive) => archive,
+            None => &LocalFiles,
+        };
+        let imported = import_files(self.format, &self.files, &self.options, Some(host))
+            .map_err(|refusals| refusal_error(&refusals))?;
         let mut notes = Vec::from_iter(imported.notes.iter().map(describe_remark));
         if let [only] = &self.files[..]
+            && self.archive.is_none()
             && let Some(unread) = host::find_override(Path::new(&only.path))
         {
             let unread = shorten_path(&unread.to_string_lossy());
@@ -233,8 +295,15 @@ impl ForeignFiles {
     }
 }
 
-/// Shows a path as seen from the current folder.
+fn refusal_error(refusals: &[Remark]) -> ApiError {
+    ApiError::usage(Vec::from_iter(refusals.iter().map(describe_remark)).join("\n"), "")
+}
+
+/// Shows a path as seen from the current folder, or from the top of its archive.
 fn shorten_path(path: &str) -> String {
+    if let Some(below) = path.strip_prefix(&format!("{ARCHIVE_ROOT}/")) {
+        return below.to_owned();
+    }
     let here = make_absolute(Path::new(".")).unwrap_or_default();
     match path.strip_prefix(&format!("{here}/")) {
         Some("") => "standard input".to_owned(),
@@ -293,12 +362,13 @@ fn print_notes(notes: &[String]) {
 
 /// Prints the service file for files of another program.
 pub fn print_import(args: &ImportArgs, global: &GlobalArgs) -> Result<(), ApiError> {
-    let GivenFiles::Foreign(files) = args.choices.read_files(&args.files)? else {
+    let GivenFiles::Foreign(mut files) = args.choices.read_files(&args.files)? else {
         return Err(ApiError::usage(
             "this is not a Compose file, a crontab with a job, or a systemd unit",
             "name its format with --from; a service file needs no import",
         ));
     };
+    files.options.builds = BuildChoice::Never;
     let (imported, mut notes) = files.translate_here(global.data_dir.as_deref())?;
     if let Some(name) = &args.print_config {
         return print_config(&imported, name);

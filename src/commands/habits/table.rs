@@ -226,7 +226,7 @@ pub(super) const MISSING: &[Row] = &[
     (
         "build|push|tag|commit|save|load",
         "publish --help",
-        "images are built by other tools; programs can be published",
+        "only a deploy builds images; programs can be published",
     ),
     ("cp|copy", "exec --help", "files are copied through the standard input or output of `exec`"),
     ("port-forward|proxy|tunnel", "catalogue", "clients connect to the endpoints of a service directly"),
@@ -311,7 +311,7 @@ pub(super) const OPTIONS: &[ForeignOption] = &[
     flag("--force|-force|--force-recreate|--now", "", ""),
     flag("--no-pager|--no-trunc|--full|--wide|--show-labels|-verbose|-u|--unit", "", ""),
     flag("--ignore-daemonsets|--delete-emptydir-data|-enable", "", ""),
-    flag("--build", "", "images are built by other tools"),
+    flag("--build", "", "only a deploy builds images"),
     flag("--json|-json", "-o json", ""),
     flag("--follow", "--watch", ""),
 ];
