@@ -200,7 +200,9 @@ fn move_claim(
 fn may_pause(ctx: &PlanContext<'_>, node: &NodeId, slot: &SlotId) -> bool {
     ctx.node_record(node).is_some_and(|record| !record.leaving)
         && crate::primaries::is_dispensable(ctx, slot)
-        && ctx.service_record(&slot.service).is_some_and(|service| service.wanted_count() > 1)
+        && ctx
+            .service_record(&slot.service)
+            .is_some_and(|service| service.wanted_count() > 1 && ctx.state.size_of(&service.spec) > 1)
 }
 
 /// True if the wait will not end until an operator changes something.

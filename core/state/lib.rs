@@ -30,6 +30,7 @@ mod file_canary;
 mod former_services;
 mod front_change;
 mod front_stops;
+mod growth;
 mod holds;
 mod host_units;
 mod invariants;
@@ -220,6 +221,8 @@ pub struct State {
     // Slots.
     /// All slots that are wanted or claimed, or were claimed while their service lives.
     pub slots: SlotTable,
+    /// The number of instances of each service that began on a single host, until it has all its replicas.
+    pub reduced_sizes: RecordTable<ServiceName, u32>,
     /// The slots of the services that run on every node.
     pub node_slots: RecordTable<ServiceName, NodeSlots>,
     /// For each service whose two slots swap their roles, the ordinal of the one that is its replica.

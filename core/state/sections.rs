@@ -93,6 +93,7 @@ sections! {
     23 max_loss Written::From(FeatureLevel::V0_6),
     26 referrers Written::IfUsed,
     27 node_slots Written::IfUsed,
+    74 reduced_sizes Written::IfUsed,
     28 holds Written::IfUsed,
     40 primaries Written::IfUsed,
     38 rebalancing Written::IfUsed,

@@ -65,7 +65,11 @@ impl State {
             format!("{name} is stopped, so nothing of it runs: start it with `quorate start {name}`")
         });
         let scaled = ServiceSpec { replicas, ..ServiceSpec::clone(&record.spec) };
-        stopped.into_iter().chain(self.note_on_lone_replica(&scaled)).collect()
+        stopped
+            .into_iter()
+            .chain(self.note_on_lone_replica(&scaled))
+            .chain(self.note_on_growth(&scaled))
+            .collect()
     }
 
     /// A service keeps the exclusivity of its first deploy, so that scaling never changes how it fails over. Whoever reads a

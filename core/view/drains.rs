@@ -54,7 +54,9 @@ pub(super) fn find_pausing_node<'a>(ctx: &ViewContext<'a>, slot: &SlotId) -> Opt
     let is_cordoned = state.nodes.get(&ended.node).is_some_and(|record| record.cordoned && !record.leaving);
     let is_paused = (is_cordoned || find_shutdown(ctx, &ended.node).is_some())
         && matches!(ended.evidence, Evidence::StopAcknowledged { .. })
-        && ctx.service_of(slot).is_some_and(|service| !service.is_job() && service.wanted_count() > 1)
+        && ctx.service_of(slot).is_some_and(|service| {
+            !service.is_job() && service.wanted_count() > 1 && state.size_of(&service.spec) > 1
+        })
         && state.is_slot_wanted(slot)
         && state.finished_run(slot).is_none()
         && ctx.running_move(slot).is_none();

@@ -244,6 +244,9 @@ fn add_to_verdict(ctx: &ViewContext<'_>, set: &MemberSet<'_>, view: &PrimaryView
 
 fn describe_promise(set: &MemberSet<'_>) -> String {
     match (set.record.rule().sync, set.policy.max_lag) {
+        (0, _) if set.record.rule().members == 1 => {
+            "no replica confirms its writes, so it cannot fail over".to_owned()
+        }
         (0, None) => {
             "primary.sync is 0 without primary.max_lag, so an election waits for the last primary".to_owned()
         }

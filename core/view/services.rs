@@ -41,6 +41,7 @@ pub(super) fn service_view(
         count_replicas(ctx.state.spare_slot(record).as_ref(), ctx.state.count_replicas(record), instances);
     let verdict = service_headline(ctx, name, record, instances, data, replicas, quorum_status);
     let mut why = explain_service(ctx, name, record, instances, &verdict);
+    why.because.extend(ctx.state.explain_reduced_size(&record.spec));
     relations::add_to_explanation(ctx, record, &mut why);
     certificates::add_to_explanation(ctx, record, instances, &mut why);
     data_advice::add_to_service(ctx, &mut why, data);

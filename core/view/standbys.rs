@@ -107,7 +107,7 @@ pub(super) fn explain_missing_standbys(
     };
     let (sound, troubled): (Vec<_>, Vec<_>) =
         standbys.iter().partition(|it| it.trouble.is_none() || is_planned(&it.node));
-    if sound.len() >= wanted || keeps_certificates_alone(ctx, slot) {
+    if sound.len() >= wanted || state.is_on_first_host() || keeps_certificates_alone(ctx, slot) {
         return None;
     }
     let is_moving = state.operations.values().any(|operation| {

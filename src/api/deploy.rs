@@ -46,6 +46,7 @@ pub(super) fn read_services(
         .collect();
     let mut defaults = node_api.spec_defaults();
     defaults.replicas.clone_from(&known);
+    defaults.knows_auto_sync = state.level >= FeatureLevel::V0_13;
     let mut specs = state
         .parse_service_file(text, &defaults)
         .map_err(|errors| ApiError::usage(errors.to_string(), ""))?;
@@ -425,7 +426,8 @@ pub(super) fn list_notes(state: &State, specs: &[Arc<ServiceSpec>]) -> DeployNot
             }
         },
     );
-    let all = state.notes_on_services(specs).into_iter().chain(times).collect();
+    let growth = specs.iter().filter_map(|spec| state.note_on_growth(spec));
+    let all = state.notes_on_services(specs).into_iter().chain(times).chain(growth).collect();
     DeployNotes { all, informing }
 }
 

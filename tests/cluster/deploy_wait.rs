@@ -180,7 +180,10 @@ fn what_deploy_wait_says_is_what_an_observer_of_the_processes_sees() {
 fn a_wait_for_an_instance_that_fits_nowhere_names_its_length_and_the_remedy() {
     let cluster = Cluster::formed(1);
     let port = super::rig::free_ports(1)[0];
-    let file = format!("name: web\nreplicas: 2\nspec: {{command: [sleep, '600'], port: {port}}}");
+    // With a spare instance, the service does not begin with fewer replicas.
+    let file = format!(
+        "name: web\nreplicas: 2\nupdate: {{order: start_first}}\nspec: {{command: [sleep, '600'], port: {port}}}"
+    );
     cluster.write_text("web.yaml", &file);
     cluster.expect_text("deploy -f web.yaml", "web");
     cluster.await_text("why web", "port: auto");

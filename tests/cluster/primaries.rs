@@ -22,22 +22,30 @@ clone) [ -z "$QUORATE_PRIMARY_HOST" ] || [ -e "$term" ] || echo 0 >"$term" ;;
 esac
 "#;
 
-fn deploy_database(keys: &str) -> Cluster {
+fn prepare_cluster() -> Cluster {
     let mut cluster = Cluster::prepared(3);
     for at in 0..3 {
         cluster.members[at].timing = "heartbeat: {interval: 500ms, timeout: 8s}\n\
             timing: {raft_heartbeat: 200ms, election_min: 1500ms, election_max: 2500ms}\nservice: {min_uptime: 0s}\n";
         cluster.append(at, "");
     }
-    let cluster = cluster.form();
+    cluster
+}
+
+fn deploy_database(keys: &str) -> Cluster {
+    let cluster = prepare_cluster().form();
     (0..3).for_each(|at| cluster.await_armed(at));
+    deploy_members(&cluster, keys);
+    cluster
+}
+
+fn deploy_members(cluster: &Cluster, keys: &str) {
     let hooks = cluster.write_text("hooks", HOOKS).display().to_string();
     let file = format!(
         "name: db\nreplicas: 3\nstate: data\nspec: {{command: [sleep, '600']}}\nstop: {{isolated_grace: 0s}}\n\
          before_start: [[sh, {hooks}, clone]]\nprimary: {{hooks: [sh, {hooks}], {keys}}}\n"
     );
     cluster.deploy(0, &file);
-    cluster
 }
 
 /// Waits until `ready` members are ready in this term, and returns the service's `primary`.
@@ -64,6 +72,23 @@ fn kill_member(cluster: &Cluster, slot: &str) {
     let instances = cluster.instances(0, "db").unwrap();
     let instance = instances.iter().find(|it| it["slot"] == slot).unwrap();
     send(instance["pid"].as_u64().unwrap() as u32, Signal::KILL);
+}
+
+#[test]
+fn a_primary_serves_on_one_host_and_becomes_synchronous_when_two_more_join() {
+    let mut cluster = prepare_cluster();
+    cluster.start(0, &[]);
+    cluster.ready(0);
+    cluster.await_armed(0);
+    deploy_members(&cluster, "failover: auto");
+    assert_eq!(await_term(&cluster, 0, 1, 1)["sync"], 0);
+    await_words(&cluster, 0, &["why", "db"], "once the cluster has 3 hosts");
+    cluster.done(0, &["restart", "db", "--wait"]);
+    await_term(&cluster, 0, 2, 1);
+
+    cluster.join(1);
+    cluster.join(2);
+    assert_eq!(await_term(&cluster, 0, 3, 3)["sync"], 1);
 }
 
 #[test]

@@ -31,6 +31,8 @@ pub struct SpecDefaults {
     pub cluster: Option<ClusterFacts>,
     /// The networks that floating addresses are checked against.
     pub networks: crate::address::KnownNetworks,
+    /// True if every node can read `primary.sync: auto`, which is then the default.
+    pub knows_auto_sync: bool,
 }
 
 impl Default for SpecDefaults {
@@ -41,6 +43,7 @@ impl Default for SpecDefaults {
             replicas: BTreeMap::new(),
             cluster: None,
             networks: Default::default(),
+            knows_auto_sync: false,
         }
     }
 }
@@ -234,7 +237,7 @@ pub(super) fn parse_service_document(
     let is_exclusive = spec.exclusive == Some(true);
     let spec = database::add_database(&map, spec)?;
     let spec = front::add_front(&map, spec)?;
-    let spec = primary::add_primary(&map, spec)?;
+    let spec = primary::add_primary(&map, spec, defaults.knows_auto_sync)?;
     let spec = super::private_ports::add_listen(&map, spec)?;
     if let Some((why, remedy)) = spec.find_start_first_conflict(is_exclusive) {
         return map

@@ -5,9 +5,10 @@ use serde::{Deserialize, Serialize};
 use super::process::parse_command;
 use super::{RestartWhen, ServiceSpec, Workload};
 use crate::data::MaxLoss;
-use crate::document::{Field, Fields, KeyDoc, YamlMapBuilder, YamlValue, key, yaml_unquoted};
+use crate::document::{Field, Fields, KeyDoc, YamlMapBuilder, YamlValue, key, yaml_text, yaml_unquoted};
 use crate::units::{DAY, Millis};
 
+const AUTO_SYNC: &str = "auto";
 const MAX_MEMBERS: u32 = 9;
 const DEFAULT_TIMEOUT: Millis = Millis(30_000);
 const DEFAULT_REBUILD_AFTER: Millis = Millis(600_000);
@@ -27,9 +28,17 @@ pub struct PrimaryPolicy {
     pub timeout: Millis,
     /// How long a member's node has to be silent before the member is rebuilt on another.
     pub rebuild_after: Millis,
+    /// True for `sync: auto`: `sync` applies only while the service has a replica.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_sync_auto: bool,
 }
 
 impl PrimaryPolicy {
+    /// How many replicas confirm a write if the service has this many members.
+    pub fn sync_among(&self, members: u32) -> u32 {
+        if self.is_sync_auto && members == 1 { 0 } else { self.sync }
+    }
+
     /// Only what a running instance cannot change.
     pub(super) fn instance_part(&self) -> Box<Self> {
         Box::new(Self { hooks: self.hooks.clone(), ..Self::default() })
@@ -38,7 +47,10 @@ impl PrimaryPolicy {
     pub(super) fn to_yaml_value(&self) -> YamlValue {
         let mut out = YamlMapBuilder::default();
         out.insert_texts("hooks", &self.hooks);
-        out.insert("sync", yaml_unquoted(self.sync));
+        out.insert(
+            "sync",
+            if self.is_sync_auto { yaml_unquoted(AUTO_SYNC) } else { yaml_unquoted(self.sync) },
+        );
         out.insert_if_some("max_lag", self.max_lag.map(yaml_unquoted));
         out.insert("failover", yaml_unquoted(if self.is_manual { "by_hand" } else { "auto" }));
         out.insert("timeout", yaml_unquoted(self.timeout));
@@ -51,7 +63,7 @@ impl PrimaryPolicy {
 pub(super) const KEYS: &[KeyDoc] = &[
     key("primary", "mapping", "none", "primary: {hooks: [./hooks], sync: 1}", "Makes one instance the primary and the others its replicas, each on its own node. Needs state.dir and a native process").rank(17),
     key("primary.hooks", "list", "required", "hooks: [./hooks]", "Program that is called beside the instance with position, init, promote, follow or status"),
-    key("primary.sync", "0 to 8", "1", "sync: 2", "Number of replicas that have a write before it is acknowledged"),
+    key("primary.sync", "auto, or 0 to 8", "`auto`", "sync: 2", "Number of replicas that have a write before it is acknowledged. With auto it is 1, or 0 for a single member"),
     key("primary.max_lag", "number", "none", "max_lag: 1048576", "With sync: 0, how far a replica may be behind the last reported offset of a lost primary, and still be promoted"),
     key("primary.failover", "auto or by_hand", "`auto`", "failover: by_hand", "Whether a replica succeeds a failed primary by itself, or only after `quorate switchover`"),
     key("primary.timeout", "duration", "30s", "timeout: 2m", "How long one call of a hook may take"),
@@ -66,7 +78,7 @@ impl ServiceSpec {
 
     /// Finds a key that does not fit `primary`. Returns the reason and the remedy.
     pub fn find_primary_conflict(&self) -> Option<(String, &'static str)> {
-        let sync = self.primary.as_ref()?.sync;
+        let sync = self.primary.as_ref()?.sync_among(self.replicas);
         let enough = format!("needs at least {} instances for sync: {sync}", sync + 1);
         let at_most = format!("has at most {MAX_MEMBERS} instances");
         let may_lose = self.state.max_loss.is_some_and(|loss| loss != MaxLoss::Nothing);
@@ -111,12 +123,16 @@ impl ServiceSpec {
 }
 
 /// Adds the key `primary` to a spec, together with the keys that it implies.
-pub(super) fn add_primary(service: &Fields<'_>, mut spec: ServiceSpec) -> Option<ServiceSpec> {
+pub(super) fn add_primary(
+    service: &Fields<'_>,
+    mut spec: ServiceSpec,
+    knows_auto: bool,
+) -> Option<ServiceSpec> {
     let Some(field) = service.get("primary") else { return Some(spec) };
     if service.get("job").is_some() {
         return field.report_error("a job cannot have a primary", "remove primary, or deploy a service");
     }
-    spec.primary = Some(Box::new(parse_policy(&field)?));
+    spec.primary = Some(Box::new(parse_policy(&field, spec.replicas, knows_auto)?));
     if let Some((why, remedy)) = spec.find_primary_conflict() {
         return field.report_error(why, remedy);
     }
@@ -125,10 +141,14 @@ pub(super) fn add_primary(service: &Fields<'_>, mut spec: ServiceSpec) -> Option
     Some(spec)
 }
 
-fn parse_policy(field: &Field<'_>) -> Option<PrimaryPolicy> {
+fn parse_policy(field: &Field<'_>, replicas: u32, knows_auto: bool) -> Option<PrimaryPolicy> {
     let map = field.parse_section()?;
     let hooks = map.require("hooks", "write hooks: [./hooks]")?;
-    let sync = map.get("sync").map_or(Some(1), |field| field.parse_whole(0..=MAX_MEMBERS - 1))?;
+    let (sync, is_sync_auto) = match map.get("sync") {
+        Some(field) if field.to_yaml_value() == yaml_text(AUTO_SYNC) => (1, true),
+        Some(field) => (field.parse_whole(0..=MAX_MEMBERS - 1)?, false),
+        None => (u32::from(knows_auto || replicas != 1), knows_auto),
+    };
     let max_lag = map.get("max_lag").and_then(|field| match sync {
         0 => field.parse_unsigned(0..=u64::MAX),
         _ => field.report_error(
@@ -143,6 +163,7 @@ fn parse_policy(field: &Field<'_>) -> Option<PrimaryPolicy> {
     Some(PrimaryPolicy {
         hooks: parse_command(&hooks)?,
         sync,
+        is_sync_auto,
         max_lag,
         is_manual: map.get("failover").map_or(Some(false), |field| field.parse_choice(&modes))?,
         timeout: parse_time("timeout", DEFAULT_TIMEOUT, DAY)?,

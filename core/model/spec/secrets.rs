@@ -81,7 +81,7 @@ visibility! {
         shown: schedules time_zone spread after max_running replaces catch_up start_within timeout retries backoff
             retries_lost shards workers good_history bad_history
     }
-    spec::PrimaryPolicy { shown: hooks sync max_lag is_manual timeout rebuild_after }
+    spec::PrimaryPolicy { shown: hooks sync is_sync_auto max_lag is_manual timeout rebuild_after }
     DatabaseSpec { shown: kind password tls; filtered: parameters access first_data }
     FrontSpec { shown: role acme_ca_root certificates; filtered: email acme_ca }
     spec::RoutePolicy { shown: redirect_www basic_auth; filtered: caddy }

@@ -108,7 +108,7 @@ fn find_own_response(
     if !service.exclusive && !uses_standby && !has_address {
         return MajorityResponse::Replaces;
     }
-    if let Some(policy) = spec.primary.as_ref().filter(|_| !is_single(service)) {
+    if let Some(policy) = spec.primary.as_ref().filter(|_| state.size_of(spec) > 1) {
         let holder = state.primaries.get(&spec.name).and_then(|record| record.holder.as_ref());
         let leases = if holder.is_some_and(|holder| holder.slot == *slot) { 0 } else { REPLICA_LEASES };
         let patience = Millis(state.cluster.settings.terms.lease.0 * leases);

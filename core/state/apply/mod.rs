@@ -24,6 +24,7 @@ mod existing_data;
 mod first_restore_tests;
 mod group_jobs;
 mod groups;
+mod growth;
 mod holds;
 mod incidents;
 #[cfg(test)]

@@ -21,6 +21,7 @@ impl EntryApplier<'_> {
                 | Command::RemoveNode { .. }
                 | Command::Recover(_)
         ) {
+            self.grow_services();
             for name in self.state.node_slots.clone().keys() {
                 self.bind_node_slots(name);
             }

@@ -63,7 +63,7 @@ impl EntryApplier<'_> {
         let first = PrimaryRecord { round: self.state.current_token(), ..PrimaryRecord::default() };
         let mut record = self.state.primaries.get(name).cloned().unwrap_or(first);
         if !record.has_served && record.holder.is_none() {
-            record.rules = vec![SyncRule::of_spec(&service.spec)];
+            record.rules = vec![SyncRule::of_spec(&service.spec, self.state.size_of(&service.spec))];
         }
         self.state.primaries.insert(name.clone(), record);
     }

@@ -135,6 +135,7 @@ impl EntryApplier<'_> {
             self.update_job(&spec.name, None, policy);
         }
         self.close_purge(&spec.name, self.state.current_token());
+        self.update_size(&spec.name);
         self.update_primary_record(&spec.name);
         self.adjust_slots(&spec.name);
         self.emit_deployed(&spec.name, Version(1), DeployCause::Deploy);
@@ -239,6 +240,7 @@ impl EntryApplier<'_> {
         if let Some(policy) = &record.spec.job {
             self.update_job(&name, old_policy.as_deref(), policy);
         }
+        self.update_size(&name);
         self.update_primary_record(&name);
         self.adjust_slots(&name);
         self.emit_deployed(&name, version, cause);
@@ -430,6 +432,7 @@ impl EntryApplier<'_> {
             self.forget_empty_project(&group);
         }
         self.state.rollouts.remove(name);
+        self.state.reduced_sizes.remove(name);
         self.state.slot_pairs.remove(name);
         self.state.primaries.remove(name);
         self.forget_stacks_without_data();
@@ -437,13 +440,13 @@ impl EntryApplier<'_> {
     }
 
     /// Creates the wanted slots, and removes unwanted slots that never had a claim.
-    fn adjust_slots(&mut self, name: &ServiceName) {
+    pub(super) fn adjust_slots(&mut self, name: &ServiceName) {
         self.update_slot_pair(name);
         let Some(service) = self.state.services.get(name) else { return };
         if service.spec.is_on_every_node() {
             return self.bind_node_slots(name);
         }
-        let replicas = service.spec.replicas.max(self.state.count_voting_members(name))
+        let replicas = self.state.size_of(&service.spec).max(self.state.count_voting_members(name))
             + u32::from(service.spec.starts_first || self.state.slot_pairs.contains_key(name));
         let changed = self.state.revision;
         for ordinal in 0..replicas {

@@ -112,7 +112,7 @@ impl<'a> MemberSet<'a> {
             name: &service.spec.name,
             record,
             policy: service.spec.primary.as_ref()?,
-            wanted_rule: SyncRule::of_spec(&service.spec),
+            wanted_rule: SyncRule::of_spec(&service.spec, state.size_of(&service.spec)),
             members: pass_over_damaged(compare_by_log_ends(members.collect())),
         })
     }

@@ -45,9 +45,9 @@ pub struct SyncRule {
 }
 
 impl SyncRule {
-    /// The rule that a service file asks for.
-    pub fn of_spec(spec: &ServiceSpec) -> Self {
-        Self { members: spec.replicas, sync: spec.primary.as_ref().map_or(0, |policy| policy.sync) }
+    /// The rule that a service file asks for, with this many members.
+    pub(crate) fn of_spec(spec: &ServiceSpec, members: u32) -> Self {
+        Self { members, sync: spec.primary.as_ref().map_or(0, |policy| policy.sync_among(members)) }
     }
 }
 

@@ -85,9 +85,13 @@ fn plan_backup(state: &State, spec: &ServiceSpec) -> DataCover {
     }
 }
 
-fn plan_standby(spec: &ServiceSpec) -> DataCover {
+fn plan_standby(state: &State, spec: &ServiceSpec) -> DataCover {
     let absent = |reason: &str| DataCover::because(CoverStatus::Absent, reason);
-    if spec.state.standby.is_some() || (spec.has_primary() && spec.replicas > 1) {
+    if spec.has_primary() && spec.replicas > 1 && state.size_of(spec) == 1 {
+        absent("it has no replica yet").with_remedy("let more hosts join")
+    } else if spec.state.standby.is_some() && state.is_on_first_host() {
+        absent("the cluster has one host").with_remedy("let another host join")
+    } else if spec.state.standby.is_some() || (spec.has_primary() && spec.replicas > 1) {
         DataCover::new(CoverStatus::Planned)
     } else if spec.has_primary() {
         absent("it has no replica").with_remedy("raise replicas in the file")
@@ -102,7 +106,7 @@ fn declare_in_state(state: &State, spec: &ServiceSpec, kind: DataKind, name: &st
     DeclaredData {
         kind,
         name: name.to_owned(),
-        standby: plan_standby(spec),
+        standby: plan_standby(state, spec),
         backup: plan_backup(state, spec),
         included_at: None,
     }

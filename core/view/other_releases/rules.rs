@@ -50,6 +50,7 @@ const ADDITIONS: &[Addition] = &[
     field(Level::V0_12, "DataBackupPolicy", "exclude"),
     field(Level::V0_12, "DataBackupPolicy", "from"),
     field(Level::V0_12, "ContainerOptions", "volumes_in"),
+    field(Level::V0_13, "PrimaryPolicy", "is_sync_auto"),
     field(Level::V0_13, "StackSpec", "folders"),
     field(Level::V0_13, "StackSpec", "excluded_paths"),
     // The row of the service that is waited for names what really has to happen.

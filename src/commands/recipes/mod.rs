@@ -50,7 +50,7 @@ pub(super) struct DatabaseArgs {
     #[arg(long, value_parser = clap::value_parser!(u16).range(1024..))]
     port: u16,
     /// The number of members, including the primary; two take no writes while one is down
-    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(2..=9))]
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=9))]
     replicas: u8,
     /// Make daily backups in this restic repository instead of the cluster's; needs the secret `backup`
     #[arg(long, value_name = "REPOSITORY")]

@@ -7,8 +7,7 @@ replicas: @REPLICAS@
 @ADDRESS@
 spec: {port: @PORT@}
 @BACKUP@
-# A commit is acknowledged once this many replicas have it on disk.
-primary: {sync: 1}
+# A commit is acknowledged once a replica has it on disk. On a single host the primary runs alone until more hosts join.
 database:
   kind: postgres
   parameters:

@@ -8,7 +8,7 @@ replicas: @REPLICAS@
 spec: {port: @PORT@}
 @BACKUP@
 # A write is sure to survive a failover only after `WAIT 1 TIMEOUT` has answered 1 or more on the same connection.
-primary: {sync: 1}
+# On a single host the primary runs alone until more hosts join.
 database:
   kind: redis
   parameters:

@@ -72,7 +72,7 @@ def check_ports() -> None:
     make_image(1, "pages", 0)
     owner.quorate("config put db-password --secret -f - <<<site")
     owner.quorate(DEPLOY_FRONT)
-    owner.quorate(f"recipe postgres | sed 's/^replicas: .*/replicas: 1/; s/sync: 1/sync: 0/' | quorate deploy -f - {WAIT}")
+    owner.quorate(f"recipe postgres --replicas 1 | quorate deploy -f - {WAIT}")
     do_together(deploy, [PROJECT, describe_app("process")])
     judge_scan("while the node runs", PUBLIC_PORTS)
 
