@@ -23,6 +23,8 @@ mod divergence_tests;
 pub mod faults;
 mod fence_devices;
 mod ground_truth;
+#[cfg(test)]
+mod growth_tests;
 mod hashes;
 mod host;
 mod inject_fault;

@@ -39,6 +39,8 @@ pub struct SimOptions {
     pub follows_advice: bool,
     /// True if a drawn world loses, duplicates and delays messages at random.
     pub chance: bool,
+    /// If set, the first host founds the cluster alone, and the others ask to join from this time on.
+    pub joins_at_ms: Option<u64>,
     /// What should be observed, and when.
     pub expect: Arc<[Expectation]>,
     pub story: bool,
@@ -67,6 +69,7 @@ impl Default for SimOptions {
             operators: true,
             follows_advice: false,
             chance: true,
+            joins_at_ms: None,
             expect: Arc::new([]),
             story: false,
             builds_views: false,

@@ -42,6 +42,9 @@ pub(super) fn draw_service(seed: u64, options: &SimOptions, setup: &mut WorldSet
     }
     let Ok(mut spec) = parse_service(SERVICE_FILE, &SpecDefaults::default()) else { return };
     spec.replicas = setup.hosts.iter().filter(|host| !host.witness).count().clamp(2, 3) as u32;
+    if let Some(policy) = &mut spec.primary {
+        policy.is_sync_auto = options.joins_at_ms.is_some();
+    }
 
     if is_alone_allowed && is_drawn && random.has_chance(60) {
         setup.services.clear();

@@ -149,6 +149,9 @@ impl SimWorld {
     fn start_world(&mut self) {
         story::tell_setup(&mut self.ctx, &self.hosts, self.operator.services());
         for host in &mut self.hosts {
+            if host.disk.raft_id.is_none() {
+                host.set_history(&mut self.ctx, LogHistory::NONE);
+            }
             host.start_node(&mut self.ctx);
             let at = self.ctx.random.draw_below(TICK_INTERVAL_US.1);
             self.ctx.schedule_after(at, SimEvent::TickHost { host: host.index });
@@ -197,7 +200,8 @@ impl SimWorld {
             self.ctx.schedule_after(at_us, SimEvent::CheckExpectations);
         }
         self.ctx.schedule_after(400_000, SimEvent::OperatorTurn);
-        self.ctx.schedule_after(join::REJOIN_INTERVAL_US, SimEvent::RejoinHosts);
+        let joins_at_us = self.options.joins_at_ms.map_or(join::REJOIN_INTERVAL_US, |ms| ms * 1_000);
+        self.ctx.schedule_after(joins_at_us, SimEvent::RejoinHosts);
         self.ctx.schedule_after(self.heal_us, SimEvent::Heal);
         if self.advisor.is_some() {
             self.ctx.schedule_after(2_000_000, SimEvent::AdvisorTurn);

@@ -73,20 +73,22 @@ pub(super) fn draw_world(seed: u64, options: &SimOptions, random: &mut SimRandom
     let is_new = is_new_cluster(&upgrade, options);
     let agents =
         if shape.is_none() && is_new && options.agents { draw_agents(seed, &mut host_setups) } else { 0 };
-    let voters = (1..=(host_setups.len() - agents) as u64).map(RaftId).collect();
+    let founders = if options.joins_at_ms.is_some() { 1 } else { host_setups.len() };
+    let voters = (1..=founders.min(host_setups.len() - agents) as u64).map(RaftId).collect();
     let log = SimLog::with_first_entries(
         SimMembership { voters, ..SimMembership::default() },
         bootstrap_proposals(
             &settings,
-            &host_setups,
+            &host_setups[..founders],
             if is_new { releases::NEWEST } else { older_release },
             choose_max_loss(options),
         ),
     );
     let containers = containers(seed, count, shape);
     let hosts = host_setups.into_iter().enumerate().map(|(index, host_setup)| {
-        let log = if host_setup.facts.is_agent { SimLog::default() } else { log.clone() };
-        let disk = SimDisk::new(index, 1, Some(RaftId(index as u64 + 1)), log);
+        let log =
+            if host_setup.facts.is_agent || index >= founders { SimLog::default() } else { log.clone() };
+        let disk = SimDisk::new(index, 1, (index < founders).then_some(RaftId(index as u64 + 1)), log);
         let mut host = SimHost::new(index, host_setup.drift_ppm, disk, host_setup.facts);
         (host.witness, host.weight) = (host_setup.witness, host_setup.weight);
         host.wall_offset_ms = host_setup.wall_offset_ms;
