@@ -139,6 +139,9 @@ pub struct MemberCondition {
     /// True if the member's files have damage that its position does not show. The first problem names it.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_damaged: bool,
+    /// The major version of PostgreSQL, which every other member needs too.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub server_version: Option<u32>,
     /// True if a forecast has assumed the answer, whose offset then proves nothing.
     #[serde(skip)]
     pub is_forecast: bool,

@@ -32,7 +32,7 @@ pub struct ProbeReport {
     pub hung: Vec<SlotId>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub paths: Vec<PathTrouble>,
-    /// What this host lacks for the processes that have standbys. Containers have prerequisites instead.
+    /// What this host lacks for the processes that have data. Containers have prerequisites instead.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub lacks: Vec<(ServiceName, ProcessNeed)>,
     /// The leader reports what the planner finds, and each node what only it can know of itself.

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use quorate_formats::events::describe_best_node;
 use quorate_model::ids::{NodeId, SlotId};
 use quorate_model::observation::ReceivedReport;
+use quorate_model::probes::ProcessNeed;
 use quorate_model::spec::{Constraint, Resources, RestartWhen, ServiceSpec, Spread};
 use quorate_state::plan_report::{CellObstacle, NodeDoubt, NodeUnfitness, Refusal};
 use quorate_state::{NodeRecord, State};
@@ -17,7 +18,7 @@ use crate::primaries::shutdown::is_needed_for_election;
 use crate::relations::node_filter::NodeFilter;
 use crate::room::Cargo;
 use crate::siblings::{SiblingInstances, zone_of};
-use crate::supply_reports::KeyedPrerequisites;
+use crate::supply_reports::{KeyedPrerequisites, find_process_lack};
 
 /// A slot to be placed, and the conditions.
 pub(super) struct PlacementRequest<'a> {
@@ -336,6 +337,12 @@ impl<'r, 'a> NodeRater<'r, 'a> {
             return Err(Refusal::Constraint(broken.to_string(), node_attribute(broken, node, record)));
         }
         let Some(cargo) = self.cargo_to(node) else { return Ok(()) };
+        // A port may be held by an instance that is about to leave.
+        if let Some(need @ (ProcessNeed::Program(_) | ProcessNeed::Account(_))) =
+            find_process_lack(self.ctx.observed, request.spec, node)
+        {
+            return Err(Refusal::Executor(NodeUnfitness::LacksSoftware(need.clone().into())));
+        }
         let refuse = |shortage| Refusal::Executor(NodeUnfitness::NoRoom(shortage));
         self.ctx.room.check_move(cargo, node).map_err(refuse)
     }

@@ -16,7 +16,7 @@ use crate::joint_standbys::{find_chooser, find_root};
 use crate::placement::{NodeRater, PlacementRequest};
 use crate::relations::node_filter::{NodeFilter, list_companions};
 use crate::siblings::SiblingInstances;
-use crate::supply_reports::{KeyedPrerequisites, find_report};
+use crate::supply_reports::{KeyedPrerequisites, find_process_lack, find_report};
 
 pub(super) enum StartObstacle {
     Refused(Refusal),
@@ -79,15 +79,6 @@ pub(super) fn find_start_obstacle(
         }
     };
     (!can_get).then_some(StartObstacle::Image(image.name))
-}
-
-pub(super) fn find_process_lack<'a>(
-    observed: &'a Observed,
-    spec: &ServiceSpec,
-    node: &NodeId,
-) -> Option<&'a ProcessNeed> {
-    let lacks = &observed.nodes.get(node)?.report.probes.as_ref()?.lacks;
-    lacks.iter().find(|(service, _)| *service == spec.name).map(|(_, need)| need)
 }
 
 /// Why the node itself says that it could not take the service over. Only forecasts may read this: the leader's own

@@ -14,9 +14,9 @@ use crate::context::PlanContext;
 use crate::data_placement::{check_fits, is_briefly_away};
 use crate::joint_standbys::{find_chooser, find_root};
 use crate::placement::{NodeRater, PlacementChoice, PlacementRequest, choose_node, sum_affinity};
-use crate::readiness::find_process_lack;
 use crate::relations::node_filter::NodeFilter;
 use crate::siblings::{SiblingInstances, zone_of};
+use crate::supply_reports::find_process_lack;
 
 /// How many slots each node is a standby for.
 type StandbyCounts<'a> = BTreeMap<&'a NodeId, usize>;

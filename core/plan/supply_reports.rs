@@ -2,6 +2,8 @@
 
 use quorate_model::ids::NodeId;
 use quorate_model::observation::{Observed, SupplyKey, SupplyReport, SupplyStage};
+use quorate_model::probes::ProcessNeed;
+use quorate_model::spec::ServiceSpec;
 use quorate_state::plan_report::{NodeUnfitness, Refusal};
 use quorate_state::{Prerequisite, Supply};
 
@@ -36,4 +38,13 @@ impl KeyedPrerequisites {
 pub(super) fn find_report<'a>(reports: &'a [SupplyReport], supply: &Supply) -> Option<&'a SupplyReport> {
     let key = supply.key();
     reports.iter().find(|report| report.key == key)
+}
+
+pub(super) fn find_process_lack<'a>(
+    observed: &'a Observed,
+    spec: &ServiceSpec,
+    node: &NodeId,
+) -> Option<&'a ProcessNeed> {
+    let lacks = &observed.nodes.get(node)?.report.probes.as_ref()?.lacks;
+    lacks.iter().find(|(service, _)| *service == spec.name).map(|(_, need)| need)
 }

@@ -26,6 +26,7 @@ pub(super) fn add_primary(ctx: &ViewContext<'_>, row: &mut ServiceView) {
         phase: find_phase(&set),
         term: record.term,
         sync: record.rule().sync,
+        server_version: set.server_version(),
         instance: record.holder.as_ref().map(|holder| holder.slot.to_string()),
         node: record.holder.as_ref().map(|holder| holder.node.clone()),
         waiting: explain_wait(&set),

@@ -14,6 +14,9 @@ pub struct PrimaryView {
     pub term: u64,
     /// How many replicas confirm a write in this term.
     pub sync: u32,
+    /// The major version of PostgreSQL on the primary.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub server_version: Option<u32>,
     /// The instance that has the role.
     pub instance: Option<String>,
     /// Its node.

@@ -328,6 +328,8 @@ async fn examine_node(
     findings.push(check_receivers(view));
     if let Some(node) = view.nodes.get(own_name) {
         findings.push(check_deadlines(node));
+        let lacks = super::host_lacks::list_lacks(view, node).into_iter();
+        findings.extend(lacks.map(|(text, remedy)| found(Level::Wrong, "software", text, remedy)));
         for (about, problem) in super::host_names::list_host_problems(node) {
             findings.push(found(Level::Wrong, about, &*problem.cause, problem.remedy.unwrap_or_default()));
         }

@@ -362,6 +362,9 @@ pub(super) fn join_cluster(
     if is_new && !args.agent {
         await_reached(&dir, || rejoin::fetch_member_view(global, &dir))?;
     }
+    if let Some(view) = rejoin::fetch_member_view(global, &dir) {
+        super::host_lacks::mention_lacks(&view, &installed.node.node);
+    }
     report_join(global.output, &dir, &installed)
 }
 

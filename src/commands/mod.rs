@@ -10,6 +10,7 @@ mod given_options;
 mod gossip;
 mod grouped_help;
 mod habits;
+mod host_lacks;
 mod host_names;
 mod init;
 mod init_token;

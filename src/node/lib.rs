@@ -55,4 +55,5 @@ pub use membership::rejoin::{Rejoined, rejoin_stopped_node};
 pub use options::{NodeOptions, PLAIN_DEMO_VARIABLE};
 pub use played_node::{HeartbeatTraffic, PlayedNode, play_instance};
 pub use start::Node;
+pub use supplies::{MissingSoftware, find_missing_software};
 pub use token_source::{TokenSource, VARIABLE as TOKEN_VARIABLE};

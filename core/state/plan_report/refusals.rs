@@ -5,6 +5,7 @@ use core::net::IpAddr;
 use quorate_model::disk::DiskTrouble;
 use quorate_model::ids::{NodeId, OperationId, ServiceName, SlotId};
 use quorate_model::observation::Unavailable;
+use quorate_model::probes::ProcessNeed;
 use quorate_model::room::RoomShortage;
 use quorate_model::spec::ExecutorKind;
 
@@ -42,6 +43,7 @@ worded! {
         CannotWrite(node: NodeId, trouble: Box<DiskTrouble>) => "{}", trouble.describe_with_remedy(node);
         NoRoom(shortage: RoomShortage) => "no room for its data: {shortage}";
         Lacks(prerequisite: Box<Prerequisite>) => "{}", prerequisite.describe_lack();
+        LacksSoftware(need: Box<ProcessNeed>) => "{}; run `quorate doctor` on that host", need.describe_lack();
         NoCatalogue => "an agent has no catalogue to render templates from";
         Cell(obstacle: CellObstacle) => "a cell takes {obstacle}";
         UnpinnedData(cell: NodeId) =>

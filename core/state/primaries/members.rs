@@ -125,6 +125,11 @@ impl<'a> MemberSet<'a> {
         self.find(&self.record.holder.as_ref()?.slot)
     }
 
+    /// The major version of the primary's server, if it reports one.
+    pub fn server_version(&self) -> Option<u32> {
+        self.holder()?.condition()?.server_version
+    }
+
     /// The members that count under a rule.
     pub fn within(&self, rule: SyncRule) -> impl Iterator<Item = &MemberStanding<'a>> {
         self.members.iter().take(rule.members as usize)

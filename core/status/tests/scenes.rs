@@ -446,6 +446,7 @@ pub fn lose_primary(view: &mut ClusterView) {
         phase: PrimaryPhase::Electing,
         term: 2,
         sync: 1,
+        server_version: None,
         instance: None,
         node: None,
         waiting: None,

@@ -286,6 +286,7 @@ fn serve_as_primary() -> PrimaryView {
         phase: PrimaryPhase::Serving,
         term: 1,
         sync: 0,
+        server_version: None,
         instance: Some("web/0".to_owned()),
         node: Some(id("n2")),
         waiting: None,

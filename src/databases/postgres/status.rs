@@ -137,6 +137,7 @@ fn check_member(pg: &Postgres, answer: &mut HookAnswer) -> anyhow::Result<()> {
     answer.data = Some(MemberData::At(pg.find_position(identity.timeline, identity.lsn)?));
     note_reached(pg, identity, &facts)?;
     let condition = &mut answer.condition;
+    condition.server_version = Some(pg.programs()?.version);
     condition.problems.extend(explain_full_disk(pg));
     write_password_file(pg)?;
     pg.update_settings(&mut session, condition)?;

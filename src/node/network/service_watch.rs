@@ -17,6 +17,7 @@ use quorate_model::ids::{ServiceName, SlotId, Version};
 use quorate_model::probes::{Entrance, MAX_FINDINGS, NoAnswer, ProbeReport, UnfitStandby};
 use quorate_model::spec::Workload;
 use quorate_state::entrances::find_probe_duty;
+use quorate_state::primaries::MemberSet;
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, sleep_until};
 
@@ -173,19 +174,22 @@ async fn report_standbys(context: Arc<NodeContext>, own_findings: [&Mutex<Vec<Un
     loop {
         sleep_until(next_tick(CALM_INTERVAL)).await;
         let state = context.applied_state();
-        let has_standbys = !state.standbys.is_empty();
+        let has_data = !state.standbys.is_empty() || !state.data.is_empty();
         let shared = context.clone();
         let look = move || {
             let began = read_thread_time();
             let mut unfit = Vec::new();
-            if shared.replica.is_leader() {
-                let observed = shared.observe_cluster(&state, boot_now());
+            let observed = LazyCell::new(|| shared.observe_cluster(&state, boot_now()));
+            if shared.replica.is_leader() && !state.standbys.is_empty() {
                 unfit = quorate_plan::list_unfit_standbys(&state, &observed, &detect(&observed, &state));
             }
-            (list_process_lacks(&state, shared.node_id()), unfit, read_thread_time().saturating_sub(began))
+            let lacks = list_process_lacks(&state, shared.node_id(), |name| {
+                MemberSet::read(&state, &observed, name, |_| true)?.server_version()
+            });
+            (lacks, unfit, read_thread_time().saturating_sub(began))
         };
         let (lacks, mut unfit, cost) =
-            if has_standbys { spawn_blocking(look).await.unwrap_or_default() } else { Default::default() };
+            if has_data { spawn_blocking(look).await.unwrap_or_default() } else { Default::default() };
         // Reports lag behind a move, so an obstacle has to be seen twice.
         let confirmed =
             std::mem::replace(&mut unfit_before, unfit.iter().map(|found| found.slot.clone()).collect());
@@ -198,7 +202,7 @@ async fn report_standbys(context: Arc<NodeContext>, own_findings: [&Mutex<Vec<Un
             report.lacks = lacks;
             report.unfit_standbys = unfit;
         });
-        if has_standbys {
+        if has_data {
             sleep(cost * REST_FACTOR).await;
         }
     }

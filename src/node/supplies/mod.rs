@@ -5,7 +5,9 @@ mod fetching;
 mod mounts;
 mod prerequisites;
 mod process_needs;
+mod software;
 
 pub(crate) use self::fetching::{keep_supplies, locate_staging};
 pub(crate) use self::prerequisites::is_udp_port_held;
 pub(crate) use self::process_needs::list_process_lacks;
+pub use self::software::{MissingSoftware, find_missing_software};

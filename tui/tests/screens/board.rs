@@ -50,6 +50,7 @@ fn with_primary() -> ClusterView {
             phase: PrimaryPhase::Serving,
             term: 1,
             sync: 1,
+            server_version: None,
             instance: Some("web/1".into()),
             node: Some(node_id("n2")),
             waiting: None,

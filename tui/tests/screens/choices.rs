@@ -68,6 +68,7 @@ pub fn with_primary(phase: PrimaryPhase) -> ClusterView {
         phase,
         term: 3,
         sync: 1,
+        server_version: None,
         instance: is_serving.then(|| "web/0".to_owned()),
         node: is_serving.then(|| node_id("n1")),
         waiting: None,

@@ -8,6 +8,7 @@ use quorate_model::probes::{NoAnswer, PathFault, PathTrouble, ProbeReport, Proce
 use quorate_model::standby::CopyLag;
 use quorate_model::units::Millis;
 use quorate_plan::{Planner, list_unfit_standbys};
+use quorate_state::command::Command;
 use quorate_state::entrances::find_probe_duty;
 use quorate_view::{ProblemKind, find_problems};
 
@@ -107,6 +108,21 @@ fn a_standby_without_the_program_is_promised_nothing_and_gets_a_successor() {
     report(&mut world, "n1", ProbeReport { lacks, ..ProbeReport::default() });
     assert_eq!(world.plan().commands.len(), 1);
     assert_unfit(&mut world, "caddy");
+}
+
+#[test]
+fn data_move_only_once_their_target_has_the_program() {
+    let mut world = world_with("name: db\nstate: data\n");
+    let home = world.at("db/0");
+    for name in NODES.into_iter().filter(|name| *name != home) {
+        let lacks = vec![("db".parse().unwrap(), ProcessNeed::Program("run".to_owned()))];
+        report(&mut world, name, ProbeReport { lacks, ..ProbeReport::default() });
+    }
+    world.ask(Command::Drain { node: node(&home), max_in_flight: 1 });
+    let moves = |world: &World| world.plan().commands.iter().any(|it| matches!(it, Command::Migrate { .. }));
+    assert!(!moves(&world));
+    NODES.iter().for_each(|name| report(&mut world, name, ProbeReport::default()));
+    assert!(moves(&world));
 }
 
 #[test]
