@@ -585,7 +585,7 @@ pub(super) fn explain_failed_start(instance: &InstanceReport, spec: &ServiceSpec
             is_final(end.should_restart(spec.restart.when)).then(|| format!("does not stay up: {end}"))
         }
         InstancePhase::StartFailed(why) => {
-            is_final(spec.restart.when != RestartWhen::Never).then(|| format!("could not start: {why}"))
+            is_final(spec.restart.when != RestartWhen::Never).then(|| instance.describe_failed_start(why))
         }
         InstancePhase::Running if instance.health == Health::Unhealthy => {
             Some(format!("is unhealthy: {}", instance.last_probe()))

@@ -159,6 +159,12 @@ fn drive_leaving_node(ctx: &mut PlanContext<'_>, node: &NodeId, record: &NodeRec
         let reason = WaitReason::LeavesAfterMoves(node.clone());
         return ctx.report_waiting(subject, WaitCause::Other(reason), None);
     }
+    if let Some((_, why)) = ctx.state.find_failed_leave(node)
+        && (claims > 0 || find_remaining_data(ctx, node).is_some_and(|data| data.is_movable))
+    {
+        let reason = WaitReason::LeaveFailed { node: node.clone(), why: why.to_owned() };
+        return ctx.report_waiting(subject, WaitCause::Operator(reason), None);
+    }
     let draining = ctx
         .running_operations()
         .any(|(_, operation)| matches!(&operation.kind, OperationKind::Drain(drain) if drain.node == *node));

@@ -9,7 +9,7 @@ use quorate_model::ids::SlotId;
 use quorate_model::observation::{ExitKind, Health, InstancePhase, RunEnd};
 use quorate_model::units::{Millis, WallMs};
 use quorate_state::event::{Event, Severity};
-use quorate_state::{ServiceRecord, SlotRuns, State, slot_range};
+use quorate_state::{OperationKind, ServiceRecord, SlotRuns, State, slot_range};
 
 use crate::change_log::describe_deployment;
 use crate::context::{FailureEvents, ViewContext};
@@ -161,6 +161,15 @@ fn find_suspect_change(ctx: &ViewContext<'_>, service: &ServiceRecord) -> Option
     let first = times.min();
     let began = first.unwrap_or(ctx.input.at);
     if began < change.at || began > change.at + SUSPECT_WITHIN {
+        return None;
+    }
+    // If the service worked until it was moved, the new host is the likelier cause.
+    let was_moved = ctx.state.operations.values().any(|operation| {
+        matches!(&operation.kind, OperationKind::Migration(it) if it.slot.service == *name)
+            && operation.begun_at > change.at
+            && first.is_some_and(|first| operation.begun_at < first)
+    });
+    if was_moved {
         return None;
     }
     let what = describe_deployment(ctx.state, name, change.version, change.cause, change.at);

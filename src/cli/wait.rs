@@ -357,7 +357,10 @@ fn leave_progress(view: &ClusterView, name: &str) -> ServiceProgress {
         Some((drain, Some(result))) if drain.outcome() != Some(OperationOutcome::Done) => {
             ServiceProgress::Failed {
                 because: format!("{name} has not left: its drain, operation {}, ended: {result}", drain.id),
-                remedy: format!("`quorate why operation/{}` shows details", drain.id),
+                remedy: format!(
+                    "`quorate why operation/{}` shows details, and `quorate leave {name}` tries again",
+                    drain.id
+                ),
             }
         }
         Some((drain, None)) => ServiceProgress::Doing(format!(

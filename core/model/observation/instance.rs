@@ -134,6 +134,14 @@ impl InstanceReport {
         }
     }
 
+    /// Adds the last line of output, because a hook's exit code alone does not name the cause.
+    pub fn describe_failed_start(&self, why: &str) -> String {
+        match self.last_output().last() {
+            Some(line) => format!("could not start: {why}; its last output: {line}"),
+            None => format!("could not start: {why}"),
+        }
+    }
+
     /// The last message of the health check.
     pub fn last_probe(&self) -> &str {
         match &self.detail {

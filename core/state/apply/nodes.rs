@@ -13,8 +13,8 @@ use super::{CommandResult, EntryApplier, limits, not_found, refused, truncate_re
 use crate::command::{NodeAdmission, NodeFacts};
 use crate::event::{Event, Severity};
 use crate::{
-    Act, InventoryStatus, NodeProof, NodeRecord, NodeStanding, OperationKind, Rejection, Reply, State,
-    advise, codec,
+    Act, DrainRecord, InventoryStatus, NodeProof, NodeRecord, NodeStanding, OperationKind, OperationResult,
+    Rejection, Reply, State, advise, codec,
 };
 
 impl EntryApplier<'_> {
@@ -429,6 +429,10 @@ impl EntryApplier<'_> {
 
     pub(super) fn leave_cluster(&mut self, id: &NodeId) -> CommandResult {
         let record = self.require_node(id)?;
+        if let Some((drain, _)) = self.state.find_failed_leave(id) {
+            let max_in_flight = drain.max_in_flight;
+            return self.drain_node(id, max_in_flight).map(|_| Reply::Accepted);
+        }
         if record.leaving {
             return Ok(Reply::Unchanged);
         }
@@ -491,6 +495,22 @@ impl EntryApplier<'_> {
 }
 
 impl State {
+    /// The drain of a leaving node and why it failed, unless the node has changed since. Another drain would copy the
+    /// same data and fail in the same way, so an operator has to ask for it.
+    pub fn find_failed_leave(&self, node: &NodeId) -> Option<(&DrainRecord, &str)> {
+        let record = self
+            .nodes
+            .get(node)
+            .filter(|it| it.leaving && !it.is_lost() && self.level >= FeatureLevel::V0_13)?;
+        let (operation, drain) =
+            self.operations.values().rev().find_map(|operation| match &operation.kind {
+                OperationKind::Drain(drain) => (drain.node == *node).then_some((operation, drain)),
+                OperationKind::Migration(_) | OperationKind::Rollout(_) | OperationKind::Fence(_) => None,
+            })?;
+        let OperationResult::Failed(why) = &operation.ended.as_ref()?.result else { return None };
+        (operation.changed > record.changed).then_some((drain, why.as_str()))
+    }
+
     /// True if a node's data directory may be used on another host. This is allowed only in a single-node cluster,
     /// where no other node relies on the old host's promises. The operator vouches that nothing runs there.
     pub fn may_node_change_host(&self) -> bool {

@@ -183,6 +183,10 @@ impl EntryApplier<'_> {
     }
 
     pub(super) fn uncordon_node(&mut self, node: &NodeId) -> CommandResult {
+        // A node with claims is still a member of Raft, so nothing else has to be undone.
+        if self.state.find_failed_leave(node).is_some() && self.state.claims_on_node(node).next().is_some() {
+            self.change_node(node, |record| record.leaving = false);
+        }
         let record = self.require_node(node)?;
         if record.leaving {
             return Err(refused(format!("{node} is leaving"), "let it go, and admit it again"));

@@ -154,6 +154,8 @@ worded! {
         // A node that leaves.
         LeavesAfterInstances(node: NodeId, count: usize) =>
             "{node} leaves once nothing runs there; instances left: {count}";
+        LeaveFailed { node: NodeId, why: String } where leave = Act::Leave(node.clone()) =>
+            "{node} has not left, because {why}; correct that, and try again: {leave}";
         LeavesAfterMoves(node: NodeId) => "{node} leaves once the moves that concern it have ended";
         LeavesAfterData(node: NodeId, slot: SlotId) => "{node} leaves once the data of {slot} have moved";
         LeavesAfterInventory(node: NodeId) =>

@@ -1,6 +1,7 @@
 //! Tests each condition under which a node rejoins, counts as heard, reports its inventory, or leaves.
 
 use quorate_model::ids::{BootId, Epoch, Revision, Segment};
+use quorate_model::level::FeatureLevel;
 use quorate_model::observation::InstancePhase;
 use quorate_model::reach::LinkReport;
 use quorate_model::units::Millis;
@@ -155,6 +156,24 @@ fn a_leaving_node_is_drained_once_and_only_while_it_lives() {
         assert_eq!(world.plan().commands.contains(&drain), is_drained);
         expect_n2_to_wait(&world, |reason| matches!(reason, WaitReason::LeavesAfterInstances(_, 1)));
     }
+}
+
+#[test]
+fn a_failed_leave_waits_until_it_is_repeated_or_called_off() {
+    let mut world = World::of_this_release(&["n1", "n2"]);
+    world.ask(Command::RaiseLevel { to: FeatureLevel::V0_13 });
+    world.deploy("name: db\nplacement: {affinity: [node == n2]}\n");
+    world.settle();
+    world.sick.insert(node("n1"));
+    // Each drain makes three moves.
+    for operations in [4, 8] {
+        world.ask(Command::Leave { node: node("n2") });
+        world.settle();
+        assert_eq!(world.state.operations.len(), operations);
+        assert!(world.state.find_failed_leave(&node("n2")).is_some());
+    }
+    world.ask(Command::Uncordon { node: node("n2") });
+    assert!(world.state.nodes.values().all(|record| !record.leaving && !record.cordoned));
 }
 
 #[test]
