@@ -131,6 +131,8 @@ pub(super) struct ReachableEngine {
     pub(super) enforced_limits: EnforcedLimits,
     /// True if the engine confines containers with SELinux.
     pub(super) has_selinux: bool,
+    /// True if Docker keeps its images in containerd.
+    pub(super) has_containerd_store: bool,
     /// The directory where the engine stores the data that containers write.
     pub(super) data_root: PathBuf,
     pub(super) processors: Option<u32>,
@@ -151,6 +153,7 @@ struct EngineInfo {
     security_options: Option<Vec<String>>,
     rootless: bool,
     docker_root_dir: String,
+    driver_status: Option<Vec<Vec<String>>>,
     memory_limit: bool,
     pids_limit: bool,
     cpu_cfs_quota: bool,
@@ -179,6 +182,7 @@ impl ReachableEngine {
             podman_cgroups: None,
             enforced_limits: EnforcedLimits { cpu: true, memory: true, pids: true, io: true },
             has_selinux: false,
+            has_containerd_store: false,
             data_root: PathBuf::new(),
             processors: None,
         }
@@ -320,6 +324,12 @@ async fn connect_engine(engine: ContainerEngine, socket: &Path) -> Result<Reacha
         podman_cgroups: cgroups.filter(|_| rootless.is_some()),
         enforced_limits,
         has_selinux: info.security_options.iter().flatten().any(|one| one.contains("selinux")),
+        has_containerd_store: info
+            .driver_status
+            .iter()
+            .flatten()
+            .flatten()
+            .any(|one| one.starts_with("io.containerd.snapshotter")),
         data_root: PathBuf::from(info.docker_root_dir),
         processors: Some(info.processors).filter(|count| *count > 0),
     })

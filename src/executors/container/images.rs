@@ -10,7 +10,7 @@ use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt, TryStreamExt};
 use quorate_host::lock::lock;
 use quorate_host::ports::{
-    HeldImage, ImageArchive, ImageSources, ImageStore, PrepareProgress, RegistryLogins,
+    HeldImage, HeldLayers, ImageArchive, ImageSources, ImageStore, PrepareProgress, RegistryLogins,
 };
 use quorate_model::ids::NodeId;
 use quorate_model::image::{LOGINS_SECRET, WantedImage};
@@ -18,10 +18,9 @@ use quorate_model::spec::{ContainerEngine, PullPolicy};
 
 use super::engine_access::{ReachableEngine, engine_name};
 use super::errors::{describe_error, http_status};
+use super::image_layers::TRANSFER_TIMEOUT;
 use super::{ContainerShared, credentials, pull};
 
-/// An engine answers a load only after the last byte, and may pack a whole image before it sends the first.
-const TRANSFER_TIMEOUT: Duration = Duration::from_secs(6 * 3_600);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 /// Each recorded image gets a tag in this repository that spells its digest or ID. An image without a tag is removed by
 /// `docker system prune`, and on the containerd store by the next build. The tag also finds a copy again, which has lost
@@ -151,7 +150,19 @@ impl ContainerShared {
         let Some(sources) = self.sources.get() else { return Err(why) };
         let mut failure = None;
         for (node, held) in sources.find_holders(image).await {
-            match copy_image(reached, sources.as_ref(), &node, image, &held, report_progress).await {
+            let sources = sources.as_ref();
+            let layers = self.layers.find_held(reached, &held.layers, sources.locate_scratch()).await;
+            let mut outcome =
+                copy_image(reached, sources, &node, image, &held, &layers, report_progress).await;
+            if let Err(error) = &outcome
+                && layers != HeldLayers::Nothing
+            {
+                tracing::info!(%error, "the new layers of {name} were not loaded, so all are copied");
+                outcome =
+                    copy_image(reached, sources, &node, image, &held, &HeldLayers::Nothing, report_progress)
+                        .await;
+            }
+            match outcome {
                 Ok(()) => return Ok(()),
                 Err(error) => failure = Some(format!("; {node} has it, but the copy failed: {error}")),
             }
@@ -236,12 +247,13 @@ async fn copy_image(
     node: &NodeId,
     image: &WantedImage,
     original: &HeldImage,
+    held: &HeldLayers,
     report_progress: PrepareProgress<'_>,
 ) -> Result<(), String> {
     let words = format!("copies {} from {node}", image.name);
     report_progress(words.clone());
     let (received, total) = tokio::sync::watch::channel(0_usize);
-    let archive = sources.open_archive(node, image, &original.id).await?;
+    let archive = sources.open_archive(node, image, &original.id, held).await?;
     let archive = archive.inspect_ok(move |bytes| received.send_modify(|sum| *sum += bytes.len()));
     let docker = reached.docker.clone().with_timeout(TRANSFER_TIMEOUT);
     let options = ImportImageOptions { quiet: true, platform: None };
@@ -268,6 +280,8 @@ async fn copy_image(
         let Ok(found) = docker.inspect_image(id).await else { continue };
         let copy = describe_image(image, found);
         if id == original.id || (copy.layers == original.layers && copy.created == original.created) {
+            let bytes = *total.borrow();
+            tracing::info!("copied {} from {node}: {bytes} bytes", image.name);
             return add_tag(reached, id, &name_copy(image).ok_or("the image has no name")?).await;
         }
     }
@@ -301,15 +315,20 @@ impl ImageStore for ContainerShared {
             .boxed()
     }
 
-    fn export_image<'a>(&'a self, id: &'a str) -> BoxFuture<'a, Result<ImageArchive, String>> {
+    fn export_image<'a>(
+        &'a self,
+        id: &'a str,
+        held: &'a HeldLayers,
+    ) -> BoxFuture<'a, Result<ImageArchive, String>> {
         async move {
             // The ID becomes part of a path. An archive that is made by ID has no tags, so it replaces none.
             let digits = id.strip_prefix("sha256:").unwrap_or(id);
             if digits.is_empty() || !digits.bytes().all(|digit| digit.is_ascii_hexdigit()) {
                 return Err("this is not the ID of an image".to_owned());
             }
-            let docker = self.reachable_engine().await?.docker.clone().with_timeout(TRANSFER_TIMEOUT);
-            Ok(docker.export_image(id).map_err(|error| describe_error(&error)).boxed())
+            let reached = self.reachable_engine().await?;
+            let folder = self.sources.get().and_then(|sources| sources.locate_scratch());
+            Ok(self.layers.export(&reached, id, held, folder).await)
         }
         .boxed()
     }

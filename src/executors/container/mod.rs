@@ -15,6 +15,7 @@ mod fill_archive;
 mod holdings;
 mod host_names;
 mod image_check;
+mod image_layers;
 mod image_owners;
 mod image_volumes;
 mod images;
@@ -29,6 +30,7 @@ mod podman_cgroups;
 mod preflight;
 mod pull;
 mod raw_api;
+mod saved_image;
 mod selinux;
 mod state;
 mod usage;
@@ -86,6 +88,7 @@ struct ContainerShared {
     fill_turn: tokio::sync::Mutex<()>,
     host_names: Mutex<quorate_model::names::HostNames>,
     sources: OnceLock<Arc<dyn ImageSources>>,
+    layers: image_layers::LayerExchange,
     /// By the references of each image that is being fetched.
     fetch_turns: Mutex<BTreeMap<Vec<String>, Weak<tokio::sync::Mutex<()>>>>,
 }
@@ -103,6 +106,7 @@ impl ContainerExecutor {
             fill_turn: tokio::sync::Mutex::default(),
             host_names: Mutex::default(),
             sources: OnceLock::new(),
+            layers: image_layers::LayerExchange::default(),
             fetch_turns: Mutex::default(),
         };
         Self { shared: Arc::new(shared), event_watcher: OnceLock::new() }

@@ -35,6 +35,17 @@ pub struct HeldImage {
     pub layers: Vec<String>,
 }
 
+/// The layers of an image that its receiver has already.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum HeldLayers {
+    #[default]
+    Nothing,
+    /// So many layers, counted from the base. Docker's classic store and Podman reuse a layer only on top of the same ones.
+    Lowest(usize),
+    /// The files with these paths in an OCI archive, which Docker's containerd store keeps by their hash.
+    Blobs(Vec<String>),
+}
+
 /// Which logins a registry may be sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RegistryLogins {
@@ -110,20 +121,27 @@ pub trait ImageStore: EngineHoldings {
         image: &'a WantedImage,
         report_progress: PrepareProgress<'a>,
     ) -> BoxFuture<'a, Result<(), String>>;
-    fn export_image<'a>(&'a self, id: &'a str) -> BoxFuture<'a, Result<ImageArchive, String>>;
+    fn export_image<'a>(
+        &'a self,
+        id: &'a str,
+        held: &'a HeldLayers,
+    ) -> BoxFuture<'a, Result<ImageArchive, String>>;
 }
 
 /// What the cluster adds to registries.
 pub trait ImageSources: Send + Sync {
+    /// A folder for large temporary files. `None` if the node is stopping.
+    fn locate_scratch(&self) -> Option<std::path::PathBuf>;
     /// Returns the content of the secret with the cluster's logins, if there is one.
     fn read_logins(&self) -> BoxFuture<'_, Result<Option<Vec<u8>>, String>>;
     /// Returns the other nodes that have the image for this kind of processor.
     fn find_holders<'a>(&'a self, image: &'a WantedImage) -> BoxFuture<'a, Vec<(NodeId, HeldImage)>>;
-    /// Asks a node for the image with this ID.
+    /// Asks a node for the image with this ID. It may send the held layers too, as nodes before 0.13 do.
     fn open_archive<'a>(
         &'a self,
         node: &'a NodeId,
         image: &'a WantedImage,
         id: &'a str,
+        held: &'a HeldLayers,
     ) -> BoxFuture<'a, Result<ImageArchive, String>>;
 }

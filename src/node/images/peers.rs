@@ -7,7 +7,7 @@ use futures::future::{BoxFuture, join_all};
 use futures::stream::BoxStream;
 use futures::{FutureExt, StreamExt, TryStreamExt};
 use quorate_assets::sealing::open_config;
-use quorate_host::ports::{HeldImage, ImageArchive, ImageSources, RegistryLogins};
+use quorate_host::ports::{HeldImage, HeldLayers, ImageArchive, ImageSources, RegistryLogins};
 use quorate_model::ids::{AssetName, NodeId};
 use quorate_model::image::{LOGINS_SECRET, WantedImage};
 use quorate_model::spec::ContainerEngine;
@@ -44,6 +44,8 @@ struct ImageAnswer {
 struct ArchiveRequest {
     engine: ContainerEngine,
     id: String,
+    #[serde(default)]
+    held: HeldLayers,
 }
 
 fn encode(message: &impl Serialize) -> Packet {
@@ -79,12 +81,12 @@ pub(crate) async fn serve_archive(
     context: &NodeContext,
     packet: &Packet,
 ) -> Result<BoxStream<'static, Result<Packet, Status>>, Status> {
-    let ArchiveRequest { engine, id } = decode(packet)?;
+    let ArchiveRequest { engine, id, held } = decode(packet)?;
     let store = context
         .local_work
         .image_store(engine)
         .ok_or_else(|| Status::failed_precondition("it has no such engine"))?;
-    let archive = store.export_image(&id).await.map_err(Status::failed_precondition)?;
+    let archive = store.export_image(&id, &held).await.map_err(Status::failed_precondition)?;
     Ok(archive.map_ok(|body| Packet { body }).map_err(Status::aborted).boxed())
 }
 
@@ -181,6 +183,10 @@ impl ClusterSources {
 }
 
 impl ImageSources for ClusterSources {
+    fn locate_scratch(&self) -> Option<std::path::PathBuf> {
+        Some(self.0.upgrade()?.local_work.layout.root().to_path_buf())
+    }
+
     fn read_logins(&self) -> BoxFuture<'_, Result<Option<Vec<u8>>, String>> {
         async move {
             let context = self.find_node()?;
@@ -204,10 +210,12 @@ impl ImageSources for ClusterSources {
         holder: &'a NodeId,
         image: &'a WantedImage,
         id: &'a str,
+        held: &'a HeldLayers,
     ) -> BoxFuture<'a, Result<ImageArchive, String>> {
         async move {
             let mut client = connect(self.find_node()?.as_ref(), holder)?;
-            let request = encode(&ArchiveRequest { engine: image.engine, id: id.to_owned() });
+            let request =
+                encode(&ArchiveRequest { engine: image.engine, id: id.to_owned(), held: held.clone() });
             let describe = |status: Status| status.message().to_owned();
             let packets = client.image(request).await.map_err(describe)?.into_inner();
             Ok(packets.map_ok(|packet| packet.body).map_err(describe).boxed())
