@@ -4,6 +4,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::spec::{ContainerEngine, PullPolicy, ServiceSpec, Workload};
+use crate::units::WallMs;
 
 /// The secret with the cluster's registry logins, in the format of Docker's `config.json`.
 pub const LOGINS_SECRET: &str = "registry-logins";
@@ -74,4 +75,42 @@ impl WantedImage {
     pub fn id(&self) -> Option<&str> {
         self.pin.as_ref()?.id.as_deref()
     }
+}
+
+/// An image in an engine, which users and other nodes may share with this node.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct StoredImage {
+    pub id: String,
+    /// The digests and IDs by which a deploy may have recorded it.
+    pub hashes: Vec<String>,
+    pub tags: Vec<(String, TagOrigin)>,
+    /// When it was built or, if the engine says so, last tagged.
+    pub tagged_at: WallMs,
+    /// True if a container of anybody uses it, even a stopped one.
+    pub has_container: bool,
+}
+
+/// Who gave an image a tag, and why.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum TagOrigin {
+    /// This node keeps a recorded image with it.
+    Kept,
+    /// This node's pull brought the image into the engine.
+    Pulled,
+    /// A deploy built the image, in the repository of one service. The tag does not say for which cluster.
+    Built {
+        repository: String,
+    },
+    /// Another node that uses this engine, or a release before 0.13.
+    OtherNode,
+    User,
+}
+
+/// The tags to take from an image. The engine deletes an image with its last reference.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ImageRemoval {
+    pub id: String,
+    pub tags: Vec<String>,
+    /// True if the reference by digest, which this node's pull has made, goes too.
+    pub includes_digest: bool,
 }

@@ -14,6 +14,7 @@ mod slots;
 mod standby;
 #[cfg(test)]
 mod tests;
+pub mod unused_images;
 
 use quorate_model::effect::Effect;
 use quorate_model::lease::Lease;

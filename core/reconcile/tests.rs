@@ -5,6 +5,7 @@ mod last_copy;
 mod orders;
 mod replaced_disk;
 mod starts;
+mod unused_images;
 
 use std::sync::Arc;
 

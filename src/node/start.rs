@@ -492,6 +492,7 @@ fn start_host_loops(context: &Arc<NodeContext>, sampler: HostUsageSampler) {
     let work = &context.local_work.runtime;
     let control = context.replica.raft.runtime();
     images::connect_image_stores(context);
+    work.spawn(images::sweep_images(context.clone()));
     work.spawn(supplies::keep_supplies(context.clone(), context.replica.table_changes.clone()));
     control.spawn(effects::forward_renewals(context.clone()));
     control.spawn(control_loop::run(context.clone()));

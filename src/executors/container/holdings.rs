@@ -16,7 +16,6 @@ use serde::Deserialize;
 
 use super::ContainerShared;
 use super::image_volumes::read_image_paths;
-use super::images::locate_image;
 use super::labels::SLOT_LABEL;
 use super::networks::{ensure_network, name_group_network};
 use super::preflight::{has_network, has_volume};
@@ -56,7 +55,7 @@ impl EngineHoldings for ContainerShared {
     ) -> BoxFuture<'a, Result<Option<ImagePaths>, String>> {
         async move {
             let engine = self.reachable_engine().await?;
-            let Some((reference, _)) = locate_image(&engine, image).await? else { return Ok(None) };
+            let Some((reference, _)) = self.locate_image(&engine, image).await? else { return Ok(None) };
             read_image_paths(&engine, &reference).await.map(Some)
         }
         .boxed()

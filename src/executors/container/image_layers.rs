@@ -33,6 +33,8 @@ const MAX_COMPARED_IMAGES: usize = 200;
 pub(super) struct ListedImage {
     pub(super) id: String,
     pub(super) created: i64,
+    pub(super) repo_tags: Option<Vec<String>>,
+    pub(super) repo_digests: Option<Vec<String>>,
 }
 
 pub(super) async fn list_images(reached: &ReachableEngine) -> Result<Vec<ListedImage>, String> {

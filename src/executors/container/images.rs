@@ -13,19 +13,17 @@ use quorate_host::ports::{
     HeldImage, HeldLayers, ImageArchive, ImageSources, ImageStore, PrepareProgress, RegistryLogins,
 };
 use quorate_model::ids::NodeId;
-use quorate_model::image::{LOGINS_SECRET, WantedImage};
+use quorate_model::image::{ImageRemoval, LOGINS_SECRET, StoredImage, WantedImage};
 use quorate_model::spec::{ContainerEngine, PullPolicy};
 
 use super::engine_access::{ReachableEngine, engine_name};
 use super::errors::{describe_error, http_status};
-use super::image_layers::TRANSFER_TIMEOUT;
+use super::image_layers::{TRANSFER_TIMEOUT, list_images};
+use super::image_tags::{COPIES_REPOSITORY, list_stored, name_own_repository, name_pull_mark, remove_tags};
 use super::{ContainerShared, credentials, pull};
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
-/// Each recorded image gets a tag in this repository that spells its digest or ID. An image without a tag is removed by
-/// `docker system prune`, and on the containerd store by the next build. The tag also finds a copy again, which has lost
-/// its digest, and has another ID if it came from Docker's other store.
-const COPIES_REPOSITORY: &str = "localhost/quorate-copy";
+const NO_OWNER: &str = "the node does not know its cluster yet";
 const MAX_TAG_BYTES: usize = 128;
 
 /// The reference under which a registry has the image; `None` if it was built on a host.
@@ -38,36 +36,39 @@ fn name_in_registry(image: &WantedImage) -> Option<String> {
 }
 
 /// The tag that keeps the image in an engine.
-fn name_copy(image: &WantedImage) -> Option<String> {
+fn name_copy(image: &WantedImage, repository: &str) -> Option<String> {
     match image.digest().or(image.id()) {
         Some(digest) => {
             let tag: String = digest.replace(':', "-").chars().take(MAX_TAG_BYTES).collect();
-            Some(format!("{COPIES_REPOSITORY}:{tag}"))
+            Some(format!("{repository}:{tag}"))
         }
         None => name_in_registry(image),
     }
 }
 
 /// The references that may name the image in an engine. A recorded image is never looked up by its tag.
-fn list_references(image: &WantedImage) -> Vec<String> {
+fn list_references(image: &WantedImage, own: Option<&str>) -> Vec<String> {
     if image.pin.is_none() && image.digest().is_none() {
         return vec![image.name.clone()];
     }
-    name_in_registry(image).into_iter().chain(image.id().map(str::to_owned)).chain(name_copy(image)).collect()
+    let copies = own.into_iter().chain([COPIES_REPOSITORY]).filter_map(|it| name_copy(image, it));
+    name_in_registry(image).into_iter().chain(image.id().map(str::to_owned)).chain(copies).collect()
 }
 
 /// Returns the image if the engine has it, with the reference that names it there. A recorded image gets its tag.
-pub(super) async fn locate_image(
+async fn locate_and_tag(
     reached: &ReachableEngine,
     image: &WantedImage,
+    own: Option<&str>,
 ) -> Result<Option<(String, HeldImage)>, String> {
-    for reference in list_references(image) {
+    for reference in list_references(image, own) {
         let found = match reached.docker.inspect_image(&reference).await {
             Ok(found) => found,
             Err(error) if http_status(&error) == Some(404) => continue,
             Err(error) => return Err(describe_error(&error)),
         };
-        let missing_tag = name_copy(image)
+        let missing_tag = own
+            .and_then(|own| name_copy(image, own))
             .filter(|tag| image.pin.is_some() && !found.repo_tags.iter().flatten().any(|known| known == tag));
         // The image can run without the tag, and the next look tries again.
         if let Some(tag) = missing_tag
@@ -102,7 +103,53 @@ async fn add_tag(reached: &ReachableEngine, reference: &str, name: &str) -> Resu
     reached.docker.tag_image(reference, Some(options)).await.map_err(|error| describe_error(&error))
 }
 
+/// Pulls the image, and marks it as this node's if the engine did not have it before.
+async fn pull_and_mark(
+    reached: &ReachableEngine,
+    name: &str,
+    reference: &str,
+    login: Result<DockerCredentials, String>,
+    own: Option<&str>,
+    report_progress: PrepareProgress<'_>,
+) -> Result<(), String> {
+    let before = if own.is_some() { list_images(reached).await.ok() } else { None };
+    pull::pull_image(reached, name, reference, login, report_progress).await?;
+    let Some((own, before)) = own.zip(before) else { return Ok(()) };
+    let Ok(found) = reached.docker.inspect_image(reference).await else { return Ok(()) };
+    let id = found.id.unwrap_or_default();
+    if before.iter().any(|known| known.id == id) {
+        return Ok(());
+    }
+    // A tag that a user had already stays the user's, although the pull has moved it.
+    let tags = found.repo_tags.unwrap_or_default();
+    let new_tag = tags.first().filter(|tag| {
+        let is_of_user = before.iter().any(|known| {
+            let names = known.repo_tags.as_deref().unwrap_or_default();
+            names.contains(*tag) && !names.contains(&name_pull_mark(own, &known.id, tag))
+        });
+        tags.len() == 1 && !reference.contains('@') && !is_of_user
+    });
+    let mark = name_pull_mark(own, &id, new_tag.unwrap_or(&id));
+    if let Err(error) = add_tag(reached, &id, &mark).await {
+        tracing::warn!(error, "{name} cannot be tagged, so it will stay when it is no longer needed");
+    }
+    Ok(())
+}
+
 impl ContainerShared {
+    fn find_own_repository(&self) -> Option<String> {
+        Some(name_own_repository(&self.sources.get()?.name_owner()?))
+    }
+
+    pub(super) async fn locate_image(
+        &self,
+        reached: &ReachableEngine,
+        image: &WantedImage,
+    ) -> Result<Option<(String, HeldImage)>, String> {
+        let own = self.find_own_repository();
+        locate_and_tag(reached, image, own.as_deref()).await
+    }
+
     /// Provides the image for a start. Only a tag that no deploy has resolved is pulled again for `pull: always`.
     pub(super) async fn ensure_image(
         &self,
@@ -122,14 +169,14 @@ impl ContainerShared {
         image: &WantedImage,
         report_progress: PrepareProgress<'_>,
     ) -> Result<(), String> {
-        if locate_image(reached, image).await?.is_some() {
+        if self.locate_image(reached, image).await?.is_some() {
             return Ok(());
         }
         let can_pull = image.pull != PullPolicy::Never && name_in_registry(image).is_some();
         report_progress(format!("{} {}", if can_pull { "pulls" } else { "copies" }, image.name));
         let turn = self.find_fetch_turn(image);
         let _turn = turn.lock().await;
-        if locate_image(reached, image).await?.is_some() {
+        if self.locate_image(reached, image).await?.is_some() {
             return Ok(());
         }
         let engine = engine_name(reached.engine);
@@ -175,7 +222,7 @@ impl ContainerShared {
     fn find_fetch_turn(&self, image: &WantedImage) -> Arc<tokio::sync::Mutex<()>> {
         let mut turns = lock(&self.fetch_turns);
         turns.retain(|_, turn| turn.strong_count() > 0);
-        let known = turns.entry(list_references(image)).or_default();
+        let known = turns.entry(list_references(image, None)).or_default();
         let turn = known.upgrade().unwrap_or_default();
         *known = Arc::downgrade(&turn);
         turn
@@ -189,7 +236,8 @@ impl ContainerShared {
     ) -> Result<(), String> {
         let reference = name_in_registry(image).unwrap_or_else(|| image.name.clone());
         let login = self.find_login(&image.name, RegistryLogins::All).await;
-        pull::pull_image(reached, &image.name, &reference, login, report_progress).await
+        let own = self.find_own_repository();
+        pull_and_mark(reached, &image.name, &reference, login, own.as_deref(), report_progress).await
     }
 
     /// Returns the login for the image's registry, the cluster's before this node's own, or why there is none.
@@ -228,9 +276,10 @@ impl ContainerShared {
             // Podman's API tells a digest only after a pull. That pull continues if the caller stops waiting.
             ContainerEngine::Podman => {
                 let image = image.clone();
+                let own = self.find_own_repository();
                 let pull = tokio::spawn(async move {
-                    pull::pull_image(&reached, &image.name, &reference, login, &|_| {}).await?;
-                    locate_image(&reached, &image).await
+                    pull_and_mark(&reached, &image.name, &reference, login, own.as_deref(), &|_| {}).await?;
+                    locate_and_tag(&reached, &image, own.as_deref()).await
                 });
                 pull.await.map_err(|error| error.to_string())??.and_then(|(_, held)| held.digest)
             }
@@ -250,6 +299,7 @@ async fn copy_image(
     held: &HeldLayers,
     report_progress: PrepareProgress<'_>,
 ) -> Result<(), String> {
+    let own = name_own_repository(&sources.name_owner().ok_or(NO_OWNER)?);
     let words = format!("copies {} from {node}", image.name);
     report_progress(words.clone());
     let (received, total) = tokio::sync::watch::channel(0_usize);
@@ -282,7 +332,7 @@ async fn copy_image(
         if id == original.id || (copy.layers == original.layers && copy.created == original.created) {
             let bytes = *total.borrow();
             tracing::info!("copied {} from {node}: {bytes} bytes", image.name);
-            return add_tag(reached, id, &name_copy(image).ok_or("the image has no name")?).await;
+            return add_tag(reached, id, &name_copy(image, &own).ok_or("the image has no name")?).await;
         }
     }
     Err(format!("the engine has loaded no image with the layers of {}", original.id))
@@ -294,7 +344,7 @@ impl ImageStore for ContainerShared {
     }
 
     fn find_image<'a>(&'a self, image: &'a WantedImage) -> BoxFuture<'a, Result<Option<HeldImage>, String>> {
-        async move { Ok(locate_image(&*self.reachable_engine().await?, image).await?.map(|(_, held)| held)) }
+        async move { Ok(self.locate_image(&*self.reachable_engine().await?, image).await?.map(|(_, held)| held)) }
             .boxed()
     }
 
@@ -313,6 +363,18 @@ impl ImageStore for ContainerShared {
     ) -> BoxFuture<'a, Result<(), String>> {
         async move { self.fetch_missing(&*self.reachable_engine().await?, image, report_progress).await }
             .boxed()
+    }
+
+    fn list_stored_images(&self) -> BoxFuture<'_, Result<Vec<StoredImage>, String>> {
+        async move {
+            let own = self.find_own_repository().ok_or(NO_OWNER)?;
+            list_stored(&*self.reachable_engine().await?, &own).await
+        }
+        .boxed()
+    }
+
+    fn remove_image<'a>(&'a self, removal: &'a ImageRemoval) -> BoxFuture<'a, Result<(), String>> {
+        async move { remove_tags(&*self.reachable_engine().await?, removal).await }.boxed()
     }
 
     fn export_image<'a>(
@@ -345,12 +407,10 @@ mod tests {
             ImagePin { digest: digest.map(str::to_owned), id: id.map(str::to_owned), is_pullable: false };
         let pin = digest.or(id).map(|_| pin);
         let name = name.to_owned();
-        list_references(&WantedImage {
-            engine: ContainerEngine::Docker,
-            name,
-            pull: PullPolicy::Missing,
-            pin,
-        })
+        list_references(
+            &WantedImage { engine: ContainerEngine::Docker, name, pull: PullPolicy::Missing, pin },
+            None,
+        )
     }
 
     #[test]

@@ -17,6 +17,7 @@ mod host_names;
 mod image_check;
 mod image_layers;
 mod image_owners;
+mod image_tags;
 mod image_volumes;
 mod images;
 mod inspect;
@@ -195,7 +196,7 @@ impl ContainerShared {
         let image =
             WantedImage::of_service(&start.spec).filter(|it| it.pin.is_some() || it.digest().is_some());
         if let Some(image) = image {
-            let found = images::locate_image(reached, &image).await?;
+            let found = self.locate_image(reached, &image).await?;
             let gone = || format!("spec.image: {} was removed from the engine during the start", image.name);
             workload.image = found.ok_or_else(gone)?.0;
         }

@@ -8,7 +8,7 @@ use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use quorate_model::host_room::DiskContent;
 use quorate_model::ids::{NodeId, SlotId};
-use quorate_model::image::WantedImage;
+use quorate_model::image::{ImageRemoval, StoredImage, WantedImage};
 use quorate_model::mounts::ImagePaths;
 use quorate_model::names::HostNames;
 use quorate_model::spec::{ServiceSpec, Transport};
@@ -107,7 +107,7 @@ pub trait EngineHoldings: Send + Sync {
 pub trait ImageStore: EngineHoldings {
     /// Gives the store its access to the cluster. Until then it has only registries and this node's own logins.
     fn connect_sources(&self, sources: Arc<dyn ImageSources>);
-    /// Looks in the engine alone.
+    /// Looks in the engine alone. A recorded image gets this node's tag.
     fn find_image<'a>(&'a self, image: &'a WantedImage) -> BoxFuture<'a, Result<Option<HeldImage>, String>>;
     /// Returns the digest that the image has in its registry now.
     fn ask_registry<'a>(
@@ -121,6 +121,8 @@ pub trait ImageStore: EngineHoldings {
         image: &'a WantedImage,
         report_progress: PrepareProgress<'a>,
     ) -> BoxFuture<'a, Result<(), String>>;
+    fn list_stored_images(&self) -> BoxFuture<'_, Result<Vec<StoredImage>, String>>;
+    fn remove_image<'a>(&'a self, removal: &'a ImageRemoval) -> BoxFuture<'a, Result<(), String>>;
     fn export_image<'a>(
         &'a self,
         id: &'a str,
@@ -130,6 +132,8 @@ pub trait ImageStore: EngineHoldings {
 
 /// What the cluster adds to registries.
 pub trait ImageSources: Send + Sync {
+    /// Tells this node from all others that use the same engine. `None` until it knows its cluster.
+    fn name_owner(&self) -> Option<String>;
     /// A folder for large temporary files. `None` if the node is stopping.
     fn locate_scratch(&self) -> Option<std::path::PathBuf>;
     /// Returns the content of the secret with the cluster's logins, if there is one.

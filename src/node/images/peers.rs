@@ -8,10 +8,12 @@ use futures::stream::BoxStream;
 use futures::{FutureExt, StreamExt, TryStreamExt};
 use quorate_assets::sealing::open_config;
 use quorate_host::ports::{HeldImage, HeldLayers, ImageArchive, ImageSources, RegistryLogins};
+use quorate_host::system::boot_now;
 use quorate_model::ids::{AssetName, NodeId};
 use quorate_model::image::{LOGINS_SECRET, WantedImage};
 use quorate_model::spec::ContainerEngine;
 use quorate_proto::cluster::Packet;
+use quorate_reconcile::unused_images::list_needed_images;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
@@ -31,6 +33,12 @@ struct ImageQuestion {
     image: WantedImage,
     /// If set, the node asks the image's registry instead of its engine.
     registry: Option<RegistryLogins>,
+}
+
+/// An agent asks which images the cluster needs. A node before 0.13 refuses that.
+#[derive(Serialize, Deserialize)]
+struct NeededImagesQuestion {
+    needed_in: ContainerEngine,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -58,9 +66,42 @@ fn decode<T: DeserializeOwned>(packet: &Packet) -> Result<T, Status> {
 }
 
 pub(crate) async fn answer_question(context: &NodeContext, packet: &Packet) -> Result<Packet, Status> {
+    if let Ok(question) = decode::<NeededImagesQuestion>(packet) {
+        return Ok(encode(&list_needed_here(context, question.needed_in)));
+    }
     let question: ImageQuestion = decode(packet)?;
     let answer = answer_here(context, &question).await.map_err(Status::failed_precondition)?;
     Ok(encode(&answer))
+}
+
+fn list_needed_here(context: &NodeContext, engine: ContainerEngine) -> Option<Vec<WantedImage>> {
+    let lease = context.leases.current();
+    let mut needed = list_needed_images(&context.applied_state(), lease.as_ref(), boot_now())?;
+    needed.retain(|image| image.engine == engine);
+    Some(needed)
+}
+
+/// `None` if that is unknown now. An agent asks a node with a log, because it may have the only copy of an image whose
+/// service is not in its part.
+pub(super) async fn find_needed_images(
+    context: &NodeContext,
+    engine: ContainerEngine,
+) -> Option<Vec<WantedImage>> {
+    let state = context.applied_state();
+    if state.scope.is_none() {
+        return list_needed_here(context, engine);
+    }
+    let keepers: Vec<NodeId> = state.log_keepers().map(|(node, _)| node.clone()).collect();
+    for keeper in keepers {
+        let Ok(mut client) = connect(context, &keeper) else { continue };
+        let question = encode(&NeededImagesQuestion { needed_in: engine });
+        if let Ok(Ok(answer)) = timeout(SURVEY_TIMEOUT, client.find_image(question)).await
+            && let Ok(Some(needed)) = decode::<Option<Vec<WantedImage>>>(answer.get_ref())
+        {
+            return Some(needed);
+        }
+    }
+    None
 }
 
 async fn answer_here(context: &NodeContext, question: &ImageQuestion) -> Result<ImageAnswer, String> {
@@ -183,6 +224,12 @@ impl ClusterSources {
 }
 
 impl ImageSources for ClusterSources {
+    fn name_owner(&self) -> Option<String> {
+        let context = self.0.upgrade()?;
+        let cluster = context.applied_state().cluster.id.0.clone();
+        (!cluster.is_empty()).then(|| format!("{cluster}/{}", context.node_id()))
+    }
+
     fn locate_scratch(&self) -> Option<std::path::PathBuf> {
         Some(self.0.upgrade()?.local_work.layout.root().to_path_buf())
     }
