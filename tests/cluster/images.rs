@@ -1,6 +1,9 @@
-//! A version keeps its image when the tag changes, until a deploy asks for the new one.
+//! A version keeps its image when the tag changes, until a deploy asks for the new one. Nodes give up an image
+//! with its last version.
 
 use std::process::Command;
+
+use quorate_rig::wait::await_some;
 
 use crate::cluster::foreign::run_to_success;
 use crate::cluster::stacks::form_pair;
@@ -47,4 +50,18 @@ fn a_move_keeps_the_image_of_the_version_and_only_pull_takes_the_new_one() {
     let digests = Vec::from_iter(versions["items"].as_array().unwrap().iter().map(|it| &it["image"]["id"]));
     assert!(matches!(digests[..], [new, old] if new != old && old.is_string()), "{versions}");
     cluster.done(0, &["stop", "web", "--wait"]);
+
+    let count_tags = |image: &Image| {
+        let arguments = ["image", "inspect", "-f", "{{len .RepoTags}}", image.0.as_str()];
+        let output = Command::new("docker").args(arguments).output().unwrap();
+        String::from_utf8_lossy(&output.stdout).trim().parse::<usize>().expect("the user's tag stays")
+    };
+    assert_eq!(count_tags(&first), 3);
+    let other = SERVICE.replace("IMAGE", &image.0).replace("name: web", "name: other\nreplicas: 0");
+    cluster.done(0, &["deploy", cluster.write_text("other.yaml", &other).to_str().unwrap()]);
+    cluster.done(0, &["delete", "web"]);
+    await_some("both nodes keep only the second image", || match [&first, &image].map(count_tags) {
+        [1, 3] => Ok(()),
+        counts => Err(format!("{counts:?} tags")),
+    });
 }

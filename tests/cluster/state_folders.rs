@@ -216,8 +216,8 @@ impl Image {
 
 impl Drop for Image {
     fn drop(&mut self) {
-        // A node adds a tag that spells the ID.
-        let script = "docker rmi -f $0 localhost/quorate-copy:$(docker images -q --no-trunc $0 | tr : -)";
+        // Each node adds a tag of its own.
+        let script = "docker rmi -f $0 $(docker image inspect -f '{{range .RepoTags}}{{println .}}{{end}}' $0 | grep /quorate-copy)";
         let _ = Command::new("sh").args(["-c", script, &self.0]).output();
     }
 }
