@@ -153,12 +153,28 @@ struct EngineInfo {
     security_options: Option<Vec<String>>,
     rootless: bool,
     docker_root_dir: String,
+    operating_system: String,
     driver_status: Option<Vec<Vec<String>>>,
     memory_limit: bool,
     pids_limit: bool,
     cpu_cfs_quota: bool,
     #[serde(rename = "NCPU")]
     processors: u32,
+}
+
+impl EngineInfo {
+    /// A snap has a root file system of its own. It reports that as its system, even if its data were moved.
+    fn refuse_snap(&self) -> Result<(), Unavailable> {
+        if self.docker_root_dir.starts_with("/var/snap/docker/")
+            || self.operating_system.starts_with("Ubuntu Core")
+        {
+            return Err(Unavailable {
+                why: "docker is installed as a snap, which cannot see the folders where Quorate keeps volumes and configurations".to_owned(),
+                remedy: "copy what you need out of its volumes, because they are removed with it; then run `snap remove docker` and `apt install docker.io`".to_owned(),
+            });
+        }
+        Ok(())
+    }
 }
 
 pub(super) fn engine_name(engine: ContainerEngine) -> &'static str {
@@ -289,6 +305,7 @@ async fn connect_engine(engine: ContainerEngine, socket: &Path) -> Result<Reacha
     }
     let info: EngineInfo =
         raw_api::get_json(socket, "/info").await.map_err(|why| unusable(why.into_message()))?;
+    info.refuse_snap()?;
     // The library puts no version into its requests, so each engine answers in its own newest form.
     let docker =
         Docker::connect_with_unix(&socket.display().to_string(), REQUEST_TIMEOUT_S, API_DEFAULT_VERSION)
@@ -338,6 +355,17 @@ async fn connect_engine(engine: ContainerEngine, socket: &Path) -> Result<Reacha
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_snap_of_docker_is_refused() {
+        let is_refused = |root: &str, system: &str| {
+            let info = serde_json::json!({"DockerRootDir": root, "OperatingSystem": system});
+            serde_json::from_value::<EngineInfo>(info).unwrap().refuse_snap().is_err()
+        };
+        assert!(is_refused("/var/snap/docker/common/var-lib-docker", ""));
+        assert!(is_refused("/mnt/docker", "Ubuntu Core 22"));
+        assert!(!is_refused("/var/lib/docker", "Ubuntu 24.04.1 LTS"));
+    }
 
     #[test]
     fn an_engine_of_another_account_has_no_process_that_is_not_of_that_account() {
