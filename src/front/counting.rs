@@ -10,8 +10,10 @@ use std::io::{self, BufRead, BufReader, PipeWriter, Read};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use quorate_model::front::{FrontCounts, FrontRoutes, MAX_COUNTED_SERVICES, RequestCounts};
+use quorate_host::system::wall_now;
+use quorate_model::front::{FrontCounts, FrontRoutes, MAX_COUNTED_SERVICES, RecentStreaks, RequestCounts};
 use quorate_model::ids::ServiceName;
+use quorate_model::units::Millis;
 use serde_json::{Value, json};
 
 /// The largest pipe that Linux gives to any account by default. It holds some thousand requests.
@@ -19,6 +21,8 @@ const PIPE_BYTES: usize = 1 << 20;
 const MAX_LINE_BYTES: u64 = 1 << 20;
 /// Lines gather for this long, so that Caddy does not wake this process for each request.
 const BATCH_TIME: Duration = Duration::from_millis(5);
+/// A visitor who leaves sooner has not been kept waiting.
+const SHORTEST_WAIT: Millis = Millis(1_000);
 
 /// Caddy's logs by their names. The default log is filtered too, or each error would bring its request onto the disk.
 pub(crate) fn configure_logs() -> Value {
@@ -75,14 +79,20 @@ fn hash_name(service: &ServiceName) -> u64 {
 }
 
 #[derive(Default)]
+struct CountedRequests {
+    counts: RequestCounts,
+    streaks: RecentStreaks,
+}
+
+#[derive(Default)]
 struct CountTable {
-    by_hash: BTreeMap<u64, (ServiceName, RequestCounts)>,
+    by_hash: BTreeMap<u64, (ServiceName, CountedRequests)>,
     /// The hash of the service that has each whole host.
     hosts: BTreeMap<String, u64>,
 }
 
 impl CountTable {
-    fn find_counts(&mut self, target: &str) -> Option<&mut RequestCounts> {
+    fn find_counts(&mut self, target: &str) -> Option<&mut CountedRequests> {
         let hash = match target.strip_prefix('@') {
             Some(host) => *self.hosts.get(&host.to_ascii_lowercase()).or_else(|| self.hosts.get("*"))?,
             None => u64::from_str_radix(target, 16).ok()?,
@@ -116,7 +126,7 @@ impl RequestCounter {
         for (name, service) in &routes.services {
             let hash = hash_name(name);
             if table.by_hash.len() < MAX_COUNTED_SERVICES {
-                table.by_hash.entry(hash).or_insert_with(|| (name.clone(), RequestCounts::default()));
+                table.by_hash.entry(hash).or_insert_with(|| (name.clone(), CountedRequests::default()));
             }
             let whole = service.routes.iter().filter(|route| route.path.is_empty());
             table.hosts.extend(whole.map(|route| (route.host.clone(), hash)));
@@ -158,9 +168,14 @@ impl RequestCounter {
     }
 
     pub(crate) fn read_counts(&self) -> FrontCounts {
-        let services =
-            lock(&self.table).by_hash.values().filter(|(_, counts)| counts.requests > 0).cloned().collect();
-        FrontCounts { run: self.run, services }
+        let mut reading = FrontCounts { run: self.run, ..FrontCounts::default() };
+        for (name, counted) in lock(&self.table).by_hash.values() {
+            if counted.counts.requests > 0 {
+                reading.services.insert(name.clone(), counted.counts);
+                reading.streaks.insert(name.clone(), counted.streaks.clone());
+            }
+        }
+        reading
     }
 }
 
@@ -175,12 +190,17 @@ fn count_line(table: &mut CountTable, line: &[u8]) -> Option<()> {
     let (nanos, rest) = split_number(line, r#""duration":"#)?;
     let (status, headers) = split_number(rest, r#""status":"#)?;
     let (mark, after_mark) = headers.split_once(r#""Counted As":[""#)?.1.split_once('"')?;
-    let counts = table.find_counts(mark.get(1..)?)?;
+    let waited = Millis(nanos / 1_000_000);
+    let CountedRequests { counts, streaks } = table.find_counts(mark.get(1..)?)?;
     let is_from_application = mark.starts_with('a') || after_mark.starts_with(r#","a"#);
     counts.requests += 1;
     // Caddy logs an abandoned request with 0 or 499, and Caddy 2.6 a WebSocket with 0.
     if status < 200 || (status == 499 && !is_from_application) {
-        counts.abandoned += u64::from(status != 101 && !headers.contains(r#""Upgrade":["#));
+        let is_abandoned = status != 101 && !headers.contains(r#""Upgrade":["#);
+        counts.abandoned += u64::from(is_abandoned);
+        if is_abandoned && waited >= SHORTEST_WAIT {
+            streaks.add_failure(waited, wall_now());
+        }
         return Some(());
     }
     match status {
@@ -190,6 +210,12 @@ fn count_line(table: &mut CountTable, line: &[u8]) -> Option<()> {
     }
     if !headers.contains(r#""Content-Type":["text/event-stream"#) {
         counts.add_response_time(nanos / 1_000);
+        // A redirect or a refused login comes from the front, and says nothing of the application.
+        if (500..=599).contains(&status) {
+            streaks.add_failure(waited, wall_now());
+        } else if is_from_application {
+            streaks.add_answer(wall_now());
+        }
     }
     Some(())
 }
@@ -221,6 +247,20 @@ mod tests {
 {"duration":91569823000,"status":200,"resp_headers":{"Counted As":["f#","a#"],"Content-Type":["text/event-stream"]}}
 {"duration":80213811,"status":0,"resp_headers":{"Counted As":["f#"]}}
 "##;
+
+    #[test]
+    fn a_visitor_who_gives_up_has_failed_and_the_fronts_own_answer_proves_nothing() {
+        let mut table = CountTable::default();
+        table.by_hash.insert(1, ("web".parse().unwrap(), CountedRequests::default()));
+        for (seconds, status, mark) in
+            [(4, 0, "f1"), (0, 0, "f1"), (0, 308, "f1"), (0, 500, "a1"), (0, 404, "a1")]
+        {
+            let line = format!(r#""duration":{seconds}000000000,"status":{status},"Counted As":["{mark}"]"#);
+            count_line(&mut table, line.as_bytes()).unwrap();
+        }
+        let streaks = &table.find_counts("1").unwrap().streaks;
+        assert_eq!(Vec::from_iter(streaks.0.iter().map(|streak| streak.failed)), [2, 0]);
+    }
 
     #[test]
     fn the_logs_of_two_caddys_add_up_and_streams_are_not_timed() {

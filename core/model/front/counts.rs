@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::streaks::RecentStreaks;
 use crate::ids::ServiceName;
 use crate::units::Millis;
 
@@ -21,6 +22,7 @@ pub struct FrontCounts {
     pub run: u64,
     /// Only the services that have had a request.
     pub services: BTreeMap<ServiceName, RequestCounts>,
+    pub streaks: BTreeMap<ServiceName, RecentStreaks>,
 }
 
 /// Requests that have ended.

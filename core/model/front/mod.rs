@@ -7,6 +7,7 @@ mod counts;
 mod routes;
 mod spec;
 mod status;
+mod streaks;
 mod traffic;
 
 pub use self::counts::{FrontCounts, MAX_COUNTED_SERVICES, RESPONSE_BOUNDS_MS, RequestCounts};
@@ -15,6 +16,7 @@ pub use self::routes::{
 };
 pub use self::spec::{FrontRole, FrontSpec};
 pub use self::status::{FrontProblem, FrontStatus};
+pub use self::streaks::{MAX_STREAKS, RecentStreaks, RequestStreak};
 pub use self::traffic::{
     FAILURES_KEPT, FailureBurst, HostTraffic, MAX_FRONT_RUNS, TRAFFIC_STEP, TrafficByService, TrafficLedger,
 };

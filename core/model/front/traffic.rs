@@ -9,6 +9,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::counts::{FrontCounts, MAX_COUNTED_SERVICES, RequestCounts};
+use super::streaks::{MAX_STREAKS, RequestStreak};
 use crate::ids::ServiceName;
 use crate::units::{Millis, WallMs};
 
@@ -21,6 +22,8 @@ pub const MAX_FRONT_RUNS: usize = 8;
 const STEPS_PER_MINUTE: usize = 12;
 /// A longer burst is split, so that an incident is not charged with failures from long before it.
 const LONGEST_BURST: Millis = Millis(12_000);
+/// This many streaks are reported at any age, so that the last answers before a power cut are known after it.
+const LASTING_STREAKS: usize = 3;
 
 pub type TrafficByService = BTreeMap<ServiceName, HostTraffic>;
 
@@ -33,6 +36,8 @@ pub struct HostTraffic {
     pub last_minute: RequestCounts,
     /// The failures of the last two minutes, oldest first.
     pub recent_failures: Vec<FailureBurst>,
+    /// When the latest requests were answered, and when they failed. Oldest first.
+    pub streaks: Vec<RequestStreak>,
 }
 
 /// Failed requests that were close in time. The host numbers them, so that overlapping records of them can be joined.
@@ -95,6 +100,7 @@ impl TrafficLedger {
             let recent = self.steps.iter().filter_map(|step| step.get(name)).copied();
             traffic.last_minute = recent.fold(RequestCounts::default(), RequestCounts::plus);
             traffic.recent_failures.retain(|burst| burst.until.0.abs_diff(now.0) <= FAILURES_KEPT.0);
+            traffic.streaks = list_streaks(&self.readings, name, now);
         }
         has_changed
     }
@@ -114,6 +120,14 @@ impl TrafficLedger {
             self.readings.remove(0);
         }
     }
+}
+
+fn list_streaks(readings: &[FrontCounts], service: &ServiceName, now: WallMs) -> Vec<RequestStreak> {
+    let own = readings.iter().filter_map(|reading| reading.streaks.get(service));
+    let mut streaks: Vec<RequestStreak> = own.flat_map(|recent| &recent.0).copied().collect();
+    streaks.sort_unstable();
+    let recent = streaks.iter().filter(|streak| now.duration_since(streak.until) <= FAILURES_KEPT).count();
+    streaks.split_off(streaks.len().saturating_sub(recent.clamp(LASTING_STREAKS, MAX_STREAKS)))
 }
 
 impl HostTraffic {
@@ -146,7 +160,8 @@ mod tests {
     fn read_failures(ledger: &mut TrafficLedger, run: u64, requests: u64, step: u64) -> HostTraffic {
         let web: ServiceName = "web".parse().unwrap();
         let counts = RequestCounts { requests, front_failures: requests, ..RequestCounts::default() };
-        let reading = FrontCounts { run, services: BTreeMap::from([(web.clone(), counts)]) };
+        let reading =
+            FrontCounts { run, services: BTreeMap::from([(web.clone(), counts)]), ..FrontCounts::default() };
         ledger.advance([reading], |_| true, WallMs(step * TRAFFIC_STEP.0));
         ledger.services[&web].clone()
     }

@@ -7,7 +7,11 @@ use crate::incidents::{TroubleRecord, fold_incidents};
 
 /// Lets n1 and n3 each report these counts for `web`.
 fn report_counts(scene: &mut Scene, ledger: &mut TrafficLedger, counts: RequestCounts) {
-    let reading = FrontCounts { run: 1, services: BTreeMap::from([("web".parse().unwrap(), counts)]) };
+    let reading = FrontCounts {
+        run: 1,
+        services: BTreeMap::from([("web".parse().unwrap(), counts)]),
+        ..FrontCounts::default()
+    };
     ledger.advance([reading], |_| true, scene.at);
     for host in ["n1", "n3"] {
         let report = &mut scene.observed.nodes.get_mut(&host.parse::<NodeId>().unwrap()).unwrap().report;

@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
+use quorate_host::cluster_time::cluster_now;
 use quorate_host::lock::lock;
+use quorate_host::system::wall_now;
 use quorate_model::front::{FrontCounts, MAX_COUNTED_SERVICES, MAX_FRONT_RUNS, TrafficByService};
 
 #[derive(Default)]
@@ -15,7 +17,11 @@ pub(crate) struct TrafficBoard {
 
 impl TrafficBoard {
     /// The counts come from another account, so their size is checked.
-    pub(crate) fn add_reading(&self, counts: FrontCounts) {
+    pub(crate) fn add_reading(&self, mut counts: FrontCounts) {
+        counts.streaks.retain(|name, _| counts.services.contains_key(name));
+        for streaks in counts.streaks.values_mut() {
+            streaks.convert_times(wall_now(), cluster_now());
+        }
         let mut readings = lock(&self.readings);
         let has_room = readings.len() < MAX_FRONT_RUNS || readings.contains_key(&counts.run);
         if has_room && (1..=MAX_COUNTED_SERVICES).contains(&counts.services.len()) {
