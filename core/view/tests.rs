@@ -8,6 +8,7 @@ mod data_list;
 mod data_previews;
 mod decisions;
 mod disks;
+mod downtime;
 mod fixed_ports;
 mod follow;
 mod fronts;

@@ -4,9 +4,11 @@
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use quorate_host::file_modes::{OWNER_ONLY, make_folder, open_private};
+use quorate_model::ids::BootId;
+use quorate_model::units::WallMs;
 use quorate_view::incidents::TroubleRecord;
 use quorate_view::{ClusterView, InstanceView};
 
@@ -39,6 +41,19 @@ impl TroubleFile {
             bytes => self.record = serde_json::from_slice(&bytes?)?,
         }
         Ok(())
+    }
+
+    /// Notes in the file's modification time that the node still runs. That dates a power cut without writing any data.
+    pub fn mark_alive(folder: &Path, now: WallMs) -> io::Result<()> {
+        fs::File::open(folder.join(FILE))?.set_modified(UNIX_EPOCH + Duration::from_millis(now.0))
+    }
+
+    /// Continues the loaded record after the end of the node's previous process.
+    pub fn resume(&mut self, boot: &BootId, last_view_at: WallMs) {
+        let marked =
+            fs::metadata(self.folder.join(FILE)).and_then(|file| file.modified()).unwrap_or(UNIX_EPOCH);
+        let alive_at = WallMs(marked.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64);
+        self.has_unsaved_changes |= self.record.resume(boot, last_view_at, alive_at);
     }
 
     /// Adds a view to the record. What cannot be stored now is stored with a later view.

@@ -4,7 +4,7 @@
 use quorate_model::units::Millis;
 use quorate_state::event::Severity;
 
-use super::episode::Episode;
+use super::episode::{CauseDetail, Episode};
 use super::spans::TimeSpan;
 use crate::problem::{ProblemKind, ProblemSubject};
 
@@ -26,14 +26,23 @@ pub(super) struct MergedEpisode {
 pub(super) fn group_by_cause(merged: &[MergedEpisode]) -> Vec<Vec<&MergedEpisode>> {
     let mut ordered: Vec<&MergedEpisode> = merged.iter().collect();
     // A cause may be noticed after its effect, so the trouble of nodes and links is placed first.
-    ordered.sort_by_key(|episode| (is_of_workload(&episode.whole), episode.whole.span));
+    let is_symptom = |episode: &Episode| episode.detail == CauseDetail::Symptom;
+    ordered.sort_by_key(|episode| {
+        (is_of_workload(&episode.whole), is_symptom(&episode.whole), episode.whole.span)
+    });
     let mut groups: Vec<Vec<&MergedEpisode>> = Vec::new();
     let mut placed: Vec<(&Episode, usize)> = Vec::new();
     for episode in ordered {
         let own = &episode.whole;
         let near = || placed.iter().rev().filter(|(other, _)| other.span.is_near(own.span, FOLLOWS_WITHIN));
         let found = near()
-            .find(|(other, _)| is_effect_of(own, other))
+            .find(|(other, _)| {
+                is_symptom(own)
+                    && other.subject == own.subject
+                    && other.is_outage()
+                    && other.span.overlaps(own.span)
+            })
+            .or_else(|| near().find(|(other, _)| is_effect_of(own, other)))
             .or_else(|| near().find(|(other, _)| is_same_trouble(own, other)))
             // What a node's trouble did to a service does not come back after that trouble.
             .or_else(|| {
@@ -141,6 +150,9 @@ fn is_relapse(later: &Episode, earlier: &Episode) -> bool {
 /// The lowest rank explains most.
 fn rank_as_cause(episode: &Episode) -> u8 {
     match episode.kind {
+        ProblemKind::NodeLost if episode.subject == ProblemSubject::Cluster => 0,
+        _ if episode.detail == CauseDetail::Symptom => 9,
+        _ if episode.detail == CauseDetail::Pause => 8,
         ProblemKind::Split => 0,
         ProblemKind::Disk if episode.level == Severity::Critical => 1,
         ProblemKind::NoQuorum => 2,

@@ -1,5 +1,5 @@
 //! Records what kept running on a node that was cut off. To the other nodes such a service looks just as if its host had
-//! died. No node knows whether its clients still reached it, so that time is neither downtime nor known to be good.
+//! died. Unless it is behind a front, no node knows whether its clients still reached it, so that time is unknown.
 
 use std::collections::BTreeMap;
 
@@ -33,6 +33,11 @@ impl CutOffRecord {
         self.ended_runs.iter().map(|(name, span)| (name, span)).chain(&self.open_runs)
     }
 
+    /// True if runs of that time may have been dropped for lack of room.
+    pub fn has_forgotten(&self, at: WallMs) -> bool {
+        self.ended_runs.len() >= MAX_ENTRIES && self.ended_runs[0].1.until >= at
+    }
+
     pub fn add_run(&mut self, service: ServiceName, span: TimeSpan) {
         self.ended_runs.push((service, span));
         self.ended_runs.drain(..self.ended_runs.len().saturating_sub(MAX_ENTRIES));
@@ -51,10 +56,11 @@ impl CutOffRecord {
         let length = cut.length();
         let mut earlier = std::mem::take(&mut self.open_runs);
         // A primary commits nothing without its replicas.
-        let own = view
-            .services
-            .values()
-            .filter(|it| it.nodes.contains(&view.me) && it.primary.is_none() && !it.is_helper());
+        let own = view.services.values().filter(|it| {
+            it.nodes.contains(&view.me)
+                && (it.primary.is_none() || it.replicas.wanted == 1)
+                && !it.is_helper()
+        });
         for service in own.take(MAX_ENTRIES) {
             // On its return, a node reads that it was lost before it rejoins.
             let goes_on = |it: &InstanceView| {

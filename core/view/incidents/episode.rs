@@ -7,8 +7,8 @@ use quorate_model::units::{Millis, WallMs};
 use quorate_state::event::Severity;
 use serde::{Deserialize, Serialize};
 
-use super::own_names::{cut_sentence, find_own_name};
-use super::serving::list_instances;
+use super::own_names::{cut_sentence, cut_text, find_own_name};
+use super::serving::{is_serving, list_instances};
 use super::spans::TimeSpan;
 use crate::model::{ClusterView, InstanceState, ServiceView};
 use crate::problem::{Problem, ProblemKind, ProblemSubject};
@@ -17,6 +17,22 @@ use crate::wording::{join_some, join_with_and};
 const RECENT_EXIT: Millis = Millis(5_000);
 pub(super) const MAX_HOSTS: usize = 8;
 const MAX_RELATED: usize = 3;
+const MAX_OUTPUT_BYTES: usize = 160;
+pub(super) const NO_QUORUM: &str = "The cluster had no quorum";
+
+/// How much the sentence of a cause explains, from least to most.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum CauseDetail {
+    /// It only says what visitors had.
+    Symptom,
+    /// The service did not serve, and no view had a problem with that.
+    Pause,
+    #[default]
+    Problem,
+    /// It also has the program's last words.
+    Output,
+}
 
 /// A problem, for as long as it was seen without a break. Every outage of a service has the kind `Down`, and
 /// `NoWrites` stands for a working primary that stops its clients.
@@ -26,6 +42,8 @@ pub(super) struct Episode {
     pub kind: ProblemKind,
     pub level: Severity,
     pub cause: String,
+    #[serde(default)]
+    pub detail: CauseDetail,
     pub count: Option<u32>,
     /// For a service: the nodes of its instances at the start.
     pub hosts: Vec<NodeId>,
@@ -43,6 +61,41 @@ pub(super) struct Episode {
 }
 
 impl Episode {
+    /// Returns a critical episode that has ended.
+    pub(super) fn new(subject: ProblemSubject, kind: ProblemKind, cause: String, span: TimeSpan) -> Self {
+        Self {
+            subject,
+            kind,
+            level: Severity::Critical,
+            cause,
+            detail: CauseDetail::Problem,
+            count: None,
+            hosts: Vec::new(),
+            related: Vec::new(),
+            deployed_at: None,
+            has_member_failed: false,
+            span,
+            is_open: false,
+        }
+    }
+
+    /// Takes the cause from another sighting, if that explains more. A crash is often seen before its output.
+    pub(super) fn improve_cause(&mut self, other: &Self) {
+        if other.detail > self.detail {
+            self.cause.clone_from(&other.cause);
+            self.detail = other.detail;
+            self.has_member_failed |= other.has_member_failed;
+        }
+    }
+
+    pub(super) fn service(&self) -> Option<&ServiceName> {
+        if let ProblemSubject::Service(name) = &self.subject { Some(name) } else { None }
+    }
+
+    pub(super) fn is_outage(&self) -> bool {
+        self.is_downtime() || self.fails_requests()
+    }
+
     pub(super) fn identify(&self) -> (&ProblemSubject, &str, Severity) {
         (&self.subject, self.kind.as_str(), self.level)
     }
@@ -67,8 +120,7 @@ impl Episode {
 
     /// Lists its own service and the related ones.
     pub(super) fn list_services(&self) -> impl Iterator<Item = &ServiceName> {
-        let own = if let ProblemSubject::Service(name) = &self.subject { Some(name) } else { None };
-        own.into_iter().chain(&self.related)
+        self.service().into_iter().chain(&self.related)
     }
 
     pub(super) fn is_open_outage(&self) -> bool {
@@ -83,24 +135,23 @@ pub(super) fn begin_episode(view: &ClusterView, problem: &Problem) -> Episode {
             let sides = view.links.sides.iter().map(|side| format!("({})", join_some(&side.nodes)));
             format!("The network split into {}", join_with_and(sides))
         }
-        (ProblemKind::NoQuorum, _) => "The cluster had no quorum".to_owned(),
+        (ProblemKind::NoQuorum, _) => NO_QUORUM.to_owned(),
         (ProblemKind::NodeLost, ProblemSubject::Node(node)) => format!("{node} was lost"),
         (ProblemKind::NodeSuspect, ProblemSubject::Node(node)) => format!("{node} did not answer"),
         _ => problem.cause.clone(),
     };
+    let span = TimeSpan { from: view.at, until: view.at };
     Episode {
-        subject: problem.subject.clone(),
-        kind: problem.kind.clone(),
         level: problem.level,
-        cause: cut_sentence(&cause),
         count: problem.count,
-        hosts: Vec::new(),
-        related: Vec::new(),
-        deployed_at: None,
-        has_member_failed: false,
-        span: TimeSpan { from: view.at, until: view.at },
         is_open: true,
+        ..Episode::new(problem.subject.clone(), problem.kind.clone(), cut_sentence(&cause), span)
     }
+}
+
+pub(super) fn list_related(view: &ClusterView, service: &ServiceView) -> Vec<ServiceName> {
+    let related = service.spec.stack_owner().into_iter().chain(service.relations.own.required());
+    related.take(MAX_RELATED).map(|name| find_own_name(view, name)).collect()
 }
 
 /// A primary that exits is replaced at once, so only an event tells of it.
@@ -116,11 +167,10 @@ fn describe_failure<'a>(view: &'a ClusterView, service: &'a ServiceView) -> Opti
 }
 
 pub(super) fn begin_service_episode(view: &ClusterView, problem: &Problem, service: &ServiceView) -> Episode {
-    let related = service.spec.stack_owner().into_iter().chain(service.relations.own.required());
     let mut episode = Episode {
         subject: ProblemSubject::Service(service.name.clone()),
         hosts: service.nodes.iter().take(MAX_HOSTS).cloned().collect(),
-        related: related.take(MAX_RELATED).map(|name| find_own_name(view, name)).collect(),
+        related: list_related(view, service),
         deployed_at: service.versions.first().map(|version| version.at),
         ..begin_episode(view, problem)
     };
@@ -131,15 +181,19 @@ pub(super) fn begin_service_episode(view: &ClusterView, problem: &Problem, servi
         episode.cause = cut_sentence(failure);
         episode.has_member_failed = service.primary.is_some();
     }
+    let is_reminder = episode.is_reminder();
     // An exit code seldom says why.
-    if matches!(problem.kind, ProblemKind::Down | ProblemKind::Degraded | ProblemKind::RepeatedExits)
-        && service.primary.is_none()
+    if matches!(
+        problem.kind,
+        ProblemKind::Down | ProblemKind::Degraded | ProblemKind::RepeatedExits | ProblemKind::SuspectChange
+    ) && service.primary.is_none()
         && let Some(line) = list_instances(view, &service.name)
-            .filter(|it| it.exit.as_ref().is_some_and(|exit| exit.kind == ExitKind::Failed))
-            .filter(|it| it.state == InstanceState::Failed || problem.kind == ProblemKind::RepeatedExits)
+            .filter(|it| it.exit.as_ref().is_none_or(|exit| exit.kind == ExitKind::Failed))
+            .filter(|it| !is_serving(service, it) || is_reminder)
             .find_map(|it| it.output.last())
     {
-        episode.cause = cut_sentence(&format!("{}; its last output: {line}", episode.cause));
+        episode.cause = format!("{}; its last output: {}", episode.cause, cut_text(line, MAX_OUTPUT_BYTES));
+        episode.detail = CauseDetail::Output;
     }
     episode
 }

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::episode::Episode;
 use super::report::IncidentReport;
 use super::spans::TimeSpan;
+use super::visits::VisitRecord;
 use crate::model::ClusterView;
 use crate::problem::{ProblemKind, ProblemSubject};
 
@@ -28,14 +29,12 @@ pub(super) fn record_bursts(
     known: &mut Vec<RecordedBurst>,
     view: &ClusterView,
     episodes: &[Episode],
+    visits: &VisitRecord,
 ) -> bool {
     let recent: Vec<&Episode> = episodes
         .iter()
         .filter(|episode| view.at.duration_since(episode.span.until) <= FAILURES_KEPT)
         .collect();
-    if recent.is_empty() {
-        return false;
-    }
     let mut bursts = Vec::new();
     for service in view.services.values() {
         let Some(traffic) = &service.traffic else { continue };
@@ -44,7 +43,8 @@ pub(super) fn record_bursts(
         let own = recent
             .iter()
             .filter(|episode| episode.subject == subject || episode.kind == ProblemKind::NoQuorum);
-        let spans: Vec<TimeSpan> = own.map(|episode| episode.span).collect();
+        let spans: Vec<TimeSpan> =
+            own.map(|episode| episode.span).chain(visits.list_failures(&service.name)).collect();
         for (host, of_host) in &traffic.hosts {
             for &burst in &of_host.recent_failures {
                 if spans.iter().any(|span| is_near(burst, *span)) {

@@ -1,5 +1,5 @@
-//! Folds the records of several nodes into incidents. What any node saw has happened, and a time that none observed is
-//! unknown.
+//! Folds the records of several nodes into incidents. What visitors got counts most, then what any node saw. A time
+//! that no record accounts for is unknown.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -7,32 +7,48 @@ use std::collections::{BTreeMap, BTreeSet};
 use quorate_formats::events::describe_subject;
 use quorate_model::event_kinds::EventSubject;
 use quorate_model::ids::{NodeId, ServiceName};
-use quorate_model::units::{Millis, WallMs};
+use quorate_model::units::Millis;
 use quorate_state::event::Severity;
 
+use super::availability::{list_first_runs, measure_availability};
+use super::blackouts::{awaits_view, list_blackouts};
+use super::blind_times::SHORTEST_QUORUM_LOSS;
 use super::causes::{MergedEpisode, group_by_cause};
 use super::consequences::{LostWrites, RecordedChange};
 use super::cut_off::{NOTICED_WITHIN, SHORTEST_CUT};
-use super::episode::Episode;
+use super::episode::{CauseDetail, Episode};
 use super::failed_requests::charge_failures;
 use super::record::{LEAD_TIME, TroubleRecord};
-use super::report::{AffectedSubject, IncidentList, IncidentReport, ServiceAvailability};
+use super::report::{AffectedSubject, IncidentList, IncidentReport};
 use super::spans::{TimeSpan, subtract_spans, unite_spans};
+use super::visits::{SHORTEST_OUTAGE, VisitVerdict, judge_visits};
 use crate::model::{ClusterView, NodeState};
 use crate::problem::{ProblemKind, ProblemSubject};
 
 const MAX_ASKED_NODES: usize = 9;
-const AVAILABILITY_WINDOW: Millis = Millis(30 * 86_400_000);
 /// A problem has ended once the cluster was observed without it for this long.
 const SHORTEST_BREAK: Millis = Millis(2_000);
 /// A loss of writes belongs to a problem of its service that is this close.
 const LOSS_WITHIN: Millis = Millis(5_000);
 const SHORTEST_TROUBLE: Millis = Millis(10_000);
-const SHORTEST_OUTAGE: Millis = Millis(2_000);
-/// A shorter time without a quorum is an election.
-const SHORTEST_QUORUM_LOSS: Millis = Millis(15_000);
+/// A shorter pause for a restart or a move is downtime, but no incident.
+const SHORTEST_LISTED_PAUSE: Millis = Millis(5_000);
+/// A node that returns has caught up with the others within this time.
+const CATCH_UP_TIME: Millis = Millis(5_000);
+/// The fronts' requests reach the records within this time.
+const VISITS_LAG: Millis = Millis(15_000);
 /// A shorter time without any view may be a mere restart of the only node.
 const SHORTEST_BLACKOUT: Millis = Millis(60_000);
+
+/// The times of which the records know something.
+struct RecordCoverage {
+    /// When a node with a quorum saw the cluster.
+    observed: Vec<TimeSpan>,
+    /// That, and the blackouts.
+    accounted: Vec<TimeSpan>,
+    /// When the visitors of each service got answers.
+    served: BTreeMap<ServiceName, Vec<TimeSpan>>,
+}
 
 /// Chooses the nodes whose records are worth asking for: the viewer, and then live voters first.
 pub fn list_recording_nodes(view: &ClusterView) -> Vec<NodeId> {
@@ -45,7 +61,12 @@ pub fn list_recording_nodes(view: &ClusterView) -> Vec<NodeId> {
 /// `missing_nodes` are those whose records could not be read.
 pub fn fold_incidents(records: &[TroubleRecord], missing_nodes: Vec<NodeId>) -> IncidentList {
     let observed = unite_spans(records.iter().flat_map(|record| &record.observed).copied());
-    let merged = merge_episodes(list_episodes(records, &observed), &observed);
+    let mut episodes = list_blackouts(records, &observed);
+    let accounted = unite_spans(episodes.iter().map(|episode| episode.span).chain(observed.iter().copied()));
+    episodes.extend(list_episodes(records, &observed));
+    let served = add_visits(records, &mut episodes);
+    let merged = merge_episodes(episodes, &observed);
+    let coverage = RecordCoverage { observed, accounted, served };
     let changes = records.iter().flat_map(|record| &record.changes);
     let changes: BTreeMap<_, _> =
         changes.map(|change| ((change.at, describe_subject(&change.subject)), change)).collect();
@@ -54,7 +75,7 @@ pub fn fold_incidents(records: &[TroubleRecord], missing_nodes: Vec<NodeId>) -> 
     let mut items = Vec::new();
     let mut unlisted = Vec::new();
     for group in group_by_cause(&merged) {
-        let Some(mut report) = build_report(&group, records, &observed) else { continue };
+        let Some(mut report) = build_report(&group, records, &coverage) else { continue };
         report.changes = changes
             .values()
             .copied()
@@ -82,14 +103,51 @@ pub fn fold_incidents(records: &[TroubleRecord], missing_nodes: Vec<NodeId>) -> 
     items.extend(losses.into_values().map(report_lone_loss));
     items.sort_by_key(|report| Reverse(report.span));
     charge_failures(&mut items, records.iter().flat_map(|record| &record.failed_requests).cloned().collect());
-    let availability =
-        measure_availability(records, &Vec::from_iter(items.iter().chain(&unlisted)), &observed);
-    IncidentList {
-        availability,
-        items,
-        recorded_since: observed.first().map(|span| span.from),
-        missing_nodes,
+    let reports = Vec::from_iter(items.iter().chain(&unlisted));
+    let mut availability = BTreeMap::new();
+    let mut downtime = BTreeMap::new();
+    for (name, first_seen) in list_first_runs(records) {
+        let served = coverage.served.get(name).into_iter().flatten();
+        let watched = unite_spans(served.chain(&coverage.observed).copied());
+        let (totals, spans) = measure_availability(name, first_seen, records, &reports, &watched);
+        availability.insert(name.clone(), totals);
+        downtime.insert(name.clone(), spans);
     }
+    let recorded_since = coverage.observed.first().map(|span| span.from);
+    IncidentList { items, availability, downtime, recorded_since, missing_nodes }
+}
+
+/// Adds the outages that visitors had, and returns when they were served.
+fn add_visits(
+    records: &[TroubleRecord],
+    episodes: &mut Vec<Episode>,
+) -> BTreeMap<ServiceName, Vec<TimeSpan>> {
+    let now = records.iter().map(|record| record.until).max().unwrap_or_default();
+    let visits = Vec::from_iter(records.iter().map(|record| &record.visits));
+    let mut served_times = BTreeMap::new();
+    for (name, first_seen) in list_first_runs(records) {
+        let VisitVerdict { outages, served } = judge_visits(&visits, name, first_seen, episodes);
+        let related = records.iter().find_map(|record| record.routed.get(name));
+        for span in outages {
+            let subject = ProblemSubject::Service(name.clone());
+            episodes.push(Episode {
+                // No problem has this level, so the episode is merged with none of the probes'.
+                level: Severity::Notice,
+                detail: CauseDetail::Symptom,
+                related: related.cloned().unwrap_or_default(),
+                is_open: now.duration_since(span.until) < VISITS_LAG
+                    && served.last().is_none_or(|last| last.until <= span.until),
+                ..Episode::new(
+                    subject,
+                    ProblemKind::NoAnswer,
+                    format!("The requests for {name} failed"),
+                    span,
+                )
+            });
+        }
+        served_times.insert(name.clone(), served);
+    }
+    served_times
 }
 
 /// The status suspects no change of a service that has failed before it too, but a failure right after one is worth noting.
@@ -129,6 +187,11 @@ fn is_worth_listing(report: &IncidentReport, group: &[&MergedEpisode]) -> bool {
     use ProblemKind as K;
     // However quick its failover is, the crash of a primary ends every session.
     let has_primary_crashed = group.iter().any(|it| it.whole.kind == K::Down && it.whole.has_member_failed);
+    let is_pause = group[0].whole.detail == CauseDetail::Pause
+        && group.iter().all(|it| it.whole.detail <= CauseDetail::Pause);
+    if is_pause && !has_primary_crashed && report.lost_writes.is_empty() {
+        return report.list_outages().any(|row| row.down_ms + row.unanswered_ms >= SHORTEST_LISTED_PAUSE);
+    }
     report.ongoing
         || has_primary_crashed
         || report.span.length() >= SHORTEST_TROUBLE
@@ -138,6 +201,14 @@ fn is_worth_listing(report: &IncidentReport, group: &[&MergedEpisode]) -> bool {
             report.kind,
             K::NodeLost | K::FailedDeploy | K::SuspectChange | K::RepeatedExits | K::Alarm
         )
+}
+
+/// True if a node saw this just as it returned, with outdated reports, while another one was watching all the time.
+fn is_known_better(seen: TimeSpan, own: &TroubleRecord, records: &[TroubleRecord]) -> bool {
+    let mut returns = own.observed.iter().map(|span| span.from);
+    let mut watches = records.iter().flat_map(|record| &record.observed);
+    returns.any(|at| at <= seen.until && seen.from < at + CATCH_UP_TIME)
+        && watches.any(|span| span.from + CATCH_UP_TIME < seen.from && seen.until <= span.until)
 }
 
 fn list_episodes(records: &[TroubleRecord], observed: &[TimeSpan]) -> Vec<Episode> {
@@ -157,20 +228,18 @@ fn list_episodes(records: &[TroubleRecord], observed: &[TimeSpan]) -> Vec<Episod
             ProblemKind::NodeSuspect if own.cut_off.cuts.iter().any(ends_at) => {}
             // It also takes their services for down. The nodes that kept the quorum know whether they were.
             ProblemKind::Down if own.cut_off.cuts.iter().any(is_overruled) => {}
+            ProblemKind::Down | ProblemKind::NoAnswer if is_known_better(episode.span, own, records) => {}
             // The cluster had a quorum for as long as any node had one.
             ProblemKind::NoQuorum => {
                 let gaps = episode.span.list_gaps(observed).into_iter();
-                // The other nodes may not have taken their next view yet.
-                let is_certain = |gap: &TimeSpan| {
-                    !records.iter().any(|record| record.is_observing && record.until <= gap.from)
-                };
                 episodes.extend(
-                    gaps.filter(|gap| gap.length() >= SHORTEST_QUORUM_LOSS && is_certain(gap)).map(|span| {
-                        Episode {
-                            span,
-                            is_open: episode.is_open && span.until == episode.span.until,
-                            ..episode.clone()
-                        }
+                    gaps.filter(|gap| {
+                        gap.length() >= SHORTEST_QUORUM_LOSS && !awaits_view(records, gap.from)
+                    })
+                    .map(|span| Episode {
+                        span,
+                        is_open: episode.is_open && span.until == episode.span.until,
+                        ..episode.clone()
                     }),
                 );
             }
@@ -179,17 +248,13 @@ fn list_episodes(records: &[TroubleRecord], observed: &[TimeSpan]) -> Vec<Episod
     }
     let gaps = observed.windows(2).map(|pair| TimeSpan { from: pair[0].until, until: pair[1].from });
     episodes.extend(gaps.filter(|gap| gap.length() >= SHORTEST_BLACKOUT).map(|span| Episode {
-        subject: ProblemSubject::Cluster,
-        kind: ProblemKind::Unspecified,
         level: Severity::Warning,
-        cause: "No node observed the cluster".to_owned(),
-        count: None,
-        hosts: Vec::new(),
-        related: Vec::new(),
-        deployed_at: None,
-        has_member_failed: false,
-        span,
-        is_open: false,
+        ..Episode::new(
+            ProblemSubject::Cluster,
+            ProblemKind::Unspecified,
+            "No node observed the cluster".to_owned(),
+            span,
+        )
     }));
     episodes
 }
@@ -205,6 +270,7 @@ fn merge_episodes(mut episodes: Vec<Episode>, observed: &[TimeSpan]) -> Vec<Merg
         match continued {
             Some(last) => {
                 last.seen.push(episode.span);
+                last.whole.improve_cause(&episode);
                 last.whole.has_member_failed |= episode.has_member_failed;
                 // The node that saw it last knows best whether it lasts.
                 if episode.span.until >= last.whole.span.until {
@@ -235,7 +301,7 @@ fn describe_cause(cause: &Episode, records: &[TroubleRecord]) -> String {
 fn build_report(
     group: &[&MergedEpisode],
     records: &[TroubleRecord],
-    observed: &[TimeSpan],
+    coverage: &RecordCoverage,
 ) -> Option<IncidentReport> {
     let cause = &group.first()?.whole;
     let span = TimeSpan {
@@ -250,13 +316,23 @@ fn build_report(
         };
         let runs = records.iter().flat_map(|record| record.cut_off.list_runs());
         let runs = runs.filter(|(name, _)| matches!(subject, ProblemSubject::Service(own) if own == *name));
-        let missed = unite(Episode::is_downtime);
+        let service = if let ProblemSubject::Service(name) = subject { Some(name) } else { None };
+        let served = service.and_then(|name| coverage.served.get(name)).map_or(&[][..], Vec::as_slice);
+        let missed = subtract_spans(&unite(Episode::is_downtime), served);
         let down = subtract_spans(&missed, &unite_spans(runs.map(|(_, span)| *span)));
-        let unanswered = subtract_spans(&unite(Episode::fails_requests), &missed);
+        let cut_off = subtract_spans(&missed, &down);
+        let mut failing = subtract_spans(&unite(Episode::fails_requests), served);
+        if service.is_some_and(|name| records.iter().any(|record| record.routed.contains_key(name))) {
+            // The fronts on the side of the quorum could not reach it.
+            let cuts = || records.iter().flat_map(|record| &record.cut_off.cuts);
+            let unreached = cut_off.iter().filter(|run| cuts().any(|cut| cut.overlaps(**run)));
+            failing.extend(unreached.flat_map(|run| run.list_overlaps(&coverage.observed)));
+        }
+        let unanswered = subtract_spans(&unite_spans(failing.into_iter()), &down);
         AffectedSubject {
             subject: subject.clone(),
             down_ms: span.measure_cover(&down),
-            cut_off: subtract_spans(&missed, &down),
+            cut_off: subtract_spans(&cut_off, &unanswered),
             down,
             unanswered_ms: span.measure_cover(&unanswered),
             unanswered,
@@ -273,7 +349,7 @@ fn build_report(
         span,
         ongoing: group.iter().any(|episode| episode.whole.is_open && !episode.whole.is_reminder()),
         affected,
-        unknown: span.list_gaps(observed),
+        unknown: span.list_gaps(&coverage.accounted),
         lost_writes: Vec::new(),
         changes: Vec::new(),
     })
@@ -299,29 +375,4 @@ fn is_relevant(
         _ => false,
     };
     (is_by_operator && change.at >= from) || group.iter().any(|episode| concerns(&episode.whole))
-}
-
-fn measure_availability(
-    records: &[TroubleRecord],
-    reports: &[&IncidentReport],
-    observed: &[TimeSpan],
-) -> BTreeMap<ServiceName, ServiceAvailability> {
-    let until = records.iter().map(|record| record.until).max().unwrap_or_default();
-    let mut first_seen: BTreeMap<&ServiceName, WallMs> = BTreeMap::new();
-    for (name, at) in records.iter().flat_map(|record| &record.services) {
-        let first = first_seen.entry(name).or_insert(*at);
-        *first = (*first).min(*at);
-    }
-    let measure = |(name, first): (&ServiceName, WallMs)| {
-        let window = TimeSpan { from: first.max(until - AVAILABILITY_WINDOW), until };
-        let rows =
-            reports.iter().flat_map(|report| &report.affected).filter(|row| row.service() == Some(name));
-        let rows: Vec<&AffectedSubject> = rows.collect();
-        let down = unite_spans(rows.iter().flat_map(|row| row.down.iter().chain(&row.unanswered)).copied());
-        let seen = subtract_spans(observed, &unite_spans(rows.iter().flat_map(|row| &row.cut_off).copied()));
-        let known_ms = window.measure_cover(&unite_spans(seen.iter().chain(&down).copied()));
-        let down_ms = window.measure_cover(&down);
-        (name.clone(), ServiceAvailability { known_ms, down_ms, unknown_ms: window.length() - known_ms })
-    };
-    first_seen.into_iter().map(measure).collect()
 }

@@ -1,17 +1,22 @@
 //! What went wrong in the past, and for how long. Each node keeps a [`TroubleRecord`] of its own, because the worst
 //! trouble happens while no log can be written. A client folds the records of several nodes into an [`IncidentList`].
 
+mod availability;
+mod blackouts;
+mod blind_times;
 mod causes;
 mod consequences;
 mod cut_off;
 mod episode;
 mod failed_requests;
 mod fold;
+mod lapses;
 mod own_names;
 mod record;
 mod report;
 mod serving;
 mod spans;
+mod visits;
 
 pub use consequences::{LostWrites, RecordedChange};
 pub use fold::{fold_incidents, list_recording_nodes};

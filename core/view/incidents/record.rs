@@ -1,25 +1,27 @@
 //! One node's lasting record of the problems in its views, and of the times at which it could have seen any. It is stored
-//! and sent as JSON, so a new field needs a default. The limits below keep it under 5 MiB.
+//! and sent as JSON, so a new field needs a default. The limits below keep it to a few MiB.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_model::ids::{NodeId, ServiceName};
+use quorate_model::ids::{BootId, NodeId, ServiceName};
 use quorate_model::probes::FAILURE_PATIENCE;
-use quorate_model::routes::list_routes;
 use quorate_model::units::{Millis, WallMs};
 use quorate_state::event::Severity;
 use serde::{Deserialize, Serialize};
 
+use super::blind_times::{BlindCause, BlindRecord};
 use super::consequences::{LostWrites, RecordedChange, list_changes, list_losses};
-use super::cut_off::CutOffRecord;
+use super::cut_off::{CutOffRecord, NOTICED_WITHIN};
 use super::episode::{Episode, MAX_HOSTS, begin_episode, begin_service_episode};
 use super::failed_requests::{RecordedBurst, record_bursts};
+use super::lapses::{Lapse, continue_unrouted, list_pauses, list_routed, list_steps};
 use super::own_names::{cut_sentence, list_represented};
 use super::serving::{
     find_client_obstacle, find_own_unchecked, find_service, is_down, is_only_process_gone, is_serving,
-    list_instances, measure_failed_checks,
+    is_wanted, list_instances, measure_failed_checks,
 };
 use super::spans::TimeSpan;
+use super::visits::VisitRecord;
 use crate::model::{ClusterView, InstanceState, InstanceView, NodeState, ServiceView};
 use crate::problem::{Problem, ProblemKind, ProblemSubject};
 use crate::problems::find_problems_and_rollbacks;
@@ -62,6 +64,15 @@ pub struct TroubleRecord {
     pub(super) node: Option<NodeId>,
     #[serde(default)]
     pub(super) cut_off: CutOffRecord,
+    #[serde(default)]
+    pub(super) blind: BlindRecord,
+    #[serde(default)]
+    pub(super) visits: VisitRecord,
+    /// The services behind a front, each with those that it depends on.
+    #[serde(default)]
+    pub(super) routed: BTreeMap<ServiceName, Vec<ServiceName>>,
+    #[serde(default)]
+    steps: BTreeSet<ServiceName>,
     /// The new services that have never had all their replicas and copies.
     #[serde(default)]
     incomplete: BTreeSet<ServiceName>,
@@ -73,14 +84,6 @@ pub struct TroubleRecord {
     /// The nodes of each service in the last complete view.
     #[serde(skip)]
     last_hosts: BTreeMap<ServiceName, Vec<NodeId>>,
-}
-
-/// A service does not serve. That may be planned, as in a rollout; if a problem follows, all of it was an outage.
-#[derive(Debug, Clone, PartialEq, Eq)]
-struct Lapse {
-    since: WallMs,
-    /// The ids of the instances that were merely out of sight at the start.
-    unseen: Vec<String>,
 }
 
 impl TroubleRecord {
@@ -100,11 +103,12 @@ impl TroubleRecord {
         self.node = Some(view.me.clone());
         if is_complete {
             self.cut_off.note_return(view.at);
+            has_changed |= self.add_expectations(view);
             self.follow_lapses(view);
         } else {
             self.lapses.clear();
             if self.is_observing {
-                self.cut_off.begin_cut(view.at);
+                self.lose_sight(view);
             }
             // A fence may end this node at any moment.
             has_changed |= self.cut_off.continue_cut(view).is_some_and(|length| length < CLOSE_WATCH);
@@ -114,15 +118,19 @@ impl TroubleRecord {
             Some(last) if self.is_observing => last.until = view.at,
             _ => self.observed.push(TimeSpan { from: view.at, until: view.at }),
         }
+        self.blind.advance(view.at, !is_complete);
         self.is_observing = is_complete;
         self.until = view.at;
         let mut present = self.list_present(view, &problems);
         if is_complete {
             present.splice(0..0, self.list_failovers(view));
+            present.extend(list_pauses(view, &self.list_started(view), &self.lapses));
             present.truncate(MAX_OPEN);
         }
         has_changed |= self.add_episodes(present);
-        has_changed |= record_bursts(&mut self.failed_requests, view, &self.episodes);
+        let blind_spans = Vec::from_iter(self.blind.times.iter().map(|time| time.span));
+        has_changed |= self.visits.add_view(view, &self.episodes, &blind_spans);
+        has_changed |= record_bursts(&mut self.failed_requests, view, &self.episodes, &self.visits);
         has_changed |= is_complete && self.add_consequences(view);
         self.drop_oldest();
         has_changed
@@ -154,6 +162,15 @@ impl TroubleRecord {
             }
         }
         has_changed
+    }
+
+    /// Continues a stored record in a new process. The previous one took its last view at `last_view_at`, and was last
+    /// known to run at `alive_at`. Returns true if the record should be stored.
+    pub fn resume(&mut self, boot: &BootId, last_view_at: WallMs, alive_at: WallMs) -> bool {
+        let last_view_at = last_view_at.max(self.until);
+        let is_plausible = (last_view_at..=last_view_at + MAX_VIEW_GAP).contains(&alive_at);
+        self.interrupt(if is_plausible { alive_at } else { last_view_at });
+        self.blind.resume(boot, self.until)
     }
 
     /// Ends all that is open, because the node has seen nothing after `last_view_at`. That may be later than the record's
@@ -190,14 +207,36 @@ impl TroubleRecord {
             || (self.services.len() == MAX_SERVICES && !service.is_helper())
     }
 
+    fn list_started<'a>(&self, view: &'a ClusterView) -> Vec<&'a ServiceView> {
+        view.services.values().map(|row| &**row).filter(|row| self.has_run(row)).collect()
+    }
+
+    fn add_expectations(&mut self, view: &ClusterView) -> bool {
+        self.steps = list_steps(view, &self.steps);
+        self.routed = list_routed(view);
+        let mut expected = self.list_started(view);
+        expected.retain(|service| is_wanted(service) && !self.steps.contains(&service.name));
+        self.blind.expect_services(view, &expected)
+    }
+
+    /// The node has known the cluster up to its last contact with a quorum, whenever it took its last view.
+    fn lose_sight(&mut self, view: &ClusterView) {
+        let age = Millis(view.standing.quorum_ack_age_ms.unwrap_or(0).max(view.standing.data_age_ms));
+        if let Some(last) = self.observed.last_mut() {
+            last.until = (view.at - age.min(NOTICED_WITHIN)).max(last.from);
+            self.blind.begin(BlindCause::NoQuorum, last.until);
+        }
+        self.cut_off.begin_cut(view.at);
+    }
+
     fn follow_lapses(&mut self, view: &ClusterView) {
         let mut earlier = std::mem::take(&mut self.lapses);
         for service in view.services.values() {
             let known = earlier.remove(&service.name);
-            if is_down(view, service) {
+            if is_down(view, service) && !self.steps.contains(&service.name) {
                 let lapse = known.unwrap_or_else(|| self.begin_lapse(view, service));
                 self.lapses.insert(service.name.clone(), lapse);
-            } else if let Some(Lapse { since, unseen }) = known {
+            } else if let Some(Lapse { since, unseen, .. }) = known {
                 if find_own_unchecked(view, service).is_some() {
                     self.unproven_ends.insert(service.name.clone(), TimeSpan { from: since, until: view.at });
                 }
@@ -229,6 +268,7 @@ impl TroubleRecord {
             .filter(|it| !it.observed || it.state == InstanceState::Unknown);
         Lapse {
             since: failing_since.or(silent_since).unwrap_or(view.at),
+            noticed_at: view.at,
             unseen: unseen.filter_map(|it| it.id.clone()).collect(),
         }
     }
@@ -311,6 +351,14 @@ impl TroubleRecord {
     ) {
         use ProblemKind as K;
         let mut episode = begin_service_episode(view, problem, service);
+        let is_step = self.steps.contains(&service.name) || view.is_release_step(&service.name);
+        let has_failed = |it: &InstanceView| it.state == InstanceState::Failed;
+        if is_step
+            && matches!(problem.kind, K::Down | K::Degraded)
+            && !list_instances(view, &service.name).any(has_failed)
+        {
+            return;
+        }
         let since = |from: WallMs| TimeSpan { from, until: view.at };
         // What is left of earlier trouble does not turn a planned restart into an outage.
         let outage = self.lapses.get(&service.name).filter(|lapse| {
@@ -392,12 +440,16 @@ impl TroubleRecord {
             };
             let known = &mut self.episodes[position];
             known.is_open = true;
+            known.improve_cause(&episode);
             if !known.is_reminder() {
                 known.span.until = self.until;
             } else if episode.count > known.count {
                 *known = Episode { span: TimeSpan { from: known.span.from, until: self.until }, ..episode };
                 has_changed = true;
-            } else if known.kind == ProblemKind::SuspectChange && known.deployed_at == episode.deployed_at {
+            } else if known.kind == ProblemKind::SuspectChange
+                && known.deployed_at == episode.deployed_at
+                && known.detail == episode.detail
+            {
                 // Only once the first exit is in the log does the problem say that it came after the change.
                 known.cause = episode.cause;
             }
@@ -478,19 +530,6 @@ impl TroubleRecord {
         self.changes.drain(..self.changes.len().saturating_sub(MAX_ENTRIES));
         self.losses.drain(..self.losses.len().saturating_sub(MAX_ENTRIES));
     }
-}
-
-/// After an outage, a front goes on failing requests until an instance has reached its minimum uptime.
-fn continue_unrouted(view: &ClusterView, known: &Episode) -> Option<Episode> {
-    if !known.is_open || !matches!(known.kind, ProblemKind::Down | ProblemKind::NoAnswer) {
-        return None;
-    }
-    let service = find_service(view, &known.subject)?;
-    let is_unrouted = service.replicas.healthy == 0
-        && list_instances(view, &service.name).any(|instance| is_serving(service, instance))
-        && !list_routes(&service.spec.labels).is_empty();
-    let span = TimeSpan { from: view.at, until: view.at };
-    is_unrouted.then(|| Episode { kind: ProblemKind::NoAnswer, span, ..known.clone() })
 }
 
 /// False also in the moments before a node that was cut off loses its quorum, when it would blame the others.

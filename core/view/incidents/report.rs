@@ -19,6 +19,8 @@ pub struct IncidentList {
     /// Newest first.
     pub items: Vec<IncidentReport>,
     pub availability: BTreeMap<ServiceName, ServiceAvailability>,
+    /// The spans that add up to each service's `down_ms`, oldest first. Some are too short to be listed as incidents.
+    pub downtime: BTreeMap<ServiceName, Vec<TimeSpan>>,
     pub recorded_since: Option<WallMs>,
     /// The nodes that were asked for their records in vain.
     pub missing_nodes: Vec<NodeId>,
@@ -34,7 +36,7 @@ pub struct IncidentReport {
     pub ongoing: bool,
     /// Services come last, the one with the longest downtime first.
     pub affected: Vec<AffectedSubject>,
-    /// When no node with a quorum observed the cluster.
+    /// When no node with a quorum observed the cluster, and the nodes' records do not say why.
     pub unknown: Vec<TimeSpan>,
     pub lost_writes: Vec<LostWrites>,
     pub changes: Vec<RecordedChange>,
@@ -45,7 +47,7 @@ pub struct AffectedSubject {
     pub subject: ProblemSubject,
     pub down_ms: Millis,
     pub down: Vec<TimeSpan>,
-    /// For how long it ran, but a port, address or route did not answer, or its database blocked or refused clients.
+    /// For how long it ran, but its visitors or the probes got no answer, or its database blocked or refused clients.
     pub unanswered_ms: Millis,
     pub unanswered: Vec<TimeSpan>,
     /// How many requests through the fronts got a status from 500 to 599.

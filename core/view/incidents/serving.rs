@@ -44,8 +44,11 @@ pub(super) fn find_own_unchecked<'a>(
     (is_unchecked && serving.next().is_none()).then_some(own)
 }
 
+pub(super) fn is_wanted(service: &ServiceView) -> bool {
+    service.replicas.wanted > 0 && !service.stopped && !service.deleting
+}
+
 pub(super) fn is_down(view: &ClusterView, service: &ServiceView) -> bool {
-    let is_wanted = service.replicas.wanted > 0 && !service.stopped && !service.deleting;
     let refuses_writes = service.verdict.word == VerdictWord::NoWrites
         || service.primary.as_ref().is_some_and(|primary| primary.waiting.is_some());
     // An address may stay on the former primary's node until after the election, and leads to no primary there.
@@ -56,7 +59,9 @@ pub(super) fn is_down(view: &ClusterView, service: &ServiceView) -> bool {
     let has_instance =
         service.replicas.healthy > 0 || list_instances(view, &service.name).any(|it| is_serving(service, it));
     // A step has no clients.
-    is_wanted && (refuses_writes || lacks_address || !has_instance) && !view.is_release_step(&service.name)
+    is_wanted(service)
+        && (refuses_writes || lacks_address || !has_instance)
+        && !view.is_release_step(&service.name)
 }
 
 /// A host that refuses connections to its node's port is running and reachable. If another link to it fails in a

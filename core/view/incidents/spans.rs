@@ -19,6 +19,16 @@ impl TimeSpan {
         self.from.duration_since(other.until) <= gap && other.from.duration_since(self.until) <= gap
     }
 
+    /// True if the spans do more than touch.
+    pub(super) fn overlaps(self, other: Self) -> bool {
+        self.from < other.until && other.from < self.until
+    }
+
+    /// Returns the parts of this span that the others cover. They must be sorted.
+    pub(super) fn list_overlaps(self, others: &[Self]) -> Vec<Self> {
+        self.list_gaps(&self.list_gaps(others))
+    }
+
     /// Returns how much of this span the others cover. They must not overlap one another.
     pub(super) fn measure_cover(self, others: &[Self]) -> Millis {
         let overlap = |other: &Self| self.until.min(other.until).duration_since(self.from.max(other.from)).0;

@@ -13,7 +13,7 @@ use crate::model::{EventView, InstanceState, ServiceView};
 use crate::primary_model::{PrimaryPhase, PrimaryView, ServiceMemberView};
 use crate::{Problem, ProblemKind};
 
-fn serve_web() -> (Scene, Token) {
+pub(super) fn serve_web() -> (Scene, Token) {
     let mut scene = Scene::new(&["n1", "n2", "n3"]);
     scene.deploy("web", "");
     let token = scene.runs("web/0", "n2", InstancePhase::Running, Health::Healthy);
@@ -47,7 +47,7 @@ fn add_problem<'a>(view: &'a mut ClusterView, service: &str, kind: ProblemKind) 
 }
 
 /// Records a view each second, and returns true if any of them had to be stored.
-fn watch(scene: &mut Scene, record: &mut TroubleRecord, seconds: u64) -> bool {
+pub(super) fn watch(scene: &mut Scene, record: &mut TroubleRecord, seconds: u64) -> bool {
     let mut has_changed = false;
     for _ in 0..seconds {
         has_changed |= record.add_view(&scene.view(None));
@@ -56,7 +56,7 @@ fn watch(scene: &mut Scene, record: &mut TroubleRecord, seconds: u64) -> bool {
     has_changed
 }
 
-fn fail_for(scene: &mut Scene, token: Token, record: &mut TroubleRecord, seconds: u64) {
+pub(super) fn fail_for(scene: &mut Scene, token: Token, record: &mut TroubleRecord, seconds: u64) {
     scene.report("web/0", "n2", token, InstancePhase::Running, Health::Unhealthy);
     watch(scene, record, seconds);
     scene.report("web/0", "n2", token, InstancePhase::Running, Health::Healthy);

@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use quorate_executors::has_listener;
 use quorate_history::{FOLDER, HistoryWriter, NodeHistory, TroubleFile};
+use quorate_host::cluster_time::cluster_now;
 use quorate_host::lock::lock;
+use quorate_host::ticks::next_tick;
 use quorate_model::spec::Workload;
 use quorate_model::units::WallMs;
 use quorate_view::{ClusterView, HistoryStep, InstanceView, Severity, has_news};
@@ -34,6 +36,8 @@ const SAVING_TIME: Duration = Duration::from_secs(120);
 /// budget, and most of the next would pass between two views.
 const URGENT_CORE_SHARE: u32 = 25;
 const URGENT_TIME: Duration = Duration::from_secs(30);
+/// The start of a power cut is known to within this time.
+const ALIVE_INTERVAL: Duration = Duration::from_secs(2);
 
 struct RecorderBudget {
     paid_off_at: Instant,
@@ -70,7 +74,7 @@ pub(crate) async fn record_views(context: Arc<NodeContext>) {
     };
     let shared = context.clone();
     let Ok(troubles) = tokio::task::spawn_blocking(move || resume_records(&shared)).await else { return };
-    let mut recorder = ViewRecorder {
+    let recorder = ViewRecorder {
         context: context.clone(),
         viewer: QuietViewer::default(),
         writer,
@@ -78,6 +82,22 @@ pub(crate) async fn record_views(context: Arc<NodeContext>) {
         troubles,
         has_warned_of_troubles: false,
     };
+    tokio::select! {
+        () = keep_looking(context.clone(), recorder) => {}
+        () = keep_marking_alive(&context) => {}
+    }
+}
+
+async fn keep_marking_alive(context: &NodeContext) {
+    loop {
+        sleep_until(next_tick(ALIVE_INTERVAL)).await;
+        let folder = context.options.data_dir.join(FOLDER);
+        // The file may not exist yet, and the recorder reports a disk that fails.
+        let _ = tokio::task::spawn_blocking(move || TroubleFile::mark_alive(&folder, cluster_now())).await;
+    }
+}
+
+async fn keep_looking(context: Arc<NodeContext>, mut recorder: ViewRecorder) {
     let mut active_at = Instant::now();
     let mut budget = RecorderBudget { paid_off_at: active_at, urgent_until: active_at };
     while !*context.wakeups.stopping.borrow() {
@@ -125,7 +145,7 @@ fn resume_records(context: &NodeContext) -> TroubleFile {
         lock(&context.views.problem_log).resume(&last.view.problem_log);
         last_view_at = last.view.at;
     }
-    troubles.record.interrupt(last_view_at);
+    troubles.resume(&context.this.boot, last_view_at);
     *lock(&context.views.trouble_record) = Arc::new(troubles.record.clone());
     troubles
 }

@@ -1,0 +1,195 @@
+//! The recorded downtime is what a visitor had, also where no view showed a problem.
+
+use quorate_model::front::{FrontCounts, FrontSpec, TrafficLedger};
+
+use super::past_incidents::{fail_for, serve_web, watch};
+use super::*;
+use crate::ProblemKind;
+use crate::incidents::{IncidentList, TroubleRecord, fold_incidents};
+use crate::model::{FinishedView, InstanceState, ServiceView};
+
+fn at(second: u64) -> WallMs {
+    AT + Millis(second * 1_000)
+}
+
+/// Records 90 seconds, of which `change` may alter each view.
+fn record_views(scene: &Scene, change: impl Fn(u64, &mut ClusterView)) -> TroubleRecord {
+    let mut record = TroubleRecord::default();
+    for second in 0..90 {
+        let mut view = scene.view(None);
+        view.at = at(second);
+        view.standing.quorum_ack_age_ms = Some(0);
+        view.standing.data_age_ms = 0;
+        change(second, &mut view);
+        record.add_view(&view);
+    }
+    record
+}
+
+fn edit_service<'a>(view: &'a mut ClusterView, name: &str) -> &'a mut ServiceView {
+    Arc::make_mut(view.services.get_mut(&name.parse::<ServiceName>().unwrap()).unwrap())
+}
+
+fn stop_web(view: &mut ClusterView, token: Token) {
+    edit_service(view, "web").replicas.healthy = 0;
+    Arc::make_mut(view.instances.get_mut(&format!("web/0@{token}")).unwrap()).state = InstanceState::Stopped;
+}
+
+fn list_seconds(list: &IncidentList) -> Vec<(u64, u64)> {
+    let second = |time: WallMs| time.duration_since(AT).0 / 1_000;
+    list.downtime[&slot("web/0").service].iter().map(|span| (second(span.from), second(span.until))).collect()
+}
+
+/// A visitor asks three fronts in turn, once a second. Its requests fail in one range, and the health check in the other.
+fn visit(failing: std::ops::Range<u64>, unhealthy: std::ops::Range<u64>) -> IncidentList {
+    let (mut scene, token) = serve_web();
+    let web = slot("web/0").service;
+    let mut fronts =
+        ["n1", "n2", "n3"].map(|host| (id(host), FrontCounts::default(), TrafficLedger::default()));
+    let mut record = TroubleRecord::default();
+    for second in 0..150_u64 {
+        let health = if unhealthy.contains(&second) { Health::Unhealthy } else { Health::Healthy };
+        scene.report("web/0", "n2", token, InstancePhase::Running, health);
+        let (host, counts, ledger) = &mut fronts[second as usize % 3];
+        counts.services.entry(web.clone()).or_default().requests += 1;
+        let streaks = counts.streaks.entry(web.clone()).or_default();
+        if failing.contains(&second) {
+            streaks.add_failure(Millis(0), scene.at);
+        } else {
+            streaks.add_answer(scene.at);
+        }
+        ledger.advance([counts.clone()], |_| true, scene.at);
+        scene.observed.nodes.get_mut(&*host).unwrap().report.traffic =
+            Some(Arc::new(ledger.services.clone()));
+        let is_stored = watch(&mut scene, &mut record, 1);
+        assert!(!is_stored || second < 130, "calm traffic is stored at {second}");
+    }
+    fold_incidents(&[record.clone(), record.clone(), record], Vec::new())
+}
+
+#[test]
+fn a_healthy_service_is_down_while_its_requests_fail_but_not_for_one_error() {
+    let list = visit(30..56, 0..0);
+    assert_eq!(list_seconds(&list), [(29, 56)]);
+    assert!(list.items.len() == 1 && !list.items[0].ongoing, "{list:?}");
+    assert!(list_seconds(&visit(30..31, 0..0)).is_empty());
+}
+
+#[test]
+fn visitors_date_an_outage_that_the_nodes_saw_late() {
+    let list = visit(30..50, 36..60);
+    assert_eq!(list_seconds(&list), [(29, 50)]);
+    assert_eq!(Vec::from_iter(list.items.iter().map(|item| item.kind.clone())), [ProblemKind::Down]);
+}
+
+#[test]
+fn a_single_host_that_was_off_is_down_and_a_stopped_node_is_unknown() {
+    for (boot, expected) in [("second", (30_000, 0, 1)), ("first", (0, 30_000, 0))] {
+        let mut scene = Scene::new(&["n1"]);
+        scene.deploy("web", "");
+        scene.runs("web/0", "n1", InstancePhase::Running, Health::Healthy);
+        let mut record = TroubleRecord::default();
+        record.resume(&BootId("first".to_owned()), WallMs(0), WallMs(0));
+        watch(&mut scene, &mut record, 1);
+        record = serde_json::from_str(&serde_json::to_string(&record).unwrap()).unwrap();
+        record.resume(&BootId(boot.to_owned()), at(0), at(20));
+        scene.at = at(50);
+        watch(&mut scene, &mut record, 5);
+        let list = fold_incidents(&[record], Vec::new());
+        let web = list.availability[&slot("web/0").service];
+        assert_eq!((web.down_ms.0, web.unknown_ms.0, list.items.len()), expected);
+    }
+}
+
+#[test]
+fn a_short_loss_of_the_quorum_is_one_incident_and_what_stopped_in_it_is_down() {
+    let (scene, token) = serve_web();
+    let records = ["n1", "n2", "n3"].map(|me| {
+        record_views(&scene, |second, view| {
+            view.me = id(me);
+            if (23..32).contains(&second) {
+                view.standing.quorum = false;
+                view.standing.quorum_ack_age_ms = Some((second - 20) * 1_000);
+            }
+            if (27..35).contains(&second) {
+                stop_web(view, token);
+            }
+        })
+    });
+    let list = fold_incidents(&records, Vec::new());
+    let items = Vec::from_iter(list.items.iter().map(|item| (item.kind.clone(), item.span.from)));
+    assert_eq!(items, [(ProblemKind::NoQuorum, at(20))]);
+    assert_eq!(list_seconds(&list), [(26, 35)]);
+    // One node cannot know that the other two had no quorum.
+    assert_eq!(list_seconds(&fold_incidents(&records[..1], Vec::new())), [(32, 35)]);
+}
+
+#[test]
+fn a_planned_pause_is_downtime_unless_the_service_is_a_step() {
+    for (is_step, length, expected) in [(false, 9, (9_000, 1)), (false, 3, (3_000, 0)), (true, 9, (0, 0))] {
+        let (scene, token) = serve_web();
+        let record = record_views(&scene, |second, view| {
+            Arc::make_mut(&mut edit_service(view, "web").spec).restart.when =
+                quorate_model::spec::RestartWhen::Never;
+            if (20..20 + length).contains(&second) {
+                stop_web(view, token);
+            } else if is_step {
+                let row = Arc::make_mut(view.instances.get_mut(&format!("web/0@{token}")).unwrap());
+                row.started_at = None;
+                row.finished = Some(FinishedView { well: true, at: AT, node: id("n2"), how: String::new() });
+            }
+        });
+        let list = fold_incidents(&[record], Vec::new());
+        assert_eq!((list.availability[&slot("web/0").service].down_ms.0, list.items.len()), expected);
+    }
+}
+
+#[test]
+fn a_service_behind_a_front_is_down_while_the_front_is_away_or_cannot_reach_it() {
+    let (mut scene, token) = serve_web();
+    scene.deploy("front", "");
+    scene.runs("front/0", "n1", InstancePhase::Running, Health::Healthy);
+    let records = ["n1", "n2"].map(|me| {
+        record_views(&scene, |second, view| {
+            view.me = id(me);
+            let web = Arc::make_mut(&mut edit_service(view, "web").spec);
+            web.labels.insert("host".to_owned(), "www.example".to_owned());
+            let front = edit_service(view, "front");
+            Arc::make_mut(&mut front.spec).front = Some(Box::<FrontSpec>::default());
+            front.stopped = (10..20).contains(&second);
+            match (second, me) {
+                (50..70, "n1") => stop_web(view, token),
+                (50..70, _) => view.standing.quorum = false,
+                _ => {}
+            }
+        })
+    });
+    assert_eq!(list_seconds(&fold_incidents(&records, Vec::new())), [(10, 20), (50, 70)]);
+}
+
+#[test]
+fn a_node_that_returns_does_not_overrule_one_that_stayed() {
+    let (mut scene, token) = serve_web();
+    let stayed = record_views(&scene, |_, _| {});
+    let mut returned = TroubleRecord::default();
+    watch(&mut scene, &mut returned, 5);
+    returned.interrupt(at(5));
+    scene.at = at(40);
+    fail_for(&mut scene, token, &mut returned, 4);
+    watch(&mut scene, &mut returned, 5);
+    assert!(list_seconds(&fold_incidents(&[returned, stayed], Vec::new())).is_empty());
+}
+
+#[test]
+fn the_cause_of_a_crash_gets_the_output_that_arrives_later() {
+    let (mut scene, token) = serve_web();
+    let mut record = TroubleRecord::default();
+    watch(&mut scene, &mut record, 5);
+    scene.report("web/0", "n2", token, InstancePhase::Running, Health::Unhealthy);
+    watch(&mut scene, &mut record, 3);
+    let mut view = scene.view(None);
+    let row = Arc::make_mut(view.instances.get_mut(&format!("web/0@{token}")).unwrap());
+    row.output = vec!["no such table".to_owned()];
+    record.add_view(&view);
+    assert!(fold_incidents(&[record], Vec::new()).items[0].cause.ends_with("no such table"));
+}
