@@ -19,6 +19,20 @@ use crate::rows::TableRow;
 /// How often the incidents are fetched for screens that only sum them up.
 const SUMMARY_INTERVAL_MS: u64 = 60_000;
 const DAY: Millis = Millis(86_400_000);
+const DOWNTIME_WIDTH: usize = 20;
+
+/// Names the longest outage, and counts the others. The timeline has them all.
+fn summarize_downtime(report: &IncidentReport) -> String {
+    let mut outages = report.list_outages();
+    let Some(worst) = outages.next() else {
+        return if report.unknown.is_empty() { "none" } else { "unknown" }.to_owned();
+    };
+    let time = format_duration((worst.down_ms + worst.unanswered_ms).0);
+    match outages.count() {
+        0 => format!("{time} {}", worst.name()),
+        others => format!("{time} {} +{others}", worst.name()),
+    }
+}
 
 impl App {
     pub(crate) fn ask_for_incidents(&mut self) -> Option<CockpitRequest> {
@@ -45,17 +59,18 @@ impl App {
     fn build_incident_row(&self, report: &IncidentReport) -> PlaceRow {
         let glyphs = self.theme.glyphs;
         let labels = self.names.labels(glyphs);
-        // The cause and the cost each get half of the last column, and what the other leaves of its half.
-        let half = usize::from(self.size.0.saturating_sub(36) / 2).max(20);
-        let room = half + half.saturating_sub(report.cause.chars().count());
-        let impact = labels.fit_prose(&report.describe_impact(), room);
-        let width = 2 * half - impact.chars().count().min(room);
-        let cause =
-            format::fit_width(&labels.fit_prose(&format::clean(&report.cause), width), width, glyphs.cut);
-        let what = format!("{cause:width$}  {impact}");
-        PlaceRow::new([PlaceValue::Time(report.span.from), report.describe_length().into(), what.into()])
-            .keyed_by(3)
-            .warn_if(report.ongoing)
+        let downtime = labels.fit_prose(&summarize_downtime(report), DOWNTIME_WIDTH);
+        let width = usize::from(self.size.0).saturating_sub(36 + DOWNTIME_WIDTH).max(20);
+        let loss = if report.lost_writes.is_empty() { "" } else { "data loss: " };
+        let cause = labels.fit_prose(&format!("{loss}{}", format::clean(&report.cause)), width);
+        PlaceRow::new([
+            PlaceValue::Time(report.span.from),
+            report.describe_length().into(),
+            downtime.into(),
+            cause.into(),
+        ])
+        .keyed_by(4)
+        .warn_if(report.ongoing)
     }
 
     pub(crate) fn selected_incident(&self) -> Option<&IncidentReport> {
@@ -93,11 +108,13 @@ impl App {
 
     pub(crate) fn describe_availability(&self, service: &ServiceName) -> Option<String> {
         let times = self.queries.incidents.availability.get(service).filter(|_| self.past.is_none())?;
+        let whole = times.known_ms + times.unknown_ms;
+        let bound = if times.unknown_ms.0 > 0 { "at least " } else { "" };
         // Rounded down, so that no outage reads as 100 %.
-        let share = ((times.known_ms - times.down_ms).0 * 100_000).checked_div(times.known_ms.0)?;
-        let mut text = format!("30 days: {}.{:03} % available", share / 1_000, share % 1_000);
-        text += &format!(" in {} observed", format_duration(times.known_ms.0));
-        for (time, word) in [(times.down_ms, "down or failing"), (times.unknown_ms, "unknown")] {
+        let share = ((times.known_ms - times.down_ms).0 * 100_000).checked_div(whole.0)?;
+        let mut text = format!("30 days: {bound}{}.{:03} % available", share / 1_000, share % 1_000);
+        text += &format!(" in {}", format_duration(whole.0));
+        for (time, word) in [(times.down_ms, "down"), (times.unknown_ms, "unknown")] {
             if time.0 > 0 {
                 text += &format!(", {} {word}", format_duration(time.0));
             }

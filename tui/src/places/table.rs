@@ -196,7 +196,7 @@ pub(crate) const PLACES: &[PlaceEntry] = &[
         place: Place::Incidents,
         names: &["incidents"],
         help: "list past incidents",
-        columns: &[("BEGAN", 22), ("LASTED", 7), ("CAUSE AND IMPACT", 0)],
+        columns: &[("BEGAN", 22), ("LASTED", 7), ("DOWNTIME", 20), ("CAUSE", 0)],
         empty: "No incidents are recorded.",
         actions: &[],
     },

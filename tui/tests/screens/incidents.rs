@@ -97,7 +97,7 @@ fn home_and_a_service_sum_up_what_happened() {
         "{}",
         cockpit.screen()
     );
-    assert!(cockpit.all(&["3", "enter", "enter"]).screen().contains("99.900 % available"));
+    assert!(cockpit.all(&["3", "enter", "enter"]).screen().contains("at least 99.884 % available"));
 }
 
 #[test]
