@@ -22,6 +22,8 @@ const MAX_SAMPLES: u64 = GRAPH_SAMPLES[3];
 const SCROLL_SAMPLES: u64 = 15;
 const SAMPLES_PER_PERIOD: u64 = 45;
 const HEALTH_PERIODS: u64 = 20;
+/// A new service may need this many periods for its images and for the services that it waits for.
+const FIRST_START_PERIODS: u64 = 4;
 /// An unwatched follower receives the other nodes' loads in rotation. A load is repeated for at most this many samples;
 /// after that the graph has a gap.
 const MAX_REPEATED_SAMPLES: u64 = 8;
@@ -39,6 +41,8 @@ pub struct ClusterHistory {
     periods: BTreeMap<u64, BTreeMap<ServiceName, Severity>>,
     /// The period in which each service was first seen.
     first_seen: BTreeMap<ServiceName, u64>,
+    /// The new services that have not been healthy yet.
+    starting: BTreeSet<ServiceName>,
     /// For each node, its last heartbeat and the number of the sample in which that heartbeat arrived.
     heartbeats: BTreeMap<NodeId, (u64, u64)>,
     /// The revisions at the last two samples. A slot that changed after the older one has not had time to start.
@@ -184,6 +188,9 @@ impl ClusterHistory {
         let period = self.newest / SAMPLES_PER_PERIOD;
         for service in self.tracker.find_changes::<Self>(state, observed, verdicts).services {
             if state.services.contains_key(&service) {
+                if self.seen_revision.is_some() && !self.first_seen.contains_key(&service) {
+                    self.starting.insert(service.clone());
+                }
                 self.first_seen.entry(service).or_insert(period);
             } else {
                 self.first_seen.remove(&service);
@@ -214,11 +221,26 @@ impl ClusterHistory {
                 *missing.entry(&slot.service).or_default() += 1;
             }
         }
+        self.starting.retain(|service| {
+            let is_new =
+                self.first_seen.get(service).is_some_and(|first| period < first + FIRST_START_PERIODS);
+            let mut instances = state
+                .claims_of(service)
+                .flat_map(|(slot, _)| heard_instances(state, observed, verdicts, slot));
+            let is_up = !missing.contains_key(service) && instances.any(InstanceReport::is_healthy);
+            let has_failed = self
+                .tracker
+                .unsteady_slots()
+                .iter()
+                .any(|slot| slot.service == *service && has_failed_for_good(state, slot));
+            is_new && !is_up && !has_failed
+        });
         for (service, count) in missing {
+            let is_planned = self.starting.contains(service) || (count == 1 && planned.contains(service));
             let is_down =
                 state.services.get(service).is_some_and(|record| count >= state.count_replicas(record));
             let level = if is_down { Severity::Critical } else { Severity::Warning };
-            note(service, if count == 1 && planned.contains(service) { Severity::Notice } else { level });
+            note(service, if is_planned { Severity::Notice } else { level });
         }
     }
 

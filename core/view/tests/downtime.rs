@@ -181,6 +181,26 @@ fn a_node_that_returns_does_not_overrule_one_that_stayed() {
 }
 
 #[test]
+fn the_last_hour_shows_a_slow_first_deploy_as_planned_work() {
+    let mut scene = Scene::new(&["n1", "n2", "n3"]);
+    let mut history = crate::ClusterHistory::default();
+    let query = crate::OutlookQuery { services: vec![slot("web/0").service], ..Default::default() };
+    let mut sample = |scene: &Scene| {
+        for _ in 0..4 {
+            history.record_sample(NOW, &scene.state, &scene.observed, &scene.verdicts);
+        }
+        history.look_back(&query).health[&query.services[0]][19]
+    };
+    sample(&scene);
+    scene.deploy("web", "");
+    assert_eq!(sample(&scene), Some(Severity::Notice));
+    let token = scene.runs("web/0", "n2", InstancePhase::Running, Health::Healthy);
+    sample(&scene);
+    scene.report("web/0", "n2", token, InstancePhase::Running, Health::Unhealthy);
+    assert_eq!(sample(&scene), Some(Severity::Critical));
+}
+
+#[test]
 fn the_cause_of_a_crash_gets_the_output_that_arrives_later() {
     let (mut scene, token) = serve_web();
     let mut record = TroubleRecord::default();
