@@ -176,7 +176,7 @@ commands! {
         "change the spec of this service"),
     Scale: ChangeServices => change_command("scale", &["S"], SERVICE | INSTANCE, Confirmation::PressY, "scale",
         "change the number of instances"),
-    Silence: ManageAlerts => change_command("silence", &["I"], NODE | SERVICE | JOB | INSTANCE, Confirmation::PressY,
+    Silence: ManageAlerts => change_command("silence", &["I"], NODE | SERVICE | JOB | INSTANCE | GROUP, Confirmation::PressY,
         "", "mute its alerts for 1 h, or unmute them"),
     Rollback: ChangeServices => change_command("rollback", &["R"], SERVICE | INSTANCE, Confirmation::PressY,
         "rollback", "go back to an earlier version of this service"),

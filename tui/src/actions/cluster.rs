@@ -1,6 +1,6 @@
 //! Dialogs about the cluster's own work: cancelling an operation, silencing alerts, stopping this node.
 
-use quorate_model::ids::NodeId;
+use quorate_model::ids::{GroupName, NodeId};
 use quorate_model::units::Millis;
 use quorate_paint::chord::Chord;
 use quorate_paint::format;
@@ -44,25 +44,62 @@ pub(crate) fn ask_cancel(app: &mut App, by: Chord) {
     ask_confirmation(app, dialog.with_section("WHAT COMES BACK", back), &about, "begin it again");
 }
 
+const HOUR: Millis = Millis(3_600_000);
+const SILENCE_SPANS: [Millis; 5] =
+    [Millis(HOUR.0 / 4), HOUR, Millis(4 * HOUR.0), Millis(24 * HOUR.0), Millis(7 * 24 * HOUR.0)];
+
 pub(crate) fn ask_silence(app: &mut App, by: Chord) {
     let Some(view) = &app.view else { return };
     let nodes = selected_nodes(app).into_iter().map(|node| format!("node/{node}"));
-    let keys: Vec<String> =
+    let mut keys: Vec<String> =
         nodes
             .chain(selected_services(app).iter().map(|name| {
                 format!("{}/{name}", if view.jobs.contains_key(name) { "job" } else { "service" })
             }))
             .collect();
+    if keys.is_empty() {
+        // The row of a project without volumes stands for no service.
+        keys.extend(app.selected_group().and_then(|name| name.parse::<GroupName>().ok()?.silence_key()));
+    }
     let is_ending = keys.iter().all(|key| view.cluster.silences.contains_key(key));
+    ask_silence_for(app, keys, if is_ending { Millis(0) } else { HOUR }, by);
+}
+
+/// A span of zero ends the silences.
+fn ask_silence_for(app: &mut App, keys: Vec<String>, span: Millis, by: Chord) {
+    let is_ending = span == Millis(0);
     let toggle = |key: String| {
-        let (what, span) = match is_ending {
-            true => (format!("end the silence of {key}"), Millis(0)),
-            false => (format!("silence {key} for an hour"), Millis(3_600_000)),
+        let what = if is_ending {
+            format!("end the silence of {key}")
+        } else {
+            format!("silence {key} for {}", span.format_rounded())
         };
         command_action(what, Command::Silence { key, span, reason: String::new() })
     };
-    let dialog = Dialog::new("SILENCE", Confirmation::PressY, by, keys.into_iter().map(toggle).collect());
+    let mut dialog = Dialog::new("SILENCE", Confirmation::PressY, by, keys.into_iter().map(toggle).collect());
+    if !is_ending {
+        let hint = "press left for a shorter time, or right for a longer one".to_owned();
+        dialog = dialog.with_section("HOW LONG", vec![(hint, TextRole::Dim)]);
+    }
     ask_confirmation(app, dialog, &[], "{silence} again");
+}
+
+/// Asks again with the next shorter or longer time. Returns false if the dialog begins no silence.
+pub(crate) fn change_silence_span(app: &mut App, dialog: &Dialog, step: isize) -> bool {
+    let mut keys = Vec::new();
+    let mut position = None;
+    for action in &dialog.actions {
+        if let ConfirmedAction::Command { command, .. } = action
+            && let Command::Silence { key, span, .. } = &**command
+        {
+            keys.push(key.clone());
+            position = SILENCE_SPANS.iter().position(|offered| offered == span);
+        }
+    }
+    let Some(position) = position else { return false };
+    let next = position.saturating_add_signed(step).min(SILENCE_SPANS.len() - 1);
+    ask_silence_for(app, keys, SILENCE_SPANS[next], dialog.opened_by);
+    true
 }
 
 pub(crate) fn ask_quit(app: &mut App, by: Chord) {

@@ -16,6 +16,7 @@ use ratatui::layout::Rect;
 use ratatui::text::{Line, Span};
 use unicode_width::UnicodeWidthStr;
 
+use crate::actions::cluster::change_silence_span;
 use crate::actions::confirm::run_confirmed;
 use crate::actions::services::ask_migrate;
 use crate::app::App;
@@ -50,6 +51,9 @@ pub(crate) fn on_key(app: &mut App, mut dialog: Box<Dialog>, key: KeyEvent) -> V
         let next = nodes.get((at as isize + step).rem_euclid(nodes.len().max(1) as isize) as usize);
         let to = next.copied().filter(|next| Some(*next) != from.as_ref()).cloned();
         ask_migrate(app, slot, from, to, dialog.opened_by);
+        return Vec::new();
+    }
+    if step != 0 && change_silence_span(app, &dialog, step) {
         return Vec::new();
     }
     dialog.refusal = fence::explain_refusal(app, &dialog);
