@@ -139,7 +139,7 @@ backup:                          # none are made without a folder or a command
   keys: true                     # the key of secrets, and that of the CA which tokens name
 notify:
   after: 30s                     # an alert has to last so long, and to be gone for so long
-  cut_off_after: 2m              # for a side without quorum, while another may have one
+  cut_off_after: 30s             # for a side without quorum, while another may have one
   receivers: []                  # {webhook: URL}, {mail: ADDRESS} or {command: [program]}
 traces:
   endpoint:                      # OTLP over HTTP, such as http://127.0.0.1:4318

@@ -8,6 +8,7 @@ pub mod command;
 pub mod entrances;
 pub mod event;
 pub mod incident;
+pub mod incident_ledger;
 pub mod plan_report;
 pub mod primaries;
 
@@ -295,6 +296,8 @@ pub struct State {
     pub events: imbl::Vector<Arc<EventRecord>>,
     /// The newest incident that people were notified of.
     pub incident: Option<Arc<Incident>>,
+    /// The details of that incident, unless it was recorded below the level of 0.13.
+    pub incident_ledger: Option<Arc<incident_ledger::IncidentLedger>>,
     /// Silences by alert key. An expired silence stays until the next one is created.
     pub silences: RecordTable<String, Silence>,
 }

@@ -109,6 +109,7 @@ sections! {
     60 stacks Written::IfUsed,
     61 backup_requests Written::IfUsed,
     63 data_backups Written::IfUsed,
+    64 incident_ledger Written::IfUsed,
     75 cluster_backup Written::IfUsed,
     76 rebuild Written::IfUsed,
     77 lost_data Written::IfUsed,
@@ -171,6 +172,8 @@ section_hashes! {
     FeatureLevel: |level| if *level == FeatureLevel::FIRST { 0 } else { hash_of(level) },
     Option<SecretChange>: |change| change.as_ref().map_or(0, hash_of),
     Option<Arc<Incident>>: |incident| incident.as_ref().map_or(0, |incident| incident.step),
+    // The ledger changes only together with the step of the incident.
+    Option<Arc<crate::incident_ledger::IncidentLedger>>: |ledger| u64::from(ledger.is_some()),
     Option<quorate_model::names::AddressRange>: |range| range.as_ref().map_or(0, hash_of),
     Arc<ClusterBackup>: |backup| if **backup == ClusterBackup::default() { 0 } else { hash_of(backup) },
     Option<Arc<RebuildRecord>>: |rebuild| rebuild.as_ref().map_or(0, hash_of),

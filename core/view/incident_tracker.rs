@@ -5,188 +5,283 @@
 //! node keeps the record locally until the log accepts it. If the delivery is in doubt, the notification is sent again,
 //! because a second message is better than none.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use quorate_model::config::NotifyConfig;
 use quorate_model::ids::NodeId;
 use quorate_model::level::FeatureLevel;
-use quorate_model::text::clean_line;
-use quorate_model::units::{BootMs, Millis, WallMs};
-use quorate_state::incident::{ALL_ALERTS, Delivery, Incident, IncidentStatus, Notification};
+use quorate_model::reach::LinkFault;
+use quorate_model::units::{BootMs, Millis};
+use quorate_state::State;
+use quorate_state::command::Command;
+use quorate_state::event::Severity;
+use quorate_state::incident::{Delivery, Incident};
+use quorate_state::incident_ledger::{
+    AlertAspect, AlertTopic, IncidentLedger, ToldTopic, TopicRole, TrackedIncident,
+};
 
-use super::alerts::find_silence;
-use super::problems::QUORUM_ALERT;
-use super::{Alert, ClusterView, NodeState, NodeView, Severity, find_alerts, format_count};
+use crate::alerts::find_silence;
+use crate::model::{ClusterView, NodeState, NodeView};
+use crate::notifying::changes::{LedgerEditor, list_unheard_topics};
+use crate::notifying::delivery::{DeliveryRound, is_retry_silenced};
+use crate::notifying::findings::quorum_topic;
+use crate::notifying::watch::{LastClusterSight, TopicWatch};
+use crate::problems::QUORUM_ALERT;
 
 /// The most time credited between two views. A node that was paused has observed nothing meanwhile.
 const MAX_LOOK_GAP: Millis = Millis(2_000);
 /// Delivery is abandoned after this many failures, which takes about a day with the retry delays.
 const MAX_FAILURES: u32 = 300;
 const MAX_RETRY_DELAY: Millis = Millis(300_000);
-/// Once an incident has reported this many alerts, further alerts cause no new notification.
-const MAX_TOLD: usize = 500;
-const MAX_LISTED: usize = 20;
-/// How long an alert still counts as critical after it was last critical. A crash-looping service is briefly up;
-/// reported as a warning at that moment, it would cause a second notification right afterwards.
-const CRITICAL_HOLD: Millis = Millis(5_000);
 
 /// What a node does next.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone)]
 pub enum IncidentStep {
-    /// Propose this record.
-    Record(Incident),
-    /// Send the incident's notification to the receivers that have not received it, and report the result to
-    /// [`IncidentTracker::note_delivery`].
-    Deliver(Incident),
+    /// Propose this command.
+    Record(Box<Command>),
+    /// Send the round's messages, and then pass it to [`IncidentTracker::note_delivery`].
+    Deliver(Box<DeliveryRound>),
 }
 
 #[derive(Debug, Clone)]
 pub struct IncidentTracker {
-    after: Millis,
     cut_off_after: Millis,
-    alerts: BTreeMap<String, AlertAge>,
+    watch: TopicWatch,
     last_look: Option<BootMs>,
-    quorum_age: Millis,
+    /// True if the node has been waiting for receivers since its last look, and so was not paused.
+    was_sending: bool,
     /// A change that this node made to the incident and that is not in the log yet.
-    unrecorded: Option<Incident>,
+    unrecorded: Option<TrackedIncident>,
+    /// The last record that this node has proposed while the cluster's feature level has no ledger.
+    proposed: Option<TrackedIncident>,
     /// The number of failed deliveries, and when the next attempt is due.
     retry: (u32, BootMs),
 }
 
-/// How long an alert has lasted. Time accumulates across short breaks, so that a crash loop counts as one alert.
-#[derive(Debug, Clone, Copy, Default)]
-struct AlertAge {
-    present: Millis,
-    /// The part of `present` in which no other side could have had a quorum, and so could not have notified.
-    present_without_others: Millis,
-    critical: Millis,
-    absent: Millis,
-    /// How much longer the alert is reported as critical, regardless of its current level.
-    critical_hold: Millis,
-}
-
 impl IncidentTracker {
-    /// Creates a tracker. `unrecorded` is the value of [`IncidentTracker::unrecorded_change`] that the node saved.
-    pub fn new(config: &NotifyConfig, unrecorded: Option<Incident>) -> Self {
+    /// Creates a tracker, with the values of [`Self::unrecorded_change`] and [`Self::last_sight`] that the node saved.
+    pub fn new(
+        config: &NotifyConfig,
+        unrecorded: Option<TrackedIncident>,
+        last_sight: Option<LastClusterSight>,
+    ) -> Self {
         Self {
-            after: config.after,
             cut_off_after: config.cut_off_after,
-            alerts: BTreeMap::new(),
+            watch: TopicWatch::new(config.after, last_sight),
             last_look: None,
-            quorum_age: Millis(0),
+            was_sending: false,
             unrecorded,
+            proposed: None,
             retry: Default::default(),
         }
     }
 
     /// Returns the change that is not in the log. The node must save it across restarts, because people may already
     /// have been notified of it.
-    pub fn unrecorded_change(&self) -> Option<&Incident> {
+    pub fn unrecorded_change(&self) -> Option<&TrackedIncident> {
         self.unrecorded.as_ref()
     }
 
+    /// The node saves this every few seconds, so that it can report a blackout afterwards.
+    pub fn last_sight(&self) -> Option<&LastClusterSight> {
+        self.watch.last_sight.as_ref()
+    }
+
     /// Processes a view and returns the next step, if any. Must be called at least once a second.
-    pub fn next_step(&mut self, view: &ClusterView, now: BootMs) -> Option<IncidentStep> {
-        let mut alerts = find_alerts(view);
-        alerts.retain(|alert| !alert.quiet);
-        self.age_alerts(view, &alerts, now);
-        let recorded = view.cluster.incident.as_deref();
-        let (number, step) = recorded.map_or((0, 1), |it| (it.number, it.step + 1));
-        // If this node notified after the others had resolved the incident, reopen it so that it is resolved again.
-        let reopens = |own: &Incident| {
-            recorded.is_some_and(|it| {
-                !it.is_open()
-                    && own.is_open()
-                    && own.number == it.number
-                    && own.notification.at > it.notification.at
-            })
-        };
-        let superseded =
-            self.unrecorded.take_if(|own| own.step < step && own.number <= number && !reopens(own));
-        if superseded.is_some_and(|own| own.told.contains_key(QUORUM_ALERT)) {
-            // When a split heals, the majority's record can arrive before this node hears its peers. That record lacks
-            // the missing quorum that this node has reported, so it would be reported again just before it ends.
-            self.alerts.remove(QUORUM_ALERT);
+    pub fn next_step(&mut self, view: &ClusterView, state: &State, now: BootMs) -> Option<IncidentStep> {
+        let longest = if std::mem::take(&mut self.was_sending) { self.watch.moment() } else { Millis(0) };
+        let passed = now.duration_since(self.last_look.replace(now).unwrap_or(now));
+        self.watch.add_view(view, passed.min(longest.max(MAX_LOOK_GAP)));
+        let step = state.incident.as_ref().map_or(1, |recorded| recorded.step + 1);
+        if let Some(recorded) = &state.incident {
+            self.drop_superseded(recorded);
         }
-        if view.standing.quorum && view.standing.lease_left_ms == 0 {
+        let mut current = self.unrecorded.clone().or_else(|| self.read_record(state));
+        if let Some(record) = &mut current {
+            record.incident.step = step;
+            self.complete_ledger(record);
+        }
+        self.watch
+            .compare_with(view, current.as_ref().map_or(&IncidentLedger::default(), |record| &record.ledger));
+        if view.standing.quorum && !self.watch.sees_cluster {
             // Without a lease, this node's State may be stale.
             return None;
         }
         let has_log = can_record(view);
-        if let Some(own) = self.unrecorded.as_mut().filter(|_| has_log) {
-            own.step = step;
-            return Some(IncidentStep::Record(own.clone()));
+        if has_log && self.unrecorded.is_some() {
+            self.unrecorded.clone_from(&current);
+            return Some(self.propose(state, current?));
         }
-        let current = self.unrecorded.clone().or_else(|| recorded.cloned());
-        let notifiers = list_notifiers(view);
-        let pending = current
-            .as_ref()
-            .filter(|it| it.delivery.sender.is_some() && (has_log || self.unrecorded.is_some()));
-        if let Some(own) = pending.filter(|it| it.delivery.sender.as_ref() == Some(&view.me))
-            && !is_retry_silenced(view, own)
-            && self.is_attempt_due(&own.delivery, now)
+        let pending = current.as_ref().filter(|record| {
+            record.incident.delivery.sender.is_some() && (has_log || self.unrecorded.is_some())
+        });
+        if let Some(own) = pending.filter(|record| record.incident.delivery.sender.as_ref() == Some(&view.me))
+            && !is_retry_silenced(view, &own.incident)
+            && self.is_attempt_due(&own.incident.delivery, now)
+            && !self.is_outdated(own)
         {
-            return Some(IncidentStep::Deliver(Incident { step, ..own.clone() }));
+            return Some(IncidentStep::Deliver(Box::new(DeliveryRound::new(own.clone(), view.me.clone()))));
         }
-        let leader = view.standing.leader.as_ref().filter(|leader| has_log && notifiers.contains(leader));
-        if leader.or(notifiers.first().copied()) != Some(&view.me) {
+        let notifiers = list_notifiers(view);
+        if !self.may_decide(view, &notifiers) {
             return None;
         }
-        let changed = match pending {
-            Some(it) if it.delivery.sender.as_ref().is_some_and(|sender| !notifiers.contains(&sender)) => {
-                Incident {
-                    delivery: Delivery { sender: Some(view.me.clone()), ..it.delivery.clone() },
-                    ..it.clone()
-                }
+        let mut changed = match pending {
+            Some(record)
+                if record
+                    .incident
+                    .delivery
+                    .sender
+                    .as_ref()
+                    .is_some_and(|sender| !notifiers.contains(&sender)) =>
+            {
+                let mut record = record.clone();
+                record.incident.delivery.sender = Some(view.me.clone());
+                record
             }
             // Wait only for the first attempt: a broken receiver must not delay news for the other receivers.
-            Some(it) if it.delivery.failures == 0 => return None,
-            _ => self.decide_change(view, &alerts, current.as_ref())?,
+            Some(record) if record.incident.delivery.failures == 0 => return None,
+            _ => LedgerEditor::new(view, &self.watch, current.as_ref()).decide_change()?,
         };
-        let changed = Incident { step, ..changed };
+        changed.incident.step = step;
         if has_log {
-            return Some(IncidentStep::Record(changed));
+            return Some(self.propose(state, changed));
         }
         self.unrecorded = Some(changed);
         None
     }
 
-    /// Records each receiver's result. After a failure the next node retries, because this node may be at fault.
-    pub fn note_delivery(
-        &mut self,
-        view: &ClusterView,
-        mut incident: Incident,
-        outcomes: Vec<(String, Result<(), String>)>,
-    ) {
-        let delivery = &mut incident.delivery;
+    /// Records the results of a round. After a failure the next node retries, because this node may be at fault.
+    pub fn note_delivery(&mut self, view: &ClusterView, round: DeliveryRound) {
+        let mut record = round.into_record();
+        let delivery = &mut record.incident.delivery;
         delivery.sender = None;
-        for (receiver, outcome) in outcomes {
-            match outcome {
-                Ok(()) => {
-                    delivery.errors.remove(&receiver);
-                    delivery.reached.insert(receiver);
-                }
-                Err(why) => {
-                    let why = format!("{} did not reach {receiver}: {why:.250}", view.me);
-                    delivery.errors.insert(receiver, why);
-                }
-            }
-        }
         if !delivery.errors.is_empty() {
             delivery.failures += 1;
-            let others = if can_record(view) { list_notifiers(view) } else { Vec::new() };
+            let is_shared = record.ledger.backlog.is_empty() || view.cluster.level >= FeatureLevel::V0_13;
+            let others = if is_shared && can_record(view) { list_notifiers(view) } else { Vec::new() };
             let next =
                 others.iter().find(|node| ***node > view.me).or(others.first()).copied().unwrap_or(&view.me);
             delivery.sender = (delivery.failures < MAX_FAILURES).then(|| next.clone());
         }
-        self.unrecorded = Some(incident);
+        if delivery.sender.is_none() {
+            record.ledger.backlog.clear();
+        }
+        self.unrecorded = Some(record);
+        self.was_sending = true;
     }
 
     /// Keeps the next retry on this node, because the other nodes do not know that a receiver has asked for a pause.
     pub fn keep_retry_here(&mut self, view: &ClusterView) {
-        if let Some(sender) = self.unrecorded.as_mut().and_then(|it| it.delivery.sender.as_mut()) {
+        if let Some(sender) = self.unrecorded.as_mut().and_then(|own| own.incident.delivery.sender.as_mut()) {
             sender.clone_from(&view.me);
         }
+    }
+
+    /// A notification must not raise the feature level, because that would end the way back to the previous release.
+    fn propose(&mut self, state: &State, record: TrackedIncident) -> IncidentStep {
+        if state.level >= FeatureLevel::V0_13 {
+            return IncidentStep::Record(Box::new(Command::TrackIncident(Box::new(record))));
+        }
+        let command = Command::RecordIncident(Box::new(record.incident.clone()));
+        self.proposed = Some(record);
+        IncidentStep::Record(Box::new(command))
+    }
+
+    fn read_record(&self, state: &State) -> Option<TrackedIncident> {
+        let incident = state.incident.as_deref()?.clone();
+        let own = self.proposed.as_ref().filter(|own| own.incident.notification == incident.notification);
+        let ledger = state.incident_ledger.as_deref().or(own.map(|own| &own.ledger));
+        Some(TrackedIncident { incident, ledger: ledger.cloned().unwrap_or_default() })
+    }
+
+    /// Infers the topics of an incident that was recorded without a ledger.
+    fn complete_ledger(&self, TrackedIncident { incident, ledger }: &mut TrackedIncident) {
+        if !ledger.topics.is_empty() {
+            return;
+        }
+        for (key, level) in &incident.told {
+            let known = self.watch.spells.iter().filter(|(topic, spell)| {
+                let was_told = *level == Severity::Critical && spell.since <= incident.notification.at;
+                topic.key == *key && (was_told || topic.down_service().is_none())
+            });
+            let mut topics =
+                Vec::from_iter(known.map(|(topic, spell)| (topic.clone(), spell.finding.failed_runs)));
+            if topics.is_empty() {
+                topics.push((AlertTopic { aspect: AlertAspect::Condition, key: key.clone() }, 0));
+            }
+            for (topic, failed_runs) in topics {
+                let role = if topic.aspect < AlertAspect::Condition {
+                    TopicRole::Main
+                } else {
+                    TopicRole::Consequence
+                };
+                let since = incident.began_at;
+                ledger.put_topic(ToldTopic {
+                    topic,
+                    role,
+                    level: *level,
+                    since,
+                    told_at: since,
+                    messages: 1,
+                    failed_runs,
+                });
+            }
+        }
+    }
+
+    fn drop_superseded(&mut self, recorded: &Incident) {
+        let superseded = self.unrecorded.take_if(|record| {
+            let own = &record.incident;
+            // If this node notified after the others had resolved the incident, reopen it so that it is resolved again.
+            let reopens = !recorded.is_open()
+                && own.is_open()
+                && own.number == recorded.number
+                && own.notification.at > recorded.notification.at;
+            own.step <= recorded.step && own.number <= recorded.number && !reopens
+        });
+        if superseded.is_some_and(|own| own.incident.told.contains_key(QUORUM_ALERT))
+            && !self.watch.sees_cluster
+        {
+            // When a split heals, the majority's record can arrive before this node hears its peers. That record lacks
+            // the missing quorum that this node has reported, so it would be reported again just before it ends.
+            self.watch.spells.remove(&quorum_topic());
+        }
+    }
+
+    /// True if nobody has heard of a fall that seems to be over. One report afterwards will replace its message.
+    fn is_outdated(&self, record: &TrackedIncident) -> bool {
+        let unheard = list_unheard_topics(record);
+        let is_present =
+            |topic: &&AlertTopic| self.watch.spells.get(*topic).is_some_and(|spell| spell.is_present);
+        self.watch.sees_cluster && !unheard.is_empty() && !unheard.iter().any(is_present)
+    }
+
+    /// True if this node writes the next message.
+    fn may_decide(&self, view: &ClusterView, notifiers: &[&NodeId]) -> bool {
+        let after = self.watch.after;
+        let leader =
+            view.standing.leader.as_ref().filter(|leader| can_record(view) && notifiers.contains(leader));
+        let is_chosen = leader.or(notifiers.first().copied()) == Some(&view.me);
+        let topic = quorum_topic();
+        let loss = self.watch.spells.get(&topic);
+        if view.standing.quorum {
+            // Only the first leader after a blackout is sure of it, and it may have passed the leadership on.
+            let owes_report = loss.is_some_and(|spell| spell.was_missed(&topic, after))
+                && find_silence(view, QUORUM_ALERT).is_none();
+            return is_chosen || (owes_report && notifiers.contains(&&view.me));
+        }
+        // Nodes that are all cut off from one another cannot agree on a sender, so all but one wait longer.
+        let wait = if is_first_to_tell(view) {
+            self.cut_off_after
+        } else {
+            self.cut_off_after.max(Millis(after.0 * 3))
+        };
+        // While a split heals, a node can believe for a moment that no side has a quorum. That moment must not make the
+        // whole split count towards the shorter wait.
+        is_chosen
+            && loss.is_some_and(|spell| {
+                spell.present >= wait
+                    || (!view.standing.others_may_decide && spell.present_without_others >= after)
+            })
     }
 
     fn is_attempt_due(&mut self, delivery: &Delivery, now: BootMs) -> bool {
@@ -196,119 +291,16 @@ impl IncidentTracker {
         }
         now >= self.retry.1
     }
-
-    fn age_alerts(&mut self, view: &ClusterView, alerts: &[Alert], now: BootMs) {
-        let passed = now.duration_since(self.last_look.replace(now).unwrap_or(now)).min(MAX_LOOK_GAP);
-        self.quorum_age = if view.standing.quorum { self.quorum_age + passed } else { Millis(0) };
-        for age in self.alerts.values_mut() {
-            (age.absent, age.critical_hold) = (age.absent + passed, age.critical_hold - passed);
-        }
-        for alert in alerts {
-            let grow = |age: &mut AlertAge| {
-                (age.present, age.absent) = (age.present + passed, Millis(0));
-                if !view.standing.others_may_decide {
-                    age.present_without_others = age.present_without_others + passed;
-                }
-                if alert.level == Severity::Critical {
-                    (age.critical, age.critical_hold) =
-                        (age.critical + passed, CRITICAL_HOLD.min(self.after));
-                }
-            };
-            self.alerts.entry(alert.key.clone()).and_modify(grow).or_default();
-        }
-        self.alerts.retain(|_, age| age.absent < self.after);
-    }
-
-    fn decide_change(
-        &self,
-        view: &ClusterView,
-        alerts: &[Alert],
-        last: Option<&Incident>,
-    ) -> Option<Incident> {
-        let open = last.filter(|it| it.is_open());
-        let unsilenced: Vec<&Alert> = alerts.iter().filter(|alert| alert.silenced_by.is_none()).collect();
-        let mut told = open.map(|it| it.told.clone()).unwrap_or_default();
-        // If another side may have a quorum, that side has probably notified already, so `cut_off_after` applies.
-        let wait = if view.standing.others_may_decide { self.cut_off_after } else { self.after };
-        let age_of = |alert: &Alert| self.alerts.get(&alert.key).copied().unwrap_or_default();
-        // While a split heals, a node can believe for a moment that no side has a quorum. That moment must not make the
-        // whole split count towards the shorter wait.
-        let has_lasted = |age: AlertAge| {
-            (!view.standing.quorum && age.present >= self.cut_off_after)
-                || (!view.standing.others_may_decide && age.present_without_others >= self.after)
-        };
-        let is_news = |alert: &&&Alert| match told.get(&alert.key) {
-            None => told.len() < MAX_TOLD && has_lasted(age_of(alert)),
-            Some(level) => *level < alert.level && age_of(alert).critical >= wait,
-        };
-        let delivery = Delivery { sender: Some(view.me.clone()), ..Delivery::default() };
-        let sequence = open.map_or(1, |it| it.notification.sequence + 1);
-        if let Some(news) = unsilenced.iter().find(is_news) {
-            let mut worst = open.map_or(Severity::Ok, |it| it.notification.level);
-            for alert in std::iter::once(news).chain(unsilenced.iter().take(MAX_TOLD)) {
-                let held =
-                    if age_of(alert).critical_hold > Millis(0) { Severity::Critical } else { alert.level };
-                let level = told.entry(alert.key.clone()).or_insert(held);
-                (*level, worst) = (held.max(*level), held.max(worst));
-            }
-            let notification = Notification {
-                status: if open.is_some() { IncidentStatus::Worse } else { IncidentStatus::Firing },
-                sequence,
-                level: worst,
-                at: view.at,
-                summary: format!("{:.160}", clean_line(&news.text)),
-                details: describe_alerts(view, &unsilenced),
-            };
-            let number = open.map_or_else(|| next_number(view, last), |it| it.number);
-            let began_at =
-                open.map_or(WallMs(view.at.0.saturating_sub(age_of(news).present.0)), |it| it.began_at);
-            let cause = open.map_or(&notification.summary, |it| &it.cause).clone();
-            let added = open.into_iter().flat_map(|it| it.added.iter().chain([&news.key])).cloned().collect();
-            return Some(Incident { number, step: 0, began_at, cause, told, added, notification, delivery });
-        }
-        let open = open.filter(|_| self.quorum_age >= self.after)?;
-        told.retain(|key, _| self.alerts.contains_key(key));
-        let (added, over): (BTreeSet<_>, BTreeSet<_>) =
-            open.added.iter().cloned().partition(|key| told.contains_key(key));
-        if !over.is_empty() && alerts.iter().any(|alert| told.contains_key(&alert.key)) {
-            let summary = format!("over: {:.160}", Vec::from_iter(over).join(", "));
-            let notification = Notification {
-                status: IncidentStatus::Better,
-                sequence,
-                level: open.notification.level,
-                at: view.at,
-                summary,
-                details: describe_alerts(view, &unsilenced),
-            };
-            return Some(Incident { told, added, notification, delivery, ..open.clone() });
-        }
-        if !told.is_empty() || !unsilenced.is_empty() {
-            return (told != open.told).then(|| Incident { told, ..open.clone() });
-        }
-        let lasted = Millis(view.at.0.saturating_sub(open.began_at.0 + self.after.0).next_multiple_of(1_000));
-        let details = format!("It lasted {lasted}. {}", describe_alerts(view, &[]));
-        let notification = Notification {
-            status: IncidentStatus::Resolved,
-            sequence,
-            at: view.at,
-            details,
-            summary: open.cause.clone(),
-            ..open.notification.clone()
-        };
-        Some(Incident { told, notification, delivery, ..open.clone() })
-    }
 }
 
-/// Returns the next incident number. Each recovery epoch starts a new range, because a recovery may lose incidents
-/// whose numbers the receivers still remember.
-fn next_number(view: &ClusterView, last: Option<&Incident>) -> u64 {
-    last.map_or(0, |it| it.number).max(view.cluster.epoch.0.saturating_sub(1) * 1_000_000) + 1
-}
-
-fn is_retry_silenced(view: &ClusterView, incident: &Incident) -> bool {
-    let mut keys =
-        incident.told.keys().map(String::as_str).chain(incident.told.is_empty().then_some(ALL_ALERTS));
-    incident.delivery.failures > 0 && keys.all(|key| find_silence(view, key).is_some())
+/// True if no node with an earlier name may be reporting the same loss of the quorum.
+fn is_first_to_tell(view: &ClusterView) -> bool {
+    let is_stopped = |node: &NodeView| {
+        view.links.rows.iter().any(|link| link.to == node.name && link.fault == Some(LinkFault::Refused))
+    };
+    let mut earlier =
+        view.nodes.values().take_while(|node| node.name < view.me).filter(|node| node.has_receivers);
+    earlier.all(|node| node.state > NodeState::Suspect || node.is_planned_away() || is_stopped(node))
 }
 
 fn can_record(view: &ClusterView) -> bool {
@@ -327,18 +319,4 @@ fn list_notifiers(view: &ClusterView) -> Vec<&NodeId> {
         }
     };
     view.nodes.values().filter(|node| node.has_receivers && is_here(node)).map(|node| &node.name).collect()
-}
-
-fn describe_alerts(view: &ClusterView, alerts: &[&Alert]) -> String {
-    let mut lines = vec![format!("{:.2000}", clean_line(&view.verdict.sentence))];
-    lines.extend(
-        alerts
-            .iter()
-            .take(MAX_LISTED)
-            .map(|alert| format!("- [{}] {:.1500}", alert.key, clean_line(&alert.text))),
-    );
-    if alerts.len() > MAX_LISTED {
-        lines.push(format!("- and {}", format_count(alerts.len() - MAX_LISTED, "more alert", "more alerts")));
-    }
-    lines.join("\n")
 }

@@ -55,6 +55,7 @@ mod lookups;
 mod messages;
 mod model;
 mod nodes;
+mod notifying;
 mod operation_model;
 mod operations;
 mod other_releases;
@@ -142,6 +143,8 @@ pub use model::{
     NodeState, NodeView, NoteView, OperationKindView, OperationView, QuorumStatus, RecoveryView,
     ReplicaCounts, ServiceView, WaitingView,
 };
+pub use notifying::delivery::DeliveryRound;
+pub use notifying::watch::LastClusterSight;
 pub use other_releases::JsonAnswer;
 pub use outlook::{LoadSample, LogProgressView, Outlook, OutlookQuery};
 pub use past::{HistoryStep, PastView, ViewDifference, compare_views, has_news};

@@ -165,6 +165,7 @@ fn build_change(command: &Command) -> Option<Change> {
         | Command::RecordMissedWrite(..)
         | Command::ChangeClones(..)
         | Command::RecordIncident { .. }
+        | Command::TrackIncident(_)
         | Command::RecordRunEnd { .. }
         | Command::Recover { .. }
         | Command::Rejoin { .. }

@@ -117,7 +117,8 @@ pub fn run(args: &RunNodeArgs, default_dir: &Path) -> anyhow::Result<()> {
     let kind = if args.demo { ClusterKind::Demo } else { ClusterKind::Real };
     let options = NodeOptions {
         is_plain_on_loopback: args.demo && std::env::var_os(PLAIN_DEMO_VARIABLE).is_some(),
-        cluster_name: if args.demo { "demo" } else { "quorate" }.to_owned(),
+        cluster_name: if args.demo { "demo" } else { crate::reporting::notifications::DEFAULT_CLUSTER_NAME }
+            .to_owned(),
         config,
         data_dir: data_dir.clone(),
         cluster_kind: kind,

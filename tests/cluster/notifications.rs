@@ -80,6 +80,7 @@ fn cause_incidents(rounds: std::ops::Range<usize>) {
             1 => {
                 std::fs::write(&broken, "").unwrap();
                 firing = await_firing("its runbook says: call &lt;!channel");
+                assert!(firing["title"].as_str().unwrap().contains("ended with code 3"), "{firing}");
                 await_delivery_in_log(&cluster, other, &firing);
                 cluster.done(other, &["raft", "transfer", &cluster.members[(leader + 1) % 3].name]);
                 std::fs::remove_file(&broken).unwrap();
@@ -109,7 +110,7 @@ fn cause_incidents(rounds: std::ops::Range<usize>) {
                 cluster.start(victim, &[]);
             }
         }
-        let resolved = await_message(&receiver, earlier * 2 + 2, "resolved", "It lasted");
+        let resolved = await_message(&receiver, earlier * 2 + 2, "resolved", "lasted");
         assert_eq!(resolved["incident"], firing["incident"]);
         await_delivery_in_log(&cluster, other, &resolved);
     }
@@ -142,7 +143,7 @@ fn maintenance_and_silences_wake_nobody_and_a_broken_receiver_is_tried_again() {
     cluster.done(0, &["uncordon", "n3"]);
     await_message(&receiver, 2, "worse", "node/n3");
     cluster.start(2, &[]);
-    await_message(&receiver, 3, "better", "over: node/n3");
+    await_message(&receiver, 3, "better", "n3 is back after");
 }
 
 #[test]
@@ -168,6 +169,25 @@ fn a_service_that_keeps_dying_is_told_once_and_its_record_survives_a_restart() {
     cluster.kill(0);
     cluster.start(0, &[]);
     cluster.await_text("alerts --ended", "leak/0 has failed");
+}
+
+#[test]
+fn the_absence_of_all_nodes_is_reported_on_their_return() {
+    let receiver = PostReceiver::start();
+    let lines = format!("notify: {{after: 4s, receivers: [{{webhook: '{}'}}]}}\n", receiver.url);
+    let mut cluster = (0..3).fold(Cluster::prepared(3), |all, at| all.also(at, &lines)).form();
+    await_some("all nodes have seen the cluster", || {
+        (0..3)
+            .all(|at| cluster.data(at).join("last-sight.json").exists())
+            .then_some(())
+            .ok_or_else(String::new)
+    });
+    (0..3).for_each(|at| cluster.kill(at));
+    // The length of the blackout is the input of this test.
+    std::thread::sleep(std::time::Duration::from_secs(4));
+    (0..3).for_each(|at| cluster.start(at, &[]));
+    let report = await_message(&receiver, 1, "resolved", "REPORT: the cluster had no quorum for about");
+    assert_eq!(report["afterwards"], true);
 }
 
 #[test]

@@ -96,7 +96,7 @@ pub static NODE_KEYS: KeyTable = KeyTable { keys: &[
     key("backup.artifacts", "all, dir or none", "all", "artifacts: none", "Whether backups include artifacts. If set to dir, backups in backup.dir include them, but the file passed to backup.command does not"),
     key("backup.keys", "true or false", "true", "keys: false", "Includes encryption keys in backups. Without the keys, secrets and tokens cannot be restored"),
     key("notify.after", "time", "30s", "after: 1m", "Time that an alert must last before a notification is sent. The alert is resolved after it has been clear for the same time"),
-    key("notify.cut_off_after", "time", "2m", "cut_off_after: 5m", "Replaces notify.after on a node that is cut off from the majority"),
+    key("notify.cut_off_after", "time", "30s", "cut_off_after: 5m", "Replaces notify.after on a node that is cut off from the majority. If it is not set, it follows notify.after"),
     key("notify.receivers", "list", "none", "receivers: [{mail: oncall@example.org}]", "Destinations for notifications"),
     key("notify.receivers.name", "text", "its kind", "name: pager", "Display name of the receiver. Use the same name on every node"),
     key("notify.receivers.webhook", "URL", "none", "webhook: https://chat.example.org/hooks/ops", "URL that receives each notification as a POST request"),

@@ -24,7 +24,7 @@ pub struct NotifyConfig {
 
 impl Default for NotifyConfig {
     fn default() -> Self {
-        Self { after: Millis(30_000), cut_off_after: Millis(120_000), receivers: Vec::new() }
+        Self { after: Millis(30_000), cut_off_after: Millis(30_000), receivers: Vec::new() }
     }
 }
 
@@ -75,11 +75,7 @@ impl ConfigFile<'_> {
             add_receiver(&mut receivers, name, receiver);
         }
         let after = time("notify.after").unwrap_or(defaults.after);
-        NotifyConfig {
-            after,
-            cut_off_after: time("notify.cut_off_after").unwrap_or(defaults.cut_off_after.max(after)),
-            receivers,
-        }
+        NotifyConfig { after, cut_off_after: time("notify.cut_off_after").unwrap_or(after), receivers }
     }
 
     pub(super) fn parse_traces(&self) -> Option<HttpTarget> {

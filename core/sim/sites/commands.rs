@@ -114,6 +114,7 @@ impl OperatorCommand {
             | Command::AdvanceClusterBackup(_)
             | Command::RecordBackup { .. }
             | Command::RecordIncident(_)
+            | Command::TrackIncident(_)
             | Command::RecordMissedWrite(..)
             | Command::AdvanceRun(_)
             | Command::ChangeDelegation(_)

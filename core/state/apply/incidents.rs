@@ -7,14 +7,20 @@ use quorate_model::units::{Millis, WallMs};
 use super::{CommandResult, EntryApplier, limits, not_found, refused, truncate_text};
 use crate::event::Event;
 use crate::incident::{ALERT_KINDS, ALL_ALERTS, Incident, MAX_SILENCE, Silence};
+use crate::incident_ledger::IncidentLedger;
 use crate::{Rejection, Reply};
 
 impl EntryApplier<'_> {
-    pub(super) fn record_incident(&mut self, incident: &Incident) -> CommandResult {
+    pub(super) fn record_incident(
+        &mut self,
+        incident: &Incident,
+        ledger: Option<&IncidentLedger>,
+    ) -> CommandResult {
         if incident.step != self.state.incident.as_ref().map_or(0, |last| last.step) + 1 {
             return Err(refused("another node has changed the incident", "look at it again"));
         }
         self.state.incident = Some(incident.clone().into());
+        self.state.incident_ledger = ledger.map(|ledger| ledger.clone().into());
         Ok(Reply::Accepted)
     }
 

@@ -301,7 +301,8 @@ impl EntryApplier<'_> {
             Command::SetOnFailure(choice) => self.set_on_failure(*choice),
             Command::SetGroupRules { group, rules } => self.set_group_rules(group, rules),
             Command::RecordBackup { node, status } => self.record_backup(node, status.as_ref()),
-            Command::RecordIncident(incident) => self.record_incident(incident),
+            Command::RecordIncident(incident) => self.record_incident(incident, None),
+            Command::TrackIncident(record) => self.record_incident(&record.incident, Some(&record.ledger)),
             Command::Silence { key, span, reason } => self.set_silence(key, *span, reason),
             Command::ChangePrimary(name, change) => self.change_primary(name, change),
             Command::ChangeHold(name, change) => self.change_hold(name, change),
@@ -359,6 +360,7 @@ impl EntryApplier<'_> {
             | Command::Rebalance(_)
             | Command::RequireEncryption { .. }
             | Command::RecordIncident(_)
+            | Command::TrackIncident(_)
             | Command::Silence { .. }
             | Command::AdvanceRun(_)
             | Command::AdvanceRelease { .. }

@@ -396,6 +396,8 @@ pub enum Command {
     },
     SetBackupSettings(Vec<BackupSetting>),
     AdvanceClusterBackup(ClusterBackupStep),
+    /// Like `RecordIncident`, with the ledger of the incident.
+    TrackIncident(Box<crate::incident_ledger::TrackedIncident>),
 }
 
 /// How many instances a drain moves at a time, unless the operator chooses another number.

@@ -14,7 +14,7 @@ mod lapses;
 mod own_names;
 mod record;
 mod report;
-mod serving;
+pub(crate) mod serving;
 mod spans;
 mod visits;
 

@@ -15,7 +15,7 @@ pub(super) fn find_service<'a>(view: &'a ClusterView, subject: &ProblemSubject) 
     view.services.get(name).map(AsRef::as_ref)
 }
 
-pub(super) fn list_instances<'a>(
+pub(crate) fn list_instances<'a>(
     view: &'a ClusterView,
     name: &'a ServiceName,
 ) -> impl Iterator<Item = &'a InstanceView> {
@@ -24,7 +24,7 @@ pub(super) fn list_instances<'a>(
 }
 
 /// An instance answers during its minimum uptime too, although it does not count as healthy yet.
-pub(super) fn is_serving(service: &ServiceView, instance: &InstanceView) -> bool {
+pub(crate) fn is_serving(service: &ServiceView, instance: &InstanceView) -> bool {
     let is_unchecked = service.spec.health.check.is_none() && instance.health_detail.is_empty();
     let is_only_young =
         instance.health == Health::Starting && (is_unchecked || is_uptime_wait(&instance.health_detail));
@@ -48,7 +48,7 @@ pub(super) fn is_wanted(service: &ServiceView) -> bool {
     service.replicas.wanted > 0 && !service.stopped && !service.deleting
 }
 
-pub(super) fn is_down(view: &ClusterView, service: &ServiceView) -> bool {
+pub(crate) fn is_down(view: &ClusterView, service: &ServiceView) -> bool {
     let refuses_writes = service.verdict.word == VerdictWord::NoWrites
         || service.primary.as_ref().is_some_and(|primary| primary.waiting.is_some());
     // An address may stay on the former primary's node until after the election, and leads to no primary there.
@@ -72,7 +72,7 @@ pub(super) fn is_only_process_gone(view: &ClusterView, node: &NodeId) -> bool {
 }
 
 /// Returns for how long the health check had been failing, if it has just made an instance unhealthy.
-pub(super) fn measure_failed_checks(view: &ClusterView, service: &ServiceView) -> Option<Millis> {
+pub(crate) fn measure_failed_checks(view: &ClusterView, service: &ServiceView) -> Option<Millis> {
     let check = service.spec.health.check.as_ref()?;
     let has_failed = |it: &InstanceView| {
         let was_killed = it.exit.as_ref().is_some_and(|exit| exit.kind == ExitKind::Unhealthy);
@@ -83,7 +83,7 @@ pub(super) fn measure_failed_checks(view: &ClusterView, service: &ServiceView) -
 }
 
 /// Returns why the primary of a database stops its clients, and how late that is reported.
-pub(super) fn find_client_obstacle(service: &ServiceView) -> Option<(String, Millis)> {
+pub(crate) fn find_client_obstacle(service: &ServiceView) -> Option<(String, Millis)> {
     let primary = service.primary.as_ref()?;
     let member = primary.members.iter().find(|member| primary.instance.as_ref() == Some(&member.instance))?;
     member

@@ -1,146 +1,320 @@
-//! Tests the notifications for an alert whose level flaps, and for a split that heals.
-
-use std::ops::Range;
+//! Tests which messages the incident tracker sends, and when.
 
 use quorate_model::config::NotifyConfig;
-use quorate_state::incident::IncidentStatus;
+use quorate_model::level::FeatureLevel;
+use quorate_state::incident::IncidentStatus::{self, Better, Firing, Resolved, Worse};
+use quorate_state::incident_ledger::IncidentMessage;
 
 use super::*;
-use crate::{IncidentStep, IncidentTracker};
+use crate::{IncidentStep, IncidentTracker, NodeState, Problem, ProblemKind, ServiceView};
 
-/// Returns the view of a node that has receivers and runs the service `web`.
-fn view_with_receivers() -> ClusterView {
-    let mut scene = Scene::new(&["n1"]);
-    scene.deploy("web", "");
-    let mut view = scene.view(None);
-    let node = Arc::make_mut(&mut view.nodes[&id("n1")]);
-    (node.has_receivers, node.release) = (true, env!("CARGO_PKG_VERSION").to_owned());
-    view
+/// The leader n1 of three nodes with receivers. The services `api` and `web` are healthy.
+struct WatchingNode {
+    view: ClusterView,
+    state: State,
+    tracker: IncidentTracker,
+    is_receiver_broken: bool,
+    inbox: Vec<IncidentMessage>,
 }
 
-fn tracker_that_waits_ten_seconds() -> IncidentTracker {
-    let wait = Millis(10_000);
-    IncidentTracker::new(&NotifyConfig { after: wait, cut_off_after: wait, ..NotifyConfig::default() }, None)
-}
+impl WatchingNode {
+    fn new() -> Self {
+        let mut scene = Scene::new(&["n1", "n2", "n3"]);
+        for name in ["api", "web"] {
+            scene.deploy(name, "");
+            scene.runs(&format!("{name}/0"), "n2", InstancePhase::Running, Health::Healthy);
+        }
+        scene.state.level = FeatureLevel::V0_13;
+        let mut view = scene.view(None);
+        // Only the counts of replicas say what serves.
+        view.instances.clear();
+        view.events.clear();
+        for name in ["n1", "n2", "n3"] {
+            let node = Arc::make_mut(&mut view.nodes[&id(name)]);
+            node.has_receivers = true;
+            node.voter = true;
+            node.release = env!("CARGO_PKG_VERSION").to_owned();
+        }
+        let tracker = IncidentTracker::new(&NotifyConfig::default(), None, None);
+        let mut node =
+            Self { view, state: scene.state, tracker, is_receiver_broken: false, inbox: Vec::new() };
+        assert_eq!(node.watch(2), []);
+        node
+    }
 
-/// Shows the view to the tracker once in each of these seconds, and returns the notifications that it sends.
-fn watch(
-    tracker: &mut IncidentTracker,
-    view: &mut ClusterView,
-    seconds: Range<u64>,
-) -> Vec<(IncidentStatus, Severity)> {
-    let mut sent = Vec::new();
-    for second in seconds {
-        while let Some(step) = tracker.next_step(view, BootMs(second * 1_000)) {
-            match step {
-                IncidentStep::Record(incident) => view.cluster.incident = Some(incident.into()),
-                IncidentStep::Deliver(incident) => {
-                    sent.push((incident.notification.status, incident.notification.level));
-                    tracker.note_delivery(view, incident, vec![("pager".to_owned(), Ok(()))]);
+    /// Shows the view to the tracker once a second, and returns the statuses of the messages that arrive.
+    fn watch(&mut self, seconds: u64) -> Vec<IncidentStatus> {
+        let known = self.inbox.len();
+        for _ in 0..seconds {
+            self.view.at.0 += 1_000;
+            while let Some(step) = self.tracker.next_step(&self.view, &self.state, BootMs(self.view.at.0)) {
+                self.take_step(step);
+            }
+        }
+        self.inbox[known..].iter().map(|message| message.incident.notification.status).collect()
+    }
+
+    fn take_step(&mut self, step: IncidentStep) {
+        match step {
+            IncidentStep::Record(command) => match *command {
+                Command::TrackIncident(record) => {
+                    self.state.incident = Some(record.incident.into());
+                    self.state.incident_ledger = Some(record.ledger.into());
                 }
+                Command::RecordIncident(incident) => self.state.incident = Some(Arc::new(*incident)),
+                other => panic!("{other:?}"),
+            },
+            IncidentStep::Deliver(mut round) => {
+                while let Some(message) = round.next_message() {
+                    let mut outcomes = Vec::new();
+                    if self.is_receiver_broken {
+                        outcomes.push(("pager".to_owned(), Err("it is off".to_owned())));
+                    } else if message.incident.delivery.reached.is_empty() {
+                        outcomes.push(("pager".to_owned(), Ok(())));
+                        self.inbox.push(message);
+                    }
+                    round.note_outcomes(outcomes);
+                }
+                self.tracker.note_delivery(&self.view, *round);
+                self.tracker.keep_retry_here(&self.view);
             }
         }
     }
-    sent
-}
 
-fn set_level_of_web(view: &mut ClusterView, level: Severity) {
-    Arc::make_mut(&mut view.services[&slot("web/0").service]).verdict.level = level;
-}
-
-/// Returns the notifications for a service that has these levels, one per second, if an alert must last for 10 s.
-fn list_notifications(levels: &[Severity]) -> Vec<(IncidentStatus, Severity)> {
-    let mut view = view_with_receivers();
-    let mut tracker = tracker_that_waits_ten_seconds();
-    let mut sent = Vec::new();
-    for (second, level) in (0..).zip(levels) {
-        set_level_of_web(&mut view, *level);
-        sent.extend(watch(&mut tracker, &mut view, second..second + 1));
+    fn service(&mut self, name: &str) -> &mut ServiceView {
+        Arc::make_mut(&mut self.view.services[&name.parse::<ServiceName>().unwrap()])
     }
-    sent
-}
 
-/// Returns a node that reported its missing quorum at second 10, and has received the majority's record of the incident at
-/// second 13. It still counts itself as cut off.
-fn cut_off_node_that_received_the_log() -> (IncidentTracker, ClusterView) {
-    let mut majority = view_with_receivers();
-    set_level_of_web(&mut majority, Severity::Warning);
-    let sent = watch(&mut tracker_that_waits_ten_seconds(), &mut majority, 0..13);
-    assert_eq!(sent, [(IncidentStatus::Firing, Severity::Warning)]);
+    fn set_down(&mut self, name: &str, is_down: bool) {
+        let service = self.service(name);
+        service.replicas.healthy = u32::from(!is_down);
+        service.verdict.level = if is_down { Severity::Critical } else { Severity::Ok };
+    }
 
-    let mut view = view_with_receivers();
-    view.standing.quorum = false;
-    view.standing.others_may_decide = true;
-    let mut tracker = tracker_that_waits_ten_seconds();
-    assert_eq!(watch(&mut tracker, &mut view, 0..13), [(IncidentStatus::Firing, Severity::Critical)]);
-    view.cluster.incident = majority.cluster.incident;
-    (tracker, view)
+    fn set_state_of_n2(&mut self, state: NodeState) {
+        Arc::make_mut(&mut self.view.nodes[&id("n2")]).state = state;
+    }
+
+    fn set_cut_off(&mut self, is_cut_off: bool) {
+        self.view.standing.quorum = !is_cut_off;
+        self.view.standing.others_may_decide = is_cut_off;
+    }
+
+    fn reboot(&mut self, seconds: u64) {
+        self.tracker =
+            IncidentTracker::new(&NotifyConfig::default(), None, self.tracker.last_sight().cloned());
+        self.view.at.0 += seconds * 1_000;
+        Arc::make_mut(&mut self.view.nodes[&id("n1")]).boot_id = BootId("next".to_owned());
+    }
+
+    fn last(&self) -> &IncidentMessage {
+        self.inbox.last().unwrap()
+    }
+
+    /// The services that the last message calls down, and those that it calls recovered.
+    fn last_news(&self) -> [String; 2] {
+        let news = &self.last().news;
+        [&news.down, &news.recovered]
+            .map(|names| Vec::from_iter(names.iter().map(ServiceName::as_str)).join(" "))
+    }
 }
 
 #[test]
-fn a_crash_loop_is_told_once_as_critical_even_if_it_is_up_at_that_moment() {
-    let mut levels = [Severity::Critical; 30];
-    levels[10] = Severity::Warning;
-    assert_eq!(list_notifications(&levels), [(IncidentStatus::Firing, Severity::Critical)]);
+fn wording_a_dead_host_is_one_message_and_its_services_recover_without_it() {
+    let mut node = WatchingNode::new();
+    node.set_state_of_n2(NodeState::Lost);
+    node.set_down("web", true);
+    node.watch(10);
+    node.set_down("api", true);
+    assert_eq!(node.watch(40), [Firing]);
+    assert_eq!(node.last().incident.notification.summary, "api and web are down: n2 is lost");
+    node.set_down("web", false);
+    node.watch(5);
+    node.set_down("api", false);
+    assert_eq!(node.watch(100), [Better]);
+    assert_eq!(node.last().incident.notification.summary, "api and web are up again after 49 s");
+    assert_eq!(node.last_news(), ["", "api web"]);
+    node.set_state_of_n2(NodeState::Alive);
+    assert_eq!(node.watch(100), [Resolved]);
+    assert_eq!(node.last_news(), ["", ""]);
 }
 
 #[test]
-fn what_has_stopped_being_critical_is_told_as_a_warning_and_again_when_it_gets_worse() {
-    let mut levels = [Severity::Critical; 30];
-    levels[5..15].fill(Severity::Warning);
+fn each_outage_is_told_while_a_warning_of_the_same_service_is_open() {
+    for level in [FeatureLevel::V0_12, FeatureLevel::V0_13] {
+        let mut node = WatchingNode::new();
+        node.state.level = level;
+        let web = node.service("web");
+        web.problems.push(Problem::of_service(&web.name, ProblemKind::UnfitStandby, "no room".to_owned()));
+        assert_eq!(node.watch(40), [Firing]);
+        for _ in 0..2 {
+            node.set_down("web", true);
+            assert_eq!(node.watch(70), [Worse]);
+            assert_eq!(node.last_news(), ["web", ""]);
+            node.set_down("web", false);
+            assert_eq!(node.watch(70), [Better]);
+            assert_eq!(node.last_news(), ["", "web"]);
+        }
+        assert_eq!(node.state.incident_ledger.is_some(), level == FeatureLevel::V0_13);
+    }
+}
+
+#[test]
+fn a_planned_stop_is_told_only_if_clients_wait_too_long() {
+    let mut node = WatchingNode::new();
+    node.service("web").traffic = Some(Arc::default());
+    for (name, seconds, expected) in
+        [("api", 60, vec![]), ("web", 20, vec![]), ("web", 40, vec![Firing, Resolved])]
+    {
+        node.service(name).replicas.healthy = 0;
+        let mut sent = node.watch(seconds);
+        node.service(name).replicas.healthy = 1;
+        sent.extend(node.watch(60));
+        assert_eq!(sent, expected);
+    }
+}
+
+#[test]
+fn an_open_alert_is_repeated_once_a_day() {
+    let mut node = WatchingNode::new();
+    node.set_down("web", true);
+    assert_eq!(node.watch(40), [Firing]);
+    node.view.at.0 += 86_300_000;
+    assert_eq!(node.watch(60), []);
+    assert_eq!(node.watch(100), [Firing]);
+    assert!(node.last().news.reminder);
+    assert_eq!(node.last_news(), ["", ""]);
+}
+
+#[test]
+fn undelivered_messages_arrive_later_in_their_order() {
+    let mut node = WatchingNode::new();
+    node.is_receiver_broken = true;
+    for name in ["web", "api"] {
+        node.set_down(name, true);
+        node.watch(40);
+    }
+    node.is_receiver_broken = false;
+    assert_eq!(node.watch(100), [Firing, Worse]);
+    assert_eq!(node.last_news(), ["api", ""]);
+}
+
+#[test]
+fn an_outage_during_which_nobody_could_send_is_one_report() {
+    let mut node = WatchingNode::new();
+    node.is_receiver_broken = true;
+    node.set_down("web", true);
+    node.watch(40);
+    node.is_receiver_broken = false;
+    node.set_down("web", false);
+    assert_eq!(node.watch(200), [Resolved]);
+    assert!(node.last().news.afterwards);
+    assert_eq!(node.last_news(), ["web", "web"]);
+}
+
+#[test]
+fn wording_a_blackout_is_one_report_with_its_length() {
+    let mut node = WatchingNode::new();
+    node.reboot(60);
+    node.set_down("web", true);
+    assert_eq!(node.watch(40), []);
+    node.set_down("web", false);
+    assert_eq!(node.watch(200), [Resolved]);
+    assert!(node.last().news.afterwards);
     assert_eq!(
-        list_notifications(&levels),
-        [(IncidentStatus::Firing, Severity::Warning), (IncidentStatus::Worse, Severity::Critical)]
+        node.last().incident.notification.summary,
+        "web was down for about 1 min 40 s: n1 was off or restarting"
     );
 }
 
 #[test]
+fn a_quick_reboot_and_the_return_of_one_node_are_no_blackout() {
+    for (seconds, leader) in [(15, "n1"), (600, "n2")] {
+        let mut node = WatchingNode::new();
+        node.reboot(seconds);
+        node.view.standing.leader = Some(id(leader));
+        node.watch(2);
+        node.view.standing.leader = Some(id("n1"));
+        assert_eq!(node.watch(100), []);
+    }
+}
+
+#[test]
+fn a_loss_of_the_quorum_has_one_recovery_that_names_the_services() {
+    let mut node = WatchingNode::new();
+    node.set_cut_off(true);
+    assert_eq!(node.watch(35), [Firing]);
+    node.set_cut_off(false);
+    node.set_down("web", true);
+    assert_eq!(node.watch(20), []);
+    node.set_down("web", false);
+    assert_eq!(node.watch(200), [Resolved]);
+    assert_eq!(node.last_news(), ["", "web"]);
+}
+
+#[test]
+fn isolated_nodes_leave_the_first_message_to_one_of_them() {
+    for (others_may_decide, wait) in [(true, 90), (false, 30)] {
+        let mut node = WatchingNode::new();
+        node.view.me = id("n3");
+        node.set_cut_off(true);
+        node.view.standing.others_may_decide = others_may_decide;
+        assert_eq!(node.watch(wait), []);
+        assert_eq!(node.watch(3), [Firing]);
+    }
+}
+
+#[test]
 fn a_healing_split_is_not_told_as_worse_when_the_log_arrives_before_the_heartbeats() {
-    let (mut tracker, mut view) = cut_off_node_that_received_the_log();
-    assert_eq!(watch(&mut tracker, &mut view, 13..16), []);
-    view.standing.quorum = true;
-    view.standing.others_may_decide = false;
-    assert_eq!(watch(&mut tracker, &mut view, 16..40), [(IncidentStatus::Resolved, Severity::Warning)]);
+    let mut majority = WatchingNode::new();
+    majority.set_state_of_n2(NodeState::Lost);
+    assert_eq!(majority.watch(35), [Firing]);
+    for (stays_cut_off, expected) in [(false, Resolved), (true, Worse)] {
+        let mut node = WatchingNode::new();
+        node.set_cut_off(true);
+        assert_eq!(node.watch(35), [Firing]);
+        node.state = majority.state.clone();
+        assert_eq!(node.watch(5), []);
+        node.set_cut_off(stays_cut_off);
+        node.view.standing.leader = Some(id("n3"));
+        assert_eq!(node.watch(2), []);
+        node.view.standing.leader = Some(id("n1"));
+        assert_eq!(node.watch(100), [expected]);
+    }
 }
 
 #[test]
-fn a_node_that_stays_without_a_quorum_after_the_log_arrived_says_so_once_more() {
-    let (mut tracker, mut view) = cut_off_node_that_received_the_log();
-    assert_eq!(watch(&mut tracker, &mut view, 13..22), []);
-    assert_eq!(watch(&mut tracker, &mut view, 22..60), [(IncidentStatus::Worse, Severity::Critical)]);
+fn a_warning_is_told_again_as_critical_unless_it_was_critical_a_moment_before() {
+    for (calm_seconds, expected) in [(2, vec![Firing]), (15, vec![Firing, Worse])] {
+        let mut node = WatchingNode::new();
+        let mut sent = Vec::new();
+        for (level, seconds) in [
+            (Severity::Critical, 32 - calm_seconds),
+            (Severity::Warning, calm_seconds),
+            (Severity::Critical, 60),
+        ] {
+            node.service("web").verdict.level = level;
+            sent.extend(node.watch(seconds));
+        }
+        assert_eq!(sent, expected);
+        assert_eq!(node.last().incident.notification.level, Severity::Critical);
+    }
 }
 
 #[test]
-fn a_moment_without_a_quorum_after_a_reported_split_is_not_told() {
-    let (mut tracker, mut view) = cut_off_node_that_received_the_log();
-    view.standing.quorum = true;
-    view.standing.others_may_decide = false;
-    assert_eq!(watch(&mut tracker, &mut view, 13..15), []);
-    view.standing.quorum = false;
-    view.standing.others_may_decide = true;
-    assert_eq!(watch(&mut tracker, &mut view, 15..17), []);
-}
-
-/// Returns the second at which a node without a quorum first notifies, if it must wait 10 s, or 60 s while the others may
-/// have a quorum. From the given second on, it believes that they have none.
-fn first_notification_if_nobody_decides_from(certain_from: u64) -> Option<u64> {
-    let config =
-        NotifyConfig { after: Millis(10_000), cut_off_after: Millis(60_000), ..NotifyConfig::default() };
-    let mut tracker = IncidentTracker::new(&config, None);
-    let mut view = view_with_receivers();
-    view.standing.quorum = false;
-    (0..100).find(|&second| {
-        view.standing.others_may_decide = second < certain_from;
-        watch(&mut tracker, &mut view, second..second + 1);
-        tracker.unrecorded_change().is_some()
-    })
-}
-
-#[test]
-fn the_short_wait_counts_only_the_time_in_which_no_side_had_a_quorum() {
-    assert_eq!(first_notification_if_nobody_decides_from(0), Some(10));
-    // Each look counts the second before it.
-    assert_eq!(first_notification_if_nobody_decides_from(31), Some(40));
-    assert_eq!(first_notification_if_nobody_decides_from(56), Some(60));
-    assert_eq!(first_notification_if_nobody_decides_from(100), Some(60));
+fn the_silence_of_a_project_covers_its_services() {
+    let mut node = WatchingNode::new();
+    Arc::make_mut(&mut node.service("web").spec).group = Some("shop".parse().unwrap());
+    let silence = quorate_state::incident::Silence {
+        until: WallMs(u64::MAX),
+        by: String::new(),
+        reason: String::new(),
+    };
+    node.view.cluster.silences.insert("service/shop.stack".to_owned(), silence);
+    node.set_down("web", true);
+    node.set_down("api", true);
+    assert_eq!(node.watch(60), [Firing]);
+    assert_eq!(node.last_news(), ["api", ""]);
+    node.set_down("web", false);
+    assert_eq!(node.watch(200), []);
 }

@@ -12,6 +12,7 @@ pub(super) mod http_server;
 pub(super) mod node_facts;
 pub(crate) mod notifications;
 pub(super) mod notifier;
+mod notifier_files;
 pub(super) mod outlook;
 pub(super) mod receivers;
 pub(super) mod recorder;

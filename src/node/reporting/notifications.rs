@@ -14,6 +14,7 @@ use quorate_model::plugin::plugin_name;
 use quorate_model::text::clean_line;
 use quorate_state::ClusterRecord;
 use quorate_state::incident::{Incident, IncidentStatus};
+use quorate_state::incident_ledger::MessageNews;
 use quorate_view::Severity;
 use serde_json::{Value, json};
 
@@ -31,9 +32,10 @@ pub async fn notify_receivers(
     cluster: &ClusterRecord,
     node: &NodeId,
     incident: &Incident,
+    news: &MessageNews,
     paused: &mut PausedReceivers,
 ) -> Vec<(String, Result<(), String>)> {
-    let message = &build_message(cluster, node, incident);
+    let message = &build_message(cluster, node, incident, news);
     let due = receivers.iter().filter(|(name, _)| !incident.delivery.reached.contains(name));
     let mut sending = Vec::new();
     let mut outcomes = Vec::new();
@@ -67,18 +69,32 @@ pub async fn notify_receivers(
     outcomes
 }
 
-fn build_message(cluster: &ClusterRecord, node: &NodeId, incident: &Incident) -> Value {
+/// The name of a cluster that was given none.
+pub const DEFAULT_CLUSTER_NAME: &str = "quorate";
+
+/// Many clusters have the default name, so the start of the id tells them apart.
+fn label_cluster(cluster: &ClusterRecord) -> String {
+    if cluster.name == DEFAULT_CLUSTER_NAME {
+        format!("{} {:.6}", cluster.name, cluster.id.0)
+    } else {
+        cluster.name.clone()
+    }
+}
+
+fn build_message(cluster: &ClusterRecord, node: &NodeId, incident: &Incident, news: &MessageNews) -> Value {
     let notification = &incident.notification;
     let word = match notification.status {
+        _ if news.reminder => "REMINDER",
+        IncidentStatus::Better | IncidentStatus::Resolved if news.afterwards => "REPORT",
         IncidentStatus::Firing if notification.level == Severity::Critical => "CRITICAL",
         IncidentStatus::Firing => "WARNING",
         IncidentStatus::Worse if notification.level == Severity::Critical => "CRITICAL, WORSE",
         IncidentStatus::Worse => "WORSE",
-        IncidentStatus::Better => "BETTER",
+        IncidentStatus::Better => "RECOVERED",
         IncidentStatus::Resolved => "RESOLVED",
         IncidentStatus::Test => "TEST",
     };
-    let title = format!("[{}] {word}: {}", cluster.name, notification.summary);
+    let title = format!("[{}] {word}: {}", label_cluster(cluster), notification.summary);
     json!({
         "incident": format!("{}-{}", cluster.id, incident.number),
         "sequence": notification.sequence,
@@ -89,6 +105,10 @@ fn build_message(cluster: &ClusterRecord, node: &NodeId, incident: &Incident) ->
         "began_at": incident.began_at,
         "at": notification.at,
         "alerts": incident.told,
+        "down": news.down,
+        "recovered": news.recovered,
+        "afterwards": news.afterwards,
+        "reminder": news.reminder,
         "text": quote_for_chat(&format!("{title}\n{}", notification.details)),
         "title": title,
         "details": notification.details,

@@ -6,37 +6,30 @@ use std::time::Duration;
 use quorate_host::cluster_time::cluster_now;
 use quorate_host::system::boot_now;
 use quorate_host::ticks::aligned_interval;
-use quorate_state::command::{Actor, Command, Proposal};
+use quorate_state::command::{Actor, Proposal};
 use quorate_state::incident::{Delivery, Incident, IncidentStatus, Notification};
-use quorate_view::{IncidentStep, IncidentTracker, Severity};
+use quorate_state::incident_ledger::MessageNews;
+use quorate_view::{IncidentStep, Severity};
 
 use super::receivers::{await_receivers, forget_removed_receivers, list_receivers};
 use super::view_publisher::QuietViewer;
 use crate::context::NodeContext;
 use crate::leader::proposals;
 use crate::reporting::notifications::{PausedReceivers, notify_receivers};
+use crate::reporting::notifier_files::NotifierFiles;
 
-const UNRECORDED_FILE: &str = "incident.json";
 const SUBMIT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Runs until the node ends.
 pub(crate) async fn watch_alerts(context: Arc<NodeContext>) {
     let config = &context.options.config.notify;
-    let file = context.options.data_dir.join(UNRECORDED_FILE);
-    let mut unrecorded: Option<Incident> =
-        tokio::fs::read(&file).await.ok().and_then(|bytes| serde_json::from_slice(&bytes).ok());
-    let mut tracker = IncidentTracker::new(config, unrecorded.clone());
+    let (mut files, mut tracker) = NotifierFiles::restore_tracker(&context.options.data_dir, config).await;
     let mut paused = PausedReceivers::new();
     let mut viewer = QuietViewer::default();
     let mut ticker = aligned_interval(Duration::from_millis((config.after.0 / 10).min(1_000)));
     while !*context.wakeups.stopping.borrow() {
         await_receivers(&context).await;
-        if unrecorded.as_ref() != tracker.unrecorded_change() {
-            unrecorded = tracker.unrecorded_change().cloned();
-            if let Err(error) = tokio::fs::write(&file, serde_json::json!(unrecorded).to_string()).await {
-                tracing::warn!(%error, "a restart may repeat the last notification");
-            }
-        }
+        files.save_tracker(&tracker).await;
         let shared = context.clone();
         let Ok((view, returned_viewer)) =
             tokio::task::spawn_blocking(move || (viewer.take_look(&shared), viewer)).await
@@ -47,20 +40,21 @@ pub(crate) async fn watch_alerts(context: Arc<NodeContext>) {
             continue;
         };
         viewer = returned_viewer;
-        match tracker.next_step(&view, boot_now()) {
-            Some(IncidentStep::Record(incident)) => {
-                let proposal = Proposal::new(
-                    Actor::Node(context.node_id().clone()),
-                    cluster_now(),
-                    Command::RecordIncident(incident.into()),
-                );
+        let step = tracker.next_step(&view, &context.applied_state(), boot_now());
+        match step {
+            Some(IncidentStep::Record(command)) => {
+                let proposal = Proposal::new(Actor::Node(context.node_id().clone()), cluster_now(), *command);
                 // The next view shows whether the proposal was committed.
                 drop(proposals::submit(&context, &proposal, SUBMIT_TIMEOUT).await);
             }
-            Some(IncidentStep::Deliver(mut incident)) => {
-                forget_removed_receivers(&context, &mut incident.delivery);
-                let outcomes = send_notification(&context, &incident, &mut paused).await;
-                tracker.note_delivery(&view, incident, outcomes);
+            Some(IncidentStep::Deliver(mut round)) => {
+                forget_removed_receivers(&context, round.delivery_mut());
+                while let Some(message) = round.next_message() {
+                    let outcomes =
+                        send_notification(&context, &message.incident, &message.news, &mut paused).await;
+                    round.note_outcomes(outcomes);
+                }
+                tracker.note_delivery(&view, *round);
                 if !paused.is_empty() {
                     tracker.keep_retry_here(&view);
                 }
@@ -77,12 +71,19 @@ pub(crate) async fn watch_alerts(context: Arc<NodeContext>) {
 async fn send_notification(
     context: &NodeContext,
     incident: &Incident,
+    news: &MessageNews,
     paused: &mut PausedReceivers,
 ) -> Vec<(String, Result<(), String>)> {
     let receivers = &list_receivers(context);
-    let outcomes =
-        notify_receivers(receivers, &context.applied_state().cluster, context.node_id(), incident, paused)
-            .await;
+    let outcomes = notify_receivers(
+        receivers,
+        &context.applied_state().cluster,
+        context.node_id(),
+        incident,
+        news,
+        paused,
+    )
+    .await;
     for (receiver, outcome) in &outcomes {
         match outcome {
             Ok(()) => {
@@ -116,6 +117,7 @@ pub(crate) async fn test_receivers(context: &NodeContext) -> Vec<(String, Result
             notification,
             delivery: Delivery::default(),
         },
+        &MessageNews::default(),
         &mut PausedReceivers::new(),
     )
     .await

@@ -1,0 +1,152 @@
+//! Lists the topics of one view: its problems, and the services that do not serve, even if that is planned.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quorate_model::ids::ServiceName;
+use quorate_model::observation::ExitReason;
+use quorate_model::probes::FAILURE_PATIENCE;
+use quorate_model::units::Millis;
+use quorate_state::event::Severity;
+use quorate_state::incident_ledger::{AlertAspect, AlertTopic};
+
+use crate::incidents::serving::{find_client_obstacle, is_down, list_instances, measure_failed_checks};
+use crate::model::{ClusterView, InstanceState, InstanceView, ServiceView};
+use crate::problem::{ProblemKind, ProblemSubject};
+use crate::problems::{QUORUM_ALERT, find_problems};
+use crate::words::VerdictWord;
+
+#[derive(Debug, Clone)]
+pub(crate) struct TopicFinding {
+    pub subject: ProblemSubject,
+    pub level: Severity,
+    pub cause: String,
+    /// How an instance of the service has failed, with its last line of output.
+    pub crash: Option<String>,
+    /// For how long it has probably been so when a view first shows it.
+    pub detection_time: Millis,
+    /// True for the planned stop of a service that has no clients.
+    pub can_wait: bool,
+    /// True if the service may only be out of sight.
+    pub is_doubtful: bool,
+    pub failed_runs: u64,
+}
+
+impl TopicFinding {
+    pub fn new(subject: ProblemSubject, level: Severity, cause: String) -> Self {
+        Self {
+            subject,
+            level,
+            cause,
+            crash: None,
+            detection_time: Millis(0),
+            can_wait: false,
+            is_doubtful: false,
+            failed_runs: 0,
+        }
+    }
+}
+
+pub(crate) fn quorum_topic() -> AlertTopic {
+    AlertTopic { aspect: AlertAspect::Quorum, key: QUORUM_ALERT.to_owned() }
+}
+
+pub(crate) fn outage_topic(name: &ServiceName) -> AlertTopic {
+    AlertTopic { aspect: AlertAspect::Outage(name.clone()), key: format!("service/{name}") }
+}
+
+pub(crate) fn should_serve(service: &ServiceView) -> bool {
+    service.replicas.wanted > 0 && !service.stopped && !service.deleting && !service.is_helper()
+}
+
+fn choose_aspect(kind: &ProblemKind) -> AlertAspect {
+    use ProblemKind as K;
+    match kind {
+        K::NoQuorum => AlertAspect::Quorum,
+        K::NodeUnheard | K::NodeSuspect | K::NodeLost => AlertAspect::Absence,
+        K::Displaced | K::Exposed | K::UnfitStandby | K::UnsafeUnit => AlertAspect::Protection,
+        K::FailedDeploy | K::HeldRelease => AlertAspect::Deploy,
+        K::RepeatedExits | K::Recurring | K::SuspectChange => AlertAspect::Repeats,
+        _ if kind.is_double_run() => AlertAspect::DoubleRun,
+        _ => AlertAspect::Condition,
+    }
+}
+
+/// `started` has the services that have served since an operator last started them. The first start is no outage.
+pub(crate) fn list_findings(
+    view: &ClusterView,
+    started: &BTreeSet<ServiceName>,
+) -> BTreeMap<AlertTopic, TopicFinding> {
+    let mut findings = BTreeMap::new();
+    for problem in find_problems(view).into_iter().filter(|problem| !problem.quiet) {
+        let mut finding = TopicFinding::new(problem.subject, problem.level, problem.cause);
+        match &finding.subject {
+            ProblemSubject::Job(name) => {
+                finding.failed_runs = view.jobs.get(name).map_or(0, |job| job.failed)
+            }
+            ProblemSubject::Service(name) => {
+                finding.crash = list_instances(view, name).find_map(describe_crash)
+            }
+            _ => {}
+        }
+        findings
+            .entry(AlertTopic { aspect: choose_aspect(&problem.kind), key: problem.key })
+            .or_insert(finding);
+    }
+    for service in view.services.values().filter(|service| should_serve(service)) {
+        if (started.contains(&service.name) || service.verdict.level == Severity::Critical)
+            && let Some(outage) = find_outage(view, service)
+        {
+            findings.insert(outage_topic(&service.name), outage);
+        }
+    }
+    findings
+}
+
+pub(crate) fn find_outage(view: &ClusterView, service: &ServiceView) -> Option<TopicFinding> {
+    let instances = || list_instances(view, &service.name);
+    // Of several instances that crash at once, one is nearly always in the first moment of a run.
+    let all_crash = service.replicas.healthy == 0
+        && service.verdict.level == Severity::Critical
+        && instances().any(|instance| instance.state == InstanceState::Failed);
+    let (cause, detection_time) = if !view.standing.quorum {
+        (service.verdict.word == VerdictWord::Down).then(|| (service.verdict.sentence.clone(), Millis(0)))?
+    } else if all_crash || is_down(view, service) {
+        let hosts = service.nodes.iter().filter_map(|node| view.nodes.get(node));
+        let silent = hosts.filter(|node| !node.observed && !node.is_planned_away());
+        let silence = silent.filter_map(|node| node.heard_ms).min().map(Millis);
+        (
+            service.verdict.sentence.clone(),
+            measure_failed_checks(view, service).or(silence).unwrap_or_default(),
+        )
+    } else {
+        find_client_obstacle(service).or_else(|| find_failed_probe(service))?
+    };
+    let has_clients =
+        service.spec.find_offered_port().is_some() || service.primary.is_some() || service.traffic.is_some();
+    Some(TopicFinding {
+        crash: instances().find_map(describe_crash),
+        detection_time,
+        can_wait: !has_clients && service.verdict.level < Severity::Warning,
+        is_doubtful: service.primary.is_none()
+            && instances().any(|instance| {
+                !instance.observed
+                    || matches!(instance.state, InstanceState::RunningUnconfirmed | InstanceState::Unknown)
+            }),
+        ..TopicFinding::new(ProblemSubject::Service(service.name.clone()), Severity::Critical, cause)
+    })
+}
+
+/// One replica of several that does not answer is no outage, unless requests fail too.
+fn find_failed_probe(service: &ServiceView) -> Option<(String, Millis)> {
+    let problem = service.problems.iter().find(|problem| problem.kind == ProblemKind::NoAnswer)?;
+    let requests_fail = service.traffic.as_ref().is_some_and(|traffic| traffic.last_minute.failures() > 0);
+    (service.replicas.healthy <= 1 || requests_fail).then(|| (problem.cause.clone(), FAILURE_PATIENCE))
+}
+
+fn describe_crash(instance: &InstanceView) -> Option<String> {
+    let exit =
+        instance.exit.as_ref().filter(|_| instance.observed && instance.state == InstanceState::Failed)?;
+    let reason = ExitReason { kind: exit.kind, code: exit.code, signal: exit.signal };
+    let output = instance.output.last().map(|line| format!("; it wrote: {line}")).unwrap_or_default();
+    (!reason.was_ended_by_host()).then(|| format!("{} {reason}{output}", instance.slot))
+}
