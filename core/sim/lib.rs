@@ -32,6 +32,8 @@ mod invariants;
 mod jobs;
 mod join;
 mod network;
+#[cfg(test)]
+mod notification_tests;
 mod operator;
 mod options;
 mod patience;

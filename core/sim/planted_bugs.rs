@@ -284,6 +284,9 @@ pub(super) enum BugKind {
     ViewHidesSecondCopy,
     /// The verdict warns of a cordoned node, which is no problem.
     VerdictWarnsOfCordons,
+    /// While an incident is open, every further outage counts as told.
+    #[cfg(test)]
+    OpenIncidentHidesOutages,
     /// The catalogue marks no listing as stale.
     CatalogueIsNeverStale,
     /// A decision announces a fence for a host whose instances silence frees first.

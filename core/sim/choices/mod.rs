@@ -7,9 +7,9 @@
 mod conditions;
 mod decision_bugs;
 pub(crate) mod forecast;
-mod fork;
+pub(crate) mod fork;
 pub(crate) mod history;
-mod incidents;
+pub(crate) mod incidents;
 mod judge;
 pub(crate) mod report;
 #[cfg(test)]

@@ -34,6 +34,8 @@ mod migration;
 mod needless_stops;
 mod newest_data;
 mod no_livelock;
+#[cfg(test)]
+pub(crate) mod notified;
 mod one_address;
 mod one_fence;
 mod one_instance;
