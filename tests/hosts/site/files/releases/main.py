@@ -121,7 +121,6 @@ class Shop:
     def settle(self) -> None:
         self.owner.end_faults()
         await_true("the site is whole", self.owner.check_whole)
-        self.owner.keep_current_data()
         self.await_current()
         self.await_uploads()
 

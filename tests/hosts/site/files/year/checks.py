@@ -2,19 +2,17 @@
 
 import time
 
-from hosts import HOSTS, SHARED, Failure, await_true, say
+from accounts import check_messages
+from hosts import HOSTS, Failure, await_true, say
 from owner import DATA_OF
 from project import APPLICATIONS
 from witness import EXCLUSIVE, REPLICATED, is_all_clear, list_processes
 
 TIME_TO_NOTICE = 30
-TIME_TO_CALM_DOWN = 90
-# An alert notifies once it has lasted for 30 s, which may be during the next step.
-TIME_TO_NOTIFY = 45
+TIME_TO_CALM_DOWN = 150
 CHECKS = []
 # The writes and double runs that an earlier step has answered for.
 judged = set()
-ends_of_faults = []
 
 
 def check(function):
@@ -104,14 +102,4 @@ def a_fault_spares_the_other_hosts(turn):
             yield f"host {host} lost its processes of {programs}"
 
 
-@check
-def planned_work_notifies_nobody(turn):
-    notifications = [line.split(" ", 2) for line in (SHARED / "notifications").read_text().splitlines()]
-    if sum(status == "test" for _, status, _ in notifications) < len(HOSTS):
-        yield "the test notifications of the hosts have not all arrived"
-    if turn.struck:
-        ends_of_faults.append(time.time())
-    since = max([turn.began, *(end + TIME_TO_NOTIFY for end in ends_of_faults)])
-    for sent, status, title in notifications:
-        if int(sent) >= since and status in ("firing", "worse"):
-            yield f"planned work notified: {title}"
+check(check_messages)

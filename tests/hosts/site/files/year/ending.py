@@ -6,6 +6,7 @@ import json
 import socket
 import time
 
+from accounts import close_accounts
 from hosts import HOSTS, SHARED, SHARED_ON_HOST, Failure, await_true, do_together, host_of, reboot_host, say, type_on, wipe_disk
 from owner import PSQL, REDIS, Owner
 from project import ALBUM, ALBUM_HOST, APPLICATIONS, BACKUPS
@@ -133,6 +134,7 @@ def rebuild(turn: Turn, images: list[str]) -> None:
 def lose_all_hosts(turn: Turn) -> None:
     owner = turn.owner
     turn.struck.update(HOSTS)
+    turn.has_paused_visitors = True
     with turn.witness.pause_writes():
         saved = back_up_all(turn)
         # The owner keeps only those images that Quorate has named beforehand.
@@ -150,6 +152,7 @@ def lose_all_hosts(turn: Turn) -> None:
 
 def back_up_and_reboot_all(turn: Turn) -> None:
     turn.struck.update(HOSTS)
+    turn.has_paused_visitors = True
     with turn.witness.pause_writes():
         saved = back_up_all(turn)
         turn.began = time.time()
@@ -157,4 +160,4 @@ def back_up_and_reboot_all(turn: Turn) -> None:
         compare_contents(turn, saved, "after the reboot")
 
 
-ENDING = {function.__name__: function for function in (lose_all_hosts, back_up_and_reboot_all)}
+ENDING = {function.__name__: function for function in (close_accounts, lose_all_hosts, back_up_and_reboot_all)}

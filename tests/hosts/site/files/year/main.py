@@ -13,6 +13,7 @@ import sys
 import threading
 import time
 
+from accounts import compare_downtime
 from checks import CHECKS
 from ending import ENDING
 from hosts import HOSTS, Failure, say, type_on
@@ -85,6 +86,8 @@ def live(seed, drawn, owner):
             break
         is_usable = attempt(turn, Turn.settle)
         attempt(turn, judge)
+        if name in DECK:
+            attempt(turn, compare_downtime)
         say(describe_cost(turn))
         if not is_usable:
             break

@@ -6,12 +6,12 @@ import shutil
 import time
 import urllib.request
 
-from hosts import HOSTS, SHARED, SHARED_ON_HOST, Failure, await_true, do_together, host_of, name_of, site, type_on
+import receiver
+from hosts import HOSTS, SHARED, Failure, await_true, do_together, host_of, name_of, site, type_on
 from project import ALBUM, ALBUM_FILE, ALBUM_HOST, APPLICATIONS, BACKUPS, Project
 
 WAIT = "--wait --timeout 4m"
 AS_FROM_SHELL = "systemd-run --wait --pipe --quiet -p KillMode=process -E HOME=/root"
-RECEIVER = ["sh", "-c", f'echo "$(date +%s) $QUORATE_STATUS $QUORATE_TITLE" >>{SHARED_ON_HOST}/notifications']
 PSQL = "PGPASSWORD=site PGCONNECT_TIMEOUT=5 psql -h db.quorate.internal -U postgres -At"
 REDIS = "REDISCLI_AUTH=site timeout 10 redis-cli -e -h redis.quorate.internal"
 ADD_PHOTO = """mkdir -p /data/$0/empty; cd /data/$0; head -c 300000 /dev/urandom >"a photo"; ln -s "a photo" cover
@@ -121,10 +121,6 @@ class Owner:
 
     def start_node(self, host, command):
         type_on(host, self.write_start(command))
-        setting = f"notify: {json.dumps({'receivers': [{'command': RECEIVER}]})}\n"
-        site("on", host, "tee", "-a", "/var/lib/quorate/node/node.yaml", text=setting)
-        type_on(host, "systemctl restart quorate")
-        await_true(f"host {host} can notify", lambda: type_on(host, "quorate alerts --test"))
 
     def join(self, host):
         member = min(set(HOSTS) - {host})
@@ -132,7 +128,6 @@ class Owner:
         self.start_node(host, f"join {json.loads(answer)['token']}")
 
     def form_cluster(self) -> None:
-        (SHARED / "notifications").touch()
         do_together(self.install, HOSTS)
         site("heal")
         self.start_node(1, "init")
@@ -146,6 +141,9 @@ class Owner:
         shutil.copytree(os.environ["QUORATE_REDIS_PACKAGES"], SHARED / "redis")
         publish_names()
         self.form_cluster()
+        receiver.listen()
+        self.quorate(f"config put notify --secret -f - <<<'{receiver.SECRET}'")
+        self.quorate("alerts --test")
         self.quorate("config put db-password --secret -f - <<<site")
         self.quorate("config put redis-password --secret -f - <<<site")
         self.quorate("config put backup --secret -f backup.env")
@@ -187,13 +185,10 @@ class Owner:
                 chosen.add(row["service"])
         return chosen
 
-    def keep_current_data(self):
-        """Answers each alert about data that were left behind, and returns the services that had one."""
-        displaced = [row for row in self.list("state") if row.get("displaced", [])]
-        # The answer for the first member of a restored database also counts for the others, so it comes last.
-        for row in reversed(displaced):
-            self.quorate(f"state {row['instance']} --keep")
-        return {row["service"] for row in displaced}
+    def list_data_left_behind(self) -> set[tuple[str, str]]:
+        """Returns each record of data that were left behind, with its service."""
+        rows = self.list("state")
+        return {(row["service"], json.dumps(entry, sort_keys=True)) for row in rows for entry in row.get("displaced", [])}
 
 
 def make_image(host: int, name: str, release: int) -> None:

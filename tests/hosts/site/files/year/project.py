@@ -17,6 +17,7 @@ APPLICATIONS = ("web", "shop", "notes")
 BACKUPS = f"{SHARED_ON_HOST}/backups"
 MAX_LOSS_SECONDS = 300
 FOLDER = SHARED / "year"
+START_NOTES = f'test ! -e {SHARED_ON_HOST}/notes-crash; exec sh ledger.sh notes "$QUORATE_STATE_DIR" "$HOST:$PORT"'
 ALBUM = "/srv/album"
 ALBUM_HOST = 1
 ALBUM_FILE = {
@@ -77,7 +78,7 @@ class Project:
             "labels": {"host": "notes.example"},
             "state": {"dir": "data", "copies": 1, "every": "10s"},
             "spec": {
-                "command": ["sh", "-c", 'exec sh ledger.sh notes "$QUORATE_STATE_DIR" "$HOST:$PORT"'],
+                "command": ["sh", "-ec", START_NOTES],
                 "user": "www-data",
                 "port": "auto",
                 "environment": {"RELEASE": str(self.releases["notes"])},

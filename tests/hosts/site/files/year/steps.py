@@ -7,8 +7,22 @@ It draws only from `turn.draw`, and names hosts by their role, so that a seed me
 import contextlib
 import time
 
-from hosts import HOSTS, Failure, Snapshot, await_true, name_of, reboot_host, say, shut_down_host, wipe_disk
-from owner import WAIT
+from accounts import LONG_OUTAGE
+from hosts import (
+    HOSTS,
+    SHARED,
+    Failure,
+    Snapshot,
+    await_true,
+    do_together,
+    name_of,
+    reboot_host,
+    say,
+    shut_down_host,
+    type_on,
+    wipe_disk,
+)
+from owner import DATA_OF, PSQL, WAIT
 from project import ALBUM_HOST, APPLICATIONS
 from turn import Turn
 from witness import fetch, list_processes
@@ -176,12 +190,48 @@ def cut(turn, role):
     await_failovers(turn, host)
 
 
+def await_outage(turn: Turn, application: str, seconds: float = LONG_OUTAGE + 5) -> None:
+    def has_lasted() -> bool:
+        return any(end - start > seconds for start, end in turn.witness.list_outages(application, turn.began))
+
+    await_true(f"{application} has failed for {seconds} s", has_lasted)
+
+
+@step()
+def power_cut(turn: Turn) -> None:
+    turn.struck.update(HOSTS)
+    do_together(turn.owner.power_off, HOSTS)
+    await_outage(turn, "web", 35)
+
+
+@step()
+def crash_loop(turn: Turn) -> None:
+    switch = SHARED / "notes-crash"
+    switch.touch()
+    try:
+        type_on(turn.owner.find_host("notes"), "pkill -KILL -f '^busybox httpd -r notes '")
+        await_outage(turn, "notes")
+    finally:
+        switch.unlink()
+
+
+@step()
+def broken_query(turn: Turn) -> None:
+    """Every request fails, while the program runs and passes its health check."""
+    type_on(1, f"{PSQL} -c 'alter table visits rename key to renamed'")
+    try:
+        await_outage(turn, "web")
+    finally:
+        type_on(1, f"{PSQL} -c 'alter table visits rename renamed to key'")
+
+
 @step()
 def cut_all(turn):
-    """The private network is gone until the leases have run out."""
+    """The private network is gone until the leases have run out, and somebody has to be told."""
     turn.struck.update(HOSTS)
     turn.owner.cut(*HOSTS)
     await_true("the primary steps down", lambda: all(process.program != "primary" for process in list_processes()))
+    await_outage(turn, "web")
 
 
 @step()
@@ -191,7 +241,7 @@ def restore(turn):
     turn.witness.await_writes("shop", count=2)
     mistake = turn.witness.writes["shop"][-1]
     turn.owner.quorate(f"state shop --restore latest --confirm shop {WAIT}")
-    turn.known_losses |= turn.owner.keep_current_data()
+    turn.known_losses.add(DATA_OF["shop"])
     if mistake.key in await_true("the shop answers", lambda: fetch(1, "shop")).keys:
         turn.report("the restored shop has a write that came after its backup")
 
@@ -199,12 +249,13 @@ def restore(turn):
 @step()
 def restore_database(turn: Turn) -> None:
     owner = turn.owner
-    with turn.witness.pause_writes():
-        owner.quorate("backups db --now")
-        fetch(1, "web", "mistake")
-        owner.quorate(f"state db --restore latest --confirm db {WAIT}")
-        turn.began = time.time()
-    owner.quorate("state db --keep")
+    began = time.time()
+    owner.quorate("backups db --now")
+    fetch(1, "web", "mistake")
+    owner.quorate(f"state db --restore latest --confirm db {WAIT}")
+    ended = time.time()
+    turn.may_lose["web"] = lambda write: began <= write.acknowledged <= ended
+    turn.may_lose_silently.add("web")
     if "mistake" in await_true("the application answers", lambda: fetch(1, "web")).keys:
         turn.report("the restored database has a row that came after its backup")
 

@@ -16,12 +16,15 @@ class Turn:
         self.began = time.time()
         self.processes_before = list_processes()
         self.nodes_before = owner.read_nodes()
+        self.left_behind_before = owner.list_data_left_behind()
         self.finds = []
+        # The visitors cannot confirm an outage during their pause.
+        self.has_paused_visitors = False
         # The hosts that suffered a fault. A step without any is planned work.
         self.struck = set()
         # For each application, a test of whether an acknowledged write may be missing.
         self.may_lose = {}
-        # The applications whose loss the cluster cannot know about.
+        # The applications whose loss `quorate state` need not name.
         self.may_lose_silently = set()
         # The services whose loss the owner has chosen, or was told about.
         self.known_losses = set()
@@ -61,7 +64,7 @@ class Turn:
         self.owner.end_faults()
         await_true("the site is whole", self.owner.check_whole)
         self.witness.await_writes(*APPLICATIONS)
-        self.known_losses |= self.owner.keep_current_data()
+        self.known_losses |= {service for service, _ in self.owner.list_data_left_behind() - self.left_behind_before}
         self.read_at = time.time()
         for name in APPLICATIONS:
             self.pages[name] = await_true(f"all fronts serve {name}", lambda name=name: [fetch(host, name) for host in HOSTS])

@@ -60,14 +60,7 @@ def fetch(host, application, key=""):
 
 
 def is_all_clear(status):
-    """Whether the verdict is HEALTHY, or would be if the year's faults were days apart.
-
-    Quorate remembers repeated trouble for an hour, and a reverted log or a failed deploy for some minutes. Such a memory
-    must neither count as a false alarm nor excuse an outage.
-    """
-    remembered = ("flapping_link", "recurring", "log", "failed_deploy")
-    are_memories = [problem["kind"] in remembered for problem in status["problems"]]
-    return status["verdict"]["word"] == "healthy" or (bool(are_memories) and all(are_memories))
+    return status["verdict"]["word"] == "healthy"
 
 
 def read_proc(pid, name):
@@ -169,3 +162,11 @@ class Witness:
         """Lists the spans between acknowledged writes, up to now."""
         times = [write.acknowledged for write in self.list_writes(application, since)]
         return list(itertools.pairwise([since, *times, time.time()]))
+
+    def list_outages(self, application: str, since: float) -> list[tuple[float, float]]:
+        """Lists the spans from a failed request to the next acknowledged one."""
+        outages = []
+        for start, end in self.list_pauses(application, since):
+            if failed := [sent for sent in self.failures[application] if start <= sent < end]:
+                outages.append((failed[0], end))
+        return outages
