@@ -139,7 +139,7 @@ impl IncidentTracker {
             }
             // Wait only for the first attempt: a broken receiver must not delay news for the other receivers.
             Some(record) if record.incident.delivery.failures == 0 => return None,
-            _ => LedgerEditor::new(view, &self.watch, current.as_ref()).decide_change()?,
+            _ => LedgerEditor::new(view, &self.watch, current.as_ref()).decide_change(state)?,
         };
         changed.incident.step = step;
         if has_log {

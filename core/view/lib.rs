@@ -27,6 +27,7 @@ mod ended_runs;
 mod evidence;
 mod exit_advice;
 mod explanation;
+mod failed_requests;
 mod failures;
 mod fence_terms;
 mod fencing;

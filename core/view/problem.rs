@@ -87,6 +87,8 @@ words! {
         Recurring = "recurring",
         // Of a service, as the probes of other nodes find it.
         NoAnswer = "no_answer", UnfitStandby = "unfit_standby",
+        // Of a service with healthy instances, as the fronts find it.
+        FailedRequests = "failed_requests",
     }
 }
 

@@ -22,6 +22,7 @@ const FINDERS: &[Finder] = &[
     crate::failures::find_failure_problems,
     crate::fronts::list_front_problems,
     crate::probe_findings::list_probe_problems,
+    crate::failed_requests::list_request_problems,
 ];
 
 /// Lists the problems of an otherwise complete row, and has its verdict and its explanation follow them.

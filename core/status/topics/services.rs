@@ -340,6 +340,9 @@ fn word_service(narrator: &Narrator<'_>, service: &ServiceView) -> StatusLines {
             _ if !is_down && find_problem(ProblemKind::NoAnswer).is_some() => {
                 ("does not answer other nodes", forms!["It runs, but its clients probably get no answer."])
             }
+            _ if !is_down && find_problem(ProblemKind::FailedRequests).is_some() => {
+                ("fails all requests", forms!["It runs, but its visitors get only errors."])
+            }
             _ if !is_down && find_problem(ProblemKind::UnfitStandby).is_some() => {
                 ("could not fail over", forms!["It runs, but would stay down if its node died."])
             }

@@ -326,7 +326,8 @@ impl TroubleRecord {
         present.extend(self.episodes.iter().filter_map(|known| continue_unrouted(view, known)));
         // Silence just after a start notifies nobody, but after a failover it is a part of the outage.
         let recorded = problems.iter().filter(|problem| !problem.quiet || problem.kind == K::NoAnswer);
-        for problem in recorded.take(MAX_OPEN) {
+        // The record of visits has the failed requests, with their exact times.
+        for problem in recorded.filter(|problem| problem.kind != K::FailedRequests).take(MAX_OPEN) {
             if !self.is_observing && !matches!(problem.kind, K::NoQuorum | K::NodeUnheard | K::Disk) {
                 continue;
             }

@@ -5,8 +5,10 @@
 
 use std::collections::BTreeMap;
 
+use quorate_model::level::FeatureLevel;
 use quorate_model::text::clean_line;
 use quorate_model::units::{Millis, WallMs};
+use quorate_state::State;
 use quorate_state::event::Severity;
 use quorate_state::incident::{Delivery, Incident, IncidentStatus, Notification};
 use quorate_state::incident_ledger::{
@@ -14,7 +16,7 @@ use quorate_state::incident_ledger::{
 };
 
 use super::delivery::{add_to_backlog, is_retry_silenced};
-use super::findings::quorum_topic;
+use super::findings::{list_quorum_dependants, outage_topic, quorum_topic};
 use super::sentences::{self, EndedTopic, format_length};
 use super::watch::{TopicSpell, TopicWatch};
 use crate::alerts::find_silence;
@@ -27,6 +29,8 @@ const REMINDER_INTERVAL: Millis = Millis(86_400_000);
 /// A job that keeps failing is announced this often, and then at most once in each interval.
 const PROMPT_JOB_MESSAGES: u32 = 3;
 const JOB_INTERVAL: Millis = Millis(3_600_000);
+/// The recovery of a service that has been up for this long waits for no other.
+const LONGEST_RECOVERY_WAIT: Millis = Millis(30_000);
 
 struct MessageDraft {
     is_fall: bool,
@@ -52,13 +56,17 @@ impl<'a> LedgerEditor<'a> {
     }
 
     /// Returns the changed record, if anything has changed. The caller sets its step.
-    pub fn decide_change(mut self) -> Option<TrackedIncident> {
+    pub fn decide_change(mut self, state: &State) -> Option<TrackedIncident> {
         if self.watch.is_starting_up() {
             return None;
         }
         self.adopt_consequences();
-        let fall = self.draft_fall();
-        let draft = self.add_report(fall).or_else(|| self.draft_recovery()).or_else(|| self.draft_reminder());
+        let fall = self.draft_fall(state);
+        let draft = self
+            .add_report(fall)
+            .or_else(|| self.draft_recovery())
+            .or_else(|| self.draft_rebuild_report())
+            .or_else(|| self.draft_reminder());
         if let Some(draft) = draft {
             return Some(self.write_message(draft));
         }
@@ -107,6 +115,10 @@ impl<'a> LedgerEditor<'a> {
                 self.note_told(topic, spell, TopicRole::Aftermath);
             } else if has_told_quorum && spell.spans_blackout && spell.was_missed(topic, self.watch.after) {
                 self.note_told(topic, spell, TopicRole::Main);
+                // No message has named it yet, so its recovery announces the fall too.
+                if let Some(told) = self.ledger.topics.iter_mut().find(|told| told.topic == *topic) {
+                    told.messages = 0;
+                }
             } else if self.is_news(topic, spell) && self.is_explained(topic, spell) {
                 self.note_told(topic, spell, role.unwrap_or(TopicRole::Consequence));
             }
@@ -140,7 +152,10 @@ impl<'a> LedgerEditor<'a> {
         };
         let age = self.view.at.duration_since(told.told_at);
         let job_pause = if told.messages < PROMPT_JOB_MESSAGES { self.watch.after } else { JOB_INTERVAL };
-        (told.level < spell.finding.level && spell.critical >= self.watch.after)
+        let has_relapsed =
+            spell.is_relapse && spell.since > told.told_at && spell.has_lasted(self.watch.after);
+        (topic.down_service().is_some() && (has_relapsed || told.messages == 0))
+            || (told.level < spell.finding.level && spell.critical >= self.watch.after)
             || (spell.finding.failed_runs > told.failed_runs && age >= job_pause)
             || (told.role == TopicRole::Aftermath && age >= REMINDER_INTERVAL)
     }
@@ -155,7 +170,7 @@ impl<'a> LedgerEditor<'a> {
             && (!is_fall(topic) || spell.has_lasted(moment))
     }
 
-    fn draft_fall(&mut self) -> Option<MessageDraft> {
+    fn draft_fall(&mut self, state: &State) -> Option<MessageDraft> {
         let mut fallen = self.list_unsilenced();
         if !fallen.iter().any(|(topic, spell)| self.is_news(topic, spell)) {
             return None;
@@ -171,12 +186,18 @@ impl<'a> LedgerEditor<'a> {
             let role = if follows && !is_fall(topic) { TopicRole::Consequence } else { TopicRole::Main };
             self.note_told(topic, spell, role);
         }
+        let mut summary = vec![sentences::summarise_fall(&fallen)];
+        if fallen.iter().any(|(topic, _)| topic.aspect == AlertAspect::Quorum) {
+            let mut stopping = list_quorum_dependants(self.view, state);
+            stopping.retain(|name| self.ledger.find_topic(&outage_topic(name)).is_none());
+            summary.extend(sentences::describe_stops(self.view, &stopping));
+        }
         let down = fallen.iter().filter_map(|(topic, _)| topic.down_service().cloned()).collect();
         Some(MessageDraft {
             is_fall: true,
             level: fallen.iter().map(|(_, spell)| spell.level()).max()?,
             since: fallen.iter().map(|(_, spell)| spell.since).min()?,
-            summary: sentences::summarise_fall(&fallen),
+            summary: summary.join("; "),
             lines: sentences::describe_outages(&fallen),
             news: MessageNews { down, ..MessageNews::default() },
             replaces_last: false,
@@ -252,17 +273,21 @@ impl<'a> LedgerEditor<'a> {
 
     fn draft_recovery(&mut self) -> Option<MessageDraft> {
         let last = self.last.filter(|_| self.watch.sees_cluster)?;
-        let (mut over, lasting): (Vec<ToldTopic>, Vec<ToldTopic>) = self
-            .ledger
-            .topics
-            .iter()
-            .cloned()
-            .partition(|told| self.measure_absence(told) >= self.watch.after);
+        let after = self.watch.after;
+        let is_urgent = self.ledger.topics.iter().any(|told| {
+            told.topic.down_service().is_some()
+                && self.measure_absence(told) >= after.max(LONGEST_RECOVERY_WAIT)
+        });
+        // A message that cannot wait takes along the ends that are nearly due.
+        let calm = if is_urgent { after - self.watch.moment() } else { after };
+        let (mut over, lasting): (Vec<ToldTopic>, Vec<ToldTopic>) =
+            self.ledger.topics.iter().cloned().partition(|told| self.measure_absence(told) >= calm);
         let is_resolved =
             last.incident.is_open() && lasting.iter().all(|told| told.role == TopicRole::Aftermath);
         let is_main = |told: &ToldTopic| told.role == TopicRole::Main;
-        let is_due =
-            is_resolved || over.iter().any(|told| is_main(told) && !self.awaits_others(told, &lasting));
+        let is_due = is_urgent
+            || is_resolved
+            || over.iter().any(|told| is_main(told) && !self.awaits_others(told, &lasting));
         self.ledger.topics = lasting;
         if !is_due {
             for told in over.into_iter().filter(is_main) {
@@ -273,12 +298,15 @@ impl<'a> LedgerEditor<'a> {
         if over.iter().any(is_main) {
             over.retain(is_main);
         }
+        let unannounced = over.iter().filter(|told| told.messages == 0);
+        let down = unannounced.filter_map(|told| told.topic.down_service().cloned()).collect();
         let ended = Vec::from_iter(over.into_iter().map(|told| EndedTopic {
             until: self.view.at - self.measure_absence(&told),
             since: told.since,
             topic: told.topic,
         }));
         let mut draft = self.draft_ends(&ended, sentences::summarise_recovery(self.view, &ended));
+        draft.news.down = down;
         if ended.is_empty() {
             draft.summary = "all alerts are over".to_owned();
         }
@@ -286,7 +314,7 @@ impl<'a> LedgerEditor<'a> {
         if !unheard.is_empty() && unheard.iter().all(|topic| self.ledger.find_topic(topic).is_none()) {
             draft.replaces_last = true;
             draft.news.afterwards = true;
-            draft.news.down.clone_from(&last.ledger.news.down);
+            draft.news.down.extend(last.ledger.news.down.clone());
             draft.lines.push(format!(
                 "This message could not be sent at the time: {}",
                 last.incident.notification.summary
@@ -300,6 +328,26 @@ impl<'a> LedgerEditor<'a> {
                 last.incident.cause
             ));
         }
+        Some(draft)
+    }
+
+    /// New hosts have never seen the old cluster, so they can report its loss, but not the length of the outage.
+    fn draft_rebuild_report(&mut self) -> Option<MessageDraft> {
+        let view = self.view;
+        let recovery =
+            view.cluster.recovery.as_ref().filter(|it| !it.open && it.at > self.ledger.reported_at)?;
+        let is_due = self.watch.sees_cluster
+            && view.cluster.level >= FeatureLevel::V0_13
+            && (self.watch.after..REMINDER_INTERVAL).contains(&view.at.duration_since(recovery.at))
+            && !self.watch.spells.keys().any(is_fall)
+            && find_silence(view, "recovery").is_none();
+        if !is_due {
+            return None;
+        }
+        self.ledger.reported_at = recovery.at;
+        let mut draft = self.draft_ends(&[], format!("the cluster was {}", recovery.what));
+        draft.since = recovery.at;
+        draft.news.afterwards = true;
         Some(draft)
     }
 

@@ -5,10 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use quorate_model::ids::ServiceName;
 use quorate_model::observation::ExitReason;
 use quorate_model::probes::FAILURE_PATIENCE;
-use quorate_model::units::Millis;
+use quorate_model::units::{Millis, WallMs};
+use quorate_state::State;
 use quorate_state::event::Severity;
 use quorate_state::incident_ledger::{AlertAspect, AlertTopic};
 
+use crate::failed_requests::{ALL_REQUESTS_FAIL, SHORTEST_FAILURE, are_requests_failing};
 use crate::incidents::serving::{find_client_obstacle, is_down, list_instances, measure_failed_checks};
 use crate::model::{ClusterView, InstanceState, InstanceView, ServiceView};
 use crate::problem::{ProblemKind, ProblemSubject};
@@ -28,6 +30,8 @@ pub(crate) struct TopicFinding {
     pub can_wait: bool,
     /// True if the service may only be out of sight.
     pub is_doubtful: bool,
+    /// True if the fronts confirm the outage.
+    pub has_failed_visitors: bool,
     pub failed_runs: u64,
 }
 
@@ -41,6 +45,7 @@ impl TopicFinding {
             detection_time: Millis(0),
             can_wait: false,
             is_doubtful: false,
+            has_failed_visitors: false,
             failed_runs: 0,
         }
     }
@@ -109,7 +114,7 @@ pub(crate) fn find_outage(view: &ClusterView, service: &ServiceView) -> Option<T
         && service.verdict.level == Severity::Critical
         && instances().any(|instance| instance.state == InstanceState::Failed);
     let (cause, detection_time) = if !view.standing.quorum {
-        (service.verdict.word == VerdictWord::Down).then(|| (service.verdict.sentence.clone(), Millis(0)))?
+        (explain_outage_without_quorum(view, service)?, Millis(0))
     } else if all_crash || is_down(view, service) {
         let hosts = service.nodes.iter().filter_map(|node| view.nodes.get(node));
         let silent = hosts.filter(|node| !node.observed && !node.is_planned_away());
@@ -119,13 +124,16 @@ pub(crate) fn find_outage(view: &ClusterView, service: &ServiceView) -> Option<T
             measure_failed_checks(view, service).or(silence).unwrap_or_default(),
         )
     } else {
-        find_client_obstacle(service).or_else(|| find_failed_probe(service))?
+        find_client_obstacle(service)
+            .or_else(|| find_failed_probe(service))
+            .or_else(|| find_failed_requests(service))?
     };
     let has_clients =
         service.spec.find_offered_port().is_some() || service.primary.is_some() || service.traffic.is_some();
     Some(TopicFinding {
         crash: instances().find_map(describe_crash),
         detection_time,
+        has_failed_visitors: are_requests_failing(service, WallMs(0), view.at),
         can_wait: !has_clients && service.verdict.level < Severity::Warning,
         is_doubtful: service.primary.is_none()
             && instances().any(|instance| {
@@ -134,6 +142,33 @@ pub(crate) fn find_outage(view: &ClusterView, service: &ServiceView) -> Option<T
             }),
         ..TopicFinding::new(ProblemSubject::Service(service.name.clone()), Severity::Critical, cause)
     })
+}
+
+/// While another side may have a quorum, it may also run the service, and it announces the outage itself.
+fn explain_outage_without_quorum(view: &ClusterView, service: &ServiceView) -> Option<String> {
+    if service.verdict.word == VerdictWord::Down {
+        return Some(service.verdict.sentence.clone());
+    }
+    let is_certain = !view.standing.others_may_decide && view.standing.lease_left_ms == 0;
+    (is_certain && are_requests_failing(service, WallMs(0), view.at)).then(|| ALL_REQUESTS_FAIL.to_owned())
+}
+
+/// Lists the services whose instances all stop at a deadline if no quorum renews the leases.
+pub(super) fn list_quorum_dependants<'a>(view: &'a ClusterView, state: &State) -> Vec<&'a ServiceName> {
+    let stops = |name: &ServiceName| {
+        state.claims_of(name).next().is_some()
+            && state.claims_of(name).all(|(slot, claim)| {
+                !claim.critical
+                    && !state.are_deadlines_lifted(&claim.node)
+                    && state.patience_of(slot, claim).span().is_some()
+            })
+    };
+    view.services.values().filter(|row| should_serve(row) && stops(&row.name)).map(|row| &row.name).collect()
+}
+
+fn find_failed_requests(service: &ServiceView) -> Option<(String, Millis)> {
+    let has_failed = service.problems.iter().any(|problem| problem.kind == ProblemKind::FailedRequests);
+    has_failed.then(|| (ALL_REQUESTS_FAIL.to_owned(), SHORTEST_FAILURE))
 }
 
 /// One replica of several that does not answer is no outage, unless requests fail too.

@@ -1,6 +1,6 @@
 //! Words the falls and recoveries of a message.
 
-use quorate_model::ids::NodeId;
+use quorate_model::ids::{NodeId, ServiceName};
 use quorate_model::text::clean_line;
 use quorate_model::units::{Millis, WallMs};
 use quorate_state::incident_ledger::{AlertAspect, AlertTopic};
@@ -59,6 +59,13 @@ pub(super) fn summarise_fall(fallen: &[(&AlertTopic, &TopicSpell)]) -> String {
         Some(impact) => format!("{impact}: {cause}"),
         None => cause.to_owned(),
     }
+}
+
+/// Such as `db and shop stop unless the other nodes have a quorum`.
+pub(super) fn describe_stops(view: &ClusterView, services: &[&ServiceName]) -> Option<String> {
+    let impact = name_with_verb(services.iter().map(|name| name.as_str()).collect(), "stops", "stop")?;
+    let condition = if view.standing.others_may_decide { "unless the other nodes have" } else { "without" };
+    Some(format!("{impact} {condition} a quorum"))
 }
 
 pub(super) fn describe_outages(fallen: &[(&AlertTopic, &TopicSpell)]) -> Vec<String> {

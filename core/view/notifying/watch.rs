@@ -47,6 +47,8 @@ pub(crate) struct TopicSpell {
     critical_hold: Millis,
     /// True if it includes a time in which the whole cluster was away.
     pub spans_blackout: bool,
+    /// True if an earlier occurrence had been over for the whole delay when this one began.
+    pub is_relapse: bool,
     /// True if it needs no report afterwards, because it was told or silenced, or concerned only this node.
     is_settled: bool,
 }
@@ -64,6 +66,7 @@ impl TopicSpell {
             absent: Millis(0),
             critical_hold: Millis(0),
             spans_blackout: false,
+            is_relapse: false,
             is_settled: false,
         }
     }
@@ -184,6 +187,7 @@ impl TopicWatch {
             finding.crash = finding.crash.or(spell.finding.crash.take());
             finding.can_wait &= spell.finding.can_wait;
             finding.is_doubtful &= spell.finding.is_doubtful;
+            finding.has_failed_visitors |= spell.finding.has_failed_visitors;
             spell.finding = finding;
         }
         for (topic, finding) in findings {
@@ -192,9 +196,16 @@ impl TopicWatch {
             let present = unseen.min(self.after - self.moment());
             let sight = self.last_sight.as_ref().filter(|_| topic.aspect == AlertAspect::Quorum);
             let since = sight.map_or(view.at - unseen, |sight| sight.at);
+            let is_relapse = self.spells.contains_key(&topic);
             self.spells.insert(
                 topic,
-                TopicSpell { since, present, is_present: true, ..TopicSpell::new(finding, view.at) },
+                TopicSpell {
+                    since,
+                    present,
+                    is_relapse,
+                    is_present: true,
+                    ..TopicSpell::new(finding, view.at)
+                },
             );
         }
     }
@@ -293,7 +304,8 @@ fn has_run_throughout(view: &ClusterView, topic: &AlertTopic, spell: &TopicSpell
     let Some(service) = topic.down_service().and_then(|name| view.services.get(name)) else { return false };
     // The replicas of a database keep running while it has no primary.
     let needs_quorum = service.primary.is_some() && service.replicas.wanted > 1;
-    (spell.finding.is_doubtful || (spell.spans_blackout && !needs_quorum))
+    !spell.finding.has_failed_visitors
+        && (spell.finding.is_doubtful || (spell.spans_blackout && !needs_quorum))
         && find_oldest_start(view, &service.name).is_some_and(|at| at < spell.since)
 }
 

@@ -1,6 +1,7 @@
 //! Tests which messages the incident tracker sends, and when.
 
 use quorate_model::config::NotifyConfig;
+use quorate_model::front::{HostTraffic, RequestStreak};
 use quorate_model::level::FeatureLevel;
 use quorate_state::incident::IncidentStatus::{self, Better, Firing, Resolved, Worse};
 use quorate_state::incident_ledger::IncidentMessage;
@@ -240,7 +241,7 @@ fn a_quick_reboot_and_the_return_of_one_node_are_no_blackout() {
 }
 
 #[test]
-fn a_loss_of_the_quorum_has_one_recovery_that_names_the_services() {
+fn wording_a_loss_of_the_quorum_has_one_recovery_that_names_the_services() {
     let mut node = WatchingNode::new();
     node.set_cut_off(true);
     assert_eq!(node.watch(35), [Firing]);
@@ -248,8 +249,12 @@ fn a_loss_of_the_quorum_has_one_recovery_that_names_the_services() {
     node.set_down("web", true);
     assert_eq!(node.watch(20), []);
     node.set_down("web", false);
-    assert_eq!(node.watch(200), [Resolved]);
-    assert_eq!(node.last_news(), ["", "web"]);
+    assert_eq!(node.watch(31), [Resolved]);
+    assert_eq!(node.last_news(), ["web", "web"]);
+    assert_eq!(
+        node.inbox[0].incident.notification.summary,
+        "n1 has no quorum; api and web stop unless the other nodes have a quorum"
+    );
 }
 
 #[test]
@@ -317,4 +322,55 @@ fn the_silence_of_a_project_covers_its_services() {
     assert_eq!(node.last_news(), ["api", ""]);
     node.set_down("web", false);
     assert_eq!(node.watch(200), []);
+}
+
+#[test]
+fn a_recovery_waits_for_no_other_and_the_next_fall_is_told() {
+    let mut node = WatchingNode::new();
+    node.set_down("web", true);
+    node.set_down("api", true);
+    assert_eq!(node.watch(50), [Firing]);
+    node.set_down("web", false);
+    node.watch(25);
+    node.set_down("api", false);
+    assert_eq!(node.watch(6), [Better]);
+    node.set_down("web", true);
+    node.watch(35);
+    assert_eq!(node.last_news(), ["web", ""]);
+}
+
+#[test]
+fn a_healthy_service_is_told_as_down_if_no_front_gets_an_answer() {
+    for (failed_at_n2, expected) in [(0, vec![]), (9, vec![Firing])] {
+        let mut scene = Scene::new(&["n1", "n2", "n3"]);
+        scene.deploy("web", "");
+        scene.runs("web/0", "n2", InstancePhase::Running, Health::Healthy);
+        let web = slot("web/0").service;
+        for (host, failed) in [("n1", 9), ("n2", failed_at_n2)] {
+            let streaks = vec![RequestStreak { from: scene.at, until: scene.at + Millis(12_000), failed }];
+            let traffic = [(web.clone(), HostTraffic { streaks, ..HostTraffic::default() })];
+            scene.observed.nodes.get_mut(&id(host)).unwrap().report.traffic = Some(Arc::new(traffic.into()));
+        }
+        let mut node = WatchingNode::new();
+        node.service("web").problems.clone_from(&scene.view(None).services[&web].problems);
+        assert_eq!(node.watch(25), expected);
+        assert!(node.inbox.iter().all(|message| message.news.down.contains(&web)));
+    }
+}
+
+#[test]
+fn a_job_that_keeps_failing_is_told_three_times_and_then_hourly() {
+    let mut scene = Scene::new(&["n1"]);
+    let text = "job: report\nschedule: '* * * * *'\nspec: {command: [run]}\n";
+    scene.ok(Command::Deploy { spec: Arc::new(parse_service(text, &SpecDefaults::default()).unwrap()) });
+    let mut node = WatchingNode::new();
+    node.view.jobs = scene.view(None).jobs;
+    for expected in [vec![Firing], vec![Worse], vec![Worse], vec![]] {
+        let job = Arc::make_mut(&mut node.view.jobs[&slot("report/0").service]);
+        job.verdict.level = Severity::Warning;
+        job.failed += 1;
+        assert_eq!(node.watch(60), expected);
+    }
+    node.view.at.0 += 3_600_000;
+    assert_eq!(node.watch(60), [Worse]);
 }
