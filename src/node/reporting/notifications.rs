@@ -181,3 +181,19 @@ fn format_mail(to: &str, mut subject: &str, text: &str) -> String {
         lines.join("\n")
     )
 }
+
+#[cfg(test)]
+mod tests {
+    use quorate_model::ids::ClusterId;
+
+    use super::*;
+
+    #[test]
+    fn only_the_default_name_is_followed_by_the_id() {
+        for (name, label) in [(DEFAULT_CLUSTER_NAME, "quorate 012345"), ("shop", "shop")] {
+            let id = ClusterId("0123456789".to_owned());
+            let cluster = ClusterRecord { id, name: name.to_owned(), ..ClusterRecord::default() };
+            assert_eq!(label_cluster(&cluster), label);
+        }
+    }
+}

@@ -9,7 +9,7 @@ use quorate_host::ticks::aligned_interval;
 use quorate_state::command::{Actor, Proposal};
 use quorate_state::incident::{Delivery, Incident, IncidentStatus, Notification};
 use quorate_state::incident_ledger::MessageNews;
-use quorate_view::{IncidentStep, Severity};
+use quorate_view::{IncidentStep, IncidentTracker, Severity};
 
 use super::receivers::{await_receivers, forget_removed_receivers, list_receivers};
 use super::view_publisher::QuietViewer;
@@ -19,6 +19,8 @@ use crate::reporting::notifications::{PausedReceivers, notify_receivers};
 use crate::reporting::notifier_files::NotifierFiles;
 
 const SUBMIT_TIMEOUT: Duration = Duration::from_secs(2);
+/// A node that has no receivers this long after its start is not just reading their secret.
+const RECEIVERS_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Runs until the node ends.
 pub(crate) async fn watch_alerts(context: Arc<NodeContext>) {
@@ -27,8 +29,14 @@ pub(crate) async fn watch_alerts(context: Arc<NodeContext>) {
     let mut paused = PausedReceivers::new();
     let mut viewer = QuietViewer::default();
     let mut ticker = aligned_interval(Duration::from_millis((config.after.0 / 10).min(1_000)));
+    tokio::time::timeout(RECEIVERS_TIMEOUT, await_receivers(&context)).await.unwrap_or_default();
     while !*context.wakeups.stopping.borrow() {
-        await_receivers(&context).await;
+        if list_receivers(&context).is_empty() {
+            // The time in which nobody watches must not be reported as a blackout later.
+            files.forget_sight().await;
+            tracker = IncidentTracker::new(config, tracker.unrecorded_change().cloned(), None);
+            await_receivers(&context).await;
+        }
         files.save_tracker(&tracker).await;
         let shared = context.clone();
         let Ok((view, returned_viewer)) =

@@ -38,6 +38,14 @@ impl NotifierFiles {
         (Self { dir: dir.to_owned(), unrecorded, sight, sight_interval, sight_write: None }, tracker)
     }
 
+    pub async fn forget_sight(&mut self) {
+        if let Some((_, write)) = self.sight_write.take() {
+            drop(write.await);
+        }
+        self.sight = None;
+        drop(tokio::fs::remove_file(self.dir.join(SIGHT_FILE)).await);
+    }
+
     pub async fn save_tracker(&mut self, tracker: &IncidentTracker) {
         if self.unrecorded.as_ref() != tracker.unrecorded_change() {
             self.unrecorded = tracker.unrecorded_change().cloned();
