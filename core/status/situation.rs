@@ -11,7 +11,7 @@ use quorate_state::Act;
 use quorate_state::plan_report::{Decision, Question};
 use quorate_view::{
     ClusterView, NodeView, Outlook, Problem, ProblemKind, ProblemSubject, ProjectReleaseView, Severity,
-    VerdictWord, find_problems_among, list_rollbacks,
+    VerdictWord, find_problems_among, find_silence, list_rollbacks,
 };
 
 use crate::damage::Damage;
@@ -199,6 +199,12 @@ impl Situation {
         };
         let mut lines = lines.unwrap_or_else(|| word_verdict(&narrator));
         lines.happened = lines.happened.ending_in(&self.count_more_alerts(voice));
+        let silenced = self.problems.iter().filter(|problem| find_silence(view, &problem.key).is_some());
+        let count = BTreeSet::from_iter(silenced.map(|problem| &problem.key)).len();
+        if count > 0 {
+            let alerts = count_noun(count, "alert");
+            lines.cost = lines.cost.ending_in(&forms!["{alerts} silenced.", "{count} silenced"]);
+        }
         lines
     }
 

@@ -34,7 +34,7 @@ pub struct Alert {
 
 /// Returns the key of a silence that covers an alert: a prefix of the alert's key, the key itself, the key for all
 /// alerts, or the key of the alert's node or project.
-pub(super) fn find_silence(view: &ClusterView, alert: &str) -> Option<String> {
+pub fn find_silence(view: &ClusterView, alert: &str) -> Option<String> {
     let wider = match alert.split('/').collect::<Vec<_>>()[..] {
         ["backup" | "plugin", node, ..] => Some(format!("node/{node}")),
         ["service" | "job", name, ..] => {

@@ -109,7 +109,7 @@ mod work;
 use std::collections::BTreeMap;
 
 pub use addresses::AddressView;
-pub use alerts::{Alert, find_alerts};
+pub use alerts::{Alert, find_alerts, find_silence};
 pub use assets::AssetView;
 pub use builder::ViewBuilder;
 pub use data_advice::{WayOut, describe_data, describe_data_wait, list_ways_out};
