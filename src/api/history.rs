@@ -50,7 +50,7 @@ pub(super) async fn read_past(
 }
 
 pub(super) async fn read_trouble_record(node_api: &dyn NodeApi) -> Result<Bytes, ApiError> {
-    let record = node_api.trouble_record();
+    let record = node_api.trouble_record().await;
     read_in_turn(move || Ok(Bytes::from(serde_json::to_vec(&*record)?))).await
 }
 

@@ -37,7 +37,7 @@ use crate::effects::{fencing, instance_logs};
 use crate::leader::{lease_server, proposals, sessions, transfer};
 use crate::peers::protocol::{FromLeader, PeerRefusal, ToLeader, decode_message, encode_message};
 use crate::recovery::{enter_epoch, fence_without_quorum};
-use crate::reporting::{audit_trail, decisions, notifier, outlook, receivers, view_publisher};
+use crate::reporting::{audit_trail, decisions, notifier, outlook, receivers, recorder, view_publisher};
 use crate::{peer_server, quotas};
 use quorate_identity::data_dir::random_hex;
 
@@ -283,8 +283,8 @@ impl NodeApi for NodeHandle {
         async { forecast.await? }.boxed()
     }
 
-    fn trouble_record(&self) -> Arc<TroubleRecord> {
-        lock(&self.0.views.trouble_record).clone()
+    fn trouble_record(&self) -> BoxFuture<'_, Arc<TroubleRecord>> {
+        recorder::read_current_record(&self.0).boxed()
     }
 
     fn history_folder(&self) -> std::path::PathBuf {

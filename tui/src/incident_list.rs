@@ -108,12 +108,8 @@ impl App {
 
     pub(crate) fn describe_availability(&self, service: &ServiceName) -> Option<String> {
         let times = self.queries.incidents.availability.get(service).filter(|_| self.past.is_none())?;
-        let whole = times.known_ms + times.unknown_ms;
-        let bound = if times.unknown_ms.0 > 0 { "at least " } else { "" };
-        // Rounded down, so that no outage reads as 100 %.
-        let share = ((times.known_ms - times.down_ms).0 * 100_000).checked_div(whole.0)?;
-        let mut text = format!("30 days: {bound}{}.{:03} % available", share / 1_000, share % 1_000);
-        text += &format!(" in {}", format_duration(whole.0));
+        let period = format_duration(times.measure_period().0);
+        let mut text = format!("30 days: {} available in {period}", times.describe_share()?);
         for (time, word) in [(times.down_ms, "down"), (times.unknown_ms, "unknown")] {
             if time.0 > 0 {
                 text += &format!(", {} {word}", format_duration(time.0));

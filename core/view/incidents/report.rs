@@ -68,6 +68,19 @@ pub struct ServiceAvailability {
     pub unknown_ms: Millis,
 }
 
+impl ServiceAvailability {
+    pub fn measure_period(&self) -> Millis {
+        self.known_ms + self.unknown_ms
+    }
+
+    /// Words the available share of the period, unless that is empty. It is rounded down, so that no outage reads as 100 %.
+    pub fn describe_share(&self) -> Option<String> {
+        let share = ((self.known_ms - self.down_ms).0 * 100_000).checked_div(self.measure_period().0)?;
+        let bound = if self.unknown_ms.0 > 0 { "at least " } else { "" };
+        Some(format!("{bound}{}.{:03} %", share / 1_000, share % 1_000))
+    }
+}
+
 impl AffectedSubject {
     pub fn service(&self) -> Option<&ServiceName> {
         if let ProblemSubject::Service(name) = &self.subject { Some(name) } else { None }

@@ -218,8 +218,8 @@ pub trait NodeApi: Send + Sync + 'static {
     /// Sends a test notification to each receiver of this node. Returns the outcomes by receiver name.
     fn test_receivers(&self) -> BoxFuture<'_, Vec<(String, Result<(), String>)>>;
 
-    /// The problems that this node has seen.
-    fn trouble_record(&self) -> Arc<TroubleRecord>;
+    /// The problems that this node has seen up to now.
+    fn trouble_record(&self) -> BoxFuture<'_, Arc<TroubleRecord>>;
 
     /// The folder in which this node records its views.
     fn history_folder(&self) -> std::path::PathBuf;

@@ -8,7 +8,7 @@ use quorate_model::ids::NodeId;
 use quorate_plan::Planner;
 use quorate_view::incidents::TroubleRecord;
 use quorate_view::{ClusterHistory, ClusterKind, ClusterView, DecisionMemo, ViewBuilder, initial_view};
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
 /// The views, history, forecasts and listings that this node serves to clients.
@@ -19,7 +19,9 @@ pub(crate) struct Views {
     /// The record of problems in the view that was built last, by whichever task.
     pub(crate) problem_log: Mutex<quorate_view::ProblemLog>,
     /// As of the recorder's last view.
-    pub(crate) trouble_record: Mutex<Arc<TroubleRecord>>,
+    pub(crate) trouble_record: watch::Sender<Arc<TroubleRecord>>,
+    /// Asks the recorder for one more view.
+    pub(crate) record_wanted: Notify,
     pub(crate) decisions: Mutex<Arc<DecisionMemo>>,
     /// Held while decisions are computed.
     pub(crate) decision_work: Arc<tokio::sync::Mutex<DecisionWork>>,
@@ -41,7 +43,8 @@ impl Views {
         Self {
             latest: watch::Sender::new(Arc::new(initial_view(node, kind, boot_now(), wall_now()))),
             problem_log: Mutex::default(),
-            trouble_record: Mutex::default(),
+            trouble_record: watch::Sender::new(Arc::default()),
+            record_wanted: Notify::new(),
             builder: Mutex::default(),
             decisions: Mutex::default(),
             decision_work: Arc::default(),

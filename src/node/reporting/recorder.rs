@@ -11,6 +11,7 @@ use quorate_host::lock::lock;
 use quorate_host::ticks::next_tick;
 use quorate_model::spec::Workload;
 use quorate_model::units::WallMs;
+use quorate_view::incidents::TroubleRecord;
 use quorate_view::{ClusterView, HistoryStep, InstanceView, Severity, has_news};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
@@ -38,6 +39,8 @@ const URGENT_CORE_SHARE: u32 = 25;
 const URGENT_TIME: Duration = Duration::from_secs(30);
 /// The start of a power cut is known to within this time.
 const ALIVE_INTERVAL: Duration = Duration::from_secs(2);
+/// A caller waits this long for a new view. A recorder that has spent its budget may rest for longer.
+const CALLER_PATIENCE: Duration = Duration::from_secs(2);
 
 struct RecorderBudget {
     paid_off_at: Instant,
@@ -88,6 +91,16 @@ pub(crate) async fn record_views(context: Arc<NodeContext>) {
     }
 }
 
+/// Returns the record after one more view, because failed requests do not wake the recorder.
+pub(crate) async fn read_current_record(context: &NodeContext) -> Arc<TroubleRecord> {
+    let mut record = context.views.trouble_record.subscribe();
+    if context.options.config.history_size.0 > 0 {
+        context.views.record_wanted.notify_one();
+        let _ = timeout(CALLER_PATIENCE, record.changed()).await;
+    }
+    context.views.trouble_record.borrow().clone()
+}
+
 async fn keep_marking_alive(context: &NodeContext) {
     loop {
         sleep_until(next_tick(ALIVE_INTERVAL)).await;
@@ -108,8 +121,11 @@ async fn keep_looking(context: Arc<NodeContext>, mut recorder: ViewRecorder) {
         } else {
             CALM_INTERVAL
         };
-        if timeout(wait, context.wakeups.activity.notified()).await.is_ok() {
-            active_at = Instant::now();
+        tokio::select! {
+            biased;
+            () = context.wakeups.activity.notified() => active_at = Instant::now(),
+            () = context.views.record_wanted.notified() => {}
+            () = sleep(wait) => {}
         }
         let woken = Instant::now();
         sleep(MIN_GAP).await;
@@ -146,7 +162,7 @@ fn resume_records(context: &NodeContext) -> TroubleFile {
         last_view_at = last.view.at;
     }
     troubles.resume(&context.this.boot, last_view_at);
-    *lock(&context.views.trouble_record) = Arc::new(troubles.record.clone());
+    context.views.trouble_record.send_replace(Arc::new(troubles.record.clone()));
     troubles
 }
 
@@ -180,7 +196,7 @@ impl ViewRecorder {
             tracing::warn!(%error, "the record of incidents cannot be stored");
         }
         self.has_warned_of_troubles &= self.troubles.has_unsaved_changes();
-        *lock(&self.context.views.trouble_record) = Arc::new(self.troubles.record.clone());
+        self.context.views.trouble_record.send_replace(Arc::new(self.troubles.record.clone()));
     }
 
     fn take_look(&mut self) {
