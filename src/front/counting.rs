@@ -23,6 +23,8 @@ const MAX_LINE_BYTES: u64 = 1 << 20;
 const BATCH_TIME: Duration = Duration::from_millis(5);
 /// A visitor who leaves sooner has not been kept waiting.
 const SHORTEST_WAIT: Millis = Millis(1_000);
+/// A request that was open for longer may be an upload or a long poll, which was not failing all that time.
+const LONGEST_WAIT: Millis = Millis(30_000);
 
 /// Caddy's logs by their names. The default log is filtered too, or each error would bring its request onto the disk.
 pub(crate) fn configure_logs() -> Value {
@@ -190,7 +192,7 @@ fn count_line(table: &mut CountTable, line: &[u8]) -> Option<()> {
     let (nanos, rest) = split_number(line, r#""duration":"#)?;
     let (status, headers) = split_number(rest, r#""status":"#)?;
     let (mark, after_mark) = headers.split_once(r#""Counted As":[""#)?.1.split_once('"')?;
-    let waited = Millis(nanos / 1_000_000);
+    let waited = Millis(nanos / 1_000_000).min(LONGEST_WAIT);
     let CountedRequests { counts, streaks } = table.find_counts(mark.get(1..)?)?;
     let is_from_application = mark.starts_with('a') || after_mark.starts_with(r#","a"#);
     counts.requests += 1;
@@ -211,7 +213,8 @@ fn count_line(table: &mut CountTable, line: &[u8]) -> Option<()> {
     if !headers.contains(r#""Content-Type":["text/event-stream"#) {
         counts.add_response_time(nanos / 1_000);
         // A redirect or a refused login comes from the front, and says nothing of the application.
-        if (500..=599).contains(&status) {
+        // With 501 and 505, a working server refuses a strange request.
+        if (500..=599).contains(&status) && !matches!(status, 501 | 505) {
             streaks.add_failure(waited, wall_now());
         } else if is_from_application {
             streaks.add_answer(wall_now());
@@ -253,7 +256,7 @@ mod tests {
         let mut table = CountTable::default();
         table.by_hash.insert(1, ("web".parse().unwrap(), CountedRequests::default()));
         for (seconds, status, mark) in
-            [(4, 0, "f1"), (0, 0, "f1"), (0, 308, "f1"), (0, 500, "a1"), (0, 404, "a1")]
+            [(4, 0, "f1"), (0, 0, "f1"), (0, 308, "f1"), (0, 500, "a1"), (0, 501, "a1"), (0, 404, "a1")]
         {
             let line = format!(r#""duration":{seconds}000000000,"status":{status},"Counted As":["{mark}"]"#);
             count_line(&mut table, line.as_bytes()).unwrap();

@@ -15,6 +15,10 @@ use crate::model::ClusterView;
 const MAX_RECORDED_STREAKS: usize = 8_000;
 /// Fewer failures in a row are an outage only if the nodes saw one too.
 const FEWEST_FAILURES: u64 = 3;
+/// Without steady traffic it takes this many, because a few may come from a scanner or from impatient visitors.
+const FEWEST_QUIET_FAILURES: u64 = 10;
+/// Failures continue steady traffic if they are on average at most this far apart.
+const STEADY_FAILURE_GAP: Millis = Millis(10_000);
 /// Failures that are this close, with no answer between them, are one outage.
 const FAILURES_WITHIN: Millis = Millis(90_000);
 /// A node or service that goes down this close to a failure explains it.
@@ -156,7 +160,7 @@ pub(super) fn judge_visits(
 
     let suspected = list_suspected(episodes, service);
     failures.retain(|streak| {
-        u64::from(streak.failed) >= FEWEST_FAILURES
+        proves_outage(streak, &answered)
             || suspected.iter().any(|span| span.overlaps(span_of(streak)))
             || is_explained(span_of(streak), episodes)
     });
@@ -165,6 +169,14 @@ pub(super) fn judge_visits(
     let mut outages = unite_spans(failing.chain(list_interruptions(&answered, &evidence)));
     outages.retain(|span| span.length() >= SHORTEST_OUTAGE);
     VisitVerdict { served: subtract_spans(&answered, &outages), outages }
+}
+
+/// True if these failures are an outage although the nodes saw nothing wrong.
+fn proves_outage(failures: &RequestStreak, answered: &[TimeSpan]) -> bool {
+    let (count, span) = (u64::from(failures.failed), span_of(failures));
+    let is_steady = span.length().0 <= count * STEADY_FAILURE_GAP.0
+        && answered.iter().any(|it| it.length() >= STEADY_TRAFFIC && it.is_near(span, LONGEST_SILENCE));
+    count >= if is_steady { FEWEST_FAILURES } else { FEWEST_QUIET_FAILURES }
 }
 
 fn join_failures(failures: &mut Vec<RequestStreak>, answered: &[TimeSpan]) {
@@ -194,4 +206,28 @@ fn list_interruptions(answered: &[TimeSpan], evidence: &[TimeSpan]) -> Vec<TimeS
         }
     }
     interruptions
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_few_failures_are_an_outage_only_in_steady_traffic() {
+        let web: ServiceName = "web".parse().unwrap();
+        let host: NodeId = "n1".parse().unwrap();
+        let streak = |from: u64, until: u64, failed: u32| {
+            (host.clone(), RequestStreak { from: WallMs(from * 1_000), until: WallMs(until * 1_000), failed })
+        };
+        for (answered_for, count, gap, outages) in
+            [(0, 3, 2, 0), (60, 3, 80, 0), (60, 3, 2, 1), (0, 10, 60, 1)]
+        {
+            let mut streaks = vec![streak(99 - answered_for, 99, 0)];
+            streaks.extend((0..count).map(|index| streak(100 + index * gap, 100 + index * gap, 1)));
+            let record =
+                VisitRecord { streaks: BTreeMap::from([(web.clone(), streaks)]), ..VisitRecord::default() };
+            let verdict = judge_visits(&[&record], &web, WallMs(0), &[]);
+            assert_eq!(verdict.outages.len(), outages, "{count} failures, {gap} s apart");
+        }
+    }
 }
