@@ -91,10 +91,18 @@ fn advise_on_user(node: &NodeId, user: &DiskUser) -> String {
     let du = if user.counts_files { "du --inodes -xd2" } else { "du -hxd2" };
     match &user.content {
         DiskContent::Data(service) => {
-            format!("Enlarge the disk, or move {} to a node with more room", service.stack_name())
+            let name = service.stack_name();
+            format!(
+                "Enlarge the disk, or move {name} to a node with more room. To see whether it has left earlier data \
+                 there, run `quorate state {name}`"
+            )
         }
         DiskContent::StandbyCopies => "To list the standby copies, run `quorate state`".to_owned(),
-        DiskContent::PutAside => "To list the data that were put aside, run `quorate deleted`".to_owned(),
+        DiskContent::PutAside => {
+            "To list the data that were put aside, run `quorate deleted`. Those that a failover \
+            or a restore left behind stay until you give them up; see `quorate state`"
+                .to_owned()
+        }
         DiskContent::ServiceLogs => {
             format!("To find large logs, run `{du} logs` in the data directory of {node}")
         }
