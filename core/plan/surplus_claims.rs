@@ -58,7 +58,7 @@ fn stop_unwanted(ctx: &mut PlanContext<'_>, slot: &SlotId, record: &SlotRecord, 
     } else if ctx.state.spare_slot(service).as_ref() == Some(slot) {
         format!("{name} has replicas: {}, and needs no spare instance now", service.spec.replicas)
     } else {
-        format!("{name} is scaled to {}", service.spec.replicas)
+        format!("{name} is scaled to {}", ctx.state.size_of(&service.spec))
     };
     for claim in record.claims.iter().filter(|claim| claim.stop.is_none()) {
         stop_in_order(ctx, slot, claim, because.clone());

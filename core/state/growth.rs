@@ -1,7 +1,8 @@
-//! Lets a service whose instances each need a host begin with one instance, if the cluster has only one host.
+//! Lets a service whose instances each need a host begin with fewer instances, if the cluster has only one or two hosts.
 //!
-//! Its size rises as hosts are admitted, exactly as if an operator had scaled it, and never falls. So the loss of a host
-//! cannot lower the replicas or `sync`. The spec keeps the numbers of the file, so deploying that again changes nothing.
+//! Its size rises as hosts are admitted, exactly as if an operator had scaled it. It falls only for a service without
+//! data, when an operator tells one of two hosts to leave. So the loss of a host cannot lower the replicas or `sync`.
+//! The spec keeps the numbers of the file, so deploying that again changes nothing.
 
 use quorate_model::level::FeatureLevel;
 use quorate_model::spec::{ServiceSpec, Spread};
@@ -42,14 +43,28 @@ impl State {
         if self.level < FeatureLevel::V0_13 || spec.replicas < 2 || !can_start_alone(spec) {
             return None;
         }
-        let hosts = self.nodes.values().filter(|node| !node.witness).count() as u32;
+        if self.returns_to_one_host(spec) {
+            return Some(1);
+        }
+        let hosts = self.nodes.values().filter(|node| !node.witness && !node.leaving).count() as u32;
+        // Two hosts with a witness are a complete cluster, in which a database must not stay alone for ever.
+        let is_small = self.nodes.len() <= 2;
         let reached = match self.reduced_sizes.get(&spec.name) {
             Some(size) => *size,
-            None if hosts == 1 && !self.has_had_several_instances(spec) => 1,
+            None if is_small && !self.has_had_several_instances(spec) => 1,
             None => return None,
         };
         let size = if hosts < count_hosts_to_grow(spec) { reached } else { reached.max(hosts) };
         (size < spec.replicas).then_some(size)
+    }
+
+    /// True if one of two hosts leaves, and the service can give up an instance without giving up data. Otherwise the
+    /// only host could not be replaced, because its instance fits nowhere once the new host runs another.
+    pub(crate) fn returns_to_one_host(&self, spec: &ServiceSpec) -> bool {
+        self.nodes.len() == 2
+            && self.nodes.values().any(|node| node.leaving)
+            && spec.state.dir.is_none()
+            && !self.carries_others(&spec.name)
     }
 
     /// The data of a deleted service count too, because its first member alone may lack acknowledged writes.
@@ -65,6 +80,7 @@ impl State {
                         || record.last_ended.is_some()
                         || self.find_data_node(slot).is_some())
             })
+            || self.lost_data.range(slot_range(name)).any(|(slot, _)| slot.ordinal > 0)
             || former.any(|(slot, home)| slot.ordinal > 0 && !self.is_purged(slot, home.generation))
     }
 

@@ -222,7 +222,7 @@ pub struct State {
     // Slots.
     /// All slots that are wanted or claimed, or were claimed while their service lives.
     pub slots: SlotTable,
-    /// The number of instances of each service that began on a single host, until it has all its replicas.
+    /// The number of instances of each service that began on one or two hosts, until it has all its replicas.
     pub reduced_sizes: RecordTable<ServiceName, u32>,
     /// The slots of the services that run on every node.
     pub node_slots: RecordTable<ServiceName, NodeSlots>,

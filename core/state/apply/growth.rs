@@ -1,4 +1,6 @@
-//! Records the sizes of the services that began on a single host, and raises them as hosts join.
+//! Records the sizes of the services that have too few hosts, and changes them as hosts join or leave.
+
+use std::cmp::Ordering;
 
 use quorate_model::ids::ServiceName;
 
@@ -16,16 +18,26 @@ impl EntryApplier<'_> {
         }
     }
 
-    pub(super) fn grow_services(&mut self) {
-        for (name, before) in self.state.reduced_sizes.clone().iter() {
-            self.update_size(name);
-            if self.state.reduced_sizes.get(name) != Some(before) {
-                self.change_service(name, |_| {});
-                self.update_primary_record(name);
-                self.adjust_slots(name);
-                let text = format!("{name} gets more instances, because a host has joined");
-                self.emit_note("service", name, Severity::Notice, text);
+    pub(super) fn resize_services(&mut self) {
+        if self.state.reduced_sizes.is_empty() && self.state.nodes.len() != 2 {
+            return;
+        }
+        for (name, service) in self.state.services.clone().iter() {
+            let spec = &service.spec;
+            if !self.state.reduced_sizes.contains_key(name) && !self.state.returns_to_one_host(spec) {
+                continue;
             }
+            let before = self.state.size_of(spec);
+            self.update_size(name);
+            let text = match self.state.size_of(spec).cmp(&before) {
+                Ordering::Equal => continue,
+                Ordering::Greater => format!("{name} gets more instances, because there are more hosts"),
+                Ordering::Less => format!("{name} keeps one instance, because only one host stays"),
+            };
+            self.change_service(name, |_| {});
+            self.update_primary_record(name);
+            self.adjust_slots(name);
+            self.emit_note("service", name, Severity::Notice, text);
         }
     }
 }
@@ -72,6 +84,21 @@ mod tests {
             }
             assert_eq!(read(&cluster), expected);
         }
+    }
+
+    #[test]
+    fn services_begin_on_two_hosts_and_only_those_without_data_return_to_one() {
+        let mut cluster = Cluster::of(&["n1", "n2"]);
+        cluster.ok(Command::RaiseLevel { to: FeatureLevel::V0_13 });
+        cluster.deploy("web", WEB);
+        cluster.deploy("db", DB);
+        cluster.deploy("pair", &DB.replace('3', "2"));
+        let read = |cluster: &Cluster| ["web", "db", "pair"].map(|name| size(cluster, name));
+        assert_eq!(read(&cluster), [2, 1, 2]);
+        cluster.ok(Command::Leave { node: node("n1") });
+        assert_eq!(read(&cluster), [1, 1, 2]);
+        cluster.ok(Command::AdmitNode(admission("n3")));
+        assert_eq!(read(&cluster), [2, 1, 2]);
     }
 
     #[test]

@@ -21,10 +21,12 @@ impl EntryApplier<'_> {
                 | Command::RemoveNode { .. }
                 | Command::Recover(_)
         ) {
-            self.grow_services();
+            self.resize_services();
             for name in self.state.node_slots.clone().keys() {
                 self.bind_node_slots(name);
             }
+        } else if matches!(command, Command::Leave { .. } | Command::Uncordon { .. }) {
+            self.resize_services();
         }
     }
 

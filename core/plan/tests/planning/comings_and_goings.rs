@@ -159,6 +159,18 @@ fn a_leaving_node_is_drained_once_and_only_while_it_lives() {
 }
 
 #[test]
+fn the_only_host_can_hand_a_spread_service_to_its_successor() {
+    let mut world = World::of_this_release(&["n1", "n2"]);
+    world.ask(Command::RaiseLevel { to: FeatureLevel::V0_13 });
+    world.deploy("name: web\nreplicas: 2\nplacement: {spread: require, affinity: [node == n2]}\n");
+    world.settle();
+    assert_eq!(world.at("web/0"), "n2");
+    world.ask(Command::Leave { node: node("n2") });
+    world.settle();
+    assert_eq!(world.at("web/0"), "n1");
+}
+
+#[test]
 fn a_failed_leave_waits_until_it_is_repeated_or_called_off() {
     let mut world = World::of_this_release(&["n1", "n2"]);
     world.ask(Command::RaiseLevel { to: FeatureLevel::V0_13 });
