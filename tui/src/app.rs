@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use quorate_model::access::Role;
 use quorate_model::ids::{NodeId, ServiceName, Version};
+use quorate_model::level::FeatureLevel;
 use quorate_model::spec::SpecDefaults;
 use quorate_paint::chord::Chord;
 use quorate_paint::clock::LocalClock;
@@ -539,7 +540,9 @@ impl App {
     pub(crate) fn spec_defaults(&self) -> SpecDefaults {
         let services = self.view.iter().flat_map(|view| &view.services);
         let replicas = services.map(|(name, service)| (name.clone(), service.spec.replicas)).collect();
-        SpecDefaults { replicas, ..self.settings.spec_defaults.clone() }
+        let knows_auto_sync =
+            self.view.as_ref().is_some_and(|view| view.cluster.level >= FeatureLevel::V0_13);
+        SpecDefaults { replicas, knows_auto_sync, ..self.settings.spec_defaults.clone() }
     }
 
     pub(crate) fn find_node(&self, name: &NodeId) -> Option<&NodeView> {
