@@ -35,6 +35,9 @@ pub struct ProbeReport {
     /// What this host lacks for the processes that have data. Containers have prerequisites instead.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub lacks: Vec<(ServiceName, ProcessNeed)>,
+    /// True until the node has looked for `lacks` once.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_software_unchecked: bool,
     /// The leader reports what the planner finds, and each node what only it can know of itself.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub unfit_standbys: Vec<UnfitStandby>,

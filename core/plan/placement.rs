@@ -337,6 +337,9 @@ impl<'r, 'a> NodeRater<'r, 'a> {
             return Err(Refusal::Constraint(broken.to_string(), node_attribute(broken, node, record)));
         }
         let Some(cargo) = self.cargo_to(node) else { return Ok(()) };
+        if received.report.probes.as_ref().is_some_and(|probes| probes.is_software_unchecked) {
+            return Err(Refusal::NotAlive(NodeDoubt::SoftwareUnchecked));
+        }
         // A port may be held by an instance that is about to leave.
         if let Some(need @ (ProcessNeed::Program(_) | ProcessNeed::Account(_))) =
             find_process_lack(self.ctx.observed, request.spec, node)

@@ -29,6 +29,7 @@ worded! {
         Suspect(why: Option<String>) => "suspect: {}", why.as_deref().unwrap_or("silent");
         NotJudged => "not judged yet";
         NotHeard => "not heard by this leader yet";
+        SoftwareUnchecked => "it has not checked its installed programs yet";
         Rebooted => "rebooted and not let back in yet";
         LeaseExpired => "its lease ran out and it is not let back in yet";
         ToBeFenced(operation: OperationId) => "to be fenced by operation {operation}";

@@ -3,6 +3,7 @@
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex};
 
+use quorate_model::probes::ProbeReport;
 use quorate_transport::{AddressOverrides, ClusterSecret, DatagramSocket, Dialer, LocalEpoch};
 
 use crate::context::leader_queue::LeaderQueue;
@@ -21,7 +22,7 @@ pub(crate) struct Peers {
     pub(crate) clients: PeerClients,
     pub(crate) leader_queue: LeaderQueue,
     pub(crate) reach: Mutex<super::reach_state::ReachState>,
-    pub(crate) probes: Mutex<Arc<quorate_model::probes::ProbeReport>>,
+    pub(crate) probes: Mutex<Arc<ProbeReport>>,
     /// Why this agent has lost contact with its leader, or why this leader of a cell has lost contact with its parent.
     pub(crate) link_trouble: Mutex<Option<String>>,
     /// Set at startup if the node's config file has `gossip:`.
@@ -48,7 +49,10 @@ impl Peers {
             clients,
             leader_queue,
             reach: Mutex::default(),
-            probes: Mutex::default(),
+            probes: Mutex::new(Arc::new(ProbeReport {
+                is_software_unchecked: true,
+                ..ProbeReport::default()
+            })),
             link_trouble: Mutex::default(),
             gossip: Default::default(),
         }

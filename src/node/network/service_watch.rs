@@ -171,8 +171,14 @@ pub(crate) async fn watch_standbys(context: Arc<NodeContext>) {
 
 async fn report_standbys(context: Arc<NodeContext>, own_findings: [&Mutex<Vec<UnfitStandby>>; 2]) {
     let mut unfit_before: Vec<SlotId> = Vec::new();
+    // A new node knows the deployed services once it has applied its own admission.
+    let mut changes = context.replica.table_changes.clone();
+    while !context.applied_state().nodes.contains_key(context.node_id()) {
+        if changes.changed().await.is_err() {
+            return;
+        }
+    }
     loop {
-        sleep_until(next_tick(CALM_INTERVAL)).await;
         let state = context.applied_state();
         let has_data = !state.standbys.is_empty() || !state.data.is_empty();
         let shared = context.clone();
@@ -201,9 +207,13 @@ async fn report_standbys(context: Arc<NodeContext>, own_findings: [&Mutex<Vec<Un
         update_report(&context, |report| {
             report.lacks = lacks;
             report.unfit_standbys = unfit;
+            if std::mem::take(&mut report.is_software_unchecked) {
+                context.wakeups.early_heartbeat.notify_one();
+            }
         });
         if has_data {
             sleep(cost * REST_FACTOR).await;
         }
+        sleep_until(next_tick(CALM_INTERVAL)).await;
     }
 }

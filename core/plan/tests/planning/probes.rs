@@ -121,6 +121,10 @@ fn data_move_only_once_their_target_has_the_program() {
     world.ask(Command::Drain { node: node(&home), max_in_flight: 1 });
     let moves = |world: &World| world.plan().commands.iter().any(|it| matches!(it, Command::Migrate { .. }));
     assert!(!moves(&world));
+    for name in NODES {
+        report(&mut world, name, ProbeReport { is_software_unchecked: true, ..ProbeReport::default() });
+    }
+    assert!(!moves(&world));
     NODES.iter().for_each(|name| report(&mut world, name, ProbeReport::default()));
     assert!(moves(&world));
 }
