@@ -285,3 +285,45 @@ fn join_names_the_ports_that_a_firewall_closes_and_finishes_once_they_are_open()
         if nodes["items"][1]["state"] == "alive" { Ok(()) } else { Err(nodes.to_string()) }
     });
 }
+
+#[test]
+fn one_host_is_healthy_and_the_second_learns_what_it_lacks_and_gets_the_copy() {
+    let hosts = Hosts::new(2);
+    let first = hosts.json(1, &["init", "--name", "n1"]).unwrap();
+    let program = hosts.dir.path().join("sleep");
+    let install = || std::os::unix::fs::symlink("/bin/sleep", &program).unwrap();
+    install();
+    let file = hosts.dir.path().join("site.yaml");
+    let text = format!(
+        "name: db\nstate: {{dir: data, copies: 1, every: 1s, max_loss: 1m}}\nspec: {{command: [{}, 600]}}\n---\n\
+         name: web\nreplicas: 3\nplacement: {{spread: require}}\nspec: {{command: [sleep, 600]}}\n",
+        program.display()
+    );
+    std::fs::write(&file, text).unwrap();
+    let read = |at: usize, arguments: &[&str]| {
+        let output = hosts.run(at, arguments);
+        String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned()
+    };
+    let deployed = read(1, &["deploy", "--wait", "-f", file.to_str().unwrap()]);
+    assert!(deployed.contains("web runs 1 of 3 instances"), "{deployed}");
+    await_some("one host is healthy", || {
+        let verdict = hosts.json(1, &["status"])?["verdict"].take();
+        if verdict["word"] == "healthy" { Ok(()) } else { Err(verdict.to_string()) }
+    });
+
+    // The hosts share their files, but the running instance no longer needs this one.
+    std::fs::remove_file(&program).unwrap();
+    let lack = format!("this host lacks {} for db", program.display());
+    for arguments in
+        [&["join", first["token"].as_str().unwrap(), "--name", "n2"][..], &["doctor", "-o", "json"]]
+    {
+        let said = read(2, arguments);
+        assert!(said.contains(&lack), "{said}");
+    }
+    install();
+    assert!(!read(2, &["doctor", "-o", "json"]).contains(&lack));
+    await_some("n2 has a standby copy", || {
+        let state = hosts.json(1, &["state", "db/0"])?;
+        if state["items"][0]["standbys"][0]["taken_at"].is_u64() { Ok(()) } else { Err(state.to_string()) }
+    });
+}
