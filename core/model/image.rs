@@ -101,6 +101,8 @@ pub enum TagOrigin {
     Built {
         repository: String,
     },
+    /// A deploy has built the image, and is still building others or was interrupted.
+    Draft,
     /// Another node that uses this engine, or a release before 0.13.
     OtherNode,
     User,

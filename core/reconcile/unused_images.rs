@@ -47,7 +47,7 @@ pub struct ImageSweep {
 /// Remembers since when each image of one engine has been unused.
 #[derive(Debug, Default)]
 pub struct UnusedImages {
-    since: BTreeMap<String, BootMs>,
+    since: BTreeMap<String, (StoredImage, BootMs)>,
 }
 
 impl UnusedImages {
@@ -67,10 +67,15 @@ impl UnusedImages {
         let earlier = std::mem::take(&mut self.since);
         for image in unused {
             let Some(removal) = plan_removal(image, &used, wall) else { continue };
-            let since = earlier.get(&image.id).copied().unwrap_or(now);
-            self.since.insert(image.id.clone(), since);
+            // A new tag may come from a cached build, whose deploy is about to need the image again.
+            let since = earlier
+                .get(&image.id)
+                .filter(|(seen, _)| has_same_tags(seen, image))
+                .map_or(now, |(_, at)| *at);
+            self.since.insert(image.id.clone(), (image.clone(), since));
             let is_only_pulled = has_tag(image, &TagOrigin::Pulled) && !has_tag(image, &TagOrigin::Kept);
-            let due = since + if is_only_pulled { PULL_GRACE } else { UNUSED_GRACE };
+            let grace = if is_only_pulled { PULL_GRACE } else { UNUSED_GRACE };
+            let due = since + if has_tag(image, &TagOrigin::Draft) { BUILD_GRACE } else { grace };
             if now >= due {
                 sweep.to_remove.push(removal);
             } else {
@@ -79,6 +84,14 @@ impl UnusedImages {
         }
         sweep
     }
+}
+
+/// Engines list tags in any order, and those of other nodes say nothing about a build.
+fn has_same_tags(one: &StoredImage, other: &StoredImage) -> bool {
+    let covers = |all: &StoredImage, some: &StoredImage| {
+        some.tags.iter().all(|tag| tag.1 == TagOrigin::OtherNode || all.tags.contains(tag))
+    };
+    one.tagged_at == other.tagged_at && covers(one, other) && covers(other, one)
 }
 
 fn has_tag(image: &StoredImage, wanted: &TagOrigin) -> bool {
@@ -105,7 +118,7 @@ fn plan_removal(image: &StoredImage, used: &[&StoredImage], wall: WallMs) -> Opt
     let mut tags = Vec::new();
     for (tag, origin) in &image.tags {
         match origin {
-            TagOrigin::Kept | TagOrigin::Pulled => tags.push(tag.clone()),
+            TagOrigin::Kept | TagOrigin::Pulled | TagOrigin::Draft => tags.push(tag.clone()),
             // The last node that gives the image up takes this tag along.
             TagOrigin::Built { .. } if !has_tag(image, &TagOrigin::OtherNode) => {
                 // A build from the cache yields an old image again, but with a new time on its tag.

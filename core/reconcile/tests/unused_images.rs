@@ -90,3 +90,17 @@ fn only_a_current_state_says_which_images_are_needed() {
     state.revision = Revision(1);
     assert_eq!(list_needed_images(&state, lease.as_ref(), NOW), None);
 }
+
+#[test]
+fn a_cached_rebuild_saves_a_forgotten_image() {
+    let mut unused = UnusedImages::default();
+    let mut is_removed = |origins: &[TagOrigin], minute: u64| {
+        let stored = [store("old", 1, origins)];
+        !unused.plan_sweep(&[], &stored, NOW + Millis(minute * 60_000), WallMs(2 * DAY)).to_remove.is_empty()
+    };
+    assert!(!is_removed(&[TagOrigin::Kept], 0));
+    assert!(!is_removed(&[TagOrigin::Kept, TagOrigin::Draft], 1));
+    assert!(!is_removed(&[TagOrigin::Kept, TagOrigin::Draft], 30));
+    assert!(!is_removed(&[TagOrigin::Kept, built()], 31));
+    assert!(is_removed(&[TagOrigin::Kept, built()], 32));
+}

@@ -77,6 +77,8 @@ fn classify_image(listed: ListedImage, own: &str) -> StoredImage {
         } else if repository.starts_with(COPIES_REPOSITORY) {
             hashes.push(tag.replacen('-', ":", 1));
             if repository == own { TagOrigin::Kept } else { TagOrigin::OtherNode }
+        } else if repository.starts_with(BUILDS_PREFIX) && tag.starts_with("building-") {
+            TagOrigin::Draft
         } else if repository.starts_with(BUILDS_PREFIX) {
             TagOrigin::Built { repository: repository.to_owned() }
         } else {

@@ -71,7 +71,10 @@ async fn sweep_engine(
         store.find_image(image).await?;
     }
     for removal in &sweep.to_remove {
-        // A removal can take seconds, in which a deploy may come to need the next image.
+        // A removal can take seconds, in which a deploy may build the next image again, or come to need it.
+        let stored = store.list_stored_images().await?;
+        let fresh = unused.plan_sweep(needed, &stored, boot_now(), wall_now());
+        let Some(removal) = fresh.to_remove.iter().find(|it| it.id == removal.id) else { continue };
         if find_needed_images(context, engine).await.as_deref() != Some(needed) {
             return Ok(boot_now());
         }
