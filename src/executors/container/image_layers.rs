@@ -2,7 +2,7 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
@@ -16,6 +16,7 @@ use tokio::sync::OnceCell;
 
 use super::engine_access::ReachableEngine;
 use super::errors::describe_error;
+use super::overlay_store::pack_upper_layers;
 use super::raw_api::{RawApiError, get_json};
 use super::saved_image::SavedImage;
 
@@ -59,6 +60,12 @@ impl LayerExchange {
         held: &HeldLayers,
         folder: Option<PathBuf>,
     ) -> ImageArchive {
+        if let (HeldLayers::Lowest(count), Some(folder)) = (held, folder.clone()) {
+            match read_store(reached, id, *count, folder).await {
+                Ok(packed) => return Arc::new(packed).stream_without(&HeldLayers::Nothing),
+                Err(error) => tracing::debug!("the engine has to export the image {id}: {error:#}"),
+            }
+        }
         let shared = self.find_export(id);
         let saved = shared.get_or_try_init(|| save_image(reached, id, folder)).await.cloned();
         tokio::spawn(async move {
@@ -131,6 +138,28 @@ fn stream_image(reached: &ReachableEngine, id: &str) -> ImageArchive {
     docker.export_image(id).map_err(|error| describe_error(&error)).boxed()
 }
 
+fn measure_room(folder: &Path) -> anyhow::Result<u64> {
+    let disk = rustix::fs::statvfs(folder)?;
+    Ok(disk.f_bavail.saturating_mul(disk.f_frsize).saturating_sub(SPARE_BYTES))
+}
+
+async fn read_store(
+    reached: &ReachableEngine,
+    id: &str,
+    held: usize,
+    folder: PathBuf,
+) -> anyhow::Result<SavedImage> {
+    // An engine of another account could name any folder as its store.
+    anyhow::ensure!(reached.rootless.is_none(), "the engine runs without root");
+    let (root, id) = (reached.data_root.clone(), id.to_owned());
+    let packing = tokio::task::spawn_blocking(move || -> anyhow::Result<SavedImage> {
+        // A layer is on the disk twice until it is checked and packed.
+        let file = pack_upper_layers(&root, &id, held, &folder, measure_room(&folder)? / 2)?;
+        Ok(SavedImage::index(file)?)
+    });
+    packing.await?
+}
+
 async fn save_image(
     reached: &ReachableEngine,
     id: &str,
@@ -139,8 +168,7 @@ async fn save_image(
     let folder = folder.context("the node is stopping")?;
     let size = reached.docker.inspect_image(id).await?.size.unwrap_or_default().unsigned_abs();
     let creation = tokio::task::spawn_blocking(move || -> anyhow::Result<std::fs::File> {
-        let disk = rustix::fs::statvfs(folder.as_path())?;
-        let room = disk.f_bavail.saturating_mul(disk.f_frsize).saturating_sub(SPARE_BYTES);
+        let room = measure_room(&folder)?;
         // The engine makes a temporary copy too, often on the same disk.
         anyhow::ensure!(room / 2 > size, "{} has no room for a temporary copy", folder.display());
         Ok(tempfile::tempfile_in(folder)?)

@@ -27,6 +27,7 @@ mod logs;
 mod networks;
 mod oci_runtime;
 mod options;
+mod overlay_store;
 mod podman_cgroups;
 mod preflight;
 mod pull;

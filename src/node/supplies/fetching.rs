@@ -11,6 +11,7 @@ use futures::FutureExt;
 use quorate_host::beneath::OpenFolder;
 use quorate_host::layout::DataLayout;
 use quorate_host::ports::PrepareProgress;
+use quorate_host::system::boot_now;
 use quorate_model::ids::{Revision, ServiceName};
 use quorate_model::observation::{SupplyKey, SupplyReport, SupplyStage};
 use quorate_state::{State, Supply, WantedSupply};
@@ -95,10 +96,16 @@ pub(crate) async fn keep_supplies(context: Arc<NodeContext>, mut changes: watch:
             }
         }
         drop(state);
+        // A lease can arrive before the entries that it names, and not every entry signals a change.
+        let catch_up = if context.leases.current().is_some_and(|lease| lease.is_live(boot_now())) {
+            SCAN_PAUSE
+        } else {
+            CATCH_UP_INTERVAL
+        };
         sleep(SCAN_PAUSE).await;
         tokio::select! {
             changed = changes.changed() => if changed.is_err() { return },
-            () = sleep(if is_current { SCAN_INTERVAL } else { CATCH_UP_INTERVAL }) => {}
+            () = sleep(if is_current { SCAN_INTERVAL } else { catch_up }) => {}
         }
     }
 }
