@@ -10,6 +10,7 @@ use quorate_import::{BuildNetwork, BuildRecipe, Dockerfile};
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, BufReader};
 use tokio::process::Command;
 
+use super::build_cache::BuildCacheWatch;
 use super::build_limits::{limit_group, limit_steps};
 use super::scratch::DeployScratch;
 use crate::output_format::print_note;
@@ -140,20 +141,27 @@ impl ImageBuilder {
             BuildNetwork::Host => Some("--network=host"),
         });
         command.args(recipe.no_cache.then_some("--no-cache")).args(recipe.pull.then_some("--pull"));
+        let cache = BuildCacheWatch::begin(self.program, self.kind == BuilderKind::BuildKit).await;
         let mut child = command.arg(&recipe.context).spawn()?;
-        futures::future::join(show_output(child.stdout.take()), show_output(child.stderr.take())).await;
+        futures::future::join(
+            show_output(child.stdout.take(), &cache),
+            show_output(child.stderr.take(), &cache),
+        )
+        .await;
         let status = child.wait().await?;
+        cache.finish(tag, status.success()).await;
         ensure!(status.success(), "{} ended with {status}", self.program);
         Ok(())
     }
 }
 
 /// Both streams go to stderr, because stdout may be JSON.
-async fn show_output(stream: Option<impl AsyncRead + Unpin>) {
+async fn show_output(stream: Option<impl AsyncRead + Unpin>, cache: &BuildCacheWatch) {
     let Some(mut reader) = stream.map(BufReader::new) else { return };
     let mut line = Vec::new();
     while (&mut reader).take(MAX_LINE_BYTES).read_until(b'\n', &mut line).await.is_ok_and(|count| count > 0) {
         print_note(&strip_styles(&String::from_utf8_lossy(&line)));
+        cache.read_output(&String::from_utf8_lossy(&line));
         line.clear();
     }
 }

@@ -1,6 +1,7 @@
 //! `quorate import`, and the same translation for `deploy`, `plan` and `check`.
 
 mod archive;
+mod build_cache;
 mod build_limits;
 mod builder;
 pub(crate) mod builds;
