@@ -101,7 +101,7 @@ enum LocalCommand {
     Logout(login::LogoutArgs),
     /// Install a systemd unit that starts this host's node at boot and keeps it running
     Install(install::InstallArgs),
-    /// Stop this host's node and remove its systemd unit; its data are kept
+    /// Stop this host's node and instances, and remove its systemd unit; data are kept
     Uninstall,
     /// Check this host's node for problems with ports, clocks, engines, fencing and disk
     #[command(after_help = doctor::EXAMPLES)]
@@ -290,7 +290,7 @@ fn run_local_command(
             return install::install_unit(&args, &global).map(|()| 0);
         }
         LocalCommand::Uninstall => {
-            return install::uninstall_unit(&global).map(|()| 0);
+            return install::uninstall::uninstall_node(init::node_dir(&global), &global).map(|()| 0);
         }
         LocalCommand::Doctor => return doctor::examine_host(&global),
         LocalCommand::Join(args) => return init::join_cluster(args, &global, token).map(|()| 0),

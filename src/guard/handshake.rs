@@ -1,6 +1,8 @@
 //! Opens a session with a guard: connects, exchanges hellos, and kills a guard that speaks another protocol version.
 
+use std::os::fd::OwnedFd;
 use std::path::Path;
+use std::time::Duration;
 
 use anyhow::{Context, bail};
 use quorate_model::ids::NodeId;
@@ -13,10 +15,12 @@ use tokio::net::UnixStream;
 
 use super::client::REPLY_TIMEOUT;
 use super::protocol::{
-    GuardMessage, GuardReply, GuardRequest, NumberedRequest, PROTOCOL_VERSION, Welcome, decode_body,
-    encode_frame, encode_hello, parse_other_version,
+    GuardMessage, GuardRequest, NumberedRequest, PROTOCOL_VERSION, Welcome, decode_body, encode_frame,
+    encode_hello, parse_other_version,
 };
 use crate::socket_path::SocketPath;
+
+const EXIT_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(super) async fn connect_guard(path: &Path) -> anyhow::Result<UnixStream> {
     let address = SocketPath::new(path)?;
@@ -55,33 +59,48 @@ async fn read_small_frame(stream: &mut UnixStream) -> anyhow::Result<Vec<u8>> {
     Ok(body)
 }
 
-/// Lets the instances of a node that will not return stop with its lease. Does nothing if no guard of this release runs.
-pub async fn withdraw_patience(socket: &Path) -> anyhow::Result<()> {
+/// Ends the guard of a node that will not return, with its twin and its log writer. Any instance that is left stops with
+/// the lease, and the guard stays until then. Does nothing if no guard of this release runs.
+pub async fn dismiss_guard(socket: &Path) -> anyhow::Result<()> {
     let Ok(mut stream) = connect_guard(socket).await else { return Ok(()) };
     let withdraw = async {
         if introduce_node(&mut stream, &"uninstall".parse()?).await?.is_none() {
-            return Ok(());
+            return anyhow::Ok(false);
         }
         let request = GuardRequest::HoldPatience(PatienceTable::default());
         stream.write_all(&encode_frame(&NumberedRequest { number: 1, request })?).await?;
         loop {
-            if let GuardMessage::Reply { reply, .. } = decode_body(&read_small_frame(&mut stream).await?)? {
-                let GuardReply::Refused(error) = *reply else { return Ok(()) };
-                bail!("{error}");
+            // A guard without a twin refuses, but holds the table. Only its exit shows that nothing runs.
+            if let GuardMessage::Reply { .. } = decode_body(&read_small_frame(&mut stream).await?)? {
+                return Ok(true);
             }
         }
     };
-    tokio::time::timeout(REPLY_TIMEOUT, withdraw).await.context("the guard does not answer")?
+    if !tokio::time::timeout(EXIT_TIMEOUT, withdraw).await.context("the guard does not answer")?? {
+        return Ok(());
+    }
+    let process = signal_guard(&stream, Signal::TERM)?;
+    // A guard stays for as long as it has a session.
+    drop(stream);
+    await_exit(process, EXIT_TIMEOUT).await
 }
 
 /// Kills the guard at the other end of the connection. This is as safe as a crash: the twin holds all deadlines until
 /// the node has started a new guard, which adopts the running instances.
 pub(super) async fn kill_guard(stream: &UnixStream) -> anyhow::Result<()> {
+    await_exit(signal_guard(stream, Signal::KILL)?, REPLY_TIMEOUT).await
+}
+
+fn signal_guard(stream: &UnixStream, signal: Signal) -> anyhow::Result<OwnedFd> {
     let pid =
         stream.peer_cred()?.pid().and_then(Pid::from_raw).context("the guard's process is not known")?;
     let process = pidfd_open(pid, PidfdFlags::empty()).context("the guard cannot be ended")?;
-    pidfd_send_signal(&process, Signal::KILL).context("the guard cannot be ended")?;
-    let within = Timespec { tv_sec: REPLY_TIMEOUT.as_secs() as i64, tv_nsec: 0 };
+    pidfd_send_signal(&process, signal).context("the guard cannot be ended")?;
+    Ok(process)
+}
+
+async fn await_exit(process: OwnedFd, limit: Duration) -> anyhow::Result<()> {
+    let within = Timespec { tv_sec: limit.as_secs() as i64, tv_nsec: 0 };
     let wait = move || poll(&mut [PollFd::new(&process, PollFlags::IN)], Some(&within));
     match tokio::task::spawn_blocking(wait).await?? {
         0 => bail!("the guard does not end"),

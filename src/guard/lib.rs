@@ -84,7 +84,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 pub use client::{GuardClient, GuardOptions, GuardStatus};
-pub use handshake::withdraw_patience;
+pub use handshake::dismiss_guard;
 pub use joint_freeze::JointFreeze;
 pub use left_data::take_up;
 use quorate_host::file_modes::{PASS_THROUGH, make_folder};

@@ -202,6 +202,9 @@ pub fn run(args: &RunNodeArgs, default_dir: &Path) -> anyhow::Result<()> {
         Ending::HostShutdown => {
             // A node that could not start has nothing to hand over with. The guard then stops the instances.
             if let Ok(node) = started {
+                if node.has_left() {
+                    member_mark::remove_mark(&args.config, &data_dir);
+                }
                 runtime.block_on(node.hand_over());
                 drop(node.shutdown());
             }

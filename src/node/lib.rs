@@ -42,6 +42,7 @@ mod secret_keeper;
 mod servers;
 mod start;
 mod supplies;
+pub mod teardown;
 mod token_gate;
 mod token_source;
 

@@ -522,7 +522,7 @@ fn start_host_loops(context: &Arc<NodeContext>, sampler: HostUsageSampler) {
 }
 
 /// Returns the arguments for a new guard. A guard that is already running keeps its own.
-fn guard_arguments(config: &Config) -> Vec<String> {
+pub(crate) fn guard_arguments(config: &Config) -> Vec<String> {
     let flags = [("--alone", config.witness), ("--reset-host", config.reset_host)];
     let flags = flags.into_iter().filter(|(_, on)| *on).map(|(flag, _)| flag.to_owned());
     let watchdog = config.watchdog.iter().map(|device| format!("--watchdog={device}"));

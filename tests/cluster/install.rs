@@ -84,10 +84,16 @@ fn an_installed_node_is_restarted_by_systemd_and_its_services_notice_nothing() {
         if after.contains("own.0") { Ok(()) } else { Err(after) }
     });
 
-    run(&["uninstall"]);
+    // Without the node, nothing is handed over, and the command has to stop the instances itself.
+    systemctl(&["stop", "quorate"]);
+    let removed = said(&run(&["uninstall"]));
+    assert!(removed.contains("/instances/web.0"), "{removed}");
     assert!(!unit(), "nothing is left of it");
+    let exists = |path: &str| host.command().args(["test", "-e", path]).status().unwrap().success();
+    assert!(!exists(&format!("{DATA_DIR}/guard/socket")), "the guard has not ended");
+    assert!(exists(&format!("{DATA_DIR}/instances/web.0")));
     await_some("its services stop, although they would outlive a mere stop of the node", || {
-        let exists = host.command().args(["test", "-d", &format!("/proc/{before}")]).status().unwrap();
-        if exists.success() { Err(format!("process {before} runs")) } else { Ok(()) }
+        if exists(&format!("/proc/{before}")) { Err(format!("process {before} runs")) } else { Ok(()) }
     });
+    assert_eq!(said(&systemctl(&["list-units", "--no-legend", "--state=running", "quorate*"])), "");
 }

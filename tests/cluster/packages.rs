@@ -115,7 +115,9 @@ fn an_upgrade_of_the_package_leaves_what_runs_alone() {
         if runs_on && node["pid"] != node_before["pid"] { Ok(()) } else { Err(format!("{now} {node}")) }
     });
 
-    done(&["dpkg", "--remove", "quorate"]);
+    let removed = done(&["dpkg", "--remove", "quorate"]);
+    assert!(removed.contains("stay in /var/lib/quorate/node"), "{removed}");
+    done(&["test", "!", "-e", "/var/lib/quorate/node/guard/socket"]);
     let left = host.command().args(["systemctl", "cat", "quorate"]).output().unwrap();
     assert!(!left.status.success(), "its unit is left");
     assert_eq!(done(&["find", "/etc/systemd/system", "-name", "*quorate*"]), "");

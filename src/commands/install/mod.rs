@@ -2,6 +2,7 @@
 //! runs.
 
 pub(super) mod own_unit;
+pub(super) mod uninstall;
 mod unit_files;
 
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt};
@@ -305,36 +306,6 @@ fn refresh_drop_ins(global: &GlobalArgs) -> Result<(), ApiError> {
     }
     steps.push(Step::Systemctl(&["daemon-reload"]));
     carry_out(&steps, global)
-}
-
-/// Stops the node and removes its systemd unit.
-pub(super) fn uninstall_unit(global: &GlobalArgs) -> Result<(), ApiError> {
-    check_host(global)?;
-    if !unit_path(UNIT).exists() {
-        let message = format!("there is no {UNIT_DIR}/{UNIT}");
-        return Err(ApiError::not_found(message, "nothing is installed"));
-    }
-    carry_out(&list_removal_steps(), global)?;
-    let dir = node_dir(global);
-    if !global.dry_run {
-        let socket = quorate_host::layout::DataLayout::new(&dir).guard_socket();
-        quorate_cli::block_on(async {
-            let withdrawn = quorate_guard::withdraw_patience(&socket).await;
-            withdrawn
-                .context("the unit is removed, but the node's services may keep running")
-                .map_err(|error| ApiError::from_error(&error))
-        })?;
-    }
-    if quorate_names::has_traces() || quorate_names::has_private_table() {
-        carry_out(&[Step::RemoveNames], global)?;
-    }
-    // The directory may be a link to another disk, and deleting only the link would leave the secret behind.
-    let dir = dir.canonicalize().unwrap_or(dir);
-    print(&format!(
-        "\nany instances that still run here stop when the node's lease expires; the node's data and the cluster's secret \
-         stay in {}\n",
-        dir.display()
-    ))
 }
 
 fn check_host(global: &GlobalArgs) -> Result<(), ApiError> {

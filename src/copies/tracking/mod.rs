@@ -53,6 +53,7 @@ use quorate_host::lock::lock;
 pub use self::disk::Untraced;
 use self::ledger::FileLedger;
 use self::trace::{DiskTrace, SharedTrace};
+pub use self::trace_buffer::remove_abandoned_buffers;
 use crate::stamps::{FileStamp, InodeId};
 
 /// In the data directory: names the file in which the trace has missed a write.

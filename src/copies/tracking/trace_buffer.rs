@@ -84,7 +84,7 @@ pub(super) fn lock_buffers() -> io::Result<(OwnedFd, PathBuf)> {
 }
 
 /// Removes the buffers of nodes that were killed.
-fn remove_abandoned_buffers() -> io::Result<()> {
+pub fn remove_abandoned_buffers() -> io::Result<()> {
     let (_lock, path) = lock_buffers()?;
     for entry in fs::read_dir(path)?.flatten() {
         if entry.file_name().to_string_lossy().starts_with(NAME_PREFIX) {

@@ -66,6 +66,12 @@ impl LeftoverSweeper {
         }
     }
 
+    /// Keeps no network in reserve.
+    pub(super) async fn sweep_now(&self, engine: &ReachableEngine, owner: &str) -> Result<(), String> {
+        let _no_changes = self.changes.write().await;
+        sweep(engine, owner, &BTreeSet::new()).await
+    }
+
     pub(super) fn spawn_if_due(&self, engine: Arc<ReachableEngine>, owner: &str) {
         let Ok(no_changes) = self.changes.clone().try_write_owned() else { return };
         if self.is_swept.swap(true, Ordering::Relaxed) {

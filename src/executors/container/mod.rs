@@ -386,6 +386,14 @@ impl Executor for ContainerExecutor {
         .boxed()
     }
 
+    fn remove_leftovers<'a>(&'a self, owner: &'a str) -> BoxFuture<'a, Result<(), String>> {
+        async move {
+            let reached = self.shared.reachable_engine().await?;
+            self.shared.sweeper.sweep_now(&reached, owner).await
+        }
+        .boxed()
+    }
+
     fn ask_to_stop<'a>(&'a self, _: &'a str, _: &'a RunId) -> BoxFuture<'a, Result<(), String>> {
         // The guard signals the main process itself.
         async { Ok(()) }.boxed()

@@ -206,6 +206,10 @@ pub trait Executor: Send + Sync + 'static {
     }
     /// Removes a run in any state. Success means that the run can no longer start.
     fn remove_run<'a>(&'a self, owner: &'a str, run: &'a RunId) -> BoxFuture<'a, Result<(), String>>;
+    /// Removes what this owner has made besides runs, such as networks that no run uses.
+    fn remove_leftovers<'a>(&'a self, _owner: &'a str) -> BoxFuture<'a, Result<(), String>> {
+        Box::pin(std::future::ready(Ok(())))
+    }
     /// Runs a program inside a run and returns its output, as `Err` if the exit code is not 0.
     fn exec_command<'a>(
         &'a self,
