@@ -70,6 +70,9 @@ pub struct SnapshotInput {
   quorate snapshot restore nightly.snapshot --config n1.yaml --confirm prod --reason 'ticket 4711: all disks lost'
       restore; then start this node and rejoin the other nodes
 
+On a new host, `quorate init --name NAME` makes the file and the unit; choose a name that the old
+cluster did not have, and stop that node again before the restore.
+
 Stop every node of the old cluster first. The node's data_dir does not have to be empty: the old
 Raft log is kept beside the new one. Plan for an outage: most instances stop when the lease of their
 stopped node expires. No exclusive instance will start until every node in the snapshot has rejoined,

@@ -32,6 +32,9 @@ pub(super) const SWITCH_OFF_STEP: &str = "switch off the host of any node that i
 pub(super) const NEXT_EVIDENCE_STEP: &str = "see what is still waited for: quorate why cluster; for a node that is gone for good, \
     and before a reinstalled one can rejoin: quorate attest NODE --dead --reason WHY";
 
+const CONFIG_REMEDY: &str = "name the file the node is started with. On a new host, run `sudo quorate init --name NAME` \
+    with a name that the old cluster did not have, then `sudo systemctl stop quorate`, and name /var/lib/quorate/node/node.yaml";
+
 pub(super) fn current_operator() -> Actor {
     Actor::Operator { name: user_name(), from: format!("cli@{}", system::name()) }
 }
@@ -104,7 +107,7 @@ pub(super) fn restore_snapshot(global: &GlobalArgs, args: &RestoreArgs) -> Resul
     let header = snapshot.header.clone();
     let state = snapshot.state.clone();
     let config = quorate_node::read_config(&args.config)
-        .map_err(|error| ApiError::usage(format!("{error:#}"), "name the file the node is started with"))?;
+        .map_err(|error| ApiError::usage(format!("{error:#}"), CONFIG_REMEDY))?;
     let configured_dir = config.data_dir.clone().map_or_else(default_data_dir, PathBuf::from);
     let dir = global.data_dir.clone().unwrap_or_else(|| configured_dir.clone());
     let node = config.node.clone();
@@ -141,6 +144,10 @@ pub(super) fn restore_snapshot(global: &GlobalArgs, args: &RestoreArgs) -> Resul
             None => "for each token that must stay revoked, add --drop-token NAME".to_owned(),
             Some(_) => "for each token that must stay revoked: quorate token revoke NAME".to_owned(),
         });
+    }
+    if recovered.is_some() && resolve(&dir) != resolve(&default_data_dir()) {
+        let dir = quorate_node::shell_word(&dir);
+        next_steps.push(format!("commands on this host find the node with --data-dir {dir}"));
     }
     let mut report = RecoveryReport {
         summary: format!(

@@ -7,10 +7,12 @@ use quorate_cli::snapshots::{SnapshotInput, list_missing};
 use quorate_cli::table::format_time;
 use quorate_history::snapshot_file::Snapshot;
 use quorate_host::standard_streams::describe_input;
+use quorate_model::text::clean_line;
 use quorate_node::recovery::restored_access::{AccessChoice, RestoredAccess};
 use quorate_node::recovery::restored_assets::{AssetSources, FoundAssets, check_assets};
 use quorate_node::recovery::trial_restore::try_restore;
 use quorate_proto::error::ApiError;
+use quorate_view::{OutsideNeedKind, group_outside_needs};
 use serde_json::json;
 
 pub(super) fn asset_sources<'a>(input: &'a SnapshotInput, data_dir: Option<&'a Path>) -> AssetSources<'a> {
@@ -53,15 +55,23 @@ pub(super) fn describe_access(access: &RestoredAccess) -> String {
     text
 }
 
+/// The images that a new host cannot simply pull.
+fn list_local_images(snapshot: &Snapshot) -> Vec<String> {
+    let services = snapshot.state.services.values().filter(|service| !service.deleting);
+    let needs = group_outside_needs(services.map(|service| &*service.spec), None, &|_, _| false);
+    needs.into_iter().filter(|need| need.kind == OutsideNeedKind::Image).map(|need| need.name).collect()
+}
+
 pub(super) fn verify_snapshot(output: OutputFormat, input: &SnapshotInput) -> Result<(), ApiError> {
     let verify = || {
         let mut snapshot = Snapshot::open(&input.file)?;
         let assets = check_assets(&mut snapshot, asset_sources(input, None))?;
         let access = RestoredAccess::choose(&snapshot, AccessChoice::default())?;
         try_restore(&snapshot, &access, &std::env::temp_dir())?;
-        anyhow::Ok((snapshot.header, assets, access))
+        let images = list_local_images(&snapshot);
+        anyhow::Ok((snapshot.header, assets, access, images))
     };
-    let (header, assets, access) = verify().map_err(|error| ApiError::from_error(&error))?;
+    let (header, assets, access, images) = verify().map_err(|error| ApiError::from_error(&error))?;
     if assets.damaged_chunks > 0 {
         return Err(ApiError::failed(
             format!(
@@ -77,15 +87,22 @@ pub(super) fn verify_snapshot(output: OutputFormat, input: &SnapshotInput) -> Re
         let mut value = json!(header);
         value["missing"] = json!(missing);
         value["tokens"] = json!(access.token_names());
+        value["images_to_supply"] = json!(images);
         return print_json(&value);
     }
-    let rest = match missing.is_empty() {
+    let mut rest = match missing.is_empty() {
         true => "no artifact, key or token is missing\n".to_owned(),
         false => {
             list_missing(&missing)
                 + &advise_on_assets(&assets).map(|advice| advice + "\n").unwrap_or_default()
         }
     };
+    for image in &images {
+        let image = clean_line(image);
+        rest.push_str(&format!(
+            "a snapshot holds no images: on a new host, load or build {image}, or log in to its registry\n"
+        ));
+    }
     print(&format!(
         "it can be restored: {} at revision {}, saved {}\n{rest}",
         header.name,
