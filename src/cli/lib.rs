@@ -46,6 +46,7 @@ mod progress_line;
 mod project_actions;
 mod prune;
 mod releases;
+mod replacement;
 mod report;
 mod rollouts;
 mod runs;

@@ -140,7 +140,7 @@ pub(super) async fn wait_for_goal(
             // A leader change is no reason to give up before the deadline.
             Err(error) if matches!(error.code, ErrorCode::NoQuorum | ErrorCode::Unreachable) => match &goal {
                 WaitGoal::Left(name) if has_left(client, name).await => {
-                    ServiceProgress::Done(format!("{name} has left"))
+                    ServiceProgress::Done(describe_departure(name))
                 }
                 // Only this read failed; the change itself was accepted.
                 _ => ServiceProgress::Doing(error.message_for_read()),
@@ -346,9 +346,13 @@ fn choice_progress(view: &ClusterView, instance: &str) -> ServiceProgress {
     }
 }
 
+fn describe_departure(name: &str) -> String {
+    format!("{name} has left; to take Quorate off its host, run `sudo quorate uninstall` there")
+}
+
 fn leave_progress(view: &ClusterView, name: &str) -> ServiceProgress {
     let Some((_, node)) = view.nodes.iter().find(|(node, _)| node.as_str() == name) else {
-        return ServiceProgress::Done(format!("{name} has left"));
+        return ServiceProgress::Done(describe_departure(name));
     };
     let mut drains = view.operations.values().rev();
     let drain =
@@ -377,6 +381,9 @@ fn leave_progress(view: &ClusterView, name: &str) -> ServiceProgress {
                 true => String::new(),
                 false => format!("quorate fence {name} --reason WHY, or "),
             }
+        )),
+        _ if node.instances == 0 => ServiceProgress::Doing(format!(
+            "nothing runs on {name}; `quorate why {name}` says what it still waits for"
         )),
         _ => ServiceProgress::Doing(format!("instances left on {name}: {}", node.instances)),
     }

@@ -16,8 +16,9 @@ use serde_json::json;
 
 use crate::choices::{add_decisions, concerns_subject, fetch_background, fetch_decisions, format_decisions};
 use crate::client::{ApiClient, write_call};
-use crate::fetch::fetch_view;
+use crate::fetch::{fetch_local_table, fetch_view};
 use crate::output_format::{OutputFormat, print, print_json};
+use crate::replacement::describe_replacement;
 use crate::table::{format_duration, indent_lines};
 
 #[derive(Debug, Args)]
@@ -63,6 +64,14 @@ pub(super) async fn show_why(client: &mut ApiClient, args: &WhyArgs) -> Result<(
             if !decisions.is_empty() {
                 texts
                     .push(format!("{}\n", format_decisions(&decisions, &subjects, view.as_ref()).trim_end()));
+            }
+            for subject in &subjects {
+                if let EventSubject::Node(node) = subject
+                    && !client.past.is_asked()
+                    && let Ok(fetched) = fetch_local_table(client, proto::ViewTable::Nodes).await
+                {
+                    texts.extend(describe_replacement(&fetched.view, node.as_str()));
+                }
             }
             print(&texts.join("\n"))
         }

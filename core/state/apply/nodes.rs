@@ -136,13 +136,13 @@ impl EntryApplier<'_> {
         if let Some((slot, claim)) = unproven {
             return Err(refused(
                 format!("{slot}@{} may still run on the old host of {id}", claim.token),
-                format!("fence {id} or attest that it is dead first"),
+                self.word_proof_first(id),
             ));
         }
         if !record.is_settled() && record.machine != admission.machine {
             return Err(refused(
                 format!("what runs on the old host of {id} is not known since the cluster was recovered"),
-                format!("fence {id} or attest that it is dead first, or give this node another name"),
+                format!("{}, or give this node another name", self.word_proof_first(id)),
             ));
         }
         // A clone has the machine id of the old host, so its boot would pass for a reboot of that host.
@@ -168,6 +168,13 @@ impl EntryApplier<'_> {
         }
         self.emit_event(Event::NodeReplaced(id.clone()));
         Ok(Reply::Admitted(raft_id))
+    }
+
+    fn word_proof_first(&self, id: &NodeId) -> String {
+        if self.state.level < FeatureLevel::V0_13 {
+            return format!("fence {id} or attest that it is dead first");
+        }
+        format!("make sure that the old host is off, and run `{}` on a member", Act::Attest(id.clone()))
     }
 
     fn take_raft_id(&mut self) -> RaftId {
@@ -441,10 +448,12 @@ impl EntryApplier<'_> {
         if !self.state.log_keepers().any(stays) {
             let has_agents = self.state.nodes.iter().any(stays);
             let what = if has_agents { "node with a log" } else { "node" };
-            return Err(refused(
-                format!("no other {what} would be left alive without {id}"),
-                "let another node join first, or stop this one",
-            ));
+            let remedy = if self.state.level >= FeatureLevel::V0_13 {
+                "let another node join first; to end the cluster and keep its data, run `sudo quorate uninstall` on that host"
+            } else {
+                "let another node join first, or stop this one"
+            };
+            return Err(refused(format!("no other {what} would be left alive without {id}"), remedy));
         }
         self.change_node(id, |record| (record.leaving, record.cordoned) = (true, true));
         self.emit_event(Event::NodeLeaving(id.clone()));

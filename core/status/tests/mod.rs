@@ -100,7 +100,7 @@ fn wording_of_a_lost_node_with_and_without_the_only_data() {
             "NODE LOST",
             "n5 has been silent for 0:37. It may be down, frozen or cut off.",
             "hello restarts on n3 in 0:04. Waiting loses no writes.",
-            "Bring n5 back. No fence is needed. Press K to see why.",
+            "Bring n5 back. No service needs a fence. Press K to see why.",
         ]
     );
     let view = build_view(scenes::lose_only_data);

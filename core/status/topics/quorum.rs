@@ -135,6 +135,7 @@ impl QuorumTopic {
                 ],
                 forms!["It starts nothing, and shows what it last knew."],
                 forms![
+                    "To join again, get a token from `quorate join-token` on a member, and run `quorate join` here. To retire this host, run `sudo quorate uninstall`.",
                     "To join again, get a token from `quorate join-token` on a member, and run `quorate join` here.",
                     "To join again, run `quorate join` on this host.",
                 ],

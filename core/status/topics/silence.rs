@@ -417,6 +417,10 @@ impl SilentNodes {
         } else {
             FittedText::default()
         };
+        let may_be_replaced = !is_demo && !self.is_split && narrator.is_startable(first);
+        let replacement = FittedText::new(
+            may_be_replaced.then(|| format!("To replace the host instead, see `quorate why {first}`.")),
+        );
         let advice = match self.state {
             NodeState::Fenced => revival.or(narrator.advise_power_on(&self.nodes)),
             NodeState::Alive | NodeState::Suspect if !self.is_split => {
@@ -430,7 +434,7 @@ impl SilentNodes {
                 });
                 let fence = match planned_fence {
                     Some(sentence) => forms!["{sentence}"],
-                    None if self.needs_no_fence(narrator.view) => forms!["No fence is needed."],
+                    None if self.needs_no_fence(narrator.view) => forms!["No service needs a fence."],
                     None => FittedText::default(),
                 };
                 let [repair, plain_repair] = narrator.word_return(&self.nodes, self.is_split);
@@ -439,6 +443,9 @@ impl SilentNodes {
         };
         match self.damage.down.first() {
             Some(service) => advice.followed_by(&narrator.ask_about_service(service)),
+            None if matches!(self.state, NodeState::Lost | NodeState::Fenced) => {
+                advice.followed_by(&replacement)
+            }
             None => advice,
         }
     }
