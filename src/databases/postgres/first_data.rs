@@ -79,7 +79,9 @@ fn fill_folder(pg: &Postgres, source: &FirstData, new: &Marks) -> anyhow::Result
             pg.note_stage("is creating the first data")?;
             let mut initdb = pg.programs()?.server_command(pg, "initdb");
             initdb.args(["--encoding=UTF8", "--locale=C.UTF-8", "--data-checksums"]).args(options);
-            point_at(initdb.args(["--auth=reject", "--no-instructions", "--no-sync"]), new);
+            // A member has its own access rules. These count only when the data are used without Quorate.
+            initdb.args(["--auth-local=peer", "--auth-host=scram-sha-256"]);
+            point_at(initdb.args(["--no-instructions", "--no-sync"]), new);
             run_logged(initdb, |_| Ok(true)).context("database.initdb")
         }
         FirstData::Adopted(_, path) => {
