@@ -7,6 +7,14 @@ use serde::{Deserialize, Serialize};
 
 use crate::units::WallMs;
 
+/// The cluster setting that names the least role for `exec`, on the nodes whose files do not.
+pub const EXEC_SETTING: &str = "exec.allow";
+
+/// The value of [`EXEC_SETTING`].
+pub fn name_exec_role(role: Option<Role>) -> &'static str {
+    Role::ALL.into_iter().find(|(_, known)| Some(*known) == role).map_or("off", |(name, _)| name)
+}
+
 /// What the holder of a token may do. Each role includes the roles before it in [`Role::ALL`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]

@@ -173,6 +173,8 @@ pub struct State {
     pub max_loss: MaxLoss,
     /// The default for what a node without a lease does with its instances.
     pub on_isolation: IsolationDefault,
+    /// The least role that may use `exec` on the nodes whose files do not decide that.
+    pub exec_role: Option<quorate_model::access::Role>,
     pub cluster_backup: Arc<ClusterBackup>,
     /// Set if the cluster was rebuilt after all its hosts were lost.
     pub rebuild: Option<Arc<RebuildRecord>>,

@@ -70,7 +70,7 @@ pub(super) fn node_view(
         lease_left_ms: lease_left(ctx, id, record).0,
         schedulable: is_schedulable(record) && state == NodeState::Alive && !is_isolated(ctx, id),
         has_receivers: record.facts.has_receivers,
-        refuses_exec: record.facts.refuses_exec,
+        refuses_exec: record.facts.refuses_exec && ctx.state.exec_role.is_none(),
         parent_trouble: if leader { record.facts.parent_trouble.clone() } else { None },
         disk: disk.cloned(),
         file_systems: report

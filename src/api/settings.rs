@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use quorate_model::access::{EXEC_SETTING, Role, name_exec_role};
 use quorate_model::names::{RANGE_SETTING, format_range};
 use quorate_model::patience::IsolationDefault;
 use quorate_model::settings::{
@@ -23,6 +24,7 @@ pub(super) fn list_settings(state: &State) -> impl Iterator<Item = (String, Stri
         (ON_FAILURE_SETTING, state.on_failure.name()),
         (MAX_LOSS_SETTING, state.max_loss.name()),
         (IsolationDefault::SETTING, state.on_isolation.name()),
+        (EXEC_SETTING, name_exec_role(state.exec_role)),
     ];
     let all = state
         .cluster
@@ -49,11 +51,16 @@ pub(super) fn settings_command(request: &SetSettingsRequest) -> Result<Command, 
         };
         return values.into_iter().map(parse).collect::<Result<_, _>>().map(Command::SetBackupSettings);
     }
-    let Some((&name, &value)) =
-        [ENCRYPTION_SETTING, ON_FAILURE_SETTING, MAX_LOSS_SETTING, IsolationDefault::SETTING, RANGE_SETTING]
-            .iter()
-            .find_map(|name| values.get_key_value(name))
-    else {
+    let Some((&name, &value)) = [
+        ENCRYPTION_SETTING,
+        ON_FAILURE_SETTING,
+        MAX_LOSS_SETTING,
+        IsolationDefault::SETTING,
+        RANGE_SETTING,
+        EXEC_SETTING,
+    ]
+    .iter()
+    .find_map(|name| values.get_key_value(name)) else {
         let change = |(name, value): (&str, &str)| SettingChange {
             value: normalize_setting(name, value),
             name: name.to_owned(),
@@ -81,6 +88,12 @@ pub(super) fn settings_command(request: &SetSettingsRequest) -> Result<Command, 
         (IsolationDefault::SETTING, _) => {
             value.parse().map(Command::SetIsolationDefault).map_err(|_| invalid("use auto or by_priority"))
         }
+        (EXEC_SETTING, "off") => Ok(Command::SetExecRole(None)),
+        (EXEC_SETTING, _) => match value {
+            "admin" => Ok(Command::SetExecRole(Some(Role::Admin))),
+            "operator" => Ok(Command::SetExecRole(Some(Role::Operator))),
+            _ => Err(invalid("use admin, operator or off")),
+        },
         (RANGE_SETTING, "off") => Ok(Command::SetAddressRange(None)),
         (RANGE_SETTING, _) => {
             value.parse().map(|range| Command::SetAddressRange(Some(range))).map_err(invalid)

@@ -27,7 +27,7 @@ const PIECE_BYTES: usize = 64 << 10;
   quorate exec web/0 -- ls -l
   quorate exec db -- psql shop < dump.sql
 
-The instance's node has to allow this by exec.allow in its file. The command is recorded in the
+Allow this once with `quorate settings set exec.allow=admin`. The command is recorded in the
 audit trail, and is killed when its instance ends. Exits with the command's exit code.")]
 pub struct ExecArgs {
     /// Instance, such as web/0, a service with one instance, or a database for its primary

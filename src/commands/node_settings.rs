@@ -98,7 +98,8 @@ impl NodeSettingArgs {
         }
         if let Some(word) = &self.allow_exec {
             let role = Role::ALL.into_iter().find(|(name, _)| *name == word.as_str()).map(|(_, role)| role);
-            if role != wanted.exec_role {
+            if role != wanted.exec_role || !wanted.decides_exec {
+                wanted.decides_exec = true;
                 wanted.exec_role = role;
                 lines.push(("exec", format!("{{allow: {word}}}")));
             }

@@ -56,7 +56,7 @@ fn a_command_runs_through_any_node_where_the_file_allows_it_and_is_audited() {
     let mut cluster = prepare(&[
         "exec: {allow: admin}\n",
         &agent("exec: {allow: operator}\n"),
-        &agent(""),
+        &agent("exec: {allow: off}\n"),
         &agent("exec: {allow: operator}\noperators: {users: []}\n"),
     ]);
     cluster.start(0, &[]);
@@ -83,6 +83,8 @@ fn a_command_runs_through_any_node_where_the_file_allows_it_and_is_audited() {
         "",
     );
     assert_ends(&exec(&cluster, 0, "closed", "kill $$").output().unwrap(), 143, "");
+    // The files of the nodes override this.
+    cluster.done(0, &["settings", "set", "exec.allow=operator"]);
     assert_ends(&exec(&cluster, 0, "off", "true").output().unwrap(), 9, "exec is off on n3");
 
     for role in ["viewer", "operator"] {

@@ -39,7 +39,7 @@ pub static NODE_KEYS: KeyTable = KeyTable { keys: &[
     key("operators.units", "list", "none", "units: [nginx.service]", "systemd units on this host that services of non-admins may start"),
     key("operators.plugins", "list", "none", "plugins: [network]", "Plugins that services of non-admins may use"),
     key("operators.capabilities", "list", "none", "capabilities: [NET_BIND_SERVICE]", "Linux capabilities that containers of non-admins may add"),
-    key("exec.allow", "off, admin or operator", "`off`", "allow: admin", "Least role that may run commands and shells inside the instances of this node, with `quorate exec`"),
+    key("exec.allow", "off, admin or operator", "`off`", "allow: admin", "Least role that may run commands and shells with `quorate exec`. A value in a node's file overrides the cluster's setting on that node"),
     key("limits.specs_mib", "size", "256", "specs_mib: 512", "Memory limit for the definitions of all services and jobs, including earlier versions. This node refuses deploys that exceed it"),
     key("split_brain.enable", "true", "true", "enable: true", "Has no effect, because split-brain protection is always on. Accepted so that files written for the pulsar cluster manager still load"),
     key("split_brain.role", "member, witness, agent, primary or secondary", "`member`", "role: witness", "Role of the node. A member can vote and runs services, a witness only votes, and an agent only runs services. The role primary is a member with weight 2, and secondary is a member with weight 1"),

@@ -89,8 +89,10 @@ pub struct Config {
     pub private_clients: Vec<ClientNetwork>,
     /// What the services of non-admins may use on this node; `None` means everything.
     pub operators: Option<OperatorRules>,
-    /// The least role that may run commands inside the instances of this node; `None` if nobody may.
+    /// The least role that may run commands inside the instances of this node; `None` if the file names none.
     pub exec_role: Option<Role>,
+    /// True if the file has `exec.allow`, even as `off`. The cluster's setting then does not apply here.
+    pub decides_exec: bool,
     /// The memory for all specs, beyond which this node refuses deploys.
     pub specs_quota: MemoryMib,
     /// How other nodes can fence this one, level by level. All methods of a level must succeed.
@@ -309,6 +311,7 @@ impl Config {
             private_clients: Vec::new(),
             operators: None,
             exec_role: None,
+            decides_exec: false,
             specs_quota: MemoryMib(256),
             fencing: Vec::new(),
             silence_counts: true,

@@ -150,6 +150,7 @@ impl<'a> ConfigFile<'a> {
             private_clients: self.parse_private_clients(),
             operators: self.parse_operators(role == ConfiguredRole::Witness),
             exec_role: self.parse_exec_role(),
+            decides_exec: self.get("exec.allow").is_some(),
             specs_quota: self
                 .get("limits.specs_mib")
                 .and_then(|field| field.parse_size(1..=16_384, SizeUnit::Mib))

@@ -19,6 +19,7 @@ mod data_moves;
 mod database_backup_tests;
 mod database_backups;
 mod delegation;
+mod exec_role;
 mod existing_data;
 #[cfg(test)]
 mod first_restore_tests;
@@ -319,6 +320,7 @@ impl EntryApplier<'_> {
             Command::DeployRelease { specs, order } => self.deploy_release(specs, order),
             Command::AdvanceRelease { project, number, step } => self.advance_release(project, *number, step),
             Command::ChangeData(slot, change) => self.change_data(slot, change),
+            Command::SetExecRole(role) => Ok(self.set_exec_role(*role)),
             Command::SetMaxLoss(max_loss) => self.set_max_loss(*max_loss),
             Command::SetIsolationDefault(value) => self.set_isolation_default(*value),
             Command::SetBackupSettings(changes) => self.set_backup_settings(changes),
@@ -373,6 +375,7 @@ impl EntryApplier<'_> {
             Command::ChangeSettings(_)
             | Command::SetOnFailure(_)
             | Command::SetMaxLoss(_)
+            | Command::SetExecRole(_)
             | Command::SetIsolationDefault(_)
             | Command::SetAddressRange(_)
             | Command::SetBackupSettings(_)

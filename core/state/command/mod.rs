@@ -398,6 +398,8 @@ pub enum Command {
     AdvanceClusterBackup(ClusterBackupStep),
     /// Like `RecordIncident`, with the ledger of the incident.
     TrackIncident(Box<crate::incident_ledger::TrackedIncident>),
+    /// Sets the least role for `exec`; `None` allows it to nobody.
+    SetExecRole(Option<quorate_model::access::Role>),
 }
 
 /// How many instances a drain moves at a time, unless the operator chooses another number.

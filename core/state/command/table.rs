@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use quorate_formats::sentences::describe_revocation;
 use quorate_formats::spec::required_level;
-use quorate_model::access::{Role, TokenPurpose};
+use quorate_model::access::{EXEC_SETTING, Role, TokenPurpose, name_exec_role};
 use quorate_model::ids::{AssetName, OperationId, ServiceName, Version};
 use quorate_model::level::FeatureLevel;
 use quorate_model::names::{RANGE_SETTING, format_range};
@@ -98,6 +98,9 @@ impl Command {
                 Nothing,
                 format!("settings set {}={}", IsolationDefault::SETTING, value.name()),
             ),
+            Self::SetExecRole(role) => {
+                asked(Level::V0_13, Nothing, format!("settings set {EXEC_SETTING}={}", name_exec_role(*role)))
+            }
             Self::SetAddressRange(range) => {
                 asked(Level::V0_12, Nothing, format!("settings set {RANGE_SETTING}={}", format_range(*range)))
             }

@@ -1,5 +1,5 @@
-//! Runs a command on this node, if this node's own file allows it. What is typed into a shell appears in no log entry.
-//! That is why `exec` is off unless the instance's own node allows it.
+//! Runs a command on this node, if that is allowed here. What is typed into a shell appears in no log entry.
+//! That is why `exec` is off by default, and why a node's own file overrides the cluster's setting.
 
 use std::sync::Arc;
 use std::task::Poll;
@@ -22,6 +22,7 @@ use super::{ExecHost, ExecInputs, ExecOutputs};
 pub struct LocalExecHost {
     node: NodeId,
     least_role: Option<Role>,
+    file_decides: bool,
     has_operator_rules: bool,
     instances: Option<Arc<dyn InstanceExec>>,
 }
@@ -32,24 +33,40 @@ impl LocalExecHost {
         Self {
             node: config.node.clone(),
             least_role: config.exec_role,
+            file_decides: config.decides_exec,
             has_operator_rules: config.operators.is_some(),
             instances,
         }
     }
 
-    fn admit_order(&self, order: &ExecOrder) -> Result<(&dyn InstanceExec, InstanceId), ApiError> {
+    fn admit_caller(&self, order: &ExecOrder) -> Result<&dyn InstanceExec, ApiError> {
         let node = &self.node;
-        let slot = &order.slot;
-        let Some((least_role, instances)) = self.least_role.zip(self.instances.as_deref()) else {
-            return Err(ApiError::denied_because(
-                format!("exec is off on {node}, where {slot} runs"),
-                format!("write exec: {{allow: admin}} in the file of {node}, and restart that node"),
-            ));
+        let least_role = if self.file_decides {
+            self.least_role
+        } else if order.cluster_allows_operators {
+            Some(Role::Operator)
+        } else {
+            order.cluster_allows_admins.then_some(Role::Admin)
         };
-        let needs_admin = |why: String| ApiError::denied_because(why, "this takes the role admin");
+        let Some((least_role, instances)) = least_role.zip(self.instances.as_deref()) else {
+            let remedy = match (self.file_decides, order.is_admin) {
+                (true, _) => {
+                    "its own file says so; to change that, run there: sudo quorate join --allow-exec admin"
+                }
+                (false, true) => "allow it for the whole cluster: quorate settings set exec.allow=admin",
+                (false, false) => "an admin can allow it: quorate settings set exec.allow=operator",
+            };
+            return Err(ApiError::denied_because(format!("exec is off on {node}"), remedy));
+        };
         if !order.is_admin && least_role == Role::Admin {
             return Err(needs_admin(format!("{node} does not allow exec for operators")));
         }
+        Ok(instances)
+    }
+
+    fn admit_order(&self, order: &ExecOrder) -> Result<(&dyn InstanceExec, InstanceId), ApiError> {
+        let instances = self.admit_caller(order)?;
+        let slot = &order.slot;
         let token = order.token.parse().map_err(|_| ApiError::usage("the order names no instance", ""))?;
         let id = InstanceId { slot: slot.parse()?, token };
         let start = instances.find_exec_target(&id).map_err(|why| ApiError::rejected(why, ""))?;
@@ -59,6 +76,10 @@ impl LocalExecHost {
         }
         Ok((instances, id))
     }
+}
+
+fn needs_admin(why: String) -> ApiError {
+    ApiError::denied_because(why, "this takes the role admin")
 }
 
 #[tonic::async_trait]

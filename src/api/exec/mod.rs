@@ -9,6 +9,7 @@ use std::sync::Arc;
 use futures::stream::BoxStream;
 use futures::{StreamExt, stream};
 use quorate_host::ports::{Caller, DEFAULT_SHELL};
+use quorate_model::access::Role;
 use quorate_model::ids::{NodeId, SlotId, Token};
 use quorate_proto::error::{ApiError, ErrorCode};
 use quorate_proto::exec_host::ExecOrder;
@@ -68,6 +69,8 @@ impl ExecService for ExecApi {
                 command.clone()
             },
             terminal,
+            cluster_allows_admins: state.exec_role.is_some(),
+            cluster_allows_operators: state.exec_role == Some(Role::Operator),
         };
         let host = self.0.find_exec_host(&node).map_err(|error| ApiError::from_error(&error))?;
         let record = ExecRecord { slot, node: node.clone(), command };

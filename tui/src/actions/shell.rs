@@ -25,7 +25,7 @@ pub(crate) fn ask_shell(app: &mut App, by: Chord) {
         return app.show_notice(Severity::Notice, "a shell needs a running instance");
     };
     if running.is_some_and(is_refused) {
-        let text = format!("exec is off on {node}; there, run: sudo quorate join --allow-exec admin");
+        let text = format!("exec is off on {node}; to allow it: quorate settings set exec.allow=admin");
         return app.show_notice(Severity::Warning, text);
     }
     let is_machine = service.is_some_and(|service| service.spec.is_machine());
@@ -43,7 +43,7 @@ pub(crate) fn ask_shell(app: &mut App, by: Chord) {
         )
     };
     let notes = [
-        format!("{how}, if exec.allow in that node's file permits it"),
+        format!("{how}, if exec.allow permits it"),
         "the audit trail records that you opened it; it ends with the instance".to_owned(),
     ];
     let about = [slot.to_string()];

@@ -204,7 +204,7 @@ fn no_dialog_opens_for_a_shell_that_the_node_would_refuse() {
         Arc::make_mut(view.nodes.get_mut(&name).unwrap()).refuses_exec = true;
     }
     let screen = Keys::over(view, 80, 24).press("$").screen();
-    assert!(screen.contains("--allow-exec admin") && !screen.contains("SHELL IN"), "{screen}");
+    assert!(screen.contains("exec.allow=admin") && !screen.contains("SHELL IN"), "{screen}");
 }
 
 #[test]
