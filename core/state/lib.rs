@@ -40,6 +40,7 @@ mod level;
 mod lifted_deadlines;
 mod node_kinds;
 mod node_slots;
+mod one_offs;
 mod operator_access;
 mod own_folders;
 mod part;
@@ -282,6 +283,8 @@ pub struct State {
     pub kv: RecordTable<Vec<u8>, KvRecord>,
     /// The sessions of programs that register, campaign or work.
     pub sessions: RecordTable<SessionId, SessionRecord>,
+    /// The owners of stopped stacks that were started for a one-off container, and when.
+    pub woken_stacks: RecordTable<ServiceName, Revision>,
     /// Remembered answers.
     pub clients: RecordTable<ClientId, ClientRecord>,
 

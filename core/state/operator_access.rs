@@ -77,6 +77,14 @@ impl OperatorCheck<'_> {
                 self.check_rollback(service, self.state.rollouts.get(service).and_then(|it| it.previous))
             }
             Influence::Inside(service) => self.check_exec(service),
+            Influence::OneOff(service, release) => {
+                self.check_exec(service)?;
+                // If there is no such version, `apply` refuses the command and says so.
+                let Ok(spec) = self.state.find_one_off_source(service, release) else { return Ok(()) };
+                self.check_spec(&spec)?;
+                self.check_group_network(&spec)?;
+                spec.stack_owner().map_or(Ok(()), |owner| self.check_service(owner))
+            }
             Influence::Operation(operation) => match self.state.operations.get(&operation).map(|it| &it.kind)
             {
                 Some(OperationKind::Rollout(rollout)) => {

@@ -65,7 +65,8 @@ impl State {
             None => parse_service(&format!("{{name: {owner}, stack: {{services: []}}}}"), defaults).ok()?,
         };
         let present = ServiceSpec { origin: Default::default(), ..present };
-        let deployed = Vec::from_iter(self.list_stack_members(owner).into_iter().map(|it| &*it.spec));
+        let members = self.list_stack_members(owner).into_iter().map(|it| &*it.spec);
+        let deployed = Vec::from_iter(members.filter(|spec| !spec.is_one_off()));
         lift_into_stack(&present, &services, &deployed)
     }
 

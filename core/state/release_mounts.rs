@@ -82,7 +82,7 @@ impl State {
                     || spec.stack.as_ref().is_some_and(|stack| stack.services.contains(&old.name))
             })
         };
-        let stored = self.services.values().map(|service| &*service.spec);
+        let stored = self.services.values().map(|service| &*service.spec).filter(|old| !old.is_one_off());
         let leaving = stored.filter(|old| old.group == new.group && !stays(old) && !self.has_left_stack(old));
         let mut similar = Vec::from_iter(leaving.flat_map(|old| self.list_started_specs(old)));
         similar.retain(|&earlier| {

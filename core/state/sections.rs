@@ -115,6 +115,7 @@ sections! {
     77 lost_data Written::IfUsed,
     47 on_isolation Written::IfUsed,
     86 exec_role Written::IfUsed,
+    87 woken_stacks Written::IfUsed,
     48 patience Written::IfUsed,
     33 address_range Written::IfUsed,
     34 drawn_addresses Written::IfUsed,

@@ -41,7 +41,9 @@ impl State {
     /// True for a member that the newest file of its stack no longer has.
     pub fn has_left_stack(&self, spec: &ServiceSpec) -> bool {
         let Some(owner) = spec.stack_owner() else { return false };
-        self.stacks.get(owner).is_some_and(|it| !it.ledger.services.contains(spec.name.name_within(owner)))
+        self.stacks
+            .get(owner)
+            .is_some_and(|it| !it.ledger.services.contains(spec.member_name().name_within(owner)))
     }
 
     /// The services that mount this volume, in a version that runs or may start.
@@ -70,6 +72,7 @@ impl State {
                 .is_some_and(|(.., it)| it.turn == ReleaseTurn::Waiting && !it.keeps_serving);
         self.has_left_stack(&former.spec)
             && !is_unborn
+            && !successor.spec.is_one_off()
             && !self.has_left_stack(&successor.spec)
             && self
                 .list_live_specs(successor)

@@ -282,6 +282,7 @@ fn explain_skip(verb: BatchVerb, view: &ClusterView, spec: &ServiceSpec) -> Opti
     let stack = spec.stack_owner().and_then(|owner| view.services.get(owner)?.spec.stack.as_ref());
     match verb {
         BatchVerb::Delete | BatchVerb::Purge => None,
+        _ if spec.is_one_off() => Some(format!("{name} is the container of somebody's `exec --new`")),
         BatchVerb::Start if stack.is_some_and(|stack| !stack.services.contains(name)) => {
             Some(format!("{name} is no longer in the stack's file, so it is not started"))
         }

@@ -26,12 +26,19 @@ const PIECE_BYTES: usize = 64 << 10;
   quorate exec web/0                     open a shell
   quorate exec web/0 -- ls -l
   quorate exec db -- psql shop < dump.sql
+  quorate exec shop-web --new            open a shell in a new container
 
 Allow this once with `quorate settings set exec.allow=admin`. The command is recorded in the
 audit trail, and is killed when its instance ends. Exits with the command's exit code.")]
 pub struct ExecArgs {
     /// Instance, such as web/0, a service with one instance, or a database for its primary
     instance: String,
+    /// Run in a new container with the service's image, variables and volumes, even if the service is down
+    #[arg(long)]
+    new: bool,
+    /// Take the new container from this release of the service's project
+    #[arg(long, value_name = "NUMBER", requires = "new", value_parser = clap::value_parser!(u64).range(1..))]
+    release: Option<u64>,
     /// Use a terminal; the default if input and output are terminals
     #[arg(short = 't', long)]
     tty: bool,
@@ -54,8 +61,13 @@ pub(super) async fn run_in_instance(client: &mut ApiClient, args: ExecArgs) -> R
         args.tty || (!args.no_tty && !args.no_stdin && has_keyboard() && io::stdout().is_terminal());
     let input = open_input(args.no_stdin).map_err(local_error)?;
     let options = client.write_options();
+    // Without an instance, a node of an earlier release refuses the call instead of using the running container.
+    let (instance, new_container_of) =
+        if args.new { (String::new(), args.instance) } else { (args.instance, String::new()) };
     let start = ExecStart {
-        instance: args.instance,
+        instance,
+        new_container_of,
+        release: args.release.unwrap_or_default(),
         command: args.command,
         terminal: has_terminal.then(describe_terminal),
         operator: options.operator,
@@ -65,7 +77,11 @@ pub(super) async fn run_in_instance(client: &mut ApiClient, args: ExecArgs) -> R
     drop(inputs.send(Input::Start(start)).await);
     // The call is not repeated at another node, because the command may have started.
     let answer = ExecServiceClient::new(client.connect_any().await?).exec(stream_inputs(queued)).await;
-    let outputs = answer.map_err(|status| client.describe_failure(&status))?.into_inner();
+    let mut outputs = answer.map_err(|status| client.describe_failure(&status))?.into_inner();
+    if args.new {
+        // The terminal stays as it is until the container runs, so that Ctrl-C ends the wait.
+        outputs.message().await.map_err(|status| client.describe_failure(&status))?;
+    }
     let raw_mode = has_terminal.then(|| RawMode::enter(&input)).flatten();
     let read_error = spawn_reader(input, inputs.clone());
     let outcome = tokio::select! {

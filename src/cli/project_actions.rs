@@ -42,7 +42,7 @@ pub(super) async fn find_action_scope(
     for spec in view.list_project(&project) {
         let member = &spec.name;
         let Some(service) = view.services.get(member) else {
-            if matches!(change, Change::Hold(_)) {
+            if matches!(change, Change::Hold(_)) && !spec.is_one_off() {
                 notes.push(format!(
                     "{member} is a job and keeps its schedule; `quorate job pause {member}` pauses it"
                 ));

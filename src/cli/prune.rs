@@ -53,7 +53,7 @@ impl UnlistedServices {
         let (left, others): (Vec<&ServiceSpec>, Vec<&ServiceSpec>) = deployed
             .iter()
             .copied()
-            .filter(|spec| spec.origin.address_of.is_none())
+            .filter(|spec| spec.origin.address_of.is_none() && !spec.is_one_off())
             .filter(|spec| described.iter().all(|own| own.name != spec.name))
             .partition(|spec| {
                 spec.group.as_ref().is_some_and(|group| groups.contains(group))

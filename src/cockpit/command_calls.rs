@@ -151,6 +151,7 @@ fn build_change(command: &Command) -> Option<Change> {
         | Command::EndClaim { .. }
         | Command::EndOldSecret
         | Command::RecordExec(_)
+        | Command::StartOneOff(_)
         | Command::SetExecRole(_)
         | Command::Fence { .. }
         | Command::Grant { .. }

@@ -62,8 +62,8 @@ volumes: {files: {x-keeper: app}}
 ";
 
 /// Makes an image of busybox with a `VOLUME`, and a `HEALTHCHECK` that the engine runs only after ten minutes.
-fn make_slowly_checked_image(folder: &Path) -> Image {
-    let image = Image(format!("localhost/quorate-test/checked:{}", std::process::id()));
+fn make_slowly_checked_image(folder: &Path, name: &str) -> Image {
+    let image = Image(format!("localhost/quorate-test/{name}:{}", std::process::id()));
     let script = "mkdir -p root/bin && cp /bin/busybox root/bin/ && \
                   for name in sh sleep touch; do ln -s busybox root/bin/$name; done && tar -C root -c . | \
                   docker import -c 'ENV PATH=/bin' -c 'VOLUME /data' -c 'HEALTHCHECK --interval=10m CMD test -e /ready' - $0";
@@ -74,7 +74,7 @@ fn make_slowly_checked_image(folder: &Path) -> Image {
 #[test]
 fn a_project_with_an_init_container_and_two_writers_is_copied_and_drained_with_the_volumes_of_its_image() {
     let cluster = form_pair();
-    let image = make_slowly_checked_image(cluster.dir.path());
+    let image = make_slowly_checked_image(cluster.dir.path(), "checked");
     let project = cluster.dir.path().join("shop");
     fs::create_dir(&project).unwrap();
     fs::write(project.join("compose.yaml"), PROJECT.replace("IMAGE", &image.0)).unwrap();
@@ -111,6 +111,42 @@ fn a_project_with_an_init_container_and_two_writers_is_copied_and_drained_with_t
     assert!(files.join("prepared").exists() && !files.join("too-early").exists());
     cluster.await_text("services", "shop (stack)");
     cluster.done(0, &["stop", "shop", "--wait"]);
+    await_networks_removed(&cluster);
+}
+
+#[test]
+fn a_one_off_container_has_the_data_of_a_stopped_project_and_starts_nothing_else() {
+    let cluster = form_pair();
+    let image = make_slowly_checked_image(cluster.dir.path(), "one-off");
+    let file = cluster.dir.path().join("compose.yaml");
+    let text = "name: shop
+services:
+  web:
+    image: IMAGE
+    pull_policy: never
+    init: true
+    restart: always
+    environment: {COLOUR: blue}
+    volumes: ['files:/files']
+    entrypoint: sh -c 'echo named >> /files/a; echo unnamed >> /data/b; touch /ready; exec sleep 1000'
+volumes: {files: {}}
+";
+    fs::write(&file, text.replace("IMAGE", &image.0)).unwrap();
+    cluster.done(0, &["deploy", "-f", file.to_str().unwrap(), "--wait"]);
+    cluster.done(0, &["stop", "shop", "--wait"]);
+    let complaint = |words: &[&str]| String::from_utf8(cluster.run(0, words).stderr).unwrap();
+    assert!(complaint(&["exec", "shop-web"]).contains("quorate exec shop-web --new"));
+    assert!(complaint(&["exec", "shop-web", "--new"]).contains("quorate settings set exec.allow=admin"));
+    cluster.done(0, &["settings", "set", "exec.allow=admin"]);
+
+    let script = "echo $COLOUR; busybox cat /files/a /data/b; exit 7";
+    let output = cluster.run(1, &["exec", "shop-web", "--new", "--", "sh", "-c", script]);
+    assert_eq!(output.status.code(), Some(7), "{output:?}");
+    assert_eq!(output.stdout, b"blue\nnamed\nunnamed\n");
+    await_some("the container's job is gone", || {
+        let jobs = cluster.json(0, &["jobs"])?.to_string();
+        if jobs.contains("shop-web.exec-1") { Err(jobs) } else { Ok(()) }
+    });
     await_networks_removed(&cluster);
 }
 

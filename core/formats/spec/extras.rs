@@ -90,4 +90,5 @@ spec_extras! {
     declines_backup: bool = state.declines_backup, V0_13;
     front: Option<Box<quorate_model::front::FrontSpec>> = front, V0_13;
     route: spec::RoutePolicy = route, V0_13;
+    one_off_of: Option<ServiceName> = origin.one_off_of, V0_13;
 }

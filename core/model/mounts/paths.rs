@@ -95,7 +95,7 @@ pub(super) fn name_image_data(spec: &ServiceSpec, path: &str) -> String {
     let project = spec.group.as_ref().filter(|_| !spec.is_on_every_node());
     match project.and_then(|project| ServiceName::of_stack(project.as_str()).ok()) {
         Some(owner) => {
-            MountPoint { service: spec.name.name_within(&owner).to_owned(), path: path.to_owned() }
+            MountPoint { service: spec.member_name().name_within(&owner).to_owned(), path: path.to_owned() }
                 .name_image_volume()
         }
         None => name_image_path(path),
@@ -118,7 +118,9 @@ impl ServiceSpec {
 impl VolumeLedger {
     /// Forgets where the paths had their data that this member may start empty, also under a former name.
     pub fn release_paths(&mut self, spec: &ServiceSpec) {
-        let Some(service) = spec.stack_owner().map(|owner| spec.name.name_within(owner)) else { return };
+        let Some(service) = spec.stack_owner().map(|owner| spec.member_name().name_within(owner)) else {
+            return;
+        };
         for kept in self.volumes.values_mut() {
             kept.mounts.retain(|at| {
                 let is_own = at.service == service || !self.services.contains(&at.service);

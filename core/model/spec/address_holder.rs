@@ -106,7 +106,11 @@ impl ServiceSpec {
                 on_failure: Some(OnFailure::Hold),
                 ..UpdatePolicy::default()
             }),
-            origin: SpecOrigin { restricted: self.origin.restricted, address_of: Some(self.name.clone()) },
+            origin: SpecOrigin {
+                restricted: self.origin.restricted,
+                address_of: Some(self.name.clone()),
+                one_off_of: None,
+            },
             ..Self::new(name, workload)
         })
     }

@@ -32,6 +32,7 @@ mod misplaced;
 mod mounts;
 mod named_ports;
 mod notes;
+mod one_off;
 mod parse;
 mod placement;
 mod ports;

@@ -112,6 +112,8 @@ pub struct SpecOrigin {
     pub restricted: bool,
     /// Set in an address holder: the service whose addresses it holds.
     pub address_of: Option<ServiceName>,
+    /// Set in the job of a one-off container: the service whose image and volumes it has.
+    pub one_off_of: Option<ServiceName>,
 }
 
 /// What a node and its guard note in their own copy of a spec, for one run.

@@ -42,7 +42,7 @@ impl ServiceSpec {
 
     /// Each path at which the file mounts a volume, with that volume.
     pub fn list_mount_points(&self, owner: &ServiceName) -> Vec<(MountPoint, &str)> {
-        let service = self.name.name_within(owner);
+        let service = self.member_name().name_within(owner);
         let mounted =
             self.container_options().volumes.iter().filter_map(|it| Some((it.target.clone()?, &*it.name)));
         mounted.map(|(path, name)| (MountPoint { service: service.to_owned(), path }, name)).collect()
@@ -62,7 +62,8 @@ impl ServiceSpec {
     pub fn build_image_volume(&self, path: &str) -> Volume {
         let own = Volume::of_image(path);
         let Some(owner) = self.stack_owner() else { return own };
-        let at = MountPoint { service: self.name.name_within(owner).to_owned(), path: path.to_owned() };
+        let at =
+            MountPoint { service: self.member_name().name_within(owner).to_owned(), path: path.to_owned() };
         Volume { name: at.name_image_volume(), from: Some(owner.clone()), ..own }
     }
 

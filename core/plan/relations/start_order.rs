@@ -108,12 +108,14 @@ fn explain_unready(
             && (!other.spec.has_primary() || node.is_some() || ctx.state.is_primary(slot, claim))
             && !(is_needed && may_roll_back(slot))
     };
-    if !awaits_end && ctx.state.claims_of(name).any(serves) {
+    // A console in a stopped stack must not set off the stack's jobs.
+    let is_closed = !spec.is_one_off() && ctx.state.is_woken_stack(name);
+    if !awaits_end && !is_closed && ctx.state.claims_of(name).any(serves) {
         return None;
     }
     let ends =
         || ctx.state.replica_slots(other).map(|slot| Some(ctx.state.finished_run(&slot)?.is_finished_well()));
-    let status = if other.wanted_count() == 0 {
+    let status = if other.wanted_count() == 0 || is_closed {
         Unreadiness::Stopped
     } else if !is_needed && ends().min() == Some(Some(true)) {
         return None;

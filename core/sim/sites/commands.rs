@@ -61,7 +61,7 @@ impl OperatorCommand {
             Command::ChangePrimary(_, PrimaryChange::Request(_)) => Self::Switchover,
             Command::ChangePrimary(_, PrimaryChange::RestartMember(_)) => Self::RestartMember,
             Command::SteerJob(..) => Self::SteerJob,
-            Command::RecordExec(_) | Command::SetExecRole(_) => Self::Exec,
+            Command::RecordExec(_) | Command::StartOneOff(_) | Command::SetExecRole(_) => Self::Exec,
             Command::Cordon { .. } => Self::Cordon,
             Command::Uncordon { .. } => Self::Uncordon,
             Command::Drain { .. } => Self::Drain,

@@ -209,7 +209,10 @@ impl EntryApplier<'_> {
         let scheduled_at = run.scheduled_at;
         self.state.past_runs.insert(key.clone(), JobRun { result: Some(result.clone()), ..run });
         self.trim_history(key);
-        self.count_result(key, scheduled_at, &result);
+        // The client of a one-off container learns how it ended, so that is no reason for an alert.
+        if !self.is_one_off(&key.job) {
+            self.count_result(key, scheduled_at, &result);
+        }
         let followers =
             self.state.followers.get(&key.job).filter(|_| result.outcome == RunOutcome::Succeeded);
         for follower in followers.cloned().unwrap_or_default() {

@@ -50,6 +50,7 @@ impl EntryApplier<'_> {
         if self.state.level < FeatureLevel::V0_13 {
             return;
         }
+        self.settle_woken_stacks();
         self.pause_database_backups();
         self.lapse_switchovers("it is held", |state, name, _| state.is_held(name));
         self.lapse_switchovers("it is stopped", |state, name, _| {

@@ -47,6 +47,9 @@ mod node_slots;
 #[cfg(test)]
 mod node_tests;
 mod nodes;
+#[cfg(test)]
+mod one_off_tests;
+mod one_offs;
 mod operation_steps;
 mod operations;
 #[cfg(test)]
@@ -287,6 +290,7 @@ impl EntryApplier<'_> {
             // `raise_level` has already raised the level, as it does for every command of a new level.
             Command::RaiseLevel { .. } => Ok(Reply::Accepted),
             Command::RecordExec(_) => Ok(Reply::Accepted),
+            Command::StartOneOff(order) => self.all_or_nothing(|entry, _| entry.start_one_off(order)),
             Command::RecordRunEnd { .. } => self.record_run_end(command),
             Command::DeployServices { specs } => self.within_quotas(|entry| entry.deploy_services(specs)),
             Command::PurgeService { service } => self.purge_service(service),
@@ -353,6 +357,7 @@ impl EntryApplier<'_> {
             | Command::KvDelete { .. }
             | Command::KvExpire { .. }
             | Command::RecordExec(_)
+            | Command::StartOneOff(_)
             | Command::RaiseLevel { .. }
             | Command::CreateToken { .. }
             | Command::RevokeToken { .. }

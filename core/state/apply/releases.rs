@@ -164,7 +164,9 @@ impl EntryApplier<'_> {
             return;
         }
         let of_project = state.services.values().filter(|it| it.spec.group.as_ref() == Some(project));
-        for service in of_project.filter(|it| !it.deleting && it.spec.origin.address_of.is_none()) {
+        for service in of_project
+            .filter(|it| !it.deleting && it.spec.origin.address_of.is_none() && !it.spec.is_one_off())
+        {
             let name = &service.spec.name;
             let is_member = wanted.contains_key(name)
                 || current.is_none_or(|(_, release)| release.members.contains_key(name))

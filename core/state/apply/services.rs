@@ -151,7 +151,8 @@ impl EntryApplier<'_> {
         cause: DeployCause,
     ) -> CommandResult {
         let exclusive = exclusive || spec.holds_addresses();
-        if old.spec == *spec && old.exclusive == exclusive && !old.stopped {
+        let was_woken = self.state.woken_stacks.remove(&spec.name).is_some();
+        if old.spec == *spec && old.exclusive == exclusive && !old.stopped && !was_woken {
             return Ok(Reply::Unchanged);
         }
         let mut record = old.clone();

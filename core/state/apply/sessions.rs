@@ -78,6 +78,7 @@ impl EntryApplier<'_> {
             self.lose_attempt(&attempt, format!("worker {who} {how}; that it has stopped is not proven"));
             self.forget_deleted_service(&attempt.run.job);
         }
+        self.end_one_off(group);
         let next = self.elect_leader(group).map(|next| format!("; {next} leads now")).unwrap_or_default();
         // A normal close emits no event, because locks are released thousands of times.
         if has_expired {

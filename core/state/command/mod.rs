@@ -23,7 +23,7 @@ pub use assets::AssetChange;
 pub use cluster_backup::{BackupSetting, ClusterBackupStep};
 pub use data::{DataChange, ExistingData};
 pub use delegation::{DelegationAction, DelegationStep};
-pub use exec::ExecRecord;
+pub use exec::{ExecRecord, ONE_OFF_TTL, OneOffOrder};
 pub use jobs::{AttemptId, JobAction, RunStep, SessionChange, Tick};
 pub use nodes::{CloneChange, FoundSlot, NodeAdmission, Recovery, RecoveryCause};
 pub use placement::{HoldChange, RebalanceStep};
@@ -400,6 +400,8 @@ pub enum Command {
     TrackIncident(Box<crate::incident_ledger::TrackedIncident>),
     /// Sets the least role for `exec`; `None` allows it to nobody.
     SetExecRole(Option<quorate_model::access::Role>),
+    /// Creates a one-off container, and the session with which it ends. The reply is the container's number.
+    StartOneOff(Box<OneOffOrder>),
 }
 
 /// How many instances a drain moves at a time, unless the operator chooses another number.

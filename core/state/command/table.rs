@@ -31,6 +31,8 @@ pub(crate) enum Influence<'a> {
     UndoneRollout(&'a ServiceName),
     /// A service, and everything that it shares with other services.
     Inside(&'a ServiceName),
+    /// The same, and the version that the service has in this release.
+    OneOff(&'a ServiceName, Option<u64>),
     Operation(OperationId),
     Config(&'a AssetName),
     Artifact(&'a AssetName),
@@ -213,6 +215,9 @@ impl Command {
             // Instances and operations
             Self::Grant { .. } | Self::StopClaim { .. } | Self::EndClaim { .. } => planned(Level::FIRST),
             Self::RecordRunEnd { .. } => recorded(Level::V0_2),
+            Self::StartOneOff(order) => {
+                asked(Level::V0_13, Influence::OneOff(&order.service, order.release), order.describe())
+            }
             Self::RecordExec(record) => {
                 asked(Level::V0_8, Influence::Inside(&record.slot.service), record.describe())
             }

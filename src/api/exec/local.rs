@@ -85,6 +85,9 @@ fn needs_admin(why: String) -> ApiError {
 #[tonic::async_trait]
 impl ExecHost for LocalExecHost {
     async fn check_order(&self, order: ExecOrder) -> Result<(), Status> {
+        if order.token.is_empty() {
+            return Ok(self.admit_caller(&order).map(drop)?);
+        }
         Ok(self.admit_order(&order).map(drop)?)
     }
 

@@ -2,6 +2,7 @@
 //! relays the streams.
 
 mod local;
+mod one_off;
 mod remote;
 
 use std::sync::Arc;
@@ -55,46 +56,97 @@ impl ExecService for ExecApi {
             return Err(ApiError::usage("the first message has no start", "").into());
         };
         check_command(&start.command)?;
-        let ExecStart { instance, command, terminal, operator, from } = start;
         let state = self.0.read_linearizable(read::READ_TIMEOUT).await.map_err(ApiError::from)?;
-        let slot = lookup::find_slot_or_primary(&state, &instance)?;
-        let (node, token) = find_instance(&state, &slot)?;
-        let order = ExecOrder {
-            slot: slot.to_string(),
-            token: token.to_string(),
-            is_admin: Caller::current().is_none_or(|caller| caller.is_admin()),
-            command: if command.is_empty() {
-                DEFAULT_SHELL.map(str::to_owned).into()
-            } else {
-                command.clone()
-            },
-            terminal,
-            cluster_allows_admins: state.exec_role.is_some(),
-            cluster_allows_operators: state.exec_role == Some(Role::Operator),
+        let outputs = if start.new_container_of.is_empty() {
+            run_in_instance(&*self.0, &state, start, until_error(inputs)).await?
+        } else {
+            one_off::run_in_new_container(self.0.clone(), &state, start, until_error(inputs)).await?
         };
-        let host = self.0.find_exec_host(&node).map_err(|error| ApiError::from_error(&error))?;
-        let record = ExecRecord { slot, node: node.clone(), command };
-        if let Err(status) = host.check_order(order.clone()).await {
-            let error = ApiError::from_status(&status);
-            if error.code == ErrorCode::Denied
-                && let Some(why) = error.reason()
-            {
-                self.0.record_denial(
-                    &write::name_operator(&operator),
-                    &format!("{:.256}", record.describe()),
-                    why,
-                );
-            }
-            return Err(blame_node(&node, status));
-        }
-        // The caller chooses no request id, because a repeated one would be answered without a new audit record.
-        let options = WriteOptions { operator, from, ..WriteOptions::default() };
-        write::submit_command(&*self.0, Some(options), Command::RecordExec(record)).await?;
-        let outputs =
-            host.run_order(order, until_error(inputs)).await.map_err(|status| blame_node(&node, status))?;
-        let outputs = outputs.map(move |output| output.map_err(|status| blame_node(&node, status)));
         Ok(Response::new(outputs.chain(permit).boxed()))
     }
+}
+
+async fn run_in_instance(
+    node_api: &dyn NodeApi,
+    state: &State,
+    start: ExecStart,
+    inputs: ExecInputs,
+) -> Result<ExecOutputs, Status> {
+    let slot = lookup::find_slot_or_primary(state, &start.instance)?;
+    let suggest = |error| suggest_new_container(state, &slot, error);
+    let (node, token) = find_instance(state, &slot).map_err(suggest)?;
+    let order = ExecOrder { slot: slot.to_string(), token: token.to_string(), ..build_order(state, &start) };
+    let record = ExecRecord { slot: slot.clone(), node: node.clone(), command: start.command.clone() };
+    let operator = write::name_operator(&start.operator);
+    let host = ask_host(node_api, &node, &order, &operator, &record.describe()).await.map_err(suggest)?;
+    write::submit_command(node_api, Some(build_options(start)), Command::RecordExec(record)).await?;
+    relay_order(&*host, node, order, inputs).await
+}
+
+/// The order of the current caller, without its instance.
+fn build_order(state: &State, start: &ExecStart) -> ExecOrder {
+    ExecOrder {
+        is_admin: Caller::current().is_none_or(|caller| caller.is_admin()),
+        command: if start.command.is_empty() {
+            DEFAULT_SHELL.map(str::to_owned).into()
+        } else {
+            start.command.clone()
+        },
+        terminal: start.terminal.clone(),
+        cluster_allows_admins: state.exec_role.is_some(),
+        cluster_allows_operators: state.exec_role == Some(Role::Operator),
+        ..ExecOrder::default()
+    }
+}
+
+/// The caller chooses no request id, because a repeated one would be answered without a new audit record.
+fn build_options(start: ExecStart) -> WriteOptions {
+    WriteOptions { operator: start.operator, from: start.from, ..WriteOptions::default() }
+}
+
+/// Returns the way to a node that would take the order now. A denial enters the audit trail with these `words`.
+async fn ask_host(
+    node_api: &dyn NodeApi,
+    node: &NodeId,
+    order: &ExecOrder,
+    operator: &str,
+    words: &str,
+) -> Result<Box<dyn ExecHost>, ApiError> {
+    let host = node_api.find_exec_host(node).map_err(|error| ApiError::from_error(&error))?;
+    let checked = host.check_order(order.clone()).await;
+    let Err(status) = checked else { return Ok(host) };
+    let error = ApiError::from_status(&blame_node(node, status));
+    if error.code == ErrorCode::Denied
+        && let Some(why) = error.reason()
+    {
+        node_api.record_denial(operator, &format!("{words:.256}"), why);
+    }
+    Err(error)
+}
+
+async fn relay_order(
+    host: &dyn ExecHost,
+    node: NodeId,
+    order: ExecOrder,
+    inputs: ExecInputs,
+) -> Result<ExecOutputs, Status> {
+    let outputs = host.run_order(order, inputs).await.map_err(|status| blame_node(&node, status))?;
+    Ok(outputs.map(move |output| output.map_err(|status| blame_node(&node, status))).boxed())
+}
+
+/// Adds the command that works while an instance is down.
+fn suggest_new_container(state: &State, slot: &SlotId, mut error: ApiError) -> ApiError {
+    let service = &slot.service;
+    let can_host =
+        |node: &NodeId| state.nodes.get(node).is_some_and(|it| !it.is_lost() && !it.facts.is_cell());
+    let is_possible = state
+        .find_one_off_source(service, None)
+        .is_ok_and(|spec| state.find_one_off_node(&spec).is_none_or(can_host));
+    if error.code == ErrorCode::Rejected && is_possible {
+        let joint = if error.remedy.is_empty() { "" } else { ", or " };
+        error.remedy = format!("{}{joint}use a new container: quorate exec {service} --new", error.remedy);
+    }
+    error
 }
 
 fn check_command(command: &[String]) -> Result<(), ApiError> {

@@ -78,6 +78,7 @@ pub(super) fn build_create_body(
         image: Some(spec.image.clone()),
         cmd: non_empty_list(&spec.command),
         entrypoint: non_empty_list(&spec.entrypoint),
+        open_stdin: start.spec.is_one_off().then_some(true),
         env: Some(container_environment(environment, state.is_some())),
         working_dir: spec.working_dir.clone(),
         user: spec.user.clone(),

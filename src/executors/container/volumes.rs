@@ -114,7 +114,7 @@ async fn open_volume<'a>(
         Err(error) => return Err(error).with_context(|| format!("cannot create {}", path.display())),
     }
     // No volume's name begins with a dot.
-    let fill_mark = format!(".filling-{name}@{}", spec.name);
+    let fill_mark = format!(".filling-{name}@{}", spec.member_name());
     if volume.no_copy {
         state.remove_all(&fill_mark)?;
     }
@@ -131,7 +131,7 @@ fn choose_folder(start: &StartInstance, volume: &Volume, state: &OpenFolder) -> 
     let found = find_volumes(state)?;
     ledger.record_found(&found);
     ledger.release_paths(spec);
-    let at = MountPoint { service: spec.name.name_within(owner).to_owned(), path };
+    let at = MountPoint { service: spec.member_name().name_within(owner).to_owned(), path };
     if let Some((why, remedy)) =
         ledger.choose_data(&at, name, Some(&found)).explain_refusal(owner.stack_name(), &at, name)
     {

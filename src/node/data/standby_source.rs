@@ -217,11 +217,14 @@ pub(crate) struct GuardFreezer<'a> {
     frozen_at: WallMs,
     slots: BTreeSet<SlotId>,
     began: BootMs,
+    /// The revision of the State from which the slots were listed.
+    listed_at: u64,
 }
 
 impl<'a> GuardFreezer<'a> {
     pub(crate) fn new(context: &'a NodeContext, slot: &'a SlotId, pause: Millis) -> Self {
         Self {
+            listed_at: 0,
             context,
             slot,
             pause,
@@ -279,6 +282,7 @@ impl Freezer for GuardFreezer<'_> {
         let work = &self.context.local_work;
         let state = self.context.applied_state();
         self.slots = state.list_slots_to_freeze(self.slot);
+        self.listed_at = state.revision.0;
         let frozen = work.runtime.block_on(work.guard.freeze_together(
             self.slots.clone(),
             rand::random(),
@@ -306,6 +310,12 @@ impl Freezer for GuardFreezer<'_> {
             lock(&work.standby_slot(self.slot).freezes).note_length(ended.duration_since(self.began));
         }
         work.runtime.block_on(work.guard.thaw_together(held))?;
+        // A one-off container may be gone again by now, but its start has changed the record of the stack's owner.
+        let owner = state.services.get(&self.slot.service).filter(|it| it.spec.stack.is_some());
+        ensure!(
+            owner.is_none_or(|it| it.changed.0 <= self.listed_at),
+            "a container may have started during the copy"
+        );
         added.map_or(Ok(()), |slot| Err(anyhow!("{slot} may have started during the copy")))
     }
 }
