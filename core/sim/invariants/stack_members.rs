@@ -30,10 +30,12 @@ impl StackFiles {
     pub(super) fn check_start(&self, host: &SimHost, process: &SimProcess) -> CheckResult {
         let name = &process.slot.service;
         let is_rival = |other: &&SimProcess| {
-            process.spec.stack_owner().is_some()
+            // A one-off container starts no server, and is meant to run beside one.
+            !process.spec.is_one_off()
+                && process.spec.stack_owner().is_some()
                 && process.spec.stack_owner() == other.spec.stack_owner()
                 && process.spec.takes_volume_of(&other.spec)
-                && !self.0.iter().any(|file| file.contains(name) && file.contains(&other.slot.service))
+                && !self.0.iter().any(|file| file.contains(name) && file.contains(other.spec.member_name()))
         };
         host.processes.iter().find(is_rival).map_or(Ok(()), |other| {
             Err(format!("{} starts on {} while {} has the same volume", process.slot, host.name, other.slot))

@@ -35,6 +35,8 @@ const LATE_SEEDS: u64 = 1 << 40;
 pub(crate) const FIRST_RELEASE_SEED: u64 = 5_000_000;
 /// From this seed on, a site sets `backup.repository`, and each one with an odd seed has a front.
 const FIRST_REPOSITORY_SEED: u64 = 6_000_000;
+/// From this seed on, operators open one-off containers.
+const FIRST_CONSOLE_SEED: u64 = 7_900_000;
 const FRONT_FILE: &str = "name: front\nfront: {role: every_node}\nstop: {grace: 500ms}\n---\n\
                           name: front-issuer\nfront: {role: issuer}\nstop: {grace: 500ms}\n\
                           state: {copies: 1, every: 1s, max_loss: all}";
@@ -93,6 +95,7 @@ pub(crate) fn set_up_site(seed: u64, setup: &mut WorldSetup) -> SiteOperator {
     }
     SiteOperator::new(random, projects, setup.services.clone())
         .with_cluster_repository(seed >= FIRST_REPOSITORY_SEED)
+        .with_consoles(seed >= FIRST_CONSOLE_SEED)
 }
 
 /// Keeps a tenth of the faults for each host, because a small cluster would otherwise hardly ever have a quorum to take commands.

@@ -19,7 +19,7 @@ use quorate_model::stack_volumes::RestoreScope;
 use quorate_model::units::Millis;
 use quorate_state::command::{
     AssetChange, BackupSetting, Command, DataChange, ExecRecord, ExistingData, HoldChange, JobAction,
-    PrimaryChange, RebalanceStep, RolloutAction, SessionChange, SwitchRequest,
+    OneOffOrder, PrimaryChange, RebalanceStep, RolloutAction, SessionChange, SwitchRequest,
 };
 use quorate_state::{ReleaseFate, State};
 
@@ -52,6 +52,7 @@ pub(crate) struct SiteOperator {
     queued: VecDeque<Command>,
     next_repair_us: u64,
     has_cluster_repository: bool,
+    opens_consoles: bool,
 }
 
 fn pick<T>(random: &mut SimRandom, items: impl IntoIterator<Item = T>) -> Option<T> {
@@ -95,6 +96,7 @@ impl SiteOperator {
             queued,
             next_repair_us: 0,
             has_cluster_repository: false,
+            opens_consoles: false,
         }
     }
 
@@ -102,6 +104,10 @@ impl SiteOperator {
         self.has_cluster_repository = is_wanted;
         self.queued.extend(is_wanted.then(|| set_repository(Some("/site"))));
         self
+    }
+
+    pub(super) fn with_consoles(self, opens_consoles: bool) -> Self {
+        Self { opens_consoles, ..self }
     }
 
     /// The time until the next turn, in microseconds.
@@ -133,6 +139,20 @@ impl SiteOperator {
         }
         if self.has_cluster_repository && self.random.has_chance(4) {
             return pick(&mut self.random, [Some("/site"), Some("/other"), None]).map(set_repository);
+        }
+        if self.opens_consoles && self.random.has_chance(20) {
+            if let Some(id) = state.sessions.keys().next() {
+                return Some(Command::ChangeSession(SessionChange::Close(id.clone())));
+            }
+            let members = state.services.values().filter(|it| it.spec.stack_owner().is_some());
+            let service = pick(&mut self.random, members)?.spec.name.clone();
+            let order = OneOffOrder {
+                service,
+                release: None,
+                command: Vec::new(),
+                session_key: state.revision.0.into(),
+            };
+            return Some(Command::StartOneOff(Box::new(order)));
         }
         let kind = Kind::draw(&mut self.random)?;
         self.draw_command(kind, state, hosts, ctx)
@@ -210,7 +230,9 @@ impl SiteOperator {
 
     /// The requests, sent after the heal, for the projects that cannot settle without an operator.
     pub(crate) fn list_repairs(&mut self, state: &State, ctx: &SimContext) -> Vec<Command> {
-        let mut repairs = Vec::new();
+        // No simulated session expires, so the consoles that are still open are closed here.
+        let open = state.sessions.keys().filter(|_| self.opens_consoles).cloned();
+        let mut repairs = Vec::from_iter(open.map(|id| Command::ChangeSession(SessionChange::Close(id))));
         if !ctx.has_releases || ctx.now_us < self.next_repair_us {
             return repairs;
         }

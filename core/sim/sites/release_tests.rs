@@ -11,7 +11,7 @@ use super::compose::{ComposeProject, STEP};
 use super::release_faults::STAGES;
 use super::releases::{DeployFlags, build_deploy, find_newest_fate};
 use super::tests::{build_world, name};
-use super::{FIRST_RELEASE_SEED, FIRST_REPOSITORY_SEED};
+use super::{FIRST_CONSOLE_SEED, FIRST_RELEASE_SEED, FIRST_REPOSITORY_SEED};
 use crate::host::images::ImageFlaw;
 use crate::host::process::ServiceBehaviour;
 use crate::invariants::release_steps::StepChecker;
@@ -76,6 +76,14 @@ fn apply(state: &State, command: Command) -> State {
     let proposal = Proposal::new(Actor::Planner, WallMs(0), command);
     after.apply(Revision(state.revision.0 + 1), &[proposal]).answers.remove(0).result.unwrap();
     after
+}
+
+#[test]
+fn sites_with_one_off_containers_break_no_invariant() {
+    for seed in FIRST_CONSOLE_SEED..FIRST_CONSOLE_SEED + 6 {
+        let outcome = run(seed, &SimOptions { site: true, ..SimOptions::default() });
+        assert_eq!(outcome.violations.first(), None, "seed {seed}");
+    }
 }
 
 #[test]
