@@ -62,7 +62,7 @@ impl State {
         let is_allowed = left.chosen_by.is_some() || service.spec.own_max_loss().is_some();
         // After an empty start, no backup is pruned until an operator decides. A member copies its primary instead.
         let holds_backups =
-            left.started_empty && !service.spec.has_primary() && self.backup_policy(slot).is_some();
+            left.started_empty && !self.may_prune_backups(slot) && self.backup_policy(slot).is_some();
         is_allowed && !holds_backups
     }
 
