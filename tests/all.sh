@@ -204,7 +204,7 @@ timed parts check_parts "${host_parts[@]}"
 
 guests='test(/^(machines::|cgroup2::|partition::engines::(machine|moves)::|updates::an_updated_node|watchdog::a_host_whose)/)'
 deadline="test(/(^|::)timed_/) and not $guests"
-heavy='test(/^(hosts::(tutorial::thirteen|sickness::|shutdowns::)|cluster::(rest::drawn_requests|imports::a_compose_file|monitoring::a_collector|notifications::each_incident)|partition::primaries::(administration::|backups::|damage::postgres)|cockpit::(tour|tape)::|demo::scenarios::the_drill)/)'
+heavy='test(/^(hosts::(tutorial::thirteen|site::laptop::|sickness::|shutdowns::)|cluster::(rest::drawn_requests|imports::a_compose_file|monitoring::a_collector|notifications::each_incident)|partition::primaries::(administration::|backups::|damage::postgres)|cockpit::(tour|tape)::|demo::scenarios::the_drill)/)'
 real='binary(=system) or binary(=executors) or binary(=raft)'
 compat="test(/${TESTS_OF[released]}/)"
 untimed="($real) and not ($deadline) and not $guests and not $compat"

@@ -32,6 +32,8 @@
 #   tests/long.sh site breakages [NAME,..]    what `status` and `what-if` say there, against what the client gets
 #   tests/long.sh site incidents [NAME,..]    ten incidents there: their entries, against the causes and the client's downtime
 #   tests/long.sh site releases [COUNT]       releases of a Django application under load, of which every third is bad; 30
+#   tests/long.sh site laptop [PART,..]       docs/start.md from a client with only Git, SSH and curl: start, key, console, grow, leave;
+#                                             speed: releases of a 200 MB image beside Compose, their traffic and the disks
 #   tests/long.sh site front [PART..]         ports: a scan of one public host; speed: the front beside a plain Caddy; held: requests
 #                                             through releases and moves; browser: Chromium at a host in trouble
 #   tests/long.sh site year SEED [STEPS]      one site through drawn releases, edits, reboots, deaths, cuts, restores and new hosts;
@@ -363,6 +365,7 @@ case "${1:-}" in
         test=releases::no_request_fails_and_a_bad_release_leaves_the_last_one_whole
         export QUORATE_ROUNDS="${3:-30}"
         ;;
+      laptop) test=laptop::one_server_grows_to_three_and_releases_stay_cheap && export QUORATE_ROWS="${3:-}" ;;
       front) test=front::hides_trouble_from_visitors_and_ports_are_private && export QUORATE_ROWS="${*:3}" ;;
       year)
         test=year::no_write_is_lost_nothing_runs_twice_and_the_verdict_is_true
@@ -373,9 +376,10 @@ case "${1:-}" in
     # shellcheck source=tests/parts/list.sh
     source tests/parts/list.sh
     has_site || install_site
+    [ "$2" != laptop ] || has_laptop || install_laptop
     [ "$2" != front ] || has_visitors || install_visitors
     if [ "$2" = year ]; then
-      QUORATE_REDIS_PACKAGES=$(tests/parts/site-redis.sh)
+      QUORATE_REDIS_PACKAGES=$(tests/parts/site-packages.sh redis redis-server)
       export QUORATE_REDIS_PACKAGES
     fi
     # QUORATE_TESTS names a test program that is built already. With QUORATE_PROGRAM too, nothing is compiled.

@@ -36,6 +36,7 @@ declare -A TESTS_OF=(
   [podman-rootless]='^(contract::rootless::|cgroup2::limits_of_a_rootless)'
   [systemd]='^(units::|hosts::|cluster::(install|packages)::|partition::engines::unit::|partition::names::installed::|updates::an_updated_node)'
   [site]='^hosts::site::|^partition::engines::images::'
+  [laptop]='^hosts::site::laptop::'
   [cgroup2]='^(cgroup2::|watchdog::a_host_whose)'
   [libvirt]='^(machines::|partition::engines::(machine|moves)::)'
   [released]='^compat::(assets::|mixed::|rollouts::|upgrade::|every_key::old_|callers::the_(released|oldest)_command_line)|^partition::primaries::conversion::'
@@ -214,6 +215,12 @@ install_systemd() { apt_install debootstrap debian-archive-keyring && tests/part
 has_site() { has rsync && has_netns && has_caddy && has_tutorial && [ -c /dev/net/tun ] && [ -e "$parts_folder/site/.done" ]; }
 install_site() {
   install_netns && install_caddy && install_tutorial && apt_install rsync debootstrap debian-archive-keyring && tests/parts/site-root.sh
+}
+
+# What the site needs for docs/start.md, and the programs of its reader.
+has_laptop() { has git ssh ssh-keygen && [ -e "$parts_folder/site-laptop/python.tar" ]; }
+install_laptop() {
+  { has_site || install_site; } && { has git ssh ssh-keygen || apt_install git openssh-client; } && tests/parts/site-laptop.sh
 }
 
 # An emulated guest that has only version 2 of control groups, and a watchdog.

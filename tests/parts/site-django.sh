@@ -11,16 +11,7 @@ flock 8
 [ -e "$folder/.done" ] && { echo "$folder"; exit 0; }
 rm -rf "$folder"
 
-gather() { # NAME PATTERN..: adds these files of a host, and their libraries, to the image busybox
-  mkdir -p "$folder/$1"
-  tar -C "$folder/$1" -xf "$site/images/busybox.tar"
-  chroot "$site/host" bash -euo pipefail -s "${@:2}" <<'FILES' | tar -C "$folder/$1" --keep-directory-symlink -x
-{
-  find -L $@ -type f ! -path '*/config-3*'
-  { find -L $@ -type f \( -perm -100 -o -name '*.so' \) -exec ldd {} + 2>&1 || true; } | sed -n 's|^\t[^/]*\(/[^ ]*\) .*|\1|p'
-} | sort -u | cut -c 2- | tar -c --dereference --files-from -
-FILES
-}
+gather() { "$(dirname "$0")/site-image.sh" "$folder/$1" "${@:2}"; } # NAME PATTERN..
 
 gather postgres '/usr/lib/postgresql/*/bin/'{postgres,initdb,pg_isready} '/usr/lib/postgresql/*/lib/'{plpgsql,dict_snowball}.so \
   /usr/share/{postgresql,zoneinfo/{UTC,Etc}}

@@ -11,9 +11,11 @@ mod front;
 mod honesty;
 mod incidents;
 mod judge;
+mod laptop;
 mod outcome;
 mod releases;
 mod rented;
+mod scripted;
 mod uploads;
 mod year;
 

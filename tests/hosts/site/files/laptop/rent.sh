@@ -1,0 +1,13 @@
+#!/usr/bin/env bash
+# Runs on a host, in the shared folder. It leaves the host as a provider delivers it: with sshd and an account, and without Quorate.
+set -euo pipefail
+./prepare-host.sh
+dpkg --purge quorate
+DEBIAN_FRONTEND=noninteractive dpkg -i site-laptop/*.deb
+# The host has Debian's packages already, so the page's lines for apt work without an archive.
+: >/etc/apt/sources.list
+useradd --create-home --shell /bin/bash ann
+echo 'ann ALL=(ALL) NOPASSWD: ALL' >/etc/sudoers.d/ann
+install -d -o ann -m 700 /home/ann/.ssh
+install -o ann -m 600 /dev/null /home/ann/.ssh/authorized_keys
+systemctl enable --now ssh

@@ -1,0 +1,25 @@
+//! The lines of `docs/start.md`, typed on a client that has only Git, SSH and curl. `files/laptop/` does the work.
+
+use quorate_rig::parts::require;
+use quorate_rig::unit_host::parts;
+
+use super::scripted::run_script;
+
+const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/start.md");
+
+fn follow_page(chosen: &str) {
+    let folder = parts();
+    require("laptop", folder.join("site-laptop/python.tar").exists());
+    run_script("laptop/main.py", &[PAGE, folder.to_str().unwrap(), chosen], &[]);
+}
+
+#[test]
+fn ten_lines_serve_a_repository_and_a_restricted_key_releases_it() {
+    follow_page("start,key");
+}
+
+#[test]
+#[ignore = "long: tests/long.sh site laptop"]
+fn one_server_grows_to_three_and_releases_stay_cheap() {
+    follow_page(&std::env::var("QUORATE_ROWS").unwrap_or_default());
+}
