@@ -10,15 +10,13 @@ use quorate_import::{BuildNetwork, BuildRecipe, Dockerfile};
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, BufReader};
 use tokio::process::Command;
 
+use super::build_arguments::may_pass_as_variable;
 use super::build_cache::BuildCacheWatch;
 use super::build_limits::{limit_group, limit_steps};
 use super::scratch::DeployScratch;
 use crate::output_format::print_note;
 
 const MAX_LINE_BYTES: u64 = 64 << 10;
-/// Arguments with such names go through the builder's environment, which other accounts cannot see. The others must not,
-/// because a name such as `LD_PRELOAD` would steer the builder itself.
-const SECRET_ENDINGS: [&str; 4] = ["KEY", "PASSWORD", "SECRET", "TOKEN"];
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum BuilderKind {
@@ -127,12 +125,14 @@ impl ImageBuilder {
             command.arg(format!("--secret=id={id},src={}", path.display()));
         }
         for (name, value) in &recipe.args {
-            if !name.contains('=') && SECRET_ENDINGS.iter().any(|ending| name.ends_with(*ending)) {
+            if may_pass_as_variable(name, true) {
                 command.arg(format!("--build-arg={name}")).env(name, value);
             } else {
                 command.arg(format!("--build-arg={name}={value}"));
             }
         }
+        // Otherwise buildx runs Git in the context, and a `.git/config` there can name programs.
+        command.envs([("BUILDX_GIT_INFO", "0"), ("BUILDX_GIT_LABELS", "0"), ("BUILDX_GIT_CHECK_DIRTY", "0")]);
         command.args(recipe.labels.iter().map(|(name, value)| format!("--label={name}={value}")));
         command.args(recipe.target.iter().map(|target| format!("--target={target}")));
         command.args(match recipe.network {

@@ -124,6 +124,21 @@ fn check_config_users(
     Ok(())
 }
 
+/// The project shop-api must not get the file api.env of the project shop as its variables.
+fn check_variables_owner(project: &str, view: &ClusterView) -> Result<(), ApiError> {
+    let name = format!("{project}.env");
+    let is_taken = view.list_specs().any(|spec| {
+        spec.group.as_ref().is_some_and(|group| project.starts_with(&format!("{group}-")))
+            && spec.assets.stored_configs().any(|config| config.name.as_str() == name)
+    });
+    if is_taken {
+        let message =
+            format!("{name} is a file of another project, so it cannot hold the variables of {project}");
+        return Err(ApiError::rejected(message, "rename that file, and delete its configuration"));
+    }
+    Ok(())
+}
+
 impl ForeignFiles {
     fn adopt_view(&mut self, view: &ClusterView) {
         self.options.level = Some(view.cluster.level);
@@ -138,8 +153,10 @@ impl ForeignFiles {
     /// Gets what an archive cannot be translated without: its stored variables, and the places of its data.
     pub(crate) async fn complete_archive(&mut self, client: &mut ApiClient) -> Result<(), ApiError> {
         let (Some(archive), Some(project)) = (&mut self.archive, &self.options.name) else { return Ok(()) };
+        let fetched = fetch_view(client, false).await?;
+        check_variables_owner(project, &fetched.view)?;
         archive.fetch_variables(client, project).await?;
-        self.adopt_view(&fetch_view(client, false).await?.view);
+        self.adopt_view(&fetched.view);
         Ok(())
     }
 

@@ -1,6 +1,7 @@
 //! `quorate import`, and the same translation for `deploy`, `plan` and `check`.
 
 mod archive;
+mod build_arguments;
 mod build_cache;
 mod build_limits;
 mod builder;
