@@ -10,8 +10,9 @@
 use std::collections::BTreeSet;
 
 use quorate_model::ids::{AssetName, GroupName, NodeId, ServiceName, Version};
+use quorate_model::level::FeatureLevel;
 use quorate_model::operator_rules::OperatorRules;
-use quorate_model::spec::ServiceSpec;
+use quorate_model::spec::{ServiceSpec, StackSpec};
 
 use crate::command::{Command, Influence};
 use crate::{NodeRecord, OperationKind, State, slot_range};
@@ -37,7 +38,32 @@ impl State {
     /// Sets the mark of a spec that is about to be deployed. A non-admin who deploys a file unchanged changes nothing.
     pub fn mark_restricted(&self, spec: &mut ServiceSpec, is_admin: bool) {
         let is_deployed = self.services.get(&spec.name).is_some_and(|record| record.is_deployed_as(spec));
-        spec.origin.restricted = !is_admin && !is_deployed && self.has_operator_rules();
+        spec.origin.restricted =
+            !is_admin && !is_deployed && self.has_operator_rules() && !self.extends_backed_up_stack(spec);
+    }
+
+    /// An admin's stack with a repository or a secret of its own. Only its owner has those, and it runs no code, so a
+    /// non-admin may release its members. With `from`, they could read another's data; with folders, root reads their paths.
+    fn find_backed_up_stack(&self, name: &ServiceName) -> Option<&ServiceSpec> {
+        let record = self.services.get(name).filter(|record| !record.stopped && !record.deleting)?;
+        let owner = &*record.spec;
+        let policy = owner.state.backup.as_ref()?;
+        let is_open = self.level >= FeatureLevel::V0_13
+            && !owner.origin.restricted
+            && !policy.is_confined()
+            && policy.from.is_none()
+            && owner.stack.as_ref()?.folders.is_empty()
+            && !self.list_stack_members(name).is_empty();
+        is_open.then_some(owner)
+    }
+
+    /// True if the spec differs from such a stack only in its members and in further volumes. It then stays the admin's.
+    fn extends_backed_up_stack(&self, spec: &ServiceSpec) -> bool {
+        let Some(owner) = self.find_backed_up_stack(&spec.name) else { return false };
+        let (Some(old), Some(new)) = (owner.stack.as_deref(), spec.stack.as_deref()) else { return false };
+        let stack = StackSpec { services: new.services.clone(), volumes: new.volumes.clone(), ..old.clone() };
+        let extended = ServiceSpec { stack: Some(stack.into()), ..owner.clone() };
+        *spec == extended && old.volumes.iter().all(|volume| new.volumes.contains(volume))
     }
 
     /// Checks a command of a non-admin.
@@ -108,16 +134,21 @@ impl OperatorCheck<'_> {
         if known.is_some_and(|record| record.is_deployed_as(spec) && !record.stopped) {
             return Ok(());
         }
-        self.check_service(&spec.name)?;
-        self.check_spec(spec)?;
+        if self.state.extends_backed_up_stack(spec) {
+            self.check_released(&spec.name)?;
+        } else {
+            self.check_service(&spec.name)?;
+            self.check_spec(spec)?;
+        }
         // These relations also decide where the other service runs, and when it may stop.
         let relations = spec.relations();
-        relations
-            .needs
-            .iter()
-            .chain(&relations.with)
-            .chain(&relations.apart)
-            .try_for_each(|other| self.check_service(other))?;
+        relations.needs.iter().chain(&relations.with).chain(&relations.apart).try_for_each(|other| {
+            if spec.stack_owner() == Some(other) {
+                self.check_released(other)
+            } else {
+                self.check_service(other)
+            }
+        })?;
         self.state
             .list_host_sharers(spec)
             .into_iter()
@@ -134,6 +165,17 @@ impl OperatorCheck<'_> {
             }
         }
         Ok(())
+    }
+
+    /// Like [`Self::check_service`], for a release that leaves the backups of a stack as they are.
+    fn check_released(&self, name: &ServiceName) -> Result<(), OperatorDenial> {
+        if self.state.find_backed_up_stack(name).is_none() {
+            return self.check_service(name);
+        }
+        self.state
+            .list_stack_members(name)
+            .into_iter()
+            .try_for_each(|member| self.check_service(&member.spec.name))
     }
 
     fn check_not_cluster_secret(&self, name: &AssetName) -> Result<(), OperatorDenial> {

@@ -6,7 +6,7 @@ use quorate_model::asset::ConfigBody;
 use quorate_model::config;
 use quorate_model::env_file::EnvSyntax;
 use quorate_model::level::FeatureLevel;
-use quorate_model::spec::{ServiceSpec, SpecDefaults, parse_service};
+use quorate_model::spec::{ServiceSpec, SpecDefaults, parse_service, parse_services};
 use quorate_model::units::WallMs;
 
 use super::testkit::{Cluster, facts, service, slot};
@@ -112,4 +112,45 @@ fn a_new_container_with_backups_has_a_state_folder_and_its_file_stays_unchanged(
     let again = Command::Deploy { spec: Arc::new(db) };
     assert_eq!(cluster.state.check_operator_command(&again), Ok(()));
     assert!(matches!(cluster.ok(again), Reply::Unchanged));
+}
+
+#[test]
+fn an_operator_releases_a_stack_whose_backups_stay_unchanged() {
+    let text = "name: shop.stack\ngroup: shop\nstack: {services: [shop-web], volumes: [rows]}\n\
+                state: {backup: {repository: /mnt/a, secret: vault, keep: 9}}\n---\n\
+                name: shop-web\ngroup: shop\nexecutor: docker\nneeds: shop.stack\nplacement: {with: shop.stack}\n\
+                spec: {image: one, user: '7:7', keep_image_volumes: true, volumes_in: shop.stack}";
+    let deploy = |cluster: &Cluster, text: &str, is_admin: bool| {
+        let mut specs = parse_services(text, &SpecDefaults::default()).unwrap();
+        for spec in &mut specs {
+            cluster.state.mark_restricted(spec, is_admin);
+        }
+        Command::DeployServices { specs: specs.into_iter().map(Arc::new).collect() }
+    };
+    let mut cluster = Cluster::of(&["n1"]);
+    cluster.state.level = FeatureLevel::V0_13;
+    let mut facts = facts("n1");
+    facts.operator_rules =
+        config::parse("node_id: n1\noperators: {users: ['7'], executors: [docker]}").unwrap().operators;
+    cluster.ok(Command::UpdateNode(facts));
+    let bytes = b"RESTIC_PASSWORD=a".to_vec();
+    let body = Arc::new(ConfigBody { bytes, sealed_by: None, env_syntax: EnvSyntax::Literal });
+    let put = AssetChange::PutConfig { body, replaces: None, is_held: false };
+    cluster.ok(Command::ChangeAsset("vault".parse().unwrap(), put));
+    cluster.ok(deploy(&cluster, text, true));
+    let may = |cluster: &Cluster, old: &str, new: &str| {
+        cluster.state.check_operator_command(&deploy(cluster, &text.replace(old, new), false)).is_ok()
+    };
+    for (old, new, is_allowed) in [
+        ("one", "two", true),
+        ("[rows]", "[rows, files]", true),
+        ("[rows]", "[files]", false),
+        ("keep: 9", "keep: 1", false),
+        ("/mnt/a", "/mnt/b", false),
+        ("7:7", "0:0", false),
+    ] {
+        assert_eq!(may(&cluster, old, new), is_allowed, "{new}");
+    }
+    cluster.state.level = FeatureLevel::V0_12;
+    assert!(!may(&cluster, "one", "two"));
 }
