@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use crate::context::SourceKey;
+
 pub(crate) const BUILD_REPOSITORY: &str = "localhost/quorate-build";
 
 /// Which services with a `build` key are built.
@@ -56,6 +58,7 @@ pub struct BuildRequest {
     pub deployed_image: Option<String>,
     /// The engine's ID of that image, if the cluster has recorded it.
     pub deployed_id: Option<String>,
+    pub(crate) origin: SourceKey,
 }
 
 impl BuildRequest {

@@ -66,6 +66,17 @@ impl ServiceDraft {
         path.splitn(3, '.').try_fold(&self.0, |key, name| key.keys.iter().find(|it| it.name == name))
     }
 
+    pub fn is_named(&self, name: &str) -> bool {
+        self.find_value("name").or(self.find_value("job")) == Some(&yaml_text(name))
+    }
+
+    /// Where a key comes from, or else the service. A list stands for all its items.
+    pub fn find_origin(&self, path: &str) -> SourceKey {
+        let mut origin = self.find(path).unwrap_or(&self.0).origin.clone();
+        origin.key.truncate(origin.key.find('[').unwrap_or(origin.key.len()));
+        origin
+    }
+
     pub fn has(&self, path: &str) -> bool {
         self.find(path).is_some()
     }

@@ -1,8 +1,9 @@
 //! What a translation is given: files, options, and answers about the host on which the files were used.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_model::env_file::Variables;
+use quorate_model::ids::ServiceName;
 use quorate_model::level::FeatureLevel;
 use quorate_model::spec::ServiceSpec;
 
@@ -56,6 +57,34 @@ pub struct ImportOptions {
     pub builds: BuildChoice,
     /// The results of the builds, by the service of their request.
     pub built_images: BTreeMap<String, String>,
+    /// Set if the files may only release one project that is deployed.
+    pub restriction: Option<DeployRestriction>,
+}
+
+/// What a restricted deploy is judged by.
+#[derive(Debug, Clone, Default)]
+pub struct DeployRestriction {
+    pub project: String,
+    /// The repositories that an admin allows, each with those below it.
+    pub allowed_images: Vec<String>,
+    /// All services and jobs of the cluster.
+    pub deployed: Vec<ServiceSpec>,
+    /// The deleted services of which a node keeps data.
+    pub deleted: BTreeSet<ServiceName>,
+    /// The stored configurations that are not known to be the project's.
+    pub foreign_configs: BTreeSet<String>,
+    /// The configurations that are stored with the content that the files give them.
+    pub unchanged_configs: BTreeSet<String>,
+    /// The services of the builds that have the sources of their deployed images.
+    pub unchanged_builds: BTreeSet<String>,
+    /// The images of this host that come from no registry.
+    pub local_images: BTreeSet<String>,
+}
+
+impl DeployRestriction {
+    pub fn includes(&self, spec: &ServiceSpec) -> bool {
+        spec.group.as_ref().is_some_and(|group| group.as_str() == self.project)
+    }
 }
 
 impl ImportOptions {

@@ -13,6 +13,7 @@ mod format;
 mod input;
 mod names;
 mod origins;
+mod restriction;
 #[cfg(test)]
 mod tests;
 mod unit;
@@ -28,7 +29,7 @@ pub use self::context::Remark;
 pub use self::deployed::find_pinned_node;
 use self::draft::{ServiceDraft, write_drafts};
 pub use self::format::ForeignFormat;
-pub use self::input::{ARCHIVE_ROOT, HostFile, ImportHost, ImportOptions, InputFile};
+pub use self::input::{ARCHIVE_ROOT, DeployRestriction, HostFile, ImportHost, ImportOptions, InputFile};
 pub use self::origins::{ComposeOrigins, VolumeSource};
 
 const JOBS_PER_CHECK: usize = 5;
@@ -104,6 +105,9 @@ pub fn import_files(
                 }
             }
         }
+    }
+    if let Some(rules) = options.restriction.as_ref().filter(|_| context.errors.is_empty()) {
+        restriction::check_restriction(&context, rules, &services, &drafts);
     }
     Ok(Imported {
         text: write_drafts(&drafts).text,

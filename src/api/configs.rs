@@ -239,7 +239,9 @@ impl ConfigWrite {
         };
         plan.notes.extend(env_notes::notes_on_put(node_api, &after, &self.name).await);
         plan.notes.extend(notes.into_iter().chain([format!("{} {diff}", self.name)]));
-        Ok(Response::new(PlanResponse { changes, ..plan }))
+        let find_newest = |state: &State| state.configs.find_version(&self.name, 0).map(|(number, _)| number);
+        let keeps_config = find_newest(&self.before) == find_newest(&after);
+        Ok(Response::new(PlanResponse { changes, keeps_config, ..plan }))
     }
 }
 

@@ -314,6 +314,7 @@ pub(super) fn plan_to_proto(preview: Preview) -> proto::PlanResponse {
         text: step.text,
     });
     proto::PlanResponse {
+        keeps_config: false,
         revision: revision.0,
         changes: Vec::new(),
         actions,

@@ -45,6 +45,8 @@ pub struct ApiClient {
     pub(super) past: PastArgs,
     /// The directory given by `--data-dir`.
     pub(super) data_dir: Option<PathBuf>,
+    /// Who makes the changes, for the audit trail.
+    pub(super) operator: String,
     pub output: OutputFormat,
 }
 
@@ -94,6 +96,7 @@ impl ApiClient {
             expected_plan: String::new(),
             past: PastArgs::default(),
             data_dir: None,
+            operator: user_name(),
             output: OutputFormat::Table,
         })
     }
@@ -119,7 +122,7 @@ impl ApiClient {
                 sequence: self.sequence,
                 settled: 0,
             }),
-            operator: user_name(),
+            operator: self.operator.clone(),
             from: format!("cli@{}", system::name()),
             expected_revision: 0,
             expected_plan: self.expected_plan.clone(),

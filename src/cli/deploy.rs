@@ -26,6 +26,7 @@ use crate::host_labels::note_on_hosts;
 use crate::import::builds::BuildFlags;
 use crate::import::deploy::{ImportedDeploy, WantedNotes};
 use crate::import::existing_data::DataIntake;
+use crate::import::restriction::ProjectKey;
 use crate::import::{ForeignFiles, GivenFiles, TranslationArgs};
 use crate::output_format::{OutputFormat, print, print_note};
 use crate::prune::UnlistedServices;
@@ -91,6 +92,12 @@ pub(super) struct FileArgs {
     /// Deploy a Compose file without copying in the volumes and folders that Compose has on this host
     #[arg(long)]
     ignore_existing_data: bool,
+    /// Accept only an archive of this deployed project, and no change that reaches beyond it; for SSH's forced command
+    #[arg(long, value_name = "PROJECT", conflicts_with_all = ["prune", "ignore_existing_data"])]
+    restrict_to: Option<String>,
+    /// Let a restricted deploy use this repository of images, and those below it; may be repeated
+    #[arg(long, value_name = "NAME", requires = "restrict_to")]
+    allow_image: Vec<String>,
     #[command(flatten)]
     choices: Box<TranslationArgs>,
 }
@@ -102,11 +109,19 @@ impl FileArgs {
     }
 
     fn build_flags(&self) -> BuildFlags {
-        BuildFlags { is_forced: self.build, pull: self.pull }
+        BuildFlags { is_forced: self.build, pull: self.pull, is_trusted: self.restrict_to.is_none() }
     }
 
     async fn read_files(&self, client: &mut ApiClient) -> Result<GivenFiles, ApiError> {
-        let mut given = self.choices.read_files_or_archive(&[&self.file[..], &self.paths[..]].concat())?;
+        let paths = [&self.file[..], &self.paths[..]].concat();
+        let mut given = match &self.restrict_to {
+            Some(project) => {
+                let key = ProjectKey { project: project.clone(), allowed_images: self.allow_image.clone() };
+                client.operator = key.name_deployer();
+                GivenFiles::Foreign(self.choices.read_restricted_archive(&paths, key)?)
+            }
+            None => self.choices.read_files_or_archive(&paths)?,
+        };
         match &mut given {
             GivenFiles::Foreign(files) if files.is_compose() => {
                 if self.build {
@@ -133,7 +148,9 @@ pub(super) async fn deploy_services(client: &mut ApiClient, args: DeployArgs) ->
         GivenFiles::Own(text) => guess_services(text),
         GivenFiles::Foreign(files) => files.guess_services(),
     };
-    await_deletions(client, &described, &wait).await?;
+    if args.restrict_to.is_none() {
+        await_deletions(client, &described, &wait).await?;
+    }
     if let GivenFiles::Foreign(files) = &mut given
         && files.may_build()
     {
@@ -198,7 +215,10 @@ pub(super) async fn deploy_services(client: &mut ApiClient, args: DeployArgs) ->
         let goal = WaitGoal::All(pruned.iter().cloned().map(WaitGoal::Gone).collect());
         wait_for_goal(client, &WaitArgs { timeout, ..wait }, goal, revision).await?;
     }
-    print_summary(client, &accepted).await;
+    // The summary also tells of the front and of other hosts.
+    if args.restrict_to.is_none() {
+        print_summary(client, &accepted).await;
+    }
     Ok(())
 }
 
@@ -263,7 +283,11 @@ async fn submit_files(
     check_templates(&guessed)?;
     let mut names: Vec<String> = guessed.iter().map(|service| service.name.to_string()).collect();
     deleted::tell_left_data(client, &names).await?;
-    let ended_failovers = foresee_ended_failovers(client, text, request.clone()).await;
+    let ended_failovers = if args.restrict_to.is_none() {
+        foresee_ended_failovers(client, text, request.clone()).await
+    } else {
+        None
+    };
     let project = if request.project.is_empty() {
         ServiceSpec::find_shared_project(&guessed).map(ToString::to_string)
     } else {
@@ -274,6 +298,10 @@ async fn submit_files(
     let mut answer = write_call!(client, ServiceServiceClient::deploy_service, request)
         .map_err(|error| text.locate_error(error))?;
     drop(intake);
+    if args.restrict_to.is_some() {
+        // The node writes its notes for an admin.
+        answer.notes.clear();
+    }
     // A node of release 0.1 does not name the services.
     if !answer.services.is_empty() {
         names = answer.services.iter().map(|service| service.name.clone()).collect();

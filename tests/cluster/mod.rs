@@ -74,6 +74,7 @@ mod receivers;
 mod registry_logins;
 mod relations;
 mod rest;
+mod restricted_deploys;
 mod retries;
 pub mod rig;
 mod rollouts;

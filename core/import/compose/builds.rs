@@ -82,6 +82,7 @@ pub(super) fn request_builds<'a>(
                 recipe,
                 deployed_image: deployed.as_ref().map(|image| image.name.clone()),
                 deployed_id: deployed.and_then(|image| image.pin?.id),
+                origin,
             });
         }
         let request = &requests[at];

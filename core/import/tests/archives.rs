@@ -41,7 +41,7 @@ impl ImportHost for PackedFolder<'_> {
 
 const FILES: [(&str, &str); 2] = [("Dockerfile", "FROM base"), ("html/index.html", "hello")];
 
-fn import_archive(text: &str, options: ImportOptions) -> Result<Imported, String> {
+pub(super) fn import_archive(text: &str, options: ImportOptions) -> Result<Imported, String> {
     let options =
         ImportOptions { is_archive: true, builds: BuildChoice::All, name: Some("shop".into()), ..options };
     let file = InputFile { path: format!("{ARCHIVE_ROOT}/compose.yaml"), text: text.to_owned() };

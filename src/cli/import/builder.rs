@@ -1,5 +1,6 @@
 //! Runs the engine's own command to build an image, so that its cache, logins and `.dockerignore` apply as usual.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::io;
 use std::process::Stdio;
@@ -70,6 +71,14 @@ impl ImageBuilder {
         Ok(id.trim_start_matches("sha256:").to_owned())
     }
 
+    /// The repositories with an image that was built or loaded on this host.
+    pub(super) async fn list_local_images(&self) -> anyhow::Result<BTreeSet<String>> {
+        let listed = self.ask(&["images", "--digests", "--format={{.Digest}}={{.Repository}}"]).await?;
+        let images = listed.lines().filter_map(|line| line.split_once('='));
+        let local = images.filter(|(digest, name)| !digest.contains(':') || name.starts_with("localhost/"));
+        Ok(local.map(|(_, name)| name.to_owned()).collect())
+    }
+
     pub(super) async fn add_tag(&self, image: &str, tag: &str) -> anyhow::Result<()> {
         self.ask(&["tag", image, tag]).await.map(drop)
     }
@@ -94,7 +103,18 @@ impl ImageBuilder {
     }
 
     /// Builds a recipe whose paths are those of this host, and shows the builder's output.
-    pub(super) async fn build(&self, recipe: &BuildRecipe, tag: &str) -> anyhow::Result<()> {
+    pub(super) async fn build(
+        &self,
+        recipe: &BuildRecipe,
+        tag: &str,
+        is_trusted: bool,
+    ) -> anyhow::Result<()> {
+        // Podman passes such a file through the C preprocessor, which includes files of the host.
+        let is_preprocessed = matches!(&recipe.dockerfile, Dockerfile::Path(path) if path.ends_with(".in"));
+        ensure!(
+            is_trusted || !is_preprocessed,
+            "a restricted build may not use a Dockerfile whose name ends in .in"
+        );
         ensure!(
             recipe.secrets.is_empty() || self.kind != BuilderKind::Classic,
             "its secrets need BuildKit, which the package docker-buildx provides"
@@ -125,7 +145,7 @@ impl ImageBuilder {
             command.arg(format!("--secret=id={id},src={}", path.display()));
         }
         for (name, value) in &recipe.args {
-            if may_pass_as_variable(name, true) {
+            if may_pass_as_variable(name, is_trusted) {
                 command.arg(format!("--build-arg={name}")).env(name, value);
             } else {
                 command.arg(format!("--build-arg={name}={value}"));

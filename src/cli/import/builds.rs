@@ -21,6 +21,8 @@ pub(crate) struct BuildFlags {
     pub(crate) is_forced: bool,
     /// Takes newer base images.
     pub(crate) pull: bool,
+    /// False for a restricted deploy.
+    pub(crate) is_trusted: bool,
 }
 
 struct PendingBuild {
@@ -70,9 +72,18 @@ impl PendingBuild {
     }
 }
 
+/// True if the deployed image was built from the sources that this archive has.
+pub(super) fn has_deployed_sources(request: &BuildRequest, archive: Option<&ProjectArchive>) -> bool {
+    let (Ok(build), Some(image)) = (PendingBuild::locate(request, archive), &request.deployed_image) else {
+        return false;
+    };
+    archive.is_some() && image.starts_with(&build.prefix)
+}
+
 /// The builds of one deploy.
 pub(super) struct ProjectBuilds {
     builder: ImageBuilder,
+    is_trusted: bool,
     pending: Vec<PendingBuild>,
     /// The images that are ready, by the service of their request.
     images: BTreeMap<String, String>,
@@ -90,7 +101,8 @@ impl ProjectBuilds {
         flags: BuildFlags,
     ) -> Result<Self, ApiError> {
         let builder = ImageBuilder::find().await.context("no image can be built").map_err(build_error)?;
-        let mut builds = Self { builder, pending: Vec::new(), images: BTreeMap::new() };
+        let mut builds =
+            Self { builder, is_trusted: flags.is_trusted, pending: Vec::new(), images: BTreeMap::new() };
         for request in requests {
             let mut build = PendingBuild::locate(request, archive).map_err(build_error)?;
             build.recipe.pull |= flags.pull;
@@ -135,7 +147,7 @@ impl ProjectBuilds {
             let service = &build.request.service;
             print_note(&format!("building the image of {service}"));
             self.builder
-                .build(&build.recipe, draft)
+                .build(&build.recipe, draft, self.is_trusted)
                 .await
                 .with_context(|| format!("the build of {service} failed"))?;
         }

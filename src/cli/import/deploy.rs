@@ -154,6 +154,9 @@ impl ForeignFiles {
     pub(crate) async fn complete_archive(&mut self, client: &mut ApiClient) -> Result<(), ApiError> {
         let (Some(archive), Some(project)) = (&mut self.archive, &self.options.name) else { return Ok(()) };
         let fetched = fetch_view(client, false).await?;
+        if let Some(key) = &self.key {
+            key.check_deployed(&fetched.view)?;
+        }
         check_variables_owner(project, &fetched.view)?;
         archive.fetch_variables(client, project).await?;
         self.adopt_view(&fetched.view);
@@ -192,6 +195,14 @@ impl ImportedDeploy {
             .and_then(|file| file.path.rsplit_once('/'))
             .map(|(folder, _)| Path::new(folder).to_owned());
         let (mut imported, mut notes) = files.translate(node.clone())?;
+        if let Some(key) = files.key.clone() {
+            let facts = key.gather_facts(client, &fetched.view, &imported, files.archive.as_deref()).await?;
+            files.options.restriction = Some(facts);
+            let judged = files.translate(node.clone());
+            // The next check needs fresh facts.
+            files.options.restriction = None;
+            (imported, notes) = judged?;
+        }
         if !is_here && imported.assumes_local_node() {
             // One of the notes names the paths, and says why each of them is not shipped.
             print_notes(&notes);
@@ -231,7 +242,10 @@ impl ImportedDeploy {
             }
             None => shown.admit(note),
         });
-        notes.extend(list_unused_data(&imported, &fetched.view));
+        // These may be another project's.
+        if files.key.is_none() {
+            notes.extend(list_unused_data(&imported, &fetched.view));
+        }
         if !imported.skipped_builds.is_empty() {
             let services = Vec::from_iter(imported.skipped_builds.iter().map(String::as_str)).join(", ");
             notes.push(format!(
@@ -254,8 +268,15 @@ impl ImportedDeploy {
         let mut intake = DataIntake::default();
         if let Some(folder) = project_folder {
             let data_dir = client.data_dir.as_deref();
+            let mut found = Vec::new();
             intake =
-                DataIntake::survey(&imported, &folder, &fetched, data_dir, ignores_data, &mut notes).await?;
+                DataIntake::survey(&imported, &folder, &fetched, data_dir, ignores_data, &mut found).await?;
+            if files.key.is_none() {
+                notes.extend(found);
+            } else if !intake.list_steps().is_empty() {
+                let reason = "a restricted deploy may not copy data of this host into a volume";
+                return Err(ApiError::denied_because(reason, "an admin has to deploy this change"));
+            }
         }
         if wanted_notes != WantedNotes::None {
             print_notes(&notes);

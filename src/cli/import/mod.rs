@@ -11,6 +11,7 @@ mod copy_in;
 pub(crate) mod deploy;
 pub(crate) mod existing_data;
 mod host;
+pub(crate) mod restriction;
 mod scratch;
 mod shown_notes;
 
@@ -31,6 +32,7 @@ use serde_json::json;
 
 use self::archive::{PipedInput, ProjectArchive};
 use self::host::{LocalFiles, find_local_node, make_absolute};
+use self::restriction::ProjectKey;
 use crate::GlobalArgs;
 use crate::output_format::{OutputFormat, print, print_bytes, print_json, print_note};
 use crate::service_files::{ServiceText, list_service_files, read_spec};
@@ -111,6 +113,7 @@ pub struct ForeignFiles {
     files: Vec<InputFile>,
     options: Box<ImportOptions>,
     archive: Option<Box<ProjectArchive>>,
+    key: Option<ProjectKey>,
 }
 
 impl TranslationArgs {
@@ -124,11 +127,32 @@ impl TranslationArgs {
                 let file = InputFile { path: make_absolute(Path::new("."))? + "/", text };
                 self.classify_files(vec![file], paths, false)
             }
-            PipedInput::Archive(archive) => self.open_archive(archive).map(GivenFiles::Foreign),
+            PipedInput::Archive(archive) => self.open_archive(archive, None).map(GivenFiles::Foreign),
         }
     }
 
-    fn open_archive(&self, archive: Box<ProjectArchive>) -> Result<ForeignFiles, ApiError> {
+    /// Reads an archive of one project from standard input, and refuses everything else.
+    pub(crate) fn read_restricted_archive(
+        &self,
+        paths: &[PathBuf],
+        key: ProjectKey,
+    ) -> Result<ForeignFiles, ApiError> {
+        if matches!(paths, [only] if is_standard_stream(only))
+            && let PipedInput::Archive(archive) = PipedInput::read()?
+        {
+            return self.open_archive(archive, Some(key));
+        }
+        Err(ApiError::usage(
+            "a restricted deploy takes only an archive on standard input",
+            "pipe `git archive HEAD` into it",
+        ))
+    }
+
+    fn open_archive(
+        &self,
+        archive: Box<ProjectArchive>,
+        key: Option<ProjectKey>,
+    ) -> Result<ForeignFiles, ApiError> {
         let files = archive.read_compose_files()?;
         let env_files = self.env_file.iter().map(|path| make_absolute(&Path::new(ARCHIVE_ROOT).join(path)));
         let mut options = Box::new(ImportOptions {
@@ -140,9 +164,19 @@ impl TranslationArgs {
             variables: [("PWD".to_owned(), ".".to_owned())].into(),
             ..self.to_options()?
         });
-        options.name =
-            Some(name_project(&files, &options, &*archive).map_err(|refusals| refusal_error(&refusals))?);
-        Ok(ForeignFiles { format: ForeignFormat::Compose, files, options, archive: Some(archive) })
+        options.name = Some(match (name_project(&files, &options, &*archive), &key) {
+            (Ok(name), Some(key)) if name != key.project => {
+                let reason = format!(
+                    "the archive has the name {name}, and this deploy is restricted to {}",
+                    key.project
+                );
+                return Err(ApiError::denied_because(reason, "use the key of that project"));
+            }
+            // The file needs no name then, and the translation reports any other mistake.
+            (_, Some(key)) => key.project.clone(),
+            (named, None) => named.map_err(|refusals| refusal_error(&refusals))?,
+        });
+        Ok(ForeignFiles { format: ForeignFormat::Compose, files, options, archive: Some(archive), key })
     }
 
     /// Reads the files, and detects their format.
@@ -189,7 +223,7 @@ impl TranslationArgs {
             Some(format) => {
                 let is_folder = matches!(paths, [only] if !is_standard_stream(only) && only.is_dir());
                 let options = Box::new(ImportOptions { is_folder, ..self.to_options()? });
-                Ok(GivenFiles::Foreign(ForeignFiles { format, files, options, archive: None }))
+                Ok(GivenFiles::Foreign(ForeignFiles { format, files, options, archive: None, key: None }))
             }
             None if *self != Self::default() => Err(ApiError::usage(
                 "this is not a Compose file, a crontab or a unit, so options such as --name do not apply",
@@ -243,6 +277,7 @@ impl TranslationArgs {
             is_archive: false,
             builds: BuildChoice::Needed,
             built_images: BTreeMap::new(),
+            restriction: None,
         })
     }
 }
