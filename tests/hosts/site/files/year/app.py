@@ -23,7 +23,7 @@ class Page(http.server.BaseHTTPRequestHandler):
         with contextlib.closing(db), db, db.cursor() as sql:
             sql.execute("create table if not exists visits (key text)")
             if key:
-                sql.execute("insert into visits values (%s)", [key])
+                sql.execute("insert into visits (key) values (%s)", [key])
             else:
                 sql.execute("select key from visits")
                 words += [row[0] for row in sql]
