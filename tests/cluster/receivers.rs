@@ -58,6 +58,8 @@ fn one_secret_serves_every_node_even_after_a_restart_without_a_quorum() {
     std::fs::write(&file, format!("slack: {gone}\nheartbeat: {gone}\n")).unwrap();
     cluster.done(0, &put);
     let alerts = cluster.await_text("alerts", "did not reach the heartbeat address: it answered 404");
+    let refused = requests.lock().unwrap().iter().filter(|request| request.starts_with("GET /gone")).count();
+    assert!(refused >= 3, "the alert came after only {refused} requests");
     let failure = cluster.json(0, &["alerts", "--test"]).unwrap_err();
     assert!(
         failure.contains("did not reach slack") && failure.contains("did not reach heartbeat"),

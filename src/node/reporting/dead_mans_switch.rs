@@ -16,6 +16,17 @@ use crate::context::NodeContext;
 /// A little under a minute, so that a monitor that expects a request every 60 s is satisfied.
 const INTERVAL: Duration = Duration::from_secs(50);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+/// Fewer failures in a row than this raise no alert.
+const FAILURES_FOR_ALERT: u32 = 3;
+
+/// Retries come soon enough for an alert to end before it is sent.
+fn choose_pause(failures: u32) -> Duration {
+    match failures {
+        0 => INTERVAL,
+        1..FAILURES_FOR_ALERT => Duration::from_secs(2),
+        _ => Duration::from_secs(15),
+    }
+}
 
 /// A node gets its lease only after a quorum has answered the leader.
 fn has_quorum(context: &NodeContext) -> bool {
@@ -53,26 +64,26 @@ pub(crate) async fn request_regularly(context: Arc<NodeContext>) {
     let mut ticker = aligned_interval(Duration::from_secs(1));
     let mut address = None;
     let mut due_at = Instant::now();
-    let mut was_reached = false;
+    let mut failures: u32 = 0;
     while !*context.wakeups.stopping.borrow() {
         let current = find_address(&context).filter(|_| is_sender(&context));
         if current != address {
             address = current;
             due_at = Instant::now();
-            was_reached = false;
+            failures = 0;
             report_failure(&context, None);
         }
         match &address {
             None => drop(changes.wait_for(|opened| opened.content.heartbeat.is_some()).await),
             Some(target) if Instant::now() >= due_at => {
-                due_at = Instant::now() + INTERVAL;
+                let began = Instant::now();
                 let failure = request_once(target).await.err();
                 if let Some(why) = &failure {
                     tracing::warn!("the heartbeat address was not reached: {why}");
                 }
-                // One failure of an address that has just worked is not worth waking anybody.
-                report_failure(&context, failure.clone().filter(|_| !was_reached));
-                was_reached = failure.is_none();
+                failures = if failure.is_some() { failures.saturating_add(1) } else { 0 };
+                due_at = began + choose_pause(failures);
+                report_failure(&context, failure.filter(|_| failures >= FAILURES_FOR_ALERT));
             }
             Some(_) => {}
         }
@@ -86,7 +97,11 @@ pub(super) async fn test_heartbeat(context: &NodeContext) -> Option<Result<(), S
     if !has_quorum(context) {
         return Some(Err("it is requested only while the node has a quorum".to_owned()));
     }
-    Some(request_once(&target).await)
+    let outcome = request_once(&target).await;
+    if outcome.is_ok() {
+        report_failure(context, None);
+    }
+    Some(outcome)
 }
 
 async fn request_once(target: &HttpTarget) -> Result<(), String> {
