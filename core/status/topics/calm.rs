@@ -43,7 +43,12 @@ impl InstanceTotals {
         } else {
             ("HEALTHY", point_to_fatal_loss(narrator).unwrap_or_default())
         };
-        narrator.lines(word, self.word_census(view), word_safety(narrator), advice)
+        let happened = if is_at_risk {
+            forms!["Too few nodes vote for a failover."].followed_by(&self.word_census(view))
+        } else {
+            self.word_census(view)
+        };
+        narrator.lines(word, happened, word_safety(narrator), advice)
     }
 
     fn word_census(self, view: &ClusterView) -> FittedText {

@@ -368,6 +368,12 @@ fn word_host_problem(narrator: &Narrator<'_>, node: &NodeId, problem: &Problem) 
             "Holds, tokens and jobs still go by the majority's clocks.",
             "Set the clock of that host.",
         ),
+        (ProblemKind::Notify, _) => (
+            "DEGRADED",
+            forms!["{text}.", "Alerting from {node} fails.", "Alerting from a node fails."],
+            "No service is affected, but an outage may go unreported.",
+            "Check the secret notify.",
+        ),
         (ProblemKind::Stranger, _) => (
             "DEGRADED",
             forms![

@@ -314,7 +314,7 @@ fn word_service(narrator: &Narrator<'_>, service: &ServiceView) -> StatusLines {
         narrator.lines(
             "UNSTABLE",
             forms!["{cause}.", "{name} has failed {count} times.", "A service has failed {count} times."],
-            forms!["It runs now, but will probably fail again."],
+            forms!["It runs now. This warning ends if it keeps running."],
             advise_asking_why(narrator, name),
         )
     } else if let Some(data) = data().find(|data| data.find_unaccepted_loss().is_some() && !is_down) {
