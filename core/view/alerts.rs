@@ -1,5 +1,6 @@
 //! Folds the problems of a view into alerts, one for each key, for notifications, `/metrics` and the command line.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use quorate_model::named::Names;
@@ -62,7 +63,9 @@ pub fn find_alerts(view: &ClusterView) -> Vec<Alert> {
             None => groups.push(vec![problem]),
         }
     }
-    groups.into_iter().filter_map(|problems| fold_problems(view, problems)).collect()
+    let mut alerts = Vec::from_iter(groups.into_iter().filter_map(|problems| fold_problems(view, problems)));
+    alerts.sort_by_key(|alert| Reverse(alert.level));
+    alerts
 }
 
 fn fold_problems(view: &ClusterView, problems: Vec<Problem>) -> Option<Alert> {
@@ -74,13 +77,19 @@ fn fold_problems(view: &ClusterView, problems: Vec<Problem>) -> Option<Alert> {
     {
         text += &format!("; its runbook says: {runbook}");
     }
+    // These problems are warnings, until the notifier finds that they amount to an outage.
+    let told = view.cluster.incident.as_ref().and_then(|incident| incident.told.get(&worst.key));
+    let is_told_as_down = told == Some(&Severity::Critical)
+        && problems
+            .iter()
+            .any(|problem| matches!(problem.kind, ProblemKind::NoAnswer | ProblemKind::FailedRequests));
     Some(Alert {
         key: worst.key.clone(),
-        level: worst.level,
+        level: if is_told_as_down { Severity::Critical } else { worst.level },
         text,
         silenced_by: find_silence(view, &worst.key),
         since: problems.iter().filter_map(|problem| problem.since).min(),
-        quiet: problems.iter().all(|problem| problem.quiet),
+        quiet: !is_told_as_down && problems.iter().all(|problem| problem.quiet),
         problems,
     })
 }

@@ -27,8 +27,12 @@ impl TrafficView {
         format!("In the last minute the front had {}.", describe_counts(&self.last_minute))
     }
 
-    pub(crate) fn describe_total(&self) -> String {
-        format!("In total the front has had {}.", describe_counts(&self.total))
+    /// Returns the clauses for `why`.
+    pub(crate) fn list_reasons(&self) -> [String; 2] {
+        [
+            format!("in the last minute the front had {}", describe_counts(&self.last_minute)),
+            format!("in total the front has had {}", describe_counts(&self.total)),
+        ]
     }
 }
 

@@ -100,7 +100,7 @@ fn find_service_explanation(view: &ClusterView, name: &str) -> Option<Arc<Explan
     because.splice(..0, list_problems_outside_row(view, &ProblemSubject::Service(service.name.clone())));
     because.extend(explain_missing_backups(view, &service.spec));
     if let Some(traffic) = &service.traffic {
-        because.extend([traffic.describe_last_minute(), traffic.describe_total()]);
+        because.extend(traffic.list_reasons());
     }
     // The row of a service that was taken back says so itself.
     if let Some(release) =

@@ -16,8 +16,11 @@ use quorate_state::incident_ledger::{
 };
 
 use super::delivery::{add_to_backlog, is_retry_silenced};
+use super::falls::word_fall;
 use super::findings::{list_quorum_dependants, outage_topic, quorum_topic};
-use super::sentences::{self, EndedTopic, format_length};
+use super::sentences::{
+    self, EndedTopic, MAX_TITLE, append_clause, format_length, rank_topic, shorten_at_word,
+};
 use super::watch::{TopicSpell, TopicWatch};
 use crate::alerts::find_silence;
 use crate::model::ClusterView;
@@ -170,6 +173,22 @@ impl<'a> LedgerEditor<'a> {
             && (!is_fall(topic) || spell.has_lasted(moment))
     }
 
+    /// Finds the host whose absence has degraded these services, although it was too short for a message of its own.
+    fn find_host_at_fault(
+        &self,
+        fallen: &[(&AlertTopic, &TopicSpell)],
+    ) -> Option<(&'a AlertTopic, &'a TopicSpell)> {
+        let (_, first) =
+            fallen.first().filter(|(_, spell)| spell.finding.is_degraded && spell.finding.crash.is_none())?;
+        let ProblemSubject::Service(name) = &first.finding.subject else { return None };
+        let hosts = &self.view.services.get(name)?.nodes;
+        self.list_unsilenced().into_iter().find(|(topic, _)| {
+            matches!(topic.aspect, AlertAspect::Absence | AlertAspect::Repeats)
+                && self.ledger.find_topic(topic).is_none()
+                && hosts.iter().any(|host| topic.key == format!("node/{host}"))
+        })
+    }
+
     fn draft_fall(&mut self, state: &State) -> Option<MessageDraft> {
         let mut fallen = self.list_unsilenced();
         if !fallen.iter().any(|(topic, spell)| self.is_news(topic, spell)) {
@@ -178,18 +197,26 @@ impl<'a> LedgerEditor<'a> {
         fallen.retain(|(topic, spell)| self.is_news(topic, spell) || self.joins_message(topic, spell));
         fallen.sort_by_key(|(topic, spell)| !is_fall(topic) && !self.is_news(topic, spell));
         fallen.truncate(MAX_TOLD);
-        let has_cause = fallen.iter().any(|(topic, _)| is_fall(topic));
+        let host = self.find_host_at_fault(&fallen);
+        if let Some(host) = host {
+            fallen.retain(|(topic, _)| *topic != host.0);
+            fallen.insert(0, host);
+        }
+        let has_cause = host.is_some() || fallen.iter().any(|(topic, _)| is_fall(topic));
         for (topic, spell) in &fallen {
             let may_follow =
                 matches!(spell.finding.subject, ProblemSubject::Service(_) | ProblemSubject::Links);
             let follows = (may_follow && has_cause) || !spell.has_lasted(self.watch.moment());
-            let role = if follows && !is_fall(topic) { TopicRole::Consequence } else { TopicRole::Main };
+            let leads = is_fall(topic) || host.is_some_and(|(cause, _)| cause == *topic);
+            let role = if follows && !leads { TopicRole::Consequence } else { TopicRole::Main };
             self.note_told(topic, spell, role);
         }
-        let mut summary = vec![sentences::summarise_fall(&fallen)];
+        let (title, lines) = word_fall(self.view, &fallen);
+        let mut summary = vec![title];
         if fallen.iter().any(|(topic, _)| topic.aspect == AlertAspect::Quorum) {
             let mut stopping = list_quorum_dependants(self.view, state);
             stopping.retain(|name| self.ledger.find_topic(&outage_topic(name)).is_none());
+            stopping.sort_by_key(|name| !sentences::has_visitors(self.view, name));
             summary.extend(sentences::describe_stops(self.view, &stopping));
         }
         let down = fallen.iter().filter_map(|(topic, _)| topic.down_service().cloned()).collect();
@@ -198,7 +225,7 @@ impl<'a> LedgerEditor<'a> {
             level: fallen.iter().map(|(_, spell)| spell.level()).max()?,
             since: fallen.iter().map(|(_, spell)| spell.since).min()?,
             summary: summary.join("; "),
-            lines: sentences::describe_outages(&fallen),
+            lines,
             news: MessageNews { down, ..MessageNews::default() },
             replaces_last: false,
         })
@@ -216,6 +243,7 @@ impl<'a> LedgerEditor<'a> {
         }
         let is_blackout = missed.iter().any(|(_, spell)| spell.spans_blackout);
         let restarted = if is_blackout { self.watch.list_restarted(self.view) } else { Vec::new() };
+        missed.sort_by_key(|(topic, _)| rank_topic(self.view, topic));
         let ended = missed.into_iter().take(MAX_TOLD);
         let ended = Vec::from_iter(ended.map(|(topic, spell)| EndedTopic {
             topic: topic.clone(),
@@ -223,6 +251,7 @@ impl<'a> LedgerEditor<'a> {
             until: spell.until,
         }));
         let mut draft = self.draft_ends(&ended, sentences::summarise_report(&ended, &restarted));
+        draft.lines.push("For the details, run `quorate incidents`.".to_owned());
         draft.level = Severity::Critical;
         draft.news.afterwards = true;
         draft.news.down = ended.iter().filter_map(|end| end.topic.down_service().cloned()).collect();
@@ -261,7 +290,8 @@ impl<'a> LedgerEditor<'a> {
         let absence = self.measure_absence(told);
         lasting.iter().filter(|other| other.role != TopicRole::Aftermath).any(|other| {
             let is_ending = self.measure_absence(other) > Millis(0);
-            let has_followed = told.topic.is_loss() && other.since + after >= told.since;
+            let has_followed =
+                told.topic.is_loss() && (other.since + after >= told.since || other.told_at == told.told_at);
             let will_return = other.topic.aspect == AlertAspect::Repeats && other.topic.key == told.topic.key;
             let is_same_service = other.role == TopicRole::Consequence && other.topic.key == told.topic.key;
             (will_return && !is_fall(&told.topic))
@@ -298,6 +328,7 @@ impl<'a> LedgerEditor<'a> {
         if over.iter().any(is_main) {
             over.retain(is_main);
         }
+        over.sort_by_key(|told| rank_topic(self.view, &told.topic));
         let unannounced = over.iter().filter(|told| told.messages == 0);
         let down = unannounced.filter_map(|told| told.topic.down_service().cloned()).collect();
         let ended = Vec::from_iter(over.into_iter().map(|told| EndedTopic {
@@ -309,6 +340,12 @@ impl<'a> LedgerEditor<'a> {
         draft.news.down = down;
         if ended.is_empty() {
             draft.summary = "all alerts are over".to_owned();
+        }
+        if let Some(clause) = self.describe_open_outages() {
+            draft.summary = append_clause(&draft.summary, &clause);
+        }
+        if !is_resolved {
+            draft.lines.push("To see what is still open, run `quorate alerts`.".to_owned());
         }
         let unheard = list_unheard_topics(last);
         if !unheard.is_empty() && unheard.iter().all(|topic| self.ledger.find_topic(topic).is_none()) {
@@ -324,11 +361,23 @@ impl<'a> LedgerEditor<'a> {
             let end = ended.iter().map(|end| end.until).max().unwrap_or(self.view.at);
             let length = format_length(end.duration_since(last.incident.began_at));
             draft.lines.push(format!(
-                "The incident is over. It lasted {length}, and began with: {}",
+                "The incident is over. It lasted {length}. Its first message was: {}",
                 last.incident.cause
             ));
         }
         Some(draft)
+    }
+
+    /// Names the services that are still down, or else those that have only just come up.
+    fn describe_open_outages(&self) -> Option<String> {
+        let mut open = Vec::from_iter(self.ledger.list_open());
+        open.sort_by_key(|told| rank_topic(self.view, &told.topic));
+        let list_names = |is_down: bool| {
+            let chosen = open.iter().filter(|told| (self.measure_absence(told) == Millis(0)) == is_down);
+            Vec::from_iter(chosen.filter_map(|told| Some(told.topic.down_service()?.as_str())))
+        };
+        sentences::name_with_verb(list_names(true), "is still down", "are still down")
+            .or_else(|| sentences::name_with_verb(list_names(false), "is recovering", "are recovering"))
     }
 
     /// New hosts have never seen the old cluster, so they can report its loss, but not the length of the outage.
@@ -346,6 +395,7 @@ impl<'a> LedgerEditor<'a> {
         }
         self.ledger.reported_at = recovery.at;
         let mut draft = self.draft_ends(&[], format!("the cluster was {}", recovery.what));
+        draft.lines.push(shorten_at_word(&view.verdict.sentence, 400));
         draft.since = recovery.at;
         draft.news.afterwards = true;
         Some(draft)
@@ -359,12 +409,14 @@ impl<'a> LedgerEditor<'a> {
         let mut open = self.list_unsilenced();
         open.retain(|(topic, spell)| spell.is_present && self.has_told(&topic.key, |told| told == *topic));
         let length = format_length(self.view.at.duration_since(incident.began_at));
+        let (summary, mut lines) = word_fall(self.view, &open);
+        lines.push(format!("This incident has been open for {length}."));
         Some(MessageDraft {
             is_fall: true,
             level: open.iter().map(|(_, spell)| spell.level()).max()?,
             since: incident.began_at,
-            summary: sentences::summarise_fall(&open),
-            lines: vec![format!("This incident has been open for {length}.")],
+            summary,
+            lines,
             news: MessageNews { reminder: true, ..MessageNews::default() },
             replaces_last: false,
         })
@@ -395,8 +447,8 @@ impl<'a> LedgerEditor<'a> {
             sequence: open.map_or(1, |open| open.notification.sequence + 1),
             level: open.map_or(draft.level, |open| open.notification.level.max(draft.level)),
             at: view.at,
-            summary: format!("{:.200}", clean_line(&draft.summary)),
-            details: sentences::write_details(view, draft.lines),
+            summary: shorten_at_word(&clean_line(&draft.summary), MAX_TITLE),
+            details: Vec::from_iter(draft.lines.iter().map(|line| clean_line(line))).join("\n"),
         };
         if let Some(pending) = self.last.filter(|last| last.incident.delivery.sender.is_some())
             && !draft.replaces_last

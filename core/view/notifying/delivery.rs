@@ -6,6 +6,7 @@ use quorate_model::ids::NodeId;
 use quorate_state::incident::{ALL_ALERTS, Delivery, Incident};
 use quorate_state::incident_ledger::{IncidentMessage, TrackedIncident};
 
+use super::sentences::shorten_at_word;
 use crate::alerts::find_silence;
 use crate::model::ClusterView;
 
@@ -90,7 +91,7 @@ pub(crate) fn is_retry_silenced(view: &ClusterView, incident: &Incident) -> bool
 /// Keeps the newest message of `last` for the receivers that lack it.
 pub(super) fn add_to_backlog(backlog: &mut Vec<IncidentMessage>, last: &TrackedIncident) {
     let mut incident = last.incident.clone();
-    incident.notification.details = format!("{:.1500}", incident.notification.details);
+    incident.notification.details = shorten_at_word(&incident.notification.details, 1_500);
     incident.delivery.errors.clear();
     backlog.push(IncidentMessage { incident, news: last.ledger.news.clone() });
     let count_names =

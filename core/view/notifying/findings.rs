@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_model::ids::ServiceName;
+use quorate_model::ids::{ServiceName, Version};
 use quorate_model::observation::ExitReason;
 use quorate_model::probes::FAILURE_PATIENCE;
 use quorate_model::units::{Millis, WallMs};
@@ -22,6 +22,11 @@ pub(crate) struct TopicFinding {
     pub subject: ProblemSubject,
     pub level: Severity,
     pub cause: String,
+    pub remedy: Option<String>,
+    /// True if a service only lacks some of its instances.
+    pub is_degraded: bool,
+    /// For an outage: the version of the service.
+    pub version: Option<Version>,
     /// How an instance of the service has failed, with its last line of output.
     pub crash: Option<String>,
     /// For how long it has probably been so when a view first shows it.
@@ -41,6 +46,9 @@ impl TopicFinding {
             subject,
             level,
             cause,
+            remedy: None,
+            is_degraded: false,
+            version: None,
             crash: None,
             detection_time: Millis(0),
             can_wait: false,
@@ -84,6 +92,8 @@ pub(crate) fn list_findings(
     let mut findings = BTreeMap::new();
     for problem in find_problems(view).into_iter().filter(|problem| !problem.quiet) {
         let mut finding = TopicFinding::new(problem.subject, problem.level, problem.cause);
+        finding.remedy = problem.remedy;
+        finding.is_degraded = problem.kind == ProblemKind::Degraded;
         match &finding.subject {
             ProblemSubject::Job(name) => {
                 finding.failed_runs = view.jobs.get(name).map_or(0, |job| job.failed)
@@ -125,12 +135,18 @@ pub(crate) fn find_outage(view: &ClusterView, service: &ServiceView) -> Option<T
         )
     } else {
         find_client_obstacle(service)
-            .or_else(|| find_failed_probe(service))
+            .or_else(|| find_failed_probe(view, service))
             .or_else(|| find_failed_requests(service))?
     };
     let has_clients =
         service.spec.find_offered_port().is_some() || service.primary.is_some() || service.traffic.is_some();
     Some(TopicFinding {
+        remedy: service
+            .problems
+            .iter()
+            .filter(|problem| choose_aspect(&problem.kind) != AlertAspect::Protection)
+            .find_map(|problem| problem.remedy.clone()),
+        version: Some(service.version),
         crash: instances().find_map(describe_crash),
         detection_time,
         has_failed_visitors: are_requests_failing(service, WallMs(0), view.at),
@@ -171,11 +187,21 @@ fn find_failed_requests(service: &ServiceView) -> Option<(String, Millis)> {
     has_failed.then(|| (ALL_REQUESTS_FAIL.to_owned(), SHORTEST_FAILURE))
 }
 
-/// One replica of several that does not answer is no outage, unless requests fail too.
-fn find_failed_probe(service: &ServiceView) -> Option<(String, Millis)> {
+/// A failed probe is no outage if visitors have been answered since it began. Neither is one replica of several that
+/// does not answer, unless requests have failed since then.
+fn find_failed_probe(view: &ClusterView, service: &ServiceView) -> Option<(String, Millis)> {
     let problem = service.problems.iter().find(|problem| problem.kind == ProblemKind::NoAnswer)?;
-    let requests_fail = service.traffic.as_ref().is_some_and(|traffic| traffic.last_minute.failures() > 0);
-    (service.replicas.healthy <= 1 || requests_fail).then(|| (problem.cause.clone(), FAILURE_PATIENCE))
+    let logged =
+        view.problem_log.open.iter().find(|open| open.key == problem.key && open.kind == problem.kind);
+    let start = logged.and_then(|open| open.since).unwrap_or(view.at - FAILURE_PATIENCE);
+    let hosts = service.traffic.iter().flat_map(|traffic| traffic.hosts.values());
+    let streaks = Vec::from_iter(hosts.flat_map(|host| &host.streaks).filter(|streak| streak.until > start));
+    let is_outage = if streaks.is_empty() {
+        service.replicas.healthy <= 1
+    } else {
+        streaks.iter().all(|streak| streak.failed > 0)
+    };
+    is_outage.then(|| (problem.cause.clone(), FAILURE_PATIENCE))
 }
 
 fn describe_crash(instance: &InstanceView) -> Option<String> {

@@ -170,7 +170,13 @@ impl TopicWatch {
                 }
                 continue;
             };
-            if spell.absent >= self.after {
+            // The short pause of a deploy that went well is no part of the next deploy's outage.
+            let follows_good_deploy = spell.absent > Millis(0)
+                && spell.finding.version != finding.version
+                && spell.finding.crash.is_none()
+                && !spell.is_settled
+                && !spell.has_lasted(self.after);
+            if spell.absent >= self.after || follows_good_deploy {
                 findings.insert(topic.clone(), finding);
                 continue;
             }

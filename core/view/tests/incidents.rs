@@ -112,6 +112,15 @@ impl WatchingNode {
         self.inbox.last().unwrap()
     }
 
+    fn title(&self) -> &str {
+        &self.last().incident.notification.summary
+    }
+
+    fn add_problem(&mut self, name: &str, kind: ProblemKind, cause: &str) {
+        let service = self.service(name);
+        service.problems.push(Problem::of_service(&service.name, kind, format!("{name}: {cause}")));
+    }
+
     /// The services that the last message calls down, and those that it calls recovered.
     fn last_news(&self) -> [String; 2] {
         let news = &self.last().news;
@@ -334,6 +343,7 @@ fn a_recovery_waits_for_no_other_and_the_next_fall_is_told() {
     node.watch(25);
     node.set_down("api", false);
     assert_eq!(node.watch(6), [Better]);
+    assert!(node.title().ends_with("; api is recovering"), "{}", node.title());
     node.set_down("web", true);
     node.watch(35);
     assert_eq!(node.last_news(), ["web", ""]);
@@ -373,4 +383,84 @@ fn a_job_that_keeps_failing_is_told_three_times_and_then_hourly() {
     }
     node.view.at.0 += 3_600_000;
     assert_eq!(node.watch(60), [Worse]);
+}
+
+#[test]
+fn wording_outages_with_one_cause_share_a_line_and_titles_leave_nothing_out() {
+    let mut node = WatchingNode::new();
+    node.service("web").traffic = Some(Arc::default());
+    for name in ["api", "web"] {
+        node.service(name).verdict.level = Severity::Warning;
+        node.add_problem(name, ProblemKind::NoAnswer, &format!("{name}/0 hangs"));
+    }
+    node.view.cluster_problems.push(Problem::of_node(
+        &id("n3"),
+        ProblemKind::LowDisk,
+        "n3 is 94% full".to_owned(),
+    ));
+    assert_eq!(node.watch(40), [Firing]);
+    assert_eq!(node.title(), "web and api are down: web/0 hangs; also: n3 is 94% full");
+    let details = &node.last().incident.notification.details;
+    assert!(
+        details.starts_with("web and api have been down since") && !details.contains("hangs"),
+        "{details}"
+    );
+    assert!(details.contains("quorate why web") && details.lines().count() == 2, "{details}");
+    node.service("web").problems.clear();
+    assert_eq!(node.watch(40), [Better]);
+    assert!(node.title().ends_with("; api is still down"), "{}", node.title());
+}
+
+#[test]
+fn wording_a_failed_probe_is_one_warning_while_visitors_are_answered() {
+    let mut node = WatchingNode::new();
+    node.add_problem("web", ProblemKind::NoAnswer, "status 502");
+    let streaks =
+        vec![RequestStreak { from: node.view.at, until: node.view.at + Millis(100_000), failed: 0 }];
+    let traffic = Arc::make_mut(node.service("web").traffic.get_or_insert_default());
+    traffic.hosts.insert(id("n1"), HostTraffic { streaks, ..HostTraffic::default() });
+    assert_eq!(node.watch(100), [Firing]);
+    assert_eq!(node.last().incident.notification.level, Severity::Warning);
+    node.service("web").problems.clear();
+    assert_eq!(node.watch(100), [Resolved]);
+    assert!(node.title().starts_with("web is healthy again"), "{}", node.title());
+}
+
+#[test]
+fn wording_a_short_absence_leads_the_message_about_its_consequences() {
+    let mut node = WatchingNode::new();
+    node.add_problem("web", ProblemKind::Degraded, "web/1 starts on n2");
+    node.set_state_of_n2(NodeState::Lost);
+    node.watch(20);
+    node.set_state_of_n2(NodeState::Alive);
+    assert_eq!(node.watch(20), [Firing]);
+    assert_eq!(node.title(), "n2 was away; web is degraded");
+    node.service("web").problems.clear();
+    assert_eq!(node.watch(200), [Resolved]);
+}
+
+#[test]
+fn an_outage_does_not_reach_back_into_the_deploy_before_it() {
+    let mut node = WatchingNode::new();
+    for healthy in [0, 1] {
+        node.service("web").replicas.healthy = healthy;
+        node.watch(5);
+    }
+    let deployed_at = node.view.at;
+    node.service("web").version.0 += 1;
+    node.set_down("web", true);
+    assert_eq!(node.watch(40), [Firing]);
+    assert!(node.last().incident.began_at >= deployed_at);
+}
+
+#[test]
+fn the_alert_of_a_service_that_was_told_as_down_is_critical() {
+    let mut node = WatchingNode::new();
+    node.service("web").traffic = Some(Arc::default());
+    node.add_problem("web", ProblemKind::NoAnswer, "web/0 hangs");
+    node.service("web").problems[0].quiet = true;
+    assert_eq!(node.watch(40), [Firing]);
+    node.view.cluster.incident = Some(Arc::new(node.last().incident.clone()));
+    let alert = crate::find_alerts(&node.view).remove(0);
+    assert_eq!((alert.level, alert.quiet), (Severity::Critical, false));
 }

@@ -33,7 +33,7 @@ fn wording_why_sums_the_requests_of_all_hosts() {
     report_counts(&mut scene, &mut ledger, counts);
     let why = crate::why::explain_subjects(&scene.view(None), "service web").remove(0);
     let expected =
-        "In the last minute the front had 10 requests; 2 failed in the application; 95% took at most 25ms.";
+        "in the last minute the front had 10 requests; 2 failed in the application; 95% took at most 25ms";
     assert!(why.because.iter().any(|line| line == expected), "{:?}", why.because);
 }
 

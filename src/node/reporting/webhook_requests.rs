@@ -87,7 +87,11 @@ fn shorten(text: &str, limit: usize, width: fn(char) -> usize) -> String {
         used += width(*c);
         used <= limit
     });
-    beginning.chain(ELLIPSIS.chars()).collect()
+    let mut beginning: String = beginning.collect();
+    if let Some(end) = beginning.rfind([' ', '\n']).filter(|at| *at > beginning.len() / 2) {
+        beginning.truncate(end);
+    }
+    beginning + ELLIPSIS
 }
 
 #[cfg(test)]
