@@ -34,7 +34,11 @@ pub(super) fn group_by_cause(merged: &[MergedEpisode]) -> Vec<Vec<&MergedEpisode
     let mut placed: Vec<(&Episode, usize)> = Vec::new();
     for episode in ordered {
         let own = &episode.whole;
-        let near = || placed.iter().rev().filter(|(other, _)| other.span.is_near(own.span, FOLLOWS_WITHIN));
+        let near = || {
+            placed.iter().rev().filter(|(other, group)| {
+                other.span.is_near(own.span, FOLLOWS_WITHIN) && can_explain(&groups[*group][0].whole, own)
+            })
+        };
         let found = near()
             .find(|(other, _)| {
                 is_symptom(own)
@@ -61,6 +65,12 @@ pub(super) fn group_by_cause(merged: &[MergedEpisode]) -> Vec<Vec<&MergedEpisode
         group.sort_by_key(|episode| (rank_as_cause(&episode.whole), episode.whole.span));
     }
     groups
+}
+
+/// Trouble that only hinders starts or backups makes no program exit with an error.
+fn can_explain(cause: &Episode, effect: &Episode) -> bool {
+    use ProblemKind as K;
+    !effect.has_own_error || !matches!(cause.kind, K::Engine | K::MissingImage | K::Backup)
 }
 
 fn is_of_workload(episode: &Episode) -> bool {
@@ -162,5 +172,32 @@ fn rank_as_cause(episode: &Episode) -> u8 {
         ProblemKind::RepeatedExits => 6,
         ProblemKind::Down | ProblemKind::NoWrites | ProblemKind::NoAnswer => 7,
         _ => 8,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_model::ids::NodeId;
+    use quorate_model::units::WallMs;
+
+    use super::*;
+
+    #[test]
+    fn a_full_disk_explains_a_programs_own_error_and_a_stalled_engine_does_not() {
+        use ProblemKind as K;
+        let node: NodeId = "n1".parse().unwrap();
+        let span = TimeSpan { from: WallMs(0), until: WallMs(20_000) };
+        for (kind, has_own_error, count) in [(K::Engine, true, 2), (K::Engine, false, 1), (K::Disk, true, 1)]
+        {
+            let cause = Episode::new(ProblemSubject::Node(node.clone()), kind, String::new(), span);
+            let worker = ProblemSubject::Service("worker".parse().unwrap());
+            let effect = Episode {
+                hosts: vec![node.clone()],
+                has_own_error,
+                ..Episode::new(worker, K::Down, String::new(), span)
+            };
+            let merged = [cause, effect].map(|whole| MergedEpisode { whole, seen: vec![span] });
+            assert_eq!(group_by_cause(&merged).len(), count);
+        }
     }
 }

@@ -56,6 +56,9 @@ pub(super) struct Episode {
     /// For a database: one of its members had just failed.
     #[serde(default)]
     pub has_member_failed: bool,
+    /// For a service: its program has exited with an error of its own.
+    #[serde(default)]
+    pub has_own_error: bool,
     pub span: TimeSpan,
     pub is_open: bool,
 }
@@ -74,6 +77,7 @@ impl Episode {
             related: Vec::new(),
             deployed_at: None,
             has_member_failed: false,
+            has_own_error: false,
             span,
             is_open: false,
         }
@@ -81,6 +85,7 @@ impl Episode {
 
     /// Takes the cause from another sighting, if that explains more. A crash is often seen before its output.
     pub(super) fn improve_cause(&mut self, other: &Self) {
+        self.has_own_error |= other.has_own_error;
         if other.detail > self.detail {
             self.cause.clone_from(&other.cause);
             self.detail = other.detail;
@@ -182,6 +187,11 @@ pub(super) fn begin_service_episode(view: &ClusterView, problem: &Problem, servi
         episode.has_member_failed = service.primary.is_some();
     }
     let is_reminder = episode.is_reminder();
+    // The codes from 125 on come from an engine, a shell or a signal.
+    episode.has_own_error = list_instances(view, &service.name)
+        .filter(|it| !is_serving(service, it) || is_reminder)
+        .filter_map(|it| it.exit.as_ref())
+        .any(|exit| exit.kind == ExitKind::Failed && matches!(exit.code, Some(1..=124)));
     // An exit code seldom says why.
     if matches!(
         problem.kind,

@@ -9,9 +9,9 @@ use quorate_model::units::{Millis, WallMs};
 use quorate_state::event::Severity;
 
 use super::episode::{CauseDetail, Episode, begin_service_episode, list_related};
-use super::serving::{find_service, is_serving, is_wanted, list_instances};
+use super::serving::{find_service, is_serving, is_wanted, list_instances, measure_failed_checks};
 use super::spans::TimeSpan;
-use crate::model::{ClusterView, InstanceView, ServiceView};
+use crate::model::{ClusterView, InstanceState, InstanceView, ServiceView};
 use crate::problem::{Problem, ProblemKind};
 
 const SHORTEST_PAUSE: Millis = Millis(1_000);
@@ -66,6 +66,25 @@ pub(super) fn list_steps(view: &ClusterView, known: &BTreeSet<ServiceName>) -> B
     steps.map(|service| service.name.clone()).collect()
 }
 
+fn describe_pause(service: &ServiceView) -> String {
+    format!("{} was being restarted or moved", service.name)
+}
+
+/// A view may call a service down while its instance stops on request. That is the beginning of a pause.
+pub(super) fn mark_planned_stop(view: &ClusterView, service: &ServiceView, episode: &mut Episode) {
+    let instances = || list_instances(view, &service.name);
+    if matches!(episode.kind, ProblemKind::Down | ProblemKind::Degraded)
+        && service.primary.is_none()
+        && !episode.has_own_error
+        && instances().any(|it| it.observed && it.state == InstanceState::Stopping)
+        && instances().all(|it| it.state != InstanceState::Failed)
+        && measure_failed_checks(view, service).is_none()
+    {
+        episode.cause = describe_pause(service);
+        episode.detail = CauseDetail::Pause;
+    }
+}
+
 /// `services` are those that have run before.
 pub(super) fn list_pauses(
     view: &ClusterView,
@@ -92,7 +111,7 @@ pub(super) fn list_pauses(
     let mut pauses = Vec::new();
     for service in services.iter().copied().filter(|service| is_wanted(service)) {
         if let Some(from) = find_start(service) {
-            let cause = format!("{} was being restarted or moved", service.name);
+            let cause = describe_pause(service);
             pauses.push(begin(service, ProblemKind::Down, cause, from));
         }
         if let Some(from) = closed_since.filter(|_| has_routes(service)) {

@@ -12,6 +12,7 @@ mod failed_requests;
 mod fold;
 mod lapses;
 mod own_names;
+mod probe_failures;
 mod record;
 mod report;
 pub(crate) mod serving;

@@ -14,8 +14,9 @@ use super::consequences::{LostWrites, RecordedChange, list_changes, list_losses}
 use super::cut_off::{CutOffRecord, NOTICED_WITHIN};
 use super::episode::{Episode, MAX_HOSTS, begin_episode, begin_service_episode};
 use super::failed_requests::{RecordedBurst, record_bursts};
-use super::lapses::{Lapse, continue_unrouted, list_pauses, list_routed, list_steps};
+use super::lapses::{Lapse, continue_unrouted, list_pauses, list_routed, list_steps, mark_planned_stop};
 use super::own_names::{cut_sentence, list_represented};
+use super::probe_failures::ProbeFailureRecord;
 use super::serving::{
     find_client_obstacle, find_own_unchecked, find_service, is_down, is_only_process_gone, is_serving,
     is_wanted, list_instances, measure_failed_checks,
@@ -68,6 +69,8 @@ pub struct TroubleRecord {
     pub(super) blind: BlindRecord,
     #[serde(default)]
     pub(super) visits: VisitRecord,
+    #[serde(default)]
+    probe_failures: ProbeFailureRecord,
     /// The services behind a front, each with those that it depends on.
     #[serde(default)]
     pub(super) routed: BTreeMap<ServiceName, Vec<ServiceName>>,
@@ -104,8 +107,10 @@ impl TroubleRecord {
         if is_complete {
             self.cut_off.note_return(view.at);
             has_changed |= self.add_expectations(view);
+            has_changed |= self.probe_failures.add_problems(&problems, view.at);
             self.follow_lapses(view);
         } else {
+            self.probe_failures.interrupt(self.until);
             self.lapses.clear();
             if self.is_observing {
                 self.lose_sight(view);
@@ -180,6 +185,7 @@ impl TroubleRecord {
         self.lapses.clear();
         self.unproven_ends.clear();
         self.last_hosts.clear();
+        self.probe_failures.interrupt(self.until);
         self.cut_off.end_cut(self.until);
         if std::mem::take(&mut self.is_observing)
             && let Some(last) = self.observed.last_mut()
@@ -367,6 +373,7 @@ impl TroubleRecord {
             !is_leftover || service.verdict.level == Severity::Critical || problem.since >= Some(lapse.since)
         });
         if let Some(lapse) = outage {
+            mark_planned_stop(view, service, &mut episode);
             let span = since(lapse.since);
             present.push(Episode {
                 kind: K::Down,
@@ -403,7 +410,10 @@ impl TroubleRecord {
         let began = match &episode.subject {
             _ if is_chore(&episode.kind) => return None,
             _ if episode.is_reminder() => problem.since,
-            _ if episode.kind == ProblemKind::NoAnswer => Some(view.at - FAILURE_PATIENCE),
+            _ if episode.kind == ProblemKind::NoAnswer => {
+                let reported_at = episode.service().and_then(|name| self.probe_failures.find_start(name));
+                Some(reported_at.unwrap_or(view.at) - FAILURE_PATIENCE)
+            }
             ProblemSubject::Node(node) if episode.is_absence() => self.find_silence(view, node),
             _ => episode.hosts.iter().filter_map(|node| self.find_silence(view, node)).max(),
         };

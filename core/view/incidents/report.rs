@@ -103,11 +103,8 @@ impl AffectedSubject {
             (total > 0).then(|| format!("{words} {}", format_duration(total)))
         };
         let absent = if self.service().is_some() { "down" } else { "away" };
-        let states = [
-            (absent, &self.down),
-            ("failed requests for", &self.unanswered),
-            ("ran cut off for", &self.cut_off),
-        ];
+        let failing = if self.failed_requests > 0 { "failed requests for" } else { "did not answer for" };
+        let states = [(absent, &self.down), (failing, &self.unanswered), ("ran cut off for", &self.cut_off)];
         let parts: Vec<String> = states.into_iter().filter_map(describe).collect();
         let state = if parts.is_empty() { "degraded".to_owned() } else { parts.join(" + ") };
         if self.failed_requests == 0 {

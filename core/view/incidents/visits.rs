@@ -8,9 +8,10 @@ use quorate_model::ids::{NodeId, ServiceName};
 use quorate_model::units::{Millis, WallMs};
 use serde::{Deserialize, Serialize};
 
-use super::episode::Episode;
+use super::episode::{CauseDetail, Episode};
 use super::spans::{TimeSpan, subtract_spans, unite_spans};
 use crate::model::ClusterView;
+use crate::problem::ProblemKind;
 
 const MAX_RECORDED_STREAKS: usize = 8_000;
 /// Fewer failures in a row are an outage only if the nodes saw one too.
@@ -29,6 +30,8 @@ const STEADY_TRAFFIC: Millis = Millis(10_000);
 const LONGEST_SILENCE: Millis = Millis(30_000);
 /// More than `LONGEST_SILENCE` and half of `FAILURES_WITHIN`, so that no unrecorded answer is taken for silence.
 const RECORDED_WITHIN: Millis = Millis(50_000);
+/// A front holds no request for longer than this.
+const LONGEST_BRIDGE: Millis = Millis(60_000);
 pub(super) const SHORTEST_OUTAGE: Millis = Millis(2_000);
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -155,6 +158,9 @@ pub(super) fn judge_visits(
     let (answers, mut failures): (Vec<RequestStreak>, Vec<RequestStreak>) =
         all.into_iter().map(|(_, streak)| *streak).partition(|streak| streak.failed == 0);
     let answered = unite_spans(answers.iter().map(span_of));
+    let gaps = answered.windows(2).map(|pair| TimeSpan { from: pair[0].until, until: pair[1].from });
+    let bridged = gaps.filter(|gap| is_bridged(*gap, service, &failures, episodes));
+    let answered = unite_spans(bridged.chain(answered.iter().copied()));
     failures.retain(|streak| streak.until > first_seen + SHORTEST_OUTAGE);
     join_failures(&mut failures, &answered);
 
@@ -169,6 +175,28 @@ pub(super) fn judge_visits(
     let mut outages = unite_spans(failing.chain(list_interruptions(&answered, &evidence)));
     outages.retain(|span| span.length() >= SHORTEST_OUTAGE);
     VisitVerdict { served: subtract_spans(&answered, &outages), outages }
+}
+
+/// True if a planned pause lies between two answers, and no request failed or was abandoned in it.
+fn is_bridged(
+    gap: TimeSpan,
+    service: &ServiceName,
+    failures: &[RequestStreak],
+    episodes: &[Episode],
+) -> bool {
+    let meanwhile = || episodes.iter().filter(move |it| it.span.overlaps(gap));
+    let own = || meanwhile().filter(move |it| it.service() == Some(service));
+    // A front that is away or cut off counts no failures.
+    let hides_failures =
+        |it: &Episode| it.is_absence() || matches!(it.kind, ProblemKind::NoQuorum | ProblemKind::Split);
+    let is_unplanned = |it: &Episode| {
+        it.detail == CauseDetail::Symptom || (it.is_downtime() && it.detail != CauseDetail::Pause)
+    };
+    gap.length() <= LONGEST_BRIDGE
+        && own().any(|it| it.detail == CauseDetail::Pause)
+        && !own().any(is_unplanned)
+        && !meanwhile().any(hides_failures)
+        && !failures.iter().any(|streak| span_of(streak).is_near(gap, SHORTEST_OUTAGE))
 }
 
 /// True if these failures are an outage although the nodes saw nothing wrong.

@@ -4,9 +4,9 @@ use quorate_model::front::{FrontCounts, FrontSpec, TrafficLedger};
 
 use super::past_incidents::{fail_for, serve_web, watch};
 use super::*;
-use crate::ProblemKind;
 use crate::incidents::{IncidentList, TroubleRecord, fold_incidents};
 use crate::model::{FinishedView, InstanceState, ServiceView};
+use crate::{Problem, ProblemKind};
 
 fn at(second: u64) -> WallMs {
     AT + Millis(second * 1_000)
@@ -212,4 +212,71 @@ fn the_cause_of_a_crash_gets_the_output_that_arrives_later() {
     row.output = vec!["no such table".to_owned()];
     record.add_view(&view);
     assert!(fold_incidents(&[record], Vec::new()).items[0].cause.ends_with("no such table"));
+}
+
+fn add_web_problem(view: &mut ClusterView, kind: ProblemKind, is_quiet: bool) {
+    let web = edit_service(view, "web");
+    web.problems.push(Problem::of_service(&web.name, kind, "web/0 is silent".to_owned()).quiet_if(is_quiet));
+}
+
+#[test]
+fn a_pause_that_the_front_bridged_is_no_downtime_unless_a_visitor_left_or_it_was_a_crash() {
+    for (state, has_visitor_left, expected) in [
+        (InstanceState::Stopping, false, vec![]),
+        (InstanceState::Stopping, true, vec![(19, 29)]),
+        (InstanceState::Failed, false, vec![(19, 29)]),
+    ] {
+        let (mut scene, token) = serve_web();
+        let web = slot("web/0").service;
+        let (mut counts, mut ledger) = (FrontCounts::default(), TrafficLedger::default());
+        let mut record = TroubleRecord::default();
+        for second in 0..60 {
+            scene.at = at(second);
+            let is_paused = (20..29).contains(&second);
+            counts.services.entry(web.clone()).or_default().requests += 1;
+            let streaks = counts.streaks.entry(web.clone()).or_default();
+            if !is_paused {
+                streaks.add_answer(scene.at);
+            } else if has_visitor_left && second == 24 {
+                streaks.add_failure(Millis(4_000), scene.at);
+            }
+            ledger.advance([counts.clone()], |_| true, scene.at);
+            scene.observed.nodes.get_mut(&id("n1")).unwrap().report.traffic =
+                Some(Arc::new(ledger.services.clone()));
+            let mut view = scene.view(None);
+            if is_paused {
+                stop_web(&mut view, token);
+                Arc::make_mut(view.instances.get_mut(&format!("web/0@{token}")).unwrap()).state = state;
+                add_web_problem(&mut view, ProblemKind::Down, false);
+            }
+            record.add_view(&view);
+        }
+        let list = fold_incidents(&[record], Vec::new());
+        assert_eq!(list_seconds(&list), expected);
+        assert_eq!(list.items.len(), expected.len());
+    }
+}
+
+#[test]
+fn a_hang_counts_from_its_beginning_despite_a_recent_start_and_a_restart_of_the_node() {
+    for (is_restarted, from) in [(true, 22), (false, 67)] {
+        let (scene, token) = serve_web();
+        let mut record = TroubleRecord::default();
+        for second in 0..180 {
+            if is_restarted && second == 60 {
+                record = serde_json::from_str(&serde_json::to_string(&record).unwrap()).unwrap();
+                record.interrupt(at(59));
+            }
+            let mut view = scene.view(None);
+            view.at = at(second);
+            Arc::make_mut(view.instances.get_mut(&format!("web/0@{token}")).unwrap()).started_at = Some(AT);
+            if matches!(second, 30..60 | 75..170) {
+                add_web_problem(&mut view, ProblemKind::NoAnswer, second < 120);
+            }
+            record.add_view(&view);
+        }
+        let list = fold_incidents(&[record], Vec::new());
+        assert_eq!(list_seconds(&list), [(from, 170)]);
+        assert!(list.items[0].describe_impact().starts_with("web did not answer for"));
+    }
 }
