@@ -31,7 +31,8 @@ use crate::import::{ForeignFiles, GivenFiles, TranslationArgs};
 use crate::output_format::{OutputFormat, print, print_note};
 use crate::prune::UnlistedServices;
 use crate::releases::follow::{BegunRelease, wait_for_release};
-use crate::releases::turns::{DeployTurn, await_turn};
+use crate::releases::host_queue::await_earlier_deploys;
+use crate::releases::turns::{DeployTurn, await_turn, fetch_newest_number};
 use crate::report::{WriteReport, describe_binding, print_plan, report_write};
 use crate::service_files::ServiceText;
 use crate::wait::{WaitArgs, WaitGoal, wait_for_goal};
@@ -148,19 +149,33 @@ pub(super) async fn deploy_services(client: &mut ApiClient, args: DeployArgs) ->
         GivenFiles::Own(text) => guess_services(text),
         GivenFiles::Foreign(files) => files.guess_services(),
     };
+    let is_compose = matches!(&given, GivenFiles::Foreign(files) if files.is_compose());
+    let mut ticket = None;
+    let mut known_release = None;
+    let may_build = match &mut given {
+        GivenFiles::Own(_) => false,
+        GivenFiles::Foreign(files) => files.may_build(),
+    };
+    if let Some(project) = ServiceSpec::find_shared_project(&described).filter(|_| is_compose) {
+        ticket =
+            await_earlier_deploys(client, project.as_str(), Duration::from_millis(wait.timeout.0)).await?;
+        if may_build || args.restrict_to.is_some() {
+            known_release = Some(fetch_newest_number(client, project.as_str()).await?);
+        }
+    }
     if args.restrict_to.is_none() {
         await_deletions(client, &described, &wait).await?;
     }
     if let GivenFiles::Foreign(files) = &mut given
-        && files.may_build()
+        && may_build
     {
         let (checked, _) = check_import(client, files, &args, WantedNotes::None).await?;
         checked.build_images(files, args.build_flags()).await?;
     }
-    let is_compose = matches!(&given, GivenFiles::Foreign(files) if files.is_compose());
     let known_gaps = KnownBackupGaps::fetch(client, &described).await;
     let SubmittedDeploy { mut answer, names, project, leftovers } =
-        submit_in_turn(client, &mut given, &described, &args, &wait).await?;
+        submit_in_turn(client, &mut given, &described, &args, &wait, known_release).await?;
+    drop(ticket);
     // An interrupted wait would leave the unpacked archive behind.
     drop(given);
     let number = answer.release;
@@ -237,6 +252,7 @@ async fn submit_in_turn(
     described: &[ServiceSpec],
     args: &FileArgs,
     wait: &WaitArgs,
+    known_release: Option<u64>,
 ) -> Result<SubmittedDeploy, ApiError> {
     let may_be_release =
         described.len() > 1 || matches!(&*given, GivenFiles::Foreign(files) if files.is_compose());
@@ -247,6 +263,7 @@ async fn submit_in_turn(
     let expected_plan = client.expected_plan.clone();
     loop {
         let turn = await_turn(client, project.as_str(), until).await?;
+        turn.refuse_if_overtaken(project.as_str(), known_release)?;
         let error = match submit_files(client, given, args, turn).await {
             Ok(submitted) => return Ok(submitted),
             Err(error) => error,

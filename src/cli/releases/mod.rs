@@ -4,6 +4,7 @@ pub(crate) mod compose_words;
 mod failure;
 pub(crate) mod fetch;
 pub(crate) mod follow;
+pub(crate) mod host_queue;
 mod interrupt;
 mod step_output;
 pub(crate) mod turns;

@@ -93,7 +93,26 @@ async fn is_active(client: &mut ApiClient, list: &ListReleasesResponse) -> bool 
     })
 }
 
+/// Returns 0 if the project has no release.
+pub(crate) async fn fetch_newest_number(client: &mut ApiClient, project: &str) -> Result<u64, ApiError> {
+    Ok(find_releases(client, project).await?.as_ref().map_or(0, find_newest_number))
+}
+
 impl DeployTurn {
+    /// Refuses the deploy if a release has begun after `known`, the newest one before its build.
+    pub(crate) fn refuse_if_overtaken(self, project: &str, known: Option<u64>) -> Result<(), ApiError> {
+        if known.is_none_or(|known| self.newest <= known) {
+            return Ok(());
+        }
+        Err(ApiError::rejected(
+            format!(
+                "release {} of {project} began while this deploy was building or waiting, and may have newer sources; nothing was deployed",
+                self.newest
+            ),
+            format!("see `quorate versions {project}`, and deploy again if you want to replace that release"),
+        ))
+    }
+
     /// True if the deploy may have been refused only because another release or a step began first.
     pub(crate) async fn is_lost(self, client: &mut ApiClient, project: &str, error: &ApiError) -> bool {
         if !matches!(error.code, ErrorCode::Rejected | ErrorCode::StaleRevision) {
@@ -101,5 +120,18 @@ impl DeployTurn {
         }
         let Ok(Some(list)) = find_releases(client, project).await else { return false };
         find_newest_number(&list) != self.newest || list.has_running_step
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_build_does_not_replace_a_release_that_overtook_it() {
+        let turn = DeployTurn { newest: 2, replaces: 0 };
+        let refused =
+            [None, Some(0), Some(1), Some(2)].map(|known| turn.refuse_if_overtaken("shop", known).is_err());
+        assert_eq!(refused, [false, true, true, false]);
     }
 }
