@@ -88,8 +88,8 @@ struct NumberedFile {
 /// The notes that have the same message.
 struct FoldedNote {
     first: SourceKey,
-    /// The line and key of each.
-    places: BTreeSet<(u32, String)>,
+    /// The file, line and key of each. A file that is read twice counts once.
+    places: BTreeSet<(String, u32, String)>,
     /// The variables, volumes or services that they are about.
     subjects: BTreeSet<String>,
     is_about_data: bool,
@@ -199,7 +199,8 @@ impl<'a> ImportContext<'a> {
             subjects: BTreeSet::new(),
             is_about_data: false,
         });
-        note.places.insert((at.place.line, at.key));
+        let file = self.find_file(at.place.line);
+        note.places.insert((file.path, at.place.line - file.lines_before, at.key));
         note.subjects.extend(subject);
     }
 
@@ -331,6 +332,12 @@ impl<'a> ImportContext<'a> {
                 is_about_data,
             }
         };
-        details.into_iter().map(name_file).collect()
+        // A file may have been read twice, as `.env` and as an `env_file`.
+        let mut seen = BTreeSet::new();
+        details
+            .into_iter()
+            .map(name_file)
+            .filter(|it| seen.insert((it.file.clone(), it.detail.clone())))
+            .collect()
     }
 }

@@ -110,6 +110,10 @@ pub trait ImportHost {
     fn pack_folder(&self, path: &str) -> Result<Option<Vec<u8>>, String>;
     /// True if it is certain that nothing exists at the path.
     fn is_missing(&self, path: &str) -> bool;
+    /// True if the project's stored variables stand in for this file.
+    fn is_stored(&self, _path: &str) -> bool {
+        false
+    }
     /// True if both paths lead to one file or folder.
     fn is_same_file(&self, one: &str, other: &str) -> bool;
     /// The path without links, if it exists and the host can tell.

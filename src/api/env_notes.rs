@@ -47,6 +47,8 @@ pub(super) async fn notes_on_put(node_api: &dyn NodeApi, state: &State, name: &A
     let users = list_users(false);
     let newest = state.configs.find_version(name, 0).map(|(version, _)| (name, version));
     let newest = newest.filter(|_| !users.is_empty() || list_users(true).is_empty());
+    // A deploy reads `PROJECT.env` by the rules of Compose, which only clients know.
+    let newest = newest.filter(|_| !users.is_empty() || !name.as_str().ends_with(".env"));
     let mut notes = collect_notes(node_api, state, &users, newest).await;
     if users.is_empty() {
         notes.extend(notes_on_password(node_api, state, name).await.unwrap_or_default());

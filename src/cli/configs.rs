@@ -6,7 +6,9 @@ use std::path::{Path, PathBuf};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use clap::Subcommand;
 use quorate_assets::archive::pack_small_folder;
+use quorate_import::{InputFile, review_stored_variables};
 use quorate_model::asset::MAX_CONFIG_BYTES;
+use quorate_model::document::decode_text;
 use quorate_proto::config_service_client::ConfigServiceClient;
 use quorate_proto::error::ApiError;
 use quorate_proto::{
@@ -149,6 +151,25 @@ async fn refuse_bad_certificate(client: &mut ApiClient, name: &str, body: &[u8])
     ))
 }
 
+/// Says what a deploy makes of `PROJECT.env`. The node reports on a file that services use directly.
+async fn note_on_project_variables(client: &mut ApiClient, name: &str, body: &[u8]) -> Vec<String> {
+    let (Some(project), Ok(text)) = (name.strip_suffix(".env"), decode_text(body)) else { return Vec::new() };
+    if let Ok(fetched) = fetch_local_table(client, ViewTable::Services).await
+        && fetched
+            .view
+            .list_specs()
+            .any(|spec| spec.assets.stored_configs().any(|it| it.name.as_str() == name))
+    {
+        return Vec::new();
+    }
+    let remarks = review_stored_variables(&InputFile { path: name.to_owned(), text: text.into_owned() });
+    let mut notes = vec![format!(
+        "a Compose project named {project} gets these variables at its next deploy from an archive"
+    )];
+    notes.extend(remarks.iter().map(|remark| format!("for that project, {remark}")));
+    notes
+}
+
 fn print_untrusted(bytes: &[u8]) -> Result<(), ApiError> {
     let mut out = UntrustedOutput::to_stdout();
     out.write(bytes)?;
@@ -168,6 +189,7 @@ pub(super) async fn run_config_command(
             if !force {
                 refuse_bad_certificate(client, &name, &body).await?;
             }
+            let notes = note_on_project_variables(client, &name, &body).await;
             let request = PutConfigRequest {
                 config: name.clone(),
                 options,
@@ -177,13 +199,13 @@ pub(super) async fn run_config_command(
                 replaces,
             };
             if is_dry_run {
-                return print_plan(
-                    output,
-                    &write_call!(client, ConfigServiceClient::plan_config, request)?,
-                    None,
-                );
+                let mut plan = write_call!(client, ConfigServiceClient::plan_config, request)?;
+                plan.notes.extend(notes);
+                return print_plan(output, &plan, None);
             }
-            (format!("put {name}"), write_call!(client, ConfigServiceClient::put_config, request)?, wait)
+            let mut answer = write_call!(client, ConfigServiceClient::put_config, request)?;
+            answer.notes.extend(notes);
+            (format!("put {name}"), answer, wait)
         }
         ConfigCommand::Rollback { name, to, wait } => {
             let request = RollBackConfigRequest { config: name.clone(), options, to: to.unwrap_or(0) };

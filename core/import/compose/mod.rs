@@ -48,6 +48,7 @@ use self::load::{LoadedProject, MAX_SERVICES, load_project};
 pub(crate) use self::mounts::is_system_path;
 use self::project::ComposeProject;
 use self::service::translate_service;
+pub use self::variables::review_stored_variables;
 use crate::context::ImportContext;
 use crate::draft::ServiceDraft;
 use crate::input::InputFile;

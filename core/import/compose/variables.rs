@@ -4,8 +4,8 @@
 use quorate_model::env_file::Variables;
 
 use crate::configs::is_storable_name;
-use crate::context::{ImportContext, SourceKey, USE_COMMAND_LINE};
-use crate::input::InputFile;
+use crate::context::{ImportContext, Remark, SourceKey, USE_COMMAND_LINE};
+use crate::input::{ImportOptions, InputFile};
 
 const MAX_NESTING: usize = 16;
 const REFERENCE_REMEDY: &str = "write ${NAME} or ${NAME:-default}, or $$ for a dollar sign";
@@ -66,6 +66,13 @@ impl Interpolation<'_> {
         self.scopes.iter().find_map(|scope| scope.get(name))
     }
 
+    /// True for a value of `PROJECT.env`. Without a host, that file is being reviewed on its own.
+    fn is_stored(&self) -> bool {
+        self.is_secret
+            && self.context.options.is_archive
+            && self.context.host.is_none_or(|host| host.is_stored(&self.context.find_path(self.at)))
+    }
+
     fn expand_nested(&self, mut text: &str, depth: usize) -> Option<String> {
         if depth > MAX_NESTING {
             return self.context.fail(
@@ -76,6 +83,13 @@ impl Interpolation<'_> {
         }
         let mut expanded = String::new();
         while let Some((before, after)) = text.split_once('$') {
+            if after.starts_with('$') && self.context.host.is_none() && self.is_stored() {
+                self.context.refuse(
+                    self.at,
+                    r"$$ or \$ gives a single $",
+                    "put the value in single quotes to keep both characters",
+                );
+            }
             let (value, rest) = match (after.strip_prefix('{').map(split_braced), split_name(after)) {
                 (Some(Some((inner, rest))), _) => (self.expand_braced(inner, depth)?, rest),
                 (Some(None), _) => return self.context.fail(self.at, "${ is not closed", REFERENCE_REMEDY),
@@ -91,6 +105,14 @@ impl Interpolation<'_> {
 
     fn expand_name(&self, name: &str) -> Option<String> {
         let value = self.find(name);
+        if value.is_none() && self.is_stored() {
+            self.context.refuse(
+                self.at,
+                "a deploy refuses this value, because its $ refers to a variable that is not set",
+                "put the value in single quotes to keep the $, or write ${NAME:-} for an optional variable, and store the file again",
+            );
+            return Some(String::new());
+        }
         if value.is_none() && self.context.host.is_none() {
             let message = format!("the editor reads no .env file, so ${name} has no value");
             return self.context.fail(self.at, message, &format!("write the value; or {USE_COMMAND_LINE}"));
@@ -136,6 +158,15 @@ impl Interpolation<'_> {
             _ => self.context.fail(self.at, "Compose does not know this form of ${...}", REFERENCE_REMEDY),
         }
     }
+}
+
+/// Lists the values of `PROJECT.env` that a deploy would refuse or shorten. No remark quotes a value.
+pub fn review_stored_variables(file: &InputFile) -> Vec<Remark> {
+    let options = ImportOptions { is_archive: true, ..ImportOptions::default() };
+    let context = ImportContext::new(&options, None);
+    let given = Variables::from([("PWD".to_owned(), ".".to_owned())]);
+    parse_env_file(&context, file, &[&given], &Variables::new());
+    context.finish().unwrap_or_else(|refusals| refusals)
 }
 
 /// Parses a `.env` file. Its references use `outer` first, then its own earlier lines, and then `earlier` files.

@@ -3,7 +3,7 @@
 use super::{ProjectFolder, assert_has, default_options, describe, import, try_import};
 use crate::{
     ARCHIVE_ROOT, BuildChoice, ForeignFormat, HostFile, ImportHost, ImportOptions, Imported, InputFile,
-    import_files,
+    import_files, review_stored_variables,
 };
 
 struct PackedFolder<'a>(ProjectFolder<'a>);
@@ -24,6 +24,10 @@ impl ImportHost for PackedFolder<'_> {
 
     fn is_missing(&self, path: &str) -> bool {
         self.0.is_missing(&unpack(path))
+    }
+
+    fn is_stored(&self, path: &str) -> bool {
+        path.ends_with("/.env")
     }
 
     fn is_same_file(&self, _: &str, _: &str) -> bool {
@@ -107,4 +111,22 @@ fn services_share_a_build_and_a_file_with_an_image_builds_only_on_request() {
     assert_eq!(plain.skipped_builds.len(), 2);
     let again = try_import(&files, &ImportOptions { deployed: built.services, ..options }).unwrap();
     assert_eq!(again.builds.len(), 1);
+}
+
+#[test]
+fn an_unset_variable_never_cuts_a_stored_value() {
+    let values = "SECRET=a$hidden\nHASH=$2y$10$hidden\nQUOTED='a$b'\nURL=$QUOTED${MAYBE:-}\nTWO=a$$b\n";
+    let remarks = review_stored_variables(&InputFile { path: "shop.env".into(), text: values.into() });
+    assert_eq!(Vec::from_iter(remarks.iter().map(|it| it.detail.field.as_str())), ["SECRET", "HASH", "TWO"]);
+    assert!(!describe(&remarks).contains("hidden"));
+
+    let text = "services: {a: {image: a, env_file: .env}}";
+    let files = [("compose.yaml", text), (".env", values)];
+    let options = ImportOptions { is_archive: true, name: Some("shop".into()), ..default_options() };
+    let file = InputFile { path: format!("{ARCHIVE_ROOT}/compose.yaml"), text: text.into() };
+    let refusals =
+        import_files(ForeignFormat::Compose, &[file], &options, Some(&PackedFolder(ProjectFolder(&files))))
+            .unwrap_err();
+    assert_eq!(Vec::from_iter(refusals.iter().map(|it| it.detail.field.as_str())), ["SECRET", "HASH"]);
+    assert_has(&describe(&import(&files).notes), &["SECRET and 1 more"]);
 }
