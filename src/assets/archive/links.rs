@@ -17,6 +17,7 @@ pub(super) fn hash_path(path: &Path) -> u128 {
 
 #[derive(Default)]
 pub(super) struct LinkCheck {
+    is_for_sources: bool,
     links: BTreeSet<u128>,
     /// The paths that a target enters before a `..`, each with one such link. If one of them is itself a link, the `..`
     /// could lead anywhere.
@@ -24,6 +25,10 @@ pub(super) struct LinkCheck {
 }
 
 impl LinkCheck {
+    pub fn for_sources() -> Self {
+        Self { is_for_sources: true, ..Self::default() }
+    }
+
     pub fn add_link(&mut self, link: &Path, target: &Path) -> anyhow::Result<()> {
         let length = target.as_os_str().len();
         ensure!(
@@ -43,6 +48,10 @@ impl LinkCheck {
                     }
                 }
                 Component::ParentDir if reached.pop() => ups_left -= 1,
+                _ if self.is_for_sources => bail!(
+                    "{link:?} is a link to {target:?}, outside of the archive; mark it export-ignore in .gitattributes, \
+                     and create it in the Dockerfile with `RUN ln -s` or mount a volume in its place"
+                ),
                 _ => bail!(
                     "{link:?} is a link to {target:?}, outside of the package; put the file itself there"
                 ),

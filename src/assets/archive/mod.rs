@@ -25,6 +25,7 @@ pub use pack::{RefusedArchive, pack_path};
 pub use small_folder::pack_small_folder;
 pub(crate) use small_folder::unpack_small_folder;
 pub use source_tree::{SourceTree, StreamKind};
+pub use tar_reader::ArchiveDamage;
 
 /// Checks that an archive is safe to unpack, and returns the disk space that it will need.
 pub fn inspect_archive(source: impl Read) -> anyhow::Result<u64> {

@@ -6,7 +6,7 @@ use std::io::{Read, Write};
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, anyhow, bail, ensure};
 use xxhash_rust::xxh3::{Xxh3, xxh3_128};
 
 use super::compression::{Format, decompress, peek_format};
@@ -21,6 +21,9 @@ const MAX_SOURCE_ENTRIES: usize = 100_000;
 const MAX_STREAM_BYTES: u64 = 2 * MAX_SOURCE_BYTES;
 /// The name of the first member of Git's archives.
 const GIT_HEADER: &[u8] = b"pax_global_header";
+const LFS_HEADER: &str = "version https://git-lfs.github.com/spec/";
+const MAX_POINTER_BYTES: u64 = 1_024;
+const MAX_GITMODULES_BYTES: u64 = 1 << 20;
 
 /// What the first bytes of a stream say about it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -61,14 +64,17 @@ impl SourceTree {
     /// it is executable. After an error, the folder must not be used.
     pub fn unpack(source: impl Read, folder: &Path) -> anyhow::Result<Self> {
         let (format, source) = peek_format(source.take(MAX_STREAM_BYTES))?;
-        ensure!(format != Format::Zip, "it is a zip archive, and only tar is supported");
+        ensure!(
+            format != Format::Zip,
+            "it is a zip archive, and only tar is supported; send the output of `git archive --format=tar HEAD`"
+        );
         let mut source = decompress(format, source).take(MAX_STREAM_BYTES);
         let mut head = Vec::new();
         source.by_ref().take(1_024).read_to_end(&mut head).context(DAMAGED)?;
         let disk = rustix::fs::statvfs(folder)?;
         let room = disk.f_bavail.saturating_mul(disk.f_frsize) / 2;
         let mut tree = Self { commit: find_commit(&head), digests: BTreeMap::new() };
-        let mut links = LinkCheck::default();
+        let mut links = LinkCheck::for_sources();
         let mut entries = 0;
         let mut bytes = 0_u64;
         // The closing block is required even under compression, because gzip also completes a stream that was cut.
@@ -90,7 +96,9 @@ impl SourceTree {
             tree.write_member(folder, &member, content)
                 .with_context(|| format!("{path:?} cannot be unpacked"))
         })?;
-        ensure!(trailing.is_none(), "it has data after its end, so it was changed on its way");
+        if trailing.is_some() {
+            return Err(anyhow!("it has data after its end").context(DAMAGED));
+        }
         links.finish()?;
         ensure!(!tree.digests.is_empty(), "it holds no file");
         Ok(tree)
@@ -122,6 +130,27 @@ impl SourceTree {
         Ok(())
     }
 
+    /// The submodules whose folders are empty, as `git archive` leaves them.
+    pub fn list_empty_submodules(&self, root: &Path) -> Vec<String> {
+        let text = read_small_file(&root.join(".gitmodules"), MAX_GITMODULES_BYTES).unwrap_or_default();
+        let pairs = text.lines().filter_map(|line| line.split_once('='));
+        let paths =
+            pairs.filter(|(key, _)| key.trim() == "path").map(|(_, path)| path.trim().trim_matches('"'));
+        let is_empty = |path: PathBuf| {
+            self.digests.contains_key(&path)
+                && fs::read_dir(&path).is_ok_and(|mut names| names.next().is_none())
+        };
+        paths.filter(|path| is_empty(root.join(path))).map(str::to_owned).collect()
+    }
+
+    /// The files that hold a pointer of Git LFS instead of their content.
+    pub fn list_lfs_pointers(&self, root: &Path) -> Vec<String> {
+        let pointers = self.digests.keys().filter(|path| {
+            read_small_file(path, MAX_POINTER_BYTES).is_some_and(|text| text.starts_with(LFS_HEADER))
+        });
+        pointers.filter_map(|path| Some(path.strip_prefix(root).ok()?.display().to_string())).collect()
+    }
+
     /// Sums up a text and everything at or below these unpacked paths. The result is the same on every host.
     pub fn digest(&self, text: &str, paths: &[PathBuf]) -> u128 {
         let mut parts = text.as_bytes().to_vec();
@@ -135,6 +164,11 @@ impl SourceTree {
         }
         xxh3_128(&parts)
     }
+}
+
+fn read_small_file(path: &Path, max_bytes: u64) -> Option<String> {
+    fs::symlink_metadata(path).ok().filter(|about| about.is_file() && about.len() <= max_bytes)?;
+    fs::read_to_string(path).ok()
 }
 
 fn write_file(path: &Path, is_executable: bool, content: &mut dyn Read) -> anyhow::Result<u128> {
@@ -166,6 +200,7 @@ mod tests {
     use tar::EntryType;
 
     use super::*;
+    use crate::archive::ArchiveDamage;
 
     /// Each member has its content, or the target of its link.
     fn pack(members: &[(EntryType, &str, &str)]) -> Vec<u8> {
@@ -241,5 +276,27 @@ mod tests {
         ] {
             assert!(unpack(&pack(&[link, member])).is_err(), "{member:?}");
         }
+    }
+
+    #[test]
+    fn what_git_has_left_out_is_found() {
+        let archive = pack(&[
+            (EntryType::Regular, ".gitmodules", "\tpath = theme\r\n\tpath = full\n\tpath = ignored\n"),
+            (EntryType::Directory, "theme", ""),
+            (EntryType::Regular, "full/logo.png", LFS_HEADER),
+        ]);
+        let folder = tempfile::tempdir().unwrap();
+        let tree = SourceTree::unpack(archive.as_slice(), folder.path()).unwrap();
+        assert_eq!(tree.list_empty_submodules(folder.path()), ["theme"]);
+        assert_eq!(tree.list_lfs_pointers(folder.path()), ["full/logo.png"]);
+    }
+
+    #[test]
+    fn a_refused_link_is_not_taken_for_damage() {
+        let error = unpack(&pack(&[(EntryType::Symlink, "storage", "/uploads")])).unwrap_err();
+        assert!(!error.is::<ArchiveDamage>() && format!("{error:#}").contains("export-ignore"));
+        assert!(
+            unpack(&[pack_commit("a", "b"), b"\r\n".to_vec()].concat()).unwrap_err().is::<ArchiveDamage>()
+        );
     }
 }

@@ -17,7 +17,18 @@ use super::members::{MAX_UNPACKED_BYTES, Member, MemberKind, MemberVisitor, norm
 const BLOCK_BYTES: usize = size_of::<Header>();
 /// The limit for a member's long names, extended attributes and map of holes, which are read into memory.
 const MAX_HEADER_BYTES: usize = 4 << 20;
-pub(super) const DAMAGED: &str = "it is damaged or cut short";
+pub(super) const DAMAGED: ArchiveDamage = ArchiveDamage;
+
+/// Marks an error that lies in the bytes of an archive, and not in what was packed.
+#[derive(Debug)]
+pub struct ArchiveDamage;
+
+impl std::fmt::Display for ArchiveDamage {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("it is damaged or cut short")
+    }
+}
+
 const TRAILING_DATA: &str =
     "data after the end of the archive are ignored, as by tar; to join archives, use `tar -A`, not `cat`";
 

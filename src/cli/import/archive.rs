@@ -6,9 +6,10 @@ use std::io::{self, ErrorKind, IsTerminal, Read};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-use quorate_assets::archive::{SourceTree, StreamKind};
+use quorate_assets::archive::{ArchiveDamage, SourceTree, StreamKind};
 use quorate_host::standard_streams::open_input;
 use quorate_import::{ARCHIVE_ROOT, HostFile, ImportHost, InputFile};
+use quorate_model::text::clean_line;
 use quorate_proto::GetConfigRequest;
 use quorate_proto::config_service_client::ConfigServiceClient;
 use quorate_proto::error::{ApiError, ErrorCode};
@@ -19,6 +20,7 @@ use crate::client::{ApiClient, write_call};
 use crate::output_format::print_note;
 use crate::service_files::read_spec_from;
 
+const MAX_NAMED_PATHS: usize = 5;
 const PIPE_REMEDY: &str =
     "if it was damaged on its way, use ssh without -t, and cmd or Git Bash instead of PowerShell";
 
@@ -57,10 +59,20 @@ impl PipedInput {
             }
             StreamKind::Archive => match ProjectArchive::unpack(whole) {
                 Ok(archive) => Ok(Self::Archive(Box::new(archive))),
-                Err(error) => Err(refuse(&format!("{error:#}"), PIPE_REMEDY)),
+                Err(error) if error.is::<ArchiveDamage>() => Err(refuse(&format!("{error:#}"), PIPE_REMEDY)),
+                Err(error) => Err(refuse(&format!("{error:#}"), "")),
             },
         }
     }
+}
+
+fn note_on_paths(problem: &str, paths: &[String], remedy: &str) {
+    let named = match paths.len() {
+        0 => return,
+        1..=MAX_NAMED_PATHS => paths.join(", "),
+        count => format!("{} and {} more", paths[..MAX_NAMED_PATHS].join(", "), count - MAX_NAMED_PATHS),
+    };
+    print_note(&format!("note: {problem}: {}; {remedy}", clean_line(&named)));
 }
 
 pub(super) struct ProjectArchive {
@@ -86,6 +98,16 @@ impl ProjectArchive {
         {
             root = only.path();
         }
+        note_on_paths(
+            "git archive has left these submodules empty",
+            &tree.list_empty_submodules(&root),
+            "to include them, send the output of `git ls-files -z --recurse-submodules | tar -cf - --null -T -`",
+        );
+        note_on_paths(
+            "these files hold pointers of Git LFS instead of their content",
+            &tree.list_lfs_pointers(&root),
+            "run `git lfs install` and `git lfs pull` before `git archive`",
+        );
         Ok(Self { tree, root, variables: None, _scratch: scratch })
     }
 
@@ -162,6 +184,10 @@ impl ImportHost for ProjectArchive {
 
     fn is_missing(&self, path: &str) -> bool {
         self.find_variables(path).is_none() && self.locate(path) == Ok(None)
+    }
+
+    fn is_stored(&self, path: &str) -> bool {
+        self.find_variables(path).is_some()
     }
 
     fn is_same_file(&self, one: &str, other: &str) -> bool {
