@@ -225,7 +225,7 @@ impl ContainerShared {
         folders.retain(|folder| folder.find_fill_source().is_some());
         for folder in folders {
             let name = &folder.volume.name;
-            report_progress(format!("filling the volume {name} from the image"));
+            report_progress(format!("preparing the empty volume {name}"));
             let _turn = self.fill_turn.lock().await;
             let _no_sweep = self.sweeper.postpone().await;
             let Some(source) = folder.find_fill_source() else { continue };
