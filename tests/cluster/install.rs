@@ -86,6 +86,8 @@ fn an_installed_node_is_restarted_by_systemd_and_its_services_notice_nothing() {
 
     // Without the node, nothing is handed over, and the command has to stop the instances itself.
     systemctl(&["stop", "quorate"]);
+    let data = format!("{DATA_DIR}/instances/web.0/data");
+    assert!(host.command().args(["sh", "-c", "echo 1 >$0", data.as_str()]).status().unwrap().success());
     let removed = said(&run(&["uninstall"]));
     assert!(removed.contains("/instances/web.0"), "{removed}");
     assert!(!unit(), "nothing is left of it");

@@ -22,6 +22,8 @@ use super::{
 
 /// The node then acts as at a shutdown. It keeps its lease meanwhile, so no deadline cuts the stop of a database short.
 const HAND_OVER: Step = Step::Systemctl(&["kill", "--kill-who=main", "--signal=SIGPWR", UNIT]);
+const OWN_IMAGES: &str = "localhost/quorate-";
+const MAX_SEARCH_DEPTH: u8 = 4;
 
 /// `named_dir` counts unless the unit names another data directory.
 pub(crate) fn uninstall_node(named_dir: PathBuf, global: &GlobalArgs) -> Result<(), ApiError> {
@@ -58,7 +60,43 @@ pub(crate) fn uninstall_node(named_dir: PathBuf, global: &GlobalArgs) -> Result<
     if quorate_names::has_traces() || quorate_names::has_private_table() {
         carry_out(&[Step::RemoveNames], global)?;
     }
-    print(&describe_data(&layout))
+    print(&describe_data(&layout))?;
+    for program in ["docker", "podman"] {
+        // An engine that hangs must not keep the package from being removed.
+        let listed =
+            Command::new("timeout").args(["10", program, "images", "--format={{.Repository}}"]).output();
+        if let Some(text) =
+            listed.ok().and_then(|it| describe_images(program, &String::from_utf8_lossy(&it.stdout)))
+        {
+            print(&text)?;
+        }
+    }
+    Ok(())
+}
+
+/// The images stay, since a built one may be the only copy.
+fn describe_images(program: &str, repositories: &str) -> Option<String> {
+    let prune =
+        if program == "docker" { "docker builder prune; docker image prune" } else { "podman image prune" };
+    repositories.lines().any(|name| name.starts_with(OWN_IMAGES)).then(|| {
+        format!(
+            "The images that Quorate has built or tagged stay in {program}. To remove them, run as root:\n  \
+             {program} images --format '{{{{.Repository}}}}:{{{{.Tag}}}}' | grep '^{OWN_IMAGES}' | xargs -r {program} rmi\n\
+             To remove the build cache, including that of your own builds, run:\n  {prune}\n"
+        )
+    })
+}
+
+/// True unless the folder is known to hold nothing but empty folders.
+fn may_hold_data(folder: &Path, depth: u8) -> bool {
+    let Ok(mut entries) = fs::read_dir(folder) else { return true };
+    !entries.all(|entry| {
+        entry.is_ok_and(|it| {
+            depth > 0
+                && it.file_type().is_ok_and(|kind| kind.is_dir())
+                && !may_hold_data(&it.path(), depth - 1)
+        })
+    })
 }
 
 fn read_unit_config() -> Option<Config> {
@@ -104,7 +142,9 @@ fn describe_data(layout: &DataLayout) -> String {
     let entries = |folder: &Path| fs::read_dir(folder).into_iter().flatten().flatten().collect::<Vec<_>>();
     let mut rows = Vec::new();
     for entry in entries(&layout.instances_root()) {
-        if let Some(slot) = parse_slot_dir_name(&entry.file_name().to_string_lossy()) {
+        if let Some(slot) = parse_slot_dir_name(&entry.file_name().to_string_lossy())
+            && may_hold_data(&entry.path(), MAX_SEARCH_DEPTH)
+        {
             rows.push(format!("  {slot}: {}\n", show_path(&entry.path())));
         }
     }
@@ -137,9 +177,18 @@ mod tests {
         for folder in ["node/instances/.removed.x", "node/standby", "node/deleted/old.0@1.5", "disk/db.0"] {
             fs::create_dir_all(root.join(folder)).unwrap();
         }
+        fs::create_dir_all(root.join("node/instances/web.0/state")).unwrap();
+        fs::write(root.join("disk/db.0/rows"), "1").unwrap();
         std::os::unix::fs::symlink(root.join("disk/db.0"), root.join("node/instances/db.0")).unwrap();
         let text = describe_data(&DataLayout::new(root.join("node"))).replace(root.to_str().unwrap(), "");
         let rows: Vec<&str> = text.lines().filter(|line| line.starts_with(' ')).collect();
         assert_eq!(rows, ["  db/0: /disk/db.0", "  data put aside: /node/deleted"]);
+    }
+
+    #[test]
+    fn left_images_come_with_the_commands_that_remove_them() {
+        assert_eq!(describe_images("docker", "busybox\n"), None);
+        let text = describe_images("docker", "busybox\nlocalhost/quorate-build/shop/web\n").unwrap();
+        assert!(text.contains("'{{.Repository}}:{{.Tag}}'") && text.contains("builder prune"), "{text}");
     }
 }
