@@ -7,17 +7,19 @@ use std::os::fd::AsFd;
 use clap::Args;
 use futures::{Stream, stream};
 use quorate_host::standard_streams::has_keyboard;
-use quorate_proto::error::ApiError;
+use quorate_model::ids::ServiceName;
+use quorate_proto::error::{ApiError, ErrorCode};
 use quorate_proto::exec_input::Kind as Input;
 use quorate_proto::exec_output::Kind as Output;
 use quorate_proto::exec_service_client::ExecServiceClient;
-use quorate_proto::{ExecInput, ExecOutput, ExecStart, ExecTerminal};
+use quorate_proto::{ExecInput, ExecOutput, ExecStart, ExecTerminal, ViewTable};
 use rustix::termios::{OptionalActions, Termios, tcgetattr, tcgetwinsize, tcsetattr};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{mpsc, oneshot};
 use tonic::Streaming;
 
 use crate::client::ApiClient;
+use crate::fetch::fetch_local_table;
 
 const PIECE_BYTES: usize = 64 << 10;
 
@@ -57,6 +59,30 @@ pub struct ExecArgs {
 }
 
 pub(super) async fn run_in_instance(client: &mut ApiClient, args: ExecArgs) -> Result<(), ApiError> {
+    let name = args.instance.clone();
+    let Err(mut error) = connect_to_command(client, args).await else { return Ok(()) };
+    if error.code == ErrorCode::NotFound
+        && let Ok(fetched) = fetch_local_table(client, ViewTable::Services).await
+    {
+        let members = fetched
+            .view
+            .list_specs()
+            .filter(|spec| spec.group.as_ref().is_some_and(|group| group.as_str() == name));
+        if let Some(remedy) = advise_on_project(&name, members.map(|spec| spec.name.as_str()).collect()) {
+            error.remedy = remedy;
+        }
+    }
+    Err(error)
+}
+
+fn advise_on_project(name: &str, mut members: Vec<&str>) -> Option<String> {
+    let stack = ServiceName::of_stack(name).ok()?;
+    members.retain(|member| *member != stack.as_str());
+    (!members.is_empty() && !members.contains(&name))
+        .then(|| format!("{name} is a project; name one of its services: {}", members.join(", ")))
+}
+
+async fn connect_to_command(client: &mut ApiClient, args: ExecArgs) -> Result<(), ApiError> {
     let has_terminal =
         args.tty || (!args.no_tty && !args.no_stdin && has_keyboard() && io::stdout().is_terminal());
     let input = open_input(args.no_stdin).map_err(local_error)?;
@@ -192,5 +218,17 @@ impl RawMode {
 impl Drop for RawMode {
     fn drop(&mut self) {
         let _ = tcsetattr(&self.terminal, OptionalActions::Now, &self.before);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_name_of_a_project_leads_to_its_services() {
+        let advice = advise_on_project("shop", vec!["shop-db", "shop-web", "shop.stack"]).unwrap();
+        assert!(advice.ends_with(": shop-db, shop-web"), "{advice}");
+        assert_eq!(advise_on_project("shop", Vec::new()), None);
     }
 }
