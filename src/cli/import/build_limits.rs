@@ -35,7 +35,7 @@ pub(super) fn limit_group() -> io::Result<Vec<String>> {
         let mount = version1.or_else(|| mounts.iter().find(|mount| mount.version2));
         let mount = mount.ok_or_else(|| io::Error::other("the host has no control groups"))?;
         if mount.version2 {
-            fs::write(mount.path.join("cgroup.subtree_control"), format!("+{controller}"))?;
+            enable_controller(&mount.path, controller)?;
         }
         let group = mount.path.join(GROUP);
         fs::create_dir_all(&group).map(|()| (group, mount.version2))
@@ -51,6 +51,32 @@ pub(super) fn limit_group() -> io::Result<Vec<String>> {
     Ok(vec![format!("--cgroup-parent=/{GROUP}")])
 }
 
+/// The kernel reports a controller that it does not offer as a missing file.
+fn enable_controller(root: &Path, controller: &str) -> io::Result<()> {
+    if !read_text(root.join("cgroup.controllers"))?.split_whitespace().any(|name| name == controller) {
+        return Err(io::Error::other(format!(
+            "the control groups in {} have no {controller} controller",
+            root.display()
+        )));
+    }
+    fs::write(root.join("cgroup.subtree_control"), format!("+{controller}"))
+}
+
 fn write_memory_limit(group: &Path, file: &str, counter: &str) -> io::Result<()> {
     fs::write(group.join(file), choose_memory_limit(read_counter(group, "memory.stat", counter))?.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_missing_controller_is_named() {
+        let root = tempfile::tempdir().unwrap();
+        fs::write(root.path().join("cgroup.controllers"), "cpuset memory\n").unwrap();
+        assert!(
+            enable_controller(root.path(), "cpu").unwrap_err().to_string().ends_with("no cpu controller")
+        );
+        enable_controller(root.path(), "memory").unwrap();
+    }
 }
