@@ -293,7 +293,7 @@ fn missing_data_offer_each_copy_and_an_empty_folder_but_advise_neither() {
 #[test]
 fn displaced_data_can_be_returned_to_once_their_node_is_back() {
     let mut world = cluster(&THREE);
-    world.state.max_loss = quorate_model::data::MaxLoss::All;
+    world.state.max_loss = MaxLoss::All;
     deploy_on(&mut world, "n2", "name: db\nstate: {dir: data}\n");
     world.lose("n2");
     world.pass(11_000);

@@ -86,7 +86,7 @@ class Reader:
 
     def check_refused(self, computer: Computer, line: str, changed: dict[str, str], cause: str) -> None:
         def look() -> tuple[Any, str]:
-            return self.owner.ask("versions", "shop"), type_on(1, "docker ps -q")
+            return self.owner.ask("versions", "shop")["items"], type_on(1, "docker ps -q")
 
         before = look()
         computer.commit({**self.page.files, **changed})
