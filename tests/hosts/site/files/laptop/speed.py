@@ -57,6 +57,7 @@ class Benchmark:
     def __init__(self, reader: Reader) -> None:
         self.deploy_line = reader.deploy_line
         self.laptop = Computer("benchmark", SHARED.parent / "large")
+        self.laptop.repository.mkdir()
         authorize(1, self.laptop.public_key)
 
     def time_compose(self, number: int) -> float:
