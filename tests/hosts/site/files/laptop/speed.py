@@ -1,5 +1,9 @@
-"""What a change of one line costs in a large image: time beside Compose, bytes to other nodes, and room on the disks."""
+"""What a change of one line costs in a large image: time beside Compose, bytes to other nodes, and room on the disks.
 
+The times need an idle machine. QUORATE_TIMES_ONLY=1 ends the run after them.
+"""
+
+import os
 import statistics
 
 from computer import Computer, write_files
@@ -121,7 +125,11 @@ class Benchmark:
 def measure_releases(reader: Reader) -> None:
     type_on(1, "docker import busybox.tar busybox")
     benchmark = Benchmark(reader)
-    finds = benchmark.compare_with_compose() + benchmark.watch_disks()
+    finds = benchmark.compare_with_compose()
+    if os.environ.get("QUORATE_TIMES_ONLY"):
+        say("the disks are not judged")
+    else:
+        finds += benchmark.watch_disks()
     reader.owner.quorate("delete large --purge --yes --wait")
     if finds:
         raise Failure("\n".join(finds))
