@@ -173,13 +173,23 @@ impl<'a> LedgerEditor<'a> {
             && (!is_fall(topic) || spell.has_lasted(moment))
     }
 
-    /// Finds the host whose absence has degraded these services, although it was too short for a message of its own.
+    /// Finds the host whose absence has stopped or degraded these services, although it was too short for a message of its own.
     fn find_host_at_fault(
         &self,
         fallen: &[(&AlertTopic, &TopicSpell)],
     ) -> Option<(&'a AlertTopic, &'a TopicSpell)> {
-        let (_, first) =
-            fallen.first().filter(|(_, spell)| spell.finding.is_degraded && spell.finding.crash.is_none())?;
+        let (first_topic, first) = fallen.first().filter(|(_, spell)| spell.finding.crash.is_none())?;
+        if first_topic.down_service().is_some() && fallen.iter().all(|(topic, _)| !topic.is_loss()) {
+            // The service may have no host by now, so only the time connects the two.
+            return self.list_unsilenced().into_iter().find(|(topic, spell)| {
+                topic.aspect == AlertAspect::Absence
+                    && self.ledger.find_topic(topic).is_none()
+                    && spell.since.0.abs_diff(first.since.0) <= self.watch.moment().0
+            });
+        }
+        if !first.finding.is_degraded {
+            return None;
+        }
         let ProblemSubject::Service(name) = &first.finding.subject else { return None };
         let hosts = &self.view.services.get(name)?.nodes;
         self.list_unsilenced().into_iter().find(|(topic, _)| {

@@ -440,6 +440,18 @@ fn wording_a_short_absence_leads_the_message_about_its_consequences() {
 }
 
 #[test]
+fn wording_a_short_absence_is_the_cause_of_an_outage_that_began_with_it() {
+    let mut node = WatchingNode::new();
+    node.watch(5);
+    node.set_down("web", true);
+    node.set_state_of_n2(NodeState::Lost);
+    node.watch(15);
+    node.set_state_of_n2(NodeState::Alive);
+    assert_eq!(node.watch(25), [Firing]);
+    assert_eq!(node.title(), "web is down: n2 was away");
+}
+
+#[test]
 fn an_outage_does_not_reach_back_into_the_deploy_before_it() {
     let mut node = WatchingNode::new();
     for healthy in [0, 1] {
