@@ -15,32 +15,19 @@ use quorate_model::ids::{NodeId, SlotId, Token};
 use quorate_proto::error::{ApiError, ErrorCode};
 use quorate_proto::exec_host::ExecOrder;
 use quorate_proto::exec_service_server::ExecService;
-use quorate_proto::{CallResult, ExecInput, ExecOutput, ExecStart, WriteOptions, exec_input};
+use quorate_proto::{CallResult, ExecInput, ExecStart, WriteOptions, exec_input};
 use quorate_state::State;
 use quorate_state::command::{Command, ExecRecord};
 use tonic::{Request, Response, Status, Streaming};
 
 pub use self::local::LocalExecHost;
 use crate::ports::NodeApi;
+pub use crate::ports::{ExecHost, ExecInputs, ExecOutputs};
 use crate::stream_limit::StreamLimit;
 use crate::{lookup, read, write};
 
 /// The audit trail holds the whole command, so its length is limited.
 const MAX_COMMAND_BYTES: usize = 16 << 10;
-
-/// What a caller sends after the start.
-pub type ExecInputs = BoxStream<'static, ExecInput>;
-/// What a caller receives. Dropping it kills the command.
-pub type ExecOutputs = BoxStream<'static, Result<ExecOutput, Status>>;
-
-/// The node that runs an instance: this one or another.
-#[tonic::async_trait]
-pub trait ExecHost: Send + Sync {
-    /// Fails if the node would refuse the order now.
-    async fn check_order(&self, order: ExecOrder) -> Result<(), Status>;
-    /// Checks the order again, and starts the command.
-    async fn run_order(&self, order: ExecOrder, inputs: ExecInputs) -> Result<ExecOutputs, Status>;
-}
 
 pub(super) struct ExecApi(pub(super) Arc<dyn NodeApi>, pub(super) StreamLimit);
 

@@ -169,7 +169,7 @@ pub trait NodeApi: Send + Sync + 'static {
     fn record_denial(&self, holder: &str, what: &str, why: &str);
 
     /// Returns the way to run commands in the instances of a node.
-    fn find_exec_host(&self, node: &NodeId) -> anyhow::Result<Box<dyn crate::exec::ExecHost>>;
+    fn find_exec_host(&self, node: &NodeId) -> anyhow::Result<Box<dyn super::ExecHost>>;
 
     /// Lists the services of which the nodes report data, as far as this node has heard.
     fn list_reported_data(&self, state: &State) -> ReportedData;
