@@ -53,6 +53,8 @@ fn split_command(text: &str) -> Vec<String> {
             '\'' if word.is_empty() || word.ends_with('=') => {
                 word.extend(chars.by_ref().take_while(|c| *c != '\'').filter(|c| *c != '\\'));
             }
+            // This quote ends the command that SSH gets.
+            '\'' if ends_word => break,
             '{' | '$' => {
                 let is_long = c == '{' || chars.peek() == Some(&'(');
                 chars.by_ref().take_while(|c| is_long && !"})".contains(*c)).for_each(drop);

@@ -59,7 +59,10 @@ fn the_reference_names_every_key_and_gives_the_defaults() {
     assert_eq!(named, known_keys().into_iter().collect(), "the reference and the code know different keys");
     let reference = read(REFERENCE);
     let defaults = Config::new(NodeId::new("n1").unwrap());
-    assert_eq!(Config { given_settings: BTreeSet::new(), ..reference.clone() }, defaults);
+    assert_eq!(
+        Config { given_settings: BTreeSet::new(), decides_exec: false, ..reference.clone() },
+        defaults
+    );
     assert_eq!(reference.given_settings.len(), SETTING_NAMES.len(), "{:?}", reference.given_settings);
 }
 

@@ -84,6 +84,7 @@ fn a_process_an_unknown_release_and_data_outside_a_stack_get_no_one_off_containe
     let mut cluster = stopped_shop();
     cluster.deploy("plain", "");
     cluster.ok(deploy(&["name: db\nexecutor: docker\nspec: {image: 'db:1', volumes: ['rows:/data']}"]));
+    cluster.state.level = quorate_model::level::FeatureLevel::V0_13;
     for command in [start("plain", None), start("db", None), start("shop-web", Some(9))] {
         cluster.refused(command);
     }

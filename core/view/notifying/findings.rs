@@ -96,10 +96,10 @@ pub(crate) fn list_findings(
         finding.is_degraded = problem.kind == ProblemKind::Degraded;
         match &finding.subject {
             ProblemSubject::Job(name) => {
-                finding.failed_runs = view.jobs.get(name).map_or(0, |job| job.failed)
+                finding.failed_runs = view.jobs.get(name).map_or(0, |job| job.failed);
             }
             ProblemSubject::Service(name) => {
-                finding.crash = list_instances(view, name).find_map(describe_crash)
+                finding.crash = list_instances(view, name).find_map(describe_crash);
             }
             _ => {}
         }

@@ -362,7 +362,7 @@ fn a_healthy_service_is_told_as_down_if_no_front_gets_an_answer() {
             scene.observed.nodes.get_mut(&id(host)).unwrap().report.traffic = Some(Arc::new(traffic.into()));
         }
         let mut node = WatchingNode::new();
-        node.service("web").problems.clone_from(&scene.view(None).services[&web].problems);
+        node.service("web").clone_from(&scene.view(None).services[&web]);
         assert_eq!(node.watch(25), expected);
         assert!(node.inbox.iter().all(|message| message.news.down.contains(&web)));
     }
@@ -371,6 +371,7 @@ fn a_healthy_service_is_told_as_down_if_no_front_gets_an_answer() {
 #[test]
 fn a_job_that_keeps_failing_is_told_three_times_and_then_hourly() {
     let mut scene = Scene::new(&["n1"]);
+    scene.state.level = FeatureLevel::V0_13;
     let text = "job: report\nschedule: '* * * * *'\nspec: {command: [run]}\n";
     scene.ok(Command::Deploy { spec: Arc::new(parse_service(text, &SpecDefaults::default()).unwrap()) });
     let mut node = WatchingNode::new();
