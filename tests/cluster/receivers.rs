@@ -45,7 +45,7 @@ fn await_request(requests: &Mutex<Vec<String>>, parts: &[&str]) {
 #[test]
 fn one_secret_serves_every_node_even_after_a_restart_without_a_quorum() {
     let (address, requests) = start_server();
-    let mut cluster = Cluster::prepared(2).form();
+    let mut cluster = Cluster::prepared(3).form();
     cluster.await_text("alerts", "nobody is notified");
     let file = cluster.dir.path().join("receivers");
     let put = ["config", "put", "notify", "-f", file.to_str().unwrap(), "--secret"];
@@ -83,8 +83,9 @@ fn one_secret_serves_every_node_even_after_a_restart_without_a_quorum() {
     // The entry that makes the receivers survive a restart cannot be awaited from outside, but this one can.
     cluster.put(1, "next", "entry");
     assert_eq!(cluster.get(1, "next").trim(), "entry");
-    cluster.kill(0);
-    cluster.kill(1);
+    for at in 0..3 {
+        cluster.kill(at);
+    }
     cluster.append(1, "notify: {after: 1s, cut_off_after: 1s}\n");
     requests.lock().unwrap().clear();
     cluster.start(1, &[]);
