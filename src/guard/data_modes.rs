@@ -16,7 +16,7 @@ use quorate_host::layout::{DISK_SUFFIX, parse_slot_dir_name};
 use quorate_model::ids::SlotId;
 
 /// The node's own files at the top of its directory. Other files there belong to the operator.
-const OWN_FILES: [&str; 16] = [
+const OWN_FILES: [&str; 17] = [
     "identity",
     "secret",
     "secret.other",
@@ -29,6 +29,7 @@ const OWN_FILES: [&str; 16] = [
     "audit.jsonl.1",
     "node.yaml",
     "detours.json",
+    "disk-history.json",
     "config_path",
     "newer_epoch",
     "pause.lock",
