@@ -144,9 +144,10 @@ fn check_bad_line(cluster: &Cluster) {
     assert_eq!(page["real_ip"], json!(["192.0.2.2"]));
     let page = read_page(cluster, &format!("-H 'X-Real-IP: 192.0.2.1' {SHOP}"));
     assert_eq!(page["real_ip"], json!([address(OUTSIDE, 0).to_string()]));
-    // The rest of the upload may fail after the answer.
+    // Only the last byte is too much. A client that still has more to send may get a reset instead of the answer.
+    fs::write(cluster.dir.path().join("upload"), vec![b'a'; 1_000_001]).unwrap();
     let answer = ask(cluster, VISITED, &format!("--http1.1 --data-binary @upload {SHOP}/large"));
-    assert!(answer.starts_with("413"), "{answer}");
+    assert_eq!(answer, "413");
     assert_eq!(ask(cluster, VISITED, "https://admin.example/tea"), "401");
 }
 
