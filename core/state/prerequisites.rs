@@ -3,8 +3,8 @@
 
 use core::net::IpAddr;
 
-use quorate_model::ids::ServiceName;
-use quorate_model::spec::{ContainerEngine, ServiceSpec, Transport, Workload};
+use quorate_model::ids::{NodeId, ServiceName, SlotId};
+use quorate_model::spec::{ContainerEngine, MachineNetwork, ServiceSpec, Transport, Workload};
 use quorate_model::units::CpuMillis;
 use serde::Serialize;
 
@@ -114,6 +114,21 @@ impl State {
             }
         }
         all.into_iter().map(|it| Supply::Prerequisite(container.engine, it)).collect()
+    }
+
+    /// The networks of the virtual machines whose standby this node is, unless a hook or another service may bring them.
+    pub fn list_standby_machine_networks(&self, node: &NodeId) -> Vec<(SlotId, MachineNetwork)> {
+        let copied = self.standbys.iter().filter(|(_, standbys)| standbys.nodes.contains(node));
+        let networks = copied.filter_map(|(slot, _)| {
+            let spec = &self.services.get(&slot.service).filter(|it| !it.stopped && !it.deleting)?.spec;
+            let Workload::Machine(machine) = &spec.workload else { return None };
+            let may_appear = self.list_forerunners(spec).into_iter().any(|member| match member.workload {
+                Workload::Machine(_) => !member.hooks.before_start.is_empty(),
+                _ => may_prepare_host(member),
+            });
+            (!may_appear).then(|| (slot.clone(), machine.network.clone()))
+        });
+        networks.collect()
     }
 
     /// The service itself, and those that move with it and come to the new node first.

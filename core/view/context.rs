@@ -161,6 +161,12 @@ impl<'a> ViewContext<'a> {
         self.input.observed.nodes.get(node)
     }
 
+    pub(super) fn describe_emulation(&self, node: &NodeId) -> Option<String> {
+        let is_emulating = self.last_report(node)?.report.executors.iter().any(|fact| fact.is_emulating());
+        is_emulating
+            .then(|| format!("{node} has no usable KVM, so it emulates virtual machines, which is slow"))
+    }
+
     /// How long ago a node was last heard.
     pub(super) fn time_since_heard(&self, node: &NodeId) -> Option<Millis> {
         self.last_report(node).map(|heard| self.input.observed.now.duration_since(heard.received_at))

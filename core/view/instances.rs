@@ -284,6 +284,9 @@ fn explain_instance(
     let checked = checked.filter(|report| !report.last_probe().is_empty());
     because.extend(checked.map(|report| format!("its health check: {}", report.last_probe())));
     because.push(format!("it was placed on {node} with token {}{operation}{placed}", claim.token));
+    if ctx.service_of(slot).is_some_and(|it| it.spec_of(claim.version).is_machine()) {
+        because.extend(ctx.describe_emulation(node));
+    }
     // A container keeps the note that it was created with, also after its volumes have become its state folder.
     let has_data = ctx.state.data_home(slot).is_some();
     let notes = report.into_iter().flat_map(|report| &report.notes);

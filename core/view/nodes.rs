@@ -41,6 +41,7 @@ pub(super) fn node_view(
     let mut why = explain_node(ctx, id, record, state);
     why.because.extend(drain_notes.iter().cloned());
     why.because.extend(crate::host_alerts::list_past_reverts(ctx, Some(id)));
+    why.because.extend(ctx.describe_emulation(id));
     let disk = ctx.input.observed.disks.get(id);
     if let Some(trouble) = disk {
         crate::disks::add_to_explanation(&mut why, id, trouble);

@@ -76,6 +76,7 @@ fn nodes_table(view: &ClusterView, filter: &str) -> String {
             node.drained.then_some("drained"),
             node.disk.as_ref().map(quorate_view::name_disk_trouble),
             node.isolated.then_some("isolated"),
+            node.executors.iter().any(|fact| fact.is_emulating()).then_some("emulates machines"),
             node.witness.then_some("witness"),
             (node.fence_methods.is_empty() && !node.cell).then_some("no fence method"),
             has_unusable_fence_method(node).then_some("a fence method that no node can use"),

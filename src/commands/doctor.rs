@@ -334,6 +334,10 @@ async fn examine_node(
             findings.push(found(Level::Wrong, about, &*problem.cause, problem.remedy.unwrap_or_default()));
         }
         findings.extend(node.executors.iter().map(|executor| match &executor.unavailable {
+            None if executor.is_emulating() => {
+                let text = format!("libvirt {} emulates virtual machines, which is slow", executor.version);
+                found(Level::Note, "executor", text, "run them on a host with working KVM")
+            }
             None => found(Level::Ok, "executor", format!("{} {}", executor.kind, executor.version), ""),
             Some(why) => {
                 found(Level::Note, "executor", format!("{}: {}", executor.kind, why.why), &*why.remedy)

@@ -6,7 +6,7 @@ use anyhow::Context;
 use quorate_host::ports::{LiveMigrator, RunId};
 use quorate_model::ids::InstanceId;
 use quorate_model::observation::InstancePhase;
-use quorate_model::spec::{ExecutorKind, ServiceSpec};
+use quorate_model::spec::{ExecutorKind, MachineNetwork, ServiceSpec};
 
 use crate::Instances;
 
@@ -25,6 +25,13 @@ impl Instances {
         let engine = self.shared.engines.iter().find(|engine| engine.kind() == kind);
         let migrator = engine.and_then(|engine| engine.executor.live_migrator());
         migrator.with_context(|| format!("nothing of {kind} is moved on this node while it runs"))
+    }
+
+    /// False if libvirt is unusable, which is reported by itself.
+    pub async fn lacks_machine_network(&self, network: &MachineNetwork) -> bool {
+        let found = self.shared.engines.iter().find(|engine| engine.kind() == ExecutorKind::Libvirt);
+        let Some(engine) = found.filter(|engine| engine.check_usable().is_ok()) else { return false };
+        engine.executor.lacks_machine_network(network).await
     }
 
     /// The uid that this kind of engine runs as, if it differs from the node's.

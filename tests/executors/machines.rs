@@ -263,7 +263,10 @@ async fn a_machine_is_as_described_stops_by_its_power_button_and_leaves_nothing(
     assert!(fact.capabilities.iter().any(|one| one.starts_with("domain:")));
     let network = Path::new(&std::env::var_os(INSIDE).unwrap()).join("net.xml");
     fs::write(&network, "<network><name>lab</name><bridge name='lab0'/></network>").unwrap();
+    let lab = quorate_model::spec::MachineNetwork::Network("lab".to_owned());
+    assert!(node.all().lacks_machine_network(&lab).await);
     virsh(&["net-create", network.to_str().unwrap()]);
+    assert!(!node.all().lacks_machine_network(&lab).await);
     let more = json!({"vm_memory": 112, "vm_cpus": 2, "vm_network": "network:lab", "vm_graphics": "vnc"});
     let start = machine("web", "1.5", "", more);
     node.all().start_instance(start.clone()).await.unwrap();

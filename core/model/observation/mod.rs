@@ -285,6 +285,11 @@ impl ExecutorFact {
         Self { kind, version, capabilities: Vec::new(), live_migration_host: None, unavailable: None }
     }
 
+    /// True if virtual machines start without KVM here.
+    pub fn is_emulating(&self) -> bool {
+        self.unavailable.is_none() && self.capabilities.iter().any(|capability| capability == "domain:qemu")
+    }
+
     /// True if an instance can be live-migrated to the `other` engine. Both engines must support it, and they must be
     /// on different hosts.
     pub fn can_migrate_live_to(&self, other: &Self) -> bool {

@@ -82,7 +82,18 @@ impl MachinePlatform {
     /// True if the machine gets ACPI. PCs always do. On 64-bit Arm, libvirt refuses ACPI without UEFI firmware, and a
     /// directly booted kernel has no firmware and reads the device tree instead. Other architectures do not use ACPI.
     fn has_acpi(&self, machine: &MachineWorkload) -> bool {
-        matches!(self.arch, "x86_64" | "i686") || self.needs_uefi(machine)
+        self.is_pc() || self.needs_uefi(machine)
+    }
+
+    fn is_pc(&self) -> bool {
+        matches!(self.arch, "x86_64" | "i686")
+    }
+
+    /// On a PC without a video device, the GRUB of Debian's cloud images never starts the kernel. libvirt adds one by
+    /// itself only to a machine with graphics.
+    fn video_xml(&self, machine: &MachineWorkload) -> &'static str {
+        let is_needed = self.is_pc() && machine.boot.is_none() && machine.graphics == MachineGraphics::None;
+        if is_needed { "<video><model type='vga'/></video>" } else { "" }
     }
 
     /// With KVM, the guest sees the host's CPU. Emulation uses the default model, except on 64-bit Arm, where the
@@ -145,7 +156,7 @@ pub(super) fn build_domain_xml(spec: &DomainSpec<'_>) -> String {
          <disk type='file' device='disk'>{driver}<source file='{disk}'/>\
          <target dev='vda' bus='virtio'/></disk>{seed}\
          <controller type='usb' model='none'/><memballoon model='none'/>\
-         {serial}{network}{graphics}</devices></domain>",
+         {serial}{network}{graphics}{video}</devices></domain>",
         name = escape_xml(&name),
         uuid = spec.identity.format_uuid(),
         title = escape_xml(&run.instance.to_string()),
@@ -163,6 +174,7 @@ pub(super) fn build_domain_xml(spec: &DomainSpec<'_>) -> String {
         seed = spec.seed.map_or_else(String::new, seed_xml),
         serial = serial_xml(spec),
         network = network_xml(machine, &spec.identity.format_mac()),
+        video = platform.video_xml(machine),
         graphics = graphics_xml(machine),
     )
 }
@@ -272,6 +284,15 @@ mod tests {
             assert!(pc.contains("<os><type") && pc.contains("<features><acpi/></features>"), "{pc}");
             assert!(pc.contains("<cpu mode='host-model'/>"), "{pc}");
         }
+    }
+
+    #[test]
+    fn a_pc_that_boots_from_its_disk_has_a_video_device_without_graphics() {
+        let pc = describe(&PC, DomainType::Qemu, None);
+        assert!(pc.contains("<video>") && !pc.contains("<graphics"), "{pc}");
+        assert!(
+            !describe(&MachinePlatform { arch: ARM64, ..PC }, DomainType::Qemu, None).contains("<video>")
+        );
     }
 
     #[test]

@@ -85,10 +85,19 @@ fn parse_emulator(emulated: &str, on_hardware: Option<&str>) -> Result<MachineEm
     })
 }
 
+pub(super) fn is_network_active(connection: &Connect, name: &str) -> Result<bool, String> {
+    match connection.lookup_network_by_name(name) {
+        Err(error) if has_code(&error, ErrorNumber::NoNetwork) => Ok(false),
+        found => found.and_then(|network| network.is_active()).map_err(error_message),
+    }
+}
+
 pub(super) fn check_network(connection: &Connect, name: &str) -> Result<(), String> {
     match connection.lookup_network_by_name(name) {
         Ok(network) if network.is_active().map_err(error_message)? => Ok(()),
-        Ok(_) => Err(format!("spec.vm_network: {name} is not active here; run virsh net-start {name}")),
+        Ok(_) => Err(format!(
+            "spec.vm_network: {name} is not active here; run virsh net-autostart {name} and virsh net-start {name}"
+        )),
         Err(error) if has_code(&error, ErrorNumber::NoNetwork) => Err(format!(
             "spec.vm_network: libvirt has no network {name} here; define it, or write none, user or bridge:NAME"
         )),

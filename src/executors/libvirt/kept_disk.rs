@@ -84,6 +84,11 @@ impl<'a> KeptDisk<'a> {
         Ok(Some(self.folder.open_file(name)?))
     }
 
+    pub(super) fn open_for_writing(&self) -> anyhow::Result<File> {
+        self.open_file(DISK_FILE)?.context("its disk is gone")?;
+        Ok(File::options().write(true).open(self.path.join(DISK_FILE))?)
+    }
+
     pub(super) fn read_record(&self) -> anyhow::Result<DiskRecord> {
         let identity = MachineIdentity::derive(self.owner, self.slot);
         let fresh = DiskRecord { slot: self.slot.to_string(), identity, origin: None };
@@ -121,7 +126,7 @@ impl<'a> KeptDisk<'a> {
         self.write_record(&serde_json::to_vec(&record)?)?;
         self.folder.remove_all(OVERLAY_FILE)?;
         self.folder.remove_all(SAME_IMAGE_FILE)?;
-        let disk = File::options().write(true).open(self.path.join(DISK_FILE))?;
+        let disk = self.open_for_writing()?;
         let wanted = size.map_or(0, |size| size.0 << 20);
         if disk.metadata()?.len() < wanted {
             disk.set_len(wanted).context("spec.vm_disk_size: cannot grow the disk")?;

@@ -1,6 +1,7 @@
 //! Prepares the files of a run, and then creates its domain, or takes the one that a live migration has brought.
 
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use anyhow::{Context, Error};
 use quorate_host::atomic_file::replace_beneath;
@@ -22,9 +23,12 @@ use crate::libvirt::places::{
     give_to_emulators, incoming_disk_paths, incoming_domain_name, list_arrivals, make_machine_folder,
 };
 use crate::libvirt::{
-    LibvirtShared, cloud_init, console, domain_marks, domain_xml, domains, image, machine_workload,
-    resource_partition,
+    LibvirtShared, cloud_init, console, domain_marks, domain_xml, domains, holes, image, machine_workload,
+    migration_job, resource_partition,
 };
+
+/// How much longer a machine may stay paused after a move, so that its disk gets its holes back.
+const MAX_FREEING_TIME: Duration = Duration::from_secs(2);
 
 pub(super) fn wanted_disk_size(spec: &ServiceSpec) -> Option<MemoryMib> {
     spec.machine.as_ref()?.disk_size
@@ -72,9 +76,14 @@ impl LibvirtShared {
             let [overlay, whole] = incoming_disk_paths(instance_folder, operation);
             disk.adopt_arrived_overlay(&overlay)?;
             // A machine that wrote to any other file than its state would lose those writes at its next boot.
-            if find_arrived_domain(environment).is_some()
+            if let Some((name, _)) = find_arrived_domain(environment)
                 && (disk.has_name(&overlay) || disk.has_name(&whole))
             {
+                if disk.has_name(&whole)
+                    && let Err(error) = self.free_arrived_holes(name, &disk).await
+                {
+                    tracing::warn!(%error, "the disk of {} may take more space than before its move", start.id);
+                }
                 return Ok(());
             }
         }
@@ -94,6 +103,18 @@ impl LibvirtShared {
         let differences = disk.list_differences(image, size).await?;
         Ok(DomainMarks::for_owner(owner)
             .write_notes(&run_name(owner, &RunId::of_start(start)), &differences)?)
+    }
+
+    async fn free_arrived_holes(&self, name: String, disk: &KeptDisk<'_>) -> anyhow::Result<()> {
+        let file = disk.open_for_writing()?;
+        // Machines are resumed on this same thread, so the guest stays paused even if this start is abandoned.
+        let freed = self.query_connection.run_on_thread(move |connection, _| {
+            if migration_job::find_arrival(connection, &name)?.is_none() {
+                return Ok(());
+            }
+            holes::free_holes(&file, MAX_FREEING_TIME).map_err(|error| error.to_string())
+        });
+        freed.await.map_err(Error::msg)
     }
 
     pub(super) async fn launch_run(

@@ -11,6 +11,7 @@ mod console;
 mod domain_marks;
 mod domain_xml;
 mod domains;
+mod holes;
 mod identity;
 mod image;
 mod kept_disk;
@@ -196,7 +197,7 @@ impl LibvirtShared {
         match network {
             MachineNetwork::None | MachineNetwork::User => Ok(()),
             MachineNetwork::Bridge(name) => {
-                if Path::new("/sys/class/net").join(name).join("bridge").is_dir() {
+                if is_bridge(name) {
                     return Ok(());
                 }
                 Err(format!("spec.vm_network: {name} is no bridge of this node; make it here"))
@@ -247,6 +248,10 @@ fn machine_workload(start: &StartInstance) -> Result<&MachineWorkload, String> {
             Err(format!("{} is no virtual machine but of the executor {}", start.id, other.executor_kind()))
         }
     }
+}
+
+fn is_bridge(name: &str) -> bool {
+    Path::new("/sys/class/net").join(name).join("bridge").is_dir()
 }
 
 fn describe_error(error: anyhow::Error) -> String {
@@ -352,6 +357,23 @@ impl Executor for LibvirtExecutor {
 
     fn subscribe_changes(&self) -> watch::Receiver<u64> {
         self.shared.changes.subscribe()
+    }
+
+    fn lacks_machine_network<'a>(&'a self, network: &'a MachineNetwork) -> BoxFuture<'a, bool> {
+        async move {
+            match network.clone() {
+                MachineNetwork::None | MachineNetwork::User => false,
+                MachineNetwork::Bridge(name) => !is_bridge(&name),
+                MachineNetwork::Network(name) => {
+                    let answer = self
+                        .shared
+                        .query_connection
+                        .run_on_thread(move |connection, _| domains::is_network_active(connection, &name));
+                    answer.await == Ok(false)
+                }
+            }
+        }
+        .boxed()
     }
 
     fn live_migrator(&self) -> Option<&dyn LiveMigrator> {

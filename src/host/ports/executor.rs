@@ -11,7 +11,7 @@ use quorate_model::effect::{StartInstance, StopInstance};
 use quorate_model::ids::{InstanceId, OperationId, SlotId, Token};
 use quorate_model::observation::{ExecutorFact, Health, InstanceUsage, SlotReport, Unavailable, UnitFinding};
 use quorate_model::primary::MemberOrder;
-use quorate_model::spec::ExecutorKind;
+use quorate_model::spec::{ExecutorKind, MachineNetwork};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
@@ -249,6 +249,10 @@ pub trait Executor: Send + Sync + 'static {
     /// Returns the engine's images, if it runs containers.
     fn image_store(&self) -> Option<&dyn ImageStore> {
         None
+    }
+    /// True if it is certain that a virtual machine could not join this network now.
+    fn lacks_machine_network<'a>(&'a self, _network: &'a MachineNetwork) -> BoxFuture<'a, bool> {
+        Box::pin(std::future::ready(false))
     }
     /// Returns the engine's live migration interface, if it has one.
     fn live_migrator(&self) -> Option<&dyn LiveMigrator> {

@@ -1,5 +1,5 @@
-//! Finds out what only this node can know about a failover to it: whether its engine has the network of the containers,
-//! and whether it could attach the addresses.
+//! Finds out what only this node can know about a failover to it: whether it has the networks of the containers and
+//! virtual machines, and whether it could attach the addresses.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -13,9 +13,9 @@ use quorate_host::ticks::next_tick;
 use quorate_model::address::{FloatingAddress, HETZNER};
 use quorate_model::ids::SlotId;
 use quorate_model::probes::UnfitStandby;
-use quorate_model::spec::ContainerEngine;
+use quorate_model::spec::{ContainerEngine, MachineNetwork};
 use quorate_plan::{list_standby_addresses, list_standby_network_users};
-use tokio::time::sleep_until;
+use tokio::time::{sleep_until, timeout};
 
 use crate::context::NodeContext;
 
@@ -41,6 +41,21 @@ pub(super) async fn keep_networks(context: &NodeContext, findings: &Mutex<Vec<Un
                     let remedy = format!("check the address pools of the container engine on {me}");
                     unfit.push(UnfitStandby { slot, node: me.clone(), obstacle, remedy });
                 }
+            }
+        }
+        for (slot, network) in state.list_standby_machine_networks(me) {
+            let (obstacle, remedy) = match &network {
+                MachineNetwork::None | MachineNetwork::User => continue,
+                MachineNetwork::Bridge(name) => {
+                    (format!("the bridge {name} is missing there"), format!("create that bridge on {me}"))
+                }
+                MachineNetwork::Network(name) => (
+                    format!("libvirt's network {name} is missing or inactive there"),
+                    format!("as root on {me}, run virsh net-autostart {name} and virsh net-start {name}"),
+                ),
+            };
+            if timeout(NETWORK_INTERVAL, instances.lacks_machine_network(&network)).await == Ok(true) {
+                unfit.push(UnfitStandby { slot, node: me.clone(), obstacle, remedy });
             }
         }
         // An engine that restarts fails once.

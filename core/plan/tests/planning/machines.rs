@@ -4,13 +4,14 @@
 use quorate_model::evidence::Evidence;
 use quorate_model::ids::{BootId, OperationId, Version};
 use quorate_model::observation::Unavailable;
-use quorate_model::spec::ExecutorKind;
+use quorate_model::spec::{ExecutorKind, MachineNetwork};
 use quorate_model::units::Millis;
 use quorate_state::command::{Command, OperationStep};
 use quorate_state::plan_report::{Subject, WaitCause, WaitReason};
 use quorate_state::{MigrationPhase, OperationResult};
 
 use crate::operations::{is_step, until};
+use crate::outlook::view_of;
 use crate::world::{World, node, slot};
 
 /// Returns a world in which a machine on n1 was asked to move to n2. `hosts` names the libvirt host of each node.
@@ -35,6 +36,33 @@ fn moving_from(from: &str, to: &str, hosts: [&str; 2]) -> World {
 
 fn arrived() -> impl Fn(&Command) -> bool {
     is_step(|step| matches!(step, OperationStep::Copied { pass: 1, .. }))
+}
+
+#[test]
+fn only_a_node_without_kvm_is_said_to_emulate() {
+    let mut world = moving(["a", "b"]);
+    for (capability, is_named) in [("domain:kvm", false), ("domain:qemu", true)] {
+        world.reports("n1", |report| {
+            report.executors.last_mut().unwrap().capabilities = vec![capability.to_owned()]
+        });
+        let view = view_of(&world);
+        let why = &view.nodes.get(&node("n1")).unwrap().why;
+        assert_eq!(why.because.iter().any(|line| line.contains("emulates")), is_named);
+    }
+}
+
+#[test]
+fn only_the_standby_of_a_machine_checks_its_network() {
+    let mut world = crate::data::world_with("name: other");
+    let names = ["n1", "n2", "n3"];
+    names.iter().for_each(|name| world.machines(name, name));
+    world.ask(world.deploy_whole(
+        "name: vm\nexecutor: libvirt\nspec: {vm_image: /srv/vm, vm_memory: 64}\nstate: {copies: 1, max_loss: 5m}",
+    ));
+    world.settle();
+    let list = |name: &str| world.state.list_standby_machine_networks(&node(name));
+    assert!(list(&world.at("vm/0")).is_empty());
+    assert_eq!(names.map(list).concat(), [(slot("vm/0"), MachineNetwork::Network("default".to_owned()))]);
 }
 
 #[test]
