@@ -68,6 +68,7 @@
 #   tests/long.sh trees [CASES]               copies of drawn trees that change and fail meanwhile, beside rsync; 10,000
 #   tests/long.sh traced [COPIES]             copies under drawn writes by the block trace, on ext4 and on XFS; 1,000 each
 #   tests/long.sh traced-guests [COPIES]      the same under three kernels of Debian, on virtio, SCSI, NVMe and LVM; 4 each
+#   tests/long.sh traced-raid [COPIES]        the same on RAID 1 and on LVM above it, while members fail and return; 100 in all
 #   tests/long.sh mariadb [MIB]               standby copies and a move of a busy MariaDB, beside rsync; 1,024 MiB
 #   tests/long.sh drain [INSTANCES]           a drain under load, held to its dry run; 200 instances
 #   tests/long.sh incidents [ROUNDS]          kills, freezes, cuts and crashes, with one notification each; 20 rounds
@@ -138,6 +139,16 @@ case "${1:-}" in
     has_disk-kernels || install_disk-kernels
     CARGO_TARGET_X86_64_UNKNOWN_LINUX_GNU_RUNNER="$PWD/tests/traced_guest.sh" QUORATE_CASES="${2:-4}" \
       exec cargo test --profile lanes -p quorate-copies --lib
+    ;;
+  traced-raid)
+    # shellcheck source=tests/parts/list.sh
+    source tests/parts/list.sh
+    has_disk-kernels || install_disk-kernels
+    export QUORATE_RAID=1 QUORATE_CASES=$(((${2:-100} + 3) / 4))
+    # QUORATE_TESTS names the test program of quorate-copies, if that is built already.
+    [ -z "${QUORATE_TESTS:-}" ] || exec tests/traced_guest.sh "$QUORATE_TESTS" bookworm
+    CARGO_TARGET_X86_64_UNKNOWN_LINUX_GNU_RUNNER="$PWD/tests/traced_guest.sh" \
+      exec cargo test --profile lanes -p quorate-copies --lib -- bookworm
     ;;
   mariadb)
     # shellcheck source=tests/parts/list.sh

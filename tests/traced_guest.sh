@@ -4,10 +4,12 @@
 #
 #   tests/traced_guest.sh PROGRAM [RELEASE..]    PROGRAM has the tests of quorate-copies
 #
-# QUORATE_CASES is the number of drawn copies on each file system.
+# QUORATE_CASES is the number of drawn copies on each file system. With QUORATE_RAID=1, the file systems lie on RAID 1
+# and on LVM above it instead.
 set -euo pipefail
 kernels="${QUORATE_PARTS:-/var/tmp/quorate-test-parts}/disk-kernels"
 program=$(realpath "$1")
+mirror=$(realpath "$(dirname "$0")/guest_mirror.sh")
 shift
 [ $# -gt 0 ] || set -- bullseye bookworm trixie
 work=$(mktemp -d)
@@ -16,8 +18,9 @@ cd "$work"
 
 mkdir -p root/{bin,dev,proc,sys,tmp,mnt,run,etc/lvm}
 cp "$(command -v busybox)" root/bin/
+cp "$mirror" root/bin/mirror
 strip -o tests "$program"
-for tool in ./tests bash lvm mkfs.ext4 mkfs.xfs; do
+for tool in ./tests bash lvm mdadm mkfs.ext4 mkfs.xfs; do
   cp "$(command -v "$tool")" root/bin/
   ldd "root/bin/$tool" | grep -o '/[^ ]*' | xargs cp --parents --target-directory root
 done
@@ -35,27 +38,51 @@ busybox --install -s /bin
 mount -t sysfs sys /sys
 mount -t devtmpfs dev /dev
 for module in $(cat /modules/order); do insmod "/modules/$module"; done
+# No two members of an array begin at the same sector.
+start=0
 for disk in vda vdb sda nvme0n1; do
   until [ -e "/dev/$disk" ]; do sleep 0.1; done
-  printf 'n\np\n1\n2048\n\nw\n' | fdisk -u "/dev/$disk" >/dev/null 2>&1
+  start=$((start + 2048))
+  printf 'n\np\n1\n%s\n\nw\n' "$start" | fdisk -u "/dev/$disk" >/dev/null 2>&1
 done
 
 run_tests() { # FILTER: fails also if no test has such a name
   tests --include-ignored --nocapture --quiet --test-threads 1 "tracking::tests::$1" 2>&1 | tee /tmp/said | grep .
   grep -q 'ok\. [1-9]' /tmp/said
+  QUORATE_SEED=$((QUORATE_SEED + 1))
 }
 
 test_device() { # DEVICE FILTER..: the further tests run on ext4
   echo "== Linux $(uname -r), $1"
   mkfs.xfs -q -f -m reflink=1 "$1"
   mount -t xfs "$1" /mnt
-  run_tests drawn::traced_copies_on_xfs
+  run_tests "${drawn:-drawn::traced_copies_on_xfs}"
   umount /mnt
   mkfs.ext4 -q -F -b 4096 -O has_journal "$1"
   mount -t ext4 -o discard "$1" /mnt
-  for filter in drawn::traced_copies_on_ext4 "${@:2}"; do run_tests "$filter"; done
+  for filter in "${drawn:-drawn::traced_copies_on_ext4}" "${@:2}"; do run_tests "$filter"; done
   umount /mnt
 }
+
+create_mirror() { # METADATA MEMBER MEMBER: with the fine bitmap, a member that returns has little to recover
+  export MDADM_NO_UDEV=1 QUORATE_MEMBERS="$2,$3"
+  mdadm --create /dev/md0 --quiet --run --level 1 --raid-devices 2 --metadata "$1" --assume-clean \
+    --bitmap internal --bitmap-chunk 256K "/dev/$2" "/dev/$3"
+  echo 200000 >/sys/block/md0/md/sync_speed_min
+}
+
+if [ "$QUORATE_RAID" = 1 ]; then
+  drawn=mirrors::drawn
+  create_mirror 1.0 vda1 sda1
+  test_device /dev/md0 faults::a_dropped_event
+  mdadm --quiet --stop /dev/md0
+  create_mirror 1.2 vdb1 nvme0n1p1
+  lvm vgcreate --physicalextentsize 2m test /dev/md0
+  lvm lvcreate --extents 156 --name state test "/dev/md0$(for first in $(seq 0 14 154); do printf ":$first+13"; done)"
+  test_device /dev/test/state mirrors::each
+  echo 'ALL PASSED'
+  exit
+fi
 
 # The segments of the volume are short and have gaps between them, so that files span several of them.
 lvm vgcreate --physicalextentsize 2m test /dev/vda1 /dev/vdb1
@@ -77,7 +104,7 @@ for release; do
     truncate -s 400M "$name.disk"
     drives+=(-drive "id=$name,file=$name.disk,if=none,format=raw,cache=unsafe,discard=unmap")
   done
-  settings="QUORATE_CASES=${QUORATE_CASES:-4} QUORATE_SEED=${QUORATE_SEED:-1}"
+  settings="QUORATE_CASES=${QUORATE_CASES:-4} QUORATE_SEED=${QUORATE_SEED:-1} QUORATE_RAID=${QUORATE_RAID:-0}"
   # One thread emulates both processors, because a kernel that patches its own code can hang otherwise.
   timeout --foreground 2h qemu-system-x86_64 -accel tcg,thread=single -cpu Nehalem -smp 2 -m 768 \
     -nodefaults -nographic -no-reboot -serial stdio -kernel "$kernels/$release/vmlinuz" -initrd initrd \

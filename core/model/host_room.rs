@@ -24,13 +24,16 @@ pub struct HostRoom {
     pub users: Vec<DiskUser>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub memory: Option<MemoryShortage>,
+    /// Why the writes to the disk with the state folders are not traced.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub untraced: Option<String>,
 }
 
 impl HostRoom {
     /// True if the reports differ at most in figures that change all the time.
     pub fn is_same_status(&self, other: &Self) -> bool {
         let warning = |disk: &DiskFill| disk.is_low().then_some((disk.used_percent, disk.inodes_percent));
-        (&self.users, &self.memory) == (&other.users, &other.memory)
+        (&self.users, &self.memory, &self.untraced) == (&other.users, &other.memory, &other.untraced)
             && self.disks.iter().map(warning).eq(other.disks.iter().map(warning))
     }
 }

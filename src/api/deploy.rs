@@ -21,6 +21,7 @@ use crate::lookup::not_found_error;
 use crate::ports::NodeApi;
 use crate::release_orders::{DeployTerms, STEP_PATIENCE, find_release_number};
 use crate::successor_wait::await_successors;
+use crate::trace_notes::note_on_untraced_copies;
 use crate::{env_notes, operator_access, read, what_if, write};
 
 /// The number of attempts when someone else changes the same service concurrently.
@@ -282,6 +283,9 @@ async fn deploy_services(
                 response.notes.extend(size_note);
                 response.notes.extend(terms.and_then(|_| note_on_kept_front(&state, &specs)));
                 response.notes.extend(image_notes);
+                response
+                    .notes
+                    .extend(note_on_untraced_copies(&specs, || node_api.list_untraced_nodes(&state)));
                 response.notes.extend(env_notes::notes_on_deploy(node_api, &state, &specs).await);
                 if specs.iter().any(|spec| spec.job.is_some() && spec.group.is_some())
                     && let Ok(after) = node_api.read_linearizable(read::READ_TIMEOUT).await

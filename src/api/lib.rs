@@ -43,6 +43,7 @@ mod settings;
 mod snapshot_stream;
 mod stream_limit;
 mod successor_wait;
+mod trace_notes;
 mod views;
 mod what_if;
 mod write;

@@ -72,6 +72,9 @@ impl ServiceService for ServicesApi {
         let preview = self.preview_commands(commands).await?;
         notes.extend(deploy::note_on_kept_front(&state, &specs));
         notes.extend(image_notes);
+        notes.extend(crate::trace_notes::note_on_untraced_copies(&specs, || {
+            self.0.list_untraced_nodes(&state)
+        }));
         notes.extend(crate::env_notes::notes_on_deploy(&*self.0, &state, &specs).await);
         let mut plan = PlanResponse { changes, ..read::plan_to_proto(preview) };
         plan.notes.extend(notes);

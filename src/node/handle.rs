@@ -137,6 +137,16 @@ impl NodeApi for NodeHandle {
         state.list_reported_data(&self.0.observe_cluster(state, boot_now()))
     }
 
+    fn list_untraced_nodes(&self, state: &State) -> Vec<(NodeId, String)> {
+        let observed = self.0.observe_cluster(state, boot_now());
+        let hosts = state.nodes.iter().filter(|(_, record)| !record.witness);
+        hosts
+            .filter_map(|(node, _)| {
+                Some((node.clone(), observed.nodes.get(node)?.report.room.untraced.clone()?))
+            })
+            .collect()
+    }
+
     fn read_linearizable(&self, within: Duration) -> BoxFuture<'_, Result<Arc<State>, SubmitError>> {
         async move {
             // A removed node's State no longer advances, and would never reach the leader's read index.

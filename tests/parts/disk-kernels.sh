@@ -19,7 +19,7 @@ add_module() { # NAME: one that is built in has no file
 }
 
 for release in bookworm trixie bullseye; do
-  [ ! -e "$folder/$release" ] || continue
+  [ ! -e "$folder/$release/modules/raid1.ko" ] || continue
   mkdir -p "$work/$release"/{lists/partial,none,kernel/modules}
   cd "$work/$release"
   # With lists of its own, apt leaves the host's packages alone.
@@ -33,9 +33,9 @@ for release in bookworm trixie bullseye; do
   apt-get -qq -o APT::Sandbox::User=root download "$package"
   dpkg-deb --extract "$package"_*.deb unpacked
   cp unpacked/boot/vmlinuz-* kernel/vmlinuz
-  for module in crc32c_generic virtio_pci virtio_blk virtio_scsi sd_mod nvme dm_mod dm_mirror dm_snapshot ext4 xfs; do
+  for module in crc32c_generic virtio_pci virtio_blk virtio_scsi sd_mod nvme dm_mod dm_mirror dm_snapshot raid1 ext4 xfs; do
     add_module "$module"
   done
+  rm -rf "${folder:?}/$release"
   mv kernel "$folder/$release"
 done
-touch "$folder/.done"

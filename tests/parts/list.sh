@@ -131,8 +131,8 @@ has_landlock() { python3 -c 'import ctypes, sys; sys.exit(ctypes.CDLL(None).sysc
 has_trees() { has_loop && has rsync setfacl debugfs mkfs.xfs; }
 install_trees() { apt_install rsync acl e2fsprogs xfsprogs mount; }
 
-has_disk-kernels() { has qemu-system-x86_64 busybox cpio strip lvm mkfs.xfs && [ -e "$parts_folder/disk-kernels/.done" ]; }
-install_disk-kernels() { install_with_qemu busybox-static cpio lvm2 xfsprogs xz-utils && tests/parts/disk-kernels.sh; }
+has_disk-kernels() { has qemu-system-x86_64 busybox cpio strip lvm mdadm mkfs.xfs && [ -e "$parts_folder/disk-kernels/bullseye/modules/raid1.ko" ]; }
+install_disk-kernels() { install_with_qemu busybox-static cpio lvm2 mdadm xfsprogs xz-utils && tests/parts/disk-kernels.sh; }
 
 has_large-data() { has_root && has mariadbd rsync; }
 install_large-data() { apt_install mariadb-server rsync; }

@@ -61,7 +61,8 @@ fn wording_early_warnings_name_the_time_left_the_users_and_a_command() {
     let memory = Some(MemoryShortage { killed: Some("java".to_owned()), ..MemoryShortage::default() });
     let mut scene = Scene::new(&["n1", "n2", "n3"]);
     scene.observed.nodes.get_mut(&id("n2")).unwrap().report.room =
-        HostRoom { disks: vec![disk("/data", 80), growing], users: vec![cache], memory }.into();
+        HostRoom { disks: vec![disk("/data", 80), growing], users: vec![cache], memory, untraced: None }
+            .into();
     let view = scene.view(None);
     assert_eq!(view.verdict.level, Severity::Warning);
     let keys: Vec<String> = find_alerts(&view).into_iter().map(|alert| alert.key).collect();

@@ -174,6 +174,9 @@ pub trait NodeApi: Send + Sync + 'static {
     /// Lists the services of which the nodes report data, as far as this node has heard.
     fn list_reported_data(&self, state: &State) -> ReportedData;
 
+    /// Lists the nodes that may hold data and report that their disk is not traced, each with its reason.
+    fn list_untraced_nodes(&self, state: &State) -> Vec<(NodeId, String)>;
+
     /// Returns State after a quorum round that began after this call, so it includes every acknowledged write.
     fn read_linearizable(&self, within: Duration) -> BoxFuture<'_, Result<Arc<State>, SubmitError>>;
 

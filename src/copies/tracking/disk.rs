@@ -8,6 +8,7 @@ use std::{fmt, fs, io};
 use quorate_host::beneath::OpenFolder;
 use rustix::fs::{fstatfs, ioctl_getflags, major, minor};
 
+use super::mirror::{Mirror, MirrorState};
 use super::volume::{LogicalVolume, VolumeSegment};
 
 /// The oldest kernel that `tests/traced_guest.sh` boots.
@@ -31,6 +32,7 @@ pub enum Untraced {
     FileSystem,
     MountOption(&'static str),
     UnusualDisk(String),
+    Resynchronising,
     UnusualFile,
     ProbeFailed,
     LostEvents,
@@ -48,8 +50,12 @@ impl fmt::Display for Untraced {
             Self::FileSystem => write!(f, "the file system is not ext4 or XFS with blocks of 4 KiB"),
             Self::MountOption(option) => write!(f, "the file system is mounted with {option}"),
             Self::UnusualDisk(name) => {
-                write!(f, "{name} is not a plain partition or volume on one NVMe, SCSI, SATA or virtio disk")
+                write!(
+                    f,
+                    "{name} is not a plain partition or volume on one NVMe, SCSI, SATA or virtio disk, or on a plain RAID 1 of them"
+                )
             }
+            Self::Resynchronising => write!(f, "the RAID is resynchronising"),
             Self::UnusualFile => write!(f, "a file is encrypted, journalled or mounted by itself"),
             Self::ProbeFailed => {
                 write!(f, "the trace or the statistics of the disk did not show a test write")
@@ -66,12 +72,20 @@ impl From<io::Error> for Untraced {
     }
 }
 
-/// A whole disk, and the place of one file system on it.
-pub(super) struct Disk {
+/// A device with a queue of requests, whose completions are the events.
+pub(super) struct TracedDrive {
     /// Its folder in sysfs.
     folder: PathBuf,
     /// Its number as the kernel writes it in events.
     pub(super) number: u64,
+    /// The sector at which the data of the RAID begin, or 0 without one.
+    pub(super) start: u64,
+}
+
+/// A whole disk or RAID 1, and the place of one file system on it.
+pub(super) struct Disk {
+    pub(super) drives: Vec<TracedDrive>,
+    mirror: Option<Mirror>,
     /// The sector at which the partition begins.
     pub(super) start: u64,
     /// Where the file system lies within the partition.
@@ -117,17 +131,38 @@ pub(super) fn find_disk(folder: &OpenFolder) -> Result<Disk, Untraced> {
     else {
         return Err(Untraced::UnusualDisk(name));
     };
-    let place = Path::new("/sys/dev/block").join(&below.device).canonicalize()?;
-    let (disk, start) = if place.join("partition").exists() {
-        (place.join("..").canonicalize()?, read_number(&place.join("start"), 0)?)
-    } else {
-        (place, 0)
+    let (disk, start) = find_whole_device(&Path::new("/sys/dev/block").join(&below.device))?;
+    let mirror = if disk.join("md").exists() { Some(Mirror::open(disk.join("md"))?) } else { None };
+    let places = match mirror.as_ref().map(|mirror| &mirror.state) {
+        None => vec![(disk, 0)],
+        Some(MirrorState::Steady(members)) => {
+            members.iter().filter_map(|member| Some((member.folder.join("block"), member.offset?))).collect()
+        }
+        Some(MirrorState::Resynchronising) => return Err(Untraced::Resynchronising),
+        Some(MirrorState::Untested) => Vec::new(),
     };
-    if !is_tested_disk(&disk)? {
+    if places.is_empty() {
         return Err(Untraced::UnusualDisk(name));
     }
-    let number = read_number(&disk.join("dev"), 0)? << 20 | read_number(&disk.join("dev"), 1)?;
-    Ok(Disk { folder: disk, number, start, segments, volume })
+    let mut drives = Vec::new();
+    for (place, offset) in places {
+        let (folder, first) = find_whole_device(&place)?;
+        if !is_tested_disk(&folder)? {
+            return Err(Untraced::UnusualDisk(name));
+        }
+        let number = read_number(&folder.join("dev"), 0)? << 20 | read_number(&folder.join("dev"), 1)?;
+        drives.push(TracedDrive { folder, number, start: first + offset });
+    }
+    Ok(Disk { drives, mirror, start, segments, volume })
+}
+
+/// Returns the device that has this partition, and the partition's first sector. A whole device stands for itself.
+fn find_whole_device(place: &Path) -> io::Result<(PathBuf, u64)> {
+    if place.join("partition").exists() {
+        Ok((place.join("..").canonicalize()?, read_number(&place.join("start"), 0)?))
+    } else {
+        Ok((place.canonicalize()?, 0))
+    }
 }
 
 /// Only a disk with a queue of requests has the event. Writes by DAX pass no queue, and a zoned disk may choose their
@@ -141,27 +176,46 @@ fn is_tested_disk(disk: &Path) -> io::Result<bool> {
 }
 
 impl Disk {
-    /// The bytes of the file system that lie in these sectors of the disk.
-    pub(super) fn locate_sectors(&self, sectors: Range<u64>) -> impl Iterator<Item = Range<u64>> {
+    /// The bytes of the file system that lie in these sectors of a drive.
+    pub(super) fn locate_sectors(
+        &self,
+        drive: &TracedDrive,
+        sectors: Range<u64>,
+    ) -> impl Iterator<Item = Range<u64>> {
+        let first = drive.start + self.start;
         self.segments.iter().filter_map(move |segment| {
-            let start = sectors.start.saturating_sub(self.start).max(segment.sectors.start);
-            let end = sectors.end.saturating_sub(self.start).min(segment.sectors.end);
+            let start = sectors.start.saturating_sub(first).max(segment.sectors.start);
+            let end = sectors.end.saturating_sub(first).min(segment.sectors.end);
             let within = |sector: u64| (sector - segment.sectors.start + segment.first) * SECTOR_BYTES;
             (start < end).then(|| within(start)..within(end))
         })
     }
 
     pub(super) fn may_have_moved(&self) -> bool {
+        if self.mirror.as_ref().is_some_and(Mirror::has_announced_change) {
+            return true;
+        }
         let Some(volume) = &self.volume else { return false };
         !matches!(volume.read_segments(), Ok(Some(segments)) if segments == self.segments)
     }
 
-    pub(super) fn count_written_sectors(&self) -> io::Result<u64> {
-        read_number(&self.folder.join("stat"), 6)
+    pub(super) fn has_mirror_changed(&self) -> bool {
+        self.mirror.as_ref().is_some_and(Mirror::has_other_state)
+    }
+
+    /// One count for each drive.
+    pub(super) fn list_written_sectors(&self) -> io::Result<Vec<u64>> {
+        self.drives.iter().map(TracedDrive::count_written_sectors).collect()
     }
 
     pub(super) fn may_be_writing(&self) -> bool {
-        !matches!(read_number(&self.folder.join("inflight"), 1), Ok(0))
+        self.drives.iter().any(|drive| !matches!(read_number(&drive.folder.join("inflight"), 1), Ok(0)))
+    }
+}
+
+impl TracedDrive {
+    pub(super) fn count_written_sectors(&self) -> io::Result<u64> {
+        read_number(&self.folder.join("stat"), 6)
     }
 }
 

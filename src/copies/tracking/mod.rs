@@ -18,6 +18,8 @@
 //! - At each look, the events have to add up to the disk's own count of written sectors, and the buffer must not have
 //!   overrun. Otherwise every page is read again. Ledgers are never stored, so the same holds after a restart.
 //! - At each look, a logical `volume` has to lie where it did at the probe. Otherwise its trace ends.
+//! - Each working member of a RAID 1 (`mirror`) is probed and counted by itself. The trace ends when a member fails,
+//!   is added or resynchronises, and the next one starts only when the working members are in sync.
 //! - The `sender` reads pages that the trace calls unchanged: all of them before a backup or a first copy counts, and
 //!   some for each later copy. The source of a move is compared afterwards (`moves`). A difference that no event
 //!   explains fails the copy, and switches the trace off until an operator removes the record of it.
@@ -31,6 +33,7 @@ mod disk;
 mod extents;
 mod ledger;
 pub(crate) mod marks;
+mod mirror;
 mod moves;
 mod pages;
 pub(crate) mod sender;
@@ -132,6 +135,13 @@ impl WriteTracker {
         self.find_trace(folder, true).map(drop)
     }
 
+    /// Why the disk that holds this folder is not traced, as far as that is known without starting a trace.
+    pub fn explain_untraced(&self, folder: &OpenFolder) -> Option<Untraced> {
+        let device = folder.stat().ok()?.st_dev;
+        let known = lock(&self.traces).get(&device).map(|entry| entry.trace.as_ref().err().cloned());
+        self.check_allowed().err().or_else(|| known.unwrap_or_else(|| disk::find_disk(folder).err()))
+    }
+
     /// Ends idle and outdated traces, and notices that a missed write was acknowledged. Call it every few seconds.
     pub fn tidy_up(&self) {
         let is_over = |_: &u64, entry: &mut TraceEntry| {
@@ -170,13 +180,18 @@ impl WriteTracker {
         self.distrust(show_path(path))
     }
 
-    fn find_trace(&self, folder: &OpenFolder, may_start: bool) -> Result<SharedTrace, Untraced> {
+    fn check_allowed(&self) -> Result<(), Untraced> {
         if self.missed_write().is_some() {
             return Err(Untraced::MissedWrite);
         }
         if !self.is_trace_allowed {
             return Err(Untraced::SwitchedOff);
         }
+        Ok(())
+    }
+
+    fn find_trace(&self, folder: &OpenFolder, may_start: bool) -> Result<SharedTrace, Untraced> {
+        self.check_allowed()?;
         let device = folder.stat()?.st_dev;
         if let Some(entry) = lock(&self.traces).get_mut(&device) {
             if entry.trace.is_ok() {
@@ -188,7 +203,13 @@ impl WriteTracker {
             return Err(Untraced::NotStarted);
         }
         let trace = disk::find_disk(folder).and_then(|disk| DiskTrace::start(disk, folder));
-        let expires_at = Instant::now() + if trace.is_ok() { IDLE_AFTER } else { RETRY_AFTER };
+        let kept_for = match &trace {
+            Ok(_) => IDLE_AFTER,
+            // This ends by itself, and asking again costs no probe.
+            Err(Untraced::Resynchronising) => Duration::ZERO,
+            Err(_) => RETRY_AFTER,
+        };
+        let expires_at = Instant::now() + kept_for;
         // Another copy may have started a trace meanwhile. This one then ends after the lock is released.
         lock(&self.traces)
             .entry(device)

@@ -29,10 +29,12 @@ pub(super) type SharedTrace = Arc<Mutex<DiskTrace>>;
 pub(super) struct DiskTrace {
     pub(super) disk: Disk,
     pub(super) buffer: TraceBuffer,
-    /// True once the file system has been seen in other sectors. No event counts from then on.
+    /// True once the file system has been seen in other sectors, or its RAID has changed. No event counts from then on.
     pub(super) is_outdated: bool,
-    /// The value of the disk's counter that the events explain.
-    explained_sectors: u64,
+    /// The value of each drive's counter that the events explain.
+    explained_sectors: Vec<u64>,
+    /// During a probe, only the writes of this drive are assigned to files, so that no other can stand in for it.
+    probed_drive: Option<usize>,
     overruns: u64,
     /// In bytes from the start of the file system.
     recent: Vec<Range<u64>>,
@@ -49,13 +51,15 @@ struct FollowedFile {
 
 impl DiskTrace {
     pub(super) fn start(disk: Disk, folder: &OpenFolder) -> Result<SharedTrace, Untraced> {
-        let buffer = TraceBuffer::create(disk.number)?;
-        let explained_sectors = disk.count_written_sectors()?;
+        let buffer = TraceBuffer::create(disk.drives.iter().map(|drive| drive.number))?;
+        let drives = disk.drives.len();
+        let explained_sectors = disk.list_written_sectors()?;
         let trace = Self {
             disk,
             buffer,
             is_outdated: false,
             explained_sectors,
+            probed_drive: None,
             overruns: 0,
             recent: Vec::new(),
             files: HashMap::new(),
@@ -69,12 +73,20 @@ impl DiskTrace {
                 thread::sleep(DRAIN_INTERVAL);
             }
         })?;
-        if passes_probe(&trace, folder)? { Ok(trace) } else { Err(Untraced::ProbeFailed) }
+        for drive in 0..drives {
+            lock(&trace).probed_drive = Some(drive);
+            if !passes_probe(&trace, drive, folder)? {
+                return Err(Untraced::ProbeFailed);
+            }
+        }
+        lock(&trace).probed_drive = None;
+        Ok(trace)
     }
 
     /// Returns the pages that were written since the last call for this file, or `None` if they are not known. From
     /// now on, the file has these extents.
     pub(super) fn take_written(&mut self, file: u64, extents: &Arc<Vec<Extent>>) -> Option<PageSet> {
+        self.is_outdated |= self.disk.has_mirror_changed();
         self.drain();
         let next = FollowedFile {
             extents: Arc::downgrade(extents),
@@ -92,7 +104,8 @@ impl DiskTrace {
             self.files.clear();
             self.recent.clear();
             self.overruns = self.buffer.count_overruns().unwrap_or(0);
-            self.explained_sectors = self.disk.count_written_sectors().unwrap_or(0);
+            self.explained_sectors =
+                self.disk.drives.iter().map(|drive| drive.count_written_sectors().unwrap_or(0)).collect();
         }
         if self.recent.len() >= MAX_RECENT_WRITES {
             let recent = std::mem::take(&mut self.recent);
@@ -107,19 +120,27 @@ impl DiskTrace {
     /// Returns false if an event is missing.
     fn collect_events(&mut self) -> io::Result<bool> {
         // The kernel records an event before it counts the sectors, so all that are counted here are in the buffer.
-        let counted = self.disk.count_written_sectors()?;
-        let has_counter_restarted = counted < self.explained_sectors;
+        let counts = self.disk.list_written_sectors()?;
         let events = self.buffer.take_events()?;
-        for event in &events {
-            self.explained_sectors += if event.is_discard { 0 } else { event.count };
-            self.recent.extend(self.disk.locate_sectors(event.sector..event.sector + event.count));
-        }
-        if self.explained_sectors > counted {
-            // A surplus would hide the loss of a later event.
-            self.explained_sectors = self.explained_sectors.min(self.disk.count_written_sectors()?);
+        let mut adds_up = true;
+        for (at, (drive, counted)) in self.disk.drives.iter().zip(counts).enumerate() {
+            let explained = &mut self.explained_sectors[at];
+            let has_counter_restarted = counted < *explained;
+            for event in events.iter().filter(|event| event.drive == drive.number) {
+                *explained += if event.is_discard { 0 } else { event.count };
+                if self.probed_drive.is_none_or(|probed| probed == at) {
+                    self.recent
+                        .extend(self.disk.locate_sectors(drive, event.sector..event.sector + event.count));
+                }
+            }
+            if *explained > counted {
+                // A surplus would hide the loss of a later event.
+                *explained = drive.count_written_sectors()?.min(*explained);
+            }
+            adds_up &= *explained >= counted && !has_counter_restarted;
         }
         let has_overrun = events.len() > FEW_EVENTS && self.buffer.count_overruns()? != self.overruns;
-        Ok(self.explained_sectors >= counted && !has_overrun && !has_counter_restarted)
+        Ok(adds_up && !has_overrun)
     }
 }
 
@@ -153,8 +174,8 @@ fn merge_ranges(ranges: &[Range<u64>]) -> Vec<Range<u64>> {
     merged
 }
 
-/// Overwrites parts of a nameless file. The trace has to report exactly those, and the disk has to count them.
-fn passes_probe(trace: &SharedTrace, folder: &OpenFolder) -> io::Result<bool> {
+/// Overwrites parts of a nameless file. The trace has to report exactly those, and the drive has to count them.
+fn passes_probe(trace: &SharedTrace, drive: usize, folder: &OpenFolder) -> io::Result<bool> {
     const PROBE_ID: u64 = 0;
     const LENGTH: u64 = 8 * PAGE_BYTES;
     let file = File::from(openat(folder, ".", OFlags::TMPFILE | OFlags::RDWR | OFlags::CLOEXEC, Mode::RUSR)?);
@@ -164,7 +185,7 @@ fn passes_probe(trace: &SharedTrace, folder: &OpenFolder) -> io::Result<bool> {
     file.write_all_at(bytes, 0)?;
     let extents = Arc::new(map_extents(&file, LENGTH)?);
     lock(trace).take_written(PROBE_ID, &extents);
-    let counted = lock(trace).disk.count_written_sectors()?;
+    let counted = lock(trace).disk.drives[drive].count_written_sectors()?;
     let mut expected = PageSet::default();
     for (page, is_direct) in [(1, true), (4, false)] {
         set_direct(&file, is_direct)?;
@@ -174,5 +195,5 @@ fn passes_probe(trace: &SharedTrace, folder: &OpenFolder) -> io::Result<bool> {
     write_back(&file)?;
     let mut trace = lock(trace);
     Ok(trace.take_written(PROBE_ID, &extents) == Some(expected)
-        && trace.disk.count_written_sectors()? > counted)
+        && trace.disk.drives[drive].count_written_sectors()? > counted)
 }

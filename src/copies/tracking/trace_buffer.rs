@@ -1,4 +1,4 @@
-//! A private buffer in tracefs that receives the completed writes of one disk. Other users of tracefs are not affected.
+//! A private buffer in tracefs that receives the completed writes of some drives. Other users of tracefs are not affected.
 
 use std::fs::{self, File};
 use std::io::{self, Read};
@@ -17,6 +17,7 @@ const MAX_TEXT_BYTES: u64 = 16 << 20;
 /// A request that may have changed sectors.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct DiskEvent {
+    pub(super) drive: u64,
     pub(super) sector: u64,
     pub(super) count: u64,
     /// The disk does not count these as written.
@@ -95,7 +96,7 @@ pub fn remove_abandoned_buffers() -> io::Result<()> {
 }
 
 impl TraceBuffer {
-    pub(super) fn create(disk: u64) -> io::Result<Self> {
+    pub(super) fn create(drives: impl Iterator<Item = u64>) -> io::Result<Self> {
         remove_abandoned_buffers()?;
         let (parent, path) = lock_buffers()?;
         let lock = parent.try_clone()?;
@@ -108,11 +109,10 @@ impl TraceBuffer {
         folder.set("options/disable_on_free", "1")?;
         folder.set("options/context-info", "0")?;
         folder.set("buffer_size_kb", BUFFER_KIB)?;
+        let drives = drives.map(|drive| format!("dev == {drive}")).collect::<Vec<_>>().join(" || ");
         // Requests that write zeros have no W, so everything but reads is taken.
-        folder.set(
-            &format!("{EVENT}/filter"),
-            &format!("dev == {disk} && nr_sector > 0 && !(rwbs ~ \"*R*\")"),
-        )?;
+        folder
+            .set(&format!("{EVENT}/filter"), &format!("({drives}) && nr_sector > 0 && !(rwbs ~ \"*R*\")"))?;
         folder.set(&format!("{EVENT}/enable"), "1")?;
         Ok(Self { pipe, _lifeline: lifeline, folder })
     }
@@ -147,8 +147,10 @@ impl TraceBuffer {
 /// Parses `block_rq_complete: 8,0 WS () 2048 + 32 [0]`. A failed write counts too, since part of it may have happened.
 fn parse_event(line: &str) -> Option<DiskEvent> {
     let mut fields = line.strip_prefix("block_rq_complete: ")?.split(' ');
-    let is_discard = fields.nth(1)?.contains('D');
+    let (major, minor) = fields.next()?.split_once(',')?;
+    let drive = major.parse::<u64>().ok()? << 20 | minor.parse::<u64>().ok()?;
+    let is_discard = fields.next()?.contains('D');
     let sector = fields.nth(1)?.parse().ok()?;
     let count = fields.nth(1)?.parse().ok()?;
-    Some(DiskEvent { sector, count, is_discard })
+    Some(DiskEvent { drive, sector, count, is_discard })
 }

@@ -9,8 +9,9 @@ mod memory;
 mod users;
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+use quorate_host::beneath::OpenFolder;
 use quorate_host::lock::lock;
 use quorate_host::system::wall_now;
 use quorate_host::ticks::aligned_interval;
@@ -20,12 +21,15 @@ use quorate_model::spec::ContainerEngine;
 use crate::context::NodeContext;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+const TRACE_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
 pub(crate) async fn watch_room(context: Arc<NodeContext>) {
     let warns = std::env::var_os(NO_ROOM_WARNINGS_VARIABLE).is_none_or(|value| value != "1");
     let mut ticker = aligned_interval(CHECK_INTERVAL);
     let mut survey = users::DiskUserSurvey::default();
     let mut kept: Option<(disks::DiskHistories, Option<memory::MemoryWatch>)> = None;
+    let mut untraced = None;
+    let mut trace_check_at = Instant::now();
     loop {
         ticker.tick().await;
         if *context.wakeups.stopping.borrow() {
@@ -51,8 +55,23 @@ pub(crate) async fn watch_room(context: Arc<NodeContext>) {
             disk.fill.low_space &= warns;
             disk.fill.low_inodes &= warns;
         }
+        if warns && Instant::now() >= trace_check_at {
+            untraced = explain_untraced(context.clone()).await;
+            trace_check_at = Instant::now() + TRACE_CHECK_INTERVAL;
+        }
         let users = survey.update(&context, &measured).await;
         let disks = measured.into_iter().map(|disk| disk.fill).collect();
-        *lock(&context.disks.room) = Arc::new(HostRoom { disks, users, memory });
+        *lock(&context.disks.room) = Arc::new(HostRoom { disks, users, memory, untraced: untraced.clone() });
     }
+}
+
+async fn explain_untraced(context: Arc<NodeContext>) -> Option<String> {
+    let check = move || {
+        let work = &context.local_work;
+        // A new node may have no folder for state yet.
+        let folder =
+            OpenFolder::open(&work.layout.state_root()).or_else(|_| OpenFolder::open(work.layout.root()));
+        work.tracker.explain_untraced(&folder.ok()?).map(|why| why.to_string())
+    };
+    tokio::task::spawn_blocking(check).await.ok()?
 }

@@ -15,7 +15,7 @@ use crate::scrub::scrub_folder;
 use crate::stamps::FileStamp;
 use crate::tracking::WriteTracker;
 
-fn read_setting(name: &str, default: u64) -> u64 {
+pub(super) fn read_setting(name: &str, default: u64) -> u64 {
     std::env::var(name).map_or(default, |text| text.parse().unwrap())
 }
 

@@ -2,6 +2,7 @@
 
 mod drawn;
 mod faults;
+mod mirrors;
 mod volumes;
 mod writes;
 
@@ -167,6 +168,7 @@ fn an_untested_file_system_is_copied_without_the_trace() {
         ("mkfs.ext4 -q -b 1024", "rw", Untraced::FileSystem),
     ] {
         let disk = TestDisk::new(mkfs, options);
+        assert_eq!(disk.tracker.explain_untraced(&disk.open()).as_ref(), Some(&why));
         assert_eq!(disk.tracker.check_folder(&disk.open()), Err(why));
         fs::write(disk.state.path().join("table"), vec![1; 5 * MIB as usize]).unwrap();
         copy_frozen(&mut disk.create_pair("db"));
