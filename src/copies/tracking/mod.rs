@@ -36,6 +36,7 @@ pub(crate) mod marks;
 mod mirror;
 mod moves;
 mod pages;
+mod queued_reads;
 pub(crate) mod sender;
 #[cfg(test)]
 mod tests;

@@ -11,6 +11,7 @@ use quorate_host::lock::lock;
 use rustix::fs::{OFlags, fcntl_setfl};
 
 use super::extents::{Extent, list_data};
+use super::queued_reads::read_together;
 use crate::blocks::BLOCK_BYTES;
 
 /// One bit for each page of a block.
@@ -117,6 +118,22 @@ pub(super) fn set_direct(file: &File, is_direct: bool) -> io::Result<()> {
     Ok(fcntl_setfl(file, if is_direct { OFlags::DIRECT } else { OFlags::empty() })?)
 }
 
+/// Reads the runs that have no hole. The others, and those whose read fails or ends early, stay unfilled.
+fn fill_together(file: &File, extents: &[Extent], runs: &mut [PageRun<'_>]) {
+    let mut whole = Vec::from_iter(runs.iter_mut().filter(|run| {
+        let length = run.bytes.len() as u64;
+        let parts = list_data(extents, run.offset()..run.offset() + length);
+        parts.map(|part| part.end - part.start).sum::<u64>() == length
+    }));
+    let mut reads = Vec::from_iter(whole.iter_mut().map(|run| (run.offset(), &mut *run.bytes)));
+    let filled = read_together(file, &mut reads);
+    for (run, is_filled) in whole.into_iter().zip(filled) {
+        if is_filled {
+            run.filled = run.bytes.len();
+        }
+    }
+}
+
 /// A traced file is read directly, because a cached page can be older than a direct write.
 pub(super) fn read_pages<'a>(
     file: &File,
@@ -136,8 +153,12 @@ pub(super) fn read_pages<'a>(
         }
     }
     set_direct(file, is_direct)?;
-    let readers = (runs.len() / RUNS_PER_READER).min(MAX_READERS);
-    let queue = Mutex::new(runs.iter_mut());
+    if is_direct && runs.len() > 1 {
+        fill_together(file, extents, &mut runs);
+    }
+    let unread = Vec::from_iter(runs.iter_mut().filter(|run| run.filled == 0));
+    let readers = (unread.len() / RUNS_PER_READER).min(MAX_READERS);
+    let queue = Mutex::new(unread.into_iter());
     let work =
         || std::iter::from_fn(|| lock(&queue).next()).try_for_each(|run| run.fill(file, extents, is_direct));
     thread::scope(|scope| {

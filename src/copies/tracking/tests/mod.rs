@@ -109,9 +109,13 @@ fn copy_frozen(pair: &mut CopyPair) -> u64 {
     sent
 }
 
-/// The bytes that this thread has read by system calls.
-fn count_read() -> u64 {
-    fs::read_to_string("/proc/thread-self/io").unwrap().split_whitespace().nth(1).unwrap().parse().unwrap()
+/// The bytes that this thread has read. The queued reads of a traced file show only among those from the disk.
+fn count_read(is_traced: bool) -> u64 {
+    let counters = fs::read_to_string("/proc/thread-self/io").unwrap();
+    let read = |label: &str| -> u64 {
+        counters.lines().find_map(|line| line.strip_prefix(label)).unwrap().parse().unwrap()
+    };
+    read("rchar: ") + if is_traced { read("read_bytes: ") } else { 0 }
 }
 
 #[test]
@@ -130,7 +134,7 @@ fn each_copy_gets_the_pages_that_it_lacks_and_a_traced_freeze_reads_no_others() 
         let mut read = Vec::new();
         let at_freeze = |_| {
             table.write_all_at(b"row", 5 * MIB).unwrap();
-            read.push(count_read());
+            read.push(count_read(is_traced));
         };
         assert_eq!(count_sent(&one.read_frozen(|| (), at_freeze).unwrap()), PAGE_BYTES);
         assert_eq!((read[1] - read[0]) / MIB, if is_traced { 0 } else { 8 });
