@@ -3,6 +3,9 @@
 
     tests/large_data.py PROGRAM [MIB] [SECONDS]
 
+With QUORATE_REST=0 the clients never rest, other programs saturate the processors, and the goal is the tutorial's
+`max_loss`.
+
 The temporary folder needs room for three times the database. Exits with 1 if a goal is missed.
 """
 
@@ -45,9 +48,14 @@ start transaction; update a set b = b - 1 where id = x; update a set b = b + 1 w
 do sleep(rest); end loop; end"""
 # The seconds between two transactions of one client.
 REST = os.environ.get("QUORATE_REST", "0.04")
+MAX_LOSS_SECONDS = 300
+BUSY_PROGRAMS = 4 * len(os.sched_getaffinity(0))
+# The second copy follows the first at once, so the third is the first that has a whole interval to make up for.
+COPIES = int(os.environ.get("QUORATE_COPIES", "3"))
 
 # Closing this pipe ends the nodes, their guards and MariaDB.
-HELD, HOLD = os.pipe()
+HELD, HOLD_DESCRIPTOR = os.pipe()
+HOLD = os.fdopen(HOLD_DESCRIPTOR, "wb")
 nodes: list[subprocess.Popen[bytes]] = []
 others: list[subprocess.Popen[bytes]] = []
 missed: list[str] = []
@@ -175,6 +183,56 @@ def measure_move() -> None:
     report("the source of the move passed its comparison", not (WORK / "n2/missed-write").exists())
 
 
+def measure_standby_mib() -> int:
+    # du fails if a file vanishes meanwhile, but still prints the sum.
+    done = subprocess.run(["du", "-sm", WORK / "n3"], capture_output=True, check=False)
+    return int(done.stdout.split()[0])
+
+
+def watch_copies() -> None:
+    """Follows the age of the standby's copy until enough copies have come, or until it is too old."""
+    began = time.time()
+    commits = count_commits()
+    taken_at = None
+    oldest = 0.0
+    most_mib = 0
+    is_accepted = True
+    while len(list_logged("n3", "copy_ms")) < COPIES and time.time() - (taken_at or began) <= MAX_LOSS_SECONDS:
+        for standby in list_items("state")[0].get("standbys", []):
+            if standby["taken_at"]:
+                oldest = max(oldest, time.time() - taken_at if taken_at else 0)
+                taken_at = standby["taken_at"] / 1000
+                is_accepted &= standby["within_max_loss"]
+        most_mib = max(most_mib, measure_standby_mib())
+        time.sleep(1)
+    oldest = max(oldest, time.time() - (taken_at or began))
+    rate = (count_commits() - commits) / (time.time() - began)
+    is_busy = all(process.poll() is None for process in others)
+    report(f"{rate:.0f} commits a second beside {BUSY_PROGRAMS} busy programs", is_busy and rate > 0)
+    for took, sent in zip(list_logged("n3", "copy_ms"), list_logged("n3", "sent_bytes"), strict=False):
+        report(f"a copy took {took / 1000:.1f} s and sent {sent >> 20} MiB")
+    failures = re.findall("cannot update the standby copy.*", (WORK / "n3/quorate.log").read_text())
+    report(f"freezes in ms: {list_logged('n2', 'freeze_ms')}; failed attempts: {failures}")
+    report(f"the standby used at most {most_mib} MiB, and uses {measure_standby_mib()} MiB now")
+    is_met = is_accepted and oldest <= MAX_LOSS_SECONDS
+    report(f"the copy was at most {oldest:.0f} s old, and max_loss is {MAX_LOSS_SECONDS} s", is_met)
+
+
+def measure_saturated() -> None:
+    others.extend(subprocess.Popen(["sh", "-c", "while :; do :; done"]) for _ in range(BUSY_PROGRAMS))
+    deploy(copies=1, max_loss=f"{MAX_LOSS_SECONDS}s")
+    watch_copies()
+    if missed:
+        return
+    copy = next(copy["path"] for copy in list_items("state")[0]["copies"] if copy["kind"] == "standby")
+    end_processes()
+    # The first server may still be ending, and would then remove a socket of the same name.
+    CLIENT[CLIENT.index("-S") + 1] = f"{WORK}/copy-socket"
+    server = [*SERVER.split(), f"--socket={WORK}/copy-socket", f"--datadir={copy}"]
+    others.append(subprocess.Popen(server, stderr=subprocess.DEVNULL))
+    check_database("the standby's copy")
+
+
 def measure() -> None:
     for name in "n1", "n2", "n3":
         start_node(name)
@@ -186,6 +244,9 @@ def measure() -> None:
     report(f"the table has {(WORK / 'n2/instances/db.0/data/d/a.ibd').stat().st_size >> 20} MiB")
     for client in range(CLIENTS):
         others.append(subprocess.Popen([*CLIENT, f"call d.work({client}, {REST})"], stderr=subprocess.DEVNULL))
+    if float(REST) == 0:
+        measure_saturated()
+        return
     copy_seconds = measure_copies()
     measure_move()
     memory = max(read_process(node.pid, "status", "VmHWM") for node in nodes) >> 10
@@ -197,16 +258,18 @@ def measure() -> None:
     report(f"rsync takes {seconds:.1f} s, a copy {copy_seconds:.1f} s", MIB < 10_240 or copy_seconds <= seconds / 10)
 
 
-def clean_up() -> None:
-    os.close(HOLD)
+def end_processes() -> None:
+    HOLD.close()
+    for process in others:
+        process.kill()
     for process in nodes + others:
         process.wait()
-    FOLDER.cleanup()
 
 
 signal.signal(signal.SIGTERM, signal.default_int_handler)
 try:
     measure()
 finally:
-    clean_up()
+    end_processes()
+    FOLDER.cleanup()
 sys.exit(bool(missed))

@@ -69,7 +69,11 @@
 #   tests/long.sh traced [COPIES]             copies under drawn writes by the block trace, on ext4 and on XFS; 1,000 each
 #   tests/long.sh traced-guests [COPIES]      the same under three kernels of Debian, on virtio, SCSI, NVMe and LVM; 4 each
 #   tests/long.sh traced-raid [COPIES]        the same on RAID 1 and on LVM above it, while members fail and return; 100 in all
-#   tests/long.sh mariadb [MIB]               standby copies and a move of a busy MariaDB, beside rsync; 1,024 MiB
+#   tests/long.sh many-files [COUNT]          traffic, processor time and memory of a copy of ten changed files, beside rsync; 300,000
+#   tests/long.sh full-disks [MEGABYTES]      data at 70 % of equal disks through moves, a failover and the old host's return; 1,024
+#   tests/long.sh killed-standby [KILLS]      a standby that is killed at drawn moments of its updates; 40
+#   tests/long.sh mariadb [MIB]               copies of an unpaced MariaDB on saturated processors, against `max_loss`; 1,024 MiB
+#   tests/long.sh paced-mariadb [MIB]         standby copies and a move of a busy MariaDB, beside rsync; 1,024 MiB
 #   tests/long.sh drain [INSTANCES]           a drain under load, held to its dry run; 200 instances
 #   tests/long.sh incidents [ROUNDS]          kills, freezes, cuts and crashes, with one notification each; 20 rounds
 #   tests/long.sh planned                     rollouts, moves and shutdowns of three local nodes, which must notify nobody
@@ -150,7 +154,25 @@ case "${1:-}" in
     CARGO_TARGET_X86_64_UNKNOWN_LINUX_GNU_RUNNER="$PWD/tests/traced_guest.sh" \
       exec cargo test --profile lanes -p quorate-copies --lib -- bookworm
     ;;
-  mariadb)
+  many-files | full-disks | killed-standby)
+    # shellcheck source=tests/parts/list.sh
+    source tests/parts/list.sh
+    for part in trees netns; do "has_$part" || "install_$part"; done
+    case "$1" in
+      many-files)
+        [ -n "${QUORATE_PROGRAM:-}" ] || cargo build --release --bin quorate
+        export QUORATE_COUNT="${2:-300000}" QUORATE_PROGRAM="${QUORATE_PROGRAM:-$PWD/target/release/quorate}"
+        module=many_files
+        ;;
+      full-disks) module=full && export QUORATE_MEGABYTES="${2:-1024}" ;;
+      killed-standby) module=kills && export QUORATE_KILLS="${2:-40}" ;;
+    esac
+    tests=("${system_tests[@]}" --)
+    [ -z "${QUORATE_TESTS:-}" ] || tests=("$QUORATE_TESTS")
+    exec "${tests[@]}" --include-ignored --nocapture "cluster::standby_disks::$module::"
+    ;;
+  mariadb | paced-mariadb)
+    [ "$1" = paced-mariadb ] || export QUORATE_REST=0
     # shellcheck source=tests/parts/list.sh
     source tests/parts/list.sh
     has_large-data || install_large-data

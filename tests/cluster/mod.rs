@@ -89,6 +89,7 @@ mod stack_edits;
 mod stack_releases;
 mod stacks;
 mod standard_streams;
+mod standby_disks;
 mod standby_trust;
 mod standbys;
 mod state_disks;

@@ -391,7 +391,11 @@ impl Cluster {
 
     /// Sends a signal to a node's process.
     pub fn signal(&self, at: usize, signal: Signal) {
-        send(self.members[at].child.as_ref().expect("the node was started").id(), signal);
+        send(self.pid(at), signal);
+    }
+
+    pub fn pid(&self, at: usize) -> u32 {
+        self.members[at].child.as_ref().expect("the node was started").id()
     }
 
     /// Deploys a service.
