@@ -156,7 +156,7 @@ def measure_copies() -> float:
     wait_for("the first copy", lambda: list_logged("n3", "sent_bytes"), 3600)
     report(f"the first copy took {time.monotonic() - began:.0f} s")
     # The next copies make up for the time in which the standby filled its second folder.
-    wait_for("both folders catch up", lambda: len(list_logged("n3", "sent_bytes")) >= 6, 3600)
+    wait_for("the copies catch up", lambda: len(list_logged("n3", "sent_bytes")) >= 6, 3600)
     skipped, written = len(list_logged("n3", "sent_bytes")), count_written()
     beside = measure_commit_rate()
     sent, written = list_logged("n3", "sent_bytes")[skipped:], count_written() - written
@@ -173,7 +173,7 @@ def measure_copies() -> float:
 
 def measure_move() -> None:
     quorate("migrate", "db/0", "--to", "n3", "--wait")
-    # The source must not become the next standby, which would take twice the room again.
+    # The source must not become the next standby, whose copies would disturb the measurements.
     deploy()
     gap = float((WORK / "started").read_text()) - float((WORK / "stopped").read_text())
     last = list_logged("n3", "pass=2 bytes")[-1]

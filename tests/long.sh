@@ -132,7 +132,7 @@ case "${1:-}" in
     QUORATE_FAULTS="${2:-10000}" exec cargo test --profile lanes -p quorate-raft --lib -- --nocapture fault_tests::
     ;;
   trees)
-    QUORATE_CASES="${2:-10000}" exec cargo test --profile lanes -p quorate-copies --lib -- --nocapture drawn_copy_tests::
+    QUORATE_CASES="${2:-10000}" exec cargo test --profile lanes -p quorate-copies --lib -- --nocapture drawn_copy_tests:: standby_crash_tests::
     ;;
   traced)
     QUORATE_CASES="${2:-1000}" exec cargo test --profile lanes -p quorate-copies --lib -- --nocapture tracking::tests::drawn::

@@ -19,6 +19,7 @@ pub mod database;
 pub mod disk;
 pub mod document;
 pub mod effect;
+pub mod emptied;
 pub mod env_file;
 pub mod event_kinds;
 pub mod evidence;

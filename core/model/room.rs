@@ -47,9 +47,16 @@ impl DiskAmount {
         Self { bytes: self.bytes.min(other.bytes), inodes: self.inodes.min(other.inodes) }
     }
 
-    /// What a standby needs for a folder of this size: one complete copy, and a second one that it updates.
+    /// What a standby needs for a folder of this size: one complete copy, and a twentieth for the journal of an update.
     pub fn for_standby(self) -> Self {
-        self.plus(self)
+        self.plus(Self { bytes: self.bytes / 20, inodes: 0 })
+    }
+
+    /// The part of this amount that has at most so many bytes, with its share of the inodes.
+    pub fn scale_down_to(self, bytes: u64) -> Self {
+        let bytes = bytes.min(self.bytes);
+        let inodes = u128::from(self.inodes) * u128::from(bytes) / u128::from(self.bytes.max(1));
+        Self { bytes, inodes: u64::try_from(inodes).unwrap_or(self.inodes) }
     }
 
     /// Checks that this amount fits into `room`.

@@ -5,8 +5,11 @@
 //! A copy contains every write that was made before its node asked for it. Nothing is written under a generation once
 //! its claim has ended by evidence. So the missing writes all lie between two moments that the standby node observes on
 //! its own boot clock: when it asked, and when it first saw the claim ended. That span is the copy's *loss*. It involves
-//! no wall clock and no clock of another node, and every delay only makes it longer. If the standby's host reboots or
-//! the cluster is recovered between the two moments, the loss is unknown, and an operator decides.
+//! no wall clock and no clock of another node, and every delay only makes it longer.
+//!
+//! No boot clock spans a reboot of the standby's host. The span is then bounded by two readings of the true time, one
+//! in each boot, each widened by the error that the kernel vouches for. A clock that is merely set proves nothing.
+//! Without both readings, or after a recovery of the cluster, the loss is unknown, and an operator decides.
 
 use serde::{Deserialize, Serialize};
 
@@ -30,6 +33,27 @@ pub struct StandbyRecord {
     pub bytes: u64,
     /// The longest span of writes that the copy can lack. Known once the generation's claim has ended.
     pub loss: Option<Millis>,
+}
+
+/// A reading of a clock that a time service keeps synchronised.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ProvenTime {
+    pub boot: BootId,
+    /// Read after `wall`.
+    pub at: BootMs,
+    pub wall: WallMs,
+    /// The true time differs from `wall` by at most this.
+    pub error: Millis,
+}
+
+impl StandbyRecord {
+    /// The greatest age that the copy can have at a reading in a later boot. `None` if `then` is not from the copy's
+    /// boot, or if the readings contradict the order of the boots.
+    pub fn bound_age(&self, then: &ProvenTime, now: &ProvenTime) -> Option<Millis> {
+        let between = Millis(now.wall.0.checked_sub(then.wall.0)?) + then.error + now.error;
+        let before = Millis(then.at.0.saturating_sub(self.asked_at.0));
+        (then.boot == self.boot).then_some(before + between)
+    }
 }
 
 /// A node's report on one slot for which it is a standby.
@@ -67,7 +91,7 @@ pub enum CopyLag {
     /// The copy is from before a reboot of its host or a recovery of the cluster.
     Unknown,
     /// Like `Growing`, but the node refuses newer copies, because the state folder is now empty or holds unrelated
-    /// files. Reported only from feature level 11, because earlier releases cannot read it.
+    /// files. Only releases 0.9 to 0.12 report it.
     Held(Millis),
 }
 
@@ -77,5 +101,35 @@ impl CopyLag {
             Self::Growing(span) | Self::Final(span) | Self::Held(span) => Some(span),
             Self::Unknown => None,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::data::UNMARKED;
+
+    #[test]
+    fn an_age_across_a_reboot_includes_both_errors_and_needs_readings_that_fit() {
+        let read = |boot: &str, at, wall| ProvenTime {
+            boot: BootId(boot.to_owned()),
+            at: BootMs(at),
+            wall: WallMs(wall),
+            error: Millis(5),
+        };
+        let then = read("first", 130, 9_000);
+        let held = StandbyRecord {
+            generation: UNMARKED,
+            epoch: Epoch(1),
+            boot: then.boot.clone(),
+            asked_at: BootMs(100),
+            taken_at: WallMs(0),
+            bytes: 0,
+            loss: None,
+        };
+        let now = read("second", 50, 9_200);
+        assert_eq!(held.bound_age(&then, &now), Some(Millis(240)));
+        assert_eq!(held.bound_age(&read("other", 130, 9_000), &now), None);
+        assert_eq!(held.bound_age(&then, &read("second", 50, 8_000)), None);
     }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use quorate_model::observation::Observed;
 use quorate_model::room::DiskAmount;
 use quorate_model::spec::ServiceSpec;
-use quorate_state::{Act, Rejection, State, advise};
+use quorate_state::{Rejection, State};
 
 pub(crate) fn check_conversion(
     observed: &Observed,
@@ -34,10 +34,9 @@ fn find_unrecorded_data(observed: &Observed, state: &State, spec: &ServiceSpec) 
     })?;
     Some(Rejection::Refused {
         because: format!("the deleted service {name} left data, and would start without them in the stack"),
-        remedy: advise!(
-            "first deploy the file once with the program of release 0.11, or erase them with `{purge}`",
-            purge = Act::Purge(name.clone())
-        ),
+        remedy:
+            "first deploy the file once with the program of release 0.11, or give the service another name"
+                .into(),
     })
 }
 

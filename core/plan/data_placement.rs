@@ -2,6 +2,7 @@
 //! first; if that node is gone, it waits, unless `state.max_loss` or an operator says otherwise.
 
 use quorate_model::data::MaxLoss;
+use quorate_model::emptied::is_emptied_copy;
 use quorate_model::ids::{NodeId, SlotId};
 use quorate_state::command::{Command, DataChange};
 use quorate_state::plan_report::{
@@ -196,6 +197,7 @@ pub(super) fn adopt_earlier_data(
     let folders = ctx.data_report(node).into_iter().flat_map(|report| report.folders_of(slot));
     let kept =
         folders.filter(|folder| folder.is_aside || ctx.is_lost(node)).map(|folder| folder.mark.generation);
+    let kept = kept.filter(|generation| !is_emptied_copy(*generation));
     let Some(generation) = kept.filter(|generation| !ctx.state.is_purged(slot, *generation)).max() else {
         return false;
     };

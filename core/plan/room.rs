@@ -128,10 +128,10 @@ impl<'a> RoomLedger<'a> {
         candidates.filter_map(|(node, _)| Some((node, self.check_move(cargo, node).err()?))).collect()
     }
 
-    /// Checks that a node that keeps nothing of the slot yet has the room to become its standby.
+    /// Checks that a node that has no standby copy of the slot yet has the room to become its standby.
     pub fn check_standby(&self, slot: &SlotId, node: &NodeId) -> Result<(), RoomShortage> {
         let Some(report) = self.copy_report(node) else { return Ok(()) };
-        report.standby_room.check(self.standby_size(slot), self.sum_booked(node, |other| other != slot))
+        report.standby_room.check(self.standby_size(slot, node), self.sum_booked(node, |other| other != slot))
     }
 
     /// True if the node has recently failed to store a standby copy of the slot.
@@ -143,13 +143,13 @@ impl<'a> RoomLedger<'a> {
     pub fn book_move(&mut self, slot: &SlotId, node: &NodeId) {
         let cargo = self.find_cargo(slot);
         for folder in &cargo.folders {
-            self.book(node, &folder.slot, self.needed_by(folder, &cargo.slot, node));
+            self.book(node, &folder.slot, self.needed_by(folder, node));
         }
     }
 
     /// Promises room on the node to a standby that this pass assigns.
     pub fn book_standby(&mut self, slot: &SlotId, node: &NodeId) {
-        self.book(node, slot, self.standby_size(slot));
+        self.book(node, slot, self.standby_size(slot, node));
     }
 
     fn book(&mut self, node: &NodeId, slot: &SlotId, amount: DiskAmount) {
@@ -158,24 +158,26 @@ impl<'a> RoomLedger<'a> {
         self.bookings = bookings.into();
     }
 
-    fn standby_size(&self, slot: &SlotId) -> DiskAmount {
-        self.find_survey(slot).map(|survey| survey.size.for_standby()).unwrap_or_default()
+    fn standby_size(&self, slot: &SlotId, node: &NodeId) -> DiskAmount {
+        let Some(folder) = self.find_survey(slot) else { return DiskAmount::default() };
+        folder.size.for_standby().minus(self.state.estimate_shared(folder, node, self.data_report(node)))
     }
 
-    /// What one folder takes on the node when the slot `moving` migrates there.
-    fn needed_by(&self, folder: &FolderSurvey, moving: &SlotId, node: &NodeId) -> DiskAmount {
-        // The migration of a running instance begins with the spare folder of a standby. A move of data alone does not.
-        let standby = self.data_report(node).and_then(|report| report.find_standby(&folder.slot));
-        let has_spare = standby.is_some_and(|standby| standby.copy.is_some())
-            && !self.has_failed_as_standby(&folder.slot, node);
-        if has_spare && folder.slot == *moving && self.state.is_data_in_use(moving) {
+    /// What one folder takes on the node when it moves there.
+    fn needed_by(&self, folder: &FolderSurvey, node: &NodeId) -> DiskAmount {
+        let report = self.data_report(node);
+        let standby = report.and_then(|report| report.find_standby(&folder.slot));
+        if standby.is_some_and(|standby| standby.copy.is_some())
+            && self.state.moves_into_standby_copy(&folder.slot, node)
+            && !self.has_failed_as_standby(&folder.slot, node)
+        {
             return DiskAmount::default();
         }
-        folder.size
+        folder.size.minus(self.state.estimate_shared(folder, node, report))
     }
 
     fn sum_needed(&self, cargo: &Cargo<'_>, node: &NodeId) -> DiskAmount {
-        let amounts = cargo.folders.iter().map(|folder| self.needed_by(folder, &cargo.slot, node));
+        let amounts = cargo.folders.iter().map(|folder| self.needed_by(folder, node));
         amounts.fold(DiskAmount::default(), DiskAmount::plus)
     }
 
@@ -199,7 +201,7 @@ impl<'a> RoomLedger<'a> {
                 // A complete copy is part of the used space already, and one that keeps failing takes none.
                 let report = self.data_report(node).and_then(|report| report.find_standby(slot));
                 if report.is_none_or(|report| report.copy.is_none() && report.failure.is_none()) {
-                    book(node, slot, self.standby_size(slot));
+                    book(node, slot, self.standby_size(slot, node));
                 }
             }
         }
@@ -210,7 +212,7 @@ impl<'a> RoomLedger<'a> {
             }
             if !migration.moves_only_data() {
                 for folder in self.list_companion_folders(&migration.slot.service, &migration.source) {
-                    book(target, &folder.slot, folder.size);
+                    book(target, &folder.slot, self.needed_by(folder, target));
                 }
             }
         }
@@ -225,7 +227,7 @@ impl<'a> RoomLedger<'a> {
         if migration.passes >= whole_pass {
             return None;
         }
-        let needed = self.needed_by(self.find_survey(&migration.slot)?, &migration.slot, target);
+        let needed = self.needed_by(self.find_survey(&migration.slot)?, target);
         let mut transfers =
             self.observed.nodes.get(target).into_iter().flat_map(|heard| &heard.report.transfers);
         match transfers.find(|transfer| transfer.operation == id && transfer.pass == whole_pass) {

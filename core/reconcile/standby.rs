@@ -3,17 +3,17 @@
 
 use quorate_model::ids::{BootId, NodeId, SlotId, Token};
 use quorate_model::lease::Lease;
-use quorate_model::level::FeatureLevel;
-use quorate_model::standby::{CopyLag, StandbyCopy, StandbyRecord};
+use quorate_model::standby::{CopyLag, ProvenTime, StandbyCopy, StandbyRecord};
 use quorate_model::units::{BootMs, Millis, WallMs};
-use quorate_state::{DataHome, State};
+use quorate_state::{DataHome, PASS_RUNNING, State};
 
 /// The longest time between two copies of a folder that grows quickly.
 const EVERY_WHILE_GROWING: Millis = Millis(5_000);
 
-/// About how fast a busy host copies a folder on its own disk.
-const REFILL_BYTES_PER_MS: u64 = 50_000;
-const LONGEST_REFILL_DELAY: Millis = Millis(30_000);
+/// About how fast a busy host copies a whole folder.
+const COPY_BYTES_PER_MS: u64 = 50_000;
+const LONGEST_DELAY_FOR_MOVE: Millis = Millis(30_000);
+const SHORTEST_WAIT_FOR_COPY: Millis = Millis(15_000);
 
 /// How the size of a folder has changed between its last two copies.
 ///
@@ -96,13 +96,28 @@ impl<'a> StandbyRules<'a> {
         (is_in_doubt || age.is_none_or(|age| age >= every)).then_some(StandbyStep::Refresh(home))
     }
 
-    /// When copies may resume after a move has taken the spare folder. The next one has to fill a new spare, which
-    /// competes with the stopped instance for the disk and is useless if the move succeeds. So it waits for about as long
-    /// as that would take, but uses up at most half of the loss that is allowed.
-    pub fn schedule_refill(self, slot: &SlotId, held: &StandbyRecord) -> BootMs {
+    /// The data with which this pass of a move may update the copy. Only the first pass freezes the instance, so any
+    /// other needs a folder that nothing writes to.
+    pub fn find_move_source(self, slot: &SlotId, held: &StandbyRecord, pass: u32) -> Option<&'a DataHome> {
+        self.find_source(slot).filter(|home| {
+            self.state.moves_into_standby_copy(slot, self.me)
+                && !self.is_worth_keeping(slot, held, true)
+                && (pass == PASS_RUNNING || self.state.has_generation_ended(slot, home.generation))
+        })
+    }
+
+    /// Until when a move waits for an update that is running. One that hangs must not hold up a drain for longer than
+    /// a whole copy would take.
+    pub fn limit_wait_for_copy(self, held: &StandbyRecord) -> BootMs {
+        self.now + Millis(held.bytes / COPY_BYTES_PER_MS).max(SHORTEST_WAIT_FOR_COPY)
+    }
+
+    /// When copies may resume after a pass of a move. The stopped instance would have to wait for one that is running.
+    /// So the delay grows with the folder, but uses up at most half of the loss that is allowed.
+    pub fn schedule_after_pass(self, slot: &SlotId, held: &StandbyRecord) -> BootMs {
         let allowed = self.state.standby_policy(slot).map_or(0, |policy| policy.overdue_after().0 / 2);
         let left = self.measure_age(held).map_or(0, |age| allowed.saturating_sub(age.0));
-        self.now + Millis((held.bytes / REFILL_BYTES_PER_MS).min(left)).min(LONGEST_REFILL_DELAY)
+        self.now + Millis((held.bytes / COPY_BYTES_PER_MS).min(left)).min(LONGEST_DELAY_FOR_MOVE)
     }
 
     /// The record that a copy gets if the node asks for it now.
@@ -144,21 +159,19 @@ impl<'a> StandbyRules<'a> {
         StandbyCopy { generation: held.generation, taken_at: held.taken_at, bytes: held.bytes, path, lag }
     }
 
-    /// The lag to report for a copy that the node refuses to replace.
-    pub fn describe_held_lag(self, lag: CopyLag) -> CopyLag {
-        match lag {
-            CopyLag::Growing(age) if self.state.level >= FeatureLevel::V0_9 => CopyLag::Held(age),
-            CopyLag::Growing(_) | CopyLag::Final(_) | CopyLag::Unknown | CopyLag::Held(_) => lag,
-        }
-    }
-
-    /// The commands with which an operator accepts a state folder that a standby refuses to copy.
-    pub fn describe_acceptance(self, slot: &SlotId) -> String {
-        if self.state.level >= FeatureLevel::V0_9 {
-            format!("quorate state {slot} --keep")
-        } else {
-            format!("quorate version --finish-upgrade, and then quorate state {slot} --keep")
-        }
+    /// Like [`Self::find_new_loss`], for a copy from an earlier boot. `now` was read after this State.
+    pub fn find_loss_after_reboot(
+        self,
+        slot: &SlotId,
+        held: &StandbyRecord,
+        then: &ProvenTime,
+        now: &ProvenTime,
+    ) -> Option<Millis> {
+        let is_due = held.loss.is_none()
+            && held.epoch == self.state.cluster.epoch
+            && self.state.has_generation_ended(slot, held.generation);
+        let age = held.bound_age(then, now).filter(|_| is_due)?;
+        Some(self.state.cluster.settings.terms.longest_true_span(age))
     }
 
     fn measure_age(self, held: &StandbyRecord) -> Option<Millis> {

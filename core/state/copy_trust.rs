@@ -43,7 +43,7 @@ pub struct CopyCount {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct CopyDoubt {
     pub since: Revision,
-    /// The copy may be damaged, so nothing of it is reused.
+    /// The copy may be damaged, so every block of it is compared with the source.
     pub is_suspect: bool,
     /// The slot has continued on data that may lack writes of this copy, so the copy is put aside.
     pub is_ahead: bool,

@@ -4,6 +4,7 @@
 //! that rule.
 
 use quorate_model::data::{DataMark, DataSource, MaxLoss, UNMARKED};
+use quorate_model::emptied::is_emptied_copy;
 use quorate_model::ids::{NodeId, OperationId, ServiceName, SlotId, Token, Version};
 use quorate_model::level::FeatureLevel;
 
@@ -195,6 +196,7 @@ impl State {
                 && data.home.as_ref().is_none_or(|home| generation > home.generation)
         };
         generation != UNMARKED
+            && !is_emptied_copy(generation)
             && generation.epoch < self.cluster.epoch
             && self.services.get(&slot.service).is_some_and(|service| service.spec.state.dir.is_some())
             && !self.is_purged(slot, generation)
@@ -205,7 +207,8 @@ impl State {
     /// generations continue it, or when they parted.
     pub fn is_from_lost_log(&self, generation: Token) -> bool {
         let recovery = self.cluster.recovery.as_ref();
-        recovery.is_some_and(|it| generation.epoch < it.epoch && generation.revision > it.kept)
+        !is_emptied_copy(generation)
+            && recovery.is_some_and(|it| generation.epoch < it.epoch && generation.revision > it.kept)
     }
 
     /// Has the slot started since a recovery on older data than these, without anybody having been told?

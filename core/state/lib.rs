@@ -20,6 +20,7 @@ mod assets;
 mod audit;
 mod clones;
 mod cluster_backup;
+mod copy_reuse;
 mod copy_trust;
 mod data;
 mod data_backups;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use quorate_model::ids::{NodeId, SlotId, Token};
+use quorate_model::ids::{NodeId, ServiceName, SlotId, Token};
 
 use crate::{RestoreStage, SlotRestore, State};
 
@@ -65,6 +65,18 @@ impl State {
             self.find_remaining_volumes(slot, &home.node, home.marked_generation())
                 .is_some_and(BTreeSet::is_empty)
         })
+    }
+
+    /// True if the folders at the top of the service's state folder are volumes, which can be replaced one by one.
+    pub fn has_volume_folders(&self, name: &ServiceName) -> bool {
+        let spec = self.services.get(name).map(|service| &service.spec);
+        self.stacks.contains_key(name)
+            || spec.is_some_and(|spec| spec.state.from_image || spec.own_volumes().next().is_some())
+    }
+
+    /// True if a standby keeps the last copy of this volume when it is emptied. An unused one is erased on purpose.
+    pub fn is_volume_guarded(&self, name: &ServiceName, volume: &str) -> bool {
+        !self.stacks.contains_key(name) || !self.list_volume_users(name, volume).is_empty()
     }
 
     /// The only volumes that this copy has, or `None` if it is whole. An erased copy has none.

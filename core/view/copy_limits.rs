@@ -55,11 +55,17 @@ fn find_copy_limits(ctx: &ViewContext<'_>, slot: &SlotId) -> Option<CopyLimitsVi
             continue;
         }
         let Some(report) = find_copy_report(stored) else { continue };
-        if report.move_room.check(survey.size, DiskAmount::default()).is_err() && is_candidate(node) {
+        let shared = state.estimate_shared(survey, node, stored.state_folders.as_ref());
+        if report.move_room.check(survey.size.minus(shared), DiskAmount::default()).is_err()
+            && is_candidate(node)
+        {
             limits.no_room_for_move.push(node.clone());
         }
         if spec.state.standby.is_some()
-            && report.standby_room.check(survey.size.for_standby(), DiskAmount::default()).is_err()
+            && report
+                .standby_room
+                .check(survey.size.for_standby().minus(shared), DiskAmount::default())
+                .is_err()
             && is_candidate(node)
         {
             limits.no_room_for_standby.push(node.clone());
@@ -127,7 +133,7 @@ pub(super) fn describe_copy_limits(data: &DataView) -> Vec<String> {
 
 pub(super) fn describe_standby_shortage(limits: &CopyLimitsView, instance: &str) -> Option<String> {
     let nodes = name_nodes(&limits.no_room_for_standby)?;
-    Some(format!("{nodes} no room for a standby copy of {instance}, which takes twice the size of its data"))
+    Some(format!("{nodes} no room for a standby copy of {instance}"))
 }
 
 /// The subject and the verb of a sentence, such as `n2 and n3 have`.

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use quorate_model::data::{DataFolder, MaxLoss, UNMARKED, find_generation};
+use quorate_model::emptied::is_emptied_copy;
 use quorate_model::ids::{NodeId, ServiceName, SlotId, Token};
 use quorate_model::observation::NodeData;
 use quorate_model::sorted::join_sorted;
@@ -298,6 +299,9 @@ fn copy_view(
     kind: DataCopyKind,
     folder: Option<&DataFolder>,
 ) -> DataCopyView {
+    let emptied = folder
+        .filter(|_| is_emptied_copy(generation))
+        .and_then(|folder| ctx.state.find_remaining_volumes(&folder.slot, node, generation));
     DataCopyView {
         node: node.clone(),
         generation: generation.to_string(),
@@ -307,6 +311,7 @@ fn copy_view(
         path: folder.map(|folder| folder.path.clone()),
         missing: false,
         reverted: false,
+        emptied_volumes: emptied.into_iter().flatten().cloned().collect(),
         has_unmeasured_folders: false,
         suspect: false,
         aside: folder.is_some_and(|folder| folder.is_aside),

@@ -45,15 +45,15 @@ pub fn list_ways_out(data: &DataView, now: WallMs) -> Vec<WayOut> {
         ways.push(way(outcome.to_owned(), Act::KeepData(slot.clone())));
     }
     let may_return_alone = data.waits || data.find_copy_before_restore().is_none();
-    ways.extend(data.other_copies().filter(|copy| may_return_alone && !data.would_wait_in_vain(copy)).map(
-        |copy| {
-            let loss = if data.is_reverted() { ", and loses what was written after that" } else { "" };
-            way(
-                format!("it starts on {}{loss}", copy.describe(now)),
-                Act::UseCopy(slot.clone(), copy.node.clone(), copy.generation.parse().ok()),
-            )
-        },
-    ));
+    // Single volumes are of no use while the others are missing.
+    let usable = data.other_copies().filter(|copy| copy.emptied_volumes.is_empty() || !data.waits);
+    ways.extend(usable.filter(|copy| may_return_alone && !data.would_wait_in_vain(copy)).map(|copy| {
+        let loss = if data.is_reverted() { ", and loses what was written after that" } else { "" };
+        way(
+            format!("it starts on {}{loss}", copy.describe(now)),
+            Act::UseCopy(slot.clone(), copy.node.clone(), copy.generation.parse().ok()),
+        )
+    }));
     if let Some(reverted) = data.newest_copy().filter(|copy| copy.reverted && data.choice.is_none()) {
         let outcome =
             format!("it starts on {}, and loses every write since the snapshot", reverted.describe(now));

@@ -1,5 +1,6 @@
 //! The data of instances as people and scripts see them. Scripts rely on the field names.
 
+use quorate_model::emptied::is_emptied_copy;
 use quorate_model::ids::{NodeId, ServiceName};
 use quorate_model::job::format_utc;
 use quorate_model::units::{Millis, WallMs};
@@ -151,6 +152,9 @@ pub struct DataCopyView {
     /// True if the stack also has folders of the host, such as `./data`, which `bytes` and `written_at` do not count.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_unmeasured_folders: bool,
+    /// For a copy of volumes that were emptied, their names. It has no others.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub emptied_volumes: Vec<String>,
 }
 
 /// The role of a copy for its instance.
@@ -185,6 +189,15 @@ impl DataCopyView {
         format!("{}@{}", self.node, self.generation)
     }
 
+    /// Names what was emptied, if a standby has put this copy aside for that reason.
+    pub fn describe_emptied(&self) -> Option<String> {
+        self.generation.parse().is_ok_and(is_emptied_copy).then(|| match &self.emptied_volumes[..] {
+            [] => "emptied data".to_owned(),
+            [one] => format!("emptied volume {one}"),
+            several => format!("emptied volumes {}", several.join(", ")),
+        })
+    }
+
     /// What a sentence calls the copy.
     pub fn noun(&self) -> &'static str {
         match self.kind {
@@ -215,7 +228,9 @@ impl DataCopyView {
         let contents = self.describe_contents(now);
         let what = self.noun();
         let lost = if self.reachable { "" } else { ", now unreachable" };
-        format!("the {what} on {}{contents}{lost}", self.node)
+        let part = self.describe_emptied().map(|part| format!(" of the {part}")).unwrap_or_default();
+        let rest = if self.emptied_volumes.is_empty() { "" } else { ", with its other volumes as they are" };
+        format!("the {what}{part} on {}{contents}{lost}{rest}", self.node)
     }
 }
 

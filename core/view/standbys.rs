@@ -136,6 +136,7 @@ pub(super) fn list_standby_copies(ctx: &ViewContext<'_>, slot: &SlotId) -> Vec<D
             path: Some(copy.path.clone()),
             missing: false,
             reverted: false,
+            emptied_volumes: Vec::new(),
             has_unmeasured_folders: false,
             suspect: ctx.state.is_copy_suspect(slot, node),
             aside: false,

@@ -286,6 +286,7 @@ fn describe_origin(view: &ClusterView, kept: &KeptFolder, copy: Option<&DataCopy
     match copy.map(|copy| copy.kind) {
         Some(DataCopyKind::Newest) => "newest data, put aside",
         Some(DataCopyKind::LeftBehind) => "left behind, put aside",
+        Some(_) if copy.and_then(DataCopyView::describe_emptied).is_some() => "emptied, put aside",
         Some(DataCopyKind::Older | DataCopyKind::Standby) => "older copy, put aside",
         None if view.find_deployments(&kept.slot.service).is_some() => "put aside",
         None => "service deleted",

@@ -71,7 +71,7 @@ pub struct StateArgs {
     /// Start the instance with an empty state folder
     #[arg(long)]
     empty: bool,
-    /// Accept the data now in use and clear the data loss alert, or let standbys copy an emptied folder; also cancels a pending --use-copy, --restore or --empty
+    /// Accept the data now in use and clear the data loss alert; also cancels a pending --use-copy, --restore or --empty
     #[arg(long)]
     keep: bool,
     /// Skip the prompt of --use-copy, --restore or --empty by repeating the instance's name
@@ -288,8 +288,8 @@ fn instance_text(view: &ClusterView, data: &DataView) -> String {
     let mut table = TextTable::new(["NODE", "GENERATION", "KIND", "SIZE", "WRITTEN", "NOTES", "FOLDER"]);
     for copy in &data.copies {
         let (size, age) = size_and_age(view, Some(copy));
-        let notes: Vec<&str> =
-            copy.aside.then_some("put aside").into_iter().chain(describe_trouble(copy)).collect();
+        let aside = copy.describe_emptied().or_else(|| copy.aside.then(|| "put aside".to_owned()));
+        let notes: Vec<&str> = aside.as_deref().into_iter().chain(describe_trouble(copy)).collect();
         let kind = if copy.reverted { "reverted" } else { copy.kind.name() }.to_owned();
         let path = copy.path.clone().unwrap_or_default();
         table.add_row([

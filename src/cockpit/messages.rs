@@ -65,6 +65,7 @@ pub fn data_request(slot: String, change: &DataChange) -> Option<ChooseDataReque
         | DataChange::RecordVolumes { .. }
         | DataChange::AnswerRestore { .. }
         | DataChange::ReportRestore { .. }
+        | DataChange::KeepEmptied { .. }
         | DataChange::GiveUpCopy { .. }
         | DataChange::RecordBackups { .. }
         | DataChange::Discover { .. }

@@ -34,6 +34,7 @@ impl StateDigest {
             | StatePiece::Unchanged(_)
             | StatePiece::Removed(_)
             | StatePiece::Steps(_)
+            | StatePiece::ManifestPatch(_)
             | StatePiece::Manifest(_) => self.0.update(&encode_message(piece)),
         }
     }

@@ -6,10 +6,10 @@ use std::ffi::{OsStr, OsString};
 use std::fs::File;
 use std::os::fd::AsFd;
 use std::os::unix::ffi::OsStrExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
-use quorate_host::beneath::{OpenFolder, file_type, show_path};
+use quorate_host::beneath::{OpenFolder, file_type, show_path, unless_gone};
 use quorate_host::file_owners::FileOwners;
 use quorate_host::folder_cursor::FolderCursor;
 use rustix::fs::{AtFlags, FileType, Mode, OFlags, chmodat, linkat, mknodat, openat, symlinkat};
@@ -17,6 +17,7 @@ use rustix::fs::{AtFlags, FileType, Mode, OFlags, chmodat, linkat, mknodat, open
 use crate::attributes::EntryHandle;
 use crate::draft_file::DraftFile;
 use crate::owners::IdDecoder;
+use crate::shared_files::SharedFiles;
 use crate::steps::{LeafEntry, LeafKind, Metadata, TreeStep};
 use crate::unsynced::UnsyncedEntries;
 
@@ -32,13 +33,16 @@ pub(crate) struct StateDraft<'a> {
     /// For each folder from the root down to the current one, what it gets when it is left. Empty between walks.
     entered: Vec<Metadata>,
     has_entered_root: bool,
+    /// The path that errors name, if the current entry stands for one with another name.
+    pub(crate) shown_path: Option<PathBuf>,
     file: Option<CurrentFile>,
     ids: IdDecoder<'a>,
     unsynced: UnsyncedEntries,
+    shared: Option<SharedFiles<'a>>,
 }
 
 /// Checks a name that is used in a system call of this file. [`OpenFolder`] checks those that it is given.
-fn parse_name(name: &[u8]) -> anyhow::Result<&OsStr> {
+pub(crate) fn parse_name(name: &[u8]) -> anyhow::Result<&OsStr> {
     ensure!(!matches!(name, b"" | b"." | b"..") && !name.contains(&b'/'), "it leaves the state folder");
     Ok(OsStr::from_bytes(name))
 }
@@ -56,9 +60,11 @@ impl<'a> StateDraft<'a> {
         Ok(Self {
             cursor: FolderCursor::new(&root)?,
             unsynced: UnsyncedEntries::new(&root)?,
+            shared: SharedFiles::find(&root, owners)?,
             root,
             entered: Vec::new(),
             has_entered_root: false,
+            shown_path: None,
             file: None,
             ids: IdDecoder::new(owners),
         })
@@ -70,10 +76,20 @@ impl<'a> StateDraft<'a> {
     }
 
     fn describe_failure(&self, name: &OsStr) -> String {
-        format!("cannot write {}", show_path(&self.cursor.path().join(name)))
+        format!(
+            "cannot write {}",
+            show_path(self.shown_path.as_ref().unwrap_or(&self.cursor.path().join(name)))
+        )
     }
 
     pub(crate) fn take_step(&mut self, step: TreeStep) -> anyhow::Result<()> {
+        match &mut self.shared {
+            Some(shared) => shared.filter_step(step)?.into_iter().try_for_each(|due| self.carry_out(due)),
+            None => self.carry_out(step),
+        }
+    }
+
+    fn carry_out(&mut self, step: TreeStep) -> anyhow::Result<()> {
         let (name, outcome) = match step {
             TreeStep::Unchanged(_) => return Ok(()),
             TreeStep::Bytes(bytes) => return self.write_contents(|file| file.write_bytes(&bytes)),
@@ -127,7 +143,7 @@ impl<'a> StateDraft<'a> {
         })
     }
 
-    fn close_file(&mut self) -> anyhow::Result<()> {
+    pub(crate) fn close_file(&mut self) -> anyhow::Result<()> {
         let Some(CurrentFile { name, contents, metadata }) = self.file.take() else { return Ok(()) };
         // The metadata come last, because a write changes the time and clears capabilities and the set-user-id bit.
         let outcome = contents.finish().and_then(|(file, unsynced_bytes)| {
@@ -199,12 +215,7 @@ impl<'a> StateDraft<'a> {
         let name = parse_name(&name)?;
         let folder = self.cursor.current();
         let stat = folder.stat_entry(name)?;
-        let expected = match kind {
-            LeafKind::File => FileType::RegularFile,
-            LeafKind::Link(_) => FileType::Symlink,
-            LeafKind::Pipe => FileType::Fifo,
-            LeafKind::Socket => FileType::Socket,
-        };
+        let expected = type_of_leaf(&kind);
         ensure!(file_type(&stat) == expected, "the earlier pass left another kind of entry there");
         if kind != LeafKind::File {
             EntryHandle::Path(&folder.descriptor_path().join(name)).clear_attributes()?;
@@ -240,5 +251,38 @@ impl<'a> StateDraft<'a> {
         }
         assert!(self.file.is_none(), "leaving a folder closes its last file");
         self.unsynced.sync_all().context("cannot sync the copy")
+    }
+}
+
+pub(crate) fn type_of_leaf(kind: &LeafKind) -> FileType {
+    match kind {
+        LeafKind::File => FileType::RegularFile,
+        LeafKind::Link(_) => FileType::Symlink,
+        LeafKind::Pipe => FileType::Fifo,
+        LeafKind::Socket => FileType::Socket,
+    }
+}
+
+/// What takes the steps of a pass: a draft, or the journal of a standby copy.
+pub(crate) trait StepTarget {
+    /// The path of the current folder. `None` between walks.
+    fn current_path(&self) -> Option<&Path>;
+    /// What the current folder has under this name after the steps so far.
+    fn find_type(&self, name: &OsStr) -> anyhow::Result<Option<FileType>>;
+    fn take_step(&mut self, step: TreeStep) -> anyhow::Result<()>;
+}
+
+impl StepTarget for StateDraft<'_> {
+    fn current_path(&self) -> Option<&Path> {
+        self.position().map(|(_, path)| path)
+    }
+
+    fn find_type(&self, name: &OsStr) -> anyhow::Result<Option<FileType>> {
+        let (folder, _) = self.position().context("no folder was entered")?;
+        Ok(unless_gone(folder.stat_entry(name))?.as_ref().map(file_type))
+    }
+
+    fn take_step(&mut self, step: TreeStep) -> anyhow::Result<()> {
+        StateDraft::take_step(self, step)
     }
 }

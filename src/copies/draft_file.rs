@@ -71,28 +71,9 @@ impl DraftFile {
 
     /// Leaves a hole, and erases what an earlier pass wrote there.
     pub(crate) fn write_hole(&mut self, count: u64) -> anyhow::Result<()> {
-        let mut start = self.advance(count)?;
+        let start = self.advance(count)?;
         let end = self.at.min(self.earlier_length);
-        if start >= end {
-            return Ok(());
-        }
-        match fallocate(
-            &self.file,
-            FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE,
-            start,
-            end - start,
-        ) {
-            // Not every file system can make holes. Zeros read the same.
-            Err(Errno::NOTSUP | Errno::NOSYS) => {}
-            punched => return Ok(punched?),
-        }
-        let zeros = vec![0; (end - start).min(1 << 20) as usize];
-        while start < end {
-            let zeros = &zeros[..(end - start).min(zeros.len() as u64) as usize];
-            self.file.write_all_at(zeros, start)?;
-            start += zeros.len() as u64;
-        }
-        Ok(())
+        erase_range(&self.file, start, end)
     }
 
     /// Ends the file at the current offset. Returns it with the number of bytes that were not synced yet.
@@ -102,4 +83,23 @@ impl DraftFile {
         }
         Ok((self.file, self.unsynced_bytes))
     }
+}
+
+/// Makes a range within a file read as zeros.
+pub(crate) fn erase_range(file: &File, mut start: u64, end: u64) -> anyhow::Result<()> {
+    if start >= end {
+        return Ok(());
+    }
+    match fallocate(file, FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE, start, end - start) {
+        // Not every file system can make holes. Zeros read the same.
+        Err(Errno::NOTSUP | Errno::NOSYS) => {}
+        punched => return Ok(punched?),
+    }
+    let zeros = vec![0; (end - start).min(1 << 20) as usize];
+    while start < end {
+        let zeros = &zeros[..(end - start).min(zeros.len() as u64) as usize];
+        file.write_all_at(zeros, start)?;
+        start += zeros.len() as u64;
+    }
+    Ok(())
 }

@@ -33,6 +33,8 @@ pub(crate) struct DrawnTree {
     /// A free name outside of the tree, on the same file system.
     outside: PathBuf,
     pub(crate) random: StdRng,
+    /// Where a hard link is made for a single write.
+    pub(crate) passing: PathBuf,
     may_map: bool,
     open_files: Vec<File>,
     mappings: Vec<MappedByte>,
@@ -45,6 +47,7 @@ impl DrawnTree {
     pub(crate) fn new(root: &Path, outside: PathBuf, seed: u64, may_map: bool) -> Self {
         Self {
             root: root.to_owned(),
+            passing: outside.with_extension("passing"),
             outside,
             random: StdRng::seed_from_u64(seed),
             may_map,
@@ -204,7 +207,7 @@ impl DrawnTree {
             }
             5 => {
                 // No event names a file that is written through a passing name outside of the tree.
-                let passing = self.outside.with_extension("passing");
+                let passing = self.passing.clone();
                 fs::hard_link(path, &passing)?;
                 let written =
                     File::options().write(true).open(&passing).and_then(|file| self.write_somewhere(&file));

@@ -8,6 +8,8 @@
 mod attributes;
 mod blocks;
 pub mod bookings;
+mod checked_file;
+mod crash_points;
 mod digest;
 mod draft;
 mod draft_file;
@@ -15,14 +17,21 @@ mod draft_file;
 mod drawn_copy_tests;
 #[cfg(test)]
 mod drawn_tree_tests;
+pub mod emptied;
 #[cfg(test)]
 mod fidelity_tests;
 #[cfg(test)]
 mod freeze_tests;
 mod index;
+pub mod kept_index;
+#[cfg(test)]
+mod kept_index_tests;
+mod journal;
 mod link_share;
 mod links;
 pub mod manifest;
+mod manifest_id;
+mod manifest_patch;
 pub mod measurements;
 mod metadata;
 mod old_receiver;
@@ -33,24 +42,33 @@ mod open_files;
 pub mod overrun;
 pub mod owners;
 mod pace;
+mod passing_names;
 mod piece_sender;
 pub mod progress;
 pub mod protocol;
 pub mod reader;
+mod rehash;
 pub mod room;
-mod salvage;
+pub mod salvage;
 mod scope;
 mod scrub;
 mod seal;
 #[cfg(test)]
 mod second_pass_tests;
+mod sent_manifest;
+mod shared_files;
 pub mod shared_freeze;
 mod spool;
 mod stamps;
+#[cfg(test)]
+mod standby_crash_tests;
+mod standby_manifest;
+mod standby_record;
 pub mod standby_sender;
 pub mod standby_store;
 #[cfg(test)]
 mod standby_tests;
+pub mod standby_update;
 pub mod steps;
 pub mod stored_files;
 #[cfg(test)]

@@ -13,11 +13,13 @@ use quorate_host::data_folder::FoundFolder;
 use quorate_host::instance_folder::{InstanceFolder, InstanceOwner};
 use quorate_host::lock::lock;
 use quorate_model::data::{DataFolder, DataMark};
-use quorate_model::ids::OperationId;
+use quorate_model::ids::{OperationId, SlotId};
 use quorate_model::room::DiskAmount;
 use quorate_model::survey::FolderSurvey;
 use quorate_model::units::WallMs;
 
+use crate::kept_index::KeptIndex;
+use crate::steps::LeafKind;
 use crate::survey::{Survey, SurveyRules};
 
 /// A folder is walked at most once in this interval, and usually at most 1/`USUAL_SHARE` of the time.
@@ -30,6 +32,10 @@ const WRITTEN_SHARE: u32 = 20;
 const PRESSING_SHARE: u32 = 5;
 /// While a folder keeps changing, the time of its last write is reported this coarsely.
 const WRITTEN_ERROR_MS: u64 = 60_000;
+/// A standby copy of a watched tree stands in for a walk this long.
+const COPY_SERVES: Duration = Duration::from_secs(150);
+/// A copy does not know how many blocks the files take, so it postpones a walk by no more than this.
+const LONGEST_POSTPONEMENT: Duration = Duration::from_secs(15 * 60);
 
 /// Why a folder matters now.
 #[derive(Debug, Clone, Copy, Default)]
@@ -65,6 +71,9 @@ impl Extent {
 
 #[derive(Clone)]
 struct Measurement {
+    slot: SlotId,
+    /// When a standby copy last found the folder much as the walk did.
+    confirmed: Option<Instant>,
     mark: DataMark,
     is_newest: bool,
     checked_for: Option<OperationId>,
@@ -114,6 +123,35 @@ impl FolderMeasurements {
         })
     }
 
+    /// Lets a standby copy of a watched tree stand in for the next walk, unless the size has changed notably.
+    pub fn note_copy(&self, slot: &SlotId, kept: &KeptIndex) {
+        if kept.watch.is_none() {
+            return;
+        }
+        let mut bytes = 0_u64;
+        let mut inodes = kept.index.count_entries() + 1;
+        let folders = kept.index.folders.iter().filter_map(|folder| folder.proof);
+        let mut modified = folders.map(|stamp| stamp.modified.0).max().unwrap_or(0);
+        for leaf in &kept.index.leaves {
+            let Some(stamp) = leaf.stamp else { continue };
+            let names = leaf.names.len() as u64;
+            inodes -= names.saturating_sub(1);
+            modified = modified.max(stamp.modified.0);
+            if *leaf.kind() == LeafKind::File {
+                bytes = bytes.saturating_add(stamp.size.saturating_mul(names));
+            }
+        }
+        let written_at = WallMs(u64::try_from(modified).unwrap_or(0).saturating_mul(1_000));
+        let is_near = |now: u64, walked: u64| now.abs_diff(walked) <= walked / 50;
+        for known in self.lock().values_mut().filter(|known| known.is_newest && known.slot == *slot) {
+            let is_alike = is_near(bytes, known.last.bytes) && is_near(inodes, known.last.size.inodes);
+            known.confirmed = (is_alike && known.last.obstacles.listed.is_empty()).then(Instant::now);
+            if let Some(reported) = &mut known.reported {
+                reported.written_at = reported.written_at.max(written_at);
+            }
+        }
+    }
+
     /// Walks the folder if that is due. `find_rules` is called only for the newest data, and only when they are opened.
     pub fn refresh(
         &self,
@@ -146,6 +184,8 @@ impl FolderMeasurements {
             Some(_) | None => extent,
         };
         let measurement = Measurement {
+            slot: folder.report.slot.clone(),
+            confirmed: None,
             mark: folder.report.mark,
             is_newest: interest.is_newest,
             checked_for: checked_before.max(interest.migration),
@@ -172,6 +212,10 @@ fn is_due(
         return false;
     }
     let age = known.ended.elapsed();
+    let is_confirmed = known.confirmed.is_some_and(|at| at.elapsed() < COPY_SERVES);
+    if is_confirmed && !interest.is_drained && age < LONGEST_POSTPONEMENT {
+        return false;
+    }
     if age >= choose_interval(known.took, interest) {
         return true;
     }

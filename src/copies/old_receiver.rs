@@ -6,11 +6,11 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail};
 use bytes::Bytes;
-use quorate_host::beneath::{file_type, show_path, unless_gone};
+use quorate_host::beneath::show_path;
 use quorate_host::file_owners::FileOwner;
 use rustix::fs::FileType;
 
-use crate::draft::{StateDraft, split_path};
+use crate::draft::{StepTarget, split_path};
 use crate::protocol::{EntryKind, StateEntry};
 use crate::steps::{LeafEntry, LeafKind, Metadata, PortableId, TreeStep, encode_name};
 
@@ -50,7 +50,7 @@ impl OldFormatDecoder {
     }
 
     /// Replaces whatever the copy has at the entry's path, but keeps a folder with its contents.
-    pub(crate) fn add_entry(&mut self, draft: &mut StateDraft<'_>, entry: &StateEntry) -> anyhow::Result<()> {
+    pub(crate) fn add_entry(&mut self, draft: &mut dyn StepTarget, entry: &StateEntry) -> anyhow::Result<()> {
         let metadata = read_metadata(entry);
         if entry.path.is_empty() && entry.kind == EntryKind::Folder {
             self.folders.insert(PathBuf::new(), metadata);
@@ -59,10 +59,7 @@ impl OldFormatDecoder {
         let (parent, name) = split_path(&entry.path)?;
         let path = parent.join(name);
         self.move_to(draft, parent)?;
-        let (folder, _) = draft.position().context("no folder was entered")?;
-        let existing = unless_gone(folder.stat_entry(name))
-            .with_context(|| format!("cannot write {}", show_path(&path)))?;
-        let existing = existing.as_ref().map(file_type);
+        let existing = draft.find_type(name).with_context(|| format!("cannot write {}", show_path(&path)))?;
         let keeps_folder = entry.kind == EntryKind::Folder && existing == Some(FileType::Directory);
         let name = encode_name(name);
         if existing.is_some() && !keeps_folder {
@@ -88,7 +85,7 @@ impl OldFormatDecoder {
 
     pub(crate) fn change_file(
         &mut self,
-        draft: &mut StateDraft<'_>,
+        draft: &mut dyn StepTarget,
         entry: &StateEntry,
     ) -> anyhow::Result<()> {
         let (parent, name) = split_path(&entry.path)?;
@@ -101,7 +98,7 @@ impl OldFormatDecoder {
         }))
     }
 
-    pub(crate) fn remove_entry(&mut self, draft: &mut StateDraft<'_>, path: &[u8]) -> anyhow::Result<()> {
+    pub(crate) fn remove_entry(&mut self, draft: &mut dyn StepTarget, path: &[u8]) -> anyhow::Result<()> {
         let (parent, name) = split_path(path)?;
         // A folder that this pass has not named was removed or replaced with all its entries.
         if !self.folders.contains_key(parent) {
@@ -112,17 +109,17 @@ impl OldFormatDecoder {
     }
 
     /// Leaves the folders that are still entered, which gives them their metadata.
-    pub(crate) fn finish(self, draft: &mut StateDraft<'_>) -> anyhow::Result<()> {
-        while self.is_used && draft.position().is_some() {
+    pub(crate) fn finish(self, draft: &mut dyn StepTarget) -> anyhow::Result<()> {
+        while self.is_used && draft.current_path().is_some() {
             draft.take_step(TreeStep::Leave)?;
         }
         Ok(())
     }
 
-    fn move_to(&mut self, draft: &mut StateDraft<'_>, target: &Path) -> anyhow::Result<()> {
+    fn move_to(&mut self, draft: &mut dyn StepTarget, target: &Path) -> anyhow::Result<()> {
         self.is_used = true;
         loop {
-            let (name, next) = match draft.position().map(|(_, at)| (at, target.strip_prefix(at))) {
+            let (name, next) = match draft.current_path().map(|at| (at, target.strip_prefix(at))) {
                 None => (Bytes::new(), PathBuf::new()),
                 Some((at, Ok(rest))) => match rest.iter().next() {
                     Some(name) => (encode_name(name), at.join(name)),

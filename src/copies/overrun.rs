@@ -6,6 +6,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
 
 use quorate_host::beneath::show_path;
+use quorate_host::watch_limits::WANTED_WATCHES;
 use quorate_model::spec::{MAX_BACKUP_PAUSE, MAX_PAUSE};
 use quorate_model::units::{BootMs, Millis};
 
@@ -27,6 +28,8 @@ pub struct FreezeOverrun {
     pub(crate) is_traced: bool,
     /// Why unchanged entries had to be checked too.
     pub(crate) full_walk: Option<String>,
+    /// True if the reason is the host's limit on watches.
+    pub(crate) lacks_watches: bool,
     pub(crate) untraced: Option<Untraced>,
 }
 
@@ -66,6 +69,13 @@ impl FreezeOverrun {
         } else {
             self.to_string()
         };
+        // A longer pause would recur with every copy.
+        if self.lacks_watches && self.needed.0 * 2 >= pause.0 {
+            return format!(
+                "{cause}. On the instance's host, outside any container, raise that limit in /etc/sysctl.d to \
+                 {WANTED_WATCHES}, or double it if it is that high already, and run `sysctl --system`"
+            );
+        }
         if least >= limit {
             return format!("{cause}. {key} can be at most {limit}, so use state.snapshot");
         }
@@ -137,11 +147,15 @@ mod tests {
             largest: None,
             is_traced: false,
             full_walk: None,
+            lacks_watches: false,
             untraced: None,
         };
         let pause = Millis(200);
         assert!(overrun.explain(CopyPurpose::Standby, pause).contains("state.pause from 200ms to 3s"));
         assert!(overrun.explain(CopyPurpose::Standby, Millis(3_000)).starts_with("freezing the instance"));
+        let advice =
+            FreezeOverrun { lacks_watches: true, ..overrun.clone() }.explain(CopyPurpose::Standby, pause);
+        assert!(advice.contains("sysctl") && !advice.contains("state.pause"), "{advice}");
         let mut series = OverrunSeries::default();
         let mut attempts = Vec::new();
         for now in (0..1_500_000).step_by(10_000).map(BootMs) {

@@ -2,11 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
-
 use crate::blocks::STEP_BYTES;
 use crate::digest::StateDigest;
-use crate::manifest::split_manifest;
 use crate::old_sender::OldFormatEncoder;
 use crate::protocol::{CopyFormat, StatePiece};
 use crate::steps::{Attribute, LeafEntry, LeafKind, Metadata, TreeStep};
@@ -82,13 +79,18 @@ impl<'a, 's> PieceSender<'a, 's> {
         self.send_piece(StatePiece::Steps(steps))
     }
 
-    /// Ends the pass. The manifest is empty if none is wanted.
-    pub(crate) fn finish(mut self, manifest: &Bytes) -> anyhow::Result<()> {
+    /// Sends a piece that follows all steps.
+    pub(crate) fn send_last(&mut self, piece: StatePiece) -> anyhow::Result<()> {
         if !self.waiting.is_empty() {
             self.send_waiting()?;
         }
-        for part in split_manifest(manifest) {
-            self.send_piece(StatePiece::Manifest(part))?;
+        self.send_piece(piece)
+    }
+
+    /// Ends the pass.
+    pub(crate) fn finish(mut self) -> anyhow::Result<()> {
+        if !self.waiting.is_empty() {
+            self.send_waiting()?;
         }
         (self.send)(StatePiece::End { digest: self.digest.to_hex() })
     }

@@ -33,6 +33,7 @@ impl CopyProgress {
             | StatePiece::Changes
             | StatePiece::ChangedFile(_)
             | StatePiece::Removed(_)
+            | StatePiece::ManifestPatch(_)
             | StatePiece::Manifest(_) => {}
         }
     }

@@ -3,8 +3,10 @@
 use bytes::Bytes;
 use quorate_host::file_owners::FileOwner;
 use quorate_model::ids::{OperationId, SlotId, Token};
+use quorate_model::units::Millis;
 use serde::{Deserialize, Deserializer, Serialize};
 
+use crate::manifest_id::ManifestId;
 use crate::steps::TreeStep;
 
 /// The pieces that a node understands. Each format includes those before it.
@@ -82,6 +84,9 @@ pub enum StandbyRequest {
         #[serde(deserialize_with = "deserialize_trailing")] bool,
         #[serde(deserialize_with = "deserialize_trailing")] u64,
     ),
+    /// Comes before `Send`, and only to a source of 0.13 or later. It says that the asking node understands patches and
+    /// the answers that follow `Complete` in their list. An id stands in for the parts of that manifest.
+    Known(Option<ManifestId>),
 }
 
 /// A part of the answer to a [`StandbyRequest`], which consists of one or more passes.
@@ -92,6 +97,10 @@ pub enum StandbyAnswer {
     Working,
     /// Last: the passes together show the folder at one moment.
     Complete,
+    /// The only answer if the source does not know the manifest's id. The standby asks again with the manifest itself.
+    NeedsManifest,
+    /// Comes before `Complete`: at least this long passed between the request's arrival and the moment that the copy shows.
+    FrozenAfter(Millis),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -149,6 +158,8 @@ pub enum StatePiece {
     /// The next steps of the pass. For nodes that know them, they replace every piece that names a path or holds a part
     /// of a file.
     Steps(Vec<TreeStep>),
+    /// In place of `Manifest`: the next part of one patch to the manifest from before this pass.
+    ManifestPatch(Bytes),
 }
 
 /// A file or other entry of a state folder, with its metadata, as 0.8 and earlier send it.

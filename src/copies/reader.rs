@@ -7,20 +7,22 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use anyhow::{Context, bail, ensure};
-use bytes::Bytes;
 use quorate_host::beneath::{OpenFolder, file_type, show_path};
 use quorate_host::file_owners::FileOwners;
 use quorate_host::system::{Account, boot_id};
 use quorate_model::ids::SlotId;
 use rustix::fs::{FileType, Stat};
 
-use crate::index::CopyIndex;
-use crate::manifest::{decode_manifest, encode_manifest};
+use crate::index::IndexChange;
+use crate::kept_index::KeptIndex;
+use crate::manifest::consume_manifest;
 use crate::old_sender::NeedsUpgrade;
 use crate::owners::IdMeaning;
 use crate::pace::Pace;
 use crate::piece_sender::{PieceSender, PieceSink};
 use crate::protocol::{CopyFormat, StatePiece};
+use crate::scope::WalkScope;
+use crate::sent_manifest::SentManifest;
 use crate::steps::TreeStep;
 use crate::tracking::WriteTracker;
 use crate::tracking::sender::{Comparison, TrackedFiles};
@@ -55,6 +57,9 @@ pub struct PassOptions {
     /// The slot that this pass moves.
     pub(crate) moved: Option<SlotId>,
     pub(crate) choice: TreeChoice,
+    /// Stands in for the manifest.
+    pub(crate) kept: Option<KeptIndex>,
+    pub(crate) sends_patches: bool,
 }
 
 impl PassOptions {
@@ -68,7 +73,14 @@ impl PassOptions {
             tracker: None,
             moved: None,
             choice: TreeChoice::default(),
+            kept: None,
+            sends_patches: false,
         }
+    }
+
+    /// The options of a standby copy that builds on `kept`, or else on the manifest.
+    pub fn for_standby(manifest: Vec<u8>, kept: Option<KeptIndex>, sends_patches: bool) -> Self {
+        Self { manifest, kept, sends_patches, ..Self::new(&[], true) }
     }
 
     pub fn with_choice(self, choice: &TreeChoice) -> Self {
@@ -108,22 +120,25 @@ impl<'a> StateReader<'a> {
         let Some(root) = root else {
             let mut pieces = PieceSender::new(self.format, &options.tuning, &mut send);
             pieces.send_piece(StatePiece::Total { entries: 0, bytes: 0 })?;
-            return pieces.finish(&Bytes::new());
+            return pieces.finish();
         };
-        self.send_pass(root, options, |_, _| (), &mut send).map(|source| source.report_placeholders())
+        self.send_pass(root, options, |_, _| None, &mut send).map(|source| source.report_placeholders())
     }
 
-    /// Sends one pass, and returns what a further one needs. `prepare` is told the number of entries before the walk.
+    /// Sends one pass, and returns what a further one needs. `prepare` is told the number of entries before the walk,
+    /// and may limit it to a scope.
     pub(crate) fn send_pass(
         &self,
         root: &OpenFolder,
-        PassOptions { manifest, purpose, tuning, tracker, moved, choice }: PassOptions,
-        prepare: impl FnOnce(&mut CopySource<'_>, u64),
+        PassOptions { manifest, purpose, tuning, tracker, moved, choice, kept, sends_patches }: PassOptions,
+        prepare: impl FnOnce(&mut CopySource<'_>, u64) -> Option<WalkScope>,
         send: &mut PieceSink<'_>,
     ) -> anyhow::Result<CopySource<'_>> {
-        // Without a boot id no stamp counts as proof, and every file is read.
-        let earlier = decode_manifest(&manifest, boot_id().ok().as_ref(), self.format);
-        drop(manifest);
+        let (earlier, chain, walk_number) = match kept {
+            Some(kept) => (Some(kept.index), Some(kept.chain), kept.walk_number),
+            // Without a boot id no stamp counts as proof, and every file is read.
+            None => (consume_manifest(manifest.into(), boot_id().ok().as_ref(), self.format), None, 0),
+        };
         let mut pieces = PieceSender::new(self.format, &tuning, send);
         if earlier.is_some() {
             pieces.send_piece(StatePiece::Changes)?;
@@ -133,12 +148,18 @@ impl<'a> StateReader<'a> {
             Some(index) if purpose == WalkPurpose::Last => {
                 (index.count_entries().min(MAX_ENTRIES), index.count_bytes())
             }
+            // Measuring would cost more than the copy. The second pass tells the new size.
+            Some(index) if chain.is_some() && index.count_entries() >= tuning.keep_watch_from_entries => {
+                (index.count_entries(), index.count_bytes())
+            }
             Some(_) | None => self.measure_folder(root, &choice, &mut pieces)?,
         };
         pieces.send_piece(StatePiece::Total { entries, bytes })?;
         let mut source = CopySource::new(self, earlier.unwrap_or_default(), tuning);
         source.choice = choice;
-        prepare(&mut source, entries);
+        source.walk_number = walk_number;
+        source.index.changes = chain.is_some().then(Vec::new);
+        let scope = prepare(&mut source, entries);
         // Releases without steps take only one walk in a pass.
         let tracker = tracker.filter(|_| self.format == CopyFormat::Steps);
         source.tracked = tracker.map(|tracker| TrackedFiles::new(tracker, tuning));
@@ -146,7 +167,7 @@ impl<'a> StateReader<'a> {
         // A move does not rest, because a drain or a shutdown waits for it.
         let mut pace =
             matches!(purpose, WalkPurpose::BeforeFreeze | WalkPurpose::HashesOnly).then(Pace::begin);
-        source.walk(root, purpose, None, &mut |step| {
+        source.walk(root, purpose, scope, &mut |step| {
             let count = if let TreeStep::Bytes(bytes) = &step { bytes.len() } else { 0 };
             let sent_at = Instant::now();
             pieces.send_step(step)?;
@@ -170,28 +191,25 @@ impl<'a> StateReader<'a> {
                 tracked.check(&source.index, Comparison::All, &mut || pieces.keep_alive())?;
             }
         }
-        let manifest = match purpose {
-            WalkPurpose::Last => Bytes::new(),
-            WalkPurpose::BeforeFreeze => self.build_interim_manifest(&mut source),
-            WalkPurpose::BeforePass | WalkPurpose::HashesOnly => self.build_manifest(&source.index),
-        };
-        pieces.finish(&manifest)?;
-        Ok(source)
-    }
-
-    /// Leaves out the stamps of new traced files. If the freeze fails, the next attempt then compares them in full.
-    fn build_interim_manifest(&self, source: &mut CopySource<'_>) -> Bytes {
-        let new = source.tracked.iter().flat_map(TrackedFiles::list_new_leaves);
-        let stamps: Vec<_> = new.map(|leaf| (leaf, source.index.leaves[leaf].stamp.take())).collect();
-        let manifest = self.build_manifest(&source.index);
-        for (leaf, stamp) in stamps {
-            source.index.leaves[leaf].stamp = stamp;
+        if purpose != WalkPurpose::Last {
+            // The stamps of new traced files are left out. If the freeze fails, the next attempt then compares them in full.
+            let tracked = source.tracked.iter().filter(|_| purpose == WalkPurpose::BeforeFreeze);
+            let index = &mut source.index;
+            let mut stamps = Vec::new();
+            for leaf in tracked.flat_map(TrackedFiles::list_new_leaves) {
+                stamps.push((leaf, index.leaves[leaf].stamp.take()));
+                index.note_change(IndexChange::Leaf(leaf));
+            }
+            source.chain =
+                SentManifest::send(chain, index, self.format, &mut pieces)?.filter(|_| sends_patches);
+            index.changes = source.chain.is_some().then(Vec::new);
+            for (leaf, stamp) in stamps {
+                index.leaves[leaf].stamp = stamp;
+                index.note_change(IndexChange::Leaf(leaf));
+            }
         }
-        manifest
-    }
-
-    pub(crate) fn build_manifest(&self, index: &CopyIndex) -> Bytes {
-        encode_manifest(index, boot_id().ok(), self.format)
+        pieces.finish()?;
+        Ok(source)
     }
 
     /// Counts the entries and the bytes of all files. Fails at an entry that cannot be copied, before anything is sent.

@@ -117,6 +117,17 @@ pub fn measure_room(layout: &DataLayout, folder: &Path, erasable: DiskAmount) ->
     CopyRoom::Measured { free: space.room_above(reserve), after_erasing: emptied.room_above(reserve) }
 }
 
+/// What the entries below a folder take on its disk. A file counts once for each of its names there.
+pub fn measure_tree(folder: &OpenFolder) -> anyhow::Result<DiskAmount> {
+    let mut size = DiskAmount::default();
+    folder.visit_tree(|_, _, entry| {
+        size =
+            size.plus(DiskAmount { bytes: entry.st_blocks.cast_unsigned().saturating_mul(512), inodes: 1 });
+        Ok(())
+    })?;
+    Ok(size)
+}
+
 /// The most that the pass which begins with this piece can take, if the piece tells. A sparse file takes less.
 pub fn find_announced_size(piece: &StatePiece) -> Option<DiskAmount> {
     let StatePiece::Total { entries, bytes } = piece else { return None };
@@ -160,7 +171,9 @@ impl RoomGuard {
     /// Call this before the piece is written. Steps are admitted one by one, because a piece has many.
     pub(crate) fn admit_piece(&mut self, piece: &StatePiece) -> anyhow::Result<()> {
         match piece {
-            StatePiece::Bytes(bytes) | StatePiece::Manifest(bytes) => self.admit_bytes(bytes.len()),
+            StatePiece::Bytes(bytes) | StatePiece::Manifest(bytes) | StatePiece::ManifestPatch(bytes) => {
+                self.admit_bytes(bytes.len())
+            }
             StatePiece::Entry(_)
             | StatePiece::Folder { .. }
             | StatePiece::File { .. }
@@ -182,7 +195,7 @@ impl RoomGuard {
         self.admit(DiskAmount { bytes: count as u64, inodes: 0 })
     }
 
-    fn admit(&mut self, amount: DiskAmount) -> anyhow::Result<()> {
+    pub(crate) fn admit(&mut self, amount: DiskAmount) -> anyhow::Result<()> {
         if amount.check_fits(self.allowance).is_ok() {
             self.allowance = self.allowance.minus(amount);
             return Ok(());

@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use anyhow::Context;
 use bytes::Bytes;
 use quorate_host::beneath::{OpenFolder, file_type};
+use quorate_host::lent_files::Lenders;
 use rustix::fs::{FileType, syncfs};
 
 use crate::blocks::{BLOCK_BYTES, BlockReader, BlockUse};
@@ -19,25 +20,30 @@ use crate::protocol::CopyFormat;
 use crate::steps::LeafKind;
 
 /// So much of a draft gets the hashes of its pages, which take 44 MiB. The rest is compared block by block.
-const PAGED_BYTES: u64 = 64 << 30;
+pub(crate) const PAGED_BYTES: u64 = 64 << 30;
 
 /// Keeps the folders and one name of each file, removes all other entries, and returns the manifest.
-pub(crate) fn salvage_draft(draft: &OpenFolder) -> anyhow::Result<Bytes> {
+pub fn salvage_draft(draft: &OpenFolder) -> anyhow::Result<Bytes> {
     let mut index = CopyIndex::default();
     let mut folders = HashMap::from([(PathBuf::new(), ROOT)]);
     let mut blocks = BlockReader::default();
     let mut budget = PAGED_BYTES;
     let mut pace = Pace::begin();
+    let mut lenders = Lenders::of_copy(draft)?;
     draft.visit_tree(|parent, path, stat| {
         let name = path.file_name().unwrap_or_default();
         let folder = *folders
             .get(path.parent().unwrap_or(Path::new("")))
             .context("an entry came before its folder")?;
+        let lent_names = match &mut lenders {
+            Some(lenders) => lenders.find_names(path, stat)?.len(),
+            None => 0,
+        };
         match file_type(stat) {
             FileType::Directory => {
                 folders.insert(path.to_owned(), index.add_folder(folder, name.into()));
             }
-            FileType::RegularFile if stat.st_nlink == 1 => {
+            FileType::RegularFile if usize::try_from(stat.st_nlink) == Ok(1 + lent_names) => {
                 let leaf = index.add_leaf(folder, name.into(), LeafKind::File);
                 let size = stat.st_size.cast_unsigned();
                 let purpose = if (BLOCK_BYTES..budget).contains(&size) {

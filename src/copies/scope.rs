@@ -47,6 +47,15 @@ impl WalkScope {
         scope
     }
 
+    /// Adds the folders whose metadata the manifest does not vouch for, so that they get their proofs.
+    pub(crate) fn add_unproven_folders(&mut self, index: &CopyIndex) {
+        for (id, folder) in index.folders.iter().enumerate() {
+            if folder.proof.is_none() {
+                self.add_way_to(index, id);
+            }
+        }
+    }
+
     pub(crate) fn add_changes(&mut self, index: &CopyIndex, changes: ChangedNames) {
         for (watch, names) in changes {
             // A watch without a folder is that of a folder which has left the tree.
@@ -73,7 +82,7 @@ impl WalkScope {
 
     fn add_leaf(&mut self, index: &CopyIndex, leaf: LeafId) {
         if self.leaves.insert(leaf) {
-            for (folder, name) in &index.leaves[leaf].names {
+            for (folder, name) in index.leaves[leaf].names.iter() {
                 self.add_way_to(index, *folder);
                 self.names.entry(*folder).or_default().insert(name.clone());
             }

@@ -3,6 +3,7 @@
 
 use std::io::{self, Read, Seek, SeekFrom};
 use std::path::Path;
+use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use quorate_host::beneath::{OpenFolder, show_path};
@@ -13,10 +14,17 @@ use crate::protocol::CopyFormat;
 use crate::tracking::marks::fits_block;
 
 /// Reading a large folder in full would make each copy late, and a failover too.
-pub(crate) const BYTES_PER_COPY: usize = 16 << 20;
+const BYTES_PER_SECOND: usize = 256 << 10;
+const LEAST_BUDGET: usize = 1 << 20;
 pub(crate) const BYTES_PER_START: usize = 256 << 20;
 /// A small file counts as this much, for the time that it takes to open.
 const LEAST_BYTES: usize = 64 << 10;
+
+/// How many bytes to check, this long after the last check.
+pub(crate) fn choose_budget(elapsed: Option<Duration>) -> usize {
+    let seconds = elapsed.map_or(60, |elapsed| elapsed.as_secs() as usize);
+    seconds.saturating_mul(BYTES_PER_SECOND).clamp(LEAST_BUDGET, BYTES_PER_START)
+}
 
 /// Checks about `budget` bytes, from the block with the number `first` on. Returns the number to continue with.
 pub(crate) fn scrub_folder(

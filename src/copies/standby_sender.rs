@@ -8,7 +8,12 @@
 //! has open, and at those whose stamps prove nothing. That misses a file which was written through a name that the tree
 //! does not have. So all stamps are checked after the thaw, and if a file has changed unreported, a second freeze looks
 //! at every entry.
+//!
+//! A very large tree stays watched between copies, and its first pass is limited in the same way. All stamps are then
+//! compared only after a gap in the events, a mount or a passing name, and periodically. Only the periodic comparison
+//! finds a write through a new hard link outside of the tree, if the file is not open during a freeze.
 
+use std::collections::HashSet;
 use std::ffi::{OsStr, OsString};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -20,12 +25,14 @@ use quorate_host::system::boot_now;
 use quorate_model::units::BootMs;
 use rustix::fs::FileType;
 
+use crate::kept_index::{KeptIndex, KeptWatch, list_mounts};
 use crate::open_files::list_open_inodes;
 use crate::overrun::{FreezeOverrun, ReadTally};
 use crate::piece_sender::{PieceSender, PieceSink};
 use crate::protocol::{CopyFormat, StatePiece};
 use crate::reader::{PassOptions, StateReader};
 use crate::scope::WalkScope;
+use crate::sent_manifest::SentManifest;
 use crate::spool::StepSpool;
 use crate::stamps::{FileStamp, FileTime, earliest_next_time, latest_past_time};
 use crate::steps::TreeStep;
@@ -86,13 +93,31 @@ pub struct FrozenTree<'a> {
     pub options: PassOptions,
 }
 
+/// What a copy that has succeeded leaves at its source.
+pub struct SentCopy {
+    /// The freeze that the copy shows began no earlier than this.
+    pub frozen_after: BootMs,
+    /// The index of the tree whose manifest takes patches.
+    pub kept: Option<KeptIndex>,
+}
+
 /// Like [`send_frozen_folder`], for several folders. Each piece comes with the index of its tree, and no two passes overlap.
 pub fn send_frozen_trees(
     trees: Vec<FrozenTree<'_>>,
     spool_folder: &Path,
     freezer: &mut dyn Freezer,
-    mut send: impl FnMut(usize, StatePiece) -> anyhow::Result<()>,
+    send: impl FnMut(usize, StatePiece) -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
+    send_and_keep(trees, spool_folder, freezer, send).map(drop)
+}
+
+/// Like [`send_frozen_trees`], for a caller that makes further copies.
+pub fn send_and_keep(
+    trees: Vec<FrozenTree<'_>>,
+    spool_folder: &Path,
+    freezer: &mut dyn Freezer,
+    mut send: impl FnMut(usize, StatePiece) -> anyhow::Result<()>,
+) -> anyhow::Result<SentCopy> {
     let began = Instant::now();
     let mut passes = Vec::new();
     for (index, tree) in trees.into_iter().enumerate() {
@@ -111,8 +136,9 @@ pub fn send_frozen_trees(
         }
     }
     let mut has_missed = false;
+    let mut frozen_after = boot_now();
     if let Some(frozen_at) = read_frozen(&mut passes, freezer)? {
-        for pass in passes.iter().filter(|pass| pass.source.watcher.is_some()) {
+        for pass in passes.iter().filter(|pass| pass.needs_check()) {
             has_missed |= has_unreported_change(&pass.source, &(pass.open)()?, frozen_at);
         }
     }
@@ -120,23 +146,49 @@ pub fn send_frozen_trees(
         for pass in &mut passes {
             pass.source.watcher = None;
             pass.gap = Some(WatchGap::UnreportedChange);
+            pass.has_missed = true;
             if pass.source.relies_on_trace() {
                 pass.catch_up()?;
             }
         }
+        frozen_after = boot_now();
         let unchecked = read_frozen(&mut passes, freezer)?;
         assert!(unchecked.is_none(), "without a watcher, every entry is looked at");
     }
-    passes.into_iter().enumerate().try_for_each(|(index, pass)| pass.send(&mut |piece| send(index, piece)))
+    let mut kept = None;
+    for (index, pass) in passes.into_iter().enumerate() {
+        let of_tree = pass.send(&mut |piece| send(index, piece))?;
+        kept = kept.or(of_tree);
+    }
+    Ok(SentCopy { frozen_after, kept })
 }
 
 fn send_first_pass<'a>(
-    FrozenTree { reader, open, options }: FrozenTree<'a>,
+    FrozenTree { reader, open, mut options }: FrozenTree<'a>,
     spool_folder: &Path,
     send: &mut PieceSink<'_>,
 ) -> anyhow::Result<SecondPass<'a>> {
+    let root = open()?;
+    let mounts = if options.sends_patches { list_mounts(&root) } else { None };
+    let watch = options.kept.as_mut().and_then(|kept| kept.watch.take());
+    let has_missed = options.kept.as_ref().is_some_and(|kept| kept.has_missed);
     let mut gap = None;
-    let start_watcher = |source: &mut CopySource<'_>, entries| {
+    let mut compared_at = Instant::now();
+    let mut open_before = None;
+    let start_watcher = |source: &mut CopySource<'_>, entries: u64| {
+        if let Some(mut watch) = watch {
+            let scope = find_changes(&mut watch, source).filter(|_| mounts.as_ref() == Some(&watch.mounts));
+            if scope.is_some() {
+                compared_at = watch.compared_at;
+                open_before = Some(watch.open_files);
+            }
+            source.watcher = Some(watch.watcher);
+            return scope;
+        }
+        // A new watcher gives the same numbers to other folders.
+        for folder in &mut source.index.folders {
+            folder.watch = None;
+        }
         if entries >= source.tuning.watch_from_entries {
             // An earlier release takes only one walk in a pass, so a change that was missed could not be added.
             let started = if reader.format == CopyFormat::Steps {
@@ -149,11 +201,36 @@ fn send_first_pass<'a>(
                 Err(why) => gap = Some(why),
             }
         }
+        None
     };
     let options = PassOptions { purpose: WalkPurpose::BeforeFreeze, ..options };
-    let source = reader.send_pass(&open()?, options, start_watcher, send)?;
+    let source = reader.send_pass(&root, options, start_watcher, send)?;
     let spool = StepSpool::create(spool_folder).context("cannot make a file for the changes")?;
-    Ok(SecondPass { source, open, spool, gap })
+    Ok(SecondPass {
+        source,
+        open,
+        spool,
+        gap,
+        mounts,
+        compared_at,
+        open_before,
+        open_files: None,
+        has_missed,
+    })
+}
+
+/// What has changed since the last copy, or `None` if every entry has to be looked at.
+fn find_changes(watch: &mut KeptWatch, source: &CopySource<'_>) -> Option<WalkScope> {
+    watch.watcher.has_doubt = false;
+    let changes = watch.watcher.take_changes().ok()?;
+    if watch.watcher.has_doubt || watch.compared_at.elapsed() >= source.tuning.walk_all_within {
+        return None;
+    }
+    let mut scope = WalkScope::prepare(&source.index);
+    scope.add_unproven_folders(&source.index);
+    scope.add_open_files(&source.index, &watch.open_files);
+    scope.add_changes(&source.index, changes);
+    Some(scope)
 }
 
 /// Freezes the instance, reads the changes, and thaws it. If it has relied on events, returns a time that lies at or
@@ -196,9 +273,33 @@ struct SecondPass<'a> {
     spool: StepSpool,
     /// Why the freeze looks at every entry of a large tree.
     gap: Option<WatchGap>,
+    mounts: Option<Vec<u8>>,
+    compared_at: Instant,
+    /// The files that were open in the last copy's freeze, if the first pass has relied on the events since then.
+    open_before: Option<HashSet<u64>>,
+    /// The files that were open in this freeze, if they are known.
+    open_files: Option<HashSet<u64>>,
+    has_missed: bool,
 }
 
 impl SecondPass<'_> {
+    /// True if all stamps have to be checked after a freeze that has relied on events.
+    fn needs_check(&self) -> bool {
+        self.source.watcher.as_ref().is_some_and(|watcher| watcher.has_doubt || self.open_before.is_none())
+    }
+
+    /// Ends the watches, unless the next copy can rely on them.
+    fn take_watch(&mut self) -> Option<KeptWatch> {
+        let mut watch = KeptWatch {
+            watcher: self.source.watcher.take()?,
+            open_files: self.open_files.take()?,
+            mounts: self.mounts.take()?,
+            compared_at: self.compared_at,
+        };
+        let is_large = self.source.index.count_entries() >= self.source.tuning.keep_watch_from_entries;
+        (is_large && !self.has_missed && watch.watcher.reserve()).then_some(watch)
+    }
+
     /// Reads what has changed since the first pass, so that the freeze need not.
     fn catch_up(&mut self) -> anyhow::Result<()> {
         self.source.catch_up(&(self.open)()?, WalkPurpose::BeforeFreeze, FROZEN_BACKLOG_BYTES, &mut |step| {
@@ -219,7 +320,11 @@ impl SecondPass<'_> {
             }
         };
         scope.add_open_files(index, &open_files);
-        match self.source.watcher.as_ref()?.take_changes() {
+        if let Some(open_before) = &self.open_before {
+            scope.add_open_files(index, open_before);
+        }
+        self.open_files = Some(open_files);
+        match self.source.watcher.as_mut()?.take_changes() {
             Ok(changes) => scope.add_changes(index, changes),
             Err(why) => {
                 self.gap = Some(why);
@@ -262,14 +367,15 @@ impl SecondPass<'_> {
             largest: if is_traced { changes.largest } else { tally.largest },
             is_traced,
             full_walk,
+            lacks_watches: self.gap == Some(WatchGap::TooManyFolders),
             untraced,
         }
         .into())
     }
 
-    fn send(mut self, send: &mut PieceSink<'_>) -> anyhow::Result<()> {
-        // The watches are given back before the network can hold this thread up.
-        self.source.watcher = None;
+    fn send(mut self, send: &mut PieceSink<'_>) -> anyhow::Result<Option<KeptIndex>> {
+        // Other watches are given back before the network can hold this thread up.
+        let watch = self.take_watch();
         self.source.report_placeholders();
         let index = &self.source.index;
         let mut pieces = PieceSender::new(self.source.reader.format, &self.source.tuning, send);
@@ -280,7 +386,18 @@ impl SecondPass<'_> {
         if let Some(tracked) = &mut self.source.tracked {
             tracked.check(index, Comparison::InTurn, &mut || pieces.keep_alive())?;
         }
-        pieces.finish(&self.source.reader.build_manifest(index))
+        let CopySource { mut index, chain, walk_number, reader, .. } = self.source;
+        let takes_patches = chain.is_some();
+        let chain = SentManifest::send(chain, &mut index, reader.format, &mut pieces)?;
+        pieces.finish()?;
+        let has_missed = self.has_missed;
+        Ok(chain.filter(|_| takes_patches).map(|chain| KeptIndex {
+            index,
+            chain,
+            walk_number,
+            watch,
+            has_missed,
+        }))
     }
 }
 

@@ -2,60 +2,49 @@
 //!
 //! # Safety
 //!
-//! Half a copy must never count. So there are two folders, `a` and `b`, and a record that names one of them as the copy.
-//! Passes change only the other one, the spare. Once the spare is complete and synced, renaming a new record into place
-//! swaps the two roles. After a crash or a full disk at any point, the record names a complete folder.
+//! Half a copy must never count. A first copy counts only once it is complete and synced, when a record names its folder.
+//! Each later one is received into a journal, which leaves the folder as it is. Once the journal is complete and synced,
+//! a new record commits it and calls it pending. It is then applied, and the record is written once more. After a crash
+//! at any point, the folder is either the old copy, or becomes the new one when the journal is applied again.
 //!
-//! Each folder has a manifest, so that only differences are sent. It is removed before the folder changes and written
-//! afterwards, so it never describes other contents. A seal is stored with it, and a folder that something else has
-//! changed since then is neither built on nor started on.
+//! Only a [`HeldCopy`] may be started on or put aside, and there is none while a journal is pending.
 //!
-//! A complete copy of the wrong folder must not count either. If the state folder is suddenly empty or has none of its
-//! earlier entries, the spare does not become the copy until an operator has accepted that. The operator accepts it
-//! with `--keep`, which records the slot's home again. The standby continues once it sees that later revision.
-//!
-//! Two folders double the space, and each change is sent twice. In return, the store needs neither reflinks nor a
-//! journal, and a migration can start from the spare while the copy stays.
+//! The copy has a manifest, so that only differences are sent, and a seal. A folder that something else has changed is
+//! not started on. It is hashed, and the next update repairs it.
 
+use std::io;
 use std::io::ErrorKind::{InvalidData, NotFound};
-use std::io::{self, Read};
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError, mpsc};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, MutexGuard};
+use std::time::{Duration, Instant};
 
-use anyhow::{Context, bail, ensure};
-use bytes::Bytes;
-use quorate_host::atomic_file::replace_beneath;
-use quorate_host::beneath::{OpenFolder, is_gone};
+use anyhow::{Context, ensure};
+use quorate_host::beneath::OpenFolder;
 use quorate_host::data_folder::FoundFolder;
 use quorate_host::file_modes::{OWNER_ONLY, make_folder};
-use quorate_host::file_owners::FileOwners;
 use quorate_host::layout::{DataLayout, STANDBY, parse_slot_dir_name, slot_dir_name};
-use quorate_host::local_copy::{LOST_AND_FOUND, copy_folder, discard_folder};
-use quorate_host::stack_folder::list_volume_folders;
+use quorate_host::local_copy::{copy_folder, discard_folder};
+use quorate_host::lock::lock;
 use quorate_host::state_disk::{check_state_disk, list_entries, list_state_roots};
 use quorate_model::data::{DataFolder, DataMark};
-use quorate_model::ids::{Revision, SlotId, Token};
+use quorate_model::ids::SlotId;
 use quorate_model::standby::StandbyRecord;
-use quorate_transport::message::{decode_message, encode_message};
+use quorate_model::units::Millis;
 use rustix::fs::fsync;
-use sha2::{Digest as _, Sha256};
+use rustix::io::Errno;
 
-use crate::protocol::{StandbyAnswer, StatePiece};
-use crate::reader::{PassOptions, StateReader};
-use crate::room::is_fault_of_own_disk;
-use crate::salvage::salvage_draft;
-use crate::scrub::{BYTES_PER_COPY, BYTES_PER_START, scrub_folder};
+use crate::crash_points::pass_crash_point;
+use crate::journal::{JOURNAL, apply_journal};
+use crate::scrub::{BYTES_PER_START, scrub_folder};
 use crate::seal::{Seal, compute_seal};
-use crate::tree_search::has_file;
-use crate::writer::write_pass;
+use crate::standby_manifest::StandbyManifest;
+use crate::standby_record::{
+    REFUSAL_FILE, RecordedCopy, SIDES, read_seal, remove_records, save_seal, seal_name,
+};
 
-const SIDES: [&str; 2] = ["a", "b"];
-const RECORD_FILE: &str = "record";
-/// Stands in for a record that is damaged or missing. Earlier releases leave it outdated, so it names its folder's manifest.
-const SECOND_RECORD_FILE: &str = "second-record";
-/// Exists while the copy is not replaced, and names the newest data as State recorded them at the first refusal.
-const REFUSAL_FILE: &str = "refusal";
+/// For so long, [`StandbyStore::recall_record`] may miss what another program has done to the store.
+const RECALL_FOR: Duration = Duration::from_secs(10);
 
 /// The slots of which this node has anything as a standby.
 pub fn list_stored_slots(layout: &DataLayout) -> Vec<SlotId> {
@@ -65,28 +54,41 @@ pub fn list_stored_slots(layout: &DataLayout) -> Vec<SlotId> {
     entries.filter_map(|entry| parse_slot_dir_name(entry.file_name()?.to_str()?)).collect()
 }
 
-/// Why a complete new copy is not like the data that it would replace.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Mismatch {
-    /// The old copy has files, and the new one has none.
-    Emptied,
-    /// The new copy has none of the entries at the top of the old one.
-    Unrelated,
-}
-
-/// The folders of one slot. A process has one such value for each slot.
+/// The copy of one slot. A process has one such value for each slot. Its locks are taken in the order of the fields.
 pub struct StandbyStore {
     slot: SlotId,
     layout: DataLayout,
-    /// Held briefly, so that a failover never waits for a transfer from the dead node.
-    copy_turn: Mutex<()>,
-    /// Held for a whole transfer, and taken before `copy_turn`.
-    spare_turn: Mutex<()>,
-    /// For each folder, the number of the next block to check for rot.
-    scrubbed: [AtomicUsize; 2],
+    /// Held for a whole transfer.
+    pub(crate) update_turn: Mutex<UpdateMemory>,
+    /// Held while the folder changes or moves. A failover never waits for a transfer from the dead node.
+    pub(crate) copy_turn: Mutex<()>,
+    /// Held while the record is written. It has the record as it was last recalled.
+    record_turn: Mutex<Option<(Instant, Option<StandbyRecord>)>>,
+    /// True if the last attempt to apply a journal failed.
+    is_stuck: AtomicBool,
 }
 
-/// The complete copy. It keeps that role for as long as this value exists.
+/// What one update leaves for the next.
+#[derive(Default)]
+pub(crate) struct UpdateMemory {
+    pub(crate) inspected_at: Option<Instant>,
+    /// The number of the next block to check for rot.
+    pub(crate) next_block: usize,
+    pub(crate) distrusts_manifest: bool,
+    /// A manifest that is not stored yet, and that holds while the folder has this seal.
+    pub(crate) uncommitted: Option<(Seal, StandbyManifest)>,
+}
+
+/// The complete copy, as it was at one moment.
+pub struct StoredCopy<'a> {
+    pub record: StandbyRecord,
+    /// True if a part of it is still in the journal.
+    pub is_pending: bool,
+    store: &'a StandbyStore,
+    side: usize,
+}
+
+/// The complete copy, all of it in its folder. It does not change for as long as this value exists.
 pub struct HeldCopy<'a> {
     /// What was stored with it.
     pub record: StandbyRecord,
@@ -95,28 +97,16 @@ pub struct HeldCopy<'a> {
     _turn: MutexGuard<'a, ()>,
 }
 
-/// The folder that the next copy is written to.
-pub struct SpareFolder<'a> {
-    store: &'a StandbyStore,
-    folder: OpenFolder,
-    side: usize,
-    _turn: MutexGuard<'a, ()>,
-}
-
-/// The locks protect only files, which are consistent at every moment.
-fn take_turn(turn: &Mutex<()>) -> MutexGuard<'_, ()> {
-    turn.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl StandbyStore {
     /// Does not touch the disk.
     pub fn new(layout: &DataLayout, slot: SlotId) -> Self {
         Self {
             slot,
             layout: layout.clone(),
+            update_turn: Mutex::default(),
             copy_turn: Mutex::default(),
-            spare_turn: Mutex::default(),
-            scrubbed: Default::default(),
+            record_turn: Mutex::default(),
+            is_stuck: AtomicBool::new(false),
         }
     }
 
@@ -137,18 +127,46 @@ impl StandbyStore {
     }
 
     /// The complete copy, for reports. One that cannot be read now is not reported, so no failover counts on it.
-    pub fn find_copy(&self) -> Option<HeldCopy<'_>> {
-        self.read_copy().ok()?
+    /// Never waits, and never writes.
+    pub fn find_copy(&self) -> Option<StoredCopy<'_>> {
+        let RecordedCopy { side, record, end } = self.read_recorded().ok()??;
+        let is_stuck = end.is_pending && self.is_stuck.load(Ordering::Relaxed);
+        (!is_stuck).then_some(StoredCopy { record, is_pending: end.is_pending, store: self, side })
     }
 
-    /// The complete copy, for callers that would overwrite or erase one that a passing error hides.
+    /// The record of [`Self::find_copy`], mostly without a look at the disk.
+    pub fn recall_record(&self) -> Option<StandbyRecord> {
+        let mut recalled = lock(&self.record_turn);
+        if self.copy_turn.try_lock().is_err() {
+            return self.find_copy().map(|copy| copy.record);
+        }
+        recalled.take_if(|(at, _)| at.elapsed() >= RECALL_FOR);
+        recalled.get_or_insert_with(|| (Instant::now(), self.find_copy().map(|copy| copy.record))).1.clone()
+    }
+
+    /// The record, for callers that would overwrite or erase a copy that a passing error hides.
+    pub fn read_record(&self) -> io::Result<Option<StandbyRecord>> {
+        Ok(self.read_recorded()?.map(|copy| copy.record))
+    }
+
+    /// The complete copy, to start on or to put aside. Applies a pending journal first, and checks nothing else. Fails
+    /// with `InvalidData` if there is a copy that cannot be used. Only the node's own process may call this.
     pub fn read_copy(&self) -> io::Result<Option<HeldCopy<'_>>> {
-        let turn = take_turn(&self.copy_turn);
-        match self.read_record() {
-            Ok((side, record)) => Ok(Some(HeldCopy { record, store: self, side, _turn: turn })),
-            // There was no complete copy yet, or a start has taken its folder.
+        let turn = lock(&self.copy_turn);
+        let Some(RecordedCopy { side, record, end }) = self.read_recorded()? else { return Ok(None) };
+        if end.is_pending {
+            self.recover(side).map_err(|error| io::Error::new(InvalidData, format!("{error:#}")))?;
+        }
+        // The holder may take the folder.
+        *lock(&self.record_turn) = None;
+        Ok(Some(HeldCopy { record, store: self, side, _turn: turn }))
+    }
+
+    pub(crate) fn read_recorded(&self) -> io::Result<Option<RecordedCopy>> {
+        match OpenFolder::open(&self.path()).and_then(|holder| RecordedCopy::read(&holder)) {
+            Ok(copy) => Ok(Some(copy)),
             Err(error) if error.kind() == NotFound => Ok(None),
-            // Either folder may be all that is left of the data.
+            // The folder may be all that is left of the data.
             Err(error) if error.kind() == InvalidData => Err(io::Error::new(
                 InvalidData,
                 format!(
@@ -160,54 +178,83 @@ impl StandbyStore {
         }
     }
 
-    fn read_record(&self) -> io::Result<(usize, StandbyRecord)> {
-        let folder = OpenFolder::open(&self.path())?;
-        let (side, record): (usize, _) = match read_checked(&folder, RECORD_FILE) {
-            Ok(bytes) => decode_message(&bytes).or(Err(InvalidData))?,
-            Err(error) if matches!(error.kind(), NotFound | InvalidData) => {
-                read_second_record(&folder).ok_or(error)?
-            }
-            Err(error) => return Err(error),
-        };
-        folder.open_folder(SIDES.get(side).ok_or(InvalidData)?)?;
-        Ok((side, record))
+    pub(crate) fn save_recorded(&self, holder: &OpenFolder, copy: &RecordedCopy) -> io::Result<()> {
+        let mut recalled = lock(&self.record_turn);
+        *recalled = None;
+        copy.save(holder)
     }
 
-    /// Waits until no transfer uses the spare folder.
-    pub fn open_spare(&self) -> anyhow::Result<SpareFolder<'_>> {
-        let turn = take_turn(&self.spare_turn);
+    fn change_record(&self, change: impl FnOnce(&mut RecordedCopy)) -> io::Result<()> {
+        let mut recalled = lock(&self.record_turn);
+        *recalled = None;
+        let holder = OpenFolder::open(&self.path())?;
+        let mut copy = RecordedCopy::read(&holder)?;
+        change(&mut copy);
+        copy.save(&holder)
+    }
+
+    fn forget_copy(&self, holder: &OpenFolder) -> io::Result<()> {
+        let mut recalled = lock(&self.record_turn);
+        *recalled = None;
+        remove_records(holder)
+    }
+
+    /// Adds the loss to this record, unless an update has replaced it.
+    pub fn save_loss(&self, record: &StandbyRecord, loss: Millis) -> io::Result<()> {
+        self.change_record(|copy| {
+            if copy.record == *record {
+                copy.record.loss = Some(loss);
+            }
+        })
+    }
+
+    /// Finishes an update that was interrupted after its commit. The caller holds `copy_turn`.
+    fn recover(&self, side: usize) -> anyhow::Result<()> {
+        self.is_stuck.store(true, Ordering::Relaxed);
+        // The second record may still call the folder whole.
+        self.change_record(|_| ())?;
+        self.apply_pending(&OpenFolder::open(&self.path())?, side)
+    }
+
+    /// The caller holds `copy_turn`.
+    pub(crate) fn apply_pending(&self, holder: &OpenFolder, side: usize) -> anyhow::Result<()> {
+        let apply = || -> anyhow::Result<()> {
+            save_seal(holder, side, apply_journal(holder, &holder.open_folder(SIDES[side])?)?)?;
+            self.change_record(|copy| copy.end.is_pending = false)?;
+            pass_crash_point()?;
+            Ok(holder.remove_all(JOURNAL)?)
+        };
+        self.is_stuck.store(false, Ordering::Relaxed);
+        let applied = apply();
+        self.is_stuck.store(applied.is_err(), Ordering::Relaxed);
+        applied.context("cannot finish the last update of the standby copy")
+    }
+
+    /// Opens the slot's folder on the state disk, with no journal pending.
+    pub(crate) fn open_for_update(&self) -> anyhow::Result<OpenFolder> {
         check_state_disk(&self.layout)?;
+        let turn = lock(&self.copy_turn);
+        if let Some(copy) = self.read_recorded()?.filter(|copy| copy.end.is_pending) {
+            match self.recover(copy.side) {
+                // The folder is neither the old copy nor the new one, but a first copy can build on it.
+                Err(error) if is_damage(&error) => self.forget_copy(&OpenFolder::open(&self.path())?)?,
+                recovered => recovered?,
+            }
+        }
+        drop(turn);
         let root = self.layout.standby_root();
         make_folder(&root, OWNER_ONLY).with_context(|| format!("cannot make {}", root.display()))?;
         self.move_to_state_disk()?;
         let path = self.path_on_state_disk();
         let opened = make_folder(&path, OWNER_ONLY).and_then(|()| OpenFolder::open(&path));
-        let folder = opened.with_context(|| format!("cannot make {}", path.display()))?;
-        let side = match self.read_copy()? {
-            Some(copy) => 1 - copy.side,
-            None => {
-                // A record whose folder was taken must not come to name a new, incomplete one.
-                folder.remove_all(RECORD_FILE)?;
-                folder.remove_all(SECOND_RECORD_FILE)?;
-                folder.remove_all(REFUSAL_FILE)?;
-                fsync(&folder)?;
-                fsync(OpenFolder::open(&root)?)?;
-                // The folder that still has a manifest needs only the differences.
-                usize::from(read_manifest(&folder, 1).is_some())
-            }
-        };
-        let spare = SpareFolder { store: self, folder, side, _turn: turn };
-        // A folder that cannot be examined is written anew too, which is the only way to repair it.
-        if !spare.manifest().is_empty() && !is_unchanged(&spare.folder, side).unwrap_or(false) {
-            spare.forget_manifest()?;
+        let holder = opened.with_context(|| format!("cannot make {}", path.display()))?;
+        if self.find_copy().is_none() {
+            fsync(OpenFolder::open(&root)?)?;
         }
-        if spare.is_first_copy() && spare.continue_draft().is_err() {
-            spare.discard_draft();
-        }
-        Ok(spare)
+        Ok(holder)
     }
 
-    /// Brings the folders from a former state disk to the current one. The old copy counts until the new one is complete.
+    /// Brings the copy from a former state disk to the current one. The old copy counts until the new one is complete.
     fn move_to_state_disk(&self) -> anyhow::Result<()> {
         let name = slot_dir_name(&self.slot);
         let wanted = self.path_on_state_disk();
@@ -230,49 +277,60 @@ impl StandbyStore {
         Ok(())
     }
 
-    /// Erases both folders. The record goes first, so that a half-erased folder is no copy.
+    /// Erases the copy. The record goes first, so that a half-erased folder is no copy.
     pub fn erase(&self) -> anyhow::Result<()> {
-        let _spare = take_turn(&self.spare_turn);
+        let mut memory = lock(&self.update_turn);
+        *memory = UpdateMemory::default();
         let path = self.path();
         let folder = OpenFolder::open(&path)?;
-        let copy = take_turn(&self.copy_turn);
-        for name in [RECORD_FILE, SECOND_RECORD_FILE, &manifest_name(0), &manifest_name(1)] {
-            folder.remove_all(name)?;
-        }
-        drop(copy);
-        fsync(&folder)?;
+        let turn = lock(&self.copy_turn);
+        self.forget_copy(&folder)?;
+        drop(turn);
         Ok(open_parent(&path)?.remove_all(slot_dir_name(&self.slot))?)
     }
 
-    /// The generation and revision of the newest data at the time when this node first refused to copy them.
-    pub fn read_refusal(&self) -> io::Result<Option<(Token, Revision)>> {
-        match OpenFolder::open(&self.path()).and_then(|folder| read_checked(&folder, REFUSAL_FILE)) {
-            Ok(bytes) => Ok(decode_message(&bytes).ok()),
-            // If the file is damaged, the next copy is refused again, which writes a new one.
-            Err(error) if matches!(error.kind(), NotFound | InvalidData) => Ok(None),
-            Err(error) => Err(error),
-        }
+    /// True if release 0.12 has kept this copy because the newest data were emptied, and no update has come since.
+    pub fn was_refused(&self) -> io::Result<bool> {
+        self.path().join(REFUSAL_FILE).try_exists()
     }
+
+    fn describe_folder(&self, side: usize, record: &StandbyRecord) -> FoundFolder {
+        let holder = self.path();
+        let dir = SIDES[side].to_owned();
+        let report = DataFolder {
+            slot: self.slot.clone(),
+            mark: DataMark { generation: record.generation, base: None },
+            is_aside: true,
+            path: holder.join(&dir).display().to_string(),
+            bytes: Some(record.bytes),
+            written_at: Some(record.taken_at),
+        };
+        FoundFolder { report, holder, dir }
+    }
+}
+
+/// True if a part of the journal or of the folder is missing or damaged, so that no further attempt can succeed.
+fn is_damage(error: &anyhow::Error) -> bool {
+    let cause = error.root_cause();
+    let kind = cause.downcast_ref::<io::Error>().map(io::Error::kind);
+    matches!(kind, Some(NotFound | InvalidData)) || cause.downcast_ref::<Errno>() == Some(&Errno::NOENT)
 }
 
 fn open_parent(path: &Path) -> io::Result<OpenFolder> {
     OpenFolder::open(path.parent().unwrap_or(path))
 }
 
+impl StoredCopy<'_> {
+    /// Where the copy lies, for reports.
+    pub fn to_found_folder(&self) -> FoundFolder {
+        self.store.describe_folder(self.side, &self.record)
+    }
+}
+
 impl HeldCopy<'_> {
     /// The copy as a folder that can be moved into place or aside.
     pub fn to_found_folder(&self) -> FoundFolder {
-        let holder = self.store.path();
-        let dir = SIDES[self.side].to_owned();
-        let report = DataFolder {
-            slot: self.store.slot.clone(),
-            mark: DataMark { generation: self.record.generation, base: None },
-            is_aside: true,
-            path: holder.join(&dir).display().to_string(),
-            bytes: Some(self.record.bytes),
-            written_at: Some(self.record.taken_at),
-        };
-        FoundFolder { report, holder, dir }
+        self.store.describe_folder(self.side, &self.record)
     }
 
     /// Fails if something else than a pass has changed the copy, so that it is no longer what the source sent.
@@ -287,283 +345,14 @@ impl HeldCopy<'_> {
             self.store.slot,
             seal.display()
         );
-        ensure!(is_unchanged(&folder, self.side)?, "{refusal}");
+        let copy = folder.open_folder(SIDES[self.side])?;
+        if let Some(sealed) = read_seal(&folder, self.side)? {
+            ensure!(compute_seal(&copy)? == sealed, "{refusal}");
+        }
         if seal.try_exists()? {
-            let manifest = read_manifest(&folder, self.side).unwrap_or_default();
-            scrub_folder(&folder.open_folder(SIDES[self.side])?, &manifest, 0, BYTES_PER_START)
-                .context(refusal)?;
+            let manifest = RecordedCopy::read(&folder)?.open_manifest(&folder).read(&folder);
+            scrub_folder(&copy, &manifest, 0, BYTES_PER_START).context(refusal)?;
         }
         Ok(())
     }
-
-    pub fn save_record(&self) -> anyhow::Result<()> {
-        let folder = OpenFolder::open(&self.store.path())?;
-        let second = encode_message(&(self.side, &self.record, digest_manifest(&folder, self.side)));
-        write_checked(&folder, SECOND_RECORD_FILE, &second)?;
-        write_checked(&folder, RECORD_FILE, &encode_message(&(self.side, &self.record)))
-    }
-}
-
-impl SpareFolder<'_> {
-    /// The manifest of what the folder holds; empty if it holds nothing usable.
-    pub fn manifest(&self) -> Bytes {
-        read_manifest(&self.folder, self.side).unwrap_or_default()
-    }
-
-    /// Removes the spare, so that the next pass sends everything.
-    pub fn discard(&self) -> anyhow::Result<()> {
-        self.forget_manifest()?;
-        Ok(self.folder.remove_all(SIDES[self.side])?)
-    }
-
-    /// Fills a missing or damaged spare from the complete copy, so that the whole folder crosses the network only once.
-    pub fn fill_from_copy(&self, reader: &StateReader<'_>) -> anyhow::Result<()> {
-        let other = 1 - self.side;
-        let is_needed = self.manifest().is_empty();
-        let Some(manifest) = is_needed.then(|| read_manifest(&self.folder, other)).flatten() else {
-            return Ok(());
-        };
-        if !is_unchanged(&self.folder, other)? {
-            return Ok(());
-        }
-        let source = self.folder.open_folder(SIDES[other])?;
-        self.discard()?;
-        let (pieces, received) = mpsc::sync_channel(8);
-        let written = std::thread::scope(|scope| {
-            scope.spawn(move || {
-                reader.send_folder(Some(&source), PassOptions::default(), |piece| Ok(pieces.send(piece)?))
-            });
-            write_pass(&self.folder, SIDES[self.side], reader.owners, received.into_iter())
-        });
-        written.inspect_err(|_| self.discard_draft())?;
-        // If a failover has taken the copy meanwhile, an instance may have written to it.
-        self.folder.open_folder(SIDES[other]).context("the copy was taken")?;
-        self.save_manifest(&manifest)
-    }
-
-    /// Checks the next part of the spare for rot, and returns the damage. The next pass then sends everything. This comes
-    /// after [`Self::fill_from_copy`], because the complete copy may be damaged too.
-    pub fn scrub(&self) -> anyhow::Result<Option<anyhow::Error>> {
-        let Some(manifest) = read_manifest(&self.folder, self.side) else { return Ok(None) };
-        let folder = self.folder.open_folder(SIDES[self.side])?;
-        let position = &self.store.scrubbed[self.side];
-        match scrub_folder(&folder, &manifest, position.load(Ordering::Relaxed), BYTES_PER_COPY) {
-            Ok(next) => {
-                position.store(next, Ordering::Relaxed);
-                Ok(None)
-            }
-            Err(damage) => {
-                self.discard()?;
-                Ok(Some(damage))
-            }
-        }
-    }
-
-    /// Writes the source's passes. Succeeds only if the source calls them complete, and returns the size of the files.
-    pub fn receive(
-        &self,
-        owners: &FileOwners,
-        mut next: impl FnMut() -> anyhow::Result<StandbyAnswer>,
-    ) -> anyhow::Result<u64> {
-        let mut size = None;
-        loop {
-            match next()? {
-                StandbyAnswer::Working => {}
-                StandbyAnswer::Complete => return size.context("the source sent nothing"),
-                StandbyAnswer::Piece(first) => {
-                    let received = self.receive_pass(owners, first, &mut next);
-                    if received
-                        .as_ref()
-                        .is_err_and(|error| is_fault_of_own_disk(error) || !self.is_first_copy())
-                    {
-                        self.discard_draft();
-                    }
-                    size = Some(received?);
-                }
-            }
-        }
-    }
-
-    fn receive_pass(
-        &self,
-        owners: &FileOwners,
-        first: StatePiece,
-        next: &mut impl FnMut() -> anyhow::Result<StandbyAnswer>,
-    ) -> anyhow::Result<u64> {
-        self.forget_manifest()?;
-        let mut size = 0;
-        let mut received = Ok(());
-        let rest = std::iter::from_fn(|| next_piece(next).map_err(|error| received = Err(error)).ok());
-        let pieces = std::iter::once(first).chain(rest).inspect(|piece| {
-            if let StatePiece::Total { bytes, .. } = piece {
-                size = *bytes;
-            }
-        });
-        let written = write_pass(&self.folder, SIDES[self.side], owners, pieces);
-        self.save_manifest(&received.and(written)?.manifest)?;
-        Ok(size)
-    }
-
-    /// Compares a spare that [`Self::receive`] has filled with the copy that it would replace.
-    pub fn find_mismatch(&self) -> anyhow::Result<Option<Mismatch>> {
-        let Some(side) = self.store.read_copy()?.map(|copy| copy.side) else { return Ok(None) };
-        assert_ne!(side, self.side, "passes never change the complete copy");
-        let old = self.folder.open_folder(SIDES[side])?;
-        let new = self.folder.open_folder(SIDES[self.side])?;
-        if !has_file(&old)? {
-            return Ok(None);
-        }
-        if !has_file(&new)? {
-            return Ok(Some(Mismatch::Emptied));
-        }
-        for name in old.read_names()?.iter().filter(|name| *name != LOST_AND_FOUND) {
-            match new.stat_entry(name) {
-                Ok(_) => return Ok(None),
-                Err(error) if is_gone(&error) => {}
-                Err(error) => return Err(error.into()),
-            }
-        }
-        Ok(Some(Mismatch::Unrelated))
-    }
-
-    /// Names a guarded volume of a stack that has files in the copy and none in the spare.
-    pub fn find_emptied_volume(&self, is_guarded: impl Fn(&str) -> bool) -> anyhow::Result<Option<String>> {
-        let Some(side) = self.store.read_copy()?.map(|copy| copy.side) else { return Ok(None) };
-        let old = self.folder.open_folder(SIDES[side])?;
-        let new = self.folder.open_folder(SIDES[self.side])?;
-        for (name, volume) in list_volume_folders(&old)? {
-            let is_filled = |state: &OpenFolder| match state.open_folder(&name) {
-                Err(error) if is_gone(&error) => Ok(false),
-                opened => has_file(&opened?),
-            };
-            if is_guarded(&volume) && is_filled(&old)? && !is_filled(&new)? {
-                return Ok(Some(volume));
-            }
-        }
-        Ok(None)
-    }
-
-    /// Records that the spare does not become the copy, until State has these data at a later revision.
-    pub fn refuse(&self, generation: Token, since: Revision) -> anyhow::Result<()> {
-        write_checked(&self.folder, REFUSAL_FILE, &encode_message(&(generation, since)))
-    }
-
-    /// Makes the spare the copy, after [`Self::receive`] has succeeded. `check` runs while no start can take the old copy.
-    pub fn commit(
-        &mut self,
-        record: StandbyRecord,
-        check: impl FnOnce() -> anyhow::Result<()>,
-    ) -> anyhow::Result<()> {
-        let turn = take_turn(&self.store.copy_turn);
-        check()?;
-        HeldCopy { record, store: self.store, side: self.side, _turn: turn }.save_record()?;
-        self.side = 1 - self.side;
-        Ok(self.folder.remove_all(REFUSAL_FILE)?)
-    }
-
-    /// Gives the spare to a migration, which then needs only the changes. Returns its manifest, or none if it has none.
-    pub fn move_to(self, folder: &OpenFolder, name: &str) -> anyhow::Result<Bytes> {
-        let manifest = self.manifest();
-        if !manifest.is_empty() {
-            self.forget_manifest()?;
-            self.folder.rename(SIDES[self.side], folder, name)?;
-        }
-        Ok(manifest)
-    }
-
-    /// The seal is written first, so that every manifest of this release has one.
-    fn save_manifest(&self, manifest: &[u8]) -> anyhow::Result<()> {
-        let seal = compute_seal(&self.folder.open_folder(SIDES[self.side])?)?;
-        write_checked(&self.folder, &seal_name(self.side), &[&Sha256::digest(manifest)[..], &seal].concat())?;
-        write_checked(&self.folder, &manifest_name(self.side), manifest)
-    }
-
-    fn forget_manifest(&self) -> anyhow::Result<()> {
-        self.folder.remove_all(manifest_name(self.side))?;
-        Ok(fsync(&self.folder)?)
-    }
-
-    /// A later copy needs no draft to continue from, because the spare is filled from the complete copy.
-    fn is_first_copy(&self) -> bool {
-        self.store.find_copy().is_none()
-    }
-
-    /// Makes the draft of an interrupted pass the spare. Fails if there is none.
-    fn continue_draft(&self) -> anyhow::Result<()> {
-        let name = SIDES[self.side];
-        let draft = format!("{name}.part");
-        let manifest = salvage_draft(&self.folder.open_folder(&draft)?)?;
-        self.forget_manifest()?;
-        self.folder.remove_all(name)?;
-        self.folder.rename(&draft, &self.folder, name)?;
-        self.save_manifest(&manifest)
-    }
-
-    /// A pass that has filled the disk must not leave it full.
-    fn discard_draft(&self) {
-        let _removed_by_the_next_pass = self.folder.remove_all(format!("{}.part", SIDES[self.side]));
-    }
-}
-
-fn next_piece(next: &mut impl FnMut() -> anyhow::Result<StandbyAnswer>) -> anyhow::Result<StatePiece> {
-    loop {
-        match next()? {
-            StandbyAnswer::Piece(piece) => return Ok(piece),
-            StandbyAnswer::Working => {}
-            StandbyAnswer::Complete => bail!("the copy ended in the middle of a pass"),
-        }
-    }
-}
-
-fn read_second_record(folder: &OpenFolder) -> Option<(usize, StandbyRecord)> {
-    let bytes = read_checked(folder, SECOND_RECORD_FILE).ok()?;
-    let (side, record, manifest): (usize, _, Option<[u8; 32]>) = decode_message(&bytes).ok()?;
-    // The caller notices a folder that a start has taken.
-    let is_taken = folder.stat_entry(SIDES.get(side)?).is_err_and(|error| is_gone(&error));
-    (is_taken || digest_manifest(folder, side)? == manifest?).then_some((side, record))
-}
-
-fn digest_manifest(folder: &OpenFolder, side: usize) -> Option<[u8; 32]> {
-    read_manifest(folder, side).map(|manifest| Sha256::digest(manifest).into())
-}
-
-fn manifest_name(side: usize) -> String {
-    format!("{}.manifest", SIDES[side])
-}
-
-fn seal_name(side: usize) -> String {
-    format!("{}.seal", SIDES[side])
-}
-
-/// False if the folder's seal shows a change. Release 0.8 writes no seal and leaves an old one in place, so a seal
-/// counts only together with the manifest that it names.
-fn is_unchanged(folder: &OpenFolder, side: usize) -> anyhow::Result<bool> {
-    let stored = match read_checked(folder, &seal_name(side)) {
-        Ok(stored) => stored,
-        Err(error) if matches!(error.kind(), NotFound | InvalidData) => return Ok(true),
-        Err(error) => return Err(error.into()),
-    };
-    let manifest = Sha256::digest(read_manifest(folder, side).unwrap_or_default());
-    let Some(sealed) = stored.strip_prefix(&manifest[..]) else { return Ok(true) };
-    let found: Seal = compute_seal(&folder.open_folder(SIDES[side])?)?;
-    Ok(sealed == found)
-}
-
-/// A manifest only saves traffic. Without one, for whatever reason, the whole folder is sent again.
-fn read_manifest(folder: &OpenFolder, side: usize) -> Option<Bytes> {
-    folder.open_folder(SIDES[side]).ok()?;
-    read_checked(folder, &manifest_name(side)).ok().filter(|manifest| !manifest.is_empty())
-}
-
-/// Reads a file that [`write_checked`] wrote.
-fn read_checked(folder: &OpenFolder, name: &str) -> io::Result<Bytes> {
-    let mut bytes = Vec::new();
-    folder.open_file(name)?.read_to_end(&mut bytes)?;
-    let checksum = bytes.split_off(bytes.len().saturating_sub(Sha256::output_size()));
-    if Sha256::digest(&bytes)[..] == checksum[..] { Ok(bytes.into()) } else { Err(InvalidData.into()) }
-}
-
-/// Replaces a file atomically and durably, with a checksum at its end.
-fn write_checked(folder: &OpenFolder, name: &str, bytes: &[u8]) -> anyhow::Result<()> {
-    Ok(replace_beneath(folder, &format!("{name}.new"), name, &[bytes, &Sha256::digest(bytes)[..]])?)
 }

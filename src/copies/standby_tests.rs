@@ -11,10 +11,14 @@ use quorate_host::layout::DataLayout;
 use quorate_host::system::{Account, boot_id};
 use quorate_model::standby::StandbyRecord;
 use quorate_model::units::BootMs;
+use quorate_transport::message::encode_message;
+use sha2::{Digest as _, Sha256};
 
+use crate::checked_file::write_checked;
 use crate::progress::CopyProgress;
 use crate::protocol::StandbyAnswer;
 use crate::reader::{PassOptions, StateReader};
+use crate::seal::compute_seal;
 use crate::standby_sender::{Freezer, SnapshotFolder, send_frozen_folder};
 use crate::standby_store::StandbyStore;
 
@@ -45,6 +49,18 @@ impl Freezer for TwoFileWriter {
     }
 }
 
+pub(crate) fn build_record(bytes: u64) -> StandbyRecord {
+    StandbyRecord {
+        generation: "1.5".parse().unwrap(),
+        epoch: Default::default(),
+        boot: boot_id().unwrap(),
+        asked_at: BootMs(0),
+        taken_at: Default::default(),
+        bytes,
+        loss: None,
+    }
+}
+
 struct StandbyPair {
     dir: tempfile::TempDir,
     writer: TwoFileWriter,
@@ -70,16 +86,15 @@ impl StandbyPair {
         let account = Account::current()?;
         let owners = FileOwners::load(&account);
         let reader = StateReader::for_this_host(&account, &owners);
-        let mut spare = self.store.open_spare()?;
-        spare.fill_from_copy(&reader)?;
-        spare.scrub()?;
+        let mut update = self.store.begin_update()?;
+        update.inspect()?;
         let mut answers = Vec::new();
         let mut progress = CopyProgress::default();
         let open = || Ok(OpenFolder::open(&folder)?);
         let sent = send_frozen_folder(
             &reader,
             open,
-            PassOptions::new(&spare.manifest(), true),
+            PassOptions::new(&update.manifest(), true),
             self.dir.path(),
             &mut self.writer,
             |piece| {
@@ -91,17 +106,8 @@ impl StandbyPair {
         assert!(!self.writer.is_frozen);
         answers.push(sent.map(|()| StandbyAnswer::Complete));
         let mut answers = answers.into_iter().take(messages);
-        let bytes = spare.receive(reader.owners, || answers.next().context("the link broke")?)?;
-        let record = StandbyRecord {
-            generation: "1.5".parse()?,
-            epoch: Default::default(),
-            boot: boot_id()?,
-            asked_at: BootMs(0),
-            taken_at: Default::default(),
-            bytes,
-            loss: None,
-        };
-        spare.commit(record, || Ok(()))?;
+        let bytes = update.receive(reader.owners, || answers.next().context("the link broke")?)?;
+        update.commit(build_record(bytes), || Ok(()))?;
         Ok(progress.sent)
     }
 
@@ -161,16 +167,47 @@ fn a_copy_is_dropped_if_its_freeze_was_too_short_or_did_not_last() {
 }
 
 #[test]
-fn the_whole_folder_is_sent_once_and_a_changed_block_once_for_each_side() {
+fn the_whole_folder_and_a_changed_block_are_each_sent_once() {
     let mut pair = StandbyPair::new();
     let large = fs::File::create(pair.writer.folder.join("large")).unwrap();
     large.write_all_at(&vec![1; 6 << 20], 0).unwrap();
     let mut copy_mib = || pair.copy("value", usize::MAX).unwrap() >> 20;
     assert_eq!([copy_mib(), copy_mib()], [6, 0]);
     large.write_all_at(b"changed", 3 << 20).unwrap();
-    assert_eq!([copy_mib(), copy_mib(), copy_mib()], [1, 1, 0]);
+    assert_eq!([copy_mib(), copy_mib(), copy_mib()], [1, 0, 0]);
     let copied = fs::read(Path::new(&pair.copy_path().unwrap()).join("large")).unwrap();
     assert!(copied == fs::read(pair.writer.folder.join("large")).unwrap());
+}
+
+#[test]
+fn a_store_of_0_12_is_built_on_and_loses_its_spare() {
+    let mut pair = StandbyPair::new();
+    fs::write(pair.writer.folder.join("large"), vec![1; 2 << 20]).unwrap();
+    pair.copy("old", usize::MAX).unwrap();
+    let manifest = pair.store.begin_update().unwrap().manifest();
+    let spare = PathBuf::from(pair.copy_path().unwrap());
+    let holder = OpenFolder::open(spare.parent().unwrap()).unwrap();
+    holder.rename("a", &holder, "b").unwrap();
+    fs::create_dir(&spare).unwrap();
+    let seal = compute_seal(&holder.open_folder("b").unwrap()).unwrap();
+    write_checked(&holder, "b.seal", &[&Sha256::digest(&manifest)[..], &seal[..]].concat()).unwrap();
+    write_checked(&holder, "b.manifest", &manifest).unwrap();
+    write_checked(&holder, "record", &encode_message(&(1_usize, build_record(0)))).unwrap();
+    assert_eq!(pair.read_copy(), ["old", "old"]);
+    assert_eq!(pair.store.begin_update().unwrap().manifest(), manifest);
+    assert_eq!(pair.copy("new", usize::MAX).unwrap() >> 20, 0);
+    assert_eq!(pair.read_copy(), ["new", "new"]);
+    assert!(!spare.exists() && !spare.with_file_name("b.manifest").exists());
+}
+
+#[test]
+fn a_lost_manifest_costs_no_second_transfer() {
+    let mut pair = StandbyPair::new();
+    fs::write(pair.writer.folder.join("large"), vec![1; 2 << 20]).unwrap();
+    pair.copy("old", usize::MAX).unwrap();
+    fs::remove_file(Path::new(&pair.copy_path().unwrap()).with_file_name("manifest-0")).unwrap();
+    assert_eq!(pair.copy("new", usize::MAX).unwrap() >> 20, 0);
+    assert_eq!(pair.read_copy(), ["new", "new"]);
 }
 
 #[test]
@@ -216,17 +253,16 @@ fn a_copy_that_was_damaged_is_not_started_on_and_is_repaired() {
         for value in ["one", "two"] {
             pair.copy(value, usize::MAX).unwrap();
         }
-        pair.store.find_copy().unwrap().check_unchanged().unwrap();
+        pair.store.read_copy().unwrap().unwrap().check_unchanged().unwrap();
         let copy = PathBuf::from(pair.copy_path().unwrap());
-        for side in ["a", "b"] {
-            damage(&copy.with_file_name(side));
-        }
-        assert!(pair.store.find_copy().unwrap().check_unchanged().is_err());
-        assert!(pair.store.open_spare().unwrap().manifest().is_empty(), "a migration would build on it");
+        damage(&copy);
+        assert!(pair.store.read_copy().unwrap().unwrap().check_unchanged().is_err());
+        pair.copy("cut off", 3).unwrap_err();
+        assert!(pair.store.read_copy().unwrap().unwrap().check_unchanged().is_err());
 
         for value in ["three", "four"] {
             pair.copy(value, usize::MAX).unwrap();
-            pair.store.find_copy().unwrap().check_unchanged().unwrap();
+            pair.store.read_copy().unwrap().unwrap().check_unchanged().unwrap();
             let copy = PathBuf::from(pair.copy_path().unwrap());
             assert_eq!(fs::read_to_string(copy.join("calm")).unwrap(), "rows");
             assert!(!copy.join("stray").exists());
@@ -242,20 +278,18 @@ fn rot_that_keeps_size_and_time_is_not_started_on_and_is_repaired() {
         pair.copy(value, usize::MAX).unwrap();
     }
     let copy = PathBuf::from(pair.copy_path().unwrap());
-    let paths = ["a", "b"].map(|side| copy.with_file_name(side).join("calm"));
-    for path in &paths {
-        let file = fs::File::options().write(true).open(path).unwrap();
-        let modified = file.metadata().unwrap().modified().unwrap();
-        file.write_all_at(b"c", 0).unwrap();
-        file.set_modified(modified).unwrap();
-    }
-    assert!(pair.store.find_copy().unwrap().check_unchanged().is_err());
+    let path = copy.join("calm");
+    let file = fs::File::options().write(true).open(&path).unwrap();
+    let modified = file.metadata().unwrap().modified().unwrap();
+    file.write_all_at(b"c", 0).unwrap();
+    file.set_modified(modified).unwrap();
+    assert!(pair.store.read_copy().unwrap().unwrap().check_unchanged().is_err());
 
     for value in ["three", "four"] {
         pair.copy(value, usize::MAX).unwrap();
-        pair.store.find_copy().unwrap().check_unchanged().unwrap();
+        pair.store.read_copy().unwrap().unwrap().check_unchanged().unwrap();
     }
-    assert_eq!(paths.map(|path| fs::read_to_string(path).unwrap()), ["rows", "rows"]);
+    assert_eq!(fs::read_to_string(path).unwrap(), "rows");
 }
 
 #[test]

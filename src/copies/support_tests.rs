@@ -13,11 +13,12 @@ use quorate_host::system::{Account, boot_now};
 use quorate_model::units::{BootMs, Millis};
 use rustix::thread::{CapabilitySet, CapabilitySets, capabilities, set_capabilities};
 
+use crate::kept_index::KeptIndex;
 use crate::owners::IdMeaning;
 use crate::protocol::{CopyFormat, StatePiece};
 use crate::reader::{PassOptions, StateReader};
 use crate::stamps::{earliest_next_time, latest_past_time};
-use crate::standby_sender::{Freezer, send_frozen_folder};
+use crate::standby_sender::{Freezer, FrozenTree, send_and_keep, send_frozen_folder};
 use crate::tracking::WriteTracker;
 use crate::tuning::Tuning;
 use crate::writer::write_pass;
@@ -106,6 +107,38 @@ impl CopyPair {
             pieces.push(piece);
             Ok(())
         })?;
+        Ok(pieces)
+    }
+
+    /// Like [`Self::read_frozen`], for a source that keeps its index.
+    pub(crate) fn read_kept(
+        &self,
+        kept: &mut Option<KeptIndex>,
+        mut between: impl FnMut(),
+        before_freeze: impl FnOnce(),
+    ) -> anyhow::Result<Vec<StatePiece>> {
+        let mut pieces = Vec::new();
+        let mut is_first_pass = true;
+        let mut before_freeze = Some(before_freeze);
+        let at_freeze = |_: bool| {
+            if let Some(change) = before_freeze.take() {
+                change();
+            }
+        };
+        let mut freezer = OwnProcess { at_freeze, processes: [std::process::id()] };
+        let open = || anyhow::Ok(OpenFolder::open(&self.source)?);
+        let reader = self.reader();
+        let options = PassOptions { kept: kept.take(), sends_patches: true, ..self.options(true) };
+        let trees = vec![FrozenTree { reader: &reader, open: &open, options }];
+        let sent = send_and_keep(trees, self.copy.parent().unwrap(), &mut freezer, |_, piece| {
+            if is_first_pass {
+                between();
+            }
+            is_first_pass &= !matches!(piece, StatePiece::End { .. });
+            pieces.push(piece);
+            Ok(())
+        })?;
+        *kept = sent.kept;
         Ok(pieces)
     }
 

@@ -25,9 +25,11 @@ use rustix::fs::{Access, AtFlags, FileType, Stat, accessat, readlinkat};
 use rustix::io::Errno;
 use rustix::process::geteuid;
 
+use crate::kept_index::KeptIndex;
 use crate::links::{LinkLead, LinkRules, find_real_path};
 use crate::protocol::StatePiece;
 use crate::reader::MAX_ENTRIES;
+use crate::steps::LeafKind;
 use crate::tree_choice::TreeChoice;
 
 /// A folder full of one kind of obstacle must not hide those of another kind.
@@ -78,6 +80,18 @@ impl SurveyRules {
             Some(obstacles) => bail!("{obstacles}"),
             None => Ok(()),
         }
+    }
+
+    /// Like [`Self::check_links`], for the links that a copy holds. It needs no walk.
+    pub fn check_copied_links(&self, root: &OpenFolder, kept: &KeptIndex) -> anyhow::Result<()> {
+        let mut walk = Walk::new(root, Some(self))?;
+        for leaf in &kept.index.leaves {
+            let LeafKind::Link(text) = leaf.kind() else { continue };
+            for name in leaf.names.iter() {
+                walk.judge_link(self, &kept.index.path_of_name(Some(name)), text);
+            }
+        }
+        walk.finish()?.obstacles.summarize().map_or(Ok(()), |obstacles| Err(anyhow!("{obstacles}")))
     }
 
     /// Runs a pass, and [`Self::check_links`] beside it, so that the check adds nothing to the time for which an instance
@@ -257,7 +271,11 @@ impl<'a> Walk<'a> {
                 return self.add_obstacle(path, ObstacleKind::Unreadable { why: error.to_string() });
             }
         };
-        match rules.links.read_lead(path, Path::new(OsStr::from_bytes(text.as_bytes()))) {
+        self.judge_link(rules, path, text.as_bytes());
+    }
+
+    fn judge_link(&mut self, rules: &SurveyRules, path: &Path, text: &[u8]) {
+        match rules.links.read_lead(path, Path::new(OsStr::from_bytes(text))) {
             LinkLead::Harmless => {}
             LinkLead::EngineVolume(target) => self.add_link_to_data(path, &target),
             LinkLead::Follow(target) => self.unclear_links.push((path.to_owned(), target)),

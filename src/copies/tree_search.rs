@@ -4,11 +4,6 @@ use anyhow::ensure;
 use quorate_host::beneath::{OpenFolder, file_type};
 use rustix::fs::{FileType, Stat};
 
-/// True if there is anything but folders below this one.
-pub(crate) fn has_file(folder: &OpenFolder) -> anyhow::Result<bool> {
-    has_entry(folder, |stat| file_type(stat) != FileType::Directory)
-}
-
 /// True if a file with contents is found in the tree.
 pub(crate) fn has_bytes(folder: &OpenFolder) -> bool {
     has_entry(folder, |stat| file_type(stat) == FileType::RegularFile && stat.st_size > 0).unwrap_or(false)
@@ -31,17 +26,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_empty_file_counts_as_a_file_but_has_no_bytes() {
+    fn an_empty_file_has_no_bytes() {
         let root = tempfile::tempdir().unwrap();
         let search = || {
             let folder = OpenFolder::open(root.path()).unwrap();
-            (has_file(&folder).unwrap(), has_bytes(&folder))
+            has_bytes(&folder)
         };
         fs::create_dir(root.path().join("db")).unwrap();
-        assert_eq!(search(), (false, false));
+        assert!(!search());
         fs::write(root.path().join("db/lock"), "").unwrap();
-        assert_eq!(search(), (true, false));
+        assert!(!search());
         fs::write(root.path().join("db/table"), "row").unwrap();
-        assert_eq!(search(), (true, true));
+        assert!(search());
     }
 }

@@ -14,6 +14,10 @@ pub(crate) struct Tuning {
     pub(crate) trusts_tmpfs: bool,
     /// A tree with fewer entries is checked in a few milliseconds, so its folders are not watched.
     pub(crate) watch_from_entries: u64,
+    /// A tree with fewer entries is compared in full by each standby copy. A larger one stays watched between them.
+    pub(crate) keep_watch_from_entries: u64,
+    /// A tree that stays watched is compared in full this often.
+    pub(crate) walk_all_within: Duration,
     /// After a first pass that took longer, what has changed meanwhile is read once more before the freeze.
     pub(crate) catch_up_after: Duration,
     pub(crate) steps_per_piece: usize,
@@ -29,6 +33,8 @@ impl Default for Tuning {
             calm_seconds: CALM_SECONDS,
             trusts_tmpfs: false,
             watch_from_entries: 1_000,
+            keep_watch_from_entries: 10_000,
+            walk_all_within: Duration::from_secs(15 * 60),
             catch_up_after: Duration::from_millis(500),
             steps_per_piece: 1_024,
             large_from_bytes: 4 << 20,

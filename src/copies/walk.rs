@@ -27,6 +27,7 @@ use crate::owners::IdEncoder;
 use crate::progress::CopyProgress;
 use crate::reader::{MAX_ENTRIES, StateReader};
 use crate::scope::WalkScope;
+use crate::sent_manifest::SentManifest;
 use crate::stamps::{FileStamp, StampJudge, has_reliable_times, has_unique_inodes};
 use crate::steps::{LeafEntry, LeafKind, Metadata, PortableId, StepSink, TreeStep, encode_name};
 use crate::tracking::sender::{FileVisit, TrackedFiles};
@@ -64,7 +65,9 @@ pub(crate) struct CopySource<'a> {
     placeholders: HashSet<LeafId>,
     ids: IdEncoder<'a>,
     blocks: BlockReader,
-    walk_number: u32,
+    pub(crate) walk_number: u32,
+    /// Only if the other node takes patches of its manifest.
+    pub(crate) chain: Option<SentManifest>,
 }
 
 impl<'a> CopySource<'a> {
@@ -81,13 +84,14 @@ impl<'a> CopySource<'a> {
             ids,
             blocks: BlockReader::default(),
             walk_number: 0,
+            chain: None,
         }
     }
 
     /// Call this after the last walk.
     pub(crate) fn report_placeholders(&self) {
         let Some(quiet) = &self.choice.quiet else { return };
-        let names = self.placeholders.iter().flat_map(|id| &self.index.leaves[*id].names);
+        let names = self.placeholders.iter().flat_map(|id| self.index.leaves[*id].names.iter());
         let places = names.map(|name| self.choice.find_place(&self.index.path_of_name(Some(name))));
         lock(quiet).placeholders.extend(places);
     }
@@ -108,7 +112,7 @@ impl<'a> CopySource<'a> {
         let mut before = u64::MAX;
         for _ in 0..MAX_CATCH_UP_WALKS {
             // After a gap in the events this walk looks at every entry, and the next can rely on the events since.
-            let changes = self.watcher.as_ref().and_then(|watcher| watcher.take_changes().ok());
+            let changes = self.watcher.as_mut().and_then(|watcher| watcher.take_changes().ok());
             let scope = changes.map(|changes| {
                 let mut scope = WalkScope::prepare(&self.index);
                 scope.add_changes(&self.index, changes);
@@ -292,7 +296,8 @@ impl TreeWalk<'_, '_, '_> {
         self.unannounced.push(TreeStep::Enter { name: encode_name(name), metadata });
         if id == ROOT || self.source.index.folders[id].proof != Some(stamp) {
             self.announce_folders()?;
-            self.source.index.folders[id].proof = self.may_prove(&stamp).then_some(stamp);
+            let proof = self.may_prove(&stamp).then_some(stamp);
+            self.source.index.set_folder_proof(id, proof);
         }
         Ok(())
     }
@@ -412,7 +417,7 @@ impl TreeWalk<'_, '_, '_> {
             let leaf = &mut self.source.index.leaves[id];
             let is_first_name = leaf.walk != self.source.walk_number;
             if is_usable && leaf.stamp == Some(stamp) && (leaf.is_proof || !is_first_name) {
-                if is_first_name && leaf.kind == LeafKind::File {
+                if is_first_name && *leaf.kind() == LeafKind::File {
                     self.unreported_bytes = self.unreported_bytes.saturating_add(stamp.size);
                 }
                 leaf.walk = self.source.walk_number;
@@ -489,10 +494,10 @@ impl TreeWalk<'_, '_, '_> {
     ) -> Option<LeafId> {
         let leaves = &self.source.index.leaves;
         // If the source has given the inode's number to a new file, the hashes still say what the copy holds.
-        let same_inode = self.find_copy_of(stamp).filter(|id| leaves[*id].kind == *kind);
+        let same_inode = self.find_copy_of(stamp).filter(|id| leaves[*id].kind() == kind);
         // A file that replaced another one often has most of its blocks. Other names of the old one must not change.
         let same_name = self.source.index.find_leaf(folder, name);
-        let same_name = same_name.filter(|id| leaves[*id].kind == *kind && leaves[*id].names.len() == 1);
+        let same_name = same_name.filter(|id| leaves[*id].kind() == kind && leaves[*id].names.len() == 1);
         // The files of a snapshot are all new, and get the numbers of the last one's files in any order. A watched tree
         // cannot go by the name, because an open file is found by its inode, which must have only one leaf.
         if stamp.links == 1 && self.source.watcher.is_none() {
@@ -554,7 +559,7 @@ impl TreeWalk<'_, '_, '_> {
         // Some network and FUSE file systems give several files one number, and those must not share a ledger.
         let has_own_number = self.is_on_reliable_device(&stamp) || has_unique_inodes(file)?;
         let was_placeholder = self.source.placeholders.remove(&id);
-        let leaf = &mut self.source.index.leaves[id];
+        let leaf = &self.source.index.leaves[id];
         let visit = FileVisit {
             leaf: id,
             file,
@@ -571,11 +576,12 @@ impl TreeWalk<'_, '_, '_> {
             && let Some(tracked) = &mut self.source.tracked
             && let Some((marks, is_proof)) = tracked.send_file(&visit, self.send)?
         {
-            leaf.blocks = marks;
+            self.source.index.set_blocks(id, marks);
             return Ok(is_proof);
         }
         let purpose = if self.purpose == WalkPurpose::Last { BlockUse::LastPass } else { BlockUse::Manifest };
-        leaf.blocks = self.source.blocks.send_file(file, stamp.size, &leaf.blocks, purpose, self.send)?;
+        let blocks = self.source.blocks.send_file(file, stamp.size, &leaf.blocks, purpose, self.send)?;
+        self.source.index.set_blocks(id, blocks);
         Ok(is_proof)
     }
 }

@@ -17,12 +17,14 @@ use std::time::Duration;
 use quorate_host::beneath::OpenFolder;
 use quorate_host::lock::lock;
 use quorate_host::system::read_text;
+use rustix::event::{EventfdFlags, PollFd, PollFlags, eventfd, poll};
 use rustix::fs::inotify::{self, CreateFlags, ReadFlags, WatchFlags};
 use rustix::io::Errno;
 
 use crate::index::WatchId;
+use crate::passing_names::PassingNames;
 
-/// The kernel's queue holds 16,384 events by default, so it is emptied this often.
+/// The kernel's queue holds 16,384 events by default, so it is emptied this often while events come.
 const DRAIN_INTERVAL: Duration = Duration::from_millis(10);
 /// With more changed names than this, looking at every entry costs no more.
 const MAX_NAMES: usize = 250_000;
@@ -30,6 +32,11 @@ const MAX_NAMES: usize = 250_000;
 const MAX_EVENTS_AT_ONCE: usize = 1_000_000;
 /// The smallest limit on watches that a kernel has by default.
 const DEFAULT_WATCH_LIMIT: WatchId = 8_192;
+/// An account has 128 inotify instances by default, so at most this many watchers outlast their copies.
+const MAX_KEPT_WATCHERS: WatchId = 32;
+
+/// The sum of what the watchers of this process have reserved.
+static RESERVED_WATCHES: Mutex<WatchId> = Mutex::new(0);
 
 /// The changed names in each watched folder. A folder whose own metadata changed may have none.
 pub(crate) type ChangedNames = HashMap<WatchId, HashSet<OsString>>;
@@ -65,10 +72,13 @@ struct Noted {
     names: ChangedNames,
     count: usize,
     gap: Option<WatchGap>,
+    passing: PassingNames,
 }
 
 struct EventQueue {
     inotify: OwnedFd,
+    /// Becomes readable when the watcher is dropped.
+    ended: OwnedFd,
     noted: Mutex<Noted>,
 }
 
@@ -79,16 +89,35 @@ pub(crate) struct FolderWatcher {
     most_watches: WatchId,
     /// Set once a folder could not be watched.
     failure: Option<WatchGap>,
+    highest_watch: WatchId,
+    reserved: WatchId,
+    /// Set when the changes that were taken may lack a file that was written through another name.
+    pub(crate) has_doubt: bool,
+}
+
+impl Drop for FolderWatcher {
+    fn drop(&mut self) {
+        *lock(&RESERVED_WATCHES) -= self.reserved;
+        let _a_new_counter_has_room = rustix::io::write(&self.queue.ended, &1_u64.to_ne_bytes());
+    }
 }
 
 impl FolderWatcher {
     pub(crate) fn start() -> Result<Self, WatchGap> {
         let inotify =
             inotify::init(CreateFlags::CLOEXEC | CreateFlags::NONBLOCK).map_err(WatchGap::Refused)?;
-        let queue = Arc::new(EventQueue { inotify, noted: Mutex::default() });
+        let ended = eventfd(0, EventfdFlags::CLOEXEC).map_err(WatchGap::Refused)?;
+        let queue = Arc::new(EventQueue { inotify, ended, noted: Mutex::default() });
         let weak = Arc::downgrade(&queue);
         let drain = move || {
             while let Some(queue) = weak.upgrade() {
+                let _an_error_only_ends_the_wait = poll(
+                    &mut [
+                        PollFd::new(&queue.inotify, PollFlags::IN),
+                        PollFd::new(&queue.ended, PollFlags::IN),
+                    ],
+                    None,
+                );
                 queue.drain(&mut lock(&queue.noted));
                 drop(queue);
                 thread::sleep(DRAIN_INTERVAL);
@@ -98,7 +127,33 @@ impl FolderWatcher {
         // If the limit cannot be read, the lowest usual one is the safe guess.
         let limit =
             read_text("/proc/sys/fs/inotify/max_user_watches").ok().and_then(|text| text.trim().parse().ok());
-        Ok(Self { queue, most_watches: limit.unwrap_or(DEFAULT_WATCH_LIMIT) / 2, failure: None })
+        Ok(Self {
+            queue,
+            most_watches: limit.unwrap_or(DEFAULT_WATCH_LIMIT) / 2,
+            failure: None,
+            highest_watch: 0,
+            reserved: 0,
+            has_doubt: false,
+        })
+    }
+
+    /// True if the watches may stay until the next copy. All that stay take at most a quarter of the account's limit.
+    pub(crate) fn reserve(&mut self) -> bool {
+        let budget = self.most_watches / 2;
+        let more = self.highest_watch.max(budget / MAX_KEPT_WATCHERS) - self.reserved;
+        let mut total = lock(&RESERVED_WATCHES);
+        if self.failure.is_some() || *total + more > budget {
+            return false;
+        }
+        *total += more;
+        self.reserved += more;
+        true
+    }
+
+    /// Nothing reads the kernel's queue until the returned value is dropped.
+    #[cfg(test)]
+    pub(crate) fn hold_queue(&self) -> impl Sized {
+        lock(&self.queue.noted)
     }
 
     /// Returns the same id for the same folder, wherever it has been moved.
@@ -115,7 +170,10 @@ impl FolderWatcher {
             | WatchFlags::CLOSE_WRITE;
         match inotify::add_watch(&self.queue.inotify, folder.descriptor_path(), events) {
             // The kernel counts the watches of each instance from 1.
-            Ok(id) if id <= self.most_watches => return Some(id),
+            Ok(id) if id <= self.most_watches => {
+                self.highest_watch = self.highest_watch.max(id);
+                return Some(id);
+            }
             Ok(_) | Err(Errno::NOSPC) => self.give_up(WatchGap::TooManyFolders),
             Err(error) => self.give_up(WatchGap::Refused(error)),
         }
@@ -127,10 +185,12 @@ impl FolderWatcher {
     }
 
     /// Returns what has changed since the last call. After an error, the caller has to look at every entry.
-    pub(crate) fn take_changes(&self) -> Result<ChangedNames, WatchGap> {
+    pub(crate) fn take_changes(&mut self) -> Result<ChangedNames, WatchGap> {
         let mut noted = lock(&self.queue.noted);
         self.queue.drain(&mut noted);
-        let Noted { names, gap, .. } = std::mem::take(&mut *noted);
+        let Noted { names, gap, mut passing, .. } = std::mem::take(&mut *noted);
+        self.has_doubt |= passing.take_doubt() || gap.is_some();
+        noted.passing = passing;
         self.failure.or(gap).map_or(Ok(names), Err)
     }
 }
@@ -156,7 +216,9 @@ impl EventQueue {
             } else {
                 let names = noted.names.entry(event.wd()).or_default();
                 if let Some(name) = event.file_name() {
-                    noted.count += usize::from(names.insert(OsStr::from_bytes(name.to_bytes()).to_owned()));
+                    let name = OsStr::from_bytes(name.to_bytes());
+                    noted.count += usize::from(names.insert(name.to_owned()));
+                    noted.passing.add_event(event.wd(), name, event.events(), event.cookie());
                 }
             }
         }

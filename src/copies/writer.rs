@@ -15,7 +15,7 @@ use rustix::fs::fsync;
 use tokio::sync::mpsc;
 
 use crate::digest::StateDigest;
-use crate::draft::StateDraft;
+use crate::draft::{StateDraft, StepTarget};
 use crate::manifest::append_manifest_part;
 use crate::old_receiver::{OldFormatDecoder, plain_entry};
 use crate::protocol::{EntryKind, StatePiece};
@@ -29,6 +29,13 @@ pub struct WrittenState {
     pub digest: String,
     /// Empty if the other node sent none.
     pub manifest: Bytes,
+}
+
+/// What a pass ends with: a whole manifest, a patch of the one before, or neither.
+pub(crate) struct PassEnd {
+    digest: String,
+    pub(crate) manifest: Bytes,
+    pub(crate) patch: Option<Bytes>,
 }
 
 /// Writes a copy, and gives it this name in `folder` once it is complete.
@@ -61,21 +68,47 @@ pub(crate) fn write_pass(
     owners: &FileOwners,
     pieces: impl Iterator<Item = StatePiece>,
 ) -> anyhow::Result<WrittenState> {
+    let PassEnd { digest, manifest, .. } = write_draft(folder, name, owners, pieces)?;
+    Ok(WrittenState { digest, manifest })
+}
+
+/// Like [`write_pass`], for a receiver that takes patches of its manifest.
+pub(crate) fn write_draft(
+    folder: &OpenFolder,
+    name: &str,
+    owners: &FileOwners,
+    pieces: impl Iterator<Item = StatePiece>,
+) -> anyhow::Result<PassEnd> {
     let part = format!("{name}.part");
     folder.remove_all(&part).context("cannot clear an earlier copy")?;
     let mut pieces = pieces.peekable();
     let is_patched = pieces.next_if_eq(&StatePiece::Changes).is_some();
-    let mut digest = StateDigest::default();
     let root = if is_patched {
-        digest.add_piece(&StatePiece::Changes);
         take_earlier_copy(folder, name, &part).context("cannot open the copy of the earlier pass")?
     } else {
         folder.create_folder(&part, 0o700).context("cannot make a folder for the copy")?
     };
     let mut draft = StateDraft::new(root, owners)?;
+    let end = read_pass(&mut draft, RoomGuard::new(folder, is_patched)?, is_patched, pieces)?;
+    draft.finish()?;
+    keep_draft(folder, &part, name)?;
+    Ok(end)
+}
+
+/// Hands on the steps of one pass, and checks its digest. If it `is_patched`, the caller has taken its first piece.
+pub(crate) fn read_pass(
+    draft: &mut dyn StepTarget,
+    mut room: RoomGuard,
+    is_patched: bool,
+    pieces: impl Iterator<Item = StatePiece>,
+) -> anyhow::Result<PassEnd> {
+    let mut digest = StateDigest::default();
+    if is_patched {
+        digest.add_piece(&StatePiece::Changes);
+    }
     let mut old_format = OldFormatDecoder::new();
     let mut manifest = Vec::new();
-    let mut room = RoomGuard::new(folder, is_patched)?;
+    let mut patch: Option<Vec<u8>> = None;
     for piece in pieces {
         room.admit_piece(&piece)?;
         digest.add_piece(&piece);
@@ -92,30 +125,33 @@ pub(crate) fn write_pass(
                 }
             }
             StatePiece::Folder { path, mode } => {
-                old_format.add_entry(&mut draft, &plain_entry(path, EntryKind::Folder, mode))?;
+                old_format.add_entry(draft, &plain_entry(path, EntryKind::Folder, mode))?;
             }
             StatePiece::File { path, mode } => {
-                old_format.add_entry(&mut draft, &plain_entry(path, EntryKind::File, mode))?;
+                old_format.add_entry(draft, &plain_entry(path, EntryKind::File, mode))?;
             }
             StatePiece::Link { path, to } => {
-                old_format.add_entry(&mut draft, &plain_entry(path, EntryKind::Link { to: to.into() }, 0))?;
+                old_format.add_entry(draft, &plain_entry(path, EntryKind::Link { to: to.into() }, 0))?;
             }
-            StatePiece::Entry(entry) => old_format.add_entry(&mut draft, &entry)?,
-            StatePiece::ChangedFile(entry) => old_format.change_file(&mut draft, &entry)?,
-            StatePiece::Removed(path) => old_format.remove_entry(&mut draft, &path)?,
+            StatePiece::Entry(entry) => old_format.add_entry(draft, &entry)?,
+            StatePiece::ChangedFile(entry) => old_format.change_file(draft, &entry)?,
+            StatePiece::Removed(path) => old_format.remove_entry(draft, &path)?,
             StatePiece::Bytes(bytes) => draft.take_step(TreeStep::Bytes(bytes))?,
             StatePiece::Hole(count) => draft.take_step(TreeStep::Hole(count))?,
             StatePiece::Kept(count) => draft.take_step(TreeStep::Kept(count))?,
             StatePiece::Manifest(part) => append_manifest_part(&mut manifest, &part)?,
+            StatePiece::ManifestPatch(part) => append_manifest_part(patch.get_or_insert_default(), &part)?,
             StatePiece::End { digest: theirs } => {
                 let ours = digest.to_hex();
                 if ours != theirs {
                     bail!("the digest differs: {theirs} was sent, {ours} came");
                 }
-                old_format.finish(&mut draft)?;
-                draft.finish()?;
-                keep_draft(folder, &part, name)?;
-                return Ok(WrittenState { digest: ours, manifest: manifest.into() });
+                old_format.finish(draft)?;
+                return Ok(PassEnd {
+                    digest: ours,
+                    manifest: manifest.into(),
+                    patch: patch.map(Bytes::from),
+                });
             }
         }
     }

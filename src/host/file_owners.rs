@@ -18,7 +18,7 @@ pub enum FileOwner {
 type IdRanges = Vec<(u32, u32)>;
 
 /// The users and groups that files of an account may belong to on this host.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FileOwners {
     users: IdRanges,
     groups: IdRanges,

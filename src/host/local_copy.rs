@@ -125,7 +125,7 @@ fn write_draft(source: &OpenFolder, parent: &OpenFolder) -> anyhow::Result<OpenF
     parent.remove_all(DRAFT)?;
     check_room(source, parent)?;
     let draft = create_draft(parent)?;
-    if let Err(error) = copy_tree(source, &draft) {
+    if let Err(error) = copy_tree(source, &draft, |_, _| EntryCopy::Copy) {
         let _else_the_next_attempt_removes_it = parent.remove_all(DRAFT);
         return Err(error);
     }
@@ -148,11 +148,8 @@ fn check_room(source: &OpenFolder, target: &OpenFolder) -> anyhow::Result<()> {
         needed = needed.saturating_add(blocks.saturating_mul(512));
         Ok(())
     })?;
-    let disk = fstatvfs(target)?;
-    let total = disk.f_blocks.saturating_mul(disk.f_frsize);
-    let room = disk.f_bavail.saturating_mul(disk.f_frsize).saturating_sub(SPARE_BYTES.min(total / 20));
-    // Some file systems report no sizes.
-    if total > 0 && needed > room {
+    let room = measure_free_bytes(target)?;
+    if needed > room {
         bail!(
             "the copy needs {} MiB, and {} has room for {} MiB; free space there",
             needed.div_ceil(1 << 20),
@@ -163,12 +160,49 @@ fn check_room(source: &OpenFolder, target: &OpenFolder) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn copy_tree(source: &OpenFolder, draft: &OpenFolder) -> anyhow::Result<()> {
+/// What a local copy may take on the disk of this folder.
+pub(crate) fn measure_free_bytes(folder: &OpenFolder) -> io::Result<u64> {
+    let disk = fstatvfs(folder)?;
+    let total = disk.f_blocks.saturating_mul(disk.f_frsize);
+    // Some file systems report no sizes.
+    if total == 0 {
+        return Ok(u64::MAX);
+    }
+    Ok(disk.f_bavail.saturating_mul(disk.f_frsize).saturating_sub(SPARE_BYTES.min(total / 20)))
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum EntryCopy {
+    Skip,
+    Copy,
+    /// The copy gets another name of the same file.
+    Link,
+}
+
+/// Fills an empty folder of the node with the chosen entries. It neither checks the room nor syncs.
+pub(crate) fn copy_chosen(
+    source: &OpenFolder,
+    draft: &OpenFolder,
+    choose: impl FnMut(&Path, &Stat) -> EntryCopy,
+) -> anyhow::Result<()> {
+    copy_tree(source, draft, choose)?;
+    Ok(copy_attributes(source, &source.stat()?, draft)?)
+}
+
+fn copy_tree(
+    source: &OpenFolder,
+    draft: &OpenFolder,
+    mut choose: impl FnMut(&Path, &Stat) -> EntryCopy,
+) -> anyhow::Result<()> {
     let mut folders: Vec<(PathBuf, Stat)> = Vec::new();
     let mut linked: BTreeMap<u64, PathBuf> = BTreeMap::new();
     // The entries of one folder mostly follow one another, so their target is opened once.
     let mut current = (PathBuf::new(), draft.open_below(Path::new(""))?);
-    source.visit_tree(|from, path, stat| {
+    source.visit_branches(|from, path, stat| {
+        let choice = choose(path, stat);
+        if choice == EntryCopy::Skip {
+            return Ok(false);
+        }
         let (parent, name) = path.parent().zip(path.file_name()).context("an entry has no name")?;
         if current.0 != parent {
             current = (parent.to_owned(), draft.open_below(parent)?);
@@ -179,13 +213,15 @@ fn copy_tree(source: &OpenFolder, draft: &OpenFolder) -> anyhow::Result<()> {
             to.create_folder(name, OWNER_ONLY).map(drop)
         } else if let Some(first) = linked.get(&stat.st_ino) {
             link_again(draft, first, to, name)
+        } else if choice == EntryCopy::Link {
+            linkat(from, name, to, name, AtFlags::empty()).or_else(|_| copy_leaf(from, stat, to, name))
         } else {
             if stat.st_nlink > 1 {
                 linked.insert(stat.st_ino, path.to_owned());
             }
             copy_leaf(from, stat, to, name)
         };
-        copied.with_context(|| format!("cannot copy {}", path.display()))
+        copied.map(|()| true).with_context(|| format!("cannot copy {}", path.display()))
     })?;
     // Folders come last and children first, because a mode may forbid writes, and each write changes a folder's time.
     for (path, stat) in folders.iter().rev() {
@@ -216,7 +252,7 @@ fn copy_leaf(from: &OpenFolder, stat: &Stat, to: &OpenFolder, name: &OsStr) -> i
 }
 
 /// Copies the parts of a file that hold data, and leaves its holes.
-fn copy_data(mut source: &File, mut target: &File) -> io::Result<()> {
+pub(crate) fn copy_data(mut source: &File, mut target: &File) -> io::Result<()> {
     let mut offset = 0;
     loop {
         let start = match seek(source, SeekFrom::Data(offset)) {
@@ -231,7 +267,7 @@ fn copy_data(mut source: &File, mut target: &File) -> io::Result<()> {
     }
 }
 
-fn list_times(stat: &Stat) -> Timestamps {
+pub(crate) fn list_times(stat: &Stat) -> Timestamps {
     Timestamps {
         last_access: Timespec { tv_sec: stat.st_atime, tv_nsec: 0 },
         last_modification: Timespec {
@@ -242,7 +278,7 @@ fn list_times(stat: &Stat) -> Timestamps {
 }
 
 /// Sets the owner first, because a change of owner clears capabilities and some bits of the mode.
-fn copy_attributes(source: impl AsFd, stat: &Stat, target: impl AsFd) -> io::Result<()> {
+pub(crate) fn copy_attributes(source: impl AsFd, stat: &Stat, target: impl AsFd) -> io::Result<()> {
     fchown(&target, Some(Uid::from_raw(stat.st_uid)), Some(Gid::from_raw(stat.st_gid)))?;
     let mut names = vec![0; MAX_ATTRIBUTE_BYTES];
     let length = match flistxattr(&source, &mut names[..]) {

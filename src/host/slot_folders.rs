@@ -31,6 +31,7 @@ use crate::file_modes::{OWNER_ONLY, make_folder};
 use crate::folder_proof::{Doubt, FolderProof, is_empty};
 use crate::instance_folder::{InstanceFolder, InstanceOwner};
 use crate::layout::{DataLayout, LeftData};
+use crate::lent_files::end_lending;
 use crate::local_copy::{copy_contents, copy_folder, discard_folder, remove_contents, resolve_path};
 use crate::machine_files::remove_loose_names;
 use crate::mounts::{find_mount_below, share_mount};
@@ -49,17 +50,28 @@ pub fn put_standby_aside(layout: &DataLayout, standby: &FoundFolder) -> anyhow::
     folders.move_aside(&Mark::new(older, &standby.dir), mark.generation).map(drop)
 }
 
-/// Moves a state folder whose instance has continued on another node to the folders that were put aside.
+/// Moves a state folder whose instance has continued on another node aside, and returns its new holder.
 pub fn put_left_folder_aside(
     layout: &DataLayout,
     left: &FoundFolder,
     owner: InstanceOwner,
-) -> anyhow::Result<()> {
+) -> anyhow::Result<PathBuf> {
     let DataFolder { slot, mark, .. } = &left.report;
     let folders = SlotFolders::open(layout, slot, &left.dir, owner)?;
     ensure!(folders.open_fixed_place(&left.dir)?.is_none(), "it is a mount point or a link");
-    folders.move_aside(&Mark::new(*mark, &left.dir), mark.generation)?;
-    folders.mark_vacated(*mark, &left.dir)
+    let holder = folders.move_aside(&Mark::new(*mark, &left.dir), mark.generation)?;
+    folders.mark_vacated(*mark, &left.dir)?;
+    Ok(holder)
+}
+
+/// Gives a folder that was put aside, and that may be erased, a free name on the same disk.
+pub fn take_folder_aside(aside: &FoundFolder, to: &OpenFolder, new_name: &str) -> anyhow::Result<()> {
+    let holder = InstanceFolder::open_or_create(&aside.holder, InstanceOwner::Node)?;
+    let (parent, name) = holder.open_parent(&aside.dir, false)?;
+    parent.rename(name, to, new_name)?;
+    // After a power cut, changed files must not reappear under the old mark.
+    fsync(&parent)?;
+    tidy_aside(&aside.holder, &aside.dir)
 }
 
 /// The data that a state folder gets.
@@ -392,6 +404,9 @@ impl<'a> SlotFolders<'a> {
 
     /// Puts the new data into a place that was cleared.
     pub(crate) fn fill_place(&self, data: DataMark, incoming: &Incoming<'_>) -> anyhow::Result<()> {
+        if let Incoming::Staged(path) | Incoming::Aside(path, _) = incoming {
+            end_lending(self.layout, self.slot, path)?;
+        }
         if let Some(place) = self.open_fixed_place(self.dir)? {
             return self.fill_fixed_place(&place, data, incoming);
         }

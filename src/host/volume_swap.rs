@@ -8,7 +8,8 @@
 //! volumes are inside the instance's folder, an interrupted swap is dropped. From then on it needs nothing that could
 //! be erased meanwhile, and the next preparation completes it, whatever data that one wants.
 //!
-//! The plan names paths, so it is followed only for a stack, whose containers cannot reach the instance's folder.
+//! The plan names paths, so it is followed only for containers, which cannot reach the instance's folder, and only if
+//! the node wrote it, because an earlier version of the service may have been a process.
 
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
@@ -22,11 +23,12 @@ use rustix::fs::fsync;
 use serde::{Deserialize, Serialize};
 
 use crate::beneath::{OpenFolder, unless_gone};
-use crate::data_folder::{FoundFolder, list_slot_folders};
+use crate::data_folder::{FoundFolder, is_administrator, list_slot_folders};
 use crate::data_mark::{Mark, read_mark, write_mark};
 use crate::file_modes::{OWNER_ONLY, make_folder};
 use crate::instance_folder::{InstanceFolder, InstanceOwner};
 use crate::layout::LeftData;
+use crate::lent_files::end_lending;
 use crate::local_copy::{move_entry, remove_contents, resolve_path};
 use crate::mounts::find_mount_below;
 use crate::partial_copy::{
@@ -144,6 +146,7 @@ impl SlotFolders<'_> {
     ) -> anyhow::Result<()> {
         let old = self.place_other_volumes(newest, new.generation)?;
         check_swappable(&self.open_place()?, &note.volumes)?;
+        end_lending(self.layout, self.slot, incoming)?;
         let left = LeftData { slot: self.slot.clone(), token: old.generation, superseded: true };
         let aside = choose_aside_path(&choose_root_beside(self.layout, &self.holder)?, left)?;
         let own = self.own.as_folder();
@@ -153,10 +156,17 @@ impl SlotFolders<'_> {
         move_entry(&parent, name, own, OsStr::new(INCOMING))
     }
 
-    /// Completes or drops the swap that was begun, if there is one. Call it only for a stack.
+    /// Completes or drops the swap that was begun, if there is one. Call it only for the volumes of containers.
     pub fn finish_swap(&self) -> anyhow::Result<()> {
         let own = self.own.as_folder();
         let Some(mut plan) = read_json_note::<SwapPlan>(own, SWAP_FILE)? else { return Ok(()) };
+        let left = plan.aside.file_name().and_then(OsStr::to_str).and_then(LeftData::parse_folder_name);
+        ensure!(
+            is_administrator(own.stat_entry(SWAP_FILE)?.st_uid)
+                && left.is_some_and(|left| left.slot == *self.slot),
+            "the node did not write {}; remove it",
+            self.holder.join(SWAP_FILE).display()
+        );
         if let Some(incoming) = unless_gone(own.open_folder(INCOMING))? {
             let place = self.open_place()?;
             let mark = read_mark(own)?.into_intact().unwrap_or_else(|| Mark::new(plan.old, self.dir));

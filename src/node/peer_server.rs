@@ -24,7 +24,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use crate::agents::leader_search;
 use crate::context::NodeContext;
-use crate::data::{live_migration, migration_tunnel, standby_source, state_transfer};
+use crate::data::{live_migration, migration_tunnel, move_source, standby_source};
 use crate::effects::instance_logs;
 use crate::leader::{lease_server, proposal_stream, proposals, sessions};
 use crate::peers::client::{decode_packet, encode_packet};
@@ -209,13 +209,13 @@ impl Bulk for BulkCallServer {
     async fn state_folder(&self, request: Request<Packet>) -> CallResult<PacketStream> {
         self.0.peers.epoch.check_caller(request.metadata())?;
         let request: StateFolderRequest = decode_packet(request.get_ref())?;
-        let pieces = state_transfer::serve_state_folder(&self.0, request)?;
+        let pieces = move_source::serve_state_folder(&self.0, request)?;
         Ok(Response::new(Box::pin(ReceiverStream::new(pieces).map(|piece| Ok(encode_packet(&piece?))))))
     }
 
     async fn state_changes(&self, request: Request<Streaming<Packet>>) -> CallResult<PacketStream> {
         self.0.peers.epoch.check_caller(request.metadata())?;
-        let pieces = state_transfer::serve_state_changes(&self.0, request.into_inner()).await?;
+        let pieces = move_source::serve_state_changes(&self.0, request.into_inner()).await?;
         Ok(Response::new(Box::pin(ReceiverStream::new(pieces).map(|piece| Ok(encode_packet(&piece?))))))
     }
 

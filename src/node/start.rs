@@ -514,6 +514,9 @@ fn start_host_loops(context: &Arc<NodeContext>, sampler: HostUsageSampler) {
     work.spawn(crate::disk::state_disk::watch_state_disk(context.clone()));
     work.spawn(crate::room::watch_room(context.clone()));
     work.spawn(deleted_data::tend_deleted_data(context.clone()));
+    if crate::context::names::is_unit_of_host() {
+        quorate_host::watch_limits::raise_watch_limits();
+    }
     work.spawn(data::standby_copies::tend_copies(context.clone()));
     work.spawn(data::copy_count::watch_for_reverts(context.clone()));
     work.spawn(data::write_tracking::tend_tracker(context.clone()));

@@ -96,6 +96,6 @@ fn the_volumes_and_folders_of_a_project_are_copied_in_once_and_follow_it_to_anot
     cluster.done(0, &["delete", &service, "--wait"]);
     fs::write(project.join("data/log"), "compose again\n").unwrap();
     let refusal = run(0, "deploy", &option).unwrap_err();
-    assert!(refusal.contains(&format!("quorate delete {service} --purge")), "{refusal}");
+    assert!(refusal.contains("already has other data") && !refusal.contains("--purge"), "{refusal}");
     await_networks_removed(&cluster);
 }

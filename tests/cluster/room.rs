@@ -115,7 +115,7 @@ fn root_copies_go_where_there_is_room_and_never_fill_a_small_disk() {
         let free = free_mib(&small);
         if free + 4 >= free_before { Ok(()) } else { Err(format!("{free} of {free_before} MiB")) }
     });
-    cluster.await_text("why db/0", "n2 has no room for a standby copy of db/0, which takes twice the size");
+    cluster.await_text("why db/0", "n2 has no room for a standby copy of db/0");
     cluster.await_text("why db/0", "n2 has no room for the data of db/0");
 
     deploy_db(&cluster, json!({}));
@@ -152,7 +152,7 @@ fn root_copies_go_where_there_is_room_and_never_fill_a_small_disk() {
     }
     assert!(free_mib(&small) >= 9);
 
-    // These data fit only once, so the folder that they leave on n2 has to make way for their return.
+    // These data fit only once, so their return has to build on the folder that they leave on n2.
     write_rows(&state_dir(&cluster, 1).join("rows"), 40);
     cluster.expect_text("migrate db/0 --to n1 --wait", "");
     await_planned_size(&cluster, 40);

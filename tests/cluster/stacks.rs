@@ -83,7 +83,7 @@ fn a_project_with_an_init_container_and_two_writers_is_copied_and_drained_with_t
     let target = 1 - source;
     let standby = StandbyStore::new(&DataLayout::new(cluster.data(target)), "shop.stack/0".parse().unwrap());
     await_some("a standby copy has the writes of the worker", || {
-        let copy = standby.read_copy().map_err(|error| error.to_string())?.ok_or("no copy")?;
+        let copy = standby.find_copy().filter(|copy| !copy.is_pending).ok_or("no copy")?;
         let files = Path::new(&copy.to_found_folder().report.path).join("files");
         let count =
             |name| fs::metadata(files.join(name)).map(|file| file.len()).map_err(|error| error.to_string());

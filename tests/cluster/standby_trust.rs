@@ -7,6 +7,7 @@ use std::process::Command;
 
 use quorate_host::copy_number::NUMBER_FILE;
 use quorate_rig::wait::await_some;
+use rustix::fs::{Mode, OFlags, open};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
@@ -64,19 +65,11 @@ fn await_copy(cluster: &Cluster, kind: &str, orders: &str) -> PathBuf {
     })
 }
 
-/// Returns once the standby has both of its folders with these orders, so that one of them is the complete copy.
+/// Returns the folder of the standby copy, once it has these orders.
 #[track_caller]
-fn write_orders(cluster: &Cluster, at: usize, orders: &str) -> [PathBuf; 2] {
+fn write_orders(cluster: &Cluster, at: usize, orders: &str) -> PathBuf {
     fs::write(instance_dir(cluster, at).join("data/orders"), orders).unwrap();
-    let copy = await_copy(cluster, "standby", orders);
-    let sides = ["a", "b"].map(|side| copy.with_file_name(side));
-    for side in &sides {
-        await_some("the folder has the orders", || {
-            let text = fs::read_to_string(side.join("orders")).unwrap_or_default();
-            if text == orders { Ok(()) } else { Err(text) }
-        });
-    }
-    sides
+    await_copy(cluster, "standby", orders)
 }
 
 /// Writes in place, because the snapshot of a disk keeps the inode numbers.
@@ -134,21 +127,24 @@ fn reverted_data_wait_for_a_choice_and_never_replace_the_newer_copy() {
 }
 
 #[test]
-fn a_suspect_copy_is_made_again_in_full_and_only_an_operator_starts_on_one() {
+fn a_suspect_copy_is_compared_in_full_and_only_an_operator_starts_on_one() {
     let mut cluster = form_with_db("8s");
     let miss_write = |cluster: &mut Cluster, file: &str| {
         cluster.kill(N2);
         fs::write(cluster.data(N2).join("missed-write"), file).unwrap();
         cluster.start(N2, &[]);
     };
-    let archives = write_orders(&cluster, N2, "Monday").map(|side| {
-        await_some("the folder is in place", || {
-            File::open(side.join("archive")).map_err(|error| error.to_string())
-        })
+    // Only a comparison in full replaces a link that has not changed.
+    std::os::unix::fs::symlink("archive", instance_dir(&cluster, N2).join("data/latest")).unwrap();
+    let path = write_orders(&cluster, N2, "Monday").join("latest");
+    let link = await_some("the copy has the link", || {
+        open(&path, OFlags::PATH | OFlags::NOFOLLOW, Mode::empty())
+            .map(File::from)
+            .map_err(|error| error.to_string())
     });
     miss_write(&mut cluster, "archive");
     cluster.await_text("events", "n3 has a sound standby copy of db/0 again");
-    assert_eq!(archives.map(|file| file.metadata().unwrap().nlink()), [0, 0], "a suspect file was reused");
+    assert_eq!(link.metadata().unwrap().nlink(), 0, "the suspect manifest was trusted");
     cluster.await_armed(N2);
     cluster.await_text("what-if n2", "on its standby copy");
 

@@ -2,7 +2,7 @@
 //! `QUORATE_COPIES` sets how many copies are checked.
 
 use std::fs::{self, File};
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -74,7 +74,12 @@ fn check_whole(folder: &Path) -> Result<(), String> {
 #[track_caller]
 fn check_next_copy(cluster: &Cluster, after: BootMs) -> (BootMs, u64) {
     let store = StandbyStore::new(&DataLayout::new(cluster.data(STANDBY)), "db/0".parse().unwrap());
-    let find = || store.find_copy().map(|copy| (copy.record.asked_at, copy.to_found_folder().report.path));
+    let find = || {
+        store
+            .find_copy()
+            .filter(|copy| !copy.is_pending)
+            .map(|copy| (copy.record.asked_at, copy.to_found_folder().report.path))
+    };
     let (asked_at, files) = await_some("the standby has a new copy", || {
         let found = find().filter(|(asked_at, _)| *asked_at > after).ok_or("none")?;
         let files = copy_files(Path::new(&found.1));
@@ -115,6 +120,12 @@ fn every_copy_of_sqlite_and_of_a_mapped_file_is_whole_and_a_drain_starts_from_it
         checked.err().filter(|why| why.contains("Error: torn")).ok_or_else(|| "it is whole".to_owned())
     });
 
+    let store = StandbyStore::new(&DataLayout::new(cluster.data(STANDBY)), "db/0".parse().unwrap());
+    // While the file is open, no other one can get the number of its inode.
+    let copied = await_some("the archive is found in the copy", || {
+        let folder = store.find_copy().ok_or("there is no copy")?.to_found_folder().report.path;
+        File::open(Path::new(&folder).join("archive")).map_err(|error| error.to_string())
+    });
     cluster.done(0, &["drain", "n2", "--wait"]);
     await_visits(&cluster, STANDBY, &["n2", "n3"]);
     let operations = cluster.list(0, "operations").unwrap();
@@ -126,6 +137,8 @@ fn every_copy_of_sqlite_and_of_a_mapped_file_is_whole_and_a_drain_starts_from_it
     assert!(sent.min().unwrap() < 8 << 20, "the archive of 16 MiB was sent again: {operations}");
     let [old, new] = [HOME, STANDBY].map(|at| fs::read(state_dir(&cluster, at).join("archive")).unwrap());
     assert!(old == new);
+    let taken = fs::metadata(state_dir(&cluster, STANDBY).join("archive")).unwrap();
+    assert_eq!(taken.ino(), copied.metadata().unwrap().ino(), "the move made a second copy");
     cluster.done(0, &["stop", "db", "--wait"]);
     check_whole(&state_dir(&cluster, STANDBY)).unwrap();
 }

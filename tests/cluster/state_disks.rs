@@ -1,4 +1,4 @@
-//! State on a disk of its own, on real nodes, and standbys that refuse to copy the wrong folder. `/dev/shm` serves as the
+//! State on a disk of its own, on real nodes, and standbys that keep what was emptied. `/dev/shm` serves as the
 //! other disk.
 
 use std::fs;
@@ -45,22 +45,26 @@ fn await_copy_of(cluster: &Cluster, name: &str) -> PathBuf {
 }
 
 #[test]
-fn a_standby_keeps_its_copy_of_a_folder_that_was_emptied_until_an_operator_accepts_that() {
-    let cluster = Cluster::formed(3);
+fn an_emptied_folder_still_fails_over_and_its_last_copy_can_be_taken_back() {
+    let mut cluster = Cluster::formed(3);
     deploy_on_n2(&cluster);
-    await_copy_of(&cluster, "visits");
     let folder = cluster.data(1).join("instances/db.0/data");
+    fs::create_dir(folder.join("before")).unwrap();
+    await_copy_of(&cluster, "before");
     fs::remove_file(folder.join("visits")).unwrap();
-    cluster.await_text("alerts", "is empty now");
-    fs::write(folder.join("other"), "").unwrap();
-    cluster.await_text("alerts", "has none of its earlier files");
-    cluster.await_text("why db/0", "quorate state db/0 --keep");
-    await_copy_of(&cluster, "visits");
-    cluster.done(0, &["state", "db/0", "--keep"]);
-    await_copy_of(&cluster, "other");
-    let aside = fs::read_dir(cluster.data(2).join("deleted")).unwrap().map(|entry| entry.unwrap().path());
-    let kept = aside.filter(|path| ["a/visits", "b/visits"].iter().any(|file| path.join(file).exists()));
-    assert_eq!(kept.count(), 1, "the old copy is put aside");
+    fs::create_dir(folder.join("after")).unwrap();
+    await_copy_of(&cluster, "after");
+    cluster.await_text("state db/0", "emptied data");
+
+    cluster.await_armed(1);
+    cluster.kill(1);
+    await_visits(&cluster, 2, &["n3"]);
+    let data = describe_data(&cluster, "db/0");
+    let mut generations =
+        data["copies"].as_array().unwrap().iter().filter_map(|copy| copy["generation"].as_str());
+    let kept = format!("n3@{}", generations.find(|generation| generation.starts_with("0.")).unwrap());
+    cluster.done(0, &["state", "db/0", "--use-copy", &kept, "--confirm", "db/0"]);
+    await_visits(&cluster, 2, &["n2", "n3"]);
 }
 
 #[test]

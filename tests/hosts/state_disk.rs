@@ -41,23 +41,11 @@ fn await_sound_disks(fleet: &Fleet) {
     });
 }
 
-/// Waits until both folders of the standby have all rows.
+/// Waits until the standby has all rows.
 #[track_caller]
-fn await_whole_copies(fleet: &Fleet, standby: usize) {
+fn await_whole_copy(fleet: &Fleet, standby: usize) {
     await_some("the standby has all rows", || {
         let count = "cat /srv/state/quorate-*/standby/db.0/[ab]/rows | wc -l";
-        let rows = fleet.hosts[standby].run(&["sh", "-c", count])?;
-        if rows.trim() == "2000" { Ok(()) } else { Err(rows) }
-    });
-}
-
-/// Waits until the standby has a complete folder, and each complete one has all rows. A pass that is cut off costs the
-/// spare folder, which may stay away for as long as the source cannot send. Only a complete folder has a manifest.
-#[track_caller]
-fn await_kept_copy(fleet: &Fleet, standby: usize) {
-    await_some("the standby still has all rows", || {
-        let count = "for manifest in /srv/state/quorate-*/standby/db.0/[ab].manifest; do \
-                     cat ${manifest%.manifest}/rows | wc -l; done | sort -u";
         let rows = fleet.hosts[standby].run(&["sh", "-c", count])?;
         if rows.trim() == "1000" { Ok(()) } else { Err(rows) }
     });
@@ -85,7 +73,7 @@ fn a_state_disk_that_is_absent_then_full_then_back_costs_no_data_and_is_named_ea
     });
     await_sound_disks(&fleet);
     fleet.hosts[0].done(&["quorate", "deploy", "--wait", "-f", &fleet.share("db.yaml", &db.to_string())]);
-    await_whole_copies(&fleet, standby);
+    await_whole_copy(&fleet, standby);
 
     // An orderly reboot would move the instance away first.
     fleet.cut_power(home);
@@ -104,7 +92,7 @@ fn a_state_disk_that_is_absent_then_full_then_back_costs_no_data_and_is_named_ea
         "",
         "nothing is written to the mount point"
     );
-    await_kept_copy(&fleet, standby);
+    await_whole_copy(&fleet, standby);
 
     fleet.hosts[home].done(&["sh", "-c", FILL_DISK, &format!("{SHARED}/unplugged")]);
     fleet.cut_power(home);
@@ -112,14 +100,14 @@ fn a_state_disk_that_is_absent_then_full_then_back_costs_no_data_and_is_named_ea
     fleet.boot(&[home]);
     await_words(&fleet, 0, &["why", "db/0"], "its disk is full");
     await_words(&fleet, 0, &["status"], "n2 cannot store the data of services: its disk is full");
-    await_kept_copy(&fleet, standby);
+    await_whole_copy(&fleet, standby);
 
     fleet.hosts[home].done(&["sh", "-c", "rm -r /srv/state/filler && sync -f /srv/state"]);
     fleet.cut_power(home);
     fleet.boot(&[home]);
     await_words(&fleet, 0, &["status"], "2 of 2 instances healthy");
     await_sound_disks(&fleet);
-    await_whole_copies(&fleet, standby);
+    await_whole_copy(&fleet, standby);
     let starts = fs::read_to_string(fleet.shared("starts")).unwrap();
     let mut rows: Vec<&str> = starts.lines().collect();
     assert_eq!(rows.remove(0), "0");

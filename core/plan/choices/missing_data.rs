@@ -6,6 +6,7 @@ use std::cmp::Reverse;
 
 use quorate_model::data::find_generation;
 use quorate_model::data_backup::WantedBackup;
+use quorate_model::emptied::is_emptied_copy;
 use quorate_model::ids::{NodeId, SlotId, Token};
 use quorate_state::command::{Command, DataChange};
 use quorate_state::plan_report::{
@@ -125,7 +126,11 @@ fn list_copies<'a>(viewpoint: Viewpoint<'a>, slot: &SlotId) -> Vec<(&'a NodeId, 
             .map(|home| home.marked_generation())
             .find(|generation| find_generation(folders, *generation).is_some());
         let standby = report.find_standby(slot).and_then(|standby| standby.copy.as_ref());
-        let older = folders.iter().map(|folder| folder.mark.generation).max();
+        let older = folders
+            .iter()
+            .map(|folder| folder.mark.generation)
+            .filter(|generation| !is_emptied_copy(*generation))
+            .max();
         if let Some(generation) = displaced.or(standby.map(|copy| copy.generation)).or(older) {
             copies.push((node, generation, standby.map(|copy| copy.taken_at)));
         }

@@ -146,6 +146,7 @@ impl OperatorCommand {
             | DataChange::AdoptImageVolumes(_)
             | DataChange::AnswerRestore { .. }
             | DataChange::ReportRestore { .. }
+            | DataChange::KeepEmptied { .. }
             | DataChange::GiveUpCopy { .. }
             | DataChange::RecordVolumes { .. } => return None,
         })

@@ -192,6 +192,9 @@ impl EntryApplier<'_> {
             DataChange::RecordCopyNumber { generation, expected, found } => {
                 self.record_copy_number(slot, *generation, *expected, *found)
             }
+            DataChange::KeepEmptied { copy, others, is_routine } => {
+                self.keep_emptied(slot, copy, others, *is_routine)
+            }
             DataChange::GiveUpCopy { node, generation } => self.give_up_copy(slot, node, *generation),
             DataChange::RenewCopy { node, since } => self.renew_copy(slot, node, *since),
             DataChange::TakeStandby(takeover) => self.record_takeover(slot, takeover),
@@ -282,7 +285,7 @@ impl EntryApplier<'_> {
             self.accept_reverted_data(slot);
             return Ok(Reply::Accepted);
         }
-        // A standby that refuses to copy an emptied folder waits until the newest data are recorded again.
+        // A standby of a release before 0.13 refuses to copy an emptied folder until the newest data are recorded again.
         let tells_standbys = self.state.level >= FeatureLevel::V0_9
             && data.choice.is_none()
             && !self.state.standby_nodes(slot).is_empty();

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use quorate_model::data::UNMARKED;
 use quorate_model::ids::{NodeId, SlotId};
+use quorate_model::level::FeatureLevel;
 use quorate_model::spec::ServiceSpec;
 
 use super::{CommandResult, EntryApplier, refused};
@@ -16,6 +17,15 @@ use crate::event::Severity;
 use crate::{Act, DataChoice, Rejection, advise};
 
 impl EntryApplier<'_> {
+    /// Erasing data is no way to get a deploy accepted. Only the answers of earlier levels, which stay as they are, say so.
+    pub(super) fn avoid_purge(
+        &self,
+        remedy: impl Into<crate::Advice>,
+        earlier: crate::Advice,
+    ) -> crate::Advice {
+        if self.state.level >= FeatureLevel::V0_13 { remedy.into() } else { earlier }
+    }
+
     pub(super) fn deploy_with_data(
         &mut self,
         specs: &[Arc<ServiceSpec>],
@@ -93,9 +103,12 @@ impl EntryApplier<'_> {
         if is_undecided || is_elsewhere || has_former {
             // An open choice may be that of an earlier deploy, whose data are needed.
             let remedy = if is_elsewhere || has_former {
-                advise!(
-                    "if they are not needed, erase them with `{purge}`",
-                    purge = Act::Purge(service.clone())
+                self.avoid_purge(
+                    "to keep both, give the project another name",
+                    advise!(
+                        "if they are not needed, erase them with `{purge}`",
+                        purge = Act::Purge(service.clone())
+                    ),
                 )
             } else {
                 format!("let it start on them first; `quorate state {slot}` shows which they are").into()

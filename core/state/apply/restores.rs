@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use quorate_model::data::DataSource;
 use quorate_model::data_backup::WantedBackup;
+use quorate_model::emptied::is_emptied_copy;
 use quorate_model::ids::{NodeId, SlotId, Token};
 use quorate_model::level::FeatureLevel;
 use quorate_model::stack_volumes::RestoreScope;
@@ -137,6 +138,39 @@ impl EntryApplier<'_> {
         Ok(Reply::Accepted)
     }
 
+    pub(super) fn keep_emptied(
+        &mut self,
+        slot: &SlotId,
+        copy: &ReducedCopy,
+        others: &[Token],
+        is_routine: bool,
+    ) -> CommandResult {
+        self.require_data(slot)?;
+        let ReducedCopy { node, generation, volumes } = copy;
+        self.state.restores.update(slot, |restore| {
+            restore.reduced.retain(|old| {
+                old.node != *node || !is_emptied_copy(old.generation) || others.contains(&old.generation)
+            });
+        });
+        let place = if volumes.is_empty() {
+            "its state folder".to_owned()
+        } else {
+            if !self.state.restores.contains_key(slot) {
+                self.begin_restore(slot);
+            }
+            self.record_reduced_copy(slot, copy.clone());
+            Vec::from_iter(volumes.iter().map(|name| format!("the volume {name}"))).join(" and ")
+        };
+        if !is_routine {
+            let text = format!(
+                "{slot} has none of its earlier files in {place}; their last copy is put aside as \
+                 {node}@{generation}. To get them back, see `quorate state {slot}`"
+            );
+            self.emit_data_note(slot, Severity::Warning, text);
+        }
+        Ok(Reply::Accepted)
+    }
+
     fn record_reduced_copy(&mut self, slot: &SlotId, copy: ReducedCopy) {
         self.state.restores.update(slot, |restore| {
             restore.reduced.push(copy);
@@ -228,6 +262,24 @@ mod tests {
             assert_eq!(cluster.state.find_chosen_backup(&slot("db/0")), None);
             assert!(cluster.state.find_copy_source(&slot("db/0"), old).is_some());
         }
+    }
+
+    #[test]
+    fn an_emptied_volume_stays_known_as_partial_however_often_another_is_emptied() {
+        let (mut cluster, _, new) = grant_restore(false, RestoreStage::Downloading { bytes: 0 });
+        cluster.ok(change(DataChange::Confirm { generation: new, base: None }));
+        let name = |number: u32| format!("0.{number}").parse::<Token>().unwrap();
+        for number in 1..100 {
+            let volume = if number == 1 { "rows" } else { "inbox" };
+            let copy = ReducedCopy {
+                node: node("n2"),
+                generation: name(number),
+                volumes: [volume.to_owned()].into(),
+            };
+            cluster.ok(change(DataChange::KeepEmptied { copy, others: vec![name(1)], is_routine: true }));
+        }
+        let back = DataChange::UseCopy { node: node("n2"), generation: name(1) };
+        assert!(cluster.refused(change(back)).contains("has only rows"));
     }
 
     #[test]

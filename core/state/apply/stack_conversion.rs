@@ -69,11 +69,18 @@ impl EntryApplier<'_> {
         if self.state.nodes.get(node).is_none_or(|record| record.is_lost() || record.cordoned) {
             return Err(refused(
                 format!("the data of {} are on {node}, which takes no new instances", first.slot),
-                advise!(
-                    "{back} or uncordon it, or give the data up with `{purge}`",
-                    back = self.advise_return(node),
-                    uncordon = Act::Uncordon(node.clone()),
-                    purge = Act::Purge(first.slot.service.clone())
+                self.avoid_purge(
+                    advise!(
+                        "{back} or uncordon it",
+                        back = self.advise_return(node),
+                        uncordon = Act::Uncordon(node.clone())
+                    ),
+                    advise!(
+                        "{back} or uncordon it, or give the data up with `{purge}`",
+                        back = self.advise_return(node),
+                        uncordon = Act::Uncordon(node.clone()),
+                        purge = Act::Purge(first.slot.service.clone())
+                    ),
                 ),
             ));
         }
@@ -128,7 +135,13 @@ impl EntryApplier<'_> {
         }
         Err(refused(
             format!("{name} has data of its own, and would start without them in {owner}"),
-            advise!("give it another name, or erase them with `{purge}`", purge = Act::Purge(name.clone())),
+            self.avoid_purge(
+                "give it another name",
+                advise!(
+                    "give it another name, or erase them with `{purge}`",
+                    purge = Act::Purge(name.clone())
+                ),
+            ),
         ))
     }
 

@@ -107,11 +107,11 @@ impl EntryApplier<'_> {
                         "{} would start without its data, which are in the volume {name} of {owner}",
                         spec.name
                     ),
-                    advise!(
+                    self.avoid_purge("mount that volume and deploy with release 0.12 or later", advise!(
                         "mount that volume and deploy with release 0.12 or later, or erase all data of the stack: \
                          {purge}",
                         purge = Act::Purge(owner.clone())
-                    ),
+                    )),
                 ));
             }
         }

@@ -70,6 +70,9 @@ pub enum DataChange {
     ReportRestore { request: Token, stage: crate::RestoreStage, delay: Option<String> },
     /// This node is about to erase what a project's own folder had in this generation, so nothing can return to it.
     GiveUpCopy { node: NodeId, generation: Token },
+    /// A standby puts aside its last copy of volumes that were emptied, or of the whole folder if `copy` names none.
+    /// `others` are the earlier such copies that it still has.
+    KeepEmptied { copy: crate::ReducedCopy, others: Vec<Token>, is_routine: bool },
 }
 
 /// The data that a client has put into the state folders of one node before a deploy.
@@ -94,6 +97,7 @@ impl DataChange {
             Self::RestoreErasing { .. } | Self::ReportRestore { .. } | Self::GiveUpCopy { .. } => {
                 FeatureLevel::V0_13
             }
+            Self::KeepEmptied { .. } => FeatureLevel::V0_13,
             Self::CountCopy { .. } | Self::RecordCopyNumber { .. } | Self::RenewCopy { .. } => {
                 FeatureLevel::V0_13
             }
@@ -130,6 +134,7 @@ impl DataChange {
             | Self::Confirm { .. }
             | Self::RecordBackups { .. }
             | Self::ReportRestore { .. }
+            | Self::KeepEmptied { .. }
             | Self::GiveUpCopy { .. }
             | Self::AnswerRestore { .. }
             | Self::Discover { .. }

@@ -417,15 +417,12 @@ impl IntakeSurvey<'_> {
         let is_empty = data.is_plain && summary.as_ref().is_ok_and(|summary| summary.entries == 0);
         let copied = self.folders().and_then(|folders| folders.find_copied(place));
         let is_copied = copied.is_some() && copied.as_ref() == summary.as_ref().ok();
-        let erase = format!(
-            "to start from it instead, erase the service's data with `quorate delete {service} --purge`, and deploy again"
-        );
         if self.is_deployed(place) {
             // Without the receipts, nothing is known about an earlier copy.
             if !is_empty && !is_copied && self.folders().is_some() {
                 let what =
                     if copied.is_some() { "has changed since it was copied" } else { "was never copied" };
-                notes.push(format!("{title} {what}, and {slot} keeps its own data; {erase}"));
+                notes.push(format!("{title} {what}, and {slot} keeps its own data; copy the files that it needs into its container with `docker cp`"));
             }
             return Ok(None);
         }
@@ -439,7 +436,7 @@ impl IntakeSurvey<'_> {
             }
             return Err(refuse(
                 format!("{title} has data for the volume {name}, but {slot} already has other data"),
-                &erase,
+                "to start from them and keep the other data too, give the project another name",
             ));
         }
         match self.check_copy(data, summary, engine) {

@@ -37,7 +37,7 @@ pub(crate) struct NameBoard {
 }
 
 /// A host can run many nodes, for trials or in a demo, but only one as its unit.
-fn is_unit_of_host() -> bool {
+pub(crate) fn is_unit_of_host() -> bool {
     let names_unit = |groups: String| groups.split(['/', '\n']).any(|part| part == "quorate.service");
     std::os::unix::process::parent_id() == 1
         && std::env::var_os("NOTIFY_SOCKET").is_some()

@@ -3,12 +3,13 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
+use quorate_copies::kept_index::KeptIndexes;
 use quorate_copies::overrun::{CopyPurpose, OverrunSeries};
 use quorate_copies::shared_freeze::FreezeMeeting;
 use quorate_copies::standby_store::StandbyStore;
 use quorate_host::layout::DataLayout;
 use quorate_host::lock::lock;
-use quorate_model::ids::{Revision, SlotId, Token};
+use quorate_model::ids::{SlotId, Token};
 use quorate_model::units::{BootMs, Millis};
 use quorate_reconcile::FolderGrowth;
 
@@ -19,12 +20,11 @@ pub(crate) struct StandbySlot {
     pub(crate) store: StandbyStore,
     pub(crate) attempts: Mutex<CopyAttempts>,
     pub(crate) growth: Mutex<FolderGrowth>,
-    /// The doubt for which the spare was discarded. What has arrived since then is sound, and need not be sent again.
-    pub(crate) discarded_for: Mutex<Option<Revision>>,
     /// On the node with the newest data: the generation, number and fingerprint of the copy that it counted last.
     pub(crate) counted: Mutex<Option<(Token, u64, u64)>>,
     /// On the node with the newest data: held during a snapshot, since several standbys may ask at once.
     pub(crate) source_turn: Mutex<()>,
+    pub(crate) indexes: KeptIndexes,
     pub(crate) meeting: FreezeMeeting,
     pub(crate) freezes: Mutex<FreezeHistory>,
 }
@@ -102,9 +102,9 @@ impl StandbyWork {
                 store,
                 attempts: Mutex::default(),
                 growth: Mutex::default(),
-                discarded_for: Mutex::default(),
                 counted: Mutex::default(),
                 source_turn: Mutex::default(),
+                indexes: KeptIndexes::default(),
                 meeting: FreezeMeeting::default(),
                 freezes: Mutex::default(),
             })

@@ -106,6 +106,8 @@ pub(super) struct IncomingCopies {
     /// Where they are written.
     folder: PathBuf,
     count: usize,
+    /// What an old folder that they build on takes already.
+    present: DiskAmount,
     /// The size of one, as the source last reported it. An agent has no such report, and release 0.8 sends none.
     reported: Option<DiskAmount>,
 }
@@ -123,7 +125,11 @@ impl IncomingCopies {
             .deleted_data_of(source)
             .and_then(|stored| stored.state_folders.as_ref()?.copying.as_ref());
         let reported = report.and_then(|report| report.find_survey(slot)).map(|survey| survey.size);
-        Self { folder, count, reported }
+        Self { folder, count, present: DiskAmount::default(), reported }
+    }
+
+    pub(super) fn building_on(self, present: DiskAmount) -> Self {
+        Self { present, ..self }
     }
 
     /// Fails if the folders cannot fit. `announced` is the size that the pass names, once it has begun.
@@ -137,7 +143,7 @@ impl IncomingCopies {
     ) -> Result<RoomBooking, NoRoom> {
         let make_room_for = |size: DiskAmount| {
             let needed = std::iter::repeat_n(size, self.count).fold(DiskAmount::default(), DiskAmount::plus);
-            make_room(context, &self.folder, needed)
+            make_room(context, &self.folder, needed.minus(self.present))
         };
         match (self.reported, announced) {
             (Some(reported), _) => make_room_for(reported.least(announced.unwrap_or(reported))),

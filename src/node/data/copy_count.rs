@@ -24,9 +24,9 @@ use crate::context::NodeContext;
 
 const LOOK_INTERVAL: Duration = Duration::from_secs(2);
 
-/// A hash of the manifest of a copy's last pass, and so of what the copy holds. `None` if there was no manifest.
+/// A hash of what a copy holds, from its index or the manifest of its last pass. `None` if there was neither.
 #[derive(Default)]
-pub(super) struct CopyFingerprint(Option<u64>);
+pub(super) struct CopyFingerprint(pub(super) Option<u64>);
 
 impl CopyFingerprint {
     pub(super) fn add_piece(&mut self, piece: &StatePiece) {

@@ -92,7 +92,15 @@ impl BackupNode for NodeContext {
         trees: &[LiveTree<'_>],
         send: &mut dyn FnMut(usize, StatePiece) -> anyhow::Result<()>,
     ) -> anyhow::Result<WallMs> {
-        super::standby_source::send_copy(self, id, CopyPurpose::Backup, CopyFormat::Steps, &[], trees, send)
+        super::standby_source::send_copy(
+            self,
+            id,
+            CopyPurpose::Backup,
+            CopyFormat::Steps,
+            &mut Default::default(),
+            trees,
+            send,
+        )
     }
 
     fn explain_wait(&self, id: &InstanceId, why: Option<String>) {

@@ -24,7 +24,9 @@ use quorate_executors::Instances;
 use quorate_host::atomic_file::{Durability, replace_file};
 use quorate_host::beneath::OpenFolder;
 use quorate_host::data_folder::{FoundFolder, inspect};
+use quorate_host::emptied_copy::is_routine_copy;
 use quorate_host::layout::{DELETED, DataLayout, LeftData};
+use quorate_host::lent_files::REMAINDER;
 use quorate_host::lock::lock;
 use quorate_host::ports::{ExecutorError, Guard};
 use quorate_host::slot_folders::put_left_folder_aside;
@@ -256,6 +258,7 @@ pub(super) fn erase_oldest_folder(context: &NodeContext) -> bool {
     let root = local_work.layout.deleted_root();
     let mut records = lock(&local_work.deleted.records);
     let Some(record) = records.iter_mut().find(|record| record.root == root) else { return false };
+    record.erasable.sort_by_cached_key(|name| is_routine_copy(&root.join(name)));
     let oldest = record.erasable.pop();
     let taken = oldest.and_then(|name| record.take_away(&name, "a copy needs its space", system::boot_now()));
     drop(records);
@@ -356,8 +359,10 @@ impl KeptRecord {
         if !is_disk_low || is_too_soon {
             return None;
         }
-        let oldest =
-            remaining.iter().filter(|(_, name, _)| !needed.contains(name)).max_by_key(|(_, _, age)| *age)?;
+        let oldest = remaining
+            .iter()
+            .filter(|(_, name, _)| !needed.contains(name))
+            .max_by_key(|(_, name, age)| (is_routine_copy(&self.root.join(name)), *age))?;
         self.made_room_at = Some(now);
         Some(oldest.1.clone())
     }
@@ -389,7 +394,10 @@ impl KeptRecord {
             let exact = WallMs(wall.0 + self.keep_for.0.saturating_sub(age.0));
             let at = shown.get(&name).filter(|at| at.0.abs_diff(exact.0) < SHOWN_ERROR_MS);
             let erased_at = at.copied().unwrap_or(exact);
-            let path = self.root.join(&name).display().to_string();
+            let holder = self.root.join(&name);
+            let remainder = holder.join(REMAINDER);
+            let shown_folder = if remainder.exists() { remainder } else { holder };
+            let path = shown_folder.display().to_string();
             self.erased_at.insert(name, erased_at);
             folders.push(KeptFolder { slot: left.slot, token: left.token, path, erased_at });
         }

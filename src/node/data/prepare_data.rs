@@ -13,15 +13,17 @@ use quorate_copies::standby_store::HeldCopy;
 use quorate_guard::take_up;
 use quorate_host::beneath::OpenFolder;
 use quorate_host::data_folder::{check_data_reachable, explain_missing_data, inspect, list_slot_folders};
+use quorate_host::emptied_copy::EmptiedCopies;
 use quorate_host::instance_folder::{InstanceFolder, InstanceOwner};
+use quorate_host::lent_files::has_lent_files;
 use quorate_host::partial_copy::require_whole_copy;
 use quorate_host::ports::ExecutorError;
-use quorate_host::slot_folders::SlotFolders;
+use quorate_host::slot_folders::{SlotFolders, put_standby_aside};
 use quorate_host::state_disk;
 use quorate_host::volume_swap::has_open_swap;
 use quorate_model::data::{DataFolder, DataSource, UNMARKED, find_generation};
 use quorate_model::effect::{PrepareData, StopInstance};
-use quorate_model::ids::{OperationId, SlotId};
+use quorate_model::ids::{OperationId, SlotId, Token};
 use quorate_model::units::Millis;
 use quorate_state::{DataHome, OperationKind, State};
 
@@ -143,19 +145,36 @@ fn prepare_folder(context: &NodeContext, order: &PrepareData, backup: Option<&Pa
     if state.continues_at_home(slot) && is_reverted(context, &state, slot)? {
         return Ok(());
     }
+    let moved = find_unstaged_generation(context, order.source)?;
     let standby = context.local_work.standby_slot(slot);
     let copy = standby
         .store
         .read_copy()
         // A copy with a damaged record stays as it is, and must not hold up a start on other data.
         .or_else(|error| if error.kind() == io::ErrorKind::InvalidData { Ok(None) } else { Err(error) })?
-        .filter(|copy| order.source == DataSource::Generation(copy.record.generation));
+        .filter(|copy| {
+            order.source == DataSource::Generation(copy.record.generation)
+                || (moved == Some(copy.record.generation)
+                    && state.is_final_copy(slot, context.node_id(), &copy.record))
+        });
     if let Some(copy) = &copy {
-        copy.check_unchanged()?;
+        // A move has made this check before it stopped the instance.
+        if moved.is_none() {
+            copy.check_unchanged()?;
+        }
+        EmptiedCopies { layout, slot, standby: copy.to_found_folder().holder }
+            .discard_unused(&copy.record)?;
     }
     let needs_own_data = copy.is_none()
         && backup.is_none()
         && matches!(order.source, DataSource::Local { .. } | DataSource::Generation(_));
+    // The instance may get files that the standby copy has borrowed. Only a copy that is aside can give them back.
+    if needs_own_data
+        && has_lent_files(layout, slot)
+        && let Some(borrower) = standby.store.read_copy()?
+    {
+        put_standby_aside(layout, &borrower.to_found_folder())?;
+    }
     if needs_own_data {
         if let Some(left) = take_up(layout, slot)? {
             tracing::info!(%slot, "continues with the data in {}", left.display());
@@ -169,18 +188,29 @@ fn prepare_folder(context: &NodeContext, order: &PrepareData, backup: Option<&Pa
     if let Err(error) = state_disk::move_instance_to_disk(layout, slot, *generation) {
         tracing::warn!(%slot, "its folder stays on its former disk: {error:#}");
     }
-    let source = if is_left_by_purged_service(context, order) { DataSource::Empty } else { order.source };
+    let source = match &copy {
+        Some(copy) => DataSource::Generation(copy.record.generation),
+        None if is_left_by_purged_service(context, order) => DataSource::Empty,
+        None => order.source,
+    };
     let folders = SlotFolders::open(layout, slot, &order.dir, owner)?;
-    let is_stack = state.stacks.contains_key(&slot.service);
-    if is_stack {
+    let has_volumes = state.has_volume_folders(&slot.service);
+    if has_volumes {
         folders.finish_swap()?;
     }
     quorate_backups::swap_own_folders(context, order, backup.is_some())?;
-    if is_stack && copy.is_none() {
+    if has_volumes && copy.is_none() {
         swap_volumes(&folders, context, &PrepareData { source, ..order.clone() }, backup)?;
     }
     let standby = copy.as_ref().map(HeldCopy::to_found_folder);
     folders.prepare_with_backup(&PrepareData { source, ..order.clone() }, standby, backup)
+}
+
+/// The generation that a move has brought, if it staged no folder because its passes went into the standby copy.
+fn find_unstaged_generation(context: &NodeContext, source: DataSource) -> io::Result<Option<Token>> {
+    let DataSource::Copied { operation, generation } = source else { return Ok(None) };
+    let is_staged = context.local_work.layout.staging_dir(operation).try_exists()?;
+    Ok(generation.filter(|_| !is_staged))
 }
 
 /// True if a new service would begin on data that an operator has erased, because this node missed the deletion.

@@ -1,47 +1,46 @@
 //! Keeps this node's standby copies: fetches them, reports them, and gives them up. [`StandbyRules`] decides.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use anyhow::{Context, anyhow, bail, ensure};
-use bytes::Bytes;
+use anyhow::ensure;
 use quorate_backups::BackupNode;
-use quorate_copies::manifest::split_manifest;
 use quorate_copies::progress::CopyProgress;
-use quorate_copies::protocol::{StandbyAnswer, StandbyRequest};
-use quorate_copies::reader::StateReader;
+use quorate_copies::protocol::StandbyAnswer;
 use quorate_copies::room::{find_announced_size, is_fault_of_own_disk};
-use quorate_copies::standby_store::{Mismatch, SpareFolder, StandbyStore, list_stored_slots};
+use quorate_copies::standby_store::{StandbyStore, list_stored_slots};
+use quorate_copies::standby_update::StandbyUpdate;
 use quorate_host::file_owners::FileOwners;
 use quorate_host::lock::lock;
 use quorate_host::slot_folders::put_standby_aside;
 use quorate_host::system::{boot_now, wall_now};
 use quorate_host::ticks::next_tick;
-use quorate_model::ids::{OperationId, SlotId};
+use quorate_model::ids::{Revision, SlotId};
 use quorate_model::standby::{StandbyRecord, StandbyReport};
 use quorate_model::text::clean_line;
-use quorate_model::units::Millis;
-use quorate_proto::cluster::Packet;
+use quorate_model::units::{BootMs, Millis};
 use quorate_reconcile::{FolderGrowth, StandbyRules, StandbyStep};
 use quorate_state::command::DataChange;
-use quorate_state::{DataHome, State};
+use quorate_state::{CopyDoubt, DataHome, State};
 use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
-use tokio::time::{sleep, sleep_until, timeout};
-use tonic::Streaming;
+use tokio::time::sleep_until;
 
+use super::copy_bases::{find_base, release_lender};
 use super::copy_checks::IncomingCopies;
 use super::deleted_data::look_once;
-use super::state_transfer::{STALL_TIMEOUT, open_staging, request_timeout, state_account};
+use super::emptied_data::keep_emptied;
+use super::standby_request::StandbyAnswers;
+use super::state_transfer::state_account;
 use crate::context::NodeContext;
 use crate::context::standby_work::CopyAttempts;
-use crate::peers::client::encode_packet;
-use crate::peers::protocol::decode_message;
 
 /// The time between two looks at the copies, while the node has some and while it has none.
 const BUSY_INTERVAL: Duration = Duration::from_millis(250);
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
+/// While State stays the same, the disk is searched for copies to give up only this often.
+const SEARCH_INTERVAL: Millis = Millis(10_000);
 /// The delay after a failure. It doubles with each further one, since each attempt may freeze the instance.
 const FIRST_RETRY: Millis = Millis(500);
 const LAST_RETRY: Millis = Millis(60_000);
@@ -60,21 +59,42 @@ fn rules_now<'a>(context: &'a NodeContext, state: &'a State) -> StandbyRules<'a>
 
 /// Takes the steps that are due, until the node ends.
 pub(crate) async fn tend_copies(context: Arc<NodeContext>) {
+    let shared = context.clone();
+    spawn_blocking(move || finish_interrupted_updates(&shared));
+    let searched = Arc::new(Mutex::new(None));
     while !*context.wakeups.stopping.borrow() {
         let shared = context.clone();
-        let has_copies = spawn_blocking(move || start_due_steps(&shared)).await.unwrap_or_default();
+        let searched = searched.clone();
+        let has_copies =
+            spawn_blocking(move || start_due_steps(&shared, &mut lock(&searched))).await.unwrap_or_default();
         sleep_until(next_tick(if has_copies { BUSY_INTERVAL } else { IDLE_INTERVAL })).await;
     }
 }
 
-fn start_due_steps(context: &Arc<NodeContext>) -> bool {
+/// Applies the journals that an earlier process has left, so that a failover does not have to.
+fn finish_interrupted_updates(context: &NodeContext) {
+    for slot in list_stored_slots(&context.local_work.layout) {
+        let standby = context.local_work.standby_slot(&slot);
+        if let Err(error) = standby.store.read_copy().map(drop) {
+            tracing::warn!(%slot, "the standby copy cannot be used: {error}");
+        }
+    }
+}
+
+/// `searched` says when the disk last had nothing but assigned copies.
+fn start_due_steps(context: &Arc<NodeContext>, searched: &mut Option<(Revision, BootMs)>) -> bool {
     let state = context.applied_state();
     let rules = rules_now(context, &state);
-    let stored = list_stored_slots(&context.local_work.layout);
+    let mut stored = Vec::new();
+    if searched.is_none_or(|(revision, at)| revision != state.revision || at + SEARCH_INTERVAL <= rules.now) {
+        stored = list_stored_slots(&context.local_work.layout);
+        stored.retain(|slot| !state.standby_nodes(slot).contains(context.node_id()));
+        *searched = stored.is_empty().then_some((state.revision, rules.now));
+    }
     let slots: BTreeSet<&SlotId> = rules.list_assigned().chain(&stored).collect();
     for &slot in &slots {
         let standby = context.local_work.standby_slot(slot);
-        let held = standby.store.find_copy().map(|copy| copy.record);
+        let held = standby.store.recall_record();
         if held.as_ref().is_some_and(|held| rules.find_new_loss(slot, held).is_some()) {
             // A failover may be waiting for this report.
             context.local_work.runtime.block_on(look_once(context));
@@ -133,7 +153,7 @@ fn record_outcome(context: &NodeContext, slot: &SlotId, outcome: anyhow::Result<
 fn take_step(context: &Arc<NodeContext>, slot: &SlotId) -> anyhow::Result<()> {
     let standby = context.local_work.standby_slot(slot);
     let state = context.applied_state();
-    let held = standby.store.read_copy()?.map(|copy| copy.record);
+    let held = standby.store.read_record()?;
     let growth = *lock(&standby.growth);
     match rules_now(context, &state).choose_step(
         slot,
@@ -142,9 +162,9 @@ fn take_step(context: &Arc<NodeContext>, slot: &SlotId) -> anyhow::Result<()> {
         context.leases.current().as_ref(),
     ) {
         None => Ok(()),
-        Some(StandbyStep::Refresh(home)) => refresh_copy(context, slot, home, &standby.store),
-        // The newest data do not continue a copy that this node has refused to replace by them.
-        Some(StandbyStep::Erase) if held.is_some() && standby.store.read_refusal()?.is_some() => {
+        Some(StandbyStep::Refresh(home)) => refresh_copy(context, slot, home, &standby.store).map(drop),
+        // The newest data do not continue a copy that an earlier release has refused to replace by them.
+        Some(StandbyStep::Erase) if held.is_some() && standby.store.was_refused()? => {
             put_copy_aside(context, &standby.store)
         }
         Some(StandbyStep::Erase) => standby.store.erase(),
@@ -158,85 +178,58 @@ fn put_copy_aside(context: &NodeContext, store: &StandbyStore) -> anyhow::Result
     put_standby_aside(&context.local_work.layout, &copy.to_found_folder())
 }
 
-fn describe_mismatch(
-    state: &State,
-    slot: &SlotId,
-    spare: &SpareFolder<'_>,
-) -> anyhow::Result<Option<String>> {
-    if let Some(stack) = state.stacks.get(&slot.service) {
-        let emptied = spare.find_emptied_volume(|volume| {
-            !stack.ledger.may_start_empty.contains(volume)
-                && !state.list_volume_users(&slot.service, volume).is_empty()
-        })?;
-        if let Some(volume) = emptied {
-            return Ok(Some(format!("has no file left in the volume {volume}")));
-        }
-    }
-    Ok(spare.find_mismatch()?.map(|mismatch| match mismatch {
-        Mismatch::Emptied => "is empty now".to_owned(),
-        Mismatch::Unrelated => "has none of its earlier files".to_owned(),
-    }))
-}
-
-/// Fails if the spare would replace data by an empty or unrelated folder, unless an operator has accepted that since
-/// the first refusal. Even then the old copy is put aside, and not overwritten.
-fn check_replacement(
-    context: &NodeContext,
-    slot: &SlotId,
-    home: &DataHome,
-    (store, spare): (&StandbyStore, &SpareFolder<'_>),
-) -> anyhow::Result<()> {
-    let state = context.applied_state();
-    let Some(what) = describe_mismatch(&state, slot, spare)? else { return Ok(()) };
-    let is_purged = store.read_copy()?.is_some_and(|copy| state.is_purged(slot, copy.record.generation));
-    match store.read_refusal()?.filter(|(generation, _)| *generation == home.generation) {
-        _ if is_purged => return Ok(()),
-        Some((_, since)) if home.since > since => return put_copy_aside(context, store),
-        Some(_) => {}
-        None => spare.refuse(home.generation, home.since)?,
-    }
-    bail!(
-        "the state folder on {} {what}, so the last copy with the data is kept. To return to that copy: quorate state \
-         {slot} --use-copy {}. If the change was intended: {}",
-        home.node,
-        context.node_id(),
-        rules_now(context, &state).describe_acceptance(slot)
-    )
-}
-
-fn refresh_copy(
+/// Brings the copy up to date, and returns how many bytes of files were sent.
+pub(super) fn refresh_copy(
     context: &Arc<NodeContext>,
     slot: &SlotId,
     home: &DataHome,
     store: &StandbyStore,
-) -> anyhow::Result<()> {
-    let runtime = &context.local_work.runtime;
+) -> anyhow::Result<u64> {
+    fetch_copy(context, slot, home, store).inspect_err(|error| release_lender(context, slot, error))
+}
+
+/// Begins an update with the best folder and manifest to build on.
+fn prepare_update<'a>(
+    context: &NodeContext,
+    slot: &SlotId,
+    store: &'a StandbyStore,
+    doubt: Option<CopyDoubt>,
+) -> anyhow::Result<StandbyUpdate<'a>> {
+    let mut update = store.begin_update()?;
+    if doubt.is_some_and(|doubt| doubt.is_ahead) {
+        update.begin_beside_copy();
+    }
+    if doubt.is_some_and(|doubt| doubt.is_suspect) {
+        update.hash_folder()?;
+    } else if let Some(damage) = update.inspect()? {
+        tracing::warn!(%slot, "the standby copy is compared with its source in full: {damage:#}");
+    }
+    if update.is_first_copy()
+        && !update.has_base()
+        && let Some((holder, name)) = find_base(context, slot)?
+    {
+        update.adopt(&holder, &name)?;
+    }
+    Ok(update)
+}
+
+fn fetch_copy(
+    context: &Arc<NodeContext>,
+    slot: &SlotId,
+    home: &DataHome,
+    store: &StandbyStore,
+) -> anyhow::Result<u64> {
     let (account, _) = state_account(context, slot)?;
     let owners = FileOwners::load(&account);
-    let reader = StateReader::for_this_host(&account, &owners);
-    let mut spare = store.open_spare()?;
     let standby = context.local_work.standby_slot(slot);
     let doubt = context.applied_state().find_copy_doubt(slot, context.node_id());
-    let suspect_since = doubt.filter(|doubt| doubt.is_suspect).map(|doubt| doubt.since);
-    if suspect_since.is_some() && *lock(&standby.discarded_for) != suspect_since {
-        spare.discard()?;
-        *lock(&standby.discarded_for) = suspect_since;
-    }
-    let folder = &context.local_work.layout.standby_root();
+    let mut update = prepare_update(context, slot, store, doubt)?;
     let earlier_bytes = store.find_copy().map(|copy| copy.record.bytes);
     let has_copy = earlier_bytes.is_some();
-    let find_missing = || {
-        let count = usize::from(!has_copy) + usize::from(spare.manifest().is_empty());
-        IncomingCopies::new(context, slot, &home.node, folder.clone(), count)
-    };
-    let mut booking = Some(find_missing().make_room(context, None)?);
-    if suspect_since.is_none() {
-        let _else_everything_is_sent = spare.fill_from_copy(&reader);
-    }
-    if let Some(damage) = spare.scrub()? {
-        tracing::warn!(%slot, "the standby copy is fetched again in full: {damage:#}");
-    }
-    let mut missing = Some(find_missing());
+    let folder = context.local_work.layout.standby_root();
+    let incoming = IncomingCopies::new(context, slot, &home.node, folder, usize::from(!update.has_base()));
+    let mut booking = Some(incoming.make_room(context, None)?);
+    let mut missing = Some(incoming);
     let asked = rules_now(context, &context.applied_state()).begin_copy(slot, home.generation, wall_now());
     let check_wanted = || {
         ensure!(
@@ -245,14 +238,16 @@ fn refresh_copy(
         );
         Ok(())
     };
-    let mut answers = runtime.block_on(request_copy(context, slot, home, &spare.manifest()))?;
+    let mut answers = StandbyAnswers::request(context, slot, home, &mut update)?;
+    let mut frozen_after = Millis(0);
     let mut progress = CopyProgress::default();
     let mut percent = 0;
-    let bytes = spare.receive(&owners, || {
+    let bytes = update.receive(&owners, || {
         check_wanted()?;
-        let next = runtime.block_on(async { timeout(STALL_TIMEOUT, answers.message()).await });
-        let packet = next.context("the copy stalled")?.map_err(|status| anyhow!("{}", status.message()))?;
-        let answer = decode_message(&packet.context("the copy ended early")?.body)?;
+        let answer = answers.read_answer()?;
+        if let StandbyAnswer::FrozenAfter(span) = &answer {
+            frozen_after = boot_now().duration_since(asked.asked_at).min(*span);
+        }
         if let StandbyAnswer::Piece(piece) = &answer
             && let Some(announced) = find_announced_size(piece)
             && let Some(missing) = missing.take()
@@ -273,64 +268,36 @@ fn refresh_copy(
     if doubt.is_some_and(|doubt| doubt.is_ahead) {
         put_copy_aside(context, store)?;
     }
-    check_replacement(context, slot, home, (store, &spare))?;
-    // From here on, the spare may be the folder of the suspect copy.
-    *lock(&standby.discarded_for) = None;
-    spare.commit(StandbyRecord { bytes, ..asked.clone() }, check_wanted)?;
+    keep_emptied(context, slot, store, &update)?;
+    // The copy has every write from before its freeze, so its age counts from there.
+    let asked_at = asked.asked_at + frozen_after;
+    let taken_at = asked.taken_at + frozen_after;
+    update.commit(StandbyRecord { bytes, asked_at, taken_at, ..asked.clone() }, check_wanted)?;
     if let Some(doubt) = doubt {
-        spare.discard()?;
         let renewal = DataChange::RenewCopy { node: context.node_id().clone(), since: doubt.since };
         ensure!(context.record_change(slot, renewal), "the cluster did not record the new copy");
     }
+    super::copy_ages::note_time(store, &context.this.boot);
     *lock(&standby.growth) = FolderGrowth::between(earlier_bytes, bytes);
     let copy_ms = boot_now().duration_since(asked.asked_at).0;
-    tracing::debug!(%slot, sent_bytes = progress.sent, copy_ms, "standby copy made");
-    // The time that a long first copy took does not count against filling the spare.
-    *lock(&standby.attempts) = CopyAttempts { running_since: Some(boot_now()), ..CopyAttempts::default() };
-    // After the first copy there is no spare yet, and a move to this node would begin with it.
-    let _repeated_before_the_next_copy = spare.fill_from_copy(&reader);
-    Ok(())
-}
-
-async fn request_copy(
-    context: &NodeContext,
-    slot: &SlotId,
-    home: &DataHome,
-    manifest: &Bytes,
-) -> anyhow::Result<Streaming<Packet>> {
-    let state = context.applied_state();
-    let source = state.nodes.get(&home.node).with_context(|| format!("{} is not known", home.node))?;
-    let mut client = context.peers.clients.bulk_calls(&source.facts.api_address)?;
-    let last = StandbyRequest::Send(slot.clone(), home.generation, true, state.copy_count(slot).last);
-    let requests = split_manifest(manifest).map(StandbyRequest::Manifest).chain([last]);
-    let packets: Vec<_> = requests.map(|request| encode_packet(&request)).collect();
-    let answer =
-        timeout(request_timeout(manifest), client.standby_copy(futures::stream::iter(packets))).await;
-    let answer = answer.with_context(|| format!("{} does not answer", home.node))?;
-    Ok(answer.map_err(|status| anyhow!("{}: {}", home.node, status.message()))?.into_inner())
+    tracing::debug!(%slot, sent_bytes = answers.network_bytes, copy_ms, "standby copy made");
+    Ok(progress.sent)
 }
 
 /// Describes this node's copies for the leader, and stores each loss that has become known.
 pub(super) fn report_copies(context: &NodeContext, state: &State) -> Vec<StandbyReport> {
     let report = |slot: &SlotId| {
         let standby = context.local_work.standby_slot(slot);
-        // An error here also fails the next attempt to copy, which reports it.
-        let is_refusing = matches!(standby.store.read_refusal(), Ok(Some(_)));
         let copy = standby.store.find_copy().map(|mut copy| {
             let rules = rules_now(context, state);
-            if let Some(loss) = rules.find_new_loss(slot, &copy.record) {
+            if let Some(loss) = super::copy_ages::find_new_loss(rules, slot, &copy) {
+                let _else_the_next_report_measures_a_longer_one = standby.store.save_loss(&copy.record, loss);
                 copy.record.loss = Some(loss);
-                let _else_the_next_report_measures_a_longer_one = copy.save_record();
             }
-            let mut described = rules.describe_copy(slot, &copy.record, copy.to_found_folder().report.path);
-            if is_refusing {
-                described.lag = rules.describe_held_lag(described.lag);
-            }
-            described
+            rules.describe_copy(slot, &copy.record, copy.to_found_folder().report.path)
         });
         let attempts = lock(&standby.attempts);
-        let failure =
-            attempts.last_error.clone().filter(|_| is_refusing || attempts.failures >= REPORTED_FAILURES);
+        let failure = attempts.last_error.clone().filter(|_| attempts.failures >= REPORTED_FAILURES);
         let limit = state.standby_policy(slot).map(|policy| policy.overdue_after());
         // A first copy may take as long as it makes progress.
         let waiting_since = attempts.progress.map(|(_, at)| at).or(attempts.running_since);
@@ -340,34 +307,4 @@ pub(super) fn report_copies(context: &NodeContext, state: &State) -> Vec<Standby
         StandbyReport { slot: slot.clone(), copy, failure }
     };
     rules_now(context, state).list_assigned().map(report).collect()
-}
-
-/// Stages this node's spare folder of the slot as the start of a migration's first pass, and returns its manifest. The
-/// complete copy stays, in case the source dies during the move.
-pub(super) async fn stage_spare(
-    context: Arc<NodeContext>,
-    slot: SlotId,
-    operation: OperationId,
-) -> Option<Bytes> {
-    let standby = context.local_work.standby_slot(&slot);
-    // A copy that hangs, or a long snapshot, must not hold up a drain.
-    let is_busy = || lock(&standby.attempts).running_since.is_some();
-    let idle = async {
-        while is_busy() {
-            sleep(Duration::from_millis(10)).await;
-        }
-    };
-    timeout(STALL_TIMEOUT, idle).await.ok()?;
-    let stage = move || {
-        if context.applied_state().is_copy_suspect(&slot, context.node_id()) {
-            return None;
-        }
-        let held = standby.store.find_copy().map(|copy| copy.record)?;
-        let refill_at = rules_now(&context, &context.applied_state()).schedule_refill(&slot, &held);
-        lock(&standby.attempts).retry_at = refill_at;
-        let staging = open_staging(&context.local_work.layout).ok()?;
-        let spare = standby.store.open_spare().ok()?;
-        spare.move_to(&staging, &operation.to_string()).ok()
-    };
-    spawn_blocking(stage).await.ok()?
 }

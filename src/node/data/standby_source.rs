@@ -6,12 +6,13 @@ use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail, ensure};
 use futures::Stream;
+use quorate_copies::kept_index::KeptIndex;
 use quorate_copies::manifest::append_manifest_part;
 use quorate_copies::overrun::{CopyPurpose, FreezeOverrun, OverrunSeries};
 use quorate_copies::owners::IdMeaning;
 use quorate_copies::protocol::{CopyFormat, StandbyAnswer, StandbyRequest, StatePiece};
 use quorate_copies::reader::{PassOptions, StateReader};
-use quorate_copies::standby_sender::{Freezer, FrozenTree, SnapshotFolder, send_frozen_trees};
+use quorate_copies::standby_sender::{Freezer, FrozenTree, SnapshotFolder, send_and_keep};
 use quorate_copies::tree_choice::LiveTree;
 use quorate_guard::JointFreeze;
 use quorate_host::beneath::OpenFolder;
@@ -26,7 +27,7 @@ use quorate_model::stack_volumes::sees_all_data;
 use quorate_model::units::{BootMs, Millis, WallMs};
 use quorate_proto::cluster::Packet;
 use tokio::sync::{Semaphore, mpsc};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 use tonic::{Status, Streaming};
 
 use super::copy_checks::survey_rules;
@@ -41,20 +42,59 @@ use crate::peers::client::encode_packet;
 const WORKING_INTERVAL: Duration = Duration::from_secs(2);
 /// How long a backup waits for a standby copy that is due, to share its freeze.
 const SHARING_PATIENCE: Millis = Millis(10_000);
+/// An index is kept until the next copy is this much overdue.
+const INDEX_PATIENCE: Duration = Duration::from_secs(5 * 60);
 
 /// Limits the copies that are read at once. Migrations have their own limit, so that copies never make one fail.
 static READER_PERMITS: Semaphore = Semaphore::const_new(16);
+
+/// What a copy builds on, and what it leaves for the next. A backup builds on nothing.
+#[derive(Default)]
+pub(super) struct CopyContinuity {
+    manifest: Vec<u8>,
+    kept: Option<KeptIndex>,
+    /// True if the standby has sent [`StandbyRequest::Known`].
+    knows_patches: bool,
+    /// The copy shows no earlier moment than this.
+    frozen_after: Option<BootMs>,
+}
+
+/// Leaves one index for each standby, less those of the `running` copies. Returns how long an index is kept.
+fn prune_indexes(context: &NodeContext, slot: &SlotId, running: usize) -> Duration {
+    let state = context.applied_state();
+    let every = state.standby_policy(slot).map_or(0, |policy| policy.every.0);
+    let lifetime = Duration::from_millis(every) + INDEX_PATIENCE;
+    let most = state.standby_nodes(slot).len().saturating_sub(running);
+    context.local_work.standby_slot(slot).indexes.prune(most, lifetime);
+    lifetime
+}
+
+fn keep_index(context: &NodeContext, id: &InstanceId, kept: KeptIndex) {
+    let standby = context.local_work.standby_slot(&id.slot);
+    standby.indexes.keep(id.token, kept);
+    let lifetime = prune_indexes(context, &id.slot, 0);
+    context.local_work.runtime.spawn(async move {
+        sleep(lifetime).await;
+        tokio::task::spawn_blocking(move || standby.indexes.prune(usize::MAX, lifetime));
+    });
+}
 
 pub(crate) async fn serve_copy(
     context: Arc<NodeContext>,
     mut requests: Streaming<Packet>,
 ) -> Result<impl Stream<Item = Result<Packet, Status>>, Status> {
+    let arrived_at = boot_now();
     let permit = READER_PERMITS.acquire().await;
-    let mut manifest = Vec::new();
+    let mut copy = CopyContinuity::default();
+    let mut manifest_id = None;
     let (id, format, known) = loop {
         match next_request(&mut requests).await? {
-            StandbyRequest::Manifest(part) => append_manifest_part(&mut manifest, &part)
+            StandbyRequest::Manifest(part) => append_manifest_part(&mut copy.manifest, &part)
                 .map_err(|error| Status::invalid_argument(error.to_string()))?,
+            StandbyRequest::Known(id) => {
+                copy.knows_patches = true;
+                manifest_id = id;
+            }
             StandbyRequest::Send(slot, token, knows_steps, known) => {
                 break (InstanceId { slot, token }, CopyFormat::of_request(knows_steps), known);
             }
@@ -64,12 +104,32 @@ pub(crate) async fn serve_copy(
     tokio::task::spawn_blocking(move || {
         let _held = permit;
         let send = |answer| send_in_time(&context.local_work.runtime, &to, answer);
+        if let Some(manifest_id) = manifest_id {
+            copy.kept = context.local_work.standby_slot(&id.slot).indexes.take(id.token, manifest_id);
+            if copy.kept.is_none() {
+                let _the_standby_may_have_left = send(Ok(StandbyAnswer::NeedsManifest));
+                return;
+            }
+        }
+        prune_indexes(&context, &id.slot, 1);
         let mut fingerprint = CopyFingerprint::default();
-        let sent = send_copy(&context, &id, CopyPurpose::Standby, format, &manifest, &[], |_, piece| {
+        let sent = send_copy(&context, &id, CopyPurpose::Standby, format, &mut copy, &[], |_, piece| {
             fingerprint.add_piece(&piece);
             send(Ok(StandbyAnswer::Piece(piece)))
         });
+        if let Some(kept) = copy.kept.take() {
+            fingerprint = CopyFingerprint(Some(kept.fingerprint()));
+            keep_index(&context, &id, kept);
+        }
         let sent = sent.and_then(|_| count_copy(&context, &id, known, &fingerprint));
+        let sent = sent.and_then(|()| {
+            let Some(frozen_after) = copy.frozen_after.filter(|_| copy.knows_patches) else { return Ok(()) };
+            let waited = frozen_after.duration_since(arrived_at).0;
+            // The standby's clock may run more slowly, and both times were rounded.
+            let drift_pcm = u64::from(context.applied_state().cluster.settings.terms.clock_drift_pcm);
+            let margin = (waited * 2 * drift_pcm).div_ceil(100_000) + 1;
+            send(Ok(StandbyAnswer::FrozenAfter(Millis(waited.saturating_sub(margin)))))
+        });
         let last = sent.map_err(|error| Status::failed_precondition(format!("{error:#}")));
         let _the_standby_may_have_left = send(last.map(|()| StandbyAnswer::Complete));
     });
@@ -99,7 +159,7 @@ pub(super) fn send_copy(
     id: &InstanceId,
     purpose: CopyPurpose,
     format: CopyFormat,
-    manifest: &[u8],
+    copy: &mut CopyContinuity,
     trees: &[LiveTree<'_>],
     mut send: impl FnMut(usize, StatePiece) -> anyhow::Result<()>,
 ) -> anyhow::Result<WallMs> {
@@ -156,6 +216,7 @@ pub(super) fn send_copy(
             snapshot.add_volumes(&open()?).context(failure)?;
         }
         let began = cluster_now();
+        copy.frozen_after = Some(boot_now());
         let written = work.runtime.block_on(instances.run_snapshot_command(&run, hook, snapshot.path()));
         written.map_err(|why| anyhow!("state.snapshot: {why}"))?;
         rules.check_chosen_links(
@@ -163,7 +224,10 @@ pub(super) fn send_copy(
             &choice,
         )?;
         snapshot.choice = choice;
-        snapshot.send(&reader, manifest, |piece| send(0, piece))?;
+        if let Some(kept) = copy.kept.take() {
+            copy.manifest = kept.into_manifest().into();
+        }
+        snapshot.send(&reader, &copy.manifest, |piece| send(0, piece))?;
         began
     } else {
         let may_run = instances.instance_phase(id)?.is_some_and(|phase| phase.may_run());
@@ -176,32 +240,47 @@ pub(super) fn send_copy(
             bail!(overrun.explain(purpose, pause));
         }
         open_staging(&work.layout)?;
-        rules.check_chosen_links(&open()?, &choice)?;
+        if copy.kept.is_none() {
+            rules.check_chosen_links(&open()?, &choice)?;
+        }
         let find_run = || instances.current_run(id).map(|(run, _)| run);
         let run_before = find_run();
         let mut freezer = GuardFreezer::new(context, slot, pause);
         let own_account = Account::current()?;
         let own_owners = FileOwners::load(&own_account);
         let own_reader = StateReader::for_this_host(&own_account, &own_owners);
-        let options = || PassOptions::new(manifest, true).with_tracker(&work.tracker);
-        let mut frozen =
-            vec![FrozenTree { reader: &reader, open: &open, options: options().with_choice(&choice) }];
+        let manifest = std::mem::take(&mut copy.manifest);
+        let options = PassOptions::for_standby(manifest, copy.kept.take(), copy.knows_patches)
+            .with_tracker(&work.tracker)
+            .with_choice(&choice);
+        let mut frozen = vec![FrozenTree { reader: &reader, open: &open, options }];
         for tree in trees.iter().skip(1) {
             frozen.push(FrozenTree {
                 reader: &own_reader,
                 open: &*tree.open,
-                options: options().with_choice(&tree.choice),
+                options: PassOptions::new(&[], true).with_tracker(&work.tracker).with_choice(&tree.choice),
             });
         }
-        freezer
-            .share(purpose, |shared| send_frozen_trees(frozen, &work.layout.staging_root(), shared, send))?;
+        let mut kept = None;
+        freezer.share(purpose, |shared| {
+            let sent = send_and_keep(frozen, &work.layout.staging_root(), shared, send)?;
+            copy.frozen_after = Some(sent.frozen_after);
+            kept = sent.kept;
+            Ok(())
+        })?;
         // A machine may write through a name outside of the watched folder, which shows only while the disk is open.
         ensure!(
             !spec.is_machine() || (run_before.is_some() == may_run && find_run() == run_before),
             "the machine started or stopped during the copy"
         );
-        // A link may be made or removed during the passes, so neither check alone covers the moment of the freeze.
-        rules.check_chosen_links(&open()?, &choice)?;
+        if let Some(kept) = kept {
+            rules.check_copied_links(&open()?, &kept)?;
+            work.deleted.inventory.measurements.note_copy(slot, &kept);
+            copy.kept = Some(kept);
+        } else {
+            // A link may be made or removed during the passes, so neither walk alone covers the moment of the freeze.
+            rules.check_chosen_links(&open()?, &choice)?;
+        }
         freezer.frozen_at
     };
     // The folder gets other data only for a later generation, which this node would know of by now.

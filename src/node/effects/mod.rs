@@ -21,7 +21,7 @@ use quorate_view::effect_span;
 
 use crate::context::NodeContext;
 use crate::context::local_work::GuardRenewal;
-use crate::data::{deleted_data, live_migration, prepare_data, state_transfer};
+use crate::data::{deleted_data, live_migration, move_target, prepare_data, state_transfer};
 use crate::network::{port_closing, private_ports};
 use quorate_identity::data_dir;
 
@@ -166,7 +166,7 @@ async fn execute_effect(context: &Arc<NodeContext>, effect: Effect) -> Result<()
             deleted_data::put_aside(context, instances()?, slot).await
         }
         Effect::Fetch(fetch) => {
-            state_transfer::fetch_state(context, fetch).await;
+            move_target::fetch_state(context, fetch).await;
             Ok(())
         }
         Effect::CancelTransfer { operation } => {

@@ -126,15 +126,23 @@ impl StackBed for DockerBed {
 
 #[test]
 #[ignore = "long: tests/long.sh stack-edits"]
-fn a_standby_keeps_its_copy_when_one_of_two_volumes_is_emptied() {
+fn a_stack_fails_over_with_an_emptied_volume_and_gets_only_that_volume_back() {
     let mut bed = DockerBed::new();
     bed.deploy(&ComposeFile::new().to_text()).unwrap();
     bed.write(&[("s2", "/rows", "v1:a".to_owned()), ("s4", "/files", "v3:a".to_owned())]);
     bed.await_new_copy();
     fs::remove_file(bed.locate("s4", "/files")).unwrap();
-    bed.cluster.await_text("alerts", "has no file left in the volume v3");
-    bed.run("state shop --keep").unwrap();
-    bed.await_new_copy();
+    bed.cluster.await_text("state shop", "emptied volume v3");
+    bed.kill_host();
+    assert_eq!(bed.read("s4", "/files"), "");
+    bed.write(&[("s2", "/rows", "v1:b".to_owned())]);
+    let find_kept = |row: &Value| {
+        let copy = row["copies"].as_array()?.iter().find(|copy| copy["emptied_volumes"][0] == "v3")?;
+        Some(format!("{}@{}", copy["node"].as_str()?, copy["generation"].as_str()?))
+    };
+    let kept = find_kept(&bed.await_data(0, "the copy is listed", |row| find_kept(row).is_some())).unwrap();
+    bed.run(&format!("state shop --use-copy {kept} --confirm shop --wait")).unwrap();
+    assert_eq!([bed.read("s2", "/rows"), bed.read("s4", "/files")], ["v1:b", "v3:a"]);
     bed.take_down();
 }
 

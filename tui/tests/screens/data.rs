@@ -29,6 +29,7 @@ pub fn displaced() -> ClusterView {
         protected: false,
         reachable: true,
         reverted: false,
+        emptied_volumes: Vec::new(),
         has_unmeasured_folders: false,
         suspect: false,
     };

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use quorate_model::data::{DataFolder, DataMark};
 use quorate_model::ids::OperationId;
 use quorate_model::room::{CopyRoom, DiskAmount};
 use quorate_model::standby::{CopyLag, StandbyCopy, StandbyReport};
@@ -9,7 +10,9 @@ use quorate_model::survey::{CopyReport, FolderSurvey, Obstacle, ObstacleKind, Ob
 use quorate_model::units::{Millis, WallMs};
 use quorate_state::command::{Command, OperationStep, RebalanceStep};
 use quorate_state::plan_report::{NodeUnfitness, Preview, Refusal, StepKind, WaitCause, WaitReason};
-use quorate_state::{OperationResult, ShutdownPhase};
+use quorate_state::{
+    DataHome, DisplacedData, OperationResult, PASS_BACK, PASS_RUNNING, PASS_STOPPED, ShutdownPhase,
+};
 
 use super::relations::{drain, file, migrate, restart, stop};
 use super::world::{World, node, refusal_of, slot};
@@ -346,13 +349,13 @@ fn a_host_that_shuts_down_keeps_data_that_cannot_move_and_is_let_go() {
 }
 
 #[test]
-fn a_standby_needs_twice_the_size_and_standbys_on_one_node_count_together() {
-    for (rooms, standbys) in [([240, 240], vec!["n2"]), ([239, 240], vec!["n3"]), ([239, 239], vec![])] {
+fn a_standby_needs_little_more_than_the_size_and_standbys_on_one_node_count_together() {
+    for (rooms, standbys) in [([126, 126], vec!["n2"]), ([125, 126], vec!["n3"]), ([125, 125], vec![])] {
         let mut world = World::with_room(&[DB], rooms);
         world.play(file(&[WITH_STANDBY]));
         assert_eq!(world.list_standbys("db/0"), standbys);
     }
-    let mut world = World::with_room(&[DB, &DB.replace("db", "mail")], [400, 0]);
+    let mut world = World::with_room(&[DB, &DB.replace("db", "mail")], [251, 0]);
     world.play(file(&[WITH_STANDBY, &WITH_STANDBY.replace("db", "mail")]));
     assert_eq!([world.list_standbys("db/0"), world.list_standbys("mail/0")], [vec!["n2"], vec![]]);
 }
@@ -373,10 +376,47 @@ fn a_standby_is_not_replaced_for_the_space_of_its_own_copy_but_for_failing_to_st
     };
     report_copy(&mut world, "n2");
     assert_eq!(world.list_standbys("db/0"), ["n2"]);
-    assert_eq!(target_of(&world.preview(drain("n1")), "db/0"), Some("n2"), "a move uses the spare folder");
+    assert_eq!(target_of(&world.preview(drain("n1")), "db/0"), Some("n2"), "a move takes the copy");
     world.copy_report("n2").failed_standbys = vec![slot("db/0")];
     world.settle();
     assert_eq!(world.list_standbys("db/0"), ["n2", "n3"], "the old copy stays until there is a new one");
     report_copy(&mut world, "n3");
     assert_eq!(world.list_standbys("db/0"), ["n3"]);
+}
+
+#[test]
+fn the_data_that_a_failover_has_left_on_a_node_count_as_room_for_its_copy() {
+    // A folder that is not protected is part of the reported room, and must not count twice.
+    for (is_displaced, room, standbys) in [(true, 26, vec!["n2"]), (true, 25, vec![]), (false, 26, vec![])] {
+        let mut world = World::with_room(&[DB], [room, 0]);
+        let newest = world.state.data_home(&slot("db/0")).unwrap().clone();
+        let generation = newest.generation.preceding();
+        if is_displaced {
+            let home = DataHome { node: node("n2"), generation, ..newest };
+            let left = DisplacedData { home, at: WallMs(0), started_empty: false, chosen_by: None };
+            world.state.data.update(&slot("db/0"), |data| data.displaced.push(left)).unwrap();
+        }
+        let stored = Arc::make_mut(world.observed.deleted_data.get_mut(&node("n2")).unwrap());
+        stored.state_folders.as_mut().unwrap().folders.push(DataFolder {
+            slot: slot("db/0"),
+            mark: DataMark { generation, base: None },
+            is_aside: true,
+            path: String::new(),
+            bytes: Some(mib(100).bytes),
+            written_at: None,
+        });
+        world.play(file(&[WITH_STANDBY]));
+        assert_eq!(world.list_standbys("db/0"), standbys);
+    }
+}
+
+#[test]
+fn no_old_folder_is_staged_where_it_could_pass_for_the_last_pass_or_is_needed_for_a_rollback() {
+    let mut world = World::with_room(&[DB], [240, 0]);
+    world.play(file(&[WITH_STANDBY]));
+    let ask = |name| {
+        [PASS_RUNNING, PASS_STOPPED, PASS_BACK]
+            .map(|pass| world.state.may_stage_old_folder(&slot("db/0"), &node(name), pass))
+    };
+    assert_eq!([ask("n2"), ask("n3")], [[true, false, false], [true, true, false]]);
 }

@@ -1,0 +1,104 @@
+//! Puts aside what a standby copy has of a volume or state folder that has lost all its files, so that copying can go on.
+//! [`quorate_model::emptied`] decides which of these copies stay.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use anyhow::{Context, ensure};
+use quorate_backups::BackupNode;
+use quorate_copies::emptied::RemovedPaths;
+use quorate_copies::standby_store::StandbyStore;
+use quorate_copies::standby_update::StandbyUpdate;
+use quorate_host::beneath::{OpenFolder, unless_gone};
+use quorate_host::emptied_copy::{EmptiedCopies, EmptiedNote};
+use quorate_host::stack_folder::list_volume_folders;
+use quorate_model::data::DataMark;
+use quorate_model::emptied::{EmptiedRank, name_emptied_copy, rank_emptied_copy};
+use quorate_model::ids::SlotId;
+use quorate_model::level::FeatureLevel;
+use quorate_model::stack_volumes::find_volume_of_folder;
+use quorate_state::command::DataChange;
+use quorate_state::{ReducedCopy, State};
+
+use crate::context::NodeContext;
+
+/// Comes after an update was received, and before it is committed.
+pub(super) fn keep_emptied(
+    context: &NodeContext,
+    slot: &SlotId,
+    store: &StandbyStore,
+    update: &StandbyUpdate<'_>,
+) -> anyhow::Result<()> {
+    let held = store.read_copy()?.map(|copy| (copy.record.clone(), copy.to_found_folder().holder));
+    let Some(((source, standby), old)) = held.zip(update.open_copy()?) else { return Ok(()) };
+    let state = context.applied_state();
+    if state.is_purged(slot, source.generation) {
+        return Ok(());
+    }
+    let copies = EmptiedCopies { layout: &context.local_work.layout, slot, standby };
+    copies.discard_unused(&source)?;
+    let mut paths = RemovedPaths::default();
+    update.visit_steps(&mut |step| {
+        paths.add_step(step);
+        Ok(())
+    })?;
+    let Some(volumes) = find_emptied(&state, slot, &old, &paths)? else { return Ok(()) };
+
+    let has_volumes = state.has_volume_folders(&slot.service);
+    let find_volume = |path: &Path| {
+        let top = path.iter().next().and_then(|name| name.to_str()).filter(|_| has_volumes);
+        let volume = top.and_then(find_volume_of_folder).unwrap_or_default();
+        (volumes.is_empty() || volumes.contains(volume)).then(|| volume.to_owned())
+    };
+    let sizes = copies.write_draft(&old, find_volume, |path| paths.is_dropped(path));
+    let sizes = sizes.context("cannot put the last copy of emptied data aside")?;
+    let earlier = copies.list();
+    let all = Vec::from_iter(earlier.iter().map(|(_, note)| &note.sizes).chain([&sizes]));
+    let is_routine = rank_emptied_copy(&all, earlier.len()) != EmptiedRank::Largest;
+    let generation = name_emptied_copy(state.revision, earlier.last().map(|(_, note)| note.generation));
+    // The cluster hears of the copy first, so that it never lists a partial one as whole.
+    if state.level >= FeatureLevel::V0_13 {
+        let copy = ReducedCopy { node: context.node_id().clone(), generation, volumes: volumes.clone() };
+        let others = earlier.iter().map(|(_, note)| note.generation).collect();
+        let change = DataChange::KeepEmptied { copy, others, is_routine };
+        ensure!(context.record_change(slot, change), "the cluster did not record the copy of emptied data");
+    }
+    // An instance that has started on the standby copy meanwhile would write to the linked files.
+    let untaken = store.read_copy()?.context("the copy was taken")?;
+    copies.publish(&EmptiedNote { generation, source, sizes: sizes.clone(), is_routine }, &volumes)?;
+    drop(untaken);
+    tracing::info!(%slot, ?volumes, %generation, "the last copy of emptied data is put aside");
+
+    for (index, (holder, note)) in earlier.iter().enumerate() {
+        let mark = DataMark { generation: note.generation, base: None };
+        if rank_emptied_copy(&all, index) == EmptiedRank::Surplus
+            && !context.applied_state().must_keep_data(context.node_id(), slot, mark)
+        {
+            let _else_it_expires_like_any_other = copies.discard(holder);
+        }
+    }
+    Ok(())
+}
+
+/// The volumes to put aside, if anything was emptied. An empty set stands for the whole state folder.
+fn find_emptied(
+    state: &State,
+    slot: &SlotId,
+    old: &OpenFolder,
+    paths: &RemovedPaths,
+) -> anyhow::Result<Option<BTreeSet<String>>> {
+    let folders =
+        if state.has_volume_folders(&slot.service) { list_volume_folders(old)? } else { Vec::new() };
+    let mut emptied = BTreeSet::new();
+    for (name, volume) in folders {
+        if unless_gone(old.open_folder(&name))?.is_some() && paths.is_emptied(old, Path::new(&name))? {
+            emptied.insert(volume);
+        }
+    }
+    let is_guarded = |volume: &String| state.is_volume_guarded(&slot.service, volume);
+    if emptied.iter().all(is_guarded) && paths.is_emptied(old, Path::new(""))? {
+        return Ok(Some(BTreeSet::new()));
+    }
+    emptied.retain(is_guarded);
+    Ok((!emptied.is_empty()).then_some(emptied))
+}
