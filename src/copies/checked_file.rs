@@ -1,7 +1,7 @@
 //! The small files of a standby, each with a checksum at its end.
 
 use std::io::ErrorKind::InvalidData;
-use std::io::{self, Read};
+use std::io::{self, Read, Write};
 
 use bytes::Bytes;
 use quorate_host::atomic_file::replace_beneath;
@@ -20,6 +20,15 @@ pub(crate) fn read_checked(folder: &OpenFolder, name: &str) -> io::Result<Bytes>
     } else {
         Err(InvalidData.into())
     }
+}
+
+/// Writes and syncs a new file. It counts only once the caller has synced the folder.
+pub(crate) fn create_checked(folder: &OpenFolder, name: &str, bytes: &[u8]) -> io::Result<()> {
+    pass_crash_point()?;
+    let mut file = folder.create_file(name)?;
+    file.write_all(bytes)?;
+    file.write_all(digest(&SHA256, bytes).as_ref())?;
+    file.sync_all()
 }
 
 /// Replaces a file atomically and durably.

@@ -134,6 +134,12 @@ impl StandbyStore {
         (!is_stuck).then_some(StoredCopy { record, is_pending: end.is_pending, store: self, side })
     }
 
+    /// True if a committed update could not be applied. [`Self::read_copy`] tries again.
+    pub fn is_stuck(&self) -> bool {
+        self.is_stuck.load(Ordering::Relaxed)
+            && matches!(self.read_recorded(), Ok(Some(copy)) if copy.end.is_pending)
+    }
+
     /// The record of [`Self::find_copy`], mostly without a look at the disk.
     pub fn recall_record(&self) -> Option<StandbyRecord> {
         let mut recalled = lock(&self.record_turn);
@@ -193,7 +199,7 @@ impl StandbyStore {
         copy.save(&holder)
     }
 
-    fn forget_copy(&self, holder: &OpenFolder) -> io::Result<()> {
+    pub(crate) fn forget_copy(&self, holder: &OpenFolder) -> io::Result<()> {
         let mut recalled = lock(&self.record_turn);
         *recalled = None;
         remove_records(holder)
@@ -210,9 +216,8 @@ impl StandbyStore {
 
     /// Finishes an update that was interrupted after its commit. The caller holds `copy_turn`.
     fn recover(&self, side: usize) -> anyhow::Result<()> {
-        self.is_stuck.store(true, Ordering::Relaxed);
         // The second record may still call the folder whole.
-        self.change_record(|_| ())?;
+        self.change_record(|_| ()).inspect_err(|_| self.is_stuck.store(true, Ordering::Relaxed))?;
         self.apply_pending(&OpenFolder::open(&self.path())?, side)
     }
 

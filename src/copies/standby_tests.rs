@@ -201,6 +201,25 @@ fn a_store_of_0_12_is_built_on_and_loses_its_spare() {
 }
 
 #[test]
+fn a_file_that_changes_under_a_new_second_name_keeps_the_copy_usable() {
+    for (old, new) in [("x/file", "y/file"), ("y/file", "x/file")] {
+        let mut pair = StandbyPair::new();
+        let source = pair.writer.folder.clone();
+        for name in ["x", "y"] {
+            fs::create_dir(source.join(name)).unwrap();
+        }
+        fs::write(source.join(old), "rows").unwrap();
+        pair.copy("old", usize::MAX).unwrap();
+        fs::hard_link(source.join(old), source.join(new)).unwrap();
+        fs::write(source.join(new), "more rows").unwrap();
+        pair.copy("new", usize::MAX).unwrap();
+        pair.store.read_copy().unwrap().unwrap().check_unchanged().unwrap();
+        let copy = PathBuf::from(pair.copy_path().unwrap());
+        assert_eq!(fs::read_to_string(copy.join(old)).unwrap(), "more rows");
+    }
+}
+
+#[test]
 fn a_lost_manifest_costs_no_second_transfer() {
     let mut pair = StandbyPair::new();
     fs::write(pair.writer.folder.join("large"), vec![1; 2 << 20]).unwrap();

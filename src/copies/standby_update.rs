@@ -16,14 +16,13 @@ use crate::journal::{JOURNAL, JournalIntake};
 use crate::manifest::ManifestId;
 use crate::protocol::{StandbyAnswer, StatePiece};
 use crate::rehash::describe_copy;
-use crate::room::is_fault_of_own_disk;
+use crate::room::{NoRoom, is_fault_of_own_disk};
 use crate::salvage::salvage_draft;
 use crate::scrub::{choose_budget, scrub_folder};
 use crate::seal::{Seal, compute_seal};
 use crate::standby_manifest::{StandbyManifest, remove_unused_manifest};
 use crate::standby_record::{
-    REFUSAL_FILE, RecordEnd, RecordedCopy, SIDES, old_manifest_name, read_seal, remove_records, save_seal,
-    seal_name,
+    REFUSAL_FILE, RecordEnd, RecordedCopy, SIDES, old_manifest_name, read_seal, save_seal, seal_name,
 };
 use crate::standby_store::{StandbyStore, UpdateMemory};
 use crate::steps::TreeStep;
@@ -78,7 +77,7 @@ impl StandbyStore {
             }
         } else {
             // A record whose folder was taken must not come to name a new, incomplete one.
-            remove_records(&update.holder)?;
+            self.forget_copy(&update.holder)?;
             update.remove_leftovers()?;
             if update.continue_draft().is_err() {
                 update.remove_side(update.side)?;
@@ -250,7 +249,7 @@ impl StandbyUpdate<'_> {
             Some(journal) => journal,
             None => JournalIntake::create(&self.holder, self.open_folder()?, owners)?,
         };
-        let written = journal.add_pass(pieces);
+        let written = journal.add_pass(pieces).map_err(explain_shortage);
         self.memory.distrusts_manifest |= journal.has_misfit;
         self.journal = Some(journal);
         written
@@ -264,7 +263,10 @@ impl StandbyUpdate<'_> {
     ) -> anyhow::Result<()> {
         ensure!(std::mem::take(&mut self.is_received), "no complete copy was received");
         match self.journal.take() {
-            Some(journal) => journal.finish(&self.holder, self.seal.context("the copy has no seal")?)?,
+            Some(journal) => {
+                let seal = self.seal.context("the copy has no seal")?;
+                journal.finish(&self.holder, seal).map_err(explain_shortage)?;
+            }
             None => {
                 save_seal(&self.holder, self.side, compute_seal(&self.open_folder()?)?)?;
                 self.memory.inspected_at = Some(Instant::now());
@@ -329,6 +331,14 @@ impl Drop for StandbyUpdate<'_> {
             self.memory.uncommitted = seal.zip(Some(std::mem::take(&mut self.manifest)));
         }
     }
+}
+
+/// An operator who sees that the data fit on the disk needs to know why their update does not.
+fn explain_shortage(error: anyhow::Error) -> anyhow::Error {
+    if !error.is::<NoRoom>() {
+        return error;
+    }
+    error.context("the previous copy stays until this node has free space for all the changes since then")
 }
 
 /// Returns `None` once the source calls the copy complete.

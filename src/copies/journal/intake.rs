@@ -157,6 +157,8 @@ impl JournalIntake {
         let needed = sizes.sum::<usize>() + self.segments.largest_bytes;
         let folders =
             self.paths.values().filter(|outcome| matches!(outcome, PathOutcome::NewFolder(_))).count();
+        // A kept name needs no work, and may lie in a folder that no step has entered.
+        self.paths.retain(|_, outcome| !matches!(outcome, PathOutcome::KeptName(_)));
         let plan = encode_message(&JournalPlan {
             owners: self.owners,
             segment_count: self.segments.count,
@@ -237,10 +239,12 @@ impl JournalIntake {
         };
         self.has_misfit |= found.is_none();
         let (folder, stat) = found.context("the copy lacks an entry of its manifest")?;
-        if let Some(leaf) = self.leaves_by_inode.get(&stat.st_ino) {
-            return Ok(*leaf);
+        let leaf = self.leaves_by_inode.get(&stat.st_ino).copied().unwrap_or(self.leaves.len());
+        // The source of a link counts too, because its file may change under the new name alone.
+        self.paths.insert(path.to_owned(), PathOutcome::KeptName(leaf));
+        if leaf < self.leaves.len() {
+            return Ok(leaf);
         }
-        let leaf = self.leaves.len();
         linkat(
             folder,
             path.file_name().unwrap_or_default(),
@@ -424,7 +428,6 @@ impl JournalPass<'_> {
         let LeafEntry { kind, metadata, .. } = entry;
         self.try_metadata(Some(&kind), &metadata)?;
         self.journal.leaves[leaf].is_changed = true;
-        self.journal.paths.entry(path.to_owned()).or_insert(PathOutcome::KeptName(leaf));
         if kind != LeafKind::File {
             return self.journal.add_edit(leaf, LeafEdit::FinishOther { kind, metadata });
         }

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::JournalPlan;
 use crate::attributes::EntryHandle;
-use crate::checked_file::{read_checked, write_checked};
+use crate::checked_file::{create_checked, read_checked};
 use crate::crash_points::pass_crash_point;
 use crate::draft_file::erase_range;
 use crate::owners::IdDecoder;
@@ -59,7 +59,8 @@ impl SegmentWriter {
     pub(super) fn write_segment(&mut self, journal: &OpenFolder) -> anyhow::Result<()> {
         if !self.edits.is_empty() {
             let bytes = encode_message(&std::mem::take(&mut self.edits));
-            write_checked(journal, &segment_name(self.count), &bytes)?;
+            // The folder is synced with the plan.
+            create_checked(journal, &segment_name(self.count), &bytes)?;
             self.count += 1;
             self.largest_bytes = self.largest_bytes.max(bytes.len());
             self.unwritten_bytes = 0;
@@ -80,7 +81,8 @@ pub(super) fn apply_segments(
     while first < count && unless_gone(journal.stat_entry(segment_name(first)))?.is_none() {
         first += 1;
     }
-    for name in (first..count).map(segment_name) {
+    for number in first..count {
+        let name = segment_name(number);
         let mut edits: Vec<(usize, LeafEdit)> = decode_message(&read_checked(journal, &name)?)?;
         edits.retain(|(leaf, _)| plan.named_leaves.contains(leaf));
         let mut unsynced = UnsyncedEntries::new(leaves)?;
@@ -91,7 +93,9 @@ pub(super) fn apply_segments(
         pass_crash_point()?;
         journal.remove_all(&name)?;
         // A segment that came back after a power cut would undo the later ones.
-        fsync(journal)?;
+        if number + 1 < count {
+            fsync(journal)?;
+        }
     }
     Ok(())
 }

@@ -100,8 +100,8 @@ fn start_due_steps(context: &Arc<NodeContext>, searched: &mut Option<(Revision, 
             context.local_work.runtime.block_on(look_once(context));
         }
         let growth = *lock(&standby.growth);
-        let is_due =
-            rules.choose_step(slot, held.as_ref(), growth, context.leases.current().as_ref()).is_some();
+        let is_due = standby.store.is_stuck()
+            || rules.choose_step(slot, held.as_ref(), growth, context.leases.current().as_ref()).is_some();
         let mut attempts = lock(&standby.attempts);
         if is_due && attempts.running_since.is_none() && attempts.retry_at <= rules.now {
             attempts.running_since = Some(rules.now);
@@ -161,6 +161,8 @@ fn take_step(context: &Arc<NodeContext>, slot: &SlotId) -> anyhow::Result<()> {
         growth,
         context.leases.current().as_ref(),
     ) {
+        // If the source has died, no update comes that would make the copy usable again.
+        None if standby.store.is_stuck() => Ok(standby.store.read_copy().map(drop)?),
         None => Ok(()),
         Some(StandbyStep::Refresh(home)) => refresh_copy(context, slot, home, &standby.store).map(drop),
         // The newest data do not continue a copy that an earlier release has refused to replace by them.
