@@ -6,7 +6,8 @@
 use std::collections::HashSet;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::os::unix::ffi::OsStrExt;
-use std::sync::Mutex;
+use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -29,8 +30,6 @@ pub struct KeptIndex {
     pub(crate) chain: SentManifest,
     pub(crate) walk_number: u32,
     pub(crate) watch: Option<KeptWatch>,
-    /// True once a file of this tree was seen to change without an event. Each copy then compares all stamps.
-    pub(crate) has_missed: bool,
 }
 
 /// The watches of a tree, which have been in place since its last freeze.
@@ -92,13 +91,19 @@ impl KeptIndex {
     }
 }
 
-/// The indexes of one slot's standby copies, oldest first, each with its generation and the time when it was kept.
+/// The indexes of one slot's standby copies.
 #[derive(Default)]
-pub struct KeptIndexes(Mutex<Vec<(Token, Instant, KeptIndex)>>);
+pub struct KeptIndexes {
+    /// Oldest first, each with its generation and the time when it was kept.
+    all: Mutex<Vec<(Token, Instant, KeptIndex)>>,
+    /// True once a file was seen to change without an event. Each copy then compares all stamps. This outlasts the
+    /// indexes, because the copy that finds such a change may fail, and other standbys have to learn of it.
+    pub(crate) has_missed: Arc<AtomicBool>,
+}
 
 impl KeptIndexes {
     pub fn take(&self, generation: Token, id: ManifestId) -> Option<KeptIndex> {
-        let mut all = lock(&self.0);
+        let mut all = lock(&self.all);
         all.retain(|(of, ..)| *of == generation);
         let position = all.iter().position(|(.., kept)| kept.chain.id == id)?;
         Some(all.remove(position).2)
@@ -106,13 +111,13 @@ impl KeptIndexes {
 
     pub fn keep(&self, generation: Token, kept: KeptIndex) {
         if !kept.is_worn() {
-            lock(&self.0).push((generation, Instant::now(), kept));
+            lock(&self.all).push((generation, Instant::now(), kept));
         }
     }
 
     /// Keeps the `most` newest, as far as they are younger than `lifetime`.
     pub fn prune(&self, most: usize, lifetime: Duration) {
-        let mut all = lock(&self.0);
+        let mut all = lock(&self.all);
         all.retain(|(_, since, _)| since.elapsed() < lifetime);
         let surplus = all.len().saturating_sub(most);
         all.drain(..surplus);

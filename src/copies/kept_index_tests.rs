@@ -25,6 +25,7 @@ use crate::support_tests::{CopyPair, MappedByte, await_calm, list_differences, r
 struct KeptPair {
     pair: CopyPair,
     kept: Option<KeptIndex>,
+    indexes: KeptIndexes,
     id: ManifestId,
     patches: Vec<Bytes>,
 }
@@ -35,7 +36,7 @@ impl KeptPair {
         pair.tuning.watch_from_entries = 0;
         pair.tuning.keep_watch_from_entries = 0;
         pair.tuning.catch_up_after = Duration::MAX;
-        Self { pair, kept: None, id: ManifestId([0; 32]), patches: Vec::new() }
+        Self { pair, kept: None, indexes: KeptIndexes::default(), id: ManifestId([0; 32]), patches: Vec::new() }
     }
 
     /// A copied tree with `busy/file`, `calm/file` and enough other files to make a patch worthwhile.
@@ -72,7 +73,17 @@ impl KeptPair {
 
     /// Returns the bytes that were sent.
     fn copy_with(&mut self, between: impl FnMut(), before_freeze: impl FnOnce()) -> anyhow::Result<usize> {
-        let pieces = self.pair.read_kept(&mut self.kept, between, before_freeze)?;
+        let mut before_freeze = Some(before_freeze);
+        self.copy_around(between, |_| {
+            if let Some(change) = before_freeze.take() {
+                change();
+            }
+        })
+    }
+
+    /// Calls `at_freeze` at each freeze and each thaw.
+    fn copy_around(&mut self, between: impl FnMut(), at_freeze: impl FnMut(bool)) -> anyhow::Result<usize> {
+        let pieces = self.pair.read_kept(&mut self.kept, &self.indexes, between, at_freeze)?;
         for pass in pieces.split_inclusive(|piece| matches!(piece, StatePiece::End { .. })) {
             self.write_pass(pass);
         }
@@ -163,10 +174,7 @@ fn a_write_through_a_passing_hard_link_arrives_with_the_next_copy() {
         let source = tree.pair.source.clone();
         let write = || {
             fs::create_dir_all(source.join(folder)).unwrap();
-            let passing = source.join(folder).join("passing");
-            fs::hard_link(source.join("calm/file"), &passing).unwrap();
-            fs::write(&passing, "new").unwrap();
-            fs::remove_file(passing).unwrap();
+            write_through_link(&source.join("calm/file"), &source.join(folder).join("passing"));
         };
         if is_late {
             tree.copy_with(|| (), write).unwrap();
@@ -186,6 +194,44 @@ fn the_periodic_comparison_finds_a_write_through_a_new_name_outside_of_the_tree(
     tree.pair.tuning.walk_all_within = Duration::ZERO;
     tree.copy();
     assert_eq!(tree.read_copied("calm/file"), "new");
+
+    // From then on every copy finds such a write, also after the index was lost.
+    tree.pair.tuning.walk_all_within = Duration::MAX;
+    tree.kept = None;
+    tree.copy();
+    write_through_link(&tree.pair.source.join("calm/0"), &dir.path().join("another"));
+    tree.copy();
+    assert_eq!(tree.read_copied("calm/0"), "new");
+}
+
+fn write_through_link(file: &Path, link: &Path) {
+    fs::hard_link(file, link).unwrap();
+    fs::write(link, "new").unwrap();
+    fs::remove_file(link).unwrap();
+}
+
+#[test]
+fn an_unreported_write_after_the_thaw_does_not_hide_an_earlier_one() {
+    let (_dir, mut tree) = KeptPair::with_files();
+    let source = tree.pair.source.clone();
+    let write = |_: bool| write_through_link(&source.join("calm/file"), &source.join("passing"));
+    tree.copy_around(|| (), write).unwrap();
+    assert_eq!(tree.read_copied("calm/file"), "new");
+}
+
+#[test]
+fn a_journal_and_a_new_folder_cost_only_the_check_after_the_thaw() {
+    let (_dir, mut tree) = KeptPair::with_files();
+    let busy = tree.pair.source.join("busy");
+    fs::write(busy.join("journal"), "").unwrap();
+    fs::remove_file(busy.join("journal")).unwrap();
+    fs::create_dir(busy.join("uploads")).unwrap();
+    let before = tree.kept.as_ref().unwrap().walk_number;
+    assert!(tree.copy());
+    assert!(tree.pair.copy.join("busy/uploads").is_dir());
+    let leaves = &tree.kept.as_ref().unwrap().index.leaves;
+    assert_eq!(leaves.iter().all(|leaf| leaf.walk <= before), tree.is_watchable());
+    assert_eq!(tree.copy(), !tree.is_watchable());
 }
 
 #[test]
@@ -225,7 +271,7 @@ fn the_index_of_a_copy_that_never_arrived_is_not_built_on() {
     tree.kept = indexes.take(Token::default(), tree.id);
     assert!(tree.kept.is_some());
     fs::write(tree.pair.source.join("busy/file"), "new").unwrap();
-    tree.pair.read_kept(&mut tree.kept, || (), || ()).unwrap();
+    tree.pair.read_kept(&mut tree.kept, &indexes, || (), |_| ()).unwrap();
     indexes.keep(Token::default(), tree.kept.take().unwrap());
     assert!(indexes.take(Token::default(), tree.id).is_none());
     assert!(tree.copy());
@@ -266,6 +312,8 @@ fn consecutive_copies_of_drawn_trees_equal_their_source() {
             }
         };
         for round in 0..12 {
+            // Otherwise the first passing link would end the use of events for this case.
+            tree.indexes = KeptIndexes::default();
             change(0.75);
             await_calm();
             match tree.copy_with(|| change(0.03), || change(0.5)) {
@@ -274,7 +322,7 @@ fn consecutive_copies_of_drawn_trees_equal_their_source() {
                     assert!(differences.is_empty(), "case {seed}, copy {round}: {differences:?}");
                 }
                 Err(error) => {
-                    assert!(format!("{error:#}").ends_with("was moved meanwhile"), "case {seed}: {error:#}")
+                    assert!(format!("{error:#}").ends_with("was moved meanwhile"), "case {seed}: {error:#}");
                 }
             }
         }

@@ -4,6 +4,7 @@
 
 use std::collections::HashSet;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Instant;
 
 use anyhow::{Context, bail, ensure};
@@ -14,7 +15,7 @@ use quorate_model::ids::SlotId;
 use rustix::fs::{FileType, Stat};
 
 use crate::index::IndexChange;
-use crate::kept_index::KeptIndex;
+use crate::kept_index::{KeptIndex, KeptIndexes};
 use crate::manifest::consume_manifest;
 use crate::old_sender::NeedsUpgrade;
 use crate::owners::IdMeaning;
@@ -60,6 +61,8 @@ pub struct PassOptions {
     /// Stands in for the manifest.
     pub(crate) kept: Option<KeptIndex>,
     pub(crate) sends_patches: bool,
+    /// Is set once a file of this tree was seen to change without an event.
+    pub(crate) has_missed: Arc<AtomicBool>,
 }
 
 impl PassOptions {
@@ -75,12 +78,18 @@ impl PassOptions {
             choice: TreeChoice::default(),
             kept: None,
             sends_patches: false,
+            has_missed: Arc::default(),
         }
     }
 
     /// The options of a standby copy that builds on `kept`, or else on the manifest.
     pub fn for_standby(manifest: Vec<u8>, kept: Option<KeptIndex>, sends_patches: bool) -> Self {
         Self { manifest, kept, sends_patches, ..Self::new(&[], true) }
+    }
+
+    /// Shares with the slot's other copies whether the events of its tree have missed a change.
+    pub fn with_misses_of(self, indexes: &KeptIndexes) -> Self {
+        Self { has_missed: indexes.has_missed.clone(), ..self }
     }
 
     pub fn with_choice(self, choice: &TreeChoice) -> Self {
@@ -130,10 +139,12 @@ impl<'a> StateReader<'a> {
     pub(crate) fn send_pass(
         &self,
         root: &OpenFolder,
-        PassOptions { manifest, purpose, tuning, tracker, moved, choice, kept, sends_patches }: PassOptions,
+        options: PassOptions,
         prepare: impl FnOnce(&mut CopySource<'_>, u64) -> Option<WalkScope>,
         send: &mut PieceSink<'_>,
     ) -> anyhow::Result<CopySource<'_>> {
+        let PassOptions { manifest, purpose, tuning, tracker, moved, choice, kept, sends_patches, .. } =
+            options;
         let (earlier, chain, walk_number) = match kept {
             Some(kept) => (Some(kept.index), Some(kept.chain), kept.walk_number),
             // Without a boot id no stamp counts as proof, and every file is read.
@@ -180,7 +191,9 @@ impl<'a> StateReader<'a> {
             && source.relies_on_trace()
             && began.elapsed() >= tuning.catch_up_after
         {
-            source.catch_up(root, purpose, SMALL_BACKLOG_BYTES, &mut |step| pieces.send_step(step))?;
+            // Each round adds to a standby's journal, so one that gains little is the last.
+            let is_done = |sent: u64, before: u64| sent < SMALL_BACKLOG_BYTES || sent > before / 4 * 3;
+            source.catch_up(root, purpose, is_done, &mut |step| pieces.send_step(step))?;
         }
         if let Some(slot) = &moved
             && let Some(tracked) = source.tracked.as_mut().filter(|tracked| tracked.relies_on_trace())

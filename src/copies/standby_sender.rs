@@ -10,12 +10,15 @@
 //! at every entry.
 //!
 //! A very large tree stays watched between copies, and its first pass is limited in the same way. All stamps are then
-//! compared only after a gap in the events, a mount or a passing name, and periodically. Only the periodic comparison
-//! finds a write through a new hard link outside of the tree, if the file is not open during a freeze.
+//! checked only after a passing name, and periodically. Only the periodic check finds a write through a new hard link
+//! outside of the tree, if the file is not open during a freeze. Once a check has found a change, no copy relies on the
+//! events from before its start. Nor does the one after a gap in the events, a mount or the periodic check.
 
 use std::collections::HashSet;
 use std::ffi::{OsStr, OsString};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
@@ -135,25 +138,18 @@ pub fn send_and_keep(
             pass.catch_up()?;
         }
     }
-    let mut has_missed = false;
     let mut frozen_after = boot_now();
-    if let Some(frozen_at) = read_frozen(&mut passes, freezer)? {
+    // This ends with the third freeze at the latest, which has no watcher and looks at every entry.
+    while let Some(frozen_at) = read_frozen(&mut passes, freezer)? {
+        let mut has_missed = false;
         for pass in passes.iter().filter(|pass| pass.needs_check()) {
-            has_missed |= has_unreported_change(&pass.source, &(pass.open)()?, frozen_at);
+            has_missed |= pass.has_unreported_change(frozen_at)?;
         }
-    }
-    if has_missed {
-        for pass in &mut passes {
-            pass.source.watcher = None;
-            pass.gap = Some(WatchGap::UnreportedChange);
-            pass.has_missed = true;
-            if pass.source.relies_on_trace() {
-                pass.catch_up()?;
-            }
+        if !has_missed {
+            break;
         }
+        passes.iter_mut().try_for_each(SecondPass::distrust_events)?;
         frozen_after = boot_now();
-        let unchecked = read_frozen(&mut passes, freezer)?;
-        assert!(unchecked.is_none(), "without a watcher, every entry is looked at");
     }
     let mut kept = None;
     for (index, pass) in passes.into_iter().enumerate() {
@@ -171,7 +167,8 @@ fn send_first_pass<'a>(
     let root = open()?;
     let mounts = if options.sends_patches { list_mounts(&root) } else { None };
     let watch = options.kept.as_mut().and_then(|kept| kept.watch.take());
-    let has_missed = options.kept.as_ref().is_some_and(|kept| kept.has_missed);
+    let has_missed = options.has_missed.clone();
+    let watch = watch.filter(|_| !has_missed.load(Ordering::Relaxed));
     let mut gap = None;
     let mut compared_at = Instant::now();
     let mut open_before = None;
@@ -206,6 +203,7 @@ fn send_first_pass<'a>(
     let options = PassOptions { purpose: WalkPurpose::BeforeFreeze, ..options };
     let source = reader.send_pass(&root, options, start_watcher, send)?;
     let spool = StepSpool::create(spool_folder).context("cannot make a file for the changes")?;
+    let is_check_due = open_before.is_some() && compared_at.elapsed() >= source.tuning.walk_all_within;
     Ok(SecondPass {
         source,
         open,
@@ -215,6 +213,7 @@ fn send_first_pass<'a>(
         compared_at,
         open_before,
         open_files: None,
+        is_check_due,
         has_missed,
     })
 }
@@ -223,9 +222,6 @@ fn send_first_pass<'a>(
 fn find_changes(watch: &mut KeptWatch, source: &CopySource<'_>) -> Option<WalkScope> {
     watch.watcher.has_doubt = false;
     let changes = watch.watcher.take_changes().ok()?;
-    if watch.watcher.has_doubt || watch.compared_at.elapsed() >= source.tuning.walk_all_within {
-        return None;
-    }
     let mut scope = WalkScope::prepare(&source.index);
     scope.add_unproven_folders(&source.index);
     scope.add_open_files(&source.index, &watch.open_files);
@@ -279,13 +275,58 @@ struct SecondPass<'a> {
     open_before: Option<HashSet<u64>>,
     /// The files that were open in this freeze, if they are known.
     open_files: Option<HashSet<u64>>,
-    has_missed: bool,
+    is_check_due: bool,
+    has_missed: Arc<AtomicBool>,
 }
 
 impl SecondPass<'_> {
     /// True if all stamps have to be checked after a freeze that has relied on events.
     fn needs_check(&self) -> bool {
-        self.source.watcher.as_ref().is_some_and(|watcher| watcher.has_doubt || self.open_before.is_none())
+        let is_due = self.is_check_due || self.open_before.is_none();
+        self.source.watcher.as_ref().is_some_and(|watcher| is_due || watcher.has_doubt)
+    }
+
+    /// True if a file changed before the freeze without being read again, or if that cannot be ruled out.
+    fn has_unreported_change(&self, frozen_at: FileTime) -> anyhow::Result<bool> {
+        let CopySource { index, watcher, choice, walk_number, .. } = &self.source;
+        let mut was_missed = false;
+        let mut written_later = Vec::new();
+        let checked = choice.visit_tree(&(self.open)()?, |_, _, stat| {
+            let stamp = FileStamp::of_stat(stat);
+            let Some(leaf) = index.find_copy_of(stamp.inode).map(|id| &index.leaves[id]) else {
+                return Ok(());
+            };
+            let Some(copied) = leaf.stamp.filter(|copied| *copied != stamp) else { return Ok(()) };
+            was_missed |= stamp.changed <= frozen_at;
+            if self.open_before.is_some() && leaf.walk != *walk_number && copied.modified != stamp.modified {
+                written_later.push(leaf);
+            }
+            Ok(())
+        });
+        // A write after the thaw hides the time of one before it. A file that is always being written without events
+        // would thus pass every check, and no first pass would look at it.
+        was_missed |= written_later.iter().any(|leaf| {
+            !leaf.names.iter().any(|(folder, name)| {
+                let watched = watcher.as_ref().zip(index.folders[*folder].watch);
+                watched.is_some_and(|(watcher, watch)| watcher.may_have_event(watch, name))
+            })
+        });
+        self.has_missed.fetch_or(was_missed, Ordering::Relaxed);
+        // If an entry cannot be read, the next walk fails with its path.
+        Ok(was_missed || checked.is_err())
+    }
+
+    /// Prepares another freeze after a check has failed.
+    fn distrust_events(&mut self) -> anyhow::Result<()> {
+        if self.open_before.take().is_some() {
+            // The change may be older than this copy, and so large a tree may not fit into a freeze.
+            let root = (self.open)()?;
+            self.source.walk(&root, WalkPurpose::BeforeFreeze, None, &mut |step| self.spool.add_step(&step))?;
+            return self.catch_up();
+        }
+        self.source.watcher = None;
+        self.gap = Some(WatchGap::UnreportedChange);
+        if self.source.relies_on_trace() { self.catch_up() } else { Ok(()) }
     }
 
     /// Ends the watches, unless the next copy can rely on them.
@@ -297,12 +338,16 @@ impl SecondPass<'_> {
             compared_at: self.compared_at,
         };
         let is_large = self.source.index.count_entries() >= self.source.tuning.keep_watch_from_entries;
-        (is_large && !self.has_missed && watch.watcher.reserve()).then_some(watch)
+        // The periodic check compares no names, so the next copy does. Folders that have left lose their watches too.
+        let is_trusted = !self.is_check_due && !self.has_missed.load(Ordering::Relaxed);
+        (is_large && is_trusted && watch.watcher.reserve()).then_some(watch)
     }
 
     /// Reads what has changed since the first pass, so that the freeze need not.
     fn catch_up(&mut self) -> anyhow::Result<()> {
-        self.source.catch_up(&(self.open)()?, WalkPurpose::BeforeFreeze, FROZEN_BACKLOG_BYTES, &mut |step| {
+        // Any gain shortens the freeze.
+        let is_done = |sent: u64, before: u64| sent < FROZEN_BACKLOG_BYTES || sent >= before;
+        self.source.catch_up(&(self.open)()?, WalkPurpose::BeforeFreeze, is_done, &mut |step| {
             self.spool.add_step(&step)
         })
     }
@@ -390,14 +435,7 @@ impl SecondPass<'_> {
         let takes_patches = chain.is_some();
         let chain = SentManifest::send(chain, &mut index, reader.format, &mut pieces)?;
         pieces.finish()?;
-        let has_missed = self.has_missed;
-        Ok(chain.filter(|_| takes_patches).map(|chain| KeptIndex {
-            index,
-            chain,
-            walk_number,
-            watch,
-            has_missed,
-        }))
+        Ok(chain.filter(|_| takes_patches).map(|chain| KeptIndex { index, chain, walk_number, watch }))
     }
 }
 
@@ -410,20 +448,6 @@ fn await_tick_after(time: FileTime) {
         }
         std::thread::sleep(Duration::from_millis(1));
     }
-}
-
-/// True if a file changed before the freeze without being read again, or if that cannot be ruled out.
-fn has_unreported_change(source: &CopySource<'_>, root: &OpenFolder, frozen_at: FileTime) -> bool {
-    let index = &source.index;
-    let checked = source.choice.visit_tree(root, |_, _, stat| {
-        let stamp = FileStamp::of_stat(stat);
-        let copied = index.find_copy_of(stamp.inode).and_then(|leaf| index.leaves[leaf].stamp);
-        let was_missed = copied.is_some_and(|copied| copied != stamp) && stamp.changed <= frozen_at;
-        ensure!(!was_missed, "a change was missed");
-        Ok(())
-    });
-    // If an entry cannot be read, the walk of the second freeze fails with its path.
-    checked.is_err()
 }
 
 /// An empty folder for `state.snapshot` to fill. It is removed when this value is dropped.

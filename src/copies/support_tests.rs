@@ -13,7 +13,7 @@ use quorate_host::system::{Account, boot_now};
 use quorate_model::units::{BootMs, Millis};
 use rustix::thread::{CapabilitySet, CapabilitySets, capabilities, set_capabilities};
 
-use crate::kept_index::KeptIndex;
+use crate::kept_index::{KeptIndex, KeptIndexes};
 use crate::owners::IdMeaning;
 use crate::protocol::{CopyFormat, StatePiece};
 use crate::reader::{PassOptions, StateReader};
@@ -114,21 +114,17 @@ impl CopyPair {
     pub(crate) fn read_kept(
         &self,
         kept: &mut Option<KeptIndex>,
+        indexes: &KeptIndexes,
         mut between: impl FnMut(),
-        before_freeze: impl FnOnce(),
+        at_freeze: impl FnMut(bool),
     ) -> anyhow::Result<Vec<StatePiece>> {
         let mut pieces = Vec::new();
         let mut is_first_pass = true;
-        let mut before_freeze = Some(before_freeze);
-        let at_freeze = |_: bool| {
-            if let Some(change) = before_freeze.take() {
-                change();
-            }
-        };
         let mut freezer = OwnProcess { at_freeze, processes: [std::process::id()] };
         let open = || anyhow::Ok(OpenFolder::open(&self.source)?);
         let reader = self.reader();
         let options = PassOptions { kept: kept.take(), sends_patches: true, ..self.options(true) };
+        let options = options.with_misses_of(indexes);
         let trees = vec![FrozenTree { reader: &reader, open: &open, options }];
         let sent = send_and_keep(trees, self.copy.parent().unwrap(), &mut freezer, |_, piece| {
             if is_first_pass {

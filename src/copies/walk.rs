@@ -100,13 +100,13 @@ impl<'a> CopySource<'a> {
         self.tracked.as_ref().is_some_and(TrackedFiles::relies_on_trace)
     }
 
-    /// Reads what has changed since the last walk. With traced files, it repeats that until a walk finds less than
-    /// `enough` bytes or the instance keeps up with it.
+    /// Reads what has changed since the last walk. With traced files, it repeats that until `is_done` accepts the
+    /// bytes that a walk has sent, which it is told with those of the walk before.
     pub(crate) fn catch_up(
         &mut self,
         root: &OpenFolder,
         purpose: WalkPurpose,
-        enough: u64,
+        is_done: fn(u64, u64) -> bool,
         send: &mut StepSink<'_>,
     ) -> anyhow::Result<()> {
         let mut before = u64::MAX;
@@ -123,7 +123,7 @@ impl<'a> CopySource<'a> {
                 progress.add_step(&step);
                 send(step)
             })?;
-            if !self.relies_on_trace() || progress.sent < enough || progress.sent >= before {
+            if !self.relies_on_trace() || is_done(progress.sent, before) {
                 break;
             }
             before = progress.sent;

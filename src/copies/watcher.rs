@@ -184,6 +184,13 @@ impl FolderWatcher {
         self.failure.get_or_insert(why);
     }
 
+    /// True if this name has had an event since the changes were last taken, or if that cannot be told.
+    pub(crate) fn may_have_event(&self, watch: WatchId, name: &OsStr) -> bool {
+        let mut noted = lock(&self.queue.noted);
+        self.queue.drain(&mut noted);
+        noted.gap.is_some() || noted.names.get(&watch).is_some_and(|names| names.contains(name))
+    }
+
     /// Returns what has changed since the last call. After an error, the caller has to look at every entry.
     pub(crate) fn take_changes(&mut self) -> Result<ChangedNames, WatchGap> {
         let mut noted = lock(&self.queue.noted);

@@ -251,6 +251,7 @@ pub(super) fn send_copy(
         let own_reader = StateReader::for_this_host(&own_account, &own_owners);
         let manifest = std::mem::take(&mut copy.manifest);
         let options = PassOptions::for_standby(manifest, copy.kept.take(), copy.knows_patches)
+            .with_misses_of(&standby.indexes)
             .with_tracker(&work.tracker)
             .with_choice(&choice);
         let mut frozen = vec![FrozenTree { reader: &reader, open: &open, options }];
