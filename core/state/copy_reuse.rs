@@ -1,8 +1,9 @@
 //! Says what a node already has of the data that are copied to it: a standby copy that a move can take, or an old folder
 //! that a new copy builds on.
 
-use quorate_model::data::DataReport;
+use quorate_model::data::{DataReport, DataSource};
 use quorate_model::ids::{NodeId, SlotId};
+use quorate_model::level::FeatureLevel;
 use quorate_model::room::DiskAmount;
 use quorate_model::standby::StandbyRecord;
 use quorate_model::survey::FolderSurvey;
@@ -40,6 +41,35 @@ impl State {
             }
     }
 
+    pub fn has_displaced_data(&self, slot: &SlotId) -> bool {
+        self.data.get(slot).is_some_and(|data| !data.displaced.is_empty())
+    }
+
+    /// True if a standby copy may share files with protected data. Release 0.12 would write through the hard links.
+    pub fn may_lend_files(&self, slot: &SlotId) -> bool {
+        self.level >= FeatureLevel::V0_13 && self.has_displaced_data(slot)
+    }
+
+    /// True if the pending start may take shared files away from another folder, when the disk cannot hold them twice.
+    /// Only a failover may do that to displaced data.
+    pub fn may_take_shared_files(&self, slot: &SlotId) -> bool {
+        let Some(data) = self.data.get(slot) else { return true };
+        let Some(pending) = &data.pending else { return false };
+        if pending.chosen_by.is_none() && !matches!(pending.source, DataSource::Copied { .. }) {
+            return true;
+        }
+        // A return to the displaced data costs only the standby copy, whose original has to be within reach.
+        let is_return = data.displaced.iter().any(|left| {
+            left.home.node == pending.node
+                && pending.source == DataSource::Generation(left.home.marked_generation())
+        });
+        let has_original = !self.copy_count(slot).is_reverted
+            && data.home.as_ref().is_some_and(|home| {
+                self.nodes.get(&home.node).is_some_and(|record| !record.is_lost() && record.disk == home.disk)
+            });
+        data.displaced.is_empty() || (is_return && has_original)
+    }
+
     /// How much of a new copy of this folder the node can share with the data that a failover has left on it. Other old
     /// folders may be erased, so the node reports them as room.
     pub fn estimate_shared(
@@ -48,7 +78,7 @@ impl State {
         node: &NodeId,
         report: Option<&DataReport>,
     ) -> DiskAmount {
-        let Some((data, report)) = self.data.get(&survey.slot).zip(report) else {
+        let Some((data, report)) = self.data.get(&survey.slot).zip(report).filter(|_| self.may_lend_files(&survey.slot)) else {
             return DiskAmount::default();
         };
         let kept = report.folders_of(&survey.slot).iter().filter(|folder| {

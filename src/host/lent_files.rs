@@ -9,7 +9,7 @@
 //!   changes the contents of neither folder.
 //! - Before a folder is put into place for a start, the same is done for all its files. If they do not fit, the folder
 //!   aside gives them up, and keeps what the instance does not begin with. It first loses its name, so that no release
-//!   offers it as a copy or starts on it.
+//!   offers it as a copy or starts on it. A start that may not do this asks [`measure_shortage`] first.
 
 use std::collections::HashMap;
 use std::ffi::OsStr;
@@ -264,6 +264,37 @@ fn replace_by_duplicates(
     Ok(())
 }
 
+/// How many bytes the disk lacks to hold the files twice that `starting` shares with a lender or the standby copy.
+pub fn measure_shortage(layout: &DataLayout, slot: &SlotId, starting: &Path) -> anyhow::Result<u64> {
+    if !has_lent_files(layout, slot) {
+        return Ok(0);
+    }
+    let room = measure_free_bytes(&OpenFolder::open(&layout.deleted_root())?)?;
+    Ok(measure_shared(layout, slot, starting)?.saturating_sub(room))
+}
+
+pub(crate) fn measure_shared(layout: &DataLayout, slot: &SlotId, starting: &Path) -> anyhow::Result<u64> {
+    let root = layout.state_root().canonicalize()?;
+    let starting = starting.canonicalize()?;
+    let mut sizes = list_linked_sizes(&starting)?;
+    let lenders = Lenders::list(root.join(DELETED), Some(slot))?;
+    let mut others: Vec<PathBuf> = lenders.holders.iter().map(|(holder, _)| holder.to_path_buf()).collect();
+    others.push(root.join(STANDBY).join(slot_dir_name(slot)));
+    let mut shared = 0;
+    for other in others.iter().filter(|other| !starting.starts_with(other)) {
+        visit_linked(other, |_, stat| shared += sizes.remove(&identify(stat)).unwrap_or(0))?;
+    }
+    Ok(shared)
+}
+
+fn list_linked_sizes(folder: &Path) -> anyhow::Result<HashMap<DeviceAndInode, u64>> {
+    let mut sizes = HashMap::new();
+    visit_linked(folder, |_, stat| {
+        sizes.insert(identify(stat), u64::try_from(stat.st_blocks).unwrap_or(0).saturating_mul(512));
+    })?;
+    Ok(sizes)
+}
+
 /// Makes sure that no other folder has a file in common with `starting`, which an instance is about to get.
 pub(crate) fn end_lending(layout: &DataLayout, slot: &SlotId, starting: &Path) -> anyhow::Result<()> {
     for root in list_state_roots(layout) {
@@ -284,10 +315,7 @@ pub(crate) fn end_lending_within(
     let _turn = lock(&TURN);
     let root = root.canonicalize()?;
     let starting = starting.canonicalize()?;
-    let mut sizes = HashMap::new();
-    visit_linked(&starting, |_, stat| {
-        sizes.insert(identify(stat), u64::try_from(stat.st_blocks).unwrap_or(0).saturating_mul(512));
-    })?;
+    let sizes = list_linked_sizes(&starting)?;
     discard_unfinished_copies(&root, slot, &starting, &sizes)?;
 
     let mut lenders = Lenders::list(root.join(DELETED), Some(slot))?;
@@ -329,7 +357,7 @@ fn discard_unfinished_copies(
 ) -> anyhow::Result<()> {
     let mut copies = list_entries(&root.join(STAGING))?;
     copies.push(root.join(STANDBY).join(slot_dir_name(slot)));
-    for copy in copies.iter().filter(|copy| !starting.starts_with(copy)) {
+    for copy in copies.iter().filter(|copy| copy.is_dir() && !starting.starts_with(copy)) {
         let mut is_sharing = false;
         visit_linked(copy, |_, stat| is_sharing |= files.contains_key(&identify(stat)))?;
         if is_sharing && let Some((parent, name)) = copy.parent().zip(copy.file_name()) {

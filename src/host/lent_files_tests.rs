@@ -1,6 +1,7 @@
 //! Tests that a start never writes to the files of a folder that was put aside, with and without room for both.
 
 use std::fs;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use quorate_model::data::DataSource;
@@ -11,7 +12,7 @@ use crate::beneath::OpenFolder;
 use crate::data_folder::list_slot_folders;
 use crate::instance_folder::InstanceOwner;
 use crate::layout::DataLayout;
-use crate::lent_files::{REMAINDER, end_lending_within, has_lent_files, lend_files};
+use crate::lent_files::{REMAINDER, end_lending_within, has_lent_files, lend_files, measure_shared};
 use crate::slot_folders::{SlotFolders, put_left_folder_aside};
 
 const MOVE: OperationId = OperationId(3);
@@ -65,6 +66,17 @@ fn a_start_on_the_lender_discards_an_unfinished_copy() {
     let data = start(&layout, "1.9", DataSource::Generation("1.5".parse().unwrap())).unwrap();
     assert_eq!(read(data.join("photo")), "photo".repeat(2_000));
     assert!(!layout.staging_dir(MOVE).exists());
+}
+
+#[test]
+fn only_files_that_both_folders_have_need_room_twice() {
+    let root = tempfile::tempdir().unwrap();
+    let (layout, holder) = lend(root.path());
+    let staged = layout.staging_dir(MOVE);
+    fs::write(staged.join("own"), "own".repeat(2_000)).unwrap();
+    fs::hard_link(staged.join("own"), staged.join("again")).unwrap();
+    let photo = fs::metadata(holder.join("data/photo")).unwrap().blocks() * 512;
+    assert_eq!(measure_shared(&layout, &slot(), &staged).unwrap(), photo);
 }
 
 #[test]

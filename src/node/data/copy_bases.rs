@@ -16,7 +16,7 @@ use quorate_host::beneath::OpenFolder;
 use quorate_host::data_folder::FoundFolder;
 use quorate_host::file_modes::OWNER_ONLY;
 use quorate_host::layout::{LeftData, slot_dir_name};
-use quorate_host::lent_files::{has_lent_files, is_linked_file, lend_files};
+use quorate_host::lent_files::{has_lent_files, is_linked_file, lend_files, measure_shortage};
 use quorate_host::local_copy::copy_contents;
 use quorate_host::lock::lock;
 use quorate_host::mounts::share_mount;
@@ -24,8 +24,9 @@ use quorate_host::partial_copy::require_whole_copy;
 use quorate_host::slot_folders::{put_left_folder_aside, take_folder_aside};
 use quorate_model::data::UNMARKED;
 use quorate_model::ids::{SlotId, Token};
+use quorate_state::Act;
 
-use super::copy_checks::survey_folders;
+use super::copy_checks::{find_release, survey_folders};
 use super::deleted_data::{erase_oldest_folder, scan_folders};
 use super::state_transfer::{open_staging, state_account};
 use crate::context::NodeContext;
@@ -36,20 +37,30 @@ static COPIED: Mutex<BTreeSet<(String, Token)>> = Mutex::new(BTreeSet::new());
 /// A move and a standby copy of one slot would build their bases under the same name.
 static TURN: Mutex<()> = Mutex::new(());
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum BasePurpose {
+    Standby,
+    /// An instance is about to start on the copy, so borrowed files would save no room.
+    Move,
+}
+
 /// Returns a folder on the state disk, by its holder and name, which the caller may rename away and change by passes.
 /// The caller must not hold the slot's complete standby copy.
 pub(super) fn find_base(
     context: &NodeContext,
     slot: &SlotId,
+    purpose: BasePurpose,
 ) -> anyhow::Result<Option<(OpenFolder, String)>> {
-    if list_older_folders(context, slot).is_empty() {
+    let name = format!("base.{}", slot_dir_name(slot));
+    // A base that a crash has left would take the room of the copy for good.
+    let is_left_over = context.local_work.layout.staging_root().join(&name).exists();
+    if !is_left_over && list_older_folders(context, slot).is_empty() {
         return Ok(None);
     }
     let _turn = lock(&TURN);
     let staging = open_staging(&context.local_work.layout)?;
-    let name = format!("base.{}", slot_dir_name(slot));
     staging.remove_all(&name)?;
-    if let Err(error) = build_base(context, slot, &staging, &name) {
+    if let Err(error) = build_base(context, slot, purpose, &staging, &name) {
         tracing::info!(%slot, "the copy does not build on the older folder: {error:#}");
         staging.remove_all(&name)?;
         return Ok(None);
@@ -58,11 +69,39 @@ pub(super) fn find_base(
 }
 
 /// Makes room after a copy has failed for lack of it, in case a folder that has lent it files is no longer protected.
-pub(super) fn release_lender(context: &NodeContext, slot: &SlotId, error: &anyhow::Error) {
-    let is_full = matches!(error.downcast_ref::<NoRoom>(), Some(NoRoom::OutOfBytes));
-    if is_full && has_lent_files(&context.local_work.layout, slot) {
-        erase_oldest_folder(context);
+/// Otherwise the error gets the command that ends the protection.
+pub(super) fn release_lender(context: &NodeContext, slot: &SlotId, error: anyhow::Error) -> anyhow::Error {
+    let is_full = matches!(error.downcast_ref::<NoRoom>(), Some(NoRoom::OutOfBytes | NoRoom::OutOfInodes));
+    if !is_full || !has_lent_files(&context.local_work.layout, slot) || erase_oldest_folder(context) {
+        return error;
     }
+    match find_release(&context.applied_state(), slot) {
+        Some(command) => error.context(format!(
+            "the node also keeps earlier data of {slot} (if you no longer need them, `{command}` lets it erase them)"
+        )),
+        None => error,
+    }
+}
+
+/// Fails if a start on this folder would take files away from another one.
+pub(super) fn check_room_to_part(context: &NodeContext, starting: &FoundFolder) -> anyhow::Result<()> {
+    let slot = &starting.report.slot;
+    let missing = measure_shortage(&context.local_work.layout, slot, &starting.holder.join(&starting.dir))?;
+    let is_chosen = context.applied_state().data.get(slot).is_some_and(|data| data.choice.is_some());
+    let keep = Act::KeepData(slot.clone());
+    let advice = if is_chosen {
+        format!("withdraw the choice with `{keep}`; a second run of that command gives up the earlier data")
+    } else {
+        format!("give up the earlier data with `{keep}`")
+    };
+    ensure!(
+        missing == 0,
+        "no room: the standby copy of {slot} shares files with earlier data, and a start needs {} MiB more to keep both. \
+         Free that much on {}, or {advice}",
+        missing.div_ceil(1 << 20),
+        context.node_id()
+    );
+    Ok(())
 }
 
 fn list_older_folders(context: &NodeContext, slot: &SlotId) -> Vec<FoundFolder> {
@@ -76,7 +115,7 @@ fn open_older_folder(folder: &FoundFolder) -> anyhow::Result<OpenFolder> {
     Ok(OpenFolder::open(&folder.holder)?.open_below(Path::new(&folder.dir))?)
 }
 
-fn build_base(context: &NodeContext, slot: &SlotId, staging: &OpenFolder, name: &str) -> anyhow::Result<()> {
+fn build_base(context: &NodeContext, slot: &SlotId, purpose: BasePurpose, staging: &OpenFolder, name: &str) -> anyhow::Result<()> {
     let work = &context.local_work;
     scan_folders(context, || {});
     survey_folders(context);
@@ -93,7 +132,7 @@ fn build_base(context: &NodeContext, slot: &SlotId, staging: &OpenFolder, name: 
         return copy_contents(&open_older_folder(&older)?, &staging.create_folder(name, OWNER_ONLY)?);
     }
     let mut outcome = Ok(());
-    scan_folders(context, || outcome = reuse_folder(context, older, staging, name));
+    scan_folders(context, || outcome = reuse_folder(context, older, purpose, staging, name));
     outcome
 }
 
@@ -101,6 +140,7 @@ fn build_base(context: &NodeContext, slot: &SlotId, staging: &OpenFolder, name: 
 fn reuse_folder(
     context: &NodeContext,
     mut older: FoundFolder,
+    purpose: BasePurpose,
     staging: &OpenFolder,
     name: &str,
 ) -> anyhow::Result<()> {
@@ -129,6 +169,7 @@ fn reuse_folder(
         "it belongs to a deleted service"
     );
     if state.must_keep_data(me, slot, mark) {
+        ensure!(purpose == BasePurpose::Standby && state.may_lend_files(slot), "it is protected");
         return lend_files(
             layout,
             slot,

@@ -191,13 +191,16 @@ fn explain_shortage(context: &NodeContext, folder: &Path, shortage: RoomShortage
     let Some((bytes, slot)) = sizes.max().filter(|(bytes, _)| bytes >> 20 > 0) else {
         return NoRoom::AtStart(shortage);
     };
-    let state = context.applied_state();
+    NoRoom::BesideKeptData(shortage, slot.clone(), bytes, find_release(&context.applied_state(), slot))
+}
+
+/// The command that ends the protection of the slot's displaced data.
+pub(super) fn find_release(state: &State, slot: &SlotId) -> Option<String> {
     // In the other cases, the same command would withdraw a choice or accept a loss.
     let is_undecided = state.find_reverted_home(slot).is_none()
         && state.find_open_restore(slot).is_none()
         && state.data.get(slot).is_some_and(|data| {
             !data.displaced.is_empty() && data.choice.is_none() && data.pending.is_none()
         });
-    let release = is_undecided.then(|| Act::KeepData(slot.clone()).to_string());
-    NoRoom::BesideKeptData(shortage, slot.clone(), bytes, release)
+    is_undecided.then(|| Act::KeepData(slot.clone()).to_string())
 }

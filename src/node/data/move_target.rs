@@ -1,7 +1,8 @@
 //! Receives the passes of a migration. They update this node's standby copy if it has one, and else go into the
-//! operation's staging folder, which begins as an old folder of the slot if there is one. The target keeps the manifest
+//! operation's staging folder, which begins as a duplicate of that copy or as an old folder. The target keeps the manifest
 //! of the first pass, and sends it back to get only the changes in the second.
 
+use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::Context;
@@ -13,7 +14,10 @@ use quorate_copies::room::{NoRoom, find_announced_size, measure_tree};
 use quorate_copies::salvage::salvage_draft;
 use quorate_copies::writer;
 use quorate_host::beneath::OpenFolder;
+use quorate_host::data_folder::FoundFolder;
+use quorate_host::file_modes::OWNER_ONLY;
 use quorate_host::file_owners::FileOwners;
+use quorate_host::local_copy::copy_contents;
 use quorate_host::lock::lock;
 use quorate_model::effect::{FetchState, MigratedState};
 use quorate_model::observation::{TransferOutcome, TransferReport};
@@ -22,8 +26,8 @@ use quorate_state::PASS_RUNNING;
 use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
 
-use super::copy_bases::find_base;
-use super::copy_checks::IncomingCopies;
+use super::copy_bases::{BasePurpose, check_room_to_part, find_base};
+use super::copy_checks::{IncomingCopies, make_room};
 use super::pass_stream::PassStream;
 use super::standby_moves::move_into_copy;
 use super::state_transfer::{open_staging, state_account};
@@ -89,6 +93,13 @@ async fn receive_state_folder(
 ) -> anyhow::Result<String> {
     let staged = lock(&context.local_work.staged_manifests).entry(fetch.operation).or_default().clone();
     let mut staged = staged.lock().await;
+    // The preparation would refuse too, but only after the instance has stopped.
+    run_blocking(context, fetch, |context, fetch| {
+        let is_protected = context.applied_state().has_displaced_data(&fetch.slot);
+        let copy = find_standby_folder(context, fetch).filter(|_| is_protected);
+        copy.map_or(Ok(()), |copy| check_room_to_part(context, &copy))
+    })
+    .await?;
     let dir = state_dir.to_owned();
     let moved = run_blocking(context, fetch, move |context, fetch| {
         // The instance takes a staged folder if there is one, so that folder has to get every further pass.
@@ -213,14 +224,28 @@ fn stage_base(context: &NodeContext, fetch: &FetchState) -> anyhow::Result<(Byte
     Ok(taken.unwrap_or_default())
 }
 
+fn find_standby_folder(context: &NodeContext, fetch: &FetchState) -> Option<FoundFolder> {
+    let standby = context.local_work.standby_slot(&fetch.slot);
+    let copy = standby.store.find_copy()?;
+    Some(copy.to_found_folder())
+}
+
 fn take_base(
     context: &NodeContext,
     fetch: &FetchState,
     staging: &OpenFolder,
     draft: &str,
 ) -> anyhow::Result<(Bytes, DiskAmount)> {
-    let Some((holder, name)) = find_base(context, &fetch.slot)? else { return Ok(Default::default()) };
-    holder.rename(&name, staging, draft)?;
+    if let Some(copy) = find_standby_folder(context, fetch) {
+        // A failover must not wait for this, so the copy is not locked. The hashes describe whatever was read.
+        let folder = OpenFolder::open(&copy.holder)?.open_below(Path::new(&copy.dir))?;
+        let _booking = make_room(context, &context.local_work.layout.staging_root(), measure_tree(&folder)?)?;
+        copy_contents(&folder, &staging.create_folder(draft, OWNER_ONLY)?)?;
+    } else if let Some((holder, name)) = find_base(context, &fetch.slot, BasePurpose::Move)? {
+        holder.rename(&name, staging, draft)?;
+    } else {
+        return Ok(Default::default());
+    }
     let base = staging.open_folder(draft)?;
     let manifest = salvage_draft(&base)?;
     let size = measure_tree(&base)?;

@@ -27,6 +27,7 @@ use quorate_model::ids::{OperationId, SlotId, Token};
 use quorate_model::units::Millis;
 use quorate_state::{DataHome, OperationKind, State};
 
+use super::copy_bases::check_room_to_part;
 use super::copy_count::{check_not_reverted, is_reverted};
 use super::deleted_data;
 use crate::context::NodeContext;
@@ -157,6 +158,7 @@ fn prepare_folder(context: &NodeContext, order: &PrepareData, backup: Option<&Pa
                 || (moved == Some(copy.record.generation)
                     && state.is_final_copy(slot, context.node_id(), &copy.record))
         });
+    check_shared_files(context, order, copy.as_ref())?;
     if let Some(copy) = &copy {
         // A move has made this check before it stopped the instance.
         if moved.is_none() {
@@ -204,6 +206,24 @@ fn prepare_folder(context: &NodeContext, order: &PrepareData, backup: Option<&Pa
     }
     let standby = copy.as_ref().map(HeldCopy::to_found_folder);
     folders.prepare_with_backup(&PrepareData { source, ..order.clone() }, standby, backup)
+}
+
+/// Refuses a planned start that would cost protected data their files, before any folder has changed.
+fn check_shared_files(
+    context: &NodeContext,
+    order: &PrepareData,
+    copy: Option<&HeldCopy<'_>>,
+) -> anyhow::Result<()> {
+    let layout = &context.local_work.layout;
+    if !has_lent_files(layout, &order.slot) || context.applied_state().may_take_shared_files(&order.slot) {
+        return Ok(());
+    }
+    let starting = copy.map(HeldCopy::to_found_folder).or_else(|| {
+        let DataSource::Generation(wanted) = order.source else { return None };
+        let found = list_slot_folders(layout, &order.slot, &order.dir);
+        found.into_iter().find(|folder| folder.report.mark.holds(wanted))
+    });
+    starting.map_or(Ok(()), |starting| check_room_to_part(context, &starting))
 }
 
 /// The generation that a move has brought, if it staged no folder because its passes went into the standby copy.

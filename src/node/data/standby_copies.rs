@@ -27,7 +27,7 @@ use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep_until;
 
-use super::copy_bases::{find_base, release_lender};
+use super::copy_bases::{BasePurpose, find_base, release_lender};
 use super::copy_checks::IncomingCopies;
 use super::deleted_data::look_once;
 use super::emptied_data::keep_emptied;
@@ -187,7 +187,7 @@ pub(super) fn refresh_copy(
     home: &DataHome,
     store: &StandbyStore,
 ) -> anyhow::Result<u64> {
-    fetch_copy(context, slot, home, store).inspect_err(|error| release_lender(context, slot, error))
+    fetch_copy(context, slot, home, store).map_err(|error| release_lender(context, slot, error))
 }
 
 /// Begins an update with the best folder and manifest to build on.
@@ -208,7 +208,7 @@ fn prepare_update<'a>(
     }
     if update.is_first_copy()
         && !update.has_base()
-        && let Some((holder, name)) = find_base(context, slot)?
+        && let Some((holder, name)) = find_base(context, slot, BasePurpose::Standby)?
     {
         update.adopt(&holder, &name)?;
     }
