@@ -41,6 +41,8 @@ mod patience;
 mod patience_tests;
 mod planted_bugs;
 mod playback;
+#[cfg(test)]
+mod power_cut_tests;
 mod pre_vote;
 mod previews;
 mod primaries;

@@ -244,6 +244,10 @@ pub(super) enum BugKind {
     OldSourceOverwrites,
     /// A standby reports that its copy lacks next to nothing, however old it is.
     CopyNeverAges,
+    /// A standby takes a synchronised clock for exact.
+    ClockErrorIsIgnored,
+    /// A standby believes a clock that is not synchronised.
+    AnyClockIsBelieved,
     /// A node does not compare the number of the last copy on its disk with the cluster's.
     RevertGoesUnnoticed,
     /// A power cut takes the number of the last copy away.

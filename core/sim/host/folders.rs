@@ -6,7 +6,7 @@ use std::fmt;
 use quorate_model::data::{DataFolder, DataMark, find_generation};
 use quorate_model::ids::{SlotId, Token};
 use quorate_model::observation::KeptFolder;
-use quorate_model::standby::StandbyRecord;
+use quorate_model::standby::{ProvenTime, StandbyRecord};
 use quorate_model::units::WallMs;
 
 use crate::host::process::SimProcess;
@@ -74,6 +74,8 @@ pub(crate) struct SimStandby {
     pub(super) doubt: Option<quorate_state::CopyDoubt>,
     /// The serial of a write that the copy has missed.
     pub(crate) damage: Option<u64>,
+    /// The time at which it was stored, if the clock was synchronised.
+    pub(super) stored_at: Option<ProvenTime>,
 }
 
 #[derive(Debug, Clone, Default)]

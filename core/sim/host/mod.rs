@@ -65,6 +65,8 @@ pub(super) struct SimHost {
     pub(super) drift_ppm: i64,
     /// How far its wall clock is off, in milliseconds.
     pub(super) wall_offset_ms: i64,
+    /// The error that a time service states for that clock. `None` while it is not synchronised.
+    pub(super) wall_error: Option<Millis>,
     pub(super) boots: u64,
     /// True if the host is a container. Restarting a container keeps the kernel's boot id and the state stored for it.
     pub(super) keeps_boot: bool,
@@ -125,6 +127,7 @@ impl SimHost {
             name: facts.node.clone(),
             drift_ppm,
             wall_offset_ms: 0,
+            wall_error: None,
             boots: 1,
             keeps_boot: false,
             booted_us: 0,

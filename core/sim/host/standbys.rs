@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use quorate_model::data::DataMark;
 use quorate_model::ids::{BootId, SlotId, Token};
-use quorate_model::standby::StandbyReport;
+use quorate_model::standby::{ProvenTime, StandbyReport};
 use quorate_model::units::{BootMs, Millis};
 use quorate_reconcile::{FolderGrowth, StandbyRules, StandbyStep};
 use quorate_state::command::DataChange;
@@ -39,6 +39,28 @@ impl SimFolders {
     }
 }
 
+fn read_proven_time(host: &SimHost, ctx: &SimContext) -> Option<ProvenTime> {
+    let stated = host.wall_error.or(ctx.has_bug(BugKind::AnyClockIsBelieved).then_some(Millis(0)))?;
+    Some(ProvenTime {
+        boot: host.boot_id(),
+        at: host.clock_at(ctx.now_us),
+        wall: host.wall_clock_at(ctx.now_us),
+        error: if ctx.has_bug(BugKind::ClockErrorIsIgnored) { Millis(0) } else { stated },
+    })
+}
+
+fn find_new_loss(
+    rules: StandbyRules<'_>,
+    slot: &SlotId,
+    held: &SimStandby,
+    now: Option<&ProvenTime>,
+) -> Option<Millis> {
+    if held.record.boot == *rules.boot {
+        return rules.find_new_loss(slot, &held.record);
+    }
+    rules.find_loss_after_reboot(slot, &held.record, held.stored_at.as_ref()?, now?)
+}
+
 impl SimNode {
     fn standby_rules<'a>(&'a self, host: &'a SimHost, boot: &'a BootId, now: BootMs) -> StandbyRules<'a> {
         StandbyRules { state: &self.state, me: &host.name, boot, now }
@@ -60,11 +82,12 @@ impl SimNode {
         let boot = host.boot_id();
         let wall = host.wall_clock_at(ctx.now_us);
         let rules = StandbyRules { state: &self.state, me: &host.name, boot: &boot, now };
+        let proven = read_proven_time(host, ctx);
         let folders = &mut host.disk.folders;
         self.arriving_copies.retain(|_, copy| now.duration_since(copy.record.asked_at) < COPY_TIMEOUT);
         for slot in rules.list_assigned().chain(folders.standbys.keys()).cloned().collect::<BTreeSet<_>>() {
             if let Some(held) = folders.standbys.get_mut(&slot)
-                && let Some(loss) = rules.find_new_loss(&slot, &held.record)
+                && let Some(loss) = find_new_loss(rules, &slot, held, proven.as_ref())
             {
                 held.record.loss = Some(if ctx.has_bug(BugKind::CopyNeverAges) { Millis(1) } else { loss });
                 self.next_heartbeat = BootMs(0);
@@ -86,6 +109,7 @@ impl SimNode {
                             read_at_us: None,
                             doubt,
                             damage: None,
+                            stored_at: None,
                         },
                     );
                     let former = self.state.data.get(&slot).and_then(|data| data.displaced.last());
@@ -175,6 +199,7 @@ impl SimNode {
                 .get(slot)
                 .filter(|old| !is_whole && old.record.generation == copy.record.generation);
             copy.damage = patched.and_then(|old| old.damage);
+            copy.stored_at = read_proven_time(host, ctx);
             if let Some(doubt) = copy.doubt {
                 if doubt.is_ahead {
                     host.disk.folders.put_standby_aside(slot, false, ctx.now_us);
