@@ -1,5 +1,6 @@
 //! Receives the next standby copy of one slot: a first one into a draft, and any later one into a journal.
 
+use std::path::Path;
 use std::sync::MutexGuard;
 use std::time::{Duration, Instant};
 
@@ -9,7 +10,7 @@ use quorate_host::beneath::{OpenFolder, unless_gone};
 use quorate_host::file_owners::FileOwners;
 use quorate_host::lock::lock;
 use quorate_model::standby::StandbyRecord;
-use rustix::fs::fsync;
+use rustix::fs::{Stat, fsync};
 
 use crate::crash_points::pass_crash_point;
 use crate::journal::{JOURNAL, JournalIntake};
@@ -137,6 +138,12 @@ impl StandbyUpdate<'_> {
     /// Visits the received steps that change the complete copy, without the contents of files.
     pub fn visit_steps(&self, visit: &mut dyn FnMut(&TreeStep) -> anyhow::Result<()>) -> anyhow::Result<()> {
         self.journal.as_ref().map_or(Ok(()), |journal| journal.visit_steps(visit))
+    }
+
+    /// Keeps the commit from cutting this file of the copy short in place. True if another link to it now keeps its
+    /// contents. After a failure, the update can only be dropped.
+    pub fn detach_shrunk_file(&mut self, path: &Path, stat: &Stat) -> anyhow::Result<bool> {
+        self.journal.as_mut().map_or(Ok(false), |journal| journal.detach_shrunk_file(path, stat))
     }
 
     /// Looks for damage in the complete copy if that is due, and returns it. The update then repairs it.

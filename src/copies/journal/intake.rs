@@ -130,6 +130,32 @@ impl JournalIntake {
         Ok(())
     }
 
+    /// If the update shrinks this file of the copy, makes it change a copy of the file's beginning instead, and returns
+    /// true. The old file is then only unlinked.
+    pub(crate) fn detach_shrunk_file(&mut self, path: &Path, stat: &Stat) -> anyhow::Result<bool> {
+        let Some(&number) = self.leaves_by_inode.get(&stat.st_ino) else { return Ok(false) };
+        let leaf = &self.leaves[number];
+        let length = leaf.length.unwrap_or(u64::MAX);
+        let disk = fstatvfs(&self.folder)?;
+        let room = disk.f_bavail.saturating_mul(disk.f_frsize) / 2;
+        let is_plain = leaf.kind == FileType::RegularFile && leaf.is_changed && leaf.linked_inode.is_none();
+        if !is_plain || length >= stat.st_size.cast_unsigned().min(room) {
+            return Ok(false);
+        }
+        let name = number.to_string();
+        let old = self.leaf_folder.open_file(&name)?;
+        self.leaf_folder.remove_all(&name)?;
+        let mut new = self.leaf_folder.create_file(&name)?;
+        io::copy(&mut old.take(length), &mut new)?;
+        new.sync_all()?;
+        fsync(&self.leaf_folder)?;
+        self.leaves_by_inode.remove(&stat.st_ino);
+        if let Some(outcome @ PathOutcome::KeptName(_)) = self.paths.get_mut(path) {
+            *outcome = PathOutcome::NewName(number);
+        }
+        Ok(true)
+    }
+
     /// Returns once the journal is on the disk, with room to apply it. `seal` is that of the copy before the update.
     pub(crate) fn finish(mut self, holder: &OpenFolder, seal: Seal) -> anyhow::Result<()> {
         ensure!(!self.paths.is_empty(), "the source sent nothing");

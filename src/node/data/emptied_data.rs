@@ -11,9 +11,10 @@ use quorate_copies::standby_store::StandbyStore;
 use quorate_copies::standby_update::StandbyUpdate;
 use quorate_host::beneath::{OpenFolder, unless_gone};
 use quorate_host::emptied_copy::{EmptiedCopies, EmptiedNote};
+use quorate_host::partial_copy::require_whole_copy;
 use quorate_host::stack_folder::list_volume_folders;
 use quorate_model::data::DataMark;
-use quorate_model::emptied::{EmptiedRank, name_emptied_copy, rank_emptied_copy};
+use quorate_model::emptied::{EmptiedRank, is_emptied_copy, name_emptied_copy, rank_emptied_copy};
 use quorate_model::ids::SlotId;
 use quorate_model::level::FeatureLevel;
 use quorate_model::stack_volumes::find_volume_of_folder;
@@ -27,7 +28,7 @@ pub(super) fn keep_emptied(
     context: &NodeContext,
     slot: &SlotId,
     store: &StandbyStore,
-    update: &StandbyUpdate<'_>,
+    update: &mut StandbyUpdate<'_>,
 ) -> anyhow::Result<()> {
     let held = store.read_copy()?.map(|copy| (copy.record.clone(), copy.to_found_folder().holder));
     let Some(((source, standby), old)) = held.zip(update.open_copy()?) else { return Ok(()) };
@@ -37,11 +38,15 @@ pub(super) fn keep_emptied(
     }
     let copies = EmptiedCopies { layout: &context.local_work.layout, slot, standby };
     copies.discard_unused(&source)?;
+    record_earlier_copies(context, &state, &copies)?;
     let mut paths = RemovedPaths::default();
     update.visit_steps(&mut |step| {
         paths.add_step(step);
         Ok(())
     })?;
+    if state.standby_policy(slot).is_some_and(|policy| policy.snapshot.is_some()) {
+        paths.forget_times();
+    }
     let Some(volumes) = find_emptied(&state, slot, &old, &paths)? else { return Ok(()) };
 
     let has_volumes = state.has_volume_folders(&slot.service);
@@ -50,7 +55,16 @@ pub(super) fn keep_emptied(
         let volume = top.and_then(find_volume_of_folder).unwrap_or_default();
         (volumes.is_empty() || volumes.contains(volume)).then(|| volume.to_owned())
     };
-    let sizes = copies.write_draft(&old, find_volume, |path| paths.is_dropped(path));
+    // A new file with the name or inode number of a wiped one arrives as a change of it, which may be too large to copy.
+    let mut detached = BTreeSet::new();
+    old.visit_branches(|_, path, stat| {
+        let is_kept = find_volume(path).is_some();
+        if is_kept && update.detach_shrunk_file(path, stat)? {
+            detached.insert(path.to_owned());
+        }
+        Ok(is_kept)
+    })?;
+    let sizes = copies.write_draft(&old, find_volume, |path| paths.is_dropped(path) || detached.contains(path));
     let sizes = sizes.context("cannot put the last copy of emptied data aside")?;
     let earlier = copies.list();
     let all = Vec::from_iter(earlier.iter().map(|(_, note)| &note.sizes).chain([&sizes]));
@@ -76,6 +90,27 @@ pub(super) fn keep_emptied(
         {
             let _else_it_expires_like_any_other = copies.discard(holder);
         }
+    }
+    Ok(())
+}
+
+/// Tells the cluster of the partial copies that were put aside before its upgrade was finished.
+fn record_earlier_copies(context: &NodeContext, state: &State, copies: &EmptiedCopies<'_>) -> anyhow::Result<()> {
+    if state.level < FeatureLevel::V0_13 {
+        return Ok(());
+    }
+    let node = context.node_id();
+    let recorded = state.restores.get(copies.slot).into_iter().flat_map(|restore| &restore.reduced);
+    let own = recorded.filter(|copy| copy.node == *node && is_emptied_copy(copy.generation));
+    let latest = own.map(|copy| copy.generation).max();
+    let mut others = Vec::new();
+    for (holder, EmptiedNote { generation, sizes, is_routine, .. }) in copies.list() {
+        if Some(generation) > latest && require_whole_copy(&holder).is_err() {
+            let copy = ReducedCopy { node: node.clone(), generation, volumes: sizes.into_keys().collect() };
+            let change = DataChange::KeepEmptied { copy, others: others.clone(), is_routine };
+            ensure!(context.record_change(copies.slot, change), "the cluster did not record the copy of emptied data");
+        }
+        others.push(generation);
     }
     Ok(())
 }

@@ -270,7 +270,7 @@ fn fetch_copy(
     if doubt.is_some_and(|doubt| doubt.is_ahead) {
         put_copy_aside(context, store)?;
     }
-    keep_emptied(context, slot, store, &update)?;
+    keep_emptied(context, slot, store, &mut update)?;
     // The copy has every write from before its freeze, so its age counts from there.
     let asked_at = asked.asked_at + frozen_after;
     let taken_at = asked.taken_at + frozen_after;
