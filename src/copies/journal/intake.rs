@@ -139,7 +139,10 @@ impl JournalIntake {
         let disk = fstatvfs(&self.folder)?;
         let room = disk.f_bavail.saturating_mul(disk.f_frsize) / 2;
         let is_plain = leaf.kind == FileType::RegularFile && leaf.is_changed && leaf.linked_inode.is_none();
-        if !is_plain || length >= stat.st_size.cast_unsigned().min(room) {
+        // The old name has to go or to get the new file, which it can only in a folder that the update enters.
+        let is_reached = self.lies_in_replaced_branch(path)
+            || path.ancestors().take(2).all(|it| self.paths.contains_key(it));
+        if !is_plain || !is_reached || length >= stat.st_size.cast_unsigned().min(room) {
             return Ok(false);
         }
         let name = number.to_string();
