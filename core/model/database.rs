@@ -7,6 +7,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{AssetName, NodeId};
+use crate::units::Millis;
 
 /// The first argument with which this program runs as a part of a database's member.
 pub const MEMBER_ARGUMENT: &str = "database-member";
@@ -25,6 +26,9 @@ pub const OTHER_HOSTS_VARIABLE: &str = "QUORATE_OTHER_HOSTS";
 pub const PRIMARY_OTHER_HOSTS_VARIABLE: &str = "QUORATE_PRIMARY_OTHER_HOSTS";
 /// Set for a member that has to listen on all addresses, although its cluster and its floating addresses are private.
 pub const PRIVATE_CLIENTS_VARIABLE: &str = "QUORATE_PRIVATE_CLIENTS";
+/// Set for a `status` that may go on answering, with one line after each [`STATUS_PAUSE`].
+pub const REPEAT_VARIABLE: &str = "QUORATE_REPEAT_STATUS";
+pub const STATUS_PAUSE: Millis = Millis(1_000);
 /// The folder in the state folder that holds PostgreSQL's data.
 pub const POSTGRES_FOLDER: &str = "pg";
 /// The folder in the state folder that holds a verified backup, until the member has made its data of it.

@@ -20,9 +20,10 @@ mod segments;
 
 use std::io::Write;
 use std::process::ExitCode;
+use std::time::Duration;
 
 use anyhow::{Context, bail};
-use quorate_model::database::{BACKUP_ACTION, DatabaseKind, MEMBER_ARGUMENT, VERIFY_ACTION};
+use quorate_model::database::{BACKUP_ACTION, DatabaseKind, MEMBER_ARGUMENT, STATUS_PAUSE, VERIFY_ACTION};
 use quorate_model::primary::{HookAnswer, MemberCondition, MemberProblemKind, RESTART_CODE};
 
 use crate::interruption::Interruption;
@@ -82,10 +83,28 @@ fn run_action(kind: &str, action: &str) -> anyhow::Result<ExitCode> {
         "init" => Database::init,
         "promote" => Database::promote,
         "follow" => Database::follow,
+        "status" if member.repeats_status => return keep_answering(&member, &*database),
         "status" => Database::status,
         _ => bail!("unknown action {action:?}"),
     };
     report_outcome(&member, &*database, hook(&*database))
+}
+
+/// Answers until something goes wrong, or it is time for a new process with new logins.
+fn keep_answering(member: &DatabaseMember, database: &dyn Database) -> anyhow::Result<ExitCode> {
+    const REPEATS: u32 = 60;
+    let mut check = database.repeat_status();
+    let mut outcome = check();
+    for _ in 0..REPEATS {
+        if !outcome.as_ref().is_ok_and(|answer| answer.condition.stage.is_none()) {
+            break;
+        }
+        report_outcome(member, database, outcome)?;
+        std::thread::sleep(Duration::from_millis(STATUS_PAUSE.0));
+        parent::check_disk(member)?;
+        outcome = check();
+    }
+    report_outcome(member, database, outcome)
 }
 
 fn report_outcome(

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, ensure};
 use quorate_model::database::{
     DatabaseSpec, LISTEN_VARIABLE, OTHER_HOSTS_VARIABLE, PASSWORD_FILE, PRIMARY_OTHER_HOSTS_VARIABLE,
-    PRIVATE_CLIENTS_VARIABLE, SETTINGS_FILE,
+    PRIVATE_CLIENTS_VARIABLE, REPEAT_VARIABLE, SETTINGS_FILE,
 };
 use quorate_model::primary::{HookAnswer, MemberProblem, MemberProblemKind};
 use serde::{Deserialize, Serialize};
@@ -22,6 +22,9 @@ use crate::parent::Parent;
 /// release 0.12 does not write this mark.
 pub const CURRENT_PARENT: &str = "parent-0.12";
 
+/// Gives one answer of `status` each time it is called, and may keep connections in between.
+pub type StatusCheck<'a> = Box<dyn FnMut() -> anyhow::Result<HookAnswer> + 'a>;
+
 /// The actions of a member. docs/primaries.md says what each hook has to do.
 pub trait Database {
     /// Checks the host, and writes the files of a run.
@@ -33,6 +36,9 @@ pub trait Database {
     fn promote(&self) -> anyhow::Result<HookAnswer>;
     fn follow(&self) -> anyhow::Result<HookAnswer>;
     fn status(&self) -> anyhow::Result<HookAnswer>;
+    fn repeat_status(&self) -> StatusCheck<'_> {
+        Box::new(move || self.status())
+    }
     /// Sends a backup to the node, and returns the length of the output. `scratch` is an empty folder.
     fn send_backup(&self, scratch: &Marks) -> anyhow::Result<u64>;
     /// Names damage with which the server runs, and which its position does not show.
@@ -75,6 +81,8 @@ pub struct DatabaseMember {
     pub primary: Option<Primary>,
     /// True for a hook of the member that has the role.
     pub is_primary: bool,
+    /// True if the guard takes many answers from this call of `status`.
+    pub repeats_status: bool,
 }
 
 fn read_variable<T: FromStr>(name: &str) -> anyhow::Result<T> {
@@ -112,6 +120,7 @@ impl DatabaseMember {
             term,
             primary: primary.map(|(host, port)| Primary { host, port, term }),
             is_primary: std::env::var_os("QUORATE_ROLE").is_some_and(|role| role == "primary"),
+            repeats_status: std::env::var_os(REPEAT_VARIABLE).is_some(),
         })
     }
 

@@ -62,6 +62,8 @@ pub enum JobResult {
     Launched(Result<u32, String>),
     /// A member's hook has ended.
     Called(Result<HookAnswer, CallFailure>),
+    /// A member's hook has answered, and goes on.
+    Answered(HookAnswer),
 }
 
 #[derive(Debug)]
@@ -163,9 +165,12 @@ impl BackgroundIo {
         let waker = self.wake_event.try_clone()?;
         let (reader, keep_alive) = std::io::pipe()?;
         let work = move || {
-            if result_sender.send((ticket, JobResult::Called(call.run(&layout, &reader)))).is_ok() {
-                let _ = rustix::io::write(&waker, &1_u64.to_ne_bytes());
-            }
+            let send = |result: JobResult| {
+                if result_sender.send((ticket, result)).is_ok() {
+                    let _ = rustix::io::write(&waker, &1_u64.to_ne_bytes());
+                }
+            };
+            send(JobResult::Called(call.run(&layout, &reader, |answer| send(JobResult::Answered(answer)))));
         };
         let thread = thread::Builder::new().name("guard-hook".to_owned()).stack_size(256 * 1024);
         thread.spawn(work).map(|_| keep_alive).context("cannot start a thread")

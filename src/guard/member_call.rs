@@ -3,12 +3,13 @@
 
 use std::io::{PipeReader, Write};
 use std::process::Command;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use quorate_host::layout::{DataLayout, process_environment};
 use quorate_host::signal;
 use quorate_host::subprocess::BlockingRun;
+use quorate_model::database::{REPEAT_VARIABLE, STATUS_PAUSE};
 use quorate_model::effect::StartInstance;
 use quorate_model::ids::NodeId;
 use quorate_model::primary::{HookAnswer, MemberDuty, MemberOrder, PRIMARY_VARIABLES};
@@ -22,6 +23,7 @@ const ACTION_VARIABLE: &str = "QUORATE_HOOK";
 const TAIL_BYTES: usize = 8_192;
 const MAX_LINE_CHARS: usize = 300;
 const MAX_PROBLEMS: usize = 8;
+const WAIT_STEP: Duration = Duration::from_secs(2);
 
 /// The last argument of a hook.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -54,6 +56,8 @@ pub struct HookCall {
     pub group: Option<InstanceCgroup>,
     /// Processes of the run that may belong to a call of an earlier guard.
     pub suspects: Vec<u32>,
+    /// True if the hook may answer many times before it exits.
+    pub may_repeat: bool,
 }
 
 #[derive(Debug)]
@@ -93,8 +97,9 @@ fn parse_database_answer(line: &str) -> Result<HookAnswer, String> {
 }
 
 impl HookCall {
-    /// Runs the hook until it exits, its timeout expires, or the other end of `keep_alive` is closed.
-    pub fn run(&self, layout: &DataLayout, keep_alive: &PipeReader) -> Result<HookAnswer, CallFailure> {
+    /// Runs the hook until it exits, its timeout expires, or the other end of `keep_alive` is closed. The answers of a hook
+    /// that repeats go to `pass_on`, and each has the whole timeout.
+    pub fn run(&self, layout: &DataLayout, keep_alive: &PipeReader, pass_on: impl Fn(HookAnswer)) -> Result<HookAnswer, CallFailure> {
         self.end_strays()?;
         let mut log = reopen_output_pipe(layout, &self.start.id, self.start.restart);
         let mut run = self.spawn(layout).map_err(|error| format!("could not start: {error:#}"))?;
@@ -109,8 +114,29 @@ impl HookCall {
             }
             logged = output[1].len();
         };
-        while run.wait_briefly(Duration::from_millis(self.order.timeout.0), Some(keep_alive)) {
+        let mut limit = Duration::from_millis(self.order.timeout.0);
+        let mut seen = 0;
+        let mut woken = Instant::now();
+        let mut passed_on: Option<Instant> = None;
+        while run.wait_up_to(WAIT_STEP, limit, Some(keep_alive)) {
+            // The service's account can write to this pipe, and must not be able to flood the guard's loop.
+            let is_due = passed_on.is_none_or(|at| at.elapsed() >= Duration::from_millis(STATUS_PAUSE.0 / 4));
+            if self.may_repeat
+                && is_due
+                && run.output[0][seen..].ends_with(b"\n")
+                && let Ok(answer) = parse_database_answer(&find_last_line(&run.output[0]))
+            {
+                pass_on(answer);
+                passed_on = Some(Instant::now());
+                limit = Duration::from_millis(self.order.timeout.0 + STATUS_PAUSE.0);
+                run.restart_clock();
+            } else if self.may_repeat && woken.elapsed() > WAIT_STEP * 2 {
+                // The host was paused, which is no fault of the database.
+                run.restart_clock();
+            }
+            woken = Instant::now();
             keep_tails(&mut run.output);
+            seen = run.output[0].len();
         }
         let code = run.finish().ok().and_then(|status| status.code());
         keep_tails(&mut run.output);
@@ -164,6 +190,9 @@ impl HookCall {
         environment.extend(self.order.variables.iter().cloned());
         environment.insert(ACTION_VARIABLE.to_owned(), self.action.name().to_owned());
         environment.insert("QUORATE_ROLE".to_owned(), role.to_owned());
+        if self.may_repeat {
+            environment.insert(REPEAT_VARIABLE.to_owned(), "1".to_owned());
+        }
         let mut command = Command::new(program);
         command.args(arguments).arg(self.action.name());
         BlockingRun::start(command, |command| {

@@ -7,7 +7,8 @@
 //! No hook demotes a primary. One that fails or hands over is stopped, and returns as a replica.
 //!
 //! The hooks of a built-in database are Quorate's own program. They start again for each call, so an upgrade reaches
-//! running databases. Such a service has no health check: only a `status` that says "cannot commit" ends its primary.
+//! running databases. Such a service has no health check: only a `status` that says "cannot commit" ends its primary. Once
+//! its member has settled, one call of `status` gives many answers, which saves a process and a login for each.
 //!
 //! Answers travel as a note in the instance's report. Nothing here is stored. A new guard reports no order, and the node
 //! then repeats it.
@@ -16,6 +17,7 @@ use std::io::PipeWriter;
 
 use quorate_host::ports::ExecutorError;
 use quorate_host::system::boot_now;
+use quorate_model::database::STATUS_PAUSE;
 use quorate_model::ids::SlotId;
 use quorate_model::observation::ExitKind;
 use quorate_model::primary::{
@@ -59,7 +61,7 @@ struct RunningCall {
     /// When a `status` that is still running becomes a problem. A hook that waits for a hung disk cannot be killed, so
     /// its timeout would never be reported.
     late_at: Option<BootMs>,
-    /// True if a new order has arrived since the call began.
+    /// True if a new order has arrived since the call began, or if the guard has interrupted a `status`.
     is_outdated: bool,
     /// Closing this pipe kills the hook.
     keep_alive: Option<PipeWriter>,
@@ -120,6 +122,12 @@ impl MemberWork {
         }
     }
 
+    fn record_repeated_answer(&mut self, answer: HookAnswer, now: BootMs) {
+        let Some(call) = self.call.as_mut().filter(|call| !call.is_outdated) else { return };
+        call.late_at = Some(now + STATUS_PAUSE + STATUS_PATIENCE);
+        self.record_answer(answer, now);
+    }
+
     fn record_answer(&mut self, answer: HookAnswer, now: BootMs) {
         // A hook that reports a stage is making progress, so long work such as a clone never times out.
         self.failing_since = now;
@@ -176,6 +184,8 @@ impl MemberWork {
         let is_outdated_status = call.is_outdated && call.action == HookAction::Status;
         if !is_program_running || is_outdated_status {
             call.keep_alive = None;
+            // Its end is no failure of the member.
+            call.is_outdated |= call.action == HookAction::Status;
         }
     }
 
@@ -318,6 +328,7 @@ impl Supervisor {
             start: run.record.start.clone(),
             group: run.group.clone(),
             suspects,
+            may_repeat: work.is_built_in && action == HookAction::Status && work.pause == LONGEST_PAUSE,
         };
         self.next_ticket += 1;
         let ticket = self.next_ticket;
@@ -338,13 +349,21 @@ impl Supervisor {
     }
 
     pub(super) fn finish_hook_call(&mut self, ticket: u64, outcome: Result<HookAnswer, CallFailure>) {
+        self.update_caller(ticket, |work| work.record_outcome(outcome, boot_now()));
+    }
+
+    pub(super) fn take_repeated_answer(&mut self, ticket: u64, answer: HookAnswer) {
+        self.update_caller(ticket, |work| work.record_repeated_answer(answer, boot_now()));
+    }
+
+    fn update_caller(&mut self, ticket: u64, update: impl FnOnce(&mut MemberWork)) {
         for slot in self.slots.values_mut() {
             let Some(run) = &mut slot.run else { continue };
             let Some(work) = &mut run.member else { continue };
             let Some(call) = &work.call else { continue };
             if call.ticket == ticket {
                 let before = work.report.clone();
-                work.record_outcome(outcome, boot_now());
+                update(work);
                 self.changed |= work.report != before;
                 return;
             }

@@ -70,6 +70,10 @@ impl Supervisor {
                 self.finish_hook_call(ticket, answer);
                 continue;
             }
+            if let JobResult::Answered(answer) = outcome {
+                self.take_repeated_answer(ticket, answer);
+                continue;
+            }
             if let JobResult::Launched(launched) = outcome {
                 self.finish_launch(ticket, launched);
                 continue;
@@ -130,7 +134,7 @@ impl Supervisor {
             JobResult::NotSaved(why) | JobResult::NotPrepared(why) => {
                 Err(ExecutorError::Failed(format!("{id}: {why}")))
             }
-            JobResult::Called(_) | JobResult::Launched(_) => Ok(()),
+            JobResult::Called(_) | JobResult::Answered(_) | JobResult::Launched(_) => Ok(()),
         }
     }
 
@@ -146,7 +150,7 @@ impl Supervisor {
             JobResult::NotSaved(why) | JobResult::NotPrepared(why) => {
                 Err(self.record_start_failure(id, &start, &why))
             }
-            JobResult::Done(None) | JobResult::Called(_) | JobResult::Launched(_) => {
+            JobResult::Done(None) | JobResult::Called(_) | JobResult::Answered(_) | JobResult::Launched(_) => {
                 Err(ExecutorError::Failed(format!("{id}: its folders were not made")))
             }
             JobResult::Done(Some(prepared)) => {

@@ -282,12 +282,24 @@ impl BlockingRun {
 
     /// Returns false once the program has exited, it has run for `limit`, or the other end of `keep_alive` is closed.
     pub fn wait_briefly(&mut self, limit: Duration, keep_alive: Option<&PipeReader>) -> bool {
+        self.wait_up_to(BLOCKING_STEP, limit, keep_alive)
+    }
+
+    /// Counts the limit of the waits from now.
+    pub fn restart_clock(&mut self) {
+        self.began = Instant::now();
+    }
+
+    /// Like `wait_briefly`, for a caller that has nothing to do for `step` unless the program writes.
+    pub fn wait_up_to(&mut self, step: Duration, limit: Duration, keep_alive: Option<&PipeReader>) -> bool {
+        // Without this descriptor, the exit would wake nobody.
+        let step = if self.pidfd.is_some() { step } else { BLOCKING_STEP };
         let Some(left) = limit.checked_sub(self.began.elapsed()) else { return false };
         let pipes = keep_alive.into_iter().chain(self.pipes.iter().flatten()).map(AsFd::as_fd);
         let watched = pipes.chain(self.pidfd.as_ref().map(AsFd::as_fd));
         let mut fds: Vec<_> = watched.map(|fd| PollFd::from_borrowed_fd(fd, PollFlags::IN)).collect();
         let _interrupted_by_a_signal =
-            poll(&mut fds, Timespec::try_from(left.min(BLOCKING_STEP)).ok().as_ref());
+            poll(&mut fds, Timespec::try_from(left.min(step)).ok().as_ref());
         let is_cancelled = keep_alive.is_some() && !fds[0].revents().is_empty();
         self.read_available();
         // The child stays unreaped, so that its id still names its process group in `finish`.

@@ -33,7 +33,7 @@ pub fn note_password_applied(pg: &Postgres) -> anyhow::Result<()> {
 
 fn digest_role(session: &mut PsqlSession, password: &str) -> anyhow::Result<String> {
     let functions = FUNCTIONS.map(|function| format!("has_function_privilege(oid, '{function}', 'execute')"));
-    let role: Option<String> = session.select(&format!(
+    let role: Option<String> = session.select_prepared(&format!(
         "(select row(a, has_database_privilege(oid, current_database(), 'connect'), pg_has_role(oid, 'pg_monitor', 'usage'), \
          pg_has_role(oid, 'pg_checkpoint', 'usage'), {})::text from pg_authid a where rolname = 'quorate')",
         functions.join(", ")

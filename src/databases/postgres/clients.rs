@@ -70,9 +70,12 @@ const SELECT_EXPIRED_ROLE: &str =
         and (rolname = session_user or rolvaliduntil > now() - interval '24 h' and rolname not like 'v-%')
     order by rolname = session_user desc, rolvaliduntil desc, rolname limit 1)";
 
-/// Never fails, because a failed hook would cost the member its role. It changes the session's settings, so it comes last.
+/// Never fails, because a failed hook would cost the member its role.
 pub fn list_client_problems(session: &mut PsqlSession, slot: &str) -> Vec<MemberProblem> {
-    find_obstacles(session, slot).unwrap_or_else(|error| {
+    let found = find_obstacles(session, slot);
+    // A session that cannot do this is broken, and will be replaced.
+    let _ = session.execute("reset statement_timeout");
+    found.unwrap_or_else(|error| {
         vec![login_problem(&format!("cannot be checked for locks and expired passwords: {error:#}"))]
     })
 }
@@ -84,7 +87,7 @@ fn login_problem(text: &str) -> MemberProblem {
 fn find_obstacles(session: &mut PsqlSession, slot: &str) -> anyhow::Result<Vec<MemberProblem>> {
     session.execute(BRIEF_SESSION)?;
     let (may_wait, expired): (bool, Option<ExpiredRole>) =
-        session.select(&format!("jsonb_build_array({SELECT_MAY_WAIT}, {SELECT_EXPIRED_ROLE})"))?;
+        session.select_prepared(&format!("jsonb_build_array({SELECT_MAY_WAIT}, {SELECT_EXPIRED_ROLE})"))?;
     let waits: Option<LockWaits> = if may_wait { session.select(SELECT_LOCK_WAITS)? } else { None };
     let lock = waits.map(|waits| login_problem(&explain_lock_waits(waits)).stopping_clients(LONG_WAIT));
     let expiry = expired.map(|role| {

@@ -2,6 +2,7 @@
 //! libraries and locales of the host, so a replica can be up to date and still fail at its first query.
 
 use std::collections::BTreeMap;
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::time::Duration;
 
@@ -11,11 +12,13 @@ use quorate_model::units::Millis;
 use serde::{Deserialize, Serialize};
 
 use super::files::Postgres;
-use super::session::PsqlSession;
+use super::session::{PsqlSession, REMOTE_PATIENCE};
 use crate::member::{problem, read_uptime};
 
 /// For this run: the [`Fitness`].
 const FITNESS: &str = "fitness";
+/// For this run: the inode and the time of change of the server's program, and its version.
+const INSTALLED: &str = "installed-version";
 const INTERVAL: Duration = Duration::from_secs(8);
 /// Each database needs a session of its own, so they take turns.
 const DATABASES_PER_LOOK: usize = 2;
@@ -38,6 +41,7 @@ struct DatabaseFitness {
 #[derive(Deserialize)]
 struct ServerFacts {
     version: String,
+    own_database: String,
     databases: Vec<String>,
     library_folder: String,
     /// A role or database whose commits wait for no replica, as `ALTER` names it.
@@ -48,6 +52,7 @@ struct ServerFacts {
 
 const SELECT_SERVER: &str = "jsonb_build_object(
     'version', split_part(current_setting('server_version'), ' ', 1),
+    'own_database', current_database(),
     'databases', array(select datname from pg_database where datallowconn and not datistemplate and datconnlimit <> -2),
     'library_folder', (select setting from pg_config where name = 'PKGLIBDIR'),
     'unsafe_commits', (select min(case when setrole = 0 then coalesce('DATABASE ' || quote_ident(datname), 'ROLE ALL')
@@ -80,7 +85,7 @@ const SELECT_DATABASE: &str = "jsonb_build_object(
         ) versions (recorded, actual) where recorded <> actual limit 1))";
 
 /// Never fails, because a failed hook would cost the member its role.
-pub fn list_fitness_problems(pg: &Postgres) -> Vec<MemberProblem> {
+pub fn list_fitness_problems(pg: &Postgres, session: &mut PsqlSession) -> Vec<MemberProblem> {
     let member = &pg.member;
     let known = member.run.read::<Fitness>(FITNESS).ok().flatten();
     let now = read_uptime();
@@ -92,7 +97,7 @@ pub fn list_fitness_problems(pg: &Postgres) -> Vec<MemberProblem> {
         fitness.was_primary = member.is_primary;
         // The time is stored first, so that a look that hangs is not repeated by the next call.
         if member.run.write(FITNESS, &fitness).is_ok() && is_settled {
-            match look(pg, &mut fitness) {
+            match session.with_patience(REMOTE_PATIENCE, |session| look(pg, session, &mut fitness)) {
                 Ok(()) => drop(member.run.write(FITNESS, &fitness)),
                 Err(error) => crate::member::log(format_args!("cannot check the databases: {error:#}")),
             }
@@ -102,10 +107,8 @@ pub fn list_fitness_problems(pg: &Postgres) -> Vec<MemberProblem> {
     fitness.of_server.into_iter().chain(of_database).collect()
 }
 
-fn look(pg: &Postgres, fitness: &mut Fitness) -> anyhow::Result<()> {
-    let mut session = pg.visit_database("postgres").or_else(|_| pg.visit_database("template1"))?;
-    let server: ServerFacts = session.select(SELECT_SERVER)?;
-    drop(session);
+fn look(pg: &Postgres, session: &mut PsqlSession, fitness: &mut Fitness) -> anyhow::Result<()> {
+    let server: ServerFacts = session.select_prepared(SELECT_SERVER)?;
     fitness.of_server = list_server_problems(pg, &server);
     let mut known = std::mem::take(&mut fitness.databases);
     fitness
@@ -115,7 +118,7 @@ fn look(pg: &Postgres, fitness: &mut Fitness) -> anyhow::Result<()> {
     in_turn.sort_by_key(|(_, database)| database.looked_at);
     for (name, database) in in_turn.into_iter().take(DATABASES_PER_LOOK) {
         let found =
-            pg.visit_database(name).and_then(|session| explain_unfit(session, &server.library_folder));
+            if *name == server.own_database { explain_unfit(session, &server.library_folder) } else { pg.visit_database(name).and_then(|mut other| explain_unfit(&mut other, &server.library_folder)) };
         // One failure is normal while a database is dropped.
         let had_failed = std::mem::replace(&mut database.has_failed, found.is_err());
         let why = found.unwrap_or_else(|error| had_failed.then(|| format!("{error:#}")));
@@ -162,11 +165,21 @@ fn list_server_problems(pg: &Postgres, server: &ServerFacts) -> Vec<MemberProble
 }
 
 fn read_installed_version(pg: &Postgres) -> Option<String> {
-    let output = pg.programs().ok()?.command(pg, "postgres").arg("--version").output().ok()?;
-    String::from_utf8_lossy(&output.stdout).split_whitespace().nth(2).map(str::to_owned)
+    let mut server = pg.programs().ok()?.command(pg, "postgres");
+    let file = std::fs::metadata(server.get_program()).ok()?;
+    let stamp = (file.ino(), file.ctime());
+    if let Ok(Some((known, version))) = pg.member.run.read::<((u64, i64), String)>(INSTALLED)
+        && known == stamp
+    {
+        return Some(version);
+    }
+    let output = server.arg("--version").output().ok()?;
+    let version = String::from_utf8_lossy(&output.stdout).split_whitespace().nth(2)?.to_owned();
+    let _ = pg.member.run.write(INSTALLED, &(stamp, &version));
+    Some(version)
 }
 
-fn explain_unfit(mut session: PsqlSession, library_folder: &str) -> anyhow::Result<Option<String>> {
+fn explain_unfit(session: &mut PsqlSession, library_folder: &str) -> anyhow::Result<Option<String>> {
     let facts: DatabaseFacts = session.select(SELECT_DATABASE)?;
     // Loading a library would run its code, so only its file is looked for.
     let is_missing = |library: &&str| {

@@ -15,6 +15,7 @@ mod first_data;
 mod fitness;
 mod follow;
 mod inherited;
+mod kept_sessions;
 mod limits;
 mod programs;
 mod repair;
@@ -35,8 +36,9 @@ pub use files::Postgres;
 pub use programs::has_server;
 use quorate_model::primary::HookAnswer;
 
+use self::kept_sessions::KeptSessions;
 use crate::marks::Marks;
-use crate::member::Database;
+use crate::member::{Database, StatusCheck};
 use crate::parent::Parent;
 
 impl Database for Postgres {
@@ -65,7 +67,12 @@ impl Database for Postgres {
     }
 
     fn status(&self) -> anyhow::Result<HookAnswer> {
-        status::report_status(self)
+        status::report_status(self, &mut KeptSessions::default())
+    }
+
+    fn repeat_status(&self) -> StatusCheck<'_> {
+        let mut sessions = KeptSessions::default();
+        Box::new(move || status::report_status(self, &mut sessions))
     }
 
     fn send_backup(&self, scratch: &Marks) -> anyhow::Result<u64> {

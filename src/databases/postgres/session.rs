@@ -20,7 +20,7 @@ use super::wal::parse_lsn;
 use crate::interruption::{Interruption, LOCAL_PATIENCE, in_progress, unfit};
 use crate::member::Primary;
 
-const REMOTE_PATIENCE: Duration = Duration::from_secs(5);
+pub const REMOTE_PATIENCE: Duration = Duration::from_secs(5);
 /// An election waits for a hook that dials a dead primary. A login gets longer, because TLS and SCRAM take many round
 /// trips and, on a busy host, seconds of waiting for a processor.
 const DIAL_PATIENCE: Duration = Duration::from_secs(2);
@@ -34,6 +34,10 @@ pub struct PsqlSession {
     psql: Child,
     answers: BufReader<UnixStream>,
     is_local: bool,
+    /// The expressions of the prepared statements, which are named by their index.
+    prepared: Vec<String>,
+    /// True if an answer has not been read to its end. It would pass for that of the next statement.
+    awaits_answer: bool,
 }
 
 /// The answer to `IDENTIFY_SYSTEM`.
@@ -81,14 +85,18 @@ impl Postgres {
     }
 
     pub fn connect_to(&self, primary: &Primary) -> anyhow::Result<PsqlSession> {
+        dial_primary(primary)?;
+        PsqlSession::open(self, &self.programs()?, &describe_connection(primary), false)
+    }
+}
+
+pub fn dial_primary(primary: &Primary) -> std::io::Result<()> {
         let addresses = (primary.host.as_str(), primary.port).to_socket_addrs()?;
         let mut dialled = Err(ErrorKind::AddrNotAvailable.into());
         for address in addresses {
             dialled = dialled.or_else(|_| TcpStream::connect_timeout(&address, DIAL_PATIENCE).map(drop));
         }
-        dialled?;
-        PsqlSession::open(self, &self.programs()?, &describe_connection(primary), false)
-    }
+dialled
 }
 
 fn escape_value(text: &str) -> String {
@@ -123,7 +131,7 @@ impl PsqlSession {
         command.stdin(OwnedFd::from(theirs.try_clone()?)).stdout(OwnedFd::from(theirs));
         let psql = command.stderr(Stdio::piped()).spawn().context("cannot run psql")?;
         drop(command);
-        let mut session = Self { psql, answers: BufReader::new(ours), is_local };
+        let mut session = Self { psql, answers: BufReader::new(ours), is_local, prepared: Vec::new(), awaits_answer: false };
         session.exchange("").map(|_| session)
     }
 
@@ -141,6 +149,21 @@ impl PsqlSession {
         Ok(self.answers.get_ref().set_read_timeout(None)?)
     }
 
+    /// Does some work with another limit on the time of a statement. Silence is then an ordinary error.
+    pub fn with_patience<T>(
+        &mut self,
+        patience: Duration,
+        work: impl FnOnce(&mut Self) -> anyhow::Result<T>,
+    ) -> anyhow::Result<T> {
+        let usual = self.answers.get_ref().read_timeout()?;
+        self.answers.get_ref().set_read_timeout(Some(patience))?;
+        let is_local = std::mem::replace(&mut self.is_local, false);
+        let outcome = work(self);
+        self.is_local = is_local;
+        self.answers.get_ref().set_read_timeout(usual)?;
+        outcome
+    }
+
     /// Runs one statement, and returns its rows with `|` between the columns.
     pub fn query(&mut self, statement: &str) -> anyhow::Result<String> {
         self.exchange(&format!("{statement};"))
@@ -152,6 +175,17 @@ impl PsqlSession {
 
     pub fn select<T: DeserializeOwned>(&mut self, expression: &str) -> anyhow::Result<T> {
         let json = self.query(&format!("select coalesce(to_jsonb({expression}), 'null')"))?;
+        serde_json::from_str(&json).context("the server's answer has an unknown form")
+    }
+
+    /// Like `select`, for an expression that is asked for again and again. Planning it costs more than running it.
+    pub fn select_prepared<T: DeserializeOwned>(&mut self, expression: &str) -> anyhow::Result<T> {
+        let index = self.prepared.iter().position(|known| known == expression).unwrap_or(self.prepared.len());
+        if index == self.prepared.len() {
+            self.execute(&format!("prepare check{index} as select coalesce(to_jsonb({expression}), 'null')"))?;
+            self.prepared.push(expression.to_owned());
+        }
+        let json = self.query(&format!("execute check{index}"))?;
         serde_json::from_str(&json).context("the server's answer has an unknown form")
     }
 
@@ -186,6 +220,8 @@ impl PsqlSession {
     }
 
     fn exchange(&mut self, input: &str) -> anyhow::Result<String> {
+        anyhow::ensure!(!self.awaits_answer, "an earlier statement has got no answer");
+        self.awaits_answer = true;
         let script = format!(
             "\\set ERROR false\n{input}\n\\echo {OUTCOME} :ERROR :LAST_ERROR_MESSAGE\n\\echo {END}\n"
         );
@@ -202,6 +238,7 @@ impl PsqlSession {
                 (None, None) => rows += &line,
             }
         }
+        self.awaits_answer = false;
         if let Some(message) = outcome.as_deref().and_then(|outcome| outcome.strip_prefix("true")) {
             bail!("{}", message.trim());
         }

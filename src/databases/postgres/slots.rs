@@ -90,7 +90,7 @@ pub fn tend_member_slot(
 ) -> anyhow::Result<Option<String>> {
     const CLOSE_BYTES: u64 = 16 << 20;
     let name = name_member_slot(ordinal);
-    let slots: Vec<Slot> = primary.select(SELECT_SLOTS)?;
+    let slots: Vec<Slot> = primary.select_prepared(SELECT_SLOTS)?;
     let own = slots.iter().find(|slot| slot.slot_name == name);
     // A replica drops the copy of a slot that is gone only for as long as it synchronizes.
     if slots.iter().any(|slot| slot.failover) || of_replica.iter().any(|slot| slot.synced) {

@@ -23,6 +23,7 @@ use super::files::{
 };
 use super::fitness::list_fitness_problems;
 use super::follow::replace_if_dispensable;
+use super::kept_sessions::{KeptSession, KeptSessions};
 use super::limits::Limits;
 use super::room::explain_full_disk;
 use super::session::{PsqlSession, SystemIdentity};
@@ -34,7 +35,7 @@ use crate::reached::Reached;
 
 /// For this run: the [`ReplicaChecks`].
 const CHECKS: &str = "checks";
-/// How often a replica logs in to the primary again.
+/// How often a replica visits the primary.
 const LOGIN_INTERVAL: Duration = Duration::from_secs(3);
 /// Twice the time for which a query may hold up replay by default.
 const MAX_REPLAY_DELAY: Duration = Duration::from_secs(60);
@@ -60,7 +61,7 @@ struct ServerFacts {
 }
 
 fn read_facts(session: &mut PsqlSession) -> anyhow::Result<ServerFacts> {
-    session.select(&format!(
+    session.select_prepared(&format!(
         "jsonb_build_object(
         'is_standby', pg_is_in_recovery(),
         'is_connected', exists (select from pg_stat_wal_receiver where status <> 'starting'),
@@ -108,9 +109,11 @@ impl ReplicaChecks {
     }
 }
 
-pub fn report_status(pg: &Postgres) -> anyhow::Result<HookAnswer> {
+pub fn report_status(pg: &Postgres, sessions: &mut KeptSessions) -> anyhow::Result<HookAnswer> {
     let mut answer = HookAnswer::default();
-    match check_member(pg, &mut answer) {
+    let checked = check_member(pg, sessions, &mut answer);
+    sessions.close_unwanted();
+    match checked {
         Err(error) if pg.member.is_primary && !error.is::<Interruption>() => {
             answer.condition.problems.push(problem(Kind::Other, format!("cannot be checked: {error:#}")));
             Ok(answer)
@@ -119,7 +122,7 @@ pub fn report_status(pg: &Postgres) -> anyhow::Result<HookAnswer> {
     }
 }
 
-fn check_member(pg: &Postgres, answer: &mut HookAnswer) -> anyhow::Result<()> {
+fn check_member(pg: &Postgres, sessions: &mut KeptSessions, answer: &mut HookAnswer) -> anyhow::Result<()> {
     let member = &pg.member;
     if member.is_primary && pg.read_server_phase()? == ServerPhase::Stopping {
         return unfit("PostgreSQL accepts no connection, because somebody has told it to shut down");
@@ -128,9 +131,9 @@ fn check_member(pg: &Postgres, answer: &mut HookAnswer) -> anyhow::Result<()> {
     if matches!(pg.data.path("global/pg_control").try_exists(), Ok(false)) {
         return unfit("files of its data directory have been removed");
     }
-    let mut session = pg.connect()?;
+    let session = sessions.local.connect(pg)?;
     let identity = session.identify()?;
-    let facts = read_facts(&mut session)?;
+    let facts = read_facts(session)?;
     if facts.is_standby == member.is_primary {
         return unfit("the server does not have the role that it was given; was pg_promote called by hand?");
     }
@@ -140,19 +143,18 @@ fn check_member(pg: &Postgres, answer: &mut HookAnswer) -> anyhow::Result<()> {
     condition.server_version = Some(pg.programs()?.version);
     condition.problems.extend(explain_full_disk(pg));
     write_password_file(pg)?;
-    pg.update_settings(&mut session, condition)?;
+    pg.update_settings(session, condition)?;
     if member.is_primary {
-        check_primary(pg, &mut session, &facts, condition)?;
+        check_primary(pg, session, &facts, condition)?;
     } else {
-        check_replica(pg, &mut session, &facts, identity.lsn, condition)?;
+        check_replica(pg, session, &mut sessions.of_primary, &facts, identity.lsn, condition)?;
     }
     condition.problems.extend(list_slot_problems(&facts.slots, member.is_primary));
     condition.problems.extend(explain_pending_restart(pg, &facts)?);
     if member.is_primary {
-        condition.problems.extend(list_client_problems(&mut session, &member.slot()));
+        condition.problems.extend(list_client_problems(session, &member.slot()));
     }
-    drop(session);
-    condition.problems.extend(list_fitness_problems(pg));
+    condition.problems.extend(list_fitness_problems(pg, session));
     Ok(())
 }
 
@@ -294,6 +296,7 @@ fn name_unstartable(member: &DatabaseMember, parameters: &Parameters) -> anyhow:
 fn check_replica(
     pg: &Postgres,
     session: &mut PsqlSession,
+    of_primary: &mut KeptSession,
     facts: &ServerFacts,
     received: u64,
     condition: &mut MemberCondition,
@@ -323,7 +326,7 @@ fn check_replica(
     }
     if checks.logged_in_at.is_none_or(|at| now >= at + LOGIN_INTERVAL) {
         checks.logged_in_at = Some(now);
-        match visit_primary(pg, received, &facts.slots) {
+        match visit_primary(pg, of_primary, received, &facts.slots) {
             Ok(()) => checks.failures.clear(),
             Err(error) => checks.failures.insert(0, format!("{error:#}")),
         }
@@ -336,10 +339,10 @@ fn check_replica(
 }
 
 /// Logs in to the primary as after a failover, and takes over what a promoted member would need from it.
-fn visit_primary(pg: &Postgres, received: u64, slots: &[Slot]) -> anyhow::Result<()> {
+fn visit_primary(pg: &Postgres, kept: &mut KeptSession, received: u64, slots: &[Slot]) -> anyhow::Result<()> {
     let member = &pg.member;
     let primary = member.require_primary()?;
-    let mut session = pg.connect_to(primary).context("cannot log in to the primary again")?;
+    let session = kept.connect_to(pg, primary).context("cannot log in to the primary again")?;
     note_password_applied(pg)?;
     let read = format!(
         "jsonb_build_array(convert_from(pg_read_binary_file('{ALTERED}', 0, 1000000, true), 'UTF8'),
@@ -349,7 +352,7 @@ fn visit_primary(pg: &Postgres, received: u64, slots: &[Slot]) -> anyhow::Result
         convert_from(pg_read_binary_file('{ARCHIVE_GAP}', 0, 24, true), 'UTF8'))"
     );
     let (altered, unarchived, gap): (Option<String>, Option<String>, Option<String>) =
-        session.select(&read).context("cannot read the settings of the primary")?;
+        session.select_prepared(&read).context("cannot read the settings of the primary")?;
     for (mark, name) in [(ARCHIVE_GAP, gap), (UNARCHIVED, unarchived)] {
         match name {
             Some(name) => drop(pg.data.write_text(mark, &name)?),
@@ -357,7 +360,7 @@ fn visit_primary(pg: &Postgres, received: u64, slots: &[Slot]) -> anyhow::Result
         }
     }
     let mut has_changed = store_altered(&pg.data, &altered.unwrap_or_default())?;
-    let slot = tend_member_slot(&mut session, member.ordinal, received, slots);
+    let slot = tend_member_slot(session, member.ordinal, received, slots);
     if let Ok(slot) = &slot {
         has_changed |= pg.write_role(&ServerRole::Replica { of: primary.clone(), slot: slot.clone() })?;
     }

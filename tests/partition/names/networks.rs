@@ -8,7 +8,7 @@ use super::containers::{IMAGE, PSQL, check_twenty_paths};
 use super::named_hosts::{NamedHosts, SCRIPTS};
 
 const COUNT_REPLICAS: &str =
-    "select count(*) from pg_stat_replication join pg_stat_ssl using (pid) where ssl";
+    "select count(*) from pg_stat_replication join pg_stat_ssl using (pid) where ssl and state = 'streaming'";
 
 /// The node listens on `any`, and is known to the others only as `host`.
 fn advertise(hosts: &NamedHosts, at: usize, any: &str, host: &str) {
