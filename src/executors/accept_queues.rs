@@ -8,6 +8,7 @@ use std::net::SocketAddr;
 
 use quorate_host::system::parse_proc_address;
 
+use crate::listening_sockets::list_listening_sockets;
 use crate::port_listeners::{LISTENING, OPENING};
 
 /// ESTABLISHED, and CLOSE_WAIT for a client that has given up. In these states only a queued socket lacks an inode.
@@ -15,6 +16,12 @@ const QUEUED_STATES: [&str; 2] = ["01", "08"];
 
 /// Lists the port and the client of each connection that waits at one of these ports, in the network namespace of a process.
 pub fn list_waiting_clients(pid: u32, ports: &BTreeSet<u16>) -> Vec<(u16, SocketAddr)> {
+    if pid == std::process::id()
+        && let Some(sockets) = list_listening_sockets()
+        && !sockets.iter().any(|socket| socket.has_queue && ports.contains(&socket.port))
+    {
+        return Vec::new();
+    }
     let mut waiting = Vec::new();
     for table in ["tcp", "tcp6"] {
         let Ok(file) = File::open(format!("/proc/{pid}/net/{table}")) else { continue };

@@ -23,6 +23,7 @@ mod inventory;
 mod last_output;
 #[cfg(feature = "libvirt")]
 mod libvirt;
+mod listening_sockets;
 mod live_migration;
 mod log_collector;
 mod port_listeners;

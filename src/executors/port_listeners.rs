@@ -1,4 +1,4 @@
-//! Finds, through /proc, which sockets listen on a port of this host and whether they belong to an instance. Never
+//! Finds which sockets listen on a port of this host and whether they belong to an instance. Never
 //! connects to a socket.
 
 use std::fs::File;
@@ -8,6 +8,8 @@ use std::sync::Mutex;
 
 use quorate_host::lock::lock;
 use quorate_host::system::{ProcessStat, parse_proc_address, process_ids, read_text};
+
+use crate::listening_sockets::list_listening_sockets;
 
 /// The LISTEN state in /proc/net/tcp.
 pub(super) const LISTENING: &str = "0A";
@@ -24,6 +26,10 @@ struct Listener {
 
 /// Every socket of this host that listens on a port.
 fn find_listeners(port: u16) -> io::Result<Vec<Listener>> {
+    if let Some(sockets) = list_listening_sockets() {
+        let on_port = sockets.into_iter().filter(|socket| socket.port == port);
+        return Ok(on_port.map(|socket| Listener { address: socket.address, inode: socket.inode }).collect());
+    }
     let mut found = Vec::new();
     for file in ["/proc/net/tcp", "/proc/net/tcp6"] {
         let file = match File::open(file) {

@@ -99,7 +99,12 @@ fn parse_database_answer(line: &str) -> Result<HookAnswer, String> {
 impl HookCall {
     /// Runs the hook until it exits, its timeout expires, or the other end of `keep_alive` is closed. The answers of a hook
     /// that repeats go to `pass_on`, and each has the whole timeout.
-    pub fn run(&self, layout: &DataLayout, keep_alive: &PipeReader, pass_on: impl Fn(HookAnswer)) -> Result<HookAnswer, CallFailure> {
+    pub fn run(
+        &self,
+        layout: &DataLayout,
+        keep_alive: &PipeReader,
+        pass_on: impl Fn(HookAnswer),
+    ) -> Result<HookAnswer, CallFailure> {
         self.end_strays()?;
         let mut log = reopen_output_pipe(layout, &self.start.id, self.start.restart);
         let mut run = self.spawn(layout).map_err(|error| format!("could not start: {error:#}"))?;

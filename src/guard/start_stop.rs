@@ -150,7 +150,10 @@ impl Supervisor {
             JobResult::NotSaved(why) | JobResult::NotPrepared(why) => {
                 Err(self.record_start_failure(id, &start, &why))
             }
-            JobResult::Done(None) | JobResult::Called(_) | JobResult::Answered(_) | JobResult::Launched(_) => {
+            JobResult::Done(None)
+            | JobResult::Called(_)
+            | JobResult::Answered(_)
+            | JobResult::Launched(_) => {
                 Err(ExecutorError::Failed(format!("{id}: its folders were not made")))
             }
             JobResult::Done(Some(prepared)) => {

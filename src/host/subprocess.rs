@@ -298,8 +298,7 @@ impl BlockingRun {
         let pipes = keep_alive.into_iter().chain(self.pipes.iter().flatten()).map(AsFd::as_fd);
         let watched = pipes.chain(self.pidfd.as_ref().map(AsFd::as_fd));
         let mut fds: Vec<_> = watched.map(|fd| PollFd::from_borrowed_fd(fd, PollFlags::IN)).collect();
-        let _interrupted_by_a_signal =
-            poll(&mut fds, Timespec::try_from(left.min(step)).ok().as_ref());
+        let _interrupted_by_a_signal = poll(&mut fds, Timespec::try_from(left.min(step)).ok().as_ref());
         let is_cancelled = keep_alive.is_some() && !fds[0].revents().is_empty();
         self.read_available();
         // The child stays unreaped, so that its id still names its process group in `finish`.

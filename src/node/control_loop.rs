@@ -65,6 +65,8 @@ struct ControlLoop {
     session_expiry: Option<BootMs>,
     /// When the cell's decisions for its parent next change by time alone.
     cell_wakeup: Option<BootMs>,
+    /// While listings are in use: for how long after the last pass no silence can change them.
+    listings_hold: Option<Duration>,
     /// When the last pass ran. A long gap before the next pass means that this process was paused.
     last_pass: Option<BootMs>,
     /// True if, in the last pass, this node led but had long been without a quorum.
@@ -98,6 +100,7 @@ pub(super) async fn run(context: Arc<NodeContext>) {
         session_lock: Arc::default(),
         session_expiry: None,
         cell_wakeup: None,
+        listings_hold: None,
         last_pass: None,
         was_cut_off: false,
         seen_decision_hash: 0,
@@ -126,6 +129,7 @@ pub(super) async fn run(context: Arc<NodeContext>) {
             changed = table_changes.wait_for(|now| *now != seen) => if changed.is_err() { return },
             changed = raft_standing.changed() => if changed.is_err() { return },
             () = context.wakeups.control.notified() => {}
+            () = context.wakeups.leader_report.notified() => is_woken_by_change = false,
             () = wait_for_instance_change(changes.as_mut()) => context.wakeups.early_heartbeat.notify_one(),
             // A TTL in the key-value store counts from the first pass that sees the key.
             Ok(()) = key_changes.changed(), if gap > MAX_PASS_GAP => {}
@@ -172,6 +176,16 @@ fn is_calm(input: &PassInput, own: &NodeReport) -> bool {
         && !own.wants_rejoin
 }
 
+/// The least time until the silence of a node or of the quorum can be suspicious.
+fn time_to_suspicion(input: &PassInput) -> Duration {
+    let observed = &input.observed;
+    let others = observed.nodes.iter().filter(|(node, _)| **node != observed.me);
+    let silences =
+        others.map(|(_, heard)| observed.now.duration_since(heard.received_at.min(heard.answer_advanced_at)));
+    let longest = silences.chain(observed.raft.quorum_ack_age).max().unwrap_or(Millis(0));
+    Duration::from_millis(input.state.cluster.settings.terms.suspect_after().0.saturating_sub(longest.0))
+}
+
 /// Counts what this node finds wrong, by kind, so that one kind of trouble that turns into another is a change too.
 fn count_findings(own: &NodeReport, verdicts: &Verdicts) -> [usize; 4] {
     let instances = || own.slots.values().filter_map(|slot| slot.instance.as_ref());
@@ -195,6 +209,7 @@ impl ControlLoop {
         let span = Duration::from_millis(lease.map_or(0, |lease| lease.terms.lease.0));
         // After one calm lease period only missed heartbeats matter, and a loss takes a full period of them.
         let gap = if self.last_activity.elapsed() > span { span / 4 } else { Duration::ZERO };
+        let gap = gap.min(self.listings_hold.unwrap_or(gap));
         let expiry = self.ttl.next_expiry().map_or(gap, |at| Duration::from_millis(now.duration_until(at).0));
         let lease_end = lease.map(|lease| Duration::from_millis(lease.time_left(now).0 + 1));
         [lease_end, self.view_pace.time_until_due()]
@@ -245,8 +260,9 @@ impl ControlLoop {
         }
         context.names.request_update();
         effects::run_effects(&context, effects);
+        self.listings_hold = None;
         if !context.views.listings.is_empty() {
-            self.last_activity = Instant::now();
+            self.listings_hold = Some(time_to_suspicion(&input));
             let context = context.clone();
             self.compute(&input, move |it| {
                 context.views.listings.update_all(&context.open_catalogue(&it.state, &it.observed));

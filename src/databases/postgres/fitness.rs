@@ -117,8 +117,11 @@ fn look(pg: &Postgres, session: &mut PsqlSession, fitness: &mut Fitness) -> anyh
     let mut in_turn = Vec::from_iter(&mut fitness.databases);
     in_turn.sort_by_key(|(_, database)| database.looked_at);
     for (name, database) in in_turn.into_iter().take(DATABASES_PER_LOOK) {
-        let found =
-            if *name == server.own_database { explain_unfit(session, &server.library_folder) } else { pg.visit_database(name).and_then(|mut other| explain_unfit(&mut other, &server.library_folder)) };
+        let found = if *name == server.own_database {
+            explain_unfit(session, &server.library_folder)
+        } else {
+            pg.visit_database(name).and_then(|mut other| explain_unfit(&mut other, &server.library_folder))
+        };
         // One failure is normal while a database is dropped.
         let had_failed = std::mem::replace(&mut database.has_failed, found.is_err());
         let why = found.unwrap_or_else(|error| had_failed.then(|| format!("{error:#}")));

@@ -76,10 +76,10 @@ impl KeptSession {
         let mut session = open()?;
         if pg.member.repeats_status {
             self.terms = match read_login_terms(&mut session) {
-Err(error) if error.is::<Interruption>() => return Err(error),
-// An administrator may have closed these catalogues to the role.
-read => read.unwrap_or_default(),
-};
+                Err(error) if error.is::<Interruption>() => return Err(error),
+                // An administrator may have closed these catalogues to the role.
+                read => read.unwrap_or_default(),
+            };
         }
         Ok(self.session.insert(session))
     }

@@ -38,6 +38,8 @@ pub struct PsqlSession {
     prepared: Vec<String>,
     /// True if an answer has not been read to its end. It would pass for that of the next statement.
     awaits_answer: bool,
+    /// False once this session has found no parameter that waits for a restart.
+    pub may_need_restart: bool,
 }
 
 /// The answer to `IDENTIFY_SYSTEM`.
@@ -91,12 +93,12 @@ impl Postgres {
 }
 
 pub fn dial_primary(primary: &Primary) -> std::io::Result<()> {
-        let addresses = (primary.host.as_str(), primary.port).to_socket_addrs()?;
-        let mut dialled = Err(ErrorKind::AddrNotAvailable.into());
-        for address in addresses {
-            dialled = dialled.or_else(|_| TcpStream::connect_timeout(&address, DIAL_PATIENCE).map(drop));
-        }
-dialled
+    let addresses = (primary.host.as_str(), primary.port).to_socket_addrs()?;
+    let mut dialled = Err(ErrorKind::AddrNotAvailable.into());
+    for address in addresses {
+        dialled = dialled.or_else(|_| TcpStream::connect_timeout(&address, DIAL_PATIENCE).map(drop));
+    }
+    dialled
 }
 
 fn escape_value(text: &str) -> String {
@@ -131,7 +133,14 @@ impl PsqlSession {
         command.stdin(OwnedFd::from(theirs.try_clone()?)).stdout(OwnedFd::from(theirs));
         let psql = command.stderr(Stdio::piped()).spawn().context("cannot run psql")?;
         drop(command);
-        let mut session = Self { psql, answers: BufReader::new(ours), is_local, prepared: Vec::new(), awaits_answer: false };
+        let mut session = Self {
+            psql,
+            answers: BufReader::new(ours),
+            is_local,
+            prepared: Vec::new(),
+            awaits_answer: false,
+            may_need_restart: true,
+        };
         session.exchange("").map(|_| session)
     }
 
@@ -182,7 +191,9 @@ impl PsqlSession {
     pub fn select_prepared<T: DeserializeOwned>(&mut self, expression: &str) -> anyhow::Result<T> {
         let index = self.prepared.iter().position(|known| known == expression).unwrap_or(self.prepared.len());
         if index == self.prepared.len() {
-            self.execute(&format!("prepare check{index} as select coalesce(to_jsonb({expression}), 'null')"))?;
+            self.execute(&format!(
+                "prepare check{index} as select coalesce(to_jsonb({expression}), 'null')"
+            ))?;
             self.prepared.push(expression.to_owned());
         }
         let json = self.query(&format!("execute check{index}"))?;

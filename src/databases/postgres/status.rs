@@ -61,7 +61,9 @@ struct ServerFacts {
 }
 
 fn read_facts(session: &mut PsqlSession) -> anyhow::Result<ServerFacts> {
-    session.select_prepared(&format!(
+    // Listing all parameters is slow. Only a reload changes them, and a new session follows each reload.
+    let may_need_restart = session.may_need_restart;
+    let facts: ServerFacts = session.select_prepared(&format!(
         "jsonb_build_object(
         'is_standby', pg_is_in_recovery(),
         'is_connected', exists (select from pg_stat_wal_receiver where status <> 'starting'),
@@ -71,7 +73,8 @@ fn read_facts(session: &mut PsqlSession) -> anyhow::Result<ServerFacts> {
             where sync_state = 'quorum' and replay_lsn is not null order by 1 desc),
         'limits', {},
         'pending_restart', array(select name from pg_settings
-            where pending_restart and (source <> 'default' or name in (select lower(name) from pg_file_settings))),
+            where {may_need_restart} and pending_restart
+                and (source <> 'default' or name in (select lower(name) from pg_file_settings))),
         'slots', {SELECT_SLOTS},
         'needs_client_login', current_setting('session_preload_libraries') || current_setting('local_preload_libraries') <> ''
             and (select count(*) + 1 from pg_stat_activity where backend_type = 'client backend') < current_setting('max_connections')::int,
@@ -80,7 +83,9 @@ fn read_facts(session: &mut PsqlSession) -> anyhow::Result<ServerFacts> {
         'is_archiver_failing', exists (select from pg_stat_archiver
             where last_failed_time > coalesce(last_archived_time, '-infinity')))",
         Limits::select_running()
-    ))
+    ))?;
+    session.may_need_restart = !facts.pending_restart.is_empty();
+    Ok(facts)
 }
 
 /// What a replica remembers from one call to the next.

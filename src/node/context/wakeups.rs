@@ -11,6 +11,8 @@ pub(crate) struct Wakeups {
     pub(crate) activity: Notify,
     /// Signalled when trouble has begun or ended, which the recorder must see in time whatever its budget.
     pub(crate) trouble: Notify,
+    /// Asks for one pass of the control loop. These reports come with each heartbeat, so they are no sign of activity.
+    pub(crate) leader_report: Notify,
     /// Asks for an early heartbeat: something on this node changed that the leader should know.
     pub(crate) early_heartbeat: Notify,
     pub(crate) stopping: watch::Sender<bool>,

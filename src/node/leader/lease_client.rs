@@ -259,11 +259,13 @@ impl LeaseClient {
                     (report.reports, report.ages, report.waiting) = (Vec::new(), Vec::new(), None);
                 }
                 node_reports.receive_leader_report(&me, *report, now);
-                context.names.request_update();
                 if !is_leader
                     && (context.views.latest.receiver_count() > 0 || !context.views.listings.is_empty())
                 {
-                    context.wakeups.control.notify_one();
+                    // The pass asks for the names too.
+                    context.wakeups.leader_report.notify_one();
+                } else {
+                    context.names.request_update();
                 }
             }
             FromLeader::CaughtUp => drop(context.views.onlookers.is_held_back.send_replace(false)),

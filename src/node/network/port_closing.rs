@@ -8,12 +8,13 @@ use std::time::Duration;
 use futures::future::join_all;
 use quorate_host::lock::lock;
 use quorate_host::own_address::{choose_listen_address, is_private, list_choices};
+use quorate_host::ticks::next_tick;
 use quorate_model::ids::InstanceId;
 use quorate_model::observation::{InstancePhase, Unavailable};
 use quorate_names::{PortClosure, PrivateTable};
 use quorate_state::State;
 use tokio::net::lookup_host;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::context::NodeContext;
 
@@ -132,7 +133,7 @@ pub(crate) async fn keep_ports_closed(context: Arc<NodeContext>) {
         let mut names = list_node_hosts(&context.applied_state());
         names.retain(|host| host.parse::<IpAddr>().is_err());
         if names == looked_up && looked_up_at.elapsed() < LOOKUP_INTERVAL {
-            sleep(CHECK_INTERVAL).await;
+            sleep_until(next_tick(CHECK_INTERVAL)).await;
             continue;
         }
         let lookups = Vec::from_iter(names.iter().cloned().map(resolve_host));

@@ -41,6 +41,7 @@ struct RouteWriter {
     folder: PathBuf,
     router: FrontRouter,
     logins: LoginSecrets,
+    pair: Option<FrontPair>,
     /// The leader keeps a node's reports current only while some listing is watched there.
     listings: BTreeMap<ServiceName, watch::Receiver<Arc<Listing>>>,
     /// Each task ends when an application listens at its endpoint.
@@ -110,7 +111,10 @@ impl RouteWriter {
         let folder = context.local_work.layout.instance_dir(&start.id.slot);
         let path = folder.clone();
         let earlier = spawn_blocking(move || read_routes(&path)).await.ok().flatten();
+        let pair = derive_pair(&context.peers.secret, &start.spec)
+            .map(|pair| FrontPair { certificate: pair.certificate, key: pair.key });
         let mut writer = Self {
+            pair,
             context,
             start,
             folder,
@@ -166,8 +170,7 @@ impl RouteWriter {
             listen: choose_listen_address(&self.start.host, self.context.local_address).to_string(),
             ports: spec.ports_by_name(&[]),
         };
-        routes.pair = derive_pair(&self.context.peers.secret, &spec)
-            .map(|pair| FrontPair { certificate: pair.certificate, key: pair.key });
+        routes.pair = self.pair.clone();
         let mut problems = Vec::new();
         // An issuer needs only the names.
         if role != FrontRole::Issuer {

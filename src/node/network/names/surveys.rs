@@ -11,11 +11,12 @@ use quorate_executors::Instances;
 use quorate_host::lock::lock;
 use quorate_host::network::tcp::knock;
 use quorate_host::ports::RunId;
+use quorate_host::ticks::next_tick;
 use quorate_model::observation::InstancePhase;
 use quorate_names::{AttachedContainer, EgressWatch, attach_container};
 use quorate_reconcile::names::find_probed_target;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
 use crate::context::NodeContext;
 
@@ -60,7 +61,7 @@ pub(super) async fn watch_containers(context: Arc<NodeContext>, found: watch::Se
         if has_changed {
             context.names.request_update();
         }
-        if matches!(timeout(SURVEY_INTERVAL, changes.changed()).await, Ok(Err(_))) {
+        if matches!(timeout_at(next_tick(SURVEY_INTERVAL), changes.changed()).await, Ok(Err(_))) {
             return;
         }
     }
@@ -77,13 +78,18 @@ fn list_probed_targets(context: &NodeContext) -> Vec<SocketAddrV4> {
 }
 
 pub(super) async fn probe_orphans(context: Arc<NodeContext>, found: watch::Sender<BTreeSet<SocketAddrV4>>) {
+    let mut maps = context.names.map.subscribe();
     loop {
         let probes = Vec::from_iter(list_probed_targets(&context).into_iter().map(keep_if_silent));
+        let is_idle = probes.is_empty();
         let silent = BTreeSet::from_iter(join_all(probes).await.into_iter().flatten());
         if found.send_replace(silent.clone()) != silent {
             context.names.request_update();
         }
         sleep(PROBE_INTERVAL).await;
+        if is_idle && maps.changed().await.is_err() {
+            return;
+        }
     }
 }
 
@@ -103,6 +109,6 @@ pub(super) async fn watch_egress(context: Arc<NodeContext>) {
             health.broken_egress = fault;
             health.excuses_failed_starts = egress.suspects_fault() || Instant::now() < excused_until;
         }
-        sleep(SURVEY_INTERVAL).await;
+        sleep_until(next_tick(SURVEY_INTERVAL)).await;
     }
 }
