@@ -36,6 +36,7 @@
 #                                             speed: releases of a 200 MB image beside Compose, their traffic and the disks
 #   tests/long.sh site front [PART..]         ports: a scan of one public host; speed: the front beside a plain Caddy; held: requests
 #                                             through releases and moves; browser: Chromium at a host in trouble
+#   tests/long.sh site front idle             what idle hosts use of a processor; name a release build in QUORATE_PROGRAM
 #   tests/long.sh site year SEED [STEPS]      one site through drawn releases, edits, reboots, deaths, cuts, restores and new hosts;
 #                                             40 steps, or a list such as death:shop,restore. Odd seeds use a tunnel. It ends with
 #                                             the loss of all hosts and a rebuild; 0 steps run only that

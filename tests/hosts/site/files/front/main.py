@@ -1,5 +1,5 @@
 #!/usr/bin/python3
-"""Judges the front and the open ports from outside: main.py [ports] [speed] [held] [browser]
+"""Judges the front and the open ports from outside: main.py [ports] [speed] [held] [browser] | idle
 
 It runs on the client's network, with ../year in PYTHONPATH. A run continues after a find.
 """
@@ -13,12 +13,13 @@ from bed import DEPLOY_FRONT, finds, owner, report
 from browser import check_browser
 from held import check_held
 from hosts import Failure, say, wipe_disk
+from idle import check_idle
 from owner import publish_names
 from ports import check_ports
 from speed import check_speed
 
 # The browser comes last, because it leaves a host dead.
-ON_THREE_HOSTS = {"speed": check_speed, "held": check_held, "browser": check_browser}
+ON_THREE_HOSTS = {"idle": check_idle, "speed": check_speed, "held": check_held, "browser": check_browser}
 PARTS = ["ports", *ON_THREE_HOSTS]
 
 
@@ -42,11 +43,12 @@ def set_up() -> None:
 
 
 def main() -> None:
-    chosen = sys.argv[1:] or PARTS
+    # The idle cost means something only for a release build, and its services would disturb the other parts.
+    chosen = sys.argv[1:] or [name for name in PARTS if name != "idle"]
     if not set(chosen) <= set(PARTS):
         sys.exit(f"the parts are {', '.join(PARTS)}")
     later = [name for name in ON_THREE_HOSTS if name in chosen]
-    publish_names(("fast", "ledger", "chat", "page"))
+    publish_names(("fast", "ledger", "chat", "page", "idle"))
     if "ports" in chosen:
         attempt("ports", check_ports)
         if later:
