@@ -78,7 +78,9 @@ impl State {
         node: &NodeId,
         report: Option<&DataReport>,
     ) -> DiskAmount {
-        let Some((data, report)) = self.data.get(&survey.slot).zip(report).filter(|_| self.may_lend_files(&survey.slot)) else {
+        let Some((data, report)) =
+            self.data.get(&survey.slot).zip(report).filter(|_| self.may_lend_files(&survey.slot))
+        else {
             return DiskAmount::default();
         };
         let kept = report.folders_of(&survey.slot).iter().filter(|folder| {

@@ -120,7 +120,8 @@ impl RemovedPaths {
                 if self.is_removed(&path) && !self.replaced.contains(&path) {
                     gone += 1;
                 } else {
-                    let rest = self.times.get(&hash_path(&path)).map_or(0, |time| time.abs_diff(stat.st_mtime));
+                    let rest =
+                        self.times.get(&hash_path(&path)).map_or(0, |time| time.abs_diff(stat.st_mtime));
                     rewritten += 1;
                     has_rested |= rest >= RESTING_SECONDS;
                     has_survivor = rest == 0;

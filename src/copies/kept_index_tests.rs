@@ -36,7 +36,13 @@ impl KeptPair {
         pair.tuning.watch_from_entries = 0;
         pair.tuning.keep_watch_from_entries = 0;
         pair.tuning.catch_up_after = Duration::MAX;
-        Self { pair, kept: None, indexes: KeptIndexes::default(), id: ManifestId([0; 32]), patches: Vec::new() }
+        Self {
+            pair,
+            kept: None,
+            indexes: KeptIndexes::default(),
+            id: ManifestId([0; 32]),
+            patches: Vec::new(),
+        }
     }
 
     /// A copied tree with `busy/file`, `calm/file` and enough other files to make a patch worthwhile.

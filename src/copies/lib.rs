@@ -23,10 +23,10 @@ mod fidelity_tests;
 #[cfg(test)]
 mod freeze_tests;
 mod index;
+mod journal;
 pub mod kept_index;
 #[cfg(test)]
 mod kept_index_tests;
-mod journal;
 mod link_share;
 mod links;
 pub mod manifest;

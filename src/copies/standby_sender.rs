@@ -321,7 +321,8 @@ impl SecondPass<'_> {
         if self.open_before.take().is_some() {
             // The change may be older than this copy, and so large a tree may not fit into a freeze.
             let root = (self.open)()?;
-            self.source.walk(&root, WalkPurpose::BeforeFreeze, None, &mut |step| self.spool.add_step(&step))?;
+            self.source
+                .walk(&root, WalkPurpose::BeforeFreeze, None, &mut |step| self.spool.add_step(&step))?;
             return self.catch_up();
         }
         self.source.watcher = None;

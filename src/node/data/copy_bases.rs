@@ -115,7 +115,13 @@ fn open_older_folder(folder: &FoundFolder) -> anyhow::Result<OpenFolder> {
     Ok(OpenFolder::open(&folder.holder)?.open_below(Path::new(&folder.dir))?)
 }
 
-fn build_base(context: &NodeContext, slot: &SlotId, purpose: BasePurpose, staging: &OpenFolder, name: &str) -> anyhow::Result<()> {
+fn build_base(
+    context: &NodeContext,
+    slot: &SlotId,
+    purpose: BasePurpose,
+    staging: &OpenFolder,
+    name: &str,
+) -> anyhow::Result<()> {
     let work = &context.local_work;
     scan_folders(context, || {});
     survey_folders(context);

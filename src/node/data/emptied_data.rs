@@ -64,7 +64,8 @@ pub(super) fn keep_emptied(
         }
         Ok(is_kept)
     })?;
-    let sizes = copies.write_draft(&old, find_volume, |path| paths.is_dropped(path) || detached.contains(path));
+    let sizes =
+        copies.write_draft(&old, find_volume, |path| paths.is_dropped(path) || detached.contains(path));
     let sizes = sizes.context("cannot put the last copy of emptied data aside")?;
     let earlier = copies.list();
     let all = Vec::from_iter(earlier.iter().map(|(_, note)| &note.sizes).chain([&sizes]));
@@ -95,7 +96,11 @@ pub(super) fn keep_emptied(
 }
 
 /// Tells the cluster of the partial copies that were put aside before its upgrade was finished.
-fn record_earlier_copies(context: &NodeContext, state: &State, copies: &EmptiedCopies<'_>) -> anyhow::Result<()> {
+fn record_earlier_copies(
+    context: &NodeContext,
+    state: &State,
+    copies: &EmptiedCopies<'_>,
+) -> anyhow::Result<()> {
     if state.level < FeatureLevel::V0_13 {
         return Ok(());
     }
@@ -108,7 +113,10 @@ fn record_earlier_copies(context: &NodeContext, state: &State, copies: &EmptiedC
         if Some(generation) > latest && require_whole_copy(&holder).is_err() {
             let copy = ReducedCopy { node: node.clone(), generation, volumes: sizes.into_keys().collect() };
             let change = DataChange::KeepEmptied { copy, others: others.clone(), is_routine };
-            ensure!(context.record_change(copies.slot, change), "the cluster did not record the copy of emptied data");
+            ensure!(
+                context.record_change(copies.slot, change),
+                "the cluster did not record the copy of emptied data"
+            );
         }
         others.push(generation);
     }

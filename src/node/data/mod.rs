@@ -1,8 +1,8 @@
 //! The data of services on this node: state folders and the volumes of stacks, with their standby copies, moves and
 //! backups. `quorate_copies` reads and writes the copies, and `quorate_backups` runs restic.
 
-mod copy_bases;
 mod copy_ages;
+mod copy_bases;
 mod copy_checks;
 pub(super) mod copy_count;
 mod data_backups;
@@ -17,8 +17,8 @@ mod pass_stream;
 pub(super) mod prepare_data;
 pub(super) mod stack_volumes;
 pub(super) mod standby_copies;
-mod standby_request;
 mod standby_moves;
+mod standby_request;
 pub(super) mod standby_source;
 pub(super) mod state_transfer;
 pub(super) mod write_tracking;
