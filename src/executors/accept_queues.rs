@@ -6,6 +6,7 @@ use std::fs::File;
 use std::io::{BufRead, BufReader};
 use std::net::SocketAddr;
 
+use quorate_host::network::within_network;
 use quorate_host::system::parse_proc_address;
 
 use crate::listening_sockets::list_listening_sockets;
@@ -16,8 +17,12 @@ const QUEUED_STATES: [&str; 2] = ["01", "08"];
 
 /// Lists the port and the client of each connection that waits at one of these ports, in the network namespace of a process.
 pub fn list_waiting_clients(pid: u32, ports: &BTreeSet<u16>) -> Vec<(u16, SocketAddr)> {
-    if pid == std::process::id()
-        && let Some(sockets) = list_listening_sockets()
+    let listening = if pid == std::process::id() {
+        list_listening_sockets()
+    } else {
+        within_network(pid, || Ok(list_listening_sockets())).ok().flatten()
+    };
+    if let Some(sockets) = listening
         && !sockets.iter().any(|socket| socket.has_queue && ports.contains(&socket.port))
     {
         return Vec::new();

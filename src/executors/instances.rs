@@ -199,6 +199,16 @@ impl Instances {
         self.shared.lock_inventory().slot_reports(boot_now())
     }
 
+    /// One row of `list_slots`.
+    pub fn find_slot(&self, slot: &SlotId) -> Option<SlotReport> {
+        let inventory = self.shared.lock_inventory();
+        let mut report = inventory.slots.get(slot)?.clone();
+        if let Some(instance) = &mut report.instance {
+            inventory.complete_report(instance, boot_now());
+        }
+        Some(report)
+    }
+
     /// Notes that these slots are frozen, so that their health checks do not fail for that.
     pub fn note_freeze(&self, slots: &BTreeSet<SlotId>, from: BootMs, until: BootMs) {
         self.shared.lock_inventory().freezes.extend(slots.iter().map(|slot| (slot.clone(), (from, until))));

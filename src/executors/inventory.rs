@@ -106,23 +106,28 @@ impl InstanceInventory {
 
     /// Returns the guard's latest reports, with ages advanced to `now` and merged with engine and probe results.
     pub(super) fn slot_reports(&self, now: BootMs) -> BTreeMap<SlotId, SlotReport> {
-        let age = self.updated_at.map_or(Millis(0), |at| now.duration_since(at));
         let mut slots = self.slots.clone();
         for instance in slots.values_mut().filter_map(|slot| slot.instance.as_mut()) {
-            instance.phase_age = instance.phase_age + age;
-            self.correct_digest(instance);
-            self.apply_engine_state(instance);
-            self.last_outputs.apply(instance);
-            self.apply_probe_health(instance, now);
-            let trouble = self.state_troubles.get(&instance.id);
-            instance.notes.extend(trouble.map(|trouble| InstanceNote::StateFolder(trouble.what.clone())));
-            if age > STALE_AFTER && instance.phase.may_run() {
-                let why =
-                    self.guard_error.clone().unwrap_or_else(|| "the guard was not asked in time".to_owned());
-                instance.phase = InstancePhase::Unknown(why);
-            }
+            self.complete_report(instance, now);
         }
         slots
+    }
+
+    /// Adds what the node knows to a report of the guard.
+    pub(super) fn complete_report(&self, instance: &mut InstanceReport, now: BootMs) {
+        let age = self.updated_at.map_or(Millis(0), |at| now.duration_since(at));
+        instance.phase_age = instance.phase_age + age;
+        self.correct_digest(instance);
+        self.apply_engine_state(instance);
+        self.last_outputs.apply(instance);
+        self.apply_probe_health(instance, now);
+        let trouble = self.state_troubles.get(&instance.id);
+        instance.notes.extend(trouble.map(|trouble| InstanceNote::StateFolder(trouble.what.clone())));
+        if age > STALE_AFTER && instance.phase.may_run() {
+            let why =
+                self.guard_error.clone().unwrap_or_else(|| "the guard was not asked in time".to_owned());
+            instance.phase = InstancePhase::Unknown(why);
+        }
     }
 
     /// Recomputes the spec digest. A guard from an earlier release does not know the newer spec keys, and omits them

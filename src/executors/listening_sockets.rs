@@ -1,4 +1,4 @@
-//! Asks the kernel for the TCP sockets that listen in the node's network namespace (sock_diag(7)). A read of /proc/net/tcp
+//! Asks the kernel for the TCP sockets that listen in this thread's network namespace (sock_diag(7)). A read of /proc/net/tcp
 //! goes on through the whole table of connections, which takes milliseconds even if it is empty.
 
 use std::net::{IpAddr, Ipv6Addr};

@@ -9,13 +9,12 @@ use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV4, TcpListener, TcpStr
 use std::time::Duration;
 
 use netlink_packet_core::{NLM_F_ACK, NLM_F_DUMP};
-use quorate_host::network::call_netlink;
+use quorate_host::network::{call_netlink, within_network};
 use quorate_host::ports::ContainerNetwork;
 use quorate_model::names::TranslatedPath;
 use quorate_model::spec::Transport;
 use rustix::net::netlink::{NETFILTER, SOCK_DIAG};
 
-use crate::containers::within_network;
 use crate::messages::{NESTED, NETFILTER_HEADER, find_attribute, push_attribute, read_attribute, read_bytes};
 
 // From linux/netfilter/nfnetlink_conntrack.h.

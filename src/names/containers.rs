@@ -1,13 +1,10 @@
-//! Finds the bridge of a container, and does work in its network namespace.
+//! Finds the bridge of a container.
 
-use std::fs::File;
 use std::io;
-use std::os::fd::AsFd;
 
 use netlink_packet_core::{NLM_F_ACK, NLM_F_DUMP};
-use quorate_host::network::call_netlink;
+use quorate_host::network::{call_netlink, within_network};
 use quorate_host::ports::ContainerNetwork;
-use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
 use crate::messages::{NESTED, find_attribute, push_attribute, read_attribute, read_bytes};
 
@@ -44,22 +41,6 @@ fn parse_link(message: &[u8]) -> Option<KernelLink> {
 fn list_links() -> io::Result<Vec<KernelLink>> {
     let messages = call_netlink(None, libc::RTM_GETLINK, NLM_F_DUMP, &[0; HEADER_BYTES])?;
     Ok(messages.iter().filter_map(|message| parse_link(message)).collect())
-}
-
-/// Uses a thread that ends afterwards, so that no other work lands in the container's network.
-pub(crate) fn within_network<T: Send>(
-    pid: u32,
-    work: impl FnOnce() -> io::Result<T> + Send,
-) -> io::Result<T> {
-    let namespace = File::open(format!("/proc/{pid}/ns/net"))?;
-    let enter_and_work = move || -> io::Result<T> {
-        move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Network))?;
-        work()
-    };
-    std::thread::scope(|scope| {
-        let thread = std::thread::Builder::new().spawn_scoped(scope, enter_and_work)?;
-        thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
-    })
 }
 
 /// Lets the bridge return a packet through the port that it came from, or a container could not reach itself by name.

@@ -3,6 +3,7 @@
 mod announce;
 mod floating;
 mod interfaces;
+mod namespace;
 mod netlink;
 mod probe;
 pub mod tcp;
@@ -14,5 +15,6 @@ pub use floating::{
 };
 pub(crate) use interfaces::{InterfaceAddress, list_interface_addresses, read_link};
 pub use interfaces::{NetworkInterface, list_own_macs};
+pub use namespace::within_network;
 pub use netlink::call_netlink;
 pub use probe::ask_network;

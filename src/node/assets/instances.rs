@@ -372,7 +372,7 @@ async fn forget_deleted_services(context: &NodeContext, known: &mut Option<u64>)
 }
 
 pub(super) fn find_instance(context: &NodeContext, slot: &SlotId) -> Option<InstanceReport> {
-    context.local_work.instances.as_ref()?.list_slots().remove(slot)?.instance
+    context.local_work.instances.as_ref()?.find_slot(slot)?.instance
 }
 
 async fn tend_slot(context: &Arc<NodeContext>, slot: &SlotId) -> anyhow::Result<()> {
