@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use quorate_model::data::{DataFolder, DataMark};
 use quorate_model::ids::OperationId;
+use quorate_model::level::FeatureLevel;
 use quorate_model::room::{CopyRoom, DiskAmount};
 use quorate_model::standby::{CopyLag, StandbyCopy, StandbyReport};
 use quorate_model::survey::{CopyReport, FolderSurvey, Obstacle, ObstacleKind, Obstacles};
@@ -389,6 +390,7 @@ fn the_data_that_a_failover_has_left_on_a_node_count_as_room_for_its_copy() {
     // A folder that is not protected is part of the reported room, and must not count twice.
     for (is_displaced, room, standbys) in [(true, 26, vec!["n2"]), (true, 25, vec![]), (false, 26, vec![])] {
         let mut world = World::with_room(&[DB], [room, 0]);
+        world.ask(Command::RaiseLevel { to: FeatureLevel::V0_13 });
         let newest = world.state.data_home(&slot("db/0")).unwrap().clone();
         let generation = newest.generation.preceding();
         if is_displaced {
