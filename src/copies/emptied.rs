@@ -21,6 +21,11 @@ use crate::steps::{LeafEntry, TreeStep};
 const FEWEST_RECREATED_FILES: usize = 16;
 /// A file that was left alone for so many seconds is not one that its program writes all the time.
 const RESTING_SECONDS: u64 = 24 * 3_600;
+/// A folder is nearly emptied if it loses so many files for each one that stays.
+const LOST_PER_SPARED_FILE: usize = 20;
+const MOST_SPARED_FILES: usize = 16;
+/// Spared files are copied, never linked, and this much fits into the reserve that an update leaves on any disk.
+const MOST_SPARED_BYTES: u64 = 512 << 10;
 
 /// What an update does to the paths of the old copy.
 #[derive(Default)]
@@ -105,6 +110,35 @@ impl RemovedPaths {
         self.is_removed(path) && !self.reused.contains(path)
     }
 
+    /// True if `top` loses all but a few small files, as after `rm *`, which spares the hidden ones. The search ends
+    /// as soon as more than that stays.
+    pub fn is_nearly_emptied(&self, old: &OpenFolder, top: &Path) -> anyhow::Result<bool> {
+        if list_within(&self.removed, top).next().is_none() {
+            return Ok(false);
+        }
+        let (mut lost, mut spared, mut bytes) = (0_usize, 0_usize, 0_u64);
+        let mut is_too_much = false;
+        let search = old.open_below(top)?.visit_tree(|_, below, stat| {
+            if file_type(stat) != FileType::Directory {
+                let path = top.join(below);
+                if stat.st_nlink == 1 && self.is_dropped(&path) && !self.replaced.contains(&path) {
+                    lost += 1;
+                } else {
+                    spared += 1;
+                    bytes = bytes.saturating_add(stat.st_size.cast_unsigned());
+                }
+            }
+            is_too_much = spared > MOST_SPARED_FILES || bytes > MOST_SPARED_BYTES;
+            ensure!(!is_too_much, "the search is over");
+            Ok(())
+        });
+        if is_too_much {
+            return Ok(false);
+        }
+        search?;
+        Ok(lost >= LOST_PER_SPARED_FILE * spared.max(1))
+    }
+
     /// True if `top` has files in the old copy, and afterwards all of them are gone or were created again. `top` is a
     /// folder at the top of the copy, or empty for all of it. The search ends at the first file that stays.
     pub fn is_emptied(&self, old: &OpenFolder, top: &Path) -> anyhow::Result<bool> {
@@ -170,6 +204,26 @@ mod tests {
         assert!(!is_emptied(0, 20, 60), "all files are written all the time");
         assert!(!is_emptied(2, 17, 1_000_000), "one file is left alone");
         assert!(!is_emptied(2, 18, 0), "the files are only compared");
+    }
+
+    #[test]
+    fn a_folder_is_nearly_emptied_if_only_a_few_small_files_stay() {
+        let root = tempfile::tempdir().unwrap();
+        for number in 0..100 {
+            fs::write(root.path().join(number.to_string()), "").unwrap();
+        }
+        let hidden = fs::File::create(root.path().join(".htaccess")).unwrap();
+        let old = OpenFolder::open(root.path()).unwrap();
+        let is_nearly_emptied = |removed: u32| {
+            let mut paths = RemovedPaths::default();
+            for number in 0..removed {
+                paths.add_step(&TreeStep::Remove(encode_name(number.to_string())));
+            }
+            paths.is_nearly_emptied(&old, Path::new("")).unwrap()
+        };
+        assert_eq!([100, 90, 1].map(is_nearly_emptied), [true, false, false]);
+        hidden.set_len(MOST_SPARED_BYTES + 1).unwrap();
+        assert!(!is_nearly_emptied(100));
     }
 
     #[test]

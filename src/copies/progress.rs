@@ -69,6 +69,11 @@ impl CopyProgress {
         (u128::from(self.total - self.left) * 100 / u128::from(self.total.max(1))) as u8
     }
 
+    /// The bytes that have been sent or skipped, and those of the whole pass.
+    pub fn count_with_unchanged(&self) -> (u64, u64) {
+        ((self.total - self.left).max(self.sent), self.total.max(self.sent))
+    }
+
     /// The most that this pass will send. It shrinks with each hole and each unchanged block.
     pub fn most(&self) -> u64 {
         self.sent.saturating_add(self.left)

@@ -10,13 +10,15 @@ use anyhow::Context;
 use bytes::Bytes;
 use quorate_host::beneath::{OpenFolder, file_type};
 use quorate_host::lent_files::Lenders;
-use rustix::fs::{FileType, syncfs};
+use quorate_model::room::DiskAmount;
+use rustix::fs::{FileType, Mode, OFlags, ftruncate, openat, syncfs};
 
 use crate::blocks::{BLOCK_BYTES, BlockReader, BlockUse};
 use crate::index::{CopyIndex, ROOT};
 use crate::manifest::encode_manifest;
 use crate::pace::Pace;
 use crate::protocol::CopyFormat;
+use crate::room::measure_tree;
 use crate::steps::LeafKind;
 
 /// So much of a draft gets the hashes of its pages, which take 44 MiB. The rest is compared block by block.
@@ -64,4 +66,47 @@ pub fn salvage_draft(draft: &OpenFolder) -> anyhow::Result<Bytes> {
     })?;
     syncfs(draft)?;
     Ok(encode_manifest(&index, None, CopyFormat::Steps))
+}
+
+/// Removes or shortens files until the draft takes about so many bytes. Borrowed files stay as they are.
+pub(crate) fn trim_draft(draft: &OpenFolder, size: DiskAmount) -> anyhow::Result<()> {
+    let mut excess = measure_tree(draft)?.minus(size).bytes;
+    draft.visit_tree(|parent, path, stat| {
+        if excess == 0 || file_type(stat) != FileType::RegularFile || stat.st_nlink != 1 {
+            return Ok(());
+        }
+        let name = path.file_name().unwrap_or_default();
+        let bytes = stat.st_blocks.cast_unsigned().saturating_mul(512);
+        if bytes <= excess {
+            parent.remove_all(name)?;
+        } else {
+            let file = openat(parent, name, OFlags::WRONLY | OFlags::NOFOLLOW | OFlags::CLOEXEC, Mode::empty())?;
+            ftruncate(file, (bytes - excess).min(stat.st_size.cast_unsigned()))?;
+        }
+        excess = excess.saturating_sub(bytes);
+        Ok(())
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+
+    #[test]
+    fn a_trimmed_draft_keeps_its_base_and_leaves_borrowed_files_alone() {
+        let root = tempfile::tempdir().unwrap();
+        let [folder, own, lent] = ["draft", "draft/own", "lent"].map(|name| root.path().join(name));
+        fs::create_dir(&folder).unwrap();
+        fs::write(&own, vec![1; 1 << 16]).unwrap();
+        fs::write(&lent, "lent").unwrap();
+        fs::hard_link(&lent, folder.join("borrowed")).unwrap();
+        let draft = OpenFolder::open(&folder).unwrap();
+        let size = measure_tree(&draft).unwrap();
+        fs::write(&own, vec![1; 1 << 18]).unwrap();
+        trim_draft(&draft, size).unwrap();
+        assert_eq!(fs::metadata(own).unwrap().len(), 1 << 16);
+        assert_eq!(fs::read(folder.join("borrowed")).unwrap(), b"lent");
+    }
 }

@@ -75,6 +75,8 @@ pub(crate) struct UpdateMemory {
     /// The number of the next block to check for rot.
     pub(crate) next_block: usize,
     pub(crate) distrusts_manifest: bool,
+    /// True if the draft has outlived a pass that ran out of room.
+    pub(crate) was_trimmed: bool,
     /// A manifest that is not stored yet, and that holds while the folder has this seal.
     pub(crate) uncommitted: Option<(Seal, StandbyManifest)>,
 }
@@ -111,7 +113,7 @@ impl StandbyStore {
     }
 
     /// The slot's folder. After a change of `state_disk`, it is on the former disk until the next copy.
-    fn path(&self) -> PathBuf {
+    pub(crate) fn path(&self) -> PathBuf {
         self.list_paths().next().unwrap_or_else(|| self.path_on_state_disk())
     }
 

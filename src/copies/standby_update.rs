@@ -9,6 +9,7 @@ use bytes::Bytes;
 use quorate_host::beneath::{OpenFolder, unless_gone};
 use quorate_host::file_owners::FileOwners;
 use quorate_host::lock::lock;
+use quorate_model::room::DiskAmount;
 use quorate_model::standby::StandbyRecord;
 use rustix::fs::{Stat, fsync};
 
@@ -17,8 +18,8 @@ use crate::journal::{JOURNAL, JournalIntake};
 use crate::manifest::ManifestId;
 use crate::protocol::{StandbyAnswer, StatePiece};
 use crate::rehash::describe_copy;
-use crate::room::{NoRoom, is_fault_of_own_disk};
-use crate::salvage::salvage_draft;
+use crate::room::{NoRoom, is_fault_of_own_disk, measure_tree};
+use crate::salvage::{salvage_draft, trim_draft};
 use crate::scrub::{choose_budget, scrub_folder};
 use crate::seal::{Seal, compute_seal};
 use crate::standby_manifest::{StandbyManifest, remove_unused_manifest};
@@ -45,6 +46,8 @@ pub struct StandbyUpdate<'a> {
     seal: Option<Seal>,
     journal: Option<JournalIntake>,
     is_received: bool,
+    /// What the base of a first copy took before anything was received.
+    base_size: Option<DiskAmount>,
     memory: MutexGuard<'a, UpdateMemory>,
 }
 
@@ -52,7 +55,29 @@ fn draft_name(side: usize) -> String {
     format!("{}.part", SIDES[side])
 }
 
+/// Only for a store without a complete copy.
+fn find_draft(holder: &OpenFolder) -> Option<String> {
+    let mut names = (0..SIDES.len()).flat_map(|side| [draft_name(side), SIDES[side].to_owned()]);
+    names.find(|name| holder.stat_entry(name).is_ok())
+}
+
 impl StandbyStore {
+    /// True if there is an unfinished first copy.
+    pub fn has_draft(&self) -> bool {
+        matches!(self.read_recorded(), Ok(None))
+            && OpenFolder::open(&self.path()).is_ok_and(|holder| find_draft(&holder).is_some())
+    }
+
+    /// Renames an unfinished first copy out of the store. Fails if there is none, or if it is being written.
+    pub fn give_draft(&self, to: &OpenFolder, name: &str) -> anyhow::Result<()> {
+        let mut memory = self.update_turn.try_lock().ok().context("an update is running")?;
+        ensure!(self.read_recorded()?.is_none(), "the copy is complete");
+        let holder = OpenFolder::open(&self.path())?;
+        let draft = find_draft(&holder).context("there is no draft")?;
+        *memory = UpdateMemory::default();
+        Ok(holder.rename(&draft, to, name)?)
+    }
+
     /// Waits until no other update runs.
     pub fn begin_update(&self) -> anyhow::Result<StandbyUpdate<'_>> {
         let memory = lock(&self.update_turn);
@@ -67,6 +92,7 @@ impl StandbyStore {
             seal: None,
             journal: None,
             is_received: false,
+            base_size: None,
             memory,
         };
         if let Some(copy) = copy {
@@ -107,6 +133,24 @@ impl StandbyUpdate<'_> {
     /// False if everything has to be sent.
     pub fn has_base(&self) -> bool {
         self.manifest.count_bytes() > 0
+    }
+
+    /// The size of what a first copy builds on. So much of the draft stays if a pass then runs out of room.
+    pub fn measure_base(&mut self) -> anyhow::Result<Option<DiskAmount>> {
+        if self.is_first_copy && self.has_base() {
+            self.base_size = Some(measure_tree(&self.open_folder()?)?);
+        }
+        Ok(self.base_size)
+    }
+
+    /// True if the draft was cut back to the size of its base. If a second pass runs out of room although the data
+    /// should fit, the base itself is in the way.
+    fn keep_base(&mut self, error: &anyhow::Error) -> bool {
+        let is_full = matches!(error.downcast_ref::<NoRoom>(), Some(NoRoom::OutOfBytes));
+        let size = self.base_size.filter(|_| is_full && !self.memory.was_trimmed);
+        let draft = self.holder.open_folder(draft_name(self.side)).ok();
+        self.memory.was_trimmed = draft.zip(size).is_some_and(|(draft, size)| trim_draft(&draft, size).is_ok());
+        self.memory.was_trimmed
     }
 
     /// Renames a folder into the store, so that a first copy needs only the differences from it.
@@ -197,8 +241,7 @@ impl StandbyUpdate<'_> {
 
     /// Builds on what an interrupted first copy has left. Fails if there is nothing.
     fn continue_draft(&mut self) -> anyhow::Result<()> {
-        let mut names = (0..SIDES.len()).flat_map(|side| [draft_name(side), SIDES[side].to_owned()]);
-        let name = names.find(|name| self.holder.stat_entry(name).is_ok()).context("there is no draft")?;
+        let name = find_draft(&self.holder).context("there is no draft")?;
         if name != SIDES[self.side] {
             self.memory.uncommitted = None;
             self.holder.remove_all(SIDES[self.side])?;
@@ -247,7 +290,7 @@ impl StandbyUpdate<'_> {
             self.memory.uncommitted = None;
             let written = write_draft(&self.holder, SIDES[self.side], owners, pieces);
             // A pass that has filled the disk must not leave it full.
-            if written.as_ref().is_err_and(is_fault_of_own_disk) {
+            if written.as_ref().is_err_and(|error| is_fault_of_own_disk(error) && !self.keep_base(error)) {
                 let _removed_by_the_next_pass = self.holder.remove_all(draft_name(self.side));
             }
             return written;
@@ -292,6 +335,7 @@ impl StandbyUpdate<'_> {
         self.holder.remove_all(old_manifest_name(self.side))?;
         store.save_recorded(&self.holder, &RecordedCopy { side: self.side, record, end })?;
         self.memory.distrusts_manifest = false;
+        self.memory.was_trimmed = false;
         if end.is_pending {
             store.apply_pending(&self.holder, self.side)?;
         }

@@ -26,7 +26,7 @@ use quorate_model::data::UNMARKED;
 use quorate_model::ids::{SlotId, Token};
 use quorate_state::Act;
 
-use super::copy_checks::{find_release, survey_folders};
+use super::copy_checks::{IncomingCopies, find_release, survey_folders};
 use super::deleted_data::{erase_oldest_folder, scan_folders};
 use super::state_transfer::{open_staging, state_account};
 use crate::context::NodeContext;
@@ -129,7 +129,10 @@ fn build_base(
         list_older_folders(context, slot).into_iter().max_by_key(|folder| folder.report.mark.generation);
     let older = newest.context("it is gone")?;
     let size = work.deleted.inventory.measurements.size_of(&older);
-    if let Ok(_booking) = RoomBooking::take(&work.layout.staging_root(), size) {
+    let needed = context.applied_state().data_home(slot).map_or(size, |home| {
+        IncomingCopies::new(context, slot, &home.node, work.layout.staging_root(), 1).estimate_with_base(size)
+    });
+    if let Ok(_booking) = RoomBooking::take(&work.layout.staging_root(), needed) {
         let wanted = context.applied_state().data_home(slot).map_or(UNMARKED, |home| home.generation);
         ensure!(
             lock(&COPIED).insert((older.report.path.clone(), wanted)),

@@ -128,6 +128,12 @@ impl IncomingCopies {
         Self { folder, count, present: DiskAmount::default(), reported }
     }
 
+    /// The room for a duplicate of an older folder, for what the data have grown since, and for their changes.
+    pub(super) fn estimate_with_base(&self, base: DiskAmount) -> DiskAmount {
+        let growth = self.reported.unwrap_or_default().minus(base);
+        base.plus(growth).plus(base.scale_down_to(base.bytes / 4))
+    }
+
     pub(super) fn building_on(self, present: DiskAmount) -> Self {
         Self { present, ..self }
     }

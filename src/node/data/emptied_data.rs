@@ -132,9 +132,16 @@ fn find_emptied(
 ) -> anyhow::Result<Option<BTreeSet<String>>> {
     let folders =
         if state.has_volume_folders(&slot.service) { list_volume_folders(old)? } else { Vec::new() };
+    // Among volumes, the few files that stay may be all that another volume has.
+    if !state.has_volume_folders(&slot.service) && paths.is_nearly_emptied(old, Path::new(""))? {
+        return Ok(Some(BTreeSet::new()));
+    }
     let mut emptied = BTreeSet::new();
     for (name, volume) in folders {
-        if unless_gone(old.open_folder(&name))?.is_some() && paths.is_emptied(old, Path::new(&name))? {
+        let top = Path::new(&name);
+        if unless_gone(old.open_folder(&name))?.is_some()
+            && (paths.is_emptied(old, top)? || paths.is_nearly_emptied(old, top)?)
+        {
             emptied.insert(volume);
         }
     }

@@ -17,6 +17,7 @@ use quorate_host::beneath::OpenFolder;
 use quorate_host::data_folder::FoundFolder;
 use quorate_host::file_modes::OWNER_ONLY;
 use quorate_host::file_owners::FileOwners;
+use quorate_host::lent_files::has_lent_files;
 use quorate_host::local_copy::copy_contents;
 use quorate_host::lock::lock;
 use quorate_model::effect::{FetchState, MigratedState};
@@ -29,7 +30,7 @@ use tokio::task::spawn_blocking;
 use super::copy_bases::{BasePurpose, check_room_to_part, find_base};
 use super::copy_checks::{IncomingCopies, make_room};
 use super::pass_stream::PassStream;
-use super::standby_moves::move_into_copy;
+use super::standby_moves::{finish_first_copy, move_into_copy};
 use super::state_transfer::{open_staging, state_account};
 use super::{deleted_data, live_migration};
 use crate::context::NodeContext;
@@ -93,6 +94,7 @@ async fn receive_state_folder(
 ) -> anyhow::Result<String> {
     let staged = lock(&context.local_work.staged_manifests).entry(fetch.operation).or_default().clone();
     let mut staged = staged.lock().await;
+    run_blocking(context, fetch, finish_first_copy).await?;
     // The preparation would refuse too, but only after the instance has stopped.
     run_blocking(context, fetch, |context, fetch| {
         let is_protected = context.applied_state().has_displaced_data(&fetch.slot);
@@ -177,7 +179,13 @@ async fn stage_pass(
             if pieces.send(piece).await.is_err() {
                 break;
             }
-            report_progress(context, fetch, copy_progress.sent, copy_progress.most());
+            // The time that a first pass has left is estimated from this, and comparing takes time too.
+            let (done, total) = if fetch.pass == PASS_RUNNING {
+                copy_progress.count_with_unchanged()
+            } else {
+                (copy_progress.sent, copy_progress.most())
+            };
+            report_progress(context, fetch, done, total);
         }
         anyhow::Ok(())
     }
@@ -188,6 +196,8 @@ async fn stage_pass(
     drop(booking);
     received?;
     let written = written??;
+    // The outcome says what has crossed the network.
+    report_progress(context, fetch, copy_progress.sent, copy_progress.most());
     *staged = written.manifest;
     Ok(written.digest)
 }
@@ -230,6 +240,12 @@ fn find_standby_folder(context: &NodeContext, fetch: &FetchState) -> Option<Foun
     Some(copy.to_found_folder())
 }
 
+/// A draft with borrowed files stays, because a start on it could take them away from protected data.
+fn take_standby_draft(context: &NodeContext, fetch: &FetchState, staging: &OpenFolder, draft: &str) -> bool {
+    let standby = context.local_work.standby_slot(&fetch.slot);
+    !has_lent_files(&context.local_work.layout, &fetch.slot) && standby.store.give_draft(staging, draft).is_ok()
+}
+
 fn take_base(
     context: &NodeContext,
     fetch: &FetchState,
@@ -241,6 +257,8 @@ fn take_base(
         let folder = OpenFolder::open(&copy.holder)?.open_below(Path::new(&copy.dir))?;
         let _booking = make_room(context, &context.local_work.layout.staging_root(), measure_tree(&folder)?)?;
         copy_contents(&folder, &staging.create_folder(draft, OWNER_ONLY)?)?;
+    } else if take_standby_draft(context, fetch, staging, draft) {
+        tracing::info!(slot = %fetch.slot, "the move builds on the unfinished standby copy");
     } else if let Some((holder, name)) = find_base(context, &fetch.slot, BasePurpose::Move)? {
         holder.rename(&name, staging, draft)?;
     } else {

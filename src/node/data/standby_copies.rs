@@ -12,17 +12,19 @@ use quorate_copies::room::{find_announced_size, is_fault_of_own_disk};
 use quorate_copies::standby_store::{StandbyStore, list_stored_slots};
 use quorate_copies::standby_update::StandbyUpdate;
 use quorate_host::file_owners::FileOwners;
+use quorate_host::lent_files::has_lent_files;
 use quorate_host::lock::lock;
 use quorate_host::slot_folders::put_standby_aside;
 use quorate_host::system::{boot_now, wall_now};
 use quorate_host::ticks::next_tick;
 use quorate_model::ids::{Revision, SlotId};
+use quorate_model::observation::TransferOutcome;
 use quorate_model::standby::{StandbyRecord, StandbyReport};
 use quorate_model::text::clean_line;
 use quorate_model::units::{BootMs, Millis};
 use quorate_reconcile::{FolderGrowth, StandbyRules, StandbyStep};
 use quorate_state::command::DataChange;
-use quorate_state::{CopyDoubt, DataHome, State};
+use quorate_state::{CopyDoubt, DataHome, OperationKind, State};
 use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep_until;
@@ -102,6 +104,8 @@ fn start_due_steps(context: &Arc<NodeContext>, searched: &mut Option<(Revision, 
         let growth = *lock(&standby.growth);
         let is_due = standby.store.is_stuck()
             || rules.choose_step(slot, held.as_ref(), growth, context.leases.current().as_ref()).is_some();
+        // A move makes the first copy itself, or stages one beside which another may not fit.
+        let is_due = is_due && (held.is_some() || stored.contains(slot) || !is_moving_here(context, &state, slot));
         let mut attempts = lock(&standby.attempts);
         if is_due && attempts.running_since.is_none() && attempts.retry_at <= rules.now {
             attempts.running_since = Some(rules.now);
@@ -109,6 +113,15 @@ fn start_due_steps(context: &Arc<NodeContext>, searched: &mut Option<(Revision, 
         }
     }
     !slots.is_empty()
+}
+
+fn is_moving_here(context: &NodeContext, state: &State, slot: &SlotId) -> bool {
+    lock(&context.local_work.transfers).values().any(|transfer| {
+        let open = state.operations.get(&transfer.operation).filter(|operation| operation.ended.is_none());
+        let kind = open.map(|operation| &operation.kind);
+        !matches!(transfer.outcome, Some(TransferOutcome::Failed(_)))
+            && matches!(kind, Some(OperationKind::Migration(migration)) if migration.slot == *slot)
+    })
 }
 
 async fn run_step(context: Arc<NodeContext>, slot: SlotId) {
@@ -229,7 +242,11 @@ fn fetch_copy(
     let earlier_bytes = store.find_copy().map(|copy| copy.record.bytes);
     let has_copy = earlier_bytes.is_some();
     let folder = context.local_work.layout.standby_root();
-    let incoming = IncomingCopies::new(context, slot, &home.node, folder, usize::from(!update.has_base()));
+    // What a base lacks has to fit too. The size of borrowed files does not tell how much that is.
+    let base = update.measure_base()?.filter(|_| !has_lent_files(&context.local_work.layout, slot));
+    let count = usize::from(base.is_some() || !update.has_base());
+    let incoming =
+        IncomingCopies::new(context, slot, &home.node, folder, count).building_on(base.unwrap_or_default());
     let mut booking = Some(incoming.make_room(context, None)?);
     let mut missing = Some(incoming);
     let asked = rules_now(context, &context.applied_state()).begin_copy(slot, home.generation, wall_now());

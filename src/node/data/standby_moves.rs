@@ -12,11 +12,13 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use quorate_copies::progress::CopyProgress;
 use quorate_copies::protocol::{StandbyAnswer, StatePiece};
+use quorate_copies::room::NoRoom;
 use quorate_host::file_owners::FileOwners;
 use quorate_host::lock::lock;
 use quorate_host::system::{boot_now, wall_now};
 use quorate_model::effect::FetchState;
 use quorate_model::standby::StandbyRecord;
+use quorate_model::units::Millis;
 use quorate_reconcile::StandbyRules;
 use quorate_state::{DataHome, OperationKind, PASS_RUNNING, State};
 
@@ -28,6 +30,8 @@ use crate::context::NodeContext;
 use crate::context::standby_work::StandbySlot;
 
 const TURN_INTERVAL: Duration = Duration::from_millis(10);
+/// A first copy is silent while it duplicates and hashes its base, but one that hangs must not hold up a move for good.
+const LONGEST_SILENCE: Millis = Millis(30 * 60_000);
 
 /// Keeps the regular copies of a slot from starting.
 struct MoveTurn<'a>(&'a StandbySlot);
@@ -56,6 +60,52 @@ impl Drop for MoveTurn<'_> {
 
 fn read_rules<'a>(context: &'a NodeContext, state: &'a State) -> StandbyRules<'a> {
     StandbyRules { state, me: context.node_id(), boot: &context.this.boot, now: boot_now() }
+}
+
+/// Waits for this node's first standby copy, or continues it, because the disk may not hold a staged copy beside it.
+pub(super) fn finish_first_copy(context: &Arc<NodeContext>, fetch: &FetchState) -> anyhow::Result<()> {
+    let slot = &fetch.slot;
+    let standby = context.local_work.standby_slot(slot);
+    let _turn = loop {
+        let state = context.applied_state();
+        let is_first_pass = state.operations.get(&fetch.operation).is_some_and(|operation| {
+            fetch.pass == PASS_RUNNING
+                || matches!(&operation.kind, OperationKind::Migration(migration) if migration.moves_only_data())
+        });
+        if !is_first_pass
+            || !state.moves_into_standby_copy(slot, context.node_id())
+            || standby.store.find_copy().is_some()
+        {
+            return Ok(());
+        }
+        let is_open = state.operations.get(&fetch.operation).is_some_and(|it| it.ended.is_none());
+        ensure!(is_open, "the move has ended");
+        let mut attempts = lock(&standby.attempts);
+        let Some(since) = attempts.running_since else {
+            attempts.running_since = Some(boot_now());
+            break MoveTurn(&standby);
+        };
+        let active_at = attempts.progress.map_or(since, |(_, at)| at);
+        drop(attempts);
+        ensure!(boot_now() < active_at + LONGEST_SILENCE, "the first standby copy makes no progress");
+        std::thread::sleep(10 * TURN_INTERVAL);
+    };
+    let state = context.applied_state();
+    let may_copy = matches!(standby.store.read_record(), Ok(None))
+        && !state.may_need_standby_copies(slot)
+        && !context.local_work.layout.staging_dir(fetch.operation).exists();
+    let Some(home) = state.data_home(slot).filter(|home| may_copy && home.node == fetch.from) else {
+        return Ok(());
+    };
+    let copied = refresh_copy(context, slot, home, &standby.store);
+    lock(&standby.attempts).progress = None;
+    match copied {
+        // A staged copy would not fit either, and its failure would cost the draft.
+        Err(error) if error.is::<NoRoom>() && standby.store.has_draft() => return Err(error),
+        Err(error) => tracing::warn!(%slot, "the move cannot finish the first standby copy: {error:#}"),
+        Ok(_) => {}
+    }
+    Ok(())
 }
 
 /// Makes one pass of a move as an update of this node's standby copy. Returns the digest of the pass, or `None` if
