@@ -241,8 +241,14 @@ fn check_state_disks(layout: &DataLayout) -> Vec<Finding> {
     // A caller that may not read the data directory has been told so by the first check.
     for slot in list_misplaced_instances(layout).unwrap_or_default() {
         let text = format!("the data of {slot} are not on the disk that the node's file names");
-        let remedy =
-            format!("they move before its next start on this node: quorate restart {}", slot.service);
+        let name = &slot.service;
+        // The restart of a stack leaves the owner of its volumes running.
+        let commands = if name.stack_name() == name.as_str() {
+            format!("quorate restart {name}")
+        } else {
+            format!("`quorate stop {name} --wait`, then `quorate start {name}`")
+        };
+        let remedy = format!("they move before its next start on this node: {commands}");
         findings.push(found(Level::Note, "state", text, remedy));
     }
     for (link, root) in list_former_roots(layout).unwrap_or_default() {
