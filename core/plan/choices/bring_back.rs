@@ -4,6 +4,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
+use quorate_model::data::DataSource;
 use quorate_model::ids::{NodeId, SlotId};
 use quorate_model::units::Millis;
 use quorate_state::plan_report::{Choice, ChoiceAction, ChoiceOutcome, Comeback, DownCause, WriteLoss};
@@ -78,6 +79,16 @@ fn list_leaving_slots<'s>(state: &State, node: &NodeId, slots: &'s [SlotId]) -> 
     leaving
 }
 
+/// True while another node prepares the slot's folder without the newest data, which are on this node.
+pub(super) fn is_leaving_data(state: &State, slot: &SlotId, node: &NodeId) -> bool {
+    let Some(pending) = state.data.get(slot).and_then(|data| data.pending.as_ref()) else { return false };
+    pending.node != *node
+        && state.nodes.get(&pending.node).is_some_and(|record| !record.is_lost())
+        && !matches!(pending.source, DataSource::Copied { .. })
+        && state.data_home(slot).is_some_and(|home| home.node == *node)
+        && !state.primaries.contains_key(&slot.service)
+}
+
 /// `None` if the return changes nothing for the slot.
 fn forecast_instance(
     viewpoint: Viewpoint<'_>,
@@ -87,7 +98,8 @@ fn forecast_instance(
     waited: &ChoiceOutcome,
 ) -> Option<Comeback> {
     let state = viewpoint.state;
-    let has_moved = end.granted_at.get(slot).is_some_and(|at| *at <= viewpoint.observed.now);
+    let has_moved = end.granted_at.get(slot).is_some_and(|at| *at <= viewpoint.observed.now)
+        || is_leaving_data(state, slot, node);
     let claims = state.slots.get(slot).map_or(&[][..], |record| record.claims.as_slice());
     let claim = claims.iter().find(|claim| claim.node == *node);
     // An instance that has served throughout stays, and its replacement stops.

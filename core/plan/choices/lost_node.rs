@@ -11,10 +11,10 @@ use quorate_state::plan_report::{
 };
 use quorate_state::{Claim, OperationKind};
 
-use super::bring_back::offer_return;
+use super::bring_back::{is_leaving_data, offer_return};
 use super::comparison::{NOTABLE_TIME, choose_advice, find_return_time, is_sooner, rank_outcome};
 use super::forecaster::ChoiceForecaster;
-use super::outcomes::list_subjects;
+use super::outcomes::{list_subjects, restart_on};
 use super::rehearsal::Rehearsal;
 use super::viewpoint::Viewpoint;
 use crate::context::was_heard_recently;
@@ -32,9 +32,12 @@ pub(super) fn list_decisions(forecaster: &mut ChoiceForecaster<'_>, room: usize)
     let Some(end) = forecaster.rehearse_waiting() else { return Vec::new() };
     let mut waits = Vec::new();
     for (node, slots) in &stranded {
+        // A slot that is placed already loses its writes only once its folder is ready. Until then, the services that
+        // wait for it, such as those of a stack, must not seem to come back without a loss.
+        let leaving = end.other_data.keys().filter(|slot| is_leaving_data(viewpoint.state, slot, node));
+        let slots = slots.iter().chain(leaving);
         // The attempt of a job ends with its claim, and its job decides whether there is another.
-        let subjects =
-            list_subjects(viewpoint.state, slots.iter().filter(|slot| end.state.is_slot_wanted(slot)));
+        let subjects = list_subjects(viewpoint.state, slots.filter(|slot| end.state.is_slot_wanted(slot)));
         let wait = read_node_choice(forecaster, ChoiceAction::Wait, &end, node, &subjects);
         let is_disturbed =
             wait.outcomes.iter().any(|outcome| !matches!(outcome.comeback, Comeback::Stays { .. }));
@@ -109,7 +112,16 @@ fn read_node_choice(
 ) -> Choice {
     let now = forecaster.viewpoint.observed.now;
     let powered_off_in_ms = end.powered_off_at.get(node).map(|at| now.duration_until(*at));
-    Choice { powered_off_in_ms, ..forecaster.read_choice(action, end, slots) }
+    let mut choice = Choice { powered_off_in_ms, ..forecaster.read_choice(action, end, slots) };
+    for (slot, outcome) in slots.iter().zip(&mut choice.outcomes) {
+        // Such a slot was granted before the rehearsal began, but has not started yet.
+        if is_leaving_data(forecaster.viewpoint.state, slot, node)
+            && let Comeback::Stays { node: target } = &outcome.comeback
+        {
+            outcome.comeback = restart_on(forecaster.viewpoint, target, now);
+        }
+    }
+    choice
 }
 
 fn decide(

@@ -13,7 +13,7 @@ use quorate_plan::Planner;
 use quorate_state::command::{Command, DataChange};
 use quorate_state::plan_report::{ChoiceAction, Comeback, Decision, DownCause, Question, WriteLoss};
 
-use crate::standbys::report_copy;
+use crate::standbys::{report_copy, set_reported_copy};
 use crate::world::{World, node, slot};
 
 const THREE: [&str; 3] = ["n1", "n2", "n3"];
@@ -156,6 +156,26 @@ fn waiting_for_a_fence_loses_the_writes_of_the_whole_wait() {
     world.observed.raft.leading = false;
     world.observed.raft.followed_since = world.observed.raft.leading_since.take();
     assert_eq!(decisions(&world), of_leader);
+}
+
+#[test]
+fn a_loss_is_foretold_to_companions_while_the_standby_copy_is_being_prepared() {
+    let mut world = cluster(&THREE);
+    deploy_on(&mut world, "n2", "name: db\nstate: {dir: data, copies: 1, max_loss: 5m}\n");
+    world.deploy("name: app\nexclusive: true\nneeds: [db]\nplacement: {with: [db]}\n");
+    world.settle();
+    let standby = find_standby(&world);
+    report_copy(&mut world, &standby, CopyLag::Growing(Millis(15_000)));
+    world.lose("n2");
+    world.pass(30_000);
+    world.settle();
+    set_reported_copy(&mut world, &standby, CopyLag::Final(Millis(30_000)));
+    while world.state.data.get(&slot("db/0")).unwrap().pending.is_none() {
+        assert!(!world.step().is_empty(), "db is not granted");
+    }
+    for (action, comeback, loss) in table(&about_node(&world, "n2")) {
+        assert_eq!((comeback, loss), (restarts(&standby, 1_000), up_to(30_000)), "{action:?}");
+    }
 }
 
 #[test]

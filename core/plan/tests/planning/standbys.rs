@@ -18,12 +18,16 @@ const DB: &str =
 const FRESH: CopyLag = CopyLag::Growing(Millis(15_000));
 
 pub fn report_copy(world: &mut World, on: &str, lag: CopyLag) {
+    set_reported_copy(world, on, lag);
+    world.settle();
+}
+
+pub fn set_reported_copy(world: &mut World, on: &str, lag: CopyLag) {
     let generation = world.state.data_home(&slot("db/0")).unwrap().generation;
     let copy = Some(StandbyCopy { generation, taken_at: WallMs(0), bytes: 1, path: String::new(), lag });
     let stored = Arc::make_mut(world.observed.deleted_data.get_mut(&node(on)).unwrap());
     stored.state_folders.as_mut().unwrap().standbys =
         vec![StandbyReport { slot: slot("db/0"), copy, failure: None }];
-    world.settle();
 }
 
 fn standbys(world: &World) -> Vec<&str> {
