@@ -80,7 +80,8 @@ pub(crate) fn trim_draft(draft: &OpenFolder, size: DiskAmount) -> anyhow::Result
         if bytes <= excess {
             parent.remove_all(name)?;
         } else {
-            let file = openat(parent, name, OFlags::WRONLY | OFlags::NOFOLLOW | OFlags::CLOEXEC, Mode::empty())?;
+            let file =
+                openat(parent, name, OFlags::WRONLY | OFlags::NOFOLLOW | OFlags::CLOEXEC, Mode::empty())?;
             ftruncate(file, (bytes - excess).min(stat.st_size.cast_unsigned()))?;
         }
         excess = excess.saturating_sub(bytes);

@@ -149,7 +149,8 @@ impl StandbyUpdate<'_> {
         let is_full = matches!(error.downcast_ref::<NoRoom>(), Some(NoRoom::OutOfBytes));
         let size = self.base_size.filter(|_| is_full && !self.memory.was_trimmed);
         let draft = self.holder.open_folder(draft_name(self.side)).ok();
-        self.memory.was_trimmed = draft.zip(size).is_some_and(|(draft, size)| trim_draft(&draft, size).is_ok());
+        self.memory.was_trimmed =
+            draft.zip(size).is_some_and(|(draft, size)| trim_draft(&draft, size).is_ok());
         self.memory.was_trimmed
     }
 

@@ -243,7 +243,8 @@ fn find_standby_folder(context: &NodeContext, fetch: &FetchState) -> Option<Foun
 /// A draft with borrowed files stays, because a start on it could take them away from protected data.
 fn take_standby_draft(context: &NodeContext, fetch: &FetchState, staging: &OpenFolder, draft: &str) -> bool {
     let standby = context.local_work.standby_slot(&fetch.slot);
-    !has_lent_files(&context.local_work.layout, &fetch.slot) && standby.store.give_draft(staging, draft).is_ok()
+    !has_lent_files(&context.local_work.layout, &fetch.slot)
+        && standby.store.give_draft(staging, draft).is_ok()
 }
 
 fn take_base(

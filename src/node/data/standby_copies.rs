@@ -105,7 +105,8 @@ fn start_due_steps(context: &Arc<NodeContext>, searched: &mut Option<(Revision, 
         let is_due = standby.store.is_stuck()
             || rules.choose_step(slot, held.as_ref(), growth, context.leases.current().as_ref()).is_some();
         // A move makes the first copy itself, or stages one beside which another may not fit.
-        let is_due = is_due && (held.is_some() || stored.contains(slot) || !is_moving_here(context, &state, slot));
+        let is_due =
+            is_due && (held.is_some() || stored.contains(slot) || !is_moving_here(context, &state, slot));
         let mut attempts = lock(&standby.attempts);
         if is_due && attempts.running_since.is_none() && attempts.retry_at <= rules.now {
             attempts.running_since = Some(rules.now);
