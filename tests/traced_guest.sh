@@ -106,7 +106,8 @@ for release; do
   done
   settings="QUORATE_CASES=${QUORATE_CASES:-4} QUORATE_SEED=${QUORATE_SEED:-1} QUORATE_RAID=${QUORATE_RAID:-0}"
   # One thread emulates both processors, because a kernel that patches its own code can hang otherwise.
-  timeout --foreground 2h qemu-system-x86_64 -accel tcg,thread=single -cpu Nehalem -smp 2 -m 768 \
+  # The processor has instructions for AES, without which the hashes of pages take most of the time.
+  timeout --foreground 2h qemu-system-x86_64 -accel tcg,thread=single -cpu Westmere -smp 2 -m 768 \
     -nodefaults -nographic -no-reboot -serial stdio -kernel "$kernels/$release/vmlinuz" -initrd initrd \
     -append "console=ttyS0 quiet loglevel=1 panic=1 no_timer_check mitigations=off $settings" "${drives[@]}" \
     -device virtio-blk,drive=first -device virtio-blk,drive=second -device virtio-scsi -device scsi-hd,drive=scsi \

@@ -122,7 +122,7 @@ fn drawn_copies_equal_their_source_while_members_fail_and_return() {
             let running = stillness.write().unwrap();
             writer.change_something();
             drop(running);
-            thread::sleep(Duration::from_millis(5));
+            thread::sleep(Duration::from_millis(40));
         }
     });
 }
