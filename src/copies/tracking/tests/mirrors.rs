@@ -174,8 +174,7 @@ fn each_member_has_to_pass_the_probe_and_to_account_for_its_writes() {
         copy_frozen(&mut pair);
         let gaps = count_gaps(&disk, "table");
         let filter = lock(&disk.trace()).buffer.folder.path.join("events/block/block_rq_complete/filter");
-        fs::write(&filter, format!("dev == {other} && {}", fs::read_to_string(&filter).unwrap().trim()))
-            .unwrap();
+        fs::write(filter, format!("dev == {other} && nr_sector > 0 && !(rwbs ~ \"*R*\")")).unwrap();
         write_row(&table, member as u64);
         assert_eq!(copy_frozen(&mut pair), PAGE_BYTES);
         assert!(count_gaps(&disk, "table") > gaps);
