@@ -58,6 +58,8 @@ def release_with_key(reader: Reader) -> None:
     runner = Computer("ci", reader.laptop.repository)
     [entry] = reader.page.list_lines("Release from CI", "text")
     [line] = reader.page.list_lines("Release from CI")
+    # The site has no registry. Its base image was loaded by hand, so it does not count as an official one.
+    entry = entry.replace("--restrict-to", f"--allow-image {reader.page.base_image} --restrict-to")
     authorize(1, entry.replace("KEY", runner.public_key))
     reader.release("from CI", runner, [line])
 
