@@ -43,7 +43,7 @@ fn only_a_node_without_kvm_is_said_to_emulate() {
     let mut world = moving(["a", "b"]);
     for (capability, is_named) in [("domain:kvm", false), ("domain:qemu", true)] {
         world.reports("n1", |report| {
-            report.executors.last_mut().unwrap().capabilities = vec![capability.to_owned()]
+            report.executors.last_mut().unwrap().capabilities = vec![capability.to_owned()];
         });
         let view = view_of(&world);
         let why = &view.nodes.get(&node("n1")).unwrap().why;
