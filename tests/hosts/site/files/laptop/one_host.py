@@ -65,7 +65,9 @@ def release_with_key(reader: Reader) -> None:
 
     type_on(1, "mkdir /srv/letters")
     mounting = reader.page.files["compose.yaml"].replace("uploads:/uploads", "uploads:/uploads, /srv/letters:/letters:ro")
-    reader.check_refused(runner, line, {"compose.yaml": mounting}, "/srv/letters")
+    # With standby copies, nobody may mount a folder that only one host has.
+    mounting = mounting.partition("\nx-quorate:")[0] + "\n"
+    reader.check_refused(runner, line, {"compose.yaml": mounting}, "spec.mounts of shop-web")
     # An admin's plan accepts the same commit, so the key was the reason.
     reader.laptop.run("git archive HEAD | ssh n1 sudo quorate plan -")
 
