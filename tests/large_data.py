@@ -155,7 +155,7 @@ def measure_copies() -> float:
     wait_for("the first copy shows its progress", lambda: " % " in quorate("state", "db/0") or list_logged("n3", "sent_bytes"))
     wait_for("the first copy", lambda: list_logged("n3", "sent_bytes"), 3600)
     report(f"the first copy took {time.monotonic() - began:.0f} s")
-    # The next copies make up for the time in which the standby filled its second folder.
+    # The next copies make up for the writes during the first.
     wait_for("the copies catch up", lambda: len(list_logged("n3", "sent_bytes")) >= 6, 3600)
     skipped, written = len(list_logged("n3", "sent_bytes")), count_written()
     beside = measure_commit_rate()
