@@ -50,6 +50,9 @@ do sleep(rest); end loop; end"""
 REST = os.environ.get("QUORATE_REST", "0.04")
 MAX_LOSS_SECONDS = 300
 BUSY_PROGRAMS = 4 * len(os.sched_getaffinity(0))
+# Linux divides the processors between sessions as it does between units and containers. A session with this nice value gets
+# 4.8 times the share of another, and quorate.service gets five times. MariaDB and each busy program have ordinary sessions.
+UNIT_NICE = -7
 # The second copy follows the first at once, so the third is the first that has a whole interval to make up for.
 COPIES = int(os.environ.get("QUORATE_COPIES", "3"))
 
@@ -104,7 +107,9 @@ def start_node(name: str) -> None:
     command = [PROGRAM, "node", "--hold", "0", "--config", f"{WORK}/{name}.yaml", *token]
     logging = {"QUORATE_LOG": "info,quorate_node::data=debug"}
     with (WORK / f"{name}.out").open("w") as log:
-        nodes.append(subprocess.Popen(command, stdin=HELD, stdout=log, stderr=log, env=os.environ | logging))
+        node = subprocess.Popen(command, stdin=HELD, stdout=log, stderr=log, env=os.environ | logging, start_new_session=True)
+    nodes.append(node)
+    Path(f"/proc/{node.pid}/autogroup").write_text(str(UNIT_NICE))
     wait_for(f"{name} joins", lambda: [node["state"] for node in list_items("nodes")] == ["alive"] * len(nodes))
 
 
@@ -219,7 +224,8 @@ def watch_copies() -> None:
 
 
 def measure_saturated() -> None:
-    others.extend(subprocess.Popen(["sh", "-c", "while :; do :; done"]) for _ in range(BUSY_PROGRAMS))
+    busy = ["setpriv", "--pdeathsig", "KILL", "sh", "-c", "while :; do :; done"]
+    others.extend(subprocess.Popen(busy, start_new_session=True) for _ in range(BUSY_PROGRAMS))
     deploy(copies=1, max_loss=f"{MAX_LOSS_SECONDS}s")
     watch_copies()
     if missed:
