@@ -8,20 +8,20 @@ use crate::paths::{code_of, names_after};
 const ALLOWED: [(&str, &str); 14] = [
     ("core/model", ""),
     ("core/formats", "model"),
-    ("core/state core/import", "model"),
+    ("core/state core/import core/trends", "model"),
     ("core/detect core/plan core/reconcile core/view", "model state"),
     ("core/status", "model state view"),
     ("tui/paint", "model state view status"),
-    ("tui", "model state view status import paint"),
+    ("tui", "model state view status import paint trends"),
     ("proto src/host src/databases", "model"),
     ("src/assets src/executors src/fencing src/front src/guard src/names src/raft", "model host"),
     ("src/transport", "model host proto"),
     ("src/copies", "model host transport"),
     ("src/backups", "model state host copies assets history"),
-    ("src/api src/history", "model state view host proto history gossip"),
+    ("src/api src/history", "model state view host proto history gossip trends"),
     (
         "src/cli src/cockpit",
-        "model state view status host proto history transport assets import paint tui cockpit",
+        "model state view status host proto history transport assets import paint tui cockpit trends",
     ),
 ];
 
