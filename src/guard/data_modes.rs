@@ -57,6 +57,7 @@ pub fn close_data_dir(root: &Path) {
         // A recovery keeps the previous log beside the new one.
         if name == "guard"
             || name == "history"
+            || name == "trends"
             || name == "reserve"
             || name == "raft"
             || name.to_string_lossy().starts_with("raft.")

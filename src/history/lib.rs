@@ -12,6 +12,7 @@ pub mod snapshot_extras;
 pub mod snapshot_file;
 #[cfg(test)]
 mod tests;
+pub mod trends;
 mod trouble_file;
 mod writer;
 

@@ -32,6 +32,7 @@ use crate::peers::protocol::{
     AdmissionReply, AdmissionRequest, EnrollmentReply, FromLeader, InstanceLogPiece, InstanceLogRequest,
     LogChunkReply, LogChunkRequest, PeerRefusal, ToLeader, decode_message,
 };
+use crate::reporting::trends::exchange;
 use crate::{images, peer_level, reach};
 
 const REGISTER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -235,6 +236,10 @@ impl Bulk for BulkCallServer {
 
     async fn image(&self, request: Request<Packet>) -> CallResult<PacketStream> {
         images::serve_archive(&self.0, request.get_ref()).await.map(Response::new)
+    }
+
+    async fn exchange_trends(&self, request: Request<Packet>) -> CallResult<Packet> {
+        exchange::answer_call(&self.0, request.get_ref()).await.map(Response::new)
     }
 
     async fn old_secret(&self, _: Request<Packet>) -> CallResult<Packet> {

@@ -26,6 +26,7 @@ use crate::context::deleted_store::DeletedDataStore;
 use crate::context::standby_work::{StandbySlot, StandbyWork};
 use crate::context::supply_board::SupplyBoard;
 use crate::context::traffic_board::TrafficBoard;
+use crate::context::trend_board::TrendBoard;
 
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct GuardRenewal {
@@ -54,6 +55,7 @@ pub(crate) struct LocalWork {
     pub(crate) units: Mutex<Arc<UnitSurvey>>,
     pub(crate) usage: Mutex<NodeUsage>,
     pub(crate) traffic: TrafficBoard,
+    pub(crate) trends: TrendBoard,
     pub(crate) transfers: Mutex<BTreeMap<OperationId, TransferReport>>,
     pub(crate) staged_manifests: StagedManifests,
     pub(crate) incoming_machines: Mutex<BTreeMap<OperationId, IncomingMachine>>,
@@ -77,6 +79,7 @@ impl LocalWork {
         let deleted = DeletedDataStore::new(keep_deleted);
         Self {
             tracker: WriteTracker::new(layout.root(), trace_writes),
+            trends: TrendBoard::new(layout.root()),
             layout,
             instances,
             guard,

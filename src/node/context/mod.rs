@@ -32,6 +32,7 @@ pub(super) mod state_folders;
 pub(super) mod supply_board;
 pub(super) mod this_node;
 pub(super) mod traffic_board;
+pub(super) mod trend_board;
 pub(super) mod views;
 pub(super) mod wakeups;
 

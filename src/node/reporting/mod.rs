@@ -19,5 +19,6 @@ pub(super) mod recorder;
 pub(crate) mod trace_export;
 pub(super) mod traces;
 pub(super) mod traffic;
+pub(crate) mod trends;
 pub(super) mod view_publisher;
 mod webhook_requests;

@@ -20,6 +20,7 @@ const HISTORY_FILE: &str = "disk-history.json";
 pub(super) struct WatchedDisk {
     pub(super) fill: DiskFill,
     pub(super) device: u64,
+    pub(super) bytes: FillLevel,
     /// The used bytes, or the used inodes if [`DiskFill::counts_files`].
     pub(super) used: u64,
     /// The engines that keep their data here.
@@ -72,7 +73,7 @@ impl DiskHistories {
                     FillLevel { used: sizes.f_files.saturating_sub(sizes.f_ffree), free: sizes.f_ffree };
                 let fill = self.judge(show_path(&folder), bytes, inodes, now);
                 let used = if fill.counts_files() { inodes.used } else { bytes.used };
-                disks.push(WatchedDisk { fill, device, used, engines: engine.into_iter().collect() });
+                disks.push(WatchedDisk { fill, device, bytes, used, engines: engine.into_iter().collect() });
             }
         }
         self.disks.retain(|path, _| disks.iter().any(|disk| disk.fill.path == *path));

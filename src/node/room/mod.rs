@@ -51,6 +51,8 @@ pub(crate) async fn watch_room(context: Arc<NodeContext>) {
         };
         let Ok((watches, mut measured, memory)) = tokio::task::spawn_blocking(check).await else { return };
         kept = Some(watches);
+        *lock(&context.local_work.trends.fullest_disk) =
+            measured.iter().max_by_key(|disk| disk.fill.used_percent).map(|disk| disk.bytes);
         for disk in &mut measured {
             disk.fill.low_space &= warns;
             disk.fill.low_inodes &= warns;

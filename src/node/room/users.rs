@@ -65,7 +65,7 @@ impl DiskUserSurvey {
 
 async fn find_users(context: Arc<NodeContext>, disks: Vec<WatchedDisk>) -> Vec<DiskUser> {
     let mut users = Vec::new();
-    for WatchedDisk { fill, device, used, engines } in disks {
+    for WatchedDisk { fill, device, used, engines, .. } in disks {
         let counts_files = fill.counts_files();
         let shared = context.clone();
         let walk = move || {
