@@ -24,6 +24,7 @@ use super::cockpit_terminal::{SCREEN_SIZE, TerminalFigures, measure_terminals};
 use super::model_cluster::{ModelCluster, age_report, node_name, report_of};
 use super::report::percentiles;
 use super::scale::{settle_cluster, to_ms, view_of};
+use super::trend_week::{TrendWeekFigures, measure_trend_week};
 
 const INSTANCES_PER_NODE: usize = 50;
 const FRAMES: usize = 300;
@@ -59,6 +60,7 @@ pub(super) struct CockpitReport {
     frames: Vec<FrameFigures>,
     /// The time to forecast the loss of one node.
     forecast_ms: f64,
+    graphs: TrendWeekFigures,
     terminals: Vec<TerminalFigures>,
 }
 
@@ -75,6 +77,7 @@ impl CockpitReport {
             let _ = writeln!(text, "the slowest screen: {screen}, with {slow_frame:.2} ms a frame at p99");
         }
         let _ = writeln!(text, "the forecast of one node's death: {:.1} ms", self.forecast_ms);
+        text.push_str(&self.graphs.format_line());
         if !self.terminals.is_empty() {
             text.push_str(
                 "\non a terminal          first paint  first data  key p50   p99 (ms)  idle bytes a second\n",
@@ -105,7 +108,7 @@ pub(super) fn measure_cockpit(args: &BenchCockpitArgs) -> anyhow::Result<Cockpit
     } else {
         measure_terminals(&program, Duration::from_millis(args.time.0))?
     };
-    Ok(CockpitReport { nodes: args.nodes, frames, forecast_ms, terminals })
+    Ok(CockpitReport { nodes: args.nodes, frames, forecast_ms, graphs: measure_trend_week()?, terminals })
 }
 
 fn time_work<T>(took: &mut Vec<f64>, work: impl FnOnce() -> T) -> T {

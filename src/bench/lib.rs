@@ -29,6 +29,7 @@ mod report;
 mod scale;
 mod small_files;
 mod start;
+mod trend_week;
 
 use std::path::PathBuf;
 use std::time::Duration;
