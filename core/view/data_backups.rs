@@ -128,13 +128,22 @@ impl DataBackupsView {
         self.backups.first().is_some_and(|newest| is_in_gap(time, newest.at, self.due_at, self.is_requested))
     }
 
+    /// The time of the newest backup that this cluster made.
+    pub(crate) fn find_newest_time(&self) -> Option<WallMs> {
+        self.backups.iter().find(|backup| backup.other_cluster.is_none()).map(|backup| backup.at)
+    }
+
+    pub(crate) fn is_overdue(&self, now: WallMs) -> bool {
+        self.overdue_at.is_some_and(|at| at < now)
+    }
+
     /// What an alert says after `backup of db/0`, if one is due.
     pub fn describe_trouble(&self, now: WallMs) -> Option<String> {
         if let Some(why) = &self.failure {
             return Some(format!("fails: {why}"));
         }
         if let Some(due_at) = self.due_at
-            && self.overdue_at.is_some_and(|at| at < now)
+            && self.is_overdue(now)
         {
             return Some(format!(
                 "is overdue: it was due at {}",

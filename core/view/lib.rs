@@ -55,6 +55,7 @@ mod local_events;
 mod lookups;
 mod messages;
 mod model;
+mod morning;
 mod nodes;
 mod notifying;
 mod operation_model;
@@ -144,6 +145,7 @@ pub use model::{
     NodeState, NodeView, NoteView, OperationKindView, OperationView, QuorumStatus, RecoveryView,
     ReplicaCounts, ServiceView, WaitingView,
 };
+pub use morning::{BackupStanding, DiskMorning, MorningFacts, ServiceMorning, SiteMorning};
 pub use notifying::delivery::DeliveryRound;
 pub use notifying::watch::LastClusterSight;
 pub use other_releases::JsonAnswer;

@@ -10,6 +10,8 @@ use quorate_state::plan_report::NodeLoss;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::morning::MorningFacts;
+
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct OutlookQuery {
     /// The nodes whose load and full loss forecast are requested.
@@ -45,6 +47,8 @@ pub struct Outlook {
     pub zone_losses: BTreeMap<String, Arc<NodeLoss>>,
     /// The Raft log of the answering node.
     pub log: LogProgressView,
+    /// Releases, backups, certificates and disks. Empty from a node before release 0.13.
+    pub morning: MorningFacts,
 }
 
 /// What a host or an instance used at one moment.

@@ -13,6 +13,7 @@ mod fixed_ports;
 mod follow;
 mod fronts;
 mod incidents;
+mod morning;
 mod other_releases;
 mod past_incidents;
 mod planned;

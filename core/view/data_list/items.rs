@@ -9,6 +9,7 @@ use quorate_model::units::WallMs;
 use serde::Serialize;
 
 use super::model::{CoverStatus, DataCover, DataKind, DeclaredData};
+use crate::data_backups::DataBackupsView;
 use crate::data_model::{DataCopyKind, DataView};
 use crate::model::{ClusterView, ServiceView};
 use crate::wording::join_some;
@@ -184,9 +185,9 @@ fn add_standbys(item: &mut DataItem, service: Option<&ServiceView>, rows: &[&Dat
 
 fn add_backup(item: &mut DataItem, rows: &[&DataView]) {
     let known = rows.iter().find_map(|row| row.backups.as_ref());
-    let newest = known.and_then(|known| known.backups.iter().find(|backup| backup.other_cluster.is_none()));
+    let newest = known.and_then(DataBackupsView::find_newest_time);
     item.repository = known.map(|known| known.repository.clone());
-    item.backup_at = newest.map(|backup| backup.at).filter(|at| Some(*at) >= item.data.included_at);
+    item.backup_at = newest.filter(|at| Some(*at) >= item.data.included_at);
     let cover = &mut item.data.backup;
     cover.reason =
         known.and_then(|known| known.failure.as_ref()).map(|why| format!("the latest backup failed: {why}"));

@@ -62,6 +62,7 @@ const ADDITIONS: &[Addition] = &[
 /// For each enum that a client reads: the JSON of the variant that it shows in place of one from a later release. Where
 /// there is a choice, the stand-in never claims that all is well.
 pub(super) const STAND_INS: &[(&str, &str)] = &[
+    ("BackupStanding", r#""pending""#),
     ("ClusterKind", r#""real""#),
     ("ContainerEngine", r#""Docker""#),
     ("DataCopyKind", r#""older""#),

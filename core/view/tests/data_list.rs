@@ -10,7 +10,9 @@ use quorate_state::command::{AssetChange, ClusterBackupStep, DataChange};
 use super::data::{STATEFUL, recording_cluster};
 use super::*;
 use crate::data_list::repository_problems::find_snapshot_problem;
-use crate::{CoverStatus, DataRemains, OutsideNeedKind, ProblemKind, ViewBuilder, find_problems};
+use crate::{
+    BackupStanding, CoverStatus, DataRemains, OutsideNeedKind, ProblemKind, ViewBuilder, find_problems,
+};
 
 /// A cluster, and a builder that has seen each of its views.
 struct ListedSite {
@@ -100,6 +102,22 @@ fn a_backup_covers_data_only_once_it_is_made() {
 }
 
 #[test]
+fn the_morning_follows_a_backup_from_none_to_late() {
+    let mut site = ListedSite::new();
+    site.scene.deploy("db", STATEFUL);
+    site.scene.deploy("wiki", "state: {dir: data, backup: false}");
+    let generation = site.scene.runs_with_data("db/0", "n1");
+    assert_eq!(site.scene.morning_of("db").backup, BackupStanding::NotSet);
+    site.set_repository();
+    assert_eq!(site.scene.morning_of("wiki").backup, BackupStanding::NotSet);
+    assert_eq!(site.scene.morning_of("db").backup, BackupStanding::Pending);
+    site.back_up("db/0", generation, AT);
+    assert_eq!(site.scene.morning_of("db").backup, BackupStanding::Taken { at: AT });
+    site.scene.at = AT + Millis(72 * 3_600_000);
+    assert_eq!(site.scene.morning_of("db").backup, BackupStanding::Late { at: Some(AT) });
+}
+
+#[test]
 fn a_mount_that_lacks_what_its_file_asks_for_is_a_problem_until_the_file_excludes_it() {
     for (state, listed, is_problem) in [
         ("dir: data", "/srv/photos none none", false),
@@ -124,9 +142,11 @@ fn a_folder_that_joins_a_stack_is_not_covered_by_earlier_backups() {
     let generation = site.scene.runs_with_data("shop.stack/0", "n1");
     site.back_up("shop.stack/0", generation, WallMs(AT.0 - 60_000));
     assert_eq!(site.list(), ["cache none excluded", "rows none covered", "/srv/photos none left_out"]);
+    assert_eq!(site.scene.morning_of("shop-web").backup, BackupStanding::NotSet);
     assert!(site.has_problem());
     site.deploy(&write_stack(", folders: [{name: photos, path: /srv/photos}]"));
     assert_eq!(site.list()[1..], ["rows none covered", "/srv/photos none planned"]);
+    assert_eq!(site.scene.morning_of("shop-web").backup, BackupStanding::Pending);
     assert!(!site.has_problem());
     site.back_up("shop.stack/0", generation, AT);
     assert_eq!(site.list()[2], "/srv/photos none covered");

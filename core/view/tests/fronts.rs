@@ -51,6 +51,18 @@ fn a_host_that_cannot_get_the_certificates_of_the_others_degrades_the_front() {
 }
 
 #[test]
+fn the_morning_has_the_earliest_expiry_of_a_site() {
+    let mut s = deploy_front(&["n1", "n2"]);
+    s.deploy("web", "labels: {host: 'new.example, shop.example'}");
+    for (at, on, until) in [("front/0", "n1", 5_000_000), ("front/1", "n2", 9_000_000)] {
+        s.runs(at, on, InstancePhase::Running, Health::Healthy);
+        report_certificate(&mut s, at, on, CertificateState::Valid { until: WallMs(until) });
+    }
+    let expiries = Vec::from_iter(s.morning_of("web").sites.into_iter().map(|site| site.certificate_until));
+    assert_eq!(expiries, [None, Some(WallMs(5_000_000))]);
+}
+
+#[test]
 fn bad_lines_are_a_problem_of_their_service_and_not_of_the_front() {
     use quorate_model::front::FrontProblem;
     use quorate_model::observation::InstanceNote;

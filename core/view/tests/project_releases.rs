@@ -63,6 +63,15 @@ fn a_release_that_was_taken_back_is_named_once_and_raises_no_alert() {
 }
 
 #[test]
+fn the_morning_names_the_release_that_runs_and_counts_no_member_on_its_own() {
+    let mut s = begin_release();
+    assert_eq!(s.morning().releases_in_day, 2);
+    fail_release(&mut s);
+    let web = s.morning_of("web");
+    assert_eq!((web.project, web.release), (Some("shop".parse().unwrap()), 1));
+}
+
+#[test]
 fn a_held_release_is_one_alert_and_every_member_advises_the_rollback_of_the_project() {
     let mut s = begin_release();
     s.state.candidates.update(&"shop".parse().unwrap(), |candidate| {

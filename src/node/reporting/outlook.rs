@@ -5,11 +5,12 @@ use std::time::Duration;
 
 use quorate_api::ports::SubmitError;
 use quorate_detect::detect;
+use quorate_host::cluster_time::cluster_now;
 use quorate_host::lock::lock;
 use quorate_host::system::boot_now;
 use quorate_host::ticks::aligned_interval;
 use quorate_model::units::BootMs;
-use quorate_view::{Outlook, OutlookQuery, SAMPLE_INTERVAL};
+use quorate_view::{MorningFacts, Outlook, OutlookQuery, SAMPLE_INTERVAL};
 
 use crate::context::NodeContext;
 
@@ -52,6 +53,8 @@ pub(crate) async fn build_outlook(
         }
         let mut outlook = lock(&context.views.history).look_back(&query);
         forecasts.complete_outlook(&mut outlook, &query, &state, &observed, &verdicts);
+        outlook.morning =
+            MorningFacts::gather(&state, &observed, &query.services, &query.nodes, cluster_now());
         outlook
     };
     tokio::task::spawn_blocking(build).await.map_err(|_| SubmitError::Stopping)
